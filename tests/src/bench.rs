@@ -5,6 +5,7 @@ mod boot;
 pub mod command;
 mod controllers;
 mod decisions;
+mod dns;
 mod endurance;
 pub mod hollow;
 mod pods;

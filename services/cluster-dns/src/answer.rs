@@ -1,299 +1,225 @@
-//! Resolves queries against the zone. Pure. Follows the Kubernetes DNS specification 1.1.0, and CoreDNS where that is
-//! silent.
+//! Resolves queries against the cluster's zone and the administrator's records. Pure. Follows the Kubernetes DNS
+//! specification 1.1.0, and CoreDNS where that is silent.
+//!
+//! The frequent cases, a cluster IP and the denials along a search path, allocate nothing.
 
-use std::collections::{BTreeSet, HashSet};
+use std::borrow::Cow;
+use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 
-use hickory_proto::op::{Query, ResponseCode};
-use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV, TXT};
-use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
+use crate::records::{Records, TTL_SECONDS};
+use crate::wire::{Code, Owner, Record, Request, Response, Section, kind, name};
+use crate::zone::{Port, Service, Zone, undashed};
 
-use crate::zone::{Port, Service, Slice, Zone};
-
-/// Upstream's default TTL for cluster names.
-const TTL_SECONDS: u32 = 5;
-/// Maximum length of a chain of ExternalName Services, as in CoreDNS.
+/// Maximum length of a chain of our own CNAMEs, as in CoreDNS.
 const ALIASES_MAX: usize = 8;
+const ANSWER: (Section, Owner<'static>) = (Section::Answer, Owner::Current);
 
-/// The result of a lookup in the zone.
-#[derive(Debug, PartialEq)]
-pub enum Answer {
-    Authoritative(Sections),
-    /// The name is outside the zone.
-    Forward,
-    /// A CNAME chain that ends outside the zone.
-    Alias {
-        aliases: Vec<Record>,
-        target: Name,
-    },
+#[derive(Debug, PartialEq, Eq)]
+pub enum Answer<'a> {
+    Complete(Code),
+    /// The response needs what upstream servers say about this name, since stub resolvers do not follow CNAMEs.
+    Forward(&'a [u8]),
 }
 
-/// The response code and record sections. `NoError` without answers is NODATA: the name exists but has no such records.
-#[derive(Debug, Default, PartialEq)]
-pub struct Sections {
-    pub code: ResponseCode,
-    pub answers: Vec<Record>,
-    pub authorities: Vec<Record>,
-    pub additionals: Vec<Record>,
-}
-
-impl Sections {
-    /// Creates a response without records.
-    pub fn failure(code: ResponseCode) -> Self {
-        Sections { code, ..Sections::default() }
-    }
-}
-
-/// The data at one name in the zone.
-enum Node {
+/// The data at one name.
+enum Node<'a> {
     Missing,
-    /// Empty if the name has no records of the queried type or is an empty non-terminal.
-    Records {
-        answers: Vec<RData>,
-        additionals: Vec<Record>,
-    },
-    Alias(Name),
+    Records(&'a [Record]),
+    Addresses(Cow<'a, [IpAddr]>),
+    Targets(Vec<Target>),
+    Pointers(Vec<String>),
 }
 
-/// Resolves one query, following CNAMEs within the zone.
-pub fn answer(zone: &Zone, query: &Query) -> Answer {
-    if query.query_class() != DNSClass::IN {
-        return Answer::Forward;
-    }
-    if let Some(address) = reverse(query.name()) {
-        return pointer(zone, query, address);
-    }
-    let (mut name, mut aliases) = (query.name().clone(), Vec::new());
-    loop {
-        let lower = name.to_lowercase().to_ascii();
-        let Some(labels) = labels_below(zone.domain(), &lower) else {
-            return if aliases.is_empty() { Answer::Forward } else { Answer::Alias { aliases, target: name } };
+/// A name that exists without records of its own, or without those that are asked for.
+const EMPTY: Node<'static> = Node::Records(&[]);
+
+/// One address of the target of an SRV record.
+struct Target {
+    host: String,
+    port: u16,
+    address: IpAddr,
+}
+
+/// Writes what this server knows about a query, following CNAMEs.
+pub fn answer<'a>(zone: &'a Zone, own: &'a Records, request: &Request<'a>, response: &mut Response) -> Answer<'a> {
+    let (mut current, mut buffer) = (request.name, [0; name::BYTES_MAX]);
+    for _ in 0..=ALIASES_MAX {
+        let text = name::text(current, &mut buffer);
+        let (node, soa) = match name::below(text, zone.domain()) {
+            // Clients would trust a premature NXDOMAIN.
+            Some(_) if !zone.is_synced() => {
+                response.clear();
+                return Answer::Complete(Code::ServFail);
+            }
+            Some(below) => (in_cluster(zone, text, below, request.kind), zone.fixed.soa(zone.domain())),
+            None => match (outside_cluster(zone, own, text), own.soa(text)) {
+                (Node::Missing, None) => return Answer::Forward(current),
+                found => found,
+            },
         };
-        match find(zone, &labels, query.query_type()) {
-            Node::Alias(target) => {
-                let alias = Record::from_rdata(name, TTL_SECONDS, RData::CNAME(CNAME(target.clone())));
-                aliases.push(alias);
-                if matches!(query.query_type(), RecordType::CNAME | RecordType::ANY) {
-                    return positive(aliases, Vec::new());
-                }
-                // Treat an overlong chain as a loop.
-                if aliases.len() > ALIASES_MAX {
-                    return negative(zone, ResponseCode::NoError, Vec::new());
-                }
-                name = target;
-            }
-            Node::Records { answers, .. } if answers.is_empty() => {
-                return negative(zone, ResponseCode::NoError, aliases);
-            }
-            Node::Records { answers, additionals } => {
-                aliases.extend(answers.into_iter().map(|data| Record::from_rdata(name.clone(), TTL_SECONDS, data)));
-                return positive(aliases, additionals);
-            }
-            // The code is about the last name of a chain (RFC 6604).
-            Node::Missing => return negative(zone, ResponseCode::NXDomain, aliases),
+        if let Node::Records(records @ [alias]) = node
+            && alias.kind == kind::CNAME
+            && !matches!(request.kind, kind::CNAME | kind::ANY)
+        {
+            response.records(Section::Answer, records, u32::MAX);
+            current = &alias.data;
+            continue;
+        }
+        response.set_authoritative();
+        if !write(&node, request.kind, response) {
+            // Resolvers need an SOA to cache a denial (RFC 2308). A name outside our zones is the owner of its own.
+            response.records(Section::Authority, std::slice::from_ref(soa.unwrap_or(&zone.soa)), u32::MAX);
+        }
+        // The code is about the last name of a chain (RFC 6604).
+        return Answer::Complete(if matches!(node, Node::Missing) { Code::NxDomain } else { Code::NoError });
+    }
+    // An overlong chain counts as a loop.
+    response.clear();
+    response.records(Section::Authority, std::slice::from_ref(&zone.soa), u32::MAX);
+    Answer::Complete(Code::NoError)
+}
+
+fn outside_cluster<'a>(zone: &Zone, own: &'a Records, text: &str) -> Node<'a> {
+    match name::reverse(text).map(|address| zone.names_of(address)) {
+        Some(names) if !names.is_empty() => Node::Pointers(names),
+        _ => own.get(text).map_or(Node::Missing, Node::Records),
+    }
+}
+
+/// Splits off the last label.
+fn pop(text: &str) -> (&str, &str) {
+    text.rsplit_once('.').unwrap_or(("", text))
+}
+
+/// Finds the name `text`, whose part below the cluster's domain is `below`.
+fn in_cluster<'a>(zone: &'a Zone, text: &str, below: &str, kind: u16) -> Node<'a> {
+    let (scoped, top) = pop(below);
+    if !matches!(top, "svc" | "pod") {
+        return zone.fixed.get(text).map_or(Node::Missing, Node::Records);
+    }
+    match pop(scoped) {
+        ("", "") => EMPTY,
+        (_, namespace) if !zone.has_namespace(namespace) => Node::Missing,
+        ("", _) => EMPTY,
+        // As with CoreDNS's `pods insecure`, the pod need not exist.
+        (label, _) if top == "pod" => {
+            let address = undashed(label).filter(|_| !label.contains('.'));
+            address.map_or(Node::Missing, |address| Node::Addresses(vec![address].into()))
+        }
+        (named, _) => {
+            let (labels, service) = pop(named);
+            in_service(zone, &scoped[named.len() - service.len()..], labels, kind)
         }
     }
 }
 
-/// Returns the labels below the zone apex, right to left; `None` for a name outside the zone.
-fn labels_below<'a>(domain: &str, name: &'a str) -> Option<Vec<&'a str>> {
-    let rest = name.trim_end_matches('.').strip_suffix(domain)?;
-    if rest.is_empty() {
-        return Some(Vec::new());
-    }
-    Some(rest.strip_suffix('.')?.rsplit('.').collect())
-}
-
-fn find(zone: &Zone, labels: &[&str], kind: RecordType) -> Node {
-    match *labels {
-        [] => apex(zone, kind),
-        ["dns-version"] => Node::of((kind == RecordType::TXT).then(|| RData::TXT(TXT::new(vec!["1.1.0".to_owned()])))),
-        ["dns" | "svc" | "pod"] => Node::of(None),
-        ["dns", "ns"] => Node::of(zone.servers().iter().filter_map(|address| address_record(*address, kind))),
-        ["svc" | "pod", namespace, ..] if !zone.has_namespace(namespace) => Node::Missing,
-        ["svc" | "pod", _] => Node::of(None),
-        ["pod", _, dashed] => pod(dashed, kind),
-        ["svc", namespace, service, ref below @ ..] => below_service(zone, (namespace, service), below, kind),
-        _ => Node::Missing,
-    }
-}
-
-impl Node {
-    fn of(answers: impl IntoIterator<Item = RData>) -> Self {
-        Node::Records { answers: answers.into_iter().collect(), additionals: Vec::new() }
-    }
-
-    /// Returns `Missing` if there are no answers.
-    fn if_any(answers: Vec<RData>, additionals: Vec<Record>) -> Self {
-        if answers.is_empty() { Node::Missing } else { Node::Records { answers, additionals } }
-    }
-}
-
-fn apex(zone: &Zone, kind: RecordType) -> Node {
-    let server = zone_name(zone, &["ns", "dns"]);
-    match kind {
-        RecordType::SOA => Node::of(Some(soa(zone))),
-        RecordType::NS => Node::Records {
-            additionals: zone.servers().iter().map(|address| host(server.clone(), *address)).collect(),
-            answers: vec![RData::NS(NS(server))],
-        },
-        _ => Node::of(None),
-    }
-}
-
-/// Resolves a dashed address such as `10-1-2-3`, without checking that the pod exists.
-fn pod(dashed: &str, kind: RecordType) -> Node {
-    let address = dashed.replace('-', ".").parse().ok().map(IpAddr::V4);
-    match address.or_else(|| dashed.replace('-', ":").parse().ok().map(IpAddr::V6)) {
-        Some(address) => Node::of(address_record(address, kind)),
-        None => Node::Missing,
-    }
-}
-
-/// Resolves a name at or under a Service. `below` holds the labels under it, right to left.
-fn below_service(zone: &Zone, key: (&str, &str), below: &[&str], kind: RecordType) -> Node {
-    let Some(service) = zone.service(key.0, key.1) else { return Node::Missing };
-    match (service, below) {
-        (Service::ExternalName(target), []) => external(target),
+/// Finds a name at or under a Service. `labels` is the part under it.
+fn in_service<'a>(zone: &'a Zone, key: &str, labels: &str, kind: u16) -> Node<'a> {
+    let Some(service) = zone.service(key) else { return Node::Missing };
+    match (service, pop(labels)) {
+        (Service::ExternalName(alias), ("", "")) => Node::Records(std::slice::from_ref(&**alias)),
         (Service::ExternalName(_), _) => Node::Missing,
-        (Service::ClusterIp { addresses, .. }, []) if kind != RecordType::SRV => {
-            Node::of(addresses.iter().filter_map(|address| address_record(*address, kind)))
-        }
-        // A headless Service without ready endpoints is NXDOMAIN, not NODATA.
-        (Service::Headless, []) if kind != RecordType::SRV => endpoints(zone, key, None, kind),
-        (_, []) => match srv(zone, key, service, |_| true) {
-            Node::Missing => endpoints(zone, key, None, kind),
+        (_, ("", "")) if kind == kind::SRV => match targets(zone, key, service, |_| true) {
+            Node::Missing => in_service(zone, key, labels, kind::A),
             node => node,
         },
-        (_, [label]) => match label.strip_prefix('_') {
+        (Service::ClusterIp { addresses, .. }, ("", "")) => Node::Addresses(Cow::Borrowed(addresses)),
+        // A headless Service without ready endpoints is NXDOMAIN, not NODATA.
+        (Service::Headless, ("", "")) => endpoints(zone, key, None),
+        (_, ("", label)) => match label.strip_prefix('_') {
             // An empty non-terminal above the port names.
-            Some(protocol) => {
-                match srv(zone, key, service, |port| !port.name.is_empty() && port.protocol == protocol) {
-                    Node::Missing => Node::Missing,
-                    _ => Node::of(None),
-                }
-            }
-            None => endpoints(zone, key, Some(label), kind),
+            Some(protocol) => match targets(zone, key, service, |p| !p.name.is_empty() && p.protocol == protocol) {
+                Node::Missing => Node::Missing,
+                _ => EMPTY,
+            },
+            None => endpoints(zone, key, Some(label)),
         },
-        (_, [protocol, name]) => {
-            let (Some(protocol), Some(name)) = (protocol.strip_prefix('_'), name.strip_prefix('_')) else {
-                return Node::Missing;
-            };
-            match srv(zone, key, service, |port| port.name == name && port.protocol == protocol) {
-                Node::Records { .. } if kind != RecordType::SRV => Node::of(None),
-                node => node,
-            }
-        }
-        _ => Node::Missing,
+        (_, (port, protocol)) => match (port.strip_prefix('_'), protocol.strip_prefix('_')) {
+            (Some(port), Some(protocol)) => targets(zone, key, service, |p| *p.name == *port && p.protocol == protocol),
+            _ => Node::Missing,
+        },
     }
 }
 
-/// Resolves an ExternalName. An IPv4 address passes API validation but is not a valid CNAME target.
-fn external(target: &str) -> Node {
-    let target = target.trim_end_matches('.');
-    match Name::from_ascii(format!("{target}.")) {
-        Ok(name) if target.parse::<IpAddr>().is_err() => Node::Alias(name),
-        _ => Node::Missing,
-    }
-}
-
-/// Resolves the addresses of a Service's endpoints, optionally only those with `label`.
-fn endpoints(zone: &Zone, key: (&str, &str), label: Option<&str>, kind: RecordType) -> Node {
-    let all = zone.slices(key.0, key.1).flat_map(|slice| &slice.endpoints);
-    let wanted = all.filter(|endpoint| label.is_none_or(|label| endpoint.label == label));
+/// Collects the addresses of a Service's endpoints, optionally only those with `label`.
+fn endpoints<'a>(zone: &Zone, key: &str, label: Option<&str>) -> Node<'a> {
+    let dashed = label.and_then(undashed);
+    let wanted = zone.endpoints(key).filter(|endpoint| label.is_none_or(|label| endpoint.has_label(label, dashed)));
+    let mut addresses: Vec<IpAddr> = wanted.map(|endpoint| endpoint.address).collect();
     // An endpoint that moves between slices may appear in both.
-    let found: BTreeSet<IpAddr> = wanted.map(|endpoint| endpoint.address).collect();
-    if found.is_empty() {
-        return Node::Missing;
-    }
-    Node::of(found.into_iter().filter_map(|address| address_record(address, kind)))
+    addresses.sort_unstable();
+    addresses.dedup();
+    if addresses.is_empty() { Node::Missing } else { Node::Addresses(addresses.into()) }
 }
 
-/// Builds SRV records for the matching ports of the Service or, if it is headless, of its endpoints.
-fn srv(zone: &Zone, key: (&str, &str), service: &Service, matches: impl Fn(&Port) -> bool) -> Node {
-    let record = |port: &Port, target: &Name| RData::SRV(SRV::new(0, 100, port.number, target.clone()));
+/// Collects the matching ports of the Service or, if it is headless, of its endpoints.
+fn targets<'a>(zone: &Zone, key: &str, service: &Service, matches: impl Fn(&Port) -> bool) -> Node<'a> {
+    let (own, mut targets) = (format!("{key}.svc.{}", zone.domain()), Vec::new());
+    let mut add = |host: &str, address: IpAddr, ports: &[Port]| {
+        let ports = ports.iter().filter(|port| matches(port));
+        targets.extend(ports.map(|port| Target { host: host.to_owned(), port: port.number, address }));
+    };
     if let Service::ClusterIp { addresses, ports } = service {
-        let target = zone_name(zone, &[key.1, key.0, "svc"]);
-        let answers = ports.iter().filter(|port| matches(port)).map(|port| record(port, &target)).collect();
-        return Node::if_any(answers, addresses.iter().map(|address| host(target.clone(), *address)).collect());
-    }
-    let (mut answers, mut additionals, mut seen) = (Vec::new(), Vec::new(), HashSet::new());
-    for Slice { endpoints, ports } in zone.slices(key.0, key.1) {
-        for endpoint in endpoints {
-            let target = zone_name(zone, &[&endpoint.label, key.1, key.0, "svc"]);
-            // A dual-stack endpoint appears in two slices.
-            let new = ports.iter().filter(|port| matches(port) && seen.insert((&endpoint.label, port.number)));
-            answers.extend(new.map(|port| record(port, &target)));
-            additionals.push(host(target, endpoint.address));
+        addresses.iter().for_each(|address| add(&own, *address, ports));
+    } else {
+        for slice in zone.slices(key) {
+            slice.endpoints.iter().for_each(|e| add(&format!("{}.{own}", e.label()), e.address, &slice.ports));
         }
     }
-    Node::if_any(answers, additionals)
+    if targets.is_empty() { Node::Missing } else { Node::Targets(targets) }
 }
 
-fn address_record(address: IpAddr, kind: RecordType) -> Option<RData> {
-    match (address, kind) {
-        (IpAddr::V4(v4), RecordType::A | RecordType::ANY) => Some(RData::A(A(v4))),
-        (IpAddr::V6(v6), RecordType::AAAA | RecordType::ANY) => Some(RData::AAAA(AAAA(v6))),
-        _ => None,
-    }
-}
-
-fn host(name: Name, address: IpAddr) -> Record {
-    let data = match address {
-        IpAddr::V4(v4) => RData::A(A(v4)),
-        IpAddr::V6(v6) => RData::AAAA(AAAA(v6)),
-    };
-    Record::from_rdata(name, TTL_SECONDS, data)
-}
-
-/// Parses a complete in-addr.arpa or ip6.arpa name.
-fn reverse(name: &Name) -> Option<IpAddr> {
-    let net = name.parse_arpa_name().ok()?;
-    (net.prefix_len() == net.max_prefix_len()).then(|| net.addr())
-}
-
-/// Resolves a reverse query to the Service with this cluster IP, else to one name per Service that has it as an
-/// endpoint.
-fn pointer(zone: &Zone, query: &Query, address: IpAddr) -> Answer {
-    let names: Vec<Name> = match zone.service_at(address) {
-        Some((namespace, service)) => vec![zone_name(zone, &[service, namespace, "svc"])],
-        None => {
-            let found = zone.endpoints_at(address).into_iter();
-            let found = found.filter(|((namespace, service), _)| zone.service(namespace, service).is_some());
-            found.map(|((namespace, service), label)| zone_name(zone, &[label, service, namespace, "svc"])).collect()
+/// Writes a node's records of a type. Returns false if it has none.
+fn write(node: &Node<'_>, asked: u16, response: &mut Response) -> bool {
+    let is_asked = |kind: u16| asked == kind || asked == kind::ANY;
+    match node {
+        Node::Records(records) => {
+            let start = records.iter().take_while(|record| !is_asked(record.kind)).count();
+            let count = records[start..].iter().take_while(|record| is_asked(record.kind)).count();
+            response.records(Section::Answer, &records[start..start + count], u32::MAX);
+            count > 0
         }
-    };
-    if names.is_empty() {
-        return Answer::Forward;
+        Node::Addresses(addresses) => {
+            let wanted = addresses.iter().filter(|ip| is_asked(if ip.is_ipv4() { kind::A } else { kind::AAAA }));
+            let count = wanted.clone().count();
+            for address in wanted.cycle().skip(response.first_of(count)).take(count) {
+                response.address(ANSWER, TTL_SECONDS, *address);
+            }
+            count > 0
+        }
+        Node::Targets(targets) if is_asked(kind::SRV) => {
+            write_targets(targets, response);
+            true
+        }
+        Node::Pointers(hosts) if is_asked(kind::PTR) => {
+            for host in hosts {
+                response.push(ANSWER, kind::PTR, TTL_SECONDS, |out| name::put(out, host));
+            }
+            true
+        }
+        Node::Missing | Node::Targets(_) | Node::Pointers(_) => false,
     }
-    let owned = |data| Record::from_rdata(query.name().clone(), TTL_SECONDS, data);
-    if !matches!(query.query_type(), RecordType::PTR | RecordType::ANY) {
-        // The name is outside the cluster domain, so it is the owner of its own SOA.
-        return Answer::Authoritative(Sections { authorities: vec![owned(soa(zone))], ..Sections::default() });
+}
+
+/// Writes SRV records, and the addresses of their targets as additional records.
+fn write_targets(targets: &[Target], response: &mut Response) {
+    // A dual-stack endpoint appears in two slices, and an endpoint with several ports once for each.
+    let (mut ports, mut places) = (HashSet::new(), HashMap::new());
+    for Target { host, port, .. } in targets.iter().filter(|target| ports.insert((&target.host, target.port))) {
+        let written = response.push(ANSWER, kind::SRV, TTL_SECONDS, |out| {
+            out.extend([0, 100, *port].into_iter().flat_map(u16::to_be_bytes));
+            name::put(out, host);
+        });
+        let Some(data) = written else { return };
+        places.entry(host).or_insert(data + 6);
     }
-    positive(names.into_iter().map(|name| owned(RData::PTR(PTR(name)))).collect(), Vec::new())
-}
-
-fn positive(answers: Vec<Record>, additionals: Vec<Record>) -> Answer {
-    Answer::Authoritative(Sections { answers, additionals, ..Sections::default() })
-}
-
-/// Builds a negative answer with the SOA that resolvers need to cache it (RFC 2308).
-fn negative(zone: &Zone, code: ResponseCode, aliases: Vec<Record>) -> Answer {
-    let authorities = vec![Record::from_rdata(zone_name(zone, &[]), TTL_SECONDS, soa(zone))];
-    Answer::Authoritative(Sections { code, answers: aliases, authorities, additionals: Vec::new() })
-}
-
-fn soa(zone: &Zone) -> RData {
-    let (server, contact) = (zone_name(zone, &["ns", "dns"]), zone_name(zone, &["hostmaster"]));
-    RData::SOA(SOA::new(server, contact, 1, 7200, 1800, 86400, TTL_SECONDS))
-}
-
-/// Builds a name in the zone. API names are valid DNS labels; an invalid one yields the apex.
-fn zone_name(zone: &Zone, labels: &[&str]) -> Name {
-    let domain = Name::from_ascii(format!("{}.", zone.domain())).unwrap_or_else(|_| Name::root());
-    let relative = Name::from_labels(labels.iter().map(|label| label.as_bytes())).unwrap_or_default();
-    relative.append_domain(&domain).unwrap_or(domain)
+    let mut addresses = HashSet::new();
+    for Target { host, address, .. } in targets.iter().filter(|t| addresses.insert((&t.host, t.address))) {
+        if let Some(place) = places.get(host) {
+            response.address((Section::Additional, Owner::At(*place)), TTL_SECONDS, *address);
+        }
+    }
 }
 
 #[cfg(test)]

@@ -1,17 +1,28 @@
-//! Cluster DNS, which runs on every node. Resolves Service and pod names and forwards all others.
+//! Cluster DNS, which runs on every node. Resolves Service and pod names and the administrator's own records, and
+//! forwards and caches all others.
 //!
-//! Owns the cluster zone of the Kubernetes DNS specification 1.1.0. Must never be authoritative for other names or keep
-//! state that does not come from the API. Start reading at [`zone`] and [`answer`], both pure; [`server`] has the
-//! sockets and [`forward`] the upstream client.
+//! Owns the cluster zone of the Kubernetes DNS specification 1.1.0 and the ConfigMap `kube-system/cluster-dns`. Must
+//! never start a task or wait for a query that the zone or the cache can answer. Start reading at [`resolver`], which
+//! joins the pure parts ([`wire`], [`answer`], [`cache`], [`settings`]) with [`server`], [`forward`] and [`sync`].
 //!
-//! The cluster DNS address is on every node's loopback interface, so queries for cluster names never leave the node.
-//! The Service `kube-system/kube-dns` reserves that address and is labelled so that kube-proxy ignores it.
-//! Administrators who run their own DNS servers give that Service a selector.
+//! The cluster DNS addresses are on every node's loopback interface, so queries for cluster names never leave the node.
+//! The Service `kube-system/kube-dns` reserves them and is labelled so that kube-proxy ignores it. Administrators who
+//! run their own DNS servers give that Service a selector.
 
 mod answer;
+mod cache;
 mod forward;
+mod metrics;
+mod objects;
+mod quota;
+mod records;
+mod resolver;
 mod server;
-mod transport;
+mod settings;
+mod sync;
+#[cfg(test)]
+mod testing;
+mod wire;
 mod zone;
 
 use std::net::{IpAddr, SocketAddr};
@@ -19,13 +30,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Parser;
-use client::{Change, Changes, Client, Informer, InformerParams, resource};
+use client::Client;
 use daemon::{Outcome, Running, Shutdown};
-use parking_lot::RwLock;
+use tokio::task::JoinSet;
 use tracing::info;
-use zone::Zone;
 
-const DNS_PORT: u16 = 53;
+use forward::Forwarder;
+use resolver::Resolver;
+use zone::Zone;
 
 /// Serves cluster DNS to the pods on this node.
 #[derive(Debug, Parser)]
@@ -40,9 +52,18 @@ struct Config {
     /// IP addresses to serve on, one for each family. They are added to the node's loopback interface.
     #[arg(long, required = true, value_delimiter = ',')]
     cluster_ip: Vec<IpAddr>,
+    /// Port to serve on, over UDP and TCP.
+    #[arg(long, default_value_t = wire::PORT)]
+    dns_port: u16,
     /// Path to the resolver configuration that lists the upstream nameservers.
     #[arg(long, default_value = "/etc/resolv.conf")]
     resolv_conf: PathBuf,
+    /// IP address and port on which to serve /metrics.
+    #[arg(long, default_value = "127.0.0.1:9153")]
+    metrics_bind_address: SocketAddr,
+    /// Path to the copy of the last valid ConfigMap, which applies after a restart.
+    #[arg(long, default_value = "/var/lib/cluster-dns/config.json")]
+    checkpoint: PathBuf,
 }
 
 /// Runs until `shutdown`.
@@ -56,52 +77,34 @@ pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
 async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let config = Config::try_parse_from(args)?;
     let client = Client::from_kubeconfig(&config.kubeconfig)?;
-    let watched = [resource::NAMESPACES, resource::SERVICES, resource::ENDPOINTSLICES];
-    let informers = watched.map(|resource| Informer::start(client.clone(), resource, InformerParams::default()));
-    let zone = Arc::new(RwLock::new(Zone::new(&config.cluster_domain, &config.cluster_ip)));
-    tokio::spawn(sync_zone(informers.each_ref().map(Informer::subscribe), Arc::clone(&zone)));
-    let synced = move || informers.iter().all(Informer::is_synced);
-    let forwarder = forward::Forwarder::new(config.resolv_conf, config.cluster_ip.clone(), DNS_PORT);
-    let resolver = Arc::new(server::Resolver::new(zone, forwarder, synced));
-    let mut servers = tokio::task::JoinSet::new();
-    for address in config.cluster_ip {
-        add_to_loopback(address).await?;
+    let zone = Zone::new(&config.cluster_domain, &config.cluster_ip).ok_or("--cluster-domain is not a DNS name")?;
+    let addresses: Vec<_> = config.cluster_ip.iter().map(|ip| SocketAddr::new(*ip, config.dns_port)).collect();
+    let server = settings::Identity { domain: zone.domain().to_owned(), addresses: addresses.clone() };
+    let resolver = Resolver::new(zone, Forwarder::new(&config.resolv_conf, addresses.clone()));
+    let mut configurator = sync::Configurator::new(Arc::clone(&resolver), server, config.checkpoint);
+    configurator.restore();
+    tokio::spawn(configurator.follow(client.clone()));
+    tokio::spawn(sync::follow_zone(client, Arc::clone(&resolver)));
+    let observed = Arc::clone(&resolver);
+    tokio::spawn(metrics::serve(config.metrics_bind_address, move || observed.metrics()));
+    let mut servers = JoinSet::new();
+    for address in addresses {
+        add_to_loopback(address.ip()).await?;
+        servers.spawn(server::Sockets::bind(address).await?.serve(Arc::clone(&resolver)));
         info!(%address, zone = config.cluster_domain, "serving");
-        servers.spawn(server::serve(SocketAddr::new(address, DNS_PORT), Arc::clone(&resolver), shutdown.clone()));
     }
-    servers.join_next().await.ok_or("no address to serve on")??
+    tokio::select! {
+        () = shutdown.wait() => Ok(()),
+        Some(ended) = servers.join_next() => ended?,
+    }
 }
 
 /// Makes the address local. Pods reach it through their default route.
 async fn add_to_loopback(address: IpAddr) -> Outcome {
-    let handle = netlink::Handle::new()?;
-    let loopback = handle.link_by_name("lo").await?.ok_or("this network namespace has no loopback interface")?;
-    handle.add_anycast_address(loopback.index, address).await?;
-    Ok(())
-}
-
-/// Keeps the zone in sync with Namespaces, Services and EndpointSlices.
-async fn sync_zone([mut namespaces, mut services, mut slices]: [Changes; 3], zone: Arc<RwLock<Zone>>) {
-    loop {
-        tokio::select! {
-            Some(change) = namespaces.recv() => match change {
-                Change::Applied { new, .. } => zone.write().apply_namespace(&new),
-                Change::Deleted(last) => zone.write().remove_namespace(&last),
-            },
-            Some(change) = services.recv() => match change {
-                Change::Applied { new, .. } => zone.write().apply_service(&new),
-                Change::Deleted(last) => zone.write().remove_service(&last),
-            },
-            Some(change) = slices.recv() => match change {
-                Change::Applied { old, new } => {
-                    let mut zone = zone.write();
-                    // The slice may have belonged to another Service.
-                    old.iter().for_each(|old| zone.remove_slice(old));
-                    zone.apply_slice(&new);
-                }
-                Change::Deleted(last) => zone.write().remove_slice(&last),
-            },
-            else => return,
-        }
+    if !address.is_loopback() {
+        let handle = netlink::Handle::new()?;
+        let loopback = handle.link_by_name("lo").await?.ok_or("this network namespace has no loopback interface")?;
+        handle.add_anycast_address(loopback.index, address).await?;
     }
+    Ok(())
 }

@@ -1,193 +1,193 @@
-//! The UDP and TCP listeners on the cluster DNS address.
+//! The UDP and TCP sockets on one cluster DNS address.
+//!
+//! UDP has a thread of its own that blocks in the kernel. Whatever has arrived is received, answered and sent with two
+//! system calls; only a query that must wait for an upstream server becomes a task.
 
-use std::net::SocketAddr;
+use std::io::{self, IoSlice, IoSliceMut};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::os::fd::AsRawFd;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use daemon::{Outcome, Shutdown};
-use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
-use hickory_proto::rr::{Name, Record, RecordType};
-use parking_lot::RwLock;
+use daemon::Failure;
+use daemon::backoff::Backoff;
+use nix::errno::Errno;
+use nix::sys::socket::{self, ControlMessage, MsgFlags, MultiHeaders, SockaddrStorage, sockopt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::Semaphore;
-use tracing::debug;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+use tracing::warn;
 
-use crate::answer::{Answer, Sections, answer};
-use crate::forward::{Forwarded, Forwarder};
-use crate::transport::{EDNS_UDP_BYTES, PLAIN_UDP_BYTES, Transport};
-use crate::zone::Zone;
+use crate::quota::Quota;
+use crate::resolver::{Arrival, Outcome, Resolver};
+use crate::wire::{EDNS_UDP_BYTES, Transport};
 
+/// Maximum number of datagrams in one system call.
+const BATCH: usize = 32;
+const QUERY_BYTES_MAX: usize = EDNS_UDP_BYTES as usize;
+/// Room for a burst of a few thousand queries. The default holds about 250.
+const RECEIVE_BUFFER_BYTES: usize = 1 << 20;
 /// Maximum number of concurrent TCP connections. UDP clients are unaffected by it.
 const CONNECTIONS_MAX: usize = 256;
+const CONNECTIONS_MAX_OF_CLIENT: usize = 64;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Handles DNS messages in wire format.
-pub struct Resolver {
-    zone: Arc<RwLock<Zone>>,
-    forwarder: Forwarder,
-    synced: Box<dyn Fn() -> bool + Send + Sync>,
+#[derive(Debug)]
+pub struct Sockets {
+    udp: UdpSocket,
+    tcp: TcpListener,
 }
 
-impl Resolver {
-    /// Cluster names get SERVFAIL until `synced` returns true, because clients would trust a premature NXDOMAIN.
-    pub fn new(
-        zone: Arc<RwLock<Zone>>,
-        forwarder: Forwarder,
-        synced: impl Fn() -> bool + Send + Sync + 'static,
-    ) -> Self {
-        Resolver { zone, forwarder, synced: Box::new(synced) }
+impl Sockets {
+    pub async fn bind(address: SocketAddr) -> Result<Self, Failure> {
+        let udp = UdpSocket::bind(address).map_err(|e| format!("UDP {address}: {e}"))?;
+        let tcp = TcpListener::bind(address).await.map_err(|e| format!("TCP {address}: {e}"))?;
+        // Without CAP_NET_ADMIN the default stays.
+        let _ = socket::setsockopt(&udp, sockopt::RcvBufForce, &RECEIVE_BUFFER_BYTES);
+        Ok(Sockets { udp, tcp })
     }
 
-    /// Returns the encoded response, or `None` if the message is dropped.
-    async fn respond(&self, question: &[u8], transport: Transport) -> Option<Vec<u8>> {
-        let request = Message::from_vec(question).ok()?;
-        if request.metadata.message_type != MessageType::Query {
-            return None;
-        }
-        let mut response = Message::response(request.metadata.id, request.metadata.op_code);
-        response.metadata.recursion_desired = request.metadata.recursion_desired;
-        response.metadata.recursion_available = true;
-        response.add_queries(request.queries.clone());
-        if request.edns.is_some() {
-            let mut edns = Edns::new();
-            edns.set_max_payload(EDNS_UDP_BYTES);
-            response.set_edns(edns);
-        }
-        let sections = match (request.metadata.op_code, request.queries.as_slice()) {
-            (OpCode::Query, [query]) => {
-                let found = answer(&self.zone.read(), query);
-                match found {
-                    Answer::Forward => match self.forwarder.forward(question, transport).await {
-                        Forwarded::Answer(answer) => return Some(answer),
-                        Forwarded::Failed => Sections::failure(ResponseCode::ServFail),
-                        Forwarded::Busy => return None,
-                    },
-                    _ if !(self.synced)() => Sections::failure(ResponseCode::ServFail),
-                    Answer::Authoritative(sections) => {
-                        response.metadata.authoritative = true;
-                        sections
-                    }
-                    Answer::Alias { aliases, target } => self.resolve_external(aliases, target, query).await?,
-                }
-            }
-            (OpCode::Query, _) => Sections::failure(ResponseCode::FormErr),
-            _ => Sections::failure(ResponseCode::NotImp),
-        };
-        response.metadata.response_code = sections.code;
-        response.insert_answers(rotate_addresses(sections.answers, rand::random_range(0..=usize::MAX)));
-        response.insert_authorities(sections.authorities);
-        response.insert_additionals(sections.additionals);
-        let limit = match (transport, &request.edns) {
-            (Transport::Tcp, _) => u16::MAX,
-            (Transport::Udp, None) => PLAIN_UDP_BYTES,
-            (Transport::Udp, Some(edns)) => edns.max_payload().clamp(PLAIN_UDP_BYTES, EDNS_UDP_BYTES),
-        };
-        encode_truncated(response, usize::from(limit))
-    }
-
-    /// Resolves the external target of a CNAME chain, because the stub resolvers in pods do not follow CNAMEs.
-    async fn resolve_external(&self, aliases: Vec<Record>, target: Name, query: &Query) -> Option<Sections> {
-        match self.forwarder.look_up(target, query.query_type()).await {
-            Forwarded::Answer(found) => Some(Sections {
-                code: found.metadata.response_code,
-                answers: aliases.into_iter().chain(found.answers).collect(),
-                authorities: found.authorities,
-                additionals: Vec::new(),
-            }),
-            Forwarded::Failed => Some(Sections::failure(ResponseCode::ServFail)),
-            Forwarded::Busy => None,
-        }
+    /// Serves until a fatal error. The thread for UDP ends only with the process.
+    pub async fn serve(self, resolver: Arc<Resolver>) -> daemon::Outcome {
+        let (udp, shared, (report, ended)) = (Arc::new(self.udp), Arc::clone(&resolver), oneshot::channel());
+        std::thread::Builder::new().name("udp".to_owned()).spawn(move || report.send(serve_udp(&udp, &shared)))?;
+        tokio::spawn(serve_tcp(self.tcp, resolver));
+        Err(format!("UDP: {}", ended.await?).into())
     }
 }
 
-/// Rotates the address records for load balancing. Most clients use the first, and some only see the first few dozen.
-fn rotate_addresses(mut answers: Vec<Record>, random: usize) -> Vec<Record> {
-    let is_address = |record: &Record| matches!(record.record_type(), RecordType::A | RecordType::AAAA);
-    let aliases = answers.iter().take_while(|record| !is_address(record)).count();
-    let addresses = &mut answers[aliases..];
-    if !addresses.is_empty() {
-        addresses.rotate_left(random % addresses.len());
-    }
-    answers
-}
-
-/// Encodes a response in at most `limit` bytes. Additional records are dropped silently (RFC 2181). If the answers do
-/// not fit, sets TC and keeps as many as possible, since some clients never retry over TCP.
-fn encode_truncated(mut response: Message, limit: usize) -> Option<Vec<u8>> {
-    let whole = response.to_vec().ok()?;
-    if whole.len() <= limit && whole[2] & 0x02 == 0 {
-        return Some(whole);
-    }
-    response.additionals.clear();
-    let answers = std::mem::take(&mut response.answers);
-    let mut encode = |count: usize| {
-        response.answers = answers[..count].to_vec();
-        response.metadata.truncation = count < answers.len();
-        response.to_vec().ok().filter(|bytes| bytes.len() <= limit)
-    };
-    if let Some(bytes) = encode(answers.len()) {
-        return Some(bytes);
-    }
-    let (mut fits, mut too_many) = (0, answers.len());
-    while fits + 1 < too_many {
-        let middle = fits.midpoint(too_many);
-        if encode(middle).is_some() { fits = middle } else { too_many = middle }
-    }
-    encode(fits)
-}
-
-pub async fn serve(address: SocketAddr, resolver: Arc<Resolver>, shutdown: Shutdown) -> Outcome {
-    let udp = Arc::new(UdpSocket::bind(address).await.map_err(|e| format!("UDP {address}: {e}"))?);
-    let tcp = TcpListener::bind(address).await.map_err(|e| format!("TCP {address}: {e}"))?;
-    let limit = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let mut buffer = vec![0; usize::from(u16::MAX)];
+/// Returns the error that ended it.
+fn serve_udp(udp: &Arc<UdpSocket>, resolver: &Arc<Resolver>) -> Errno {
+    let mut queries = [[0; QUERY_BYTES_MAX]; BATCH];
+    let mut responses = [const { Vec::new() }; BATCH];
+    let [mut incoming, mut outgoing] = [(); 2].map(|()| MultiHeaders::<SockaddrStorage>::preallocate(BATCH, None));
+    let (mut received, mut recipients) = (Vec::with_capacity(BATCH), Vec::with_capacity(BATCH));
     loop {
-        tokio::select! {
-            () = shutdown.wait() => return Ok(()),
-            received = udp.recv_from(&mut buffer) => {
-                // Ignore ICMP errors caused by earlier responses.
-                let Ok((length, peer)) = received else { continue };
-                let (question, udp, resolver) = (buffer[..length].to_vec(), Arc::clone(&udp), Arc::clone(&resolver));
-                tokio::spawn(async move {
-                    if let Some(answer) = resolver.respond(&question, Transport::Udp).await {
-                        let _ = udp.send_to(&answer, peer).await;
-                    }
-                });
+        let mut slices = queries.each_mut().map(|query| [IoSliceMut::new(query)]);
+        match socket::recvmmsg(udp.as_raw_fd(), &mut incoming, &mut slices, MsgFlags::MSG_WAITFORONE, None) {
+            Ok(messages) => received.extend(messages.map(|message| (message.bytes, message.address))),
+            Err(Errno::EINTR | Errno::ENOMEM) => {}
+            Err(error) => return error,
+        }
+        let time = Instant::now();
+        for (query, (length, sender)) in queries.iter().zip(received.drain(..)) {
+            let Some((sender, client)) = sender.and_then(|sender| Some((sender, ip(&sender)?))) else { continue };
+            let arrival = Arrival { client, transport: Transport::Udp, time };
+            match resolver.respond(&query[..length], arrival, &mut responses[recipients.len()]) {
+                Outcome::Ready => recipients.push(Some(sender)),
+                Outcome::Waiting(waiting) => {
+                    let udp = Arc::clone(udp);
+                    resolver.runtime.spawn(async move {
+                        let response = waiting.finish().await;
+                        let _ = socket::sendto(udp.as_raw_fd(), &response, &sender, MsgFlags::MSG_DONTWAIT);
+                    });
+                }
+                Outcome::Dropped => {}
             }
-            accepted = tcp.accept() => {
-                let Ok((stream, _)) = accepted else { continue };
-                let Ok(permit) = Arc::clone(&limit).try_acquire_owned() else { continue };
+        }
+        send(udp, &mut outgoing, &responses, &recipients);
+        recipients.clear();
+    }
+}
+
+/// Sends one response to each recipient. A response that the kernel refuses is lost, like any datagram.
+fn send(
+    udp: &UdpSocket,
+    headers: &mut MultiHeaders<SockaddrStorage>,
+    responses: &[Vec<u8>; BATCH],
+    recipients: &[Option<SockaddrStorage>],
+) {
+    let slices = responses.each_ref().map(|response| [IoSlice::new(response)]);
+    let mut next = 0;
+    while next < recipients.len() {
+        let (none, flags): ([ControlMessage<'_>; 0], _) = ([], MsgFlags::MSG_DONTWAIT);
+        let sent = socket::sendmmsg(udp.as_raw_fd(), headers, &slices[next..], &recipients[next..], none, flags);
+        next += sent.map_or(0, Iterator::count).max(1);
+    }
+}
+
+fn ip(address: &SockaddrStorage) -> Option<IpAddr> {
+    let v4 = address.as_sockaddr_in().map(|v4| v4.ip().into());
+    v4.or_else(|| address.as_sockaddr_in6().map(|v6| v6.ip().into()))
+}
+
+async fn serve_tcp(listener: TcpListener, resolver: Arc<Resolver>) {
+    let (connections, mut backoff) = (Quota::new(CONNECTIONS_MAX, CONNECTIONS_MAX_OF_CLIENT), Backoff::default());
+    loop {
+        match listener.accept().await {
+            Ok((stream, peer)) => {
+                backoff.reset();
+                let Some(permit) = connections.acquire(peer.ip()) else { continue };
                 let resolver = Arc::clone(&resolver);
                 tokio::spawn(async move {
-                    if let Err(error) = serve_stream(stream, &resolver).await {
-                        debug!(%error, "DNS over TCP");
-                    }
+                    // Client disconnects are not worth logging.
+                    let _ = serve_connection(stream, peer.ip(), &resolver).await;
                     drop(permit);
                 });
             }
+            Err(error) => {
+                warn!(%error, "accept failed");
+                tokio::time::sleep(backoff.next_delay()).await;
+            }
         }
     }
 }
 
-async fn serve_stream(mut stream: TcpStream, resolver: &Resolver) -> std::io::Result<()> {
+async fn serve_connection(mut stream: TcpStream, client: IpAddr, resolver: &Arc<Resolver>) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let mut buffer = [0; QUERY_BYTES_MAX];
     loop {
-        let Ok(question) = tokio::time::timeout(IDLE_TIMEOUT, read(&mut stream)).await else { return Ok(()) };
-        let Some(answer) = resolver.respond(&question?, Transport::Tcp).await else { return Ok(()) };
-        let length = u16::try_from(answer.len()).map_err(std::io::Error::other)?;
-        let message = [&length.to_be_bytes(), answer.as_slice()].concat();
-        match tokio::time::timeout(IDLE_TIMEOUT, stream.write_all(&message)).await {
-            Ok(written) => written?,
-            Err(_) => return Ok(()),
+        let length = timeout(IDLE_TIMEOUT, stream.read_u16()).await??;
+        let query = buffer.get_mut(..usize::from(length)).ok_or(io::ErrorKind::InvalidData)?;
+        timeout(IDLE_TIMEOUT, stream.read_exact(query)).await??;
+        let (arrival, mut response) = (Arrival { client, transport: Transport::Tcp, time: Instant::now() }, Vec::new());
+        match resolver.respond(query, arrival, &mut response) {
+            Outcome::Ready => {}
+            Outcome::Waiting(waiting) => response = waiting.finish().await,
+            Outcome::Dropped => return Ok(()),
         }
+        response.splice(..0, (response.len() as u16).to_be_bytes());
+        timeout(IDLE_TIMEOUT, stream.write_all(&response)).await??;
     }
-}
-
-async fn read(stream: &mut TcpStream) -> std::io::Result<Vec<u8>> {
-    let mut question = vec![0; usize::from(stream.read_u16().await?)];
-    stream.read_exact(&mut question).await?;
-    Ok(question)
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use hickory_proto::op::Message;
+    use hickory_proto::rr::RecordType;
+
+    use super::*;
+    use crate::testing::{self, query};
+
+    #[tokio::test]
+    async fn both_families_are_served_in_batches_and_over_tcp() {
+        for address in ["127.0.0.1:0", "[::1]:0"] {
+            let sockets = Sockets::bind(address.parse().unwrap()).await.unwrap();
+            let (udp, tcp) = (sockets.udp.local_addr().unwrap(), sockets.tcp.local_addr().unwrap());
+            let client = tokio::net::UdpSocket::bind(address).await.unwrap();
+            // They wait in the socket, so that they arrive as several batches. Outside names take the way of a task.
+            for id in 0..80 {
+                let mut query = query(["ns.dns.cluster.local.", "example.org."][id % 2], RecordType::A);
+                query.metadata.id = id as u16;
+                client.send_to(b"short", udp).await.unwrap();
+                client.send_to(&query.to_vec().unwrap(), udp).await.unwrap();
+            }
+            tokio::spawn(sockets.serve(testing::resolver(testing::zone(), &[])));
+            let (mut answers, mut buffer) = ([None; 80], [0; 512]);
+            while answers.contains(&None) {
+                let length = timeout(IDLE_TIMEOUT, client.recv(&mut buffer)).await.unwrap().unwrap();
+                let response = Message::from_vec(&buffer[..length]).unwrap();
+                answers[usize::from(response.metadata.id)] = Some(response.answers.len());
+            }
+            assert_eq!(answers.to_vec(), [Some(1), Some(0)].repeat(40));
+
+            let mut stream = TcpStream::connect(tcp).await.unwrap();
+            let query = testing::framed(&query("ns.dns.cluster.local.", RecordType::AAAA));
+            stream.write_all(&query.repeat(2)).await.unwrap();
+            for _ in 0..2 {
+                assert_eq!(testing::read_framed(&mut stream).await.unwrap().answers.len(), 1);
+            }
+        }
+    }
+}

@@ -1,79 +1,118 @@
-//! The zone data, indexed from Namespaces, Services and EndpointSlices. Pure.
+//! The cluster's zone, indexed from Namespaces, Services and EndpointSlices. Pure.
+//!
+//! An object's key is `NAME.NAMESPACE`, so that a part of a query's name finds a Service without a copy.
 
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use serde_json::Value;
+use client::follow::Delta;
+
+use crate::objects::{self, Object, ServiceSpec};
+use crate::records::{self, Records, TTL_SECONDS};
+use crate::wire::{Record, kind, name};
+
+/// A change of one of the three collections.
+#[derive(Debug)]
+pub enum Update {
+    Namespace(Delta<Object>),
+    Service(Delta<Object>),
+    Slice(Delta<Object>),
+}
 
 #[derive(Debug)]
 pub struct Zone {
-    /// Lower-case labels of the zone, without the root.
     domain: String,
-    /// The addresses of the zone's name server.
-    servers: Vec<IpAddr>,
-    namespaces: HashSet<String>,
-    services: HashMap<Key, Service>,
-    /// Keyed by Service, then by slice name.
-    slices: HashMap<Key, BTreeMap<String, Slice>>,
+    /// The names that do not depend on objects.
+    pub fixed: Records,
+    /// The zone's SOA, without an owner.
+    pub soa: Record,
+    /// Tells for each collection whether it has been listed.
+    listed: [bool; 3],
+    namespaces: HashSet<Box<str>>,
+    services: HashMap<Arc<str>, Service>,
+    /// The slices of each Service, which need not exist.
+    slices: HashMap<Arc<str>, Vec<Slice>>,
+    /// The Service of each slice.
+    owners: HashMap<Arc<str>, Arc<str>>,
     /// Services by their cluster IPs.
-    by_cluster_ip: HashMap<IpAddr, Key>,
-    /// Slices by the addresses of their endpoints.
-    by_endpoint: HashMap<IpAddr, Vec<Arc<SliceId>>>,
+    by_cluster_ip: HashMap<IpAddr, Arc<str>>,
+    /// The Services of each endpoint address, once for each time that a slice lists it.
+    by_endpoint: HashMap<IpAddr, Vec<Arc<str>>>,
 }
 
-/// The namespace and name of an object.
-pub type Key = (String, String);
-
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub enum Service {
-    ClusterIp { addresses: Vec<IpAddr>, ports: Vec<Port> },
+    ClusterIp { addresses: Box<[IpAddr]>, ports: Box<[Port]> },
     Headless,
-    ExternalName(String),
+    ExternalName(Box<Record>),
 }
 
 /// A port; its name may be empty.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub struct Port {
-    pub name: String,
+    pub name: Box<str>,
     /// Lower case, as in SRV names.
-    pub protocol: String,
+    pub protocol: &'static str,
     pub number: u16,
 }
 
 /// The ready endpoints and the ports of an EndpointSlice.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub struct Slice {
-    pub endpoints: Vec<Endpoint>,
-    pub ports: Vec<Port>,
+    key: Arc<str>,
+    pub endpoints: Box<[Endpoint]>,
+    pub ports: Box<[Port]>,
 }
 
 /// One address of an endpoint.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub struct Endpoint {
-    /// The endpoint's hostname, else its address with dashes.
-    pub label: String,
+    hostname: Option<Box<str>>,
     pub address: IpAddr,
 }
 
-#[derive(Debug, PartialEq, Eq)]
-struct SliceId {
-    service: Key,
-    name: String,
+impl Endpoint {
+    /// Returns the hostname, else the address with dashes.
+    pub fn label(&self) -> String {
+        self.hostname.as_deref().map_or_else(|| self.address.to_string().replace(['.', ':'], "-"), str::to_owned)
+    }
+
+    /// Compares with a label, and with the address that [`undashed`] reads in it.
+    pub fn has_label(&self, label: &str, address: Option<IpAddr>) -> bool {
+        self.hostname.as_deref().map_or(address == Some(self.address), |hostname| hostname == label)
+    }
+}
+
+/// Parses an address with dashes, such as `10-1-2-3` or `fd00--1`.
+pub fn undashed(label: &str) -> Option<IpAddr> {
+    label.replace('-', ".").parse().or_else(|_| label.replace('-', ":").parse()).ok()
 }
 
 impl Zone {
-    pub fn new(domain: &str, servers: &[IpAddr]) -> Self {
-        Zone {
-            domain: domain.trim_matches('.').to_lowercase(),
-            servers: servers.to_vec(),
+    /// Creates the zone of a server with these addresses. `None` if the domain is invalid.
+    pub fn new(domain: &str, addresses: &[IpAddr]) -> Option<Self> {
+        let domain = domain.trim_matches('.').to_lowercase();
+        let server = format!("ns.dns.{domain}");
+        let (mut fixed, soa) = (Records::default(), records::soa(&domain));
+        fixed.add_zone(&domain, soa.clone());
+        fixed.add(&domain, Record::new(kind::NS, TTL_SECONDS, name::encode(&server)?));
+        fixed.add(&format!("dns-version.{domain}"), Record::new(kind::TXT, TTL_SECONDS, *b"\x051.1.0"));
+        for address in addresses {
+            fixed.add(&server, Record::address(*address, TTL_SECONDS));
+        }
+        Some(Zone {
+            domain,
+            fixed,
+            soa,
+            listed: [false; 3],
             namespaces: HashSet::new(),
             services: HashMap::new(),
             slices: HashMap::new(),
+            owners: HashMap::new(),
             by_cluster_ip: HashMap::new(),
             by_endpoint: HashMap::new(),
-        }
+        })
     }
 
     /// The zone's name without the final dot.
@@ -81,194 +120,188 @@ impl Zone {
         &self.domain
     }
 
-    pub fn servers(&self) -> &[IpAddr] {
-        &self.servers
+    pub fn is_synced(&self) -> bool {
+        self.listed == [true; 3]
     }
 
-    pub fn apply_namespace(&mut self, object: &Value) {
-        self.namespaces.insert(text(&object["metadata"]["name"]).to_owned());
+    pub fn update(&mut self, update: Update) {
+        match update {
+            Update::Namespace(Delta::Applied(object)) => drop(self.namespaces.insert(object.metadata.name)),
+            Update::Namespace(Delta::Deleted(id)) => drop(self.namespaces.remove(&id.name)),
+            Update::Namespace(Delta::Synced) => self.listed[0] = true,
+            Update::Service(Delta::Applied(object)) => self.apply_service(object),
+            Update::Service(Delta::Deleted(id)) => self.remove_service(&key(&id.name, &id.namespace)),
+            Update::Service(Delta::Synced) => self.listed[1] = true,
+            Update::Slice(Delta::Applied(object)) => self.apply_slice(object),
+            Update::Slice(Delta::Deleted(id)) => drop(self.remove_slice(&key(&id.name, &id.namespace))),
+            Update::Slice(Delta::Synced) => self.listed[2] = true,
+        }
     }
 
-    pub fn remove_namespace(&mut self, object: &Value) {
-        self.namespaces.remove(text(&object["metadata"]["name"]));
-    }
-
-    pub fn apply_service(&mut self, object: &Value) {
-        self.remove_service(object);
-        let Some(service) = service(&object["spec"]) else { return };
-        let key = key(object);
+    fn apply_service(&mut self, Object { metadata, spec, .. }: Object) {
+        let key = key(&metadata.name, &metadata.namespace);
+        self.remove_service(&key);
+        let Some(service) = service(spec) else { return };
         if let Service::ClusterIp { addresses, .. } = &service {
-            self.by_cluster_ip.extend(addresses.iter().map(|address| (*address, key.clone())));
+            self.by_cluster_ip.extend(addresses.iter().map(|address| (*address, Arc::clone(&key))));
         }
         self.services.insert(key, service);
     }
 
-    pub fn remove_service(&mut self, object: &Value) {
-        let key = key(object);
-        let Some(Service::ClusterIp { addresses, .. }) = self.services.remove(&key) else { return };
+    fn remove_service(&mut self, key: &Arc<str>) {
+        let Some(Service::ClusterIp { addresses, .. }) = self.services.remove(key) else { return };
         for address in addresses {
             // The address may have been reallocated to another Service.
-            if self.by_cluster_ip.get(&address) == Some(&key) {
+            if self.by_cluster_ip.get(&address) == Some(key) {
                 self.by_cluster_ip.remove(&address);
             }
         }
     }
 
-    pub fn apply_slice(&mut self, object: &Value) {
-        self.remove_slice(object);
-        let Some(id) = slice_id(object) else { return };
-        let (id, slice) = (Arc::new(id), slice(object));
+    fn apply_slice(&mut self, Object { metadata, endpoints, ports, .. }: Object) {
+        let own = key(&metadata.name, &metadata.namespace);
+        self.remove_slice(&own);
+        let Some(service) = metadata.labels.service else { return };
+        let service = key(&service, &metadata.namespace);
+        let slice = Slice { key: Arc::clone(&own), endpoints: ready(endpoints), ports: valid_ports(ports) };
+        // Most lists have one entry, where a vector would make room for four.
         for endpoint in &slice.endpoints {
-            self.by_endpoint.entry(endpoint.address).or_default().push(Arc::clone(&id));
+            let services = self.by_endpoint.entry(endpoint.address).or_insert_with(|| Vec::with_capacity(1));
+            services.push(Arc::clone(&service));
         }
-        self.slices.entry(id.service.clone()).or_default().insert(id.name.clone(), slice);
+        self.slices.entry(Arc::clone(&service)).or_insert_with(|| Vec::with_capacity(1)).push(slice);
+        self.owners.insert(own, service);
     }
 
-    pub fn remove_slice(&mut self, object: &Value) {
-        let Some(id) = slice_id(object) else { return };
-        let Entry::Occupied(mut slices) = self.slices.entry(id.service.clone()) else { return };
-        let removed = slices.get_mut().remove(&id.name);
-        if slices.get().is_empty() {
-            slices.remove();
+    fn remove_slice(&mut self, key: &Arc<str>) -> Option<()> {
+        let service = self.owners.remove(key)?;
+        let slices = self.slices.get_mut(&service)?;
+        let slice = slices.remove(slices.iter().position(|slice| slice.key == *key)?);
+        if slices.is_empty() {
+            self.slices.remove(&service);
         }
-        for endpoint in removed.into_iter().flat_map(|slice| slice.endpoints) {
-            if let Entry::Occupied(mut ids) = self.by_endpoint.entry(endpoint.address) {
-                ids.get_mut().retain(|other| **other != id);
-                if ids.get().is_empty() {
-                    ids.remove();
-                }
+        for endpoint in slice.endpoints {
+            let services = self.by_endpoint.get_mut(&endpoint.address)?;
+            services.swap_remove(services.iter().position(|other| *other == service)?);
+            if services.is_empty() {
+                self.by_endpoint.remove(&endpoint.address);
             }
         }
+        Some(())
     }
 
     pub fn has_namespace(&self, namespace: &str) -> bool {
         self.namespaces.contains(namespace)
     }
 
-    pub fn service(&self, namespace: &str, name: &str) -> Option<&Service> {
-        self.services.get(&(namespace.to_owned(), name.to_owned()))
+    pub fn service(&self, key: &str) -> Option<&Service> {
+        self.services.get(key)
     }
 
-    pub fn slices(&self, namespace: &str, service: &str) -> impl Iterator<Item = &Slice> {
-        self.slices.get(&(namespace.to_owned(), service.to_owned())).into_iter().flat_map(BTreeMap::values)
+    pub fn slices(&self, service: &str) -> &[Slice] {
+        self.slices.get(service).map_or(&[], Vec::as_slice)
     }
 
-    pub fn service_at(&self, address: IpAddr) -> Option<&Key> {
-        self.by_cluster_ip.get(&address)
+    pub fn endpoints(&self, service: &str) -> impl Iterator<Item = &Endpoint> {
+        self.slices(service).iter().flat_map(|slice| &slice.endpoints)
     }
 
-    /// The labels of endpoints with this address, each with its Service. Sorted, without duplicates.
-    pub fn endpoints_at(&self, address: IpAddr) -> Vec<(&Key, &str)> {
-        let ids = self.by_endpoint.get(&address).into_iter().flatten();
-        let mut found: Vec<(&Key, &str)> = ids
-            .filter_map(|id| Some((&id.service, self.slices.get(&id.service)?.get(&id.name)?)))
-            .flat_map(|(service, slice)| slice.endpoints.iter().map(move |endpoint| (service, endpoint)))
-            .filter(|(_, endpoint)| endpoint.address == address)
-            .map(|(service, endpoint)| (service, endpoint.label.as_str()))
-            .collect();
-        found.sort_unstable();
-        found.dedup();
-        found
+    /// Returns the name of the Service with this cluster IP, else one name for each Service that has it as an endpoint.
+    pub fn names_of(&self, address: IpAddr) -> Vec<String> {
+        if let Some(service) = self.by_cluster_ip.get(&address) {
+            return vec![format!("{service}.svc.{}", self.domain)];
+        }
+        let mut names = Vec::new();
+        for service in self.by_endpoint.get(&address).into_iter().flatten() {
+            let found = self.endpoints(service).filter(|e| e.address == address && self.service(service).is_some());
+            names.extend(found.map(|endpoint| format!("{}.{service}.svc.{}", endpoint.label(), self.domain)));
+        }
+        names.sort_unstable();
+        names.dedup();
+        names
     }
 }
 
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
+fn key(name: &str, namespace: &str) -> Arc<str> {
+    format!("{name}.{namespace}").into()
 }
 
-fn key(object: &Value) -> Key {
-    (text(&object["metadata"]["namespace"]).to_owned(), text(&object["metadata"]["name"]).to_owned())
-}
-
-fn slice_id(object: &Value) -> Option<SliceId> {
-    let service = object["metadata"]["labels"]["kubernetes.io/service-name"].as_str()?;
-    let (namespace, name) = key(object);
-    Some(SliceId { service: (namespace, service.to_owned()), name })
-}
-
-fn service(spec: &Value) -> Option<Service> {
-    if spec["type"] == "ExternalName" {
-        return Some(Service::ExternalName(text(&spec["externalName"]).to_owned()));
+fn service(spec: ServiceSpec) -> Option<Service> {
+    if &*spec.kind == "ExternalName" {
+        // An IPv4 address passes API validation but is not a valid CNAME target.
+        let target = Some(spec.external_name.trim_end_matches('.')).filter(|name| name.parse::<IpAddr>().is_err());
+        return Some(Service::ExternalName(Record::new(kind::CNAME, TTL_SECONDS, name::encode(target?)?).into()));
     }
-    if spec["clusterIP"] == "None" {
+    if &*spec.cluster_ip == "None" {
         return Some(Service::Headless);
     }
-    let listed = spec["clusterIPs"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    let mut addresses: Vec<IpAddr> =
-        listed.chain(spec["clusterIP"].as_str()).filter_map(|ip| ip.parse().ok()).collect();
+    let listed = spec.cluster_ips.iter().chain([&spec.cluster_ip]);
+    let mut addresses: Vec<IpAddr> = listed.filter_map(|ip| ip.parse().ok()).collect();
     addresses.sort_unstable();
     addresses.dedup();
     // If no cluster IP is allocated yet, a later event brings it.
-    (!addresses.is_empty()).then(|| Service::ClusterIp { addresses, ports: ports(&spec["ports"]) })
+    (!addresses.is_empty()).then(|| Service::ClusterIp { addresses: addresses.into(), ports: valid_ports(spec.ports) })
 }
 
-fn ports(list: &Value) -> Vec<Port> {
-    let ports = list.as_array().into_iter().flatten();
-    ports
-        .filter_map(|port| {
-            Some(Port {
-                name: text(&port["name"]).to_owned(),
-                protocol: port["protocol"].as_str().unwrap_or("TCP").to_lowercase(),
-                number: port["port"].as_u64()?.try_into().ok()?,
-            })
-        })
-        .collect()
+fn valid_ports(ports: Vec<objects::Port>) -> Box<[Port]> {
+    let valid = |port: objects::Port| {
+        let protocol = port.protocol.as_deref().unwrap_or("TCP");
+        let protocol = ["tcp", "udp", "sctp"].into_iter().find(|known| known.eq_ignore_ascii_case(protocol))?;
+        Some(Port { name: port.name, protocol, number: port.port?.try_into().ok()? })
+    };
+    ports.into_iter().filter_map(valid).collect()
 }
 
-fn slice(object: &Value) -> Slice {
-    let mut endpoints = Vec::new();
-    for endpoint in object["endpoints"].as_array().into_iter().flatten() {
-        // Those of Services with publishNotReadyAddresses are marked ready by the EndpointSlice controller.
-        if endpoint["conditions"]["ready"] == false {
-            continue;
-        }
-        for address in endpoint["addresses"].as_array().into_iter().flatten().filter_map(Value::as_str) {
-            let Ok(parsed) = address.parse() else { continue };
-            let dashed = || address.replace(['.', ':'], "-");
-            let hostname = endpoint["hostname"].as_str().filter(|name| !name.is_empty());
-            endpoints.push(Endpoint { label: hostname.map_or_else(dashed, str::to_owned), address: parsed });
-        }
+fn ready(endpoints: Vec<objects::Endpoint>) -> Box<[Endpoint]> {
+    let mut ready = Vec::new();
+    // Those of Services with publishNotReadyAddresses are marked ready by the EndpointSlice controller.
+    for endpoint in endpoints.into_iter().filter(|endpoint| endpoint.conditions.ready != Some(false)) {
+        let hostname = Some(endpoint.hostname).filter(|name| !name.is_empty());
+        let addresses = endpoint.addresses.iter().filter_map(|address| address.parse().ok());
+        ready.extend(addresses.map(|address| Endpoint { hostname: hostname.clone(), address }));
     }
-    Slice { endpoints, ports: ports(&object["ports"]) }
+    ready.into()
 }
 
 #[cfg(test)]
 mod tests {
+    use client::follow::Identity;
     use serde_json::json;
 
     use super::*;
+    use crate::testing::{self, service, slice};
 
-    fn slice(service: &str, addresses: &[&str]) -> Value {
-        json!({"metadata": {"namespace": "n", "name": "s", "labels": {"kubernetes.io/service-name": service}},
-               "endpoints": [{"addresses": addresses}]})
+    fn deleted(name: &str) -> Delta<Object> {
+        Delta::Deleted(Identity { namespace: "n".into(), name: name.into(), ..Identity::default() })
     }
 
     #[test]
     fn records_track_endpoint_slices() {
-        let mut zone = Zone::new("cluster.local", &[IpAddr::from([10, 96, 0, 10])]);
-        let at = |zone: &Zone, last: u8| {
-            let found = zone.endpoints_at(IpAddr::from([10, 244, 0, last]));
-            found.iter().map(|((_, service), label)| format!("{label}.{service}")).collect::<Vec<_>>()
-        };
-        zone.apply_slice(&slice("web", &["10.244.0.2", "10.244.0.3"]));
-        assert_eq!(at(&zone, 2), ["10-244-0-2.web"]);
-        zone.apply_slice(&slice("web", &["10.244.0.3"]));
-        assert_eq!((at(&zone, 2).len(), at(&zone, 3).len()), (0, 1));
-        zone.remove_slice(&slice("web", &[]));
-        assert!(at(&zone, 3).is_empty() && zone.by_endpoint.is_empty() && zone.slices.is_empty());
+        let mut zone = testing::zone();
+        let at = |zone: &Zone, last: u8| zone.names_of(IpAddr::from([10, 244, 0, last])).join(" ");
+        for name in ["web", "db"] {
+            zone.update(service(name, json!({"clusterIP": "None"})));
+        }
+        zone.update(slice("s", "web", json!([]), json!([{"addresses": ["10.244.0.2", "10.244.0.3"]}])));
+        zone.update(slice("t", "web", json!([]), json!([{"addresses": ["10.244.0.3"]}])));
+        assert_eq!(at(&zone, 3), "10-244-0-3.web.n.svc.cluster.local");
+        zone.update(slice("s", "db", json!([]), json!([{"addresses": ["10.244.0.2"]}])));
+        assert_eq!(at(&zone, 2), "10-244-0-2.db.n.svc.cluster.local");
+        assert_eq!(at(&zone, 3), "10-244-0-3.web.n.svc.cluster.local");
+        zone.update(Update::Slice(deleted("s")));
+        zone.update(Update::Slice(deleted("t")));
+        assert!(zone.by_endpoint.is_empty() && zone.slices.is_empty() && zone.owners.is_empty());
     }
 
     #[test]
     fn reused_ip_resolves_to_current_service() {
-        let mut zone = Zone::new("cluster.local", &[IpAddr::from([10, 96, 0, 10])]);
-        let address = IpAddr::from([10, 96, 0, 9]);
-        let service = |name: &str| json!({"metadata": {"namespace": "n", "name": name}, "spec": {"clusterIP": address.to_string()}});
-        zone.apply_service(&service("old"));
+        let (mut zone, address) = (testing::zone(), IpAddr::from([10, 96, 0, 9]));
         // Events of two Services may come in any order.
-        zone.apply_service(&service("new"));
-        zone.remove_service(&service("old"));
-        assert_eq!(zone.service_at(address).map(|(_, name)| name.as_str()), Some("new"));
-        zone.remove_service(&service("new"));
-        assert_eq!(zone.service_at(address), None);
+        zone.update(service("old", json!({"clusterIP": address})));
+        zone.update(service("new", json!({"clusterIP": address})));
+        zone.update(Update::Service(deleted("old")));
+        assert_eq!(zone.names_of(address), ["new.n.svc.cluster.local"]);
+        zone.update(Update::Service(deleted("new")));
+        assert!(zone.names_of(address).is_empty());
     }
 }

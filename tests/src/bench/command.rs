@@ -10,7 +10,7 @@ use client::Client;
 use super::shapes::{SHAPES, Shape};
 use super::sizes::Sizes;
 use super::stack::Stack;
-use super::{api, boot, controllers, decisions, endurance, hollow, pods, scheduling};
+use super::{api, boot, controllers, decisions, dns, endurance, hollow, pods, scheduling};
 
 #[derive(Subcommand)]
 pub enum Bench {
@@ -70,6 +70,8 @@ pub enum Bench {
         #[arg(long, value_delimiter = ',', default_value = "10,100")]
         counts: Vec<usize>,
     },
+    /// Measure cluster DNS beside CoreDNS.
+    Dns(dns::Options),
     /// Measure scaling Deployments up and down on hollow nodes.
     Controllers {
         /// Number of hollow nodes.
@@ -147,6 +149,7 @@ pub fn run(bench: Bench) -> Result<()> {
         Bench::Pods { kubeconfig, sequential, parallel, counts } => {
             runtime.block_on(pods::run(&kubeconfig, sequential, parallel, &counts))
         }
+        Bench::Dns(options) => dns::run(&runtime, &options),
         Bench::Controllers { nodes, pods, deployments } => {
             runtime.block_on(controllers::run(&Stack::corten()?, nodes, pods, deployments))
         }

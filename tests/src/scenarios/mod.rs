@@ -15,6 +15,7 @@ mod control_plane_faults;
 mod controllers;
 mod dashboard;
 mod devices;
+mod dns;
 mod documents;
 mod encryption;
 mod flash;
@@ -110,6 +111,7 @@ pub const SCENARIOS: &[Scenario] = &[
     everywhere("kubelet", kubelet::run),
     everywhere("resize", resize::run),
     everywhere("pod_environment", pod_environment::run),
+    namespace_only("dns", "its upstream servers listen on the bridge of the namespaces", dns::run),
     everywhere("pod_failures", pod_failures::run),
     everywhere("controllers", controllers::run),
     everywhere("streams", streams::run),

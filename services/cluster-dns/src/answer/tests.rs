@@ -1,18 +1,20 @@
+use hickory_proto::op::{Message, ResponseCode};
+use hickory_proto::rr::Name;
+use hickory_proto::rr::RecordType::{self, A, AAAA, CNAME, MX, NS, PTR, SOA, SRV, TXT};
 use serde_json::{Value, json};
 
 use super::*;
-use RecordType::{A, AAAA, CNAME, NS, PTR, SRV, TXT};
+use crate::testing::{self, query, render, service, slice};
+use crate::wire::Transport;
 
 fn zone() -> Zone {
-    let mut zone = Zone::new("cluster.local", &[IpAddr::from([10, 96, 0, 10])]);
-    for namespace in ["n", "bare"] {
-        zone.apply_namespace(&json!({"metadata": {"name": namespace}}));
-    }
+    let mut zone = testing::zone();
     let ports = json!([{"name": "http", "port": 80, "protocol": "TCP"}]);
     for (name, spec) in [
         ("web", json!({"clusterIP": "10.96.0.9", "ports": ports})),
         ("dual", json!({"clusterIPs": ["10.96.0.8", "fd00:96::8"], "ports": [{"port": 53, "protocol": "UDP"}]})),
         ("db", json!({"clusterIP": "None", "ports": ports})),
+        ("unnamed", json!({"clusterIP": "None", "ports": ports})),
         ("portless", json!({"clusterIP": "None"})),
         ("empty", json!({"clusterIP": "None"})),
         ("to-web", alias("web.n.svc.cluster.local")),
@@ -25,21 +27,19 @@ fn zone() -> Zone {
         ("pool", alias("loop.n.svc.cluster.local")),
         ("number", alias("192.0.2.1")),
     ] {
-        zone.apply_service(&json!({"metadata": {"namespace": "n", "name": name}, "spec": spec}));
+        zone.update(service(name, spec));
     }
-    let slice = |name: &str, service: &str, ports: Value, endpoints: Value| {
-        json!({"metadata": {"namespace": "n", "name": name, "labels": {"kubernetes.io/service-name": service}},
-               "ports": ports, "endpoints": endpoints})
-    };
     let (http, first) = (json!([{"name": "http", "port": 8080}]), json!({"addresses": ["10.244.0.2"]}));
     let mut named = first.clone();
     named["hostname"] = "db-0".into();
     let unready = json!({"addresses": ["10.244.0.3"], "conditions": {"ready": false}});
-    zone.apply_slice(&slice("db-4", "db", http.clone(), json!([named, unready])));
-    zone.apply_slice(&slice("db-6", "db", http.clone(), json!([{"addresses": ["fd00:244::2"], "hostname": "db-0"}])));
-    zone.apply_slice(&slice("web-1", "web", http, json!([first, {"addresses": ["fd00:244::3"]}])));
-    zone.apply_slice(&slice("portless-1", "portless", json!([]), json!([first])));
-    zone.apply_slice(&slice("orphan-1", "orphan", json!([]), json!([{"addresses": ["10.244.0.9"]}])));
+    zone.update(slice("db-4", "db", http.clone(), json!([named, unready])));
+    zone.update(slice("db-6", "db", http.clone(), json!([{"addresses": ["fd00:244::2"], "hostname": "db-0"}])));
+    zone.update(slice("unnamed-1", "unnamed", http.clone(), json!([{"addresses": ["10.244.0.4"]}])));
+    zone.update(slice("web-1", "web", http, json!([first, {"addresses": ["fd00:244::3"]}])));
+    zone.update(slice("portless-1", "portless", json!([]), json!([first])));
+    zone.update(slice("empty-1", "empty", json!([]), json!([unready])));
+    zone.update(slice("orphan-1", "orphan", json!([]), json!([{"addresses": ["10.244.0.9"]}])));
     zone
 }
 
@@ -47,26 +47,31 @@ fn alias(target: &str) -> Value {
     json!({"type": "ExternalName", "externalName": target})
 }
 
-/// The response code and the answers, in the form of a zone file without the class.
-fn ask(zone: &Zone, name: &str, kind: RecordType) -> String {
-    let render = |records: &[Record]| {
-        let one = |r: &Record| format!("{} {} {} {}", r.name, r.ttl, r.record_type(), r.data);
-        records.iter().map(one).collect::<Vec<_>>().join(", ")
+/// Returns the response, and the name that is left to upstream servers.
+fn respond(zone: &Zone, own: &Records, name: &str, kind: RecordType) -> (Message, Option<String>) {
+    let query = query(name, kind).to_vec().unwrap();
+    let (request, _) = Request::parse(&query).unwrap();
+    let mut response = Response::new(&request, Transport::Tcp, Vec::new(), 0);
+    let (code, outside) = match answer(zone, own, &request, &mut response) {
+        Answer::Complete(code) => (code, None),
+        Answer::Forward(name) => (Code::NoError, Some(name::text(name, &mut [0; 255]).to_owned())),
     };
-    match answer(zone, &Query::query(Name::from_ascii(name).unwrap(), kind)) {
-        Answer::Forward => "somebody else's".to_owned(),
-        Answer::Alias { aliases, target } => format!("{} and what is said of {target}", render(&aliases)),
-        Answer::Authoritative(sections) => {
-            let negative = !sections.answers.iter().any(|record| record.record_type() == kind);
-            assert_eq!(negative, !sections.authorities.is_empty(), "{name} {kind}: a negative answer needs its SOA");
-            let answers = render(&sections.answers);
-            match (sections.code, answers.is_empty()) {
-                (ResponseCode::NoError, true) => "no data".to_owned(),
-                (ResponseCode::NoError, false) => answers,
-                (ResponseCode::NXDomain, true) => "no name".to_owned(),
-                (code, _) => format!("{answers}, {code:?}"),
-            }
-        }
+    (Message::from_vec(&response.finish(code)).unwrap(), outside)
+}
+
+/// The response code and the answers, in the form of a zone file without the class.
+fn ask(zone: &Zone, own: &Records, name: &str, kind: RecordType) -> String {
+    let (response, outside) = respond(zone, own, name, kind);
+    let answers = render(&response.answers);
+    let negative = outside.is_none() && !response.answers.iter().any(|record| record.record_type() == kind);
+    assert_eq!(negative, !response.authorities.is_empty(), "{name} {kind}: a negative answer needs its SOA");
+    match (outside, response.metadata.response_code, answers.is_empty()) {
+        (Some(_), _, true) => "somebody else's".to_owned(),
+        (Some(target), _, false) => format!("{answers} and what is said of {target}."),
+        (None, ResponseCode::NoError, true) => "no data".to_owned(),
+        (None, ResponseCode::NoError, false) => answers,
+        (None, ResponseCode::NXDomain, true) => "no name".to_owned(),
+        (None, code, _) => format!("{answers}, {code:?}"),
     }
 }
 
@@ -95,6 +100,12 @@ const NAMES: &[(&str, RecordType, &str)] = &[
         SRV,
         "_http._tcp.db.n.svc.cluster.local. 5 SRV 0 100 8080 db-0.db.n.svc.cluster.local.",
     ),
+    ("fd00-244--3.web.n.svc.cluster.local.", AAAA, "fd00-244--3.web.n.svc.cluster.local. 5 AAAA fd00:244::3"),
+    (
+        "_http._tcp.unnamed.n.svc.cluster.local.",
+        SRV,
+        "_http._tcp.unnamed.n.svc.cluster.local. 5 SRV 0 100 8080 10-244-0-4.unnamed.n.svc.cluster.local.",
+    ),
     ("empty.n.svc.cluster.local.", A, "no name"),
     ("portless.n.svc.cluster.local.", SRV, "no data"),
     // Empty non-terminals. With musl, a namespace thus shadows hosts in later search domains, as it does with CoreDNS.
@@ -114,10 +125,13 @@ const NAMES: &[(&str, RecordType, &str)] = &[
     ("10-244-0-7.n.pod.cluster.local.", A, "10-244-0-7.n.pod.cluster.local. 5 A 10.244.0.7"),
     ("fd00--7.bare.pod.cluster.local.", AAAA, "fd00--7.bare.pod.cluster.local. 5 AAAA fd00::7"),
     ("10-244-0-7.other.pod.cluster.local.", A, "no name"),
+    ("10.244.0.7.n.pod.cluster.local.", A, "no name"),
     ("web.n.pod.cluster.local.", A, "no name"),
     // The server itself.
     ("cluster.local.", NS, "cluster.local. 5 NS ns.dns.cluster.local."),
     ("ns.dns.cluster.local.", A, "ns.dns.cluster.local. 5 A 10.96.0.10"),
+    ("ns.dns.cluster.local.", AAAA, "ns.dns.cluster.local. 5 AAAA fd00:96::a"),
+    ("dns.cluster.local.", A, "no data"),
     ("dns-version.cluster.local.", TXT, "dns-version.cluster.local. 5 TXT 1.1.0"),
     // Addresses: a Service's own, else one name for each Service that the endpoint is in.
     ("9.0.96.10.in-addr.arpa.", PTR, "9.0.96.10.in-addr.arpa. 5 PTR web.n.svc.cluster.local."),
@@ -125,8 +139,8 @@ const NAMES: &[(&str, RecordType, &str)] = &[
     (
         "2.0.244.10.in-addr.arpa.",
         PTR,
-        "2.0.244.10.in-addr.arpa. 5 PTR db-0.db.n.svc.cluster.local., 2.0.244.10.in-addr.arpa. 5 PTR \
-         10-244-0-2.portless.n.svc.cluster.local., 2.0.244.10.in-addr.arpa. 5 PTR 10-244-0-2.web.n.svc.cluster.local.",
+        "2.0.244.10.in-addr.arpa. 5 PTR 10-244-0-2.portless.n.svc.cluster.local., 2.0.244.10.in-addr.arpa. 5 PTR \
+         10-244-0-2.web.n.svc.cluster.local., 2.0.244.10.in-addr.arpa. 5 PTR db-0.db.n.svc.cluster.local.",
     ),
     ("3.0.244.10.in-addr.arpa.", PTR, "somebody else's"),
     ("9.0.244.10.in-addr.arpa.", PTR, "somebody else's"),
@@ -169,22 +183,92 @@ const NAMES: &[(&str, RecordType, &str)] = &[
 fn resolves_cluster_zone_names() {
     let zone = zone();
     for (name, kind, expected) in NAMES {
-        assert_eq!(ask(&zone, name, *kind), *expected, "{name} {kind}");
+        assert_eq!(ask(&zone, &Records::default(), name, *kind), *expected, "{name} {kind}");
     }
 }
 
 #[test]
-fn endpoints_have_reverse_names_in_both_families() {
-    let name = Name::from(IpAddr::from([0xfd00, 0x244, 0, 0, 0, 0, 0, 2])).to_ascii();
-    assert_eq!(ask(&zone(), &name, RecordType::PTR), format!("{name} 5 PTR db-0.db.n.svc.cluster.local."));
+fn ipv6_addresses_have_reverse_names() {
+    for (address, host) in [("fd00:244::2", "db-0.db"), ("fd00:244::3", "fd00-244--3.web"), ("fd00:96::8", "dual")] {
+        let name = Name::from(address.parse::<IpAddr>().unwrap()).to_ascii();
+        let expected = format!("{name} 5 PTR {host}.n.svc.cluster.local.");
+        assert_eq!(ask(&zone(), &Records::default(), &name, PTR), expected);
+        assert_eq!(ask(&zone(), &Records::default(), &name[2..], PTR), "somebody else's");
+    }
 }
 
 #[test]
 fn negative_responses_carry_a_ttl() {
-    let query = Query::query(Name::from_ascii("nope.n.svc.cluster.local.").unwrap(), RecordType::A);
-    let Answer::Authoritative(sections) = answer(&zone(), &query) else { panic!("not ours") };
-    assert_eq!(
-        sections.authorities.iter().map(ToString::to_string).collect::<Vec<_>>(),
-        ["cluster.local. 5 IN SOA ns.dns.cluster.local. hostmaster.cluster.local. 1 7200 1800 86400 5"]
-    );
+    let (response, _) = respond(&zone(), &Records::default(), "nope.n.svc.cluster.local.", A);
+    let soa = "cluster.local. 5 SOA ns.dns.cluster.local. hostmaster.cluster.local. 1 7200 1800 86400 5";
+    assert_eq!((render(&response.authorities).as_str(), response.metadata.authoritative), (soa, true));
+}
+
+#[test]
+fn srv_targets_come_with_their_addresses() {
+    let (response, _) = respond(&zone(), &Records::default(), "db.n.svc.cluster.local.", SRV);
+    let host = "db-0.db.n.svc.cluster.local.";
+    assert_eq!(render(&response.additionals), format!("{host} 5 A 10.244.0.2, {host} 5 AAAA fd00:244::2"));
+}
+
+#[test]
+fn an_unsynced_zone_returns_servfail() {
+    let zone = Zone::new("cluster.local", &[]).unwrap();
+    let (response, _) = respond(&zone, &Records::default(), "web.n.svc.cluster.local.", A);
+    assert_eq!(response.metadata.response_code, ResponseCode::ServFail);
+}
+
+const RECORDS: &str = "
+git.example.org 60 IN A 192.0.2.1
+git.example.org TXT \"a \\\"b\\\"; c\" d # comment
+git.example.org A 192.0.2.2
+*.apps.example.org CNAME web.n.svc.cluster.local
+1.2.0.192.in-addr.arpa PTR git.example.org
+";
+
+const LAB: &str = "
+@ MX 10 mail
+mail AAAA 2001:db8::25
+_ldap._tcp SRV 1 2 389 ldap.example.org.
+docs CNAME example.org.
+* A 192.0.2.9
+*.deep.er A 192.0.2.8
+";
+
+const OWN_NAMES: &[(&str, RecordType, &str)] = &[
+    ("Git.example.org.", A, "Git.example.org. 60 A 192.0.2.1, Git.example.org. 30 A 192.0.2.2"),
+    ("git.example.org.", TXT, "git.example.org. 30 TXT a \"b\"; cd"),
+    ("git.example.org.", AAAA, "no data"),
+    ("example.org.", A, "somebody else's"),
+    ("x.git.example.org.", A, "somebody else's"),
+    ("apps.example.org.", A, "somebody else's"),
+    (
+        "a.b.apps.example.org.",
+        A,
+        "a.b.apps.example.org. 30 CNAME web.n.svc.cluster.local., web.n.svc.cluster.local. 5 A 10.96.0.9",
+    ),
+    ("1.2.0.192.in-addr.arpa.", PTR, "1.2.0.192.in-addr.arpa. 30 PTR git.example.org."),
+    ("lab.", MX, "lab. 30 MX 10 mail.lab."),
+    ("lab.", SOA, "lab. 5 SOA ns.dns.cluster.local. hostmaster.cluster.local. 1 7200 1800 86400 5"),
+    ("mail.lab.", AAAA, "mail.lab. 30 AAAA 2001:db8::25"),
+    ("mail.lab.", A, "no data"),
+    ("x.mail.lab.", A, "no name"),
+    ("_ldap._tcp.lab.", SRV, "_ldap._tcp.lab. 30 SRV 1 2 389 ldap.example.org."),
+    ("_tcp.lab.", A, "no data"),
+    ("any.thing.lab.", A, "any.thing.lab. 30 A 192.0.2.9"),
+    ("deep.er.lab.", A, "no data"),
+    ("x.deep.er.lab.", A, "x.deep.er.lab. 30 A 192.0.2.8"),
+    ("docs.lab.", A, "docs.lab. 30 CNAME example.org. and what is said of example.org."),
+    ("sub.lab.", A, "somebody else's"),
+    ("x.sub.lab.", A, "somebody else's"),
+    ("ads.blocked.", A, "no name"),
+];
+
+#[test]
+fn resolves_own_records_and_zones() {
+    let data = [("records", RECORDS), ("lab.zone", LAB), ("blocked.zone", ""), ("forward", "sub.lab 192.0.2.53")];
+    let own = testing::settings(&data).unwrap().records;
+    for (name, kind, expected) in OWN_NAMES {
+        assert_eq!(ask(&zone(), &own, name, *kind), *expected, "{name} {kind}");
+    }
 }

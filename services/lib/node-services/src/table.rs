@@ -187,7 +187,12 @@ pub const SERVICES: &[Spec] = &[
         privileges: Privileges::Only(&[Capability::NetBindService, Capability::NetAdmin]),
         node_client: Some(NodeClient {
             group: "system:cluster-dns",
-            rules: &[watch(CORE, &["namespaces", "services"]), WATCH_ENDPOINT_SLICES],
+            rules: &[
+                watch(CORE, &["namespaces", "services"]),
+                WATCH_ENDPOINT_SLICES,
+                PolicyRule { names: &["cluster-dns"], ..watch(CORE, &["configmaps"]) },
+                WRITE_EVENTS,
+            ],
             reads_node: false,
         }),
         args: Args::List(&[

@@ -98,6 +98,7 @@ fn service_attempts() -> Vec<Attempt> {
         ("system:pod-network", Method::PATCH, "/api/v1/nodes/other/status", label(), refused),
         ("system:cluster-dns", get.clone(), "/api/v1/services", none(), ""),
         ("system:cluster-dns", get.clone(), "/api/v1/pods", none(), refused),
+        ("system:cluster-dns", get.clone(), "/api/v1/configmaps", none(), refused),
         ("system:cluster-dns", get.clone(), OWN_NODE, none(), refused),
         ("system:kube-proxy", get.clone(), "/api/v1/nodes?fieldSelector=metadata.name%3Dn1", none(), ""),
         ("system:kube-proxy", get.clone(), OTHER_NODE, none(), "only its own Node object"),

@@ -1,0 +1,237 @@
+//! Metrics with the names, labels and buckets of CoreDNS 1.11, so that its dashboards and alerts keep working.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use bytes::Bytes;
+use daemon::backoff::Backoff;
+use daemon::metrics::{CONTENT_TYPE, Histogram, Kind, Page};
+use http::{Request, Response, StatusCode, header};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpListener;
+use tracing::warn;
+
+use crate::wire::{Code, Transport, kind};
+
+const SERVER: (&str, &str) = ("server", "dns://:53");
+const ZONE: (&str, &str) = ("zone", ".");
+const PROXY: (&str, &str) = ("proxy_name", "forward");
+const PROTOCOLS: [&str; 2] = ["udp", "tcp"];
+/// The labels of cache entries, by `Reply::is_denial`.
+const ENTRY_TYPES: [&str; 2] = ["success", "denial"];
+const SIZES: [f64; 14] = [0., 100., 200., 300., 400., 511., 1023., 2047., 4095., 8291., 16e3, 32e3, 48e3, 64e3];
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The counters of the server and the cache. Counting allocates only for a new series.
+#[derive(Clone, Debug)]
+pub struct Metrics {
+    /// Keyed by transport, family and type.
+    requests: BTreeMap<(usize, bool, u16), u64>,
+    responses: BTreeMap<Code, u64>,
+    duration: Histogram,
+    request_sizes: [Histogram; 2],
+    response_sizes: [Histogram; 2],
+    pub dnssec_ok: u64,
+    pub cache_hits: [u64; 2],
+    pub cache_misses: u64,
+    pub prefetches: u64,
+    pub served_stale: u64,
+    pub rejects: u64,
+    pub failed_reloads: u64,
+}
+
+#[derive(Debug, Default)]
+pub struct ForwardMetrics {
+    durations: BTreeMap<(SocketAddr, Code), Histogram>,
+    pub health_failures: BTreeMap<SocketAddr, u64>,
+    /// The questions that opened a connection and those that found one, by server and protocol.
+    pub connections: BTreeMap<(SocketAddr, &'static str), [u64; 2]>,
+    /// The questions that found no healthy server.
+    pub broken: u64,
+}
+
+fn durations() -> Histogram {
+    Histogram::exponential(0.00025, 2.0, 16)
+}
+
+/// The types that have a label of their own. A client must not be able to create a series for each number.
+const TYPES: [(u16, &str); 17] = [
+    (kind::A, "A"),
+    (kind::AAAA, "AAAA"),
+    (kind::SRV, "SRV"),
+    (kind::PTR, "PTR"),
+    (65, "HTTPS"),
+    (kind::TXT, "TXT"),
+    (kind::CNAME, "CNAME"),
+    (kind::MX, "MX"),
+    (kind::NS, "NS"),
+    (kind::SOA, "SOA"),
+    (43, "DS"),
+    (48, "DNSKEY"),
+    (kind::RRSIG, "RRSIG"),
+    (kind::NSEC, "NSEC"),
+    (kind::IXFR, "IXFR"),
+    (kind::AXFR, "AXFR"),
+    (kind::ANY, "ANY"),
+];
+
+fn type_label(kind: u16) -> Option<&'static str> {
+    TYPES.iter().find(|(known, _)| *known == kind).map(|(_, label)| *label)
+}
+
+fn code_label(code: Code) -> String {
+    format!("{code:?}").to_uppercase()
+}
+
+impl Default for Metrics {
+    fn default() -> Self {
+        Metrics {
+            requests: BTreeMap::new(),
+            responses: BTreeMap::new(),
+            duration: durations(),
+            request_sizes: [SIZES; 2].map(Histogram::new),
+            response_sizes: [SIZES; 2].map(Histogram::new),
+            dnssec_ok: 0,
+            cache_hits: [0; 2],
+            cache_misses: 0,
+            prefetches: 0,
+            served_stale: 0,
+            rejects: 0,
+            failed_reloads: 0,
+        }
+    }
+}
+
+impl Metrics {
+    pub fn request(&mut self, transport: Transport, client: IpAddr, kind: u16, bytes: usize) {
+        let kind = type_label(kind).map_or(0, |_| kind);
+        *self.requests.entry((transport as usize, client.is_ipv6(), kind)).or_default() += 1;
+        self.request_sizes[transport as usize].observe(bytes as f64);
+    }
+
+    pub fn response(&mut self, transport: Transport, code: Code, bytes: usize, duration: Duration) {
+        *self.responses.entry(code).or_default() += 1;
+        self.response_sizes[transport as usize].observe(bytes as f64);
+        self.duration.observe(duration.as_secs_f64());
+    }
+
+    pub fn write_server(&self, page: &mut Page) {
+        let name = "coredns_dns_requests_total";
+        page.family(name, Kind::Counter, "Queries by protocol, address family and type.");
+        for ((transport, is_ipv6, kind), count) in &self.requests {
+            let (family, kind) = (if *is_ipv6 { "2" } else { "1" }, type_label(*kind).unwrap_or("other"));
+            let labels = [("family", family), ("proto", PROTOCOLS[*transport]), SERVER, ("type", kind), ZONE];
+            page.sample(name, &labels, count);
+        }
+        let name = "coredns_dns_responses_total";
+        page.family(name, Kind::Counter, "Responses by code.");
+        for (code, count) in &self.responses {
+            page.sample(name, &[("rcode", &code_label(*code)), SERVER, ZONE], count);
+        }
+        let name = "coredns_dns_request_duration_seconds";
+        page.family(name, Kind::Histogram, "Time from a query to its response.");
+        page.histogram(name, &[SERVER, ZONE], &self.duration);
+        for (name, help, sizes) in [
+            ("coredns_dns_request_size_bytes", "Sizes of queries.", &self.request_sizes),
+            ("coredns_dns_response_size_bytes", "Sizes of responses.", &self.response_sizes),
+        ] {
+            page.family(name, Kind::Histogram, help);
+            for (protocol, sizes) in PROTOCOLS.into_iter().zip(sizes) {
+                page.histogram(name, &[("proto", protocol), SERVER, ZONE], sizes);
+            }
+        }
+        let name = "coredns_dns_do_requests_total";
+        page.family(name, Kind::Counter, "Queries that ask for DNSSEC records.");
+        page.sample(name, &[SERVER, ZONE], self.dnssec_ok);
+        let help = "Queries dropped because too many were waiting.";
+        page.single("coredns_forward_max_concurrent_rejects_total", Kind::Counter, help, self.rejects);
+        page.single("coredns_reload_failed_total", Kind::Counter, "Invalid ConfigMaps.", self.failed_reloads);
+    }
+
+    pub fn write_cache(&self, page: &mut Page, entries: [u64; 2], evictions: [u64; 2]) {
+        for (name, kind, help, values) in [
+            ("coredns_cache_entries", Kind::Gauge, "Entries in the cache.", entries),
+            ("coredns_cache_hits_total", Kind::Counter, "Queries answered from the cache.", self.cache_hits),
+            ("coredns_cache_evictions_total", Kind::Counter, "Entries dropped for room.", evictions),
+        ] {
+            page.family(name, kind, help);
+            for (entry_type, value) in ENTRY_TYPES.into_iter().zip(values) {
+                page.sample(name, &[SERVER, ("type", entry_type), ("zones", ".")], value);
+            }
+        }
+        let requests = self.cache_misses + self.cache_hits.iter().sum::<u64>();
+        for (name, help, value) in [
+            ("coredns_cache_requests_total", "Lookups in the cache.", requests),
+            ("coredns_cache_misses_total", "Lookups that found no current entry.", self.cache_misses),
+            ("coredns_cache_prefetch_total", "Entries fetched again before they expired.", self.prefetches),
+            ("coredns_cache_served_stale_total", "Queries answered from expired entries.", self.served_stale),
+        ] {
+            page.family(name, Kind::Counter, help);
+            page.sample(name, &[SERVER, ("zones", ".")], value);
+        }
+    }
+}
+
+impl ForwardMetrics {
+    pub fn observe(&mut self, server: SocketAddr, code: Code, duration: Duration) {
+        self.durations.entry((server, code)).or_insert_with(durations).observe(duration.as_secs_f64());
+    }
+
+    pub fn write(&self, page: &mut Page) {
+        let name = "coredns_proxy_request_duration_seconds";
+        page.family(name, Kind::Histogram, "Time until an upstream server replied.");
+        for ((server, code), durations) in &self.durations {
+            page.histogram(name, &[PROXY, ("rcode", &code_label(*code)), ("to", &server.to_string())], durations);
+        }
+        let name = "coredns_proxy_healthcheck_failures_total";
+        page.family(name, Kind::Counter, "Failed health checks of upstream servers.");
+        for (server, count) in &self.health_failures {
+            page.sample(name, &[PROXY, ("to", &server.to_string())], count);
+        }
+        for (at, name, help) in [
+            (0, "coredns_proxy_conn_cache_misses_total", "Questions that opened a connection."),
+            (1, "coredns_proxy_conn_cache_hits_total", "Questions that used an open connection."),
+        ] {
+            page.family(name, Kind::Counter, help);
+            for ((server, protocol), counts) in &self.connections {
+                page.sample(name, &[("proto", protocol), PROXY, ("to", &server.to_string())], counts[at]);
+            }
+        }
+        let help = "Questions for which no upstream server was healthy.";
+        page.single("coredns_forward_healthcheck_broken_total", Kind::Counter, help, self.broken);
+    }
+}
+
+/// Serves `/metrics` to one client at a time. DNS goes on without it while the address is taken.
+pub async fn serve(address: SocketAddr, page: impl Fn() -> String + Sync) {
+    let mut backoff = Backoff::default();
+    loop {
+        let Err(error) = listen(address, &page).await;
+        warn!(%address, %error, "cannot serve metrics");
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}
+
+async fn listen(address: SocketAddr, page: &(impl Fn() -> String + Sync)) -> std::io::Result<Infallible> {
+    let listener = TcpListener::bind(address).await?;
+    loop {
+        let (stream, _) = listener.accept().await?;
+        let service = service_fn(|request: Request<Incoming>| {
+            let (status, body) = match request.uri().path() {
+                "/metrics" => (StatusCode::OK, page()),
+                _ => (StatusCode::NOT_FOUND, String::new()),
+            };
+            let response = Response::builder().status(status).header(header::CONTENT_TYPE, CONTENT_TYPE);
+            std::future::ready(response.body(Full::new(Bytes::from(body))))
+        });
+        let mut server = hyper::server::conn::http1::Builder::new();
+        let serving = server.keep_alive(false).serve_connection(TokioIo::new(stream), service);
+        // Client disconnects are not worth logging.
+        let _ = tokio::time::timeout(SCRAPE_TIMEOUT, serving).await;
+    }
+}

@@ -1,0 +1,106 @@
+//! Follows the API: the objects of the zone, and the ConfigMap.
+
+use std::io::Write;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use client::follow::follow;
+use client::{Client, EventQueue, EventRecorder, Informer, InformerParams, resource};
+use serde::Deserialize;
+use tokio::sync::mpsc;
+use tracing::{info, warn};
+
+use crate::resolver::Resolver;
+use crate::settings::{self, Data, Identity};
+use crate::zone::Update;
+
+const NAMESPACE: &str = "kube-system";
+const NAME: &str = "cluster-dns";
+const QUEUE_CAPACITY: usize = 32;
+
+pub async fn follow_zone(client: Client, resolver: Arc<Resolver>) {
+    let (sender, mut updates) = mpsc::channel(QUEUE_CAPACITY);
+    tokio::spawn(follow(client.clone(), resource::NAMESPACES, "", sender.clone(), Update::Namespace));
+    tokio::spawn(follow(client.clone(), resource::SERVICES, "", sender.clone(), Update::Service));
+    tokio::spawn(follow(client, resource::ENDPOINTSLICES, "", sender, Update::Slice));
+    while let Some(update) = updates.recv().await {
+        resolver.update(update);
+    }
+}
+
+/// Keeps the last valid ConfigMap in force.
+///
+/// A copy on disk covers a start while the ConfigMap is invalid or the API is away. Without it, private names would
+/// go to the machine's servers, and without TLS.
+pub struct Configurator {
+    resolver: Arc<Resolver>,
+    identity: Identity,
+    checkpoint: PathBuf,
+    /// The data that was read last, valid or not.
+    seen: Data,
+}
+
+impl Configurator {
+    pub fn new(resolver: Arc<Resolver>, identity: Identity, checkpoint: PathBuf) -> Self {
+        Configurator { resolver, identity, checkpoint, seen: Data::new() }
+    }
+
+    /// Applies the copy on disk, if there is one.
+    pub fn restore(&mut self) {
+        let Ok(bytes) = std::fs::read(&self.checkpoint) else { return };
+        let restored = serde_json::from_slice(&bytes).map_err(daemon::Failure::from).and_then(|data: Data| {
+            self.resolver.configure(settings::parse(&data, &self.identity)?);
+            Ok(data)
+        });
+        match restored {
+            Ok(data) => self.seen = data,
+            Err(error) => warn!(file = %self.checkpoint.display(), %error, "ignoring the copy of the ConfigMap"),
+        }
+    }
+
+    pub async fn follow(mut self, client: Client) {
+        let (namespace, field_selector) = (Some(NAMESPACE.to_owned()), format!("metadata.name={NAME}"));
+        let params = InformerParams { namespace, field_selector, ..InformerParams::default() };
+        let informer = Informer::start(client.clone(), resource::CONFIGMAPS, params);
+        let host = nix::unistd::gethostname().ok();
+        let recorder = EventRecorder::new(client, NAME, host.as_ref().and_then(|host| host.to_str()));
+        let (events, mut changes) = (EventQueue::start(), informer.subscribe());
+        informer.synced().await;
+        loop {
+            let object = informer.get(NAMESPACE, NAME).unwrap_or_default();
+            let data = Data::deserialize(&object["data"]).unwrap_or_default();
+            // Forwarding must not wait for the disk.
+            if let Err(error) = tokio::task::block_in_place(|| self.apply(data)) {
+                warn!(%error, "invalid ConfigMap");
+                self.resolver.count_failed_reload();
+                let message = format!("{error}. The last valid configuration stays in force.");
+                events.note(&recorder, &object, "Warning", "InvalidConfiguration", message);
+            }
+            if changes.recv().await.is_none() {
+                return;
+            }
+        }
+    }
+
+    fn apply(&mut self, data: Data) -> Result<(), settings::Error> {
+        if data == self.seen {
+            return Ok(());
+        }
+        self.seen = data;
+        self.resolver.configure(settings::parse(&self.seen, &self.identity)?);
+        info!(keys = ?self.seen.keys(), "applied the ConfigMap");
+        if let Err(error) = self.save() {
+            warn!(file = %self.checkpoint.display(), %error, "cannot keep a copy of the ConfigMap");
+        }
+        Ok(())
+    }
+
+    fn save(&self) -> std::io::Result<()> {
+        self.checkpoint.parent().map(std::fs::create_dir_all).transpose()?;
+        let temporary = self.checkpoint.with_extension("tmp");
+        let mut file = std::fs::File::create(&temporary)?;
+        file.write_all(&serde_json::to_vec(&self.seen)?)?;
+        file.sync_all()?;
+        std::fs::rename(temporary, &self.checkpoint)
+    }
+}

@@ -1,0 +1,223 @@
+//! The exchange with an upstream server: our question, and the part of its reply that is believed.
+
+use super::{CLASS_IN, Code, HEADER_BYTES, Record, Request, flag, kind, name, opt, word};
+
+/// Maximum length of a chain of CNAMEs.
+const ALIASES_MAX: usize = 16;
+/// Maximum size of a reply without compression, which can otherwise grow it fiftyfold.
+const EXPANDED_BYTES_MAX: usize = 128 << 10;
+const DNSSEC_OK: u8 = 1;
+const CHECKING_DISABLED: u8 = 2;
+
+/// Everything of a query that the reply depends on: the name in lower case, the type and the DNSSEC flags.
+#[derive(Clone, Debug)]
+pub struct Question {
+    key: [u8; name::BYTES_MAX + 3],
+    name_length: usize,
+}
+
+impl Question {
+    /// Asks for a valid name as `request` does.
+    pub fn new(name: &[u8], request: &Request<'_>) -> Self {
+        let mut key = [0; name::BYTES_MAX + 3];
+        // The lengths of labels are below the letters.
+        key.iter_mut().zip(name).for_each(|(out, byte)| *out = byte.to_ascii_lowercase());
+        let [high, low] = request.kind.to_be_bytes();
+        let is_unchecked = request.flags & flag::CHECKING_DISABLED != 0;
+        let flags = u8::from(request.dnssec_ok) * DNSSEC_OK + u8::from(is_unchecked) * CHECKING_DISABLED;
+        key[name.len()..][..3].copy_from_slice(&[high, low, flags]);
+        Question { key, name_length: name.len() }
+    }
+
+    /// The question of a health check, as in CoreDNS: the name servers of the root.
+    pub fn probe() -> Self {
+        Question::new(&[0], &Request { kind: kind::NS, ..Request::default() })
+    }
+
+    /// Returns bytes that are equal for equal questions.
+    pub fn key(&self) -> &[u8] {
+        &self.key[..self.name_length + 3]
+    }
+
+    pub fn name(&self) -> &[u8] {
+        &self.key[..self.name_length]
+    }
+
+    fn kind(&self) -> u16 {
+        word(&self.key, self.name_length).unwrap_or(0)
+    }
+
+    fn has(&self, flag: u8) -> bool {
+        self.key[self.name_length + 2] & flag != 0
+    }
+
+    /// Builds the query, with an identifier of zero.
+    pub fn message(&self, edns: bool) -> Vec<u8> {
+        let checking = if self.has(CHECKING_DISABLED) { flag::CHECKING_DISABLED } else { 0 };
+        let header = [0, flag::RECURSION_DESIRED | flag::AUTHENTIC | checking, 1, 0, 0, u16::from(edns)];
+        let mut message: Vec<u8> = header.into_iter().flat_map(u16::to_be_bytes).collect();
+        message.extend_from_slice(&self.key[..self.name_length + 2]);
+        message.extend_from_slice(&CLASS_IN.to_be_bytes());
+        if edns {
+            message.extend_from_slice(&opt(0, self.has(DNSSEC_OK)));
+        }
+        message
+    }
+}
+
+/// An upstream server's answer to one question. It says nothing about other questions, so that no record in it can
+/// poison another name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reply {
+    pub code: Code,
+    pub(super) is_authentic: bool,
+    pub is_truncated: bool,
+    /// True for NXDOMAIN and for a name without records of the type.
+    pub is_denial: bool,
+    /// The seconds for which the server allows caching it.
+    pub ttl: u32,
+    pub(super) answers: Vec<Record>,
+    pub(super) authorities: Vec<Record>,
+}
+
+impl Reply {
+    /// Stands for a question that no server has answered.
+    pub fn failure() -> Self {
+        Reply {
+            code: Code::ServFail,
+            is_authentic: false,
+            is_truncated: false,
+            is_denial: true,
+            ttl: 0,
+            answers: Vec::new(),
+            authorities: Vec::new(),
+        }
+    }
+
+    /// Returns true if the code is about the server and not about the name.
+    pub fn is_failure(&self) -> bool {
+        !matches!(self.code, Code::NoError | Code::NxDomain)
+    }
+
+    /// Estimates the bytes that it takes in memory.
+    pub fn size(&self) -> usize {
+        size_of::<Reply>() + self.answers.iter().chain(&self.authorities).map(size).sum::<usize>()
+    }
+
+    /// Reads a message. `None` if it is malformed or is not the response to `question`.
+    pub fn parse(message: &[u8], question: &Question) -> Option<Self> {
+        let flags = word(message, 2).filter(|flags| flags & (flag::RESPONSE | flag::OPCODE) == flag::RESPONSE)?;
+        let codes = [Code::NoError, Code::FormErr, Code::ServFail, Code::NxDomain, Code::NotImp, Code::Refused];
+        let code = codes.get(usize::from(flags & flag::CODE)).copied().unwrap_or(Code::ServFail);
+        let mut reply = Reply { code, is_truncated: flags & flag::TRUNCATED != 0, ..Reply::failure() };
+        // A server that cannot read a query cannot repeat its question.
+        if word(message, 4)? == 0 && reply.is_failure() {
+            return Some(reply);
+        }
+        let mut at = HEADER_BYTES + question.name_length;
+        let is_same = message.get(HEADER_BYTES..at)?.eq_ignore_ascii_case(question.name())
+            && [word(message, 4)?, word(message, at)?, word(message, at + 2)?] == [1, question.kind(), CLASS_IN];
+        if !is_same {
+            return None;
+        }
+        at += 4;
+        let mut room = EXPANDED_BYTES_MAX;
+        let answers = section(message, &mut at, word(message, 6)?, &mut room);
+        let (answers, mut authorities) = match answers.zip(section(message, &mut at, word(message, 8)?, &mut room)) {
+            Some(sections) => sections,
+            // Some servers cut a message in the middle of a record.
+            None if reply.is_truncated => return Some(reply),
+            None => return None,
+        };
+        authorities.retain(|record| matches!(record.kind, kind::SOA | kind::NSEC | kind::NSEC3 | kind::RRSIG));
+        reply.answers = chain(answers, question.name());
+        reply.answers.shrink_to_fit();
+        authorities.shrink_to_fit();
+        reply.authorities = authorities;
+        let is_wanted = |record: &Record| [record.kind, kind::ANY].contains(&question.kind());
+        reply.is_denial = code != Code::NoError || !reply.answers.iter().any(is_wanted);
+        reply.is_authentic = flags & flag::AUTHENTIC != 0;
+        reply.ttl = reply.lifetime();
+        Some(reply)
+    }
+
+    fn lifetime(&self) -> u32 {
+        let shortest = self.answers.iter().chain(&self.authorities).map(|record| record.ttl).min().unwrap_or(0);
+        if !self.is_denial {
+            return shortest;
+        }
+        // A denial lasts for the last field of its SOA, and without one it is not cached (RFC 2308).
+        let soa = self.authorities.iter().find(|record| record.kind == kind::SOA);
+        soa.and_then(|soa| soa.data.last_chunk()).map_or(0, |minimum| u32::from_be_bytes(*minimum).min(shortest))
+    }
+}
+
+fn size(record: &Record) -> usize {
+    size_of::<Record>() + record.owner.as_ref().map_or(0, |owner| owner.len()) + record.data.len()
+}
+
+/// Reads `count` records and keeps those of class IN, whose sizes it takes from `room`.
+fn section(message: &[u8], at: &mut usize, count: u16, room: &mut usize) -> Option<Vec<Record>> {
+    let mut records = Vec::new();
+    for _ in 0..count {
+        let mut owner = Vec::new();
+        let fields = name::expand(message, *at, &mut owner)?;
+        let (kind, class) = (word(message, fields)?, word(message, fields + 2)?);
+        let ttl = u32::from_be_bytes(*message.get(fields + 4..)?.first_chunk()?);
+        *at = fields + 10 + usize::from(word(message, fields + 8)?);
+        let data = expand_data(message.get(..*at)?, fields + 10, kind)?;
+        // A TTL with the highest bit counts as zero (RFC 2181).
+        let ttl = if ttl >> 31 == 0 { ttl } else { 0 };
+        let record = Record { owner: Some(owner.into()), kind, ttl, data: data.into() };
+        *room = room.checked_sub(size(&record))?;
+        if class == CLASS_IN && kind != kind::OPT {
+            records.push(record);
+        }
+    }
+    Some(records)
+}
+
+/// Copies the data that ends the message, expanding the names in the types that may compress them (RFC 3597).
+fn expand_data(message: &[u8], start: usize, kind: u16) -> Option<Vec<u8>> {
+    // The bytes in front of the names, and the number of names.
+    let (fixed, names) = match kind {
+        // Also MD, MF, MB, MG and MR.
+        kind::NS..=kind::CNAME | 7..=9 | kind::PTR | kind::DNAME => (0, 1),
+        // Also MINFO and RP.
+        kind::SOA | 14 | 17 => (0, 2),
+        // Also AFSDB and RT.
+        kind::MX | 18 | 21 => (2, 1),
+        kind::SRV => (6, 1),
+        _ => (0, 0),
+    };
+    let (mut data, mut at) = (message.get(start..start + fixed)?.to_vec(), start + fixed);
+    for _ in 0..names {
+        at = name::expand(message, at, &mut data)?;
+    }
+    data.extend_from_slice(message.get(at..)?);
+    Some(data)
+}
+
+/// Keeps the answers for `name` and for the CNAMEs that lead from it, in that order.
+fn chain(mut answers: Vec<Record>, name: &[u8]) -> Vec<Record> {
+    let (mut kept, mut name) = (Vec::new(), name.to_vec());
+    for _ in 0..ALIASES_MAX {
+        let owner = |record: &Record| record.owner.clone().unwrap_or_default();
+        let is_current = |record: &mut Record| owner(record).eq_ignore_ascii_case(&name);
+        let mut own: Vec<Record> = answers.extract_if(.., is_current).collect();
+        // A DNAME above the name, with its signature, explains a CNAME to a validating client.
+        let explains = |record: &mut Record| {
+            matches!(record.kind, kind::DNAME | kind::RRSIG)
+                && name.to_ascii_lowercase().ends_with(&owner(record).to_ascii_lowercase())
+        };
+        kept.extend(answers.extract_if(.., explains));
+        own.iter_mut().for_each(|record| record.owner = None);
+        let alias = own.iter().find(|record| record.kind == kind::CNAME).cloned();
+        // The CNAME comes last, because it changes the current name.
+        kept.extend(own.into_iter().filter(|record| record.kind != kind::CNAME));
+        let Some(alias) = alias else { break };
+        name = alias.data.to_vec();
+        kept.push(alias);
+    }
+    kept
+}

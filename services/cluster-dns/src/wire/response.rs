@@ -1,0 +1,179 @@
+//! The response to a client, written record by record within the client's size limit.
+
+use std::net::IpAddr;
+
+use super::{CLASS_IN, Code, EDNS_UDP_BYTES, HEADER_BYTES, Record, Reply, Request, Transport, flag, kind, name, opt};
+
+/// Maximum size of a UDP message without EDNS.
+const PLAIN_UDP_BYTES: u16 = 512;
+
+/// A part of a response. They must be written in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Section {
+    Answer,
+    Authority,
+    Additional,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Owner<'a> {
+    /// The name that is being resolved: the question's, or the target of the last CNAME.
+    Current,
+    /// The name at an offset of the response.
+    At(usize),
+    Name(&'a [u8]),
+}
+
+#[derive(Debug)]
+pub struct Response {
+    bytes: Vec<u8>,
+    /// The room for everything but the OPT record.
+    limit: usize,
+    flags: u16,
+    counts: [u16; 3],
+    question_end: usize,
+    /// The offset of [`Owner::Current`].
+    current: usize,
+    is_full: bool,
+    /// The flag DO, if the client speaks EDNS.
+    edns: Option<bool>,
+    understands_authentic: bool,
+    turn: usize,
+}
+
+impl Response {
+    /// Begins a response in `bytes`. Its addresses are rotated by `turn` for load balancing: most clients use the
+    /// first, and some see only the first few dozen.
+    pub fn new(request: &Request<'_>, transport: Transport, mut bytes: Vec<u8>, turn: usize) -> Self {
+        bytes.clear();
+        bytes.resize(HEADER_BYTES, 0);
+        bytes[..2].copy_from_slice(&request.id.to_be_bytes());
+        bytes[5] = u8::from(!request.question.is_empty());
+        bytes.extend_from_slice(request.question);
+        let room = match transport {
+            Transport::Udp => request.payload.unwrap_or(0).clamp(PLAIN_UDP_BYTES, EDNS_UDP_BYTES),
+            Transport::Tcp => u16::MAX,
+        };
+        let echoed = request.flags & (flag::OPCODE | flag::RECURSION_DESIRED | flag::CHECKING_DISABLED);
+        Response {
+            limit: usize::from(room) - request.payload.map_or(0, |_| opt(0, false).len()),
+            flags: echoed | flag::RESPONSE | flag::RECURSION_AVAILABLE,
+            counts: [0; 3],
+            question_end: bytes.len(),
+            current: HEADER_BYTES,
+            is_full: false,
+            edns: request.payload.map(|_| request.dnssec_ok),
+            understands_authentic: request.dnssec_ok || request.flags & flag::AUTHENTIC != 0,
+            turn,
+            bytes,
+        }
+    }
+
+    pub fn set_authoritative(&mut self) {
+        self.flags |= flag::AUTHORITATIVE;
+    }
+
+    /// Removes all records written so far.
+    pub fn clear(&mut self) {
+        self.bytes.truncate(self.question_end);
+        (self.counts, self.current, self.is_full) = ([0; 3], HEADER_BYTES, false);
+        self.flags &= !flag::TRUNCATED;
+    }
+
+    /// Appends a record and returns the offset of its data. A record that does not fit sets TC, unless it is
+    /// additional (RFC 2181). The earlier ones stay, since some clients never retry over TCP.
+    pub fn push(
+        &mut self,
+        (section, owner): (Section, Owner<'_>),
+        kind: u16,
+        ttl: u32,
+        data: impl FnOnce(&mut Vec<u8>),
+    ) -> Option<usize> {
+        if self.is_full {
+            return None;
+        }
+        let start = self.bytes.len();
+        let Some(at) = self.write(owner, kind, ttl, data) else {
+            self.bytes.truncate(start);
+            self.is_full = true;
+            if section != Section::Additional {
+                self.flags |= flag::TRUNCATED;
+            }
+            return None;
+        };
+        self.counts[section as usize] += 1;
+        if kind == kind::CNAME {
+            self.current = at;
+        }
+        Some(at)
+    }
+
+    fn write(&mut self, owner: Owner<'_>, kind: u16, ttl: u32, data: impl FnOnce(&mut Vec<u8>)) -> Option<usize> {
+        let pointer = |at: usize| name::POINTER.checked_add(u16::try_from(at).ok()?).map(u16::to_be_bytes);
+        match owner {
+            Owner::Current => self.bytes.extend_from_slice(&pointer(self.current)?),
+            Owner::At(at) => self.bytes.extend_from_slice(&pointer(at)?),
+            Owner::Name(name) => self.bytes.extend_from_slice(name),
+        }
+        let ([k1, k2], [c1, c2], [t1, t2, t3, t4]) = (kind.to_be_bytes(), CLASS_IN.to_be_bytes(), ttl.to_be_bytes());
+        self.bytes.extend_from_slice(&[k1, k2, c1, c2, t1, t2, t3, t4, 0, 0]);
+        let at = self.bytes.len();
+        data(&mut self.bytes);
+        let length = u16::try_from(self.bytes.len() - at).ok()?;
+        self.bytes[at - 2..at].copy_from_slice(&length.to_be_bytes());
+        (self.bytes.len() <= self.limit).then_some(at)
+    }
+
+    pub fn address(&mut self, place: (Section, Owner<'_>), ttl: u32, address: IpAddr) {
+        match address {
+            IpAddr::V4(v4) => self.push(place, kind::A, ttl, |out| out.extend_from_slice(&v4.octets())),
+            IpAddr::V6(v6) => self.push(place, kind::AAAA, ttl, |out| out.extend_from_slice(&v6.octets())),
+        };
+    }
+
+    /// Returns the index at which a list of this many addresses begins in this response.
+    pub fn first_of(&self, count: usize) -> usize {
+        self.turn.checked_rem(count).unwrap_or(0)
+    }
+
+    /// Appends records with a TTL of at most `ttl_max`, and rotates the addresses among them.
+    pub fn records(&mut self, section: Section, records: &[Record], ttl_max: u32) {
+        let is_address = |record: &Record| matches!(record.kind, kind::A | kind::AAAA);
+        for run in records.chunk_by(|a, b| is_address(a) && a.kind == b.kind) {
+            let (last, first) = run.split_at(self.first_of(run.len()));
+            for Record { owner, kind, ttl, data } in first.iter().chain(last) {
+                let owner = owner.as_deref().map_or(Owner::Current, Owner::Name);
+                self.push((section, owner), *kind, ttl_max.min(*ttl), |out| out.extend_from_slice(data));
+            }
+        }
+    }
+
+    /// Appends what an upstream server said about the current name, and returns its code.
+    pub fn reply(&mut self, reply: &Reply, ttl_max: u32) -> Code {
+        // Nobody has validated a CNAME of ours in front of it.
+        if reply.is_authentic && self.understands_authentic && self.counts[0] == 0 {
+            self.flags |= flag::AUTHENTIC;
+        }
+        if reply.is_failure() {
+            self.clear();
+        }
+        if reply.is_truncated {
+            self.flags |= flag::TRUNCATED;
+        }
+        self.records(Section::Answer, &reply.answers, ttl_max);
+        self.records(Section::Authority, &reply.authorities, ttl_max);
+        reply.code
+    }
+
+    pub fn finish(mut self, code: Code) -> Vec<u8> {
+        if let Some(dnssec_ok) = self.edns {
+            self.bytes.extend_from_slice(&opt(code as u8 >> 4, dnssec_ok));
+            self.counts[Section::Additional as usize] += 1;
+        }
+        self.bytes[2..4].copy_from_slice(&(self.flags | (code as u16 & flag::CODE)).to_be_bytes());
+        for (field, count) in self.bytes[6..HEADER_BYTES].chunks_exact_mut(2).zip(self.counts) {
+            field.copy_from_slice(&count.to_be_bytes());
+        }
+        self.bytes
+    }
+}
