@@ -4,7 +4,7 @@
 //! deleted after the rules have changed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 
 use netlink::{Flow, Protocol};
 
@@ -63,8 +63,11 @@ impl Serving {
     /// untranslated flows from before the first endpoint. Flows are kept while a frontend has no endpoints, since the
     /// old one may come back.
     pub fn is_stale(&self, flow: &Flow) -> bool {
-        match self.0.get(&(flow.protocol, flow.destination)) {
-            Some(Some(endpoints)) => !endpoints.is_empty() && !endpoints.contains(&flow.reply_source),
+        let (SocketAddr::V4(destination), SocketAddr::V4(reply_source)) = (flow.destination, flow.reply_source) else {
+            return false;
+        };
+        match self.0.get(&(flow.protocol, destination)) {
+            Some(Some(endpoints)) => !endpoints.is_empty() && !endpoints.contains(&reply_source),
             Some(None) => true,
             None => false,
         }

@@ -3,24 +3,23 @@
 //! The kernel keeps the translation of a UDP or SCTP flow while packets arrive, even if the rules have changed.
 //! Therefore, a change of rules has to delete the flows that it affects.
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
 use futures_util::StreamExt;
 use netlink_packet_core::{
     DecodeError, ErrorMessage, NLA_HEADER_SIZE, NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkDeserializable,
     NetlinkHeader, NetlinkMessage, NetlinkPayload, NetlinkSerializable, NlasIterator,
 };
-use nix::libc::{ENOENT, IPPROTO_SCTP, IPPROTO_UDP};
+use nix::libc::{AF_INET, AF_INET6, AF_UNSPEC, ENOENT, IPPROTO_SCTP, IPPROTO_UDP};
 use rtnetlink::proto::{ConnectionHandle, new_connection};
-use rtnetlink::sys::{SocketAddr, protocols::NETLINK_NETFILTER};
+use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 
 use crate::Error;
 
 /// Message types: subsystem and operation (linux/netfilter/nfnetlink.h).
 const GET: u16 = 0x101;
 const DELETE: u16 = 0x102;
-/// The header of each message: address family (AF_INET), version and resource.
-const HEADER: [u8; 4] = [2, 0, 0, 0];
+const HEADER_SIZE: usize = 4;
 
 /// Types of attributes (linux/netfilter/nfnetlink_conntrack.h).
 mod attribute {
@@ -31,78 +30,105 @@ mod attribute {
     // Inside ORIGINAL and REPLY:
     pub const ADDRESSES: u16 = 1;
     pub const PROTOCOL: u16 = 2;
-    // Inside ADDRESSES:
-    pub const SOURCE: u16 = 1;
-    pub const DESTINATION: u16 = 2;
+    // Inside ADDRESSES, for IPv4 and for IPv6:
+    pub const SOURCE: [u16; 2] = [1, 3];
+    pub const DESTINATION: [u16; 2] = [2, 4];
     // Inside PROTOCOL:
     pub const NUMBER: u16 = 1;
     pub const SOURCE_PORT: u16 = 2;
     pub const DESTINATION_PORT: u16 = 3;
 }
 
-/// A UDP or SCTP flow between IPv4 addresses.
+/// A UDP or SCTP flow of either family.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Flow {
     /// The protocol number of IP headers.
     pub protocol: u8,
     /// The destination of the client's packets.
-    pub destination: SocketAddrV4,
+    pub destination: SocketAddr,
     /// The source of the replies. It differs from `destination` if the flow is translated.
-    pub reply_source: SocketAddrV4,
+    pub reply_source: SocketAddr,
     /// The encoded attributes that identify the entry.
     pub key: Vec<u8>,
 }
 
-/// Deletes the flows that are `stale` and returns their number.
+/// Deletes the flows that are `stale` and returns their number, on a socket of its own.
 ///
 /// # Errors
-/// Flows cannot be listed, or one cannot be deleted; the others are deleted nevertheless.
+/// The same as for [`Conntrack::new`] and [`Conntrack::delete_flows`].
 pub async fn delete_flows(stale: impl Fn(&Flow) -> bool) -> Result<usize, Error> {
-    let (connection, handle, _) = new_connection::<Message>(NETLINK_NETFILTER).map_err(Error::Socket)?;
-    // The task ends when the handle is dropped.
-    tokio::spawn(connection);
-    let mut flows = request(&handle, "list flows".to_owned(), GET, NLM_F_DUMP, &[]).await?;
-    flows.retain(stale);
-    let (mut deleted, mut refused) = (0, None);
-    for flow in flows {
-        let what = format!("delete the flow to {}", flow.destination);
-        match request(&handle, what, DELETE, NLM_F_ACK, &flow.key).await {
-            Ok(_) => deleted += 1,
-            // The flow has expired meanwhile.
-            Err(Error::Refused { source, .. }) if source.raw_os_error() == Some(ENOENT) => {}
-            Err(error) => refused = Some(error),
-        }
-    }
-    refused.map_or(Ok(deleted), Err)
+    Conntrack::new()?.delete_flows(stale).await
 }
 
-/// Sends a request and collects the flows of the reply.
-async fn request(
-    handle: &ConnectionHandle<Message>,
-    what: String,
-    operation: u16,
-    flags: u16,
-    attributes: &[u8],
-) -> Result<Vec<Flow>, Error> {
-    let mut header = NetlinkHeader::default();
-    header.flags = NLM_F_REQUEST | flags;
-    let payload = Message::Request(operation, [&HEADER, attributes].concat());
-    let message = NetlinkMessage::new(header, NetlinkPayload::InnerMessage(payload));
-    let mut answers = match handle.request(message, SocketAddr::new(0, 0)) {
-        Ok(answers) => answers,
-        Err(error) => return Err(Error::Message { what, reason: error.to_string() }),
-    };
-    let mut flows = Vec::new();
-    while let Some(answer) = answers.next().await {
-        match answer.payload {
-            NetlinkPayload::InnerMessage(Message::Flow(flow)) => flows.push(flow),
-            NetlinkPayload::Error(error @ ErrorMessage { code: Some(_), .. }) => {
-                return Err(Error::Refused { what, source: error.to_io() });
-            }
-            _ => {}
-        }
+/// A ctnetlink socket, for a process that also changes nftables: closing one can hold up their commits.
+#[derive(Debug)]
+pub struct Conntrack(ConnectionHandle<Message>);
+
+impl Conntrack {
+    /// Opens a socket in the current thread's network namespace. Must be called in a tokio runtime.
+    ///
+    /// # Errors
+    /// The socket cannot be opened.
+    pub fn new() -> Result<Conntrack, Error> {
+        let (connection, handle, _) = new_connection::<Message>(NETLINK_NETFILTER).map_err(Error::Socket)?;
+        // The task ends when the handle is dropped.
+        tokio::spawn(connection);
+        Ok(Conntrack(handle))
     }
-    Ok(flows)
+
+    /// Deletes the flows of both families that are `stale` and returns their number.
+    ///
+    /// # Errors
+    /// Flows cannot be listed, or one cannot be deleted; the others are deleted nevertheless.
+    pub async fn delete_flows(&self, stale: impl Fn(&Flow) -> bool) -> Result<usize, Error> {
+        let list = Message::Request(GET, header(AF_UNSPEC).to_vec());
+        let flows = self.request("list flows".to_owned(), list, NLM_F_DUMP, stale).await?;
+        let (mut deleted, mut refused) = (0, None);
+        for flow in flows {
+            let family = if flow.destination.is_ipv4() { AF_INET } else { AF_INET6 };
+            let delete = Message::Request(DELETE, [&header(family), flow.key.as_slice()].concat());
+            match self.request(format!("delete the flow to {}", flow.destination), delete, NLM_F_ACK, |_| false).await {
+                Ok(_) => deleted += 1,
+                // The flow has expired meanwhile.
+                Err(Error::Refused { source, .. }) if source.raw_os_error() == Some(ENOENT) => {}
+                Err(error) => refused = Some(error),
+            }
+        }
+        refused.map_or(Ok(deleted), Err)
+    }
+
+    /// Sends a request and collects the flows of the reply that are `wanted`.
+    async fn request(
+        &self,
+        what: String,
+        request: Message,
+        flags: u16,
+        wanted: impl Fn(&Flow) -> bool,
+    ) -> Result<Vec<Flow>, Error> {
+        let mut header = NetlinkHeader::default();
+        header.flags = NLM_F_REQUEST | flags;
+        let message = NetlinkMessage::new(header, NetlinkPayload::InnerMessage(request));
+        let mut answers = match self.0.request(message, rtnetlink::sys::SocketAddr::new(0, 0)) {
+            Ok(answers) => answers,
+            Err(error) => return Err(Error::Message { what, reason: error.to_string() }),
+        };
+        let mut flows = Vec::new();
+        while let Some(answer) = answers.next().await {
+            match answer.payload {
+                NetlinkPayload::InnerMessage(Message::Flow(flow)) if wanted(&flow) => flows.push(flow),
+                NetlinkPayload::Error(error @ ErrorMessage { code: Some(_), .. }) => {
+                    return Err(Error::Refused { what, source: error.to_io() });
+                }
+                _ => {}
+            }
+        }
+        Ok(flows)
+    }
+}
+
+/// Returns the header of a message: address family, version and resource.
+fn header(family: i32) -> [u8; HEADER_SIZE] {
+    [u8::try_from(family).unwrap_or_default(), 0, 0, 0]
 }
 
 /// The messages that are sent and received here.
@@ -111,7 +137,7 @@ enum Message {
     /// A message type and the payload after the netlink header.
     Request(u16, Vec<u8>),
     Flow(Flow),
-    /// A connection of another protocol or family.
+    /// A connection of another protocol.
     Other,
 }
 
@@ -141,7 +167,7 @@ impl NetlinkDeserializable for Message {
     type Error = DecodeError;
 
     fn deserialize(_: &NetlinkHeader, payload: &[u8]) -> Result<Self, DecodeError> {
-        Ok(payload.get(HEADER.len()..).and_then(flow).map_or(Message::Other, Message::Flow))
+        Ok(payload.get(HEADER_SIZE..).and_then(flow).map_or(Message::Other, Message::Flow))
     }
 }
 
@@ -165,18 +191,21 @@ fn flow(attributes: &[u8]) -> Option<Flow> {
 /// One direction of a flow.
 struct Direction {
     protocol: u8,
-    source: SocketAddrV4,
-    destination: SocketAddrV4,
+    source: SocketAddr,
+    destination: SocketAddr,
 }
 
 impl Direction {
     fn read(attributes: &[u8]) -> Option<Self> {
         let addresses = value(attributes, attribute::ADDRESSES)?;
         let protocol = value(attributes, attribute::PROTOCOL)?;
-        let end = |address, port| {
-            let address: [u8; 4] = value(addresses, address)?.try_into().ok()?;
+        let end = |[ipv4, ipv6]: [u16; 2], port| {
+            let address = match value(addresses, ipv4) {
+                Some(octets) => IpAddr::from(<[u8; 4]>::try_from(octets).ok()?),
+                None => IpAddr::from(<[u8; 16]>::try_from(value(addresses, ipv6)?).ok()?),
+            };
             let port: [u8; 2] = value(protocol, port)?.try_into().ok()?;
-            Some(SocketAddrV4::new(Ipv4Addr::from(address), u16::from_be_bytes(port)))
+            Some(SocketAddr::new(address, u16::from_be_bytes(port)))
         };
         Some(Direction {
             protocol: *value(protocol, attribute::NUMBER)?.first()?,
@@ -204,7 +233,7 @@ fn parts(attributes: &[u8]) -> impl Iterator<Item = Attribute<'_>> {
     })
 }
 
-fn value(attributes: &[u8], kind: u16) -> Option<&[u8]> {
+pub(crate) fn value(attributes: &[u8], kind: u16) -> Option<&[u8]> {
     parts(attributes).find(|part| part.kind == kind).map(|part| part.value)
 }
 

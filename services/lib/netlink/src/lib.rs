@@ -12,6 +12,7 @@ mod link;
 mod monitor;
 mod neighbour;
 mod nft;
+pub mod nftables;
 mod protocol;
 mod route;
 mod traffic;
@@ -24,7 +25,7 @@ use std::io;
 use netlink_packet_core::ErrorMessage;
 
 pub use address::AddressEntry;
-pub use conntrack::{Flow, delete_flows};
+pub use conntrack::{Conntrack, Flow, delete_flows};
 pub use link::Link;
 pub use monitor::LinkMonitor;
 pub use nft::{check_nft, nft};

@@ -57,8 +57,7 @@ pub async fn unset(pod: IpAddr, network: &Network) -> io::Result<()> {
     apply(dir, Family::of(pod), &network.service_ranges).await?;
     // Existing flows would keep going to the old address, or to the next pod that gets it. Best effort: a failure must
     // not block pod deletion.
-    let is_translated =
-        |flow: &Flow| SocketAddr::from(flow.reply_source).ip() == pod && SocketAddr::from(flow.destination).ip() != pod;
+    let is_translated = |flow: &Flow| flow.reply_source.ip() == pod && flow.destination.ip() != pod;
     let _ = netlink::delete_flows(is_translated).await;
     Ok(())
 }
@@ -72,7 +71,7 @@ async fn redirect_flows(pod: IpAddr, mappings: &[PortMapping]) -> Result<usize, 
 
 /// Returns true if a flow targets the host port on one of the node's `own` addresses but is not translated to the pod.
 fn is_stale(flow: &Flow, pod: IpAddr, mapping: &PortMapping, own: &[IpAddr]) -> bool {
-    let address = SocketAddr::from(flow.destination).ip();
+    let address = flow.destination.ip();
     let is_here = match mapping.host_ip.parse::<IpAddr>() {
         Ok(host) if !host.is_unspecified() => host == address,
         _ => own.contains(&address),
@@ -80,7 +79,7 @@ fn is_stale(flow: &Flow, pod: IpAddr, mapping: &PortMapping, own: &[IpAddr]) -> 
     is_here
         && Family::of(address) == Family::of(pod)
         && (flow.protocol, flow.destination.port()) == (mapping.protocol.number(), mapping.host_port)
-        && SocketAddr::from(flow.reply_source) != SocketAddr::new(pod, mapping.container_port)
+        && flow.reply_source != SocketAddr::new(pod, mapping.container_port)
 }
 
 /// Rebuilds the table. The lock serializes concurrent plugin runs, so the last one sees all files.

@@ -1,0 +1,167 @@
+//! The socket over which batches are committed and tables are listed.
+
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::Arc;
+
+use nix::errno::Errno;
+use nix::sys::socket::{self, AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, sockopt};
+use tokio::sync::Mutex;
+
+use super::wire::{self, NAME, Reply, Writer, message, replies};
+use super::{Batch, Family, rule, set};
+use crate::Error;
+
+/// The largest datagram of a listing or of notifications. Errors may be longer, since they quote the request.
+pub(super) const DATAGRAM_MAX: usize = 32 << 10;
+
+/// A netfilter socket, which clones share.
+///
+/// Keep it open: after a deletion, closing such a socket waits for the kernel to free the objects, and holds up all
+/// other commits meanwhile.
+#[derive(Clone, Debug)]
+pub struct Connection {
+    socket: Arc<Mutex<OwnedFd>>,
+    /// The socket's netlink address, by which notifications name the author of a change.
+    pub(super) port: u32,
+}
+
+/// The names of a table's chains and of its named sets and maps.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Contents {
+    pub chains: Vec<String>,
+    pub sets: Vec<String>,
+}
+
+impl Connection {
+    /// Opens a socket in the current thread's network namespace.
+    ///
+    /// # Errors
+    /// The socket cannot be opened.
+    pub fn new() -> Result<Connection, Error> {
+        let socket = open(0).map_err(Error::Socket)?;
+        let address: NetlinkAddr = socket::getsockname(socket.as_raw_fd()).map_err(|e| Error::Socket(e.into()))?;
+        Ok(Connection { socket: Arc::new(Mutex::new(socket)), port: address.pid() })
+    }
+
+    /// Applies a batch of any size as one transaction.
+    ///
+    /// # Errors
+    /// The first change that the kernel refuses. In this case nothing has changed.
+    pub async fn commit(&self, mut batch: Batch) -> Result<(), Error> {
+        if batch.is_empty() {
+            return Ok(());
+        }
+        batch.writer.batch_limit(message::BATCH_END);
+        self.run(move |socket| {
+            let refused = |(sequence, source)| Error::Refused { what: batch.describe(sequence), source };
+            exchange(socket, &batch.writer.0, |_| {}).map_err(refused)
+        })
+        .await
+    }
+
+    /// Lists a table. One that does not exist is empty.
+    ///
+    /// # Errors
+    /// The kernel refuses, as it does without `CAP_NET_ADMIN`.
+    pub async fn contents(&self, family: Family, table: &str) -> Result<Contents, Error> {
+        let table = table.to_owned();
+        self.run(move |socket| {
+            let is_named = |set: &Reply<'_>| {
+                let flags = set.attribute(set::FLAGS).and_then(|flags| flags.first_chunk().copied());
+                flags.is_none_or(|flags| u32::from_be_bytes(flags) & set::ANONYMOUS == 0)
+            };
+            Ok(Contents {
+                chains: names(socket, family, &table, (message::GET_CHAINS, rule::CHAIN_NAME), |_| true)?,
+                sets: names(socket, family, &table, (message::GET_SETS, NAME), is_named)?,
+            })
+        })
+        .await
+    }
+
+    /// Runs `work` outside the async runtime: the kernel does all of a request within the call that sends it.
+    async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&OwnedFd) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let socket = Arc::clone(&self.socket).lock_owned().await;
+        let ended = tokio::task::spawn_blocking(move || work(&socket)).await;
+        ended.map_err(|error| Error::Message { what: "nftables".to_owned(), reason: error.to_string() })?
+    }
+}
+
+/// Opens a non-blocking netfilter socket that is a member of the multicast groups in this mask.
+pub(super) fn open(groups: u32) -> io::Result<OwnedFd> {
+    let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+    let socket = socket::socket(AddressFamily::Netlink, SockType::Raw, flags, SockProtocol::NetlinkNetFilter)?;
+    socket::bind(socket.as_raw_fd(), &NetlinkAddr::new(0, groups))?;
+    Ok(socket)
+}
+
+/// Lists the objects of one kind in a table, and returns one attribute of each that is wanted.
+fn names(
+    socket: &OwnedFd,
+    family: Family,
+    table: &str,
+    (kind, attribute): (u16, u16),
+    is_wanted: impl Fn(&Reply<'_>) -> bool,
+) -> Result<Vec<String>, Error> {
+    let mut request = Writer::default();
+    let start = request.begin_message(kind, message::flags(kind), 0, family.number());
+    request.text(wire::TABLE, table);
+    request.end_message(start);
+    let mut names = Vec::new();
+    let listed = exchange(socket, &request.0, |reply| {
+        // The kernel lists the chains of all tables.
+        if reply.is_about(family.number(), table) && is_wanted(reply) {
+            names.extend(reply.text(attribute).map(str::to_owned));
+        }
+    });
+    match listed {
+        Err((_, source)) if source.kind() != io::ErrorKind::NotFound => {
+            Err(Error::Refused { what: format!("nftables: list table {table}"), source })
+        }
+        _ => Ok(names),
+    }
+}
+
+/// Sends a request and reads all replies. Returns the first error, with the sequence number of its message.
+///
+/// Nothing has to be waited for: the kernel queues its replies during `send`, and the next part of a listing during
+/// each `recv`.
+fn exchange(socket: &OwnedFd, request: &[u8], mut on_reply: impl FnMut(&Reply<'_>)) -> Result<(), (u32, io::Error)> {
+    send(socket, request).map_err(|error| (0, error.into()))?;
+    let mut datagram = vec![0; DATAGRAM_MAX];
+    let (mut first, mut has_overflowed) = (None, false);
+    loop {
+        match socket::recv(socket.as_raw_fd(), &mut datagram, MsgFlags::empty()) {
+            Ok(length) => {
+                for reply in replies(&datagram[..length]) {
+                    first = first.or(reply.error().map(|code| (reply.sequence, code)));
+                    on_reply(&reply);
+                }
+            }
+            Err(Errno::EAGAIN) => break,
+            Err(Errno::EINTR) => {}
+            // There were more errors than the buffer holds. The first ones are still in it.
+            Err(Errno::ENOBUFS) if !has_overflowed => has_overflowed = true,
+            Err(error) => return Err((0, error.into())),
+        }
+    }
+    let error = first.or(has_overflowed.then_some((0, Errno::ENOBUFS as i32)));
+    error.map_or(Ok(()), |(sequence, code)| Err((sequence, io::Error::from_raw_os_error(code))))
+}
+
+/// Sends one datagram, as a transaction must be, and raises the socket's limit if it is too large.
+fn send(socket: &OwnedFd, request: &[u8]) -> nix::Result<()> {
+    let send = || socket::send(socket.as_raw_fd(), request, MsgFlags::empty()).map(drop);
+    match send() {
+        Err(Errno::EMSGSIZE) => {
+            // The kernel doubles the size, which leaves room for its overhead. In a user namespace it cannot be forced.
+            socket::setsockopt(socket, sockopt::SndBufForce, &request.len())
+                .or_else(|_| socket::setsockopt(socket, sockopt::SndBuf, &request.len()))?;
+            send()
+        }
+        sent => sent,
+    }
+}
