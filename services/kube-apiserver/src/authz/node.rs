@@ -1,5 +1,5 @@
 //! The Node authorizer. A kubelet may read what its own pods reference and write objects about its own node. Other node
-//! services may read their own Node and get everything else through RBAC. Pure.
+//! services may read or annotate their own Node and get everything else through RBAC. Pure.
 
 use super::node_identity::NodeIdentity;
 use crate::request_info::Attributes;
@@ -37,10 +37,11 @@ pub fn authorize(own: &NodeIdentity<'_>, a: &Attributes, cluster: &impl Cluster)
     match own.service {
         None => authorize_kubelet(own.node, a, cluster),
         Some(service) => {
-            let reads_nodes = a.path.is_none()
-                && (a.group.as_str(), a.resource.as_str(), a.subresource.as_str()) == ("", "nodes", "")
-                && READ.contains(&verb(a));
-            require(service.reads_node && reads_nodes, "")?;
+            let target = (a.group.as_str(), a.resource.as_str(), a.subresource.as_str());
+            let reads = service.reads_node && READ.contains(&verb(a));
+            // NodeRestriction checks that the patch changes nothing else.
+            let annotates = service.annotation().is_some() && a.verb == "patch" && a.name == own.node;
+            require(a.path.is_none() && target == ("", "nodes", "") && (reads || annotates), "")?;
             authorize_nodes(own.node, a)
         }
     }
@@ -437,7 +438,11 @@ mod tests {
         assert!(
             may("system:kube-proxy:n1", "get", "nodes", "n1") && may("system:announcer:n1", "watch", "nodes", "n1")
         );
+        assert!(may("system:pod-network:n1", "patch", "nodes", "n1"));
         for (user, verb, resource, name) in [
+            ("system:pod-network:n1", "patch", "nodes", "n2"),
+            ("system:pod-network:n1", "patch", "nodes/status", "n1"),
+            ("system:pod-network:n1", "update", "nodes", "n1"),
             ("system:kube-proxy:n1", "get", "nodes", "n2"),
             ("system:kube-proxy:n1", "list", "nodes", ""),
             ("system:kube-proxy:n1", "patch", "nodes", "n1"),

@@ -88,12 +88,15 @@ fn kubelet_attempts() -> Vec<Attempt> {
 
 fn service_attempts() -> Vec<Attempt> {
     let label = || json!({"metadata": {"labels": {"a": "b"}}}).to_string();
+    let announcement = || json!({"metadata": {"annotations": {"corten.dev/pod-network": "{}"}}}).to_string();
     let (get, none) = (Method::GET, String::new);
     let refused = "at the cluster scope";
     vec![
         ("system:pod-network", get.clone(), "/api/v1/nodes", none(), ""),
         ("system:pod-network", get.clone(), "/api/v1/pods", none(), refused),
-        ("system:pod-network", Method::PATCH, OWN_NODE, label(), refused),
+        ("system:pod-network", Method::PATCH, OWN_NODE, announcement(), ""),
+        ("system:pod-network", Method::PATCH, OTHER_NODE, announcement(), refused),
+        ("system:pod-network", Method::PATCH, OWN_NODE, label(), "only modify the annotation corten.dev/pod-network"),
         ("system:pod-network", Method::PATCH, OTHER_NODE, label(), refused),
         ("system:pod-network", Method::PATCH, "/api/v1/nodes/other/status", label(), refused),
         ("system:cluster-dns", get.clone(), "/api/v1/services", none(), ""),

@@ -3,7 +3,8 @@
 //!
 //! Rules and messages are upstream's (KEP-279, KEP-1314 for pods, KEP-2535 and KEP-4412 for tokens). Two rules are
 //! stricter, because other machines act on the contents of a Node: a node cannot choose its pod CIDR, and cannot report
-//! an address that would make the API server connect to itself.
+//! an address that would make the API server connect to itself. A service that has an annotation on its Node can change
+//! nothing else there.
 
 mod pods;
 mod token;
@@ -13,6 +14,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 
+use node_services::NodeClient;
 use serde_json::Value;
 
 use super::{AdmissionFuture, AdmissionRequest, Operation, Plugin};
@@ -32,7 +34,7 @@ impl Plugin for NodeRestriction {
     fn admit<'a>(&'a self, cx: &'a Context<'_>, request: &'a mut AdmissionRequest<'_>) -> AdmissionFuture<'a> {
         Box::pin(async move {
             let own = NodeIdentity::of(cx.user).filter(|_| request.operation != Operation::Connect);
-            let Some(NodeIdentity { node, .. }) = own else { return Ok(()) };
+            let Some(NodeIdentity { node, service }) = own else { return Ok(()) };
             if node.is_empty() {
                 return Err(request.forbidden(&format!("could not determine node from user {:?}", cx.user.name)));
             }
@@ -42,6 +44,9 @@ impl Plugin for NodeRestriction {
                     pods::check_create(cx, node, request.object).await?
                 }
                 ("", "pods", Some("eviction")) => pods::check_eviction(cx, node, request).await?,
+                ("", "nodes", _) if let Some(key) = service.and_then(NodeClient::annotation) => {
+                    check_annotation(node, key, request)
+                }
                 ("", "nodes", _) => check_request(node, request).or_else(|| {
                     check_addresses(node, request, || Machine::current(&cx.state.config.service_cluster_ip_range))
                 }),
@@ -114,6 +119,28 @@ fn check_node(node: &str, request: &AdmissionRequest<'_>) -> Option<String> {
         format!("node {node:?} is not allowed to set the following labels: {labels}")
     } else {
         format!("is not allowed to modify labels: {labels}")
+    })
+}
+
+/// Returns the reason for rejection unless the request changes only this annotation of the node's own Node.
+fn check_annotation(node: &str, key: &str, request: &AdmissionRequest<'_>) -> Option<String> {
+    let rest = |object: &Value| {
+        let mut object = object.clone();
+        within(&mut object, "metadata", |metadata| {
+            for field in ["resourceVersion", "managedFields"] {
+                remove(metadata, field);
+            }
+            within(metadata, "annotations", |annotations| drop(remove(annotations, key)));
+            if map_at(metadata, &["annotations"]).is_none_or(serde_json::Map::is_empty) {
+                remove(metadata, "annotations");
+            }
+        });
+        object
+    };
+    let is_update = request.operation == Operation::Update;
+    let keeps_rest = is_update && request.old.is_some_and(|old| same(Some(&rest(request.object)), Some(&rest(old))));
+    check_node(node, request).or_else(|| {
+        (!keeps_rest).then(|| format!("this service of node {node:?} may only modify the annotation {key}"))
     })
 }
 

@@ -1,7 +1,7 @@
 use serde_json::{Value, json};
 
 use super::super::{AdmissionRequest, Operation};
-use super::{check_addresses, check_request, forbidden_labels, pods, token};
+use super::{check_addresses, check_annotation, check_request, forbidden_labels, pods, token};
 use crate::proxy::machine::Machine;
 use crate::testing::lookup;
 
@@ -207,6 +207,27 @@ fn a_node_does_not_claim_the_api_servers_addresses() {
             ..AdmissionRequest::new(Operation::Update, nodes, "", node, &mut object)
         };
         assert_eq!(check_addresses(node, &request, machine).unwrap_or_default(), want, "{node} at {ip}");
+    }
+}
+
+#[test]
+fn a_service_changes_only_its_annotation() {
+    let old = json!({"metadata": {"name": "n1", "resourceVersion": "1"}, "spec": {"podCIDR": "10.244.0.0/24"}});
+    let table = [
+        ("n1", Operation::Update, json!({"metadata": {"annotations": {"ours": "v"}, "resourceVersion": "2"}}), true),
+        ("n1", Operation::Update, json!({"metadata": {"annotations": {"ours": "v", "other": "v"}}}), false),
+        ("n1", Operation::Update, json!({"metadata": {"labels": {"a": "b"}}}), false),
+        ("n1", Operation::Update, json!({"spec": {"providerID": "x"}}), false),
+        ("n1", Operation::Update, json!({"status": {"addresses": [{"address": "192.0.2.9"}]}}), false),
+        ("n1", Operation::Create, json!({"metadata": {"annotations": {"ours": "v"}}}), false),
+        ("n2", Operation::Update, json!({"metadata": {"annotations": {"ours": "v"}}}), false),
+    ];
+    for (node, operation, patch, is_allowed) in table {
+        let nodes = lookup("", "v1", "nodes").expect("in the table");
+        let mut object = apimachinery::patch::merge(old.clone(), &patch).expect("a merge patch");
+        let request =
+            AdmissionRequest { old: Some(&old), ..AdmissionRequest::new(operation, nodes, "", "n1", &mut object) };
+        assert_eq!(check_annotation(node, "ours", &request).is_none(), is_allowed, "{node}: {patch}");
     }
 }
 
