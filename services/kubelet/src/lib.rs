@@ -23,6 +23,7 @@ mod log_format;
 mod log_links;
 mod log_rotation;
 mod machine_info;
+mod node_ip;
 mod node_shutdown;
 mod node_status;
 mod objects;
@@ -51,6 +52,7 @@ mod sync;
 mod tokens;
 mod volumes;
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -196,10 +198,11 @@ fn build(
     } else {
         &config.container_runtime_endpoint
     };
-    let cri = runtime::Cri { api: cri_api::Runtime::connect(cri_api::socket_path(endpoint)), calls: Arc::default() };
+    let node_ips = node_ip::resolve(flags.node_ip.as_ref());
+    let api = cri_api::Runtime::connect(cri_api::socket_path(endpoint));
+    let cri = runtime::Cri { api, calls: Arc::default(), is_ipv6_first: node_ips.first().is_some_and(IpAddr::is_ipv6) };
     let mine = InformerParams { field_selector: format!("spec.nodeName={node_name}"), ..InformerParams::default() };
     let own = InformerParams { field_selector: format!("metadata.name={node_name}"), ..InformerParams::default() };
-    let host_ips: Vec<String> = config::node_ip(flags).iter().map(ToString::to_string).collect();
     Ok(Shared {
         objects: objects::ObjectCache::new(client.clone(), wake.clone()),
         csi: Arc::new(volumes::csi::CsiManager::new(client.clone(), &node_name, &flags.root_dir, wake.clone())),
@@ -232,7 +235,7 @@ fn build(
         root: flags.root_dir.clone(),
         config,
         node_name,
-        host_ips,
+        host_ips: node_ips.iter().map(ToString::to_string).collect(),
         client,
         cri,
         network_ready,

@@ -95,6 +95,8 @@ pub struct ListEntry {
 pub struct Cri {
     pub api: Runtime,
     pub calls: Arc<RuntimeMetrics>,
+    /// True if IPv6 is the node's primary family.
+    pub is_ipv6_first: bool,
 }
 
 impl Cri {
@@ -146,8 +148,9 @@ impl Cri {
             Err(error) => return Err(error.into()),
         };
         let network = response.status.and_then(|s| s.network).unwrap_or_default();
-        let first = (!network.ip.is_empty()).then_some(network.ip);
-        Ok(first.into_iter().chain(network.additional_ips.into_iter().map(|p| p.ip)).collect())
+        let others = network.additional_ips.into_iter().map(|p| p.ip);
+        let ips: Vec<String> = std::iter::once(network.ip).chain(others).collect();
+        Ok(crate::node_ip::sort_pod_ips(&ips, self.is_ipv6_first))
     }
 
     /// Lists all pod sandboxes and containers by ID.

@@ -48,9 +48,9 @@ pub struct Flags {
     /// Node name to use instead of the hostname.
     #[arg(long)]
     pub hostname_override: Option<String>,
-    /// IP address of the node. Defaults to the source address of the default route.
+    /// IP address of the node, or one of each family with a comma. Defaults to the source address of the default route.
     #[arg(long)]
-    pub node_ip: Option<IpAddr>,
+    pub node_ip: Option<crate::node_ip::NodeIps>,
     /// Unix socket of the CRI container runtime.
     #[arg(long, default_value = "unix:///run/containerd/containerd.sock")]
     pub container_runtime_endpoint: String,
@@ -432,15 +432,6 @@ const PULLS_MAX: usize = 1000;
 pub fn node_name(flags: &Flags) -> String {
     flags.hostname_override.clone().unwrap_or_else(|| {
         nix::unistd::gethostname().map(|name| name.to_string_lossy().to_lowercase()).unwrap_or_default()
-    })
-}
-
-/// Returns `--node-ip` or the source address that the routing table selects. Sends no packets.
-pub fn node_ip(flags: &Flags) -> Option<IpAddr> {
-    flags.node_ip.filter(|ip| !ip.is_unspecified()).or_else(|| {
-        let socket = std::net::UdpSocket::bind("0.0.0.0:0").ok()?;
-        socket.connect("192.0.2.1:9").ok()?;
-        socket.local_addr().ok().map(|a| a.ip()).filter(|ip| !ip.is_unspecified())
     })
 }
 
