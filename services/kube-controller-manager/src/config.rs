@@ -33,6 +33,15 @@ pub struct Config {
     /// Comma-separated CIDR ranges for pods. Used only with --allocate-node-cidrs
     #[arg(long, default_value = "")]
     pub cluster_cidr: String,
+    /// Prefix length of a node's pod CIDR in a cluster of one family
+    #[arg(long, conflicts_with_all = ["node_cidr_mask_size_ipv4", "node_cidr_mask_size_ipv6"])]
+    pub node_cidr_mask_size: Option<u8>,
+    /// Prefix length of a node's IPv4 pod CIDR. The default is 24
+    #[arg(long)]
+    pub node_cidr_mask_size_ipv4: Option<u8>,
+    /// Prefix length of a node's IPv6 pod CIDR. The default is 64
+    #[arg(long)]
+    pub node_cidr_mask_size_ipv6: Option<u8>,
     /// Ignored; accepted for compatibility. The API server allocates Service IPs
     #[arg(long)]
     pub service_cluster_ip_range: Option<String>,
@@ -240,6 +249,19 @@ pub enum ConfigError {
     Election,
     #[error("--cluster-cidr: {0:?} is not a CIDR such as 10.244.0.0/16")]
     Cidr(String),
+    #[error("--cluster-cidr needs one CIDR, or one of each family")]
+    Families,
+    #[error("usage of --node-cidr-mask-size is not allowed with dual-stack clusters")]
+    AmbiguousMaskSize,
+    #[error("--node-cidr-mask-size: /{0} does not fit into --cluster-cidr {1}")]
+    MaskSize(u8, IpNet),
+}
+
+/// A network for pods, with the prefix length of each node's part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClusterCidr {
+    pub network: IpNet,
+    pub node_mask_size: u8,
 }
 
 impl Config {
@@ -274,10 +296,30 @@ impl Config {
     }
 
     /// Parses `--cluster-cidr`. The result is empty without `--allocate-node-cidrs`.
-    pub fn parse_cluster_cidrs(&self) -> Result<Vec<IpNet>, ConfigError> {
+    pub fn parse_cluster_cidrs(&self) -> Result<Vec<ClusterCidr>, ConfigError> {
         let parts = self.cluster_cidr.split(',').map(str::trim);
         let parts = parts.filter(|part| self.allocate_node_cidrs && !part.is_empty());
-        parts.map(|part| part.parse().map_err(|_| ConfigError::Cidr(part.to_owned()))).collect()
+        let networks = parts.map(|part| part.parse().map_err(|_| ConfigError::Cidr(part.to_owned())));
+        let networks = networks.collect::<Result<Vec<IpNet>, _>>()?;
+        match networks[..] {
+            [_, _, _, ..] => Err(ConfigError::Families),
+            [a, b] if a.addr().is_ipv4() == b.addr().is_ipv4() => Err(ConfigError::Families),
+            [_, _] if self.node_cidr_mask_size.is_some() => Err(ConfigError::AmbiguousMaskSize),
+            _ => networks.into_iter().map(|network| self.cluster_cidr_of(network)).collect(),
+        }
+    }
+
+    /// Applies the flags for mask sizes. A network that is smaller than the default size goes to one node as a whole.
+    fn cluster_cidr_of(&self, network: IpNet) -> Result<ClusterCidr, ConfigError> {
+        let (flag, default) = match network {
+            IpNet::V4(_) => (self.node_cidr_mask_size_ipv4, 24),
+            IpNet::V6(_) => (self.node_cidr_mask_size_ipv6, 64),
+        };
+        let node_mask_size = flag.or(self.node_cidr_mask_size).unwrap_or(network.prefix_len().max(default));
+        if !(network.prefix_len()..=network.max_prefix_len()).contains(&node_mask_size) {
+            return Err(ConfigError::MaskSize(node_mask_size, network));
+        }
+        Ok(ClusterCidr { network, node_mask_size })
     }
 }
 
@@ -379,6 +421,26 @@ mod tests {
         let args = [format!("--cluster-signing-cert-file={invalid}"), format!("--cluster-signing-key-file={key}")];
         let error = parse(&args).unwrap().read_signing().err().unwrap().to_string();
         assert!(error.starts_with("--cluster-signing-*-file") && error.contains("wrong"), "{error}");
+    }
+
+    #[test]
+    fn each_family_has_its_mask_size() {
+        let cases: [(&str, Option<&[u8]>); 8] = [
+            ("fd00::/48,10.0.0.0/8", Some(&[64, 24])),
+            ("10.0.0.0/26", Some(&[26])),
+            ("10.0.0.0/8,fd00::/64 --node-cidr-mask-size-ipv6=80 --node-cidr-mask-size-ipv4=22", Some(&[22, 80])),
+            ("fd00::/64 --node-cidr-mask-size=80", Some(&[80])),
+            ("10.0.0.0/8,fd00::/16 --node-cidr-mask-size=24", None),
+            ("10.0.0.0/16 --node-cidr-mask-size=8", None),
+            ("10.0.0.0/16 --node-cidr-mask-size=33", None),
+            ("10.0.0.0/16,10.1.0.0/16", None),
+        ];
+        for (flags, expected) in cases {
+            let args = format!("manager --kubeconfig=k --allocate-node-cidrs --cluster-cidr {flags}");
+            let parsed = Config::try_parse_from(args.split(' ')).unwrap().parse_cluster_cidrs().ok();
+            let sizes: Option<Vec<u8>> = parsed.map(|cidrs| cidrs.iter().map(|cidr| cidr.node_mask_size).collect());
+            assert_eq!(sizes.as_deref(), expected, "{flags}");
+        }
     }
 
     #[test]

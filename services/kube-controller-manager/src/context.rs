@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use client::Client;
 use daemon::Shutdown;
-use ipnet::IpNet;
 
-use crate::config::HpaConfig;
+use crate::config::{ClusterCidr, HpaConfig};
 use crate::events::Events;
 use crate::informers::Informers;
 use crate::resources::Resources;
@@ -27,7 +26,7 @@ pub struct Context {
     /// The signing CAs, if any is configured.
     pub signing: Option<Arc<SigningConfig>>,
     /// The networks from which pod CIDRs are allocated. Empty if allocation is disabled.
-    pub cluster_cidrs: Arc<[IpNet]>,
+    pub cluster_cidrs: Arc<[ClusterCidr]>,
     /// The clean-up period of legacy service account tokens, in seconds.
     pub legacy_token_period: i64,
     pub node_monitor_grace_period: Duration,

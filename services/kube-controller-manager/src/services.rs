@@ -41,6 +41,13 @@ pub fn pods_of(service: &Value, all: &Informer) -> Vec<Arc<Value>> {
     chosen
 }
 
+/// Returns a pod's address of the family `IPv4` or `IPv6`.
+pub fn address_of<'a>(pod: &'a Value, family: &str) -> Option<&'a str> {
+    let all = tree::items(pod, &["status", "podIPs"]).iter().filter_map(|ip| ip["ip"].as_str());
+    let mut all = all.chain(pod["status"]["podIP"].as_str());
+    all.find(|ip| ip.contains(':') == (family == "IPv6"))
+}
+
 /// Enqueues a Service when it changes, or when a pod changes that it selects or used to select.
 pub fn watch(services: &Informer, pods: &Informer, queue: &WorkQueue<String>) {
     let to = queue.clone();

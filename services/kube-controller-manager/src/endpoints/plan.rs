@@ -98,8 +98,9 @@ fn addresses_by_port(service: &Value, pods: &[Arc<Value>]) -> Vec<(Option<Value>
     let is_portless = services::is_headless(service) && tree::items(service, &["spec", "ports"]).is_empty();
     let mut found: BTreeMap<String, (Option<Value>, Addresses)> = BTreeMap::new();
     for pod in pods.iter().filter(|pod| unready_too || !pods::is_terminating(pod)) {
-        let key = (tree::str_at(pod, &["status", "podIP"]).to_owned(), meta::uid(pod).to_owned());
-        let value = (unready_too || pods::is_ready(pod), address(service, pod));
+        let Some(ip) = primary_address(service, pod) else { continue };
+        let key = (ip.to_owned(), meta::uid(pod).to_owned());
+        let value = (unready_too || pods::is_ready(pod), address(service, pod, ip));
         let ports = services::resolve_ports(service, pod).into_iter().map(Some).chain(is_portless.then_some(None));
         for port in ports {
             let name = port.as_ref().map(Value::to_string).unwrap_or_default();
@@ -108,6 +109,14 @@ fn addresses_by_port(service: &Value, pods: &[Arc<Value>]) -> Vec<(Option<Value>
         }
     }
     found.into_values().collect()
+}
+
+/// Returns the pod's address of the Service's first family. Endpoints have no room for a second.
+fn primary_address<'a>(service: &Value, pod: &'a Value) -> Option<&'a str> {
+    match service["spec"]["ipFamilies"][0].as_str() {
+        Some(family) => services::address_of(pod, family),
+        None => pod["status"]["podIP"].as_str(),
+    }
 }
 
 /// Truncates the groups proportionally to `limit` addresses, preferring ready ones. Returns whether any were dropped.
@@ -146,8 +155,8 @@ fn subset(group: Group) -> Value {
     subset
 }
 
-fn address(service: &Value, pod: &Value) -> Value {
-    let mut address = json!({"ip": tree::str_at(pod, &["status", "podIP"]), "targetRef": services::target(pod)});
+fn address(service: &Value, pod: &Value, ip: &str) -> Value {
+    let mut address = json!({"ip": ip, "targetRef": services::target(pod)});
     let node = tree::str_at(pod, &["spec", "nodeName"]);
     if !node.is_empty() {
         address["nodeName"] = node.into();
@@ -169,6 +178,19 @@ mod tests {
             "spec": {"nodeName": "a", "containers": [{"ports": [{"name": "http", "containerPort": port}]}]},
             "status": {"podIP": name, "conditions": [{"type": "Ready", "status": ready}]},
         }))
+    }
+
+    #[test]
+    fn addresses_are_of_the_first_family_of_the_service() {
+        let mut both = (*pod("10.0.0.1", true, 80)).clone();
+        both["status"]["podIPs"] = json!([{"ip": "10.0.0.1"}, {"ip": "fd00::1"}]);
+        let pods = [Arc::new(both), pod("10.0.0.2", true, 80)];
+        for (families, expected) in [(["IPv4", "IPv6"], "10.0.0.1 10.0.0.2"), (["IPv6", "IPv4"], "fd00::1")] {
+            let service = json!({"metadata": {"name": "web"}, "spec": {"ipFamilies": families, "ports": [{"port": 80}]}});
+            let actual = endpoints(&service, &pods, None, "now").unwrap();
+            let ips = tree::items(&actual["subsets"][0], &["addresses"]).iter().map(|a| tree::str_at(a, &["ip"]));
+            assert_eq!(ips.collect::<Vec<_>>().join(" "), expected);
+        }
     }
 
     #[test]

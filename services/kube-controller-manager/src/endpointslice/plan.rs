@@ -62,7 +62,7 @@ fn families(service: &Value) -> Vec<String> {
 fn groups(service: &Value, pods: &[Arc<Value>], family: &str, zones: &BTreeMap<String, String>) -> Groups {
     let mut groups = Groups::new();
     for pod in pods {
-        let Some(address) = address_of(pod, family) else { continue };
+        let Some(address) = services::address_of(pod, family) else { continue };
         let ports = services::resolve_ports(service, pod);
         let key = Value::from(ports.clone()).to_string();
         let endpoint = endpoint(service, pod, address, zones);
@@ -78,12 +78,6 @@ fn groups(service: &Value, pods: &[Arc<Value>], family: &str, zones: &BTreeMap<S
 /// Identifies an endpoint by address and pod UID, because hostNetwork pods share their node's address.
 fn identity(endpoint: &Value) -> String {
     format!("{} {}", tree::str_at(&endpoint["addresses"][0], &[]), tree::str_at(endpoint, &["targetRef", "uid"]))
-}
-
-fn address_of<'a>(pod: &'a Value, family: &str) -> Option<&'a str> {
-    let all = tree::items(pod, &["status", "podIPs"]).iter().filter_map(|ip| ip["ip"].as_str());
-    let mut all = all.chain(pod["status"]["podIP"].as_str());
-    all.find(|ip| ip.contains(':') == (family == "IPv6"))
 }
 
 fn endpoint(service: &Value, pod: &Value, address: &str, zones: &BTreeMap<String, String>) -> Value {

@@ -4,14 +4,11 @@ use apimachinery::tree;
 use ipnet::IpNet;
 use serde_json::Value;
 
-/// Upstream's defaults of `--node-cidr-mask-size-ipv4` and `--node-cidr-mask-size-ipv6`.
-const NODE_MASK_SIZE_IPV4: u8 = 24;
-const NODE_MASK_SIZE_IPV6: u8 = 64;
+use crate::config::ClusterCidr;
 
-/// Finds the lowest node-sized subnet that overlaps none of `taken`. A smaller network is allocated as a whole.
-fn lowest_free(network: &IpNet, taken: &[IpNet]) -> Option<IpNet> {
-    let mask_size = if network.addr().is_ipv4() { NODE_MASK_SIZE_IPV4 } else { NODE_MASK_SIZE_IPV6 };
-    let mut subnets = network.subnets(network.prefix_len().max(mask_size)).ok()?;
+/// Finds the lowest node-sized subnet that overlaps none of `taken`.
+fn lowest_free(cidr: &ClusterCidr, taken: &[IpNet]) -> Option<IpNet> {
+    let mut subnets = cidr.network.subnets(cidr.node_mask_size).ok()?;
     let taken: Vec<_> = taken.iter().map(|cidr| (cidr.network(), cidr.broadcast())).collect();
     subnets.find(|subnet| {
         let (first, last) = (subnet.network(), subnet.broadcast());
@@ -25,7 +22,7 @@ pub fn ranges_of(node: &Value) -> Vec<String> {
 }
 
 /// Picks a free CIDR from each network. Returns `None` if any network is exhausted.
-pub fn choose(networks: &[IpNet], taken: &[String]) -> Option<Vec<String>> {
+pub fn choose(networks: &[ClusterCidr], taken: &[String]) -> Option<Vec<String>> {
     let taken: Vec<IpNet> = taken.iter().filter_map(|text| text.parse().ok()).collect();
     networks.iter().map(|network| Some(lowest_free(network, &taken)?.to_string())).collect()
 }
@@ -41,13 +38,14 @@ mod tests {
             ("10.244.0.0/16", &["10.244.0.0/24", "10.244.2.0/24"], Some("10.244.1.0/24")),
             ("10.244.0.0/16", &["10.244.0.0/23"], Some("10.244.2.0/24")),
             ("10.244.0.0/23", &["10.244.0.0/24", "10.244.1.0/24"], None),
-            ("10.244.8.0/26", &[], Some("10.244.8.0/26")),
+            ("10.244.8.0/24", &[], Some("10.244.8.0/24")),
             ("10.244.3.7/16", &["10.244.0.128/25", "::/0"], Some("10.244.1.0/24")),
             ("fd00::/48", &["fd00::/64"], Some("fd00:0:0:1::/64")),
         ];
         for (network, taken, expected) in cases {
             let taken: Vec<String> = taken.iter().map(|t| (*t).to_owned()).collect();
-            let got = choose(&[network.parse().unwrap()], &taken);
+            let node_mask_size = if network.contains(':') { 64 } else { 24 };
+            let got = choose(&[ClusterCidr { network: network.parse().unwrap(), node_mask_size }], &taken);
             assert_eq!(got, expected.map(|e| vec![e.to_owned()]), "{network} without {taken:?}");
         }
     }
