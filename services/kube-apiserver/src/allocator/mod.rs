@@ -69,9 +69,9 @@ impl Allocators {
         self.ranges.first().map(Range::first)
     }
 
-    /// Returns the tenth address, which belongs to cluster DNS, if the range is large enough.
-    pub fn dns_address(&self) -> Option<IpAddr> {
-        self.ranges.first().and_then(|range| range.nth(10))
+    /// Returns the tenth address of each range, which belongs to cluster DNS, as far as the ranges are large enough.
+    pub fn dns_addresses(&self) -> Vec<IpAddr> {
+        self.ranges.iter().map_while(|range| range.nth(10)).collect()
     }
 }
 

@@ -1,5 +1,5 @@
 //! The Service `kube-system/kube-dns`, through which charts and users find the cluster DNS. It holds the tenth address
-//! of the service range, as with kubeadm. Every node serves that address on its loopback interface, so the Service is
+//! of each service range, as with kubeadm. Every node serves these addresses on its loopback interface, so the Service is
 //! labelled for kube-proxy to ignore, unless it is given a selector for custom DNS servers.
 
 use std::net::IpAddr;
@@ -22,18 +22,21 @@ const SERVER: &str = "cluster-dns";
 /// # Errors
 /// A storage error, or 422 while another Service holds the address.
 pub async fn reconcile(writer: &Writer<'_>) -> Result<(), ApiError> {
-    let Some(ip) = writer.state.allocators.dns_address() else { return Ok(()) };
-    writer.reconcile("", "services", service(ip), merge).await
+    let ips = writer.state.allocators.dns_addresses();
+    if ips.is_empty() {
+        return Ok(());
+    }
+    writer.reconcile("", "services", service(&ips), merge).await
 }
 
 /// Returns true if [`reconcile`] would not change the Service.
 pub fn is_reconciled(service: &Value) -> bool {
     let mut merged = service.clone();
-    merge(&mut merged, &self::service(IpAddr::from([0, 0, 0, 0])));
+    merge(&mut merged, &self::service(&[]));
     merged == *service
 }
 
-fn service(ip: IpAddr) -> Value {
+fn service(ips: &[IpAddr]) -> Value {
     let port = |name: &str, protocol: &str| json!({"name": name, "port": 53, "protocol": protocol, "targetPort": 53});
     json!({
         "apiVersion": "v1",
@@ -43,7 +46,13 @@ fn service(ip: IpAddr) -> Value {
             "namespace": NAMESPACE,
             "labels": {"k8s-app": "kube-dns", "kubernetes.io/cluster-service": "true", "kubernetes.io/name": "KubeDNS", PROXY: SERVER},
         },
-        "spec": {"type": "ClusterIP", "clusterIP": ip.to_string(), "ports": [port("dns", "UDP"), port("dns-tcp", "TCP")]},
+        "spec": {
+            "type": "ClusterIP",
+            "clusterIP": ips.first(),
+            "clusterIPs": ips,
+            "ipFamilyPolicy": if ips.len() == 2 { "RequireDualStack" } else { "SingleStack" },
+            "ports": [port("dns", "UDP"), port("dns-tcp", "TCP")],
+        },
     })
 }
 
@@ -65,7 +74,7 @@ mod tests {
 
     #[test]
     fn labels_stay_until_there_are_other_servers() {
-        let desired = service(IpAddr::from([10, 96, 0, 10]));
+        let desired = service(&[IpAddr::from([10, 96, 0, 10])]);
         let with = |selector: Value, labels: Value| {
             let mut service = desired.clone();
             service["spec"]["selector"] = selector;

@@ -90,6 +90,8 @@ async fn connection(
     stream: Connection,
     address: SocketAddr,
 ) {
+    // A socket that is bound to `::` shows IPv4 clients as mapped addresses.
+    let address = SocketAddr::new(address.ip().to_canonical(), address.port());
     let peer = peers.identify(address, &daemon::accept::peer_chain(&stream));
     let closing = state.closing.clone();
     let abort = stream.get_ref().0.abort_handle();
