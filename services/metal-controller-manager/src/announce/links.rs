@@ -15,6 +15,7 @@ use tracing::{info, warn};
 
 use super::claims::{self, Message};
 use super::election::Claim;
+use super::groups::Groups;
 
 /// An Ethernet interface that can carry announcements.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,14 +24,15 @@ pub struct Interface {
     pub mac: Mac,
     /// The directly connected subnets.
     pub nets: Vec<IpNet>,
-    /// True if the default route uses this interface.
-    pub default: bool,
+    /// The destinations of the default routes that use this interface, which tell their families.
+    pub defaults: Vec<IpNet>,
 }
 
-/// Selects the interface whose subnet contains `ip`, or else the one with the default route.
+/// Selects the interface whose subnet contains `ip`, or else one with a default route, if possible of its family.
 pub fn interface_for(ip: IpAddr, interfaces: &[Interface]) -> Option<&Interface> {
     let near = interfaces.iter().find(|interface| interface.nets.iter().any(|net| net.contains(&ip)));
-    near.or_else(|| interfaces.iter().find(|interface| interface.default))
+    near.or_else(|| interfaces.iter().find(|interface| interface.defaults.iter().any(|net| net.contains(&ip))))
+        .or_else(|| interfaces.iter().find(|interface| !interface.defaults.is_empty()))
 }
 
 /// Reads the machine's interfaces that are up.
@@ -45,10 +47,9 @@ pub async fn interfaces(handle: &netlink::Handle) -> Result<Vec<Interface>, netl
         // Skip host addresses: pod interfaces have no subnet.
         let nets = handle.addresses(link.index).await?;
         let nets: Vec<IpNet> = nets.into_iter().filter(|net| net.prefix_len() < net.max_prefix_len()).collect();
-        let leaves =
-            |route: &netlink::RouteEntry| route.destination.prefix_len() == 0 && route.interface == Some(link.index);
-        let default = routes.iter().any(leaves);
-        interfaces.push(Interface { index: link.index, mac, nets, default });
+        let leaving = routes.iter().filter(|route| route.interface == Some(link.index));
+        let defaults = leaving.map(|route| route.destination).filter(|net| net.prefix_len() == 0).collect();
+        interfaces.push(Interface { index: link.index, mac, nets, defaults });
     }
     Ok(interfaces)
 }
@@ -90,6 +91,7 @@ struct PacketSocket {
     /// The addresses that this socket resolves or claims.
     owned: Owned,
     socket: Arc<UdpSocket>,
+    groups: Groups,
     task: AbortHandle,
 }
 
@@ -131,7 +133,13 @@ impl Sockets {
                     }
                 }
             }
-            if let Some(entry) = self.open.get(&key) {
+            if let Some(entry) = self.open.get_mut(&key) {
+                if key.1 == Protocol::Ndp
+                    && let Err(error) = entry.groups.set(key.0, &addresses)
+                {
+                    warn!(%error, "failed to join a solicited-node multicast group");
+                    fine = false;
+                }
                 *entry.owned.write() = addresses;
             }
         }
@@ -194,7 +202,7 @@ fn start(
         // This fails only during shutdown.
         let _ = events.send(SocketEvent::Closed).await;
     });
-    Ok(PacketSocket { mac, owned, socket, task: task.abort_handle() })
+    Ok(PacketSocket { mac, owned, socket, groups: Groups::default(), task: task.abort_handle() })
 }
 
 async fn respond(socket: &UdpSocket, mac: Mac, owned: &Owned) -> std::io::Result<()> {
@@ -229,11 +237,15 @@ mod tests {
 
     #[test]
     fn address_is_announced_on_matching_subnet() {
-        let interface =
-            |index, net: &str, default| Interface { index, mac: [0; 6], nets: vec![net.parse().unwrap()], default };
-        let interfaces = [interface(1, "10.0.0.5/24", false), interface(2, "192.0.2.5/24", true)];
-        for (ip, expected) in [("10.0.0.9", Some(1)), ("192.0.2.9", Some(2)), ("203.0.113.1", Some(2))] {
-            assert_eq!(interface_for(ip.parse().unwrap(), &interfaces).map(|p| p.index), expected, "{ip}");
+        let nets = |text: &str| text.split_whitespace().map(|net| net.parse().unwrap()).collect();
+        let interface = |index, own, defaults| Interface { index, mac: [0; 6], nets: nets(own), defaults: nets(defaults) };
+        let interfaces = [
+            interface(1, "10.0.0.5/24 fd00::5/64", ""),
+            interface(2, "192.0.2.5/24", "0.0.0.0/0"),
+            interface(3, "fd01::5/64", "::/0"),
+        ];
+        for (ip, expected) in [("10.0.0.9", 1), ("192.0.2.9", 2), ("203.0.113.1", 2), ("fd00::9", 1), ("fd02::9", 3)] {
+            assert_eq!(interface_for(ip.parse().unwrap(), &interfaces).map(|p| p.index), Some(expected), "{ip}");
         }
         assert_eq!(interface_for("203.0.113.1".parse().unwrap(), &interfaces[..1]), None);
     }

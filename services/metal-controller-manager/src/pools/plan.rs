@@ -65,7 +65,7 @@ pub fn plan(services: &[Arc<Value>], pools: &[Pool]) -> Vec<(Arc<Value>, Action)
     services.sort_by_cached_key(|service| (meta::creation_timestamp(service).to_owned(), meta::key(service)));
     let mut taken: BTreeSet<IpAddr> = BTreeSet::new();
     let mut actions = Vec::new();
-    let mut waiting = Vec::new();
+    let mut living = Vec::new();
     for service in services {
         let has = addresses(service);
         if !is_managed(service) {
@@ -76,18 +76,15 @@ pub fn plan(services: &[Arc<Value>], pools: &[Pool]) -> Vec<(Arc<Value>, Action)
             continue;
         }
         let request = request(service, pools);
-        let keeps = request.as_ref().is_ok_and(|request| request.accepts(&has));
-        if keeps && has.iter().all(|ip| !taken.contains(ip)) {
-            taken.extend(&has);
-            if !is_assigned(service) {
-                actions.push((Arc::clone(service), Action::Assign(has)));
-            }
-        } else if meta::deletion_timestamp(service).is_none() {
-            waiting.push((service, request));
+        let kept = request.as_ref().map(|request| request.keep(&has, &taken)).unwrap_or_default();
+        taken.extend(&kept);
+        if meta::deletion_timestamp(service).is_none() {
+            living.push((service, request, has, kept));
         }
     }
-    for (service, request) in waiting {
-        let action = match request.and_then(|request| request.choose(&taken)) {
+    for (service, request, has, kept) in living {
+        let action = match request.and_then(|request| request.complete(&kept, &taken)) {
+            Ok(ips) if ips == has && is_assigned(service) => continue,
             Ok(ips) => {
                 taken.extend(&ips);
                 Action::Assign(ips)
@@ -120,55 +117,53 @@ fn request<'p>(service: &Value, pools: &'p [Pool]) -> Result<Request<'p>, String
         Some(text) => (ADDRESSES, text),
         None => ("spec.loadBalancerIP", tree::str_at(service, &["spec", "loadBalancerIP"])),
     };
-    let mut fixed: Vec<IpAddr> = Vec::new();
-    for ip in text.split(',').map(str::trim).filter(|ip| !ip.is_empty()) {
-        let parsed = ip.parse().map_err(|_| format!("{field}: {ip:?} is not an IP address"))?;
-        if !pools.iter().any(|pool| pool.contains(parsed)) {
-            return Err(format!("{field}: {ip} is in none of the address pools it may be taken from"));
-        }
-        fixed.push(parsed);
-    }
     let listed = tree::items(service, &["spec", "ipFamilies"]);
     let families: Vec<bool> = listed.iter().map(|family| family == "IPv4").collect();
     let families = if families.is_empty() { vec![true] } else { families };
+    let mut fixed: Vec<IpAddr> = Vec::new();
+    for ip in text.split(',').map(str::trim).filter(|ip| !ip.is_empty()) {
+        let parsed: IpAddr = ip.parse().map_err(|_| format!("{field}: {ip:?} is not an IP address"))?;
+        if !pools.iter().any(|pool| pool.contains(parsed)) {
+            return Err(format!("{field}: {ip} is in none of the address pools it may be taken from"));
+        }
+        if !families.contains(&parsed.is_ipv4()) {
+            return Err(format!("{field}: the family of {ip} is not in spec.ipFamilies"));
+        }
+        fixed.push(parsed);
+    }
     Ok(Request { fixed, pools, families, all: service["spec"]["ipFamilyPolicy"] == "RequireDualStack" })
 }
 
 impl Request<'_> {
-    /// Tells whether these addresses satisfy the request, ignoring conflicts with other Services.
-    fn accepts(&self, has: &[IpAddr]) -> bool {
-        if !self.fixed.is_empty() {
-            return self.fixed == has;
-        }
-        let inside = |ip: &IpAddr| self.pools.iter().any(|pool| pool.contains(*ip));
-        let desired = self.families.iter().filter(|v4| has.iter().any(|ip| ip.is_ipv4() == **v4)).count();
-        !has.is_empty()
-            && has.iter().all(inside)
-            && desired == has.len()
-            && (!self.all || desired == self.families.len())
+    /// Selects the addresses of `has` that the Service may keep: those that it asks for, else one of each family.
+    fn keep(&self, has: &[IpAddr], taken: &BTreeSet<IpAddr>) -> Vec<IpAddr> {
+        let is_usable = |ip: &IpAddr| !taken.contains(ip) && self.pools.iter().any(|pool| pool.contains(*ip));
+        let open = self.families.iter().filter(|v4| of_family(&self.fixed, **v4).next().is_none());
+        let chosen = open.filter_map(|v4| of_family(has, *v4).find(is_usable));
+        self.fixed.iter().copied().filter(|ip| has.contains(ip) && is_usable(ip)).chain(chosen).collect()
     }
 
-    fn choose(&self, taken: &BTreeSet<IpAddr>) -> Result<Vec<IpAddr>, String> {
-        if let Some(ip) = self.fixed.iter().find(|ip| taken.contains(ip)) {
+    /// Adds to the kept addresses what is missing, and sorts them as `spec.ipFamilies`.
+    fn complete(&self, kept: &[IpAddr], taken: &BTreeSet<IpAddr>) -> Result<Vec<IpAddr>, String> {
+        if let Some(ip) = self.fixed.iter().find(|ip| !kept.contains(ip) && taken.contains(ip)) {
             return Err(format!("{ip} belongs to another Service"));
         }
-        if !self.fixed.is_empty() {
-            return Ok(self.fixed.clone());
-        }
         let mut chosen = Vec::new();
-        for v4 in &self.families {
-            let mut free = self.pools.iter().flat_map(|pool| pool.addresses(*v4)).filter(|ip| !taken.contains(ip));
-            match free.next() {
-                Some(ip) => chosen.push(ip),
-                None if self.all || chosen.is_empty() && self.families.len() == 1 => {
-                    return Err(format!(
-                        "the address pools have no free {} address",
-                        if *v4 { "IPv4" } else { "IPv6" }
-                    ));
-                }
-                None => {}
+        for &v4 in &self.families {
+            let mut ips: Vec<IpAddr> = of_family(&self.fixed, v4).collect();
+            if ips.is_empty() {
+                let free = self.pools.iter().flat_map(|pool| pool.addresses(v4)).filter(|ip| !taken.contains(ip));
+                ips.extend(of_family(kept, v4).chain(free).next());
             }
+            if ips.is_empty() && (self.all || self.families.len() == 1) {
+                return Err(format!("the address pools have no free {} address", if v4 { "IPv4" } else { "IPv6" }));
+            }
+            chosen.extend(ips);
         }
         if chosen.is_empty() { Err("the address pools have no free address".to_owned()) } else { Ok(chosen) }
     }
+}
+
+fn of_family(ips: &[IpAddr], v4: bool) -> impl Iterator<Item = IpAddr> {
+    ips.iter().copied().filter(move |ip| ip.is_ipv4() == v4)
 }

@@ -42,7 +42,9 @@ fn between(first: IpAddr, last: IpAddr) -> Box<dyn Iterator<Item = IpAddr>> {
             Box::new((first.to_bits()..=last.to_bits()).map(|bits| Ipv4Addr::from_bits(bits).into()))
         }
         (IpAddr::V6(first), IpAddr::V6(last)) => {
-            Box::new((first.to_bits()..=last.to_bits()).map(|bits| Ipv6Addr::from_bits(bits).into()))
+            // Every router of a /64, and thus every node, answers at its first address (RFC 4291, section 2.6.1).
+            let unicast = (first.to_bits()..=last.to_bits()).filter(|bits| bits.trailing_zeros() < 64);
+            Box::new(unicast.map(|bits| Ipv6Addr::from_bits(bits).into()))
         }
         _ => Box::new(std::iter::empty()),
     }

@@ -28,6 +28,10 @@ fn service(name: &str, spec: &Value, annotations: &Value, has: &[&str]) -> Arc<V
     Arc::new(service)
 }
 
+fn both() -> Value {
+    json!({"ipFamilies": ["IPv6", "IPv4"], "ipFamilyPolicy": "PreferDualStack"})
+}
+
 fn decide(services: &[Arc<Value>], from: &[&str]) -> Vec<String> {
     let render = |(service, action): (Arc<Value>, Action)| {
         let name = service["metadata"]["name"].as_str().unwrap().to_owned();
@@ -78,18 +82,24 @@ fn requested_ips_are_granted_or_rejected_by_field() {
         (json!({"loadBalancerClass": "corten.dev/l2"}), json!({}), "1 192.0.2.1"),
         (json!({}), json!({POOL: "b"}), "1 198.51.100.0"),
         (json!({}), json!({POOL: "c"}), "1: there is no address pool \"c\" (annotation corten.dev/load-balancer-pool)"),
-        (json!({}), json!({ADDRESSES: "198.51.100.4, 2001:db8::1"}), "1 198.51.100.4 2001:db8::1"),
+        (both(), json!({ADDRESSES: "198.51.100.4, 2001:db8::2"}), "1 2001:db8::2 198.51.100.4"),
+        (both(), json!({ADDRESSES: "198.51.100.4"}), "1 2001:db8::1 198.51.100.4"),
+        (
+            json!({"loadBalancerIP": "2001:db8::1"}),
+            json!({}),
+            "1: spec.loadBalancerIP: the family of 2001:db8::1 is not in spec.ipFamilies",
+        ),
         (
             json!({"loadBalancerIP": "10.0.0.1"}),
             json!({}),
             "1: spec.loadBalancerIP: 10.0.0.1 is in none of the address pools it may be taken from",
         ),
         (json!({"loadBalancerIP": "x"}), json!({}), "1: spec.loadBalancerIP: \"x\" is not an IP address"),
-        (json!({"ipFamilies": ["IPv6"]}), json!({}), "1 2001:db8::"),
+        (json!({"ipFamilies": ["IPv6"]}), json!({}), "1 2001:db8::1"),
         (
             json!({"ipFamilies": ["IPv4", "IPv6"], "ipFamilyPolicy": "RequireDualStack"}),
             json!({}),
-            "1 192.0.2.1 2001:db8::",
+            "1 192.0.2.1 2001:db8::1",
         ),
         (
             json!({"ipFamilies": ["IPv4", "IPv6"], "ipFamilyPolicy": "RequireDualStack"}),
@@ -110,6 +120,20 @@ fn requested_ips_are_granted_or_rejected_by_field() {
     assert_eq!(decide(&[owner, rival], &from), ["2: 192.0.2.1 belongs to another Service"]);
     let none = "1: no address pools are configured (cluster.loadBalancerPools of the machine configuration)";
     assert_eq!(decide(&[service("1", &json!({}), &json!({}), &[])], &[]), [none]);
+}
+
+#[test]
+fn a_change_of_families_leaves_the_other_address_alone() {
+    let from = ["a=192.0.2.0/29,2001:db8::/64"];
+    let cases: [(Value, &[&str], &[&str]); 4] = [
+        (both(), &["2001:db8::5"], &["1 2001:db8::5 192.0.2.0"]),
+        (both(), &["2001:db8::5", "192.0.2.3"], &[]),
+        (both(), &["2001:db9::5", "192.0.2.3"], &["1 2001:db8::1 192.0.2.3"]),
+        (json!({}), &["192.0.2.3", "2001:db8::5"], &["1 192.0.2.3"]),
+    ];
+    for (spec, has, expected) in cases {
+        assert_eq!(decide(&[service("1", &spec, &json!({}), has)], &from), expected, "{has:?}");
+    }
 }
 
 #[test]
