@@ -35,7 +35,7 @@ const PROXY: &str = "/etc/kubernetes/kube-proxy.yaml";
 pub(crate) fn files(config: &Config, node: &Node, cgroup_v2: bool) -> Vec<Entry> {
     let services = SERVICES.iter().filter(|spec| spec.target <= target(config) && is_enabled(spec, config));
     let mut files: Vec<Entry> = services.filter_map(|spec| args_file(spec, config, node)).collect();
-    files.push(Entry::secret("/etc/kubernetes/kubelet.yaml", kubelet_configuration(config, cgroup_v2)));
+    files.push(Entry::secret("/etc/kubernetes/kubelet.yaml", kubelet_configuration(config, node, cgroup_v2)));
     files.extend(containerd::files(&config.machine.settings.registries));
     files.extend(proxy_configuration(config, node));
     if let Role::ControlPlane(own) = &config.role {
@@ -93,6 +93,12 @@ fn render(arg: Arg, service: &str, config: &Config, node: &Node) -> String {
         Arg::DnsDomain(flag) => format!("{flag}={}", config.cluster.dns_domain),
         Arg::DnsServiceIp(flag) => format!("{flag}={}", commas(&config.cluster.dns_service_ips())),
     }
+}
+
+/// Returns the address that listens on every node IP. `::` takes IPv4 too, but would expose a node of an IPv4 cluster
+/// at whatever address SLAAC gives it.
+fn any_address(node: &Node) -> &'static str {
+    if node.ips().any(|ip| ip.is_ipv6()) { "::" } else { "0.0.0.0" }
 }
 
 fn commas(values: &[impl ToString]) -> String {
@@ -173,7 +179,7 @@ fn kube_apiserver(config: &Config, own: &ControlPlane, node: &Node) -> Vec<Strin
         format!("--etcd-cafile={PKI}/etcd/ca.crt"),
         format!("--etcd-certfile={PKI}/apiserver-etcd-client.crt"),
         format!("--etcd-keyfile={PKI}/apiserver-etcd-client.key"),
-        "--bind-address=0.0.0.0".to_owned(),
+        format!("--bind-address={}", any_address(node)),
         "--secure-port=6443".to_owned(),
         format!("--advertise-address={}", node.ip),
         format!("--tls-cert-file={PKI}/apiserver.crt"),
@@ -293,7 +299,7 @@ fn kubelet(config: &Config, node: &Node) -> Vec<String> {
         "--config=/etc/kubernetes/kubelet.yaml".to_owned(),
         "--kubeconfig=/etc/kubernetes/kubelet.conf".to_owned(),
         format!("--hostname-override={}", node.hostname),
-        format!("--node-ip={}", node.ip),
+        format!("--node-ip={}", commas(&node.ips().collect::<Vec<_>>())),
         "--container-runtime-endpoint=unix:///run/containerd/containerd.sock".to_owned(),
     ];
     if matches!(config.role, Role::ControlPlane(_)) && !config.cluster.schedule_on_control_planes {
@@ -302,11 +308,13 @@ fn kubelet(config: &Config, node: &Node) -> Vec<String> {
     with_extra(args, &config.machine.kubelet.extra_args)
 }
 
-fn kubelet_configuration(config: &Config, cgroup_v2: bool) -> String {
+fn kubelet_configuration(config: &Config, node: &Node, cgroup_v2: bool) -> String {
     let cgroups = if cgroup_v2 { "" } else { "failCgroupV1: false\nenforceNodeAllocatable: []\n" };
     // Each value is written as one line of JSON, which is valid YAML.
     let own = &config.machine.kubelet.extra_config;
-    let defaults = KUBELET_DEFAULTS.iter().filter(|(name, _)| !own.contains_key(*name));
+    let address = json!(any_address(node)).to_string();
+    let defaults = KUBELET_DEFAULTS.iter().copied().chain([("address", address.as_str())]);
+    let defaults = defaults.filter(|(name, _)| !own.contains_key(*name));
     let extra = own.iter().map(|(name, value)| format!("{name}: {value}\n"));
     let extra: String = extra.chain(defaults.map(|(name, value)| format!("{name}: {value}\n"))).collect();
     format!(

@@ -203,7 +203,7 @@ async fn configured(
     if trial.is_some() {
         machine.console_warn("machined restarted during a trial: reverting the configuration");
     }
-    let mut network = bring_up(&machine, Desired::from_config(&config.machine), id).await;
+    let mut network = bring_up(&machine, Desired::from_config(&config), id).await;
     tasks.spawn(event_sources::network(machine.clone(), network.status()));
     let node = network.wait_for_address().await;
     machine.stages.done("network", format!("{} {}", node.hostname, node.ip));

@@ -41,8 +41,17 @@ pub(crate) struct Node {
     pub(crate) hostname: String,
     /// The primary address, used as the node IP.
     pub(crate) ip: IpAddr,
-    /// All addresses, including `ip`.
+    /// The node IP of the other family in a dual-stack cluster.
+    pub(crate) secondary_ip: Option<IpAddr>,
+    /// All addresses, including the node IPs.
     pub(crate) addresses: Vec<IpAddr>,
+}
+
+impl Node {
+    /// Lists the node IPs, the primary one first.
+    pub(crate) fn ips(&self) -> impl Iterator<Item = IpAddr> {
+        std::iter::once(self.ip).chain(self.secondary_ip)
+    }
 }
 
 /// An identity that every node has, with a key of its own.

@@ -3,7 +3,7 @@
 //! There are three sources: the API servers that the machine has seen, those that the endpoint knows, and a broadcast
 //! on the segment. All give only hints: whoever uses an address verifies its certificate.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::time::Duration;
 
 use client::resource::ENDPOINTSLICES;
@@ -28,6 +28,7 @@ pub(crate) const KUBECONFIG: &str = "/etc/kubernetes/kube-proxy.conf";
 pub(crate) const BROADCAST_WINDOW: Duration = Duration::from_millis(300);
 
 const PORT: u16 = 7446;
+const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 const REMEMBERED: &str = "/var/lib/corten/control-planes";
 /// Limits every list of addresses. Nobody runs more control-plane machines.
 const MAX: usize = 9;
@@ -110,14 +111,25 @@ fn question(config: &Config) -> Vec<u8> {
     format!("corten {:x}", Sha256::digest(cluster)).into_bytes()
 }
 
-/// Asks the segment for the other control-plane machines. Works over IPv4 only.
+/// Returns the destination that reaches all machines on the link with the address `own`.
+async fn everyone(own: IpAddr) -> std::io::Result<SocketAddr> {
+    if own.is_ipv4() {
+        // The source address selects the link, so this needs no route.
+        return Ok((Ipv4Addr::BROADCAST, PORT).into());
+    }
+    let entries = async { netlink::Handle::new()?.address_entries().await };
+    let entries = entries.await.map_err(std::io::Error::other)?;
+    let entry = entries.iter().find(|entry| entry.address.addr() == own).ok_or(std::io::ErrorKind::AddrNotAvailable)?;
+    Ok(SocketAddrV6::new(ALL_NODES, PORT, 0, entry.interface).into())
+}
+
+/// Asks the segment for the other control-plane machines, in the family of the node IP.
 pub(crate) async fn broadcast(config: &Config, node: &Node, window: Duration) -> Vec<IpAddr> {
     let (deadline, mut found) = (Instant::now() + window, Vec::new());
     let asked = async {
-        // The source address selects the link, so this needs no route.
         let socket = UdpSocket::bind((node.ip, 0)).await?;
         socket.set_broadcast(true)?;
-        socket.send_to(&question(config), (Ipv4Addr::BROADCAST, PORT)).await?;
+        socket.send_to(&question(config), everyone(node.ip).await?).await?;
         let mut answer = [0; 64];
         while let Ok(length) = timeout_at(deadline, socket.recv(&mut answer)).await {
             let address = String::from_utf8_lossy(&answer[..length?]).parse::<IpAddr>().ok();
@@ -138,7 +150,10 @@ pub(crate) async fn answer(
     config: impl Fn() -> std::sync::Arc<Config>,
     own: impl Fn() -> Option<IpAddr>,
 ) -> std::io::Result<std::convert::Infallible> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
+    // `::` takes IPv4 too, for a machine that has no address of the cluster's family.
+    let has_ipv6 = config().cluster.pod_subnets.iter().any(|net| net.addr().is_ipv6());
+    let any: IpAddr = if has_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, PORT)).await?;
     let mut asked = [0; 128];
     loop {
         let (length, peer) = socket.recv_from(&mut asked).await?;
@@ -146,7 +161,7 @@ pub(crate) async fn answer(
             continue;
         }
         let seekers = &machine.membership.seekers;
-        seekers.send_if_modified(|old| merged(old, &[peer.ip()]).map(|all| *old = all).is_some());
+        seekers.send_if_modified(|old| merged(old, &[peer.ip().to_canonical()]).map(|all| *old = all).is_some());
         if let Some(address) = own() {
             // A peer that gets no answer asks again.
             let _ = socket.send_to(address.to_string().as_bytes(), peer).await;

@@ -160,7 +160,7 @@ async fn ask(paths: &Paths, config: &Config, node: &Node, request: JoinRequest) 
     let mut seen = HashSet::from([endpoint.clone()]);
     let others = stream::iter(discovery::remembered(paths)).chain(nearby).map(|ip: IpAddr| ip.to_string());
     let hosts = stream::iter([endpoint.clone()]).chain(others.filter(move |host| ready(seen.insert(host.clone()))));
-    let connecting = hosts.map(|host: String| async move { (connect(paths, config, &host).await, host) });
+    let connecting = hosts.map(|host: String| async move { (connect(paths, config, node, &host).await, host) });
     let mut connections = connecting.buffer_unordered(usize::from(u8::MAX)).boxed();
     let mut failure = JoinError::Rejected("no machine answers".to_owned());
     while let Some((connected, host)) = connections.next().await {
@@ -188,19 +188,21 @@ async fn ask(paths: &Paths, config: &Config, node: &Node, request: JoinRequest) 
 }
 
 /// Connects with the machine certificate, falling back to none if it is missing or rejected.
-async fn connect(paths: &Paths, config: &Config, host: &str) -> Result<machine_client::Client, JoinError> {
+async fn connect(paths: &Paths, config: &Config, node: &Node, host: &str) -> Result<machine_client::Client, JoinError> {
     files::write_all(paths, &[Entry::public(MACHINE_CA, config.machine.trusted_cas())])?;
     let authority = paths.at(MACHINE_CA);
     // A worker has a certificate for its own address too, and must not be given the token.
     let name = Some(discovery::CONTROL_PLANE_NAME);
+    // The request must come from one of the Node's addresses, and the kernel may prefer another one from SLAAC.
+    let source = node.ips().find(IpAddr::is_ipv6);
     let (cert, key) = (file(paths, MACHINE, "crt"), file(paths, MACHINE, "key"));
     if let Ok(tls) = daemon::tls::client_config(&authority, Some((&cert, &key)))
-        && let Ok(client) = machine_client::open_as(host, name, (*tls).clone()).await
+        && let Ok(client) = machine_client::open_from(source, host, name, (*tls).clone()).await
     {
         return Ok(client);
     }
     let tls = daemon::tls::client_config(&authority, None)?;
-    Ok(machine_client::open_as(host, name, (*tls).clone()).await?)
+    Ok(machine_client::open_from(source, host, name, (*tls).clone()).await?)
 }
 
 /// Loads or creates the machine key. It is stored before the first request, so that a retry after a lost response has

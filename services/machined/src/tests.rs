@@ -59,7 +59,7 @@ pub(crate) fn configuration() -> Config {
 
 pub(crate) fn node() -> Node {
     let ip = "10.0.2.15".parse().unwrap();
-    Node { hostname: "n1".into(), ip, addresses: vec![ip] }
+    Node { hostname: "n1".into(), ip, secondary_ip: None, addresses: vec![ip] }
 }
 
 pub(crate) fn keys(config: &Config) -> &machine_config::ControlPlane {
@@ -153,7 +153,7 @@ fn arguments_follow_the_configuration() {
         assert!(args(service).lines().any(|l| l == line), "{service}: {line} in {}", args(service));
     }
     assert_eq!(args("kubelet").matches("--node-ip").count(), 1);
-    let fields = "cpuManagerPolicy: \"static\"\nmaxPods: 50\nsystemReserved: {\"cpu\":\"500m\"}\npodPidsLimit: 4096\nseccompDefault: true\n";
+    let fields = "cpuManagerPolicy: \"static\"\nmaxPods: 50\nsystemReserved: {\"cpu\":\"500m\"}\npodPidsLimit: 4096\nseccompDefault: true\naddress: \"0.0.0.0\"\n";
     assert!(files["/etc/kubernetes/kubelet.yaml"].ends_with(fields), "{}", files["/etc/kubernetes/kubelet.yaml"]);
     assert!(args("kube-scheduler").ends_with('\n'));
     let worker = Config { role: machine_config::Role::Worker, ..config };
@@ -221,6 +221,18 @@ fn network_settings_reach_their_services() {
     }
     let worker = args::files(&Config { role: Role::Worker, ..config }, &node(), true);
     assert!(worker.iter().all(|file| !file.path.ends_with("metal-controller-manager")));
+}
+
+#[test]
+fn a_node_with_an_ipv6_node_ip_listens_in_both_families() {
+    let files = args::files(&configuration(), &Node { secondary_ip: "fd00::5".parse().ok(), ..node() }, true);
+    for (file, part) in [
+        ("/run/corten/args/kubelet", "--node-ip=10.0.2.15,fd00::5\n"),
+        ("/run/corten/args/kube-apiserver", "--bind-address=::\n"),
+        ("/etc/kubernetes/kubelet.yaml", "address: \"::\"\n"),
+    ] {
+        assert!(files.iter().any(|entry| entry.path == file && entry.content.contains(part)), "{file}");
+    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //! Owns dialing and verifying a machine. Must never know about individual RPCs, and must build on any host, because
 //! cortenctl uses it. Start reading at [`open`].
 
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use machine_api::v1::machine_service_client::MachineServiceClient;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use tokio::io::AsyncBufReadExt as _;
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 
@@ -51,7 +52,17 @@ pub async fn open(address: &str, tls: ClientConfig) -> Result<Client, Error> {
 }
 
 /// Like [`open`], but verifies the certificate against `server_name`, for a machine behind a tunnel.
-pub async fn open_as(address: &str, server_name: Option<&str>, mut tls: ClientConfig) -> Result<Client, Error> {
+pub async fn open_as(address: &str, server_name: Option<&str>, tls: ClientConfig) -> Result<Client, Error> {
+    open_from(None, address, server_name, tls).await
+}
+
+/// Like [`open_as`], but connects from `source` to addresses of its family.
+pub async fn open_from(
+    source: Option<IpAddr>,
+    address: &str,
+    server_name: Option<&str>,
+    mut tls: ClientConfig,
+) -> Result<Client, Error> {
     let (host, port) = split(address)?;
     let name = server_name.unwrap_or(&host).to_owned();
     let name = ServerName::try_from(name.clone()).map_err(|_| Error::Host(name))?;
@@ -62,8 +73,8 @@ pub async fn open_as(address: &str, server_name: Option<&str>, mut tls: ClientCo
         async move {
             let mut addresses: Vec<_> = tokio::net::lookup_host((host.as_str(), port)).await?.collect();
             // A joining machine must connect from one of its Node's addresses, which those from SLAAC usually are not.
-            addresses.sort_by_key(std::net::SocketAddr::is_ipv6);
-            let stream = TcpStream::connect(&addresses[..]).await?;
+            addresses.sort_by_key(SocketAddr::is_ipv6);
+            let stream = dial(source, &addresses).await?;
             stream.set_nodelay(true)?;
             let mut stream = connector.connect(name, stream).await?;
             // In TLS 1.3 the server verifies the client certificate after the client's handshake completes. Waiting for
@@ -80,6 +91,25 @@ pub async fn open_as(address: &str, server_name: Option<&str>, mut tls: ClientCo
         .map_err(|_| Error::Timeout(address.to_owned()))?
         .map_err(|source| refused(address.to_owned(), source))?;
     Ok(Client::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES))
+}
+
+/// Connects to the first address that accepts.
+async fn dial(source: Option<IpAddr>, addresses: &[SocketAddr]) -> std::io::Result<TcpStream> {
+    let mut failure = std::io::ErrorKind::AddrNotAvailable.into();
+    for address in addresses {
+        let attempt = async {
+            let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+            if let Some(source) = source.filter(|source| source.is_ipv4() == address.is_ipv4()) {
+                socket.bind(SocketAddr::new(source, 0))?;
+            }
+            socket.connect(*address).await
+        };
+        match attempt.await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure)
 }
 
 fn refused(address: String, source: tonic::transport::Error) -> Error {

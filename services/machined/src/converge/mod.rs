@@ -165,8 +165,8 @@ struct Task {
 impl Task {
     async fn converge(&mut self, wanted: &Arc<Config>) -> Result<(), Failure> {
         let old = self.running.borrow().clone();
-        let desired = Desired::from_config(&wanted.machine);
-        let is_moving = !self.is_network_settled || desired != Desired::from_config(&old.config.machine);
+        let desired = Desired::from_config(wanted);
+        let is_moving = !self.is_network_settled || desired != Desired::from_config(&old.config);
         if is_moving {
             self.is_network_settled = false;
             match self.network.reconfigure(desired).await {

@@ -15,7 +15,7 @@ pub(super) fn desired(interfaces: &str) -> Desired {
         "version: v1\nmachine: {{type: worker, {ca}, network: {{interfaces: [{interfaces}]}}}}\n\
          cluster: {{name: demo, endpoint: 'https://h:6443', {ca}}}\n"
     );
-    Desired::from_config(&machine_config::parse("c", &text).unwrap().machine)
+    Desired::from_config(&machine_config::parse("c", &text).unwrap())
 }
 
 /// Returns a machine whose cards `eth0`, `eth1` and so on are down. Their indexes start at 1.

@@ -27,23 +27,33 @@ use tokio::task::JoinHandle;
 
 use crate::credentials::Node;
 use crate::machine::Machine;
+use identity::Family;
 use problem::Problem;
 pub(crate) use task::Status;
 use task::{Reconfigure, Task};
 
 /// Interval of the warning that the machine has no address.
 const REMINDER: Duration = Duration::from_secs(30);
+/// Time for an address of a dual-stack cluster's second family to follow the first. A machine that waited forever could
+/// not be reached to correct its configuration.
+const SECOND_FAMILY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The desired network configuration; empty in maintenance mode.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Desired {
     network: machine_config::network::Network,
-    node_ip: Option<IpAddr>,
+    node_ips: Vec<IpAddr>,
+    /// The cluster's families, the primary one first.
+    families: Vec<Family>,
 }
 
 impl Desired {
-    pub(crate) fn from_config(machine: &machine_config::Machine) -> Self {
-        Self { network: machine.network.clone(), node_ip: machine.kubelet.node_ips.first().copied() }
+    pub(crate) fn from_config(config: &machine_config::Config) -> Self {
+        Self {
+            network: config.machine.network.clone(),
+            node_ips: config.machine.kubelet.node_ips.clone(),
+            families: config.cluster.pod_subnets.iter().map(|net| Family::of(net.addr())).collect(),
+        }
     }
 }
 
@@ -100,8 +110,21 @@ impl Network {
         self.status.clone()
     }
 
-    /// Waits for an address, then returns the machine's name and addresses.
+    /// Waits for an address of each family, then returns the machine's name and addresses.
     pub(crate) async fn wait_for_address(&mut self) -> Node {
+        let node = self.wait_for_primary_address().await;
+        if !self.status.borrow().is_dual_stack {
+            return node;
+        }
+        let is_complete = |status: &Status| status.node.is_some() && status.missing_family.is_none();
+        let complete = async { self.status.wait_for(is_complete).await.ok()?.node.clone() };
+        tokio::time::timeout(SECOND_FAMILY_TIMEOUT, complete).await.ok().flatten().unwrap_or_else(|| {
+            tracing::warn!("the cluster is dual-stack, but this node has only the address {}", node.ip);
+            node
+        })
+    }
+
+    async fn wait_for_primary_address(&mut self) -> Node {
         loop {
             if let Some(node) = self.status.borrow_and_update().node.clone() {
                 return node;
@@ -110,7 +133,11 @@ impl Network {
                 Ok(Ok(())) => {}
                 // The task never exits. If it did, the boot report would show the missing stage.
                 Ok(Err(_)) => std::future::pending().await,
-                Err(_) => tracing::warn!("the machine still has no address: {}", self.status.borrow().links),
+                Err(_) => {
+                    let status = self.status.borrow();
+                    let family = if status.missing_family == Some(Family::Ipv6) { "IPv6 " } else { "" };
+                    tracing::warn!("the machine still has no {family}address: {}", status.links);
+                }
             }
         }
     }

@@ -9,6 +9,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::dhcp::clients::Clients;
+use super::identity::Family;
 use super::plan::{Plan, plan};
 use super::problem::Problem;
 use super::record::Record;
@@ -33,6 +34,9 @@ pub(super) struct Reconfigure {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Status {
     pub(crate) node: Option<Node>,
+    pub(super) is_dual_stack: bool,
+    /// The first of the cluster's families in which the machine has no node IP.
+    pub(super) missing_family: Option<Family>,
     /// The state of the links in words, for someone at the console.
     pub(crate) links: String,
     /// The NTP servers that DHCP offers.
@@ -193,7 +197,10 @@ impl Task {
         time_servers.sort();
         time_servers.dedup();
         self.summary.send_replace(self.summarize(snapshot, node.as_ref(), &offered));
-        let status = Status { node, links: self.describe(snapshot), time_servers };
+        let is_missing = |family: &Family| node.iter().flat_map(Node::ips).all(|ip| Family::of(ip) != *family);
+        let missing_family = self.desired.families.iter().copied().find(is_missing);
+        let is_dual_stack = self.desired.families.len() == 2;
+        let status = Status { node, is_dual_stack, missing_family, links: self.describe(snapshot), time_servers };
         self.status.send_if_modified(|old| std::mem::replace(old, status) != *old);
     }
 

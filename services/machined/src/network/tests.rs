@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::symlink;
+use std::sync::Arc;
 use std::time::Duration;
 
 use netlink::{Handle, LinkMonitor, Route, VirtualLink};
@@ -14,7 +15,10 @@ use tokio::net::UdpSocket;
 
 use super::Network;
 use super::fixtures::{desired, dhcpv4_reply, dhcpv6_reply};
+use super::identity::Family;
 use super::snapshot::Snapshot;
+use crate::credentials::Node;
+use crate::discovery;
 use crate::machine::{Machine, Paths};
 
 /// A machine in the namespaces of the current thread, and a switch with a router and DHCP servers in another.
@@ -199,6 +203,32 @@ fn a_late_card_joins_a_bridge_whose_lease_survives_a_restart() {
         assert_eq!(lab.describe("br0").await, "mtu 1500, 10.7.0.50/24, to 0.0.0.0/0 at 200");
         network.reconfigure(desired("{interface: ens4, addresses: [10.7.0.5/24]}")).await.unwrap();
         assert_eq!([lab.describe("br0").await, lab.describe("ens4").await], ["absent", "mtu 1500, 10.7.0.5/24"]);
+    });
+}
+
+#[test]
+fn a_dual_stack_machine_waits_for_both_families_and_finds_its_peers_over_ipv6() {
+    in_lab(async |lab| {
+        lab.plug("eth0", "0000:03:00.0").await;
+        let mut network = lab.start("{interface: eth0}").await;
+        let mut both = desired("{interface: eth0, addresses: [10.7.0.5/24], slaac: true}");
+        both.families = vec![Family::Ipv4, Family::Ipv6];
+        network.reconfigure(both).await.unwrap();
+        let node = network.wait_for_address().await;
+        let node = Node { ip: node.secondary_ip.unwrap(), ..node };
+        assert!(node.ip.to_string().starts_with("fd00:a::"), "{node:?}");
+
+        // A machine hears its own multicast, so it can stand in for a peer.
+        let mut config = crate::tests::configuration();
+        config.cluster.pod_subnets = vec!["fd00:1::/56".parse().unwrap()];
+        let (config, machine) = (Arc::new(config), Machine::new(lab.paths.at("/")));
+        let peer = "fd00:a::7".parse().ok();
+        let asking = async { while discovery::broadcast(&config, &node, discovery::BROADCAST_WINDOW).await.is_empty() {} };
+        tokio::select! {
+            biased;
+            Err(error) = discovery::answer(&machine, || config.clone(), || peer) => panic!("{error}"),
+            () = asking => assert_eq!(*machine.membership.seekers.borrow(), [node.ip]),
+        }
     });
 }
 
