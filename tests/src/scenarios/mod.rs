@@ -18,6 +18,7 @@ mod devices;
 mod dns;
 mod documents;
 mod encryption;
+mod families;
 mod flash;
 mod full_disk;
 mod hardening;
@@ -81,6 +82,7 @@ pub struct Scenario {
 }
 
 const NO_DISKS: &str = "a node in namespaces has no disks";
+const NO_IPV6: &str = "this host reaches QEMU machines over IPv4 only";
 
 const fn everywhere(name: &'static str, run: Run) -> Scenario {
     Scenario { name, drivers: &[DriverName::Qemu, DriverName::Namespace], why_not: "", needs_cluster: true, run }
@@ -136,6 +138,8 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     namespace_only("load_balancer", "its client is a process on the bridge of the namespaces", load_balancer::run),
     namespace_only("pair", "it reads a worker's disk and calls from its network namespace", pair::run),
+    Scenario { needs_cluster: false, ..namespace_only("dual_stack", NO_IPV6, families::dual_stack) },
+    Scenario { needs_cluster: false, ..namespace_only("ipv6", NO_IPV6, families::ipv6) },
     namespace_only("roles", "it reads a worker's disk and calls from its network namespace", roles::run),
     Scenario { needs_cluster: false, ..everywhere("members", members::run) },
     namespace_only("rotation", "on emulated machines its restarts take minutes", rotation::run),

@@ -18,7 +18,7 @@ pub fn run(context: &Context) -> Result<()> {
     workload::bring_up(context)?;
     for websockets in ["true", "false"] {
         commands(context, websockets).with_context(|| format!("with WebSocket {websockets}"))?;
-        forwarding(context, websockets).with_context(|| format!("with WebSocket {websockets}"))?;
+        forwarding(context, "deployment/web", websockets).with_context(|| format!("with WebSocket {websockets}"))?;
     }
     proxying(context)?;
     node(context)?;
@@ -42,9 +42,9 @@ fn commands(context: &Context, websockets: &str) -> Result<()> {
 }
 
 /// Several connections to several ports over one session.
-fn forwarding(context: &Context, websockets: &str) -> Result<()> {
+pub(super) fn forwarding(context: &Context, target: &str, websockets: &str) -> Result<()> {
     let mut command = kubectl(&context.cluster);
-    command.envs(WEBSOCKETS.map(|name| (name, websockets))).args(["port-forward", "deployment/web", ":8080", ":8080"]);
+    command.envs(WEBSOCKETS.map(|name| (name, websockets))).args(["port-forward", target, ":8080", ":8080"]);
     let mut session = Session(command.stdout(Stdio::piped()).spawn().context("kubectl port-forward")?);
     let mut lines = BufReader::new(session.0.stdout.take().context("no stdout")?).lines();
     let mut ports = Vec::new();

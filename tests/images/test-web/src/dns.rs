@@ -1,12 +1,13 @@
-//! A stub resolver: A and PTR records over UDP, search list and ndots as resolv.conf(5) has them.
+//! A stub resolver: A, AAAA and PTR records over UDP, search list and ndots as resolv.conf(5) has them.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::ops::Range;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const A: u16 = 1;
 const PTR: u16 = 12;
+const AAAA: u16 = 28;
 
 #[derive(Debug, PartialEq, Eq)]
 struct Config {
@@ -27,11 +28,13 @@ pub fn resolve(name: &str) -> Result<Vec<IpAddr>, String> {
     let mut last = "no name server in /etc/resolv.conf".to_owned();
     for candidate in candidates(name, &config) {
         for server in &config.servers {
-            match query(*server, &candidate, A) {
-                Ok((_, records)) if records.is_empty() => last = format!("{candidate} has no address"),
-                Ok((message, records)) => {
-                    return Ok(records.into_iter().filter_map(|r| address(&message[r])).collect());
-                }
+            let of_type = |kind| {
+                let (message, records) = query(*server, &candidate, kind)?;
+                Ok::<Vec<IpAddr>, String>(records.into_iter().filter_map(|r| address(&message[r])).collect())
+            };
+            match of_type(A).and_then(|ipv4| Ok([ipv4, of_type(AAAA)?].concat())) {
+                Ok(addresses) if addresses.is_empty() => last = format!("{candidate} has no address"),
+                Ok(addresses) => return Ok(addresses),
                 Err(error) => last = format!("{candidate} at {server}: {error}"),
             }
         }
@@ -39,13 +42,16 @@ pub fn resolve(name: &str) -> Result<Vec<IpAddr>, String> {
     Err(last)
 }
 
-/// Looks up the PTR records of an IPv4 address.
-pub fn names(address: Ipv4Addr) -> Result<Vec<String>, String> {
+/// Looks up the PTR records of an address.
+pub fn names(address: IpAddr) -> Result<Vec<String>, String> {
     let text = std::fs::read_to_string("/etc/resolv.conf").map_err(|e| format!("/etc/resolv.conf: {e}"))?;
     let servers = parse_config(&text).servers;
     let server = *servers.first().ok_or("no name server in /etc/resolv.conf")?;
-    let [a, b, c, d] = address.octets();
-    let name = format!("{d}.{c}.{b}.{a}.in-addr.arpa");
+    let (labels, zone): (Vec<String>, _) = match address {
+        IpAddr::V4(ip) => (ip.octets().iter().rev().map(u8::to_string).collect(), "in-addr.arpa"),
+        IpAddr::V6(ip) => (format!("{:032x}", ip.to_bits()).chars().rev().map(String::from).collect(), "ip6.arpa"),
+    };
+    let name = format!("{}.{zone}", labels.join("."));
     let (message, records) = query(server, &name, PTR)?;
     records.iter().map(|data| read_name(&message, data.start).ok_or("malformed name".to_owned())).collect()
 }
@@ -92,7 +98,7 @@ fn candidates(name: &str, config: &Config) -> Vec<String> {
 }
 
 fn address(data: &[u8]) -> Option<IpAddr> {
-    <[u8; 4]>::try_from(data).ok().map(IpAddr::from)
+    <[u8; 4]>::try_from(data).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(data).map(IpAddr::from)).ok()
 }
 
 /// Returns the response and the byte ranges of the data of its records of type `kind`.
