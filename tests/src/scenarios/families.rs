@@ -141,7 +141,10 @@ impl Trial<'_> {
                 // The test image has no TLS, so the best that it gets is a connection that the server ends.
                 let refusal = self.fetch("web-far", to.ip(), to.port(), "/").err().context("an answer without TLS")?;
                 let refusal = format!("{refusal:#}");
-                ensure!(["not HTTP", "reset by peer", "Broken pipe"].iter().any(|end| refusal.contains(end)), "{refusal}");
+                ensure!(
+                    ["not HTTP", "reset by peer", "Broken pipe"].iter().any(|end| refusal.contains(end)),
+                    "{refusal}"
+                );
                 Ok(())
             })?;
         }

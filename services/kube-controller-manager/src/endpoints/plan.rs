@@ -186,7 +186,8 @@ mod tests {
         both["status"]["podIPs"] = json!([{"ip": "10.0.0.1"}, {"ip": "fd00::1"}]);
         let pods = [Arc::new(both), pod("10.0.0.2", true, 80)];
         for (families, expected) in [(["IPv4", "IPv6"], "10.0.0.1 10.0.0.2"), (["IPv6", "IPv4"], "fd00::1")] {
-            let service = json!({"metadata": {"name": "web"}, "spec": {"ipFamilies": families, "ports": [{"port": 80}]}});
+            let service =
+                json!({"metadata": {"name": "web"}, "spec": {"ipFamilies": families, "ports": [{"port": 80}]}});
             let actual = endpoints(&service, &pods, None, "now").unwrap();
             let ips = tree::items(&actual["subsets"][0], &["addresses"]).iter().map(|a| tree::str_at(a, &["ip"]));
             assert_eq!(ips.collect::<Vec<_>>().join(" "), expected);

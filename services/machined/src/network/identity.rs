@@ -137,7 +137,8 @@ mod tests {
         ];
         for (families, settings, node_ips, expected) in cases {
             let mut snapshot = machine(1);
-            snapshot.addresses = ["fe80::5/64", "fd00::5/64", "2001:db8::5/64", "10.0.0.5/24"].map(|a| address(1, a)).into();
+            snapshot.addresses =
+                ["fe80::5/64", "fd00::5/64", "2001:db8::5/64", "10.0.0.5/24"].map(|a| address(1, a)).into();
             snapshot.addresses.push(netlink::AddressEntry { tentative: true, ..address(1, "fd00::7/64") });
             let mut desired = desired(&format!("{{interface: eth0, {settings}}}"));
             desired.families = families.to_vec();

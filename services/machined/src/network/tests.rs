@@ -223,7 +223,8 @@ fn a_dual_stack_machine_waits_for_both_families_and_finds_its_peers_over_ipv6() 
         config.cluster.pod_subnets = vec!["fd00:1::/56".parse().unwrap()];
         let (config, machine) = (Arc::new(config), Machine::new(lab.paths.at("/")));
         let peer = "fd00:a::7".parse().ok();
-        let asking = async { while discovery::broadcast(&config, &node, discovery::BROADCAST_WINDOW).await.is_empty() {} };
+        let asking =
+            async { while discovery::broadcast(&config, &node, discovery::BROADCAST_WINDOW).await.is_empty() {} };
         tokio::select! {
             biased;
             Err(error) = discovery::answer(&machine, || config.clone(), || peer) => panic!("{error}"),

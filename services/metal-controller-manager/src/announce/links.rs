@@ -238,7 +238,8 @@ mod tests {
     #[test]
     fn address_is_announced_on_matching_subnet() {
         let nets = |text: &str| text.split_whitespace().map(|net| net.parse().unwrap()).collect();
-        let interface = |index, own, defaults| Interface { index, mac: [0; 6], nets: nets(own), defaults: nets(defaults) };
+        let interface =
+            |index, own, defaults| Interface { index, mac: [0; 6], nets: nets(own), defaults: nets(defaults) };
         let interfaces = [
             interface(1, "10.0.0.5/24 fd00::5/64", ""),
             interface(2, "192.0.2.5/24", "0.0.0.0/0"),
