@@ -1,75 +1,110 @@
-//! Conntrack sysctls and detection of stale entries. Pure except for [`tune`].
+//! Conntrack sysctls, and the deletion of stale entries.
 //!
 //! Conntrack keeps the first translation of a UDP or SCTP flow for as long as packets arrive, so stale entries must be
-//! deleted after the rules have changed.
+//! deleted after the rules have changed. That means reading all entries, which must not delay the next change.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Instant;
 
-use netlink::{Flow, Protocol};
+use daemon::backoff::Backoff;
+use netlink::nftables::Family;
+use netlink::{Conntrack, Flow, Protocol};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
 
-use crate::frontends::frontends;
-use crate::services::ServicePort;
+use crate::config::ConntrackConfig;
+use crate::endpoints::Endpoints;
+use crate::frontends::{Frontend, Route};
+use crate::status::Status;
 
-/// Minimum conntrack table size per machine and per CPU; the larger result applies.
-const FLOWS_MIN: usize = 131_072;
-const FLOWS_PER_CPU: usize = 32_768;
-/// Timeouts of idle TCP connections in seconds. By default Linux forgets a half-closed one after a minute, and its next
-/// packet is not translated any more.
-const TIMEOUTS: [(&str, &str); 2] = [("established", "86400"), ("close_wait", "3600")];
-
-/// Sets upstream's default sysctls. Errors are only logged, since some are read-only outside the initial network
-/// namespace.
-pub fn tune() {
-    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-    let (most, desired) = ("net.netfilter.nf_conntrack_max", FLOWS_MIN.max(FLOWS_PER_CPU * cpus));
-    let enough = linux::sysctl::get(most).is_ok_and(|now| now.parse().is_ok_and(|now: usize| now >= desired));
-    let more = (!enough).then(|| linux::sysctl::set(most, &desired.to_string()));
-    let timeouts = TIMEOUTS.map(|(state, seconds)| {
-        linux::sysctl::set(&format!("net.netfilter.nf_conntrack_tcp_timeout_{state}"), seconds)
-    });
-    for error in more.into_iter().chain(timeouts).filter_map(Result::err) {
-        tracing::info!(%error, "cannot set a conntrack sysctl");
+/// Sets the sysctls. Errors are only logged, since some are read-only outside the initial network namespace.
+pub fn tune(config: &ConntrackConfig) {
+    let cpus = std::thread::available_parallelism().map_or(1, |cpus| cpus.get() as u64);
+    let most = linux::sysctl::get("net.netfilter.nf_conntrack_max").ok().and_then(|most| most.parse().ok());
+    for (name, value) in sysctls(config, cpus, most.unwrap_or(0)) {
+        if let Err(error) = linux::sysctl::set(&format!("net.netfilter.nf_conntrack_{name}"), &value.to_string()) {
+            tracing::info!(%error, "cannot set a conntrack sysctl");
+        }
     }
 }
 
-/// The serving endpoints of each UDP and SCTP frontend, keyed by protocol number and address.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Serving(BTreeMap<(u8, SocketAddrV4), Endpoints>);
+/// Lists the sysctls to set. Unlike upstream, this never lowers the size of the table, which is `most` entries.
+fn sysctls(config: &ConntrackConfig, cpus: u64, most: u64) -> Vec<(&'static str, u64)> {
+    let desired = config.max_per_core.saturating_mul(cpus).max(config.min);
+    let all = [
+        ("max", if config.max_per_core > 0 && desired > most { desired } else { 0 }),
+        ("tcp_timeout_established", config.tcp_established_timeout.as_secs()),
+        ("tcp_timeout_close_wait", config.tcp_close_wait_timeout.as_secs()),
+        ("tcp_be_liberal", config.is_tcp_liberal.into()),
+        ("udp_timeout", config.udp_timeout.as_secs()),
+        ("udp_timeout_stream", config.udp_stream_timeout.as_secs()),
+    ];
+    all.into_iter().filter(|(_, value)| *value > 0).collect()
+}
 
-/// `None` if the frontend is gone.
-type Endpoints = Option<BTreeSet<SocketAddrV4>>;
+/// The UDP and SCTP frontends whose flows need a check, with their serving endpoints; `None` if a frontend is gone.
+#[derive(Debug, Default)]
+pub struct Suspects(BTreeMap<(u8, SocketAddr), Option<Endpoints>>);
 
-impl Serving {
-    /// Collects the serving endpoints, ignoring traffic policies and topology hints, which only affect new flows.
-    pub fn new(ports: &[ServicePort], node_address: Option<Ipv4Addr>) -> Self {
-        let all = frontends(ports, node_address).into_iter();
-        let non_tcp = all.filter(|((_, protocol, _), _)| *protocol != Protocol::Tcp);
-        let one = |((address, protocol, port), (index, _)): ((Ipv4Addr, Protocol, u16), (usize, _))| {
-            ((protocol.number(), SocketAddrV4::new(address, port)), Some(ports[index].serving_endpoints.clone()))
-        };
-        Serving(non_tcp.map(one).collect())
-    }
-
-    /// Adds tombstones for the frontends that were removed since `before`.
-    pub fn after(mut self, before: &Serving) -> Self {
-        for frontend in before.0.keys() {
-            self.0.entry(*frontend).or_insert(None);
+impl Suspects {
+    pub fn note(&mut self, frontend: Frontend, old: Option<&Route>, new: Option<&Route>) {
+        let [old, new] = [old, new].map(|route| route.map(|route| &route.serving_endpoints));
+        if frontend.protocol != Protocol::Tcp && old != new {
+            self.0.insert((frontend.protocol.number(), SocketAddr::new(frontend.address, frontend.port)), new.cloned());
         }
-        self
     }
 
     /// Returns true if a flow targets a frontend but is not translated to one of its endpoints. This includes
     /// untranslated flows from before the first endpoint. Flows are kept while a frontend has no endpoints, since the
     /// old one may come back.
-    pub fn is_stale(&self, flow: &Flow) -> bool {
-        let (SocketAddr::V4(destination), SocketAddr::V4(reply_source)) = (flow.destination, flow.reply_source) else {
-            return false;
-        };
-        match self.0.get(&(flow.protocol, destination)) {
-            Some(Some(endpoints)) => !endpoints.is_empty() && !endpoints.contains(&reply_source),
+    fn is_stale(&self, flow: &Flow) -> bool {
+        match self.0.get(&(flow.protocol, flow.destination)) {
+            Some(Some(endpoints)) => !endpoints.is_empty() && endpoints.binary_search(&flow.reply_source).is_err(),
             Some(None) => true,
             None => false,
+        }
+    }
+}
+
+/// The queue of the task that deletes one family's stale flows.
+#[derive(Debug, Default)]
+pub struct Cleaner {
+    pending: Mutex<Suspects>,
+    wake: Notify,
+}
+
+impl Cleaner {
+    /// Queues a check. The new rules must be in force, or the old ones would recreate the deleted entries.
+    pub fn check(&self, suspects: Suspects) {
+        if !suspects.0.is_empty() {
+            self.pending.lock().0.extend(suspects.0);
+            self.wake.notify_one();
+        }
+    }
+
+    pub async fn run(self: Arc<Self>, conntrack: Conntrack, family: Family, status: Arc<Status>) {
+        let (mut retry, mut is_done) = (Backoff::default(), true);
+        loop {
+            tokio::select! {
+                () = self.wake.notified() => {}
+                () = retry.wait_after(is_done) => {}
+            }
+            let (start, suspects) = (Instant::now(), std::mem::take(&mut *self.pending.lock()));
+            // A frontend that has changed again meanwhile is left to the next round.
+            let is_current = |flow: &Flow| !self.pending.lock().0.contains_key(&(flow.protocol, flow.destination));
+            let deleted = conntrack.delete_flows(|flow| suspects.is_stale(flow) && is_current(flow)).await;
+            is_done = deleted.is_ok();
+            match deleted {
+                Ok(deleted) => status.record(family, |metrics| metrics.flows_deleted(deleted, start.elapsed())),
+                Err(error) => {
+                    tracing::warn!(%error, "failed to delete stale conntrack entries");
+                    let mut pending = self.pending.lock();
+                    let newer = std::mem::replace(&mut *pending, suspects);
+                    pending.0.extend(newer.0);
+                }
+            }
         }
     }
 }
@@ -77,45 +112,40 @@ impl Serving {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rules::tests::{endpoints, port};
 
-    fn flow(protocol: u8, destination: &str, reply_source: &str) -> Flow {
-        let (destination, reply_source) = (destination.parse().unwrap(), reply_source.parse().unwrap());
-        Flow { protocol, destination, reply_source, key: Vec::new() }
+    #[test]
+    fn flows_to_endpoints_that_do_not_serve_are_stale() {
+        let address = |text: &str| text.parse::<SocketAddr>().unwrap();
+        let suspects = Suspects(BTreeMap::from([
+            ((17, address("10.96.0.9:53")), Some(["10.244.0.2:53", "10.244.0.3:53"].map(address).into())),
+            ((132, address("[fd00::1]:30053")), Some([address("[fd01::2]:53")].into())),
+            ((17, address("10.96.0.10:53")), Some(Endpoints::default())),
+            ((17, address("10.96.0.11:53")), None),
+        ]));
+        for (protocol, destination, reply_source, expected, name) in [
+            (17, "10.96.0.9:53", "10.244.0.3:53", false, "an endpoint that serves"),
+            (17, "10.96.0.9:53", "10.244.0.4:53", true, "a pod that is gone"),
+            (17, "10.96.0.9:53", "10.244.0.2:54", true, "another port of the same pod"),
+            (17, "10.96.0.9:53", "10.96.0.9:53", true, "let through when there was no Service"),
+            (132, "10.96.0.9:53", "10.244.0.4:53", false, "another protocol"),
+            (132, "[fd00::1]:30053", "[fd01::3]:53", true, "SCTP to a node port"),
+            (132, "[fd00::2]:30053", "[fd00::2]:30053", false, "somebody else's port of the same number"),
+            (17, "10.96.0.10:53", "10.244.0.4:53", false, "the Service has no endpoint for a while"),
+            (17, "10.96.0.11:53", "10.244.0.2:53", true, "the Service is gone"),
+        ] {
+            let (destination, reply_source) = (address(destination), address(reply_source));
+            let flow = Flow { protocol, destination, reply_source, key: Vec::new() };
+            assert_eq!(suspects.is_stale(&flow), expected, "{name}");
+        }
     }
 
     #[test]
-    fn flows_to_non_serving_endpoints_are_stale() {
-        let dns = ServicePort {
-            protocol: Protocol::Udp,
-            node_port: Some(30053),
-            load_balancer_ips: vec![[192, 0, 2, 8].into()],
-            // The second endpoint is terminating.
-            serving_endpoints: endpoints(&[2, 3]).into_iter().collect(),
-            ..port(&[2])
-        };
-        let node = Some([192, 0, 2, 1].into());
-        let now = Serving::new(std::slice::from_ref(&dns), node);
-        let gone = Serving::new(&[], node).after(&now);
-        let (udp, tcp) = (17, 6);
-        for (protocol, destination, reply_source, expected, name) in [
-            (udp, "10.96.0.9:80", "10.244.0.2:8080", false, "cluster IP"),
-            (udp, "10.96.0.9:80", "10.244.0.3:8080", false, "an endpoint that terminates and still serves"),
-            (udp, "10.96.0.9:80", "10.244.0.4:8080", true, "a pod that is gone"),
-            (udp, "10.96.0.9:80", "10.244.0.2:9090", true, "another port of the same pod"),
-            (udp, "10.96.0.9:80", "10.96.0.9:80", true, "let through when there was no endpoint"),
-            (udp, "192.0.2.7:80", "10.244.0.4:8080", true, "external IP"),
-            (udp, "192.0.2.8:80", "10.244.0.4:8080", true, "load balancer"),
-            (udp, "192.0.2.1:30053", "192.0.2.1:30053", true, "node port"),
-            (udp, "198.51.100.1:30053", "198.51.100.1:30053", false, "somebody else's port of the same number"),
-            (tcp, "10.96.0.9:80", "10.244.0.4:8080", false, "TCP"),
-        ] {
-            let flow = flow(protocol, destination, reply_source);
-            assert_eq!(now.is_stale(&flow), expected, "{name}");
-        }
-        let flow = flow(udp, "10.96.0.9:80", "10.244.0.2:8080");
-        assert!(gone.is_stale(&flow), "the Service is gone");
-        let waiting = Serving::new(&[ServicePort { serving_endpoints: BTreeSet::new(), ..dns }], node).after(&now);
-        assert!(!waiting.is_stale(&flow), "the Service has no endpoint for a while");
+    fn the_table_only_grows() {
+        let timeouts = [("tcp_timeout_established", 86_400), ("tcp_timeout_close_wait", 3600)];
+        let config = ConntrackConfig::default();
+        assert_eq!(sysctls(&config, 2, 262_144), timeouts);
+        assert_eq!(sysctls(&config, 2, 65_536)[0], ("max", 131_072));
+        assert_eq!(sysctls(&config, 16, 262_144)[0], ("max", 524_288));
+        assert_eq!(sysctls(&ConntrackConfig { max_per_core: 0, ..config }, 2, 1), timeouts);
     }
 }

@@ -1,73 +1,187 @@
-//! Assigns each frontend (address, protocol and port) to one service port. Pure.
+//! Decides where the packets to each frontend go, and which Service owns a frontend that several claim. Pure.
 
-use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::IpAddr;
+use std::sync::Arc;
 
+use ipnet::IpNet;
 use netlink::Protocol;
 
-use crate::services::ServicePort;
+use crate::cluster::{Entry, Name};
+use crate::endpoints::{self, Endpoints};
+use crate::network::Network;
+use crate::objects::{Port, Service};
 
 /// An address, a protocol and a port that packets are sent to.
-pub type Frontend = (Ipv4Addr, Protocol, u16);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Frontend {
+    pub address: IpAddr,
+    pub protocol: Protocol,
+    pub port: u16,
+}
 
-/// The kind of frontend, which determines the traffic policy that applies.
+/// The kinds of frontend, from the strongest claim to the weakest. Anybody can name an external IP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    ClusterIp,
+    NodePort,
+    LoadBalancerIp,
+    ExternalIp,
+}
+
+/// The clients whose source address is replaced, so that replies return through this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Traffic {
-    /// To the cluster IP.
-    Internal,
-    /// To a node port or an external IP.
-    External,
-    /// To an address of a load balancer, which may have source ranges.
-    LoadBalancer,
+pub enum Masquerade {
+    Nobody,
+    AllButPods,
+    All,
 }
 
-/// Maps each frontend to the index of its service port. nftables map keys must be unique, so conflicts are resolved
-/// here: cluster IPs win, and otherwise the older Service does.
-pub fn frontends(ports: &[ServicePort], node_address: Option<Ipv4Addr>) -> BTreeMap<Frontend, (usize, Traffic)> {
-    let mut found = BTreeMap::new();
-    let mut claim = |frontend, owner| {
-        found.entry(frontend).or_insert(owner);
-    };
-    for (index, port) in ports.iter().enumerate() {
-        claim((port.cluster_ip, port.protocol, port.port), (index, Traffic::Internal));
-    }
-    for (index, port) in ports.iter().enumerate() {
-        if let (Some(address), Some(node_port)) = (node_address, port.node_port) {
-            claim((address, port.protocol, node_port), (index, Traffic::External));
-        }
-    }
-    for (index, port) in ports.iter().enumerate() {
-        for ip in &port.load_balancer_ips {
-            claim((*ip, port.protocol, port.port), (index, Traffic::LoadBalancer));
-        }
-        for ip in &port.external_ips {
-            claim((*ip, port.protocol, port.port), (index, Traffic::External));
-        }
-    }
-    found
+/// Session affinity, which all frontends of one port of a Service share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Affinity {
+    /// The frontend at the cluster IP, which identifies the port.
+    pub port: Frontend,
+    pub seconds: u32,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::rules::tests::port;
+/// The treatment of new connections to one frontend.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Route {
+    pub frontend: Frontend,
+    /// The claim to the frontend, of which the least wins: its kind, the Service's creation time and its name.
+    pub rank: (Kind, i64, Name),
+    /// False if the Service is down, so that connections are refused.
+    pub is_up: bool,
+    /// Empty if the policy is Local and all endpoints are elsewhere. Packets are then dropped.
+    pub endpoints: Endpoints,
+    /// With externalTrafficPolicy Local, the endpoints for clients that are neither pods nor this node. These keep
+    /// their source address.
+    pub outside_endpoints: Option<Endpoints>,
+    pub serving_endpoints: Endpoints,
+    pub masquerade: Masquerade,
+    pub affinity: Option<Affinity>,
+    /// The only clients that are admitted, if there is a limit.
+    pub sources: Option<Box<[IpNet]>>,
+    /// Set on the route of the cluster IP, if the internal or the external policy is Local and has no endpoints.
+    pub lacks_local_endpoints: [bool; 2],
+}
 
-    #[test]
-    fn every_address_has_one_owner() {
-        let (ours, node, taken) = ([10, 96, 0, 1].into(), [192, 0, 2, 1].into(), [192, 0, 2, 9].into());
-        let api = ServicePort { cluster_ip: ours, external_ips: vec![taken], ..port(&[2]) };
-        let thief = ServicePort {
-            cluster_ip: [10, 96, 0, 2].into(),
-            external_ips: vec![ours, taken, node],
-            node_port: Some(30080),
-            ..port(&[3])
+/// Lists the frontends that a Service claims in one family.
+pub fn routes(name: &Name, entry: &Entry, network: &Network) -> Vec<Route> {
+    let Some(service) = &entry.service else { return Vec::new() };
+    let Some(cluster_ip) = service.cluster_ips.iter().find(|ip| network.has(**ip)) else { return Vec::new() };
+    let mut routes = Vec::new();
+    for port in &service.ports {
+        let selected = endpoints::select(entry, port, network);
+        let frontend = Frontend { address: *cluster_ip, protocol: port.protocol, port: port.number };
+        let policies = [service.is_internal_policy_local, service.is_external_policy_local];
+        let is_up = !selected.cluster.is_empty();
+        let internal = Route {
+            frontend,
+            rank: (Kind::ClusterIp, service.created, Arc::clone(name)),
+            is_up,
+            endpoints: Arc::clone(if service.is_internal_policy_local { &selected.local } else { &selected.cluster }),
+            outside_endpoints: None,
+            serving_endpoints: selected.serving,
+            masquerade: match (network.masquerades_all, network.pod_cidrs.is_empty()) {
+                (true, _) => Masquerade::All,
+                (false, true) => Masquerade::Nobody,
+                (false, false) => Masquerade::AllButPods,
+            },
+            affinity: service.affinity_seconds.map(|seconds| Affinity { port: frontend, seconds }),
+            sources: None,
+            lacks_local_endpoints: policies.map(|is_local| is_local && is_up && selected.local.is_empty()),
         };
-        let found = frontends(&[api, thief], Some(node));
-        let owner = |address, port| found.get(&(address, Protocol::Tcp, port)).copied();
-        assert_eq!(owner(ours, 80), Some((0, Traffic::Internal)));
-        assert_eq!(owner(taken, 80), Some((0, Traffic::External)), "the older Service keeps the address");
-        assert_eq!(owner(node, 80), Some((1, Traffic::External)));
-        assert_eq!(owner(node, 30080), Some((1, Traffic::External)));
-        assert_eq!(found.len(), 5);
+        routes.extend(external_frontends(service, port, network).map(|(kind, frontend)| Route {
+            frontend,
+            rank: (kind, service.created, Arc::clone(name)),
+            // The external policy does not bind pods and the node.
+            endpoints: Arc::clone(&selected.cluster),
+            outside_endpoints: service.is_external_policy_local.then(|| Arc::clone(&selected.local)),
+            masquerade: if service.is_external_policy_local { Masquerade::AllButPods } else { Masquerade::All },
+            sources: if kind == Kind::LoadBalancerIp { sources(service, frontend.address, network) } else { None },
+            lacks_local_endpoints: [false; 2],
+            ..internal.clone()
+        }));
+        routes.push(internal);
     }
+    routes
+}
+
+fn external_frontends(service: &Service, port: &Port, network: &Network) -> impl Iterator<Item = (Kind, Frontend)> {
+    let node_ports = network.node_port_addresses.iter().filter_map(|ip| Some((Kind::NodePort, *ip, port.node_port?)));
+    let balanced = service.load_balancer_ips.iter().map(|ip| (Kind::LoadBalancerIp, *ip, port.number));
+    let external = service.external_ips.iter().map(|ip| (Kind::ExternalIp, *ip, port.number));
+    let all = node_ports.chain(balanced).chain(external).filter(|(_, address, _)| network.has(*address));
+    all.map(|(kind, address, number)| (kind, Frontend { address, protocol: port.protocol, port: number }))
+}
+
+/// Applies loadBalancerSourceRanges. If they are all of the other family, nobody is admitted in this one.
+fn sources(service: &Service, load_balancer: IpAddr, network: &Network) -> Option<Box<[IpNet]>> {
+    if service.source_ranges.is_empty() {
+        return None;
+    }
+    let mut ranges: Vec<_> = service.source_ranges.iter().copied().filter(|range| network.has(range.addr())).collect();
+    // If the load balancer IP is local, the node's own connections use it as their source.
+    if network.node_address.is_some_and(|node| ranges.iter().any(|range| range.contains(&node))) {
+        ranges.push(load_balancer.into());
+    }
+    Some(IpNet::aggregate(&ranges).into())
+}
+
+/// A change of the route that is in force for a frontend.
+#[derive(Debug)]
+pub struct Replacement {
+    pub frontend: Frontend,
+    pub old: Option<Arc<Route>>,
+    pub new: Option<Arc<Route>>,
+}
+
+/// The claims of all Services in one family.
+#[derive(Debug, Default)]
+pub struct Claims {
+    by_frontend: BTreeMap<Frontend, Vec<Arc<Route>>>,
+    by_service: HashMap<Name, Box<[Frontend]>>,
+}
+
+impl Claims {
+    pub fn is_empty(&self) -> bool {
+        self.by_frontend.is_empty()
+    }
+
+    pub fn in_force(&self) -> impl Iterator<Item = &Arc<Route>> {
+        self.by_frontend.values().filter_map(|claims| strongest(claims))
+    }
+
+    /// Replaces the claims of one Service. The cost does not depend on the others.
+    pub fn set(&mut self, service: &Name, routes: Vec<Route>) -> Vec<Replacement> {
+        let mut touched: BTreeSet<Frontend> = self.by_service.remove(service).into_iter().flatten().collect();
+        if !routes.is_empty() {
+            self.by_service.insert(Arc::clone(service), routes.iter().map(|route| route.frontend).collect());
+        }
+        touched.extend(routes.iter().map(|route| route.frontend));
+        let withdraw = |frontend| {
+            let claims = self.by_frontend.entry(frontend).or_default();
+            let old = strongest(claims).cloned();
+            claims.retain(|claim| claim.rank.2 != *service);
+            Replacement { frontend, old, new: None }
+        };
+        let mut replacements: Vec<Replacement> = touched.into_iter().map(withdraw).collect();
+        for route in routes {
+            self.by_frontend.entry(route.frontend).or_default().push(Arc::new(route));
+        }
+        for replacement in &mut replacements {
+            replacement.new = self.by_frontend.get(&replacement.frontend).and_then(|claims| strongest(claims).cloned());
+            if replacement.new.is_none() {
+                self.by_frontend.remove(&replacement.frontend);
+            }
+        }
+        replacements.retain(|replacement| replacement.old != replacement.new);
+        replacements
+    }
+}
+
+fn strongest(claims: &[Arc<Route>]) -> Option<&Arc<Route>> {
+    claims.iter().min_by(|a, b| a.rank.cmp(&b.rank))
 }

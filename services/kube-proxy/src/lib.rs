@@ -1,233 +1,186 @@
-//! The service proxy: implements cluster IPs, node ports, external IPs and load balancer IPs like upstream's nftables
-//! mode.
+//! The service proxy: implements cluster IPs, node ports, external IPs and load balancer IPs in nftables.
 //!
-//! Owns the table `ip kube-proxy` and the conntrack entries of Services. Must never touch pod interfaces, routes or
-//! host ports (pod-network does). Start reading at [`services`], then [`frontends`], [`rules`] and [`conntrack`], which
-//! are all pure. This file is the sync loop; [`health`] and [`status`] serve health checks.
+//! Owns the tables `ip kube-proxy` and `ip6 kube-proxy` and the conntrack entries of Services. Must never touch pod
+//! interfaces, routes or host ports (pod-network does). Start reading at [`frontends`], then [`rules`]. A change takes
+//! this path, of which only the ends do I/O, and no step looks at Services that have not changed:
+//!
+//! ```text
+//! events ──▶ cluster ──changed Services──▶ frontends ──replaced routes──▶ table ──batch──▶ proxier
+//! ```
 
-mod bisection;
+mod cluster;
+mod config;
 mod conntrack;
+mod endpoints;
+mod events;
 mod frontends;
 mod health;
+mod metrics;
+mod network;
 mod node;
+mod objects;
+mod proxier;
 mod rules;
 mod server;
-mod services;
+#[cfg(test)]
+mod simulation;
 mod status;
+mod table;
 
-use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use clap::Parser;
-use client::{Changes, Client, Informer, InformerParams, Resource, resource};
+use client::Client;
+use client::follow::Delta;
 use daemon::backoff::Backoff;
 use daemon::{Outcome, Running, Shutdown};
-use ipnet::Ipv4Net;
-use tracing::{error, info, warn};
+use jiff::Timestamp;
+use netlink::Conntrack;
+use netlink::nftables::{Connection, Family};
+use tokio::sync::mpsc::Receiver;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
 
-use bisection::Bisection;
-use conntrack::Serving;
-use node::Node;
-use rules::{AffinitySets, Network};
-use services::ServicePort;
+use cluster::Cluster;
+use config::Config;
+use events::Event;
+use network::{FAMILIES, Network, Surroundings};
+use proxier::Proxier;
 use status::Status;
 
 /// Back-off after a failed sync. The limit matches upstream's retry period.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
-const SERVICECIDRS: Resource<'static> = Resource::new("networking.k8s.io", "v1", "servicecidrs", "ServiceCIDR", false);
-
-/// Programs nftables on this node from the cluster's Services and EndpointSlices.
-#[derive(Debug, Parser)]
-#[command(name = "kube-proxy")]
-struct Config {
-    /// Path to the kubeconfig file for connecting to the API server.
-    #[arg(long)]
-    kubeconfig: PathBuf,
-    /// CIDR range of the cluster's pods. Service traffic from outside this range is masqueraded.
-    #[arg(long)]
-    cluster_cidr: Ipv4Net,
-    /// Name of this machine's Node.
-    #[arg(long)]
-    hostname_override: String,
-    /// IP address and port on which to serve /healthz and /livez.
-    #[arg(long, default_value = "0.0.0.0:10256")]
-    healthz_bind_address: SocketAddr,
-    /// IP address and port on which to serve /metrics and /proxyMode.
-    #[arg(long, default_value = "127.0.0.1:10249")]
-    metrics_bind_address: SocketAddr,
-}
+/// The most changes of one sync whose latency is measured.
+const TRIGGERS_MAX: usize = 10_000;
 
 /// Runs until `shutdown`. The rules stay in place afterwards, so that Services survive a restart.
 ///
 /// # Errors
-/// Invalid flags or an unusable kubeconfig.
+/// An invalid configuration, an unusable kubeconfig, or a kernel without netfilter.
 pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
     Box::pin(run_process(args, shutdown))
 }
 
 async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
-    let config = Config::try_parse_from(args)?;
+    let config = Config::new(args)?;
+    let connection = Connection::new()?;
+    if config.cleans_up {
+        for (family, _) in FAMILIES {
+            proxier::delete_table(&connection, family).await?;
+        }
+        return Ok(());
+    }
     let client = Client::from_kubeconfig(&config.kubeconfig)?;
-    let status = Arc::new(Status::new());
-    let (health, metrics) = (Arc::clone(&status), Arc::clone(&status));
-    tokio::spawn(server::serve(config.healthz_bind_address, move |path| health.handle_health(path)));
-    tokio::spawn(server::serve(config.metrics_bind_address, move |path| metrics.handle_metrics(path)));
-    let informers = Informers::start(&client, &config.hostname_override);
-    let mut changes = informers.subscribe();
+    let (status, mut tasks) = (Arc::new(Status::default()), JoinSet::new());
+    if let Some(address) = config.healthz_address {
+        let status = Arc::clone(&status);
+        tasks.spawn(server::serve(address, move |path| status.handle_health(path)));
+    }
+    if let Some(address) = config.metrics_address {
+        let status = Arc::clone(&status);
+        tasks.spawn(server::serve(address, move |path| status.handle_metrics(path)));
+    }
+    let events = events::start(&mut tasks, &client, &config, &connection)?;
+    let mut proxiers = Vec::new();
+    for (family, _) in FAMILIES {
+        let network = Network::new(family, &config, &Surroundings::default());
+        let proxier = Proxier::new(connection.clone(), network, Arc::clone(&status));
+        // A socket serves one listing at a time.
+        tasks.spawn(Arc::clone(&proxier.cleaner).run(Conntrack::new()?, family, Arc::clone(&status)));
+        proxiers.push(proxier);
+    }
+    let cluster = Cluster::new(&config.node_name);
+    let (started, triggers) = (Timestamp::now(), Vec::new());
+    let proxy = Proxy { config, cluster, proxiers, status, has_surroundings: false, started, triggers };
     tokio::select! {
-        () = informers.synced() => {}
-        () = shutdown.wait() => return Ok(()),
+        () = proxy.run(events) => {}
+        () = shutdown.wait() => {}
     }
-    let mut checks = health::Servers::new(Arc::clone(&status));
-    let mut proxy = Proxy { status, applied: None, serving: Serving::default() };
-    let mut retry = RETRY;
-    loop {
-        let (services, slices) = (informers.services.list(), informers.slices.list());
-        let node = informers.node(&config.hostname_override);
-        let network = Network {
-            cluster_cidr: config.cluster_cidr,
-            service_cidrs: services::service_cidrs(&informers.service_cidrs.list()),
-            node_address: node.address,
-        };
-        proxy.status.set_node_eligible(node.eligible);
-        checks.set(health::desired_checks(&services, &slices, &node));
-        let is_done = proxy.reconcile(services::ports(&services, &slices, &node), network).await;
-        tokio::select! {
-            () = shutdown.wait() => return Ok(()),
-            alive = next(&mut changes) => if !alive { return Ok(()) },
-            () = retry.wait_after(is_done) => {}
-        }
-    }
-}
-
-struct Informers {
-    services: Informer,
-    slices: Informer,
-    /// Watches only this machine's Node.
-    node: Informer,
-    service_cidrs: Informer,
-}
-
-impl Informers {
-    fn start(client: &Client, node_name: &str) -> Self {
-        let start = |resource, params| Informer::start(client.clone(), resource, params);
-        let own = InformerParams { field_selector: format!("metadata.name={node_name}"), ..InformerParams::default() };
-        Informers {
-            services: start(resource::SERVICES, InformerParams::default()),
-            slices: start(resource::ENDPOINTSLICES, InformerParams::default()),
-            node: start(resource::NODES, own),
-            service_cidrs: start(SERVICECIDRS, InformerParams::default()),
-        }
-    }
-
-    fn subscribe(&self) -> [Changes; 4] {
-        [&self.services, &self.slices, &self.node, &self.service_cidrs].map(Informer::subscribe)
-    }
-
-    /// Waits for the caches without which the first sync would break traffic that the existing rules allow.
-    async fn synced(&self) {
-        self.services.synced().await;
-        self.slices.synced().await;
-        self.node.synced().await;
-    }
-
-    fn node(&self, name: &str) -> Node {
-        Node::new(name, self.node.get("", name).as_deref())
-    }
-}
-
-/// Waits for a change and drains the rest, coalescing a burst into one sync.
-async fn next(changes: &mut [Changes; 4]) -> bool {
-    let [services, slices, node, service_cidrs] = changes;
-    let first = tokio::select! {
-        change = services.recv() => change,
-        change = slices.recv() => change,
-        change = node.recv() => change,
-        change = service_cidrs.recv() => change,
-    };
-    for changes in changes {
-        while changes.try_recv().is_ok() {}
-    }
-    first.is_some()
+    Ok(())
 }
 
 struct Proxy {
+    config: Config,
+    cluster: Cluster,
+    proxiers: Vec<Proxier>,
     status: Arc<Status>,
-    /// The inputs of the rules that are currently in the kernel.
-    applied: Option<(Vec<ServicePort>, Network)>,
-    /// The endpoints as of the last conntrack cleanup.
-    serving: Serving,
+    has_surroundings: bool,
+    started: Timestamp,
+    /// The times of the changes to pods that the next sync puts in force.
+    triggers: Vec<(Family, Timestamp)>,
 }
 
 impl Proxy {
-    /// Syncs the rules and deletes stale conntrack entries. Returns true on success.
-    async fn reconcile(&mut self, ports: Vec<ServicePort>, network: Network) -> bool {
-        let desired = (ports, network);
-        if self.applied.as_ref() != Some(&desired) {
-            self.status.queued();
-            let start = Instant::now();
-            if let Err(error) = apply(&desired.0, &desired.1).await {
-                warn!(%error, "failed to apply service rules");
-                self.status.sync_failed();
-                return false;
+    async fn run(mut self, mut events: Receiver<Event>) {
+        let (mut retry, mut is_tuned) = (RETRY, false);
+        // The end of the pause after the last sync, and whether anything awaits the next.
+        let (mut earliest, mut is_due) = (None, false);
+        loop {
+            let mut burst = Vec::new();
+            tokio::select! {
+                count = events.recv_many(&mut burst, events::QUEUE) => if count == 0 { return },
+                () = sleep_until(earliest.unwrap_or_else(Instant::now)), if earliest.is_some() => earliest = None,
             }
-            info!(ports = desired.0.len(), "service rules applied");
-            if self.applied.is_none() {
+            is_due |= !burst.is_empty();
+            burst.into_iter().for_each(|event| self.handle(event));
+            if !is_due || earliest.is_some() || !self.has_surroundings || !self.cluster.is_complete() {
+                continue;
+            }
+            is_due = !self.sync().await;
+            let pause = if is_due { retry.next_delay() } else { self.config.min_sync_period };
+            earliest = (!pause.is_zero()).then(|| Instant::now() + pause);
+            if !is_due {
+                retry.reset();
                 // The first sync has loaded the conntrack module.
-                conntrack::tune();
+                if !std::mem::replace(&mut is_tuned, true) {
+                    conntrack::tune(&self.config.conntrack);
+                }
             }
-            self.status.updated(start.elapsed());
-            self.applied = Some(desired);
         }
-        // Must follow the sync, or the old rules would recreate the deleted entries.
-        self.delete_stale_flows().await
     }
 
-    async fn delete_stale_flows(&mut self) -> bool {
-        let Some((ports, network)) = &self.applied else { return false };
-        let serving = Serving::new(ports, network.node_address);
-        if serving == self.serving {
-            return true;
-        }
-        let known = serving.clone().after(&self.serving);
-        match netlink::delete_flows(|flow| known.is_stale(flow)).await {
-            Ok(deleted) => {
-                self.status.flows_deleted(deleted);
-                self.serving = serving;
-                true
+    fn handle(&mut self, event: Event) {
+        match event {
+            Event::Service(delta) => {
+                if self.cluster.on_service(*delta) {
+                    self.status.changed(status::SERVICE);
+                }
             }
-            Err(error) => {
-                warn!(%error, "failed to delete stale conntrack entries");
-                false
+            Event::Slice(delta) => {
+                let trigger = if let Delta::Applied(slice) = &*delta { slice.trigger() } else { None };
+                if self.cluster.on_slice(*delta) {
+                    self.status.changed(status::ENDPOINT);
+                    let has_room = self.triggers.len() < TRIGGERS_MAX;
+                    self.triggers.extend(trigger.filter(|(_, time)| has_room && *time > self.started));
+                }
+            }
+            Event::Surroundings(surroundings) => {
+                self.has_surroundings = true;
+                self.status.set_node_eligible(surroundings.node.is_eligible);
+                for proxier in &mut self.proxiers {
+                    proxier.set_network(Network::new(proxier.family(), &self.config, &surroundings));
+                }
+            }
+            Event::Interference(family) => {
+                tracing::info!(?family, "somebody else may have changed the table");
+                self.proxiers.iter_mut().filter(|one| one.family() == family).for_each(Proxier::distrust_kernel);
             }
         }
     }
-}
 
-/// Replaces the table in one transaction. If the kernel rejects some service ports, applies the others. With session
-/// affinity, a new client that arrives between reading the old table and writing the new one may switch endpoints once.
-async fn apply(ports: &[ServicePort], network: &Network) -> Outcome {
-    let clients = if ports.iter().any(|port| port.affinity_seconds.is_some()) {
-        rules::parse_affinity_sets(&netlink::nft("list sets ip").await?)
-    } else {
-        AffinitySets::new()
-    };
-    let rule_set = |ports: &[ServicePort]| rules::rule_set(ports, network, &clients);
-    let Err(rejected) = netlink::nft(&rule_set(ports)).await else { return Ok(()) };
-    if netlink::check_nft(&rule_set(&[])).await.is_err() {
-        return Err(rejected.into());
+    /// Returns true if the rules of all families are in force.
+    async fn sync(&mut self) -> bool {
+        let (changed, triggers) = (self.cluster.take_changed(), std::mem::take(&mut self.triggers));
+        let mut is_done = true;
+        for proxier in &mut self.proxiers {
+            is_done &= proxier.sync(&self.cluster, &changed).await;
+        }
+        if is_done {
+            self.status.changes_applied();
+            for (family, time) in triggers {
+                self.status.record(family, |metrics| metrics.programmed(time));
+            }
+        }
+        is_done
     }
-    let mut bisection = Bisection::new(ports.to_vec());
-    while let Some(part) = bisection.next() {
-        let result = netlink::check_nft(&rule_set(part)).await;
-        bisection.record(result.is_ok());
-    }
-    let (accepted, left_out) = bisection.finish();
-    netlink::nft(&rule_set(&accepted)).await?;
-    for port in left_out {
-        error!(service = port.name, error = %rejected, "skipping a Service whose rules the kernel rejects");
-    }
-    Ok(())
 }

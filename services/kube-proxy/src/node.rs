@@ -1,7 +1,8 @@
 //! The fields of this machine's Node that affect Services. Pure.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
+use ipnet::IpNet;
 use serde_json::Value;
 
 /// Cluster Autoscaler's taint for nodes about to be removed, which load balancers should drain.
@@ -9,33 +10,39 @@ const TO_BE_DELETED: &str = "ToBeDeletedByClusterAutoscaler";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Node {
-    pub name: String,
-    /// The primary address, on which node ports are served; `None` until the kubelet reports it.
-    pub address: Option<Ipv4Addr>,
+    /// Internal addresses, then external ones. The first of each family is its primary address.
+    pub addresses: Vec<IpAddr>,
+    pub pod_cidrs: Vec<IpNet>,
     /// The label `topology.kubernetes.io/zone`; empty if unset.
     pub zone: String,
     /// True if the Node exists and is not being deleted, so load balancers may use it.
-    pub eligible: bool,
+    pub is_eligible: bool,
 }
 
 impl Node {
-    /// Reads the Node object, if there is one.
-    pub fn new(name: &str, object: Option<&Value>) -> Self {
-        let Some(object) = object else { return Node { name: name.to_owned(), ..Node::default() } };
-        let (metadata, taints) = (&object["metadata"], object["spec"]["taints"].as_array());
-        let addresses = object["status"]["addresses"].as_array();
-        let address = |kind: &str| {
-            let mut addresses = addresses.into_iter().flatten().filter(|address| address["type"] == kind);
-            addresses.find_map(|address| address["address"].as_str()?.parse().ok())
+    pub fn new(object: &Value) -> Self {
+        let (metadata, spec) = (&object["metadata"], &object["spec"]);
+        let addresses = |kind: &'static str| {
+            let of_kind = items(&object["status"]["addresses"]).filter(move |address| address["type"] == kind);
+            of_kind.filter_map(|address| address["address"].as_str()?.parse::<IpAddr>().ok())
         };
         Node {
-            name: name.to_owned(),
-            address: address("InternalIP").or_else(|| address("ExternalIP")),
+            addresses: addresses("InternalIP").chain(addresses("ExternalIP")).collect(),
+            pod_cidrs: networks(&spec["podCIDRs"]).collect(),
             zone: metadata["labels"]["topology.kubernetes.io/zone"].as_str().unwrap_or_default().to_owned(),
-            eligible: metadata["deletionTimestamp"].is_null()
-                && !taints.into_iter().flatten().any(|taint| taint["key"] == TO_BE_DELETED),
+            is_eligible: metadata["deletionTimestamp"].is_null()
+                && !items(&spec["taints"]).any(|taint| taint["key"] == TO_BE_DELETED),
         }
     }
+}
+
+/// Reads a list of CIDRs.
+pub fn networks(list: &Value) -> impl Iterator<Item = IpNet> {
+    items(list).filter_map(|range| range.as_str()?.parse().ok())
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
 }
 
 #[cfg(test)]
@@ -45,16 +52,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn address_zone_and_eligibility_are_read() {
+    fn addresses_zone_and_eligibility_are_read() {
         let addresses = json!([{"type": "Hostname", "address": "a"}, {"type": "ExternalIP", "address": "203.0.113.1"},
-                               {"type": "InternalIP", "address": "fd00::1"}, {"type": "InternalIP", "address": "192.0.2.1"}]);
-        let object = |metadata: Value, taint: &str| json!({"metadata": metadata, "spec": {"taints": [{"key": taint}]}, "status": {"addresses": addresses}});
-        let labels = json!({"labels": {"topology.kubernetes.io/zone": "z"}});
-        let node = Node::new("a", Some(&object(labels, "other")));
-        let address = Some(Ipv4Addr::new(192, 0, 2, 1));
-        assert_eq!(node, Node { name: "a".to_owned(), address, zone: "z".to_owned(), eligible: true });
-        assert!(!Node::new("a", Some(&object(json!({}), TO_BE_DELETED))).eligible);
-        assert!(!Node::new("a", Some(&object(json!({"deletionTimestamp": "now"}), "other"))).eligible);
-        assert!(!Node::new("a", None).eligible);
+                               {"type": "InternalIP", "address": "fd00::1"}]);
+        let node = |metadata: Value, taint: &str| {
+            let spec = json!({"taints": [{"key": taint}], "podCIDRs": ["10.244.0.0/24"]});
+            Node::new(&json!({"metadata": metadata, "spec": spec, "status": {"addresses": addresses}}))
+        };
+        let expected = Node {
+            addresses: vec!["fd00::1".parse().unwrap(), "203.0.113.1".parse().unwrap()],
+            pod_cidrs: vec!["10.244.0.0/24".parse().unwrap()],
+            zone: "z".to_owned(),
+            is_eligible: true,
+        };
+        assert_eq!(node(json!({"labels": {"topology.kubernetes.io/zone": "z"}}), "other"), expected);
+        assert!(!node(json!({}), TO_BE_DELETED).is_eligible);
+        assert!(!node(json!({"deletionTimestamp": "now"}), "other").is_eligible);
     }
 }

@@ -1,470 +1,325 @@
-//! Renders service ports as an nftables rule set. Pure.
-//!
-//! Chains and maps are named as in upstream's nftables mode. Verdict maps keep the cost per packet independent of the
-//! number of Services:
+//! The contents of the table `kube-proxy`: fixed chains and sets, and the objects that each route adds. Pure.
 //!
 //! ```text
-//! before translation   firewall-check ──@firewall-ips──▶ firewall-N: drop
-//! translation          services ──@service-ips──▶ service-N, local-N ──numgen──▶ endpoint-N-M: dnat
-//!                                       └───────▶ external-N ──(mark)──▲
-//! after translation    service-endpoints-check ──@no-endpoint-services──▶ reject, drop
-//!                      cluster-ips-check: no such port, no such Service
-//! postrouting          mark ──▶ masquerade
+//! before translation  firewall-check ──@firewall-ips, not @source-ranges──▶ drop
+//! translation         from outside   ──@outside-ips──▶ local-pick-N ──@local-endpoints──▶ dnat
+//!                     services       ──@service-ips──▶ pick-N       ──@endpoints────────▶ dnat
+//! after translation   @no-endpoint-services, @cluster-ips ──▶ reject;  @service-cidrs ──▶ drop
+//! postrouting         mark, @hairpins ──▶ masquerade
 //! ```
 //!
-//! With session affinity, each endpoint has a set of recent clients that is consulted before numgen. Each sync replaces
-//! the whole table, so these sets are read from the old table and carried over.
+//! A Service has no chains of its own, only elements. All frontends with N endpoints share the chain `pick-N`, which
+//! draws a number below N and looks it up with the frontend. The exception is session affinity: there, a chain of the
+//! frontend comes first, and consults a set of recent clients for each endpoint.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::{Display, Write};
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
+use netlink::Protocol;
+use netlink::nftables::Selector::{self, Destination, DestinationPort, Random, Source};
+use netlink::nftables::Statement::{
+    self, ClearMark, Dnat, DnatMap, HasMark, HasProtocol, In, IsInvalid, IsNew, IsNotLoopback, IsToLocal, IsTranslated,
+    NotIn, OneIn, Reject, RememberSource, Reset, SetMark, VerdictMap,
+};
+use netlink::nftables::{BaseChain, Chain, Family, Hook, Key, Rule, Set, SetKind, Type, Value, Verdict};
 
-use crate::frontends::{Traffic, frontends};
-use crate::services::ServicePort;
+use crate::frontends::{Affinity, Frontend, Kind, Masquerade, Route};
+use crate::network::Network;
 
-/// The same bit as upstream's, so that both can coexist on a node during a migration.
-const MASQUERADE_MARK: &str = "0x4000";
-/// Maximum length of an nftables comment in bytes.
-const COMMENT_MAX: usize = 128;
+/// The same name as upstream's, so that each replaces the other's rules.
+pub const TABLE: &str = "kube-proxy";
 
-/// Elements of the session affinity sets in nft syntax, by set name.
-pub type AffinitySets = BTreeMap<String, String>;
+const FIREWALL_IPS: &str = "firewall-ips";
+const SOURCE_RANGES: &str = "source-ranges";
+const MASQUERADE_ALL: &str = "masquerade-all";
+const MASQUERADE_ALL_BUT_PODS: &str = "masquerade-all-but-pods";
+const NO_ENDPOINTS: &str = "no-endpoint-services";
+const CLUSTER_IPS: &str = "cluster-ips";
+const HAIRPINS: &str = "hairpins";
+const POD_CIDRS: &str = "pod-cidrs";
+const SERVICE_CIDRS: &str = "service-cidrs";
 
-/// The inputs of the rules other than Services.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Network {
-    pub cluster_cidr: Ipv4Net,
-    /// Non-overlapping ranges of cluster IPs.
-    pub service_cidrs: Vec<Ipv4Net>,
-    /// The node's address for node ports, once it is known.
-    pub node_address: Option<Ipv4Addr>,
+/// The priorities that nft calls `filter`, `dstnat` and `srcnat`.
+const FILTER: i32 = 0;
+const DSTNAT: i32 = -100;
+const SRCNAT: i32 = 100;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Object {
+    Set(Set),
+    Chain(Chain),
+    /// The name of a set or map, a key and, in a map, its value.
+    Element(&'static str, Key, Option<Value>),
 }
 
-/// Renders an `nft -f` script that atomically replaces the table, preserving the affinity of `clients`.
-pub fn rule_set(ports: &[ServicePort], network: &Network, clients: &AffinitySets) -> String {
-    let mut out = String::from("table ip kube-proxy\ndelete table ip kube-proxy\ntable ip kube-proxy {\n");
-    for (index, port) in ports.iter().enumerate() {
-        if !port.cluster_endpoints.is_empty() {
-            affinity_sets(&mut out, port, clients);
-            endpoint_chains(&mut out, index, port);
-            service_chains(&mut out, index, port, network.cluster_cidr);
-        }
-        firewall_chain(&mut out, index, port, network.node_address);
-    }
-    // Chains must precede the maps that refer to them.
-    out.push_str(REJECT_CHAIN);
-    maps(&mut out, ports, network);
-    out.push_str(BASE_CHAINS);
-    out.push_str("}\n");
-    out
+/// The clients for which a frontend has a list of endpoints.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Clients {
+    All,
+    /// Those that externalTrafficPolicy Local binds.
+    Outside,
 }
 
-/// Rejects TCP with a reset. An ICMP error would arrive while connect() holds the socket lock, which delays a local
-/// client by a second.
-const REJECT_CHAIN: &str = "\tchain reject-chain {
-\t\tmeta l4proto tcp reject with tcp reset
-\t\treject
-\t}
-";
-
-/// Drops packets in conntrack state invalid: they would reach the client untranslated and trigger a reset. Local
-/// addresses in the service CIDR, such as that of cluster DNS, are exempt from the cluster IP check.
-const BASE_CHAINS: &str = "\tchain firewall-check {
-\t\tip daddr . meta l4proto . th dport vmap @firewall-ips
-\t}
-\tchain services {
-\t\tip daddr . meta l4proto . th dport vmap @service-ips
-\t}
-\tchain service-endpoints-check {
-\t\tip daddr . meta l4proto . th dport vmap @no-endpoint-services
-\t}
-\tchain cluster-ips-check {
-\t\tfib daddr type local return
-\t\tip daddr @cluster-ips goto reject-chain
-\t\tip daddr @service-cidrs drop
-\t}
-\tchain filter-prerouting {
-\t\ttype filter hook prerouting priority -110; policy accept;
-\t\tct state new jump firewall-check
-\t}
-\tchain filter-output-before-nat {
-\t\ttype filter hook output priority -110; policy accept;
-\t\tct state new jump firewall-check
-\t}
-\tchain nat-prerouting {
-\t\ttype nat hook prerouting priority dstnat; policy accept;
-\t\tjump services
-\t}
-\tchain nat-output {
-\t\ttype nat hook output priority -100; policy accept;
-\t\tjump services
-\t}
-\tchain nat-postrouting {
-\t\ttype nat hook postrouting priority srcnat; policy accept;
-\t\tmeta mark & 0x4000 == 0x4000 meta mark set meta mark ^ 0x4000 masquerade fully-random
-\t}
-\tchain filter-forward {
-\t\ttype filter hook forward priority filter; policy accept;
-\t\tct state invalid drop
-\t\tct state new jump service-endpoints-check
-\t\tct state new jump cluster-ips-check
-\t}
-\tchain filter-input {
-\t\ttype filter hook input priority filter; policy accept;
-\t\tiifname != \"lo\" ct state invalid drop
-\t\tct state new jump service-endpoints-check
-\t}
-\tchain filter-output {
-\t\ttype filter hook output priority filter; policy accept;
-\t\tct state new jump service-endpoints-check
-\t\tct state new jump cluster-ips-check
-\t}
-";
-
-/// Writing to a String cannot fail, so results are dropped here and only here.
-fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
-    let _ = out.write_fmt(text);
-    out.push('\n');
-}
-
-/// Names an endpoint's affinity set, if the Service has session affinity. Unlike chain numbers, the name is stable when
-/// other Services change. It includes the timeout, because the kernel rejects elements that expire later than their set
-/// allows.
-fn affinity_set(port: &ServicePort, endpoint: &SocketAddrV4) -> Option<String> {
-    let (seconds, address, number) = (port.affinity_seconds?, endpoint.ip(), endpoint.port());
-    Some(format!("clients-{seconds}s-{}/{}/{}-{address}/{number}", port.cluster_ip, port.protocol.name(), port.port))
-}
-
-fn affinity_sets(out: &mut String, port: &ServicePort, clients: &AffinitySets) {
-    let Some(seconds) = port.affinity_seconds else { return };
-    for name in reachable(port).iter().filter_map(|endpoint| affinity_set(port, endpoint)) {
-        line(out, format_args!("\tset {name} {{"));
-        line(out, format_args!("\t\ttype ipv4_addr; flags dynamic,timeout; timeout {seconds}s;"));
-        if let Some(known) = clients.get(&name) {
-            line(out, format_args!("\t\telements = {{ {known} }}"));
-        }
-        line(out, format_args!("\t}}"));
-    }
-}
-
-/// Parses the output of `nft list sets`.
-pub fn parse_affinity_sets(listing: &str) -> AffinitySets {
-    let sets = listing.split("\tset ").skip(1);
-    let one = |set: &str| {
-        let (name, rest) = set.split_once(" {")?;
-        let elements = rest.split_once("elements = {")?.1.split_once('}')?.0;
-        let words: Vec<&str> = elements.split_whitespace().collect();
-        Some((name.to_owned(), words.join(" ")))
-    };
-    sets.filter_map(one).collect()
-}
-
-/// Returns the union of cluster and local endpoints.
-fn reachable(port: &ServicePort) -> Vec<SocketAddrV4> {
-    let all = port.cluster_endpoints.iter().chain(&port.local_endpoints);
-    all.copied().collect::<BTreeSet<_>>().into_iter().collect()
-}
-
-fn endpoint_chains(out: &mut String, index: usize, port: &ServicePort) {
-    for (number, endpoint) in reachable(port).iter().enumerate() {
-        line(out, format_args!("\tchain endpoint-{index}-{number} {{"));
-        // Masquerade hairpin traffic, so that the reply appears to come from the Service.
-        line(out, format_args!("\t\tip saddr {} meta mark set meta mark | {MASQUERADE_MARK}", endpoint.ip()));
-        if let Some(clients) = affinity_set(port, endpoint) {
-            line(out, format_args!("\t\tupdate @{clients} {{ ip saddr }}"));
-        }
-        line(out, format_args!("\t\tmeta l4proto {} dnat to {endpoint}", port.protocol.name()));
-        line(out, format_args!("\t}}"));
-    }
-}
-
-/// Writes the chains for both traffic policies and the entry chain for external traffic.
-fn service_chains(out: &mut String, index: usize, port: &ServicePort, cluster_cidr: Ipv4Net) {
-    policy_chain(out, index, port, cluster_cidr, ("service", &port.cluster_endpoints));
-    if !port.local_endpoints.is_empty() {
-        policy_chain(out, index, port, cluster_cidr, ("local", &port.local_endpoints));
-    }
-    line(out, format_args!("\tchain external-{index} {{"));
-    if port.external_policy_local {
-        // externalTrafficPolicy does not apply to traffic that originates in the cluster.
-        line(out, format_args!("\t\tip saddr {cluster_cidr} goto service-{index}"));
-        line(
-            out,
-            format_args!("\t\tfib saddr type local meta mark set meta mark | {MASQUERADE_MARK} goto service-{index}"),
-        );
-        if !port.local_endpoints.is_empty() {
-            line(out, format_args!("\t\tgoto local-{index}"));
-        }
-    } else {
-        // The endpoint may be on another node, and replies must return through this one.
-        line(out, format_args!("\t\tmeta mark set meta mark | {MASQUERADE_MARK}"));
-        line(out, format_args!("\t\tgoto service-{index}"));
-    }
-    line(out, format_args!("\t}}"));
-}
-
-/// Spreads connections over the endpoints of one traffic policy.
-fn policy_chain(
-    out: &mut String,
-    index: usize,
-    port: &ServicePort,
-    cluster_cidr: Ipv4Net,
-    (name, endpoints): (&str, &[SocketAddrV4]),
-) {
-    line(out, format_args!("\tchain {name}-{index} {{"));
-    // Names are ASCII.
-    line(out, format_args!("\t\tcomment \"{}\"", port.name.get(..COMMENT_MAX).unwrap_or(&port.name)));
-    // Replies to clients outside the pod network must return through this node.
-    let to_service = format!("ip daddr {} ip saddr != {cluster_cidr}", port.cluster_ip);
-    line(out, format_args!("\t\t{to_service} meta mark set meta mark | {MASQUERADE_MARK}"));
-    let reachable = reachable(port);
-    let numbered = reachable.iter().enumerate().filter(|(_, endpoint)| endpoints.contains(endpoint));
-    let mut choices = Vec::new();
-    for (choice, (number, endpoint)) in numbered.enumerate() {
-        if let Some(clients) = affinity_set(port, endpoint) {
-            line(out, format_args!("\t\tip saddr @{clients} goto endpoint-{index}-{number}"));
-        }
-        choices.push(format!("{choice} : goto endpoint-{index}-{number}"));
-    }
-    line(out, format_args!("\t\tnumgen random mod {} vmap {{ {} }}", choices.len(), choices.join(", ")));
-    line(out, format_args!("\t}}"));
-}
-
-/// Writes the chain that enforces loadBalancerSourceRanges.
-fn firewall_chain(out: &mut String, index: usize, port: &ServicePort, node_address: Option<Ipv4Addr>) {
-    let ranges = &port.load_balancer_source_ranges;
-    if ranges.is_empty() {
-        return;
-    }
-    let mut sources = ranges.clone();
-    // If the load balancer IP is local, the node's own connections use it as their source.
-    if node_address.is_some_and(|node| ranges.iter().any(|range| range.contains(&node))) {
-        sources.extend(port.load_balancer_ips.iter().copied().map(Ipv4Net::from));
-    }
-    line(out, format_args!("\tchain firewall-{index} {{"));
-    line(out, format_args!("\t\tip saddr != {{ {} }} drop", list(Ipv4Net::aggregate(&sources))));
-    line(out, format_args!("\t}}"));
-}
-
-/// A frontend's entries in the three verdict maps.
-struct Verdicts {
-    service: Option<String>,
-    firewall: Option<String>,
-    no_endpoint: Option<&'static str>,
-}
-
-fn verdicts(index: usize, port: &ServicePort, traffic: Traffic) -> Verdicts {
-    let is_internal = traffic == Traffic::Internal;
-    let is_local = if is_internal { port.internal_policy_local } else { port.external_policy_local };
-    let chain = match (is_internal, is_local) {
-        (true, true) => "local",
-        (true, false) => "service",
-        (false, _) => "external",
-    };
-    let has_endpoints = !port.cluster_endpoints.is_empty();
-    // With only remote endpoints, drop rather than reject: the Service itself is up.
-    let is_remote_only = is_local && port.local_endpoints.is_empty();
-    let is_guarded = traffic == Traffic::LoadBalancer && !port.load_balancer_source_ranges.is_empty();
-    Verdicts {
-        // In-cluster traffic to an external address can still reach remote endpoints.
-        service: (has_endpoints && !(is_internal && is_remote_only)).then(|| format!("goto {chain}-{index}")),
-        firewall: is_guarded.then(|| format!("goto firewall-{index}")),
-        no_endpoint: match (has_endpoints, is_remote_only) {
-            (false, _) => Some("goto reject-chain"),
-            (true, true) => Some("drop"),
-            (true, false) => None,
-        },
-    }
-}
-
-fn maps(out: &mut String, ports: &[ServicePort], network: &Network) {
-    let (mut services, mut firewall, mut no_endpoints) = (Vec::new(), Vec::new(), Vec::new());
-    for ((address, protocol, number), (index, traffic)) in frontends(ports, network.node_address) {
-        let key = format!("{address} . {} . {number}", protocol.name());
-        let verdicts = verdicts(index, &ports[index], traffic);
-        services.extend(verdicts.service.map(|verdict| format!("{key} : {verdict}")));
-        firewall.extend(verdicts.firewall.map(|verdict| format!("{key} : {verdict}")));
-        no_endpoints.extend(verdicts.no_endpoint.map(|verdict| format!("{key} : {verdict}")));
-    }
-    let frontend = "type ipv4_addr . inet_proto . inet_service : verdict";
-    let cluster_ips: BTreeSet<Ipv4Addr> = ports.iter().map(|port| port.cluster_ip).collect();
-    declare(out, "map service-ips", frontend, list(services));
-    declare(out, "map firewall-ips", frontend, list(firewall));
-    declare(out, "map no-endpoint-services", frontend, list(no_endpoints));
-    declare(out, "set cluster-ips", "type ipv4_addr", list(cluster_ips));
-    declare(out, "set service-cidrs", "type ipv4_addr; flags interval", list(&network.service_cidrs));
-}
-
-fn list(elements: impl IntoIterator<Item = impl Display>) -> String {
-    elements.into_iter().map(|element| element.to_string()).collect::<Vec<_>>().join(",\n\t\t\t")
-}
-
-fn declare(out: &mut String, name: &str, kind: &str, elements: String) {
-    line(out, format_args!("\t{name} {{"));
-    line(out, format_args!("\t\t{kind}"));
-    if !elements.is_empty() {
-        line(out, format_args!("\t\telements = {{ {elements} }}"));
-    }
-    line(out, format_args!("\t}}"));
-}
-
-#[cfg(test)]
-pub mod tests {
-    use super::*;
-    use netlink::Protocol;
-
-    /// Builds endpoints from the last octets of their addresses.
-    pub fn endpoints(last: &[u8]) -> Vec<SocketAddrV4> {
-        last.iter().map(|last| SocketAddrV4::new([10, 244, 0, *last].into(), 8080)).collect()
-    }
-
-    /// Port 80 of a Service with an external IP.
-    pub fn port(last: &[u8]) -> ServicePort {
-        ServicePort {
-            name: "default/web:http".to_owned(),
-            created: String::new(),
-            cluster_ip: [10, 96, 0, 9].into(),
-            protocol: Protocol::Tcp,
-            port: 80,
-            node_port: None,
-            external_ips: vec![[192, 0, 2, 7].into()],
-            load_balancer_ips: Vec::new(),
-            load_balancer_source_ranges: Vec::new(),
-            internal_policy_local: false,
-            external_policy_local: false,
-            cluster_endpoints: endpoints(last),
-            local_endpoints: Vec::new(),
-            serving_endpoints: BTreeSet::new(),
-            affinity_seconds: None,
+impl Clients {
+    /// Names the map from frontends to chains.
+    fn verdicts(self) -> &'static str {
+        match self {
+            Clients::All => "service-ips",
+            Clients::Outside => "outside-ips",
         }
     }
 
-    fn network() -> Network {
-        Network {
-            cluster_cidr: "10.244.0.0/16".parse().unwrap(),
-            service_cidrs: vec!["10.96.0.0/12".parse().unwrap()],
-            node_address: Some([192, 0, 2, 1].into()),
+    /// Names the map from frontends and numbers to endpoints.
+    fn endpoints(self) -> &'static str {
+        match self {
+            Clients::All => "endpoints",
+            Clients::Outside => "local-endpoints",
         }
     }
 
-    fn rules(port: ServicePort) -> String {
-        rule_set(&[port], &network(), &AffinitySets::new())
+    fn chain(self, name: impl std::fmt::Display) -> String {
+        match self {
+            Clients::All => name.to_string(),
+            Clients::Outside => format!("local-{name}"),
+        }
     }
 
-    /// The lines of one chain, set or map.
-    fn body<'a>(text: &'a str, name: &str) -> Vec<&'a str> {
-        let rest = text.split_once(&format!("\t{name} {{\n")).unwrap_or_else(|| panic!("no {name} in {text}")).1;
-        rest.lines().take_while(|line| *line != "\t}").map(str::trim).collect()
+    fn picker(self, count: u32) -> String {
+        self.chain(format_args!("pick-{count}"))
     }
+}
 
-    #[test]
-    fn packets_are_routed_by_traffic_policy_and_endpoints() {
-        let open = ServicePort {
-            node_port: Some(30080),
-            load_balancer_ips: vec![[192, 0, 2, 8].into()],
-            load_balancer_source_ranges: vec!["203.0.113.0/24".parse().unwrap()],
-            ..port(&[2, 3])
-        };
-        let local = |last: &[u8], internal| ServicePort {
-            internal_policy_local: internal,
-            external_policy_local: !internal,
-            local_endpoints: endpoints(last),
-            ..open.clone()
-        };
-        let none = ServicePort { cluster_endpoints: Vec::new(), ..open.clone() };
-        let (cluster, outer) =
-            ("10.96.0.9 . tcp . 80", ["192.0.2.1 . tcp . 30080", "192.0.2.7 . tcp . 80", "192.0.2.8 . tcp . 80"]);
-        for (name, port, inside, outside) in [
-            ("policy Cluster", open.clone(), (Some("goto service-0"), None), (Some("goto external-0"), None)),
-            ("no endpoints", none, (None, Some("goto reject-chain")), (None, Some("goto reject-chain"))),
-            ("internal Local", local(&[3], true), (Some("goto local-0"), None), (Some("goto external-0"), None)),
-            ("internal Local, all elsewhere", local(&[], true), (None, Some("drop")), (Some("goto external-0"), None)),
-            ("external Local", local(&[3], false), (Some("goto service-0"), None), (Some("goto external-0"), None)),
-            (
-                "external Local, all elsewhere",
-                local(&[], false),
-                (Some("goto service-0"), None),
-                (Some("goto external-0"), Some("drop")),
-            ),
-        ] {
-            let text = rules(port);
-            let verdict = |map: &str, key: &str| {
-                let found = body(&text, map).into_iter().find_map(|line| line.split_once(&format!("{key} : ")));
-                found.map(|(_, verdict)| verdict.trim_end_matches([',', '}', ' ']).to_owned())
-            };
-            for (key, (service, no_endpoint)) in
-                std::iter::once((cluster, inside)).chain(outer.map(|key| (key, outside)))
-            {
-                assert_eq!(verdict("map service-ips", key).as_deref(), service, "{name}: {key}");
-                assert_eq!(verdict("map no-endpoint-services", key).as_deref(), no_endpoint, "{name}: {key}");
-                let guarded = key.starts_with("192.0.2.8").then_some("goto firewall-0");
-                assert_eq!(verdict("map firewall-ips", key).as_deref(), guarded, "{name}: {key}");
+/// An object that several routes may need. It is small, since one is kept for each endpoint.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Shared {
+    ClusterIp(IpAddr),
+    /// An endpoint that may connect to itself. It must then be masqueraded, or it would answer itself directly.
+    Hairpin(IpAddr),
+    /// The chain that picks one of so many endpoints.
+    Picker(Clients, u32),
+    /// The set of an endpoint's recent clients, by its name.
+    RecentClients(Box<str>),
+}
+
+impl Shared {
+    pub fn object(&self, family: Family) -> Object {
+        match self {
+            Shared::ClusterIp(address) => Object::Element(CLUSTER_IPS, Key::new().address(*address), None),
+            Shared::Hairpin(address) => Object::Element(HAIRPINS, Key::new().address(*address).address(*address), None),
+            Shared::Picker(clients, count) => {
+                let pick = |count| vec![DnatMap(frontend_and(Random(count)), clients.endpoints().to_owned())];
+                // A packet that is on its way here during a commit may draw a number that has just been deleted.
+                chain(&clients.picker(*count), None, vec![pick(*count), pick(1)])
             }
+            Shared::RecentClients(name) => set(name, vec![Type::Address(family)], SetKind::Dynamic),
         }
     }
+}
 
-    #[test]
-    fn a_service_spreads_over_its_endpoints() {
-        let text = rules(port(&[2, 3]));
-        let choice = "numgen random mod 2 vmap { 0 : goto endpoint-0-0, 1 : goto endpoint-0-1 }";
-        assert_eq!(body(&text, "chain service-0").last(), Some(&choice));
-        assert_eq!(body(&text, "chain endpoint-0-1").last(), Some(&"meta l4proto tcp dnat to 10.244.0.3:8080"));
-        assert_eq!(body(&text, "chain external-0"), ["meta mark set meta mark | 0x4000", "goto service-0"]);
+/// The objects that one route needs.
+#[derive(Debug, Default)]
+pub struct Needs {
+    pub own: Vec<Object>,
+    pub shared: Vec<Shared>,
+}
+
+impl Needs {
+    pub fn of(route: &Route) -> Needs {
+        let mut needs = Needs::default();
+        if route.rank.0 == Kind::ClusterIp {
+            needs.shared.push(Shared::ClusterIp(route.frontend.address));
+        }
+        if let Some(sources) = &route.sources {
+            needs.element(FIREWALL_IPS, key(route.frontend), None);
+            sources.iter().for_each(|range| needs.element(SOURCE_RANGES, key(route.frontend).network(*range), None));
+        }
+        if !route.is_up {
+            needs.element(NO_ENDPOINTS, key(route.frontend), None);
+            return needs;
+        }
+        match route.masquerade {
+            Masquerade::Nobody => {}
+            Masquerade::AllButPods => needs.element(MASQUERADE_ALL_BUT_PODS, key(route.frontend), None),
+            Masquerade::All => needs.element(MASQUERADE_ALL, key(route.frontend), None),
+        }
+        needs.translation(route, Clients::All, &route.endpoints);
+        if let Some(endpoints) = &route.outside_endpoints {
+            needs.translation(route, Clients::Outside, endpoints);
+        }
+        needs
     }
 
-    #[test]
-    fn external_policy_local_preserves_source_and_exempts_cluster_traffic() {
-        let local = |last: &[u8]| {
-            let port = ServicePort { external_policy_local: true, local_endpoints: endpoints(last), ..port(&[2, 3]) };
-            body(&rules(port), "chain external-0").into_iter().map(str::to_owned).collect::<Vec<_>>()
+    fn element(&mut self, set: &'static str, key: Key, value: Option<Value>) {
+        self.own.push(Object::Element(set, key, value));
+    }
+
+    fn translation(&mut self, route: &Route, clients: Clients, endpoints: &[SocketAddr]) {
+        let mut count = 0;
+        for endpoint in endpoints {
+            let target = Key::new().address(endpoint.ip()).port(endpoint.port());
+            self.element(clients.endpoints(), key(route.frontend).integer(count), Some(target.into()));
+            self.shared.push(Shared::Hairpin(endpoint.ip()));
+            count += 1;
+        }
+        let verdict = if count == 0 {
+            // The Service is up elsewhere, so a refusal would be wrong.
+            Verdict::Drop
+        } else {
+            self.shared.push(Shared::Picker(clients, count));
+            Verdict::Goto(match route.affinity {
+                Some(affinity) => self.affinity(route.frontend, clients, affinity, (endpoints, count)),
+                None => clients.picker(count),
+            })
         };
-        let own = [
-            "ip saddr 10.244.0.0/16 goto service-0",
-            "fib saddr type local meta mark set meta mark | 0x4000 goto service-0",
-        ];
-        assert_eq!(local(&[3]), [own[0], own[1], "goto local-0"]);
-        assert_eq!(local(&[]), own);
+        self.element(clients.verdicts(), key(route.frontend), Some(verdict.into()));
     }
 
-    #[test]
-    fn source_ranges_guard_the_load_balancer() {
-        let guarded = |ranges: &[&str]| {
-            let ranges = ranges.iter().map(|range| range.parse().unwrap()).collect();
-            let address = vec![[198, 51, 100, 8].into()];
-            let port = ServicePort { load_balancer_ips: address, load_balancer_source_ranges: ranges, ..port(&[2]) };
-            body(&rules(port), "chain firewall-0").join(" ")
-        };
-        assert_eq!(guarded(&["203.0.113.0/24"]), "ip saddr != { 203.0.113.0/24 } drop");
-        let with_node = guarded(&["192.0.2.0/24", "203.0.113.0/24"]);
-        assert!(with_node.contains("198.51.100.8/32"), "the node comes from the address itself: {with_node}");
+    /// Adds the chain that sends known clients to their endpoints and remembers new ones. Returns its name.
+    fn affinity(
+        &mut self,
+        frontend: Frontend,
+        clients: Clients,
+        affinity: Affinity,
+        (endpoints, count): (&[SocketAddr], u32),
+    ) -> String {
+        let (mut known, mut new) = (Vec::new(), Vec::new());
+        for (endpoint, left) in endpoints.iter().zip((1..=count).rev()) {
+            let set = format!("clients-{}-{}/{}", label(affinity.port), address_label(endpoint.ip()), endpoint.port());
+            let rule = |condition| vec![condition, RememberSource(set.clone(), affinity.seconds), Dnat(*endpoint)];
+            known.push(rule(is_in(&[Source], &set)));
+            new.push(rule(OneIn(left)));
+            self.shared.push(Shared::RecentClients(set.into()));
+        }
+        // If the sets are full, further clients are served without affinity.
+        let rules = known.into_iter().chain(new).chain([vec![goto(&clients.picker(count))]]);
+        let name = clients.chain(format_args!("affinity-{}", label(frontend)));
+        self.own.push(chain(&name, None, rules.collect()));
+        name
     }
+}
 
-    #[test]
-    fn session_affinity_pins_clients() {
-        let sticky = ServicePort { affinity_seconds: Some(60), ..port(&[2, 3]) };
-        let first = "clients-60s-10.96.0.9/tcp/80-10.244.0.2/8080";
-        let listing = format!(
-            "table ip kube-proxy {{\n\tset {first} {{\n\t\ttype ipv4_addr\n\t\telements = {{ 10.244.0.7 expires 9s,\n\t\t\t     10.244.0.8 expires 5s }}\n\t}}\n\tset other {{\n\t\ttype ipv4_addr\n\t}}\n}}\n"
-        );
-        let clients = parse_affinity_sets(&listing);
-        let known = "10.244.0.7 expires 9s, 10.244.0.8 expires 5s";
-        assert_eq!(clients, AffinitySets::from([(first.to_owned(), known.to_owned())]));
-        let with = |port| rule_set(&[port], &network(), &clients);
-        let shorter = with(ServicePort { affinity_seconds: Some(9), ..sticky.clone() });
-        assert!(!shorter.contains(known), "longer than they may stay");
-        let other = with(ServicePort { port: 81, ..sticky.clone() });
-        assert!(!other.contains(known), "affinity is kept for each port");
-        let text = with(sticky);
-        assert_eq!(text.matches(&format!("elements = {{ {known} }}")).count(), 1);
-        assert!(text.contains(&format!("\t\tip saddr @{first} goto endpoint-0-0\n")), "{text}");
-        assert!(text.contains(&format!("\t\tupdate @{first} {{ ip saddr }}\n")), "{text}");
-    }
+/// Lists the objects that do not depend on Services.
+pub fn fixed(network: &Network) -> Vec<Object> {
+    let ranges = |set, ranges: &[IpNet]| -> Vec<Object> {
+        ranges.iter().map(|range| Object::Element(set, Key::new().network(*range), None)).collect()
+    };
+    let elements = [ranges(POD_CIDRS, &network.pod_cidrs), ranges(SERVICE_CIDRS, &network.service_cidrs)].concat();
+    [sets(network.family), nat_chains(network.masquerade_mark), filter_chains(network.drops_invalid), elements].concat()
+}
 
-    #[test]
-    fn long_names_are_truncated_to_kernel_limit() {
-        let text = rules(ServicePort { name: "n".repeat(189), ..port(&[2]) });
-        assert_eq!(body(&text, "chain service-0")[0], format!("comment \"{}\"", "n".repeat(128)));
+fn sets(family: Family) -> Vec<Object> {
+    let address = Type::Address(family);
+    let frontend = |more: &[Type]| [&[address, Type::Protocol, Type::Port], more].concat();
+    let mut sets = vec![
+        set(SOURCE_RANGES, frontend(&[address]), SetKind::Intervals),
+        set(CLUSTER_IPS, vec![address], SetKind::Plain),
+        set(HAIRPINS, vec![address, address], SetKind::Plain),
+        set(POD_CIDRS, vec![address], SetKind::Intervals),
+        set(SERVICE_CIDRS, vec![address], SetKind::Intervals),
+    ];
+    for name in [FIREWALL_IPS, MASQUERADE_ALL, MASQUERADE_ALL_BUT_PODS, NO_ENDPOINTS] {
+        sets.push(set(name, frontend(&[]), SetKind::Plain));
     }
+    for clients in [Clients::All, Clients::Outside] {
+        sets.push(set(clients.verdicts(), frontend(&[]), SetKind::VerdictMap));
+        sets.push(set(clients.endpoints(), frontend(&[Type::Integer]), SetKind::Map(vec![address, Type::Port])));
+    }
+    sets
+}
+
+/// Lists the chains that see only the first packet of a connection.
+fn nat_chains(mark: u32) -> Vec<Object> {
+    let base = |hook, priority| Some(BaseChain { hook, priority, is_nat: true });
+    let is_no_pod = || NotIn(vec![Source], POD_CIDRS.to_owned());
+    let dispatch = |clients: Clients| VerdictMap(FRONTEND.to_vec(), clients.verdicts().to_owned());
+    let is_not_admitted = NotIn(frontend_and(Source), SOURCE_RANGES.to_owned());
+    let firewall = vec![vec![is_in(&FRONTEND, FIREWALL_IPS), is_not_admitted, Statement::Verdict(Verdict::Drop)]];
+    let services = vec![
+        vec![is_in(&FRONTEND, MASQUERADE_ALL), SetMark(mark)],
+        vec![is_no_pod(), is_in(&FRONTEND, MASQUERADE_ALL_BUT_PODS), SetMark(mark)],
+        vec![dispatch(Clients::All)],
+    ];
+    // The node's own connections start in the hook `output`, so here all but pods are outside.
+    let prerouting =
+        vec![vec![jump("firewall-check")], vec![is_no_pod(), dispatch(Clients::Outside)], vec![jump("services")]];
+    let postrouting = vec![
+        vec![HasMark(mark), ClearMark(mark), Statement::Masquerade],
+        vec![IsTranslated, is_in(&[Source, Destination], HAIRPINS), Statement::Masquerade],
+    ];
+    vec![
+        chain("firewall-check", None, firewall),
+        chain("services", None, services),
+        chain("nat-prerouting", base(Hook::Prerouting, DSTNAT), prerouting),
+        chain("nat-output", base(Hook::Output, DSTNAT), vec![vec![jump("firewall-check")], vec![jump("services")]]),
+        chain("nat-postrouting", base(Hook::Postrouting, SRCNAT), postrouting),
+    ]
+}
+
+/// Lists the chains that turn away what nobody has translated, neither this table nor another proxy's.
+fn filter_chains(drops_invalid: bool) -> Vec<Object> {
+    let base = |hook| Some(BaseChain { hook, priority: FILTER, is_nat: false });
+    let drop = || Statement::Verdict(Verdict::Drop);
+    // An ICMP error would arrive while connect() holds the socket, and delay a local client by a second.
+    let reject = vec![vec![HasProtocol(Protocol::Tcp), Reset], vec![Reject]];
+    let cluster_ips = vec![
+        // Local addresses in the range, such as that of cluster DNS, are served by the node itself.
+        vec![IsToLocal, Statement::Verdict(Verdict::Return)],
+        vec![is_in(&[Destination], CLUSTER_IPS), goto("reject-chain")],
+        vec![is_in(&[Destination], SERVICE_CIDRS), drop()],
+    ];
+    let is_down = vec![IsNew, is_in(&FRONTEND, NO_ENDPOINTS), goto("reject-chain")];
+    let output = vec![is_down.clone(), vec![IsNew, jump("cluster-ips-check")]];
+    let (mut forward, mut input) = (output.clone(), vec![is_down]);
+    if drops_invalid {
+        // Such a packet is not translated, and the client would answer it with a reset of its connection.
+        forward.push(vec![IsInvalid, drop()]);
+        input.push(vec![IsInvalid, IsNotLoopback, drop()]);
+    }
+    vec![
+        chain("reject-chain", None, reject),
+        chain("cluster-ips-check", None, cluster_ips),
+        chain("filter-forward", base(Hook::Forward), forward),
+        chain("filter-input", base(Hook::Input), input),
+        chain("filter-output", base(Hook::Output), output),
+    ]
+}
+
+/// The frontend of a packet, in the order of [`key`].
+const FRONTEND: [Selector; 3] = [Destination, Selector::Protocol, DestinationPort];
+
+fn frontend_and(last: Selector) -> Vec<Selector> {
+    FRONTEND.into_iter().chain([last]).collect()
+}
+
+fn key(frontend: Frontend) -> Key {
+    Key::new().address(frontend.address).protocol(frontend.protocol).port(frontend.port)
+}
+
+fn label(frontend: Frontend) -> String {
+    format!("{}/{}/{}", address_label(frontend.address), frontend.protocol.name(), frontend.port)
+}
+
+/// Avoids colons, which nft cannot read in a name.
+fn address_label(address: IpAddr) -> String {
+    address.to_string().replace(':', ".")
+}
+
+fn set(name: &str, key: Vec<Type>, kind: SetKind) -> Object {
+    Object::Set(Set { name: name.to_owned(), key, kind })
+}
+
+fn chain(name: &str, base: Option<BaseChain>, rules: Vec<Rule>) -> Object {
+    Object::Chain(Chain { name: name.to_owned(), base, rules })
+}
+
+fn is_in(key: &[Selector], set: &str) -> Statement {
+    In(key.to_vec(), set.to_owned())
+}
+
+fn jump(chain: &str) -> Statement {
+    Statement::Verdict(Verdict::Jump(chain.to_owned()))
+}
+
+fn goto(chain: &str) -> Statement {
+    Statement::Verdict(Verdict::Goto(chain.to_owned()))
 }

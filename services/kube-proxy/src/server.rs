@@ -11,10 +11,13 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 /// Time allowed for a client to send its request headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Further clients of one port wait in the kernel's backlog.
+const CONNECTIONS_MAX: usize = 256;
 
 pub type HttpResponse = Response<Full<Bytes>>;
 
@@ -37,11 +40,16 @@ pub async fn serve(address: SocketAddr, handler: impl Fn(&str) -> HttpResponse +
         tokio::time::sleep(backoff.next_delay()).await;
     };
     info!(%address, "listening");
+    let mut connections = JoinSet::new();
     loop {
+        while connections.try_join_next().is_some() {}
+        if connections.len() >= CONNECTIONS_MAX {
+            connections.join_next().await;
+        }
         match listener.accept().await {
             Ok((stream, _)) => {
                 backoff.reset();
-                tokio::spawn(serve_connection(stream, handler.clone()));
+                connections.spawn(serve_connection(stream, handler.clone()));
             }
             Err(error) => {
                 warn!(%address, %error, "accept failed");

@@ -168,7 +168,7 @@ pub const SERVICES: &[Spec] = &[
     Spec {
         // A `healthCheckNodePort` can be any port.
         privileges: Privileges::Only(&[Capability::NetAdmin, Capability::NetBindService]),
-        // nft needs much memory for the rules of a large cluster.
+        // The kernel charges the rules of a large cluster to the process that adds them.
         memory_percent: Some(75),
         node_client: Some(NodeClient {
             group: "system:kube-proxy",

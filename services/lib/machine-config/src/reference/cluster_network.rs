@@ -66,8 +66,8 @@ pub(super) const ROWS: &[Row] = &[
         "cluster.proxy.extraArgs",
         "flags without leading dashes",
         Some("none"),
-        "Extra kube-proxy flags, except `cluster-cidr`, `config`, `hostname-override` and `kubeconfig`. As upstream,\n\
-         most flags are ignored if there is a `config`.",
+        "Extra kube-proxy flags, except `cluster-cidr`, `config`, `hostname-override` and `kubeconfig`. They\n\
+         override `config`; see [Services](services.md#configuring-kube-proxy).",
         "{metrics-bind-address: '0.0.0.0:10249'}",
     ),
     row(

@@ -1,0 +1,111 @@
+//! The sources of work: the API server, the machine's addresses, and others' changes to the tables.
+
+use std::time::Duration;
+
+use client::follow::{Delta, follow};
+use client::{Client, Informer, InformerParams, Resource, resource};
+use daemon::backoff::Backoff;
+use netlink::nftables::{Connection, Family, Interference, TableMonitor};
+use netlink::{Handle, LinkMonitor};
+use tokio::sync::mpsc::{self, Receiver, Sender};
+use tokio::task::JoinSet;
+
+use crate::config::Config;
+use crate::network::{FAMILIES, Surroundings};
+use crate::node::{Node, networks};
+use crate::objects::{ServiceObject, SliceObject};
+use crate::rules::TABLE;
+
+const SERVICECIDRS: Resource<'static> = Resource::new("networking.k8s.io", "v1", "servicecidrs", "ServiceCIDR", false);
+/// The most events that wait for a sync, and thus the most that one sync coalesces.
+pub const QUEUE: usize = 512;
+/// The least time between two repairs of a table, in case somebody keeps changing it.
+const REPAIR_PAUSE: Duration = Duration::from_secs(1);
+
+pub enum Event {
+    Service(Box<Delta<ServiceObject>>),
+    Slice(Box<Delta<SliceObject>>),
+    /// First sent once the Node has been listed.
+    Surroundings(Surroundings),
+    /// The family's table may not be as it was left.
+    Interference(Family),
+}
+
+/// Starts the sources in `tasks`.
+pub fn start(
+    tasks: &mut JoinSet<()>,
+    client: &Client,
+    config: &Config,
+    connection: &Connection,
+) -> Result<Receiver<Event>, netlink::Error> {
+    let (sender, receiver) = mpsc::channel(QUEUE);
+    tasks.spawn(follow(client.clone(), resource::SERVICES, "", sender.clone(), |d| Event::Service(Box::new(d))));
+    tasks.spawn(follow(client.clone(), resource::ENDPOINTSLICES, "", sender.clone(), |d| Event::Slice(Box::new(d))));
+    for (family, _) in FAMILIES {
+        let monitor = TableMonitor::new(connection, family, TABLE)?;
+        tasks.spawn(watch_table(monitor, family, config.sync_period, sender.clone()));
+    }
+    let links = if config.node_port_ranges.is_empty() { None } else { Some((LinkMonitor::new()?, Handle::new()?)) };
+    tasks.spawn(watch_surroundings(client.clone(), config.node_name.clone(), links, sender));
+    Ok(receiver)
+}
+
+async fn watch_table(mut monitor: TableMonitor, family: Family, sync_period: Duration, sender: Sender<Event>) {
+    loop {
+        if monitor.changed().await == Interference::Unknown {
+            // Most likely another table has changed. Its owner must not be able to keep us rewriting ours.
+            let certain = async { while monitor.changed().await == Interference::Unknown {} };
+            let _ = tokio::time::timeout(sync_period, certain).await;
+        }
+        if sender.send(Event::Interference(family)).await.is_err() {
+            return;
+        }
+        tokio::time::sleep(REPAIR_PAUSE).await;
+    }
+}
+
+async fn watch_surroundings(
+    client: Client,
+    name: String,
+    mut links: Option<(LinkMonitor, Handle)>,
+    sender: Sender<Event>,
+) {
+    let own = InformerParams { field_selector: format!("metadata.name={name}"), ..InformerParams::default() };
+    let node = Informer::start(client.clone(), resource::NODES, own);
+    // Not waited for: its ranges only add a rule that drops packets to unused addresses.
+    let cidrs = Informer::start(client, SERVICECIDRS, InformerParams::default());
+    let (mut node_changes, mut cidr_changes, mut retry) = (node.subscribe(), cidrs.subscribe(), Backoff::default());
+    node.synced().await;
+    loop {
+        let addresses = match &links {
+            Some((_, handle)) => handle.address_entries().await,
+            None => Ok(Vec::new()),
+        };
+        match &addresses {
+            Ok(addresses) => {
+                let surroundings = Surroundings {
+                    node: node.get("", &name).map(|object| Node::new(&object)).unwrap_or_default(),
+                    service_cidrs: cidrs.list().iter().flat_map(|object| networks(&object["spec"]["cidrs"])).collect(),
+                    local_addresses: addresses.iter().filter(|a| a.global).map(|a| a.address.addr()).collect(),
+                };
+                if sender.send(Event::Surroundings(surroundings)).await.is_err() {
+                    return;
+                }
+            }
+            Err(error) => tracing::warn!(%error, "failed to list the addresses for node ports"),
+        }
+        tokio::select! {
+            _ = node_changes.recv() => {}
+            _ = cidr_changes.recv() => {}
+            () = address_changed(links.as_mut().map(|(monitor, _)| monitor)) => {}
+            () = retry.wait_after(addresses.is_ok()) => {}
+        }
+    }
+}
+
+async fn address_changed(monitor: Option<&mut LinkMonitor>) {
+    match monitor {
+        Some(monitor) => while monitor.changed().await.is_some() {},
+        None => std::future::pending().await,
+    }
+}

@@ -1,0 +1,154 @@
+//! Keeps the kernel's table, its flows and the health check ports of one family in line with the cluster.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Instant;
+
+use netlink::nftables::{Batch, Connection, Contents, Family};
+use tracing::{info, warn};
+
+use crate::cluster::{Cluster, Name};
+use crate::conntrack::{Cleaner, Suspects};
+use crate::frontends::Replacement;
+use crate::health;
+use crate::metrics::{Metrics, SyncKind};
+use crate::network::Network;
+use crate::rules::TABLE;
+use crate::status::Status;
+use crate::table::Table;
+
+/// The state of the kernel's table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kernel {
+    /// After a start, a failure or somebody else's change.
+    Unknown,
+    Absent,
+    Current,
+}
+
+#[derive(Debug)]
+pub struct Proxier {
+    connection: Connection,
+    table: Table,
+    kernel: Kernel,
+    /// True if the network has changed, and with it possibly every route.
+    is_outdated: bool,
+    /// Held back until the rules are in force.
+    suspects: Suspects,
+    pub cleaner: Arc<Cleaner>,
+    health_checks: health::Servers,
+    status: Arc<Status>,
+}
+
+impl Proxier {
+    pub fn new(connection: Connection, network: Network, status: Arc<Status>) -> Self {
+        Proxier {
+            connection,
+            table: Table::new(network),
+            kernel: Kernel::Unknown,
+            is_outdated: false,
+            suspects: Suspects::default(),
+            cleaner: Arc::default(),
+            health_checks: health::Servers::new(Arc::clone(&status)),
+            status,
+        }
+    }
+
+    pub fn family(&self) -> Family {
+        self.table.network.family
+    }
+
+    pub fn set_network(&mut self, network: Network) {
+        if network != self.table.network {
+            (self.table.network, self.is_outdated, self.kernel) = (network, true, Kernel::Unknown);
+        }
+    }
+
+    /// Makes the next sync rewrite the table.
+    pub fn distrust_kernel(&mut self) {
+        self.kernel = Kernel::Unknown;
+    }
+
+    /// Applies the changes of these Services in one transaction. Returns true on success.
+    pub async fn sync(&mut self, cluster: &Cluster, changed: &BTreeSet<Name>) -> bool {
+        let (start, family) = (Instant::now(), self.family());
+        let replacements = if std::mem::take(&mut self.is_outdated) {
+            self.update(cluster, &cluster.names().chain(changed).cloned().collect())
+        } else {
+            self.update(cluster, changed)
+        };
+        if replacements.is_empty() && self.kernel != Kernel::Unknown {
+            return true;
+        }
+        self.status.record(family, Metrics::queued);
+        match self.apply(&replacements).await {
+            Ok(kind) => {
+                self.cleaner.check(std::mem::take(&mut self.suspects));
+                self.status.record(family, |metrics| metrics.synced(kind, start.elapsed()));
+                true
+            }
+            Err(error) => {
+                warn!(%error, ?family, "failed to apply service rules");
+                self.status.record(family, Metrics::sync_failed);
+                false
+            }
+        }
+    }
+
+    fn update(&mut self, cluster: &Cluster, services: &BTreeSet<Name>) -> Vec<Replacement> {
+        for name in services {
+            self.health_checks.set(name, cluster.get(name).and_then(|entry| health::check(entry, &self.table.network)));
+        }
+        let replacements = self.table.update(cluster, services);
+        for Replacement { frontend, old, new } in &replacements {
+            self.suspects.note(*frontend, old.as_deref(), new.as_deref());
+        }
+        self.status.record(self.family(), |metrics| metrics.replaced(&replacements));
+        replacements
+    }
+
+    async fn apply(&mut self, replacements: &[Replacement]) -> Result<SyncKind, netlink::Error> {
+        let (family, before) = (self.family(), std::mem::replace(&mut self.kernel, Kernel::Unknown));
+        if !self.table.is_needed() {
+            delete_table(&self.connection, family).await?;
+            self.kernel = Kernel::Absent;
+            return Ok(SyncKind::Unused);
+        }
+        if before == Kernel::Current {
+            let batch = self.table.changes(replacements).batch();
+            let Err(error) = self.connection.commit(batch).await else {
+                self.kernel = Kernel::Current;
+                return Ok(SyncKind::Partial);
+            };
+            warn!(%error, ?family, "the table is not as expected; rewriting it");
+            self.status.record(family, Metrics::sync_failed);
+        }
+        self.rewrite().await?;
+        self.kernel = Kernel::Current;
+        Ok(SyncKind::Full)
+    }
+
+    /// Replaces the table's contents in one transaction, so that no packet misses its rules.
+    async fn rewrite(&mut self) -> Result<(), netlink::Error> {
+        let (family, everything) = (self.family(), self.table.everything());
+        let old = self.connection.contents(family, TABLE).await?;
+        if let Err(error) = self.connection.commit(everything.batch_replacing(&old)).await {
+            warn!(%error, ?family, "cannot reuse the table; replacing it, which ends session affinity");
+            self.connection.commit(everything.batch_anew()).await?;
+        }
+        // Any flow may have been made under other rules.
+        self.table.routes().for_each(|route| self.suspects.note(route.frontend, None, Some(route)));
+        info!(?family, frontends = self.table.routes().count(), "service rules written");
+        Ok(())
+    }
+}
+
+/// Deletes a family's table if there is one. A kernel without IPv6 would refuse the mere attempt.
+pub async fn delete_table(connection: &Connection, family: Family) -> Result<(), netlink::Error> {
+    if connection.contents(family, TABLE).await? == Contents::default() {
+        return Ok(());
+    }
+    let mut batch = Batch::new(family, TABLE);
+    batch.delete_table();
+    connection.commit(batch).await
+}
