@@ -49,7 +49,7 @@ fn machine(cluster: &Cluster, node: &Node, qemu: &arch::Qemu) -> Options {
         // Emulation on purpose: a /dev/kvm that exists may still not run a kernel.
         ("-machine", format!("{},accel=tcg{sata}", qemu.machine)),
         ("-cpu", qemu.cpu.to_owned()),
-        ("-smp", format!("{PROCESSORS},sockets={}", if node.hardware.numa { PROCESSORS } else { 1 })),
+        ("-smp", processors(cluster, node)),
         ("-m", MEMORY_MIB.to_string()),
         ("-device", "virtio-rng-pci".to_owned()),
         // Keep earlier console output: a test compares boots.
@@ -68,6 +68,17 @@ fn machine(cluster: &Cluster, node: &Node, qemu: &arch::Qemu) -> Options {
         options.push(("-numa", format!("node,cpus={n},memdev=memory{n}")));
     }
     options
+}
+
+/// Returns the processor topology. Machines that must share the host's processors get one each: a guest spins on a lock
+/// or a TLB flush for as long as the host does not run its other processor.
+fn processors(cluster: &Cluster, node: &Node) -> String {
+    if node.hardware.numa {
+        return format!("{PROCESSORS},sockets={PROCESSORS}");
+    }
+    let host = std::thread::available_parallelism().map_or(1, usize::from);
+    let is_crowded = cluster.nodes.len() * PROCESSORS as usize > host;
+    format!("{},sockets=1", if is_crowded { 1 } else { PROCESSORS })
 }
 
 /// Returns the options that supply the operating system and its configuration.
