@@ -19,6 +19,7 @@ mod dns;
 mod documents;
 mod encryption;
 mod families;
+mod five_members;
 mod flash;
 mod full_disk;
 mod hardening;
@@ -142,6 +143,10 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario { needs_cluster: false, ..namespace_only("ipv6", NO_IPV6, families::ipv6) },
     namespace_only("roles", "it reads a worker's disk and calls from its network namespace", roles::run),
     Scenario { needs_cluster: false, ..everywhere("members", members::run) },
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("five_members", "five emulated machines are too slow", five_members::run)
+    },
     namespace_only("rotation", "on emulated machines its restarts take minutes", rotation::run),
     own_machine("switch", "nodes in namespaces share a bridge of the kernel", switch::run),
     namespace_only("storage", "its storage driver is a process of this host", storage::run),

@@ -9,6 +9,7 @@ use qemu::{Node, Size, up};
 use serde_json::json;
 
 use super::images::Images;
+use super::rollback::not_for_uefi;
 use super::{CLUSTER, fails, hardware};
 use crate::context::{Context, TIMEOUT};
 
@@ -45,8 +46,10 @@ pub fn run(context: &Context) -> Result<()> {
         cluster.eventually("three voters", || cluster.cortenctl(&[&upgrade[..], &["--dry-run"]].concat()).map(drop))?;
         refusals(cluster, &image)?;
 
-        println!("  upgrading under load");
         cluster.kubectl(r#"patch pdb web --type=merge -p {"spec":{"minAvailable":1}}"#)?;
+        stops_at_the_first_failure(cluster, &images)?;
+
+        println!("  upgrading under load");
         let is_done = AtomicBool::new(false);
         let (said, requests) = std::thread::scope(|scope| {
             let load = scope.spawn(|| load(cluster, &is_done));
@@ -81,6 +84,17 @@ fn refusals(cluster: &Context, image: &str) -> Result<()> {
     let dry_run = ["-n", &first, "upgrade", "--image", image, "--dry-run"];
     cluster.eventually("a refusal", || fails(cluster, &dry_run, "would lose its quorum"))?;
     cluster.cortenctl_on(last, &["services", "start", "store"])?;
+    cluster.cortenctl(&["health", "--wait", "3m"]).map(drop)
+}
+
+fn stops_at_the_first_failure(cluster: &Context, images: &Images) -> Result<()> {
+    println!("  an image that does not start");
+    let image = images.sign("faulty", &not_for_uefi(images)?)?;
+    fails(cluster, &["upgrade", "--cluster", "--image", &image], "rolled back from")?;
+    let has_rebooted = |node: &&Node| cluster.console_of(node).contains("reboot: stopping services");
+    let rebooted = cluster.cluster.nodes.iter().filter(has_rebooted).count();
+    ensure!(rebooted == 1, "{rebooted} machines have tried the image");
+    is_schedulable(cluster)?;
     cluster.cortenctl(&["health", "--wait", "3m"]).map(drop)
 }
 

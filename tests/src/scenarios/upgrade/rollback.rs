@@ -30,7 +30,7 @@ const fn crash(name: &'static str, console: &'static str, image: fn(&Images) -> 
     Fault { name, image, health_timeout: "2m", reason: SILENT, console }
 }
 
-const FAULTS: [Fault; 6] = [
+const FAULTS: [Fault; 7] = [
     crash("panic", "Kernel panic", without_initramfs),
     crash("exit", "Attempted to kill init", |images| images.with_program("usr/sbin/init", ENDS.to_vec())),
     Fault {
@@ -41,6 +41,11 @@ const FAULTS: [Fault; 6] = [
         health_timeout: "45s",
         reason: "kubelet",
         ..crash("kubelet", "upgrade: rebooting after", |images| images.with_program("usr/bin/kubelet", ENDS.to_vec()))
+    },
+    Fault {
+        health_timeout: "45s",
+        reason: "store",
+        ..crash("store", "upgrade: rebooting after", |images| images.with_program("usr/bin/store", ENDS.to_vec()))
     },
     crash("root", "dm-verity device corrupted", |images| altered(images.of_version(9)?)),
     Fault { reason: "the firmware refused", ..crash("refused", "Error loading", not_for_uefi) },
@@ -84,7 +89,7 @@ fn without_initramfs(images: &Images) -> Result<Vec<u8>> {
 }
 
 /// Declares the image a console program for Windows, which the loader lists but the firmware does not load.
-fn not_for_uefi(images: &Images) -> Result<Vec<u8>> {
+pub(super) fn not_for_uefi(images: &Images) -> Result<Vec<u8>> {
     const SUBSYSTEM: usize = 92;
     let mut image = images.of_version(9)?;
     let at = find(&image, b"PE\0\0", 0)?;
