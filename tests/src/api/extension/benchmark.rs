@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
+use bytes::Bytes;
 use futures_util::future::try_join_all;
 use http::Method;
 use serde_json::{Value, json};
@@ -18,11 +19,14 @@ use crate::bench::stack::{Stack, Store, resident_mib};
 use crate::random::Random;
 
 const CONNECTIONS: usize = 16;
+/// Custom resources and ConfigMaps are measured in turn this often, and the medians count.
+const ROUNDS: usize = 5;
 /// The length of the lists that are measured.
 const LISTED: usize = 1000;
 /// Upstream delays every create until a definition is five seconds old.
 const SETTLING: std::time::Duration = std::time::Duration::from_secs(6);
 const GROUP: &str = "example.com";
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const WIDGETS: &str = "/apis/example.com/v1/namespaces/default/widgets";
 const ADMISSION: &str = "/apis/admissionregistration.k8s.io/v1";
 
@@ -32,7 +36,7 @@ pub struct Options {
     #[arg(long)]
     peer: PathBuf,
     /// Number of requests per measurement.
-    #[arg(long, default_value_t = 10_000)]
+    #[arg(long, default_value_t = 5000)]
     requests: usize,
     /// Number of instances for the memory figure, spread over the definitions in the directory `CORPUS`.
     #[arg(long, default_value_t = 1000)]
@@ -71,20 +75,24 @@ pub fn run(options: &Options) -> Result<()> {
 
 async fn measure(programs: &Path, options: &Options) -> Result<Figures> {
     let memory_mib = memory(programs, options.instances).await?;
+    let (_stack, server) = start(programs).await?;
+    let first_instance_ms = first_instance(&server).await?;
+    let (policy_us, webhook_us) = admission_latencies(programs, &server, options.requests).await?;
+    let config_map = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"value": "x".repeat(200)}});
+    let (mut built_in, mut custom) = (Vec::new(), Vec::new());
+    for round in 0..ROUNDS {
+        built_in.push(rates(&server, CONFIG_MAPS, &config_map, round, options.requests).await?);
+        custom.push(rates(&server, WIDGETS, &widget(GROUP), round, options.requests).await?);
+    }
+    let medians = |rounds: Vec<[f64; 3]>| [0, 1, 2].map(|at| median(rounds.iter().map(|rates| rates[at]).collect()));
+    let (custom, built_in) = (medians(custom), medians(built_in));
+    Ok(Figures { custom, built_in, memory_mib, first_instance_ms, policy_us, webhook_us })
+}
+
+async fn start(programs: &Path) -> Result<(Stack, Server)> {
     let stack = Stack::start_api_on(Store::of(programs), programs, &[], &[]).await?;
     let server = Server { address: stack.api_address(), tls: stack.tls_of("root", &["system:masters"])? };
-    let first_instance_ms = first_instance(&server).await?;
-    tokio::time::sleep(SETTLING).await;
-    let config_map = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"value": "x".repeat(200)}});
-    let built_in = rates(&server, "/api/v1/namespaces/default/configmaps", &config_map, options.requests).await?;
-    let custom = rates(&server, WIDGETS, &widget(GROUP), options.requests).await?;
-    let plain = latency(&server, options.requests).await?;
-    let webhook = Webhook::start().await?;
-    let hook = templates::configuration("hook", json!({}), GROUP, &webhook.url(), &webhook.ca);
-    let webhook_us = latency_with(&server, &[("validatingwebhookconfigurations", hook)], options.requests).await?;
-    let policy_us = latency_with(&server, &policy(), options.requests).await?;
-    let (policy_us, webhook_us) = (policy_us - plain, webhook_us - plain);
-    Ok(Figures { custom, built_in, memory_mib, first_instance_ms, policy_us, webhook_us })
+    Ok((stack, server))
 }
 
 fn widget(group: &str) -> Value {
@@ -143,22 +151,29 @@ async fn first_instance(server: &Server) -> Result<f64> {
     Ok(median(times))
 }
 
-/// Returns the rates of creates, gets and lists in a collection.
-async fn rates(server: &Server, path: &str, object: &Value, requests: usize) -> Result<[f64; 3]> {
-    let listed = LISTED.min(requests);
-    rate(server, path, listed, |number| Some(named(object, number))).await?;
-    let lists = rate(server, &format!("{path}?resourceVersion=0"), requests.div_ceil(20), |_| None).await?;
-    let creates = rate(server, path, requests, |number| Some(named(object, listed + number))).await?;
-    Ok([creates, rate(server, &format!("{path}/o0"), requests, |_| None).await?, lists])
+/// Returns the rates of creates, gets and lists. Each round has a namespace for the objects that it lists, and one for
+/// the others.
+async fn rates(server: &Server, path: &str, object: &Value, round: usize, requests: usize) -> Result<[f64; 3]> {
+    let collection = async |purpose: &str| {
+        let name = format!("{}-{purpose}-{round}", object["kind"].as_str().unwrap_or_default().to_lowercase());
+        server.open().await?.create("/api/v1/namespaces", &json!({"metadata": {"name": name}})).await?;
+        anyhow::Ok(path.replace("default", &name))
+    };
+    let (listed, created) = (collection("listed").await?, collection("created").await?);
+    let bodies = |count: usize| (0..count).map(|number| Some(named(object, number).to_string().into())).collect();
+    rate(server, &listed, bodies(LISTED.min(requests))).await?;
+    let lists = rate(server, &format!("{listed}?resourceVersion=0"), vec![None; requests.div_ceil(100)]).await?;
+    let creates = rate(server, &created, bodies(requests)).await?;
+    Ok([creates, rate(server, &format!("{created}/o0"), vec![None; requests]).await?, lists])
 }
 
 /// Sends requests over several connections: a POST where there is a body, else a GET.
-async fn rate(server: &Server, path: &str, requests: usize, body: impl Fn(usize) -> Option<Value>) -> Result<f64> {
+async fn rate(server: &Server, path: &str, bodies: Vec<Option<Bytes>>) -> Result<f64> {
     let sessions = try_join_all((0..CONNECTIONS).map(|_| server.open())).await?;
     let share = async |(first, mut session): (usize, Session)| {
-        for number in (first..requests).step_by(CONNECTIONS) {
-            let reply = match body(number) {
-                Some(body) => session.request(Method::POST, path, "application/json", body.to_string().into()).await?,
+        for body in bodies.iter().skip(first).step_by(CONNECTIONS) {
+            let reply = match body {
+                Some(body) => session.request(Method::POST, path, "application/json", body.clone()).await?,
                 None => session.get(path).await?,
             };
             ensure!(reply.status < 300, "{path}: {}", String::from_utf8_lossy(&reply.body));
@@ -167,31 +182,44 @@ async fn rate(server: &Server, path: &str, requests: usize, body: impl Fn(usize)
     };
     let start = Instant::now();
     try_join_all(sessions.into_iter().enumerate().map(share)).await?;
-    Ok(requests as f64 / start.elapsed().as_secs_f64())
+    Ok(bodies.len() as f64 / start.elapsed().as_secs_f64())
 }
 
-/// Returns the median microseconds of a create. It is a dry run, since the store's latency would drown the result.
-async fn latency(server: &Server, requests: usize) -> Result<f64> {
-    let (mut session, mut times) = (server.open().await?, Vec::new());
-    let (path, body) = (format!("{WIDGETS}?dryRun=All"), named(&widget(GROUP), usize::MAX));
-    for _ in 0..requests {
-        let start = Instant::now();
-        session.create(&path, &body).await?;
-        times.push(start.elapsed().as_secs_f64() * 1e6);
-    }
-    Ok(median(times))
+/// Returns the microseconds that a policy and a webhook add to a request. The host's speed drifts by more than a policy
+/// costs, so every request is compared with the same one to a second server, which has neither.
+async fn admission_latencies(programs: &Path, server: &Server, requests: usize) -> Result<(f64, f64)> {
+    let (_stack, control) = start(programs).await?;
+    first_instance(&control).await?;
+    let webhook = Webhook::start().await?;
+    let hook = templates::configuration("hook", json!({}), GROUP, &webhook.url(), &webhook.ca);
+    let plain = delay_with([server, &control], &[], requests).await?;
+    let policy = delay_with([server, &control], &policy(), requests).await?;
+    let webhook = delay_with([server, &control], &[("validatingwebhookconfigurations", hook)], requests).await?;
+    Ok((policy - plain, webhook - plain))
 }
 
-/// Measures the [`latency`] while these admission objects exist.
-async fn latency_with(server: &Server, objects: &[(&str, Value)], requests: usize) -> Result<f64> {
+/// Returns the median microseconds by which a create takes longer on the first server, while that has these admission
+/// objects. It is a dry run, since the store's latency would drown the result.
+async fn delay_with([server, control]: [&Server; 2], objects: &[(&str, Value)], requests: usize) -> Result<f64> {
+    let mut sessions = [server.open().await?, control.open().await?];
     for (resource, object) in objects {
-        server.open().await?.create(&format!("{ADMISSION}/{resource}"), object).await?;
+        sessions[0].create(&format!("{ADMISSION}/{resource}"), object).await?;
     }
     tokio::time::sleep(SETTLING).await;
-    let latency = latency(server, requests).await?;
+    let (path, body) = (format!("{WIDGETS}?dryRun=All"), named(&widget(GROUP), usize::MAX));
+    let mut delays = Vec::new();
+    for _ in 0..requests {
+        let mut times = [0.0; 2];
+        for (session, time) in sessions.iter_mut().zip(&mut times) {
+            let start = Instant::now();
+            session.create(&path, &body).await?;
+            *time = start.elapsed().as_secs_f64() * 1e6;
+        }
+        delays.push(times[0] - times[1]);
+    }
     for (resource, _) in objects {
         let path = format!("{ADMISSION}/{resource}");
-        server.open().await?.request(Method::DELETE, &path, "application/json", bytes::Bytes::new()).await?;
+        sessions[0].request(Method::DELETE, &path, "application/json", Bytes::new()).await?;
     }
-    Ok(latency)
+    Ok(median(delays))
 }
