@@ -47,7 +47,7 @@ const DIRECTORIES: &[(&str, u32)] = &[
     ("etc/kubernetes", 0o700),
     ("root", 0o700),
     ("mnt", 0o755),
-    ("opt/cni/bin", 0o755),
+    ("opt", 0o755),
 ];
 
 /// Links: merged /usr as in Debian, and files of /etc that change, which live in /run.
@@ -66,9 +66,9 @@ const LINKS: &[(&str, &str)] = &[
     ("etc/hosts", "/run/hosts"),
     ("etc/machine-id", "/run/machine-id"),
     ("etc/mtab", "/proc/self/mounts"),
-    ("opt/cni/bin/corten-cni", "../../../usr/bin/corten"),
-    // containerd brings up every sandbox's loopback by itself, through a plugin of this name.
-    ("opt/cni/bin/loopback", "../../../usr/bin/corten"),
+    // DaemonSets write to these. The links are relative for the sake of pods that mount the whole root.
+    ("etc/cni", "../run/cni"),
+    ("opt/cni", "../var/opt/cni"),
 ];
 
 /// Static files, as path and content.

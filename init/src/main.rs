@@ -7,6 +7,7 @@
 
 mod boot;
 mod cmdline;
+mod cni;
 mod console;
 mod control;
 mod disks;

@@ -1,5 +1,6 @@
 //! Tables of the node's mounts and directories.
 
+use crate::cni;
 use crate::step::Outcome;
 use linux::cgroup::Cgroup;
 use linux::mount::{self, MsFlags};
@@ -59,6 +60,7 @@ const DATA_DIRS: &[(&str, u32)] = &[
     ("/var/lib/store", 0o700),
     ("/var/lib/containerd", 0o711),
     ("/var/lib/kubelet", 0o755),
+    (cni::PLUGINS, 0o755),
     ("/var/log", 0o755),
     (SERVICE_LOGS, 0o750),
     ("/var/log/pods", 0o755),
@@ -105,13 +107,14 @@ pub fn cgroups(in_namespace: bool) -> Outcome {
     Ok(root.read("cgroup.subtree_control")?)
 }
 
-/// Creates the directories that services expect under /var.
+/// Creates the directories that services expect under /var, and the CNI plugins.
 pub fn data_dirs() -> Outcome {
     for (path, mode) in DATA_DIRS {
         make_dir(path, *mode)?;
     }
     let _ = std::os::unix::fs::symlink("/run", "/var/run");
     let _ = std::os::unix::fs::symlink("/run/lock", "/var/lock");
+    cni::restore_plugins(Path::new(cni::PLUGINS))?;
     Ok(format!("{} directories", DATA_DIRS.len()))
 }
 

@@ -79,16 +79,21 @@ pub fn configure_with(
 
 /// Powers on all nodes and waits until they are Ready, or in maintenance mode if they get no configuration.
 pub fn boot(cluster: &Cluster, image: &Artifacts, start: Instant) -> Result<()> {
+    power_on(cluster, image, start)?;
+    if cluster.control_plane().hardware.maintenance {
+        return wait_for_maintenance(cluster, image, start);
+    }
+    wait_until_ready(cluster, image, start)
+}
+
+pub fn power_on(cluster: &Cluster, image: &Artifacts, start: Instant) -> Result<()> {
     let driver = driver(cluster.driver);
     driver.prepare(cluster, image)?;
     for node in &cluster.nodes {
         progress(start, &format!("powering on {}; console log: {}", node.name, cluster.console_log(node).display()));
         driver.power_on(cluster, node, image)?;
     }
-    if cluster.control_plane().hardware.maintenance {
-        return wait_for_maintenance(cluster, image, start);
-    }
-    wait_until_ready(cluster, image, start)
+    Ok(())
 }
 
 /// Waits until the machine API of every node reports maintenance mode.
@@ -120,8 +125,8 @@ fn all_on(cluster: &Cluster) -> Result<()> {
     }
 }
 
-/// Waits for the machine API, bootstraps a new cluster, fetches the kubeconfig, waits for the nodes.
-pub fn wait_until_ready(cluster: &Cluster, image: &Artifacts, start: Instant) -> Result<()> {
+/// Waits for the machine API, bootstraps a new cluster and fetches the kubeconfig.
+pub fn wait_for_kubeconfig(cluster: &Cluster, image: &Artifacts, start: Instant) -> Result<()> {
     progress(start, "waiting for the machine API");
     let mut last_error = String::new();
     let kubeconfig = bootstrap::promptly(cluster, image, || {
@@ -133,7 +138,12 @@ pub fn wait_until_ready(cluster: &Cluster, image: &Artifacts, start: Instant) ->
         })
     });
     let kubeconfig = kubeconfig.with_context(|| format!("the last failure was: {last_error}"))?;
-    cluster::write_secret(&cluster.kubeconfig(), on_loopback(&kubeconfig, cluster)?.as_bytes())?;
+    cluster::write_secret(&cluster.kubeconfig(), on_loopback(&kubeconfig, cluster)?.as_bytes())
+}
+
+/// As [`wait_for_kubeconfig`], and then waits for the nodes.
+pub fn wait_until_ready(cluster: &Cluster, image: &Artifacts, start: Instant) -> Result<()> {
+    wait_for_kubeconfig(cluster, image, start)?;
     progress(start, "waiting for Ready nodes");
     Deadline::after(READY_LIMIT).until("Ready nodes", || {
         all_on(cluster)?;

@@ -4,8 +4,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
+use qemu::Node;
 use qemu::wait::Deadline;
+use serde_json::json;
 
 use crate::context::Context;
 
@@ -90,4 +92,49 @@ pub fn run(context: &Context, words: &[&str]) -> Result<String> {
 
 fn inspect(context: &Context, words: &str) -> Result<String> {
     run(context, &[&["node"][..], &words.split(' ').collect::<Vec<_>>()].concat())
+}
+
+/// A path of the node, with the type of its volume and its mount propagation.
+pub type HostPath = (&'static str, &'static str, &'static str);
+
+/// Starts an inspector on each node of a scenario's own cluster. It has `paths` at `/host/0`, `/host/1` and so on.
+pub fn on_every_node(context: &Context, paths: &[HostPath]) -> Result<()> {
+    let (mut volumes, mut mounts) = (Vec::new(), Vec::new());
+    for (index, (path, kind, propagation)) in paths.iter().enumerate() {
+        let name = format!("host-{index}");
+        volumes.push(json!({"name": name, "hostPath": {"path": path, "type": kind}}));
+        mounts.push(json!({"name": name, "mountPath": format!("/host/{index}"), "mountPropagation": propagation}));
+    }
+    let container = json!({"name": "main", "image": "corten.local/test-web:v1", "args": ["sleep"],
+        "securityContext": {"privileged": true, "runAsUser": 0}, "volumeMounts": mounts});
+    let pod = json!({"hostNetwork": true, "hostPID": true, "tolerations": [{"operator": "Exists"}],
+        "dnsPolicy": "ClusterFirstWithHostNet", "containers": [container], "volumes": volumes});
+    let labels = json!({"app": "inspectors"});
+    let daemon_set = json!({
+        "apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "inspectors", "namespace": "kube-system"},
+        "spec": {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": pod}},
+    });
+    context.apply(&daemon_set.to_string())?;
+    let started = context.kubectl("rollout status daemonset/inspectors -n kube-system --timeout=120s");
+    started.map(drop).with_context(|| context.kubectl("get events -n kube-system").unwrap_or_default())
+}
+
+/// One node's inspector from [`on_every_node`].
+pub struct Host<'a> {
+    context: &'a Context,
+    /// Its name in the namespace `kube-system`.
+    pub pod: String,
+}
+
+impl<'a> Host<'a> {
+    pub fn of(context: &'a Context, node: &Node) -> Result<Self> {
+        let selectors = format!("-l app=inspectors --field-selector spec.nodeName={}", node.name);
+        let pod = context.kubectl(&format!("get pods -n kube-system {selectors} -o name"))?.trim().to_owned();
+        Ok(Self { context, pod })
+    }
+
+    /// Runs the test program on the node.
+    pub fn run(&self, words: &[&str]) -> Result<String> {
+        self.context.kubectl_args(&[&["exec", "-n", "kube-system", &self.pod, "--", "/test-web"][..], words].concat())
+    }
 }

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use crate::converge::Running;
 use crate::disks::slots;
 use crate::files;
-use crate::health::{self, Check, SERVICES, Status};
+use crate::health::{self, CNI, Check, SERVICES, Status};
 use crate::machine::{Machine, Phase, Trial};
 use crate::upgrade::record::{Attempt, Outcome, Record};
 use crate::upgrade::{self, Error};
@@ -142,15 +142,19 @@ fn leftover(attempt: &Attempt, boot_id: &str) -> Option<Leftover> {
 
 /// Lists what speaks against the new system. Warnings do not, except that a service has just crashed.
 fn obstacles(checks: &[Check], excused: &[String]) -> Vec<String> {
-    let is_bad =
-        |check: &&Check| check.status == Status::Failed || (check.status == Status::Warning && check.name == SERVICES);
+    let is_bad = |check: &&Check| is_failure(check) || (check.status == Status::Warning && check.name == SERVICES);
     let new = checks.iter().filter(is_bad).filter(|check| !excused.contains(&check.key()));
     new.map(|check| format!("{}: {}", check.name, check.reason)).collect()
 }
 
 /// Lists the checks that fail before an upgrade, which the new system need not mend.
 pub(crate) fn excuses(checks: &[Check]) -> Vec<String> {
-    checks.iter().filter(|check| check.status == Status::Failed).map(Check::key).collect()
+    checks.iter().filter(|check| is_failure(check)).map(Check::key).collect()
+}
+
+/// Counts a missing CNI plugin too: the new system must keep the administrator's pod network working.
+fn is_failure(check: &Check) -> bool {
+    check.status == Status::Failed || check.subject.as_deref() == Some(CNI)
 }
 
 fn note(machine: &Machine, reason: &str) {
@@ -188,6 +192,13 @@ mod tests {
         ];
         let checks = checks.map(|(name, status)| Check { name, subject: None, status, reason: "why".to_owned() });
         assert_eq!(obstacles(&checks, &["disk-space".to_owned()]), ["services: why", "node: why"]);
+    }
+
+    #[test]
+    fn a_cni_plugin_must_return_if_there_was_one() {
+        let waits = [Check { name: "node", subject: Some(CNI.into()), status: Status::Warning, reason: "why".into() }];
+        assert_eq!(obstacles(&waits, &[]), ["node: why"]);
+        assert!(obstacles(&waits, &excuses(&waits)).is_empty());
     }
 
     #[test]

@@ -49,6 +49,7 @@ mod pod_failures;
 mod power;
 mod pressure;
 mod refusals;
+mod replacing;
 mod reset;
 mod resize;
 mod restarts;
@@ -142,6 +143,7 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario { needs_cluster: false, ..namespace_only("ipv6", NO_IPV6, families::ipv6) },
     namespace_only("roles", "it reads a worker's disk and calls from its network namespace", roles::run),
     Scenario { needs_cluster: false, ..everywhere("members", members::run) },
+    Scenario { needs_cluster: false, ..everywhere("replacing", replacing::run) },
     namespace_only("rotation", "on emulated machines its restarts take minutes", rotation::run),
     own_machine("switch", "nodes in namespaces share a bridge of the kernel", switch::run),
     namespace_only("storage", "its storage driver is a process of this host", storage::run),

@@ -4,7 +4,7 @@ use client::{Client, resource};
 use machine_config::Role;
 use serde_json::Value;
 
-use super::{Status, Verdict, worst};
+use super::{CNI, Findings, Status, Verdict, worst};
 use crate::converge::Running;
 use crate::kubeconfig::OWN_SERVER;
 use crate::machine::Machine;
@@ -29,17 +29,28 @@ fn failed_checks(text: &str) -> String {
     if failed.is_empty() { text.to_owned() } else { failed.join("; ") }
 }
 
-pub(super) async fn node(machine: &Machine, running: &Running) -> Option<Verdict> {
+pub(super) async fn node(machine: &Machine, running: &Running) -> Findings {
+    let failed = |reason| vec![(None, (Status::Failed, reason))];
     if machine.membership.standing.borrow().obstacle().is_some() {
-        return Some((Status::Failed, "the kubelet has no API server while the machine is no member".to_owned()));
+        return failed("the kubelet has no API server while the machine is no member".to_owned());
     }
     let name = &running.node.hostname;
     let node = async { Client::from_kubeconfig(&machine.paths.at(KUBELET))?.get(resource::NODES, None, name).await };
     let boot_id = std::fs::read_to_string(machine.paths.at(BOOT_ID)).unwrap_or_default();
-    Some(match node.await {
+    let verdict = match node.await {
         Ok(node) => judge_node(&node, boot_id.trim()),
-        Err(error) => (Status::Failed, format!("cannot read Node {name}: {}", daemon::chain(&error))),
-    })
+        Err(error) => return failed(format!("cannot read Node {name}: {}", daemon::chain(&error))),
+    };
+    if running.config.cluster.cni.is_none() && lacks_only_a_network(&verdict.1) {
+        let reason = "not Ready: waiting for a CNI plugin, since cluster.network.cni.name is none";
+        return vec![(Some(CNI.to_owned()), (Status::Warning, reason.to_owned()))];
+    }
+    vec![(None, verdict)]
+}
+
+/// Recognizes containerd's reason. The kubelet separates its problems with commas, and [`worst`] with semicolons.
+fn lacks_only_a_network(reason: &str) -> bool {
+    reason.contains("NetworkPluginNotReady") && !reason.contains([',', ';'])
 }
 
 fn judge_node(node: &Value, boot_id: &str) -> Verdict {
@@ -82,6 +93,15 @@ mod tests {
             let node = json!({"status": {"nodeInfo": {"bootID": boot_id}, "conditions": conditions}});
             assert_eq!(judge_node(&node, "now"), (status, reason.to_owned()));
         }
+    }
+
+    #[test]
+    fn a_missing_network_hides_no_other_problem() {
+        let network = "not Ready: [container runtime networkready: NetworkPluginNotReady cni plugin not initialized";
+        for (rest, expected) in [("]", true), (", node is shutting down]", false), ("]; DiskPressure: b", false)] {
+            assert_eq!(lacks_only_a_network(&format!("{network}{rest}")), expected, "{rest}");
+        }
+        assert!(!lacks_only_a_network("not Ready: Kubelet stopped posting node status."));
     }
 
     #[test]

@@ -29,6 +29,8 @@ use crate::machine::Machine;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) const SERVICES: &str = "services";
+/// The subject of the check `node` while the Node lacks only a pod network that the administrator has to install.
+pub(crate) const CNI: &str = "cni";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Check {
@@ -66,7 +68,7 @@ pub(crate) async fn check(machine: &Machine, running: &Running) -> Vec<Check> {
         ("encryption", whole(encryption::check(machine, running))),
         ("kube-apiserver", whole(kubernetes::api_server(machine, running))),
         ("upgrade", whole(upgrade::check(machine))),
-        ("node", whole(kubernetes::node(machine, running))),
+        ("node", Box::pin(kubernetes::node(machine, running))),
         ("virtual-ip", whole(virtual_ip::check(machine))),
         ("snapshots", whole(snapshots::check(machine))),
     ];

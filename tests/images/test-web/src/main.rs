@@ -37,6 +37,7 @@ const USAGE: &str = "usage: test-web serve [--port N] [--text TEXT]   answer GET
        test-web cat PATH...                      print files, one after the other
        test-web stat PATH...                     print mode, owner and group of each
        test-web write PATH TEXT                  write a file
+       test-web install PATH                     write the input to a file that can run
        test-web remove PATH                      remove a file
        test-web exit CODE                        exit with this code
 privileged, in the node's process and network namespaces:
@@ -169,6 +170,12 @@ fn inspect(words: &[&str]) -> Result<(), String> {
             Ok(())
         }
         ["write", path, text] => std::fs::write(path, text).map_err(|e| format!("{path}: {e}")),
+        ["install", path] => {
+            use std::os::unix::fs::OpenOptionsExt;
+            let file = std::fs::File::options().write(true).create(true).truncate(true).mode(0o755).open(path);
+            let copied = file.and_then(|mut file| std::io::copy(&mut std::io::stdin(), &mut file));
+            copied.map(drop).map_err(|e| format!("{path}: {e}"))
+        }
         ["remove", path] => std::fs::remove_file(path).map_err(|e| format!("{path}: {e}")),
         _ => Err(USAGE.to_owned()),
     }
