@@ -13,6 +13,8 @@ use crate::zone::{Port, Service, Zone, undashed};
 
 /// Maximum length of a chain of our own CNAMEs, as in CoreDNS.
 const ALIASES_MAX: usize = 8;
+/// More than the largest message holds, even if each is there for both families. Endpoints times ports can be millions.
+const TARGETS_MAX: usize = 4096;
 const ANSWER: (Section, Owner<'static>) = (Section::Answer, Owner::Current);
 
 #[derive(Debug, PartialEq, Eq)]
@@ -156,15 +158,17 @@ fn endpoints<'a>(zone: &Zone, key: &str, label: Option<&str>) -> Node<'a> {
 /// Collects the matching ports of the Service or, if it is headless, of its endpoints.
 fn targets<'a>(zone: &Zone, key: &str, service: &Service, matches: impl Fn(&Port) -> bool) -> Node<'a> {
     let (own, mut targets) = (format!("{key}.svc.{}", zone.domain()), Vec::new());
-    let mut add = |host: &str, address: IpAddr, ports: &[Port]| {
-        let ports = ports.iter().filter(|port| matches(port));
-        targets.extend(ports.map(|port| Target { host: host.to_owned(), port: port.number, address }));
+    let numbers = |ports: &[Port]| ports.iter().filter(|p| matches(p)).map(|port| port.number).collect::<Vec<_>>();
+    let mut add = |host: &str, address: IpAddr, ports: &[u16]| {
+        let fitting = ports.iter().take(TARGETS_MAX - targets.len());
+        targets.extend(fitting.map(|&port| Target { host: host.to_owned(), port, address }));
     };
     if let Service::ClusterIp { addresses, ports } = service {
-        addresses.iter().for_each(|address| add(&own, *address, ports));
+        addresses.iter().for_each(|address| add(&own, *address, &numbers(ports)));
     } else {
         for slice in zone.slices(key) {
-            slice.endpoints.iter().for_each(|e| add(&format!("{}.{own}", e.label()), e.address, &slice.ports));
+            let ports = numbers(&slice.ports);
+            slice.endpoints.iter().for_each(|e| add(&format!("{}.{own}", e.label()), e.address, &ports));
         }
     }
     if targets.is_empty() { Node::Missing } else { Node::Targets(targets) }

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 
 use crate::wire::Reply;
 
-const GENERATION_BYTES: usize = 1 << 20;
+const GENERATION_BYTES: usize = 512 << 10;
+/// Larger replies are not kept, or a few of them would displace everything else.
+const REPLY_BYTES_MAX: usize = 16 << 10;
 /// An estimate of an entry's share of its table and of the allocator's rounding.
 const ENTRY_BYTES: usize = 160;
 const SUCCESS_TTL_MAX: u32 = 300;
@@ -93,7 +95,7 @@ impl Cache {
             None if reply.is_failure() => {
                 Entry { reply, expires: now + FAILURE_PAUSE, served_until: now + FAILURE_PAUSE, refresh_at: None }
             }
-            _ if lifetime.is_zero() || reply.is_truncated => return,
+            _ if lifetime.is_zero() || reply.is_truncated || reply.size() > REPLY_BYTES_MAX => return,
             // A name in use is fetched again in the last tenth of its time, so that its clients never wait.
             _ => {
                 let (expires, refresh_at) = (now + lifetime, Some(now + lifetime * 9 / 10));

@@ -10,7 +10,13 @@ use parking_lot::Mutex;
 pub struct Quota {
     total: usize,
     each: usize,
-    held: Mutex<HashMap<IpAddr, usize>>,
+    held: Mutex<Held>,
+}
+
+#[derive(Debug, Default)]
+struct Held {
+    total: usize,
+    by_client: HashMap<IpAddr, usize>,
 }
 
 /// One unit of a quota, returned on drop.
@@ -24,11 +30,11 @@ impl Quota {
 
     pub fn acquire(self: &Arc<Self>, client: IpAddr) -> Option<Permit> {
         let mut held = self.held.lock();
-        // Every permit holds a reference, and so does the owner.
-        if Arc::strong_count(self) > self.total || held.get(&client).is_some_and(|count| *count >= self.each) {
+        if held.total >= self.total || held.by_client.get(&client).is_some_and(|count| *count >= self.each) {
             return None;
         }
-        *held.entry(client).or_default() += 1;
+        held.total += 1;
+        *held.by_client.entry(client).or_default() += 1;
         Some(Permit(Arc::clone(self), client))
     }
 }
@@ -36,8 +42,9 @@ impl Quota {
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut held = self.0.held.lock();
-        if let Some(count @ 2..) = held.remove(&self.1) {
-            held.insert(self.1, count - 1);
+        held.total -= 1;
+        if let Some(count @ 2..) = held.by_client.remove(&self.1) {
+            held.by_client.insert(self.1, count - 1);
         }
     }
 }
@@ -52,6 +59,6 @@ mod tests {
         let permits = [1, 1, 1, 2, 3].map(|client| quota.acquire(IpAddr::from([10, 0, 0, client])));
         assert_eq!(permits.each_ref().map(Option::is_some), [true, true, false, true, false]);
         drop(permits);
-        assert!(quota.held.lock().is_empty() && quota.acquire(IpAddr::from([10, 0, 0, 3])).is_some());
+        assert!(quota.held.lock().by_client.is_empty() && quota.acquire(IpAddr::from([10, 0, 0, 3])).is_some());
     }
 }

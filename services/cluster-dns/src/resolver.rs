@@ -35,6 +35,8 @@ type Flight = watch::Receiver<Option<Arc<Reply>>>;
 pub struct Resolver {
     state: Mutex<State>,
     waiting: Arc<Quota>,
+    /// A flight counts against the client that started it, also when that client does not wait for it.
+    flying: Arc<Quota>,
     /// The threads that serve UDP are outside the runtime.
     pub runtime: Handle,
 }
@@ -90,8 +92,8 @@ impl Resolver {
             flights: HashMap::new(),
             metrics: Metrics::default(),
         });
-        let waiting = Quota::new(IN_FLIGHT_MAX, IN_FLIGHT_MAX_OF_CLIENT);
-        Arc::new(Resolver { state, waiting, runtime: Handle::current() })
+        let quota = || Quota::new(IN_FLIGHT_MAX, IN_FLIGHT_MAX_OF_CLIENT);
+        Arc::new(Resolver { state, waiting: quota(), flying: quota(), runtime: Handle::current() })
     }
 
     pub fn update(&self, update: Update) {
@@ -168,7 +170,7 @@ impl Resolver {
             Found::Hit { reply, ttl, refresh } => {
                 state.metrics.cache_hits[usize::from(reply.is_denial)] += 1;
                 state.metrics.served_stale += u64::from(ttl.is_none());
-                if refresh && self.flight(state, question).is_some() {
+                if refresh && self.flight(state, question, at.client).is_some() {
                     state.metrics.prefetches += u64::from(ttl.is_some());
                 }
                 Lookup::Complete(out.reply(&reply, ttl.unwrap_or(STALE_TTL)))
@@ -176,19 +178,18 @@ impl Resolver {
             Found::Miss(stale) => {
                 state.metrics.cache_misses += 1;
                 let Some(permit) = self.waiting.acquire(at.client) else { return Lookup::Busy };
-                self.flight(state, question).map_or(Lookup::Busy, |flight| Lookup::Wait(flight, stale, permit))
+                let Some(flight) = self.flight(state, question, at.client) else { return Lookup::Busy };
+                Lookup::Wait(flight, stale, permit)
             }
         }
     }
 
     /// Joins or starts the flight of a question. It ends in the cache even if no client waits for it any more.
-    fn flight(self: &Arc<Self>, state: &mut State, question: &Question) -> Option<Flight> {
+    fn flight(self: &Arc<Self>, state: &mut State, question: &Question, client: IpAddr) -> Option<Flight> {
         if let Some(flight) = state.flights.get(question.key()) {
             return Some(flight.clone());
         }
-        if state.flights.len() >= IN_FLIGHT_MAX {
-            return None;
-        }
+        let permit = self.flying.acquire(client)?;
         let (sender, flight) = watch::channel(None);
         state.flights.insert(question.key().into(), flight.clone());
         let (resolver, forwarder, question) = (Arc::clone(self), Arc::clone(&state.forwarder), question.clone());
@@ -199,7 +200,7 @@ impl Resolver {
                 state.flights.remove(question.key());
                 state.cache.insert(question.key(), Arc::clone(&reply), Instant::now());
             }
-            drop(state);
+            drop((state, permit));
             sender.send_replace(Some(reply));
         });
         Some(flight)

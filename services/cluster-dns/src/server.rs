@@ -6,14 +6,17 @@
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use daemon::Failure;
 use daemon::backoff::Backoff;
+use futures_util::{StreamExt, stream};
 use nix::errno::Errno;
 use nix::sys::socket::{self, ControlMessage, MsgFlags, MultiHeaders, SockaddrStorage, sockopt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::OwnedReadHalf;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -28,9 +31,14 @@ const BATCH: usize = 32;
 const QUERY_BYTES_MAX: usize = EDNS_UDP_BYTES as usize;
 /// Room for a burst of a few thousand queries. The default holds about 250.
 const RECEIVE_BUFFER_BYTES: usize = 1 << 20;
+/// The kernel counts responses that wait for a pod's hardware address or bandwidth against the socket. One pod can hold
+/// the whole default, and then no other gets a response.
+const SEND_BUFFER_BYTES: usize = 4 << 20;
 /// Maximum number of concurrent TCP connections. UDP clients are unaffected by it.
 const CONNECTIONS_MAX: usize = 256;
 const CONNECTIONS_MAX_OF_CLIENT: usize = 64;
+/// Maximum number of queries of one connection that are resolved at once.
+const PIPELINE_MAX: usize = 8;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
@@ -43,8 +51,9 @@ impl Sockets {
     pub async fn bind(address: SocketAddr) -> Result<Self, Failure> {
         let udp = UdpSocket::bind(address).map_err(|e| format!("UDP {address}: {e}"))?;
         let tcp = TcpListener::bind(address).await.map_err(|e| format!("TCP {address}: {e}"))?;
-        // Without CAP_NET_ADMIN the default stays.
+        // Without CAP_NET_ADMIN the defaults stay.
         let _ = socket::setsockopt(&udp, sockopt::RcvBufForce, &RECEIVE_BUFFER_BYTES);
+        let _ = socket::setsockopt(&udp, sockopt::SndBufForce, &SEND_BUFFER_BYTES);
         Ok(Sockets { udp, tcp })
     }
 
@@ -134,31 +143,64 @@ async fn serve_tcp(listener: TcpListener, resolver: Arc<Resolver>) {
     }
 }
 
-async fn serve_connection(mut stream: TcpStream, client: IpAddr, resolver: &Arc<Resolver>) -> io::Result<()> {
-    stream.set_nodelay(true)?;
-    let mut buffer = [0; QUERY_BYTES_MAX];
-    loop {
-        let length = timeout(IDLE_TIMEOUT, stream.read_u16()).await??;
-        let query = buffer.get_mut(..usize::from(length)).ok_or(io::ErrorKind::InvalidData)?;
-        timeout(IDLE_TIMEOUT, stream.read_exact(query)).await??;
-        let (arrival, mut response) = (Arrival { client, transport: Transport::Tcp, time: Instant::now() }, Vec::new());
-        match resolver.respond(query, arrival, &mut response) {
-            Outcome::Ready => {}
-            Outcome::Waiting(waiting) => response = waiting.finish().await,
-            Outcome::Dropped => return Ok(()),
-        }
-        response.splice(..0, (response.len() as u16).to_be_bytes());
-        timeout(IDLE_TIMEOUT, stream.write_all(&response)).await??;
+/// Responds in any order, so that a slow name does not hold up the queries behind it (RFC 7766).
+async fn serve_connection(tcp: TcpStream, client: IpAddr, resolver: &Arc<Resolver>) -> io::Result<()> {
+    tcp.set_nodelay(true)?;
+    let (reader, mut writer) = tcp.into_split();
+    let queries = stream::unfold(reader, read_query);
+    let mut responses = pin!(queries.map(|query| respond(query, client, resolver)).buffer_unordered(PIPELINE_MAX));
+    while let Some(Some(response)) = responses.next().await {
+        let length = (response.len() as u16).to_be_bytes();
+        timeout(IDLE_TIMEOUT, writer.write_all(&[&length, response.as_slice()].concat())).await??;
+    }
+    Ok(())
+}
+
+/// Reads the next query. `None` if the client has ended, is too slow, or sends too much.
+async fn read_query(mut reader: OwnedReadHalf) -> Option<(Vec<u8>, OwnedReadHalf)> {
+    let reading = async {
+        let length = reader.read_u16().await.ok().filter(|length| usize::from(*length) <= QUERY_BYTES_MAX)?;
+        let mut query = vec![0; length.into()];
+        reader.read_exact(&mut query).await.ok()?;
+        Some(query)
+    };
+    let query = timeout(IDLE_TIMEOUT, reading).await.ok()??;
+    Some((query, reader))
+}
+
+/// Resolves a query that came over TCP. `None` ends the connection, since its client would not ask again.
+async fn respond(query: Vec<u8>, client: IpAddr, resolver: &Arc<Resolver>) -> Option<Vec<u8>> {
+    let (arrival, mut response) = (Arrival { client, transport: Transport::Tcp, time: Instant::now() }, Vec::new());
+    match resolver.respond(&query, arrival, &mut response) {
+        Outcome::Ready => Some(response),
+        Outcome::Waiting(waiting) => Some(waiting.finish().await),
+        Outcome::Dropped => None,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use hickory_proto::op::Message;
+    use hickory_proto::op::{Message, ResponseCode};
     use hickory_proto::rr::RecordType;
 
     use super::*;
     use crate::testing::{self, query};
+
+    /// The server forwards to itself here, which ends in a failure after a few seconds.
+    #[tokio::test]
+    async fn a_loop_ends_and_does_not_hold_up_later_queries_of_a_connection() {
+        let sockets = Sockets::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
+        let (udp, tcp) = (sockets.udp.local_addr().unwrap(), sockets.tcp.local_addr().unwrap());
+        tokio::spawn(sockets.serve(testing::resolver(testing::zone(), &[("forward", &format!(". {udp}"))])));
+        let mut stream = TcpStream::connect(tcp).await.unwrap();
+        for name in ["example.org.", "ns.dns.cluster.local."] {
+            stream.write_all(&testing::framed(&query(name, RecordType::A))).await.unwrap();
+        }
+        stream.shutdown().await.unwrap();
+        for code in [Some(ResponseCode::NoError), Some(ResponseCode::ServFail), None] {
+            assert_eq!(testing::read_framed(&mut stream).await.map(|response| response.metadata.response_code), code);
+        }
+    }
 
     #[tokio::test]
     async fn both_families_are_served_in_batches_and_over_tcp() {

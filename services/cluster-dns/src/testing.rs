@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use client::follow::Delta;
 use hickory_proto::op::{Message, Query};
-use hickory_proto::rr::{Name, Record, RecordType};
+use hickory_proto::rr::{Name, RData, Record, RecordType};
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
@@ -56,6 +56,10 @@ pub fn query(name: &str, kind: RecordType) -> Message {
     let mut message = Message::query();
     message.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
     message
+}
+
+pub fn record(owner: &str, ttl: u32, kind: RecordType, data: &str) -> Record {
+    Record::from_rdata(Name::from_ascii(owner).unwrap(), ttl, RData::try_from_str(kind, data).unwrap())
 }
 
 /// Renders records as in a zone file, without the class.

@@ -212,8 +212,9 @@ impl Zone {
             return vec![format!("{service}.svc.{}", self.domain)];
         }
         let mut names = Vec::new();
-        for service in self.by_endpoint.get(&address).into_iter().flatten() {
-            let found = self.endpoints(service).filter(|e| e.address == address && self.service(service).is_some());
+        let services: HashSet<&Arc<str>> = self.by_endpoint.get(&address).into_iter().flatten().collect();
+        for service in services.into_iter().filter(|service| self.service(service).is_some()) {
+            let found = self.endpoints(service).filter(|endpoint| endpoint.address == address);
             names.extend(found.map(|endpoint| format!("{}.{service}.svc.{}", endpoint.label(), self.domain)));
         }
         names.sort_unstable();
@@ -291,6 +292,15 @@ mod tests {
         zone.update(Update::Slice(deleted("s")));
         zone.update(Update::Slice(deleted("t")));
         assert!(zone.by_endpoint.is_empty() && zone.slices.is_empty() && zone.owners.is_empty());
+    }
+
+    /// The work must not grow with the square of their number.
+    #[test]
+    fn an_address_that_is_listed_many_times_has_one_name() {
+        let mut zone = testing::zone();
+        zone.update(service("web", json!({"clusterIP": "None"})));
+        zone.update(slice("s", "web", json!([]), vec![json!({"addresses": vec!["10.244.0.2"; 100]}); 100].into()));
+        assert_eq!(zone.names_of([10, 244, 0, 2].into()), ["10-244-0-2.web.n.svc.cluster.local"]);
     }
 
     #[test]

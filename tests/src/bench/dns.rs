@@ -25,6 +25,7 @@ const COREDNS: &[&str] = &["coredns=1.8.4"];
 const BURSTS: [usize; 2] = [1, 32];
 /// Each workload asks for this many names in turn.
 const NAMES: usize = 100;
+const FILLING_NAMES: usize = 10_000;
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Our processes release their startup code after 30 seconds.
 const SETTLING: Duration = Duration::from_secs(32);
@@ -148,6 +149,10 @@ fn measure(stack: &Stack, command: &mut Command, port: u16, options: &Options) -
             let p99 = times.get(times.len() * 99 / 100).context("no queries")?;
             rows.push([times.len() as f64 / used.as_secs_f64(), p99.as_secs_f64() * 1e6]);
         }
+    }
+    // Memory is measured with a full cache.
+    for round in 0..FILLING_NAMES / NAMES {
+        load(port, &queries(&format!("www{round}.example#.org."))?, 0, NAMES, 1)?;
     }
     std::thread::sleep(SETTLING.saturating_sub(start.elapsed()));
     for (_, pattern, code) in WORKLOADS {

@@ -212,6 +212,28 @@ fn srv_targets_come_with_their_addresses() {
 }
 
 #[test]
+fn many_endpoints_with_many_ports_fill_one_message_and_no_more() {
+    let mut zone = zone();
+    let ports = (1..=200).map(|port| json!({"name": format!("p{port}"), "port": port})).collect();
+    let endpoints = (1..=200).map(|last| json!({"addresses": [format!("10.244.1.{last}")]})).collect();
+    zone.update(slice("empty-1", "empty", ports, endpoints));
+    assert!(matches!(in_service(&zone, "empty.n", "", kind::SRV), Node::Targets(all) if all.len() == TARGETS_MAX));
+    let ask = |name| respond(&zone, &Records::default(), name, SRV).0;
+    assert!(ask("empty.n.svc.cluster.local.").metadata.truncation);
+    assert_eq!(ask("_p200._tcp.empty.n.svc.cluster.local.").answers.len(), 200);
+}
+
+#[test]
+fn the_configmap_cannot_take_over_cluster_names_or_loop() {
+    let data = [("local.zone", "* A 192.0.2.1"), ("records", "*.a CNAME x.a\n*.arpa PTR b")];
+    let own = testing::settings(&data).unwrap().records;
+    for (name, kind, expected) in NAMES.iter().filter(|(.., expected)| *expected != "somebody else's") {
+        assert_eq!(ask(&zone(), &own, name, *kind), *expected, "{name} {kind}");
+    }
+    assert_eq!(ask(&zone(), &own, "y.a.", A), "no data");
+}
+
+#[test]
 fn an_unsynced_zone_returns_servfail() {
     let zone = Zone::new("cluster.local", &[]).unwrap();
     let (response, _) = respond(&zone, &Records::default(), "web.n.svc.cluster.local.", A);

@@ -73,8 +73,13 @@ impl Upstream {
         if !reply.is_truncated {
             return Ok(reply);
         }
-        // Where TCP is blocked, a part is better than nothing.
-        Ok(timeout(2 * PATIENCE, over_stream()).await.ok().and_then(Result::ok).unwrap_or(reply))
+        Ok(match timeout(2 * PATIENCE, over_stream()).await {
+            Ok(Ok(whole)) => whole,
+            // Clients would take an empty part to mean that there are no records.
+            _ if reply.code == Code::NoError && reply.is_denial => Reply::failure(),
+            // Where TCP is blocked, a part is better than nothing.
+            _ => reply,
+        })
     }
 }
 

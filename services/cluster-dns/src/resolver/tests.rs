@@ -4,14 +4,15 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 use hickory_proto::op::ResponseCode::{self, FormErr, NXDomain, NoError, NotImp, Refused, ServFail};
 use hickory_proto::op::{Edns, Message, OpCode};
-use hickory_proto::rr::RecordType::{self, A, AXFR, CNAME, MX, NS, SOA};
-use hickory_proto::rr::{DNSClass, Name, RData, Record};
+use hickory_proto::rr::DNSClass;
+use hickory_proto::rr::RecordType::{A, AXFR, CNAME, MX, NS, SOA};
+use hickory_proto::rr::rdata::opt::EdnsOption;
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
 
 use super::*;
-use crate::testing::{self, query, render, resolver, service, slice};
+use crate::testing::{self, query, record, render, resolver, service, slice};
 
 fn arrival(transport: Transport, seconds_ahead: u64) -> Arrival {
     Arrival { client: [10, 244, 0, 2].into(), transport, time: Instant::now() + Duration::from_secs(seconds_ahead) }
@@ -39,10 +40,6 @@ fn with_edns(mut query: Message, change: impl FnOnce(&mut Edns) -> &mut Edns) ->
     change(&mut edns);
     query.set_edns(edns);
     query
-}
-
-fn record(owner: &str, ttl: u32, kind: RecordType, data: &str) -> Record {
-    Record::from_rdata(Name::from_ascii(owner).unwrap(), ttl, RData::try_from_str(kind, data).unwrap())
 }
 
 fn response(query: &Message, code: ResponseCode) -> Message {
@@ -227,20 +224,6 @@ fn damaged(whole: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     })
 }
 
-#[test]
-fn damaged_replies_do_no_harm() {
-    let query = query("example.org.", MX);
-    let mut whole = response(&query, NXDomain);
-    whole.add_answers([record("example.org.", 9, CNAME, "b.org."), record("b.org.", 9, MX, "1 c.b.org.")]);
-    let query = query.to_vec().unwrap();
-    let (request, _) = Request::parse(&query).unwrap();
-    for damaged in damaged(&whole.to_vec().unwrap()) {
-        if let Some(reply) = Reply::parse(&damaged, &Question::new(request.name, &request)) {
-            Response::new(&request, Transport::Udp, Vec::new(), 0).reply(&reply, 1);
-        }
-    }
-}
-
 /// glibc ends its search at REFUSED, and musl waits for seconds after SERVFAIL: neither reaches a client while another
 /// server knows the name, and REFUSED never does.
 #[tokio::test]
@@ -403,6 +386,63 @@ async fn one_client_cannot_use_up_the_flights() {
 }
 
 #[tokio::test]
+async fn refreshes_count_against_the_client_that_causes_them() {
+    let resolver = forwarding_to(&[&Server::saying(NoError).await]);
+    let mut reply = Reply::failure();
+    (reply.code, reply.ttl, reply.is_denial) = (Code::NoError, 100, false);
+    for number in 0..IN_FLIGHT_MAX {
+        let query = query(&format!("n{number}.org."), A).to_vec().unwrap();
+        let (request, _) = Request::parse(&query).unwrap();
+        let question = Question::new(request.name, &request);
+        resolver.state.lock().cache.insert(question.key(), Arc::new(reply.clone()), Instant::now());
+        assert!(matches!(resolver.respond(&query, arrival(Transport::Udp, 90), &mut Vec::new()), Outcome::Ready));
+    }
+    assert_eq!(resolver.state.lock().flights.len(), IN_FLIGHT_MAX_OF_CLIENT);
+    let other = Arrival { client: [10, 0, 0, 1].into(), ..arrival(Transport::Udp, 0) };
+    let query = query("example.org.", A).to_vec().unwrap();
+    assert!(matches!(resolver.respond(&query, other, &mut Vec::new()), Outcome::Waiting(_)));
+}
+
+#[tokio::test]
+async fn an_empty_truncated_reply_is_no_denial_when_tcp_fails() {
+    let first = Server::start("127.0.0.1", |asked, transport| {
+        let mut response = response(asked, NoError);
+        (response.answers, response.metadata.truncation) = (Vec::new(), true);
+        if transport == Transport::Tcp {
+            response.queries.clear();
+        }
+        vec![response]
+    });
+    let resolver = forwarding_to(&[&first.await, &Server::saying(NoError).await]);
+    assert_eq!(ask(&resolver, "example.org.").await.answers.len(), 1);
+}
+
+#[tokio::test]
+async fn nothing_of_a_client_but_its_question_goes_upstream() {
+    let seen = Arc::new(Mutex::new(Vec::new()));
+    let shared = Arc::clone(&seen);
+    let server = Server::start("127.0.0.1", move |asked, _| {
+        let has_options = !asked.edns.as_ref().unwrap().options().as_ref().is_empty();
+        shared.lock().push((asked.queries[0].name().to_ascii(), asked.metadata.checking_disabled, has_options));
+        vec![response(asked, NoError)]
+    });
+    let resolver = forwarding_to(&[&server.await]);
+    // What was fetched without validation must not reach a client that relies on it.
+    for is_unchecked in [true, false] {
+        let mut query = with_edns(query("ExAmple.org.", A), |edns| {
+            edns.options_mut().insert(EdnsOption::Unknown(10, b"a cookie".to_vec()));
+            edns
+        });
+        query.metadata.checking_disabled = is_unchecked;
+        send(&resolver, &query, arrival(Transport::Udp, 0)).await;
+    }
+    let mut seen = seen.lock().clone();
+    seen.retain(|(name, ..)| name != ".");
+    seen.dedup();
+    assert_eq!(seen, [true, false].map(|is_unchecked| ("example.org.".to_owned(), is_unchecked, false)));
+}
+
+#[tokio::test]
 async fn tls_checks_the_server_and_keeps_its_connection() {
     let (ca, other) = (pki::Ca::generate("ca").unwrap(), pki::Ca::generate("ca").unwrap());
     let (dns_names, usage) = (vec!["dns.example".to_owned()], pki::Usage::Server);
@@ -432,4 +472,17 @@ async fn tls_checks_the_server_and_keeps_its_connection() {
         assert!(responses.iter().all(|response| response.answers.len() == 1), "{responses:?}");
         assert_eq!(connections.load(SeqCst), expected);
     }
+}
+
+#[tokio::test]
+async fn a_huge_reply_is_passed_on_but_not_cached() {
+    let server = Server::start("127.0.0.1", |query, _| {
+        let mut response = response(query, NoError);
+        response
+            .add_answers((1..500).map(|n| record("example.org.", 100, A, &format!("10.0.{}.{}", n / 256, n % 256))));
+        vec![response]
+    });
+    let resolver = forwarding_to(&[&server.await]);
+    assert_eq!(send(&resolver, &query("example.org.", A), arrival(Transport::Tcp, 0)).await.answers.len(), 500);
+    assert_metric(&resolver, "coredns_cache_entries", 0);
 }

@@ -7,6 +7,8 @@ pub mod name;
 mod reply;
 mod request;
 mod response;
+#[cfg(test)]
+mod tests;
 
 use std::net::IpAddr;
 

@@ -129,12 +129,18 @@ impl Reply {
             None if reply.is_truncated => return Some(reply),
             None => return None,
         };
+        let has = |kind: u16| authorities.iter().any(|record| record.kind == kind);
+        let is_referral = answers.is_empty() && has(kind::NS) && !has(kind::SOA) && flags & flag::AUTHORITATIVE == 0;
+        // A server that does not recurse names other servers. That says nothing about the name (RFC 2308).
+        if code == Code::NoError && is_referral {
+            return Some(Reply { code: Code::ServFail, ..reply });
+        }
         authorities.retain(|record| matches!(record.kind, kind::SOA | kind::NSEC | kind::NSEC3 | kind::RRSIG));
         reply.answers = chain(answers, question.name());
         reply.answers.shrink_to_fit();
         authorities.shrink_to_fit();
         reply.authorities = authorities;
-        let is_wanted = |record: &Record| [record.kind, kind::ANY].contains(&question.kind());
+        let is_wanted = |record: &Record| question.kind() == record.kind || question.kind() == kind::ANY;
         reply.is_denial = code != Code::NoError || !reply.answers.iter().any(is_wanted);
         reply.is_authentic = flags & flag::AUTHENTIC != 0;
         reply.ttl = reply.lifetime();
@@ -152,8 +158,18 @@ impl Reply {
     }
 }
 
+fn owner(record: &Record) -> &[u8] {
+    record.owner.as_deref().unwrap_or_default()
+}
+
 fn size(record: &Record) -> usize {
-    size_of::<Record>() + record.owner.as_ref().map_or(0, |owner| owner.len()) + record.data.len()
+    size_of::<Record>() + owner(record).len() + record.data.len()
+}
+
+/// Returns true if a name is at or below another.
+fn is_within(name: &[u8], zone: &[u8]) -> bool {
+    let mut ancestors = std::iter::successors(Some(name), |name| name.get(usize::from(*name.first()?) + 1..));
+    ancestors.any(|ancestor| ancestor.eq_ignore_ascii_case(zone))
 }
 
 /// Reads `count` records and keeps those of class IN, whose sizes it takes from `room`.
@@ -178,23 +194,27 @@ fn section(message: &[u8], at: &mut usize, count: u16, room: &mut usize) -> Opti
 }
 
 /// Copies the data that ends the message, expanding the names in the types that may compress them (RFC 3597).
+/// `None` if an address, or the data of such a type, has the wrong length.
 fn expand_data(message: &[u8], start: usize, kind: u16) -> Option<Vec<u8>> {
-    // The bytes in front of the names, and the number of names.
-    let (fixed, names) = match kind {
+    // The bytes in front of the names, the number of names, and the bytes behind them.
+    let (before, names, behind) = match kind {
+        kind::A => (4, 0, 0),
+        kind::AAAA => (16, 0, 0),
         // Also MD, MF, MB, MG and MR.
-        kind::NS..=kind::CNAME | 7..=9 | kind::PTR | kind::DNAME => (0, 1),
-        // Also MINFO and RP.
-        kind::SOA | 14 | 17 => (0, 2),
+        kind::NS..=kind::CNAME | 7..=9 | kind::PTR | kind::DNAME => (0, 1, 0),
+        kind::SOA => (0, 2, 20),
+        // MINFO and RP.
+        14 | 17 => (0, 2, 0),
         // Also AFSDB and RT.
-        kind::MX | 18 | 21 => (2, 1),
-        kind::SRV => (6, 1),
-        _ => (0, 0),
+        kind::MX | 18 | 21 => (2, 1, 0),
+        kind::SRV => (6, 1, 0),
+        _ => return message.get(start..).map(<[u8]>::to_vec),
     };
-    let (mut data, mut at) = (message.get(start..start + fixed)?.to_vec(), start + fixed);
+    let (mut data, mut at) = (message.get(start..start + before)?.to_vec(), start + before);
     for _ in 0..names {
         at = name::expand(message, at, &mut data)?;
     }
-    data.extend_from_slice(message.get(at..)?);
+    data.extend_from_slice(message.get(at..).filter(|rest| rest.len() == behind)?);
     Some(data)
 }
 
@@ -202,14 +222,11 @@ fn expand_data(message: &[u8], start: usize, kind: u16) -> Option<Vec<u8>> {
 fn chain(mut answers: Vec<Record>, name: &[u8]) -> Vec<Record> {
     let (mut kept, mut name) = (Vec::new(), name.to_vec());
     for _ in 0..ALIASES_MAX {
-        let owner = |record: &Record| record.owner.clone().unwrap_or_default();
         let is_current = |record: &mut Record| owner(record).eq_ignore_ascii_case(&name);
         let mut own: Vec<Record> = answers.extract_if(.., is_current).collect();
         // A DNAME above the name, with its signature, explains a CNAME to a validating client.
-        let explains = |record: &mut Record| {
-            matches!(record.kind, kind::DNAME | kind::RRSIG)
-                && name.to_ascii_lowercase().ends_with(&owner(record).to_ascii_lowercase())
-        };
+        let explains =
+            |record: &mut Record| matches!(record.kind, kind::DNAME | kind::RRSIG) && is_within(&name, owner(record));
         kept.extend(answers.extract_if(.., explains));
         own.iter_mut().for_each(|record| record.owner = None);
         let alias = own.iter().find(|record| record.kind == kind::CNAME).cloned();

@@ -44,8 +44,9 @@ impl<'a> Request<'a> {
         (self.question, self.name, self.kind) = (question, &question[..length], word(question, length)?);
         // Options, such as cookies and client subnets, are ignored and never passed on.
         if word(message, 10)? > 0 && rest.starts_with(&[0, 0, kind::OPT as u8]) {
-            (self.payload, self.dnssec_ok) = (Some(word(rest, 3)?), word(rest, 7)? & 0x8000 != 0);
-            if rest[6] != 0 {
+            let &[_, _, _, high, low, _, version, flags, _, _, _] = rest.first_chunk::<11>()?;
+            (self.payload, self.dnssec_ok) = (Some(u16::from_be_bytes([high, low])), flags & 0x80 != 0);
+            if version != 0 {
                 return Some(Some(Code::BadVers));
             }
         }

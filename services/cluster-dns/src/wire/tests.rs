@@ -1,0 +1,118 @@
+//! Compares the reading and writing of damaged messages with an independent library.
+
+use hickory_proto::op::{Edns, Message, OpCode};
+use hickory_proto::rr::RecordType::{A, AAAA, CNAME, MX, NS, SOA, SRV};
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+
+use super::*;
+use crate::testing::{query, record};
+
+/// Yields the same damaged copies of a message on every run.
+fn mutations(whole: &Message) -> impl Iterator<Item = Vec<u8>> {
+    let (whole, mut random) = (whole.to_vec().unwrap(), SmallRng::seed_from_u64(53));
+    (0..10_000).map(move |_| {
+        let mut bytes = whole.clone();
+        for _ in 0..random.random_range(1..4) {
+            let at = random.random_range(0..bytes.len());
+            match random.random_range(0..8) {
+                0 => bytes.truncate(at + 1),
+                1 => bytes.insert(at, random.random()),
+                2 => drop(bytes.splice(at..(at + 2).min(bytes.len()), [0xc0, random.random_range(0..=at) as u8])),
+                3 => bytes[at] = random.random(),
+                4 | 5 => bytes[at] = random.random_range(0..34),
+                _ => bytes[at] ^= 1 << random.random_range(0..8),
+            }
+        }
+        bytes
+    })
+}
+
+/// Reads an upstream server's message about `example.org`, and passes it on to a client.
+fn relay(message: &[u8]) -> Option<(Reply, Vec<u8>)> {
+    let query = query("example.org.", A).to_vec().unwrap();
+    let (request, _) = Request::parse(&query).unwrap();
+    let reply = Reply::parse(message, &Question::new(request.name, &request))?;
+    let mut response = Response::new(&request, Transport::Tcp, Vec::new(), 0);
+    let code = response.reply(&reply, u32::MAX);
+    Some((reply, response.finish(code)))
+}
+
+fn empty_reply() -> Message {
+    let mut message = Message::response(1, OpCode::Query);
+    message.add_queries(query("example.org.", A).queries);
+    message
+}
+
+#[test]
+fn damaged_queries_are_read_as_the_library_reads_them() {
+    let (mut whole, mut compared) = (query("_http._tcp.Example.org.", SRV), 0);
+    whole.metadata.id = 1;
+    whole.set_edns(Edns::new());
+    for bytes in mutations(&whole) {
+        let Some((request, rejection)) = Request::parse(&bytes) else { continue };
+        let response = Response::new(&request, Transport::Udp, Vec::new(), 0);
+        let response = response.finish(rejection.unwrap_or(Code::NoError));
+        assert!(response[..2] == bytes[..2] && response.len() <= bytes.len(), "{bytes:?}");
+        if let (None, Ok(theirs)) = (rejection, Message::from_vec(&bytes)) {
+            assert_eq!(Message::from_vec(&response).unwrap().queries, theirs.queries, "{bytes:?}");
+            assert_eq!(request.kind, u16::from(theirs.queries[0].query_type()), "{bytes:?}");
+            let edns = theirs.edns.map(|edns| edns.flags().dnssec_ok);
+            // We look for OPT only right behind the question.
+            assert!(request.payload.is_none() || edns == Some(request.dnssec_ok), "{bytes:?}");
+            compared += 1;
+        }
+    }
+    assert!(compared > 1000, "{compared}");
+}
+
+#[test]
+fn damaged_replies_are_passed_on_well_formed_and_without_new_records() {
+    let (mut whole, mut compared) = (empty_reply(), 0);
+    whole.add_answer(record("example.org.", 9, CNAME, "b.org."));
+    let data = [(A, "192.0.2.1"), (AAAA, "2001:db8::1"), (MX, "1 c.b.org."), (SRV, "1 2 3 c.b.org.")];
+    whole.add_answers(data.map(|(kind, data)| record("b.org.", 9, kind, data)));
+    whole.add_authority(record("org.", 9, SOA, "ns.org. host.org. 1 2 3 4 5"));
+    // The data of other types is opaque to us.
+    let is_known = |record: &Record| [A, AAAA, CNAME, MX, SOA, SRV].contains(&record.kind.into());
+    for bytes in mutations(&whole) {
+        let Some((reply, response)) = relay(&bytes) else { continue };
+        if !reply.answers.iter().chain(&reply.authorities).all(is_known) {
+            continue;
+        }
+        let ours = Message::from_vec(&response).unwrap_or_else(|error| panic!("{error}: {bytes:?}"));
+        let Ok(theirs) = Message::from_vec(&bytes) else { continue };
+        for (ours, theirs) in [(&ours.answers, &theirs.answers), (&ours.authorities, &theirs.authorities)] {
+            for r in ours {
+                assert!(theirs.iter().any(|t| t.name == r.name && t.data == r.data && t.ttl >= r.ttl), "{bytes:?}");
+            }
+        }
+        compared += 1;
+    }
+    assert!(compared > 1000, "{compared}");
+}
+
+#[test]
+fn a_referral_is_a_failure_and_not_a_denial() {
+    let (ns, soa) = (record("org.", 9, NS, "ns.org."), record("org.", 9, SOA, "ns.org. host.org. 1 2 3 4 5"));
+    for (authorities, is_authoritative, code) in [
+        (vec![ns.clone()], false, Code::ServFail),
+        (vec![ns.clone()], true, Code::NoError),
+        (vec![ns, soa], false, Code::NoError),
+        (vec![], false, Code::NoError),
+    ] {
+        let mut message = empty_reply();
+        (message.authorities, message.metadata.authoritative) = (authorities, is_authoritative);
+        assert_eq!(relay(&message.to_vec().unwrap()).unwrap().0.code, code, "{message}");
+    }
+}
+
+#[test]
+fn only_a_dname_above_the_name_is_kept() {
+    for (owner, count) in [(&b"\x03ORG\0"[..], 1), (b"\x03com\0", 0), (b"\x02rg\0", 0)] {
+        let mut message = empty_reply().to_vec().unwrap();
+        message[7] = 1;
+        message.extend([owner, &[0, 39, 0, 1, 0, 0, 0, 9, 0, 3], b"\x01b\0"].concat());
+        assert_eq!(relay(&message).unwrap().0.answers.len(), count, "{owner:?}");
+    }
+}
