@@ -12,6 +12,7 @@
 //! subsystems that the state holds.
 
 mod admission;
+mod admission_config;
 mod aggregator;
 mod allocator;
 mod apiextensions;

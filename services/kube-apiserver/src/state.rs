@@ -1,5 +1,6 @@
 //! State shared by all requests and background tasks.
 
+use crate::admission_config::AdmissionConfiguration;
 use crate::aggregator::Aggregator;
 use crate::allocator::Allocators;
 use crate::apiextensions::Definitions;
@@ -31,7 +32,8 @@ pub struct State {
     pub aggregator: Arc<Aggregator>,
     /// Service addresses and node ports.
     pub allocators: Allocators,
-    pub pod_security: crate::pod_security::config::Configuration,
+    /// The settings of admission plugins.
+    pub admission: AdmissionConfiguration,
     /// Limits the number of concurrent requests.
     pub limiter: RequestLimiter,
     /// Active watches, used to estimate the cost of writes.

@@ -139,7 +139,7 @@ impl Stack {
     }
 
     /// Starts the store and an API server with extra flags, and waits until it is ready. `files` (name and content) are
-    /// written to the directory that `{folder}` expands to in flags.
+    /// written to the directory that `{folder}` expands to in both.
     pub async fn start_api(corten: &Path, more: &[String], files: &[(&str, &str)]) -> Result<Stack> {
         Self::start_api_on(Store::Corten, corten, more, files).await
     }
@@ -198,7 +198,7 @@ impl Stack {
         arguments.extend(more.iter().map(|a| a.replace("{folder}", &own)));
         stack.api = (corten.to_owned(), arguments);
         for (name, text) in files {
-            stack.write(name, text)?;
+            stack.write(name, &text.replace("{folder}", &own))?;
         }
         stack.run_api().await?;
         Ok(stack)

@@ -2,7 +2,7 @@
 
 use super::availability::Verdict;
 use crate::config::Config;
-use crate::webhook::{self, Client, ClientConfig, ServiceReference};
+use crate::webhook::{self, Client, ClientConfig, Credentials, ServiceReference};
 use api_resources::discovery::Remote;
 use api_resources::openapi::aggregated::Contribution;
 use apimachinery::meta;
@@ -68,6 +68,6 @@ impl Server {
 }
 
 fn client_config(api_service: &Value, flags: &Config) -> ClientConfig {
-    let identity = flags.proxy_client_cert_file.clone().zip(flags.proxy_client_key_file.clone());
-    ClientConfig { identity, ..ClientConfig::parse(&api_service["spec"]) }
+    let credentials = Credentials::of_files(flags.proxy_client_cert_file.clone(), flags.proxy_client_key_file.clone());
+    ClientConfig { credentials, ..ClientConfig::parse(&api_service["spec"]) }
 }

@@ -1,8 +1,6 @@
-//! Parses `--admission-control-config-file` (apiserver.config.k8s.io/v1 AdmissionConfiguration). Only PodSecurity is
-//! configurable.
+//! The settings of the plugin PodSecurity in the AdmissionConfiguration.
 
-use std::path::Path;
-
+use apimachinery::config_file::Lines;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -11,14 +9,6 @@ use crate::config_file;
 use super::policy::{Level, Policy, Version};
 
 const POD_SECURITY: &str = "pod-security.admission.config.k8s.io/v1";
-
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    #[error("--admission-control-config-file {0}: {1}")]
-    Read(String, std::io::Error),
-    #[error("--admission-control-config-file {0}: {1}")]
-    Form(String, String),
-}
 
 /// Settings of the PodSecurity plugin.
 #[derive(Clone, Debug)]
@@ -47,20 +37,6 @@ impl Default for Configuration {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct File {
-    #[serde(default)]
-    plugins: Vec<PluginEntry>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct PluginEntry {
-    name: String,
-    configuration: Map<String, Value>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct PodSecurityFile {
     #[serde(default)]
     defaults: Defaults,
@@ -79,37 +55,16 @@ struct Defaults {
     warn_version: Option<String>,
 }
 
-impl Configuration {
-    /// Reads the file, or returns the defaults if no path is given.
-    pub fn read(path: Option<&Path>) -> Result<Self, Error> {
-        let Some(path) = path else { return Ok(Self::default()) };
-        let file_name = path.display().to_string();
-        let text = std::fs::read_to_string(path).map_err(|e| Error::Read(file_name.clone(), e))?;
-        Self::parse(&text).map_err(|reason| Error::Form(file_name, reason))
-    }
-
-    fn parse(text: &str) -> Result<Self, String> {
-        let (file, lines): (File, _) = config_file::parse(text, &[config_file::V1], "AdmissionConfiguration")?;
-        let mut read = Self::default();
-        for (index, plugin) in file.plugins.into_iter().enumerate() {
-            if plugin.name != "PodSecurity" {
-                return Err(lines.place(&format!("plugins[{index}].name: {} is not supported", plugin.name)));
-            }
-            let at = format!("plugins[{index}].configuration");
-            let kind = "PodSecurityConfiguration";
-            let inner: PodSecurityFile =
-                config_file::parse_embedded(plugin.configuration, &[POD_SECURITY], kind, &lines, &at)?;
-            let policy = |mode, level, version| {
-                policy(mode, level, version).map_err(|reason| lines.place(&format!("{at}.{reason}")))
-            };
-            let defaults = inner.defaults;
-            read.enforce = policy("enforce", defaults.enforce, defaults.enforce_version)?;
-            read.warn = policy("warn", defaults.warn, defaults.warn_version)?;
-            policy("audit", defaults.audit, defaults.audit_version)?;
-            read.exempt = inner.exemptions;
-        }
-        Ok(read)
-    }
+/// Reads the PodSecurityConfiguration at the path `at` of its file.
+pub fn parse(tree: Map<String, Value>, lines: &Lines, at: &str) -> Result<Configuration, String> {
+    let PodSecurityFile { defaults, exemptions } =
+        config_file::parse_embedded(tree, &[POD_SECURITY], "PodSecurityConfiguration", lines, at)?;
+    let policy =
+        |mode, level, version| policy(mode, level, version).map_err(|reason| lines.place(&format!("{at}.{reason}")));
+    let enforce = policy("enforce", defaults.enforce, defaults.enforce_version)?;
+    let warn = policy("warn", defaults.warn, defaults.warn_version)?;
+    policy("audit", defaults.audit, defaults.audit_version)?;
+    Ok(Configuration { enforce, warn, exempt: exemptions })
 }
 
 fn policy(mode: &str, level: Option<String>, version: Option<String>) -> Result<Policy, String> {
@@ -121,40 +76,4 @@ fn policy(mode: &str, level: Option<String>, version: Option<String>) -> Result<
         policy.version = Version::parse(&text).map_err(|reason| format!("defaults.{mode}-version: {reason}"))?;
     }
     Ok(policy)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const HEAD: &str = "apiVersion: apiserver.config.k8s.io/v1\nkind: AdmissionConfiguration\nplugins:\n- name: PodSecurity\n  configuration:\n    apiVersion: pod-security.admission.config.k8s.io/v1\n    kind: PodSecurityConfiguration\n";
-
-    #[test]
-    fn pod_security_is_configured() {
-        let text = format!(
-            "{HEAD}    defaults:\n      enforce: baseline\n      warn: restricted\n      warn-version: v1.30\n    exemptions:\n      namespaces: [kube-system]\n"
-        );
-        let read = Configuration::parse(&text).expect("valid");
-        assert_eq!(
-            (read.enforce.to_string(), read.warn.to_string()),
-            ("baseline:latest".into(), "restricted:v1.30".into())
-        );
-        assert_eq!(read.exempt.namespaces, ["kube-system"]);
-    }
-
-    #[test]
-    fn invalid_configuration_is_reported() {
-        for (text, expected) in [
-            (
-                format!("{HEAD}    defaults:\n      enforce: tight\n"),
-                "line 9: plugins[0].configuration.defaults.enforce: must be one of privileged, baseline, restricted",
-            ),
-            (format!("{HEAD}    defalts: {{}}\n"), "line 8: plugins[0].configuration.defalts: unknown field"),
-            (HEAD.replace("- name: PodSecurity", "- name: Other"), "line 4: plugins[0].name: Other is not supported"),
-            ("apiVersion: v1\nkind: Pod\n".to_owned(), "expected apiserver.config.k8s.io/v1 AdmissionConfiguration"),
-        ] {
-            let message = Configuration::parse(&text).expect_err("wrong");
-            assert!(message.contains(expected), "{message}");
-        }
-    }
 }

@@ -3,6 +3,7 @@
 use super::listener::{self, PeerVerifier};
 use super::long_running::{self, LongRunning};
 use crate::admission::PLUGINS;
+use crate::admission_config::AdmissionConfiguration;
 use crate::aggregator;
 use crate::allocator::Allocators;
 use crate::apiextensions::{self, Definitions};
@@ -14,7 +15,6 @@ use crate::config::Config;
 use crate::flowcontrol::RequestLimiter;
 use crate::flowcontrol::watchers::Watchers;
 use crate::metrics::Metrics;
-use crate::pod_security::config::Configuration;
 use crate::proxy::Backends;
 use crate::state::{Shared, State};
 use crate::storage::encryption::Encryption;
@@ -106,7 +106,7 @@ fn build(config: Config, shutdown: daemon::Shutdown) -> Result<Shared, daemon::F
         backends: Backends::new(&config)?,
         aggregator: Arc::default(),
         allocators: Allocators::new(&config)?,
-        pod_security: Configuration::read(config.admission_control_config_file.as_deref())?,
+        admission: AdmissionConfiguration::read(config.admission_control_config_file.as_deref())?,
         ready: AtomicBool::new(false),
         audit: Auditor::new(&config)?,
         limiter: RequestLimiter::new(&config)?,

@@ -1,25 +1,29 @@
 //! Calls one server over pooled connections, with a pool for each of its addresses.
 
 use super::dial::{Address, Connector, Dialer, HTTP1};
-use super::{ClientConfig, Error, Server, ServiceReference, service};
+use super::{ClientConfig, Credentials, Error, Server, ServiceReference, service};
 use crate::proxy::backend::{self, Connection};
 use crate::storage::Storage;
 use crate::transport::body::{self, Body};
 use bytes::Bytes;
-use http::header::{ACCEPT, CONTENT_TYPE, HOST, USER_AGENT};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT};
 use http::uri::{Authority, PathAndQuery, Scheme, Uri};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper_util::client::legacy;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use parking_lot::Mutex;
-use rand::seq::IndexedRandom;
+use rand::seq::IndexedMutRandom;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// Limit for the response to a [`Client::post`]. It leaves room for the largest object in a patch, in Base64.
 const MAX_RESPONSE: usize = 4 * body::LIMIT;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
+/// Time after which new requests get new connections, and so a renewed client certificate. Go servers verify it in every
+/// request, and would refuse a connection that is never idle once its certificate has expired.
+const POOL_LIFETIME: Duration = Duration::from_secs(3600);
 const MAX_IDLE_CONNECTIONS: usize = 25;
 /// Silence on an HTTP/2 connection after which it is probed, and time for the answer.
 const PING: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(15));
@@ -30,6 +34,7 @@ pub struct Client {
     path: String,
     service: Option<ServiceReference>,
     dialer: Arc<Dialer>,
+    credentials: Credentials,
     endpoints: Mutex<Endpoints>,
 }
 
@@ -43,6 +48,7 @@ struct Endpoints {
 struct Pool {
     address: Arc<Address>,
     connections: legacy::Client<Connector, Body>,
+    made: Instant,
 }
 
 impl Client {
@@ -58,7 +64,8 @@ impl Client {
             Server::Url(_) => (None, vec![Pool::new(&dialer, (host.to_owned(), authority.port_u16().unwrap_or(443)))]),
         };
         let endpoints = Mutex::new(Endpoints { revisions: Vec::new(), pools });
-        Ok(Self { authority, path: uri.path().to_owned(), service, dialer, endpoints })
+        let credentials = config.credentials.clone();
+        Ok(Self { authority, path: uri.path().to_owned(), service, dialer, credentials, endpoints })
     }
 
     /// Posts JSON to the configured path and returns the body of a successful response. The server learns the
@@ -98,6 +105,7 @@ impl Client {
         // The pool takes this version to mean whichever is negotiated.
         *request.version_mut() = http::Version::HTTP_11;
         request.headers_mut().remove(HOST);
+        request.headers_mut().extend(self.credentials.authorization()?.map(|value| (AUTHORIZATION, value)));
         self.pick(storage).await?.connections.request(request).await.map_err(|error| Error::of_exchange(&error))
     }
 
@@ -125,8 +133,16 @@ impl Client {
                 *endpoints = Endpoints { revisions, pools };
             }
         }
-        let picked = self.endpoints.lock().pools.choose(&mut rand::rng()).cloned();
-        picked.ok_or_else(|| Error::NoEndpoints(self.service.iter().map(|s| s.name.as_str()).collect()))
+        self.any_pool().ok_or_else(|| Error::NoEndpoints(self.service.iter().map(|s| s.name.as_str()).collect()))
+    }
+
+    fn any_pool(&self) -> Option<Arc<Pool>> {
+        let mut endpoints = self.endpoints.lock();
+        let pool = endpoints.pools.choose_mut(&mut rand::rng())?;
+        if pool.made.elapsed() > POOL_LIFETIME {
+            *pool = Pool::new(&self.dialer, (*pool.address).clone());
+        }
+        Some(pool.clone())
     }
 }
 
@@ -142,7 +158,7 @@ impl Pool {
             .http2_keep_alive_timeout(PING.1)
             .http2_keep_alive_while_idle(true)
             .build(Connector(dialer.clone(), address.clone()));
-        Arc::new(Self { address, connections })
+        Arc::new(Self { address, connections, made: Instant::now() })
     }
 }
 
@@ -151,5 +167,21 @@ async fn read(body: Incoming) -> Result<Bytes, Error> {
         Ok(collected) => Ok(collected.to_bytes()),
         Err(error) if error.is::<LengthLimitError>() => Err(Error::TooLarge(MAX_RESPONSE)),
         Err(_) => Err(Error::Transport("unexpected EOF".into())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn connections_are_replaced_after_their_lifetime() {
+        let client =
+            Client::new(&ClientConfig::parse(&serde_json::json!({"url": "https://localhost"}))).expect("valid");
+        let first = client.any_pool().expect("a pool");
+        for is_kept in [true, false] {
+            tokio::time::advance(POOL_LIFETIME * 2 / 3).await;
+            assert_eq!(Arc::ptr_eq(&first, &client.any_pool().expect("a pool")), is_kept);
+        }
     }
 }

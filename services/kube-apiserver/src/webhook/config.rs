@@ -1,10 +1,10 @@
 //! The location and the credentials of a server that the API server calls.
 
+use super::Credentials;
 use apimachinery::tree::{bool_at, int_at, str_at};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
-use std::path::PathBuf;
 
 const HTTPS_PORT: u16 = 443;
 
@@ -14,8 +14,7 @@ pub struct ClientConfig {
     /// PEM certificates to trust; if empty, those of the system.
     pub ca_bundle: Vec<u8>,
     pub insecure_skip_tls_verify: bool,
-    /// Files of the client certificate and its key, which are read for each new connection.
-    pub identity: Option<(PathBuf, PathBuf)>,
+    pub credentials: Credentials,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +49,7 @@ impl ClientConfig {
             server,
             ca_bundle: STANDARD.decode(bundle).unwrap_or_else(|_| bundle.into()),
             insecure_skip_tls_verify: bool_at(config, &["insecureSkipTLSVerify"]),
-            identity: None,
+            credentials: Credentials::default(),
         }
     }
 }

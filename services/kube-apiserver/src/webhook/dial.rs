@@ -1,16 +1,14 @@
 //! TLS connections to one address, for hyper's connection pool.
 
 use super::verify::Verifier;
-use super::{ClientConfig, Error};
+use super::{ClientConfig, Credentials, Error};
 use crate::proxy::backend::errno;
 use futures_util::future::BoxFuture;
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::TokioIo;
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls_pki_types::ServerName;
 use std::io;
-use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -33,7 +31,7 @@ pub struct Dialer {
     server_name: ServerName<'static>,
     /// `None` accepts any certificate.
     verifier: Option<Arc<Verifier>>,
-    identity: Option<(PathBuf, PathBuf)>,
+    credentials: Credentials,
 }
 
 impl Dialer {
@@ -41,7 +39,7 @@ impl Dialer {
         Ok(Self {
             server_name: ServerName::try_from(host.to_owned()).map_err(|e| Error::Url(e.to_string()))?,
             verifier: (!config.insecure_skip_tls_verify).then(|| Verifier::new(&config.ca_bundle)).transpose()?,
-            identity: config.identity.clone(),
+            credentials: config.credentials.clone(),
         })
     }
 
@@ -58,14 +56,8 @@ impl Dialer {
         if let Some(verifier) = &self.verifier {
             tls.dangerous().set_certificate_verifier(verifier.clone());
         }
-        if let Some((certificate, key)) = &self.identity {
-            let unusable = |error: &dyn std::error::Error| Error::Identity(error.to_string());
-            let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect);
-            let (chain, key) = (chain.map_err(|e| unusable(&e))?, PrivateKeyDer::from_pem_file(key));
-            let pair =
-                rustls::sign::CertifiedKey::from_der(chain, key.map_err(|e| unusable(&e))?, tls.crypto_provider());
-            tls.client_auth_cert_resolver =
-                Arc::new(rustls::sign::SingleCertAndKey::from(pair.map_err(|e| unusable(&e))?));
+        if let Some(pair) = self.credentials.certified_key()? {
+            tls.client_auth_cert_resolver = Arc::new(rustls::sign::SingleCertAndKey::from(pair));
         }
         Ok(tls)
     }

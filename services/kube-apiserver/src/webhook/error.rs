@@ -15,8 +15,8 @@ pub enum Error {
     Url(String),
     #[error("unable to load root certificates: unable to parse bytes as PEM block")]
     CaBundle,
-    #[error("unable to load the client certificate: {0}")]
-    Identity(String),
+    #[error("unable to load the credentials: {0}")]
+    Credentials(String),
     #[error("service {0:?} not found")]
     ServiceNotFound(String),
     #[error("no service port {1} found for service {0:?}")]

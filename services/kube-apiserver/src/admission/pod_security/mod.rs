@@ -40,7 +40,7 @@ impl Plugin for PodSecurity {
                 return Ok(());
             }
             let Some(found) = get_object(cx, "", "namespaces", "", request.namespace).await? else { return Ok(()) };
-            let defaults = Policies::defaults(&cx.state.pod_security);
+            let defaults = Policies::defaults(&cx.state.admission.pod_security);
             let policies = Policies::of(&found.object(), defaults).unwrap_or(defaults);
             evaluate_pod(cx, request, &policies, metadata, spec, is_pod)
         })
@@ -49,7 +49,7 @@ impl Plugin for PodSecurity {
 
 /// Returns true if the user, namespace or runtime class is exempt.
 fn is_exempt(cx: &Context<'_>, request: &AdmissionRequest<'_>, spec: &Value) -> bool {
-    let list = &cx.state.pod_security.exempt;
+    let list = &cx.state.admission.pod_security.exempt;
     let named = |names: &[String], name: &str| !name.is_empty() && names.iter().any(|n| n == name);
     named(&list.namespaces, request.namespace)
         || named(&list.usernames, &cx.user.name)
@@ -173,7 +173,7 @@ async fn validate_namespace(cx: &Context<'_>, request: &AdmissionRequest<'_>) ->
         return Ok(());
     }
     let invalid = |errors: Vec<FieldError>| ApiError::invalid("", "Namespace", request.name, &errors);
-    let defaults = Policies::defaults(&cx.state.pod_security);
+    let defaults = Policies::defaults(&cx.state.admission.pod_security);
     let new = match (Policies::of(request.object, defaults), request.old.map(|o| Policies::of(o, defaults))) {
         (Ok(new), _) => new,
         // Tolerate labels that were already invalid.

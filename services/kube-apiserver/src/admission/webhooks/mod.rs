@@ -12,6 +12,7 @@ use super::AdmissionRequest;
 use super::expression::{Inputs, MatchConditions};
 use super::matching::{Matched, Matcher};
 use super::request::VersionedObjects;
+use crate::admission_config::AdmissionConfiguration;
 use crate::context::Context;
 use crate::metrics::{Phase, WebhookOutcome};
 use crate::webhook::{self, Client, ClientConfig};
@@ -20,12 +21,13 @@ use apimachinery::meta;
 use apimachinery::tree::{int_at, items, str_at};
 use review::{InvalidResponse, Response, Version};
 use serde_json::Value;
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 const GROUP: &str = "admissionregistration.k8s.io";
 const USER_AGENT: &str = "kube-apiserver-admission";
 const DEFAULT_TIMEOUT_SECONDS: u64 = 10;
-/// Warnings taken from one response. More would not fit into the client's headers anyway.
+/// Warnings taken from one response. Each is compared with the earlier ones.
 const MAX_WARNINGS: usize = 1024;
 
 /// `sideEffects` plays no part here: both values that a configuration can have permit dry runs.
@@ -36,7 +38,9 @@ struct Webhook {
     phase: Phase,
     matcher: Matcher,
     conditions: MatchConditions,
-    client: Result<Client, webhook::Error>,
+    /// The location, without credentials.
+    config: ClientConfig,
+    client: OnceLock<Result<Client, webhook::Error>>,
     version: Version,
     timeout: Duration,
     /// The failure policy is `Ignore`.
@@ -82,7 +86,8 @@ impl Webhook {
             phase,
             matcher: Matcher::of_webhook(webhook),
             conditions: MatchConditions::compile(webhook),
-            client: Client::new(&ClientConfig::parse(&webhook["clientConfig"])),
+            config: ClientConfig::parse(&webhook["clientConfig"]),
+            client: OnceLock::new(),
             version: Version::preferred(items(webhook, &["admissionReviewVersions"])),
             timeout: Duration::from_secs(
                 int_at(webhook, &["timeoutSeconds"]).map_or(DEFAULT_TIMEOUT_SECONDS, i64::unsigned_abs),
@@ -136,12 +141,20 @@ impl Webhook {
         request: &AdmissionRequest<'_>,
         Invocation { resource, objects }: &Invocation<'_, '_>,
     ) -> Result<Response, CallError> {
-        let client = self.client.as_ref().map_err(|error| CallError::Client(error.clone()))?;
+        let client = self.client(&cx.state.admission).map_err(|error| CallError::Client(error.clone()))?;
         let uid = uuid::Uuid::new_v4().to_string();
         let body = review::encode(self.version, &uid, &request.to_value(cx, resource), objects);
         let answer = client.post(&cx.state.storage, USER_AGENT, body, self.timeout).await.map_err(CallError::Call)?;
         let review: review::Review = serde_json::from_slice(&answer).map_err(CallError::Decode)?;
         review.verify(self.version, &uid, self.phase).map_err(CallError::Invalid)
+    }
+
+    fn client(&self, settings: &AdmissionConfiguration) -> Result<&Client, &webhook::Error> {
+        let client = self.client.get_or_init(|| {
+            let users = if matches!(self.phase, Phase::Admit) { &settings.mutating } else { &settings.validating };
+            Client::new(&ClientConfig { credentials: users.find(&self.config.server), ..self.config.clone() })
+        });
+        client.as_ref()
     }
 
     /// Records the outcome of a call and applies the failure policy. Returns `None` if a failure is ignored.

@@ -1,0 +1,135 @@
+//! Parses `--admission-control-config-file`, an AdmissionConfiguration of apiserver.config.k8s.io/v1.
+
+use std::path::{Path, PathBuf};
+
+use apimachinery::config_file::Lines;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+use crate::webhook::Users;
+use crate::{config_file, pod_security};
+
+#[derive(Debug, thiserror::Error)]
+#[error("--admission-control-config-file {0}: {1}")]
+pub struct Error(PathBuf, Problem);
+
+#[derive(Debug, thiserror::Error)]
+enum Problem {
+    #[error(transparent)]
+    Read(#[from] std::io::Error),
+    #[error("{0}")]
+    Form(String),
+}
+
+/// The settings of the plugins that have any.
+#[derive(Debug, Default)]
+pub struct AdmissionConfiguration {
+    pub pod_security: pod_security::config::Configuration,
+    /// The credentials for mutating webhooks.
+    pub mutating: Users,
+    /// The credentials for validating webhooks.
+    pub validating: Users,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct File {
+    #[serde(default)]
+    plugins: Vec<Plugin>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Plugin {
+    name: String,
+    configuration: Map<String, Value>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct WebhookAdmission {
+    kube_config_file: PathBuf,
+}
+
+impl AdmissionConfiguration {
+    /// Reads the file, or returns the defaults if no path is given.
+    pub fn read(path: Option<&Path>) -> Result<Self, Error> {
+        let Some(path) = path else { return Ok(Self::default()) };
+        let read = || Self::parse(&std::fs::read_to_string(path)?);
+        read().map_err(|problem| Error(path.to_owned(), problem))
+    }
+
+    fn parse(text: &str) -> Result<Self, Problem> {
+        let (file, lines): (File, _) =
+            config_file::parse(text, &[config_file::V1], "AdmissionConfiguration").map_err(Problem::Form)?;
+        let mut read = Self::default();
+        for (index, Plugin { name, configuration }) in file.plugins.into_iter().enumerate() {
+            let at = format!("plugins[{index}].configuration");
+            match name.as_str() {
+                "PodSecurity" => {
+                    read.pod_security =
+                        pod_security::config::parse(configuration, &lines, &at).map_err(Problem::Form)?;
+                }
+                "MutatingAdmissionWebhook" => read.mutating = users(configuration, &lines, &at)?,
+                "ValidatingAdmissionWebhook" => read.validating = users(configuration, &lines, &at)?,
+                _ => {
+                    return Err(Problem::Form(lines.place(&format!("plugins[{index}].name: {name} is not supported"))));
+                }
+            }
+        }
+        Ok(read)
+    }
+}
+
+fn users(configuration: Map<String, Value>, lines: &Lines, at: &str) -> Result<Users, Problem> {
+    let kind = "WebhookAdmissionConfiguration";
+    let WebhookAdmission { kube_config_file: file } =
+        config_file::parse_embedded(configuration, &[config_file::V1], kind, lines, at).map_err(Problem::Form)?;
+    let wrong = |reason: &dyn std::fmt::Display| Problem::Form(lines.place(&format!("{at}.kubeConfigFile: {reason}")));
+    if !file.is_absolute() {
+        return Err(wrong(&"must be an absolute file path"));
+    }
+    Users::read(&file).map_err(|error| wrong(&format_args!("{}: {error}", file.display())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HEAD: &str = "apiVersion: apiserver.config.k8s.io/v1\nkind: AdmissionConfiguration\nplugins:\n- name: PodSecurity\n  configuration:\n    apiVersion: pod-security.admission.config.k8s.io/v1\n    kind: PodSecurityConfiguration\n";
+
+    #[test]
+    fn pod_security_is_configured() {
+        let text = format!(
+            "{HEAD}    defaults:\n      enforce: baseline\n      warn: restricted\n      warn-version: v1.30\n    exemptions:\n      namespaces: [kube-system]\n"
+        );
+        let read = AdmissionConfiguration::parse(&text).expect("valid").pod_security;
+        assert_eq!(
+            (read.enforce.to_string(), read.warn.to_string()),
+            ("baseline:latest".into(), "restricted:v1.30".into())
+        );
+        assert_eq!(read.exempt.namespaces, ["kube-system"]);
+    }
+
+    #[test]
+    fn invalid_configuration_is_reported() {
+        let webhooks = |file: &str| {
+            let kind = "apiVersion: apiserver.config.k8s.io/v1, kind: WebhookAdmissionConfiguration";
+            format!("{HEAD}- {{name: MutatingAdmissionWebhook, configuration: {{{kind}, kubeConfigFile: {file}}}}}\n")
+        };
+        for (text, expected) in [
+            (
+                format!("{HEAD}    defaults:\n      enforce: tight\n"),
+                "line 9: plugins[0].configuration.defaults.enforce: must be one of privileged, baseline, restricted",
+            ),
+            (format!("{HEAD}    defalts: {{}}\n"), "line 8: plugins[0].configuration.defalts: unknown field"),
+            (HEAD.replace("- name: PodSecurity", "- name: Other"), "line 4: plugins[0].name: Other is not supported"),
+            ("apiVersion: v1\nkind: Pod\n".to_owned(), "expected apiserver.config.k8s.io/v1 AdmissionConfiguration"),
+            (webhooks("near"), "line 8: plugins[1].configuration.kubeConfigFile: must be an absolute file path"),
+            (webhooks("/absent"), "kubeConfigFile: /absent: No such file"),
+        ] {
+            let message = AdmissionConfiguration::parse(&text).expect_err("wrong").to_string();
+            assert!(message.contains(expected), "{message}");
+        }
+    }
+}
