@@ -3,6 +3,7 @@
 
 use super::Server;
 use crate::proxy::{headers, upgrade};
+use crate::request_info::Attributes;
 use crate::storage::Storage;
 use crate::transport::body::{self, Body, Request, Response, StreamError};
 use crate::transport::respond;
@@ -23,6 +24,8 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 pub struct Forward<'a> {
     pub storage: &'a Storage,
     pub user: &'a UserInfo,
+    /// The attributes for which the user was authorized.
+    pub attributes: &'a Attributes,
     pub client: IpAddr,
     pub audit_id: &'a str,
     /// Ends a response that would otherwise go on indefinitely.
@@ -32,6 +35,9 @@ pub struct Forward<'a> {
 impl Forward<'_> {
     /// Returns as soon as the server's response begins.
     pub async fn to(self, server: &Server, mut request: Request) -> Result<Response, ApiError> {
+        if !is_unambiguous(self.attributes) {
+            return Err(ApiError::bad_request("the path of an aggregated resource may not contain an escaped slash"));
+        }
         if !server.is_available() {
             return Ok(plain(503, "service unavailable\n"));
         }
@@ -87,6 +93,12 @@ impl Forward<'_> {
         *outbound.headers_mut() = all;
         Ok(outbound)
     }
+}
+
+/// Tells whether the server will find the same resource in the path. Go decodes a path before it splits it, so there a
+/// name with an escaped slash would address a subresource that was not authorized.
+fn is_unambiguous(Attributes { namespace, resource, name, subresource, .. }: &Attributes) -> bool {
+    [namespace, resource, name, subresource].iter().all(|part| !part.contains('/'))
 }
 
 fn boxed(body: hyper::body::Incoming) -> Body {

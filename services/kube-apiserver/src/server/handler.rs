@@ -234,7 +234,8 @@ async fn forward(
     limit: Option<Duration>,
 ) -> Result<Response, ApiError> {
     let closing = limit.is_none().then(|| call.state.closing.clone());
-    let forward = Forward { storage: &call.state.storage, user: &call.user, client: call.peer.ip(), audit_id, closing };
+    let (storage, user, attributes) = (&call.state.storage, &call.user, call.attributes());
+    let forward = Forward { storage, user, attributes, client: call.peer.ip(), audit_id, closing };
     let response = tokio::time::timeout(limit.unwrap_or(Duration::MAX), forward.to(server, request)).await;
     response.unwrap_or_else(|_| Err(timed_out()))
 }
