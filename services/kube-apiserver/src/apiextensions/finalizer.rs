@@ -42,6 +42,7 @@ impl Finalizer {
         if storage.registry().is_builtin(res.group(), res.plural()) {
             return self.report(status::OVERLAPS_BUILTIN).await;
         }
+        storage.fence_off(&self.uid).await?;
         let (cacher, _running) = storage.private_cache(res.clone());
         let (mut changes, mut reported) = (cacher.subscribe(), false);
         loop {

@@ -150,6 +150,11 @@ impl Store {
         format!("{}/masterleases/", self.root)
     }
 
+    /// The key whose existence forbids new objects of the CustomResourceDefinition with this UID.
+    pub fn fence(&self, uid: &str) -> Vec<u8> {
+        format!("{}/fences/{uid}", self.root).into_bytes()
+    }
+
     /// The prefix of a resource's keys.
     pub fn prefix(&self, res: &Resource) -> String {
         keys::prefix(&self.root, res)
@@ -229,10 +234,18 @@ impl Store {
         with_timeout(kv.range(require_leader(request))).await
     }
 
-    /// Stores a key that must not exist; `None` if it does.
-    pub async fn create(&self, key: &[u8], value: Bytes, lease: i64) -> Result<Option<i64>, StoreError> {
-        let compare = compare(key, pb::compare::CompareTarget::Create, pb::compare::TargetUnion::CreateRevision(0));
-        let reply = self.txn(vec![compare], vec![put(key, value, lease)], vec![]).await?;
+    /// Stores a key unless it exists or the key `fence` does, in which case the result is `None`.
+    pub async fn create(
+        &self,
+        key: &[u8],
+        value: Bytes,
+        lease: i64,
+        fence: Option<&[u8]>,
+    ) -> Result<Option<i64>, StoreError> {
+        let absent =
+            |key| compare(key, pb::compare::CompareTarget::Create, pb::compare::TargetUnion::CreateRevision(0));
+        let conditions = std::iter::once(key).chain(fence).map(absent).collect();
+        let reply = self.txn(conditions, vec![put(key, value, lease)], vec![]).await?;
         Ok(reply.succeeded.then(|| revision_of(&reply)))
     }
 

@@ -39,6 +39,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use tokio_util::sync::DropGuard;
 
+/// The lifetime of a [fence](Storage::fence_off): far longer than a request runs or a server lags.
+const FENCE_SECONDS: i64 = 3600;
+
 /// Conditions that an object must meet to be updated or deleted.
 #[derive(Clone, Debug, Default)]
 pub struct Preconditions {
@@ -194,12 +197,19 @@ impl Storage {
     pub async fn create(&self, res: &Resource, object: &mut Value) -> Result<Arc<Stored>, ApiError> {
         let lease = self.lease(res).await?;
         let write = self.begin_write(res, object).await?;
-        let created = self.0.store.create(&write.key, write.value.clone(), lease);
+        let fence = res.custom.as_ref().map(|custom| self.0.store.fence(&custom.definition.uid));
+        let created = self.0.store.create(&write.key, write.value.clone(), lease, fence.as_deref());
         if let Some(revision) = self.0.store.timed("create", res, created).await? {
             self.0.configurations.record_write(res, revision);
             return Ok(write.commit(revision));
         }
         let (namespace, name) = (meta::namespace(object), meta::name(object));
+        if let Some((custom, fence)) = res.custom.as_ref().zip(fence)
+            && Box::pin(self.0.store.mod_revision(fence)).await?.is_some()
+        {
+            custom.definition.terminate();
+            res.check_creatable(name)?;
+        }
         let existing = self.get(res, namespace, name).await.ok().flatten();
         Err(ApiError::already_exists(
             res.group(),
@@ -207,6 +217,16 @@ impl Storage {
             name,
             existing.is_some_and(|existing| existing.terminating),
         ))
+    }
+
+    /// Makes the store refuse new objects of a deleted definition, also from a server that does not know of the
+    /// deletion yet. Comparing the definition's own key in each create would make the store read its large value.
+    pub async fn fence_off(&self, definition_uid: &str) -> Result<(), ApiError> {
+        let store = &self.0.store;
+        store
+            .create(&store.fence(definition_uid), bytes::Bytes::new(), store.grant(FENCE_SECONDS).await?, None)
+            .await?;
+        Ok(())
     }
 
     /// Replaces an object if it is still at `revision`.
