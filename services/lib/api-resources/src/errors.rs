@@ -2,6 +2,7 @@
 
 use crate::internal;
 use serde_json::{Value, json};
+use std::collections::HashSet;
 use std::fmt;
 
 /// Type of a field error, like upstream's `field.ErrorType`.
@@ -350,13 +351,10 @@ impl ApiError {
     /// 422 for an object. `kind` is the kind, not the resource.
     pub fn invalid(group: &str, kind: &str, name: &str, errors: &[FieldError]) -> Self {
         let body = |e: &FieldError| e.body_with(&|value| internal::text(group, kind, &e.field, value));
-        let mut seen = Vec::new();
-        for text in errors.iter().map(|e| format!("{}: {}", e.field, body(e))) {
-            if !seen.contains(&text) {
-                seen.push(text);
-            }
-        }
-        let list = if seen.len() == 1 { seen.concat() } else { format!("[{}]", seen.join(", ")) };
+        let texts: Vec<String> = errors.iter().map(|e| format!("{}: {}", e.field, body(e))).collect();
+        let mut seen = HashSet::new();
+        let distinct: Vec<&str> = texts.iter().map(String::as_str).filter(|text| seen.insert(*text)).collect();
+        let list = if distinct.len() == 1 { distinct.concat() } else { format!("[{}]", distinct.join(", ")) };
         let qualified = if group.is_empty() { kind.to_string() } else { format!("{kind}.{group}") };
         let message = if errors.is_empty() {
             format!("{qualified} {name:?} is invalid")
@@ -368,6 +366,11 @@ impl ApiError {
             error = error.with_cause(e.cause_reason(), body(e), e.field.clone());
         }
         error
+    }
+
+    /// 400 for an object that is not the one in the request's path.
+    pub fn name_mismatch(name: &str, in_path: &str) -> Self {
+        Self::bad_request(format!("the name of the object ({name}) does not match the name on the URL ({in_path})"))
     }
 
     /// 422 for a patch that cannot be applied. Like upstream's, the message gives no reason.

@@ -1,9 +1,12 @@
 //! Metadata handling that is common to all kinds and runs before their strategy.
 
-use crate::errors::ApiError;
+use crate::errors::{ApiError, FieldError};
+use crate::resource::Resource;
 use crate::strategy::Context;
+use crate::strategy::validation::IMMUTABLE;
 use apimachinery::{meta, names, time};
 use serde_json::{Map, Value};
+use std::collections::HashSet;
 
 /// Length of the random suffix of a generated name.
 const SUFFIX: usize = 5;
@@ -61,16 +64,12 @@ pub fn prepare_for_create(object: &mut Value, namespace: &str, uid: &str, now: &
 /// Removes duplicate owner references and warns the client.
 pub fn dedup_owners(cx: &Context<'_>, object: &mut Value) {
     let Some(owners) = object.pointer_mut("/metadata/ownerReferences").and_then(Value::as_array_mut) else { return };
-    let mut twice = Vec::new();
-    let mut once: Vec<Value> = Vec::new();
-    for owner in std::mem::take(owners) {
-        if once.contains(&owner) {
-            twice.push(owner["uid"].as_str().unwrap_or_default().to_owned());
-        } else {
-            once.push(owner);
-        }
+    if owners.len() < 2 {
+        return;
     }
-    *owners = once;
+    let mut seen = HashSet::new();
+    let repeated = owners.extract_if(.., |owner| !seen.insert(owner.to_string()));
+    let twice: Vec<String> = repeated.map(|owner| owner["uid"].as_str().unwrap_or_default().to_owned()).collect();
     if !twice.is_empty() {
         cx.warn(format!(
             ".metadata.ownerReferences contains duplicate entries; API server dedups owner references in 1.20+, and may \
@@ -78,6 +77,22 @@ pub fn dedup_owners(cx: &Context<'_>, object: &mut Value) {
             twice.join(", ")
         ));
     }
+}
+
+/// Refuses an update in which a mutation has changed the namespace, the name or the UID.
+pub fn check_identity(res: &Resource, new: &Value, old: &Value) -> Result<(), ApiError> {
+    let is_changed = |read: fn(&Value) -> &str| !read(new).is_empty() && read(new) != read(old);
+    if res.namespaced && is_changed(meta::namespace) {
+        return Err(ApiError::namespace_mismatch());
+    }
+    let mut errors = Vec::new();
+    if meta::name(new) != meta::name(old) {
+        errors.push(FieldError::invalid("metadata.name", meta::name(new), IMMUTABLE));
+    }
+    if is_changed(meta::uid) {
+        errors.push(FieldError::invalid("metadata.uid", meta::uid(new), IMMUTABLE));
+    }
+    if errors.is_empty() { Ok(()) } else { Err(ApiError::invalid(res.group(), res.kind(), meta::name(new), &errors)) }
 }
 
 /// Restores the server-owned metadata fields from the old object.

@@ -1,5 +1,7 @@
 //! The rules for writing custom resources, besides those of their schema.
 
+use std::collections::BTreeSet;
+
 use apimachinery::meta;
 use serde_json::Value;
 
@@ -62,10 +64,9 @@ impl Custom {
 
 /// Warns of added finalizers that a built-in kind would refuse.
 fn finalizer_warnings(new: &Value, old: Option<&Value>) -> impl Iterator<Item = String> {
-    let known = old.map(meta::finalizers).unwrap_or_default();
-    let mut added = meta::finalizers(new);
+    let known = BTreeSet::from_iter(old.map(meta::finalizers).unwrap_or_default());
+    let mut added = BTreeSet::from_iter(meta::finalizers(new));
     added.retain(|name| !name.contains('/') && !STANDARD_FINALIZERS.contains(name) && !known.contains(name));
-    added.sort_unstable();
     added.into_iter().map(|name| {
         let path = if name.contains('.') { " including a path (/)" } else { "" };
         format!(

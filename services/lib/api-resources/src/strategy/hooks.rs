@@ -10,6 +10,9 @@ use super::tree::{has, int_at, restore, same, set};
 use super::validation::{self, Rule, dns_subdomain};
 use crate::errors::{ApiError, FieldError};
 
+/// Warnings that are collected for one response. More would not fit into its headers.
+const WARNINGS_MAX: usize = 1024;
+
 /// Field selector labels with their values for one object.
 pub type Fields = Vec<(&'static str, String)>;
 
@@ -31,10 +34,10 @@ pub struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Adds a warning to the response unless it is a duplicate.
+    /// Adds a warning to the response unless it is a duplicate, or there are too many.
     pub fn warn(&self, text: String) {
         let mut warnings = self.warnings.lock();
-        if !warnings.contains(&text) {
+        if warnings.len() < WARNINGS_MAX && !warnings.contains(&text) {
             warnings.push(text);
         }
     }

@@ -1,5 +1,7 @@
 //! Validation shared by many kinds, with upstream's messages.
 
+use std::collections::HashSet;
+
 pub use apimachinery::names::{
     config_map_key as config_key, dns1035_label as dns_1035_label, dns1123_label as dns_label,
     dns1123_subdomain as dns_subdomain, env_var_name, label_value, path_segment, port_name, qualified_name,
@@ -130,7 +132,7 @@ fn validate_no_new_finalizers(errors: &mut Vec<FieldError>, new: &Value, old: &V
     if !has(&old["metadata"], "deletionTimestamp") {
         return;
     }
-    let was = items(old, &["metadata", "finalizers"]);
+    let was: HashSet<&Value> = items(old, &["metadata", "finalizers"]).iter().collect();
     let added = items(new, &["metadata", "finalizers"]).iter().filter(|f| !was.contains(f));
     let added: Vec<String> = added.filter_map(Value::as_str).map(|f| format!("{f:?}")).collect();
     if !added.is_empty() {
@@ -144,8 +146,9 @@ fn validate_no_new_finalizers(errors: &mut Vec<FieldError>, new: &Value, old: &V
 
 fn validate_owner_references(errors: &mut Vec<FieldError>, obj: &Value) {
     let path = "metadata.ownerReferences";
-    let mut controller: Option<String> = None;
-    for r in items(obj, &["metadata", "ownerReferences"]) {
+    let owners = items(obj, &["metadata", "ownerReferences"]);
+    let mut controllers = Vec::new();
+    for r in owners {
         let (version, kind) = (str_at(r, &["apiVersion"]), str_at(r, &["kind"]));
         if version.is_empty() || version.matches('/').count() > 1 {
             errors.push(FieldError::invalid(format!("{path}.apiVersion"), version, "version must not be empty"));
@@ -157,14 +160,14 @@ fn validate_owner_references(errors: &mut Vec<FieldError>, obj: &Value) {
             errors.push(FieldError::invalid(path, r.clone(), "/v1, Kind=Event is disallowed from being an owner"));
         }
         if r.get("controller").and_then(Value::as_bool) == Some(true) {
-            let name = format!("{kind}/{}", str_at(r, &["name"]));
-            if let Some(first) = controller {
+            controllers.push(format!("{kind}/{}", str_at(r, &["name"])));
+            // Only the second is reported, because the error holds a copy of the whole list.
+            if let [first, name] = controllers.as_slice() {
                 let detail = format!(
                     "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {name}"
                 );
-                errors.push(FieldError::invalid(path, obj["metadata"]["ownerReferences"].clone(), detail));
+                errors.push(FieldError::invalid(path, owners.to_vec(), detail));
             }
-            controller = Some(name);
         }
     }
 }

@@ -2,6 +2,9 @@
 
 use std::fmt;
 
+/// Characters of a name that are shown. The client chooses the keys of maps, and every error below one repeats it.
+const NAME_MAX: usize = 1024;
+
 /// A step with a reference to its parent.
 #[derive(Clone, Copy)]
 pub enum Path<'p> {
@@ -27,9 +30,10 @@ impl Path<'_> {
 impl fmt::Display for Path<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Path::Root(text) | Path::Field(Path::Root(""), text) => f.write_str(text),
-            Path::Field(parent, name) => write!(f, "{parent}.{name}"),
-            Path::Key(parent, key) => write!(f, "{parent}[{key}]"),
+            Path::Root(text) => f.write_str(text),
+            Path::Field(Path::Root(""), name) => write!(f, "{name:.NAME_MAX$}"),
+            Path::Field(parent, name) => write!(f, "{parent}.{name:.NAME_MAX$}"),
+            Path::Key(parent, key) => write!(f, "{parent}[{key:.NAME_MAX$}]"),
             Path::Index(parent, index) => write!(f, "{parent}[{index}]"),
         }
     }

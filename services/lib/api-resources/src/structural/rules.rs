@@ -114,7 +114,8 @@ impl Run {
         let bound = 1 + usize::from(old.is_some());
         let bindings = [("self", cel::Value::typed(subject.new, decl)), ("oldSelf", old.unwrap_or(cel::Value::Null))];
         let mut activation = Activation::new(&bindings[..bound], self.budget);
-        let flow = match activation.run(program).map(|result| result.as_bool()) {
+        let result = if self.budget == 0 { Err(RunError::OutOfBudget) } else { activation.run(program) };
+        let flow = match result.map(|result| result.as_bool()) {
             Ok(Some(true)) => Continue(()),
             Ok(_) => {
                 let (message, flow) = message(rule, compiled, &mut activation);
@@ -127,7 +128,8 @@ impl Run {
                 flow
             }
         };
-        self.budget = activation.budget();
+        // A constant rule costs nothing by upstream's tariff, but running it for every item of a list takes time.
+        self.budget = activation.budget().min(self.budget.saturating_sub(1));
         flow
     }
 
@@ -193,5 +195,23 @@ fn failure(node: &Node, path: &Path<'_>, rule: &Rule, message: String, flow: Con
         (FieldReason::Required, Continue(())) => FieldError::required(field, message),
         (FieldReason::Duplicate, Continue(())) => FieldError::duplicate(field, node.ty.name()),
         _ => FieldError::invalid(field, node.ty.name(), message),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::structural::node::Compiler;
+    use serde_json::json;
+
+    #[test]
+    fn constant_rules_use_up_the_budget_too() {
+        let items = json!({"type": "integer", "x-kubernetes-validations": [{"rule": "true"}]});
+        let node = Compiler::default().node(&json!({"type": "array", "items": items}));
+        for (length, errors) in [(10, 0), (11, 1), (99, 1)] {
+            let mut run = Run { budget: 10, ..Run::new(false) };
+            run.validate(&node, "", &json!(vec![1; length]), None);
+            assert_eq!(run.errors.len(), errors, "{length}");
+        }
     }
 }

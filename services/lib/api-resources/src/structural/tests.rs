@@ -185,6 +185,14 @@ fn errors_are_bounded() {
 }
 
 #[test]
+fn errors_do_not_repeat_a_long_key() {
+    let set = json!({"type": "array", "x-kubernetes-list-type": "set"});
+    let structural = Structural::new(&json!({"properties": {"spec": {"additionalProperties": set}}}));
+    let errors = structural.validate(&widget(&json!({"k".repeat(5000): [1, 1]})), None).errors;
+    assert_eq!(errors[0].field, format!("spec[{}][1]", "k".repeat(1024)));
+}
+
+#[test]
 fn defaults_stop_when_the_object_is_too_large_to_store() {
     let item = json!({"type": "object", "properties": {"a": {"type": "string", "default": "x".repeat(100_000)}}});
     let schema = json!({"type": "object", "properties": {"spec": {"type": "array", "items": item}}});
