@@ -24,6 +24,8 @@ use std::time::Duration;
 /// Size in megabytes used for `--audit-log-maxsize=0`.
 const DEFAULT_SIZE: u64 = 100;
 const MEGABYTE: u64 = 1 << 20;
+/// Bytes of a name in a request body that are recorded.
+const NAME_MAX: usize = 1024;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 pub struct Auditor {
@@ -155,17 +157,15 @@ impl Record {
         }
     }
 
-    /// Records the request body at level Request and above.
+    /// Records the name in the request body if the path has none, and the whole body at level Request and above.
     pub fn set_request_object(&self, object: &Value) {
+        let (mut event, name) = (self.event.lock(), meta::name(object));
+        if let Some(reference) = event.get_mut("objectRef").filter(|r| r.get("name").is_none() && !name.is_empty()) {
+            // The name is not validated yet, and could be as long as the body.
+            reference["name"] = name[..name.floor_char_boundary(NAME_MAX)].into();
+        }
         if self.logs_request_body() {
-            let object = self.redact(object.clone());
-            let mut event = self.event.lock();
-            if let Some(reference) = event.get_mut("objectRef").filter(|r| r.get("name").is_none())
-                && !meta::name(&object).is_empty()
-            {
-                reference["name"] = meta::name(&object).into();
-            }
-            event.insert("requestObject".into(), object);
+            event.insert("requestObject".into(), self.redact(object.clone()));
         }
     }
 

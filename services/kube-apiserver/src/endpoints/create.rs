@@ -83,6 +83,10 @@ async fn try_create(
     res.check_creatable(&name)?;
     let mut admission = AdmissionRequest::new(Operation::Create, res, namespace, &name, &mut object);
     if admission::admit(&cx, &mut admission).await? {
+        // A PUT or an apply was authorized for the name in its path.
+        if call.method != http::Method::POST && meta::name(&object) != name {
+            return Err(ApiError::name_mismatch(meta::name(&object), &name));
+        }
         generic::dedup_owners(&cx.for_strategy(), &mut object);
         res.strategy.reset_status(&mut object);
         res.set_defaults(&mut object);

@@ -48,11 +48,10 @@ impl<'a> Expected<'a> {
     }
 
     /// Drops the nulls that a custom resource's schema does not allow, and sets its defaults.
-    fn coerce(self, mut decoded: Decoded) -> Decoded {
-        if let Some(custom) = self.custom {
-            custom.schema().coerce(&mut decoded.object);
-        }
-        decoded
+    fn coerce(self, mut decoded: Decoded) -> Result<Decoded, FieldError> {
+        let Some(custom) = self.custom else { return Ok(decoded) };
+        custom.schema().coerce(&mut decoded.object);
+        custom.schema().decoding_error(&decoded.object).map_or(Ok(decoded), Err)
     }
 }
 
@@ -110,8 +109,9 @@ async fn read(
     {
         object.remove("apiVersion");
     }
-    finish(decoded, validation, group, version, kind, |strict| cannot_be_handled(version, kind, strict))
-        .map(|decoded| expected.coerce(decoded))
+    let reject = |reason: &str| cannot_be_handled(version, kind, reason);
+    let decoded = finish(decoded, validation, group, version, kind, reject)?;
+    expected.coerce(decoded).map_err(|error| reject(&error.to_string()))
 }
 
 /// Patches an object and checks the result the way a body is checked.
@@ -130,7 +130,8 @@ pub fn patched(
     let decoded = strict::Decoded { strict_errors, ..decoded };
     let reject =
         |strict: &str| if expected.custom.is_some() { patch.refused(object, strict) } else { patch.invalid(strict) };
-    let Decoded { object, warnings } = expected.coerce(finish(decoded, validation, group, version, kind, reject)?);
+    let decoded = finish(decoded, validation, group, version, kind, reject)?;
+    let Decoded { object, warnings } = expected.coerce(decoded).map_err(|error| reject(&error.to_string()))?;
     Ok((object, warnings))
 }
 

@@ -149,6 +149,8 @@ async fn from_cache(
 ) -> Result<(Vec<Arc<Stored>>, ListMeta), ApiError> {
     let cacher = call.state.storage.cache(&target.res);
     match at {
+        // As upstream, a client that accepts any state gets the last one that could be converted.
+        VersionMatch::NotOlderThan(0) if target.res.has_conversion_webhook() && cacher.is_synced() => {}
         VersionMatch::NotOlderThan(revision) => cacher.wait_for_revision(revision).await?,
         _ => drop(cacher.wait_until_fresh().await?),
     }

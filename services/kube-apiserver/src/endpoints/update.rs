@@ -86,8 +86,7 @@ pub fn check_name(object: &Value, target: &Target) -> Result<(), ApiError> {
         return Err(ApiError::bad_request(message));
     }
     if name != target.name {
-        let message = format!("the name of the object ({name}) does not match the name on the URL ({})", target.name);
-        return Err(ApiError::bad_request(message));
+        return Err(ApiError::name_mismatch(name, &target.name));
     }
     Ok(())
 }
@@ -295,6 +294,7 @@ impl<'a> Change<'a> {
                 scale::set_replicas(self.res, new, &scale, self.name)?;
             }
         } else if admission::admit(cx, &mut self.admission(new, old)).await? {
+            generic::check_identity(self.res, new, old)?;
             generic::keep_metadata(new, old);
             generic::dedup_owners(&cx.for_strategy(), new);
         }

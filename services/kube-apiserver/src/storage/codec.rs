@@ -177,6 +177,7 @@ pub async fn decode_custom(res: &Resource, custom: &Custom, stored: Value, revis
 
 /// Returns what a read would yield after writing `object`, for a dry run.
 pub async fn rehearse(res: &Resource, object: Value, revision: i64) -> Result<Stored, ApiError> {
+    check_depth(&object)?;
     let Some(custom) = res.custom.as_ref().filter(|custom| !custom.is_storage_version()) else {
         return Ok(encode(res, object, revision));
     };

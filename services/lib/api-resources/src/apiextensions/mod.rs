@@ -21,7 +21,7 @@ use crate::structural::check;
 const APPROVAL: &str = "api-approved.kubernetes.io";
 
 pub static CUSTOM_RESOURCE_DEFINITION: Strategy = Strategy {
-    status_reset_metadata: Strategy::CLIENT_METADATA,
+    status_reset_metadata: &[],
     finalizers_need_domain: false,
     deletion_finalizer: Some(status::FINALIZER),
     mark_deleted: status::mark_deleted,

@@ -11,6 +11,9 @@ use super::path::Path;
 use crate::errors::FieldError;
 use crate::strategy::validation::{non_negative, optional_format, validate_metadata};
 
+const TYPE_FIELDS: [&str; 2] = ["apiVersion", "kind"];
+const NOT_A_STRING: &str = "must be a string";
+
 /// Validates the resources in the value at `prefix`.
 pub fn validate(node: &Node, prefix: &str, value: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
@@ -24,16 +27,29 @@ pub fn validate(node: &Node, prefix: &str, value: &Value) -> Vec<FieldError> {
     errors
 }
 
+/// Finds the first `apiVersion` or `kind` that is not a string.
+pub fn mistyped(root: &Node, object: &Value) -> Option<FieldError> {
+    let mut error = None;
+    root.walk(&Path::Root(""), object, |contains| contains.embedded_resources, &mut |node, path, value| {
+        for field in TYPE_FIELDS.into_iter().filter(|_| node.embedded_resource) {
+            if let Some(wrong) = value.get(field).filter(|found| !found.is_string()) {
+                error.get_or_insert_with(|| FieldError::invalid(path.child(field), wrong.clone(), NOT_A_STRING));
+            }
+        }
+    });
+    error
+}
+
 /// Validates one resource. The paths are relative to it.
 pub fn resource(object: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    for field in ["apiVersion", "kind"] {
+    for field in TYPE_FIELDS {
         let Some(value) = object.get(field) else {
             errors.push(FieldError::required(field, ""));
             continue;
         };
         let detail = match value.as_str() {
-            None => "must be a string".into(),
+            None => NOT_A_STRING.into(),
             Some("") => "must not be empty".into(),
             Some(kind) if field == "kind" => match names::dns1035_label(&kind.to_lowercase()).join(",") {
                 problems if problems.is_empty() => continue,

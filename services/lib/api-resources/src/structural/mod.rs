@@ -71,6 +71,11 @@ impl Structural {
         coerce::prune_resource(&self.root, object) | self.set_defaults(object)
     }
 
+    /// Returns the reason why a coerced object counts as undecodable: an embedded resource has a malformed type.
+    pub fn decoding_error(&self, object: &Value) -> Option<FieldError> {
+        embedded::mistyped(&self.root, object)
+    }
+
     /// Prunes without setting defaults, as a conversion does. Returns whether the object changed.
     pub fn prune(&self, object: &mut Value) -> bool {
         coerce::prune_resource(&self.root, object)

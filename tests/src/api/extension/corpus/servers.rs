@@ -112,7 +112,12 @@ fn remarks(reply: &Reply) -> BTreeSet<String> {
     let mut remarks: BTreeSet<String> = warnings.chain([reply.status.to_string()]).collect();
     if reply.status >= 400 {
         let status = reply.json();
-        let text = |cause| ["field", "reason", "message"].map(|key| str_at(cause, &[key])).join(" ");
+        let text = |cause| {
+            let [field, reason, message] = ["field", "reason", "message"].map(|key| str_at(cause, &[key]));
+            // The error of a patch quotes the whole object, with its UID and times.
+            let after_object = message.rsplit_once("}\": ").filter(|_| field == "patch");
+            format!("{field} {reason} {}", after_object.map_or(message, |(_, rest)| rest))
+        };
         match items(&status, &["details", "causes"]) {
             [] => remarks.extend([text(&status)]),
             causes => remarks.extend(causes.iter().map(text)),
