@@ -33,6 +33,7 @@ use std::time::Instant;
 use anyhow::{Context as _, Result, bail};
 use futures_util::future::BoxFuture;
 
+pub use aggregator::server::Sample;
 pub use extension::webhook::Webhook;
 
 use crate::bench::stack::{Stack, Store};
@@ -95,6 +96,7 @@ const CHECKS: &[Check] = &[
     plain("kube-rs", Store::Corten, |stack| Box::pin(kube_rs::run(stack))),
     plain("terraform", Store::Corten, |stack| Box::pin(terraform::run(stack))),
     plain("python", Store::Corten, |stack| Box::pin(python::run(stack))),
+    plain("kopf", Store::Corten, |stack| Box::pin(python::with_kopf(stack))),
     Check {
         name: "conformance",
         store: Store::Corten,

@@ -5,7 +5,6 @@ use qemu::DriverName;
 use crate::context::Run;
 
 mod access;
-mod admission;
 mod apply;
 mod arm64;
 mod commands;
@@ -18,6 +17,7 @@ mod devices;
 mod dns;
 mod documents;
 mod encryption;
+mod extension;
 mod families;
 mod flash;
 mod full_disk;
@@ -118,7 +118,8 @@ pub const SCENARIOS: &[Scenario] = &[
     everywhere("pod_failures", pod_failures::run),
     everywhere("controllers", controllers::run),
     everywhere("streams", streams::run),
-    namespace_only("admission", "its webhook listens on the bridge of the namespaces", admission::run),
+    everywhere("extension", extension::run),
+    own_machine("extension_pair", "scenario pair does the same there", extension::on_two_machines),
     everywhere("refusals", refusals::run),
     everywhere("configuration", configuration::run),
     namespace_only("apply", "it serves a file on the node's network", apply::run),

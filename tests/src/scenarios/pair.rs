@@ -1,6 +1,6 @@
 //! A two-node cluster. Covers joining and isolation of a compromised worker ([`joining`], [`compromised_node`]), pod
-//! traffic across nodes, logs and exec on both, a webhook on the worker ([`admission`]), load balancer failover, and
-//! removal of a machine that is reset.
+//! traffic across nodes, logs and exec on both, API extensions on the worker ([`extension`]), load balancer failover,
+//! and removal of a machine that is reset.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::joining;
 use super::load_balancer::{TIMEOUT, address, ask};
-use super::{admission, apply, compromised_node, unjoined, workload};
+use super::{apply, compromised_node, extension, unjoined, workload};
 use crate::context::{Context, condition};
 
 const CLUSTER: &str = "e2epair";
@@ -72,7 +72,7 @@ fn on_both(pair: &Context) -> Result<()> {
         let host = pair.kubectl(&format!("exec {name} -- /test-web env HOSTNAME"))?;
         ensure!(host.trim() == name, "exec on {node}: {host:?}");
     }
-    admission::run(pair)?;
+    extension::run(pair)?;
     apply::on_worker(pair)?;
     compromised_node::run(pair)?;
     announced(pair)?;

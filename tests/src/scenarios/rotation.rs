@@ -11,6 +11,7 @@ use qemu::{Size, up};
 use serde_json::{Value, json};
 
 use super::apply::{contains, refused};
+use super::extension::{Backends, GET_FRONT_PROXY_CAS, expect_metrics};
 use super::workload;
 use crate::context::{Context, condition};
 
@@ -41,6 +42,9 @@ fn on_it(context: &Context) -> Result<()> {
     refused(context.cortenctl(&["rotate-ca", "--until=drop", "--secrets=absent.yaml"]), "is in a rotation")?;
     expect_in_pod(context, 2)?;
     up::wait_until_ready(&context.cluster, &context.artifacts, Instant::now())?;
+    // This aggregated server keeps the front proxy CAs that are published now.
+    let _backends = Backends::start(context)?;
+    expect_metrics(context)?;
 
     let worker = context.cluster.nodes.last().context("a worker")?;
     let processes = || context.cortenctl_on(worker, &["services"]);
@@ -53,12 +57,14 @@ fn on_it(context: &Context) -> Result<()> {
     as_former_user(context, &old_kubeconfig["users"][0]["user"])?;
     as_former_user(context, &json!({"token": token.trim()}))?;
     up::wait_until_ready(&context.cluster, &context.artifacts, Instant::now())?;
+    expect_metrics(context)?;
 
     print!("{}", rotate(&["--until=drop"])?);
     println!("  the old credentials are refused");
     refused(as_former_administrator(context, &old_context), "cannot connect to")?;
     ensure!(as_former_user(context, &old_kubeconfig["users"][0]["user"]).is_err(), "the old certificate works");
     refused(as_former_user(context, &json!({"token": token.trim()})), "logged in")?;
+    expect_metrics(context)?;
     still_works(context)
 }
 
@@ -94,6 +100,7 @@ fn expect_in_pod(context: &Context, count: usize) -> Result<()> {
         })
     };
     expect("kube-root-ca.crt", "get configmap kube-root-ca.crt -o jsonpath={.data}")?;
+    expect("the settings for aggregated servers", GET_FRONT_PROXY_CAS)?;
     context.kubectl(&format!("run reader-{count} --image=corten.local/test-web:v1 -- sleep"))?;
     let file = "/var/run/secrets/kubernetes.io/serviceaccount/ca.crt";
     expect("a pod", &format!("exec reader-{count} -- /test-web cat {file}")).map(drop)

@@ -1,8 +1,8 @@
 //! The aggregation layer with a sample extension API server, reached by endpoints and by an ExternalName.
 
-mod server;
+pub mod server;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -16,6 +16,7 @@ use hyper_util::rt::TokioIo;
 use pki::{Ca, IssueRequest, Usage};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpListener;
 
 use self::server::{FLUNDER, Health, METRICS, Sample, WARDLE};
 use super::session::{Reply, Server, Session};
@@ -47,6 +48,7 @@ pub async fn run(stack: Stack) -> Result<()> {
     scene.streams().await.context("streams")?;
     scene.documents().await.context("documents")?;
     shell::run(&scene.stack, include_str!("session.txt"), None)?;
+    scene.flapping().await.context("flapping")?;
     scene.outage().await.context("outage")?;
     scene.removal().await.context("removal")
 }
@@ -74,7 +76,8 @@ impl Scene {
         stack.write("front-ca.crt", front.cert_pem())?;
         stack.write("front.pem", &(client.cert_pem + &client.key_pem))?;
         stack.write("sample.pem", &(serving.cert_pem + &serving.key_pem))?;
-        let sample = Sample::start(&stack.path("sample.pem"), &stack.path("front-ca.crt")).await?;
+        let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
+        let sample = Sample::on(listener, &stack.path("sample.pem"), &stack.path("front-ca.crt"))?;
         let [front_ca, identity] = ["front-ca.crt", "front.pem"].map(|name| stack.path(name).display().to_string());
         stack.stop_api()?;
         stack.api_arguments().extend([
@@ -225,6 +228,11 @@ impl Scene {
         ensure!(!seen.contains("forged") && !seen.contains("impersonate"), "{seen}");
         let moved = self.admin.get(&format!("{FLUNDERS}/moved")).await?;
         ensure!(moved.status == 502 && !moved.headers.contains_key("location"), "a redirect: {}", moved.status);
+        // Upstream authorizes this path as the subresource `echo`.
+        if !self.stack.components.is_dir() {
+            let disguised = self.admin.get(&format!("{FLUNDERS}/a%2Fecho")).await?;
+            ensure!(disguised.status == 400, "an escaped slash: {}", disguised.status);
+        }
 
         // Extension servers verify the certificate with the same code as upstream's API server.
         let [ca, identity] = ["ca.crt", "front.pem"].map(|name| self.stack.path(name));
@@ -268,6 +276,18 @@ impl Scene {
         let health = self.admin.get("/livez/poststarthook/apiservice-registration-controller").await?;
         ensure!(health.body == "ok", "{:?}", health.body);
         Ok(())
+    }
+
+    /// A server that comes and goes fails only its own requests, and is used again in the end.
+    async fn flapping(&mut self) -> Result<()> {
+        for health in [Health::Down, Health::Up].repeat(10) {
+            self.sample.set(health);
+            for (path, allowed) in [(FLUNDERS, &[200, 503][..]), ("/apis", &[200]), (SERVICES, &[200])] {
+                let status = self.admin.get(path).await?.status;
+                ensure!(allowed.contains(&status), "{path} while the server is {health:?}: {status}");
+            }
+        }
+        self.until(FLUNDERS, "*/*", |reply| reply.status == 200).await.map(drop)
     }
 
     /// While the server hangs or is down, the rest of the API works and only the deletion of namespaces waits.

@@ -1,7 +1,6 @@
 //! A sample extension API server. It accepts only the front proxy's certificate and serves two groups: `flunders` in
 //! wardle.example.com, and the resource metrics.
 
-use std::net::Ipv4Addr;
 use std::path::Path;
 
 use anyhow::{Result, bail};
@@ -50,11 +49,10 @@ pub struct Sample {
 }
 
 impl Sample {
-    /// Listens on all addresses. `identity` holds the certificate and its key.
-    pub async fn start(identity: &Path, front_proxy_ca: &Path) -> Result<Self> {
+    /// Serves on a listener. `identity` holds the certificate and its key.
+    pub fn on(listener: TcpListener, identity: &Path, front_proxy_ca: &Path) -> Result<Self> {
         let (required, protocols): (_, [&[u8]; 2]) = (daemon::tls::ClientAuth::Required, [b"h2", b"http/1.1"]);
         let tls = daemon::tls::server_config(identity, identity, Some(front_proxy_ca), required, &protocols)?;
-        let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
         let (port, state, mut task) = (listener.local_addr()?.port(), State::default(), JoinSet::new());
         task.spawn(serve(listener, tls.into(), state.clone()));
         Ok(Self { port, state, _task: task })

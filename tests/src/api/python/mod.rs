@@ -1,15 +1,33 @@
 //! The official Python client: `clients.py` drives it over the golden corpus, and `widgets.py` is an operator.
+//! `kopf_operator.py` is another, on the framework Kopf.
 
+use std::fs::File;
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 
+use super::shell;
 use crate::bench::stack::Stack;
 use crate::packages;
 
 /// The client's release for Kubernetes 1.35.
 const CLIENT: &str = "kubernetes==35.0.0";
+const KOPF: &str = "kopf==1.45.2";
+
+/// Runs Kopf's operator through `kopf.txt`.
+pub async fn with_kopf(stack: Stack) -> Result<()> {
+    let Some(modules) = packages::python(KOPF)? else { return Ok(()) };
+    let mut kopf = Command::new("python3");
+    kopf.env("PYTHONPATH", modules).env("KUBECONFIG", stack.path("admin.conf")).current_dir(stack.path(""));
+    kopf.args(["-B", "-m", "kopf", "run", "--all-namespaces", "--peering=default", "--verbose"]);
+    kopf.arg(qemu::cluster::workspace().join("tests/src/api/python/kopf_operator.py"));
+    kopf.env("WEBHOOK_PORT", qemu::ports::free()?.to_string()).stderr(File::create(stack.path("kopf.log"))?);
+    let mut operator = kopf.spawn().context("python3")?;
+    let outcome = shell::run(&stack, include_str!("kopf.txt"), None);
+    operator.kill().and_then(|()| operator.wait())?;
+    outcome.with_context(|| std::fs::read_to_string(stack.path("kopf.log")).unwrap_or_default())
+}
 
 pub async fn run(stack: Stack) -> Result<()> {
     let Some(modules) = packages::python(CLIENT)? else { return Ok(()) };
