@@ -21,8 +21,8 @@ use tokio::time::Instant;
 /// Limit for the response to a [`Client::post`]. It leaves room for the largest object in a patch, in Base64.
 const MAX_RESPONSE: usize = 4 * body::LIMIT;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
-/// Time after which new requests get new connections, and so a renewed client certificate. Go servers verify it in every
-/// request, and would refuse a connection that is never idle once its certificate has expired.
+/// Time after which new requests get new connections, and so a renewed client certificate. Go servers verify it in
+/// every request, and would refuse a connection that is never idle once its certificate has expired.
 const POOL_LIFETIME: Duration = Duration::from_secs(3600);
 const MAX_IDLE_CONNECTIONS: usize = 25;
 /// Silence on an HTTP/2 connection after which it is probed, and time for the answer.

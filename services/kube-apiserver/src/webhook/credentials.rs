@@ -1,4 +1,4 @@
-//! The credentials with which the API server identifies itself, and their choice from a kubeconfig by the server's name.
+//! The credentials with which the API server identifies itself, chosen from a kubeconfig by the server's name.
 
 use super::{Error, Server};
 use base64::Engine;
@@ -119,8 +119,8 @@ impl Users {
         Ok(users)
     }
 
-    /// Chooses in upstream's order: by host and port, for port 443 also by the host alone, then the user `*`, and at last
-    /// that of the current context. A `*` may stand for the first labels of the host.
+    /// Chooses in upstream's order: by host and port, for port 443 also by the host alone, then the user `*`, and at
+    /// last that of the current context. A `*` may stand for the first labels of the host.
     pub fn find(&self, server: &Server) -> Credentials {
         let url = server.url().parse::<http::Uri>().unwrap_or_default();
         let (host, port) = (url.host().unwrap_or_default(), url.port_u16().unwrap_or(443));
