@@ -5,7 +5,6 @@ use qemu::DriverName;
 use crate::context::Run;
 
 mod access;
-mod admission;
 mod apply;
 mod arm64;
 mod commands;
@@ -18,6 +17,7 @@ mod devices;
 mod dns;
 mod documents;
 mod encryption;
+mod extension;
 mod families;
 mod five_members;
 mod flash;
@@ -50,6 +50,7 @@ mod pod_failures;
 mod power;
 mod pressure;
 mod refusals;
+mod replacing;
 mod reset;
 mod resize;
 mod restarts;
@@ -118,7 +119,8 @@ pub const SCENARIOS: &[Scenario] = &[
     everywhere("pod_failures", pod_failures::run),
     everywhere("controllers", controllers::run),
     everywhere("streams", streams::run),
-    namespace_only("admission", "its webhook listens on the bridge of the namespaces", admission::run),
+    everywhere("extension", extension::run),
+    own_machine("extension_pair", "scenario pair does the same there", extension::on_two_machines),
     everywhere("refusals", refusals::run),
     everywhere("configuration", configuration::run),
     namespace_only("apply", "it serves a file on the node's network", apply::run),
@@ -147,6 +149,7 @@ pub const SCENARIOS: &[Scenario] = &[
         needs_cluster: false,
         ..namespace_only("five_members", "five emulated machines are too slow", five_members::run)
     },
+    Scenario { needs_cluster: false, ..everywhere("replacing", replacing::run) },
     namespace_only("rotation", "on emulated machines its restarts take minutes", rotation::run),
     own_machine("switch", "nodes in namespaces share a bridge of the kernel", switch::run),
     namespace_only("storage", "its storage driver is a process of this host", storage::run),
