@@ -7,6 +7,8 @@ use std::fmt::Write;
 
 /// The size limit of a compiled pattern in bytes.
 const COMPILED_MAX: usize = 10 << 20;
+/// The limit in schemas, which repeat classes such as `\p{L}` hundreds of times. Each takes tens of kilobytes.
+const COMPILED_IN_SCHEMA_MAX: usize = 64 << 20;
 /// The length limit of a translated pattern in bytes.
 const TRANSLATED_MAX: usize = 1 << 20;
 /// The most Unicode classes in a pattern. Each takes kilobytes before the size limit applies.
@@ -50,9 +52,21 @@ impl Regex {
     /// # Errors
     /// The pattern is invalid or too large.
     pub fn new(pattern: &str) -> Result<Regex, RegexError> {
+        Self::within(pattern, COMPILED_MAX)
+    }
+
+    /// Compiles the `pattern` of a schema. Its author is trusted with more memory than that of an expression.
+    ///
+    /// # Errors
+    /// The pattern is invalid or too large.
+    pub fn of_schema(pattern: &str) -> Result<Regex, RegexError> {
+        Self::within(pattern, COMPILED_IN_SCHEMA_MAX)
+    }
+
+    fn within(pattern: &str, size_limit: usize) -> Result<Regex, RegexError> {
         let Translator { out, classes, repeats, .. } = translate(pattern)?;
         let weight = ((out.len() + 1000 * classes) as u64 * u64::from(repeats)).min(COMPILED_MAX as u64 / 16);
-        match regex::RegexBuilder::new(&out).size_limit(COMPILED_MAX).build() {
+        match regex::RegexBuilder::new(&out).size_limit(size_limit).build() {
             Ok(compiled) => Ok(Regex { compiled, weight, repeats }),
             Err(regex::Error::CompiledTooBig(_)) => wrong("expression too large", pattern),
             Err(_) => wrong("expression nests too deeply", pattern),

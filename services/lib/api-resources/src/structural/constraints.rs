@@ -88,6 +88,6 @@ impl Pattern {
     }
 
     pub fn is_match(&self, value: &str) -> Result<bool, &RegexError> {
-        self.compiled.get_or_init(|| Regex::new(&self.text)).as_ref().map(|regex| regex.is_match(value))
+        self.compiled.get_or_init(|| Regex::of_schema(&self.text)).as_ref().map(|regex| regex.is_match(value))
     }
 }

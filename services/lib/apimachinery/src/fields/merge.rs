@@ -69,8 +69,11 @@ fn lists(list: List<'_>, live: &[Value], config: &[Value]) -> Value {
     let named: HashSet<&str> = config.iter().map(|(step, _)| step.as_str()).collect();
     let mut out = Vec::with_capacity(live.len() + config.len());
     let mut rest = live.iter().peekable();
-    for (index, (step, item)) in config.iter().enumerate() {
-        let next = config[index..].iter().map(|(step, _)| step).find(|step| found.contains_key(step.as_str()));
+    // The configured elements that are live too, from the current one on.
+    let mut shared = config.iter().map(|(step, _)| step).filter(|step| found.contains_key(step.as_str())).peekable();
+    for (step, item) in &config {
+        let next = shared.peek().copied();
+        shared.next_if_eq(&step);
         while let Some((own, value)) = rest.next_if(|(own, _)| Some(own) != next) {
             if !named.contains(own.as_str()) {
                 out.push((*value).clone());

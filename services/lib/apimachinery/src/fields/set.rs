@@ -4,6 +4,9 @@ use crate::Map;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
+/// Bytes of a step that are shown in a path. The client chooses keys, and every path below one repeats it.
+const STEP_MAX: usize = 1024;
+
 /// A set of field paths. Steps are in the FieldsV1 format: `f:NAME` is a field or map key, `k:{...}` the list element
 /// with these keys, `v:VALUE` the list element with this value, and `i:N` the list element at this index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -132,7 +135,8 @@ impl FieldSet {
         }
         for (step, child) in &self.children {
             let before = at.len();
-            at.push_str(&path_text(step));
+            let text = path_text(step);
+            at.push_str(&text[..text.floor_char_boundary(STEP_MAX)]);
             child.collect(at, found);
             at.truncate(before);
         }

@@ -6,6 +6,7 @@ use crate::Map;
 use crate::defaults;
 use crate::schema::{Element, Field, ListType, Shape, TypeRef};
 use serde_json::Value;
+use std::collections::HashSet;
 
 /// A location in an object: the shape of its value, and the field that it belongs to, if any.
 #[derive(Clone, Copy)]
@@ -133,9 +134,10 @@ impl List<'_> {
         }
         let refuse = |reason: String| ListError { path: path.to_string(), reason };
         let mut out: Vec<(String, &'v Value)> = Vec::with_capacity(items.len());
+        let mut known = HashSet::with_capacity(items.len());
         for (index, item) in items.iter().enumerate() {
             let step = self.step(item).map_err(|reason| refuse(format!("element {index}: {reason}")))?;
-            if out.iter().any(|(known, _)| *known == step) {
+            if !known.insert(step.clone()) {
                 return Err(refuse(format!("duplicate entries for key {}", path_text(&step))));
             }
             out.push((step, item));

@@ -138,3 +138,18 @@ fn removing() {
         json!({"f:spec": {".": {}, "f:containers": {".": {}, "k:{\"name\":\"c\"}": {"f:image": {}}}}})
     );
 }
+
+#[test]
+fn the_fields_of_a_map_go_with_it() {
+    let (revision, data) = (ty("apps/v1", "ControllerRevision"), |free: Value| json!({"data": {"free": free}}));
+    let (map, list) = (data(json!({"a": 1})), data(json!([1])));
+    let (there, back) = (compare(revision, &map, &list), compare(revision, &list, &map));
+    assert_eq!([there.modified.paths(), back.modified.paths()], [[".data.free"]; 2]);
+    assert_eq!([there.removed.paths(), back.added.paths()], [[".data.free.a"]; 2]);
+}
+
+#[test]
+fn paths_do_not_repeat_a_long_key() {
+    let paths = set(json!({format!("f:{}", "k".repeat(5000)): {"f:a": {}}})).paths();
+    assert_eq!(paths, [format!(".{}.a", "k".repeat(1023))]);
+}

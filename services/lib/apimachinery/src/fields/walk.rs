@@ -100,8 +100,13 @@ fn walk(slot: Slot<'_>, old: Option<&Value>, new: Option<&Value>) -> Comparison 
     }
     let (Some(either), hollow) = (new.or(old), |v: Option<&Value>| v.is_none_or(is_hollow)) else { return out };
     let structure = match (slot.structure(either), old.filter(|old| new.is_some() && !old.is_null())) {
-        // If the kind of JSON changes, for example from a string to a map, the value changes as a whole.
-        (_, Some(old)) if std::mem::discriminant(old) != std::mem::discriminant(either) => Structure::Leaf,
+        // If the kind of JSON changes, for example from a string to a map, the value changes as a whole, and
+        // the fields of a map come or go with it.
+        (_, Some(old)) if std::mem::discriminant(old) != std::mem::discriminant(either) => {
+            out.removed.children = walk(slot, Some(old), None).removed.children;
+            out.added.children = walk(slot, None, new).added.children;
+            Structure::Leaf
+        }
         (Structure::Struct(_) | Structure::Map(_), _) if hollow(old) && hollow(new) => Structure::Leaf,
         (structure, _) => structure,
     };

@@ -1,7 +1,7 @@
 //! Expressions that would take too much stack, time or memory.
 
 use super::run;
-use crate::{Activation, Env, Program, RunError, Type};
+use crate::{Activation, Env, Program, Regex, RunError, Type};
 
 #[test]
 fn nesting_is_bounded() {
@@ -49,4 +49,9 @@ fn chains_of_variables_are_bounded() {
     let programs: Vec<Program> = (1..=1000).map(|i| env.compile(&format!("variables.v{i}")).unwrap()).collect();
     let mut activation = Activation::new(&[], u64::MAX).with_variables(names.iter().map(String::as_str).zip(&programs));
     assert_eq!(activation.run(&programs[0]), Err(RunError::Interrupted));
+}
+
+#[test]
+fn a_schema_may_repeat_a_unicode_class() {
+    assert!(Regex::of_schema(r"^[\p{L}\p{Z}\p{N}_.:/=+\-@]{1,256}$").unwrap().is_match("Größe 1"));
 }

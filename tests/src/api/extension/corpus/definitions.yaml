@@ -105,5 +105,6 @@ spec:
                     name: {type: string, minLength: 1, maxLength: 63}
                     weight: {type: number, minimum: 0, default: 1}
                     secure: {type: boolean, nullable: true}
+              options: {type: object, x-kubernetes-preserve-unknown-fields: true}
               template: {type: object, x-kubernetes-embedded-resource: true, x-kubernetes-preserve-unknown-fields: true}
   - {name: v1, served: true, storage: true, schema: {openAPIV3Schema: *route}}
