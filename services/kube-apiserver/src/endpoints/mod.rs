@@ -15,6 +15,7 @@ pub mod field_manager;
 mod fuzz;
 pub mod list;
 pub mod list_stream;
+mod network_view;
 pub mod pagination;
 pub mod read;
 pub mod sub;
@@ -42,6 +43,9 @@ pub struct Target {
 /// Routes a resource request to its handler. Large futures are boxed to keep this one small: it is moved on every
 /// request, which matters most for single-object reads.
 pub async fn dispatch(call: Call, request: Request) -> Result<Response, ApiError> {
+    if network_view::is_requested(call.attributes()) {
+        return Box::pin(network_view::serve(call, request)).await;
+    }
     let target = resolve(&call)?;
     // Every HTTP method is proxied, including those that map to no verb.
     if target.sub.is_some_and(|s| s.name == "proxy") {

@@ -3,7 +3,7 @@
 
 use super::encode::{self, ListMeta};
 use super::list::ListOptions;
-use super::{Target, read, watch_socket};
+use super::{Target, network_view, read, watch_socket};
 use crate::context::Call;
 use crate::flowcontrol::watchers::WatchGuard;
 use crate::metrics;
@@ -12,7 +12,7 @@ use crate::storage::cache::{Event, EventKind, Frame, TooOld, frame};
 use crate::storage::selection::Selection;
 use crate::storage::{Cacher, Stored};
 use crate::transport::body::{Request, Response, StreamError};
-use crate::transport::negotiate::{Encoding, Form, RESPONSE_MEDIA_TYPES};
+use crate::transport::negotiate::{self, Encoding, Form, RESPONSE_MEDIA_TYPES};
 use crate::transport::{body, respond};
 use api_resources::errors::{ApiError, FieldError};
 use api_resources::{ordered, protobuf};
@@ -109,7 +109,8 @@ impl Options {
 }
 
 pub async fn watch(call: Call, target: Target, request: Request) -> Result<Response, ApiError> {
-    let accepted = call.accepted()?;
+    let is_view = network_view::is_requested(call.attributes());
+    let accepted = if is_view { negotiate::accept(None)? } else { call.accepted()? };
     let protobuf = (Encoding::Protobuf, "application/vnd.kubernetes.protobuf;stream=watch");
     let (encoding, media_type) = match accepted.encoding {
         Encoding::Protobuf if accepted.form == Form::Object && supports_protobuf(&target) => protobuf,
@@ -147,6 +148,7 @@ pub async fn watch(call: Call, target: Target, request: Request) -> Result<Respo
         ),
         sizes: call.state.metrics.events(&target.res),
         form: accepted.form,
+        is_view,
         columns_sent: AtomicBool::default(),
         encoding,
         bookmark_at: options.bookmarks.then(|| next_bookmark(now, now + options.limit)),
@@ -220,6 +222,8 @@ struct Watcher {
     changed: tokio::sync::watch::Receiver<i64>,
     selection: Selection,
     form: Form,
+    /// Pods are sent as [`network_view`] shows them.
+    is_view: bool,
     /// Set after the first Table event; later ones omit the column definitions.
     columns_sent: AtomicBool,
     encoding: Encoding,
@@ -324,7 +328,11 @@ impl Watcher {
             && let Some(object) = self.initial.next()
         {
             if self.matches(&object) {
-                let frame = self.frame(EventKind::Added, object.json.clone());
+                let frame = if self.is_view {
+                    network_view::initial_frame(&object)
+                } else {
+                    self.frame(EventKind::Added, object.json.clone())
+                };
                 size += metrics::record_events(&self.sizes, [&frame]);
                 parts.extend(frame);
             }
@@ -345,6 +353,9 @@ impl Watcher {
             .filter(|event| event.revision > self.after)
             .filter_map(|event| {
                 let kind = event.kind_for(|object| self.matches(object))?;
+                if self.is_view {
+                    return network_view::event_frame(event, kind);
+                }
                 Some(self.shared(event, kind).unwrap_or_else(|| self.frame(kind, event.json(kind))))
             })
             .collect();

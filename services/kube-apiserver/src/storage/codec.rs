@@ -36,6 +36,8 @@ pub struct Stored {
     pub stale: bool,
     /// Lazily encoded protobuf message; holds `None` if the kind has no protobuf encoding.
     pub message: OnceLock<Option<Bytes>>,
+    /// Lazily encoded fields of a pod that nodes read for NetworkPolicies.
+    pub network_view: OnceLock<Box<str>>,
 }
 
 impl Stored {
@@ -212,6 +214,7 @@ pub fn draft(res: &Resource, object: &mut Value) -> Stored {
         metadata_offset,
         stale: false,
         message: OnceLock::new(),
+        network_view: OnceLock::new(),
     }
 }
 
