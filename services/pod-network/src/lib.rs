@@ -3,7 +3,7 @@
 //! Owns pod interfaces, pod addresses and pods' ports on this node, routes and tunnels to other nodes' pods and the
 //! masquerading of pod traffic that leaves the cluster. It must never touch Services (that is kube-proxy) or the node's
 //! own addresses (that is machined).
-//! Start reading at [`node`] (the process) and [`cni`] (the plugin).
+//! Start reading at [`node`] (the process) and [`cni`] (the plugin); `policy` enforces NetworkPolicies.
 //!
 //! Pods are attached by routed veth pairs, without a bridge. The pod side has a single address of each family and a
 //! default route through 169.254.1.1 or fe80::1, with a permanent neighbour entry. The host side has no address, only
@@ -17,6 +17,7 @@
 pub mod cni;
 mod family;
 pub mod node;
+mod policy;
 
 /// Name prefix of the node's end of a pod's veth pair.
 const INTERFACE_PREFIX: &str = "veth";

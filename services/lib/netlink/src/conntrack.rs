@@ -52,6 +52,13 @@ pub struct Flow {
     pub key: Vec<u8>,
 }
 
+impl Flow {
+    /// Reads the source of the client's packets from the key.
+    pub fn source(&self) -> Option<SocketAddr> {
+        Some(Direction::read(value(&self.key, attribute::ORIGINAL)?)?.source)
+    }
+}
+
 /// Deletes the flows that are `stale` and returns their number, on a socket of its own.
 ///
 /// # Errors

@@ -153,7 +153,13 @@ pub const SERVICES: &[Spec] = &[
         node_client: Some(NodeClient {
             group: "system:pod-network",
             // Routes to other nodes' pods are derived from the Node objects.
-            rules: &[watch(CORE, &["nodes"]), WRITE_EVENTS],
+            rules: &[
+                watch(CORE, &["namespaces", "nodes"]),
+                watch(&["networking.k8s.io"], &["networkpolicies"]),
+                // Not the pods themselves, but a view with only the fields that policies refer to.
+                watch(&["network.corten.dev"], &["pods"]),
+                WRITE_EVENTS,
+            ],
             reads_node: false,
         }),
         args: Args::List(&[

@@ -16,8 +16,8 @@ use serde_json::Value;
 use super::config::{NETWORK_NAME, Network, Request};
 use super::ipam::Allocator;
 use super::{Error, bandwidth, code, host_ports, result};
-use crate::INTERFACE_PREFIX;
 use crate::family::Family;
+use crate::{INTERFACE_PREFIX, policy};
 
 /// State directory of the IP allocator.
 const ADDRESSES: &str = "/run/cni/corten";
@@ -80,6 +80,7 @@ async fn attach(request: &Request, owner: &str) -> Result<Value, Error> {
     for subnet in &request.network.subnets {
         addresses.push(allocate(*subnet, owner, &request.network).await?);
     }
+    policy::admit(&host_interface(owner), &addresses).await.map_err(|e| Error::new(code::TRY_AGAIN, e))?;
     let node = Handle::new()?;
     let (host, pod) = connect(&node, request, &host_interface(owner), &addresses).await?;
     bandwidth::limit(&node, &host, request.network.runtime_config.bandwidth).await?;
@@ -228,6 +229,7 @@ pub(super) async fn detach(owner: &str, config: &Network) -> Result<(), Error> {
     }
     for address in addresses.of(owner)? {
         host_ports::unset(address, config).await.map_err(network)?;
+        policy::dismiss(address).await?;
     }
     Ok(addresses.release(owner)?)
 }

@@ -32,4 +32,7 @@ pub struct Config {
     /// CIDR ranges outside the cluster that see the addresses of pods instead of their nodes'.
     #[arg(long, value_delimiter = ',')]
     pub non_masquerade_cidrs: Vec<IpNet>,
+    /// Enforce NetworkPolicies. If false, their rules are removed.
+    #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
+    pub network_policy: bool,
 }

@@ -33,7 +33,7 @@ use tokio::sync::{mpsc, watch};
 use tracing::warn;
 use underlay::Underlay;
 
-use crate::cni;
+use crate::{cni, policy};
 
 const KEY_FILE: &str = "/run/corten/pod-network.key";
 /// Back-off after a failed round, since no further event may arrive.
@@ -52,6 +52,11 @@ pub fn run(args: Vec<String>, shutdown: Shutdown) -> daemon::Running {
 async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let config = Config::try_parse_from(args)?;
     let client = Client::from_kubeconfig(&config.kubeconfig)?;
+    if config.network_policy {
+        policy::start(&client, &config.node_name, &config.service_cluster_ip_range)?;
+    } else {
+        policy::switch_off().await?;
+    }
     let (sender, deltas) = mpsc::channel(64);
     let (unpublished, missing) = watch::channel(None);
     let nodes = follow(client.clone(), resource::NODES, "", sender, std::convert::identity::<Delta<Node>>);

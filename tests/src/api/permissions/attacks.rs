@@ -97,6 +97,8 @@ fn service_attempts() -> Vec<Attempt> {
         ("system:pod-network", Method::PATCH, OWN_NODE, announcement(), ""),
         ("system:pod-network", Method::PATCH, OTHER_NODE, announcement(), refused),
         ("system:pod-network", Method::PATCH, OWN_NODE, label(), "only modify the annotation corten.dev/pod-network"),
+        ("system:pod-network", get.clone(), "/apis/network.corten.dev/v1/pods", none(), ""),
+        ("system:cluster-dns", get.clone(), "/apis/network.corten.dev/v1/pods", none(), refused),
         ("system:pod-network", Method::PATCH, OTHER_NODE, label(), refused),
         ("system:pod-network", Method::PATCH, "/api/v1/nodes/other/status", label(), refused),
         ("system:cluster-dns", get.clone(), "/api/v1/services", none(), ""),

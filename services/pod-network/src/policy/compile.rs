@@ -1,0 +1,254 @@
+//! Compiles the policies that select this node's pods into chains and sets. Pure.
+//!
+//! An isolated pod's interface leads to a chain that jumps to one chain per policy, in order, and then drops. The first
+//! verdict wins, so a tier above NetworkPolicy is more jumps at the front, and one below goes before the drop.
+//!
+//! Chains and sets are named after a hash of their definition. Equal ones are therefore shared, and a chain never
+//! changes: a new one takes its place. Pods' addresses appear in sets only.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use netlink::Protocol;
+
+use super::attachments::PodName;
+use super::cluster::Cluster;
+use super::objects::{Direction, Peers, Pod, Pods, Port, Rule, Scope};
+use super::ruleset::{FAMILIES, Member, Ruleset, SetName};
+use super::selector::{Labels, Selector};
+use crate::family::Family;
+
+/// Cluster DNS has no pods. Policies see it as upstream's: this namespace, label, port and port names.
+const DNS_NAMESPACE: &str = "kube-system";
+const DNS_LABEL: (&str, &str) = ("k8s-app", "kube-dns");
+const DNS_PORT: u16 = 53;
+const DNS_PORT_NAMES: [(Protocol, &str); 2] = [(Protocol::Udp, "dns"), (Protocol::Tcp, "dns-tcp")];
+
+/// The longest comment that nftables takes.
+const COMMENT_LENGTH: usize = 128;
+
+/// Rules read the connection instead of the packet, so that one rule serves requests and replies. The source of the
+/// replies is the server after any translation of a Service.
+const CLIENT: &str = "ct original";
+const SERVER: &str = "ct reply";
+const SERVER_PORT: &str = "ct reply proto-src";
+
+/// Compiles the cluster's state. Sets that `cluster.changes` cannot have affected are taken from `previous`. The key
+/// `names` is secret, so that nobody can write a policy whose hash is that of another.
+pub fn compile(cluster: &Cluster, previous: &Ruleset, names: &RandomState) -> Ruleset {
+    let mut compiler = Compiler { cluster, previous, names, policies: BTreeMap::new(), ruleset: Ruleset::default() };
+    let interfaces: BTreeMap<_, _> = cluster.attachments.values().map(|one| (&one.interface, &one.pod)).collect();
+    for (interface, pod) in interfaces {
+        for direction in [Direction::Ingress, Direction::Egress] {
+            if let Some(chain) = compiler.pod_chain(pod, direction) {
+                compiler.ruleset.isolated.insert((direction, interface.clone()), chain);
+            }
+        }
+    }
+    compiler.ruleset
+}
+
+struct Compiler<'a> {
+    cluster: &'a Cluster,
+    previous: &'a Ruleset,
+    names: &'a RandomState,
+    /// The rule that jumps to each policy compiled so far, by namespace and name. `None` if it allows nothing.
+    policies: BTreeMap<(&'a str, &'a str, Direction), Option<String>>,
+    ruleset: Ruleset,
+}
+
+/// The definition of a set: the addresses of some pods, or with `port`, their addresses and ports of that name.
+#[derive(Hash)]
+struct Group<'a> {
+    pods: &'a [Pods],
+    port: Option<(Protocol, &'a str)>,
+}
+
+impl<'a> Compiler<'a> {
+    /// Returns `None` if the pod is not isolated. One that the API does not show (any more) could have any labels, so
+    /// every policy of its namespace isolates it and none allows it anything.
+    fn pod_chain(&mut self, name: &'a PodName, direction: Direction) -> Option<String> {
+        let pod = self.cluster.pod(name);
+        let (mut is_isolated, mut jumps) = (false, Vec::new());
+        for (policy_name, policy) in self.cluster.policies_in(&name.namespace) {
+            let Some(rules) = policy.rules(direction) else { continue };
+            is_isolated |= pod.is_none();
+            if pod.is_some_and(|pod| policy.pods.matches(&pod.labels)) {
+                is_isolated = true;
+                jumps.extend(self.jump((&name.namespace, policy_name, direction), rules));
+            }
+        }
+        jumps.push("counter drop".to_owned());
+        is_isolated.then(|| self.chain("pod", jumps))
+    }
+
+    fn jump(&mut self, key: (&'a str, &'a str, Direction), rules: &[Rule]) -> Option<String> {
+        if let Some(jump) = self.policies.get(&key) {
+            return jump.clone();
+        }
+        let (namespace, name, direction) = key;
+        let matches = rules.iter().flat_map(|rule| self.matches(rule, namespace, direction));
+        let rules: Vec<String> = matches.map(|conditions| format!("{conditions}accept")).collect();
+        let comment: String = format!("{namespace}/{name}").chars().take(COMMENT_LENGTH).collect();
+        let jump = (!rules.is_empty()).then(|| format!("jump {} comment \"{comment}\"", self.chain("policy", rules)));
+        self.policies.insert(key, jump.clone());
+        jump
+    }
+
+    fn chain(&mut self, kind: &str, rules: Vec<String>) -> String {
+        let name = format!("{kind}-{:016x}", self.names.hash_one(&rules));
+        self.ruleset.chains.insert(name.clone(), rules);
+        name
+    }
+
+    /// Lists the alternatives of a rule. Each is a row of conditions, and every condition ends with a space.
+    fn matches(&mut self, rule: &Rule, namespace: &str, direction: Direction) -> Vec<String> {
+        let side = if direction == Direction::Ingress { CLIENT } else { SERVER };
+        let peers = rule.peers.as_ref().map_or_else(Condition::always, |peers| self.peers(peers, side));
+        let ports = rule.ports.as_ref().map_or_else(Condition::always, |ports| self.ports(ports, namespace, direction));
+        let pairs = peers.iter().flat_map(|peer| ports.iter().filter_map(move |port| peer.and(port)));
+        let dns = (direction == Direction::Egress).then(|| self.dns(rule));
+        pairs.chain(dns.into_iter().flatten()).collect()
+    }
+
+    fn peers(&mut self, peers: &Peers, side: &str) -> Vec<Condition> {
+        let set = (!peers.pods.is_empty()).then(|| self.set(&Group { pods: &peers.pods, port: None }));
+        let mut conditions = Vec::new();
+        for family in FAMILIES {
+            let ranges = peers.ranges.iter().filter(|(first, _)| Family::of(*first) == family);
+            let ranges: Vec<String> = ranges.map(|(first, last)| format!("{first}-{last}")).collect();
+            let blocks = (!ranges.is_empty()).then(|| format!("{{ {} }}", ranges.join(", ")));
+            for value in set.map(|set| format!("@{}", set.name(family))).into_iter().chain(blocks) {
+                conditions.push(Condition(Some(family), format!("{side} {} saddr {value} ", family.keyword())));
+            }
+        }
+        conditions
+    }
+
+    fn ports(&mut self, ports: &[(Protocol, Port)], namespace: &str, direction: Direction) -> Vec<Condition> {
+        let scope = match direction {
+            Direction::Ingress => Scope::Named(namespace.into()),
+            Direction::Egress => Scope::Selected(Selector::default()),
+        };
+        let servers = [Pods { scope, selector: Selector::default() }];
+        let mut conditions = Vec::new();
+        for (protocol, port) in ports {
+            match port {
+                // A rule for each, since nft prints a set of ports with this key as "invalid type".
+                Port::Numbers(numbers) => conditions.push(Condition(None, port_is(*protocol, numbers))),
+                Port::Named(name) => {
+                    let set = self.set(&Group { pods: &servers, port: Some((*protocol, name)) });
+                    conditions.extend(FAMILIES.map(|family| {
+                        let (protocol, ip, set) = (protocol.name(), family.keyword(), set.name(family));
+                        let text = format!("meta l4proto {protocol} {SERVER} {ip} saddr . {SERVER_PORT} @{set} ");
+                        Condition(Some(family), text)
+                    }));
+                }
+            }
+        }
+        conditions
+    }
+
+    /// Lists the alternatives for cluster DNS, if an egress rule would allow upstream's. Its address is in no set of
+    /// pods, because on other ports it leads to the node's own services.
+    fn dns(&self, rule: &Rule) -> Vec<String> {
+        let (labels, namespace) = (Labels::one(DNS_LABEL.0, DNS_LABEL.1), self.cluster.namespaces.get(DNS_NAMESPACE));
+        let selects = |pods: &Pods| pods.scope.contains(DNS_NAMESPACE, namespace) && pods.selector.matches(&labels);
+        let is_selected = rule.peers.as_ref().is_none_or(|peers| peers.pods.iter().any(selects));
+        let mut alternatives = Vec::new();
+        for (protocol, name) in DNS_PORT_NAMES {
+            let covers = |(listed, port): &(Protocol, Port)| match port {
+                Port::Numbers(numbers) => *listed == protocol && numbers.contains(&DNS_PORT),
+                Port::Named(listed_name) => *listed == protocol && **listed_name == *name,
+            };
+            if rule.ports.as_ref().is_some_and(|ports| !ports.iter().any(covers)) {
+                continue;
+            }
+            for address in &self.cluster.dns {
+                let has = |peers: &Peers| peers.ranges.iter().any(|(first, last)| (first..=last).contains(&address));
+                if is_selected || rule.peers.as_ref().is_some_and(has) {
+                    let (ip, port) = (Family::of(*address).keyword(), port_is(protocol, &(DNS_PORT..=DNS_PORT)));
+                    alternatives.push(format!("{SERVER} {ip} saddr {address} {port}"));
+                }
+            }
+        }
+        alternatives
+    }
+
+    fn set(&mut self, group: &Group<'_>) -> SetName {
+        let name = SetName { hash: self.names.hash_one(group), has_ports: group.port.is_some() };
+        let Compiler { cluster, previous, ruleset, .. } = self;
+        ruleset.sets.entry(name).or_insert_with(|| {
+            let kept = previous.sets.get(&name).filter(|_| !group.is_affected(cluster));
+            kept.map_or_else(|| group.members(cluster), Arc::clone)
+        });
+        name
+    }
+}
+
+impl Group<'_> {
+    /// Lists the selectors that apply to the pods of a namespace.
+    fn selectors(&self, cluster: &Cluster, namespace: &str) -> Vec<&Selector> {
+        let labels = cluster.namespaces.get(namespace);
+        self.pods.iter().filter(|pods| pods.scope.contains(namespace, labels)).map(|pods| &pods.selector).collect()
+    }
+
+    fn is_affected(&self, cluster: &Cluster) -> bool {
+        let changes = &cluster.changes;
+        changes.namespaces || changes.pods.iter().any(|namespace| !self.selectors(cluster, namespace).is_empty())
+    }
+
+    fn members(&self, cluster: &Cluster) -> Arc<[Member]> {
+        let mut members = Vec::new();
+        let mut offer = |selectors: &[&Selector], pod: &Pod, addresses: &[IpAddr]| {
+            if !selectors.iter().any(|selector| selector.matches(&pod.labels)) {
+                return;
+            }
+            for &address in addresses {
+                match self.port {
+                    None => members.push(Member { address, port: None }),
+                    Some((protocol, name)) => {
+                        members.extend(pod.ports_named(protocol, name).map(|n| Member { address, port: Some(n) }));
+                    }
+                }
+            }
+        };
+        for (namespace, pods) in &cluster.pods {
+            let selectors = self.selectors(cluster, namespace);
+            if !selectors.is_empty() {
+                pods.values().for_each(|pod| offer(&selectors, pod, &pod.addresses));
+            }
+        }
+        for (address, attachment) in &cluster.attachments {
+            if let Some(pod) = cluster.pod(&attachment.pod) {
+                offer(&self.selectors(cluster, &attachment.pod.namespace), pod, &[*address]);
+            }
+        }
+        members.sort_unstable();
+        members.dedup();
+        members.into()
+    }
+}
+
+/// The text of a match, with the family to which it is limited.
+struct Condition(Option<Family>, String);
+
+impl Condition {
+    fn always() -> Vec<Condition> {
+        vec![Condition(None, String::new())]
+    }
+
+    /// Returns `None` if no connection can meet both.
+    fn and(&self, other: &Condition) -> Option<String> {
+        self.0.zip(other.0).is_none_or(|(one, other)| one == other).then(|| format!("{}{}", self.1, other.1))
+    }
+}
+
+fn port_is(protocol: Protocol, numbers: &RangeInclusive<u16>) -> String {
+    let (first, last) = (numbers.start(), numbers.end());
+    let numbers = if first == last { first.to_string() } else { format!("{first}-{last}") };
+    format!("meta l4proto {} {SERVER_PORT} {numbers} ", protocol.name())
+}

@@ -1,0 +1,179 @@
+//! The loop that keeps the table equal to the compiled policies, and lets pods start once theirs are in it.
+
+use std::hash::RandomState;
+use std::path::Path;
+use std::time::Duration;
+
+use client::Client;
+use client::follow::{Delta, follow};
+use daemon::Outcome;
+use daemon::backoff::Backoff;
+use netlink::nftables::{Connection, Contents, Family};
+use tokio::sync::mpsc;
+use tracing::warn;
+
+use super::attachments;
+use super::cluster::{Changes, Cluster};
+use super::compile::compile;
+use super::gate::{ATTACHMENTS, Obstacle, Waiter};
+use super::objects::PolicyObject;
+use super::ruleset::{Ruleset, TABLE, Update};
+use super::sources::{POLICIES, PeerDelta, PeerWatches, QUEUE};
+
+const RETRY: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(10));
+
+pub struct Enforcer {
+    client: Client,
+    kernel: Connection,
+    cluster: Cluster,
+    names: RandomState,
+    has_policy_list: bool,
+    peers: Option<PeerWatches>,
+    /// False if a plugin may have changed the records since they were read.
+    has_attachments: bool,
+    /// The table's content; `None` if it is unknown, as after a restart or a failure.
+    installed: Option<Ruleset>,
+    waiters: Vec<Waiter>,
+}
+
+impl Enforcer {
+    pub fn new(client: Client, kernel: Connection, cluster: Cluster) -> Enforcer {
+        Enforcer {
+            client,
+            kernel,
+            cluster,
+            names: RandomState::new(),
+            has_policy_list: false,
+            peers: None,
+            has_attachments: false,
+            installed: None,
+            waiters: Vec::new(),
+        }
+    }
+
+    /// Runs until the process ends. The table stays as it is then, and also until all lists have arrived.
+    pub async fn run(mut self, mut plugins: mpsc::Receiver<Option<Waiter>>) {
+        let (sender, mut policies) = mpsc::channel(QUEUE);
+        tokio::spawn(follow::<PolicyObject, _>(self.client.clone(), POLICIES, "", sender, |delta| delta));
+        // A node that never sees a policy never runs nft for it.
+        if self.kernel.contents(Family::Inet, TABLE).await.is_ok_and(|contents| contents == Contents::default()) {
+            self.installed = Some(Ruleset::default());
+        }
+        let (mut retry, mut has_succeeded) = (RETRY, true);
+        loop {
+            tokio::select! {
+                Some(first) = policies.recv() => {
+                    for delta in std::iter::once(first).chain(std::iter::from_fn(|| policies.try_recv().ok())) {
+                        self.has_policy_list |= matches!(delta, Delta::Synced);
+                        self.cluster.update_policy(delta);
+                    }
+                    self.watch_peers_if_needed();
+                }
+                Some(first) = next_peer(self.peers.as_mut()) => if let Some(peers) = &mut self.peers {
+                    peers.apply(first, &mut self.cluster);
+                },
+                Some(first) = plugins.recv() => {
+                    self.waiters.extend(first);
+                    self.waiters.extend(std::iter::from_fn(|| plugins.try_recv().ok()).flatten());
+                    self.has_attachments = false;
+                }
+                () = retry.wait_after(has_succeeded) => {}
+            }
+            let enforced = if self.missing_list().is_none() { self.enforce().await } else { Ok(()) };
+            has_succeeded = enforced
+                .inspect_err(|error| warn!(error = %daemon::chain(error.as_ref()), "failed to enforce NetworkPolicies"))
+                .is_ok();
+            let common = self.missing_list().or((!has_succeeded).then_some(Obstacle::Rules));
+            self.waiters.retain(|waiter| {
+                let obstacle = common.or_else(|| obstacle(&self.cluster, waiter));
+                waiter.obstacle.send(obstacle).is_ok() && obstacle.is_some()
+            });
+        }
+    }
+
+    fn watch_peers_if_needed(&mut self) {
+        if !self.cluster.policies.is_empty() {
+            self.peers.get_or_insert_with(|| PeerWatches::start(&self.client));
+        } else if self.peers.take().is_some() {
+            self.cluster.forget_peers();
+        }
+    }
+
+    fn missing_list(&self) -> Option<Obstacle> {
+        if !self.has_policy_list {
+            return Some(Obstacle::Policies);
+        }
+        self.peers.as_ref().is_some_and(|peers| !peers.is_synced()).then_some(Obstacle::Peers)
+    }
+
+    async fn enforce(&mut self) -> Outcome {
+        if !self.has_attachments && self.peers.is_some() {
+            self.cluster.set_attachments(attachments::read(Path::new(ATTACHMENTS))?);
+            self.has_attachments = true;
+        }
+        if self.installed.is_some() && self.cluster.changes == Changes::default() {
+            return Ok(());
+        }
+        let old = self.installed.take();
+        let new = compile(&self.cluster, old.as_ref().unwrap_or(&Ruleset::default()), &self.names);
+        self.cluster.changes = Changes::default();
+        let update = Update::between(old.as_ref(), &new);
+        if !update.commands.is_empty() {
+            netlink::nft(&update.commands).await?;
+        }
+        self.kernel.commit(update.batch()).await?;
+        self.installed = Some(new);
+        Ok(())
+    }
+}
+
+async fn next_peer(peers: Option<&mut PeerWatches>) -> Option<PeerDelta> {
+    peers?.deltas.recv().await
+}
+
+/// Tells what the installed rules, which were compiled from `cluster`, lack for a pod.
+fn obstacle(cluster: &Cluster, Waiter { pod, listed, .. }: &Waiter) -> Option<Obstacle> {
+    // The plugin can attach a namespace that is not a pod's, to which no policy applies.
+    if pod.namespace.is_empty() {
+        return None;
+    }
+    if listed.as_ref().is_some_and(|listed| !cluster.has_policies(&pod.namespace, listed)) {
+        return Some(Obstacle::Policies);
+    }
+    // Even a pod that no policy selects may be a peer, and its first packets should pass.
+    let is_known = cluster.pod(pod).is_some() && cluster.namespaces.contains_key(&pod.namespace);
+    (!is_known && !cluster.policies.is_empty()).then_some(Obstacle::Pod)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::super::attachments::PodName;
+    use super::*;
+
+    fn applied<T: serde::de::DeserializeOwned>(metadata: &Value) -> Delta<T> {
+        Delta::Applied(serde_json::from_value(json!({"metadata": metadata})).unwrap())
+    }
+
+    #[test]
+    fn a_pod_waits_for_the_listed_policies_and_for_itself() {
+        let ask = |cluster: &Cluster, uid: &str, listed: Option<&[(&str, &str)]>| {
+            let pod = PodName { namespace: "shop".into(), name: "web".into(), uid: uid.into() };
+            let listed = listed.map(|all| all.iter().map(|(name, v)| ((*name).into(), (*v).into())).collect());
+            obstacle(cluster, &Waiter { pod, listed, obstacle: tokio::sync::watch::channel(None).0 })
+        };
+        let mut cluster = Cluster::default();
+        assert_eq!(ask(&cluster, "1", Some(&[])), None);
+        assert_eq!(ask(&cluster, "1", Some(&[("deny", "7")])), Some(Obstacle::Policies));
+        cluster.update_policy(applied(&json!({"namespace": "shop", "name": "deny", "resourceVersion": "7"})));
+        assert_eq!(ask(&cluster, "1", Some(&[("deny", "7")])), Some(Obstacle::Pod));
+        cluster.update_namespace(applied(&json!({"name": "shop"})));
+        cluster.update_pod(applied(&json!({"namespace": "shop", "name": "web", "uid": "1"})));
+        assert_eq!(ask(&cluster, "1", Some(&[("deny", "7")])), None);
+        assert_eq!(ask(&cluster, "1", None), None, "without an API server, the last known policies count");
+        assert_eq!(ask(&cluster, "2", None), Some(Obstacle::Pod), "another pod of the same name");
+        assert_eq!(ask(&cluster, "1", Some(&[("deny", "8")])), Some(Obstacle::Policies));
+        assert_eq!(ask(&cluster, "1", Some(&[])), Some(Obstacle::Policies));
+    }
+}

@@ -1,0 +1,182 @@
+//! Holds a new pod back until its policies are in force: the plugin's side and the daemon's side of one Unix socket.
+//!
+//! The plugin records the pod's addresses, sends its name and reads the answer: [`OPEN`], or a reason to ask again. The
+//! socket's file outlasts the daemon, so a refused connection means "wait", and a missing file "policies are off".
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::net::IpAddr;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use client::{Client, ListParams};
+use daemon::backoff::Backoff;
+use netlink::{Conntrack, Flow};
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::{Mutex, mpsc, watch};
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+
+use super::attachments::{self, Attachment, PodName, unless_missing};
+use super::cluster::Versions;
+use super::sources::POLICIES;
+
+/// Below /run, like the pods' interfaces that must not outlast a boot.
+pub const ATTACHMENTS: &str = "/run/cni/corten-pods";
+const SOCKET: &str = "/run/cni/corten-policy.sock";
+const OPEN: &str = "open";
+const LONGEST_REQUEST: u64 = 4096;
+
+/// The time after which the plugin fails and leaves the next attempt to the kubelet.
+const PLUGIN_PATIENCE: Duration = Duration::from_secs(30);
+/// The time after which the daemon answers with the obstacle. The next request compares with a newer list.
+const DAEMON_PATIENCE: Duration = Duration::from_secs(1);
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
+
+/// A reason why a pod cannot start yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Obstacle {
+    #[error("pod-network has not received the latest NetworkPolicies from the API server")]
+    Policies,
+    #[error("pod-network has not received the lists of pods and namespaces from the API server")]
+    Peers,
+    #[error("pod-network has not received this pod from the API server")]
+    Pod,
+    #[error("pod-network has not installed the rules; see its log")]
+    Rules,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Request {
+    pod: PodName,
+    addresses: Vec<IpAddr>,
+}
+
+/// A pod that waits for its rules.
+#[derive(Debug)]
+pub struct Waiter {
+    pub pod: PodName,
+    /// The policies that its namespace had when it asked; `None` if the API server did not tell.
+    pub listed: Option<Versions>,
+    pub obstacle: watch::Sender<Option<Obstacle>>,
+}
+
+/// Records the pod that `CNI_ARGS` names and waits until its policies are in force. Call it before the interface is up.
+///
+/// # Errors
+/// The record cannot be written, or the daemon did not agree in time.
+pub async fn admit(interface: &str, addresses: &[IpAddr]) -> io::Result<()> {
+    let pod = PodName::from_cni_args(&std::env::var("CNI_ARGS").unwrap_or_default());
+    let attachment = Attachment { interface: interface.to_owned(), pod };
+    addresses.iter().try_for_each(|address| attachments::write(Path::new(ATTACHMENTS), *address, &attachment))?;
+    let request = Request { pod: attachment.pod, addresses: addresses.to_vec() };
+    let (deadline, mut retry) = (Instant::now() + PLUGIN_PATIENCE, RETRY);
+    loop {
+        let obstacle = match timeout(PLUGIN_PATIENCE, ask(&request)).await {
+            Ok(Ok(answer)) if answer == OPEN => return Ok(()),
+            Ok(Err(error)) if error.kind() == ErrorKind::NotFound => return Ok(()),
+            Ok(Ok(answer)) if !answer.is_empty() => answer,
+            Ok(Err(error)) => format!("pod-network is not running: {error}"),
+            _ => "pod-network does not answer".to_owned(),
+        };
+        if Instant::now() >= deadline {
+            return Err(io::Error::other(format!("the pod's NetworkPolicies are not in force: {obstacle}")));
+        }
+        sleep(retry.next_delay()).await;
+    }
+}
+
+async fn ask(request: &Request) -> io::Result<String> {
+    let mut stream = UnixStream::connect(SOCKET).await?;
+    stream.write_all(&serde_json::to_vec(request)?).await?;
+    stream.shutdown().await?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).await?;
+    Ok(answer)
+}
+
+/// Forgets the holder of an address. Call it after the interface is gone and before the address is free.
+///
+/// # Errors
+/// The record cannot be removed.
+pub async fn dismiss(address: IpAddr) -> io::Result<()> {
+    attachments::remove(Path::new(ATTACHMENTS), address)?;
+    // Any connection makes the daemon read the records. One that is not running reads them when it starts.
+    let _ = UnixStream::connect(SOCKET).await;
+    Ok(())
+}
+
+/// Binds the socket. It replaces that of the previous daemon without a moment in which the file is missing.
+pub fn bind() -> io::Result<UnixListener> {
+    fs::create_dir_all(ATTACHMENTS)?;
+    let temporary = format!("{SOCKET}.new");
+    unless_missing(fs::remove_file(&temporary))?;
+    let listener = UnixListener::bind(&temporary)?;
+    fs::set_permissions(&temporary, fs::Permissions::from_mode(0o600))?;
+    fs::rename(temporary, SOCKET)?;
+    Ok(listener)
+}
+
+/// Lets all pods start without asking.
+pub fn remove() -> io::Result<()> {
+    unless_missing(fs::remove_file(SOCKET)).map(drop)
+}
+
+/// Serves the plugins. Each connection becomes a message: a waiter, or `None` if only the records have changed.
+pub async fn serve(listener: UnixListener, client: Client, flows: Conntrack, waiters: mpsc::Sender<Option<Waiter>>) {
+    // A socket runs only one listing at a time.
+    let (flows, mut retry) = (Arc::new(Mutex::new(flows)), RETRY);
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => drop(tokio::spawn(answer(stream, client.clone(), flows.clone(), waiters.clone()))),
+            Err(error) => {
+                warn!(%error, "failed to accept a connection of the plugin");
+                sleep(retry.next_delay()).await;
+            }
+        }
+    }
+}
+
+async fn answer(
+    mut stream: UnixStream,
+    client: Client,
+    flows: Arc<Mutex<Conntrack>>,
+    waiters: mpsc::Sender<Option<Waiter>>,
+) {
+    let mut request = Vec::new();
+    let _ = timeout(PLUGIN_PATIENCE, (&mut stream).take(LONGEST_REQUEST).read_to_end(&mut request)).await;
+    let Ok(Request { pod, addresses }) = serde_json::from_slice(&request) else {
+        let _ = waiters.send(None).await;
+        return;
+    };
+    let listed = list_policies(&client, &pod.namespace).await;
+    // Datagrams to the previous holder of an address would count as replies to the new one, and pass as egress.
+    let is_inherited = |flow: &Flow| flow.source().is_some_and(|source| addresses.contains(&source.ip()));
+    if listed.as_ref().is_none_or(|policies| !policies.is_empty())
+        && let Err(error) = flows.lock().await.delete_flows(is_inherited).await
+    {
+        warn!(%error, ?addresses, "failed to delete the flows of a previous pod");
+    }
+    let (obstacle, mut latest) = watch::channel(Some(Obstacle::Rules));
+    let _ = waiters.send(Some(Waiter { pod, listed, obstacle })).await;
+    let _ = timeout(DAEMON_PATIENCE, latest.wait_for(Option::is_none)).await;
+    let answer = latest.borrow().map_or_else(|| OPEN.to_owned(), |obstacle| obstacle.to_string());
+    let _ = stream.write_all(answer.as_bytes()).await;
+}
+
+/// Reads a namespace's policies with a consistent list. The watch alone could be behind the kubelet's watch of pods,
+/// and miss a policy that was created just before its pod.
+async fn list_policies(client: &Client, namespace: &str) -> Option<Versions> {
+    let list =
+        timeout(LIST_TIMEOUT, client.list(POLICIES, Some(namespace), &ListParams::default())).await.ok()?.ok()?;
+    let version = |policy: &serde_json::Value| {
+        let text = |field: &str| policy["metadata"][field].as_str().map(str::to_owned);
+        text("name").zip(text("resourceVersion"))
+    };
+    Some(list.items.iter().filter_map(version).collect())
+}

@@ -1,0 +1,53 @@
+//! NetworkPolicy, enforced in the nftables table `inet corten-policy` for the pods of this node.
+//!
+//! [`sources`] feeds [`objects`] into a [`cluster`], which [`compile`] turns into a [`ruleset`]; the [`enforcer`] sends
+//! the difference to the kernel. The plugin reports pods' addresses as [`attachments`] and waits at the [`gate`].
+
+mod attachments;
+mod blocks;
+mod cluster;
+mod compile;
+mod enforcer;
+mod gate;
+mod objects;
+mod ruleset;
+mod selector;
+mod sources;
+#[cfg(test)]
+mod tests;
+
+use client::Client;
+use daemon::Outcome;
+pub use gate::{admit, dismiss};
+use ipnet::IpNet;
+use netlink::Conntrack;
+use netlink::nftables::{Batch, Connection, Family};
+use tokio::sync::mpsc;
+
+/// Cluster DNS has the tenth address of each Service range.
+const DNS_OFFSET: i8 = 10;
+
+/// Starts enforcing in the background. Pods start unchecked until then, so call it before the CNI configuration is
+/// written.
+///
+/// # Errors
+/// A socket cannot be opened.
+pub fn start(client: &Client, node: &str, service_ranges: &[IpNet]) -> Outcome {
+    let (waiters, plugins) = mpsc::channel(sources::QUEUE);
+    tokio::spawn(gate::serve(gate::bind()?, client.clone(), Conntrack::new()?, waiters));
+    let dns = service_ranges.iter().filter_map(|range| blocks::step(range.network(), DNS_OFFSET)).collect();
+    let cluster = cluster::Cluster::new(node.to_owned(), dns);
+    tokio::spawn(enforcer::Enforcer::new(client.clone(), Connection::new()?, cluster).run(plugins));
+    Ok(())
+}
+
+/// Removes what [`start`] has left behind, so that all traffic passes.
+///
+/// # Errors
+/// The socket's file or the table cannot be deleted.
+pub async fn switch_off() -> Outcome {
+    gate::remove()?;
+    let mut batch = Batch::new(Family::Inet, ruleset::TABLE);
+    batch.delete_table();
+    Ok(Connection::new()?.commit(batch).await?)
+}
