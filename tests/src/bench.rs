@@ -9,6 +9,7 @@ mod dns;
 mod endurance;
 pub mod hollow;
 mod pods;
+mod policy;
 mod scheduling;
 mod shapes;
 mod sizes;

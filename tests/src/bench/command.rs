@@ -10,7 +10,7 @@ use client::Client;
 use super::shapes::{SHAPES, Shape};
 use super::sizes::Sizes;
 use super::stack::Stack;
-use super::{api, boot, controllers, decisions, dns, endurance, hollow, pods, scheduling};
+use super::{api, boot, controllers, decisions, dns, endurance, hollow, pods, policy, scheduling};
 
 #[derive(Subcommand)]
 pub enum Bench {
@@ -72,6 +72,18 @@ pub enum Bench {
     },
     /// Measure cluster DNS beside CoreDNS.
     Dns(dns::Options),
+    /// Measure the time until a changed NetworkPolicy is in force, on a cluster in namespaces; needs root.
+    Policy {
+        /// Number of pods on other nodes, all of which each change selects.
+        #[arg(long, default_value_t = 1000)]
+        pods: usize,
+        /// Number of further policies that select the measured pod.
+        #[arg(long, default_value_t = 50)]
+        policies: usize,
+        /// Number of changes to measure.
+        #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..))]
+        changes: u16,
+    },
     /// Measure scaling Deployments up and down on hollow nodes.
     Controllers {
         /// Number of hollow nodes.
@@ -150,6 +162,7 @@ pub fn run(bench: Bench) -> Result<()> {
             runtime.block_on(pods::run(&kubeconfig, sequential, parallel, &counts))
         }
         Bench::Dns(options) => dns::run(&runtime, &options),
+        Bench::Policy { pods, policies, changes } => policy::run(&runtime, pods, policies, changes),
         Bench::Controllers { nodes, pods, deployments } => {
             runtime.block_on(controllers::run(&Stack::corten()?, nodes, pods, deployments))
         }

@@ -47,6 +47,19 @@ pub fn run(context: &Context) -> Result<()> {
         }
     }
     println!("  {} attempts of a compromised worker were rejected", attempts.len());
+    sees_little_of_pods(taken.get("pod-network").context("pod-network has no credentials")?)
+}
+
+/// The view of all pods that NetworkPolicies need shows nothing else, and no selector tells more.
+fn sees_little_of_pods(file: &Path) -> Result<()> {
+    let get = |query: &str| kubectl(file, &format!("get --raw /apis/network.corten.dev/v1/pods{query}"));
+    for query in ["", "?watch=true&timeoutSeconds=1"] {
+        let text = get(query)?;
+        let shown =
+            ["annotations", "args", "env", "image", "volumes"].map(|field| text.contains(&format!("\"{field}\"")));
+        ensure!(text.contains("podIPs") && !shown.contains(&true), "{query}: {text}");
+    }
+    ensure!(get("?fieldSelector=spec.serviceAccountName=default").is_err(), "the view takes a field selector");
     Ok(())
 }
 

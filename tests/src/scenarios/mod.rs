@@ -38,6 +38,7 @@ mod machine;
 mod media;
 mod members;
 mod modules;
+mod network_policy;
 mod next_runtime;
 mod nfs;
 mod no_cloud;
@@ -145,6 +146,7 @@ pub const SCENARIOS: &[Scenario] = &[
     namespace_only("roles", "it reads a worker's disk and calls from its network namespace", roles::run),
     Scenario { needs_cluster: false, ..everywhere("members", members::run) },
     Scenario { needs_cluster: false, ..everywhere("replacing", replacing::run) },
+    Scenario { needs_cluster: false, ..everywhere("network_policy", network_policy::run) },
     namespace_only("rotation", "on emulated machines its restarts take minutes", rotation::run),
     own_machine("switch", "nodes in namespaces share a bridge of the kernel", switch::run),
     namespace_only("storage", "its storage driver is a process of this host", storage::run),

@@ -8,7 +8,7 @@ use anyhow::{Result, anyhow, ensure};
 use qemu::{down, up};
 use serde_json::{Value, json};
 
-use super::workload;
+use super::{network_policy, workload};
 use crate::context::Context;
 
 const CLUSTER: &str = "e2estock";
@@ -24,6 +24,14 @@ const OWN_NODE: &str = r#"[
   {"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding", "metadata": {"name": "own-node"},
    "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "own-node"},
    "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "Group", "name": "system:kube-proxy"}]}
+]"#;
+/// Upstream's API server has no reduced view of pods, so pod-network needs the pods themselves for NetworkPolicies.
+const ALL_PODS: &str = r#"[
+  {"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": {"name": "all-pods"},
+   "rules": [{"apiGroups": [""], "resources": ["pods"], "verbs": ["list", "watch"]}]},
+  {"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding", "metadata": {"name": "all-pods"},
+   "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "all-pods"},
+   "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "Group", "name": "system:pod-network"}]}
 ]"#;
 
 /// Runs on a separate cluster.
@@ -56,6 +64,7 @@ pub fn run(context: &Context) -> Result<()> {
 /// Exports our bootstrap RBAC objects for users that upstream does not know.
 fn export_rbac(context: &Context) -> Result<String> {
     let mut items: Vec<Value> = serde_json::from_str(OWN_NODE)?;
+    items.extend(serde_json::from_str::<Vec<Value>>(ALL_PODS)?);
     for kind in ["clusterrole", "clusterrolebinding"] {
         for name in node_services::node_clients().map(|client| client.group).chain(OURS) {
             let mut object = context.get(&format!("{kind} {name}"))?;
@@ -68,6 +77,7 @@ fn export_rbac(context: &Context) -> Result<String> {
 
 fn check_workload(upstream: &Context) -> Result<()> {
     upstream.prepare()?;
+    network_policy::on_one_node(upstream)?;
     println!("  {}", upstream.kubectl("version")?.lines().last().unwrap_or_default());
     if upstream.kubectl("api-versions")?.contains("discovery.k8s.io/v1\n") {
         return workload::run(upstream);

@@ -22,6 +22,7 @@ const USAGE: &str = "usage: test-web serve [--port N] [--text TEXT]   answer GET
        test-web listen PROTOCOL:PORT...          answer probes (tcp, udp, sctp) with host name and client address
        test-web probe [--size N] [--timeout MS] PROTOCOL:ADDRESS:PORT...
                                                  try all at once; print ok and the answer, refused, timeout or error
+       test-web probe -                          do so for each line of arguments on the input
        test-web get URL                          print the body; exit code 1 unless the status is 2xx
        test-web forge TO PORT SOURCE...          send datagrams with these spoofed sources, then a genuine one
        test-web hear PORT                        print the payloads received between two genuine datagrams
@@ -189,9 +190,12 @@ fn datagrams(words: &[&str]) -> Result<(), String> {
         ["forge", to, port, sources @ ..] => {
             datagram::forge(to.parse().map_err(|e| format!("{to}: {e}"))?, number(port)?, sources)
         }
+        ["probe", "-"] => std::io::stdin().lines().try_for_each(|line| {
+            let line = line.map_err(|e| e.to_string())?;
+            datagrams(&["probe"].into_iter().chain(line.split_whitespace()).collect::<Vec<_>>())
+        }),
         ["probe", words @ ..] => {
-            connectivity::probe(words).map_err(|e| e.to_string())?.iter().for_each(|line| println!("{line}"));
-            Ok(())
+            print_bytes((connectivity::probe(words).map_err(|e| e.to_string())?.join("\n") + "\n").as_bytes())
         }
         ["hear", port] => {
             datagram::hear(number(port)?)?.iter().for_each(|text| println!("{text}"));
