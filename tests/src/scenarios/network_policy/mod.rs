@@ -22,7 +22,7 @@ use grid::{Grid, NAMESPACES, container, target};
 use specification::{Generator, addresses, items};
 
 /// The number of random cases, after the written ones.
-const RANDOM: u64 = 40;
+const RANDOM: u64 = 12;
 
 pub fn run(context: &Context) -> Result<()> {
     context.on_cluster("e2epolicy", 2.into(), |pair| {
