@@ -9,7 +9,7 @@ use apimachinery::config_file;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, DriverName, Node, Role, write_secret};
-use crate::drivers::namespace::BRIDGE_ADDRESS;
+use crate::drivers::namespace::gateway;
 use crate::hardware::{self, Boot};
 
 /// Writes cortenctl.yaml and one configuration per node.
@@ -55,7 +55,7 @@ fn complete(config: &mut Value, driver: DriverName, node: &Node) {
         network["interfaces"] = json!([{
             "interface": "eth0",
             "addresses": [format!("{}/24", node.address)],
-            "routes": [{"network": "0.0.0.0/0", "gateway": BRIDGE_ADDRESS}],
+            "routes": [{"network": "0.0.0.0/0", "gateway": gateway(node)}],
         }]);
         // The disk is shared with the host, so its usage says nothing about the cluster.
         config["machine"]["kubelet"]["extraArgs"]["eviction-hard"] =

@@ -75,7 +75,8 @@ impl Context {
         Ok(())
     }
 
-    fn run_and_remove(self, trial: impl FnOnce(&Context) -> Result<()>) -> Result<()> {
+    /// Runs `trial` on this cluster, prints the consoles if it fails, and removes the cluster.
+    pub fn run_and_remove(self, trial: impl FnOnce(&Context) -> Result<()>) -> Result<()> {
         let outcome = trial(&self);
         if outcome.is_err() {
             for node in &self.cluster.nodes {

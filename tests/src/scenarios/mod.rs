@@ -47,6 +47,7 @@ mod orderly;
 mod pair;
 mod pod_environment;
 mod pod_failures;
+mod pod_network;
 mod power;
 mod pressure;
 mod refusals;
@@ -143,6 +144,11 @@ pub const SCENARIOS: &[Scenario] = &[
     namespace_only("pair", "it reads a worker's disk and calls from its network namespace", pair::run),
     Scenario { needs_cluster: false, ..namespace_only("dual_stack", NO_IPV6, families::dual_stack) },
     Scenario { needs_cluster: false, ..namespace_only("ipv6", NO_IPV6, families::ipv6) },
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("segments", "its router is a network namespace", pod_network::segments::run)
+    },
+    own_machine("tunnels", "this host's kernel may have no WireGuard or SCTP", pod_network::tunnels::run),
     namespace_only("roles", "it reads a worker's disk and calls from its network namespace", roles::run),
     Scenario { needs_cluster: false, ..everywhere("members", members::run) },
     Scenario { needs_cluster: false, ..everywhere("replacing", replacing::run) },

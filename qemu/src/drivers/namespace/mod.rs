@@ -3,11 +3,14 @@
 //! Each cluster has a network namespace with a bridge (its segment). Each node has a network namespace whose `eth0` is
 //! attached to that bridge. Forwarded loopback ports are the only connection to the host's network. Testing boot,
 //! modules, disks and power failures needs a separate kernel, and thus the QEMU driver.
+//!
+//! Nodes with an address [`behind_router`] get a second bridge, and the cluster's namespace routes between the two.
 
 mod cgroups;
 mod network;
 pub mod node;
 
+use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt;
@@ -22,11 +25,23 @@ use crate::cluster::{Cluster, Node};
 use crate::driver::Driver;
 use crate::families::{Families, twin};
 
-/// Address of the bridge. It is every node's default gateway but routes nowhere.
+/// Address of the bridge. It is its nodes' default gateway but routes to no other network than the cluster's.
 pub const BRIDGE_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 5, 0, 1);
 
 #[derive(Debug)]
 pub struct Namespace;
+
+/// Moves an address of the first segment to the second.
+pub fn behind_router(address: Ipv4Addr) -> Ipv4Addr {
+    let [a, b, c, d] = address.octets();
+    Ipv4Addr::new(a, b, c + 1, d)
+}
+
+/// Returns the address of the bridge on a node's segment.
+pub fn gateway(node: &Node) -> Ipv4Addr {
+    let [a, b, c, _] = node.address.octets();
+    Ipv4Addr::new(a, b, c, 1)
+}
 
 /// Returns the network namespace that holds the cluster's bridge.
 pub fn segment(cluster: &Cluster) -> PathBuf {
@@ -62,10 +77,7 @@ impl Driver for Namespace {
             bail!("the namespace driver needs root; run it with sudo, or use --driver qemu");
         }
         if !segment(cluster).exists() {
-            network::create_segment(&segment(cluster), BRIDGE_ADDRESS)?;
-            if Families::of(cluster) != Families::Ipv4 {
-                network::add_ipv6(&segment(cluster), twin(BRIDGE_ADDRESS))?;
-            }
+            create_network(cluster)?;
         }
         if forward_process(cluster).pid().is_none() {
             start_forwarder(cluster, image)?;
@@ -123,6 +135,15 @@ impl Driver for Namespace {
         forward_process(cluster).kill()?;
         network::remove(&segment(cluster))
     }
+}
+
+fn create_network(cluster: &Cluster) -> Result<()> {
+    let (path, gateways) = (segment(cluster), cluster.nodes.iter().map(gateway).collect::<BTreeSet<_>>());
+    network::create_namespace(&path)?;
+    for gateway in &gateways {
+        network::add_bridge(&path, *gateway, (Families::of(cluster) != Families::Ipv4).then(|| twin(*gateway)))?;
+    }
+    if gateways.len() > 1 { network::route(&path) } else { Ok(()) }
 }
 
 /// Prepares a directory of files that override those of the image.

@@ -1,4 +1,4 @@
-//! The network of a namespace cluster: a bridge with a veth pair for each node.
+//! The network of a namespace cluster: a bridge for each segment, with a veth pair for each node.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::os::fd::AsFd;
@@ -8,28 +8,37 @@ use anyhow::{Context, Result, anyhow};
 use ipnet::{IpNet, Ipv4Net};
 use netlink::{Handle, Link, VirtualLink};
 
-const BRIDGE: &str = "br0";
+/// Names the bridge of an address's segment.
+fn bridge(address: Ipv4Addr) -> String {
+    format!("br{}", address.octets()[2])
+}
 
-/// Creates the cluster's network namespace and bridge.
-pub fn create_segment(path: &Path, address: Ipv4Addr) -> Result<()> {
+/// Creates the cluster's network namespace.
+pub fn create_namespace(path: &Path) -> Result<()> {
     linux::netns::create(path)?;
+    inside(path, async move |handle| Ok(handle.set_up(link(&handle, "lo").await?.index).await?))
+}
+
+/// Adds the bridge of a segment, with addresses that are usable at once.
+pub fn add_bridge(path: &Path, address: Ipv4Addr, ipv6: Option<Ipv6Addr>) -> Result<()> {
     inside(path, async move |handle| {
-        let loopback = link(&handle, "lo").await?;
-        handle.set_up(loopback.index).await?;
-        handle.add_link(BRIDGE, VirtualLink::Bridge { stp: false }).await?;
-        let bridge = link(&handle, BRIDGE).await?;
-        handle.set_up(bridge.index).await?;
-        handle.add_address(bridge.index, IpNet::V4(Ipv4Net::new(address, 24)?)).await?;
+        let name = bridge(address);
+        handle.add_link(&name, VirtualLink::Bridge { stp: false }).await?;
+        let index = link(&handle, &name).await?.index;
+        handle.set_up(index).await?;
+        handle.add_address(index, IpNet::V4(Ipv4Net::new(address, 24)?)).await?;
+        if let Some(address) = ipv6 {
+            linux::sysctl::set(&format!("net.ipv6.conf.{name}.accept_dad"), "0")?;
+            handle.add_address(index, IpNet::new(address.into(), 64)?).await?;
+        }
         Ok(())
     })
 }
 
-/// Gives the bridge an IPv6 address that is usable at once.
-pub fn add_ipv6(segment: &Path, address: Ipv6Addr) -> Result<()> {
-    inside(segment, async move |handle| {
-        linux::sysctl::set(&format!("net.ipv6.conf.{BRIDGE}.accept_dad"), "0")?;
-        Ok(handle.add_address(link(&handle, BRIDGE).await?.index, IpNet::new(address.into(), 64)?).await?)
-    })
+/// Forwards between the bridges. Like many routers, it drops IPv4 packets from sources to which it has no route.
+pub fn route(path: &Path) -> Result<()> {
+    let settings = ["net.ipv4.ip_forward", "net.ipv4.conf.all.rp_filter", "net.ipv6.conf.all.forwarding"];
+    Ok(linux::netns::run_in(path, || settings.iter().try_for_each(|name| linux::sysctl::set(name, "1")))??)
 }
 
 /// Creates a node's network namespace, with `eth0` attached to the bridge.
@@ -47,7 +56,7 @@ pub fn attach_node(segment: &Path, node: &Path, address: Ipv4Addr) -> Result<()>
         }
         handle.add_veth(&port, &plug_name).await?;
         let (bridge, port, plug) =
-            (link(&handle, BRIDGE).await?, link(&handle, &port).await?, link(&handle, &plug_name).await?);
+            (link(&handle, &bridge(address)).await?, link(&handle, &port).await?, link(&handle, &plug_name).await?);
         handle.set_master(port.index, Some(bridge.index)).await?;
         handle.set_up(port.index).await?;
         // Keep the MAC address stable across boots, or the neighbours' ARP entries would be stale.

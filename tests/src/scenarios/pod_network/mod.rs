@@ -1,0 +1,8 @@
+//! Pods on several nodes reach each other over direct routes, VXLAN and WireGuard. [`segments`] runs in namespaces, and
+//! [`tunnels`] on virtual machines, whose kernel has WireGuard and SCTP.
+
+mod forgery;
+mod plugin;
+mod pods;
+pub mod segments;
+pub mod tunnels;
