@@ -38,6 +38,7 @@ mod machine;
 mod media;
 mod members;
 mod modules;
+mod network_churn;
 mod network_policy;
 mod next_runtime;
 mod nfs;
@@ -139,6 +140,10 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario {
         needs_cluster: false,
         ..namespace_only("control_plane_faults", "it partitions network namespaces", control_plane_faults::run)
+    },
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("network_churn", "its clients are processes in the nodes' namespaces", network_churn::run)
     },
     namespace_only("load_balancer", "its client is a process on the bridge of the namespaces", load_balancer::run),
     namespace_only("pair", "it reads a worker's disk and calls from its network namespace", pair::run),
