@@ -1,6 +1,6 @@
 //! The Service `kube-system/kube-dns`, through which charts and users find the cluster DNS. It holds the tenth address
-//! of each service range, as with kubeadm. Every node serves these addresses on its loopback interface, so the Service is
-//! labelled for kube-proxy to ignore, unless it is given a selector for custom DNS servers.
+//! of each service range, as with kubeadm. Every node serves these addresses on its loopback interface, so the Service
+//! is labelled for kube-proxy to ignore, unless it is given a selector for custom DNS servers.
 
 use std::net::IpAddr;
 

@@ -4,9 +4,9 @@
 //! the I/O.
 //!
 //! Every machine is a candidate, and announcers broadcast their claims four times a second. When one fails, the best
-//! remaining candidate takes over within two seconds and updates the neighbors' caches with gratuitous ARP or unsolicited
-//! neighbor advertisements. Failover neither reads nor writes the API, because the control plane may have failed too.
-//! While no Service has an address, no packet socket is open.
+//! remaining candidate takes over within two seconds and updates the neighbors' caches with gratuitous ARP or
+//! unsolicited neighbor advertisements. Failover neither reads nor writes the API, because the control plane may have
+//! failed too. While no Service has an address, no packet socket is open.
 
 mod api_probe;
 mod claims;
