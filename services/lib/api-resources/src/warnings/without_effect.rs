@@ -3,10 +3,8 @@
 use super::Resource;
 
 /// Group, plural and the missing behaviour. Remove a row once its kind is implemented.
-pub(super) const TABLE: &[(&str, &str, &str)] = &[
-    ("networking.k8s.io", "ingresses", "no traffic is routed unless you install an ingress controller"),
-    ("networking.k8s.io", "networkpolicies", "all traffic is allowed"),
-];
+pub(super) const TABLE: &[(&str, &str, &str)] =
+    &[("networking.k8s.io", "ingresses", "no traffic is routed unless you install an ingress controller")];
 
 /// The warning for a new object of this resource.
 pub(super) fn warning(res: &Resource) -> Option<String> {
