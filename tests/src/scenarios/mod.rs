@@ -39,6 +39,8 @@ mod machine;
 mod media;
 mod members;
 mod modules;
+mod network_churn;
+mod network_policy;
 mod next_runtime;
 mod nfs;
 mod no_cloud;
@@ -47,6 +49,7 @@ mod orderly;
 mod pair;
 mod pod_environment;
 mod pod_failures;
+mod pod_network;
 mod power;
 mod pressure;
 mod refusals;
@@ -139,10 +142,19 @@ pub const SCENARIOS: &[Scenario] = &[
         needs_cluster: false,
         ..namespace_only("control_plane_faults", "it partitions network namespaces", control_plane_faults::run)
     },
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("network_churn", "its clients are processes in the nodes' namespaces", network_churn::run)
+    },
     namespace_only("load_balancer", "its client is a process on the bridge of the namespaces", load_balancer::run),
     namespace_only("pair", "it reads a worker's disk and calls from its network namespace", pair::run),
     Scenario { needs_cluster: false, ..namespace_only("dual_stack", NO_IPV6, families::dual_stack) },
     Scenario { needs_cluster: false, ..namespace_only("ipv6", NO_IPV6, families::ipv6) },
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("segments", "its router is a network namespace", pod_network::segments::run)
+    },
+    own_machine("tunnels", "this host's kernel may have no WireGuard or SCTP", pod_network::tunnels::run),
     namespace_only("roles", "it reads a worker's disk and calls from its network namespace", roles::run),
     Scenario { needs_cluster: false, ..everywhere("members", members::run) },
     Scenario {
@@ -150,6 +162,7 @@ pub const SCENARIOS: &[Scenario] = &[
         ..namespace_only("five_members", "five emulated machines are too slow", five_members::run)
     },
     Scenario { needs_cluster: false, ..everywhere("replacing", replacing::run) },
+    Scenario { needs_cluster: false, ..everywhere("network_policy", network_policy::run) },
     namespace_only("rotation", "on emulated machines its restarts take minutes", rotation::run),
     own_machine("switch", "nodes in namespaces share a bridge of the kernel", switch::run),
     namespace_only("storage", "its storage driver is a process of this host", storage::run),
