@@ -7,6 +7,7 @@ mod controllers;
 mod decisions;
 mod dns;
 mod endurance;
+mod gateway;
 pub mod hollow;
 mod pods;
 mod policy;

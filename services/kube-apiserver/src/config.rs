@@ -114,6 +114,9 @@ pub struct Config {
     /// Authenticate bootstrap tokens: Secrets of type bootstrap.kubernetes.io/token in kube-system.
     #[arg(long, default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     pub enable_bootstrap_token_auth: bool,
+    /// Let Corten's gateway read the TLS Secrets that its Ingresses and Gateways refer to. Upstream has no such flag.
+    #[arg(long)]
+    pub enable_gateway: bool,
     /// Client certificate file for connections to aggregated API servers.
     #[arg(long, requires = "proxy_client_key_file")]
     pub proxy_client_cert_file: Option<PathBuf>,

@@ -8,7 +8,7 @@ use node_services::{Arg, Args, SERVICES, Spec, Switch};
 use serde_json::{Value, json};
 
 use crate::containerd;
-use crate::credentials::{FRONT_PROXY_CLIENT, Node};
+use crate::credentials::{FRONT_PROXY_CLIENT, GATEWAY_PROXY_FILE, Node};
 use crate::files::Entry;
 
 /// KubeletConfiguration defaults, which `extraConfig` can override.
@@ -136,6 +136,8 @@ fn computed(service: &str, config: &Config, node: &Node) -> Option<Vec<String>> 
         }
         ("kube-scheduler", Role::ControlPlane(own)) => kube_scheduler(&own.scheduler),
         ("metal-controller-manager", _) => metal_controller_manager(config, node),
+        ("gateway", Role::ControlPlane(_)) => vec!["--kubeconfig=/etc/kubernetes/gateway.conf".to_owned()],
+        ("gateway", Role::Worker) => vec![format!("--kubeconfig={GATEWAY_PROXY_FILE}"), "--proxy-only".to_owned()],
         ("kubelet", _) => kubelet(config, node),
         _ => return None,
     })
@@ -207,6 +209,9 @@ fn kube_apiserver(config: &Config, own: &ControlPlane, node: &Node) -> Vec<Strin
         "--audit-log-maxbackup=10".to_owned(),
         "--audit-log-maxsize=100".to_owned(),
     ];
+    if config.cluster.gateway_enabled {
+        args.push("--enable-gateway".to_owned());
+    }
     if !own.api_server.admission_control.is_empty() {
         args.push(format!("--admission-control-config-file={ADMISSION}"));
     }

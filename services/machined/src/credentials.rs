@@ -26,6 +26,9 @@ pub(crate) const MACHINE_KEY: &str = "/run/corten/pki/machine.key";
 /// Name of the identity that authenticates the machine itself.
 pub(crate) const MACHINE: &str = "machine";
 
+/// The kubeconfig of a worker's gateway.
+pub(crate) const GATEWAY_PROXY_FILE: &str = "/etc/kubernetes/gateway-proxy.conf";
+
 /// Common name of the API server as a client of aggregated API servers.
 pub(crate) const FRONT_PROXY_CLIENT: &str = "front-proxy-client";
 
@@ -94,6 +97,12 @@ pub(crate) fn node_requests(hostname: &str, addresses: &[IpAddr], extra_names: &
 }
 
 impl Identity {
+    /// Tells whether a worker can run without it. One that has joined before there was a gateway has no certificate for
+    /// that, and an older control plane issues none.
+    pub(crate) fn is_optional(self) -> bool {
+        self.name == "gateway-proxy"
+    }
+
     /// Returns the CA that should sign this identity's certificate, and the bundle of all that may.
     pub(crate) fn authorities(self, config: &Config) -> (&str, String) {
         match self.kind {

@@ -61,7 +61,8 @@ pub(crate) async fn certificates(machine: &Machine, config: &Config, node: &Node
             let (current, trusted) = identity.authorities(config);
             current == trusted || pki::is_issued_by(&one.cert_pem, current)
         };
-        if every(&all, |info| !info.needs_renewal(now)) && all.iter().all(is_of_current_ca) {
+        let is_enough = !config.cluster.gateway_enabled || all.iter().any(|(identity, _)| identity.is_optional());
+        if is_enough && every(&all, |info| !info.needs_renewal(now)) && all.iter().all(is_of_current_ca) {
             return all;
         }
         return match tokio::time::timeout(RENEWAL_TIMEOUT, request_with_retry(machine, config, node)).await {
@@ -122,7 +123,10 @@ async fn request_certificates(paths: &Paths, config: &Config, node: &Node) -> Re
     let mut granted = ask(paths, config, node, request).await?.certificates;
     let mut issued = PerIdentity::new();
     for (identity, key) in keys {
-        let cert_pem = granted.remove(identity.name).ok_or(JoinError::Missing(identity.name))?;
+        let cert_pem = match granted.remove(identity.name) {
+            None if identity.is_optional() => continue,
+            granted => granted.ok_or(JoinError::Missing(identity.name))?,
+        };
         let one = Issued { cert_pem, key_pem: key.private_pem().to_owned() };
         let (info, now) = (one.checked()?, pki::now());
         if now < info.not_before {
@@ -240,7 +244,14 @@ pub(crate) fn load(paths: &Paths, config: &Config, node: &Node) -> Option<PerIde
         (fits && pki::is_issued_by(&one.cert_pem, &identity.authorities(config).1)).then_some(one)
     };
     let wanted = node_requests(&node.hostname, &node.addresses, &[]);
-    wanted.into_iter().map(|(identity, wanted)| Some((identity, stored(identity, &wanted)?))).collect()
+    let found = wanted.into_iter().map(|(identity, wanted)| (identity, stored(identity, &wanted)));
+    let found = found.filter(|(identity, one)| !identity.is_optional() || one.as_ref().is_some_and(is_unexpired));
+    found.map(|(identity, one)| Some((identity, one?))).collect()
+}
+
+/// Tells whether a certificate still holds. An optional one that renewals have left out must not spoil the others.
+fn is_unexpired(one: &Issued) -> bool {
+    CertInfo::from_pem(&one.cert_pem).is_ok_and(|info| info.not_after > pki::now())
 }
 
 fn file(paths: &Paths, name: &str, kind: &str) -> PathBuf {
@@ -273,6 +284,8 @@ mod tests {
         assert!(load(paths, &config, &node).is_none());
         save(paths, &config, &issued).unwrap();
         assert_eq!(load(paths, &config, &node).as_ref(), Some(&issued));
+        std::fs::remove_file(file(paths, "gateway-proxy", "crt")).unwrap();
+        assert_eq!(load(paths, &config, &node).unwrap().len(), issued.len() - 1, "after an upgrade");
         assert!(load(paths, &crate::tests::configuration(), &node).is_none(), "another cluster");
         let mut rotated = crate::tests::configuration();
         rotated.machine.accepted_cas.push(config.machine.ca_cert.clone());

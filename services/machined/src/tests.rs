@@ -111,6 +111,8 @@ fn required_files_exist_with_correct_identity() {
         ("pod-network", "system:pod-network:n1", "system:pod-network"),
         ("cluster-dns", "system:cluster-dns:n1", "system:cluster-dns"),
         ("announcer", "system:announcer:n1", "system:announcer"),
+        ("gateway", "system:gateway", ""),
+        ("gateway-proxy", "system:gateway-proxy:n1", "system:gateway-proxy"),
     ] {
         let text = &files[&format!("/etc/kubernetes/{name}.conf")];
         let crt = text.lines().find_map(|l| l.trim().strip_prefix("client-certificate-data: ")).unwrap();

@@ -10,7 +10,7 @@ use client::Client;
 use super::shapes::{SHAPES, Shape};
 use super::sizes::Sizes;
 use super::stack::Stack;
-use super::{api, boot, controllers, decisions, dns, endurance, hollow, pods, policy, scheduling};
+use super::{api, boot, controllers, decisions, dns, endurance, gateway, hollow, pods, policy, scheduling};
 
 #[derive(Subcommand)]
 pub enum Bench {
@@ -123,6 +123,15 @@ pub enum Bench {
         #[arg(long, default_value_t = 10)]
         percent: usize,
     },
+    /// Measure HTTP requests per second of processor time through the gateway, and through nginx if it is installed.
+    Gateway {
+        /// Number of alternating rounds. The ratio is their median.
+        #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..))]
+        rounds: u8,
+        /// Requests for each proxy in each round.
+        #[arg(long, default_value_t = 100_000)]
+        requests: usize,
+    },
     /// Run hollow (simulated) nodes until interrupted.
     Hollow {
         /// Kubeconfig of the cluster.
@@ -173,6 +182,7 @@ pub fn run(bench: Bench) -> Result<()> {
         Bench::Loss { nodes, pods, percent } => {
             runtime.block_on(endurance::loss(&Stack::corten()?, nodes, pods, percent))
         }
+        Bench::Gateway { rounds, requests } => runtime.block_on(gateway::run(rounds.into(), requests)),
         Bench::Hollow { kubeconfig, nodes, delay_ms } => runtime.block_on(async {
             let client = Client::from_kubeconfig(&kubeconfig).with_context(|| kubeconfig.display().to_string())?;
             hollow::register(std::slice::from_ref(&client), nodes).await?;

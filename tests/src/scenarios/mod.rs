@@ -21,6 +21,7 @@ mod extension;
 mod families;
 mod flash;
 mod full_disk;
+mod gateway;
 mod hardening;
 mod hardware;
 mod health;
@@ -146,6 +147,10 @@ pub const SCENARIOS: &[Scenario] = &[
         ..namespace_only("network_churn", "its clients are processes in the nodes' namespaces", network_churn::run)
     },
     namespace_only("load_balancer", "its client is a process on the bridge of the namespaces", load_balancer::run),
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("gateway", "its client is a process on the bridge of the namespaces", gateway::run)
+    },
     namespace_only("pair", "it reads a worker's disk and calls from its network namespace", pair::run),
     Scenario { needs_cluster: false, ..namespace_only("dual_stack", NO_IPV6, families::dual_stack) },
     Scenario { needs_cluster: false, ..namespace_only("ipv6", NO_IPV6, families::ipv6) },

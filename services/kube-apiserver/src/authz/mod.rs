@@ -1,7 +1,9 @@
 //! Authorization. Tries `system:masters`, then the Node authorizer ([`node`], [`node_identity`]), then RBAC ([`rbac`]).
+//! [`gateway`] adds the certificates of Ingresses and Gateways.
 //!
 //! Those modules are pure; this one feeds them from the watch caches. [`reviews`] serves the review APIs.
 
+pub mod gateway;
 pub mod node;
 pub mod node_identity;
 pub mod rbac;
@@ -35,6 +37,7 @@ impl Decision {
 /// Union of the authorizers. Its RBAC rules are rebuilt when a role or binding changes.
 pub struct Authorizer {
     node: bool,
+    gateway: bool,
     caches: Option<[Arc<Cacher>; 4]>,
     storage: Storage,
     rules: ArcSwap<(Vec<u64>, rbac::Rules)>,
@@ -44,14 +47,14 @@ pub struct Authorizer {
 
 impl Authorizer {
     /// Starts the caches of roles and bindings.
-    pub fn new(storage: Storage, modes: &[String]) -> Self {
+    pub fn new(storage: Storage, modes: &[String], gateway: bool) -> Self {
         let rbac = |plural| storage.builtin("rbac.authorization.k8s.io", "v1", plural).map(|res| storage.cache(res));
         let caches = match (rbac("clusterroles"), rbac("clusterrolebindings"), rbac("roles"), rbac("rolebindings")) {
             (Some(a), Some(b), Some(c), Some(d)) if modes.iter().any(|m| m == "RBAC") => Some([a, b, c, d]),
             _ => None,
         };
         let node = modes.iter().any(|m| m == "Node");
-        Self { node, caches, storage, rules: ArcSwap::default(), ready: watch::Sender::new(false) }
+        Self { node, gateway, caches, storage, rules: ArcSwap::default(), ready: watch::Sender::new(false) }
     }
 
     /// Waits until all caches that authorization reads have synced.
@@ -110,9 +113,21 @@ impl Authorizer {
         built
     }
 
+    /// Lists the cached objects of a resource, in any version. A new cache is empty, which allows less.
+    fn list(&self, group: &str, plural: &str, namespace: &str) -> Vec<Value> {
+        let registry = self.storage.registry();
+        let any_version = || registry.custom().iter().find(|res| res.group() == group && res.plural() == plural);
+        let Some(res) = registry.lookup(group, "v1", plural).or_else(any_version) else { return Vec::new() };
+        let prefix = if namespace.is_empty() { String::new() } else { format!("{namespace}/") };
+        self.storage.cache(res).snapshot(&prefix).0.iter().map(|stored| stored.object()).collect()
+    }
+
     /// Allows the request if any authorizer does.
     pub fn authorize(&self, user: &UserInfo, attributes: &Attributes) -> Decision {
         if user.in_group("system:masters") {
+            return Decision::Allow(String::new());
+        }
+        if self.gateway && gateway::is_gateway(user) && gateway::allows(attributes, &|g, p, n| self.list(g, p, n)) {
             return Decision::Allow(String::new());
         }
         let node_reason = match NodeIdentity::of(user).filter(|_| self.node) {

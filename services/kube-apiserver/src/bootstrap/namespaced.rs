@@ -81,6 +81,20 @@ const ROLES: &[Role] = &[
             ],
         )
     },
+    // For the Services that lead from the load balancer to the gateways.
+    Role {
+        users: &["system:gateway"],
+        ..role(
+            SYSTEM,
+            "system:gateway",
+            &[
+                r(&["create", "delete", "patch"], CORE, &["services"]),
+                r(&["create", "delete", "patch"], &["discovery.k8s.io"], &["endpointslices"]),
+                r(&["create"], &["coordination.k8s.io"], &["leases"]),
+                named(&["get", "update"], &["coordination.k8s.io"], &["leases"], &["gateway"]),
+            ],
+        )
+    },
     // For joining machines: bootstrap tokens, and the Leases that record node name ownership.
     Role {
         users: &["system:machined"],

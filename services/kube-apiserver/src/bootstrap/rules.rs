@@ -62,6 +62,7 @@ const APPS: &[&str] = &["apps"];
 const BATCH: &[&str] = &["batch"];
 const POLICY: &[&str] = &["policy"];
 const NET: &[&str] = &["networking.k8s.io"];
+const GATEWAY_API: &[&str] = &["gateway.networking.k8s.io"];
 const SLICES: &[&str] = &["discovery.k8s.io"];
 const LEASES: &[&str] = &["coordination.k8s.io"];
 const STORAGE: &[&str] = &["storage.k8s.io"];
@@ -252,6 +253,30 @@ pub const SERVICES: &[Role] = &[
         ],
     )
     .bound_to_users(&["system:metal-controller-manager"]),
+    // Its Services and its Lease are in a Role in kube-system.
+    role(
+        "system:gateway",
+        &[
+            r(LIST_WATCH, CORE, &["nodes"]),
+            r(&["create", "list", "watch"], NET, &["ingressclasses"]),
+            r(&["patch"], NET, &["ingresses/status"]),
+            r(CREATE, GATEWAY_API, &["gatewayclasses"]),
+            r(
+                &["patch"],
+                GATEWAY_API,
+                &[
+                    "gatewayclasses/status",
+                    "gateways/status",
+                    "grpcroutes/status",
+                    "httproutes/status",
+                    "tlsroutes/status",
+                ],
+            ),
+            r(&["create", "patch"], CORE, &["events"]),
+        ],
+    )
+    .bound_to_users(&["system:gateway"]),
+    role("system:gateway-reader", node_services::GATEWAY_READS).bound_to_users(&["system:gateway"]),
 ];
 
 const NODE: &[PolicyRule] = &[

@@ -96,7 +96,7 @@ fn build(config: Config, shutdown: daemon::Shutdown) -> Result<Shared, daemon::F
     });
     let storage = Storage::new(store, encryption, event_ttl, builtin);
     Ok(Arc::new(State {
-        authorizer: Authorizer::new(storage.clone(), &config.authorization_mode),
+        authorizer: Authorizer::new(storage.clone(), &config.authorization_mode, config.enable_gateway),
         definitions: Arc::new(Definitions::new(
             storage.clone(),
             feature_gates::CRD_OBSERVED_GENERATION_TRACKING.is_on(&config.feature_gates),

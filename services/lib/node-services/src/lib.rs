@@ -10,7 +10,7 @@ mod tests;
 
 use init_api::Target;
 use table::NODE_ANNOTATIONS;
-pub use table::{POD_NETWORK_ANNOTATION, SERVICES};
+pub use table::{GATEWAY_READS, POD_NETWORK_ANNOTATION, SERVICES};
 
 /// Keeps the limits from hurting on a small machine.
 const MIN_MEMORY_LIMIT: u64 = 512 << 20;

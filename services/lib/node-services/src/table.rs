@@ -79,6 +79,18 @@ pub const POD_NETWORK_ANNOTATION: &str = "corten.dev/pod-network";
 /// The groups that may change their own Node, each with the annotation to which NodeRestriction confines it.
 pub(crate) const NODE_ANNOTATIONS: &[(&str, &str)] = &[("system:pod-network", POD_NETWORK_ANNOTATION)];
 
+/// The objects from which every gateway compiles its routes. The API server has an authorizer for its Secrets.
+pub const GATEWAY_READS: &[PolicyRule] = &[
+    watch(CORE, &["namespaces", "services"]),
+    WATCH_ENDPOINT_SLICES,
+    watch(&["networking.k8s.io"], &["ingresses"]),
+    watch(&["apiextensions.k8s.io"], &["customresourcedefinitions"]),
+    watch(
+        &["gateway.networking.k8s.io"],
+        &["gatewayclasses", "gateways", "grpcroutes", "httproutes", "referencegrants", "tlsroutes"],
+    ),
+];
+
 /// All services, in start order.
 pub const SERVICES: &[Spec] = &[
     Spec {
@@ -209,5 +221,17 @@ pub const SERVICES: &[Spec] = &[
         ]),
         switch: Some(Switch::Dns),
         ..Spec::new("cluster-dns")
+    },
+    Spec {
+        // It hands its addresses to other nodes, and then finishes its requests.
+        grace_ms: 15_000,
+        // Clients make it grow, and pods do not depend on it.
+        oom_score_adj: -900,
+        // On workers it only forwards, with an identity that cannot write.
+        node_client: Some(NodeClient { group: "system:gateway-proxy", rules: GATEWAY_READS, reads_node: false }),
+        control_plane_client: true,
+        args: Args::Computed,
+        switch: Some(Switch::Gateway),
+        ..Spec::new("gateway")
     },
 ];

@@ -22,7 +22,7 @@ use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
 
 use crate::certificates::{self, Certificate};
-use crate::credentials::{self, MACHINE_CRT, MACHINE_KEY, Node};
+use crate::credentials::{self, GATEWAY_PROXY_FILE, MACHINE_CRT, MACHINE_KEY, Node};
 use crate::files::{self, Entry};
 use crate::machine::Machine;
 use crate::network::{self, Desired, Network};
@@ -61,7 +61,12 @@ impl Running {
     }
 
     fn is_due(&self) -> bool {
-        self.leaves().iter().any(|leaf| leaf.is_due(pki::now()))
+        self.lacks_certificate(&self.config) || self.leaves().iter().any(|leaf| leaf.is_due(pki::now()))
+    }
+
+    /// Tells whether `config` needs a certificate that did not exist yet when this worker got its others.
+    fn lacks_certificate(&self, config: &Config) -> bool {
+        config.cluster.gateway_enabled && self.credentials.iter().all(|file| file.path != GATEWAY_PROXY_FILE)
     }
 
     /// Lists the files as far as services read them only when they start.
@@ -182,7 +187,7 @@ impl Task {
             let is_current = !old.is_due() && certificates::issuers(&old.config) == certificates::issuers(wanted);
             let trusted = |config: &Config| (config.machine.trusted_cas(), config.cluster.trusted_cas());
             let is_same = is_current && node == old.node && trusted(&old.config) == trusted(wanted);
-            let credentials = if is_same && wanted.role == Role::Worker {
+            let credentials = if is_same && wanted.role == Role::Worker && !old.lacks_certificate(wanted) {
                 old.credentials.clone()
             } else {
                 let issued = issue(&self.machine, wanted, &node).await?;

@@ -81,6 +81,7 @@ mod tests {
             ("cluster: {loadBalancerPools: [{name: a, addresses: [192.0.2.1]}]}", &["metal-controller-manager"]),
             ("cluster: {loadBalancer: {disabled: true}}", &["metal-controller-manager"]),
             ("cluster: {network: {cni: {networkPolicy: false}}}", &["pod-network"]),
+            ("cluster: {gateway: {enabled: true}}", &["kube-apiserver", "gateway"]),
             ("cluster: {proxy: {config: {}}}", &["kube-proxy"]),
             ("cluster: {proxy: {disabled: true}, dns: {disabled: true}}", &[]),
         ];

@@ -9,8 +9,8 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves until killed. `/` returns the host name (or `text`), `/healthz` ok, `/client` the caller's address and
-/// `/echo/...` the rest of the path; `/redirect?...` redirects to the query. Also answers UDP datagrams on the same
-/// port with the host name.
+/// `/echo/...` the rest of the path, `/header/NAME` that header; `/redirect?...` redirects to the query. Also answers
+/// UDP datagrams on the same port with the host name.
 pub fn serve(port: u16, text: Option<&str>) -> Result<(), String> {
     // A kernel without IPv6 has no [::]; with it, [::] takes IPv4 as well.
     let any = [SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)), SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))];
@@ -39,16 +39,16 @@ fn answer(stream: &TcpStream, host: &str) -> std::io::Result<()> {
     let mut request = String::new();
     reader.read_line(&mut request)?;
     let mut header = String::new();
-    while reader.read_line(&mut header)? > 2 {
-        header.clear();
-    }
+    while reader.read_line(&mut header)? > 2 {}
     let path = request.split(' ').nth(1).unwrap_or("/");
+    let asked = path.strip_prefix("/header/").map(|name| format!("{name}: "));
+    let value = asked.and_then(|start| header.lines().find_map(|line| line.strip_prefix(&start)));
     println!("{peer} {}", request.trim_end());
     let (status, body) = match path {
         "/" | "/hostname" => ("200 OK", format!("{host}\n")),
         "/healthz" => ("200 OK", "ok\n".to_owned()),
         "/client" => ("200 OK", format!("{}\n", peer.ip().to_canonical())),
-        _ => match path.strip_prefix("/echo/") {
+        _ => match path.strip_prefix("/echo/").or(value) {
             Some(rest) => ("200 OK", format!("{rest}\n")),
             None => ("404 Not Found", "not found\n".to_owned()),
         },

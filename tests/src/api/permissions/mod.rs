@@ -20,6 +20,7 @@ const USERS: &[(&str, &[&str])] = &[
     ("kube-apiserver-kubelet-client", &[]),
     ("system:kube-controller-manager", &[]),
     ("system:kube-scheduler", &[]),
+    ("system:gateway", &[]),
     ("system:machined", &[]),
     ("system:metal-controller-manager", &[]),
     ("admin", &["system:masters"]),

@@ -6,7 +6,6 @@
 mod pod;
 #[cfg(test)]
 mod tests;
-mod without_effect;
 
 use crate::resource::Resource;
 use crate::strategy::tree::{at, int_at, items, map_at, str_at};
@@ -113,9 +112,6 @@ pub fn on_write(res: &Resource, sub: Option<&str>, new: &Value, old: Option<&Val
         TABLE.iter().find(|r| r.plural == res.plural() && r.group == res.group()).filter(|_| sub.is_none())
     {
         (row.warn)(&mut out, (new, old));
-    }
-    if old.is_none() && sub.is_none() {
-        out.extend(without_effect::warning(res));
     }
     out
 }

@@ -14,15 +14,6 @@ fn every_row_is_a_resource() {
 }
 
 #[test]
-fn ineffective_objects_warn_once() {
-    for (group, plural, missing) in without_effect::TABLE {
-        let warnings = warnings_of(group, plural, &json!({}), None);
-        assert!(warnings.iter().any(|text| text.ends_with(missing)), "{plural}: {warnings:?}");
-        assert_eq!(warnings_of(group, plural, &json!({}), Some(&json!({}))), [""; 0], "{plural}, when it is updated");
-    }
-}
-
-#[test]
 fn unsupported_pod_features_warn() {
     let cases = [
         (
@@ -151,7 +142,6 @@ fn warnings_for_other_kinds() {
             json!({"metadata": {"annotations": {"kubernetes.io/ingress.class": "x"}}}),
             vec![
                 r#"annotation "kubernetes.io/ingress.class" is deprecated, please use 'spec.ingressClassName' instead"#,
-                "this version of Corten stores Ingress objects without acting on them: no traffic is routed unless you install an ingress controller",
             ],
         ),
         (

@@ -1,0 +1,144 @@
+//! Compiles the GatewayClasses that name our controller, and their Gateways.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use apimachinery::{meta, tree};
+use serde_json::{Value, json};
+
+use super::listeners::Draft;
+use super::routes::Parents;
+use super::status::{condition, unless};
+use super::{Compiler, Problem, problem};
+use crate::cluster::{CONTROLLER, key, oldest_first};
+use crate::frontend::{self, Frontend};
+use crate::model::{Port, Route};
+
+/// The features by the names of the conformance suite, in the alphabetical order that the API demands.
+const FEATURES: &str = "GRPCRoute Gateway GatewayHTTPListenerIsolation GatewayPort8080 GatewayStaticAddresses \
+    HTTPRoute HTTPRoute303RedirectStatusCode HTTPRoute307RedirectStatusCode HTTPRoute308RedirectStatusCode \
+    HTTPRouteBackendProtocolH2C HTTPRouteBackendProtocolWebSocket HTTPRouteBackendRequestHeaderModification \
+    HTTPRouteBackendTimeout HTTPRouteHostRewrite HTTPRouteMethodMatching HTTPRouteParentRefPort HTTPRoutePathRedirect \
+    HTTPRoutePathRewrite HTTPRoutePortRedirect HTTPRouteQueryParamMatching HTTPRouteRequestMirror \
+    HTTPRouteRequestMultipleMirrors HTTPRouteRequestPercentageMirror HTTPRouteRequestTimeout \
+    HTTPRouteResponseHeaderModification HTTPRouteSchemeRedirect ReferenceGrant TLSRoute TLSRouteModeTerminate";
+
+impl Compiler<'_> {
+    pub(super) fn gateway_api(&mut self) {
+        let classes = self.classes();
+        let mut gateways = oldest_first(self.cluster.list("Gateway", None));
+        let class_of = |gateway: &Value| classes.get(tree::str_at(gateway, &["spec", "gatewayClassName"]));
+        gateways.retain(|gateway| class_of(gateway).is_some());
+        let mut parents: Parents<'_> = gateways.iter().map(|g| (key(g), (&**g, self.listeners(g)))).collect();
+        let routes = ["HTTPRoute", "GRPCRoute", "TLSRoute"].map(|kind| self.cluster.list(kind, None));
+        for route in oldest_first(routes.concat()) {
+            self.route(&route, &mut parents);
+        }
+        for gateway in &gateways {
+            if let Some((_, listeners)) = parents.remove(&key(gateway)) {
+                let refusal = class_of(gateway).cloned().flatten().or_else(|| refusal(gateway, &listeners));
+                self.gateway(gateway, listeners, refusal.as_ref());
+            }
+        }
+    }
+
+    /// Returns our classes by name, each with the reason for which it is not accepted.
+    fn classes(&mut self) -> BTreeMap<String, Option<Problem>> {
+        let mut classes = BTreeMap::new();
+        for class in self.cluster.list("GatewayClass", None) {
+            if class["spec"]["controllerName"] == CONTROLLER {
+                let parameters = class["spec"].get("parametersRef");
+                let refusal = parameters.map(|_| problem("InvalidParameters", "the GatewayClass takes no parameters"));
+                let conditions = self.stamp(&class, class.get("status"), vec![unless("Accepted", refusal.as_ref())]);
+                let features: Vec<Value> = FEATURES.split(' ').map(|name| json!({"name": name})).collect();
+                self.report(&class, json!({"conditions": conditions, "supportedFeatures": features}));
+                classes.insert(meta::name(&class).to_owned(), refusal);
+            }
+        }
+        classes
+    }
+
+    fn gateway(&mut self, gateway: &Arc<Value>, listeners: Vec<Draft<'_>>, refusal: Option<&Problem>) {
+        let wanted = Frontend {
+            name: frontend::name_for(gateway),
+            gateway: Some(meta::key(gateway)),
+            ports: listeners.iter().filter(|draft| draft.refusal.is_none()).map(|draft| draft.port).collect(),
+            addresses: asked_addresses(gateway).map(str::to_owned).collect(),
+            pool: gateway["spec"]["infrastructure"]["annotations"][frontend::POOL].as_str().map(str::to_owned),
+        };
+        let service = self.service(frontend::NAMESPACE, &wanted.name).filter(|_| refusal.is_none());
+        let waiting = match refusal {
+            Some(refusal) => Some(problem("Invalid", refusal.message.as_str())),
+            None => self.obstacle(&wanted, service.as_deref()),
+        };
+        let accepted = if refusal.is_none() && !listeners.iter().all(Draft::is_valid) {
+            condition("Accepted", true, "ListenersNotValid", "some listeners are not valid")
+        } else {
+            unless("Accepted", refusal)
+        };
+        let addresses = service.as_deref().map(frontend::addresses).unwrap_or_default();
+        let conditions = vec![accepted, unless("Programmed", waiting.as_ref())];
+        let status = json!({
+            "addresses": addresses.iter().map(|ip| json!({"type": "IPAddress", "value": ip})).collect::<Value>(),
+            "conditions": self.stamp(gateway, gateway.get("status"), conditions),
+            "listeners": listeners.iter().map(|l| self.listener_status(gateway, l, waiting.as_ref())).collect::<Value>(),
+        });
+        self.report(gateway, status);
+        let mut ports: BTreeMap<u16, Port> = BTreeMap::new();
+        // A listener without a certificate keeps its host name, which must not fall to a wildcard's listener.
+        for mut draft in listeners.into_iter().filter(|draft| draft.refusal.is_none()) {
+            let (frontend, number, is_tls) = (wanted.name.clone(), draft.port, draft.is_tls);
+            let port = ports.entry(number).or_insert(Port { frontend, number, is_tls, ..Port::default() });
+            draft.model.routes.values_mut().for_each(|routes| Route::sort(routes));
+            *port.listeners.entry(draft.hostname) = draft.model;
+        }
+        ports.into_values().for_each(|port| self.open(service.as_deref(), port));
+        if refusal.is_none() {
+            self.out.frontends.push(wanted);
+        }
+    }
+
+    /// Returns the reason for which clients cannot reach a Gateway yet.
+    fn obstacle(&mut self, wanted: &Frontend, service: Option<&Value>) -> Option<Problem> {
+        let name = format!("Service {}/{}", frontend::NAMESPACE, wanted.name);
+        let has_ports = |service: &&Value| wanted.ports.iter().all(|p| frontend::node_port(service, *p).is_some());
+        let Some(service) = service.filter(has_ports) else {
+            return Some(problem("Pending", format!("waiting for the ports of {name}")));
+        };
+        let given: Vec<_> = frontend::addresses(service).into_iter().map(str::parse::<IpAddr>).collect();
+        if let Some(address) = wanted.addresses.iter().find(|address| !given.contains(&address.parse())) {
+            return Some(problem("AddressNotUsable", format!("{name} did not get {address}; see its Events")));
+        }
+        if given.is_empty() {
+            return Some(problem("AddressNotAssigned", format!("{name} has no address; see its Events")));
+        }
+        let is_served = wanted.ports.iter().all(|port| !self.endpoints(service, &format!("tcp-{port}")).is_empty());
+        (!is_served).then(|| problem("Pending", "waiting for a Ready node on which the gateway runs"))
+    }
+}
+
+fn asked_addresses(gateway: &Value) -> impl Iterator<Item = &str> {
+    let values = tree::items(gateway, &["spec", "addresses"]).iter().map(|entry| tree::str_at(entry, &["value"]));
+    values.filter(|value| !value.is_empty())
+}
+
+/// Returns the reason for which a Gateway is not accepted.
+fn refusal(gateway: &Value, listeners: &[Draft<'_>]) -> Option<Problem> {
+    let spec = &gateway["spec"];
+    let is_ip = |entry: &Value| entry["type"].as_str().is_none_or(|kind| kind == "IPAddress");
+    if !tree::items(spec, &["addresses"]).iter().all(is_ip) {
+        Some(problem("UnsupportedAddress", "spec.addresses: only the type IPAddress is supported"))
+    } else if let Some(text) = asked_addresses(gateway).find(|text| text.parse::<IpAddr>().is_err()) {
+        Some(problem("Invalid", format!("spec.addresses: {text:?} is not an IP address")))
+    } else if !spec["infrastructure"]["parametersRef"].is_null() {
+        Some(problem("InvalidParameters", "spec.infrastructure.parametersRef: the gateway takes no parameters"))
+    } else if !spec["tls"]["frontend"].is_null() {
+        // Ignoring it would let in the clients that it is meant to keep out.
+        Some(problem("Invalid", "spec.tls.frontend: client certificates are not supported"))
+    } else if listeners.iter().all(|listener| listener.refusal.is_some()) {
+        Some(problem("ListenersNotValid", "no listener is accepted"))
+    } else {
+        None
+    }
+}

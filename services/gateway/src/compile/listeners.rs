@@ -1,0 +1,147 @@
+//! The listeners of a Gateway: their validity, their conflicts and the routes that they admit.
+
+use std::sync::Arc;
+
+use apimachinery::selector::LabelSelector;
+use apimachinery::{meta, tree};
+use serde_json::{Value, json};
+
+use super::status::{condition, unless};
+use super::{Compiler, Problem, problem, refers_to};
+use crate::cluster::{GROUP, port_number};
+use crate::model::{Certificate, Listener, Mode};
+
+/// A listener while routes are being attached to it.
+pub(super) struct Draft<'a> {
+    pub(super) spec: &'a Value,
+    pub(super) port: u16,
+    /// Empty for any host.
+    pub(super) hostname: &'a str,
+    pub(super) is_tls: bool,
+    kinds: Vec<&'static str>,
+    /// The reason for which it is not accepted.
+    pub(super) refusal: Option<Problem>,
+    unresolved: Option<Problem>,
+    lacks_certificate: bool,
+    pub(super) attached: usize,
+    pub(super) model: Listener,
+}
+
+impl Draft<'_> {
+    pub(super) fn is_valid(&self) -> bool {
+        self.refusal.is_none() && !self.lacks_certificate
+    }
+}
+
+impl Compiler<'_> {
+    pub(super) fn listeners<'g>(&mut self, gateway: &'g Value) -> Vec<Draft<'g>> {
+        let specs = tree::items(gateway, &["spec", "listeners"]);
+        let mut drafts: Vec<Draft<'g>> = specs.iter().map(|spec| self.listener(gateway, spec)).collect();
+        let supported = drafts.iter().filter(|draft| draft.refusal.is_none());
+        let claims: Vec<_> = supported.map(|draft| (draft.port, draft.is_tls, draft.hostname)).collect();
+        for draft in drafts.iter_mut().filter(|draft| draft.refusal.is_none()) {
+            let port = draft.port;
+            if claims.iter().any(|claim| claim.0 == port && claim.1 != draft.is_tls) {
+                draft.refusal = Some(problem("ProtocolConflict", format!("port {port} is used with and without TLS")));
+            } else if claims.iter().filter(|claim| claim.0 == port && claim.2 == draft.hostname).count() > 1 {
+                draft.refusal = Some(problem("HostnameConflict", format!("port {port} has this host name twice")));
+            }
+        }
+        drafts
+    }
+
+    fn listener<'g>(&mut self, gateway: &Value, spec: &'g Value) -> Draft<'g> {
+        let protocol = tree::str_at(spec, &["protocol"]);
+        let (mode, possible): (Mode, &[&'static str]) = match (protocol, spec["tls"]["mode"] == "Passthrough") {
+            ("HTTP", _) | ("HTTPS", false) => (Mode::Http, &["HTTPRoute", "GRPCRoute"]),
+            ("TLS", true) => (Mode::Passthrough, &["TLSRoute"]),
+            ("TLS", false) => (Mode::Terminate, &["TLSRoute"]),
+            _ => (Mode::Http, &[]),
+        };
+        let asked = tree::items(spec, &["allowedRoutes", "kinds"]);
+        let is_asked = |kind: &&str| asked.is_empty() || asked.iter().any(|entry| refers_to(entry, GROUP, kind));
+        let impossible = asked.iter().find(|entry| !possible.iter().any(|kind| refers_to(entry, GROUP, kind)));
+        let impossible = impossible.map(|entry| format!("{protocol} takes no {}", tree::str_at(entry, &["kind"])));
+        let mut draft = Draft {
+            spec,
+            port: port_number(&spec["port"]).unwrap_or_default(),
+            hostname: tree::str_at(spec, &["hostname"]),
+            is_tls: protocol != "HTTP",
+            kinds: possible.iter().copied().filter(is_asked).collect(),
+            refusal: None,
+            unresolved: impossible.map(|message| problem("InvalidRouteKinds", message)),
+            lacks_certificate: false,
+            attached: 0,
+            model: Listener { mode, ..Listener::default() },
+        };
+        if possible.is_empty() {
+            draft.refusal = Some(problem("UnsupportedProtocol", format!("{protocol} is not supported in this form")));
+        } else if draft.port == 0 {
+            draft.refusal = Some(problem("PortUnavailable", "the port must be between 1 and 65535"));
+        } else if draft.is_tls && mode != Mode::Passthrough {
+            let certificates = draft.model.certificates.entry("");
+            for reference in tree::items(spec, &["tls", "certificateRefs"]) {
+                match self.listener_certificate(gateway, reference) {
+                    Ok(certificate) => certificates.push(certificate),
+                    Err(problem) => draft.unresolved = Some(problem),
+                }
+            }
+            if certificates.is_empty() {
+                draft.lacks_certificate = true;
+                draft.unresolved.get_or_insert(problem("InvalidCertificateRef", "tls.certificateRefs is empty"));
+            }
+        }
+        draft
+    }
+
+    fn listener_certificate(&mut self, gateway: &Value, reference: &Value) -> Result<Arc<Certificate>, Problem> {
+        let name = tree::str_at(reference, &["name"]);
+        if !refers_to(reference, "", "Secret") {
+            return Err(problem("InvalidCertificateRef", format!("the certificate {name} is not a Secret")));
+        }
+        let namespace = self.permitted(gateway, "Secret", reference)?;
+        self.certificate(namespace, name)
+    }
+
+    /// Tells whether a listener's `allowedRoutes` admit a route.
+    pub(super) fn admits(&self, gateway: &Value, listener: &Draft<'_>, route: &Value) -> bool {
+        let namespaces = &listener.spec["allowedRoutes"]["namespaces"];
+        let is_selected = || {
+            let namespace = self.cluster.get("Namespace", "", meta::namespace(route));
+            let selector = namespaces.get("selector").and_then(|selector| LabelSelector::from_object(selector).ok());
+            namespace.zip(selector).is_some_and(|(namespace, selector)| selector.matches(meta::labels(&namespace)))
+        };
+        listener.kinds.contains(&meta::kind(route))
+            && match namespaces["from"].as_str().unwrap_or("Same") {
+                "All" => true,
+                "Same" => meta::namespace(gateway) == meta::namespace(route),
+                "Selector" => is_selected(),
+                _ => false,
+            }
+    }
+
+    /// Builds a listener's status. `waiting` is the reason for which the whole Gateway is not programmed.
+    pub(super) fn listener_status(&self, gateway: &Value, listener: &Draft<'_>, waiting: Option<&Problem>) -> Value {
+        let name = &listener.spec["name"];
+        let old = tree::items(gateway, &["status", "listeners"]).iter().find(|old| old["name"] == *name);
+        let unprogrammed = if listener.is_valid() {
+            waiting.map(|cause| problem("Pending", cause.message.as_str()))
+        } else {
+            let cause = listener.refusal.as_ref().or(listener.unresolved.as_ref());
+            cause.map(|cause| problem("Invalid", cause.message.as_str()))
+        };
+        let conflicted = match listener.refusal.as_ref().filter(|refusal| refusal.reason.ends_with("Conflict")) {
+            Some(conflict) => condition("Conflicted", true, conflict.reason, &conflict.message),
+            None => condition("Conflicted", false, "NoConflicts", ""),
+        };
+        let conditions = vec![
+            unless("Accepted", listener.refusal.as_ref()),
+            unless("Programmed", unprogrammed.as_ref()),
+            unless("ResolvedRefs", listener.unresolved.as_ref()),
+            conflicted,
+        ];
+        let kinds: Vec<Value> = listener.kinds.iter().map(|kind| json!({"group": GROUP, "kind": kind})).collect();
+        let conditions = self.stamp(gateway, old, conditions);
+        json!({"name": name, "supportedKinds": kinds, "attachedRoutes": listener.attached, "conditions": conditions})
+    }
+}

@@ -1,0 +1,91 @@
+//! Attaches routes to the listeners that they name, and reports the outcome for each parent.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use apimachinery::{meta, tree};
+use serde_json::{Value, json};
+
+use super::listeners::Draft;
+use super::status::{condition, unless};
+use super::{Compiler, Problem, problem, refers_to};
+use crate::cluster::{CONTROLLER, GROUP, Key};
+use crate::model::covers;
+
+/// Our Gateways with their listeners.
+pub(super) type Parents<'a> = BTreeMap<Key, (&'a Value, Vec<Draft<'a>>)>;
+
+impl Compiler<'_> {
+    pub(super) fn route(&mut self, route: &Arc<Value>, parents: &mut Parents<'_>) {
+        let old = tree::items(route, &["status", "parents"]);
+        let (mut entries, mut compiled, mut attached) = (Vec::new(), None, BTreeSet::new());
+        for reference in tree::items(route, &["spec", "parentRefs"]) {
+            let namespace = reference["namespace"].as_str().unwrap_or(meta::namespace(route));
+            let key = (namespace.to_owned(), tree::str_at(reference, &["name"]).to_owned());
+            let parent = parents.get_mut(&key).filter(|_| refers_to(reference, GROUP, "Gateway"));
+            let Some((gateway, listeners)) = parent else { continue };
+            let rules = compiled.get_or_insert_with(|| self.rules(route));
+            let places = self.places(route, reference, gateway, listeners);
+            let refusal = places.as_ref().err().or(rules.invalid.as_ref().filter(|_| !rules.has_valid));
+            let mut conditions = vec![unless("Accepted", refusal), unless("ResolvedRefs", rules.unresolved.as_ref())];
+            if let (Ok(places), None) = (&places, refusal) {
+                let partly =
+                    rules.invalid.iter().map(|cause| (cause.reason, format!("Dropped Rule {}", cause.message)));
+                conditions.extend(partly.map(|(reason, text)| condition("PartiallyInvalid", true, reason, &text)));
+                for index in places.iter().filter(|index| attached.insert((key.clone(), **index))) {
+                    let listener = &mut listeners[*index];
+                    listener.attached += 1;
+                    for host in hostnames(route, listener.hostname) {
+                        listener.model.routes.entry(host).extend(rules.routes.iter().cloned());
+                    }
+                }
+            }
+            let before = old.iter().find(|entry| is_ours(entry) && entry["parentRef"] == *reference);
+            let conditions = self.stamp(route, before, conditions);
+            entries.push(json!({"parentRef": reference, "controllerName": CONTROLLER, "conditions": conditions}));
+        }
+        // The order is not compared, or two controllers would take turns at moving their entries to the end.
+        if !old.iter().filter(|entry| is_ours(entry)).eq(&entries) {
+            let foreign = old.iter().filter(|entry| !is_ours(entry)).cloned();
+            self.report(route, json!({"parents": foreign.chain(entries).collect::<Value>()}));
+        }
+    }
+
+    /// Returns the positions of the listeners to which a `parentRef` attaches a route.
+    fn places(
+        &self,
+        route: &Value,
+        reference: &Value,
+        gateway: &Value,
+        listeners: &[Draft<'_>],
+    ) -> Result<Vec<usize>, Problem> {
+        let mut places: Vec<usize> = (0..listeners.len()).collect();
+        let mut keep = |test: &dyn Fn(&Draft<'_>) -> bool, reason, message: &str| {
+            places.retain(|index| test(&listeners[*index]));
+            if places.is_empty() { Err(problem(reason, message)) } else { Ok(()) }
+        };
+        let is_named = |listener: &Draft<'_>| {
+            reference.get("sectionName").is_none_or(|name| *name == listener.spec["name"])
+                && reference.get("port").is_none_or(|port| *port == listener.port)
+        };
+        keep(&is_named, "NoMatchingParent", "the Gateway has no listener of this name and port")?;
+        let admits = |listener: &Draft<'_>| self.admits(gateway, listener, route);
+        keep(&admits, "NotAllowedByListeners", "no listener admits routes of this kind from this namespace")?;
+        let intersects = |listener: &Draft<'_>| !hostnames(route, listener.hostname).is_empty();
+        keep(&intersects, "NoMatchingListenerHostname", "no listener serves any of the route's host names")?;
+        Ok(places)
+    }
+}
+
+fn is_ours(entry: &Value) -> bool {
+    entry["controllerName"] == CONTROLLER
+}
+
+/// Returns the route's host names that overlap with a listener's. A route without any takes the listener's.
+fn hostnames<'a>(route: &'a Value, listener: &'a str) -> Vec<&'a str> {
+    let own = tree::items(route, &["spec", "hostnames"]);
+    if own.is_empty() {
+        return vec![listener];
+    }
+    own.iter().filter_map(Value::as_str).filter(|name| covers(listener, name) || covers(name, listener)).collect()
+}

@@ -1,0 +1,173 @@
+//! Compiles the rules of HTTPRoutes, GRPCRoutes and TLSRoutes: their matches, backends and timeouts.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use apimachinery::{duration, meta, tree};
+use http::{HeaderName, Method};
+use regex::bytes::RegexBuilder;
+use serde_json::Value;
+
+use super::filters::unsupported;
+use super::{Compiler, Problem};
+use crate::model::{Backend, PathMatch, Route, Rule, Text};
+
+/// The memory in bytes that one regular expression may take, compiled and again as its cache.
+const PATTERN_SIZE: usize = 32 << 10;
+/// The regular expressions of one route, beyond which its further matches are dropped.
+const PATTERNS: usize = 64;
+
+/// The rules of one route.
+#[derive(Default)]
+pub(super) struct Rules {
+    pub(super) routes: Vec<Arc<Route>>,
+    pub(super) has_valid: bool,
+    /// The first rule that is not supported.
+    pub(super) invalid: Option<Problem>,
+    /// The first reference that leads nowhere.
+    pub(super) unresolved: Option<Problem>,
+}
+
+impl Compiler<'_> {
+    pub(super) fn rules(&mut self, route: &Value) -> Rules {
+        let (mut rules, source, mut patterns) = (Rules::default(), self.source(route), 0);
+        for (index, spec) in tree::items(route, &["spec", "rules"]).iter().enumerate() {
+            let mut fault = None;
+            // A rule that cannot be followed still takes its requests, and fails them. They might otherwise reach a
+            // backend without the filter that was meant to guard it.
+            let rule = self.rule(route, &source, spec, &mut rules.unresolved).unwrap_or_else(|problem| {
+                fault = Some(problem);
+                Rule::to(Arc::clone(&source), None)
+            });
+            let rule = Arc::new(rule);
+            let matches = tree::items(spec, &["matches"]);
+            for entry in if matches.is_empty() { &[Value::Null] } else { matches } {
+                patterns += count_patterns(entry);
+                if patterns > PATTERNS {
+                    fault = Some(unsupported(&format!("a route with more than {PATTERNS} regular expressions")));
+                    break;
+                }
+                match matching(meta::kind(route), entry, Arc::clone(&rule)) {
+                    Ok(route) => rules.routes.push(Arc::new(route)),
+                    Err(problem) => fault = Some(problem),
+                }
+            }
+            rules.has_valid |= fault.is_none();
+            if let Some(Problem { reason, message }) = fault {
+                rules.invalid.get_or_insert(Problem { reason, message: format!("spec.rules[{index}]: {message}") });
+            }
+        }
+        rules
+    }
+
+    fn rule(
+        &mut self,
+        route: &Value,
+        source: &Arc<str>,
+        spec: &Value,
+        unresolved: &mut Option<Problem>,
+    ) -> Result<Rule, Problem> {
+        if let Some(field) = ["retry", "sessionPersistence"].into_iter().find(|field| tree::has(spec, field)) {
+            return Err(unsupported(field));
+        }
+        let mut backends = Vec::new();
+        for reference in tree::items(spec, &["backendRefs"]) {
+            let upstream = self.backend(route, reference).map_err(|problem| unresolved.get_or_insert(problem)).ok();
+            let (weight, filters) =
+                (reference["weight"].as_u64().unwrap_or(1), self.filters(route, reference, unresolved)?);
+            if weight > 0 {
+                let upstream = upstream.filter(|_| filters.is_some());
+                backends.push(Backend { weight, filters: filters.unwrap_or_default(), upstream });
+            }
+        }
+        let (source, timeout) = (Arc::clone(source), timeout(&spec["timeouts"])?);
+        Ok(match self.filters(route, spec, unresolved)? {
+            Some(filters) => Rule { source, filters, backends, timeout },
+            None => Rule::to(source, None),
+        })
+    }
+}
+
+/// Returns the shorter timeout. They mean the same here, since a request gets one answer from one backend.
+fn timeout(timeouts: &Value) -> Result<Option<Duration>, Problem> {
+    let mut given = Vec::new();
+    for text in ["request", "backendRequest"].into_iter().filter_map(|field| timeouts[field].as_str()) {
+        given.push(duration::parse(text).map_err(|_| unsupported(&format!("the timeout {text:?}")))?);
+    }
+    Ok(given.into_iter().min_by_key(|timeout| (timeout.is_zero(), *timeout)))
+}
+
+fn count_patterns(entry: &Value) -> usize {
+    let listed = tree::items(entry, &["headers"]).iter().chain(tree::items(entry, &["queryParams"]));
+    listed.chain([&entry["path"], &entry["method"]]).filter(|part| part["type"] == "RegularExpression").count()
+}
+
+fn matching(kind: &str, entry: &Value, rule: Arc<Rule>) -> Result<Route, Problem> {
+    let mut route = if kind == "GRPCRoute" { grpc(&entry["method"], rule)? } else { http(entry, rule)? };
+    // Of several entries with one name, only the first counts.
+    for header in tree::items(entry, &["headers"]) {
+        let name = tree::str_at(header, &["name"]);
+        let name = HeaderName::try_from(name).map_err(|_| unsupported(&format!("the header name {name:?}")))?;
+        if route.headers.iter().all(|(other, _)| *other != name) {
+            route.headers.push((name, text(header)?));
+        }
+    }
+    for parameter in tree::items(entry, &["queryParams"]) {
+        let name = tree::str_at(parameter, &["name"]);
+        if route.query.iter().all(|(other, _)| other != name) {
+            route.query.push((name.to_owned(), text(parameter)?));
+        }
+    }
+    Ok(route)
+}
+
+fn http(entry: &Value, rule: Arc<Rule>) -> Result<Route, Problem> {
+    let value = entry["path"]["value"].as_str().unwrap_or("/");
+    let path = match entry["path"]["type"].as_str().unwrap_or("PathPrefix") {
+        "PathPrefix" => PathMatch::prefix(value),
+        "Exact" => PathMatch::exact(value),
+        _ => PathMatch::Whole(text(&entry["path"])?),
+    };
+    let method = |name| Method::try_from(name).map_err(|_| unsupported(&format!("the method {name:?}")));
+    Ok(Route { method: entry["method"].as_str().map(method).transpose()?, ..Route::new(path, rule) })
+}
+
+/// Turns a match of service and method into one of the path, which is `/SERVICE/METHOD`.
+fn grpc(wanted: &Value, rule: Arc<Rule>) -> Result<Route, Problem> {
+    let is_pattern = wanted["type"] == "RegularExpression";
+    let part = |name: Option<&str>| match name {
+        Some(name) if is_pattern => format!("(?:{name})"),
+        Some(name) => regex::escape(name),
+        None => "[^/]+".to_owned(),
+    };
+    Ok(match (wanted["service"].as_str(), wanted["method"].as_str()) {
+        (None, None) => Route::new(PathMatch::prefix("/"), rule),
+        (Some(service), Some(method)) if !is_pattern => {
+            Route::new(PathMatch::exact(&format!("/{service}/{method}")), rule)
+        }
+        (service, method) => {
+            let path = match service {
+                Some(service) if !is_pattern => PathMatch::prefix(&format!("/{service}")),
+                _ => PathMatch::Whole(pattern(&format!("/{}/{}", part(service), part(method)))?),
+            };
+            // The longer service wins, then the longer method.
+            let length = |name: Option<&str>| name.map_or(0, str::len);
+            Route { rank: (2, length(service) << 16 | length(method)), ..Route::new(path, rule) }
+        }
+    })
+}
+
+fn text(entry: &Value) -> Result<Text, Problem> {
+    let value = tree::str_at(entry, &["value"]);
+    match entry["type"].as_str().unwrap_or("Exact") {
+        "Exact" => Ok(Text::Exact(value.to_owned())),
+        "RegularExpression" => pattern(value),
+        other => Err(unsupported(&format!("the match type {other}"))),
+    }
+}
+
+fn pattern(text: &str) -> Result<Text, Problem> {
+    let mut builder = RegexBuilder::new(&format!("^(?:{text})$"));
+    let built = builder.unicode(false).size_limit(PATTERN_SIZE).dfa_size_limit(PATTERN_SIZE).build();
+    built.map(Text::Pattern).map_err(|_| unsupported(&format!("the regular expression {text:?}")))
+}

@@ -1,0 +1,46 @@
+//! Conditions as Gateway API has them.
+
+use std::sync::Arc;
+
+use apimachinery::{meta, tree};
+use serde_json::{Value, json};
+
+use super::{Compiler, Problem};
+
+/// The types that we write. Conditions of other types belong to other controllers.
+const OURS: [&str; 5] = ["Accepted", "Conflicted", "PartiallyInvalid", "Programmed", "ResolvedRefs"];
+
+pub(super) fn condition(kind: &str, holds: bool, reason: &str, message: &str) -> Value {
+    json!({"type": kind, "status": if holds { "True" } else { "False" }, "reason": reason, "message": message})
+}
+
+/// Builds a condition that holds unless there is a problem.
+pub(super) fn unless(kind: &str, problem: Option<&Problem>) -> Value {
+    problem.map_or_else(|| condition(kind, true, kind, ""), |p| condition(kind, false, p.reason, &p.message))
+}
+
+impl Compiler<'_> {
+    /// Adds generation and time to new conditions, and keeps the foreign ones of the `old` part of a status.
+    pub(super) fn stamp(&self, object: &Value, old: Option<&Value>, mut new: Vec<Value>) -> Vec<Value> {
+        let old = old.map_or(&[][..], |old| tree::items(old, &["conditions"]));
+        for condition in &mut new {
+            let same = old.iter().find(|c| c["type"] == condition["type"] && c["status"] == condition["status"]);
+            condition["lastTransitionTime"] =
+                same.map_or(self.now, |c| tree::str_at(c, &["lastTransitionTime"])).into();
+            condition["observedGeneration"] = meta::generation(object).into();
+        }
+        new.extend(old.iter().filter(|condition| !OURS.contains(&tree::str_at(condition, &["type"]))).cloned());
+        new
+    }
+
+    /// Records the fields of a status, unless the object has them already.
+    pub(super) fn report(&mut self, object: &Arc<Value>, status: Value) {
+        let is_current = |(field, new): (&String, &Value)| {
+            let old = &object["status"][field];
+            old == new || (old.is_null() && new.as_array().is_some_and(Vec::is_empty))
+        };
+        if !status.as_object().into_iter().flatten().all(is_current) {
+            self.out.statuses.push((Arc::clone(object), status));
+        }
+    }
+}

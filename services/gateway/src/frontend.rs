@@ -1,0 +1,60 @@
+//! The LoadBalancer Services through which clients reach the nodes: one for each Gateway, and one for all Ingresses.
+//!
+//! Such a Service has no selector. Its target ports are ports of the nodes, which the leader allocates and every node
+//! opens. The Services are in `kube-system`, where the owner of a Gateway cannot choose those ports.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
+use apimachinery::{meta, tree};
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+
+use crate::cluster::port_number;
+
+pub const NAMESPACE: &str = "kube-system";
+/// The name of the Service for Ingresses.
+pub const INGRESS: &str = "gateway-ingress";
+/// The load balancer's annotation that selects an address pool.
+pub const POOL: &str = "corten.dev/load-balancer-pool";
+
+/// The port on which a node shows the leader that it serves. All ports are above the kernel's ephemeral range.
+pub const PRESENCE_PORT: u16 = 61000;
+/// The port of the metrics, on loopback.
+pub const METRICS_PORT: u16 = 61001;
+/// The ports of the nodes that listeners get.
+pub const NODE_PORTS: RangeInclusive<u16> = 61002..=64999;
+
+/// A Service that should exist.
+#[derive(Debug, Default)]
+pub struct Frontend {
+    pub name: String,
+    /// The Gateway as `namespace/name`; `None` for Ingresses.
+    pub gateway: Option<String>,
+    pub ports: BTreeSet<u16>,
+    /// The addresses that the Gateway asks for.
+    pub addresses: Vec<String>,
+    pub pool: Option<String>,
+}
+
+/// Names the Service of a Gateway. The hash is long enough that nobody finds a name that collides with another's.
+pub fn name_for(gateway: &Value) -> String {
+    let readable: String = meta::name(gateway).chars().take(30).map(|c| if c == '.' { '-' } else { c }).collect();
+    format!("gateway-{readable}-{:016x}", hash(&meta::key(gateway)))
+}
+
+pub fn hash(text: &str) -> u64 {
+    Sha256::digest(text).iter().take(8).fold(0, |hash, byte| hash << 8 | u64::from(*byte))
+}
+
+/// Returns the port of the nodes to which a Service leads one of its own.
+pub fn node_port(service: &Value, port: u16) -> Option<u16> {
+    let entry = tree::items(service, &["spec", "ports"]).iter().find(|entry| entry["port"] == port)?;
+    port_number(&entry["targetPort"]).filter(|target| NODE_PORTS.contains(target))
+}
+
+/// Lists the addresses that the load balancer has given to a Service.
+pub fn addresses(service: &Value) -> Vec<&str> {
+    let points = tree::items(service, &["status", "loadBalancer", "ingress"]);
+    points.iter().filter_map(|point| point["ip"].as_str()).collect()
+}

@@ -1,0 +1,156 @@
+//! The work that one gateway on the control plane does for all: it keeps our classes and the Services that lead to the
+//! nodes, and writes statuses and Events.
+
+pub mod plan;
+mod presence;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use apimachinery::meta;
+use client::{Client, DeleteParams, EventRecorder, Informer, InformerParams, Patch, Resource, resource};
+use daemon::Shutdown;
+use daemon::backoff::Backoff;
+use serde_json::{Value, json};
+use tokio::sync::watch;
+use tracing::warn;
+
+use self::plan::Write;
+use self::presence::Presence;
+use crate::caches::{GATEWAY_CLASSES, resource_of};
+use crate::cluster::{CLASS, CONTROLLER};
+use crate::compile::Compiled;
+use crate::frontend::NAMESPACE;
+
+const NAME: &str = "gateway";
+const INGRESS_CLASSES: Resource = Resource::new("networking.k8s.io", "v1", "ingressclasses", "IngressClass", false);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
+
+/// The state of the cluster that the leader acts on.
+#[derive(Clone)]
+pub struct Work {
+    pub compiled: Arc<Compiled>,
+    /// The version in which to create our GatewayClass, if it is missing and its kind is installed.
+    pub missing_class: Option<&'static str>,
+}
+
+/// Leads whenever this process holds the Lease, until `shutdown`. `work` is `None` while the state is not known.
+pub async fn run(client: Client, mut work: watch::Receiver<Option<Work>>, shutdown: Shutdown) {
+    let identity = client::leader::identity(NAME);
+    loop {
+        let held = tokio::select! {
+            () = shutdown.wait() => return,
+            held = client::leader::acquire(&client, NAMESPACE, NAME, &identity) => held,
+        };
+        tokio::select! {
+            () = shutdown.wait() => {}
+            () = held.lost() => warn!("leader election lost"),
+            () = lead(&client, &mut work) => {}
+        }
+        held.release().await;
+    }
+}
+
+async fn lead(client: &Client, work: &mut watch::Receiver<Option<Work>>) {
+    let label_selector = format!("{}={}", plan::MANAGED_BY.0, plan::MANAGED_BY.1);
+    let ours = InformerParams { namespace: Some(NAMESPACE.to_owned()), label_selector, ..InformerParams::default() };
+    let informers = [
+        (resource::SERVICES, ours.clone()),
+        (resource::ENDPOINTSLICES, ours),
+        (INGRESS_CLASSES, InformerParams::default()),
+        (resource::NODES, InformerParams { trim: Some(plan::trim_node), ..InformerParams::default() }),
+    ]
+    .map(|(resource, params)| Informer::start(client.clone(), resource, params));
+    let mut changes = informers.each_ref().map(Informer::subscribe);
+    for informer in &informers {
+        informer.synced().await;
+    }
+    let [services, slices, classes, nodes] = &informers;
+    let (mut presence, mut retry) = (Presence::default(), RETRY);
+    let mut writer = Writer { client, events: EventRecorder::new(client.clone(), NAME, None), warned: BTreeSet::new() };
+    loop {
+        changes.iter_mut().for_each(|changes| while changes.try_recv().is_ok() {});
+        let nodes = presence.follow(plan::ready_nodes(&nodes.list()));
+        let mut succeeded = true;
+        let current = work.borrow_and_update().clone();
+        if let Some(Work { compiled, missing_class }) = current {
+            let mut writes = plan::plan(&compiled.frontends, services.list(), &slices.list(), &nodes);
+            if classes.get("", CLASS).is_none() {
+                writes.push(class(INGRESS_CLASSES, "controller"));
+            }
+            writes
+                .extend(missing_class.map(|version| class(Resource { version, ..GATEWAY_CLASSES }, "controllerName")));
+            for write in writes {
+                succeeded &= writer.write(write).await;
+            }
+            succeeded &= writer.report(&compiled).await;
+        }
+        let [services, slices, classes, nodes] = &mut changes;
+        tokio::select! {
+            Ok(()) = work.changed() => {}
+            Some(_) = services.recv() => {}
+            Some(_) = slices.recv() => {}
+            Some(_) = classes.recv() => {}
+            Some(_) = nodes.recv() => {}
+            () = presence.changed() => {}
+            () = retry.wait_after(succeeded) => {}
+        }
+    }
+}
+
+fn class(resource: Resource<'static>, field: &str) -> Write {
+    Write::Create(resource, plan::object(resource, CLASS, json!({"spec": {field: CONTROLLER}})))
+}
+
+struct Writer<'a> {
+    client: &'a Client,
+    events: EventRecorder,
+    /// The current warnings that have had their Event, by UID and message.
+    warned: BTreeSet<(String, String)>,
+}
+
+impl Writer<'_> {
+    /// Returns false if the write must be tried again.
+    async fn write(&self, write: Write) -> bool {
+        let (client, namespace) = (self.client, Some(NAMESPACE));
+        match write {
+            Write::Create(resource, object) => {
+                is_settled(meta::name(&object), client.create(resource, namespace, &object).await)
+            }
+            Write::Patch(resource, name, patch) => {
+                is_settled(&name, client.patch(resource, namespace, &name, None, &Patch::Merge(patch)).await)
+            }
+            Write::Delete(resource, name) => {
+                is_settled(&name, client.delete(resource, namespace, &name, &DeleteParams::default()).await)
+            }
+        }
+    }
+
+    async fn report(&mut self, compiled: &Compiled) -> bool {
+        let mut succeeded = true;
+        for (object, status) in &compiled.statuses {
+            let Some(resource) = resource_of(object) else { continue };
+            // The version protects the entries of other controllers.
+            let patch = json!({"metadata": {"resourceVersion": meta::resource_version(object)}, "status": status});
+            let (namespace, name, patch) = (Some(meta::namespace(object)), meta::name(object), Patch::Merge(patch));
+            let written = self.client.patch(resource, namespace, name, Some("status"), &patch).await;
+            succeeded &= is_settled(&meta::key(object), written);
+        }
+        let before = std::mem::take(&mut self.warned);
+        for (object, problem) in &compiled.warnings {
+            let key = (meta::uid(object).to_owned(), problem.message.clone());
+            if !before.contains(&key) && !self.warned.contains(&key) {
+                self.events.event(object, "Warning", problem.reason, &problem.message).await;
+            }
+            self.warned.insert(key);
+        }
+        succeeded
+    }
+}
+
+/// Tells whether a write needs no retry. After one that was based on an old state, the newer state is on its way.
+fn is_settled(name: &str, outcome: Result<Value, client::Error>) -> bool {
+    let failure = outcome.err().filter(|e| !e.is_conflict() && !e.is_not_found() && !e.is_already_exists());
+    failure.inspect(|error| warn!(object = name, %error, "write failed")).is_none()
+}

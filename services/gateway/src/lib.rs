@@ -1,0 +1,124 @@
+//! The gateway, which serves Ingresses and Gateway API on every node of a cluster that enables it.
+//!
+//! Owns the way of HTTP, gRPC and TLS from a load balancer's address to a Service's endpoints, and the status of the
+//! objects that describe it. Must never connect to anything but the endpoints that a route may refer to, and never
+//! write to the API on a worker. Start reading at [`compile`], which is pure and yields the [`model`] that [`proxy`]
+//! serves. [`caches`] feeds it; [`leader`] writes statuses and keeps the Services that lead to the nodes.
+
+mod caches;
+mod cluster;
+mod compile;
+mod frontend;
+mod leader;
+mod model;
+mod proxy;
+#[cfg(test)]
+mod tests;
+
+use std::net::{Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use clap::Parser;
+use client::Client;
+use daemon::{Outcome, Running, Shutdown};
+use tokio::sync::watch;
+
+use caches::Caches;
+use cluster::Cluster;
+use leader::Work;
+pub use proxy::Proxy;
+use proxy::Settings;
+
+/// Time for which a stopping gateway still accepts connections, while the load balancer turns to other nodes.
+const HANDOVER: Duration = Duration::from_secs(2);
+/// Time that it then gives to requests in flight.
+const DRAIN: Duration = Duration::from_secs(10);
+
+/// Serves Ingresses and Gateway API on this node.
+#[derive(Debug, Parser)]
+#[command(name = "gateway")]
+struct Config {
+    /// Path to the kubeconfig file for connecting to the API server.
+    #[arg(long)]
+    kubeconfig: PathBuf,
+    /// Only forward traffic, and never write statuses or Services. Used on worker nodes.
+    #[arg(long)]
+    proxy_only: bool,
+}
+
+/// Runs until `shutdown`.
+///
+/// # Errors
+/// Invalid flags, an unusable kubeconfig, or the end of the proxy's thread.
+pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
+    Box::pin(run_process(args, shutdown))
+}
+
+async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
+    let config = Config::try_parse_from(args)?;
+    let client = Client::from_kubeconfig(&config.kubeconfig)?;
+    let proxy = Proxy::start(Settings::new(Ipv6Addr::UNSPECIFIED.into()))?;
+    let (publish, work) = watch::channel(None);
+    let (resign, resigned) = Shutdown::pair();
+    let leading = (!config.proxy_only).then(|| tokio::spawn(leader::run(client.clone(), work, resigned)));
+    let stopping = async {
+        shutdown.wait().await;
+        proxy.withdraw();
+        tokio::time::sleep(HANDOVER).await;
+        resign.trigger();
+        proxy.close();
+        let _ = tokio::time::timeout(DRAIN, proxy.ended()).await;
+    };
+    tokio::select! {
+        biased;
+        () = stopping => {}
+        () = proxy.ended() => return Err("the proxy's thread has ended".into()),
+        () = follow(client, config.kubeconfig, &proxy, publish) => {}
+    }
+    if let Some(leading) = leading {
+        leading.await?;
+    }
+    Ok(())
+}
+
+/// Compiles the cluster's objects after each change that matters.
+async fn follow(client: Client, kubeconfig: PathBuf, proxy: &Proxy, publish: watch::Sender<Option<Work>>) {
+    let mut caches = Caches::start(client, kubeconfig).await;
+    loop {
+        let started = Instant::now();
+        let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
+        let compiled = Arc::new(compile::compile(&caches, &now));
+        let spent = started.elapsed();
+        // Certificates are loaded first, so that a listener that changes its Secret is never without one.
+        if caches.watch_secrets(&compiled.secrets).await {
+            continue;
+        }
+        proxy.serve(Arc::clone(&compiled.table)).await;
+        let missing_class = caches.class_version().filter(|_| caches.get("GatewayClass", "", cluster::CLASS).is_none());
+        // The leader would take an object that is not listed yet for a deleted one.
+        publish.send_replace(caches.is_complete().then(|| Work { compiled: Arc::clone(&compiled), missing_class }));
+        // Leaves most of the processor to the proxy while objects churn.
+        tokio::time::sleep(spent * 3).await;
+        caches.changed(&compiled.services).await;
+    }
+}
+
+/// Starts a proxy without a cluster, which sends all requests for `host` to `backend`. For benchmarks.
+///
+/// # Errors
+/// Its thread cannot be started.
+pub async fn forward_host(listen: SocketAddr, host: &str, backend: SocketAddr) -> std::io::Result<Proxy> {
+    let upstream = model::Upstream { endpoints: vec![backend], is_http2: false };
+    let rule = model::Rule::to(host.into(), Some(Arc::new(upstream)));
+    let mut listener = model::Listener::default();
+    listener.routes.entry(host).push(model::Route::new(model::PathMatch::prefix("/"), Arc::new(rule)).into());
+    let mut port = model::Port { number: listen.port(), ..model::Port::default() };
+    *port.listeners.entry("") = listener;
+    let proxy = Proxy::start(Settings::new(listen.ip()))?;
+    proxy
+        .serve(Arc::new(model::Table { ports: [(listen.port(), Arc::new(port))].into(), ..model::Table::default() }))
+        .await;
+    Ok(proxy)
+}

@@ -1,0 +1,38 @@
+//! Values by host name, with wildcards.
+
+use std::collections::BTreeMap;
+
+/// A map whose keys are host names, wildcards such as `*.example.com`, or empty for any host.
+#[derive(Clone, Debug, Default)]
+pub struct Hosts<T> {
+    /// Wildcards are stored without their star, so a suffix of a name finds them.
+    values: BTreeMap<String, T>,
+    /// True if a star stands for one label, as in an Ingress. In Gateway API it stands for any number.
+    is_single_label: bool,
+}
+
+impl<T: Default> Hosts<T> {
+    pub fn single_label() -> Self {
+        Hosts { values: BTreeMap::new(), is_single_label: true }
+    }
+
+    pub fn entry(&mut self, pattern: &str) -> &mut T {
+        self.values.entry(pattern.trim_start_matches('*').to_owned()).or_default()
+    }
+
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.values.values_mut()
+    }
+
+    /// Iterates over the values for a host, the most specific first.
+    pub fn matching<'a>(&'a self, host: &str) -> impl Iterator<Item = &'a T> {
+        let dots = host.bytes().enumerate().filter(|(_, byte)| *byte == b'.');
+        let suffixes = dots.map(|(at, _)| &host[at..]).take(if self.is_single_label { 1 } else { usize::MAX });
+        std::iter::once(host).chain(suffixes).chain([""]).filter_map(|key| self.values.get(key))
+    }
+}
+
+/// Tells whether a pattern stands for all the hosts that `other`, a name or a pattern, stands for.
+pub fn covers(pattern: &str, other: &str) -> bool {
+    pattern.is_empty() || pattern == other || pattern.strip_prefix('*').is_some_and(|suffix| other.ends_with(suffix))
+}

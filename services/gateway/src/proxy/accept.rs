@@ -1,0 +1,198 @@
+//! Accepts connections and finds out their protocol. TLS is ended or passed on, by the name that the client asks for.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::HeaderValue;
+use rustls::server::{Accepted, Acceptor};
+use rustls::sign::SingleCertAndKey;
+use socket2::{Domain, TcpKeepalive, Type};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::server::StartHandshake;
+
+use super::socket::{Socket, Stream};
+use super::state::{Client, Door, Purpose, Shared};
+use super::watchdog::Phase;
+use super::{backend, forward, serve1, serve2};
+use crate::model::{Listener, Mode};
+
+/// The beginning of HTTP/2 without TLS.
+const PREFACE: &[u8] = b"PRI * HTTP/2.0";
+/// The fatal TLS alert `unrecognized_name`.
+const UNRECOGNIZED_NAME: [u8; 7] = [21, 3, 3, 0, 2, 2, 112];
+/// The most bytes of a TLS client's greeting.
+const HELLO_SIZE: usize = 64 << 10;
+
+/// Opens a port. The unspecified IPv6 address stands for all addresses of the families that the kernel has.
+pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = match socket2::Socket::new(Domain::for_address(address), Type::STREAM, None) {
+        Err(_) if address.is_ipv6() && address.ip().is_unspecified() => {
+            return listen((Ipv4Addr::UNSPECIFIED, address.port()).into());
+        }
+        socket => socket?,
+    };
+    if address.is_ipv6() {
+        socket.set_only_v6(false)?;
+    }
+    socket.set_reuse_address(true)?;
+    socket.set_nonblocking(true)?;
+    // Connections inherit these two.
+    socket.set_tcp_nodelay(true)?;
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(Duration::from_secs(120)))?;
+    socket.bind(&address.into())?;
+    socket.listen(4096)?;
+    TcpListener::from_std(socket.into())
+}
+
+pub async fn run(shared: Rc<Shared>, door: Rc<Door>, listener: TcpListener) {
+    loop {
+        let (stream, peer) = match listener.accept().await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                // Out of descriptors: closing connections will free some; spinning would not.
+                tracing::warn!(%error, "accept failed");
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                continue;
+            }
+        };
+        let address = peer.ip().to_canonical();
+        let Some(slot) = shared.admit(address) else {
+            shared.metrics.refused.update(|count| count + 1);
+            continue;
+        };
+        let client = client(&shared, &door, address);
+        shared.connections.spawn_local(async move {
+            match client.door.purpose {
+                Purpose::Presence => show_presence(stream, &client).await,
+                _ if client.door.port().is_tls => drop(Box::pin(secure(stream, client)).await),
+                _ => drop(plain(stream, client).await),
+            }
+            drop(slot);
+        });
+    }
+}
+
+fn client(shared: &Rc<Shared>, door: &Rc<Door>, address: IpAddr) -> Client {
+    let address = HeaderValue::try_from(address.to_string()).unwrap_or(HeaderValue::from_static("unknown"));
+    Client {
+        shared: Rc::clone(shared),
+        door: Rc::clone(door),
+        watchdog: shared.watchdogs.start(),
+        forwarded: (address, door.port().number.into()),
+        server_name: None,
+        upgraded: Cell::new(None),
+    }
+}
+
+/// Greets the leader, and holds its connection for as long as this node serves.
+async fn show_presence(mut stream: TcpStream, client: &Client) {
+    client.watchdog.enter(Phase::Patient(u32::MAX));
+    let mut holding = pin!(async {
+        stream.write_u8(b'\n').await?;
+        stream.read_u8().await
+    });
+    let is_closed = &client.door.is_closed;
+    let open = poll_fn(|cx| if is_closed.get() { Poll::Ready(()) } else { holding.as_mut().poll(cx).map(drop) });
+    client.watchdog.guard(open).await;
+}
+
+async fn plain(mut stream: TcpStream, client: Client) -> Option<()> {
+    let mut start = Vec::with_capacity(1024);
+    while start.len() < PREFACE.len() && PREFACE.starts_with(&start) {
+        client.watchdog.guard(stream.read_buf(&mut start)).await?.ok().filter(|read| *read > 0)?;
+    }
+    let is_http2 = start.starts_with(PREFACE);
+    http(Box::new(stream), start.into(), client, is_http2).await;
+    Some(())
+}
+
+async fn http(stream: Box<dyn Stream>, unread: Bytes, client: Client, is_http2: bool) {
+    let socket = Socket::new(stream, unread, (!is_http2).then(|| Rc::clone(&client.watchdog)));
+    if is_http2 {
+        Box::pin(serve2::serve(socket, Rc::new(client))).await;
+    } else {
+        serve1::serve(socket, &client).await;
+    }
+}
+
+async fn secure(mut stream: TcpStream, mut client: Client) -> Option<()> {
+    let (accepted, greeting) = client.watchdog.guard(hello(&mut stream)).await??;
+    let name = accepted.client_hello().server_name().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();
+    let port = client.door.port();
+    let Some(listener) = port.listeners.matching(&name).next() else { return refuse(stream).await };
+    let mode = listener.mode;
+    let backend = match mode {
+        Mode::Http => None,
+        Mode::Terminate | Mode::Passthrough => match connect(listener, &name).await {
+            None => return refuse(stream).await,
+            connected => connected,
+        },
+    };
+    let (stream, unread, is_http2): (Box<dyn Stream>, _, _) = if mode == Mode::Passthrough {
+        (Box::new(stream), greeting.into(), false)
+    } else {
+        let certificate = listener.certificate(&name, accepted.client_hello().signature_schemes());
+        let Some(certificate) = certificate else { return refuse(stream).await };
+        let mut config = client.shared.tls.clone();
+        config.cert_resolver = Arc::new(SingleCertAndKey::from(Arc::clone(&certificate.key)));
+        if mode == Mode::Http {
+            config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        }
+        let handshake = StartHandshake::from_parts(accepted, stream).into_stream(Arc::new(config));
+        let stream = client.watchdog.guard(handshake).await?.ok()?;
+        let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+        (Box::new(stream), Bytes::new(), is_http2)
+    };
+    // A long connection must not keep an old table alive.
+    drop(port);
+    client.server_name = Some(name).filter(|name| !name.is_empty());
+    match backend {
+        Some(backend) => {
+            Socket::new(stream, unread, Some(Rc::clone(&client.watchdog))).tunnel(backend, &client.watchdog).await;
+        }
+        None => http(stream, unread, client, is_http2).await,
+    }
+    Some(())
+}
+
+/// Reads a TLS client's greeting, and also returns its bytes.
+async fn hello(stream: &mut TcpStream) -> Option<(Accepted, Vec<u8>)> {
+    let (mut acceptor, mut bytes) = (Acceptor::default(), Vec::with_capacity(4096));
+    while bytes.len() < HELLO_SIZE {
+        let known = bytes.len();
+        stream.read_buf(&mut bytes).await.ok().filter(|read| *read > 0)?;
+        let mut new = &bytes[known..];
+        while !new.is_empty() {
+            acceptor.read_tls(&mut new).ok().filter(|read| *read > 0)?;
+        }
+        if let Some(accepted) = acceptor.accept().ok()? {
+            return Some((accepted, bytes));
+        }
+    }
+    None
+}
+
+async fn refuse(mut stream: TcpStream) -> Option<()> {
+    stream.write_all(&UNRECOGNIZED_NAME).await.ok()
+}
+
+/// Connects to a backend of the TLSRoute for a name.
+async fn connect(listener: &Listener, name: &str) -> Option<backend::Connection> {
+    let route = listener.routes.matching(name).flatten().next()?;
+    let upstream = route.rule.backend(forward::draw)?.upstream.as_ref()?;
+    for address in backend::candidates(upstream) {
+        if let Ok(connection) = backend::Connection::open(address).await {
+            return Some(connection);
+        }
+    }
+    None
+}

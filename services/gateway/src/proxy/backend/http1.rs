@@ -1,0 +1,250 @@
+//! HTTP/1.1 with backends. hyper's client would need a task for each connection and two channels for each request.
+
+use std::io::Write;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{CONTENT_LENGTH, EXPECT, UPGRADE};
+use http::{HeaderMap, Method, Response, StatusCode};
+use hyper::body::{Body, Frame};
+use tokio::io::AsyncWrite;
+
+use super::parse::{self, Decoder};
+use super::pool::{Buffered, Connection, Pool};
+use super::{Answer, Call, Deadline, INTERIM, has_passed};
+use crate::proxy::body::{Failure, Next, Upload};
+use crate::proxy::headers;
+
+/// The time that a backend has to agree to a body, as clients give it too. Some never do.
+const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The part of a request's body that has not been written to the buffer yet.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Encoder {
+    /// The bytes that remain; a complete body of any framing has none.
+    Length(u64),
+    Chunked,
+    /// The backend takes no more.
+    Broken,
+}
+
+/// One request and its response. It returns the connection to the pool if both went through completely.
+pub struct Exchange {
+    pool: Rc<Pool>,
+    connection: Option<Connection>,
+    /// The bytes of the connection's output that have been sent.
+    sent: usize,
+    encoder: Encoder,
+    /// Holds the body back until the backend asks for it.
+    expecting: Deadline,
+    searched: usize,
+    interim: u8,
+    decoder: Decoder,
+    is_reusable: bool,
+}
+
+/// Sends a request on a kept connection, or on a new one.
+pub async fn send(
+    pool: &Rc<Pool>,
+    address: SocketAddr,
+    is_kept: bool,
+    call: &mut Call<'_>,
+) -> Result<Response<Answer>, Failure> {
+    let mut connection =
+        if is_kept { pool.take(address).ok_or(Failure::Refused)? } else { super::open(address, call).await? };
+    let encoder = write_head(call, &mut connection.0.output)?;
+    let expects = encoder != Encoder::Length(0) && headers::lists(&call.head.headers, &EXPECT, "100-continue");
+    let mut exchange = Box::new(Exchange {
+        pool: Rc::clone(pool),
+        connection: Some(connection),
+        sent: 0,
+        encoder,
+        expecting: expects.then(|| Box::pin(tokio::time::sleep(CONTINUE_TIMEOUT))),
+        searched: 0,
+        interim: 0,
+        decoder: Decoder::UntilClose,
+        is_reusable: false,
+    });
+    let status = call.wait(|cx, call| exchange.poll_head(cx, call)).await?;
+    let answer = if status == StatusCode::SWITCHING_PROTOCOLS {
+        headers::allow_websocket(&mut call.head.headers);
+        Answer::Upgraded(exchange.connection.take())
+    } else {
+        Answer::Http1(exchange)
+    };
+    let mut response = Response::new(answer);
+    *response.status_mut() = status;
+    *response.headers_mut() = std::mem::take(&mut call.head.headers);
+    Ok(response)
+}
+
+/// Writes a request's head, with a framing that [`Exchange::encode`] then enforces.
+fn write_head(call: &mut Call<'_>, output: &mut Vec<u8>) -> Result<Encoder, Failure> {
+    let head = &mut *call.head;
+    let encoder = match headers::length(&head.headers).map_err(|_| Failure::Client)? {
+        Some(length) => {
+            head.headers.insert(CONTENT_LENGTH, length.into());
+            Encoder::Length(length)
+        }
+        None if call.upload.is_end_stream() => Encoder::Length(0),
+        None => Encoder::Chunked,
+    };
+    output.clear();
+    let (mark, query) = head.uri.query().map_or(("", ""), |query| ("?", query));
+    for piece in [head.method.as_str(), " ", head.uri.path(), mark, query, " HTTP/1.1\r\n"] {
+        output.extend_from_slice(piece.as_bytes());
+    }
+    headers::write(&head.headers, output);
+    if encoder == Encoder::Chunked {
+        output.extend_from_slice(b"transfer-encoding: chunked\r\n");
+    }
+    output.extend_from_slice(b"\r\n");
+    Ok(encoder)
+}
+
+impl Exchange {
+    pub fn is_complete(&self) -> bool {
+        self.decoder == Decoder::Length(0)
+    }
+
+    /// Returns the bytes of the body that remain, if they are known.
+    pub fn length(&self) -> Option<u64> {
+        if let Decoder::Length(length) = self.decoder { Some(length) } else { None }
+    }
+
+    /// Sends as much of the request as the client has and the backend takes.
+    fn send(&mut self, cx: &mut Context<'_>, upload: &mut Upload) -> Result<(), Failure> {
+        let Some(Connection(connection)) = &mut self.connection else { return Ok(()) };
+        let Buffered { stream, output, .. } = &mut **connection;
+        while self.encoder != Encoder::Broken {
+            if self.expecting.is_some() && has_passed(&mut self.expecting, cx) {
+                self.expecting = None;
+            }
+            // A small body goes out together with the head.
+            while !matches!(self.encoder, Encoder::Length(0))
+                && self.expecting.is_none()
+                && output.len() < 16 << 10
+                && let Poll::Ready(frame) = Pin::new(&mut *upload).poll_frame(cx)
+            {
+                self.encoder = Self::encode(self.encoder, frame.transpose()?, output)?;
+            }
+            if output.is_empty() {
+                break;
+            }
+            match Pin::new(&mut *stream).poll_write(cx, &output[self.sent..]) {
+                Poll::Pending => break,
+                // The backend may have answered before it closed.
+                Poll::Ready(Ok(0) | Err(_)) => self.encoder = Encoder::Broken,
+                Poll::Ready(Ok(written)) => self.sent += written,
+            }
+            if self.sent == output.len() {
+                output.clear();
+                self.sent = 0;
+            }
+        }
+        Ok(())
+    }
+
+    fn encode(encoder: Encoder, frame: Option<Frame<Bytes>>, output: &mut Vec<u8>) -> Result<Encoder, Failure> {
+        match (encoder, frame.as_ref().and_then(Frame::data_ref)) {
+            (Encoder::Length(rest), Some(data)) => {
+                let rest = rest.checked_sub(data.len() as u64).ok_or(Failure::Client)?;
+                output.extend_from_slice(data);
+                Ok(Encoder::Length(rest))
+            }
+            (Encoder::Chunked, Some(data)) => {
+                if !data.is_empty() {
+                    let _ = write!(output, "{:x}\r\n", data.len());
+                    output.extend_from_slice(data);
+                    output.extend_from_slice(b"\r\n");
+                }
+                Ok(Encoder::Chunked)
+            }
+            (Encoder::Chunked, None) => {
+                output.extend_from_slice(b"0\r\n");
+                frame.iter().filter_map(Frame::trailers_ref).for_each(|trailers| headers::write(trailers, output));
+                output.extend_from_slice(b"\r\n");
+                Ok(Encoder::Length(0))
+            }
+            _ => Err(Failure::Client),
+        }
+    }
+
+    /// Waits for the final response, and puts its headers in place of the request's. hyper then uses that memory for
+    /// the next request.
+    fn poll_head(&mut self, cx: &mut Context<'_>, call: &mut Call<'_>) -> Poll<Result<StatusCode, Failure>> {
+        loop {
+            self.send(cx, call.upload)?;
+            let Some(Connection(connection)) = &mut self.connection else { return Poll::Ready(Err(Failure::Backend)) };
+            let block = loop {
+                if let Some(block) = parse::block(&mut connection.input, &mut self.searched)? {
+                    break block;
+                }
+                if !matches!(ready!(poll_fill(connection, cx)), Ok(1..)) {
+                    let is_silent = connection.input.is_empty() && self.interim == 0;
+                    return Poll::Ready(Err(if is_silent { Failure::Closed } else { Failure::Backend }));
+                }
+            };
+            let line = parse::status_line(&block)?;
+            let is_upgrade = line.status == StatusCode::SWITCHING_PROTOCOLS;
+            if (is_upgrade && !call.head.headers.contains_key(UPGRADE)) || self.interim == INTERIM {
+                return Poll::Ready(Err(Failure::Backend));
+            }
+            if is_upgrade || !line.status.is_informational() {
+                call.head.headers.clear();
+                let is_head = call.head.method == Method::HEAD;
+                (self.decoder, self.is_reusable) = parse::head(&block, &line, is_head, &mut call.head.headers)?;
+                // A backend that has declined the body does not get it.
+                if self.expecting.take().is_some() && !line.status.is_success() {
+                    self.encoder = Encoder::Broken;
+                }
+                return Poll::Ready(Ok(line.status));
+            }
+            let (mut response, mut headers) = (Response::new(()), HeaderMap::new());
+            parse::head(&block, &line, false, &mut headers)?;
+            (*response.status_mut(), *response.headers_mut()) = (line.status, headers);
+            (call.inform)(response);
+            self.interim += 1;
+            if line.status == StatusCode::CONTINUE {
+                self.expecting = None;
+            }
+        }
+    }
+
+    pub fn poll_frame(&mut self, cx: &mut Context<'_>, upload: &mut Upload) -> Next {
+        self.send(cx, upload)?;
+        let Some(Connection(connection)) = &mut self.connection else { return Poll::Ready(None) };
+        loop {
+            let frame = self.decoder.next(&mut connection.input)?;
+            if frame.is_some() || self.decoder == Decoder::Length(0) {
+                return Poll::Ready(frame.map(Ok));
+            }
+            match ready!(poll_fill(connection, cx)) {
+                Ok(1..) => {}
+                Ok(0) if self.decoder == Decoder::UntilClose => self.decoder = Decoder::Length(0),
+                _ => return Poll::Ready(Some(Err(Failure::Backend))),
+            }
+        }
+    }
+}
+
+fn poll_fill(connection: &mut Buffered, cx: &mut Context<'_>) -> Poll<std::io::Result<usize>> {
+    if connection.input.capacity() - connection.input.len() < 4 << 10 {
+        connection.input.reserve(16 << 10);
+    }
+    tokio_util::io::poll_read_buf(Pin::new(&mut connection.stream), cx, &mut connection.input)
+}
+
+impl Drop for Exchange {
+    fn drop(&mut self) {
+        let is_through = self.is_reusable && self.is_complete() && self.encoder == Encoder::Length(0);
+        let is_clean = |connection: &Connection| connection.0.input.is_empty() && connection.0.output.is_empty();
+        if let Some(connection) = self.connection.take().filter(|connection| is_through && is_clean(connection)) {
+            self.pool.keep(connection);
+        }
+    }
+}

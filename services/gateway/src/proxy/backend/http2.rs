@@ -1,0 +1,118 @@
+//! HTTP/2 without TLS with backends.
+
+use std::cell::Cell;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use h2::{Reason, RecvStream};
+use http::header::HOST;
+use http::{Request, Response, StatusCode, Uri, Version};
+use hyper::body::Body;
+
+use super::pool::{Multiplexed, Pool, STREAMS};
+use super::{Answer, Call, INTERIM};
+use crate::proxy::body::{Failure, Next, Pump, Upload, poll_stream};
+use crate::proxy::headers::HEAD_SIZE;
+use crate::proxy::socket::Socket;
+
+/// The bytes that a backend may send ahead of a client. The connection has room for all its streams, so that a slow
+/// client holds up no other.
+const WINDOW: u32 = 128 << 10;
+
+pub struct Exchange {
+    response: RecvStream,
+    request: Option<Pump>,
+    _connection: Rc<Multiplexed>,
+}
+
+/// Sends a request on a shared connection, or on a new one.
+pub async fn send(
+    pool: &Rc<Pool>,
+    address: SocketAddr,
+    is_kept: bool,
+    call: &mut Call<'_>,
+) -> Result<Response<Answer>, Failure> {
+    let connection =
+        if is_kept { pool.share(address).ok_or(Failure::Refused)? } else { open(pool, address, call).await? };
+    let is_empty = call.upload.is_end_stream();
+    let sent = connection.sender.clone().send_request(request(call).ok_or(Failure::Client)?, is_empty);
+    let (mut answer, stream) = sent.map_err(|_| {
+        connection.is_usable.set(false);
+        Failure::Refused
+    })?;
+    let (mut request, mut interim) = ((!is_empty).then(|| Pump::new(stream)), 0);
+    let response = call.wait(|cx, call| {
+        pump(&mut request, cx, call.upload)?;
+        while let Poll::Ready(Some(Ok(response))) = answer.poll_informational(cx) {
+            interim += 1;
+            if interim > INTERIM || response.status() == StatusCode::SWITCHING_PROTOCOLS {
+                return Poll::Ready(Err(Failure::Backend));
+            }
+            (call.inform)(response);
+        }
+        Pin::new(&mut answer).poll(cx).map_err(|error| failure(&error))
+    });
+    let (mut head, response) = response.await?.into_parts();
+    head.version = Version::HTTP_11;
+    Ok(Response::from_parts(head, Answer::Http2(Box::new(Exchange { response, request, _connection: connection }))))
+}
+
+fn request(call: &Call<'_>) -> Option<Request<()>> {
+    let mut request = Request::new(());
+    *request.headers_mut() = call.head.headers.clone();
+    let host = request.headers_mut().remove(HOST)?;
+    let uri = Uri::builder().scheme("http").authority(host.as_bytes());
+    *request.uri_mut() = uri.path_and_query(call.head.uri.path_and_query()?.clone()).build().ok()?;
+    (*request.method_mut(), *request.version_mut()) = (call.head.method.clone(), Version::HTTP_2);
+    Some(request)
+}
+
+fn failure(error: &h2::Error) -> Failure {
+    if error.is_remote() && (error.is_go_away() || error.reason() == Some(Reason::REFUSED_STREAM)) {
+        Failure::Refused
+    } else if error.is_io() {
+        Failure::Closed
+    } else {
+        Failure::Backend
+    }
+}
+
+async fn open(pool: &Pool, address: SocketAddr, call: &mut Call<'_>) -> Result<Rc<Multiplexed>, Failure> {
+    let (stream, _) = super::open(address, call).await?.into_parts();
+    let mut builder = h2::client::Builder::new();
+    builder.enable_push(false).max_send_buffer_size(64 << 10).initial_max_send_streams(STREAMS as usize);
+    builder.initial_window_size(WINDOW).initial_connection_window_size(WINDOW * STREAMS);
+    builder.max_header_list_size(u32::try_from(HEAD_SIZE).unwrap_or(u32::MAX));
+    let handshake = builder.handshake::<_, Bytes>(Socket::new(Box::new(stream), Bytes::new(), None));
+    let (sender, driver) = handshake.await.map_err(|_| Failure::Unreachable)?;
+    let connection = Rc::new(Multiplexed { sender, is_usable: Cell::new(true), idle: Cell::new(0) });
+    let pooled = Rc::downgrade(&connection);
+    tokio::task::spawn_local(async move {
+        let _ = driver.await;
+        pooled.upgrade().inspect(|connection| connection.is_usable.set(false));
+    });
+    pool.add(address, Rc::clone(&connection));
+    Ok(connection)
+}
+
+fn pump(request: &mut Option<Pump>, cx: &mut Context<'_>, upload: &mut Upload) -> Result<(), Failure> {
+    if let Some(Poll::Ready(outcome)) = request.as_mut().map(|pump| pump.poll(cx, upload)) {
+        *request = None;
+        return outcome;
+    }
+    Ok(())
+}
+
+impl Exchange {
+    pub fn is_complete(&self) -> bool {
+        self.response.is_end_stream()
+    }
+
+    pub fn poll_frame(&mut self, cx: &mut Context<'_>, upload: &mut Upload) -> Next {
+        pump(&mut self.request, cx, upload)?;
+        poll_stream(&mut self.response, cx).map(|next| next.map_err(|_| Failure::Backend).transpose())
+    }
+}

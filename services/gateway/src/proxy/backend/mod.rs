@@ -1,0 +1,172 @@
+//! Sends a request to an endpoint of a Service, and tries another as long as that is safe.
+
+mod http1;
+mod http2;
+mod parse;
+mod pool;
+
+use std::future::poll_fn;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use http::Response;
+use http::header::UPGRADE;
+use http::request::Parts;
+use hyper::body::{Body, Frame, SizeHint};
+use tokio::time::Sleep;
+
+pub use self::pool::{Connection, Pool};
+use super::body::{Failure, Next, Upload};
+use super::watchdog::Phase;
+use crate::model::Upstream;
+
+/// The endpoints that one request tries at most.
+const ATTEMPTS: usize = 3;
+/// The informational responses that may precede a final one.
+const INTERIM: u8 = 8;
+
+/// Passes an informational response on to the client.
+pub type Inform<'a> = &'a dyn Fn(Response<()>);
+type Deadline = Option<Pin<Box<Sleep>>>;
+
+/// A request on its way to a backend.
+pub struct Call<'a> {
+    pub head: &'a mut Parts,
+    pub upload: &'a mut Upload,
+    pub inform: Inform<'a>,
+    pub deadline: &'a mut Deadline,
+}
+
+impl Call<'_> {
+    /// Polls a step towards the response's head, within the time limits.
+    async fn wait<T>(
+        &mut self,
+        mut step: impl FnMut(&mut Context<'_>, &mut Self) -> Poll<Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        poll_fn(|cx| match step(cx, self) {
+            Poll::Pending if self.upload.watchdog.is_expired() || has_passed(self.deadline, cx) => {
+                Poll::Ready(Err(Failure::Timeout))
+            }
+            polled => polled,
+        })
+        .await
+    }
+}
+
+fn has_passed(deadline: &mut Deadline, cx: &mut Context<'_>) -> bool {
+    deadline.as_mut().is_some_and(|sleep| sleep.as_mut().poll(cx).is_ready())
+}
+
+/// Iterates over the endpoints to try, from a random one on.
+pub fn candidates(upstream: &Upstream) -> impl Iterator<Item = SocketAddr> {
+    let endpoints = &upstream.endpoints;
+    let first = if endpoints.len() > 1 { rand::random_range(0..endpoints.len()) } else { 0 };
+    endpoints[first..].iter().chain(&endpoints[..first]).take(ATTEMPTS).copied()
+}
+
+pub async fn send(pool: &Rc<Pool>, upstream: &Upstream, mut call: Call<'_>) -> Result<Response<Answer>, Failure> {
+    let is_http2 = upstream.is_http2 && !call.head.headers.contains_key(UPGRADE);
+    let mut last = Failure::Unreachable;
+    for address in candidates(upstream) {
+        // A kept connection may close just as the request arrives. That says nothing about a new one.
+        for is_kept in [true, false] {
+            let outcome = if is_http2 {
+                Box::pin(http2::send(pool, address, is_kept, &mut call)).await
+            } else {
+                http1::send(pool, address, is_kept, &mut call).await
+            };
+            last = match outcome {
+                Ok(response) => return Ok(response),
+                Err(failure) => failure,
+            };
+            let is_safe = match last {
+                Failure::Unreachable | Failure::Refused => true,
+                Failure::Closed => call.head.method.is_idempotent(),
+                Failure::Client | Failure::Backend | Failure::Timeout => false,
+            };
+            if !is_safe || call.upload.is_touched {
+                return Err(last);
+            }
+        }
+    }
+    Err(last)
+}
+
+/// Opens a connection within the time limits of a call.
+async fn open(address: SocketAddr, call: &mut Call<'_>) -> Result<Connection, Failure> {
+    let mut opening = Box::pin(Connection::open(address));
+    call.wait(|cx, _| opening.as_mut().poll(cx)).await
+}
+
+/// The source of a response's body.
+pub enum Answer {
+    Whole(Bytes),
+    Http1(Box<http1::Exchange>),
+    Http2(Box<http2::Exchange>),
+    /// No body follows, but a WebSocket.
+    Upgraded(Option<Connection>),
+}
+
+/// The body of a response. Reading it also sends the rest of the request, since a backend may answer before that.
+pub struct Reply {
+    answer: Answer,
+    upload: Upload,
+    deadline: Deadline,
+}
+
+impl Reply {
+    pub fn new(answer: Answer, upload: Upload, deadline: Deadline) -> Reply {
+        Reply { answer, upload, deadline }
+    }
+
+    /// Reads to the end, so that the connection can be used again.
+    pub async fn discard(mut self) {
+        while let Some(Ok(_)) = poll_fn(|cx| Pin::new(&mut self).poll_frame(cx)).await {}
+    }
+}
+
+impl Drop for Reply {
+    fn drop(&mut self) {
+        self.upload.watchdog.enter(Phase::Idle);
+    }
+}
+
+impl Body for Reply {
+    type Data = Bytes;
+    type Error = Failure;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Next {
+        let Reply { answer, upload, deadline } = &mut *self;
+        if has_passed(deadline, cx) {
+            return Poll::Ready(Some(Err(Failure::Timeout)));
+        }
+        let next = match answer {
+            Answer::Whole(bytes) => (!bytes.is_empty()).then(|| Ok(Frame::data(std::mem::take(bytes)))),
+            Answer::Http1(exchange) => ready!(exchange.poll_frame(cx, upload)),
+            Answer::Http2(exchange) => ready!(exchange.poll_frame(cx, upload)),
+            Answer::Upgraded(_) => None,
+        };
+        upload.watchdog.progress();
+        Poll::Ready(next)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match &self.answer {
+            Answer::Whole(bytes) => bytes.is_empty(),
+            Answer::Http1(exchange) => exchange.is_complete(),
+            Answer::Http2(exchange) => exchange.is_complete(),
+            Answer::Upgraded(_) => true,
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match &self.answer {
+            Answer::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Answer::Http1(exchange) => exchange.length().map(SizeHint::with_exact).unwrap_or_default(),
+            _ => SizeHint::default(),
+        }
+    }
+}

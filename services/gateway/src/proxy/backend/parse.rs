@@ -1,0 +1,219 @@
+//! Reads the responses of HTTP/1.1 backends. Pure.
+//!
+//! It refuses whatever two readers could understand differently. Nothing passes as it came: the client gets a head and
+//! a framing that are written anew.
+
+use bytes::{Buf, Bytes, BytesMut};
+use http::header::{CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use hyper::body::Frame;
+
+use crate::proxy::body::Failure;
+use crate::proxy::headers::{self, HEAD_SIZE, LINES};
+
+const MALFORMED: Failure = Failure::Backend;
+
+/// Takes the lines up to an empty one off the input, once they are complete. `searched` remembers how far it has
+/// looked, so that a head that trickles in costs no more than another.
+pub fn block(input: &mut BytesMut, searched: &mut usize) -> Result<Option<Bytes>, Failure> {
+    let mut at = *searched;
+    while at < input.len().min(HEAD_SIZE) {
+        if input[at] == b'\n' && matches!(input[..at], [] | [b'\r'] | [.., b'\n'] | [.., b'\n', b'\r']) {
+            *searched = 0;
+            return Ok(Some(input.split_to(at + 1).freeze()));
+        }
+        at += 1 + line_length(&input[at + 1..]);
+    }
+    *searched = input.len();
+    if input.len() < HEAD_SIZE { Ok(None) } else { Err(MALFORMED) }
+}
+
+/// Returns the number of bytes before the first line feed, or of all.
+fn line_length(bytes: &[u8]) -> usize {
+    // The standard library searches a word at a time here.
+    let length = std::io::BufRead::skip_until(&mut &*bytes, b'\n').unwrap_or_default();
+    length - usize::from(bytes[..length].ends_with(b"\n"))
+}
+
+/// Adds the header lines of a block to `headers`, whose values then share its memory.
+fn fields(block: &Bytes, mut rest: &[u8], headers: &mut HeaderMap) -> Result<(), Failure> {
+    loop {
+        let (line, after) = rest.split_at(line_length(rest));
+        if matches!(line, [] | [b'\r']) {
+            return Ok(());
+        }
+        let colon = line.iter().position(|byte| *byte == b':').filter(|_| headers.len() < LINES).ok_or(MALFORMED)?;
+        let name = HeaderName::from_bytes(&line[..colon]).map_err(|_| MALFORMED)?;
+        let value = HeaderValue::from_maybe_shared(block.slice_ref(line[colon + 1..].trim_ascii()));
+        headers.append(name, value.map_err(|_| MALFORMED)?);
+        rest = after.get(1..).unwrap_or_default();
+    }
+}
+
+/// The first line of a response.
+pub struct StatusLine {
+    pub status: StatusCode,
+    is_http11: bool,
+}
+
+pub fn status_line(block: &[u8]) -> Result<StatusLine, Failure> {
+    let Some([minor @ (b'0' | b'1'), b' ', a, b, c, b' ' | b'\r' | b'\n', ..]) = block.strip_prefix(b"HTTP/1.") else {
+        return Err(MALFORMED);
+    };
+    let status = StatusCode::from_bytes(&[*a, *b, *c]).map_err(|_| MALFORMED)?;
+    Ok(StatusLine { status, is_http11: *minor == b'1' })
+}
+
+/// Reads the end-to-end headers of a response. Returns its framing, and true if the connection can be used again.
+pub fn head(
+    block: &Bytes,
+    line: &StatusLine,
+    is_head: bool,
+    headers: &mut HeaderMap,
+) -> Result<(Decoder, bool), Failure> {
+    fields(block, block.get(line_length(block) + 1..).unwrap_or_default(), headers)?;
+    let length = headers::length(headers).map_err(|_| MALFORMED)?;
+    let (mut is_chunked, mut is_reusable) = (false, line.is_http11);
+    if headers.keys().any(headers::is_hop_by_hop) {
+        is_chunked = headers.contains_key(TRANSFER_ENCODING);
+        let is_plain = headers::elements(headers, &TRANSFER_ENCODING).map(<[u8]>::len).eq([7])
+            && headers::lists(headers, &TRANSFER_ENCODING, "chunked");
+        if is_chunked && (!is_plain || length.is_some()) {
+            return Err(MALFORMED);
+        }
+        // The usual case needs no list of names.
+        if headers.get_all(CONNECTION).iter().eq(["keep-alive"]) {
+            headers.remove(CONNECTION);
+        }
+        is_reusable &= !headers::lists(headers, &CONNECTION, "close");
+        headers::remove_hop_by_hop(headers);
+    }
+    let status = line.status;
+    if status.is_informational() || status == StatusCode::NO_CONTENT {
+        headers.remove(CONTENT_LENGTH);
+        return Ok((Decoder::Length(0), is_reusable && length.unwrap_or(0) == 0 && !is_chunked));
+    }
+    Ok(match length {
+        _ if is_head || status == StatusCode::NOT_MODIFIED => (Decoder::Length(0), is_reusable),
+        Some(length) => (Decoder::Length(length), is_reusable),
+        None if is_chunked => (Decoder::ChunkSize, is_reusable),
+        None => (Decoder::UntilClose, false),
+    })
+}
+
+/// The place in a body that the input has reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Decoder {
+    /// The bytes that remain; a complete body of any framing has none.
+    Length(u64),
+    UntilClose,
+    ChunkSize,
+    Chunk(u64),
+    ChunkEnd,
+    /// With the bytes that have been searched for their end.
+    Trailers(usize),
+}
+
+impl Decoder {
+    /// Takes the next part of the body off the input. Returns `None` at the end, or if more input is needed.
+    pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<Frame<Bytes>>, Failure> {
+        while !input.is_empty() {
+            match self {
+                Decoder::Length(0) => break,
+                Decoder::Chunk(0) => *self = Decoder::ChunkEnd,
+                Decoder::Length(rest) | Decoder::Chunk(rest) => {
+                    let length = usize::try_from(*rest).map_or(input.len(), |rest| rest.min(input.len()));
+                    *rest -= length as u64;
+                    return Ok(Some(Frame::data(input.split_to(length).freeze())));
+                }
+                Decoder::UntilClose => return Ok(Some(Frame::data(input.split().freeze()))),
+                Decoder::ChunkEnd if input.len() < 2 => break,
+                Decoder::ChunkEnd if input.starts_with(b"\r\n") => {
+                    input.advance(2);
+                    *self = Decoder::ChunkSize;
+                }
+                Decoder::ChunkEnd => return Err(MALFORMED),
+                Decoder::ChunkSize => match chunk_size(input)? {
+                    Some(size) => *self = if size == 0 { Decoder::Trailers(0) } else { Decoder::Chunk(size) },
+                    None => break,
+                },
+                Decoder::Trailers(searched) => {
+                    let Some(block) = block(input, searched)? else { break };
+                    let mut trailers = HeaderMap::new();
+                    fields(&block, &block, &mut trailers)?;
+                    *self = Decoder::Length(0);
+                    return Ok((!trailers.is_empty()).then(|| Frame::trailers(trailers)));
+                }
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn chunk_size(input: &mut BytesMut) -> Result<Option<u64>, Failure> {
+    let length = line_length(input);
+    if length == input.len() {
+        return if length < 1024 { Ok(None) } else { Err(MALFORMED) };
+    }
+    let line = input.split_to(length + 1);
+    let (digits, rest) = line.split_at(line.iter().take_while(|byte| byte.is_ascii_hexdigit()).count());
+    let is_ended = rest.ends_with(b"\r\n") && matches!(rest.trim_ascii(), [] | [b';', ..]);
+    let size = std::str::from_utf8(digits).ok().and_then(|digits| u64::from_str_radix(digits, 16).ok());
+    size.filter(|_| is_ended).map(Some).ok_or(MALFORMED)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Reads a response that arrives `step` bytes at a time, and describes it.
+    fn read(response: &str, step: usize) -> Result<String, Failure> {
+        let (mut input, mut searched, mut decoder, mut seen) = (BytesMut::new(), 0, None, String::new());
+        for piece in response.as_bytes().chunks(step) {
+            input.extend_from_slice(piece);
+            if decoder.is_none()
+                && let Some(block) = block(&mut input, &mut searched)?
+            {
+                let (line, mut headers) = (status_line(&block)?, HeaderMap::new());
+                let (framing, is_reusable) = head(&block, &line, false, &mut headers)?;
+                seen = format!("{} {headers:?} {} ", line.status.as_u16(), if is_reusable { "keep" } else { "close" });
+                decoder = Some(framing);
+            }
+            while let Some(frame) = decoder.as_mut().map_or(Ok(None), |decoder| decoder.next(&mut input))? {
+                seen += &frame.into_data().map_or_else(
+                    |trailers| format!(" {:?}", trailers.trailers_ref().unwrap()),
+                    |data| String::from_utf8_lossy(&data).into_owned(),
+                );
+            }
+        }
+        Ok(seen.replace('"', "") + if decoder == Some(Decoder::Length(0)) { "." } else { "…" })
+    }
+
+    #[test]
+    fn responses_read_the_same_however_they_are_split() {
+        let chunked = "HTTP/1.1 200 OK\r\nTransfer-Encoding: Chunked\r\n\r\n";
+        for (response, want) in [
+            ("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi".into(), Some("200 {content-length: 2} keep hi.")),
+            ("HTTP/1.1 200\nA:  b \nA:\n\nhi".into(), Some("200 {a: b, a: } close hi…")),
+            ("HTTP/1.0 200 OK\r\nContent-Length: 0\r\n\r\n".into(), Some("200 {content-length: 0} close .")),
+            ("HTTP/1.1 204 None\r\nConnection: close, x\r\nX: y\r\n\r\n".into(), Some("204 {} close .")),
+            ("HTTP/1.1 304 Same\r\nContent-Length: 9\r\n\r\n".into(), Some("304 {content-length: 9} keep .")),
+            (format!("{chunked}2;x=y\r\nhi\r\nA\r\n0123456789\r\n0\r\n\r\n"), Some("200 {} keep hi0123456789.")),
+            (format!("{chunked}1\r\na\r\n0\r\nSum: 1\r\n\r\n"), Some("200 {} keep a {sum: 1}.")),
+            (format!("{chunked}2\r\nh"), Some("200 {} keep h…")),
+            (format!("{chunked}1\r\nab\r\n"), None),
+            (format!("{chunked}one\r\n"), None),
+            (format!("{chunked}{}\r\n", "f".repeat(17)), None),
+            ("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nContent-Length: 1\r\n\r\n".into(), None),
+            ("HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip, chunked\r\n\r\n".into(), None),
+            ("HTTP/1.1 200 OK\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\n".into(), None),
+            ("HTTP/1.1 200 OK\r\nA: b\r\n folded\r\n\r\n".into(), None),
+            ("SSH-2.0\r\n\r\n".into(), None),
+            (format!("HTTP/1.1 200 OK\r\nA: {}\r\n\r\n", "b".repeat(HEAD_SIZE)), None),
+        ] {
+            for step in [1, 3, 1 << 20] {
+                assert_eq!(read(&response, step).ok().as_deref(), want, "{response:.80?} by {step}");
+            }
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Connections to endpoints, and those that are kept for the next request.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use h2::client::SendRequest;
+use tokio::net::TcpStream;
+
+use crate::proxy::body::Failure;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The ticks for which an unused connection is kept.
+const IDLE_TICKS: u32 = 30;
+/// The unused HTTP/1.1 connections that are kept, for one endpoint and for all.
+const IDLE: (usize, usize) = (256, 4096);
+/// The requests that share one HTTP/2 connection.
+pub const STREAMS: u32 = 100;
+
+/// A connection with its buffers. It is boxed because it is handed around much.
+pub struct Connection(pub(super) Box<Buffered>);
+
+pub struct Buffered {
+    pub(super) stream: TcpStream,
+    address: SocketAddr,
+    pub(super) input: BytesMut,
+    pub(super) output: Vec<u8>,
+    idle: u32,
+}
+
+impl Connection {
+    pub async fn open(address: SocketAddr) -> Result<Connection, Failure> {
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
+        let stream = connected.ok().and_then(Result::ok).ok_or(Failure::Unreachable)?;
+        let _ = stream.set_nodelay(true);
+        Ok(Connection(Box::new(Buffered { stream, address, input: BytesMut::new(), output: Vec::new(), idle: 0 })))
+    }
+
+    /// Returns the socket, and the bytes that were read from it but not used.
+    pub fn into_parts(self) -> (TcpStream, BytesMut) {
+        (self.0.stream, self.0.input)
+    }
+
+    /// Tells whether the backend has neither closed nor sent anything. While that holds, it takes no system call.
+    fn is_quiet(&self) -> bool {
+        self.0.stream.try_read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+    }
+}
+
+/// An HTTP/2 connection. Each request on it holds a reference.
+pub struct Multiplexed {
+    pub sender: SendRequest<Bytes>,
+    pub is_usable: Cell<bool>,
+    pub idle: Cell<u32>,
+}
+
+#[derive(Default)]
+pub struct Pool {
+    http1: RefCell<BTreeMap<SocketAddr, Vec<Connection>>>,
+    kept: Cell<usize>,
+    http2: RefCell<BTreeMap<SocketAddr, Vec<Rc<Multiplexed>>>>,
+}
+
+impl Pool {
+    /// Takes the connection that was used last, so that the others can expire.
+    pub(super) fn take(&self, address: SocketAddr) -> Option<Connection> {
+        let mut all = self.http1.borrow_mut();
+        let kept = all.get_mut(&address)?;
+        std::iter::from_fn(|| kept.pop()).inspect(|_| self.kept.update(|count| count - 1)).find(Connection::is_quiet)
+    }
+
+    pub(super) fn keep(&self, mut connection: Connection) {
+        let mut all = self.http1.borrow_mut();
+        let kept = all.entry(connection.0.address).or_default();
+        if kept.len() < IDLE.0 && self.kept.get() < IDLE.1 {
+            connection.0.idle = 0;
+            connection.0.output.shrink_to(8 << 10);
+            kept.push(connection);
+            self.kept.update(|count| count + 1);
+        }
+    }
+
+    /// Finds an HTTP/2 connection with room for another request.
+    pub(super) fn share(&self, address: SocketAddr) -> Option<Rc<Multiplexed>> {
+        let has_room = |shared: &&Rc<Multiplexed>| {
+            let most = shared.sender.current_max_send_streams().min(STREAMS as usize);
+            shared.is_usable.get() && Rc::strong_count(shared) <= most
+        };
+        self.http2.borrow().get(&address)?.iter().find(has_room).inspect(|shared| shared.idle.set(0)).cloned()
+    }
+
+    pub(super) fn add(&self, address: SocketAddr, shared: Rc<Multiplexed>) {
+        self.http2.borrow_mut().entry(address).or_default().push(shared);
+    }
+
+    pub fn tick(&self) {
+        let mut http1 = self.http1.borrow_mut();
+        http1.retain(|_, kept| {
+            kept.iter_mut().for_each(|connection| connection.0.idle += 1);
+            kept.retain(|connection| connection.0.idle <= IDLE_TICKS && connection.is_quiet());
+            !kept.is_empty()
+        });
+        self.kept.set(http1.values().map(Vec::len).sum());
+        self.http2.borrow_mut().retain(|_, kept| {
+            kept.iter().for_each(|one| one.idle.update(|idle| if Rc::strong_count(one) > 1 { 0 } else { idle + 1 }));
+            kept.retain(|one| one.is_usable.get() && one.idle.get() <= IDLE_TICKS);
+            !kept.is_empty()
+        });
+    }
+}

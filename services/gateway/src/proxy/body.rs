@@ -1,0 +1,167 @@
+//! Bodies on their way, which are never held as a whole.
+
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use h2::{RecvStream, SendStream};
+use hyper::body::{Body, Frame, Incoming};
+use tokio::sync::oneshot;
+
+use super::headers;
+use super::watchdog::Watchdog;
+
+/// The largest body that is mirrored.
+const MIRRORED_SIZE: usize = 256 << 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Failure {
+    #[error("the request's body is incomplete or malformed")]
+    Client,
+    #[error("the backend accepts no connection")]
+    Unreachable,
+    /// The backend has not seen the request, or says that it has not acted on it.
+    #[error("the backend has refused the request")]
+    Refused,
+    #[error("the backend has closed the connection without an answer")]
+    Closed,
+    #[error("the backend's answer is incomplete or malformed")]
+    Backend,
+    #[error("the backend has not answered in time")]
+    Timeout,
+}
+
+/// The next part of a body, if there is one.
+pub type Next = Poll<Option<Result<Frame<Bytes>, Failure>>>;
+
+pub enum Source {
+    Http1(Incoming),
+    Http2(RecvStream),
+    Whole(Bytes),
+}
+
+/// The body of a request.
+pub struct Upload {
+    source: Source,
+    pub watchdog: Rc<Watchdog>,
+    /// True once a part is gone, so that the request cannot be sent again.
+    pub is_touched: bool,
+    /// A copy for the mirrors, and their way to get it when it is complete.
+    copy: (Vec<u8>, Vec<oneshot::Sender<Bytes>>),
+}
+
+impl Upload {
+    pub fn new(source: Source, watchdog: Rc<Watchdog>) -> Upload {
+        Upload { source, watchdog, is_touched: false, copy: Default::default() }
+    }
+
+    /// Asks for a copy, which never comes if the body is too large or not read to its end.
+    pub fn copy(&mut self) -> oneshot::Receiver<Bytes> {
+        let (sender, receiver) = oneshot::channel();
+        self.copy.1.push(sender);
+        if self.is_end_stream() {
+            self.deliver_copy();
+        }
+        receiver
+    }
+
+    fn deliver_copy(&mut self) {
+        let (bytes, senders) = std::mem::take(&mut self.copy);
+        let bytes = Bytes::from(bytes);
+        senders.into_iter().for_each(|sender| drop(sender.send(bytes.clone())));
+    }
+}
+
+impl Body for Upload {
+    type Data = Bytes;
+    type Error = Failure;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Next {
+        let frame = match &mut self.source {
+            Source::Http1(body) => ready!(Pin::new(body).poll_frame(cx)).transpose().map_err(|_| Failure::Client)?,
+            Source::Http2(stream) => ready!(poll_stream(stream, cx)).map_err(|_| Failure::Client)?,
+            Source::Whole(bytes) => (!bytes.is_empty()).then(|| Frame::data(std::mem::take(bytes))),
+        };
+        self.is_touched = true;
+        self.watchdog.progress();
+        if !self.copy.1.is_empty() {
+            let data = frame.as_ref().and_then(Frame::data_ref);
+            self.copy.0.extend_from_slice(data.map_or(&[][..], |data| data));
+            if self.copy.0.len() > MIRRORED_SIZE {
+                self.copy = Default::default();
+            } else if data.is_none() || self.is_end_stream() {
+                self.deliver_copy();
+            }
+        }
+        Poll::Ready(frame.map(Ok))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match &self.source {
+            Source::Http1(body) => body.is_end_stream(),
+            Source::Http2(stream) => stream.is_end_stream(),
+            Source::Whole(bytes) => bytes.is_empty(),
+        }
+    }
+}
+
+/// Reads the next part of an HTTP/2 stream, and lets its sender go on.
+pub fn poll_stream(stream: &mut RecvStream, cx: &mut Context<'_>) -> Poll<Result<Option<Frame<Bytes>>, h2::Error>> {
+    if let Some(data) = ready!(stream.poll_data(cx)).transpose()? {
+        stream.flow_control().release_capacity(data.len())?;
+        return Poll::Ready(Ok(Some(Frame::data(data))));
+    }
+    stream.poll_trailers(cx).map_ok(|trailers| trailers.map(Frame::trailers))
+}
+
+/// Sends a body on an HTTP/2 stream, no faster than the peer takes it.
+pub struct Pump {
+    stream: SendStream<Bytes>,
+    /// Data that waits for room in the peer's window.
+    waiting: Bytes,
+}
+
+impl Pump {
+    pub fn new(stream: SendStream<Bytes>) -> Pump {
+        Pump { stream, waiting: Bytes::new() }
+    }
+
+    /// Ends with the body, or early if the peer wants no more of it. Only a failure of the body is an error.
+    pub fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        body: &mut (dyn Body<Data = Bytes, Error = Failure> + Unpin),
+    ) -> Poll<Result<(), Failure>> {
+        while self.stream.poll_reset(cx).is_pending() {
+            if !self.waiting.is_empty() {
+                self.stream.reserve_capacity(1);
+                while self.stream.capacity() == 0 {
+                    let Some(Ok(_)) = ready!(self.stream.poll_capacity(cx)) else { return Poll::Ready(Ok(())) };
+                }
+                let is_last = body.is_end_stream();
+                if self.stream.send_data(std::mem::take(&mut self.waiting), is_last).is_err() || is_last {
+                    break;
+                }
+            }
+            match ready!(Pin::new(&mut *body).poll_frame(cx)).map(|next| next.map(Frame::into_data)) {
+                Some(Ok(Ok(data))) => self.waiting = data,
+                Some(Ok(Err(frame))) => {
+                    let mut trailers = frame.into_trailers().unwrap_or_default();
+                    headers::remove_hop_by_hop(&mut trailers);
+                    let _ = self.stream.send_trailers(trailers);
+                    break;
+                }
+                None => {
+                    let _ = self.stream.send_data(Bytes::new(), true);
+                    break;
+                }
+                Some(Err(failure)) => {
+                    self.stream.send_reset(h2::Reason::INTERNAL_ERROR);
+                    return Poll::Ready(Err(failure));
+                }
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}

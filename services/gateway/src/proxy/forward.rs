@@ -1,0 +1,210 @@
+//! Finds the rule for a request and follows it.
+
+use std::borrow::Cow;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, EXPECT, HOST, LOCATION, UPGRADE};
+use http::request::Parts;
+use http::{HeaderValue, Method, Response, StatusCode, Uri};
+
+use super::backend::{self, Answer, Inform, Reply};
+use super::body::{Failure, Source, Upload};
+use super::headers;
+use super::state::{Client, Purpose};
+use super::watchdog::Phase;
+use crate::model::{Filter, Mode, NewPath, Port, Route, Upstream, path};
+
+/// The copies of requests that may be in flight, and the time that each may take.
+const MIRRORS: (usize, Duration) = (256, Duration::from_secs(30));
+
+/// The status and the text of an answer that the gateway gives itself.
+type Refusal = (StatusCode, Cow<'static, str>);
+
+pub fn draw(below: u64) -> u64 {
+    rand::random_range(0..below)
+}
+
+/// Answers a request in any version of HTTP.
+pub async fn answer(client: &Client, mut head: Parts, mut upload: Upload, inform: Inform<'_>) -> Response<Reply> {
+    upload.watchdog.enter(Phase::Busy);
+    if client.door.purpose == Purpose::Metrics {
+        return metrics(client, &head).map(|answer| Reply::new(answer, upload, None));
+    }
+    let (started, port) = (Instant::now(), client.door.port());
+    let is_grpc = head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+    let (mut source, mut deadline) = ("", None);
+    let outcome = match find(client, &port, &mut head) {
+        Err((status, text)) => Err((status, text.into())),
+        Ok(route) => {
+            source = &route.rule.source;
+            if let Some(timeout) = route.rule.timeout {
+                upload.watchdog.enter(Phase::under(timeout));
+                deadline = (!timeout.is_zero()).then(|| Box::pin(tokio::time::sleep(timeout)));
+            }
+            let call = backend::Call { head: &mut head, upload: &mut upload, inform, deadline: &mut deadline };
+            follow(client, &port, route, call).await
+        }
+    };
+    let status = outcome.as_ref().map_or_else(|(status, _)| *status, Response::status);
+    client.shared.metrics.count(source, status, started.elapsed());
+    let mut response = outcome.unwrap_or_else(|refusal| {
+        deadline = None;
+        upload.watchdog.enter(Phase::Busy);
+        refuse(&refusal, is_grpc)
+    });
+    if head.method == Method::HEAD {
+        *response.body_mut() = Answer::Whole(Bytes::new());
+    }
+    response.map(|answer| Reply::new(answer, upload, deadline))
+}
+
+/// Checks a request, prepares its headers and finds its route.
+fn find<'p>(client: &Client, port: &'p Port, head: &mut Parts) -> Result<&'p Route, (StatusCode, &'static str)> {
+    const NO_ROUTE: (StatusCode, &str) = (StatusCode::NOT_FOUND, "no route matches the request");
+    let authority = headers::authority(head)?;
+    headers::prepare(head, &authority, &client.forwarded, port.is_tls)?;
+    let mut host = Cow::Borrowed(headers::host(&authority));
+    if host.bytes().any(|byte| byte.is_ascii_uppercase()) {
+        host.to_mut().make_ascii_lowercase();
+    }
+    let listener = port.listeners.matching(&host).next().ok_or(NO_ROUTE)?;
+    if port.is_tls {
+        // Browsers reuse a connection for all names in its certificate. This status makes them open another.
+        let greeted = port.listeners.matching(client.server_name.as_deref().unwrap_or_default()).next();
+        if !greeted.is_some_and(|greeted| std::ptr::eq(greeted, listener)) || listener.mode != Mode::Http {
+            return Err((StatusCode::MISDIRECTED_REQUEST, "the host belongs to another listener"));
+        }
+    }
+    listener.route(&host, &path::normalize(head.uri.path()), head).ok_or(NO_ROUTE)
+}
+
+async fn follow(
+    client: &Client,
+    port: &Port,
+    route: &Route,
+    call: backend::Call<'_>,
+) -> Result<Response<Answer>, Refusal> {
+    let backend = route.rule.backend(draw);
+    let filters = || route.rule.filters.iter().chain(backend.into_iter().flat_map(|backend| &backend.filters));
+    let mut redirect = None;
+    for filter in filters() {
+        redirect = redirect.or(apply(filter, port, route, call.head)?);
+    }
+    let mut response = if let Some(redirect) = redirect {
+        redirect
+    } else {
+        let upstream = backend.and_then(|backend| backend.upstream.as_ref());
+        let upstream = upstream.ok_or((StatusCode::INTERNAL_SERVER_ERROR, "the route has no valid backend".into()))?;
+        for filter in filters() {
+            if let Filter::Mirror { upstream, share } = filter
+                && draw(share.1) < share.0
+            {
+                mirror(client, upstream, call.head, call.upload);
+            }
+        }
+        if upstream.endpoints.is_empty() {
+            return Err((StatusCode::SERVICE_UNAVAILABLE, "the backend has no ready endpoint".into()));
+        }
+        backend::send(&client.shared.pool, upstream, call).await.map_err(failed)?
+    };
+    if let Answer::Upgraded(connection) = response.body_mut() {
+        client.upgraded.set(connection.take());
+    }
+    for filter in filters() {
+        if let Filter::ResponseHeaders(edit) = filter {
+            edit.apply(response.headers_mut());
+        }
+    }
+    Ok(response)
+}
+
+/// Applies a filter to a request. Returns the response if that is a redirect.
+fn apply(filter: &Filter, port: &Port, route: &Route, head: &mut Parts) -> Result<Option<Response<Answer>>, Refusal> {
+    let too_long = || (StatusCode::URI_TOO_LONG, "the new path is not valid".into());
+    let with_query = |path: &str| head.uri.query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
+    let target = |new: Option<&NewPath>| match new {
+        Some(new) => with_query(&new.apply(&route.path, &path::normalize(head.uri.path()))),
+        None => with_query(head.uri.path()),
+    };
+    match filter {
+        Filter::RequestHeaders(edit) => edit.apply(&mut head.headers),
+        Filter::Rewrite { host, path } => {
+            head.uri = Uri::try_from(target(path.as_ref())).map_err(|_| too_long())?;
+            if let Some(host) = host {
+                head.headers.insert(HOST, host.clone());
+            }
+        }
+        Filter::Redirect(redirect) => {
+            let host = head.headers.get(HOST).map(headers::host).unwrap_or_default();
+            let location = redirect.origin(port.is_tls, host, port.number) + &target(redirect.path.as_ref());
+            let mut response = Response::new(Answer::Whole(Bytes::new()));
+            *response.status_mut() = redirect.status;
+            response.headers_mut().insert(LOCATION, HeaderValue::try_from(location).map_err(|_| too_long())?);
+            return Ok(Some(response));
+        }
+        Filter::ResponseHeaders(_) | Filter::Mirror { .. } => {}
+    }
+    Ok(None)
+}
+
+/// Sends a copy of a request in the background, unless too many are under way.
+fn mirror(client: &Client, upstream: &Arc<Upstream>, head: &Parts, upload: &mut Upload) {
+    let slot = client.shared.mirrors.take(MIRRORS.0).filter(|_| !head.headers.contains_key(UPGRADE));
+    let Some(slot) = slot else { return };
+    let (pool, upstream, mut head, body) =
+        (Rc::clone(&client.shared.pool), Arc::clone(upstream), head.clone(), upload.copy());
+    head.headers.remove(EXPECT);
+    tokio::task::spawn_local(tokio::time::timeout(MIRRORS.1, async move {
+        let _slot = slot;
+        let mut upload = Upload::new(Source::Whole(body.await.ok()?), Rc::default());
+        let call = backend::Call { head: &mut head, upload: &mut upload, inform: &drop, deadline: &mut None };
+        let answer = backend::send(&pool, &upstream, call).await.ok()?.into_body();
+        Reply::new(answer, upload, None).discard().await;
+        Some(())
+    }));
+}
+
+fn failed(failure: Failure) -> Refusal {
+    let status = match failure {
+        Failure::Client => StatusCode::BAD_REQUEST,
+        Failure::Timeout => StatusCode::GATEWAY_TIMEOUT,
+        Failure::Unreachable | Failure::Refused | Failure::Closed | Failure::Backend => StatusCode::BAD_GATEWAY,
+    };
+    (status, failure.to_string().into())
+}
+
+fn refuse((status, text): &Refusal, is_grpc: bool) -> Response<Answer> {
+    if !is_grpc {
+        return plain(*status, "text/plain; charset=utf-8", format!("{text}\n"));
+    }
+    // UNIMPLEMENTED, DEADLINE_EXCEEDED, INTERNAL and UNAVAILABLE.
+    let code: u16 = match *status {
+        StatusCode::NOT_FOUND => 12,
+        StatusCode::GATEWAY_TIMEOUT => 4,
+        StatusCode::BAD_REQUEST => 13,
+        _ => 14,
+    };
+    let mut response = plain(StatusCode::OK, "application/grpc", String::new());
+    response.headers_mut().insert("grpc-status", code.into());
+    if let Ok(message) = HeaderValue::from_str(text) {
+        response.headers_mut().insert("grpc-message", message);
+    }
+    response
+}
+
+fn metrics(client: &Client, head: &Parts) -> Response<Answer> {
+    if head.uri.path() != "/metrics" {
+        return refuse(&(StatusCode::NOT_FOUND, "only /metrics is served here".into()), false);
+    }
+    plain(StatusCode::OK, daemon::metrics::CONTENT_TYPE, client.shared.metrics.page(client.shared.connections.len()))
+}
+
+fn plain(status: StatusCode, content_type: &'static str, text: String) -> Response<Answer> {
+    let mut response = Response::new(Answer::Whole(text.into()));
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+}

@@ -1,0 +1,157 @@
+//! The headers that a proxy must not pass on as they came. Pure.
+
+use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, HOST, TE, TRANSFER_ENCODING, UPGRADE};
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version};
+
+/// The most bytes in the head of a request or a response.
+pub const HEAD_SIZE: usize = 64 << 10;
+/// The most header lines in it.
+pub const LINES: usize = 256;
+
+static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+static FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+static FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
+static FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+
+/// Checks a request's head, and returns its one Host.
+pub fn authority(head: &Parts) -> Result<HeaderValue, (StatusCode, &'static str)> {
+    let bad = |text| (StatusCode::BAD_REQUEST, text);
+    if head.method == Method::CONNECT {
+        return Err((StatusCode::METHOD_NOT_ALLOWED, "CONNECT is not supported"));
+    }
+    if !head.uri.path().starts_with('/') {
+        return Err(bad("the request has no path"));
+    }
+    let mut hosts = head.headers.get_all(HOST).iter();
+    let host = hosts.next();
+    if hosts.next().is_some() || (host.is_none() && head.version != Version::HTTP_2) {
+        return Err(bad("the request must have exactly one Host header"));
+    }
+    // The authority of HTTP/2, or of an absolute target, goes before the header.
+    let authority = head.uri.authority().and_then(|authority| HeaderValue::from_str(authority.as_str()).ok());
+    let authority = authority.or_else(|| host.cloned()).filter(|authority| is_authority(authority.as_bytes()));
+    authority.ok_or(bad("the request has no valid host"))
+}
+
+/// Accepts `NAME`, `[ADDRESS]`, and both with a port. A backend might read another host out of anything else.
+fn is_authority(text: &[u8]) -> bool {
+    let (host, port) = split_port(text);
+    let is_host = match host {
+        [b'[', address @ .., b']'] => address.iter().all(|byte| byte.is_ascii_hexdigit() || b":.".contains(byte)),
+        [] | [b'.', ..] => false,
+        name => name.iter().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_')),
+    };
+    is_host && host.len() <= 255 && port.iter().skip(1).all(u8::is_ascii_digit)
+}
+
+fn split_port(authority: &[u8]) -> (&[u8], &[u8]) {
+    let last = authority.iter().rposition(|byte| matches!(byte, b':' | b']'));
+    authority.split_at(last.filter(|at| authority[*at] == b':').unwrap_or(authority.len()))
+}
+
+/// Returns the host of a checked authority, without port and final dot.
+pub fn host(authority: &HeaderValue) -> &str {
+    std::str::from_utf8(split_port(authority.as_bytes()).0).unwrap_or_default().trim_end_matches('.')
+}
+
+/// Iterates over the elements of a header that is a list.
+pub fn elements<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    let values = headers.get_all(name).into_iter();
+    values.flat_map(|value| value.as_bytes().split(|byte| *byte == b',')).map(<[u8]>::trim_ascii)
+}
+
+pub fn lists(headers: &HeaderMap, name: &HeaderName, element: &str) -> bool {
+    elements(headers, name).any(|listed| listed.eq_ignore_ascii_case(element.as_bytes()))
+}
+
+pub fn is_hop_by_hop(name: &HeaderName) -> bool {
+    matches!(name.as_str(), "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade")
+}
+
+/// Removes the headers that concern one connection only, with those that `Connection` names.
+pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
+    let named = elements(headers, &CONNECTION).filter_map(|name| HeaderName::from_bytes(name).ok());
+    let named = named.filter(|name| *name != CONTENT_LENGTH);
+    let doomed: Vec<HeaderName> = headers.keys().filter(|name| is_hop_by_hop(name)).cloned().chain(named).collect();
+    doomed.into_iter().for_each(|name| drop(headers.remove(name)));
+}
+
+/// Tells whether a header says where a request comes from. Some servers read an underscore as a dash.
+fn is_origin(name: &HeaderName) -> bool {
+    matches!(name.as_str().as_bytes(), [b'x', b'-' | b'_', b'f', b'o', b'r', b'w', b'a', b'r', b'd', b'e', b'd', ..])
+        || matches!(name.as_str(), "forwarded" | "x-real-ip" | "x_real_ip")
+}
+
+/// Turns a client's headers into those for the backend. `forwarded` has the client's address and the port it dialled.
+pub fn prepare(
+    head: &mut Parts,
+    authority: &HeaderValue,
+    forwarded: &(HeaderValue, HeaderValue),
+    is_tls: bool,
+) -> Result<(), (StatusCode, &'static str)> {
+    let headers = &mut head.headers;
+    if headers.keys().any(|name| is_hop_by_hop(name) || is_origin(name)) {
+        if elements(headers, &TRANSFER_ENCODING).any(|coding| !coding.eq_ignore_ascii_case(b"chunked")) {
+            return Err((StatusCode::NOT_IMPLEMENTED, "the only transfer coding is chunked"));
+        }
+        if headers.contains_key(TRANSFER_ENCODING) {
+            headers.remove(CONTENT_LENGTH);
+        }
+        // No other upgrade is passed on: after one to h2c, the client could send requests that no route allows.
+        let is_websocket = head.version == Version::HTTP_11
+            && lists(headers, &CONNECTION, "upgrade")
+            && lists(headers, &UPGRADE, "websocket");
+        let takes_trailers = lists(headers, &TE, "trailers");
+        remove_hop_by_hop(headers);
+        let claims: Vec<HeaderName> = headers.keys().filter(|name| is_origin(name)).cloned().collect();
+        claims.into_iter().for_each(|name| drop(headers.remove(name)));
+        if takes_trailers {
+            headers.insert(TE, HeaderValue::from_static("trailers"));
+        }
+        if is_websocket {
+            allow_websocket(headers);
+        }
+    }
+    if head.version == Version::HTTP_2 && headers.get_all(COOKIE).iter().nth(1).is_some() {
+        let crumbs: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
+        if let Ok(joined) = HeaderValue::from_bytes(&crumbs.join(&b"; "[..])) {
+            headers.insert(COOKIE, joined);
+        }
+    }
+    headers.insert(HOST, authority.clone());
+    headers.insert(&FORWARDED_FOR, forwarded.0.clone());
+    headers.insert(&FORWARDED_HOST, authority.clone());
+    headers.insert(&FORWARDED_PORT, forwarded.1.clone());
+    let scheme =
+        if is_tls { const { HeaderValue::from_static("https") } } else { const { HeaderValue::from_static("http") } };
+    headers.insert(&FORWARDED_PROTO, scheme);
+    Ok(())
+}
+
+/// Adds the headers with which a request asks for a WebSocket, and a response grants it.
+pub fn allow_websocket(headers: &mut HeaderMap) {
+    headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+    headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
+}
+
+/// Reads Content-Length, if there is one.
+pub fn length(headers: &HeaderMap) -> Result<Option<u64>, InvalidLength> {
+    let mut values = headers.get_all(CONTENT_LENGTH).iter();
+    let Some(first) = values.next() else { return Ok(None) };
+    let is_plain = first.as_bytes().iter().all(u8::is_ascii_digit) && values.all(|other| other == first);
+    first.to_str().ok().filter(|_| is_plain).and_then(|text| text.parse().ok()).map(Some).ok_or(InvalidLength)
+}
+
+/// A Content-Length that is malformed or ambiguous.
+pub struct InvalidLength;
+
+/// Appends header lines as HTTP/1.1 has them.
+pub fn write(headers: &HeaderMap, output: &mut Vec<u8>) {
+    for (name, value) in headers {
+        output.extend_from_slice(name.as_str().as_bytes());
+        output.extend_from_slice(b": ");
+        output.extend_from_slice(value.as_bytes());
+        output.extend_from_slice(b"\r\n");
+    }
+}

@@ -1,0 +1,70 @@
+//! HTTP/1.1 with clients.
+
+use std::cell::RefCell;
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::rc::Rc;
+
+use http::{Request, Response, StatusCode, Version};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+
+use super::backend::Reply;
+use super::body::{Source, Upload};
+use super::forward;
+use super::headers::{self, HEAD_SIZE, LINES};
+use super::socket::Socket;
+use super::state::Client;
+
+pub async fn serve(socket: Socket, client: &Client) {
+    let interim = Rc::clone(&socket.interim);
+    let service = service_fn(|request| answer(client, &interim, request));
+    let mut builder = hyper::server::conn::http1::Builder::new();
+    // The watchdog limits the time for a head. One buffer makes one system call, and one TLS record, of a response.
+    builder.header_read_timeout(None).max_headers(LINES).max_buf_size(HEAD_SIZE).writev(false);
+    let mut connection = builder.serve_connection(TokioIo::new(socket), service);
+    let mut is_closing = false;
+    let serving = poll_fn(|cx| {
+        // The connection is polled first, so that a request that has arrived already gets its answer.
+        let polled = Pin::new(&mut connection).poll(cx);
+        if polled.is_pending() && client.door.is_closed.get() && !std::mem::replace(&mut is_closing, true) {
+            Pin::new(&mut connection).graceful_shutdown();
+            return Pin::new(&mut connection).poll(cx);
+        }
+        polled
+    });
+    if let (Some(Ok(())), Some(backend)) = (client.watchdog.guard(serving).await, client.upgraded.take()) {
+        let parts = connection.into_parts();
+        let mut socket = parts.io.into_inner();
+        socket.unread = [parts.read_buf, socket.unread].concat().into();
+        Box::pin(socket.tunnel(backend, &client.watchdog)).await;
+    }
+}
+
+async fn answer(
+    client: &Client,
+    interim: &RefCell<Vec<u8>>,
+    request: Request<Incoming>,
+) -> Result<Response<Reply>, Infallible> {
+    let (head, body) = request.into_parts();
+    let understands = head.version == Version::HTTP_11;
+    // hyper itself sends 100 when the body is first read, which happens once the backend has agreed.
+    let inform = |response: Response<()>| {
+        if understands && response.status() != StatusCode::CONTINUE {
+            let mut bytes = interim.borrow_mut();
+            bytes.extend_from_slice(format!("HTTP/1.1 {}\r\n", response.status()).as_bytes());
+            headers::write(response.headers(), &mut bytes);
+            bytes.extend_from_slice(b"\r\n");
+        }
+    };
+    let upload = Upload::new(Source::Http1(body), Rc::clone(&client.watchdog));
+    let response = forward::answer(client, head, upload, &inform).await;
+    if !interim.borrow().is_empty() {
+        // Lets hyper flush. Whatever is still there afterwards would come too late.
+        tokio::task::yield_now().await;
+        interim.take();
+    }
+    Ok(response)
+}

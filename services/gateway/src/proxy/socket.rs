@@ -1,0 +1,95 @@
+//! A client's connection below HTTP, with or without TLS.
+
+use std::cell::RefCell;
+use std::io;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, Bytes};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
+
+use super::backend::Connection;
+use super::watchdog::{Phase, Watchdog};
+
+/// Any connection. One type for all keeps the protocols from being compiled several times.
+pub trait Stream: AsyncRead + AsyncWrite + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Unpin> Stream for T {}
+
+pub struct Socket {
+    stream: Box<dyn Stream>,
+    /// Bytes that were read to find out the protocol.
+    pub unread: Bytes,
+    /// Hears of all traffic. HTTP/2 has none, since pings are no progress.
+    watchdog: Option<Rc<Watchdog>>,
+    /// Informational responses, which hyper cannot send. They go out when it flushes, and so has nothing half written.
+    pub interim: Rc<RefCell<Vec<u8>>>,
+    /// The part of them that must go out before anything else.
+    urgent: Bytes,
+}
+
+impl Socket {
+    pub fn new(stream: Box<dyn Stream>, unread: Bytes, watchdog: Option<Rc<Watchdog>>) -> Socket {
+        Socket { stream, unread, watchdog, interim: Rc::default(), urgent: Bytes::new() }
+    }
+
+    /// Copies between client and backend until both have closed.
+    pub async fn tunnel(mut self, backend: Connection, watchdog: &Watchdog) {
+        let (mut backend, early) = backend.into_parts();
+        watchdog.enter(Phase::Tunnel);
+        let copying = async {
+            self.write_all(&early).await?;
+            self.flush().await?;
+            tokio::io::copy_bidirectional(&mut self, &mut backend).await
+        };
+        watchdog.guard(copying).await;
+    }
+
+    fn poll_urgent(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.urgent.is_empty() {
+            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.urgent))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => self.urgent.advance(written),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if self.unread.is_empty() {
+            ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+        } else {
+            let length = self.unread.len().min(buffer.remaining());
+            buffer.put_slice(&self.unread.split_to(length));
+        }
+        match &self.watchdog {
+            Some(watchdog) if watchdog.phase() == Phase::Idle => watchdog.enter(Phase::Head),
+            Some(watchdog) => watchdog.progress(),
+            None => {}
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        ready!(self.poll_urgent(cx))?;
+        let written = ready!(Pin::new(&mut self.stream).poll_write(cx, data));
+        self.watchdog.iter().for_each(|watchdog| watchdog.progress());
+        Poll::Ready(written)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.urgent.is_empty() && !self.interim.borrow().is_empty() {
+            self.urgent = self.interim.take().into();
+        }
+        ready!(self.poll_urgent(cx))?;
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,120 @@
+//! Time limits without timers. One tick ages all watchdogs, and progress resets one by a plain store.
+
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::rc::{Rc, Weak};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+/// The thing that a connection or a stream waits for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Phase {
+    /// The rest of a handshake or of a request's head. Bytes that trickle in do not count as progress.
+    #[default]
+    Head,
+    /// The client's next request.
+    Idle,
+    /// The next part of a request or of its response.
+    Busy,
+    /// The next bytes of a WebSocket, of a TLSRoute's connection, or of a request whose rule asks for no timeout.
+    Tunnel,
+    /// Anything, for this many ticks.
+    Patient(u32),
+}
+
+impl Phase {
+    /// Returns the phase of a request with a timeout, which is noticed only while the client takes the response.
+    pub fn under(timeout: Duration) -> Phase {
+        let beyond = u32::try_from(timeout.as_secs()).unwrap_or(u32::MAX).saturating_add(Phase::Busy.patience());
+        if timeout.is_zero() { Phase::Tunnel } else { Phase::Patient(beyond) }
+    }
+
+    /// Returns the ticks that may pass without progress.
+    fn patience(self) -> u32 {
+        match self {
+            Phase::Head => 10,
+            Phase::Idle => 75,
+            Phase::Busy => 300,
+            Phase::Tunnel => 3600,
+            Phase::Patient(ticks) => ticks,
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct Watchdog {
+    phase: Cell<Phase>,
+    quiet: Cell<u32>,
+    waker: RefCell<Option<Waker>>,
+}
+
+impl Watchdog {
+    pub fn enter(&self, phase: Phase) {
+        self.phase.set(phase);
+        self.quiet.set(0);
+    }
+
+    pub fn phase(&self) -> Phase {
+        self.phase.get()
+    }
+
+    pub fn progress(&self) {
+        if self.phase() != Phase::Head {
+            self.quiet.set(0);
+        }
+    }
+
+    pub fn is_expired(&self) -> bool {
+        self.quiet.get() > self.phase().patience()
+    }
+
+    /// Runs a future until it ends or the watchdog expires. The future is asked first, and may save itself.
+    pub async fn guard<T>(&self, future: impl Future<Output = T>) -> Option<T> {
+        let mut future = pin!(future);
+        poll_fn(|cx| self.poll_guard(cx, future.as_mut())).await
+    }
+
+    fn poll_guard<T>(&self, cx: &mut Context<'_>, future: Pin<&mut impl Future<Output = T>>) -> Poll<Option<T>> {
+        match future.poll(cx) {
+            Poll::Ready(output) => Poll::Ready(Some(output)),
+            Poll::Pending if self.is_expired() => Poll::Ready(None),
+            Poll::Pending => {
+                // A watchdog belongs to one task.
+                self.waker.borrow_mut().get_or_insert_with(|| cx.waker().clone());
+                Poll::Pending
+            }
+        }
+    }
+
+    fn wake(&self) {
+        self.waker.borrow().iter().for_each(Waker::wake_by_ref);
+    }
+}
+
+#[derive(Default)]
+pub struct Watchdogs(RefCell<Vec<Weak<Watchdog>>>);
+
+impl Watchdogs {
+    pub fn start(&self) -> Rc<Watchdog> {
+        let watchdog = Rc::default();
+        self.0.borrow_mut().push(Rc::downgrade(&watchdog));
+        watchdog
+    }
+
+    pub fn tick(&self) {
+        self.0.borrow_mut().retain(|watchdog| {
+            let Some(watchdog) = watchdog.upgrade() else { return false };
+            watchdog.quiet.set(watchdog.quiet.get().saturating_add(1));
+            if watchdog.is_expired() {
+                watchdog.wake();
+            }
+            true
+        });
+    }
+
+    /// Has all connections look at their doors.
+    pub fn wake_all(&self) {
+        self.0.borrow().iter().filter_map(Weak::upgrade).for_each(|watchdog| watchdog.wake());
+    }
+}

@@ -1,0 +1,136 @@
+//! Runs the files in `cases/`. Each case starts with the objects of [`Rig::with`], and has lines of these forms:
+//!
+//! ```text
+//! == NAME…                     begins a case
+//! + KIND KEY YAML              creates or updates an object; indented lines continue it
+//! - KIND KEY                   deletes it
+//! ? KIND KEY => WORD…          expects words in its status
+//! > GATEWAY REQUEST => WORD…   expects words in the outcome of a request; see `Rig::ask`
+//! % GATEWAY REQUEST => WORD=PERCENT…
+//! ```
+//!
+//! `!WORD` expects that no word begins like that. `@a` is short for `backendRefs: [{name: a, port: 80}]`.
+
+use apimachinery::{meta, tree};
+use serde_json::Value;
+
+use super::rig::Rig;
+use crate::compile::Compiled;
+
+#[tokio::test]
+async fn gateways_conform() {
+    run(include_str!("cases/gateways.txt")).await;
+}
+
+#[tokio::test]
+async fn http_routes_conform() {
+    run(include_str!("cases/http_routes.txt")).await;
+}
+
+#[tokio::test]
+async fn extended_features_conform() {
+    run(include_str!("cases/extended.txt")).await;
+}
+
+#[tokio::test]
+async fn grpc_and_tls_routes_conform() {
+    run(include_str!("cases/grpc_and_tls_routes.txt")).await;
+}
+
+#[tokio::test]
+async fn ingresses_conform() {
+    run(include_str!("cases/ingresses.txt")).await;
+}
+
+#[tokio::test]
+async fn tenants_stay_within_their_bounds() {
+    run(include_str!("cases/tenants.txt")).await;
+}
+
+async fn run(text: &str) {
+    let mut rig = Rig::new().await;
+    let (start, mut case, mut failures, mut settled) = (rig.world.clone(), "", Vec::new(), None);
+    let text = text.replace("\n  ", " ");
+    let text = regex::Regex::new(r"@([a-z0-9]+)").unwrap().replace_all(&text, "backendRefs: [{name: $1, port: 80}]");
+    for (mark, line) in text.lines().filter_map(|line| line.split_once(' ')).filter(|(mark, _)| *mark != "#") {
+        let (subject, expected) = line.split_once(" => ").unwrap_or((line, ""));
+        let (kind, key) = subject.split_once(' ').unwrap_or_default();
+        if matches!(mark, "==" | "+" | "-") {
+            settled = None;
+        } else if settled.is_none() {
+            settled = Some(rig.settle().await);
+        }
+        let words = match mark {
+            "?" => status(&rig.world.find(kind, key).expect(line), settled.as_ref().unwrap()),
+            ">" => rig.ask(subject).await,
+            "%" => shares(&rig, subject, expected).await,
+            _ => {
+                match mark {
+                    "==" => (rig.world, case) = (start.clone(), line),
+                    "+" => rig.world.put(line),
+                    "-" => rig.world.remove(kind, key),
+                    _ => panic!("{mark} {line}"),
+                }
+                continue;
+            }
+        };
+        let holds = |wanted: &str| match wanted.strip_prefix('!') {
+            Some(start) => !words.iter().any(|word| word.starts_with(start)),
+            None => words.iter().any(|word| word == wanted),
+        };
+        if !expected.split(' ').all(holds) {
+            failures.push(format!("{case}: {line}\n    got {}", words.join(" ")));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+/// Repeats a request, and confirms the shares that are right. Chance misses the margin once in 10^8 runs.
+async fn shares(rig: &Rig, request: &str, expected: &str) -> Vec<String> {
+    let mut all = Vec::new();
+    for _ in 0..500 {
+        all.extend(rig.ask(request).await);
+    }
+    let judge = |wanted: &str| {
+        let (word, percent) = wanted.rsplit_once('=').unwrap();
+        let (percent, found) = (percent.parse::<usize>().unwrap(), all.iter().filter(|other| *other == word).count());
+        let margin = if percent == 0 { 0 } else { 65 };
+        format!("{word}={}", if found.abs_diff(percent * 5) <= margin { percent } else { found / 5 })
+    };
+    expected.split(' ').map(judge).collect()
+}
+
+/// Describes a status. A condition is `PLACE:TYPE` if it is true, else `PLACE:not-TYPE`, and again with `=REASON`.
+fn status(object: &Value, compiled: &Compiled) -> Vec<String> {
+    let (status, mut words) = (&object["status"], Vec::new());
+    let mut places = vec![(String::new(), status)];
+    for listener in tree::items(status, &["listeners"]) {
+        let name = tree::str_at(listener, &["name"]);
+        let kinds: Vec<&str> =
+            tree::items(listener, &["supportedKinds"]).iter().filter_map(|k| k["kind"].as_str()).collect();
+        words.extend([
+            format!("{name}:attached={}", listener["attachedRoutes"]),
+            format!("{name}:kinds={}", kinds.join(",")),
+        ]);
+        places.push((format!("{name}:"), listener));
+    }
+    for parent in tree::items(status, &["parents"]) {
+        let name = parent["parentRef"].get("sectionName").unwrap_or(&parent["parentRef"]["name"]);
+        places.push((format!("{}:", name.as_str().unwrap()), parent));
+    }
+    for (place, part) in places {
+        for condition in tree::items(part, &["conditions"]) {
+            let not = if condition["status"] == "True" { "" } else { "not-" };
+            let word = format!("{place}{not}{}", tree::str_at(condition, &["type"]));
+            words.extend([format!("{word}={}", tree::str_at(condition, &["reason"])), word]);
+            words.push(format!("generation={}", condition["observedGeneration"]));
+        }
+    }
+    let addresses = tree::items(status, &["addresses"]).iter().map(|address| &address["value"]);
+    let points = tree::items(status, &["loadBalancer", "ingress"]).iter().map(|point| &point["ip"]);
+    words.extend(addresses.chain(points).map(|address| format!("address={}", address.as_str().unwrap())));
+    let warnings = compiled.warnings.iter().filter(|(other, _)| meta::key(other) == meta::key(object));
+    words.extend(warnings.map(|(_, problem)| format!("warning={}", problem.reason)));
+    words.extend(compiled.secrets.iter().map(|(namespace, name)| format!("reads={namespace}/{name}")));
+    words
+}

@@ -1,0 +1,256 @@
+//! The details of HTTP in which proxies differ, byte by byte.
+
+use bytes::Bytes;
+use http::{HeaderMap, Request, Response};
+use http_body_util::{BodyExt, Full};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::rig::{Rig, assert_has, exchange, read_head, read_rest, read_until, soon, write};
+
+const GET: &str = "GET / HTTP/1.1\nHost: a.test\n\n";
+const OK: &str = "HTTP/1.1 200 OK\nContent-Length: 0\n\n";
+
+async fn rig(service: &str) -> Rig {
+    let mut rig = Rig::new().await;
+    rig.route_to(service).await;
+    rig
+}
+
+#[tokio::test]
+async fn http2_requests_get_a_host_and_one_cookie_line() {
+    let words = rig("a").await.ask("edge/web GET h2c://a.test/ cookie:a=1 cookie:b=2").await.join("\n");
+    assert_has(&words, &[">host=a.test\n", ">cookie=a=1; b=2"]);
+}
+
+#[tokio::test]
+async fn heads_are_checked_and_may_be_large() {
+    let rig = rig("a").await;
+    let lines = |count: usize| (0..count).map(|n| format!("h{n}: v\n")).collect::<Vec<_>>().concat();
+    let cookie = |size: usize| format!("Cookie: {}\n", "c".repeat(size));
+    for (start, rest, status) in [
+        ("GET /", String::new(), "400"),
+        ("GET /", "Host: a.test\nHost: a.test\n".to_owned(), "400"),
+        ("GET /", "Host: a.test:80@b.test\n".to_owned(), "400"),
+        ("GET /", "Host: [2001:db8::1]:80\n".to_owned(), "200"),
+        ("GET /", format!("Host: a.test\n{}", lines(200)), "200"),
+        ("GET /", format!("Host: a.test\n{}", lines(300)), "431"),
+        ("GET /", format!("Host: a.test\n{}", cookie(20_000)), "200"),
+        ("GET /?q=é", "Host: a.test\n".to_owned(), "200"),
+        // A known difference from other proxies: hyper refuses what a URI must not contain.
+        ("GET /?q=\"<", "Host: a.test\n".to_owned(), "400"),
+        ("CONNECT a.test:22", "Host: a.test\n".to_owned(), "405"),
+        ("POST /", "Host: a.test\nTransfer-Encoding: gzip, chunked\n".to_owned(), "501"),
+    ] {
+        let head = read_head(&mut rig.send(&format!("{start} HTTP/1.1\n{rest}\n")).await).await;
+        assert!(head.starts_with(&format!("HTTP/1.1 {status}")), "{start} {rest:.60}: {head}");
+    }
+}
+
+#[tokio::test]
+async fn headers_of_one_hop_and_claims_of_origin_stop_here() {
+    let rig = rig("raw").await;
+    let request = "GET http://a.test:81/ HTTP/1.1\nHost: b.test\nConnection: secret, upgrade, x-forwarded-for\nSecret: 1\n\
+        Keep-Alive: 5\nTE: gzip\nUpgrade: h2c\nX-Forwarded-For: 203.0.113.1\nX-Forwarded-Port: 1\nForwarded: for=x\n\
+        X-Real-IP: 203.0.113.1\nX_Forwarded_For: 203.0.113.1\n\n";
+    let mut client = rig.send(request).await;
+    let (mut backend, head) = rig.accept().await;
+    assert_has(
+        &head,
+        &["GET / HTTP/1.1", "\nhost: a.test:81\n", "x-forwarded-for: 127.0.0.1\n", "x-forwarded-port: 80\n"],
+    );
+    assert_has(
+        &head,
+        &["!secret", "!connection", "!keep-alive", "!te:", "!upgrade", "!203.0.113.1", "!for=x", "!b.test"],
+    );
+    write(&mut backend, "HTTP/1.1 200 OK\nConnection: inner\nInner: 1\nKeep-Alive: 5\nContent-Length: 0\n\n").await;
+    assert_has(&read_head(&mut client).await, &["200 OK", "!inner", "!keep-alive"]);
+}
+
+#[tokio::test]
+async fn early_hints_and_trailers_reach_the_client() {
+    let rig = rig("raw").await;
+    let hints = "HTTP/1.1 103 Early Hints\nLink: </a.css>\n\n";
+    let mut client = rig.send("GET / HTTP/1.1\nHost: a.test\nTE: trailers\nConnection: te\n\n").await;
+    let (mut backend, head) = rig.accept().await;
+    assert_has(&head, &["te: trailers"]);
+    write(&mut backend, hints).await;
+    assert_has(&read_head(&mut client).await, &["HTTP/1.1 103 Early Hints\n", "link: </a.css>"]);
+    write(&mut backend, "HTTP/1.1 200 OK\nTransfer-Encoding: chunked\nTrailer: sum\n\n2\nhi\n0\nSum: 7\n\n").await;
+    assert_has(&read_until(&mut client, "sum: 7\n\n").await, &["200 OK", "2\nhi\n0\nsum: 7"]);
+
+    let (mut sender, connection) = h2::client::handshake(rig.send("").await).await.unwrap();
+    tokio::spawn(connection);
+    let (mut answer, _) = sender.send_request(Request::get("http://a.test/").body(()).unwrap(), true).unwrap();
+    read_head(&mut backend).await;
+    write(&mut backend, &format!("{hints}{OK}")).await;
+    let interim = soon(std::future::poll_fn(|cx| answer.poll_informational(cx))).await.unwrap().unwrap();
+    assert_eq!((interim.status().as_u16(), soon(answer).await.unwrap().status().as_u16()), (103, 200));
+}
+
+#[tokio::test]
+async fn only_the_backend_asks_for_a_body() {
+    let rig = rig("raw").await;
+    let request = "POST / HTTP/1.1\nHost: a.test\nExpect: 100-continue\nContent-Length: 4\n\n";
+    let mut client = rig.send(request).await;
+    let (mut backend, _) = rig.accept().await;
+    write(&mut backend, "HTTP/1.1 401 Unauthorized\nContent-Length: 0\n\n").await;
+    assert_has(&read_rest(&mut client).await, &["401", "!100 Continue"]);
+    // The second backend never says that it agrees.
+    for agreement in ["HTTP/1.1 100 Continue\n\n", ""] {
+        let mut client = rig.send(request).await;
+        let (mut backend, _) = rig.accept().await;
+        write(&mut backend, agreement).await;
+        assert_eq!(read_head(&mut client).await, "HTTP/1.1 100 Continue\n\n");
+        write(&mut client, "body").await;
+        assert_eq!(read_until(&mut backend, "body").await, "body");
+        write(&mut backend, "HTTP/1.1 200 OK\nConnection: close\nContent-Length: 0\n\n").await;
+        assert_has(&read_head(&mut client).await, &["200 OK"]);
+    }
+}
+
+#[tokio::test]
+async fn a_websocket_joins_the_two_streams() {
+    let rig = rig("raw").await;
+    let mut client =
+        rig.send("GET / HTTP/1.1\nHost: a.test\nConnection: keep-alive, Upgrade\nUpgrade: WebSocket\n\n").await;
+    let (mut backend, head) = rig.accept().await;
+    assert_has(&head, &["connection: Upgrade\n", "upgrade: websocket\n"]);
+    let switch =
+        "HTTP/1.1 101 Switching Protocols\nConnection: Upgrade\nUpgrade: websocket\nSec-WebSocket-Accept: k\n\n";
+    write(&mut backend, &format!("{switch}early")).await;
+    assert_has(
+        &read_until(&mut client, "early").await,
+        &["101", "upgrade: websocket", "sec-websocket-accept: k", "\n\nearly"],
+    );
+    write(&mut client, "ping").await;
+    drop(client);
+    assert_eq!(read_rest(&mut backend).await, "ping");
+
+    let mut client = rig.send(GET).await;
+    write(&mut rig.accept().await.0, switch).await;
+    assert_has(&read_head(&mut client).await, &["502"]);
+}
+
+#[tokio::test]
+async fn only_a_harmless_request_is_repeated_when_a_kept_connection_closes() {
+    let rig = rig("raw").await;
+    let mut client = rig.send(GET).await;
+    let (mut kept, _) = rig.accept().await;
+    write(&mut kept, OK).await;
+    read_head(&mut client).await;
+    write(&mut client, GET).await;
+    assert_has(&read_head(&mut kept).await, &["GET /"]);
+    drop(kept);
+    let (mut kept, _) = rig.accept().await;
+    write(&mut kept, OK).await;
+    assert_has(&read_head(&mut client).await, &["200 OK"]);
+    write(&mut client, "POST / HTTP/1.1\nHost: a.test\nContent-Length: 0\n\n").await;
+    assert_has(&read_head(&mut kept).await, &["POST /"]);
+    drop(kept);
+    assert_has(&read_head(&mut client).await, &["502"]);
+}
+
+#[tokio::test]
+async fn an_endpoint_that_refuses_connections_fails_no_request() {
+    let mut rig = Rig::new().await;
+    let alive = rig.world.find("EndpointSlice", "edge/a-0").unwrap()["ports"][0]["port"].as_u64().unwrap();
+    let endpoints = [(rig.ip, 1).into(), (rig.ip, u16::try_from(alive).unwrap()).into()];
+    for protocol in [None, Some("kubernetes.io/h2c")] {
+        rig.world.serve("edge/half", protocol, &endpoints);
+        rig.route_to("half").await;
+        for _ in 0..20 {
+            let mut client = rig.send("POST / HTTP/1.1\nHost: a.test\nContent-Length: 2\n\nhi").await;
+            assert_has(&read_head(&mut client).await, &["200 OK"]);
+        }
+    }
+    rig.world.serve("edge/dead", None, &endpoints[..1]);
+    rig.route_to("dead").await;
+    assert_has(&read_head(&mut rig.send(GET).await).await, &["502"]);
+}
+
+#[tokio::test]
+async fn bodies_keep_their_bounds() {
+    let rig = rig("raw").await;
+    let mut client =
+        rig.send("POST / HTTP/1.1\nHost: a.test\nTransfer-Encoding: chunked\n\n2\nhi\n0\nSum: 7\n\n").await;
+    let (mut backend, head) = rig.accept().await;
+    assert_has(&head, &["transfer-encoding: chunked", "!content-length"]);
+    assert_eq!(read_head(&mut backend).await, "2\nhi\n0\nsum: 7\n\n");
+    write(&mut backend, OK).await;
+    read_head(&mut client).await;
+    write(&mut client, &format!("HEAD / HTTP/1.1\nHost: a.test\n\n{GET}")).await;
+    read_head(&mut backend).await;
+    write(&mut backend, "HTTP/1.1 200 OK\nContent-Length: 9\n\n").await;
+    assert_has(&read_head(&mut client).await, &["content-length: 9"]);
+    read_head(&mut backend).await;
+    write(&mut backend, "HTTP/1.1 200 OK\nTransfer-Encoding: chunked\n\n2\nhi\n").await;
+    read_until(&mut client, "hi\n").await;
+    drop(backend);
+    assert_eq!(read_rest(&mut client).await, "", "a body that is cut short must not look complete");
+}
+
+#[tokio::test]
+async fn large_bodies_flow_in_both_directions_at_once() {
+    let mut rig = Rig::new().await;
+    let data: Bytes = (0..3_000_000u32).map(|n| (n % 251) as u8).collect();
+    for (service, is_http2) in [("a", false), ("a", true), ("h2", false), ("h2", true)] {
+        rig.route_to(service).await;
+        let request = Request::put("http://a.test/").header("host", "a.test").body(Full::new(data.clone())).unwrap();
+        let response = soon(exchange(Box::new(rig.send("").await), request, is_http2)).await.unwrap();
+        assert!(soon(response.collect()).await.unwrap().to_bytes() == data, "{service} {is_http2}");
+    }
+}
+
+/// Answers one gRPC stream with each message that it gets, and then with trailers.
+async fn grpc_echo(listener: TcpListener) {
+    let mut connection = h2::server::handshake(listener.accept().await.unwrap().0).await.unwrap();
+    let (mut request, mut respond) = connection.accept().await.unwrap().unwrap();
+    tokio::spawn(async move { connection.accept().await.is_some() });
+    assert_eq!(request.headers()["te"], "trailers");
+    let mut stream = respond.send_response(Response::new(()), false).unwrap();
+    while let Some(message) = request.body_mut().data().await {
+        stream.send_data(message.unwrap(), false).unwrap();
+    }
+    stream.send_trailers(HeaderMap::from_iter([("grpc-status".parse().unwrap(), 5.into())])).unwrap();
+}
+
+#[tokio::test]
+async fn grpc_streams_take_turns_and_end_with_trailers() {
+    let mut rig = Rig::new().await;
+    let listener = TcpListener::bind((rig.ip, 0)).await.unwrap();
+    rig.world.serve("edge/chat", None, &[listener.local_addr().unwrap()]);
+    tokio::spawn(grpc_echo(listener));
+    rig.world.put("GRPCRoute edge/r {parentRefs: [{name: web}], rules: [{backendRefs: [{name: chat, port: 80}]}]}");
+    rig.settle().await;
+    let (mut sender, connection) = h2::client::handshake(rig.send("").await).await.unwrap();
+    tokio::spawn(connection);
+    let request = Request::post("http://a.test/s/m").header("te", "trailers").body(()).unwrap();
+    let (response, mut stream) = sender.send_request(request, false).unwrap();
+    let mut body = soon(response).await.unwrap().into_body();
+    for message in ["one", "two"] {
+        stream.send_data(message.into(), false).unwrap();
+        assert_eq!(soon(body.data()).await.unwrap().unwrap(), message);
+    }
+    stream.send_data(Bytes::new(), true).unwrap();
+    while soon(body.data()).await.is_some() {}
+    assert_eq!(soon(body.trailers()).await.unwrap().unwrap()["grpc-status"], "5");
+}
+
+/// The counterpart of HTTPRouteRequestMirror and HTTPRouteRequestPercentageMirror.
+#[tokio::test]
+async fn a_mirror_gets_a_copy_and_delays_nobody() {
+    let mut rig = Rig::new().await;
+    for (percent, body) in [(0, "no"), (100, "hi")] {
+        let mirror = format!("{{percent: {percent}, backendRef: {{name: raw, port: 80}}}}");
+        rig.route(&format!(
+            "backendRefs: [{{name: a, port: 80}}], filters: [{{type: RequestMirror, requestMirror: {mirror}}}]"
+        ))
+        .await;
+        let mut client: TcpStream =
+            rig.send(&format!("PUT /{body} HTTP/1.1\nHost: a.test\nContent-Length: 2\n\n{body}")).await;
+        assert_has(&read_until(&mut client, body).await, &["200 OK"]);
+    }
+    let (mut mirror, head) = rig.accept().await;
+    assert_has(&head, &["PUT /hi ", "content-length: 2"]);
+    assert_eq!(read_until(&mut mirror, "hi").await, "hi");
+}

@@ -1,0 +1,7 @@
+//! Tests of the compiler, the leader's plan and the proxy together, without an API server.
+
+mod cases;
+mod facts;
+mod lifetime;
+mod rig;
+mod world;

@@ -1,0 +1,236 @@
+//! A proxy with backends and clients, on a loopback address of its own.
+
+use std::convert::Infallible;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, Request, Response, Uri};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use hyper::client::conn::{http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::sign::SingleCertAndKey;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::world::{CA, World, issue};
+use crate::compile::Compiled;
+use crate::frontend;
+use crate::proxy::{Proxy, Settings};
+
+pub trait Io: AsyncRead + AsyncWrite + Unpin + Send {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Io for T {}
+
+/// Fails a test that would otherwise hang.
+pub async fn soon<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(Duration::from_secs(60), future).await.expect("no progress within a minute")
+}
+
+pub struct Rig {
+    pub ip: IpAddr,
+    pub world: World,
+    pub proxy: Proxy,
+    /// The endpoint of the Service `edge/raw`, which a test plays itself.
+    pub raw: TcpListener,
+}
+
+impl Rig {
+    pub async fn new() -> Rig {
+        Rig::with(|_| {}).await
+    }
+
+    /// Starts with the Gateway `edge/web` on port 80, and the Services `a`, `b`, `c` and `h2` in `edge` and in `shop`.
+    pub async fn with(adjust: impl FnOnce(&mut Settings)) -> Rig {
+        let ip = Ipv4Addr::new(127, rand::random_range(1..255), rand::random(), rand::random_range(1..255)).into();
+        let (mut world, mut settings) = (World::new(ip), Settings::new(ip));
+        adjust(&mut settings);
+        for key in ["edge/a", "edge/b", "edge/c", "edge/h2", "shop/a", "shop/b"] {
+            let listener = TcpListener::bind((ip, 0)).await.unwrap();
+            world.serve(key, key.ends_with("h2").then_some("kubernetes.io/h2c"), &[listener.local_addr().unwrap()]);
+            tokio::spawn(echo(key, listener));
+        }
+        let raw = TcpListener::bind((ip, 0)).await.unwrap();
+        world.serve("edge/raw", None, &[raw.local_addr().unwrap()]);
+        world.put("GatewayClass corten {controllerName: corten.dev/gateway}");
+        world.put("Gateway edge/web {gatewayClassName: corten, listeners: [{name: http, port: 80, protocol: HTTP}]}");
+        Rig { ip, world, proxy: Proxy::start(settings).unwrap(), raw }
+    }
+
+    pub async fn settle(&mut self) -> Compiled {
+        let compiled = self.world.settle();
+        self.proxy.serve(Arc::clone(&compiled.table)).await;
+        compiled
+    }
+
+    /// Gives `edge/web` one HTTPRoute with one rule.
+    pub async fn route(&mut self, rule: &str) {
+        self.world.put(&format!("HTTPRoute edge/only {{parentRefs: [{{name: web}}], rules: [{{{rule}}}]}}"));
+        self.settle().await;
+    }
+
+    /// Sends all requests of `edge/web` to one Service.
+    pub async fn route_to(&mut self, service: &str) {
+        self.route(&format!("backendRefs: [{{name: {service}, port: 80}}]")).await;
+    }
+
+    pub fn address(&self, gateway: &str, port: u16) -> Option<SocketAddr> {
+        Some(SocketAddr::new(self.ip, frontend::node_port(&*self.world.frontend(gateway)?, port)?))
+    }
+
+    /// Connects to `edge/web` and sends text.
+    pub async fn send(&self, text: &str) -> TcpStream {
+        let mut stream = TcpStream::connect(self.address("edge/web", 80).unwrap()).await.unwrap();
+        write(&mut stream, text).await;
+        stream
+    }
+
+    /// Accepts a connection as `edge/raw`, and reads a request's head.
+    pub async fn accept(&self) -> (TcpStream, String) {
+        let (mut stream, _) = soon(self.raw.accept()).await.unwrap();
+        let head = read_head(&mut stream).await;
+        (stream, head)
+    }
+
+    /// Performs `GATEWAY METHOD URL NAME:VALUE…` and describes the outcome in words. The schemes are `http`, `h2c`,
+    /// `grpc`, `https` for HTTP/2 over TLS, and `tls` for HTTP/1.1 over TLS.
+    pub async fn ask(&self, line: &str) -> Vec<String> {
+        soon(self.try_ask(line)).await.unwrap_or_else(|| vec!["refused".to_owned()])
+    }
+
+    async fn try_ask(&self, line: &str) -> Option<Vec<String>> {
+        let [gateway, method, url, headers @ ..] = &line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
+        let uri: Uri = url.parse().unwrap();
+        let (scheme, mut words) = (uri.scheme_str().unwrap(), Vec::new());
+        let (is_tls, is_http2) = (matches!(scheme, "https" | "tls"), !matches!(scheme, "http" | "tls"));
+        let address = self.address(gateway, uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 }))?;
+        let mut stream: Box<dyn Io> = Box::new(TcpStream::connect(address).await.ok()?);
+        if is_tls {
+            let secured = secure(stream, uri.host().unwrap(), is_http2).await?;
+            let leaf = &secured.get_ref().1.peer_certificates().unwrap()[0];
+            words.push(format!("cert={}", pki::CertInfo::from_der(leaf).unwrap().common_name));
+            stream = Box::new(secured);
+        }
+        let mut headers: Vec<(&str, &str)> = headers.iter().map(|header| header.split_once(':').unwrap()).collect();
+        let host = headers.extract_if(.., |(name, _)| *name == "host").next();
+        let (host, target) = (host.map_or(uri.authority().unwrap().as_str(), |h| h.1), uri.path_and_query().unwrap());
+        let mut request = Request::builder().method(*method);
+        request = if is_http2 { request.uri(format!("http://{host}{target}")) } else { request.uri(target.as_str()) };
+        headers.extend((!is_http2).then_some(("host", host)));
+        headers.extend((scheme == "grpc").then_some(("content-type", "application/grpc")));
+        let request = headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
+        let (head, body) = exchange(stream, request.body(Full::default()).unwrap(), is_http2).await?.into_parts();
+        words.push(head.status.as_str().to_owned());
+        words.extend(describe('<', &head.headers));
+        let body = body.collect().await.ok()?.to_bytes();
+        words.extend(String::from_utf8_lossy(&body).lines().map(str::to_owned));
+        Some(words)
+    }
+}
+
+async fn secure(
+    stream: Box<dyn Io>,
+    host: &str,
+    is_http2: bool,
+) -> Option<tokio_rustls::client::TlsStream<Box<dyn Io>>> {
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_slice(CA.cert_pem().as_bytes()).unwrap()).unwrap();
+    let mut config = rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    config.alpn_protocols.extend(is_http2.then(|| b"h2".to_vec()));
+    let name = ServerName::try_from(host.to_owned()).unwrap();
+    tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await.ok()
+}
+
+pub async fn exchange(
+    stream: Box<dyn Io>,
+    request: Request<Full<Bytes>>,
+    is_http2: bool,
+) -> Option<Response<Incoming>> {
+    if is_http2 {
+        let (mut sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.ok()?;
+        tokio::spawn(connection);
+        sender.send_request(request).await.ok()
+    } else {
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.ok()?;
+        tokio::spawn(connection);
+        sender.send_request(request).await.ok()
+    }
+}
+
+/// Writes each header as one word, with `|` between its lines.
+fn describe(mark: char, headers: &HeaderMap) -> Vec<String> {
+    let lines = |name| headers.get_all(name).iter().map(|v| String::from_utf8_lossy(v.as_bytes())).collect::<Vec<_>>();
+    headers.keys().map(|name| format!("{mark}{name}={}", lines(name).join("|"))).collect()
+}
+
+/// Describes each request in its answer, except that it returns the body of a PUT. Speaks TLS if the client does.
+async fn echo(key: &'static str, listener: TcpListener) {
+    let issued = issue("backend", &["a.test", "x.a.test", "y.a.test", "b.test"]);
+    let certificate = daemon::tls::certified_key(&format!("{}{}", issued.cert_pem, issued.key_pem)).unwrap();
+    let resolver = Arc::new(SingleCertAndKey::from(certificate));
+    let tls = rustls::ServerConfig::builder().with_no_client_auth().with_cert_resolver(resolver);
+    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(tls));
+    while let Ok((stream, peer)) = listener.accept().await {
+        let acceptor = acceptor.clone();
+        let answer = move |request: Request<Incoming>| async move {
+            let (head, body) = request.into_parts();
+            if head.method == http::Method::PUT {
+                return Ok(Response::new(body.boxed()));
+            }
+            if head.headers.contains_key("hang") {
+                std::future::pending::<()>().await;
+            }
+            let target = head.uri.path_and_query().unwrap();
+            let mut words =
+                vec![key.to_owned(), format!("{:?}", head.version), head.method.to_string(), target.to_string()];
+            words.extend([format!("peer={peer}")].into_iter().chain(describe('>', &head.headers)));
+            words.extend(head.uri.authority().map(|authority| format!("authority={authority}")));
+            let body = Full::new(Bytes::from(words.join("\n"))).map_err(|never: Infallible| match never {});
+            Response::builder().header("server", "echo").header("vary", "all").body(body.boxed())
+        };
+        tokio::spawn(async move {
+            let mut first = [0];
+            stream.set_nodelay(true).ok()?;
+            stream.peek(&mut first).await.ok()?;
+            let stream: Box<dyn Io> =
+                if first == [22] { Box::new(acceptor.accept(stream).await.ok()?) } else { Box::new(stream) };
+            let mut builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
+            builder.http1().max_headers(300);
+            builder.serve_connection(TokioIo::new(stream), hyper::service::service_fn(answer)).await.ok()
+        });
+    }
+}
+
+pub async fn write(stream: &mut TcpStream, text: &str) {
+    stream.write_all(text.replace('\n', "\r\n").as_bytes()).await.unwrap();
+}
+
+/// Reads up to `end` or until the connection closes. Carriage returns are left out.
+pub async fn read_until(stream: &mut TcpStream, end: &str) -> String {
+    let mut bytes = Vec::new();
+    while !bytes.ends_with(end.as_bytes())
+        && let Ok(byte) = soon(stream.read_u8()).await
+    {
+        bytes.extend((byte != b'\r').then_some(byte));
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+pub async fn read_head(stream: &mut TcpStream) -> String {
+    read_until(stream, "\n\n").await
+}
+
+pub async fn read_rest(stream: &mut TcpStream) -> String {
+    read_until(stream, "\0").await
+}
+
+#[track_caller]
+pub fn assert_has(text: &str, parts: &[&str]) {
+    for part in parts {
+        let (part, is_wanted) = part.strip_prefix('!').map_or((*part, true), |part| (part, false));
+        assert_eq!(text.contains(part), is_wanted, "{part:?} in {text:.2000}");
+    }
+}

@@ -1,0 +1,169 @@
+//! A cluster in memory, in which the leader's writes take effect at once.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, LazyLock};
+
+use apimachinery::{meta, tree};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+
+use crate::cluster::{Cluster, Key, SERVICE_NAME, is_remote};
+use crate::compile::{Compiled, compile};
+use crate::frontend::{self, NAMESPACE};
+use crate::leader::plan::{Node, Write, plan};
+use crate::model::Certificate;
+
+pub static CA: LazyLock<pki::Ca> = LazyLock::new(|| pki::Ca::generate("ca").unwrap());
+
+pub fn issue(common_name: &str, names: &[&str]) -> pki::Issued {
+    let (common_name, dns_names) = (common_name.to_owned(), names.iter().map(|name| (*name).to_owned()).collect());
+    let usage = pki::Usage::Server;
+    CA.issue(pki::IssueRequest { common_name, dns_names, usage, valid_for_days: 1, ..Default::default() }).unwrap()
+}
+
+#[derive(Clone)]
+pub struct World {
+    /// By kind and key.
+    objects: BTreeMap<(String, String), Arc<Value>>,
+    /// The one loopback address that endpoints may have.
+    ip: IpAddr,
+    clock: u32,
+    pub nodes: Vec<Node>,
+}
+
+impl Cluster for World {
+    fn list(&self, kind: &str, namespace: Option<&str>) -> Vec<Arc<Value>> {
+        let is_wanted = |o: &&Arc<Value>| meta::kind(o) == kind && namespace.is_none_or(|n| n == meta::namespace(o));
+        self.objects.values().filter(is_wanted).cloned().collect()
+    }
+
+    fn get(&self, kind: &str, namespace: &str, name: &str) -> Option<Arc<Value>> {
+        self.find(kind, format!("{namespace}/{name}").trim_start_matches('/'))
+    }
+
+    fn certificate(&self, key: &Key) -> Option<Arc<Certificate>> {
+        Certificate::from_secret(&*self.get("Secret", &key.0, &key.1)?).map(Arc::new)
+    }
+
+    fn may_dial(&self, address: IpAddr) -> bool {
+        address == self.ip || is_remote(address)
+    }
+}
+
+impl World {
+    pub fn new(ip: IpAddr) -> World {
+        let addresses = ["192.0.2.1", "2001:db8::1"].map(|text| text.parse().unwrap()).to_vec();
+        let nodes = vec![Node { name: "n1".to_owned(), addresses, serves: Some(true) }];
+        World { objects: BTreeMap::new(), ip, clock: 0, nodes }
+    }
+
+    pub fn find(&self, kind: &str, key: &str) -> Option<Arc<Value>> {
+        self.objects.get(&(kind.to_owned(), key.to_owned())).cloned()
+    }
+
+    pub fn remove(&mut self, kind: &str, key: &str) {
+        self.objects.remove(&(kind.to_owned(), key.to_owned())).unwrap();
+    }
+
+    /// Creates or updates an object from `KIND KEY YAML`. The YAML is its spec, unless it has metadata or a spec
+    /// itself. For a Secret, it lists the names of the certificate.
+    pub fn put(&mut self, line: &str) {
+        let [kind, key, text] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
+        let (mut object, _) =
+            apimachinery::yaml::parse(text.as_bytes()).unwrap_or_else(|error| panic!("{line}: {error}"));
+        if let Some(names) = object.as_array() {
+            let issued = issue(key, &names.iter().filter_map(Value::as_str).collect::<Vec<_>>());
+            object = json!({"data": {"tls.crt": STANDARD.encode(issued.cert_pem), "tls.key": STANDARD.encode(issued.key_pem)}});
+        } else if !tree::has(&object, "metadata") && !tree::has(&object, "spec") {
+            object = json!({"spec": object});
+        }
+        self.store(kind, key, object);
+    }
+
+    fn store(&mut self, kind: &str, key: &str, mut object: Value) {
+        let old = self.find(kind, key).unwrap_or_default();
+        let (namespace, name) = meta::split_key(key);
+        self.clock += 1;
+        let created = old["metadata"]["creationTimestamp"].as_str().map_or(format!("{:06}", self.clock), str::to_owned);
+        let metadata = json!({"namespace": namespace, "name": name, "generation": meta::generation(&old) + 1, "creationTimestamp": created});
+        merge(
+            &mut object,
+            &json!({"kind": kind, "metadata": metadata, "status": old.get("status").unwrap_or(&json!({}))}),
+        );
+        self.objects.insert((kind.to_owned(), key.to_owned()), Arc::new(object));
+    }
+
+    /// Adds a Service whose port 80 leads to these addresses.
+    pub fn serve(&mut self, key: &str, protocol: Option<&str>, endpoints: &[SocketAddr]) {
+        self.store("Service", key, json!({"spec": {"ports": [{"name": "web", "port": 80, "appProtocol": protocol}]}}));
+        for (index, address) in endpoints.iter().enumerate() {
+            let slice = json!({"metadata": {"labels": {SERVICE_NAME: meta::split_key(key).1}},
+                "ports": [{"name": "web", "port": address.port()}], "endpoints": [{"addresses": [address.ip()]}]});
+            self.store("EndpointSlice", &format!("{key}-{index}"), slice);
+        }
+    }
+
+    fn patch(&mut self, kind: &str, key: &str, patch: &Value) {
+        merge(Arc::make_mut(self.objects.get_mut(&(kind.to_owned(), key.to_owned())).unwrap()), patch);
+    }
+
+    /// Plays the leader, the API server and the load balancer until nothing changes any more.
+    pub fn settle(&mut self) -> Compiled {
+        for _ in 0..6 {
+            self.clock += 1;
+            let compiled = compile(self, &self.clock.to_string());
+            let (services, slices) =
+                (self.list("Service", Some(NAMESPACE)), self.list("EndpointSlice", Some(NAMESPACE)));
+            let writes = plan(&compiled.frontends, services, &slices, &self.nodes);
+            if writes.is_empty() && compiled.statuses.is_empty() {
+                return compiled;
+            }
+            for (object, status) in &compiled.statuses {
+                self.patch(meta::kind(object), &meta::key(object), &json!({"status": status}));
+            }
+            for write in writes {
+                match write {
+                    Write::Create(resource, mut object) => {
+                        if resource.kind == "Service" {
+                            balance(&mut object);
+                        }
+                        self.store(resource.kind, &format!("{NAMESPACE}/{}", meta::name(&object)), object);
+                    }
+                    Write::Patch(resource, name, patch) => {
+                        self.patch(resource.kind, &format!("{NAMESPACE}/{name}"), &patch)
+                    }
+                    Write::Delete(resource, name) => self.remove(resource.kind, &format!("{NAMESPACE}/{name}")),
+                }
+            }
+        }
+        panic!("the leader does not come to rest")
+    }
+
+    /// Returns the Service of a Gateway, or that of the Ingresses for `ingress`.
+    pub fn frontend(&self, gateway: &str) -> Option<Arc<Value>> {
+        let name = if gateway == "ingress" {
+            frontend::INGRESS.into()
+        } else {
+            frontend::name_for(&*self.find("Gateway", gateway)?)
+        };
+        self.get("Service", NAMESPACE, &name)
+    }
+}
+
+/// Gives a Service both families, and its address from 198.51.100.0/24.
+fn balance(service: &mut Value) {
+    let ip = meta::annotation(service, "corten.dev/load-balancer-ips").unwrap_or("198.51.100.1").to_owned();
+    service["spec"]["ipFamilies"] = json!(["IPv4", "IPv6"]);
+    if ip.starts_with("198.51.100.") {
+        service["status"] = json!({"loadBalancer": {"ingress": [{"ip": ip}]}});
+    }
+}
+
+fn merge(object: &mut Value, patch: &Value) {
+    match patch.as_object() {
+        Some(fields) => fields.iter().for_each(|(name, value)| merge(&mut object[name], value)),
+        None => *object = patch.clone(),
+    }
+}
