@@ -18,7 +18,7 @@ pub type Endpoints = Arc<[SocketAddr]>;
 pub struct Selection {
     /// For policy Cluster. Empty only if the Service is down.
     pub cluster: Endpoints,
-    /// For policy Local.
+    /// For policy Local: only those on this node.
     pub local: Endpoints,
     /// Those whose flows are kept, regardless of policies and hints. Empty for TCP, whose flows are never deleted.
     pub serving: Endpoints,

@@ -28,7 +28,7 @@ pub use address::AddressEntry;
 pub use conntrack::{Conntrack, Flow, delete_flows};
 pub use link::Link;
 pub use monitor::LinkMonitor;
-pub use nft::{check_nft, nft};
+pub use nft::nft;
 pub use protocol::Protocol;
 pub use route::{Route, RouteEntry};
 pub use traffic::TokenBucket;

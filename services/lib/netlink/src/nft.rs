@@ -11,20 +11,8 @@ use tokio::process::Command;
 /// # Errors
 /// The program cannot be started, or rejects a command. In this case nothing has changed.
 pub async fn nft(commands: &str) -> io::Result<String> {
-    run(&["-f", "-"], commands).await
-}
-
-/// Validates nft(8) commands with the kernel, without a change.
-///
-/// # Errors
-/// The same as for [`nft`].
-pub async fn check_nft(commands: &str) -> io::Result<()> {
-    run(&["-c", "-f", "-"], commands).await.map(drop)
-}
-
-async fn run(arguments: &[&str], commands: &str) -> io::Result<String> {
     let mut child = Command::new("nft")
-        .args(arguments)
+        .args(["-f", "-"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

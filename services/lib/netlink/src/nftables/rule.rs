@@ -56,57 +56,57 @@ pub type Rule = Vec<Statement>;
 /// A part of the key that a rule looks up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Selector {
-    /// `ip saddr`
+    /// In nft: `ip saddr`
     Source,
-    /// `ip daddr`
+    /// In nft: `ip daddr`
     Destination,
-    /// `meta l4proto`
+    /// In nft: `meta l4proto`
     Protocol,
-    /// `th dport`
+    /// In nft: `th dport`
     DestinationPort,
-    /// `numgen random mod N`
+    /// In nft: `numgen random mod N`
     Random(u32),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Statement {
-    /// `KEY @SET`
+    /// In nft: `KEY @SET`
     In(Vec<Selector>, String),
-    /// `KEY != @SET`
+    /// In nft: `KEY != @SET`
     NotIn(Vec<Selector>, String),
-    /// `meta l4proto PROTOCOL`
+    /// In nft: `meta l4proto PROTOCOL`
     HasProtocol(Protocol),
-    /// `meta mark & BITS != 0`
+    /// In nft: `meta mark & BITS != 0`
     HasMark(u32),
-    /// `numgen random mod N 0`
+    /// In nft: `numgen random mod N 0`
     OneIn(u32),
-    /// `ct state new`
+    /// In nft: `ct state new`
     IsNew,
-    /// `ct state invalid`
+    /// In nft: `ct state invalid`
     IsInvalid,
-    /// `ct status dnat`
+    /// In nft: `ct status dnat`
     IsTranslated,
-    /// `fib daddr type local`
+    /// In nft: `fib daddr type local`
     IsToLocal,
-    /// `meta iiftype != loopback`
+    /// In nft: `meta iiftype != loopback`
     IsNotLoopback,
-    /// `meta mark set meta mark | BITS`
+    /// In nft: `meta mark set meta mark | BITS`
     SetMark(u32),
-    /// `meta mark set meta mark & ~BITS`
+    /// In nft: `meta mark set meta mark & ~BITS`
     ClearMark(u32),
-    /// `update @SET { ip saddr timeout SECONDS }`, which does not match if the set is full.
+    /// In nft: `update @SET { ip saddr timeout SECONDS }`, which does not match if the set is full.
     RememberSource(String, u32),
-    /// `KEY vmap @MAP`
+    /// In nft: `KEY vmap @MAP`
     VerdictMap(Vec<Selector>, String),
-    /// `dnat to KEY map @MAP`, for a map to an address and a port.
+    /// In nft: `dnat to KEY map @MAP`, for a map to an address and a port.
     DnatMap(Vec<Selector>, String),
-    /// `dnat to ADDRESS:PORT`
+    /// In nft: `dnat to ADDRESS:PORT`
     Dnat(SocketAddr),
-    /// `masquerade fully-random`
+    /// In nft: `masquerade fully-random`
     Masquerade,
-    /// `reject with tcp reset`
+    /// In nft: `reject with tcp reset`
     Reset,
-    /// `reject`, with "port unreachable".
+    /// In nft: `reject`, with "port unreachable".
     Reject,
     Verdict(Verdict),
 }
