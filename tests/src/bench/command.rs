@@ -10,7 +10,7 @@ use client::Client;
 use super::shapes::{SHAPES, Shape};
 use super::sizes::Sizes;
 use super::stack::Stack;
-use super::{api, boot, controllers, decisions, dns, endurance, hollow, pods, policy, scheduling};
+use super::{api, boot, controllers, decisions, dns, endurance, hollow, pods, policy, scheduling, services};
 
 #[derive(Subcommand)]
 pub enum Bench {
@@ -83,6 +83,18 @@ pub enum Bench {
         /// Number of changes to measure.
         #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..))]
         changes: u16,
+    },
+    /// Measure kube-proxy in network namespaces: first packets, endpoint changes and memory. Needs root.
+    Services {
+        /// Numbers of Services at which to measure, ascending. Each has three endpoints.
+        #[arg(long, value_delimiter = ',', default_value = "10,5000,20000")]
+        counts: Vec<u32>,
+        /// Number of endpoint changes at each count.
+        #[arg(long, default_value_t = 300)]
+        changes: usize,
+        /// Directory with upstream's kube-proxy to compare with; it needs nft.
+        #[arg(long)]
+        peer: Option<PathBuf>,
     },
     /// Measure scaling Deployments up and down on hollow nodes.
     Controllers {
@@ -163,6 +175,7 @@ pub fn run(bench: Bench) -> Result<()> {
         }
         Bench::Dns(options) => dns::run(&runtime, &options),
         Bench::Policy { pods, policies, changes } => policy::run(&runtime, pods, policies, changes),
+        Bench::Services { counts, changes, peer } => services::run(&counts, changes, peer.as_deref()),
         Bench::Controllers { nodes, pods, deployments } => {
             runtime.block_on(controllers::run(&Stack::corten()?, nodes, pods, deployments))
         }

@@ -415,7 +415,7 @@ impl Drop for Stack {
 }
 
 /// Builds the command for an applet of the multi-call binary, or for an upstream binary in a directory.
-fn applet(programs: &Path, name: &str) -> Command {
+pub fn applet(programs: &Path, name: &str) -> Command {
     if programs.is_dir() {
         return Command::new(programs.join(name));
     }

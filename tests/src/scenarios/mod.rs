@@ -59,6 +59,7 @@ mod restore;
 mod roles;
 mod rotation;
 mod secure_boot;
+mod services;
 mod settings;
 mod snapshots;
 mod storage;
@@ -140,6 +141,7 @@ pub const SCENARIOS: &[Scenario] = &[
         needs_cluster: false,
         ..namespace_only("control_plane_faults", "it partitions network namespaces", control_plane_faults::run)
     },
+    Scenario { needs_cluster: false, ..namespace_only("services", "it makes network namespaces", services::run) },
     namespace_only("load_balancer", "its client is a process on the bridge of the namespaces", load_balancer::run),
     namespace_only("pair", "it reads a worker's disk and calls from its network namespace", pair::run),
     Scenario { needs_cluster: false, ..namespace_only("dual_stack", NO_IPV6, families::dual_stack) },
