@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use daemon::Outcome;
 use daemon::backoff::Backoff;
 use netlink::nftables::Family;
 use netlink::{Conntrack, Flow, Protocol};
@@ -68,7 +69,7 @@ impl Suspects {
     }
 }
 
-/// The queue of the task that deletes one family's stale flows.
+/// The queue of the thread that deletes one family's stale flows.
 #[derive(Debug, Default)]
 pub struct Cleaner {
     pending: Mutex<Suspects>,
@@ -84,7 +85,19 @@ impl Cleaner {
         }
     }
 
-    pub async fn run(self: Arc<Self>, conntrack: Conntrack, family: Family, status: Arc<Status>) {
+    /// Works off the queue on a thread of its own, since reading a full table would keep the watches waiting.
+    pub fn start(self: Arc<Self>, family: Family, status: Arc<Status>) -> std::io::Result<()> {
+        let work = move || -> Outcome {
+            tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(self.run(family, &status))
+        };
+        let thread = std::thread::Builder::new().name("conntrack".to_owned());
+        thread
+            .spawn(move || work().inspect_err(|error| tracing::error!(%error, "stale flows will not be deleted")))
+            .map(drop)
+    }
+
+    async fn run(&self, family: Family, status: &Status) -> Outcome {
+        let conntrack = Conntrack::new()?;
         let (mut retry, mut is_done) = (Backoff::default(), true);
         loop {
             tokio::select! {

@@ -35,7 +35,6 @@ use client::follow::Delta;
 use daemon::backoff::Backoff;
 use daemon::{Outcome, Running, Shutdown};
 use jiff::Timestamp;
-use netlink::Conntrack;
 use netlink::nftables::{Connection, Family};
 use tokio::sync::mpsc::Receiver;
 use tokio::task::JoinSet;
@@ -85,8 +84,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     for (family, _) in FAMILIES {
         let network = Network::new(family, &config, &Surroundings::default());
         let proxier = Proxier::new(connection.clone(), network, Arc::clone(&status));
-        // A socket serves one listing at a time.
-        tasks.spawn(Arc::clone(&proxier.cleaner).run(Conntrack::new()?, family, Arc::clone(&status)));
+        Arc::clone(&proxier.cleaner).start(family, Arc::clone(&status))?;
         proxiers.push(proxier);
     }
     let cluster = Cluster::new(&config.node_name);
