@@ -62,6 +62,7 @@ mod restore;
 mod roles;
 mod rotation;
 mod secure_boot;
+mod services;
 mod settings;
 mod snapshots;
 mod storage;
@@ -147,6 +148,7 @@ pub const SCENARIOS: &[Scenario] = &[
         needs_cluster: false,
         ..namespace_only("network_churn", "its clients are processes in the nodes' namespaces", network_churn::run)
     },
+    Scenario { needs_cluster: false, ..namespace_only("services", "it makes network namespaces", services::run) },
     namespace_only("load_balancer", "its client is a process on the bridge of the namespaces", load_balancer::run),
     Scenario {
         needs_cluster: false,
