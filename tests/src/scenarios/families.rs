@@ -14,8 +14,9 @@ use super::load_balancer::{TIMEOUT, ask};
 use super::streams;
 use crate::context::Context;
 
-/// Load balancers that both pods serve, so that each machine announces some.
-const SHARED: usize = 6;
+/// Load balancers that both pods serve. The election depends only on addresses, and with this many the worker wins some
+/// of each family.
+const SHARED: usize = 9;
 /// Shorter than the time for which Linux trusts a neighbour, so only an announcement can end the outage.
 const FAILOVER: Duration = Duration::from_secs(14);
 const PATIENCE: Duration = Duration::from_secs(90);
