@@ -116,6 +116,10 @@ impl Reporter {
             // A patch leaves omitted fields unchanged, so clear it explicitly.
             body["status"]["volumesInUse"] = Value::Null;
         }
+        if let Some(addresses) = body["status"]["addresses"].as_array_mut() {
+            // The list is merged by type, which the InternalIPs of two families share.
+            addresses.push(json!({"$patch": "replace"}));
+        }
         self.shared.client.patch(resource::NODES, None, name, Some("status"), &Patch::Strategic(body)).await?;
         self.sent = Some((Instant::now(), desired));
         Ok(ready)
