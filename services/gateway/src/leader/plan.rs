@@ -44,7 +44,9 @@ pub fn ready_nodes(nodes: &[Arc<Value>]) -> Vec<Node> {
     let mut ready = BTreeMap::new();
     for node in nodes {
         let internal = tree::items(node, &["status", "addresses"]).iter().filter(|entry| entry["type"] == "InternalIP");
-        let addresses: Vec<IpAddr> = internal.filter_map(|entry| Some(entry["address"].as_str()?.parse::<IpAddr>().ok()?.to_canonical())).collect();
+        let addresses: Vec<IpAddr> = internal
+            .filter_map(|entry| Some(entry["address"].as_str()?.parse::<IpAddr>().ok()?.to_canonical()))
+            .collect();
         // A kubelet writes these itself, and one invalid address would have the whole EndpointSlice refused.
         if !addresses.is_empty() && addresses.iter().copied().all(crate::cluster::is_remote) {
             ready.insert(meta::name(node), Node { name: meta::name(node).to_owned(), addresses, serves: None });
