@@ -35,6 +35,8 @@ const VERSIONS: [&str; 4] = ["v1", "v1beta1", "v1alpha3", "v1alpha2"];
 const LIST_PATIENCE: Duration = Duration::from_secs(3);
 /// The Secrets that are watched on one connection, which the API server limits to 1000 requests, and on all.
 const SECRETS: (usize, usize) = (500, 10_000);
+/// The Secrets that are watched in one namespace, so that one tenant cannot take the place of all others.
+const SECRETS_PER_NAMESPACE: usize = 2000;
 
 /// Returns the resource of an Ingress or of an object of Gateway API.
 pub fn resource_of(object: &Value) -> Option<Resource<'_>> {
@@ -145,11 +147,17 @@ impl Caches {
     pub async fn watch_secrets(&mut self, wanted: &BTreeSet<Key>) -> bool {
         self.secrets.retain(|key, _| wanted.contains(key));
         let mut started = Vec::new();
+        let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+        for (namespace, _) in self.secrets.keys() {
+            *counts.entry(namespace.clone()).or_default() += 1;
+        }
         for key in wanted {
+            let count = counts.entry(key.0.clone()).or_default();
             // An Ingress can name anything, including text that would change the selector's meaning.
             let is_name = key.1.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
             if is_name
                 && !key.1.is_empty()
+                && *count < SECRETS_PER_NAMESPACE
                 && !self.secrets.contains_key(key)
                 && let Some(client) = self.secret_client()
             {
@@ -159,6 +167,7 @@ impl Caches {
                 let watched = self.watch(&client, resource::SECRETS, params);
                 started.push(watched.informer.clone());
                 self.secrets.insert(key.clone(), WatchedSecret { watched, _client: client, parsed: Mutex::default() });
+                *count += 1;
             }
         }
         wait_for_lists(&started).await;

@@ -35,6 +35,8 @@ use proxy::Settings;
 const HANDOVER: Duration = Duration::from_secs(2);
 /// Time that it then gives to requests in flight.
 const DRAIN: Duration = Duration::from_secs(10);
+/// Time for which new Secrets may hold a table back. One object that keeps naming others must not stop all changes.
+const HOLD_BACK: Duration = Duration::from_secs(3);
 
 /// Serves Ingresses and Gateway API on this node.
 #[derive(Debug, Parser)]
@@ -86,15 +88,18 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
 /// Compiles the cluster's objects after each change that matters.
 async fn follow(client: Client, kubeconfig: PathBuf, proxy: &Proxy, publish: watch::Sender<Option<Work>>) {
     let mut caches = Caches::start(client, kubeconfig).await;
+    let mut held_since: Option<Instant> = None;
     loop {
         let started = Instant::now();
         let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
         let compiled = Arc::new(compile::compile(&caches, &now));
         let spent = started.elapsed();
         // Certificates are loaded first, so that a listener that changes its Secret is never without one.
-        if caches.watch_secrets(&compiled.secrets).await {
+        let held_for = started.duration_since(*held_since.get_or_insert(started));
+        if caches.watch_secrets(&compiled.secrets).await && held_for < HOLD_BACK {
             continue;
         }
+        held_since = None;
         proxy.serve(Arc::clone(&compiled.table)).await;
         let missing_class = caches.class_version().filter(|_| caches.get("GatewayClass", "", cluster::CLASS).is_none());
         // The leader would take an object that is not listed yet for a deleted one.

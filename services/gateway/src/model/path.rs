@@ -2,6 +2,9 @@
 
 use std::borrow::Cow;
 
+use http::Uri;
+use percent_encoding::percent_decode_str;
+
 /// Decodes the characters that need no escape, resolves `.` and `..` and merges slashes (RFC 3986, section 6.2.2).
 pub fn normalize(path: &str) -> Cow<'_, str> {
     let is_plain = path.as_bytes().windows(2).all(|pair| !matches!(pair, [b'%', _] | [b'/', b'/' | b'.']));
@@ -23,6 +26,24 @@ pub fn normalize(path: &str) -> Cow<'_, str> {
     Cow::Owned(format!("/{}", segments.join("/")))
 }
 
+/// Tells whether some server would find a `..` segment. Some take `%2F` or a backslash for a slash, and some end a
+/// segment at a semicolon.
+pub fn climbs(path: &str) -> bool {
+    let decoded: Cow<'_, [u8]> = percent_decode_str(path).into();
+    let mut segments = decoded.split(|byte| matches!(byte, b'/' | b'\\'));
+    segments.any(|segment| matches!(segment, [b'.', b'.'] | [b'.', b'.', b';', ..]))
+}
+
+/// Returns a request's target with its path normalized, unless that path still [`climbs`].
+pub fn resolve(target: &Uri) -> Option<Uri> {
+    let normal = normalize(target.path());
+    if climbs(&normal) {
+        return None;
+    }
+    let (mark, query) = target.query().map_or(("", ""), |query| ("?", query));
+    Uri::try_from(format!("{normal}{mark}{query}")).ok()
+}
+
 fn decode_unreserved(path: &str) -> String {
     let mut pieces = path.split('%');
     let mut decoded = pieces.next().unwrap_or_default().to_owned();
@@ -31,7 +52,9 @@ fn decode_unreserved(path: &str) -> String {
         let digits = digits.unwrap_or_default();
         match u8::from_str_radix(digits, 16) {
             Ok(byte) if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) => decoded.push(char::from(byte)),
-            _ => decoded.extend(["%", &digits.to_ascii_uppercase()]),
+            Ok(_) => decoded.extend(["%", &digits.to_ascii_uppercase()]),
+            // A stray percent sign must not form a new escape with the decoded characters behind it.
+            Err(_) => decoded.push_str("%25"),
         }
         decoded.push_str(&piece[digits.len()..]);
     }
@@ -52,10 +75,21 @@ mod tests {
             ("/a/%2e%2E/b", "/b"),
             ("/%7euser/%41", "/~user/A"),
             ("/a%2fb%20", "/a%2Fb%20"),
-            ("/100%/%+1/%é", "/100%/%+1/%é"),
+            ("/100%/%+1/%é", "/100%25/%25+1/%25é"),
+            ("/%%34%31", "/%2541"),
             ("/.well-known/x", "/.well-known/x"),
         ] {
             assert_eq!(super::normalize(path), normal, "{path}");
+        }
+    }
+
+    #[test]
+    fn every_spelling_of_the_parent_is_found() {
+        for path in ["/a/..", "/a/%2e./b", "/a/..%2Fb", "/a%5C..%5Cb", "/a/..;v/b"] {
+            assert!(super::climbs(path), "{path}");
+        }
+        for path in ["/", "/a..b", "/a/.../b", "/a%2Fb", "/a/./b;v"] {
+            assert!(!super::climbs(path), "{path}");
         }
     }
 }

@@ -78,11 +78,14 @@ impl Body for Upload {
     type Error = Failure;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Next {
-        let frame = match &mut self.source {
+        let mut frame = match &mut self.source {
             Source::Http1(body) => ready!(Pin::new(body).poll_frame(cx)).transpose().map_err(|_| Failure::Client)?,
             Source::Http2(stream) => ready!(poll_stream(stream, cx)).map_err(|_| Failure::Client)?,
             Source::Whole(bytes) => (!bytes.is_empty()).then(|| Frame::data(std::mem::take(bytes))),
         };
+        if let Some(trailers) = frame.as_mut().and_then(Frame::trailers_mut) {
+            headers::clean_trailers(trailers);
+        }
         self.is_touched = true;
         self.watchdog.progress();
         if !self.copy.1.is_empty() {

@@ -66,6 +66,10 @@ fn find<'p>(client: &Client, port: &'p Port, head: &mut Parts) -> Result<&'p Rou
     const NO_ROUTE: (StatusCode, &str) = (StatusCode::NOT_FOUND, "no route matches the request");
     let authority = headers::authority(head)?;
     headers::prepare(head, &authority, &client.forwarded, port.is_tls)?;
+    // Servers differ in their reading of `..`, so none gets to see one.
+    if path::climbs(head.uri.path()) {
+        head.uri = path::resolve(&head.uri).ok_or((StatusCode::BAD_REQUEST, "the path is ambiguous"))?;
+    }
     let mut host = Cow::Borrowed(headers::host(&authority));
     if host.bytes().any(|byte| byte.is_ascii_uppercase()) {
         host.to_mut().make_ascii_lowercase();

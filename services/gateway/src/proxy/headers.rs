@@ -80,7 +80,18 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
 /// Tells whether a header says where a request comes from. Some servers read an underscore as a dash.
 fn is_origin(name: &HeaderName) -> bool {
     matches!(name.as_str().as_bytes(), [b'x', b'-' | b'_', b'f', b'o', b'r', b'w', b'a', b'r', b'd', b'e', b'd', ..])
-        || matches!(name.as_str(), "forwarded" | "x-real-ip" | "x_real_ip")
+        || matches!(name.as_str(), "forwarded" | "x-real-ip" | "x-real_ip" | "x_real-ip" | "x_real_ip")
+}
+
+/// Removes the trailers of a request that would do harm at a backend that merges them into the headers.
+pub fn clean_trailers(trailers: &mut HeaderMap) {
+    let is_unfit = |name: &HeaderName| {
+        is_hop_by_hop(name) || is_origin(name) || matches!(name.as_str(), "content-length" | "host")
+    };
+    let doomed: Vec<HeaderName> = trailers.keys().filter(|name| is_unfit(name)).cloned().collect();
+    for name in doomed {
+        trailers.remove(name);
+    }
 }
 
 /// Turns a client's headers into those for the backend. `forwarded` has the client's address and the port it dialled.

@@ -172,7 +172,7 @@ async fn an_endpoint_that_refuses_connections_fails_no_request() {
 async fn bodies_keep_their_bounds() {
     let rig = rig("raw").await;
     let mut client =
-        rig.send("POST / HTTP/1.1\nHost: a.test\nTransfer-Encoding: chunked\n\n2\nhi\n0\nSum: 7\n\n").await;
+        rig.send("POST / HTTP/1.1\nHost: a.test\nTransfer-Encoding: chunked\n\n2\nhi\n0\nSum: 7\nHost: b\n\n").await;
     let (mut backend, head) = rig.accept().await;
     assert_has(&head, &["transfer-encoding: chunked", "!content-length"]);
     assert_eq!(read_head(&mut backend).await, "2\nhi\n0\nsum: 7\n\n");
