@@ -2,7 +2,7 @@
 //!
 //! Each node tells the others about itself in an [`announcement`]. From the [`members`] and the [`underlay`], [`plan`]
 //! computes the desired state, which [`network`] applies as [`rules`], [`tunnels`] and [`routes`]. This file starts a
-//! round whenever a Node, a link or an address changes.
+//! round whenever a Node, a link, an address or the table of rules changes.
 
 mod announcement;
 mod config;
@@ -27,6 +27,7 @@ use daemon::backoff::Backoff;
 use daemon::{Outcome, Shutdown};
 use keys::Keys;
 use members::{Members, Node};
+use netlink::nftables::{Connection, Family, TableMonitor};
 use netlink::{Handle, LinkMonitor};
 use network::{Failures, Network};
 use tokio::sync::{mpsc, watch};
@@ -61,13 +62,15 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let (unpublished, missing) = watch::channel(None);
     let nodes = follow(client.clone(), resource::NODES, "", sender, std::convert::identity::<Delta<Node>>);
     let publisher = announcement::publish(client.clone(), config.node_name.clone(), missing);
+    let nftables = Connection::new()?;
     let process = Process {
         deltas,
         monitor: LinkMonitor::new()?,
+        table: TableMonitor::new(&nftables, Family::Ip, rules::TABLE)?,
         members: Members::default(),
         underlay: Underlay::default(),
         keys: Keys::open(KEY_FILE.into())?,
-        network: Network::new(Handle::new()?),
+        network: Network::new(Handle::new()?, nftables),
         unpublished,
         events: EventQueue::start(),
         recorder: EventRecorder::new(client, "pod-network", Some(&config.node_name)),
@@ -86,6 +89,7 @@ struct Process {
     config: Config,
     deltas: mpsc::Receiver<Delta<Node>>,
     monitor: LinkMonitor,
+    table: TableMonitor,
     members: Members,
     underlay: Underlay,
     keys: Keys,
@@ -135,6 +139,7 @@ impl Process {
                     self.members.apply(delta, &self.config.node_name, &self.config.cluster_cidr)
                 }
                 link = self.monitor.changed() => link.is_none_or(|link| !cni::is_pod_link(&link.name)),
+                _ = self.table.changed() => true,
             };
             if matters {
                 return;

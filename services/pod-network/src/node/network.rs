@@ -4,6 +4,7 @@ use std::path::Path;
 
 use daemon::Outcome;
 use netlink::Handle;
+use netlink::nftables::{Connection, Contents, Family};
 use netlink::wireguard::Key;
 use tracing::{info, warn};
 
@@ -12,7 +13,7 @@ use super::config::Config;
 use super::file::write_atomically;
 use super::plan::Plan;
 use super::routes::{self, Present};
-use super::rules::rules;
+use super::rules::{TABLE, rules};
 use super::tunnels::Tunnels;
 use super::underlay::Kernel;
 use crate::cni;
@@ -45,6 +46,7 @@ impl Failures {
 
 pub struct Network {
     handle: Handle,
+    nftables: Connection,
     tunnels: Tunnels,
     /// The rules that are loaded.
     rules: String,
@@ -53,8 +55,8 @@ pub struct Network {
 }
 
 impl Network {
-    pub fn new(handle: Handle) -> Self {
-        Network { handle, tunnels: Tunnels::default(), rules: String::new(), configuration: String::new() }
+    pub fn new(handle: Handle, nftables: Connection) -> Self {
+        Network { handle, nftables, tunnels: Tunnels::default(), rules: String::new(), configuration: String::new() }
     }
 
     pub async fn observe(&self) -> Result<Kernel, netlink::Error> {
@@ -87,7 +89,9 @@ impl Network {
 
     async fn load_rules(&mut self, plan: &Plan, config: &Config) -> Outcome {
         let text = rules(plan, &config.cluster_cidr, &config.non_masquerade_cidrs);
-        if text != self.rules {
+        // Somebody may have run `nft flush ruleset`.
+        let is_gone = self.nftables.contents(Family::Ip, TABLE).await.is_ok_and(|found| found == Contents::default());
+        if is_gone || text != self.rules {
             netlink::nft(&text).await?;
             self.rules = text;
         }

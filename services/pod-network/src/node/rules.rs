@@ -11,6 +11,9 @@ use super::tunnels::{VXLAN, VXLAN_PORT, WIREGUARD};
 use crate::INTERFACE_PREFIX;
 use crate::family::Family;
 
+/// The name of the table in each family.
+pub const TABLE: &str = "corten-pod-network";
+
 /// Renders commands that replace the tables. A pod can send IPv4 in any cluster, so that table always exists.
 pub fn rules(plan: &Plan, cluster: &[IpNet], non_masquerade: &[IpNet]) -> String {
     let mut text = String::new();
@@ -25,7 +28,7 @@ pub fn rules(plan: &Plan, cluster: &[IpNet], non_masquerade: &[IpNet]) -> String
         if let Some(range) = range {
             table.masquerade(plan, range, non_masquerade);
         }
-        let name = format!("table {} corten-pod-network", family.keyword());
+        let name = format!("table {} {TABLE}", family.keyword());
         text += &format!("{name}\ndelete {name}\n{name} {{\n{}}}\n", table.body);
     }
     text

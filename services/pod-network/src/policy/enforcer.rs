@@ -8,7 +8,7 @@ use client::Client;
 use client::follow::{Delta, follow};
 use daemon::Outcome;
 use daemon::backoff::Backoff;
-use netlink::nftables::{Connection, Contents, Family};
+use netlink::nftables::{Connection, Contents, Family, TableMonitor};
 use tokio::sync::mpsc;
 use tracing::warn;
 
@@ -52,13 +52,11 @@ impl Enforcer {
     }
 
     /// Runs until the process ends. The table stays as it is then, and also until all lists have arrived.
-    pub async fn run(mut self, mut plugins: mpsc::Receiver<Option<Waiter>>) {
+    pub async fn run(mut self, mut plugins: mpsc::Receiver<Option<Waiter>>, mut table: TableMonitor) {
         let (sender, mut policies) = mpsc::channel(QUEUE);
         tokio::spawn(follow::<PolicyObject, _>(self.client.clone(), POLICIES, "", sender, |delta| delta));
         // A node that never sees a policy never runs nft for it.
-        if self.kernel.contents(Family::Inet, TABLE).await.is_ok_and(|contents| contents == Contents::default()) {
-            self.installed = Some(Ruleset::default());
-        }
+        self.notice_absence().await;
         let (mut retry, mut has_succeeded) = (RETRY, true);
         loop {
             tokio::select! {
@@ -77,6 +75,7 @@ impl Enforcer {
                     self.waiters.extend(std::iter::from_fn(|| plugins.try_recv().ok()).flatten());
                     self.has_attachments = false;
                 }
+                _ = table.changed() => self.notice_absence().await,
                 () = retry.wait_after(has_succeeded) => {}
             }
             let enforced = if self.missing_list().is_none() { self.enforce().await } else { Ok(()) };
@@ -88,6 +87,15 @@ impl Enforcer {
                 let obstacle = common.or_else(|| obstacle(&self.cluster, waiter));
                 waiter.obstacle.send(obstacle).is_ok() && obstacle.is_some()
             });
+        }
+    }
+
+    /// Starts from nothing if the table does not exist, as after `nft flush ruleset`. A notification alone proves
+    /// nothing, since our own runs of nft cause them too.
+    async fn notice_absence(&mut self) {
+        if self.kernel.contents(Family::Inet, TABLE).await.is_ok_and(|contents| contents == Contents::default()) {
+            self.installed = Some(Ruleset::default());
+            self.cluster.changes.policies = true;
         }
     }
 

@@ -21,7 +21,7 @@ use daemon::Outcome;
 pub use gate::{admit, dismiss};
 use ipnet::IpNet;
 use netlink::Conntrack;
-use netlink::nftables::{Batch, Connection, Family};
+use netlink::nftables::{Batch, Connection, Family, TableMonitor};
 use tokio::sync::mpsc;
 
 /// Cluster DNS has the tenth address of each Service range.
@@ -37,7 +37,9 @@ pub fn start(client: &Client, node: &str, service_ranges: &[IpNet]) -> Outcome {
     tokio::spawn(gate::serve(gate::bind()?, client.clone(), Conntrack::new()?, waiters));
     let dns = service_ranges.iter().filter_map(|range| blocks::step(range.network(), DNS_OFFSET)).collect();
     let cluster = cluster::Cluster::new(node.to_owned(), dns);
-    tokio::spawn(enforcer::Enforcer::new(client.clone(), Connection::new()?, cluster).run(plugins));
+    let kernel = Connection::new()?;
+    let table = TableMonitor::new(&kernel, Family::Inet, ruleset::TABLE)?;
+    tokio::spawn(enforcer::Enforcer::new(client.clone(), kernel, cluster).run(plugins, table));
     Ok(())
 }
 
