@@ -92,9 +92,11 @@ impl Cluster {
         self.changes.namespaces = true;
     }
 
-    /// Looks up a pod. Another one of the same name does not count.
+    /// Looks up a pod. Another one of the same name does not count, unless it is the mirror of a static pod.
     pub fn pod(&self, name: &PodName) -> Option<&Pod> {
-        self.pods.get(&name.namespace)?.get(&name.name).filter(|pod| pod.uid == name.uid)
+        // A static pod's UID is a hash of its manifest, not a UUID, and its mirror has another.
+        let is_static = name.uid.len() == 32 && !name.uid.contains('-');
+        self.pods.get(&name.namespace)?.get(&name.name).filter(|pod| is_static || pod.uid == name.uid)
     }
 
     pub fn policies_in(&self, namespace: &str) -> impl Iterator<Item = (&str, &Policy)> + use<'_> {

@@ -181,6 +181,7 @@ mod tests {
         assert_eq!(ask(&cluster, "1", Some(&[("deny", "7")])), None);
         assert_eq!(ask(&cluster, "1", None), None, "without an API server, the last known policies count");
         assert_eq!(ask(&cluster, "2", None), Some(Obstacle::Pod), "another pod of the same name");
+        assert_eq!(ask(&cluster, &"a".repeat(32), None), None, "a static pod is known by its mirror");
         assert_eq!(ask(&cluster, "1", Some(&[("deny", "8")])), Some(Obstacle::Policies));
         assert_eq!(ask(&cluster, "1", Some(&[])), Some(Obstacle::Policies));
     }
