@@ -33,7 +33,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
         "components consumes content in info openapi operationId produces requestBody responses schemas schemes \
          security securityDefinitions securitySchemes serverRelativeURL swagger tags",
     ),
-    ("Gateway API is not in the table", "controllerName from gatewayClassName listeners"),
+    ("Gateway API is not in the table", "certificateRefs controllerName from gatewayClassName listeners to"),
     ("aggregated discovery documents", "freshness responseKind singularResource"),
     ("ConversionReviews are not in the table", "convertedObjects response result"),
     ("arguments of unrelated functions that are also called `has` or `object`", "nodes services upgrade websocket"),
