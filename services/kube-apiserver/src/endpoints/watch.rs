@@ -242,10 +242,10 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// Turns an object name in the path into a selector.
+    /// Turns an object name in the path into a selector. The request was authorized for that name alone.
     fn select_by_name(&mut self) {
         let name = std::mem::take(&mut self.target.name);
-        if self.selection.single_name().is_none() && !name.is_empty() {
+        if !name.is_empty() {
             self.selection.restrict_to_name(&name);
         }
     }
