@@ -109,27 +109,30 @@ impl Metrics {
 }
 
 /// The name of a metric after `kubeproxy_`, its help text and its value.
-type Row<T> = (&'static str, &'static str, T);
+type Row<T> = (&'static str, &'static str, fn(&Metrics) -> T);
+type HistogramRow = (&'static str, &'static str, fn(&Metrics) -> &Histogram);
+/// Writes the samples of a metric with this name and label.
+type Sample<'a> = &'a dyn Fn(&mut Page, &str, (&str, &str), &Metrics);
 
-const HISTOGRAMS: [Row<fn(&Metrics) -> &Histogram>; 5] = [
+const HISTOGRAMS: [HistogramRow; 5] = [
     ("sync_proxy_rules_duration_seconds", "Time to apply service rules.", |m| &m.syncs),
     ("sync_full_proxy_rules_duration_seconds", "Time to write all service rules.", |m| &m.full_syncs),
     ("sync_partial_proxy_rules_duration_seconds", "Time to apply changed service rules.", |m| &m.partial_syncs),
     ("network_programming_duration_seconds", "Time from a change of a pod to its rules.", |m| &m.programming),
     ("conntrack_reconciler_sync_duration_seconds", "Time to delete stale conntrack entries.", |m| &m.conntrack_syncs),
 ];
-const TIMES: [Row<fn(&Metrics) -> Timestamp>; 2] = [
+const TIMES: [Row<Timestamp>; 2] = [
     ("sync_proxy_rules_last_timestamp_seconds", "Unix time of the last successful sync.", |m| m.updated),
     ("sync_proxy_rules_last_queued_timestamp_seconds", "Unix time at which a sync was last requested.", |m| m.queued),
 ];
-const COUNTERS: [Row<fn(&Metrics) -> u64>; 2] = [
+const COUNTERS: [Row<u64>; 2] = [
     ("sync_proxy_rules_nftables_sync_failures_total", "Number of failed nftables syncs.", |m| m.sync_failures),
     ("conntrack_reconciler_deleted_entries_total", "Number of stale conntrack entries deleted.", |m| m.deleted_flows),
 ];
 
 /// Renders the metrics of some families, each after its name.
 pub fn render(page: &mut Page, families: &[(&str, &Metrics)]) {
-    let mut add = |name: &str, kind, help, sample: &dyn Fn(&mut Page, &str, (&str, &str), &Metrics)| {
+    let mut add = |name: &str, kind, help, sample: Sample<'_>| {
         let name = format!("kubeproxy_{name}");
         page.family(&name, kind, help);
         families.iter().for_each(|(family, metrics)| sample(page, &name, ("ip_family", family), metrics));

@@ -184,7 +184,7 @@ impl Machine {
 
     /// Returns true if PID 1 does not run the service, because it has a switch and no arguments.
     pub(crate) fn is_switched_off(&self, spec: &node_services::Spec) -> bool {
-        spec.switch.is_some() && !self.paths.at(&spec.args_file()).exists()
+        spec.switch.is_some() && !self.paths.at(spec.args_file()).exists()
     }
 }
 

@@ -72,7 +72,8 @@ async fn add_pods(client: &Client, pods: usize) -> Result<()> {
         client.create(PODS, DEFAULT, &json!({"metadata": {"name": name, "labels": labels}, "spec": spec})).await?;
         let ip = Ipv4Addr::from(u32::from(Ipv4Addr::new(10, 244, 64, 0)) + u32::try_from(index)?);
         let status = json!({"status": {"phase": "Running", "podIP": ip, "podIPs": [{"ip": ip}]}});
-        anyhow::Ok(drop(client.patch(PODS, DEFAULT, &name, Some("status"), &Patch::Merge(status)).await?))
+        client.patch(PODS, DEFAULT, &name, Some("status"), &Patch::Merge(status)).await?;
+        anyhow::Ok(())
     };
     stream::iter(0..pods).map(add).buffer_unordered(8).try_collect().await
 }

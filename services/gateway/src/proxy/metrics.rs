@@ -10,10 +10,13 @@ use http::StatusCode;
 
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 
+/// The counts for each of [`CLASSES`], and the durations.
+type Requests = ([u64; 5], Histogram);
+
 #[derive(Default)]
 pub struct Metrics {
     /// By the source of the rule, which is empty for requests that match none.
-    routes: RefCell<BTreeMap<Arc<str>, ([u64; 5], Histogram)>>,
+    routes: RefCell<BTreeMap<Arc<str>, Requests>>,
     pub refused: Cell<u64>,
 }
 

@@ -23,7 +23,7 @@ pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
             // The pod network changes only with a reboot, and the others leave nothing.
             Some(Switch::PodNetwork | Switch::LoadBalancer | Switch::Gateway) | None => {}
         }
-        files::remove(&machine.paths.at(&spec.args_file()))?;
+        files::remove(&machine.paths.at(spec.args_file()))?;
         // This only lifts the stop: the service starts once it has arguments again.
         machine.init.call(Request::ServiceStart(spec.name.to_owned())).await?;
     }

@@ -139,10 +139,10 @@ fn take(member: &Member, cluster: &[IpNet], taken: &mut BTreeMap<IpAddr, IpNet>)
 /// Gives each public key to the node that had it first. The kernel would merge a node that copies a key with its
 /// holder.
 fn key_holders<'a>(members: &'a Members, local: Local<'a>) -> HashMap<Key, &'a str> {
-    let claim = |(name, member): (&'a Box<str>, &Member)| {
-        Some((member.key_seen, member.announcement.as_ref()?.public_key, &**name))
-    };
-    let mut claims: Vec<(u64, Key, &str)> = members.by_name.iter().filter_map(claim).collect();
+    let claim =
+        |name: &'a str, member: &Member| Some((member.key_seen, member.announcement.as_ref()?.public_key, name));
+    let mut claims: Vec<(u64, Key, &str)> =
+        members.by_name.iter().filter_map(|(name, member)| claim(name, member)).collect();
     claims.push((0, local.announcement.public_key, local.name));
     claims.sort_unstable();
     claims.into_iter().rev().map(|(_, key, name)| (key, name)).collect()

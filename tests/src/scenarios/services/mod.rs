@@ -225,8 +225,9 @@ fn datagrams(lab: &Lab) -> Result<()> {
 
 /// The rules come back without any change in the API.
 fn repairs(web: &Service<'_>) -> Result<()> {
+    type Damage = fn(&mut Batch);
     let connection = Connection::new()?;
-    let damages: [(&str, fn(&mut Batch)); 3] = [
+    let damages: [(&str, Damage); 3] = [
         ("a deleted table", Batch::delete_table),
         ("a flushed table", Batch::flush_table),
         ("a flushed map", |batch| batch.flush_set("endpoints")),
