@@ -69,7 +69,16 @@ pub fn one(call: &Call, res: &Resource, status: u16, object: &Stored) -> Result<
 
 const JSON: &str = "application/json";
 
-/// Responds with an object that is not stored, such as a Scale, Status or review.
+/// Responds with the Scale of an object at `revision`, which can also be printed as a Table.
+pub fn scale(call: &Call, scale: &Value, revision: i64) -> Result<Response, ApiError> {
+    let accepted = call.accepted()?;
+    let Form::Table(version) = accepted.form else { return value(call, 200, scale) };
+    let meta = ListMeta { revision, ..ListMeta::default() };
+    let table = complete_table(call, printers::scale_table(scale), std::slice::from_ref(scale), &meta, version);
+    write(call, 200, accepted.encoding, &table)
+}
+
+/// Responds with an object that is not stored, such as a Status or a review.
 pub fn value(call: &Call, status: u16, value: &Value) -> Result<Response, ApiError> {
     let accepted = call.accepted()?;
     match (accepted.form, accepted.encoding) {
@@ -232,10 +241,13 @@ fn partial(object: &Value, version: Version) -> Value {
     json!({"kind": "PartialObjectMetadata", "apiVersion": version.api_version(), "metadata": object["metadata"]})
 }
 
-/// Builds a Table whose rows embed their objects according to `includeObject`.
 fn table(call: &Call, res: &Resource, objects: &[Value], meta: &ListMeta, version: Version) -> Value {
     // Not `call.now`: a watch keeps printing ages long after it started.
-    let mut table = printers::table(res, objects, &apimachinery::time::now_rfc3339());
+    complete_table(call, printers::table(res, objects, &apimachinery::time::now_rfc3339()), objects, meta, version)
+}
+
+/// Sets a Table's version and metadata, and embeds the objects in its rows according to `includeObject`.
+fn complete_table(call: &Call, mut table: Value, objects: &[Value], meta: &ListMeta, version: Version) -> Value {
     table["apiVersion"] = version.api_version().into();
     table["metadata"] = meta.to_value();
     let include = call.query.get("includeObject");

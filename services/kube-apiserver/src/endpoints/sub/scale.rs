@@ -27,7 +27,7 @@ pub async fn get(call: &Call, target: &Target) -> Result<Response, ApiError> {
     if let Some(paths) = paths(&target.res).filter(|_| scale["spec"]["replicas"].is_null()) {
         return Err(ApiError::internal(format!("the spec replicas field {:?} does not exist", paths.spec_replicas)));
     }
-    encode::value(call, 200, &scale)
+    encode::scale(call, &scale, object.revision)
 }
 
 pub async fn put(call: &Call, target: &Target, request: Request) -> Result<Response, ApiError> {
@@ -68,7 +68,7 @@ async fn apply(call: &Call, target: &Target, text: &[u8]) -> Result<Response, Ap
     let field_manager = FieldManager::Apply(manager);
     let change = Change { sub: Some("scale"), field_manager, ..Change::new(call, target, call.dry_run()?) };
     let stored = change.guaranteed_update(|_| Ok(config.clone())).await?;
-    encode::value(call, 200, &scale_of(&target.res, &stored.object())?)
+    encode::scale(call, &scale_of(&target.res, &stored.object())?, stored.revision)
 }
 
 async fn write(
@@ -90,7 +90,7 @@ async fn write(
             with_scale(object, &desired, target)
         })
         .await?;
-    encode::value(call, 200, &scale_of(&target.res, &stored.object())?)
+    encode::scale(call, &scale_of(&target.res, &stored.object())?, stored.revision)
 }
 
 fn paths(res: &Resource) -> Option<&ScalePaths> {

@@ -82,6 +82,17 @@ pub fn table(resource: &Resource, items: &[Value], now: &str) -> Value {
         Some(custom) => custom::print(&custom.version().columns, items, now),
         None => print(resource, items, now),
     };
+    assemble(&columns, &rows)
+}
+
+/// Builds the Table of a Scale, which is no resource. Its row carries the whole object, like those of [`table`].
+pub fn scale_table(scale: &Value) -> Value {
+    let columns = [NAME, number("Desired"), number("Available")].each_ref().map(definition);
+    let replicas = |part: &str| json!(scale[part]["replicas"].as_i64().unwrap_or(0));
+    assemble(&columns, &[json!({"cells": [cells::name(scale), replicas("spec"), replicas("status")], "object": scale})])
+}
+
+fn assemble(columns: &[Value], rows: &[Value]) -> Value {
     json!({"kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": {}, "columnDefinitions": columns, "rows": rows})
 }
 
