@@ -25,6 +25,8 @@ pub fn add_bridge(path: &Path, address: Ipv4Addr, ipv6: Option<Ipv6Addr>) -> Res
         let name = bridge(address);
         handle.add_link(&name, VirtualLink::Bridge { stp: false }).await?;
         let index = link(&handle, &name).await?.index;
+        // Otherwise a bridge takes the lowest address of its ports, and nodes lose their gateway when that port goes.
+        handle.set_hardware_address(index, hardware_address(address)).await?;
         handle.set_up(index).await?;
         handle.add_address(index, IpNet::V4(Ipv4Net::new(address, 24)?)).await?;
         if let Some(address) = ipv6 {
