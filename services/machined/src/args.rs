@@ -61,6 +61,7 @@ pub(crate) fn is_enabled(spec: &Spec, config: &Config) -> bool {
         Switch::Proxy => cluster.proxy.is_some(),
         Switch::Dns => cluster.dns_enabled,
         Switch::LoadBalancer => cluster.load_balancer_pools.is_some() || config.role != Role::Worker,
+        Switch::Devices => true,
         Switch::Gateway => cluster.gateway_enabled,
     })
 }
@@ -139,8 +140,18 @@ fn computed(service: &str, config: &Config, node: &Node) -> Option<Vec<String>> 
         ("gateway", Role::ControlPlane(_)) => vec!["--kubeconfig=/etc/kubernetes/gateway.conf".to_owned()],
         ("gateway", Role::Worker) => vec![format!("--kubeconfig={GATEWAY_PROXY_FILE}"), "--proxy-only".to_owned()],
         ("kubelet", _) => kubelet(config, node),
+        ("device-manager", _) => device_manager(config, node),
         _ => return None,
     })
+}
+
+/// It acts for the node, as upstream expects of a DRA driver, so it has the kubelet's identity.
+fn device_manager(config: &Config, node: &Node) -> Vec<String> {
+    vec![
+        "--kubeconfig=/etc/kubernetes/kubelet.conf".to_owned(),
+        format!("--node-name={}", node.hostname),
+        format!("--cluster-cidr={}", commas(&config.cluster.pod_subnets)),
+    ]
 }
 
 /// Applies `extraArgs`. They replace our flags of the same name, because a repeated flag is an error.

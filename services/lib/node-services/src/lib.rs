@@ -92,6 +92,7 @@ pub enum Switch {
     Proxy,
     Dns,
     LoadBalancer,
+    Devices,
     /// The only one that is off by default.
     Gateway,
 }

@@ -65,6 +65,12 @@ const KUBELET: &[Capability] = &[
     Capability::NetBindService,
 ];
 
+const DEVICE_MANAGER: &[Capability] = &[
+    // Network cards, and the namespaces of the pods that they move into.
+    Capability::NetAdmin,
+    Capability::SysAdmin,
+];
+
 const fn watch(groups: &'static [&'static str], resources: &'static [&'static str]) -> PolicyRule {
     PolicyRule { verbs: &["list", "watch"], groups, resources, names: &[] }
 }
@@ -233,5 +239,11 @@ pub const SERVICES: &[Spec] = &[
         args: Args::Computed,
         switch: Some(Switch::Gateway),
         ..Spec::new("gateway")
+    },
+    Spec {
+        privileges: Privileges::Only(DEVICE_MANAGER),
+        args: Args::Computed,
+        switch: Some(Switch::Devices),
+        ..Spec::new("device-manager")
     },
 ];

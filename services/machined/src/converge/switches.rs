@@ -21,7 +21,7 @@ pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
             Some(Switch::Proxy) => delete_tables(spec.name).await?,
             Some(Switch::Dns) => delete_dns_addresses(config).await?,
             // The pod network changes only with a reboot, and the others leave nothing.
-            Some(Switch::PodNetwork | Switch::LoadBalancer | Switch::Gateway) | None => {}
+            Some(Switch::PodNetwork | Switch::LoadBalancer | Switch::Gateway | Switch::Devices) | None => {}
         }
         files::remove(&machine.paths.at(spec.args_file()))?;
         // This only lifts the stop: the service starts once it has arguments again.
