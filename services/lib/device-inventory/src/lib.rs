@@ -1,21 +1,56 @@
 //! The devices of a machine, read from sysfs and procfs.
+//!
+//! Owns the kernel's layout of both: everything is a function of the files below one root, so a captured or made tree
+//! ([`fixture`]) stands for a machine. Must never write to the real ones, or open a device. Start reading at [`scan`].
 
-use std::collections::BTreeMap;
+mod disks;
+pub mod fixture;
+mod found;
+mod interfaces;
+mod labels;
+mod names;
+mod nodes;
+mod pci;
+mod problems;
+mod sensors;
+mod sysfs;
+#[cfg(test)]
+mod tests;
+mod usb;
+
 use std::path::Path;
 
-use device_api::{Device, Sensors};
+use device_api::{Device, Kind};
+
+pub use labels::labels;
+pub use sensors::sensors;
+
+use found::Found;
+use sysfs::Folder;
 
 /// Lists the devices below `root`, which holds `sys` and `proc`, sorted by name.
-pub fn scan(_root: &Path) -> Vec<Device> {
-    Vec::new()
-}
-
-/// Reads the sensors of a device, as far as its driver has any.
-pub fn sensors(_root: &Path, _device: &Device) -> Sensors {
-    Sensors::default()
-}
-
-/// Returns the labels that node-feature-discovery would give the Node.
-pub fn labels(_root: &Path, _devices: &[Device]) -> BTreeMap<String, String> {
-    BTreeMap::new()
+///
+/// A device that comes or goes meanwhile is left out, or lacks interfaces and nodes; the kernel then sends an event.
+/// Mounts and routes change without a uevent, so `used_by_machine` is only as recent as the scan.
+pub fn scan(root: &Path) -> Vec<Device> {
+    let Ok(sys) = Folder::open(&root.join("sys")) else { return Vec::new() };
+    let mut found = Found::default();
+    pci::add(&sys, &mut found);
+    usb::add(&sys, &mut found);
+    nodes::add(&sys, &mut found);
+    if let Err(error) = interfaces::add(root, &sys, &mut found) {
+        found.assume_used(&[Kind::Network], &error);
+    }
+    if let Err(error) = disks::add(root, &sys, &mut found) {
+        found.assume_used(&[Kind::Nvme, Kind::Storage], &error);
+    }
+    found.complete_cards_and_functions();
+    problems::add(&mut found);
+    let mut devices = found.devices;
+    names::add(root, &mut devices);
+    for device in &mut devices {
+        device.nodes.sort();
+    }
+    devices.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+    devices
 }

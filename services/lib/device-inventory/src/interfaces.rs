@@ -1,0 +1,79 @@
+//! The interfaces of network cards, and the machine's own use of them.
+
+use std::collections::HashMap;
+use std::io;
+use std::path::Path;
+
+use device_api::{Interface, Kind};
+
+use crate::found::Found;
+use crate::sysfs::{self, Folder};
+
+/// Clauses that say what the machine does with an interface, by its name.
+type Uses = HashMap<String, String>;
+
+pub(crate) fn add(root: &Path, sys: &Folder, found: &mut Found) -> io::Result<()> {
+    let members = sys.members("class/net")?;
+    let mut uses = Uses::new();
+    for member in &members {
+        let device = found.owner(&member.path);
+        let is_function = device.as_ref().is_some_and(|device| device.parent.is_some());
+        if let Some(device) = device {
+            device.interfaces.extend(read(sys, &member.path, is_function));
+            if [Kind::Usb, Kind::Other].contains(&device.kind) {
+                device.kind = Kind::Network;
+            }
+        }
+        // Functions are many and never on top of another interface, and each link is listed at both of its ends.
+        if !is_function {
+            uses.extend(sys.list(&member.path)?.iter().filter_map(|entry| stacked(&member.name, entry)));
+        }
+    }
+    if members.is_empty() {
+        return Ok(());
+    }
+    let (addresses, routes) = ("proc/net/if_inet6", "proc/net/ipv6_route");
+    uses.extend(ipv6_uses(&sysfs::optional_table(root, addresses)?, &sysfs::optional_table(root, routes)?));
+    uses.extend(ipv4_uses(&sysfs::table(root, "proc/net/route")?));
+    for member in &members {
+        if let Some(clause) = uses.get(&member.name) {
+            found.mark_used(&member.path, &format!("{} {clause}", member.name));
+        }
+    }
+    Ok(())
+}
+
+fn read(sys: &Folder, path: &str, is_function: bool) -> Option<Interface> {
+    // Reading it fails while the interface is down.
+    let carrier = sys.number::<u8>(&format!("{path}/carrier")).map(|carrier| carrier == 1);
+    // Drivers ask their firmware for the speed, which is slow; a function has that of its card. Unknown is -1.
+    let speed = if carrier == Some(true) && !is_function { sys.number(&format!("{path}/speed")) } else { None };
+    let mac = sys.text(&format!("{path}/address"))?;
+    Some(Interface { name: sysfs::last_part(path).to_owned(), mac, carrier, speed: speed.filter(|speed| *speed > 0) })
+}
+
+/// Reads an entry in an interface's directory. Bonds and bridges are on top of their ports, as VLANs are.
+fn stacked(name: &str, entry: &str) -> Option<(String, String)> {
+    let (lower, upper) = match entry.split_once('_')? {
+        ("lower", lower) => (lower, name),
+        ("upper", upper) => (name, upper),
+        _ => return None,
+    };
+    Some((lower.to_owned(), format!("is beneath {upper}")))
+}
+
+/// Reads the main table of routes. It also stands for the addresses, which procfs does not list by interface.
+fn ipv4_uses(routes: &str) -> impl Iterator<Item = (String, String)> {
+    let names = routes.lines().skip(1).filter_map(|line| line.split_whitespace().next());
+    names.map(|name| (name.to_owned(), "has a route".to_owned()))
+}
+
+/// Passes over link-local and multicast entries, which every interface has that is up.
+fn ipv6_uses(addresses: &str, routes: &str) -> Vec<(String, String)> {
+    let entries = |table: &str, clause: &str| -> Vec<(String, String)> {
+        let lines = table.lines().filter(|line| !line.starts_with("fe80") && !line.starts_with("ff"));
+        let names = lines.filter_map(|line| line.split_whitespace().next_back());
+        names.map(|name| (name.to_owned(), clause.to_owned())).collect()
+    };
+    [entries(routes, "has a route"), entries(addresses, "has an address")].concat()
+}

@@ -1,0 +1,66 @@
+//! USB devices. A root hub is not one: it is a part of its controller.
+
+use device_api::{Bus, Device, Kind};
+
+use crate::found::{self, Found};
+use crate::sysfs::{self, Folder, Member, variable};
+
+/// The classes of a device that leaves the answer to its interfaces.
+const COMPOSITE: [u32; 2] = [0x00, 0xef];
+
+pub(crate) fn add(sys: &Folder, found: &mut Found) {
+    let members = sys.members("bus/usb/devices").unwrap_or_default();
+    for member in members.iter().filter(|member| sysfs::is_usb_address(&member.name)) {
+        let is_own = |other: &&Member| other.name.split_once(':').is_some_and(|(device, _)| device == member.name);
+        let interfaces: Vec<&str> = members.iter().filter(is_own).map(|other| other.name.as_str()).collect();
+        let Some(mut device) = read(sys, member, &interfaces) else { continue };
+        let controller = device.bridges.last().and_then(|address| found.owner(address));
+        device.numa_node = controller.and_then(|controller| controller.numa_node);
+        found.push(device);
+    }
+}
+
+fn read(sys: &Folder, member: &Member, interfaces: &[&str]) -> Option<Device> {
+    let folder = sys.folder(&member.path)?;
+    let interfaces: Vec<String> = interfaces.iter().filter_map(|name| folder.text(&format!("{name}/uevent"))).collect();
+    let [vendor_name, product_name, serial] = ["manufacturer", "product", "serial"].map(|file| folder.printable(file));
+    let uevent = folder.text("uevent")?;
+    let [vendor, product, release] = three(variable(&uevent, "PRODUCT")?, 16)?;
+    let mut class = class_of(&uevent, "TYPE")?;
+    if COMPOSITE.contains(&(class >> 16)) {
+        class = interfaces.iter().find_map(|interface| class_of(interface, "INTERFACE")).unwrap_or(class);
+    }
+    // The driver of the device itself is always `usb`. `usbfs` stands for a program, which comes and goes.
+    let driver = interfaces.iter().filter_map(|interface| variable(interface, "DRIVER")).find(|name| *name != "usbfs");
+    Some(Device {
+        name: found::name(Bus::Usb, &member.name),
+        bus: Bus::Usb,
+        address: member.name.clone(),
+        kind: match class >> 16 {
+            0x08 => Kind::Storage,
+            0x09 => Kind::Bridge,
+            _ => Kind::Usb,
+        },
+        vendor,
+        product,
+        class,
+        vendor_name: vendor_name.unwrap_or_default(),
+        product_name: product_name.unwrap_or_default(),
+        serial,
+        driver: driver.map(str::to_owned),
+        driver_version: driver.and_then(|driver| sys.text(&format!("bus/usb/drivers/{driver}/module/version"))),
+        firmware: Some(format!("{:x}.{:02x}", release >> 8, release & 0xff)),
+        bridges: sysfs::bridges(&member.path),
+        ..Device::default()
+    })
+}
+
+/// Reads class, subclass and protocol, which are decimal although the IDs beside them are not.
+fn class_of(uevent: &str, key: &str) -> Option<u32> {
+    Some(three(variable(uevent, key)?, 10)?.into_iter().fold(0, |all, part| (all << 8) | u32::from(part)))
+}
+
+fn three(text: &str, radix: u32) -> Option<[u16; 3]> {
+    let mut parts = text.split('/').map(|part| u16::from_str_radix(part, radix).ok());
+    Some([parts.next()??, parts.next()??, parts.next()??])
+}
