@@ -28,6 +28,7 @@ const ENCRYPTION: &str = "/etc/kubernetes/encryption.yaml";
 const AUTHENTICATION: &str = "/etc/kubernetes/authentication.yaml";
 const SCHEDULER: &str = "/etc/kubernetes/kube-scheduler.yaml";
 const PROXY: &str = "/etc/kubernetes/kube-proxy.yaml";
+const DEVICES: &str = "/etc/kubernetes/device-manager.json";
 
 /// Renders each service's argument file, one argument per line, and the configuration files that they refer to.
 ///
@@ -38,6 +39,8 @@ pub(crate) fn files(config: &Config, node: &Node, cgroup_v2: bool) -> Vec<Entry>
     files.push(Entry::secret("/etc/kubernetes/kubelet.yaml", kubelet_configuration(config, node, cgroup_v2)));
     files.extend(containerd::files(&config.machine.settings.registries));
     files.extend(proxy_configuration(config, node));
+    let devices = &config.machine.devices;
+    files.extend(devices.enabled.then(|| Entry::secret(DEVICES, format!("{:#}\n", json!(devices.settings)))));
     if let Role::ControlPlane(own) = &config.role {
         files.extend(api_server_files(&own.api_server));
         if let Some(fields) = &own.scheduler.config {
@@ -61,7 +64,7 @@ pub(crate) fn is_enabled(spec: &Spec, config: &Config) -> bool {
         Switch::Proxy => cluster.proxy.is_some(),
         Switch::Dns => cluster.dns_enabled,
         Switch::LoadBalancer => cluster.load_balancer_pools.is_some() || config.role != Role::Worker,
-        Switch::Devices => true,
+        Switch::Devices => config.machine.devices.enabled,
         Switch::Gateway => cluster.gateway_enabled,
     })
 }
@@ -140,7 +143,7 @@ fn computed(service: &str, config: &Config, node: &Node) -> Option<Vec<String>> 
         ("gateway", Role::ControlPlane(_)) => vec!["--kubeconfig=/etc/kubernetes/gateway.conf".to_owned()],
         ("gateway", Role::Worker) => vec![format!("--kubeconfig={GATEWAY_PROXY_FILE}"), "--proxy-only".to_owned()],
         ("kubelet", _) => kubelet(config, node),
-        ("device-manager", _) => device_manager(config, node),
+        ("device-manager", _) => with_extra(device_manager(config, node), &config.machine.devices.extra_args),
         _ => return None,
     })
 }
@@ -151,6 +154,7 @@ fn device_manager(config: &Config, node: &Node) -> Vec<String> {
         "--kubeconfig=/etc/kubernetes/kubelet.conf".to_owned(),
         format!("--node-name={}", node.hostname),
         format!("--cluster-cidr={}", commas(&config.cluster.pod_subnets)),
+        format!("--config={DEVICES}"),
     ]
 }
 

@@ -17,6 +17,7 @@ mod config;
 mod containerd;
 mod converge;
 mod credentials;
+mod devices;
 mod discovery;
 mod disks;
 mod display;

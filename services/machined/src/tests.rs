@@ -213,6 +213,8 @@ fn network_settings_reach_their_services() {
         ("/run/corten/args/metal-controller-manager", "--no-load-balancer\n"),
         ("/run/corten/args/cluster-dns", "--cluster-ip=fd00:2::a,10.2.0.10\n"),
         ("/run/corten/args/pod-network", cni),
+        ("/run/corten/args/device-manager", "10.1.0.0/16\n--config=/etc/kubernetes/device-manager.json\n"),
+        ("/etc/kubernetes/device-manager.json", "\"defaultClasses\": true"),
         ("/run/corten/args/kube-proxy", "--config=/etc/kubernetes/kube-proxy.yaml\n--v=2\n"),
         ("/etc/kubernetes/kube-proxy.yaml", "\"clusterCIDR\": \"fd00:1::/56,10.1.0.0/16\""),
         ("/etc/kubernetes/kube-proxy.yaml", "\"kubeconfig\": \"/etc/kubernetes/kube-proxy.conf\""),
@@ -616,6 +618,7 @@ async fn a_worker_that_cannot_join_serves_only_administrators() {
         api.summary(Call::new(SummaryRequest {})).await.err(),
         api.disks(Call::new(DisksRequest {})).await.err(),
         api.links(Call::new(LinksRequest {})).await.err(),
+        api.devices(Call::new(DevicesRequest {})).await.err(),
     ] {
         assert_eq!(refused.map(|status| status.code()), Some(Code::Unauthenticated));
     }
@@ -636,6 +639,8 @@ async fn maintenance_mode_accepts_only_configuration() {
         api.version(tonic::Request::new(VersionRequest {})).await.unwrap().into_inner().reason,
         "no machine configuration yet"
     );
+    let devices = api.devices(DevicesRequest {}).await.unwrap().into_inner();
+    assert!(devices.devices == b"[]" && devices.unmanaged.contains("in a cluster"), "{devices:?}");
     let (text, _) = document();
     api.apply_config(tonic::Request::new(ApplyConfigRequest { config: text.into_bytes(), ..Default::default() }))
         .await

@@ -19,6 +19,8 @@ pub use status::{Allocation, DeviceStatus, Owner, STATUS_SOCKET};
 pub const DRIVER: &str = "devices.corten.dev";
 /// The attribute of a device in a ResourceSlice that names its class.
 pub const CLASS_ATTRIBUTE: &str = "deviceClass";
+/// The length of the longest name of a configured class.
+pub const MAX_CLASS_NAME_BYTES: usize = 40;
 /// Lists the network cards that a pod asks for, as `CLASS[@INTERFACE],…`.
 pub const NETWORKS_ANNOTATION: &str = "corten.dev/networks";
 

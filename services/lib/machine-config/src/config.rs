@@ -15,9 +15,11 @@ use crate::virtual_ip::VirtualIp;
 use crate::volumes::Volume;
 
 mod cluster_network;
+mod devices;
 pub mod network;
 
 pub use cluster_network::{Cni, Proxy};
+pub use devices::{Devices, Function, SriovCard};
 
 /// A validated machine configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -106,6 +108,7 @@ pub struct Machine {
     pub install: Option<Install>,
     pub encryption: Option<Encryption>,
     pub volumes: Vec<Volume>,
+    pub devices: Devices,
     pub settings: Settings,
 }
 

@@ -1,6 +1,7 @@
 //! Validates a document into a [`Config`].
 
 mod cluster_network;
+mod devices;
 mod network;
 
 use std::collections::BTreeMap;
@@ -45,7 +46,10 @@ pub(crate) fn document(root: Map<'_>) -> Option<Config> {
     version?;
     let (machine, machine_ca) = machine?;
     let (cluster, mut keys) = cluster?;
-    cluster_network::check_node_ips(&machine_field?, &machine.kubelet.node_ips, &cluster.pod_subnets);
+    let machine_field = machine_field?;
+    cluster_network::check_node_ips(&machine_field, &machine.kubelet.node_ips, &cluster.pod_subnets);
+    let subnets = [cluster.pod_subnets.as_slice(), &cluster.service_subnets].concat();
+    devices::check_subnets(&machine_field, &machine.devices.settings.classes, &subnets);
     keys.machine_ca = machine_ca;
     let role = if control_plane? { Role::ControlPlane(Box::new(control_plane_role(keys)?)) } else { Role::Worker };
     Some(Config { machine, cluster, role })
@@ -86,11 +90,24 @@ fn machine(map: Map<'_>, needs_key: bool) -> Option<(Machine, Option<String>)> {
     let install = map.optional("install").and_then(|f| install::read(&f));
     let encryption = map.optional("systemDiskEncryption").map(|f| encryption::read(&f));
     let volumes = volumes::read(&map.items("volumes"));
+    let devices = map.optional("devices").map(|f| devices::read(f.map())).unwrap_or_default();
     let settings = settings::read(&map);
     map.finish();
     let (ca_cert, ca_key) = ca?;
     Some((
-        Machine { token, ca_cert, accepted_cas, cert_sans, network, kubelet, install, encryption, volumes, settings },
+        Machine {
+            token,
+            ca_cert,
+            accepted_cas,
+            cert_sans,
+            network,
+            kubelet,
+            install,
+            encryption,
+            volumes,
+            devices,
+            settings,
+        },
         ca_key,
     ))
 }

@@ -3,6 +3,7 @@
 //! Tests check that the table covers the fields of `read.rs` and that the examples parse.
 
 mod cluster_network;
+mod devices;
 mod encryption;
 mod install;
 mod network;
@@ -32,6 +33,9 @@ pub fn reference() -> String {
         for Row { path, value, default, about, .. } in *rows {
             let default = default.map_or_else(|| "required".to_owned(), |default| format!("default: {default}"));
             let _ = writeln!(page, "- **`{path}`**: {value}; {default}.\n  {}", about.replace('\n', "\n  "));
+        }
+        if *title == devices::TITLE {
+            page.push_str(&devices::attributes());
         }
     }
     page
@@ -126,6 +130,7 @@ const SECTIONS: &[(&str, &str, &[Row])] = &[
          [feature gates](configuring.md#feature-gates).",
         KUBELET,
     ),
+    (devices::TITLE, devices::ABOUT, devices::ROWS),
     ("Time", "See [operations](operations.md#time).", settings::TIME),
     ("Registries", "", settings::REGISTRIES),
     (

@@ -90,6 +90,11 @@ fn is_dns_name(text: &str) -> bool {
     text.len() <= 253 && text.split('.').all(label)
 }
 
+/// Checks the name of a kernel module, a driver or a parameter.
+pub(crate) fn is_word(text: &str) -> bool {
+    text.starts_with(|first| first != '-') && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-".contains(&b))
+}
+
 /// Validates a bootstrap token, `ID.SECRET`.
 pub(crate) fn token(text: &str) -> Result<String, Invalid> {
     if is_token(text) {

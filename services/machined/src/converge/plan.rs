@@ -84,6 +84,10 @@ mod tests {
             ("cluster: {gateway: {enabled: true}}", &["kube-apiserver", "gateway"]),
             ("cluster: {proxy: {config: {}}}", &["kube-proxy"]),
             ("cluster: {proxy: {disabled: true}, dns: {disabled: true}}", &[]),
+            ("machine: {devices: {classes: [{name: a, selector: rdma}]}}", &["device-manager"]),
+            ("machine: {devices: {extraArgs: {host-root: /var/tree}}}", &["device-manager"]),
+            ("machine: {devices: {sriov: [{selector: sriov, count: 2}]}}", &[]),
+            ("machine: {devices: {disabled: true}}", &[]),
         ];
         for (patch, expected) in table {
             assert_eq!(restarts(&old, &render(patch, &node())), *expected, "{patch}");

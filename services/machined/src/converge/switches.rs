@@ -13,6 +13,9 @@ use node_services::{SERVICES, Switch};
 use crate::machine::Machine;
 use crate::{args, files};
 
+/// Would let containerd go on handing out devices that nobody keeps track of.
+const CDI_SPECIFICATION: &str = "/var/run/cdi/corten.json";
+
 pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
     for spec in SERVICES.iter().filter(|spec| !args::is_enabled(spec, config) && !machine.is_switched_off(spec)) {
         tracing::info!("switching off {}", spec.name);
@@ -20,8 +23,9 @@ pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
         match spec.switch {
             Some(Switch::Proxy) => delete_tables(spec.name).await?,
             Some(Switch::Dns) => delete_dns_addresses(config).await?,
+            Some(Switch::Devices) => files::remove(&machine.paths.at(CDI_SPECIFICATION))?,
             // The pod network changes only with a reboot, and the others leave nothing.
-            Some(Switch::PodNetwork | Switch::LoadBalancer | Switch::Gateway | Switch::Devices) | None => {}
+            Some(Switch::PodNetwork | Switch::LoadBalancer | Switch::Gateway) | None => {}
         }
         files::remove(&machine.paths.at(spec.args_file()))?;
         // This only lifts the stop: the service starts once it has arguments again.

@@ -12,6 +12,8 @@ use crate::machine::Paths;
 fn all(config: &Config) -> Vec<(&'static str, &'static str, &BTreeMap<String, String>)> {
     let mut all = vec![("kubelet", "machine.kubelet", &config.machine.kubelet.extra_args)];
     all.extend(config.cluster.proxy.iter().map(|proxy| ("kube-proxy", "cluster.proxy", &proxy.extra_args)));
+    let devices = &config.machine.devices;
+    all.extend(devices.enabled.then_some(("device-manager", "machine.devices", &devices.extra_args)));
     if let Role::ControlPlane(own) = &config.role {
         all.extend([
             ("store", "cluster.etcd", &own.store_args),

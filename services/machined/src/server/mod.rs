@@ -4,6 +4,7 @@ mod access;
 mod apply_config;
 mod boot_report;
 mod connection;
+mod devices;
 mod disks;
 mod events;
 mod extra_args;
@@ -114,7 +115,7 @@ impl Api {
                 format!("the machine has not joined its cluster ({})", self.machine.phase.borrow().reason())
             }
             State::Maintenance { reason, .. } => format!(
-                "the machine is in maintenance mode ({reason}): it only accepts apply-config, dashboard, disks, install, links and version, with --insecure"
+                "the machine is in maintenance mode ({reason}): it only accepts apply-config, dashboard, describe device, disks, get devices, install, links and version, with --insecure"
             ),
         })
     }
@@ -400,6 +401,11 @@ impl MachineService for Api {
 
     async fn links(&self, _: Request<LinksRequest>) -> Result<Response<LinksResponse>, Status> {
         links::call(&self.machine).await.map(Response::new)
+    }
+
+    async fn devices(&self, _: Request<DevicesRequest>) -> Result<Response<DevicesResponse>, Status> {
+        let config = self.member().ok().map(|running| running.config.clone());
+        devices::call(&self.machine, config.as_ref().map(|config| &config.machine.devices)).await.map(Response::new)
     }
 
     async fn boot_report(&self, _: Request<BootReportRequest>) -> Result<Response<BootReportResponse>, Status> {

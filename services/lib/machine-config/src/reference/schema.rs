@@ -40,7 +40,8 @@ fn add(mapping: &mut Value, path: &str, row: &Row, is_item: bool) {
     field["description"] = format!("{} ({}; {default})", row.about.replace('\n', " "), row.value).into();
     // A test checks that the examples parse.
     let example = yaml::document(row.example).map(|document| document.tree).unwrap_or_default();
-    field["type"] = json!([type_of(&example), "null"]);
+    let takes_word = example.is_number() && row.value.starts_with("number or `");
+    field["type"] = [type_of(&example), "null"].into_iter().chain(takes_word.then_some("string")).collect();
     if let Some(item) = example.get(0).filter(|_| field["items"].is_null()) {
         field["items"]["type"] = type_of(item).into();
     }
@@ -83,7 +84,8 @@ mod tests {
     fn schema_accepts_valid_documents_and_rejects_wrong_shapes() {
         let accepts = |text: &str| satisfies(&json_schema(), Document::read("c", text).unwrap().tree());
         let examples = example(SECTIONS.iter().flat_map(|(_, _, rows)| *rows));
-        for text in [&examples, &documents().controlplane, &documents().worker, "machine: {kubelet: null}"] {
+        let whole = examples.replace("addressesPerNode: 16", "addressesPerNode: all");
+        for text in [&examples, &whole, &documents().controlplane, &documents().worker, "machine: {kubelet: null}"] {
             assert!(accepts(text), "{text}");
         }
         for text in [

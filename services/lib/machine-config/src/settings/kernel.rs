@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::kernel_args::{self, KernelArgs};
 use crate::reader::{Field, Map};
-use crate::values::Invalid;
+use crate::values::{Invalid, is_word};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Kernel {
@@ -79,8 +79,4 @@ fn parameter(text: &str) -> Result<String, Invalid> {
         return Ok(text.to_owned());
     }
     Err("is not of the form key=value, without spaces".into())
-}
-
-fn is_word(text: &str) -> bool {
-    text.starts_with(|first| first != '-') && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-".contains(&b))
 }

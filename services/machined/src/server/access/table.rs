@@ -62,6 +62,7 @@ pub(super) const RULES: &[Rule] = &[
     quiet("Health", READERS, CONFIGURED),
     quiet("Disks", READERS, EVEN_LOCKED),
     quiet("Links", READERS, EVEN_LOCKED),
+    quiet("Devices", READERS, ALWAYS),
     // These two withhold the audit log and the URLs in kernel messages from all but administrators.
     quiet("Logs", READERS, CONFIGURED),
     quiet("Dmesg", READERS, CONFIGURED),
