@@ -97,9 +97,12 @@ enum Command {
     Unlock(commands::unlock::Unlock),
     /// Change some fields of a machine's configuration
     Patch(commands::apply_config::Patch),
-    /// Print a machine's configuration
+    /// Print a machine's configuration, or list devices
     #[command(subcommand)]
     Get(commands::get::Get),
+    /// Show the details of a device
+    #[command(subcommand)]
+    Describe(commands::describe::Describe),
     /// Check a configuration file without contacting a machine
     Validate(commands::validate::Validate),
     /// Print a completion script for a shell
@@ -194,6 +197,7 @@ async fn dispatch(command: Command, global: &Global) -> anyhow::Result<()> {
         Command::Unlock(args) => commands::unlock::run(args, global).await,
         Command::Patch(args) => commands::apply_config::patch(args, global).await,
         Command::Get(args) => commands::get::run(args, global).await,
+        Command::Describe(args) => commands::describe::run(args, global).await,
         Command::Validate(args) => commands::validate::run(&args),
         Command::Completion(args) => commands::completion::run(&args),
         Command::Processes(args) => commands::processes::run(args, global).await,

@@ -93,10 +93,15 @@ impl Output {
 
 /// Prints rows in the selected format.
 pub(crate) fn print(output: Output, heading: &[&str], rows: &[Vec<String>]) -> anyhow::Result<()> {
+    print_objects(output, &objects(heading, rows), || render(heading, rows))
+}
+
+/// Prints a list of objects as JSON or YAML, or else the text `for_people`.
+pub(crate) fn print_objects(output: Output, objects: &Value, for_people: impl Fn() -> String) -> anyhow::Result<()> {
     text(&match output.format {
-        Format::Table => render(heading, rows),
-        Format::Json => format!("{}\n", objects(heading, rows)),
-        Format::Yaml => serde_saphyr::to_string(&objects(heading, rows))?,
+        Format::Table => for_people(),
+        Format::Json => format!("{objects}\n"),
+        Format::Yaml => serde_saphyr::to_string(objects)?,
     })
 }
 

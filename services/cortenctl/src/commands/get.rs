@@ -1,8 +1,9 @@
-//! get config: prints a machine's configuration, including its secrets.
+//! get: a machine's configuration, including its secrets, and the way to `get devices`.
 
 use machine_api::v1::GetConfigRequest;
 use machine_config::Document;
 
+use super::devices;
 use crate::machines::Machines;
 use crate::{Global, output};
 
@@ -17,6 +18,9 @@ pub(crate) enum Get {
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
     },
+    /// List GPUs, network cards and other devices with their classes, health and users
+    #[command(alias = "device")]
+    Devices(devices::Devices),
 }
 
 #[derive(Debug, Clone, Copy, Default, clap::ValueEnum)]
@@ -28,7 +32,14 @@ pub(crate) enum Format {
     Json,
 }
 
-pub(crate) async fn run(Get::Config { stored, output }: Get, global: &Global) -> anyhow::Result<()> {
+pub(crate) async fn run(get: Get, global: &Global) -> anyhow::Result<()> {
+    match get {
+        Get::Config { stored, output } => config(stored, output, global).await,
+        Get::Devices(args) => devices::run(args, global).await,
+    }
+}
+
+async fn config(stored: bool, output: Format, global: &Global) -> anyhow::Result<()> {
     let mut client = Machines::find(global).await?.require_explicit()?.one().await?;
     let response = client.get_config(GetConfigRequest {}).await?.into_inner();
     if !stored && response.stored != response.running {

@@ -6,6 +6,8 @@ pub(crate) mod bootstrap;
 pub(crate) mod completion;
 pub(crate) mod credentials;
 pub(crate) mod dashboard;
+pub(crate) mod describe;
+pub(crate) mod devices;
 pub(crate) mod disks;
 pub(crate) mod dmesg;
 pub(crate) mod events;

@@ -12,7 +12,7 @@ use machine_config::{Document, REDACTED};
 use tonic::{Response, Status, Streaming};
 
 use super::{boot_report, create_new_secret, disks, events, health, images, links, memory, mounts, netstat, processes};
-use super::{services, time, version};
+use super::{devices, services, time, version};
 use crate::Global;
 use crate::connect::Client;
 use crate::machines::{Machines, is_not_found};
@@ -78,6 +78,8 @@ async fn collect(bundle: &Bundle, folder: &str, client: &Client) -> anyhow::Resu
     bundle.add(&at("events.txt"), table(events::HEADING, events::rows(c(), None))).await?;
     bundle.add(&at("disks.txt"), table(disks::HEADING, disks::rows(c()))).await?;
     bundle.add(&at("links.txt"), table(links::HEADING, links::rows(c()))).await?;
+    let listed = async { Ok(serde_json::to_string_pretty(&devices::fetch(c()).await?.0)? + "\n") };
+    bundle.add(&at("devices.json"), listed).await?;
     bundle.add(&at("mounts.txt"), table(mounts::HEADING, mounts::rows(c(), true))).await?;
     bundle.add(&at("memory.txt"), table(memory::HEADING, memory::rows(c()))).await?;
     bundle.add(&at("netstat.txt"), table(netstat::HEADING, netstat::rows(c(), false))).await?;

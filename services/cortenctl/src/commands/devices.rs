@@ -1,0 +1,163 @@
+//! get devices: the PCI and USB devices of machines, with their classes, health and users.
+
+use anyhow::Context as _;
+use clap::builder::PossibleValuesParser;
+use device_api::{DeviceStatus, Kind};
+use machine_api::v1::DevicesRequest;
+use serde_json::{Value, json};
+
+use crate::connect::Client;
+use crate::machines::{Machines, Results};
+use crate::output::{self, Output};
+use crate::{Global, listing};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Devices {
+    /// Include bridges, and devices of the kind `other` that no class offers
+    #[arg(short, long)]
+    all: bool,
+    /// List only devices of these kinds
+    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(KINDS.map(Kind::as_str)))]
+    kind: Vec<String>,
+    #[command(flatten)]
+    output: Output,
+}
+
+const KINDS: [Kind; 9] = {
+    use Kind::{Accelerator, Bridge, Fpga, Gpu, Network, Nvme, Other, Storage, Usb};
+    [Gpu, Network, Nvme, Storage, Fpga, Accelerator, Usb, Bridge, Other]
+};
+const HEADING: &[&str] = &["NAME", "KIND", "PRODUCT", "DRIVER", "NUMA", "CLASS", "HEALTH", "USED BY"];
+
+pub(crate) async fn run(args: Devices, global: &Global) -> anyhow::Result<()> {
+    let results = of_machines(global, |mut devices| {
+        devices.retain(|status| args.shows(status));
+        Ok(devices)
+    });
+    let (found, outcome) = results.await?.split();
+    if found.is_empty() {
+        return outcome;
+    }
+    let table = || {
+        let rows = each(&found).map(|(node, status)| listing::of_node(node, row(status)));
+        output::render(&listing::with_node(HEADING), &rows.collect::<Vec<_>>())
+    };
+    output::print_objects(args.output, &objects(&found), table)?;
+    outcome
+}
+
+impl Devices {
+    fn shows(&self, status: &DeviceStatus) -> bool {
+        let kind = status.device.kind;
+        if !self.kind.is_empty() {
+            return self.kind.iter().any(|wanted| wanted == kind.as_str());
+        }
+        let is_of_pods = status.device_class.is_some() || status.withheld.is_some() || !status.allocations.is_empty();
+        self.all || is_of_pods || !matches!(kind, Kind::Bridge | Kind::Other)
+    }
+}
+
+/// Asks all target machines, and keeps what `choose` leaves of each one's devices.
+pub(super) async fn of_machines(
+    global: &Global,
+    choose: impl Fn(Vec<DeviceStatus>) -> anyhow::Result<Vec<DeviceStatus>>,
+) -> anyhow::Result<Results<Vec<DeviceStatus>>> {
+    let ask = async |node: &str, client: Client| {
+        let (devices, unmanaged) = fetch(client).await?;
+        if !unmanaged.is_empty() {
+            eprintln!("cortenctl: {node}: no classes or allocations: {}", output::printable(&unmanaged));
+        }
+        choose(devices)
+    };
+    Ok(Machines::find(global).await?.together(ask).await)
+}
+
+/// Returns a machine's devices and, if they are not from device-manager, the reason.
+pub(super) async fn fetch(mut client: Client) -> anyhow::Result<(Vec<DeviceStatus>, String)> {
+    let response = client.devices(DevicesRequest {}).await?.into_inner();
+    Ok((serde_json::from_slice(&response.devices).context("the list of devices")?, response.unmanaged))
+}
+
+/// Pairs each device with the address of its machine.
+pub(super) fn each(found: &[(String, Vec<DeviceStatus>)]) -> impl Iterator<Item = (&str, &DeviceStatus)> {
+    found.iter().flat_map(|(node, devices)| devices.iter().map(move |status| (node.as_str(), status)))
+}
+
+/// Lists all that is known of each device, for scripts.
+pub(super) fn objects(found: &[(String, Vec<DeviceStatus>)]) -> Value {
+    let object = |(node, status): (&str, &DeviceStatus)| {
+        let mut object = json!(status);
+        object["node"] = node.into();
+        object
+    };
+    each(found).map(object).collect()
+}
+
+fn row(status: &DeviceStatus) -> Vec<String> {
+    let device = &status.device;
+    let product = match device.product_name.as_str() {
+        "" => format!("{:04x}:{:04x}", device.vendor, device.product),
+        name => name.to_owned(),
+    };
+    let class = match (&status.withheld, &status.device_class) {
+        (Some(_), _) => "(withheld)".to_owned(),
+        (None, class) => class.clone().unwrap_or_default(),
+    };
+    let machine = device.used_by_machine.iter().map(|_| "the machine".to_owned());
+    let users: Vec<String> = machine.chain(status.allocations.iter().map(ToString::to_string)).collect();
+    vec![
+        device.name.clone(),
+        device.kind.as_str().to_owned(),
+        product,
+        device.driver.clone().unwrap_or_default(),
+        device.numa_node.map(|node| node.to_string()).unwrap_or_default(),
+        class,
+        health(status).to_owned(),
+        users.join(", "),
+    ]
+}
+
+pub(super) fn health(status: &DeviceStatus) -> &str {
+    status.device.problem.as_ref().map_or("healthy", |problem| &problem.reason)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn status(fields: Value) -> DeviceStatus {
+        serde_json::from_value(fields).unwrap()
+    }
+
+    #[test]
+    fn a_row_tells_class_health_and_users() {
+        let pod = json!({"owner": "kubelet", "pods": ["ml/a"]});
+        let claim = json!({"owner": {"claim": {"namespace": "ml", "name": "b", "uid": "1"}}, "pods": []});
+        for (fields, expected) in [
+            (
+                json!({"productName": "L4", "driver": "nvidia", "numaNode": 0, "deviceClass": "a",
+                    "allocations": [pod, claim]}),
+                "L4|nvidia|0|a|healthy|pod ml/a, claim ml/b",
+            ),
+            (json!({"vendor": 0x10de, "problem": {"reason": "no driver", "remedy": ""}}), "10de:0000||||no driver|"),
+            (json!({"withheld": "in use", "usedByMachine": "eth0"}), "0000:0000|||(withheld)|healthy|the machine"),
+        ] {
+            assert_eq!(row(&status(fields))[2..].join("|"), expected);
+        }
+    }
+
+    #[test]
+    fn the_chipset_is_hidden_unless_it_is_asked_for_or_offered() {
+        for (fields, all, kind, is_shown) in [
+            (json!({"kind": "gpu"}), false, None, true),
+            (json!({"kind": "gpu"}), true, Some("usb"), false),
+            (json!({"kind": "bridge"}), false, None, false),
+            (json!({"kind": "bridge"}), true, None, true),
+            (json!({"kind": "other"}), false, Some("other"), true),
+            (json!({"kind": "other", "deviceClass": "vfio"}), false, None, true),
+        ] {
+            let args = Devices { all, kind: kind.into_iter().map(str::to_owned).collect(), output: Output::default() };
+            assert_eq!(args.shows(&status(fields.clone())), is_shown, "{fields} {args:?}");
+        }
+    }
+}
