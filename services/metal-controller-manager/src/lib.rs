@@ -1,11 +1,13 @@
 //! metal-controller-manager: the equivalent of a cloud controller manager for bare metal.
 //!
 //! Owns the addresses of LoadBalancer Services ([`pools`] allocates them, [`announce`] announces them on the local
-//! network) and the initialization of Nodes ([`nodes`]). The elected leader on the control plane allocates. Every
-//! machine can announce; workers run with `--announce-only`. It must never translate packets, which is kube-proxy's
-//! job, or assign an address to an interface. Start reading at the plan in [`pools`], then [`announce`].
+//! network), the initialization of Nodes ([`nodes`]) and the DeviceClasses of their devices ([`device_classes`]). The
+//! elected leader on the control plane allocates. Every machine can announce; workers run with `--announce-only`. It
+//! must never translate packets, which is kube-proxy's job, or assign an address to an interface. Start reading at the
+//! plan in [`pools`], then [`announce`].
 
 mod announce;
+mod device_classes;
 mod nodes;
 mod pools;
 
@@ -79,7 +81,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     Ok(())
 }
 
-/// Runs the address and node controllers whenever this process is the leader, until shutdown.
+/// Runs the controllers whenever this process is the leader, until shutdown.
 async fn lead(client: &Client, pools: Option<&[Pool]>, services: &Informer, shutdown: &Shutdown) {
     let identity = client::leader::identity(NAME);
     loop {
@@ -92,6 +94,7 @@ async fn lead(client: &Client, pools: Option<&[Pool]>, services: &Informer, shut
             () = held.lost() => tracing::warn!("leader election lost"),
             () = pools::run(client, pools, services) => {}
             () = nodes::run(client) => {}
+            () = device_classes::run(client) => {}
         }
         held.release().await;
     }

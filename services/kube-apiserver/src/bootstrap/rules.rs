@@ -247,6 +247,8 @@ pub const SERVICES: &[Role] = &[
             r(&["patch"], CORE, &["services/status"]),
             r(&["list", "patch", "watch"], CORE, &["nodes"]),
             r(&["patch"], CORE, &["nodes/status"]),
+            r(LIST_WATCH, RESOURCE, &["resourceslices"]),
+            r(&["create", "list", "watch"], RESOURCE, &["deviceclasses"]),
             r(CREATE, LEASES, &["leases"]),
             named(&["get", "update"], LEASES, &["leases"], &["metal-controller-manager"]),
             r(&["create", "patch"], CORE, &["events"]),
