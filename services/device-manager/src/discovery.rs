@@ -1,0 +1,163 @@
+//! Scans the machine at the start, and again whenever the kernel reports a change.
+//!
+//! Events only say when to look. A scan takes milliseconds, and is right even if events were lost or never sent, as for
+//! an interface that is in a pod.
+
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::Arc;
+
+use daemon::backoff::Backoff;
+use daemon::{Failure, Outcome};
+use device_api::Device;
+use netlink::{Link, LinkMonitor};
+use nix::errno::Errno;
+use nix::sys::socket::{self, AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType};
+use parking_lot::Mutex;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tracing::warn;
+
+use crate::nvidia::Nvidia;
+use crate::view::{Found, View};
+use crate::{Context, files};
+
+/// The multicast group of the kernel's own uevents.
+const KERNEL_GROUP: u32 = 1;
+
+pub struct Discovery {
+    scanner: Arc<Scanner>,
+    uevents: AsyncFd<OwnedFd>,
+    links: LinkMonitor,
+    /// Has priority data when a file system was mounted or unmounted.
+    mounts: AsyncFd<OwnedFd>,
+}
+
+struct Scanner {
+    context: Arc<Context>,
+    nvidia: Mutex<Nvidia>,
+}
+
+impl Discovery {
+    /// Subscribes to the kernel's events, and then scans once.
+    pub async fn start(context: Arc<Context>) -> Result<Self, Failure> {
+        let nvidia = Mutex::new(Nvidia::new(&context.flags.host_root, &context.settings.mig));
+        let mounts = std::path::Path::new("/proc/self/mounts");
+        let mounts = std::fs::File::open(mounts).map_err(files::at(mounts))?;
+        let discovery = Discovery {
+            scanner: Arc::new(Scanner { context, nvidia }),
+            uevents: subscribe().map_err(|error| format!("cannot subscribe to uevents: {error}"))?,
+            links: LinkMonitor::new()?,
+            mounts: files::register(mounts.into(), Interest::PRIORITY)?,
+        };
+        discovery.scan().await?;
+        Ok(discovery)
+    }
+
+    pub async fn follow(mut self) -> Outcome {
+        let (mut backoff, mut has_succeeded) = (Backoff::default(), true);
+        loop {
+            let manager = &self.scanner.context.manager;
+            let is_due = tokio::select! {
+                ready = self.uevents.readable() => {
+                    ready?.clear_ready();
+                    false
+                }
+                link = self.links.changed() => is_card_event(link.as_ref(), &manager.view()),
+                ready = self.mounts.ready(Interest::PRIORITY), if has_disks_at_stake(&manager.view()) => {
+                    ready?.clear_ready();
+                    true
+                }
+                () = backoff.wait_after(has_succeeded) => true,
+            };
+            if drain(self.uevents.get_ref())? || is_due {
+                has_succeeded = self.scan().await.inspect_err(|error| warn!(%error, "cannot offer devices")).is_ok();
+            }
+        }
+    }
+
+    fn scan(&self) -> impl Future<Output = io::Result<()>> + use<> {
+        let scanner = Arc::clone(&self.scanner);
+        async { tokio::task::spawn_blocking(move || scanner.scan()).await? }
+    }
+}
+
+impl Scanner {
+    fn scan(&self) -> io::Result<()> {
+        let Context { flags, settings, manager, .. } = &*self.context;
+        let mut devices = device_inventory::scan(&flags.host_root);
+        let is_held = |device: &Device| {
+            let ledger = &manager.view().ledger;
+            ledger.overlapping(device).is_some() || ledger.iter().any(|(_, hold)| hold.device.name == device.name)
+        };
+        let mut nvidia = self.nvidia.lock();
+        nvidia.complete(&mut devices, &is_held);
+        let found = |device| {
+            let edits = nvidia.edits(&device);
+            Found::new(settings, device, edits)
+        };
+        manager.set_devices(devices.into_iter().map(found).collect())
+    }
+}
+
+fn subscribe() -> io::Result<AsyncFd<OwnedFd>> {
+    let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+    let fd = socket::socket(AddressFamily::Netlink, SockType::Datagram, flags, SockProtocol::NetlinkKObjectUEvent)?;
+    socket::bind(fd.as_raw_fd(), &NetlinkAddr::new(0, KERNEL_GROUP))?;
+    files::register(fd, Interest::READABLE)
+}
+
+/// Reads all waiting uevents, and tells whether one of them calls for a scan.
+fn drain(uevents: &OwnedFd) -> io::Result<bool> {
+    // The action and the path come first; the rest is cut off.
+    let (mut is_due, mut buffer) = (false, [0; 64]);
+    loop {
+        match socket::recv(uevents.as_raw_fd(), &mut buffer, MsgFlags::empty()) {
+            Ok(length) => is_due |= !is_pod_churn(&String::from_utf8_lossy(&buffer[..length])),
+            Err(Errno::ENOBUFS) => is_due = true,
+            Err(Errno::EAGAIN) => return Ok(is_due),
+            Err(errno) => return Err(errno.into()),
+        }
+    }
+}
+
+/// Recognizes the uevents that every pod causes.
+fn is_pod_churn(uevent: &str) -> bool {
+    let path = uevent.split_once('@').map_or("", |(_, path)| path);
+    ["/devices/virtual/net/", "/devices/virtual/bdi/", "/kernel/slab/"].iter().any(|prefix| path.starts_with(prefix))
+}
+
+/// Leaves out pods' veth pairs. Another virtual interface may be a VLAN or a bond that puts a card to use.
+fn is_card_event(link: Option<&Link>, view: &View) -> bool {
+    let has_stake = || view.entries.iter().any(|entry| entry.class.is_some() || entry.withheld.is_some());
+    match link {
+        Some(link) if link.kind.as_deref() == Some("veth") => {
+            view.entries.iter().flat_map(|entry| &entry.device.interfaces).any(|own| own.name == link.name)
+        }
+        Some(_) => true,
+        None => has_stake(),
+    }
+}
+
+/// Every container changes the mounts, so they are followed only if a class selects a disk.
+fn has_disks_at_stake(view: &View) -> bool {
+    let selected = view.entries.iter().filter(|entry| entry.class.is_some() || entry.withheld.is_some());
+    selected.flat_map(|entry| &entry.device.nodes).any(|node| node.is_block)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_events_of_pods_are_ignored() {
+        for (uevent, expected) in [
+            ("add@/devices/virtual/net/veth0/queues/rx-0\0ACTION=add", true),
+            ("remove@/devices/pci0000:00/0000:00:02.0/0000:01:10.0\0", false),
+            ("add@/devices/virtual/nvme-subsystem/nvme-subsys0/nvme0n1\0", false),
+            ("add@/module/nvidia_uvm\0", false),
+        ] {
+            assert_eq!(is_pod_churn(uevent), expected, "{uevent}");
+        }
+    }
+}

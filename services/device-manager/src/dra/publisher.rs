@@ -1,0 +1,174 @@
+//! Keeps the node's ResourceSlices in the API. A kubelet deletes them all when it starts.
+
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
+use client::{Change, Changes, DeleteParams, Informer, InformerParams, ListParams, Resource, resource};
+use daemon::backoff::Backoff;
+use device_api::DRIVER;
+use serde_json::{Value, json};
+use tracing::{info, warn};
+
+use super::slices::{self, Features};
+use crate::Context;
+
+const SLICES: Resource = Resource::new("resource.k8s.io", "v1", "resourceslices", "ResourceSlice", false);
+
+/// A slice as this process last wrote it. The server adds defaults, so the stored object is no use for comparing.
+#[derive(Debug, Clone)]
+struct Written {
+    name: String,
+    resource_version: String,
+    /// The hash of its contents.
+    digest: u64,
+}
+
+struct Publisher<'a> {
+    context: &'a Context,
+    selector: String,
+    features: Features,
+    written: Vec<Written>,
+    generation: i64,
+    /// False until a first pass has succeeded, and whenever the API may differ from `written`.
+    is_current: bool,
+}
+
+pub async fn publish(context: &Context) {
+    let selector = format!("spec.nodeName={},spec.driver={DRIVER}", context.flags.node_name);
+    let features = Features { taints: true, counters: true };
+    let mut publisher =
+        Publisher { context, selector, features, written: Vec::new(), generation: 0, is_current: false };
+    let (mut views, mut backoff) = (context.manager.subscribe(), Backoff::default());
+    // A node without devices needs no watch.
+    let mut watch: Option<(Informer, Changes)> = None;
+    loop {
+        let features = publisher.features;
+        let outcome = publisher.write(slices::contents(&views.latest(), features)).await;
+        publisher.is_current = outcome.is_ok() && publisher.features == features;
+        if let Err(error) = outcome {
+            warn!(%error, "cannot publish the ResourceSlices");
+        }
+        if watch.is_none() && !publisher.written.is_empty() {
+            watch = Some(publisher.watch().await);
+            // They may have been deleted before the watch began.
+            publisher.is_current &= watch.iter().all(|(cache, _)| cache.iter().count() == publisher.written.len());
+        }
+        tokio::select! {
+            () = views.changed() => {}
+            () = foreign_change(watch.as_mut().map(|(_, changes)| changes), &publisher.written) => {
+                publisher.is_current = false;
+            }
+            () = backoff.wait_after(publisher.is_current) => {}
+        }
+    }
+}
+
+/// Waits for a change that is not the echo of the last write.
+async fn foreign_change(changes: Option<&mut Changes>, written: &[Written]) {
+    let Some(changes) = changes else { return std::future::pending().await };
+    while let Some(Change::Applied { new, .. }) = changes.recv().await {
+        if !written.iter().any(|slice| new["metadata"]["resourceVersion"] == *slice.resource_version) {
+            return;
+        }
+    }
+}
+
+fn digest(contents: &Value) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(contents.to_string())
+}
+
+fn written(slice: &Value, digest: u64) -> Written {
+    let text = |field: &str| slice["metadata"][field].as_str().unwrap_or_default().to_owned();
+    Written { name: text("name"), resource_version: text("resourceVersion"), digest }
+}
+
+fn has_taints(spec: &Value) -> bool {
+    spec["devices"].as_array().is_some_and(|devices| devices.iter().any(|device| device["taints"].is_array()))
+}
+
+fn has_counters(spec: &Value) -> bool {
+    let consumes = |device: &Value| device["consumesCounters"].is_array();
+    spec["sharedCounters"].is_array() || spec["devices"].as_array().is_some_and(|all| all.iter().any(consumes))
+}
+
+impl Publisher<'_> {
+    async fn watch(&self) -> (Informer, Changes) {
+        let trim = |slice: &mut Value| slice["spec"] = Value::Null;
+        let params = InformerParams { field_selector: self.selector.clone(), trim: Some(trim), ..Default::default() };
+        let informer = Informer::start(self.context.client.clone(), SLICES, params);
+        informer.synced().await;
+        let changes = informer.subscribe();
+        (informer, changes)
+    }
+
+    async fn write(&mut self, contents: Vec<Value>) -> Result<(), client::Error> {
+        if !self.is_current {
+            self.read().await?;
+        }
+        let digests: Vec<u64> = contents.iter().map(digest).collect();
+        let is_stale = |at: &usize| self.written.get(*at).is_none_or(|slice| slice.digest != digests[*at]);
+        let mut stale: Vec<usize> = (0..contents.len()).filter(is_stale).collect();
+        // The scheduler uses a pool only when all slices of its newest generation are there.
+        if stale.len() > 1 || contents.len() != self.written.len() {
+            self.generation += 1;
+            self.written.iter_mut().for_each(|slice| slice.digest = 0);
+            stale = (0..contents.len()).collect();
+        }
+        for at in stale {
+            let stored = self.write_one(self.written.get(at), &contents[at], contents.len()).await?;
+            self.learn_features(&contents[at], &stored["spec"]);
+            let slice = written(&stored, digests[at]);
+            match self.written.get_mut(at) {
+                Some(known) => *known = slice,
+                None => self.written.push(slice),
+            }
+        }
+        while let Some(surplus) = self.written.get(contents.len()) {
+            self.context.client.delete(SLICES, None, &surplus.name, &DeleteParams::default()).await?;
+            self.written.remove(contents.len());
+        }
+        Ok(())
+    }
+
+    /// Corrects `written` from the API. Unless all is as it was left, every slice is written again.
+    async fn read(&mut self) -> Result<(), client::Error> {
+        let params = ListParams { field_selector: self.selector.clone(), ..ListParams::default() };
+        let stored = self.context.client.list(SLICES, None, &params).await?.items;
+        let is_known = |slice: &Value| {
+            self.written.iter().any(|own| slice["metadata"]["resourceVersion"] == *own.resource_version)
+        };
+        if stored.len() != self.written.len() || !stored.iter().all(is_known) {
+            self.written = stored.iter().map(|slice| written(slice, 0)).collect();
+        }
+        let generations = stored.iter().filter_map(|slice| slice["spec"]["pool"]["generation"].as_i64());
+        self.generation = generations.fold(self.generation, i64::max);
+        Ok(())
+    }
+
+    async fn write_one(&self, old: Option<&Written>, contents: &Value, count: usize) -> Result<Value, client::Error> {
+        let (client, node) = (&self.context.client, &self.context.flags.node_name);
+        let mut spec = contents.clone();
+        (spec["driver"], spec["nodeName"]) = (json!(DRIVER), json!(node));
+        spec["pool"] = json!({"name": node, "generation": self.generation, "resourceSliceCount": count});
+        // The slices go with their Node.
+        let uid = client.get(resource::NODES, None, node).await?["metadata"]["uid"].take();
+        let owner = json!({"apiVersion": "v1", "kind": "Node", "name": node, "uid": uid, "controller": true});
+        let mut slice = json!({
+            "apiVersion": SLICES.api_version(), "kind": "ResourceSlice", "spec": spec,
+            "metadata": {"generateName": format!("{node}-{DRIVER}-"), "ownerReferences": [owner]},
+        });
+        let Some(old) = old else { return client.create(SLICES, None, &slice).await };
+        (slice["metadata"]["name"], slice["metadata"]["resourceVersion"]) =
+            (json!(old.name), json!(old.resource_version));
+        client.update(SLICES, None, &old.name, &slice).await
+    }
+
+    /// Does without the fields that the server has dropped. The ledger still refuses what they would have prevented.
+    fn learn_features(&mut self, sent: &Value, stored: &Value) {
+        let before = self.features;
+        self.features.taints &= has_taints(stored) || !has_taints(sent);
+        self.features.counters &= has_counters(stored) || !has_counters(sent);
+        if self.features != before {
+            info!(features = ?self.features, "the API server lacks a feature of ResourceSlices");
+        }
+    }
+}

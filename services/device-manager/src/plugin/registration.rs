@@ -1,0 +1,138 @@
+//! Starts a plugin for each resource, and registers it again whenever the kubelet has dropped its stream.
+//!
+//! The end of the stream covers every case: a kubelet that restarts and deletes the sockets, and one that cuts us off
+//! because another plugin of the same name has ended.
+
+use std::collections::BTreeSet;
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cri_api::device_plugin as api;
+use cri_api::device_plugin::device_plugin_server::DevicePluginServer;
+use cri_api::device_plugin::registration_client::RegistrationClient;
+use daemon::backoff::Backoff;
+use daemon::{Failure, Outcome};
+use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+use parking_lot::Mutex;
+use tokio::io::Interest;
+use tokio::sync::{oneshot, watch};
+use tokio_stream::wrappers::UnixListenerStream;
+use tracing::info;
+
+use super::{Lists, OPTIONS, Plugin, list};
+use crate::{Context, files};
+
+const KUBELET_SOCKET: &str = "kubelet.sock";
+/// From the request until the kubelet has opened its stream.
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(15);
+/// Starts low, because the kubelet's socket appears a moment before it accepts connections.
+const RETRIES: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(10));
+
+/// Serves all resources. A plugin whose devices have gone stays, with an empty list.
+pub async fn serve(context: Arc<Context>) -> Outcome {
+    let directory = context.flags.kubelet_root_dir.join("device-plugins");
+    files::create_directory(&directory).map_err(files::at(&directory))?;
+    let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?;
+    inotify.add_watch(&directory, AddWatchFlags::IN_CREATE)?;
+    let created = files::register(inotify.as_fd().try_clone_to_owned()?, Interest::READABLE)?;
+    let (kubelet_starts, mut views, mut served) =
+        (watch::Sender::new(()), context.manager.subscribe(), BTreeSet::new());
+    loop {
+        let view = views.latest();
+        let configured = context.settings.classes.iter().map(|class| &class.resource_name);
+        for resource in configured.chain(view.entries.iter().filter_map(|e| Some(&e.class.as_ref()?.resource_name))) {
+            if served.insert(resource.clone()) {
+                // The name of a resource can be too long for a socket.
+                let (directory, endpoint) = (directory.clone(), format!("corten-{}.sock", served.len()));
+                let server = Server { context: Arc::clone(&context), resource: resource.clone(), directory, endpoint };
+                tokio::spawn(server.stay_registered(kubelet_starts.subscribe()));
+            }
+        }
+        tokio::select! {
+            () = views.changed() => {}
+            ready = created.readable() => {
+                ready?.clear_ready();
+                let events = std::iter::from_fn(|| inotify.read_events().ok()).flatten();
+                if events.filter(|event| event.name.as_deref() == Some(KUBELET_SOCKET.as_ref())).count() > 0 {
+                    kubelet_starts.send_replace(());
+                }
+            }
+        }
+    }
+}
+
+struct Server {
+    context: Arc<Context>,
+    resource: String,
+    directory: PathBuf,
+    endpoint: String,
+}
+
+impl Server {
+    async fn stay_registered(self, mut kubelet_starts: watch::Receiver<()>) {
+        let mut backoff = RETRIES;
+        loop {
+            let began = tokio::time::Instant::now();
+            match self.serve_one_registration().await {
+                Ok(()) => info!(resource = self.resource, "the kubelet has ended its stream"),
+                Err(error) => info!(resource = self.resource, %error, "cannot register with the kubelet"),
+            }
+            if began.elapsed() > 2 * REGISTRATION_TIMEOUT {
+                backoff.reset();
+            }
+            tokio::select! {
+                Ok(()) = kubelet_starts.changed() => backoff.reset(),
+                () = tokio::time::sleep(backoff.next_delay()) => {}
+            }
+        }
+    }
+
+    async fn serve_one_registration(&self) -> Result<(), Failure> {
+        let incoming = UnixListenerStream::new(files::listen(&self.directory.join(&self.endpoint))?);
+        let (watcher, stream) = oneshot::channel();
+        let (context, resource) = (Arc::clone(&self.context), self.resource.clone());
+        let plugin = DevicePluginServer::new(Plugin { context, resource, watcher: Mutex::new(Some(watcher)) });
+        // The kubelet calls the plugin before it answers the registration.
+        let conversation = async {
+            let registered = async {
+                self.register(&self.directory.join(KUBELET_SOCKET)).await?;
+                Ok::<_, Failure>(stream.await?)
+            };
+            self.send_lists(tokio::time::timeout(REGISTRATION_TIMEOUT, registered).await??).await;
+            Ok(())
+        };
+        tokio::select! {
+            ended = conversation => ended,
+            ended = tonic::transport::Server::builder().serve_with_incoming(plugin, incoming) => Ok(ended?),
+        }
+    }
+
+    async fn register(&self, socket: &Path) -> Result<(), tonic::Status> {
+        let request = api::RegisterRequest {
+            version: "v1beta1".to_owned(),
+            endpoint: self.endpoint.clone(),
+            resource_name: self.resource.clone(),
+            options: Some(OPTIONS),
+        };
+        RegistrationClient::new(cri_api::connect_unix(socket)).register(request).await.map(drop)
+    }
+
+    /// Sends the list whenever it changes, until the kubelet stops listening.
+    async fn send_lists(&self, stream: Lists) {
+        let (mut views, mut sent) = (self.context.manager.subscribe(), None);
+        loop {
+            let devices = list(&views.latest(), &self.resource);
+            if sent.as_ref() != Some(&devices) {
+                sent = Some(devices.clone());
+                // A failure shows below.
+                let _ = stream.send(Ok(api::ListAndWatchResponse { devices })).await;
+            }
+            tokio::select! {
+                () = views.changed() => {}
+                () = stream.closed() => return,
+            }
+        }
+    }
+}

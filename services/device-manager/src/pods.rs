@@ -1,0 +1,136 @@
+//! Follows the node's pods while any unit is held, to learn who has it and when it is free again.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use client::{Informer, InformerParams, resource};
+use cri_api::pod_resources::ListPodResourcesRequest;
+use cri_api::pod_resources::pod_resources_lister_client::PodResourcesListerClient;
+use daemon::backoff::Backoff;
+use daemon::{Failure, Outcome};
+use serde_json::{Value, json};
+use tracing::debug;
+
+use crate::Context;
+use crate::ledger::{LivePod, Observation, PodReference};
+
+const LIST_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub async fn follow(context: Arc<Context>) -> Outcome {
+    let (mut views, epoch) = (context.manager.subscribe(), Instant::now());
+    loop {
+        while views.latest().ledger.iter().next().is_none() {
+            views.changed().await;
+        }
+        let field_selector = format!("spec.nodeName={}", context.flags.node_name);
+        let params = InformerParams { field_selector, trim: Some(trim), compact: true, ..InformerParams::default() };
+        let pods = Informer::start(context.client.clone(), resource::PODS, params);
+        pods.synced().await;
+        let (mut changes, mut backoff) = (pods.subscribe(), Backoff::default());
+        while views.latest().ledger.iter().next().is_some() {
+            while changes.try_recv().is_ok() {}
+            let observed = observe(&context, &pods, epoch).await;
+            let is_settled = observed.inspect_err(|error| debug!(%error, "cannot observe the pods")).unwrap_or(false);
+            tokio::select! {
+                _ = changes.recv() => backoff.reset(),
+                () = views.changed() => {}
+                () = backoff.wait_after(is_settled) => {}
+            }
+        }
+    }
+}
+
+/// Brings the ledger up to date, and tells whether it is settled.
+async fn observe(context: &Context, pods: &Informer, epoch: Instant) -> Result<bool, Failure> {
+    let mut observation =
+        Observation { last_serial: context.manager.view().ledger.last_serial(), ..Default::default() };
+    let socket = context.flags.kubelet_root_dir.join("pod-resources/kubelet.sock");
+    let mut kubelet = PodResourcesListerClient::new(cri_api::connect_unix(socket));
+    let list = tokio::time::timeout(LIST_TIMEOUT, kubelet.list(ListPodResourcesRequest {})).await??;
+    for pod in list.into_inner().pod_resources {
+        for devices in pod.containers.into_iter().flat_map(|container| container.devices) {
+            let entry = |unit| ((devices.resource_name.clone(), unit), (pod.namespace.clone(), pod.name.clone()));
+            observation.listed.extend(devices.device_ids.into_iter().map(entry));
+        }
+    }
+    observation.pods = pods.iter().filter_map(|pod| live(&pod)).collect();
+    observation.pods.sort_by(|a, b| a.reference.cmp(&b.reference));
+    let mut is_settled = false;
+    context.manager.change_ledger(|view| {
+        let mut ledger = view.ledger.clone();
+        is_settled = ledger.observe(&observation, epoch.elapsed().as_secs());
+        Ok(ledger)
+    })?;
+    Ok(is_settled)
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+/// Keeps what [`live`] reads.
+fn trim(pod: &mut Value) {
+    let container =
+        |c: &Value| json!({"restartPolicy": c["restartPolicy"], "resources": {"limits": c["resources"]["limits"]}});
+    let containers = |list| items(list).map(container).collect::<Value>();
+    let (metadata, spec, status) = (&pod["metadata"], &pod["spec"], &pod["status"]);
+    *pod = json!({
+        "metadata": {
+            "namespace": metadata["namespace"], "name": metadata["name"], "uid": metadata["uid"],
+            "resourceVersion": metadata["resourceVersion"],
+        },
+        "spec": {
+            "containers": containers(&spec["containers"]), "initContainers": containers(&spec["initContainers"]),
+            "resourceClaims": spec["resourceClaims"],
+        },
+        "status": {"phase": status["phase"], "resourceClaimStatuses": status["resourceClaimStatuses"]},
+    });
+}
+
+fn live(pod: &Value) -> Option<LivePod> {
+    let (spec, status) = (&pod["spec"], &pod["status"]);
+    if status["phase"] == "Succeeded" || status["phase"] == "Failed" {
+        return None;
+    }
+    let text = |field: &str| pod["metadata"][field].as_str().unwrap_or_default().to_owned();
+    let limits = |containers: Vec<&Value>| -> BTreeSet<String> {
+        let limits = containers.into_iter().filter_map(|container| container["resources"]["limits"].as_object());
+        limits.flat_map(|limits| limits.keys().cloned()).collect()
+    };
+    let (mut lasting, init): (Vec<_>, _) = items(&spec["initContainers"]).partition(|c| c["restartPolicy"] == "Always");
+    lasting.extend(items(&spec["containers"]));
+    let claims = items(&spec["resourceClaims"]).chain(items(&status["resourceClaimStatuses"]));
+    Some(LivePod {
+        reference: PodReference { namespace: text("namespace"), name: text("name"), uid: text("uid") },
+        resources: limits(lasting),
+        init_resources: limits(init),
+        claims: claims.filter_map(|claim| claim["resourceClaimName"].as_str().map(str::to_owned)).collect(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_trimmed_pod_tells_what_it_may_hold() {
+        let asks = |resource: &str, policy| json!({"restartPolicy": policy, "resources": {"limits": {resource: "1"}}});
+        let mut pod = json!({
+            "metadata": {"namespace": "default", "name": "web", "uid": "1"},
+            "spec": {
+                "initContainers": [asks("a/once", None), asks("a/sidecar", Some("Always"))],
+                "containers": [asks("a/main", None), {}],
+                "resourceClaims": [{"resourceClaimName": "named"}, {"resourceClaimTemplateName": "template"}],
+            },
+            "status": {"phase": "Running", "resourceClaimStatuses": [{"resourceClaimName": "generated"}]},
+        });
+        trim(&mut pod);
+        let seen = live(&pod).unwrap();
+        assert_eq!(Vec::from_iter(seen.resources), ["a/main", "a/sidecar"]);
+        assert_eq!(Vec::from_iter(seen.init_resources), ["a/once"]);
+        assert_eq!(Vec::from_iter(seen.claims), ["generated", "named"]);
+        pod["status"]["phase"] = "Failed".into();
+        assert!(live(&pod).is_none());
+    }
+}

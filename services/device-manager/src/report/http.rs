@@ -1,0 +1,71 @@
+//! A small HTTP server for health checks and metrics.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderValue, Request, Response, StatusCode, header};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tracing::{info, warn};
+
+/// Time allowed for a client to send its request headers.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Further clients of one port wait in the kernel's backlog.
+const CONNECTIONS_MAX: usize = 256;
+
+pub type HttpResponse = Response<Full<Bytes>>;
+
+pub fn response(status: StatusCode, content_type: &'static str, body: String) -> HttpResponse {
+    let mut response = Response::new(Full::new(Bytes::from(body)));
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}
+
+/// Serves requests by path until the future is dropped. Retries if the address cannot be bound.
+pub async fn serve(address: SocketAddr, handler: impl Fn(&str) -> HttpResponse + Clone + Send + Sync + 'static) {
+    let mut backoff = daemon::backoff::Backoff::default();
+    let listener = loop {
+        match TcpListener::bind(address).await {
+            Ok(listener) => break listener,
+            Err(error) => warn!(%address, %error, "failed to listen; retrying"),
+        }
+        tokio::time::sleep(backoff.next_delay()).await;
+    };
+    info!(%address, "listening");
+    let mut connections = JoinSet::new();
+    loop {
+        while connections.try_join_next().is_some() {}
+        if connections.len() >= CONNECTIONS_MAX {
+            connections.join_next().await;
+        }
+        match listener.accept().await {
+            Ok((stream, _)) => {
+                backoff.reset();
+                connections.spawn(serve_connection(stream, handler.clone()));
+            }
+            Err(error) => {
+                warn!(%address, %error, "accept failed");
+                tokio::time::sleep(backoff.next_delay()).await;
+            }
+        }
+    }
+}
+
+async fn serve_connection(stream: TcpStream, handler: impl Fn(&str) -> HttpResponse) {
+    let service = service_fn(|request: Request<Incoming>| {
+        let response = handler(request.uri().path());
+        async move { Ok::<_, Infallible>(response) }
+    });
+    let mut server = hyper::server::conn::http1::Builder::new();
+    let server = server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
+    // Client disconnects are not worth logging.
+    let _ = server.serve_connection(TokioIo::new(stream), service).await;
+}

@@ -1,0 +1,56 @@
+//! Health, use and sensors of the devices, for Prometheus.
+
+use std::sync::Arc;
+
+use ::http::StatusCode;
+use daemon::metrics::{CONTENT_TYPE, Kind, Page};
+use device_api::DeviceStatus;
+
+use super::http;
+use crate::Context;
+
+/// The name of a gauge, its help text, and its value if a device has one.
+type Gauge = (&'static str, &'static str, fn(&DeviceStatus) -> Option<f64>);
+
+const GAUGES: &[Gauge] = &[
+    ("corten_device_healthy", "1 if a device that is offered or has a problem works, else 0.", |d| {
+        (d.replicas > 0 || d.device.problem.is_some()).then(|| f64::from(d.device.problem.is_none()))
+    }),
+    ("corten_device_allocations", "Allocations of an offered device.", |d| {
+        (d.replicas > 0).then_some(d.allocations.len() as f64)
+    }),
+    ("corten_device_temperature_celsius", "Temperature of a device.", |d| d.sensors.celsius),
+    ("corten_device_power_watts", "Power that a device draws.", |d| d.sensors.watts),
+    ("corten_device_utilization_ratio", "Share of time in which a device is busy.", |d| d.sensors.utilization),
+    ("corten_device_memory_used_bytes", "Memory of a device that is in use.", |d| {
+        d.sensors.used_bytes.map(|n| n as f64)
+    }),
+];
+
+pub async fn serve(context: Arc<Context>) {
+    let address = context.flags.metrics_bind_address;
+    http::serve(address, move |path| match path {
+        "/metrics" => {
+            // A sensor can take long to read.
+            let devices = tokio::task::block_in_place(|| super::statuses(&context));
+            http::response(StatusCode::OK, CONTENT_TYPE, page(&devices))
+        }
+        _ => http::response(StatusCode::NOT_FOUND, CONTENT_TYPE, String::new()),
+    })
+    .await;
+}
+
+fn page(devices: &[DeviceStatus]) -> String {
+    let mut page = Page::default();
+    for (name, help, read) in GAUGES {
+        page.family(name, Kind::Gauge, help);
+        for status in devices {
+            let Some(value) = read(status) else { continue };
+            let class = status.device_class.as_deref().unwrap_or_default();
+            let labels = [("class", class), ("device", &status.device.name), ("kind", status.device.kind.as_str())];
+            page.sample(name, &labels, value);
+        }
+    }
+    page.process();
+    page.into_text()
+}

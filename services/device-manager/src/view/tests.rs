@@ -1,0 +1,225 @@
+use std::collections::BTreeSet;
+
+use device_api::Class;
+use rand::prelude::*;
+
+use super::*;
+use crate::ledger::{LivePod, Observation};
+use crate::testing::{card, claim, class, found, function, gpu, ill, live_pod, settings, vfio, view_of};
+
+fn take(view: &View, unit: &str, owner: &Owner, occasion: Occasion) -> Result<Ledger, Refusal> {
+    view.take(&[unit.to_owned()], owner, occasion)
+}
+
+fn refusal(view: &View, unit: &str, owner: &Owner) -> String {
+    take(view, unit, owner, Occasion::Allocation).unwrap_err().to_string()
+}
+
+fn names(view: &View) -> Vec<&str> {
+    view.units().map(|unit| unit.name).collect()
+}
+
+#[test]
+fn neither_allocator_gets_what_the_other_has() {
+    let view = view_of(&Settings::default(), &[gpu(1), gpu(2)], &[("gpu-1", Owner::Kubelet), ("gpu-2", claim("a"))]);
+    assert_eq!(refusal(&view, "gpu-1", &claim("a")), "device gpu-1 is in use by a pod that is starting");
+    assert_eq!(refusal(&view, "gpu-2", &Owner::Kubelet), "device gpu-2 is in use by claim default/a");
+    assert_eq!(refusal(&view, "gpu-2", &claim("b")), "device gpu-2 is in use by claim default/a");
+    assert_eq!(refusal(&view, "gpu-3", &claim("b")), "device gpu-3 is not offered on this node");
+    assert_eq!(take(&view, "gpu-2", &claim("a"), Occasion::Start).as_ref(), Ok(&view.ledger));
+    let again = take(&view, "gpu-1", &Owner::Kubelet, Occasion::Allocation).unwrap();
+    assert_eq!(again.get("gpu-1").unwrap().serial, 3);
+}
+
+#[test]
+fn a_card_and_its_functions_exclude_each_other() {
+    let (settings, devices) = (settings(vec![class("cards", "virtualFunction < 0")]), [card(2), function(2, 0)]);
+    let view = view_of(&settings, &devices, &[("card-2-vf-0", claim("a"))]);
+    let expected = "device card-2 overlaps card-2-vf-0, which is in use by claim default/a";
+    assert_eq!(refusal(&view, "card-2", &Owner::Kubelet), expected);
+    let both = ["card-2".to_owned(), "card-2-vf-0".to_owned()];
+    assert!(view_of(&settings, &devices, &[]).take(&both, &claim("a"), Occasion::Start).is_err());
+}
+
+#[test]
+fn a_held_device_keeps_its_class_and_outlasts_its_removal() {
+    let ledger = view_of(&Settings::default(), &[gpu(1)], &[("gpu-1", Owner::Kubelet)]).ledger;
+    let shared = settings(vec![Class { replicas: 2, ..class("shared", "true") }]);
+    let view = View::new(&found(&shared, &[gpu(1), gpu(2)]), ledger.clone());
+    assert_eq!(names(&view), ["gpu-1", "gpu-2-replica-0", "gpu-2-replica-1"]);
+    assert_eq!(refusal(&view, "gpu-1", &Owner::Kubelet), "device gpu-1 is leaving its class");
+    assert!(take(&view, "gpu-1", &Owner::Kubelet, Occasion::Start).is_ok());
+
+    let view = View::new(&found(&shared, &[ill(gpu(1))]), ledger.clone());
+    assert!(take(&view, "gpu-1", &Owner::Kubelet, Occasion::Start).is_ok());
+    let view = View::new(&[], ledger);
+    let error = take(&view, "gpu-1", &Owner::Kubelet, Occasion::Start).unwrap_err();
+    assert_eq!(error.to_string(), "device gpu-1 is unhealthy: it has been removed");
+}
+
+#[test]
+fn an_iommu_group_is_offered_once() {
+    let (settings, devices) = (Settings::default(), [vfio(gpu(1), 7), vfio(gpu(2), 7), vfio(gpu(3), 8)]);
+    assert_eq!(names(&view_of(&settings, &devices, &[])), ["gpu-1", "gpu-3"]);
+    let ledger = view_of(&settings, &devices[1..], &[("gpu-2", Owner::Kubelet)]).ledger;
+    assert_eq!(names(&View::new(&found(&settings, &devices), ledger)), ["gpu-2", "gpu-3"]);
+}
+
+/// A pod of the model. Its allocator acts on what it knew some time ago, so it may ask for anything.
+struct Pod {
+    name: String,
+    owner: Owner,
+    unit: String,
+    resource: String,
+    device: Arc<Device>,
+    is_shared: bool,
+    is_running: bool,
+    /// The kubelet does not list the devices of init containers.
+    is_init: bool,
+}
+
+/// A node on which anything can happen, with the truth about its containers.
+struct World {
+    random: SmallRng,
+    settings: Settings,
+    devices: Vec<Device>,
+    ledger: Ledger,
+    pods: Vec<Pod>,
+    now: u64,
+    starts: usize,
+}
+
+fn all_devices() -> Vec<Device> {
+    vec![gpu(1), gpu(2), vfio(gpu(3), 7), vfio(gpu(4), 7), card(5), function(5, 0), function(5, 1)]
+}
+
+impl World {
+    fn view(&self) -> View {
+        View::new(&found(&self.settings, &self.devices), self.ledger.clone())
+    }
+
+    fn step(&mut self, number: usize) {
+        let pod = (!self.pods.is_empty()).then(|| self.random.random_range(0..self.pods.len()));
+        match (self.random.random_range(0..40), pod) {
+            (0..10, _) => self.admit(format!("pod-{number}")),
+            (10..20, Some(pod)) => self.start(pod),
+            (20..26, Some(pod)) => self.end(pod),
+            (26..34, _) => self.observe(),
+            (34..36, _) => self.devices = all_devices().into_iter().filter(|_| self.random.random_bool(0.8)).collect(),
+            (36..39, _) => self.restart(),
+            (39, _) => self.cut_power(),
+            _ => {}
+        }
+    }
+
+    fn admit(&mut self, name: String) {
+        let view = self.view();
+        let Some(unit) = view.units().choose(&mut self.random) else { return };
+        let (owner, resource) =
+            (if self.random.random() { Owner::Kubelet } else { claim(&name) }, &unit.class.resource_name);
+        if owner == Owner::Kubelet {
+            // The kubelet's own books are right, for each resource by itself.
+            if self.pods.iter().any(|pod| pod.owner == owner && pod.unit == unit.name && pod.resource == *resource) {
+                return;
+            }
+            let Ok(ledger) = take(&view, unit.name, &owner, Occasion::Allocation) else { return };
+            self.ledger = ledger;
+        }
+        let (device, is_shared) = (Arc::clone(&unit.entry.device), unit.class.replicas > 1);
+        let (unit, resource, is_init) = (unit.name.to_owned(), resource.clone(), self.random.random_bool(0.2));
+        self.pods.push(Pod { name, owner, unit, resource, device, is_shared, is_running: false, is_init });
+    }
+
+    fn start(&mut self, index: usize) {
+        let (view, pod) = (self.view(), &mut self.pods[index]);
+        let units = [pod.unit.clone()];
+        let taken = match pod.owner {
+            Owner::Kubelet => crate::plugin::take(&view, &pod.resource, &units, Occasion::Start),
+            Owner::Claim { .. } => view.take(&units, &pod.owner, Occasion::Start),
+        };
+        if let Ok(ledger) = taken {
+            (self.ledger, pod.is_running, self.starts) = (ledger, true, self.starts + 1);
+        }
+    }
+
+    fn end(&mut self, index: usize) {
+        let pod = self.pods.swap_remove(index);
+        if self.random.random_bool(0.9) {
+            self.ledger.release_claim(&pod.name);
+        }
+    }
+
+    fn observe(&mut self) {
+        let has_restarted = self.random.random_bool(0.3);
+        let mut observation = Observation { last_serial: self.ledger.last_serial(), ..Observation::default() };
+        for pod in &self.pods {
+            let (mut live, resources): (LivePod, BTreeSet<_>) =
+                (live_pod(&pod.name, &pod.name), [pod.resource.clone()].into());
+            match pod.owner {
+                Owner::Claim { .. } => live.claims = [pod.name.clone()].into(),
+                Owner::Kubelet if pod.is_init => live.init_resources = resources,
+                Owner::Kubelet => live.resources = resources,
+            }
+            if !live.resources.is_empty() && !has_restarted {
+                let key = (pod.resource.clone(), pod.unit.clone());
+                observation.listed.insert(key, ("default".to_owned(), pod.name.clone()));
+            }
+            observation.pods.push(live);
+        }
+        self.now += self.random.random_range(0..100);
+        self.ledger.observe(&observation, self.now);
+    }
+
+    /// device-manager starts again, with other classes.
+    fn restart(&mut self) {
+        self.ledger = serde_json::from_str(&serde_json::to_string(&self.ledger).unwrap()).unwrap();
+        let shared = Class { replicas: self.random.random_range(1..4), ..class("shared", "kind == 'gpu'") };
+        let classes = [shared, class("cards", "sriov"), class("first", "address == '0000:01:00.0'")];
+        self.settings = settings(classes.into_iter().filter(|_| self.random.random()).collect());
+    }
+
+    /// The ledger is not synced to the disk, so it may be lost together with all containers.
+    fn cut_power(&mut self) {
+        self.pods.iter_mut().for_each(|pod| pod.is_running = false);
+        if self.random.random() {
+            self.ledger = Ledger::default();
+        }
+    }
+
+    fn clash(&self) -> Option<(&str, &str)> {
+        let running: Vec<&Pod> = self.pods.iter().filter(|pod| pod.is_running).collect();
+        let clashes = |a: &Pod, b: &Pod| {
+            if a.device.name == b.device.name {
+                return a.unit == b.unit || !a.is_shared || !b.is_shared;
+            }
+            let group = vfio_group(&a.device);
+            a.device.parent.as_ref() == Some(&b.device.name) || (group.is_some() && group == vfio_group(&b.device))
+        };
+        let mut pairs = running.iter().flat_map(|a| running.iter().map(move |b| (*a, *b)));
+        pairs.find(|(a, b)| a.name != b.name && clashes(a, b)).map(|(a, b)| (&*a.unit, &*b.unit))
+    }
+}
+
+#[test]
+fn no_history_gives_a_device_twice() {
+    let seeds = std::env::var("DEVICE_SEEDS").map_or(100, |count| count.parse().unwrap());
+    for seed in 0..seeds {
+        let mut world = World {
+            random: SmallRng::seed_from_u64(seed),
+            settings: Settings::default(),
+            devices: all_devices(),
+            ledger: Ledger::default(),
+            pods: Vec::new(),
+            now: 0,
+            starts: 0,
+        };
+        for step in 0..300 {
+            world.step(step);
+            assert_eq!(world.clash(), None, "seed {seed}, step {step}");
+        }
+        assert!(world.starts > 0, "seed {seed} shows nothing");
+        world.pods.clear();
+        (0..30).for_each(|_| world.observe());
+        assert_eq!(world.ledger.iter().count(), 0, "seed {seed} leaks");
+    }
+}
