@@ -14,6 +14,7 @@ mod e2e;
 #[cfg(test)]
 mod field_paths;
 mod inspector;
+mod made_machine;
 mod name_server;
 mod packages;
 mod plugin;
