@@ -16,6 +16,7 @@ use nix::sys::socket::{self, AddressFamily, MsgFlags, NetlinkAddr, SockFlag, Soc
 use parking_lot::Mutex;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+use tokio::time::{Instant, sleep_until};
 use tracing::warn;
 
 use crate::nvidia::Nvidia;
@@ -56,8 +57,13 @@ impl Discovery {
 
     pub async fn follow(mut self) -> Outcome {
         let (mut backoff, mut has_succeeded) = (Backoff::default(), true);
+        let mut views = self.scanner.context.manager.subscribe();
         loop {
             let manager = &self.scanner.context.manager;
+            let (next_scan, is_waiting) = {
+                let nvidia = self.scanner.nvidia.lock();
+                (nvidia.next_scan(), nvidia.is_waiting())
+            };
             let is_due = tokio::select! {
                 ready = self.uevents.readable() => {
                     ready?.clear_ready();
@@ -69,6 +75,8 @@ impl Discovery {
                     true
                 }
                 () = backoff.wait_after(has_succeeded) => true,
+                () = sleep_until(next_scan.map_or_else(Instant::now, Instant::from)), if next_scan.is_some() => true,
+                () = views.changed(), if is_waiting => true,
             };
             if drain(self.uevents.get_ref())? || is_due {
                 has_succeeded = self.scan().await.inspect_err(|error| warn!(%error, "cannot offer devices")).is_ok();

@@ -1,27 +1,168 @@
-//! PLACEHOLDER with the interface; helper `nvidia` replaces this file.
+//! NVIDIA's GPUs, whose driver comes in a layer and tells sysfs nothing.
+//!
+//! [`procfs`] reads the kernel module's files and [`layer`] finds the libraries. [`gpu`] prepares each GPU with
+//! [`smi`], by the plan of [`mig`].
 
-use std::path::Path;
+mod gpu;
+mod layer;
+mod mig;
+mod procfs;
+mod program;
+mod smi;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use device_api::{Device, Mig};
+use daemon::backoff::Backoff;
+use device_api::{Device, Kind, Mig, Problem};
 
 use crate::cdi::Edits;
+use gpu::{Gpu, Scan};
+use layer::Layer;
+use procfs::Driver;
 
-pub struct Nvidia;
+const MODPROBE_DEADLINE: Duration = Duration::from_secs(60);
+/// A program that hangs holds up the scans of all devices, so it gets few tries.
+const RETRIES: Backoff = Backoff::new(Duration::from_secs(30), Duration::from_secs(3600));
+const REBUILD: &str = "build NVIDIA's layer with the modules and libraries of one version; see docs/gpus.md";
+
+pub struct Nvidia {
+    root: PathBuf,
+    mig: Vec<Mig>,
+    /// By the name of the device.
+    gpus: BTreeMap<String, (Gpu, Attempt)>,
+    uvm: Attempt,
+    edits: Arc<Edits>,
+    next_scan: Option<Instant>,
+}
 
 impl Nvidia {
-    /// `root` is --host-root; look for layers below it too (`run/corten/layers/*`).
-    pub fn new(_root: &Path, _mig: &[Mig]) -> Self {
-        Nvidia
+    /// Looks for `proc`, the layers and `modprobe` below `root`.
+    pub fn new(root: &Path, mig: &[Mig]) -> Self {
+        Nvidia {
+            root: root.to_owned(),
+            mig: mig.to_vec(),
+            gpus: BTreeMap::new(),
+            uvm: Attempt::default(),
+            edits: Arc::default(),
+            next_scan: None,
+        }
     }
 
-    /// Runs after every scan, on a blocking thread. Completes `devices` (nodes, serial, problem) and appends MIG
-    /// instances (name of at most 50 characters, `parent`, `profile`). `used_by_machine` keeps a GPU from being offered
-    /// whole. `is_held` is true if the device, a part of it or its parent is allocated.
-    pub fn complete(&mut self, _devices: &mut Vec<Device>, _is_held: &dyn Fn(&Device) -> bool) {}
+    /// Completes the GPUs of a scan, and appends their MIG instances. Blocks while it prepares a GPU that is new.
+    ///
+    /// `is_held` is true if the device, a part of it or its parent is allocated.
+    pub fn complete(&mut self, devices: &mut Vec<Device>, is_held: &dyn Fn(&Device) -> bool) {
+        self.complete_at(Instant::now(), devices, is_held);
+    }
 
     /// Returns what a container needs besides `device.nodes`; nothing for other devices.
-    pub fn edits(&self, _device: &Device) -> Arc<Edits> {
-        Arc::default()
+    pub fn edits(&self, device: &Device) -> Arc<Edits> {
+        if is_ours(device) { Arc::clone(&self.edits) } else { Arc::default() }
     }
+
+    /// Returns the time at which something that has failed is due again.
+    pub fn next_scan(&self) -> Option<Instant> {
+        self.next_scan
+    }
+
+    /// Tells whether the end of an allocation calls for a scan.
+    pub fn is_waiting(&self) -> bool {
+        self.gpus.values().any(|(gpu, _)| gpu.is_waiting)
+    }
+
+    fn complete_at(&mut self, now: Instant, devices: &mut Vec<Device>, is_held: &dyn Fn(&Device) -> bool) {
+        self.gpus.retain(|name, _| devices.iter().any(|device| device.name == *name && is_ours(device)));
+        self.next_scan = None;
+        if !devices.iter().any(is_ours) {
+            return;
+        }
+        let (driver, uvm) = self.read_driver(now);
+        let layer = driver
+            .as_ref()
+            .map_err(Clone::clone)
+            .and_then(|driver| Layer::find(&self.root, &driver.version).map_err(|unfit| problem(unfit, REBUILD)));
+        self.edits = Arc::new(layer.as_ref().map(Layer::edits).unwrap_or_default());
+        let mut instances = Vec::new();
+        for device in devices.iter_mut().filter(|device| is_ours(device)) {
+            let (gpu, attempt) = self.gpus.entry(device.name.clone()).or_default();
+            let mut prepare = || {
+                let driver = driver.as_ref().map_err(Clone::clone)?;
+                let minor = gpu::describe(device, driver)?;
+                // A GPU that has fallen off the bus would only make nvidia-smi hang.
+                device.problem.clone().map_or(Ok(()), Err)?;
+                let scan = Scan { driver, layer: layer.as_ref().map_err(Clone::clone)?, mig: &self.mig, is_held };
+                attempt.run(now, || gpu.prepare(device, minor, &scan)).and(uvm.clone())
+            };
+            let found = prepare().err();
+            device.problem = device.problem.take().or(found);
+            instances.extend(gpu.divide(device));
+        }
+        devices.extend(instances);
+        // An attempt that was due and has not been made is no longer needed.
+        let attempts = self.gpus.values().map(|(_, attempt)| attempt).chain([&self.uvm]);
+        self.next_scan = attempts.filter_map(Attempt::next_try).filter(|at| *at > now).min();
+    }
+
+    /// Also loads `nvidia-uvm` if the layer has not. It has no modalias, and CUDA in a container cannot load it.
+    fn read_driver(&mut self, now: Instant) -> (Result<Driver, Problem>, Result<(), Problem>) {
+        let unknown = || problem("/proc/driver/nvidia/version names no version", REBUILD);
+        let read = || Driver::read(&self.root).ok_or_else(unknown);
+        let driver = read();
+        if driver.as_ref().map_or(true, Driver::has_uvm) {
+            return (driver, Ok(()));
+        }
+        let loaded = self.uvm.run(now, || {
+            let mut modprobe = Command::new(self.root.join("sbin/modprobe"));
+            let failed = |error| problem(format!("CUDA needs nvidia-uvm, but {error}"), REBUILD);
+            program::run(modprobe.arg("nvidia-uvm"), MODPROBE_DEADLINE).map_err(failed)?;
+            read()?.has_uvm().then_some(()).ok_or_else(|| problem("nvidia-uvm is not in /proc/devices", REBUILD))
+        });
+        (read(), loaded)
+    }
+}
+
+/// Work that is put off after a failure, which stands for it meanwhile.
+struct Attempt {
+    backoff: Backoff,
+    /// The problem, and the time of the next try.
+    failure: Option<(Problem, Instant)>,
+}
+
+impl Default for Attempt {
+    fn default() -> Self {
+        Attempt { backoff: RETRIES, failure: None }
+    }
+}
+
+impl Attempt {
+    fn run(&mut self, now: Instant, work: impl FnOnce() -> Result<(), Problem>) -> Result<(), Problem> {
+        if let Some((problem, _)) = self.failure.as_ref().filter(|(_, at)| *at > now) {
+            return Err(problem.clone());
+        }
+        let started = Instant::now();
+        let outcome = work();
+        match &outcome {
+            Ok(()) => *self = Attempt::default(),
+            Err(problem) => self.failure = Some((problem.clone(), now + started.elapsed() + self.backoff.next_delay())),
+        }
+        outcome
+    }
+
+    fn next_try(&self) -> Option<Instant> {
+        self.failure.as_ref().map(|(_, at)| *at)
+    }
+}
+
+fn is_ours(device: &Device) -> bool {
+    device.kind == Kind::Gpu && device.driver.as_deref() == Some("nvidia")
+}
+
+fn problem(reason: impl std::fmt::Display, remedy: &str) -> Problem {
+    Problem { reason: reason.to_string(), remedy: remedy.to_owned() }
 }
