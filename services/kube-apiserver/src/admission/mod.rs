@@ -16,6 +16,7 @@ mod matching;
 mod mountable_secrets;
 mod namespace_lifecycle;
 mod node_restriction;
+mod pod_networks;
 mod pod_security;
 mod pod_topology;
 mod policy;
@@ -95,6 +96,7 @@ pub static PLUGINS: &[&dyn Plugin] = &[
     &pod_topology::PodTopologyLabels,
     &external_ips::DenyServiceExternalIPs,
     &device_admin::DeviceAdminAccess,
+    &pod_networks::PodNetworks,
     &policy::mutating::MutatingAdmissionPolicy,
     &webhooks::MutatingAdmissionWebhook,
     &escalation::EscalationCheck,

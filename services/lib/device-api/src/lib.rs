@@ -5,12 +5,14 @@
 
 mod attributes;
 mod device;
+mod networks;
 mod selector;
 mod settings;
 mod status;
 
 pub use attributes::{ATTRIBUTES, Attribute, AttributeValue};
 pub use device::{Bus, Device, Interface, Kind, Node, PcieLink, Problem, Sensors, Sriov};
+pub use networks::{InvalidNetworks, NetworkRequest, default_interface, parse_networks};
 pub use selector::{InvalidSelector, Selector};
 pub use settings::{AddressPool, Class, Mig, Network, Settings, Share};
 pub use status::{Allocation, DeviceStatus, Owner, STATUS_SOCKET};
