@@ -35,8 +35,10 @@ fn main() -> ExitCode {
     match SERVICES.iter().find(|(applet, _)| *applet == name) {
         Some((name, Service(threads, run))) => daemon::main(name, *threads, |shutdown| run(args, shutdown)),
         None if CNI_PLUGINS.contains(&name.as_str()) => pod_network::cni::main(&name),
+        None if name == device_manager::CARD_HOOK => device_manager::card_hook(&args),
         None => {
-            let names: Vec<&str> = SERVICES.iter().map(|(name, _)| *name).chain(CNI_PLUGINS).collect();
+            let services = SERVICES.iter().map(|(name, _)| *name);
+            let names: Vec<&str> = services.chain(CNI_PLUGINS).chain([device_manager::CARD_HOOK]).collect();
             eprintln!("corten: unknown applet {name:?}; available: {}", names.join(", "));
             ExitCode::from(2)
         }

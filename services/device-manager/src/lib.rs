@@ -35,6 +35,7 @@ use tokio::task::JoinSet;
 
 use discovery::Discovery;
 use manager::Manager;
+pub use network::hook::{APPLET as CARD_HOOK, main as card_hook};
 
 /// The target under which the kubelet's calls are logged.
 const CALLS: &str = "device_manager::calls";

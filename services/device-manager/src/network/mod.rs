@@ -1,23 +1,184 @@
-//! PLACEHOLDER with the interface; helper `nic` replaces this file, and adds the hook's applet (a `pub fn` of this
-//! crate, dispatched in services/corten/src/main.rs).
+//! Moves allocated network cards into their pods, and takes them back.
+//!
+//! The runtime runs the [`hook`] for every container that has a card, after the pod's own network is set up by any CNI
+//! plugin. [`cards`] does the work, as [`plan`] and [`pools`] decide, and [`status`] tells the pod's owner about it.
 
+mod cards;
+mod error;
+pub mod hook;
+mod namespace;
+mod plan;
+mod pools;
+mod status;
+#[cfg(test)]
+mod tests;
+
+use std::io;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
+use client::{Informer, InformerParams, resource};
 use daemon::Outcome;
-use device_api::Device;
+use daemon::backoff::Backoff;
+use device_api::{Device, Share};
+use serde_json::{Value, json};
+use tokio::io::AsyncWriteExt;
+use tokio::net::UnixStream;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+use tracing::{debug, warn};
 
-use crate::Context;
 use crate::cdi::Hook;
+use crate::{Context, classes, files};
+use cards::{Cards, Order};
+use error::Error;
+use namespace::Namespace;
 
-/// Returns the hook that moves the unit into its pod, if `crate::classes::is_card(device)`.
-pub fn hook(_run_dir: &Path, _unit: &str, _device: &Device) -> Option<Hook> {
-    None
+const PROGRAM: &str = "/usr/bin/corten";
+const SOCKET: &str = "cards.sock";
+/// The time for the hook to send its request, and for the Node to be read.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time for which one card may keep the others waiting.
+const CARD_TIMEOUT: Duration = Duration::from_secs(10);
+const RECLAIM_RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(60));
+
+/// Returns the hook that moves the unit into its pod, if it is a network card.
+pub fn hook(run_dir: &Path, unit: &str, device: &Device) -> Option<Hook> {
+    classes::is_card(device).then(|| Hook {
+        hook_name: "createRuntime",
+        path: PROGRAM.to_owned(),
+        args: vec![hook::APPLET.to_owned(), run_dir.join(SOCKET).display().to_string(), unit.to_owned()],
+        timeout: hook::TIMEOUT_SECONDS,
+    })
 }
 
-/// Serves the hook, and takes cards back. `context.manager.subscribe()` gives the views; `view.unit(name)` has the
-/// `hold` (with `serial`, `class.network`, and `device` as it was before the move). A hold exists before its container
-/// is created. `context.client` has the kubelet's identity; `context.note` records Events.
-pub async fn serve(_context: Arc<Context>) -> Outcome {
-    std::future::pending().await
+struct Server {
+    context: Arc<Context>,
+    cards: Arc<Mutex<Cards>>,
+    /// Follows the Node once a pool has needed its pod CIDR.
+    node: OnceLock<Informer>,
+    publisher: status::Publisher,
+}
+
+/// Serves the hook, and takes back the cards whose holds have ended.
+pub async fn serve(context: Arc<Context>) -> Outcome {
+    let listener = files::listen(&context.flags.run_dir.join(SOCKET))?;
+    let server = Arc::new(Server {
+        cards: Arc::new(Mutex::new(Cards::open(&context.flags.run_dir, &context.flags.host_root))),
+        node: OnceLock::new(),
+        publisher: status::Publisher::start(Arc::clone(&context)),
+        context,
+    });
+    let accept = async {
+        loop {
+            let (stream, _) = listener.accept().await?;
+            tokio::spawn(Arc::clone(&server).answer(stream));
+        }
+    };
+    tokio::select! {
+        ended = accept => ended,
+        () = server.reclaim() => Ok(()),
+    }
+}
+
+impl Server {
+    async fn reclaim(&self) {
+        let (mut views, mut backoff) = (self.context.manager.subscribe(), RECLAIM_RETRY);
+        loop {
+            let view = views.latest();
+            let units = self.cards.lock().await.released(&view.ledger);
+            let mut has_succeeded = true;
+            for unit in units {
+                let (context, name) = (Arc::clone(&self.context), unit.clone());
+                // The card may have gone to the next pod in the meantime.
+                let taken = self.with_cards(async move |cards| cards.reclaim(&name, &context.manager.view()).await);
+                has_succeeded &=
+                    taken.await.inspect_err(|error| warn!(%error, unit, "cannot take a card back")).is_ok();
+            }
+            tokio::select! {
+                () = views.changed() => {}
+                () = backoff.wait_after(has_succeeded) => {}
+            }
+        }
+    }
+
+    async fn answer(self: Arc<Self>, mut stream: UnixStream) {
+        let attached = match timeout(READ_TIMEOUT, hook::receive(&mut stream)).await {
+            Ok(Ok((request, namespace))) => self.attach(request, Namespace::new(namespace)).await,
+            Ok(Err(error)) => Err(error.into()),
+            Err(elapsed) => Err(io::Error::from(elapsed).into()),
+        };
+        let refusal: hook::Refusal = attached.err().map(|error| error.to_string());
+        if let Some(refusal) = &refusal {
+            warn!(refusal, "cannot give a card to its pod");
+        }
+        // The hook has died if this fails, and its container with it.
+        let _ = stream.write_all(json!(refusal).to_string().as_bytes()).await;
+    }
+
+    async fn attach(&self, request: hook::Request, namespace: io::Result<Namespace>) -> Result<(), Error> {
+        let namespace = namespace?;
+        let view = self.context.manager.view();
+        let mut own_pools = view.ledger.get(&request.unit).into_iter().flat_map(|hold| &hold.class.network.pools);
+        let node = if own_pools.any(|pool| pool.share != Share::Whole) { self.node_index().await } else { None };
+        let (context, pod) = (Arc::clone(&self.context), request.pod.clone());
+        let attach = async move |cards: &mut Cards| {
+            let view = context.manager.view();
+            let hold = view.ledger.get(&request.unit).ok_or(Error::NotHeld)?;
+            // A hold outlasts a reboot, after which the machine may be configured to use the card.
+            if let Some(usage) = view.unit(&request.unit).and_then(|unit| unit.device().used_by_machine.clone()) {
+                return Err(Error::UsedByMachine(usage));
+            }
+            let classes = context.settings.classes.iter();
+            let pools: Vec<_> = classes.flat_map(|class| class.network.pools.iter().cloned()).collect();
+            let order = Order { request: &request, namespace: &namespace, hold, pools: &pools, node };
+            let moved = cards.attach(&order).await?;
+            Ok((moved, cards.in_namespace(namespace.id), namespace))
+        };
+        let (moved, all, namespace) = self.with_cards(attach).await?;
+        if let Some(record) = &moved {
+            self.context.note(&pod.object(), "Normal", status::REASON, status::message(record));
+        }
+        if let Some(record) = moved.filter(|record| !record.addresses.is_empty()) {
+            tokio::spawn(async move {
+                if let Err(error) = cards::announce(namespace, &record).await {
+                    debug!(%error, interface = record.interface, "cannot announce the addresses of a card");
+                }
+            });
+        }
+        self.publisher.publish(pod, &all);
+        Ok(())
+    }
+
+    async fn node_index(&self) -> Option<u128> {
+        let Context { flags, client, .. } = &*self.context;
+        let nodes = self.node.get_or_init(|| {
+            let trim = |node: &mut Value| {
+                let metadata = &node["metadata"];
+                let metadata = json!({"name": metadata["name"], "resourceVersion": metadata["resourceVersion"]});
+                *node = json!({"metadata": metadata, "spec": {"podCIDR": node["spec"]["podCIDR"]}});
+            };
+            let field_selector = format!("metadata.name={}", flags.node_name);
+            let params = InformerParams { field_selector, trim: Some(trim), ..InformerParams::default() };
+            Informer::start(client.clone(), resource::NODES, params)
+        });
+        timeout(READ_TIMEOUT, nodes.synced()).await.ok()?;
+        let pod_cidr = nodes.get("", &flags.node_name)?["spec"]["podCIDR"].as_str()?.parse().ok()?;
+        pools::node_index(pod_cidr, &flags.cluster_cidr)
+    }
+
+    /// Works on the cards, one task at a time and on a thread of its own: the kernel moves an interface or resets a
+    /// card within the system call that sends the request.
+    async fn with_cards<T: Send + 'static>(
+        &self,
+        task: impl AsyncFnOnce(&mut Cards) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let mut cards = Arc::clone(&self.cards).lock_owned().await;
+        let work = move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            runtime.block_on(async { timeout(CARD_TIMEOUT, task(&mut cards)).await.map_err(io::Error::from)? })
+        };
+        tokio::task::spawn_blocking(work).await.map_err(io::Error::from)?
+    }
 }

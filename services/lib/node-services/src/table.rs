@@ -65,12 +65,6 @@ const KUBELET: &[Capability] = &[
     Capability::NetBindService,
 ];
 
-const DEVICE_MANAGER: &[Capability] = &[
-    // Network cards, and the namespaces of the pods that they move into.
-    Capability::NetAdmin,
-    Capability::SysAdmin,
-];
-
 const fn watch(groups: &'static [&'static str], resources: &'static [&'static str]) -> PolicyRule {
     PolicyRule { verbs: &["list", "watch"], groups, resources, names: &[] }
 }
@@ -241,7 +235,8 @@ pub const SERVICES: &[Spec] = &[
         ..Spec::new("gateway")
     },
     Spec {
-        privileges: Privileges::Only(DEVICE_MANAGER),
+        // It enters the namespaces of pods that have network cards, which the seccomp filter would deny.
+        privileges: Privileges::All,
         args: Args::Computed,
         switch: Some(Switch::Devices),
         ..Spec::new("device-manager")

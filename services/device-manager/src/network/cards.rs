@@ -1,0 +1,239 @@
+//! The cards that are in pods, and the steps that bring them there and back.
+//!
+//! Each step can be repeated, and the record outlives all of them. So whatever point a process was killed at, taking
+//! the card back is the way to recover.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use device_api::{AddressPool, Device, Network, parse_networks};
+use ipnet::IpNet;
+use netlink::{Handle, LinkMonitor, LinkProfile};
+use nix::errno::Errno;
+use tracing::{info, warn};
+
+use super::error::Error;
+use super::hook::Request;
+use super::namespace::{self, Namespace};
+use super::plan::{self, Record};
+use super::pools::Allocator;
+use crate::files;
+use crate::ledger::{Hold, Ledger};
+use crate::view::View;
+
+const FILE: &str = "cards.json";
+/// The time within which a card's link must come up for its addresses to be announced.
+const CARRIER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Family, name and value of the card's sysctls in the pod, which keeps its default route whatever a router advertises.
+const SYSCTLS: [(&str, &str, &str); 3] =
+    [("ipv4", "arp_notify", "1"), ("ipv6", "ndisc_notify", "1"), ("ipv6", "accept_ra_defrtr", "0")];
+
+/// A request of the hook, with all that it is judged by.
+pub struct Order<'a> {
+    pub request: &'a Request,
+    pub namespace: &'a Namespace,
+    pub hold: &'a Hold,
+    /// The pools of all classes.
+    pub pools: &'a [AddressPool],
+    /// The index of the node's block in them.
+    pub node: Option<u128>,
+}
+
+pub struct Cards {
+    /// Has the records and the pins. A reboot ends both, and resets the cards.
+    folder: PathBuf,
+    pci_devices: PathBuf,
+    /// By the name of the unit.
+    records: BTreeMap<String, Record>,
+}
+
+impl Cards {
+    pub fn open(run_dir: &Path, host_root: &Path) -> Self {
+        let folder = run_dir.join("cards");
+        let records = files::read_json(&folder.join(FILE)).unwrap_or_else(|error| {
+            if error.kind() != io::ErrorKind::NotFound {
+                warn!(%error, "cannot read which cards are in pods");
+            }
+            BTreeMap::new()
+        });
+        Cards { folder, pci_devices: host_root.join("sys/bus/pci/devices"), records }
+    }
+
+    /// Lists the units whose cards are away although their holds have ended.
+    pub fn released(&self, ledger: &Ledger) -> Vec<String> {
+        let is_held = |unit: &str, record: &Record| ledger.get(unit).is_some_and(|hold| hold.serial == record.serial);
+        self.records.iter().filter(|(unit, record)| !is_held(unit, record)).map(|(unit, _)| unit.clone()).collect()
+    }
+
+    /// Lists the cards that a sandbox has.
+    pub fn in_namespace(&self, id: u64) -> Vec<Record> {
+        self.records.values().filter(|record| record.is_ready && record.namespace == id).cloned().collect()
+    }
+
+    /// Takes a card back if its hold has ended.
+    pub async fn reclaim(&mut self, unit: &str, view: &View) -> Result<(), Error> {
+        if !self.released(&view.ledger).iter().any(|released| released == unit) {
+            return Ok(());
+        }
+        let entry = view.entries.iter().find(|entry| entry.device.name == unit && !entry.is_gone);
+        self.take_back(unit, entry.map(|entry| &*entry.device)).await
+    }
+
+    /// Brings a card into a pod. Returns its record, or `None` if it was there already.
+    pub async fn attach(&mut self, order: &Order<'_>) -> Result<Option<Record>, Error> {
+        let Order { request, namespace, hold, .. } = *order;
+        if namespace.id == Namespace::own()?.id {
+            return Err(Error::HostNetwork);
+        }
+        let (unit, pod) = (&request.unit, namespace.enter(Handle::new)?);
+        let former = self.records.get(unit).filter(|record| record.serial == hold.serial).cloned();
+        if let Some(record) = former.as_ref().filter(|record| record.is_ready) {
+            if record.namespace == namespace.id && record.find(&pod.profiles().await?, record.index).is_some() {
+                return Ok(None);
+            }
+            let other = Namespace::pinned(&self.pin(unit))?.filter(|_| record.pod != request.pod);
+            if other.map(|other| other.has_sandbox()).transpose()? == Some(true) {
+                return Err(Error::InOtherPod(record.pod_name()));
+            }
+        }
+        self.take_back(unit, Some(&hold.device)).await?;
+        let machine = Handle::new()?;
+        let former = former.filter(|record| record.pod == request.pod);
+        let record = self.decide(order, former.as_ref(), &machine.profiles().await?, &pod.profiles().await?)?;
+        self.save(unit, Some(record.clone()))?;
+        let moved = async {
+            namespace.pin(&self.pin(unit))?;
+            machine.move_as(&record.original, namespace.descriptor(), record.index, &record.interface).await?;
+            configure(namespace, &pod, &record, &hold.class.network).await
+        };
+        if let Err(error) = moved.await {
+            if let Err(error) = self.take_back(unit, Some(&hold.device)).await {
+                warn!(%error, unit, "cannot take a card back");
+            }
+            return Err(error);
+        }
+        self.save(unit, Some(Record { is_ready: true, ..record.clone() }))?;
+        info!(unit, pod = record.pod_name(), interface = record.interface, "moved a card into its pod");
+        Ok(Some(record))
+    }
+
+    /// Makes the record for a card that is on the machine. A new sandbox gets the name and addresses of the `former`.
+    fn decide(
+        &self,
+        order: &Order<'_>,
+        former: Option<&Record>,
+        on_machine: &[LinkProfile],
+        in_pod: &[LinkProfile],
+    ) -> Result<Record, Error> {
+        let Order { request, namespace, hold: Hold { device, class, serial, .. }, pools, node } = *order;
+        let is_child = |name: &str| self.pci_devices.join(&device.address).join(name).is_dir();
+        let original = plan::interface_of(device, on_machine, is_child).ok_or(Error::NoInterface)?.clone();
+        let entries = parse_networks(&request.networks)?;
+        let given: Vec<String> = self.in_namespace(namespace.id).into_iter().map(|other| other.interface).collect();
+        let (name, preferred) = former.map(|former| (&*former.interface, &*former.addresses)).unzip();
+        let used = self.records.values().flat_map(|record| &record.addresses).map(IpNet::addr).collect();
+        let mut allocator = Allocator { pools, node, used };
+        let addresses = class.network.pools.iter().map(|pool| allocator.allocate(pool, preferred.unwrap_or_default()));
+        Ok(Record {
+            serial: *serial,
+            class: class.name.clone(),
+            device: device.address.clone(),
+            pod: request.pod.clone(),
+            namespace: namespace.id,
+            interface: plan::name_in_pod(&class.name, &entries, &given, name, in_pod)?,
+            index: plan::free_index(original.index, in_pod),
+            addresses: addresses.collect::<Result<_, _>>()?,
+            original,
+            is_ready: false,
+        })
+    }
+
+    /// Returns a card to the machine as it was, wherever it is now, and frees its addresses.
+    async fn take_back(&mut self, unit: &str, device: Option<&Device>) -> Result<(), Error> {
+        let Some(record) = self.records.get(unit).cloned() else { return Ok(()) };
+        self.save(unit, Some(Record { is_ready: false, ..record.clone() }))?;
+        let (machine, original) = (Handle::new()?, &record.original);
+        let mut index = original.index;
+        if let Some(namespace) = Namespace::pinned(&self.pin(unit))? {
+            let pod = namespace.enter(Handle::new)?;
+            let in_pod = pod.profiles().await?;
+            if let Some(link) = record.find(&in_pod, record.index) {
+                // A VLAN would stay in the pod and go on working.
+                for upper in in_pod.iter().filter(|upper| upper.lower == Some(link.index) && upper.hardware.is_empty())
+                {
+                    pod.delete_link(upper.index).await?;
+                }
+                let on_machine = machine.profiles().await?;
+                index = plan::free_index(index, &on_machine);
+                let name = plan::name_on_machine(original, index, &on_machine);
+                pod.move_as(link, Namespace::own()?.descriptor(), index, &name).await?;
+            }
+        }
+        namespace::unpin(&self.pin(unit))?;
+        let on_machine = machine.profiles().await?;
+        match record.find(&on_machine, index) {
+            Some(link) => {
+                for error in machine.restore(link, original).await {
+                    warn!(%error, unit, "a card has not come back as it was");
+                }
+                info!(unit, pod = record.pod_name(), "took a card back");
+            }
+            None if record.may_return(device, &on_machine) => return Err(Error::Astray(record.pod_name())),
+            None => info!(unit, pod = record.pod_name(), "a card has gone while it was in a pod"),
+        }
+        Ok(self.save(unit, None)?)
+    }
+
+    fn pin(&self, unit: &str) -> PathBuf {
+        self.folder.join(format!("{unit}.{}", namespace::PIN_EXTENSION))
+    }
+
+    fn save(&mut self, unit: &str, record: Option<Record>) -> io::Result<()> {
+        let mut records = self.records.clone();
+        records.remove(unit);
+        records.extend(record.map(|record| (unit.to_owned(), record)));
+        files::write_json(&self.folder.join(FILE), &records)?;
+        self.records = records;
+        Ok(())
+    }
+}
+
+async fn configure(namespace: &Namespace, pod: &Handle, record: &Record, network: &Network) -> Result<(), Error> {
+    if let Some(mtu) = network.mtu {
+        pod.set_mtu(record.index, mtu).await?;
+    }
+    let set = |(family, name, value): (&str, &str, &str)| {
+        match linux::sysctl::set(&format!("net.{family}.conf.{}.{name}", record.interface), value) {
+            // A kernel without IPv6, or an MTU below its minimum.
+            Err(error) if error.is(Errno::ENOENT) => Ok(()),
+            result => result,
+        }
+    };
+    namespace.enter(|| SYSCTLS.into_iter().try_for_each(set))?;
+    pod.set_up(record.index).await?;
+    for address in &record.addresses {
+        pod.add_unique_address(record.index, *address).await?;
+    }
+    for route in plan::routes(network, record.index) {
+        pod.replace_route(&route).await?;
+    }
+    Ok(())
+}
+
+/// Tells the neighbours, who may remember another card for the addresses. The kernel does so by itself only as the
+/// interface goes up, when a real card has no carrier yet.
+pub async fn announce(namespace: Namespace, record: &Record) -> Result<(), Error> {
+    let (pod, mut changes) = namespace.enter(|| Handle::new().and_then(|pod| Ok((pod, LinkMonitor::new()?))))?;
+    let announced = async {
+        while let Some(link) = pod.link_by_name(&record.interface).await? {
+            if link.carrier {
+                return pod.announce(link.index, record.original.broadcast.clone()).await;
+            }
+            changes.changed().await;
+        }
+        Ok(())
+    };
+    Ok(tokio::time::timeout(CARRIER_TIMEOUT, announced).await.map_err(io::Error::from)??)
+}

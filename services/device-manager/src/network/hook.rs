@@ -1,0 +1,169 @@
+//! The OCI hook, and both sides of its conversation with device-manager.
+//!
+//! The hook sends one byte with the container's network namespace, then a [`Request`] in JSON, and closes its side.
+//! It has to open the namespace itself: device-manager may not look into other processes.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, IoSlice, IoSliceMut, Read, Write};
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use daemon::backoff::Backoff;
+use device_api::NETWORKS_ANNOTATION;
+use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt, Interest};
+
+use crate::files;
+use crate::ledger::PodReference;
+
+/// The name under which the multi-call binary runs [`main`].
+pub const APPLET: &str = "card-hook";
+/// The runtime kills the hook after this time.
+pub(super) const TIMEOUT_SECONDS: u32 = 60;
+/// The time for which the hook tries again, which covers a restart of device-manager.
+const PATIENCE: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(45);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
+/// Above the limit for all annotations of a pod.
+const MAX_REQUEST_BYTES: u64 = 1 << 20;
+
+/// The wish of a container for one of its cards.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Request {
+    pub unit: String,
+    pub pod: PodReference,
+    /// The pod's [`NETWORKS_ANNOTATION`]; may be empty.
+    pub networks: String,
+}
+
+/// The answer, which is `None` once the card is in the pod.
+pub(super) type Refusal = Option<String>;
+
+/// The part of the OCI runtime's state that matters here.
+#[derive(Deserialize)]
+struct State {
+    pid: u32,
+    #[serde(default)]
+    annotations: BTreeMap<String, String>,
+}
+
+impl State {
+    fn request(mut self, unit: &str) -> Request {
+        let mut take = |key: &str| self.annotations.remove(key).unwrap_or_default();
+        let [namespace, name, uid] =
+            ["namespace", "name", "uid"].map(|field| take(&format!("io.kubernetes.cri.sandbox-{field}")));
+        Request {
+            unit: unit.to_owned(),
+            pod: PodReference { namespace, name, uid },
+            networks: take(NETWORKS_ANNOTATION),
+        }
+    }
+}
+
+/// Runs the hook. The runtime puts its error output into the error with which the container fails to start.
+pub fn main(args: &[String]) -> ExitCode {
+    let [_, socket, unit] = args else {
+        eprintln!("usage: {APPLET} SOCKET UNIT");
+        return ExitCode::from(2);
+    };
+    match run(Path::new(socket), unit).unwrap_or_else(|error| Some(error.to_string())) {
+        None => ExitCode::SUCCESS,
+        Some(reason) => {
+            eprintln!("network card {unit}: {reason}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(socket: &Path, unit: &str) -> io::Result<Refusal> {
+    let state: State = serde_json::from_reader(io::stdin().lock())?;
+    let path = format!("/proc/{}/ns/net", state.pid);
+    let namespace = File::open(&path).map_err(files::at(path.as_ref()))?;
+    let (request, start, mut backoff) = (state.request(unit), Instant::now(), RETRY);
+    loop {
+        match ask(socket, &request, &namespace) {
+            Ok(answer) => return Ok(answer),
+            Err(_) if start.elapsed() < PATIENCE => std::thread::sleep(backoff.next_delay()),
+            Err(error) => return Ok(Some(format!("device-manager does not answer at {}: {error}", socket.display()))),
+        }
+    }
+}
+
+fn ask(socket: &Path, request: &Request, namespace: &File) -> io::Result<Refusal> {
+    let mut stream = UnixStream::connect(socket)?;
+    stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
+    let descriptors = [namespace.as_raw_fd()];
+    let rights = [ControlMessage::ScmRights(&descriptors)];
+    sendmsg::<()>(stream.as_raw_fd(), &[IoSlice::new(&[0])], &rights, MsgFlags::MSG_NOSIGNAL, None)?;
+    stream.write_all(&serde_json::to_vec(request)?)?;
+    stream.shutdown(std::net::Shutdown::Write)?;
+    let mut answer = Vec::new();
+    stream.read_to_end(&mut answer)?;
+    Ok(serde_json::from_slice(&answer)?)
+}
+
+/// Reads a request and its network namespace, from root only.
+pub(super) async fn receive(stream: &mut tokio::net::UnixStream) -> io::Result<(Request, File)> {
+    if stream.peer_cred()?.uid() != nix::unistd::geteuid().as_raw() {
+        return Err(io::ErrorKind::PermissionDenied.into());
+    }
+    let socket = stream.as_raw_fd();
+    let namespace = stream.async_io(Interest::READABLE, || receive_file(socket)).await?;
+    let mut text = Vec::new();
+    stream.take(MAX_REQUEST_BYTES).read_to_end(&mut text).await?;
+    Ok((serde_json::from_slice(&text)?, namespace))
+}
+
+fn receive_file(socket: RawFd) -> io::Result<File> {
+    let (mut byte, mut control) = ([0], nix::cmsg_space!(RawFd));
+    let mut parts = [IoSliceMut::new(&mut byte)];
+    let message = recvmsg::<()>(socket, &mut parts, Some(&mut control), MsgFlags::MSG_CMSG_CLOEXEC)?;
+    let mut file = Err(io::Error::other("the request has no network namespace"));
+    for part in message.cmsgs()? {
+        let ControlMessageOwned::ScmRights(descriptors) = part else { continue };
+        for descriptor in descriptors {
+            // Safe code cannot own a bare descriptor, but can open its file again.
+            file = File::open(format!("/proc/self/fd/{descriptor}"));
+            nix::unistd::close(descriptor)?;
+        }
+    }
+    file
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt;
+
+    use serde_json::json;
+    use tokio::io::AsyncWriteExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_pod_and_its_namespace_reach_the_server() {
+        let annotations = json!({
+            "io.kubernetes.cri.sandbox-namespace": "default", "io.kubernetes.cri.sandbox-name": "web",
+            "io.kubernetes.cri.sandbox-uid": "1", NETWORKS_ANNOTATION: "a@b",
+        });
+        let state: State = serde_json::from_value(json!({"id": "c", "pid": 1, "annotations": annotations})).unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let socket = folder.path().join("socket");
+        let listener = files::listen(&socket).unwrap();
+        let own = || File::open("/proc/self/ns/net").unwrap();
+        let hook = tokio::task::spawn_blocking(move || ask(&socket, &state.request("card"), &own()));
+
+        let (mut stream, _) = listener.accept().await.unwrap();
+        let (request, namespace) = receive(&mut stream).await.unwrap();
+        let pod = PodReference { namespace: "default".into(), name: "web".into(), uid: "1".into() };
+        assert_eq!(request, Request { unit: "card".into(), pod, networks: "a@b".into() });
+        assert_eq!(namespace.metadata().unwrap().ino(), own().metadata().unwrap().ino());
+        stream.write_all(br#""no""#).await.unwrap();
+        drop(stream);
+        assert_eq!(hook.await.unwrap().unwrap().as_deref(), Some("no"));
+    }
+}
