@@ -40,6 +40,7 @@ mod machine;
 mod media;
 mod members;
 mod modules;
+mod network_cards;
 mod network_churn;
 mod network_policy;
 mod next_runtime;
@@ -174,6 +175,10 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("switch", "nodes in namespaces share a bridge of the kernel", switch::run),
     namespace_only("storage", "its storage driver is a process of this host", storage::run),
     namespace_only("devices", "its device plugin is a process of this host", devices::run),
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("network_cards", "its cards are veth interfaces in a made sysfs", network_cards::run)
+    },
     namespace_only("settings", "its servers listen on the bridge of the namespaces", settings::run),
     namespace_only("snapshots", "its S3 server listens on the bridge of the namespaces", snapshots::run),
     namespace_only("virtual_ip", "its client is a process on the bridge of the namespaces", virtual_ip::run),

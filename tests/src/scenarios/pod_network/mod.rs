@@ -3,6 +3,6 @@
 
 mod forgery;
 mod plugin;
-mod pods;
+pub(super) mod pods;
 pub mod segments;
 pub mod tunnels;
