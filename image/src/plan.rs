@@ -82,6 +82,9 @@ const FILES: &[(&str, &str)] = &[
 /// Files copied unchanged from packages.
 const COPIED: &[&str] = &["etc/mke2fs.conf"];
 
+/// Former parts of the C library that are now empty. Programs in layers, such as `nvidia-smi`, still ask for them.
+const EMPTY_LIBRARIES: &[&str] = &["libdl.so.2", "libpthread.so.0", "librt.so.1"];
+
 const CERTIFICATES: &str = "usr/share/ca-certificates/mozilla";
 
 /// Inputs of the root file system.
@@ -155,6 +158,10 @@ fn libraries(tree: &mut Tree, packages: &Packages, programs: &[PathBuf]) -> Resu
         linker = linker.or(elf.interpreter()?.map(str::to_owned));
     }
     for (name, file) in elf::closure(&paths, |name| packages.library(name))? {
+        tree.file(&format!("{folder}/{name}"), 0o755, &file);
+    }
+    for name in EMPTY_LIBRARIES {
+        let file = packages.library(name).with_context(|| format!("no package of the image has {name}"))?;
         tree.file(&format!("{folder}/{name}"), 0o755, &file);
     }
     if let Some(linker) = linker {
