@@ -86,7 +86,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     tokio::spawn(configurator.follow(client.clone()));
     tokio::spawn(sync::follow_zone(client, Arc::clone(&resolver)));
     let observed = Arc::clone(&resolver);
-    tokio::spawn(metrics::serve(config.metrics_bind_address, move || observed.metrics()));
+    tokio::spawn(daemon::http::serve_metrics(config.metrics_bind_address, move || observed.metrics()));
     let mut servers = JoinSet::new();
     for address in addresses {
         add_to_loopback(address.ip()).await?;

@@ -1,20 +1,10 @@
 //! Metrics with the names, labels and buckets of CoreDNS 1.11, so that its dashboards and alerts keep working.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use bytes::Bytes;
-use daemon::backoff::Backoff;
-use daemon::metrics::{CONTENT_TYPE, Histogram, Kind, Page};
-use http::{Request, Response, StatusCode, header};
-use http_body_util::Full;
-use hyper::body::Incoming;
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
-use tokio::net::TcpListener;
-use tracing::warn;
+use daemon::metrics::{Histogram, Kind, Page};
 
 use crate::wire::{Code, Transport, kind};
 
@@ -25,7 +15,6 @@ const PROTOCOLS: [&str; 2] = ["udp", "tcp"];
 /// The labels of cache entries, by `Reply::is_denial`.
 const ENTRY_TYPES: [&str; 2] = ["success", "denial"];
 const SIZES: [f64; 14] = [0., 100., 200., 300., 400., 511., 1023., 2047., 4095., 8291., 16e3, 32e3, 48e3, 64e3];
-const SCRAPE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The counters of the server and the cache. Counting allocates only for a new series.
 #[derive(Clone, Debug)]
@@ -204,34 +193,5 @@ impl ForwardMetrics {
         }
         let help = "Questions for which no upstream server was healthy.";
         page.single("coredns_forward_healthcheck_broken_total", Kind::Counter, help, self.broken);
-    }
-}
-
-/// Serves `/metrics` to one client at a time. DNS goes on without it while the address is taken.
-pub async fn serve(address: SocketAddr, page: impl Fn() -> String + Sync) {
-    let mut backoff = Backoff::default();
-    loop {
-        let Err(error) = listen(address, &page).await;
-        warn!(%address, %error, "cannot serve metrics");
-        tokio::time::sleep(backoff.next_delay()).await;
-    }
-}
-
-async fn listen(address: SocketAddr, page: &(impl Fn() -> String + Sync)) -> std::io::Result<Infallible> {
-    let listener = TcpListener::bind(address).await?;
-    loop {
-        let (stream, _) = listener.accept().await?;
-        let service = service_fn(|request: Request<Incoming>| {
-            let (status, body) = match request.uri().path() {
-                "/metrics" => (StatusCode::OK, page()),
-                _ => (StatusCode::NOT_FOUND, String::new()),
-            };
-            let response = Response::builder().status(status).header(header::CONTENT_TYPE, CONTENT_TYPE);
-            std::future::ready(response.body(Full::new(Bytes::from(body))))
-        });
-        let mut server = hyper::server::conn::http1::Builder::new();
-        let serving = server.keep_alive(false).serve_connection(TokioIo::new(stream), service);
-        // Client disconnects are not worth logging.
-        let _ = tokio::time::timeout(SCRAPE_TIMEOUT, serving).await;
     }
 }

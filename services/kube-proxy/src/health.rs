@@ -12,8 +12,8 @@ use tokio::task::JoinSet;
 
 use crate::cluster::{Entry, Name};
 use crate::network::Network;
-use crate::server::{HttpResponse, response, serve};
 use crate::status::Status;
+use daemon::http::{HttpResponse, response, serve};
 
 /// The health check of one Service in one family.
 #[derive(Debug, PartialEq, Eq)]

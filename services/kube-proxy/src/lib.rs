@@ -21,7 +21,6 @@ mod node;
 mod objects;
 mod proxier;
 mod rules;
-mod server;
 #[cfg(test)]
 mod simulation;
 mod status;
@@ -73,11 +72,11 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let (status, mut tasks) = (Arc::new(Status::default()), JoinSet::new());
     if let Some(address) = config.healthz_address {
         let status = Arc::clone(&status);
-        tasks.spawn(server::serve(address, move |path| status.handle_health(path)));
+        tasks.spawn(daemon::http::serve(address, move |path| status.handle_health(path)));
     }
     if let Some(address) = config.metrics_address {
         let status = Arc::clone(&status);
-        tasks.spawn(server::serve(address, move |path| status.handle_metrics(path)));
+        tasks.spawn(daemon::http::serve(address, move |path| status.handle_metrics(path)));
     }
     let events = events::start(&mut tasks, &client, &config, &connection)?;
     let mut proxiers = Vec::new();

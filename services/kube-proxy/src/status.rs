@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::metrics::{self, Metrics};
 use crate::network::FAMILIES;
-use crate::server::{HttpResponse, response};
+use daemon::http::{HttpResponse, response};
 
 const TEXT: &str = "text/plain; charset=utf-8";
 

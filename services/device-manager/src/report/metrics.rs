@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
-use ::http::StatusCode;
-use daemon::metrics::{CONTENT_TYPE, Kind, Page};
+use daemon::metrics::{Kind, Page};
 use device_api::DeviceStatus;
 
-use super::http;
 use crate::Context;
 
 /// The name of a gauge, its help text, and its value if a device has one.
@@ -29,15 +27,9 @@ const GAUGES: &[Gauge] = &[
 
 pub async fn serve(context: Arc<Context>) {
     let address = context.flags.metrics_bind_address;
-    http::serve(address, move |path| match path {
-        "/metrics" => {
-            // A sensor can take long to read.
-            let devices = tokio::task::block_in_place(|| super::statuses(&context));
-            http::response(StatusCode::OK, CONTENT_TYPE, page(&devices))
-        }
-        _ => http::response(StatusCode::NOT_FOUND, CONTENT_TYPE, String::new()),
-    })
-    .await;
+    // A sensor can take long to read.
+    daemon::http::serve_metrics(address, move || page(&tokio::task::block_in_place(|| super::statuses(&context))))
+        .await;
 }
 
 fn page(devices: &[DeviceStatus]) -> String {

@@ -1,7 +1,6 @@
 //! Tells others about the devices: Events, the Node's labels, metrics, and the status for machined.
 
 mod events;
-mod http;
 mod labels;
 mod metrics;
 

@@ -8,6 +8,7 @@
 
 pub mod accept;
 pub mod backoff;
+pub mod http;
 pub mod metrics;
 pub mod process;
 mod reloading;

@@ -14,6 +14,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
+use crate::backoff::Backoff;
+use crate::metrics::CONTENT_TYPE;
+
 /// Time allowed for a client to send its request headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Further clients of one port wait in the kernel's backlog.
@@ -31,7 +34,7 @@ pub fn response(status: StatusCode, content_type: &'static str, body: String) ->
 
 /// Serves requests by path until the future is dropped. Retries if the address cannot be bound.
 pub async fn serve(address: SocketAddr, handler: impl Fn(&str) -> HttpResponse + Clone + Send + Sync + 'static) {
-    let mut backoff = daemon::backoff::Backoff::default();
+    let mut backoff = Backoff::default();
     let listener = loop {
         match TcpListener::bind(address).await {
             Ok(listener) => break listener,
@@ -57,6 +60,15 @@ pub async fn serve(address: SocketAddr, handler: impl Fn(&str) -> HttpResponse +
             }
         }
     }
+}
+
+/// Serves `/metrics`, and nothing else, until the future is dropped.
+pub async fn serve_metrics(address: SocketAddr, page: impl Fn() -> String + Clone + Send + Sync + 'static) {
+    let handler = move |path: &str| match path {
+        "/metrics" => response(StatusCode::OK, CONTENT_TYPE, page()),
+        _ => response(StatusCode::NOT_FOUND, CONTENT_TYPE, String::new()),
+    };
+    serve(address, handler).await;
 }
 
 async fn serve_connection(stream: TcpStream, handler: impl Fn(&str) -> HttpResponse) {
