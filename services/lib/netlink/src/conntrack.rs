@@ -10,7 +10,7 @@ use netlink_packet_core::{
     DecodeError, ErrorMessage, NLA_HEADER_SIZE, NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkDeserializable,
     NetlinkHeader, NetlinkMessage, NetlinkPayload, NetlinkSerializable, NlasIterator,
 };
-use nix::libc::{AF_INET, AF_INET6, AF_UNSPEC, ENOENT, IPPROTO_SCTP, IPPROTO_UDP};
+use nix::libc::{AF_INET, AF_INET6, AF_UNSPEC, ENOENT, IPPROTO_SCTP, IPPROTO_TCP, IPPROTO_UDP};
 use rtnetlink::proto::{ConnectionHandle, new_connection};
 use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 
@@ -39,7 +39,7 @@ mod attribute {
     pub const DESTINATION_PORT: u16 = 3;
 }
 
-/// A UDP or SCTP flow of either family.
+/// A UDP, SCTP or TCP flow of either family.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Flow {
     /// The protocol number of IP headers.
@@ -83,11 +83,23 @@ impl Conntrack {
         Ok(Conntrack(handle))
     }
 
-    /// Deletes the flows of both families that are `stale` and returns their number.
+    /// Deletes the UDP and SCTP flows of both families that are `stale` and returns their number.
     ///
     /// # Errors
     /// Flows cannot be listed, or one cannot be deleted; the others are deleted nevertheless.
     pub async fn delete_flows(&self, stale: impl Fn(&Flow) -> bool) -> Result<usize, Error> {
+        self.delete(|flow| i32::from(flow.protocol) != IPPROTO_TCP && stale(flow)).await
+    }
+
+    /// Deletes all flows that these addresses have opened, TCP connections too, and returns their number.
+    ///
+    /// # Errors
+    /// The same as for [`Conntrack::delete_flows`].
+    pub async fn delete_flows_from(&self, clients: &[IpAddr]) -> Result<usize, Error> {
+        self.delete(|flow| flow.source().is_some_and(|source| clients.contains(&source.ip()))).await
+    }
+
+    async fn delete(&self, stale: impl Fn(&Flow) -> bool) -> Result<usize, Error> {
         let list = Message::Request(GET, header(AF_UNSPEC).to_vec());
         let flows = self.request("list flows".to_owned(), list, NLM_F_DUMP, stale).await?;
         let (mut deleted, mut refused) = (0, None);
@@ -181,7 +193,7 @@ impl NetlinkDeserializable for Message {
 /// Reads the attributes of an entry; `None` for one that is not of interest.
 fn flow(attributes: &[u8]) -> Option<Flow> {
     let original = Direction::read(value(attributes, attribute::ORIGINAL)?)?;
-    if ![IPPROTO_UDP, IPPROTO_SCTP].contains(&i32::from(original.protocol)) {
+    if ![IPPROTO_UDP, IPPROTO_SCTP, IPPROTO_TCP].contains(&i32::from(original.protocol)) {
         return None;
     }
     let reply = Direction::read(value(attributes, attribute::REPLY)?)?;
@@ -269,7 +281,7 @@ mod tests {
         let (client, service, pod) = (([10, 244, 0, 9], 5353), ([10, 96, 0, 7], 53), ([10, 244, 1, 2], 8053));
         let status = attribute(3, &[0, 0, 1, 0x8a]);
         let id = attribute(12, &[1, 2, 3, 4]);
-        for (protocol, is_read) in [(17, true), (132, true), (6, false)] {
+        for (protocol, is_read) in [(17, true), (132, true), (6, true), (33, false)] {
             let original = direction(1, protocol, client, service);
             let entry = [original.clone(), direction(2, protocol, pod, client), status.clone(), id.clone()].concat();
             let expected = Flow {

@@ -30,6 +30,12 @@ const DNS_PORT_NAMES: [(Protocol, &str); 2] = [(Protocol::Udp, "dns"), (Protocol
 /// The longest comment that nftables takes.
 const COMMENT_LENGTH: usize = 128;
 
+/// The size of the rules and set members of one namespace on one node. Peers times ports, and selectors times pods,
+/// let a small object ask for gigabytes.
+const NAMESPACE_BYTES: usize = 16 << 20;
+/// The share of a rule or a member besides its text.
+const ITEM_BYTES: usize = 32;
+
 /// Rules read the connection instead of the packet, so that one rule serves requests and replies. The source of the
 /// replies is the server after any translation of a Service.
 const CLIENT: &str = "ct original";
@@ -39,7 +45,8 @@ const SERVER_PORT: &str = "ct reply proto-src";
 /// Compiles the cluster's state. Sets that `cluster.changes` cannot have affected are taken from `previous`. The key
 /// `names` is secret, so that nobody can write a policy whose hash is that of another.
 pub fn compile(cluster: &Cluster, previous: &Ruleset, names: &RandomState) -> Ruleset {
-    let mut compiler = Compiler { cluster, previous, names, policies: BTreeMap::new(), ruleset: Ruleset::default() };
+    let (policies, spent, ruleset) = Default::default();
+    let mut compiler = Compiler { cluster, previous, names, policies, spent, namespace: "", ruleset };
     let interfaces: BTreeMap<_, _> = cluster.attachments.values().map(|one| (&one.interface, &one.pod)).collect();
     for (interface, pod) in interfaces {
         for direction in [Direction::Ingress, Direction::Egress] {
@@ -57,6 +64,10 @@ struct Compiler<'a> {
     names: &'a RandomState,
     /// The rule that jumps to each policy compiled so far, by namespace and name. `None` if it allows nothing.
     policies: BTreeMap<(&'a str, &'a str, Direction), Option<String>>,
+    /// The part of [`NAMESPACE_BYTES`] that each namespace has used.
+    spent: BTreeMap<&'a str, usize>,
+    /// The namespace of the policy that is being compiled.
+    namespace: &'a str,
     ruleset: Ruleset,
 }
 
@@ -90,12 +101,24 @@ impl<'a> Compiler<'a> {
             return jump.clone();
         }
         let (namespace, name, direction) = key;
-        let matches = rules.iter().flat_map(|rule| self.matches(rule, namespace, direction));
+        self.namespace = namespace;
+        let matches: Option<Vec<_>> = rules.iter().map(|rule| self.matches(rule, direction)).collect();
+        if matches.is_none() {
+            self.ruleset.oversized.insert(format!("{namespace}/{name}"));
+        }
+        let matches = matches.into_iter().flatten().flatten();
         let rules: Vec<String> = matches.map(|conditions| format!("{conditions}accept")).collect();
         let comment: String = format!("{namespace}/{name}").chars().take(COMMENT_LENGTH).collect();
         let jump = (!rules.is_empty()).then(|| format!("jump {} comment \"{comment}\"", self.chain("policy", rules)));
         self.policies.insert(key, jump.clone());
         jump
+    }
+
+    /// Charges the namespace, and returns `None` if it has used too much.
+    fn spend(&mut self, bytes: usize) -> Option<()> {
+        let spent = self.spent.entry(self.namespace).or_default();
+        *spent = spent.saturating_add(bytes);
+        (*spent <= NAMESPACE_BYTES).then_some(())
     }
 
     fn chain(&mut self, kind: &str, rules: Vec<String>) -> String {
@@ -105,17 +128,18 @@ impl<'a> Compiler<'a> {
     }
 
     /// Lists the alternatives of a rule. Each is a row of conditions, and every condition ends with a space.
-    fn matches(&mut self, rule: &Rule, namespace: &str, direction: Direction) -> Vec<String> {
+    fn matches(&mut self, rule: &Rule, direction: Direction) -> Option<Vec<String>> {
         let side = if direction == Direction::Ingress { CLIENT } else { SERVER };
-        let peers = rule.peers.as_ref().map_or_else(Condition::always, |peers| self.peers(peers, side));
-        let ports = rule.ports.as_ref().map_or_else(Condition::always, |ports| self.ports(ports, namespace, direction));
+        let peers = rule.peers.as_ref().map_or_else(|| Some(Condition::always()), |peers| self.peers(peers, side))?;
+        let ports =
+            rule.ports.as_ref().map_or_else(|| Some(Condition::always()), |ports| self.ports(ports, direction))?;
         let pairs = peers.iter().flat_map(|peer| ports.iter().filter_map(move |port| peer.and(port)));
         let dns = (direction == Direction::Egress).then(|| self.dns(rule));
-        pairs.chain(dns.into_iter().flatten()).collect()
+        pairs.chain(dns.into_iter().flatten()).map(|row| self.spend(row.len() + ITEM_BYTES).map(|()| row)).collect()
     }
 
-    fn peers(&mut self, peers: &Peers, side: &str) -> Vec<Condition> {
-        let set = (!peers.pods.is_empty()).then(|| self.set(&Group { pods: &peers.pods, port: None }));
+    fn peers(&mut self, peers: &Peers, side: &str) -> Option<Vec<Condition>> {
+        let set = if peers.pods.is_empty() { None } else { Some(self.set(&Group { pods: &peers.pods, port: None })?) };
         let mut conditions = Vec::new();
         for family in FAMILIES {
             let ranges = peers.ranges.iter().filter(|(first, _)| Family::of(*first) == family);
@@ -125,12 +149,12 @@ impl<'a> Compiler<'a> {
                 conditions.push(Condition(Some(family), format!("{side} {} saddr {value} ", family.keyword())));
             }
         }
-        conditions
+        Some(conditions)
     }
 
-    fn ports(&mut self, ports: &[(Protocol, Port)], namespace: &str, direction: Direction) -> Vec<Condition> {
+    fn ports(&mut self, ports: &[(Protocol, Port)], direction: Direction) -> Option<Vec<Condition>> {
         let scope = match direction {
-            Direction::Ingress => Scope::Named(namespace.into()),
+            Direction::Ingress => Scope::Named(self.namespace.into()),
             Direction::Egress => Scope::Selected(Selector::default()),
         };
         let servers = [Pods { scope, selector: Selector::default() }];
@@ -140,7 +164,7 @@ impl<'a> Compiler<'a> {
                 // A rule for each, since nft prints a set of ports with this key as "invalid type".
                 Port::Numbers(numbers) => conditions.push(Condition(None, port_is(*protocol, numbers))),
                 Port::Named(name) => {
-                    let set = self.set(&Group { pods: &servers, port: Some((*protocol, name)) });
+                    let set = self.set(&Group { pods: &servers, port: Some((*protocol, name)) })?;
                     conditions.extend(FAMILIES.map(|family| {
                         let (protocol, ip, set) = (protocol.name(), family.keyword(), set.name(family));
                         let text = format!("meta l4proto {protocol} {SERVER} {ip} saddr . {SERVER_PORT} @{set} ");
@@ -149,7 +173,7 @@ impl<'a> Compiler<'a> {
                 }
             }
         }
-        conditions
+        Some(conditions)
     }
 
     /// Lists the alternatives for cluster DNS, if an egress rule would allow upstream's. Its address is in no set of
@@ -178,14 +202,16 @@ impl<'a> Compiler<'a> {
         alternatives
     }
 
-    fn set(&mut self, group: &Group<'_>) -> SetName {
+    fn set(&mut self, group: &Group<'_>) -> Option<SetName> {
         let name = SetName { hash: self.names.hash_one(group), has_ports: group.port.is_some() };
-        let Compiler { cluster, previous, ruleset, .. } = self;
-        ruleset.sets.entry(name).or_insert_with(|| {
-            let kept = previous.sets.get(&name).filter(|_| !group.is_affected(cluster));
-            kept.map_or_else(|| group.members(cluster), Arc::clone)
-        });
-        name
+        if !self.ruleset.sets.contains_key(&name) {
+            self.spend(ITEM_BYTES)?;
+            let kept = self.previous.sets.get(&name).filter(|_| !group.is_affected(self.cluster));
+            let members = kept.map_or_else(|| group.members(self.cluster), Arc::clone);
+            self.spend(members.len() * ITEM_BYTES)?;
+            self.ruleset.sets.insert(name, members);
+        }
+        Some(name)
     }
 }
 

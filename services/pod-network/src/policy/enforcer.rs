@@ -125,6 +125,11 @@ impl Enforcer {
         let old = self.installed.take();
         let new = compile(&self.cluster, old.as_ref().unwrap_or(&Ruleset::default()), &self.names);
         self.cluster.changes = Changes::default();
+        for policy in
+            new.oversized.iter().filter(|policy| old.as_ref().is_none_or(|old| !old.oversized.contains(*policy)))
+        {
+            warn!(policy, "the NetworkPolicy allows nothing, because the rules of its namespace are too large");
+        }
         let update = Update::between(old.as_ref(), &new);
         if !update.commands.is_empty() {
             netlink::nft(&update.commands).await?;

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use client::{Client, ListParams};
 use daemon::backoff::Backoff;
-use netlink::{Conntrack, Flow};
+use netlink::Conntrack;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
@@ -155,10 +155,9 @@ async fn answer(
         return;
     };
     let listed = list_policies(&client, &pod.namespace).await;
-    // Datagrams to the previous holder of an address would count as replies to the new one, and pass as egress.
-    let is_inherited = |flow: &Flow| flow.source().is_some_and(|source| addresses.contains(&source.ip()));
+    // Packets to the previous holder of an address would count as replies to the new one, and pass as egress.
     if listed.as_ref().is_none_or(|policies| !policies.is_empty())
-        && let Err(error) = flows.lock().await.delete_flows(is_inherited).await
+        && let Err(error) = flows.lock().await.delete_flows_from(&addresses).await
     {
         warn!(%error, ?addresses, "failed to delete the flows of a previous pod");
     }

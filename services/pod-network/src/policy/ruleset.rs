@@ -44,6 +44,8 @@ pub struct Ruleset {
     pub chains: BTreeMap<String, Vec<String>>,
     /// The members of each set, sorted.
     pub sets: BTreeMap<SetName, Arc<[Member]>>,
+    /// The policies, as `NAMESPACE/NAME`, that allow nothing because their namespace's rules are too large.
+    pub oversized: BTreeSet<String>,
 }
 
 /// An element of a set or map.

@@ -307,3 +307,19 @@ fn a_peer_or_port_that_is_not_understood_allows_nothing() {
     let (node, _) = guarded(&json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": rules}));
     assert!(!node.passes(from_a("10.244.1.2", "TCP", 80), State::Original));
 }
+
+#[test]
+fn a_policy_that_is_too_large_allows_nothing_and_harms_no_other_namespace() {
+    let blocks: Value =
+        (0..2000).map(|n| json!({"ipBlock": {"cidr": format!("192.0.{}.{}/32", n / 100, n % 100 * 2 + 1)}})).collect();
+    let ports: Value = (1..2000).map(|port| json!({"port": port})).collect();
+    let spec = |rule| json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": [rule]});
+    let (mut node, mut world) = guarded(&spec(json!({"to": blocks, "ports": ports})));
+    assert_eq!(Vec::from_iter(&node.installed.oversized), ["x/only"]);
+    assert!(!node.passes(from_a(OUTSIDE[0], "TCP", 80), State::Original));
+    world.pods.push(pod("y", "c", &json!({}), 0, 3));
+    world.policies.push(policy("y", "small", &spec(json!({"ports": [{"port": 80}]}))));
+    node.follow(&world);
+    let from_c = Connection { client: pod_addresses(0, 3)[0], ..from_a(OUTSIDE[0], "TCP", 80) };
+    assert!(node.passes(from_c, State::Original));
+}
