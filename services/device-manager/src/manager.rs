@@ -93,8 +93,7 @@ impl Manager {
             edits.hooks.extend(network::hook(&self.run_dir, name, &entry.device));
             cdi::unit(name, &entry.device, edits)
         };
-        // The numbers of a removed device's nodes may soon be another's.
-        let units = view.units().filter(|unit| !unit.entry.is_gone).map(|unit| describe(unit.entry, unit.name));
+        let units = view.units().filter(|unit| unit.entry.is_accessible()).map(|unit| describe(unit.entry, unit.name));
         match cdi::specification(units.collect()) {
             Some(specification) => files::write_json(&self.cdi_file, &specification),
             None => files::remove(&self.cdi_file),

@@ -51,7 +51,18 @@ impl Entry {
         }
     }
 
+    /// Tells whether a container may start with it. A hold outlasts a reboot, after which the machine may use the
+    /// device itself, and the numbers of a removed device's nodes may soon be another's.
+    pub fn is_accessible(&self) -> bool {
+        !self.is_gone && self.device.used_by_machine.is_none()
+    }
+
     fn present(found: &Found, held: Option<&Hold>) -> Self {
+        let model = |device: &Device| (device.vendor, device.product);
+        // Another device has taken the address, and has to wait for the release.
+        if let Some(hold) = held.filter(|hold| model(&hold.device) != model(&found.device)) {
+            return Entry::gone(hold);
+        }
         let assigned = found.assignment.clone().ok().flatten();
         Entry {
             device: Arc::clone(&found.device),
@@ -95,6 +106,8 @@ pub enum Refusal {
     OtherResource { unit: String, resource: String },
     #[error("device {unit} is unhealthy: {reason}")]
     Unhealthy { unit: String, reason: String },
+    #[error("device {unit} is in use by the machine: {usage}")]
+    UsedByMachine { unit: String, usage: String },
     #[error("device {unit} is in use by {holder}")]
     Held { unit: String, holder: String },
     #[error("device {unit} overlaps {other}, which is in use by {holder}")]
@@ -174,7 +187,7 @@ impl View {
             let unit = self.unit(name).ok_or_else(|| Refusal::Unknown(name.clone()))?;
             let is_own = unit.hold.is_some_and(|hold| hold.owner == *owner);
             // A pod keeps a device that has fallen ill, since it may recover.
-            if is_own && matches!(occasion, Occasion::Start) && !unit.entry.is_gone {
+            if is_own && matches!(occasion, Occasion::Start) && unit.entry.is_accessible() {
                 continue;
             }
             check(&ledger, unit, owner)?;
@@ -189,6 +202,9 @@ fn check(ledger: &Ledger, unit: Unit<'_>, owner: &Owner) -> Result<(), Refusal> 
     let name = unit.name.to_owned();
     if let Some(problem) = &unit.device().problem {
         return Err(Refusal::Unhealthy { unit: name, reason: problem.reason.clone() });
+    }
+    if let Some(usage) = unit.device().used_by_machine.clone() {
+        return Err(Refusal::UsedByMachine { unit: name, usage });
     }
     if let Some(hold) = unit.hold.filter(|hold| hold.owner != *owner) {
         return Err(Refusal::Held { unit: name, holder: hold.allocation().to_string() });

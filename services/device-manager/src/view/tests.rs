@@ -52,9 +52,15 @@ fn a_held_device_keeps_its_class_and_outlasts_its_removal() {
 
     let view = View::new(&found(&shared, &[ill(gpu(1))]), ledger.clone());
     assert!(take(&view, "gpu-1", &Owner::Kubelet, Occasion::Start).is_ok());
-    let view = View::new(&[], ledger);
-    let error = take(&view, "gpu-1", &Owner::Kubelet, Occasion::Start).unwrap_err();
-    assert_eq!(error.to_string(), "device gpu-1 is unhealthy: it has been removed");
+    let used = Device { used_by_machine: Some("it is mounted".into()), ..gpu(1) };
+    for (devices, expected) in [
+        (vec![], "device gpu-1 is unhealthy: it has been removed"),
+        (vec![Device { product: 7, ..gpu(1) }], "device gpu-1 is unhealthy: it has been removed"),
+        (vec![used], "device gpu-1 is in use by the machine: it is mounted"),
+    ] {
+        let view = View::new(&found(&shared, &devices), ledger.clone());
+        assert_eq!(take(&view, "gpu-1", &Owner::Kubelet, Occasion::Start).unwrap_err().to_string(), expected);
+    }
 }
 
 #[test]
