@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::context::{Context, TIMEOUT};
 
-const TABLES: [&str; 15] = [
+const TABLES: [&str; 16] = [
     "version",
     "services",
     "services list",
@@ -22,6 +22,7 @@ const TABLES: [&str; 15] = [
     "time",
     "disks",
     "links",
+    "get devices --all",
     "mounts",
     "memory",
     "netstat",
@@ -252,6 +253,7 @@ pub fn support(context: &Context) -> Result<()> {
         ("health.txt", "disk-space"),
         ("machined.log", "machine-api"),
         ("events.txt", "machine-api done"),
+        ("devices.json", "]"),
         ("mounts.txt", "/etc/kubernetes"),
         ("netstat.txt", ":50000"),
         ("images.txt", "/pause:"),

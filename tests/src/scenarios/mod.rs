@@ -13,6 +13,7 @@ mod configuration;
 mod control_plane_faults;
 mod controllers;
 mod dashboard;
+mod device_classes;
 mod devices;
 mod dns;
 mod documents;
@@ -178,6 +179,7 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario {
         needs_cluster: false,
         ..namespace_only("network_cards", "its cards are veth interfaces in a made sysfs", network_cards::run)
+        ..namespace_only("device_classes", "it writes a sysfs on the node's disk", device_classes::run)
     },
     namespace_only("settings", "its servers listen on the bridge of the namespaces", settings::run),
     namespace_only("snapshots", "its S3 server listens on the bridge of the namespaces", snapshots::run),

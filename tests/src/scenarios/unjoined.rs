@@ -34,6 +34,7 @@ pub fn run(pair: &Context, worker: &Node) -> Result<()> {
     shows(&["dashboard"], &["| worker | joining |", &format!("apply-config --insecure -n {} -f", worker.address)])?;
     shows(&["links"], &["eth0"])?;
     admin(&["disks"])?;
+    admin(&["get", "devices"])?;
     strangers_are_refused(pair, &address, &config)?;
 
     let right = json!({

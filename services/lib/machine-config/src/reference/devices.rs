@@ -129,7 +129,8 @@ pub(super) const ROWS: &[Row] = &[
         "machine.devices.classes[].network.pools",
         "list",
         Some("none: the interface has no address"),
-        "The interface gets one address from each. The ranges of two classes must not overlap.",
+        "The interface gets one address from each. Pools of two classes that overlap must have the same `range` and\n\
+         `addressesPerNode`.",
         "[{subnet: 192.168.50.0/24}]",
     ),
     row(

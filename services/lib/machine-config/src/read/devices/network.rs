@@ -19,11 +19,15 @@ pub(super) fn read(map: Map<'_>, earlier: &[Class]) -> Network {
     let mut pools: Vec<AddressPool> = Vec::new();
     for field in map.items("pools") {
         let Some(pool) = pool(&field) else { continue };
-        let has_same_addresses = |other: &AddressPool| other.range.0 <= pool.range.1 && pool.range.0 <= other.range.1;
+        // Classes can share a pool, but with different blocks two nodes would hand out the same address.
+        let collides = |other: &AddressPool| {
+            let overlaps = other.range.0 <= pool.range.1 && pool.range.0 <= other.range.1;
+            overlaps && (other.range, other.share) != (pool.range, pool.share)
+        };
         if let Some(other) = pools.iter().find(|other| overlap(other.subnet, pool.subnet)) {
             field.reject(format!("the subnets {} and {} overlap", other.subnet, pool.subnet));
-        } else if let Some(class) = earlier.iter().find(|class| class.network.pools.iter().any(has_same_addresses)) {
-            field.reject(format!("the range overlaps one of the class {:?}", class.name));
+        } else if let Some(class) = earlier.iter().find(|class| class.network.pools.iter().any(collides)) {
+            field.reject(format!("overlaps a pool of class {:?} with another range or addressesPerNode", class.name));
         }
         pools.push(pool);
     }

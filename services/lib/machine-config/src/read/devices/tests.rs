@@ -56,7 +56,10 @@ fn functions_keep_their_overrides_apart() {
 #[test]
 fn wrong_classes_name_their_field() {
     let long = format!("{{name: {}, selector: sriov}}", "a".repeat(41));
-    let pool = "selector: sriov, network: {pools: [{subnet: 192.168.5.0/24}]}";
+    let pool =
+        |share| format!("selector: sriov, network: {{pools: [{{subnet: 10.5.0.0/24, addressesPerNode: {share}}}]}}");
+    let pair = |share| format!("{{name: a, {}}}, {{name: b, {}}}", pool(8), pool(share));
+    read(&format!("{{classes: [{}]}}", pair(8))).unwrap();
     let table = [
         (long.as_str(), "[0].name", "at most 40"),
         ("{name: A, selector: sriov}", "[0].name", "is not a class name"),
@@ -71,7 +74,7 @@ fn wrong_classes_name_their_field() {
             "[1]",
             "class \"a\" already has the resource name corten.dev/a",
         ),
-        (&format!("{{name: a, {pool}}}, {{name: b, {pool}}}"), "[1].network.pools[0]", "one of the class \"a\""),
+        (&pair(4), "[1].network.pools[0]", "overlaps a pool of class \"a\""),
     ];
     assert_refused(|items| format!("{{classes: [{items}]}}"), "classes", &table);
     let table = [
