@@ -28,8 +28,7 @@ pub(crate) fn add(root: &Path, sys: &Folder, found: &mut Found) -> io::Result<()
     if members.is_empty() {
         return Ok(());
     }
-    // The caller may have a mount namespace of its own.
-    let mounts = sysfs::table(root, "proc/1/mountinfo").or_else(|_| sysfs::table(root, "proc/self/mountinfo"))?;
+    let mounts = mounts(root)?;
     let swaps = sysfs::optional_table(root, "proc/swaps")?;
     for member in &members {
         let controllers = controllers(sys, member)?;
@@ -58,6 +57,11 @@ pub(crate) fn add(root: &Path, sys: &Folder, found: &mut Found) -> io::Result<()
     Ok(())
 }
 
+/// Reads the mounts of PID 1 if they are visible, since the caller may have a mount namespace of its own.
+pub(crate) fn mounts(root: &Path) -> io::Result<String> {
+    sysfs::table(root, "proc/1/mountinfo").or_else(|_| sysfs::table(root, "proc/self/mountinfo"))
+}
+
 /// Returns the paths in sysfs that lead to the hardware of a disk or partition.
 fn controllers(sys: &Folder, disk: &Member) -> io::Result<Vec<String>> {
     let Some((subsystem, _)) = disk.path.strip_prefix(SUBSYSTEMS).and_then(|rest| rest.split_once('/')) else {
@@ -77,7 +81,7 @@ fn has_path(sys: &Folder, controller: &str, disk: &str) -> bool {
 }
 
 /// Says what the machine does with a disk or a partition of that name.
-pub(crate) fn use_of(node: &Node, name: Option<&str>, holders: &[String], mounts: &str, swaps: &str) -> Option<String> {
+fn use_of(node: &Node, name: Option<&str>, holders: &[String], mounts: &str, swaps: &str) -> Option<String> {
     if mounts.lines().any(|mount| is_mount_of(node, mount)) {
         return Some("is mounted".to_owned());
     }

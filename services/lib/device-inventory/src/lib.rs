@@ -51,6 +51,6 @@ pub fn scan(root: &Path) -> Vec<Device> {
     for device in &mut devices {
         device.nodes.sort();
     }
-    devices.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+    devices.sort_by(|a, b| a.name.cmp(&b.name));
     devices
 }

@@ -1,12 +1,12 @@
 //! PCI functions, and the virtual functions of cards.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use device_api::{Bus, Device, Kind, PcieLink, Sriov};
 
 use crate::found::{self, Found};
 use crate::problems;
-use crate::sysfs::{self, Folder, Member, last_part, variable};
+use crate::sysfs::{self, Folder, last_part, variable};
 
 const AMD_GRAPHICS: u16 = 0x1002;
 const ALTERA: u16 = 0x1172;
@@ -20,46 +20,60 @@ const CORAL: (u16, u16) = (0x1ac1, 0x089a);
 /// The width of the link when the configuration space reads as all ones.
 const NO_ANSWER: u8 = 63;
 
+/// The IDs of a function. Those of a card's virtual functions are all the same.
+#[derive(Clone, Copy)]
+struct Ids {
+    vendor: u16,
+    product: u16,
+    class: u32,
+}
+
 pub(crate) fn add(sys: &Folder, found: &mut Found) {
-    // The card and the number of each virtual function, by address. A card's address is lower, so it is read first.
-    let mut functions: HashMap<String, (usize, u16)> = HashMap::new();
-    let mut versions: HashMap<String, Option<String>> = HashMap::new();
-    for member in sys.members("bus/pci/devices").unwrap_or_default() {
-        let Some(folder) = sys.folder(&member.path).filter(|_| sysfs::is_pci_address(&member.name)) else { continue };
-        let place = functions.remove(&member.name);
-        let device = match place {
-            Some((card, number)) => Some(virtual_function(&found.devices[card], number)),
-            None => physical_function(&folder),
-        };
-        let Some(mut device) = device.and_then(|device| identify(&folder, &member, device)) else { continue };
-        if let Some(driver) = &device.driver {
-            let version = versions.entry(driver.clone()).or_insert_with(|| folder.text("driver/module/version"));
-            device.driver_version.clone_from(version);
+    let Some(bus) = sys.folder("bus/pci/devices") else { return };
+    let mut addresses = bus.list(".").unwrap_or_default();
+    // A card's address is lower than those of its functions, which are thus found through it.
+    addresses.sort_unstable();
+    for address in addresses.iter().filter(|address| sysfs::is_pci_address(address)) {
+        if found.owner(address).is_some() {
+            continue;
         }
-        if device.driver.as_deref() == Some("amdgpu") {
-            device.firmware = folder.printable("vbios_version");
-            device.serial = folder.printable("unique_id");
-            device.bytes = folder.number("mem_info_vram_total");
-        }
-        let count = device.sriov.map_or(0, |sriov| sriov.count);
-        let position = found.push(device);
-        found.functions.extend(place.map(|(card, _)| (position, card)));
-        for number in 0..count {
-            let target = folder.link(&format!("virtfn{number}"));
-            functions.extend(target.map(|target| (last_part(&target).to_owned(), (position, number))));
-        }
+        let (Some(path), Some(folder)) = (bus.link(address), bus.folder(address)) else { continue };
+        let Some(device) = physical_function(&folder) else { continue };
+        let iommu_group = iommu_group(&folder, ".");
+        // Last, so that a device that has gone meanwhile is left out.
+        let Some((ids, driver)) = identify(&folder, ".") else { continue };
+        let device = Device { driver, iommu_group, bridges: sysfs::bridges(&path), ..device };
+        let position = found.push(named(address, ids, device));
+        add_functions(&folder, position, found);
     }
+    add_from_drivers(sys, found);
     add_from_classes(sys, found);
 }
 
-fn virtual_function(card: &Device, number: u16) -> Device {
-    Device {
-        parent: Some(card.name.clone()),
-        function: Some(number),
-        numa_node: card.numa_node,
-        link: card.link,
-        problem: card.problem.clone(),
-        ..Device::default()
+/// Adds the virtual functions of a card. There may be hundreds, so each is asked only for what is its own.
+fn add_functions(folder: &Folder, position: usize, found: &mut Found) {
+    let mut known_ids = None;
+    for number in 0..found.devices[position].sriov.map_or(0, |sriov| sriov.count) {
+        let Some(path) = folder.link(&format!("virtfn{number}")) else { continue };
+        let iommu_group = iommu_group(folder, &path);
+        let driver = folder.link(&format!("{path}/driver")).map(|target| last_part(&target).to_owned());
+        let identity = known_ids.filter(|_| driver.is_some()).map(|ids| (ids, driver));
+        let Some((ids, driver)) = identity.or_else(|| identify(folder, &path)) else { continue };
+        known_ids = Some(ids);
+        let card = &found.devices[position];
+        let device = Device {
+            driver,
+            iommu_group,
+            parent: Some(card.name.clone()),
+            function: Some(number),
+            numa_node: card.numa_node,
+            bridges: card.bridges.clone(),
+            link: card.link,
+            problem: card.problem.clone(),
+            ..Device::default()
+        };
+        let function = found.push(named(last_part(&path), ids, device));
+        found.functions.push((function, position));
     }
 }
 
@@ -87,26 +101,37 @@ fn physical_function(folder: &Folder) -> Option<Device> {
     Some(device)
 }
 
-/// Adds what every function has. All IDs come from one file, which is read last: a device that has gone is left out.
-fn identify(folder: &Folder, member: &Member, device: Device) -> Option<Device> {
-    let iommu_group = folder.link("iommu_group").and_then(|target| last_part(&target).parse().ok());
-    let uevent = folder.text("uevent")?;
+fn iommu_group(folder: &Folder, path: &str) -> Option<u32> {
+    last_part(&folder.link(&format!("{path}/iommu_group"))?).parse().ok()
+}
+
+/// Reads IDs and driver from a single file, so that they are those of one device.
+fn identify(folder: &Folder, path: &str) -> Option<(Ids, Option<String>)> {
+    let uevent = folder.text(&format!("{path}/uevent"))?;
     let (vendor, product) = variable(&uevent, "PCI_ID")?.split_once(':')?;
     let (vendor, product) = (u16::from_str_radix(vendor, 16).ok()?, u16::from_str_radix(product, 16).ok()?);
     let class = u32::from_str_radix(variable(&uevent, "PCI_CLASS")?, 16).ok()?;
-    Some(Device {
-        name: found::name(Bus::Pci, &member.name),
-        bus: Bus::Pci,
-        address: member.name.clone(),
-        kind: kind(class, vendor, product),
-        vendor,
-        product,
-        class,
-        driver: variable(&uevent, "DRIVER").map(str::to_owned),
-        iommu_group,
-        bridges: sysfs::bridges(&member.path),
-        ..device
-    })
+    Some((Ids { vendor, product, class }, variable(&uevent, "DRIVER").map(str::to_owned)))
+}
+
+fn named(address: &str, Ids { vendor, product, class }: Ids, device: Device) -> Device {
+    let (name, kind) = (found::name(Bus::Pci, address), kind(class, vendor, product));
+    Device { name, bus: Bus::Pci, address: address.to_owned(), kind, vendor, product, class, ..device }
+}
+
+fn add_from_drivers(sys: &Folder, found: &mut Found) {
+    let mut versions = BTreeMap::new();
+    for device in &mut found.devices {
+        let Some(driver) = &device.driver else { continue };
+        let read_version = || sys.text(&format!("bus/pci/drivers/{driver}/module/version"));
+        device.driver_version.clone_from(versions.entry(driver.clone()).or_insert_with(read_version));
+        if driver == "amdgpu" {
+            let Some(folder) = sys.folder(&format!("bus/pci/devices/{}", device.address)) else { continue };
+            device.firmware = folder.printable("vbios_version");
+            device.serial = folder.printable("unique_id");
+            device.bytes = folder.number("mem_info_vram_total");
+        }
+    }
 }
 
 /// Adds what only the device's entry in a class tells.

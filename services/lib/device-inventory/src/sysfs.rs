@@ -1,6 +1,7 @@
 //! Reads sysfs with few system calls, and takes its paths apart.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader};
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 use std::str::FromStr;
@@ -105,6 +106,13 @@ pub(crate) fn optional_table(root: &Path, path: &str) -> io::Result<String> {
     }
 }
 
+/// Reads the first paragraph of /proc/cpuinfo, which has one for each of perhaps hundreds of processors.
+pub(crate) fn first_processor(root: &Path) -> String {
+    let Ok(file) = File::open(root.join("proc/cpuinfo")) else { return String::new() };
+    let lines = BufReader::new(file).lines().map_while(Result::ok).take_while(|line| !line.is_empty());
+    lines.collect::<Vec<_>>().join("\n")
+}
+
 /// Finds a value in the lines `KEY=VALUE` of a file `uevent`.
 pub(crate) fn variable<'a>(uevent: &'a str, key: &str) -> Option<&'a str> {
     uevent.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='))
@@ -129,7 +137,9 @@ pub(crate) fn is_usb_address(name: &str) -> bool {
 
 /// Returns the address of the PCI function or USB device that is nearest to the end of a path.
 pub(crate) fn owner(path: &str) -> Option<&str> {
-    path.rsplit('/').find(|part| is_pci_address(part) || is_usb_address(part))
+    // A pod chooses the name with which an interface comes back, and it may look like an address.
+    let is_interface = path.rsplit('/').nth(1) == Some("net");
+    path.rsplit('/').skip(usize::from(is_interface)).find(|part| is_pci_address(part) || is_usb_address(part))
 }
 
 /// Lists the root complexes and PCI functions above the device at a path.

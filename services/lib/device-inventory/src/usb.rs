@@ -55,6 +55,16 @@ fn read(sys: &Folder, member: &Member, interfaces: &[&str]) -> Option<Device> {
     })
 }
 
+/// Returns the class of a device or, if it has none, those of its interfaces.
+pub(crate) fn classes(sys: &Folder, address: &str) -> Vec<u32> {
+    let folder = format!("bus/usb/devices/{address}");
+    let class = |below: &str, key| Some(class_of(&sys.text(&format!("{folder}/{below}/uevent"))?, key)? >> 16);
+    match class(".", "TYPE") {
+        Some(0) => sys.list(&folder).unwrap_or_default().iter().filter_map(|name| class(name, "INTERFACE")).collect(),
+        own => Vec::from_iter(own),
+    }
+}
+
 /// Reads class, subclass and protocol, which are decimal although the IDs beside them are not.
 fn class_of(uevent: &str, key: &str) -> Option<u32> {
     Some(three(variable(uevent, key)?, 10)?.into_iter().fold(0, |all, part| (all << 8) | u32::from(part)))

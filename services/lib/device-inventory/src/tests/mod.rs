@@ -1,4 +1,7 @@
+mod machines;
 mod made;
+mod readers;
+mod uses;
 
 use device_api::Device;
 use tempfile::TempDir;
