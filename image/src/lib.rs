@@ -13,6 +13,7 @@ mod kernel;
 mod media;
 mod oci;
 mod packages;
+mod pci_ids;
 mod plan;
 mod program;
 mod sbom;
@@ -120,6 +121,7 @@ fn build_in(request: &Request, out: &Path, programs: &[(&str, Vec<u8>)]) -> Resu
     let pause = oci::archive(arch, &oci::single_binary(plan::PAUSE_IMAGE, "/pause", &ours.pause, &[]))?;
     let mut root_tree = plan::root(&plan::Parts {
         board: &board.name,
+        is_virtual: board.firmware_packages.is_empty(),
         packages: &packages,
         ours: &ours,
         modules: &modules.root,

@@ -3,6 +3,7 @@
 use crate::binaries::Binaries;
 use crate::elf;
 use crate::packages::{Packages, library_folder};
+use crate::pci_ids;
 use crate::tree::Tree;
 use anyhow::{Context, Result};
 use std::path::{Path, PathBuf};
@@ -16,6 +17,7 @@ pub const PACKAGES: &[&str] = &[
     "libgcc-s1",
     "libstdc++6",
     "nftables",
+    "pci.ids",
     "runc",
     "systemd-boot-efi",
 ];
@@ -90,6 +92,8 @@ const CERTIFICATES: &str = "usr/share/ca-certificates/mozilla";
 /// Inputs of the root file system.
 pub struct Parts<'a> {
     pub board: &'a str,
+    /// True for a board without firmware for real devices.
+    pub is_virtual: bool,
     pub packages: &'a Packages,
     pub ours: &'a Binaries,
     /// Kernel modules and their firmware.
@@ -128,6 +132,8 @@ pub fn root(parts: &Parts) -> Result<Tree> {
     libraries(&mut tree, parts.packages, &programs)?;
     tree.extend(parts.modules);
     tree.bytes("etc/ssl/certs/ca-certificates.crt", 0o644, certificates(parts.packages)?);
+    let names = crate::read(&parts.packages.file(pci_ids::PATH)?)?;
+    tree.bytes(pci_ids::PATH, 0o644, pci_ids::trim(&String::from_utf8_lossy(&names), parts.is_virtual));
     tree.bytes("usr/share/corten/images/pause.tar", 0o644, parts.pause);
     tree.bytes("etc/os-release", 0o644, release::Release::of_source(parts.board).to_os_release());
     Ok(tree)

@@ -43,8 +43,10 @@ fn debian<'a>(board: &Board, packages: &'a Packages, root: &Tree, kernel: &Kerne
         Node::File { source: Source::Path(path), .. } => packages.owner(path),
         _ => None,
     });
-    // Some sources are not visible in the tree: kernel and microcode are outside it, the certificates are concatenated.
-    let is_hidden = |p: &&Package| p.name == "ca-certificates" || board.firmware_packages.contains(&p.name);
+    // Some sources are not visible in the tree: kernel and microcode are outside it, the others are rewritten.
+    let is_hidden = |p: &&Package| {
+        ["ca-certificates", "pci.ids"].contains(&p.name.as_str()) || board.firmware_packages.contains(&p.name)
+    };
     let hidden = packages.owner(&kernel.image).into_iter().chain(packages.all.iter().filter(is_hidden));
     let by_name: BTreeMap<&str, &Package> =
         from_tree.chain(hidden).map(|package| (package.name.as_str(), package)).collect();
