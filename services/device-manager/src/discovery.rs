@@ -4,15 +4,13 @@
 //! an interface that is in a pod.
 
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use daemon::backoff::Backoff;
 use daemon::{Failure, Outcome};
 use device_api::Device;
-use netlink::{Link, LinkMonitor};
-use nix::errno::Errno;
-use nix::sys::socket::{self, AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType};
+use netlink::{Link, LinkMonitor, Uevents};
 use parking_lot::Mutex;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -23,12 +21,9 @@ use crate::nvidia::Nvidia;
 use crate::view::{Found, View};
 use crate::{Context, files};
 
-/// The multicast group of the kernel's own uevents.
-const KERNEL_GROUP: u32 = 1;
-
 pub struct Discovery {
     scanner: Arc<Scanner>,
-    uevents: AsyncFd<OwnedFd>,
+    uevents: Uevents,
     links: LinkMonitor,
     /// Has priority data when a file system was mounted or unmounted.
     mounts: AsyncFd<OwnedFd>,
@@ -47,7 +42,7 @@ impl Discovery {
         let mounts = std::fs::File::open(mounts).map_err(files::at(mounts))?;
         let discovery = Discovery {
             scanner: Arc::new(Scanner { context, nvidia }),
-            uevents: subscribe().map_err(|error| format!("cannot subscribe to uevents: {error}"))?,
+            uevents: Uevents::new(|uevent| !is_pod_churn(uevent))?,
             links: LinkMonitor::new()?,
             mounts: files::register(mounts.into(), Interest::PRIORITY)?,
         };
@@ -65,10 +60,7 @@ impl Discovery {
                 (nvidia.next_scan(), nvidia.is_waiting())
             };
             let is_due = tokio::select! {
-                ready = self.uevents.readable() => {
-                    ready?.clear_ready();
-                    false
-                }
+                changed = self.uevents.changed() => changed.map(|()| true)?,
                 link = self.links.changed() => is_card_event(link.as_ref(), &manager.view()),
                 ready = self.mounts.ready(Interest::PRIORITY), if has_disks_at_stake(&manager.view()) => {
                     ready?.clear_ready();
@@ -78,7 +70,7 @@ impl Discovery {
                 () = sleep_until(next_scan.map_or_else(Instant::now, Instant::from)), if next_scan.is_some() => true,
                 () = views.changed(), if is_waiting => true,
             };
-            if drain(self.uevents.get_ref())? || is_due {
+            if self.uevents.drain()? || is_due {
                 has_succeeded = self.scan().await.inspect_err(|error| warn!(%error, "cannot offer devices")).is_ok();
             }
         }
@@ -105,27 +97,6 @@ impl Scanner {
             Found::new(settings, device, edits)
         };
         manager.set_devices(devices.into_iter().map(found).collect())
-    }
-}
-
-fn subscribe() -> io::Result<AsyncFd<OwnedFd>> {
-    let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-    let fd = socket::socket(AddressFamily::Netlink, SockType::Datagram, flags, SockProtocol::NetlinkKObjectUEvent)?;
-    socket::bind(fd.as_raw_fd(), &NetlinkAddr::new(0, KERNEL_GROUP))?;
-    files::register(fd, Interest::READABLE)
-}
-
-/// Reads all waiting uevents, and tells whether one of them calls for a scan.
-fn drain(uevents: &OwnedFd) -> io::Result<bool> {
-    // The action and the path come first; the rest is cut off.
-    let (mut is_due, mut buffer) = (false, [0; 64]);
-    loop {
-        match socket::recv(uevents.as_raw_fd(), &mut buffer, MsgFlags::empty()) {
-            Ok(length) => is_due |= !is_pod_churn(&String::from_utf8_lossy(&buffer[..length])),
-            Err(Errno::ENOBUFS) => is_due = true,
-            Err(Errno::EAGAIN) => return Ok(is_due),
-            Err(errno) => return Err(errno.into()),
-        }
     }
 }
 

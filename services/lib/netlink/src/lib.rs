@@ -17,6 +17,8 @@ mod profile;
 mod protocol;
 mod route;
 mod traffic;
+mod uevents;
+mod virtual_function;
 mod virtual_link;
 mod vxlan;
 pub mod wireguard;
@@ -34,6 +36,8 @@ pub use profile::LinkProfile;
 pub use protocol::Protocol;
 pub use route::{Route, RouteEntry};
 pub use traffic::TokenBucket;
+pub use uevents::Uevents;
+pub use virtual_function::FunctionSetting;
 pub use virtual_link::VirtualLink;
 pub use vxlan::Vxlan;
 

@@ -1,0 +1,61 @@
+//! The kernel's notifications about devices.
+
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+
+use nix::errno::Errno;
+use nix::sys::socket::{self, AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+
+use crate::Error;
+
+/// The multicast group of the kernel's own uevents.
+const KERNEL_GROUP: u32 = 1;
+
+/// Reports when a device has appeared, changed or gone.
+pub struct Uevents {
+    socket: AsyncFd<OwnedFd>,
+    concerns_us: fn(&str) -> bool,
+}
+
+impl Uevents {
+    /// Subscribes to the uevents for which `concerns_us` is true. It gets the start of `ACTION@PATH`.
+    ///
+    /// # Errors
+    /// The socket has failed; the same applies to the operations below.
+    pub fn new(concerns_us: fn(&str) -> bool) -> Result<Self, Error> {
+        let open = || -> io::Result<_> {
+            let (flags, protocol) =
+                (SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, SockProtocol::NetlinkKObjectUEvent);
+            let fd = socket::socket(AddressFamily::Netlink, SockType::Datagram, flags, protocol)?;
+            socket::bind(fd.as_raw_fd(), &NetlinkAddr::new(0, KERNEL_GROUP))?;
+            #[expect(deprecated, reason = "its successor is unsafe to call; an OwnedFd meets its safety requirement")]
+            AsyncFd::with_interest(fd, Interest::READABLE)
+        };
+        Ok(Self { socket: open().map_err(Error::Socket)?, concerns_us })
+    }
+
+    /// Waits for an event, and takes all others that are there too. Cancelling it loses none.
+    pub async fn changed(&self) -> Result<(), Error> {
+        loop {
+            self.socket.readable().await.map_err(Error::Socket)?.clear_ready();
+            if self.drain()? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Takes all waiting events, and tells whether there was one. Lost events count.
+    pub fn drain(&self) -> Result<bool, Error> {
+        let (mut has_changed, mut buffer) = (false, [0; 64]);
+        loop {
+            match socket::recv(self.socket.as_raw_fd(), &mut buffer, MsgFlags::empty()) {
+                Ok(length) => has_changed |= (self.concerns_us)(&String::from_utf8_lossy(&buffer[..length])),
+                Err(Errno::ENOBUFS) => has_changed = true,
+                Err(Errno::EAGAIN) => return Ok(has_changed),
+                Err(errno) => return Err(Error::Socket(errno.into())),
+            }
+        }
+    }
+}
