@@ -25,7 +25,7 @@ use crate::network::{Desired, Network};
 use crate::server::{self, Api};
 use crate::{
     api_proxy, config, converge, disks, event_sources, files, images, kernel, kernel_args, log_shipping, membership,
-    revocations, runtime_gc, snapshots, sources, time, tokens, virtual_ip, watchdog,
+    revocations, runtime_gc, snapshots, sources, sriov, time, tokens, virtual_ip, watchdog,
 };
 
 /// Time at shutdown for calls to be answered, such as the one that restarts machined.
@@ -199,6 +199,7 @@ async fn configured(
     tasks.spawn(disks::user_volumes::start(machine.clone(), updates.clone()).await);
     // Before joining, which an argument of the previous configuration may prevent.
     tasks.spawn(kernel_args::at_boot(machine.clone(), config.clone()));
+    sriov::start(&machine, updates.clone(), &mut tasks).await;
     let trial = config::interrupted_trial(&machine.paths);
     if trial.is_some() {
         machine.console_warn("machined restarted during a trial: reverting the configuration");

@@ -8,11 +8,18 @@ use device_api::{DeviceStatus, STATUS_SOCKET};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
 
+use crate::machine::Paths;
+
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Asks `device-manager` for the devices with their classes and allocations. Fails if it does not run.
 pub(crate) async fn status() -> io::Result<Vec<DeviceStatus>> {
     ask(Path::new(STATUS_SOCKET)).await
+}
+
+/// Returns true if `device-manager` has no arguments, as is also the case early in the boot.
+pub(crate) fn is_switched_off(paths: &Paths) -> bool {
+    node_services::SERVICES.iter().any(|spec| spec.name == "device-manager" && !paths.at(spec.args_file()).exists())
 }
 
 async fn ask(socket: &Path) -> io::Result<Vec<DeviceStatus>> {

@@ -16,7 +16,7 @@ const ORIGINALS: &str = "/run/corten/sysctls.json";
 const MODPROBE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
-enum Error {
+pub(crate) enum Error {
     #[error("the machine shares its host's kernel")]
     SharedKernel,
     #[error("{0}")]
@@ -51,7 +51,7 @@ pub(crate) async fn load_modules(machine: &Machine, config: &Config) {
     report(machine, "kernel modules", modules.len(), &failures);
 }
 
-async fn load(machine: &Machine, module: &Module) -> Result<(), Error> {
+pub(crate) async fn load(machine: &Machine, module: &Module) -> Result<(), Error> {
     if !machine.owns_kernel {
         return Err(Error::SharedKernel);
     }

@@ -46,6 +46,7 @@ mod runtime_gc;
 mod server;
 mod snapshots;
 mod sources;
+mod sriov;
 mod stages;
 mod summary;
 #[cfg(test)]

@@ -9,6 +9,7 @@ mod dhcp;
 #[cfg(test)]
 mod fixtures;
 mod identity;
+mod lent;
 mod plan;
 mod problem;
 mod record;

@@ -120,7 +120,11 @@ impl<'a> Cards<'a> {
 fn matches(selector: &Selector, card: &Card) -> bool {
     let fits =
         |pattern: &Option<String>, text: &str| pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, text));
-    fits(&selector.hardware_address, &card.hardware_address)
+    // Virtual functions are for pods, but may have their card's driver and addresses next to its own.
+    let is_singled_out = selector.hardware_address.as_ref() == Some(&card.hardware_address)
+        || selector.bus_path.as_ref() == Some(&card.bus_path);
+    (!card.is_virtual_function || is_singled_out)
+        && fits(&selector.hardware_address, &card.hardware_address)
         && fits(&selector.driver, &card.driver)
         && fits(&selector.bus_path, &card.bus_path)
 }

@@ -28,6 +28,7 @@ pub(crate) struct Card {
     pub(crate) bus_path: String,
     /// True for an SR-IOV virtual function.
     pub(super) is_virtual_function: bool,
+    pub(super) has_virtual_functions: bool,
 }
 
 /// The value of `accept_ra` that takes effect although forwarding is on.
@@ -81,6 +82,7 @@ impl Card {
             driver: fs::read_link(device.join("driver")).map(|driver| file_name(&driver)).unwrap_or_default(),
             bus_path: file_name(on_bus),
             is_virtual_function: device.join("physfn").exists(),
+            has_virtual_functions: device.join("virtfn0").exists(),
             ..card
         })
     }

@@ -14,7 +14,7 @@ use super::plan::{Plan, plan};
 use super::problem::Problem;
 use super::record::Record;
 use super::snapshot::{self, Card, Snapshot};
-use super::{Desired, apply, identity, resolver};
+use super::{Desired, apply, identity, lent, resolver};
 use crate::credentials::Node;
 use crate::files::{self, Entry};
 use crate::machine::{Machine, Paths};
@@ -126,7 +126,7 @@ impl Task {
 
     async fn converge(&mut self) {
         let outcome = self.rounds().await;
-        self.is_stale = outcome.is_err();
+        self.is_stale |= outcome.is_err();
         let problems = outcome.unwrap_or_else(|error| vec![Problem::Unobservable(error.to_string())]);
         if self.is_stale || problems.iter().any(|problem| matches!(problem, Problem::Refused { .. })) {
             self.not_before = Instant::now() + HOLD_OFF;
@@ -142,7 +142,9 @@ impl Task {
         let mut round = 0;
         loop {
             round += 1;
-            let snapshot = Snapshot::read(&self.handle, &self.paths).await?;
+            let mut snapshot = Snapshot::read(&self.handle, &self.paths).await?;
+            // The end of a card's return causes no event.
+            self.is_stale = lent::hide(&mut snapshot, &self.paths);
             let plan = plan(&self.desired.network.interfaces, &snapshot, &self.record);
             self.remember(&plan.record);
             let mut refused = Vec::new();

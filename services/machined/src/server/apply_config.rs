@@ -21,6 +21,7 @@ use crate::disks::user_volumes::{self, Preview};
 use crate::events::Kind;
 use crate::kernel_args;
 use crate::machine::Machine;
+use crate::sriov;
 
 /// Time to wait for a change to take effect before answering anyway.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -161,7 +162,7 @@ async fn change(
     })
 }
 
-/// Checks a valid configuration against the firmware, the services and the disks, and returns its effects on the disks.
+/// Checks a valid configuration against the firmware, the services, the disks and the cards, and returns notes on it.
 async fn review(machine: &Arc<Machine>, old: &Config, outcome: &Outcome) -> Result<Vec<String>, Status> {
     let args = &outcome.config.machine.settings.kernel.args;
     disks::check_addon(machine, args)?;
@@ -176,6 +177,10 @@ async fn review(machine: &Arc<Machine>, old: &Config, outcome: &Outcome) -> Resu
     }
     if *args != old.machine.settings.kernel.args && !args.list.is_empty() && !disks::has_esp(machine).await? {
         notes.push(kernel_args::NO_ESP.to_owned());
+    }
+    if matches!(outcome.action, Action::Apply | Action::Try) {
+        let problems = sriov::review(machine, old, &outcome.config).await;
+        notes.extend(problems.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?);
     }
     Ok(notes)
 }

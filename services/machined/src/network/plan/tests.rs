@@ -207,3 +207,28 @@ fn routes_wait_for_the_lease_and_reach_a_gateway_outside_it() {
     let routes = "eth0 +route 10.0.0.1/32 1024, eth0 +route 0.0.0.0/0 1024, eth0 +route 10.9.0.0/16 0";
     assert_eq!(model.settle(DHCP).0, format!("eth0 +192.0.2.5/32, {routes}"));
 }
+
+#[test]
+fn virtual_functions_are_taken_only_by_name_or_exact_address() {
+    for (interfaces, expected) in [
+        ("", &["eth0", "eth2"][..]),
+        ("{deviceSelector: {driver: igb}}", &["eth0"]),
+        ("{deviceSelector: {busPath: '0000:03:*'}}", &["eth0", "eth2"]),
+        ("{deviceSelector: {busPath: '0000:03:00.1'}}", &["eth1"]),
+        ("{deviceSelector: {hardwareAddr: '02:00:00:00:00:01'}}", &["eth1"]),
+        ("{interface: eth1}", &["eth1"]),
+    ] {
+        let mut model = Model::new();
+        model.kernel.cards.get_mut(&2).unwrap().is_virtual_function = true;
+        let names: Vec<String> = model.settle(interfaces).1.wanted.into_iter().map(|link| link.name).collect();
+        assert_eq!(names, expected, "{interfaces}");
+    }
+}
+
+#[test]
+fn a_card_with_virtual_functions_stays_up() {
+    let mut model = Model::new();
+    model.kernel.cards.get_mut(&1).unwrap().has_virtual_functions = true;
+    model.settle("{interface: eth0}, {interface: eth1}");
+    assert_eq!(model.settle(NOTHING).0, "eth1 down");
+}

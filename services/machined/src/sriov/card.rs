@@ -1,0 +1,105 @@
+//! Observes a card and its virtual functions.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use netlink::{FunctionSetting, Handle};
+
+use crate::machine::Paths;
+
+pub(super) const BUS: &str = "/sys/bus/pci";
+
+/// A physical function of a PCI device.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Card {
+    pub(super) address: String,
+    pub(super) has_driver: bool,
+    pub(super) is_network: bool,
+    pub(super) limit: u16,
+    /// False while the kernel keeps drivers away from the functions.
+    pub(super) autoprobe: bool,
+    /// The index of its interface, if that is in the machine's network namespace.
+    pub(super) link: Option<u32>,
+    pub(super) is_up: bool,
+    pub(super) functions: Vec<Function>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Function {
+    pub(super) address: String,
+    pub(super) driver: Option<String>,
+    pub(super) driver_override: Option<String>,
+    pub(super) settings: Vec<FunctionSetting>,
+    /// True if its interface is in another network namespace.
+    pub(super) is_away: bool,
+    pub(super) has_iommu: bool,
+}
+
+impl Card {
+    pub(super) async fn read(handle: &Handle, paths: &Paths, address: &str) -> Result<Self, netlink::Error> {
+        let mut card = Self::from_sysfs(paths, address);
+        if let Some(index) = card.link.filter(|_| !card.functions.is_empty()) {
+            let mut settings = handle.function_settings(index).await?;
+            for (number, function) in (0..).zip(&mut card.functions) {
+                function.settings = settings.remove(&number).unwrap_or_default();
+            }
+        }
+        Ok(card)
+    }
+
+    /// Reads all but the functions' settings. A card that has gone looks like one without a driver.
+    pub(super) fn from_sysfs(paths: &Paths, address: &str) -> Self {
+        let folder = folder(paths, address);
+        let indexed = |interface: PathBuf| Some((text(&interface.join("ifindex"))?.parse::<u32>().ok()?, interface));
+        // In switchdev mode, the representors of the functions follow the card's own interface.
+        let link = entries(&folder.join("net")).filter_map(indexed).min();
+        let flags = link.as_ref().and_then(|(_, interface)| text(&interface.join("flags")));
+        let flags = flags.and_then(|flags| i32::from_str_radix(flags.strip_prefix("0x")?, 16).ok());
+        let addresses = (0..).map_while(|number: u32| link_name(&folder.join(format!("virtfn{number}"))));
+        Self {
+            address: address.to_owned(),
+            has_driver: driver(&folder).is_some(),
+            is_network: text(&folder.join("class")).is_some_and(|class| class.starts_with("0x02")),
+            limit: text(&folder.join("sriov_totalvfs")).and_then(|limit| limit.parse().ok()).unwrap_or(0),
+            autoprobe: text(&folder.join("sriov_drivers_autoprobe")).is_none_or(|value| value != "0"),
+            link: link.map(|(index, _)| index),
+            is_up: flags.is_some_and(|flags| flags & nix::libc::IFF_UP != 0),
+            functions: addresses.map(|address| Function::read(paths, address)).collect(),
+        }
+    }
+}
+
+impl Function {
+    fn read(paths: &Paths, address: String) -> Self {
+        let folder = folder(paths, &address);
+        let net = folder.join("net");
+        Self {
+            address,
+            driver: driver(&folder),
+            driver_override: text(&folder.join("driver_override")).filter(|name| name != "(null)"),
+            settings: Vec::new(),
+            is_away: net.exists() && entries(&net).next().is_none(),
+            has_iommu: folder.join("iommu_group").exists(),
+        }
+    }
+}
+
+pub(super) fn folder(paths: &Paths, address: &str) -> PathBuf {
+    paths.at(BUS).join("devices").join(address)
+}
+
+pub(super) fn driver(device: &Path) -> Option<String> {
+    link_name(&device.join("driver"))
+}
+
+pub(super) fn text(file: &Path) -> Option<String> {
+    fs::read_to_string(file).ok().map(|text| text.trim().to_owned())
+}
+
+fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
+fn link_name(link: &Path) -> Option<String> {
+    Some(fs::read_link(link).ok()?.file_name()?.to_string_lossy().into_owned())
+}

@@ -1,0 +1,57 @@
+//! Items of `machine.devices.sriov` that are not in effect.
+
+use std::fmt;
+
+const FIELD: &str = "machine.devices.sriov";
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Problem {
+    pub(super) entry: Option<usize>,
+    /// The address of the card.
+    pub(super) card: Option<String>,
+    pub(super) fault: Fault,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Fault {
+    #[error("selector matches no card that can have virtual functions")]
+    NoCard,
+    #[error("selector: {0}")]
+    Selector(String),
+    #[error("entry {0} selects it too, so it is left as it is")]
+    SelectedTwice(usize),
+    #[error("it has no driver")]
+    NoDriver,
+    #[error("its interface is not on the machine")]
+    NoInterface,
+    #[error("it is no network card, so mac, vlan, trust and spoofCheck do not apply")]
+    NoNetworkCard,
+    #[error("count is {count}, but it can have only {limit} functions")]
+    TooMany { count: usize, limit: u16 },
+    #[error("{field} cannot change while {device} is held by {holder}")]
+    InUse { field: &'static str, device: String, holder: String },
+    #[error("function {number}: driver {driver} needs an IOMMU; turn it on in the firmware")]
+    NoIommu { number: u16, driver: String },
+    #[error("{step}: {reason}")]
+    Failed { step: String, reason: String },
+    #[error("the machine shares its host's kernel")]
+    SharedKernel,
+}
+
+impl Problem {
+    pub(super) fn general(fault: Fault) -> Self {
+        Self { entry: None, card: None, fault }
+    }
+
+    pub(super) fn is_in_use(&self) -> bool {
+        matches!(self.fault, Fault::InUse { .. })
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let entry = self.entry.map(|index| format!("[{index}]")).unwrap_or_default();
+        let card = self.card.as_ref().map(|address| format!(" card {address}:")).unwrap_or_default();
+        write!(f, "{FIELD}{entry}:{card} {}", self.fault)
+    }
+}

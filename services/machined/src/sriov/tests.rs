@@ -1,0 +1,281 @@
+//! Runs plans against a model of the kernel, which fails the test for whatever the real one refuses or gets wrong.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::mem::discriminant;
+use std::os::unix::fs::symlink;
+
+use device_api::{Device, Sriov};
+use machine_config::SriovCard;
+use netlink::FunctionSetting::{Mac, SpoofCheck, Trust, Vlan};
+
+use super::card::{self, Card, Function};
+use super::plan::{Holders, Step, plan};
+use super::wanted::{Record, jobs};
+use crate::machine::Machine;
+
+const CARD: &str = "0000:01:00.0";
+
+/// Parses the items of `machine.devices.sriov`, given in YAML's flow style.
+fn entries(items: &str) -> Vec<SriovCard> {
+    let document = machine_config::Document::read("c", &crate::tests::document().0).unwrap();
+    let patched = document.patch("p", &format!("machine: {{devices: {{sriov: [{items}]}}}}")).unwrap();
+    crate::config::Checked::new(patched).unwrap().config.machine.devices.sriov.clone()
+}
+
+fn device(address: &str) -> Device {
+    Device { address: address.to_owned(), sriov: Some(Sriov { count: 0, limit: 8 }), ..Device::default() }
+}
+
+struct Model {
+    card: Card,
+    has_iommu: bool,
+    holders: Holders,
+    record: Record,
+}
+
+impl Model {
+    fn new() -> Self {
+        let card = Card { has_driver: true, is_network: true, limit: 7, autoprobe: true, ..Card::default() };
+        let card = Card { address: CARD.to_owned(), link: Some(2), ..card };
+        Self { card, has_iommu: true, holders: Holders::Known(BTreeMap::new()), record: Record::new() }
+    }
+
+    /// Converges on an entry with these fields, or on none. Returns the steps and then the faults as text.
+    fn settle(&mut self, fields: &str) -> String {
+        let item = if fields.is_empty() { String::new() } else { format!("{{selector: sriov, {fields}}}") };
+        let Some(job) = jobs(&entries(&item), &[device(CARD)], &self.record).0.pop() else { return String::new() };
+        let (earlier, mut log) = (self.record.get(CARD).cloned().unwrap_or_default(), Vec::new());
+        for _ in 0..3 {
+            let plan = plan(&self.card, &job.functions, &earlier, &self.holders);
+            if plan.steps.is_empty() {
+                self.record.insert(CARD.to_owned(), job.functions);
+                log.extend(plan.faults.iter().map(ToString::to_string));
+                return log.join(", ");
+            }
+            plan.steps.iter().for_each(|step| self.apply(step));
+            log.extend(plan.steps.iter().map(|step| step.to_string().replace("function ", "")));
+        }
+        panic!("no end of steps: {log:?}");
+    }
+
+    fn apply(&mut self, step: &Step) {
+        let card = &mut self.card;
+        match step.clone() {
+            Step::Raise => card.is_up = true,
+            Step::Autoprobe(on) => card.autoprobe = on,
+            Step::Count(0) => card.functions.clear(),
+            Step::Count(count) => {
+                assert!(card.functions.is_empty(), "EBUSY");
+                assert!(card.has_driver && count <= card.limit.into(), "ENOENT or ERANGE");
+                assert!(!card.autoprobe, "drivers would bind before the settings are made");
+                let function = |number: usize| Function {
+                    address: format!("0000:01:10.{}", 2 * number),
+                    settings: vec![Mac([0; 6]), Vlan(0), Trust(false), SpoofCheck(true)],
+                    has_iommu: self.has_iommu,
+                    ..Function::default()
+                };
+                card.functions = (0..count).map(function).collect();
+            }
+            Step::Unbind(number) => drop(card.functions[usize::from(number)].driver.take().unwrap()),
+            Step::Set(number, setting) => {
+                let function = &mut card.functions[usize::from(number)];
+                assert!(function.driver.is_none() || !matches!(setting, Mac(_)), "the driver would miss the address");
+                *function.settings.iter_mut().find(|old| discriminant(*old) == discriminant(&setting)).unwrap() =
+                    setting;
+            }
+            Step::Override(number, name) => card.functions[usize::from(number)].driver_override = name,
+            Step::Bind(number, _) => {
+                let function = &mut card.functions[usize::from(number)];
+                assert!(card.is_up || !card.is_network, "the function would get a random address");
+                assert!(card.autoprobe || function.driver_override.is_some(), "ENODEV");
+                assert!(function.has_iommu || function.driver_override.is_none(), "EINVAL");
+                function.driver = Some(function.driver_override.clone().unwrap_or_else(|| "igbvf".to_owned()));
+            }
+        }
+    }
+
+    fn hold(&mut self, address: &str) {
+        self.holders = Holders::Known([(address.to_owned(), "pod a/b".to_owned())].into());
+    }
+}
+
+const ONE: &str = "count: 1";
+const MAC: &str = "count: 1, functions: [{number: 0, mac: '02:00:00:00:00:01'}]";
+const VFIO: &str = "count: 1, driver: vfio-pci";
+const MADE: &str = "autoprobe false, count 1, autoprobe true, 0 driver default";
+
+/// The earlier entry, an event, the next entry, and the steps and faults that follow.
+type Case = (&'static str, fn(&mut Model), &'static str, &'static str);
+
+fn check(cases: &[Case]) {
+    for (before, event, after, expected) in cases {
+        let mut model = Model::new();
+        model.settle(before);
+        event(&mut model);
+        assert_eq!(model.settle(after), *expected, "from {before:?} to {after:?}");
+    }
+}
+
+#[test]
+fn functions_are_made_on_a_card_that_is_up_and_bound_last() {
+    check(&[
+        ("", |_| {}, ONE, "link up, autoprobe false, count 1, autoprobe true, 0 driver default"),
+        (
+            "",
+            |m| m.card.is_up = true,
+            "count: 2, vlan: 9, trust: true, driver: vfio-pci, \
+             functions: [{number: 0, mac: '02:00:00:00:00:01', vlan: 0, spoofCheck: false, driver: igbvf}]",
+            "autoprobe false, count 2, 0 mac 02:00:00:00:00:01, 0 trust true, 0 spoofCheck false, 0 override igbvf, \
+             1 vlan 9, 1 trust true, 1 override vfio-pci, autoprobe true, 0 driver igbvf, 1 driver vfio-pci",
+        ),
+        // The count changes only through 0, which forgets the address.
+        (
+            "count: 2, functions: [{number: 0, mac: '02:00:00:00:00:01'}]",
+            |_| {},
+            MAC,
+            "count 0, autoprobe false, count 1, 0 mac 02:00:00:00:00:01, autoprobe true, 0 driver default",
+        ),
+        // The card's driver was unbound, and bound again.
+        (ONE, |m| (m.card.has_driver, m.card.functions) = (false, Vec::new()), ONE, "it has no driver"),
+        (ONE, |m| m.card.functions.clear(), ONE, MADE),
+        ("", |m| (m.card.is_network, m.card.link) = (false, None), ONE, MADE),
+        // machined was killed halfway.
+        (
+            ONE,
+            |m| (m.card.autoprobe, m.card.functions[0].driver) = (false, None),
+            ONE,
+            "autoprobe true, 0 driver default",
+        ),
+    ]);
+}
+
+#[test]
+fn only_differences_are_touched() {
+    check(&[
+        (MAC, |_| {}, MAC, ""),
+        (VFIO, |m| m.record.clear(), VFIO, ""),
+        (ONE, |_| {}, "count: 1, driver: igbvf, vlan: 0, spoofCheck: true", ""),
+        (ONE, |_| {}, "count: 1, vlan: 9", "0 vlan 9"),
+        (ONE, |_| {}, MAC, "0 unbind, 0 mac 02:00:00:00:00:01, 0 driver default"),
+        (ONE, |_| {}, VFIO, "0 unbind, 0 override vfio-pci, 0 driver vfio-pci"),
+        // The module was unloaded.
+        (VFIO, |m| m.card.functions[0].driver = None, VFIO, "0 driver vfio-pci"),
+    ]);
+}
+
+#[test]
+fn only_our_own_settings_are_undone() {
+    check(&[
+        (ONE, |_| {}, "", "count 0"),
+        (ONE, |m| m.record.clear(), "", ""),
+        (MAC, |_| {}, ONE, "0 unbind, 0 mac 00:00:00:00:00:00, 0 driver default"),
+        (
+            "count: 1, vlan: 9, trust: true, spoofCheck: false",
+            |_| {},
+            ONE,
+            "0 vlan 0, 0 trust false, 0 spoofCheck true",
+        ),
+        ("count: 1, vlan: 9", |m| m.record.clear(), ONE, ""),
+        (VFIO, |_| {}, ONE, "0 unbind, 0 override off, 0 driver default"),
+        (VFIO, |m| m.record.clear(), ONE, ""),
+    ]);
+}
+
+#[test]
+fn functions_in_use_stay_as_they_are() {
+    let hold = |model: &mut Model| model.hold("0000:01:10.0");
+    let mac = "mac cannot change while function 0 (0000:01:10.0) is held by pod a/b";
+    let count = "count cannot change while function 0 (0000:01:10.0) is held by pod a/b";
+    check(&[
+        (ONE, hold, "count: 2", count),
+        (ONE, hold, "", count),
+        (ONE, hold, MAC, mac),
+        (MAC, hold, ONE, mac),
+        (ONE, hold, VFIO, "driver cannot change while function 0 (0000:01:10.0) is held by pod a/b"),
+        (
+            "count: 2",
+            hold,
+            "count: 2, vlan: 9",
+            "1 vlan 9, vlan cannot change while function 0 (0000:01:10.0) is held by pod a/b",
+        ),
+        (ONE, hold, "count: 1, trust: true", "0 trust true"),
+        ("", |m| m.hold(CARD), ONE, "count cannot change while the card is held by pod a/b"),
+        (
+            ONE,
+            |m| m.card.functions[0].is_away = true,
+            "",
+            "count cannot change while function 0 (0000:01:10.0) is held by another network namespace",
+        ),
+        (
+            ONE,
+            |m| m.holders = Holders::Unknown,
+            "",
+            "count cannot change while function 0 (0000:01:10.0) is held by a pod, for all that is known while \
+             device-manager does not answer",
+        ),
+        ("", |m| (m.card.is_up, m.holders) = (true, Holders::Unknown), ONE, MADE),
+    ]);
+}
+
+#[test]
+fn impossible_entries_say_why() {
+    check(&[
+        // The limit is that of the bound driver, not the one in the inventory.
+        (ONE, |_| {}, "count: 8", "count is 8, but it can have only 7 functions"),
+        ("", |m| m.card.link = None, ONE, "its interface is not on the machine"),
+        (
+            "",
+            |m| m.card.is_network = false,
+            MAC,
+            "it is no network card, so mac, vlan, trust and spoofCheck do not apply",
+        ),
+        (
+            "",
+            |m| (m.card.is_up, m.has_iommu) = (true, false),
+            VFIO,
+            "autoprobe false, count 1, 0 override vfio-pci, autoprobe true, \
+             function 0: driver vfio-pci needs an IOMMU; turn it on in the firmware",
+        ),
+    ]);
+}
+
+#[test]
+fn a_card_needs_exactly_one_entry() {
+    let items = r#"{selector: sriov, count: 1}, {selector: 'address == "b"', count: 2}, {selector: render, count: 3}"#;
+    let (jobs, problems) = jobs(&entries(items), &[device("a"), device("b"), Device::default()], &Record::new());
+    assert_eq!(jobs.iter().map(|job| job.address.as_str()).collect::<Vec<_>>(), ["a"]);
+    let expected = [
+        "machine.devices.sriov[1]: card b: entry 0 selects it too, so it is left as it is",
+        "machine.devices.sriov[2]: selector matches no card that can have virtual functions",
+    ];
+    assert_eq!(problems.iter().map(ToString::to_string).collect::<Vec<_>>(), expected);
+}
+
+#[test]
+fn functions_are_found_by_their_links() {
+    let root = tempfile::tempdir().unwrap();
+    let paths = Machine::new(root.path().to_owned()).paths;
+    let (first, second) = ("0000:01:10.0", "0000:01:10.2");
+    for (address, name, content) in [
+        (CARD, "sriov_totalvfs", "7\n"),
+        (CARD, "net/eth1/ifindex", "3\n"),
+        (CARD, "net/eth1/flags", "0x1003\n"),
+        (first, "driver_override", "(null)\n"),
+        (second, "driver_override", "vfio-pci\n"),
+    ] {
+        let file = card::folder(&paths, address).join(name);
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(file, content).unwrap();
+    }
+    fs::create_dir(card::folder(&paths, first).join("net")).unwrap();
+    symlink(format!("../{first}"), card::folder(&paths, CARD).join("virtfn0")).unwrap();
+    symlink(format!("../{second}"), card::folder(&paths, CARD).join("virtfn1")).unwrap();
+    let card = Card::from_sysfs(&paths, CARD);
+    assert_eq!((card.limit, card.link, card.is_up), (7, Some(3), true));
+    let functions = [
+        Function { address: first.to_owned(), is_away: true, ..Function::default() },
+        Function { address: second.to_owned(), driver_override: Some("vfio-pci".to_owned()), ..Function::default() },
+    ];
+    assert_eq!(card.functions, functions);
+}
