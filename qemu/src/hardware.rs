@@ -32,6 +32,15 @@ pub struct Hardware {
     /// Adds a TPM 2.0, for which the host needs swtpm.
     #[serde(default)]
     pub tpm: bool,
+    /// Adds Intel's IOMMU, which VFIO needs.
+    #[serde(default)]
+    pub iommu: bool,
+    /// PCI Express slots with their content at power-on. Their buses follow those of the cards that are in slots.
+    #[serde(default)]
+    pub slots: Vec<Option<Expansion>>,
+    /// QEMU device models, such as `usb-kbd`, on one USB controller.
+    #[serde(default)]
+    pub usb: Vec<String>,
 }
 
 impl Default for Hardware {
@@ -48,6 +57,9 @@ impl Default for Hardware {
             rtc_year: None,
             watchdog: false,
             tpm: false,
+            iommu: false,
+            slots: Vec::new(),
+            usb: Vec::new(),
         }
     }
 }
@@ -86,17 +98,38 @@ pub struct Card {
     pub model: String,
     /// A network on the cluster's switch. Without one, any card but the first is alone with a DHCP server.
     pub network: Option<String>,
+    #[serde(default)]
+    pub is_in_slot: bool,
 }
 
 impl Card {
     pub fn new(model: &str) -> Self {
-        Card { model: model.to_owned(), network: None }
+        Card { model: model.to_owned(), network: None, is_in_slot: false }
     }
 
     /// Connects the card to all others that name this network.
     pub fn on(self, network: &str) -> Self {
         Card { network: Some(network.to_owned()), ..self }
     }
+
+    /// Gives the card a PCI Express bus of its own, which `igb` needs for its virtual functions. The first is bus 1.
+    pub fn in_slot(self) -> Self {
+        Card { is_in_slot: true, ..self }
+    }
+}
+
+/// A device for a PCI Express slot. All but the GPUs can be plugged into a running machine, and out of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Expansion {
+    /// A GPU with a render node.
+    VirtioGpu,
+    /// A GPU without one.
+    Vga,
+    /// A disk of 1 GiB that stores nothing.
+    Nvme,
+    /// A network card with SR-IOV, and without a cable.
+    Igb,
 }
 
 /// A disk on a controller of its own. Its serial number is [`serial`] of its index.

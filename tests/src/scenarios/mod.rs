@@ -14,6 +14,7 @@ mod control_plane_faults;
 mod controllers;
 mod dashboard;
 mod device_classes;
+mod device_hardware;
 mod devices;
 mod dns;
 mod documents;
@@ -209,6 +210,7 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("guide_network", NO_DISKS, install_guide::on_three_servers),
     qemu_only("modules", "a node in namespaces loads no modules", modules::run),
     own_machine("hardware", "it needs emulated devices", hardware::run),
+    own_machine("device_hardware", "it needs emulated devices", device_hardware::run),
     own_machine("arm64", "it needs an emulated processor", arm64::run),
     everywhere("power", power::run),
     // Last: for five minutes afterwards the node takes no pods, as with upstream's kubelet (disk pressure).

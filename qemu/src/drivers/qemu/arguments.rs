@@ -7,6 +7,7 @@ use anyhow::Result;
 use super::disk::Disk;
 use super::kernel;
 use super::network;
+use super::slots;
 use super::tpm::Tpm;
 use crate::artifacts::Artifacts;
 use crate::cluster::{Cluster, Node};
@@ -36,6 +37,9 @@ pub fn of(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<Vec<Strin
         options.extend(attach(*disk, &name, 1 + index));
     }
     options.extend(cards(cluster, node, image)?);
+    options.extend(slots::options(&node.hardware));
+    options.extend((!node.hardware.usb.is_empty()).then(|| ("-device", "qemu-xhci,id=usb".to_owned())));
+    options.extend(node.hardware.usb.iter().map(|model| ("-device", format!("{model},bus=usb.0"))));
     let words = options.into_iter().flat_map(|(option, value)| [option.to_owned(), value]);
     Ok(words.chain(["-nodefaults", "-daemonize"].map(str::to_owned)).collect())
 }
@@ -51,7 +55,6 @@ fn machine(cluster: &Cluster, node: &Node, qemu: &arch::Qemu) -> Options {
         ("-cpu", qemu.cpu.to_owned()),
         ("-smp", processors(cluster, node)),
         ("-m", MEMORY_MIB.to_string()),
-        ("-device", "virtio-rng-pci".to_owned()),
         // Keep earlier console output: a test compares boots.
         ("-chardev", format!("file,id=console0,append=on,path={}", cluster.console_log(node).display())),
         ("-serial", "chardev:console0".to_owned()),
@@ -60,6 +63,9 @@ fn machine(cluster: &Cluster, node: &Node, qemu: &arch::Qemu) -> Options {
         ("-qmp", format!("unix:{},server=on,wait=off", cluster.node_file(node, "qmp").display())),
         ("-pidfile", cluster.node_file(node, "pid").display().to_string()),
     ];
+    // An IOMMU must precede all PCI devices.
+    options.extend(node.hardware.iommu.then(|| ("-device", "intel-iommu,intremap=on".to_owned())));
+    options.push(("-device", "virtio-rng-pci".to_owned()));
     options.extend(Tpm::of(cluster, node).into_iter().flat_map(|tpm| tpm.options(qemu.tpm)));
     options.extend(node.hardware.rtc_year.map(|year| ("-rtc", format!("base={year}-01-01"))));
     options.extend(node.hardware.watchdog.then(|| ("-device", "i6300esb".to_owned())));
@@ -167,6 +173,11 @@ fn cards(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<Options> {
         let mut device = format!("{},{properties},romfile=", card.model);
         if index == 0 && node.hardware.boot == Boot::Network {
             device += &format!(",bootindex={AFTER_DISKS}");
+        }
+        if card.is_in_slot {
+            let bus = format!("card{index}");
+            options.push(("-device", slots::root_port(&bus, index)));
+            device += &format!(",bus={bus}");
         }
         options.extend([("-netdev", backend), ("-device", device)]);
     }

@@ -6,6 +6,7 @@ mod kernel;
 mod lease;
 mod network;
 mod qmp;
+mod slots;
 mod tpm;
 
 use std::fs;
@@ -20,7 +21,7 @@ use super::PidFile;
 use crate::artifacts::Artifacts;
 use crate::cluster::{Cluster, Node};
 use crate::driver::Driver;
-use crate::hardware::Boot;
+use crate::hardware::{Boot, Expansion};
 use crate::switch::{Faults, Status};
 
 #[derive(Debug)]
@@ -35,6 +36,17 @@ impl Qemu {
     /// Presses the power button, which asks the operating system to shut down.
     pub fn press_power_button(cluster: &Cluster, node: &Node) -> Result<()> {
         qmp::execute(&cluster.node_file(node, "qmp"), "system_powerdown")
+    }
+
+    /// Puts a device into an empty slot of a running machine. It stays until the power goes.
+    pub fn plug(cluster: &Cluster, node: &Node, slot: usize, device: Expansion) -> Result<()> {
+        qmp::execute_with(&cluster.node_file(node, "qmp"), "device_add", &slots::properties(slot, device))
+    }
+
+    /// Asks a running machine to let go of the device in a slot, which it does a moment later.
+    pub fn unplug(cluster: &Cluster, node: &Node, slot: usize) -> Result<()> {
+        let arguments = serde_json::json!({"id": slots::device_id(slot)});
+        qmp::execute_with(&cluster.node_file(node, "qmp"), "device_del", &arguments)
     }
 
     /// Replaces the TPM of a machine that is off, as a new mainboard would.
