@@ -355,6 +355,7 @@ pub struct SliceSpec {
     pub node_selector: Value,
     pub all_nodes: bool,
     pub per_device_node_selection: bool,
+    pub shared_counters: Value,
     pub devices: Vec<Device>,
 }
 
@@ -377,7 +378,7 @@ pub struct Device {
     pub node_selector: Value,
     pub all_nodes: bool,
     pub taints: Vec<Value>,
-    pub consumes_counters: Option<Value>,
+    pub consumes_counters: Value,
     pub binding_conditions: Option<Value>,
     pub allow_multiple_allocations: bool,
 }

@@ -1,12 +1,15 @@
 //! Dynamic resource allocation (resource.k8s.io/v1): devices, who uses them, and which ones a pod's claims would get on
 //! a node. Pure.
 //!
-//! The search follows the structured parameters of KEP-4381. Devices that consume shared counters, allow multiple
-//! allocations or have binding conditions are never allocated. The cost of a decision grows with the devices that a
-//! node can use, not with all devices: slices are indexed by node, and used devices are counted with every update.
+//! The search follows the structured parameters of KEP-4381. Devices that allow multiple allocations or have binding
+//! conditions are never allocated. The cost of a decision grows with the pools that a node can use, not with all
+//! devices: slices are indexed by node and by pool, and used devices are counted with every update.
 //!
 //! An allocation is written to its claim before the pod is bound.
 
+mod counters;
+#[cfg(test)]
+mod counters_tests;
 mod search;
 mod selectors;
 
@@ -20,7 +23,8 @@ use crate::objects::{DeviceClassObject, ResourceClaimObject, SliceObject};
 use crate::pod::{Pod, PodResourceClaim};
 use crate::selectors::NodeSelectorTerm;
 use crate::volumes::ClaimKey;
-use search::{AccessibleDevice, ChosenDevice, MAX_CHOICES, Search, node_selector, subrequests};
+use counters::{Amount, Counters};
+use search::{AccessibleDevice, ChosenDevice, Search, node_selector, subrequests};
 use selectors::{SelectorCache, SelectorError};
 
 /// Maximum length of status.reservedFor (`ResourceClaimReservedForMaxSize`).
@@ -28,6 +32,9 @@ pub const MAX_RESERVED_FOR: usize = 256;
 
 /// Driver, pool and name of a device.
 pub type DeviceId = (Box<str>, Box<str>, Box<str>);
+
+/// Names of ResourceSlices, in the order in which their devices are tried.
+type SliceNames = BTreeSet<Box<str>>;
 
 /// A ResourceClaim with its parsed allocation.
 #[derive(Debug)]
@@ -70,6 +77,9 @@ struct IndexedSlice {
     serial: u64,
     slice: SliceObject,
     cel_values: Vec<Result<cel::Value<'static>, cel::RunError>>,
+    shared_counters: Vec<Amount>,
+    /// The counters that each device consumes.
+    consumptions: Vec<Vec<Amount>>,
 }
 
 /// All devices, device classes and resource claims.
@@ -77,9 +87,9 @@ struct IndexedSlice {
 pub struct Devices {
     slices: BTreeMap<Box<str>, IndexedSlice>,
     /// Names of slices by node; those that belong to no single node are under the empty name.
-    slices_by_node: HashMap<Box<str>, BTreeSet<Box<str>>>,
-    /// Numbers of slices by generation, for each pool by driver and name.
-    pools: HashMap<(Box<str>, Box<str>), BTreeMap<i64, i64>>,
+    slices_by_node: HashMap<Box<str>, SliceNames>,
+    /// Names of slices by generation, for each pool by driver and name.
+    pools: HashMap<(Box<str>, Box<str>), BTreeMap<i64, SliceNames>>,
     /// Numbers of claims by device.
     allocated: HashMap<DeviceId, usize>,
     selectors: SelectorCache,
@@ -128,20 +138,30 @@ impl Devices {
                 names.remove(name);
             }
             let pool = self.pools.entry(old.pool_id()).or_default();
-            let count = pool.entry(old.spec.pool.generation).or_default();
-            *count -= 1;
-            if *count == 0 {
-                pool.remove(&old.spec.pool.generation);
+            pool.retain(|_, names| {
+                names.remove(name);
+                !names.is_empty()
+            });
+            if pool.is_empty() {
+                self.pools.remove(&old.pool_id());
             }
         }
         let Some(slice) = slice else { return };
         self.slices_by_node.entry(slice.spec.node_name.clone()).or_default().insert(name.into());
-        *self.pools.entry(slice.pool_id()).or_default().entry(slice.spec.pool.generation).or_default() += 1;
+        let pool = self.pools.entry(slice.pool_id()).or_default();
+        pool.entry(slice.spec.pool.generation).or_default().insert(name.into());
         let cel_values = slice.spec.devices.iter().map(|device| {
             let multiple = device.allow_multiple_allocations;
             cel::device::device(&slice.spec.driver, &device.attributes, &device.capacity, multiple)
         });
-        let indexed = IndexedSlice { serial: self.version, cel_values: cel_values.collect(), slice };
+        let consumptions = slice.spec.devices.iter().map(|d| Amount::read_all(&d.consumes_counters, "counterSet"));
+        let indexed = IndexedSlice {
+            serial: self.version,
+            cel_values: cel_values.collect(),
+            shared_counters: Amount::read_all(&slice.spec.shared_counters, "name"),
+            consumptions: consumptions.collect(),
+            slice,
+        };
         self.slices.insert(name.into(), indexed);
     }
 
@@ -256,12 +276,16 @@ impl Devices {
             return Ok(Vec::new());
         }
         let accessible = self.accessible_devices(node);
-        let (mut in_use, mut choices_left) = (HashSet::new(), MAX_CHOICES);
-        let allocate = |claim: &&ResourceClaim| {
-            let chosen = Search::run(self, claim, &accessible, &mut in_use, &mut choices_left)?;
-            self.new_allocation(claim, node, &chosen).ok_or(AllocationError::Insufficient)
+        // Without this, a claim that can never be satisfied would be tried with all choices for the earlier ones.
+        let is_hopeless = |claim: &&ResourceClaim| {
+            matches!(Search::run(self, &[claim], &accessible), Err(AllocationError::Insufficient))
         };
-        claims.iter().map(allocate).collect()
+        if claims.iter().skip(1).any(is_hopeless) {
+            return Err(AllocationError::Insufficient);
+        }
+        let chosen = Search::run(self, claims, &accessible)?;
+        let allocations = claims.iter().zip(chosen).map(|(claim, chosen)| self.new_allocation(claim, node, &chosen));
+        allocations.collect::<Option<_>>().ok_or(AllocationError::Insufficient)
     }
 
     fn new_allocation(&self, claim: &ResourceClaim, node: &Node, chosen: &[ChosenDevice<'_>]) -> Option<Allocation> {
@@ -307,8 +331,9 @@ impl Devices {
         let names: BTreeSet<&Box<str>> = names(&node.name).chain(names("")).collect();
         let is_complete = |indexed: &&IndexedSlice| {
             let pool = &indexed.slice.spec.pool;
-            let latest = self.pools.get(&indexed.slice.pool_id()).and_then(BTreeMap::last_key_value);
-            latest == Some((&pool.generation, &pool.resource_slice_count))
+            self.latest_generation(&indexed.slice).is_some_and(|(generation, names)| {
+                *generation == pool.generation && usize::try_from(pool.resource_slice_count) == Ok(names.len())
+            })
         };
         let slices = names.into_iter().filter_map(|name| self.slices.get(name)).filter(is_complete);
         let devices = |indexed: &'a IndexedSlice| {
@@ -316,6 +341,33 @@ impl Devices {
             indexes.filter_map(move |index| AccessibleDevice::new(indexed, index, node))
         };
         slices.flat_map(devices).collect()
+    }
+
+    /// Returns the number and the slices of the latest generation of a slice's pool.
+    fn latest_generation(&self, slice: &SliceObject) -> Option<(&i64, &SliceNames)> {
+        self.pools.get(&slice.pool_id())?.last_key_value()
+    }
+
+    /// Computes the remainders of the counters that these devices draw on. All allocated devices of a pool count, also
+    /// those that only other nodes can use.
+    fn counters<'a>(&'a self, accessible: &[AccessibleDevice<'a>]) -> Counters<'a> {
+        let (mut counters, mut seen) = (Counters::default(), HashSet::new());
+        let consumers = accessible.iter().filter(|device| !device.consumption.is_empty()).map(|device| device.slice);
+        for of_pool in consumers.filter(|slice| seen.insert((&slice.spec.driver, &slice.spec.pool.name))) {
+            let names = self.latest_generation(of_pool).into_iter().flat_map(|(_, names)| names);
+            let slices: Vec<&IndexedSlice> = names.filter_map(|name| self.slices.get(name)).collect();
+            for indexed in &slices {
+                counters.define(of_pool, &indexed.shared_counters);
+            }
+            let devices = slices.into_iter().flat_map(|s| s.slice.spec.devices.iter().zip(&s.consumptions));
+            let (driver, pool) = of_pool.pool_id();
+            for (device, consumption) in devices {
+                if self.is_allocated(&(driver.clone(), pool.clone(), device.name.clone())) {
+                    counters.consume(of_pool, consumption);
+                }
+            }
+        }
+        counters
     }
 }
 

@@ -1,10 +1,11 @@
-//! Backtracking search for the devices of one claim on one node.
+//! Backtracking search for the devices of a pod's claims on one node.
 
 use std::collections::HashSet;
 
 use apimachinery::tree;
 use serde_json::{Value, json};
 
+use super::counters::{Amount, Counters};
 use super::selectors::{DeviceVersion, NamedSelector, SelectorError};
 use super::{AllocationError, DeviceId, Devices, IndexedSlice, ResourceClaim};
 use crate::node::Node;
@@ -12,7 +13,7 @@ use crate::objects::{Device, SliceObject};
 use crate::selectors::{NodeSelectorTerm, Taint, Toleration, tolerates_taints};
 
 /// Limit of choices for all claims of a pod on one node. With constraints the search is exponential in the worst case.
-pub const MAX_CHOICES: usize = 10_000;
+const MAX_CHOICES: usize = 10_000;
 
 /// Lists the subrequests that satisfy a request, in order of preference, with the names that results carry.
 pub fn subrequests(request: &Value) -> Vec<(String, &Value)> {
@@ -34,6 +35,8 @@ pub struct AccessibleDevice<'a> {
     pub version: DeviceVersion,
     /// The device as the variable of selectors; an error if its attributes are invalid.
     pub cel_value: &'a Result<cel::Value<'static>, cel::RunError>,
+    /// The shared counters that an allocation of the device consumes.
+    pub consumption: &'a [Amount],
     /// Selector of the nodes that can use the device; `None` if all can, or only this one.
     node_selector: Option<&'a Value>,
     /// Set if only this node can use the device.
@@ -45,10 +48,8 @@ impl<'a> AccessibleDevice<'a> {
     pub fn new(indexed: &'a IndexedSlice, index: usize, node: &Node) -> Option<AccessibleDevice<'a>> {
         let slice = &indexed.slice;
         let (device, cel_value) = (slice.spec.devices.get(index)?, indexed.cel_values.get(index)?);
-        if device.consumes_counters.is_some()
-            || device.binding_conditions.is_some()
-            || device.allow_multiple_allocations
-        {
+        let consumption = indexed.consumptions.get(index)?;
+        if device.binding_conditions.is_some() || device.allow_multiple_allocations {
             return None;
         }
         let (node_name, node_selector, all_nodes) = if slice.spec.per_device_node_selection {
@@ -64,7 +65,15 @@ impl<'a> AccessibleDevice<'a> {
         let node_selector = (!all_nodes && !is_local).then_some(node_selector);
         let version = (indexed.serial, index);
         let is_accessible = is_local || all_nodes || is_selected();
-        is_accessible.then_some(AccessibleDevice { slice, device, version, cel_value, node_selector, is_local })
+        is_accessible.then_some(AccessibleDevice {
+            slice,
+            device,
+            version,
+            cel_value,
+            consumption,
+            node_selector,
+            is_local,
+        })
     }
 
     fn id(&self) -> DeviceId {
@@ -94,7 +103,11 @@ pub struct ChosenDevice<'a> {
     pub request: String,
     pub class: String,
     device: AccessibleDevice<'a>,
-    admin_access: bool,
+    /// Position of the device among the accessible ones.
+    index: usize,
+    /// Position of the claim among those of the search.
+    claim: usize,
+    subrequest: &'a Value,
 }
 
 impl ChosenDevice<'_> {
@@ -102,8 +115,13 @@ impl ChosenDevice<'_> {
     pub fn result(&self) -> Value {
         let (driver, pool, device) = self.device.id();
         let mut result = json!({"request": self.request, "driver": driver, "pool": pool, "device": device});
-        if self.admin_access {
+        if self.subrequest["adminAccess"] == true {
             result["adminAccess"] = true.into();
+        }
+        // Eviction goes by this copy.
+        let tolerations = tree::items(self.subrequest, &["tolerations"]);
+        if !tolerations.is_empty() {
+            result["tolerations"] = tolerations.into();
         }
         result
     }
@@ -117,7 +135,10 @@ impl ChosenDevice<'_> {
 }
 
 /// A parsed DeviceSubRequest or ExactDeviceRequest.
-struct DeviceRequest {
+struct DeviceRequest<'a> {
+    /// Position of the claim among those of the search.
+    claim: usize,
+    subrequest: &'a Value,
     name: String,
     class: String,
     admin_access: bool,
@@ -125,71 +146,97 @@ struct DeviceRequest {
     selectors: Vec<NamedSelector>,
 }
 
-/// State of the search for one claim. It goes through requests and devices in order and backtracks when a constraint is
-/// violated.
+/// A request, with the position of its claim among those of the search.
+type Pending<'a> = (usize, &'a Value);
+
+/// State of the search. It goes through claims, requests and devices in order, and backtracks when a constraint is
+/// violated or when devices or counters run out.
 pub struct Search<'a, 'c> {
     devices: &'a Devices,
-    claim: &'a ResourceClaim,
+    claims: &'c [&'a ResourceClaim],
     accessible: &'c [AccessibleDevice<'a>],
-    constraints: Vec<&'a Value>,
     chosen: Vec<ChosenDevice<'a>>,
-    /// Devices that were chosen for this claim and earlier ones of the pod.
-    in_use: &'c mut HashSet<DeviceId>,
-    choices_left: &'c mut usize,
+    /// The chosen devices, except for those with admin access.
+    in_use: HashSet<DeviceId>,
+    counters: Counters<'a>,
+    choices_left: usize,
     /// The first selector error. It rejects the node, even if other devices would do.
     selector_error: Option<SelectorError>,
 }
 
 impl<'a, 'c> Search<'a, 'c> {
-    /// Finds devices for all requests of a claim.
+    /// Finds devices for all requests, and returns them by claim.
     pub fn run(
         devices: &'a Devices,
-        claim: &'a ResourceClaim,
+        claims: &'c [&'a ResourceClaim],
         accessible: &'c [AccessibleDevice<'a>],
-        in_use: &'c mut HashSet<DeviceId>,
-        choices_left: &'c mut usize,
-    ) -> Result<Vec<ChosenDevice<'a>>, AllocationError> {
-        let spec = &claim.object.spec["devices"];
-        let constraints = tree::items(spec, &["constraints"]).iter().collect();
-        let chosen = Vec::new();
-        let mut search =
-            Search { devices, claim, accessible, constraints, chosen, in_use, choices_left, selector_error: None };
-        let is_satisfied = search.choose_for_requests(tree::items(spec, &["requests"]));
+    ) -> Result<Vec<Vec<ChosenDevice<'a>>>, AllocationError> {
+        let mut search = Search {
+            devices,
+            claims,
+            accessible,
+            chosen: Vec::new(),
+            in_use: HashSet::new(),
+            counters: devices.counters(accessible),
+            choices_left: MAX_CHOICES,
+            selector_error: None,
+        };
+        let of_claim = |claim: usize| search.list(claim, "requests").iter().map(move |request| (claim, request));
+        let requests: Vec<Pending<'a>> = (0..claims.len()).flat_map(of_claim).collect();
+        let is_satisfied = search.choose_for_requests(&requests);
+        let of_claim = |claim: usize| search.chosen.iter().filter(|chosen| chosen.claim == claim).cloned().collect();
         match search.selector_error {
             Some(error) => Err(AllocationError::Selector(error)),
-            None if is_satisfied => Ok(search.chosen),
+            None if is_satisfied => Ok((0..claims.len()).map(of_claim).collect()),
             None => Err(AllocationError::Insufficient),
         }
     }
 
-    fn choose_for_requests(&mut self, requests: &[Value]) -> bool {
-        let Some((request, rest)) = requests.split_first() else { return true };
+    /// Returns the requests or the constraints of a claim.
+    fn list(&self, claim: usize, field: &str) -> &'a [Value] {
+        tree::items(&self.claims[claim].object.spec, &["devices", field])
+    }
+
+    fn choose_for_requests(&mut self, requests: &[Pending<'a>]) -> bool {
+        let Some((&(claim, request), rest)) = requests.split_first() else { return true };
         subrequests(request).into_iter().any(|(name, subrequest)| {
-            let request = self.parse_request(name, subrequest);
+            let request = self.parse_request(claim, name, subrequest);
             let count = if subrequest["allocationMode"] == "All" {
                 self.count_all(&request)
             } else {
                 Some(subrequest["count"].as_u64().unwrap_or(1))
             };
-            count.is_some_and(|count| self.choose_devices(&request, count, 0, rest))
+            count.is_some_and(|count| self.choose_devices(&request, count, self.first_candidate(&request), rest))
         })
     }
 
-    fn parse_request(&self, name: String, subrequest: &Value) -> DeviceRequest {
+    /// Returns the index at which to start looking. A request that equals the previous one, as with several claims from
+    /// one template, continues behind its devices: swapping devices between the two would change nothing.
+    fn first_candidate(&self, request: &DeviceRequest<'_>) -> usize {
+        let is_unconstrained = |claim: usize| self.list(claim, "constraints").is_empty();
+        let is_alike = |last: &&ChosenDevice<'_>| {
+            last.subrequest == request.subrequest && is_unconstrained(last.claim) && is_unconstrained(request.claim)
+        };
+        self.chosen.last().filter(|_| !request.admin_access).filter(is_alike).map_or(0, |last| last.index + 1)
+    }
+
+    fn parse_request(&self, claim: usize, name: String, subrequest: &'a Value) -> DeviceRequest<'a> {
         let class = tree::str_at(subrequest, &["deviceClassName"]).to_owned();
-        let meta = &self.claim.object.metadata;
-        let claim = format!("{}/{}", meta.namespace, meta.name);
+        let meta = &self.claims[claim].object.metadata;
+        let key = format!("{}/{}", meta.namespace, meta.name);
         DeviceRequest {
+            claim,
+            subrequest,
             name,
             admin_access: subrequest["adminAccess"] == true,
             tolerations: tree::items(subrequest, &["tolerations"]).iter().map(Toleration::read).collect(),
-            selectors: self.devices.selectors.of_request(self.devices.class(&class), &claim, subrequest),
+            selectors: self.devices.selectors.of_request(self.devices.class(&class), &key, subrequest),
             class,
         }
     }
 
     /// Tells whether a device satisfies a request, regardless of whether it is in use.
-    fn is_suitable(&mut self, device: &AccessibleDevice<'_>, request: &DeviceRequest) -> bool {
+    fn is_suitable(&mut self, device: &AccessibleDevice<'_>, request: &DeviceRequest<'_>) -> bool {
         let matches_all = request.selectors.iter().try_fold(true, |all, selector| Ok(all && selector.matches(device)?));
         match matches_all {
             Ok(matches) => matches && device.is_tolerated_by(&request.tolerations),
@@ -205,7 +252,7 @@ impl<'a, 'c> Search<'a, 'c> {
     }
 
     /// Counts the devices for allocation mode All. `None` if there are none or one of them is in use.
-    fn count_all(&mut self, request: &DeviceRequest) -> Option<u64> {
+    fn count_all(&mut self, request: &DeviceRequest<'_>) -> Option<u64> {
         let mut count = 0;
         let accessible = self.accessible;
         for device in accessible {
@@ -220,29 +267,37 @@ impl<'a, 'c> Search<'a, 'c> {
     }
 
     /// Chooses a number of devices for a request, from the index `start` on, and then devices for the other requests.
-    fn choose_devices(&mut self, request: &DeviceRequest, count: u64, start: usize, rest: &[Value]) -> bool {
+    fn choose_devices(&mut self, request: &DeviceRequest<'a>, count: u64, start: usize, rest: &[Pending<'a>]) -> bool {
         if count == 0 {
             return self.choose_for_requests(rest);
         }
+        // Admin access neither needs a device to be free nor takes it away.
+        let is_exclusive = !request.admin_access;
         for index in start..self.accessible.len() {
             let device = self.accessible[index];
             let id = device.id();
-            if !request.admin_access && self.is_in_use(&id) || !self.is_suitable(&device, request) {
+            let is_free = || !self.is_in_use(&id) && self.counters.cover(device.slice, device.consumption);
+            if is_exclusive && !is_free() || !self.is_suitable(&device, request) {
                 continue;
             }
-            if *self.choices_left == 0 || self.selector_error.is_some() {
+            if self.choices_left == 0 || self.selector_error.is_some() {
                 return false;
             }
-            *self.choices_left -= 1;
+            self.choices_left -= 1;
+            let DeviceRequest { claim, subrequest, .. } = *request;
             let (name, class) = (request.name.clone(), request.class.clone());
-            self.chosen.push(ChosenDevice { request: name, class, device, admin_access: request.admin_access });
-            let is_new = !request.admin_access && self.in_use.insert(id.clone());
+            self.chosen.push(ChosenDevice { request: name, class, device, index, claim, subrequest });
+            if is_exclusive {
+                self.in_use.insert(id.clone());
+                self.counters.consume(device.slice, device.consumption);
+            }
             if self.constraints_hold() && self.choose_devices(request, count - 1, index + 1, rest) {
                 return true;
             }
             self.chosen.pop();
-            if is_new {
+            if is_exclusive {
                 self.in_use.remove(&id);
+                self.counters.release(device.slice, device.consumption);
             }
         }
         false
@@ -251,10 +306,11 @@ impl<'a, 'c> Search<'a, 'c> {
     /// Checks the matchAttribute constraints that apply to the last chosen device.
     fn constraints_hold(&self) -> bool {
         let Some(last) = self.chosen.last() else { return true };
-        self.constraints.iter().filter(|constraint| last.is_subject_to(constraint)).all(|constraint| {
+        let constraints = self.list(last.claim, "constraints").iter();
+        constraints.filter(|constraint| last.is_subject_to(constraint)).all(|constraint| {
             let attribute = tree::str_at(constraint, &["matchAttribute"]);
             let value = last.device.attribute(attribute);
-            let mut others = self.chosen.iter().filter(|chosen| chosen.is_subject_to(constraint));
+            let mut others = self.chosen.iter().filter(|c| c.claim == last.claim && c.is_subject_to(constraint));
             value.is_some() && others.all(|chosen| chosen.device.attribute(attribute) == value)
         })
     }

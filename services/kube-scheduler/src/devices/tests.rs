@@ -26,12 +26,12 @@ fn set(cache: &mut Cache, (name, slice): (String, SliceObject)) {
     cache.devices.set_slice(&name, Some(slice));
 }
 
-fn claim(name: &str, devices: Value, status: Value) -> ResourceClaimObject {
+pub(super) fn claim(name: &str, devices: Value, status: Value) -> ResourceClaimObject {
     let claim = json!({"metadata": {"namespace": "n", "name": name, "uid": name}, "spec": {"devices": devices}, "status": status});
     serde_json::from_value(claim).unwrap()
 }
 
-fn exactly(change: Value) -> Value {
+pub(super) fn exactly(change: Value) -> Value {
     let mut exactly = json!({"deviceClassName": "gpu", "allocationMode": "ExactCount", "count": 1});
     for (field, value) in change.as_object().unwrap() {
         exactly[field] = value.clone();
@@ -47,19 +47,19 @@ fn devices() -> Cache {
     cache
 }
 
-fn user(claims: &[&str]) -> Pod {
+pub(super) fn user(claims: &[&str]) -> Pod {
     pod("p", |pod| {
         let entries: Vec<Value> = claims.iter().map(|c| json!({"name": c, "resourceClaimName": c})).collect();
         pod["spec"]["resourceClaims"] = entries.into();
     })
 }
 
-fn node_a(cache: &Cache) -> Arc<Node> {
+pub(super) fn node_a(cache: &Cache) -> Arc<Node> {
     Arc::clone(&cache.node_info(cache.slot("a").unwrap()).node)
 }
 
 /// Lists the names of the devices that each of a pod's claims gets on node `a`.
-fn on_a(cache: &Cache, claims: &[&str]) -> Option<Vec<Vec<String>>> {
+pub(super) fn on_a(cache: &Cache, claims: &[&str]) -> Option<Vec<Vec<String>>> {
     let node = node_a(cache);
     let names = |r: &Reservation| {
         let taken = r.allocation.iter().flat_map(|a| tree::items(&a.status, &["devices", "results"]));
@@ -185,7 +185,7 @@ fn accessible_devices() {
             1,
         ),
         ("one is tainted", |s| s["spec"]["devices"][0]["taints"] = json!([{"key": "hot", "effect": "NoSchedule"}]), 2),
-        ("one shares counters", |s| s["spec"]["devices"][0]["consumesCounters"] = json!([{"counterSet": "x"}]), 2),
+        ("a taint that informs", |s| s["spec"]["devices"][0]["taints"] = json!([{"key": "hot", "effect": "None"}]), 3),
     ];
     for (case, change, expected) in cases {
         let mut cache = devices();
@@ -202,6 +202,24 @@ fn accessible_devices() {
     cache.devices.set_slice("a-2", Some(newer));
     cache.devices.set_claim(claim("c", exactly(json!({})), json!({})));
     assert_eq!(on_a(&cache, &["c"]), Some(vec![vec!["new".to_owned()]]), "old generations do not count");
+}
+
+#[test]
+fn tolerations_admit_tainted_devices_and_are_copied_to_the_result() {
+    let mut cache = devices();
+    let taints = json!([{"key": "hot", "value": "very", "effect": "NoExecute"}]);
+    set(&mut cache, slice("a", |s| s["spec"]["devices"][0]["taints"] = taints.clone()));
+    for (toleration, expected) in [
+        (json!({"key": "hot", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 5}), "gpu-0"),
+        (json!({"key": "hot", "operator": "Equal", "value": "very"}), "gpu-0"),
+        (json!({"key": "hot", "operator": "Equal", "value": "hardly"}), "gpu-1"),
+        (json!({"operator": "Exists", "effect": "NoSchedule"}), "gpu-1"),
+    ] {
+        cache.devices.set_claim(claim("c", exactly(json!({"tolerations": [toleration]})), json!({})));
+        let allocation = cache.devices.reservations(&user(&["c"]), &node_a(&cache)).unwrap().remove(0).allocation;
+        let result = &allocation.unwrap().status["devices"]["results"][0];
+        assert_eq!((&result["device"], &result["tolerations"]), (&json!(expected), &json!([toleration])));
+    }
 }
 
 #[test]

@@ -72,10 +72,11 @@ impl Scheduler {
         }
     }
 
-    /// Drops the assumed allocations of a pod whose binding failed.
+    /// Drops the assumed allocations of a pod whose binding failed. Other pods may wait for its devices or counters.
     pub(super) fn forget_claims(&mut self, uid: &str) {
         if let Some(write) = self.claim_writes.0.remove(uid) {
             self.cache.devices.forget(&write.reservations);
+            self.requeue_pods(ClusterEvent::Devices);
         }
     }
 }

@@ -1,0 +1,73 @@
+//! Shared counters (KEP-4815): the partitions of a device draw on its counters, and thus exclude each other.
+//!
+//! A pool defines its counters in some slices and its devices in others. What is left of a counter is never stored: it
+//! follows from the pool's newest generation and from the allocated devices.
+
+use std::collections::HashMap;
+
+use apimachinery::quantity::Quantity;
+use apimachinery::tree;
+use serde_json::Value;
+
+use crate::objects::SliceObject;
+
+/// The quantity that a slice defines for one counter, or that a device consumes of it.
+#[derive(Debug)]
+pub struct Amount {
+    set: Box<str>,
+    counter: Box<str>,
+    value: Quantity,
+}
+
+impl Amount {
+    /// Reads `sharedCounters` or `consumesCounters`, whose entries name their set in the field `set_field`.
+    pub fn read_all(sets: &Value, set_field: &str) -> Vec<Amount> {
+        let mut amounts = Vec::new();
+        for set in sets.as_array().into_iter().flatten() {
+            for (name, counter) in set["counters"].as_object().into_iter().flatten() {
+                // The API accepts negative values, which must not make room for other devices.
+                let value = Quantity::parse(tree::str_at(counter, &["value"])).unwrap_or(Quantity::ZERO);
+                let (set, counter) = (tree::str_at(set, &[set_field]).into(), name.as_str().into());
+                amounts.push(Amount { set, counter, value: value.max(Quantity::ZERO) });
+            }
+        }
+        amounts
+    }
+
+    fn key<'a>(&'a self, slice: &'a SliceObject) -> [&'a str; 4] {
+        [&slice.spec.driver, &slice.spec.pool.name, &self.set, &self.counter]
+    }
+}
+
+/// The remainders of counters, by driver, pool, set and name. In all methods, `slice` tells the pool.
+#[derive(Debug, Default)]
+pub struct Counters<'a>(HashMap<[&'a str; 4], Quantity>);
+
+impl<'a> Counters<'a> {
+    /// Adds counters. Of one that a pool defines twice, the smaller value holds.
+    pub fn define(&mut self, slice: &'a SliceObject, amounts: &'a [Amount]) {
+        for amount in amounts {
+            let left = self.0.entry(amount.key(slice)).or_insert(amount.value);
+            *left = amount.value.min(*left);
+        }
+    }
+
+    /// Tells whether all the counters exist and have these amounts left.
+    pub fn cover(&self, slice: &'a SliceObject, amounts: &'a [Amount]) -> bool {
+        amounts.iter().all(|amount| self.0.get(&amount.key(slice)).is_some_and(|left| *left >= amount.value))
+    }
+
+    pub fn consume(&mut self, slice: &'a SliceObject, amounts: &'a [Amount]) {
+        self.apply(slice, amounts, Quantity::sub);
+    }
+
+    pub fn release(&mut self, slice: &'a SliceObject, amounts: &'a [Amount]) {
+        self.apply(slice, amounts, Quantity::add);
+    }
+
+    fn apply(&mut self, slice: &'a SliceObject, amounts: &'a [Amount], change: fn(Quantity, Quantity) -> Quantity) {
+        for amount in amounts {
+            self.0.entry(amount.key(slice)).and_modify(|left| *left = change(*left, amount.value));
+        }
+    }
+}
