@@ -10,10 +10,10 @@ use tracing::info;
 use crate::context::Context;
 use crate::{
     attach_detach, bootstrap_signer, clusterrole_aggregation, credentials, cronjob, csr_approving, csr_cleaner,
-    csr_signing, daemonset, deployment, disruption, endpoints, endpointslice, endpointslice_mirroring,
-    ephemeral_volume, garbage_collector, horizontal_pod_autoscaler, job, legacy_token_cleaner, namespace, node_ipam,
-    node_lifecycle, node_ttl, pod_gc, policy_status, pv_binder, pv_protection, pvc_protection, replicaset,
-    replicationcontroller, resource_claim, resource_quota, root_ca, service_account, service_account_token,
+    csr_signing, daemonset, deployment, device_taint_eviction, disruption, endpoints, endpointslice,
+    endpointslice_mirroring, ephemeral_volume, garbage_collector, horizontal_pod_autoscaler, job, legacy_token_cleaner,
+    namespace, node_ipam, node_lifecycle, node_ttl, pod_gc, policy_status, pv_binder, pv_protection, pvc_protection,
+    replicaset, replicationcontroller, resource_claim, resource_quota, root_ca, service_account, service_account_token,
     service_cidrs, statefulset, storage_version_gc, storage_version_migrator, taint_eviction, token_cleaner,
     ttl_after_finished, vac_protection, volume_expand,
 };
@@ -84,6 +84,7 @@ pub const TABLE: &[Controller] = &[
         vac_protection
     ),
     controller!("resourceclaim-controller", "resource-claim-controller", resource_claim),
+    controller!("device-taint-eviction-controller", "device-taint-eviction-controller", device_taint_eviction),
     controller!("ttl-controller", "ttl-controller", node_ttl),
     controller!("storageversion-garbage-collector-controller", "storage-version-garbage-collector", storage_version_gc),
     Controller {

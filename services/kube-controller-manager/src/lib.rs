@@ -19,6 +19,7 @@ mod csr_cleaner;
 mod csr_signing;
 mod daemonset;
 mod deployment;
+mod device_taint_eviction;
 mod discovery;
 mod disruption;
 mod endpoints;

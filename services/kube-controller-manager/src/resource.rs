@@ -31,3 +31,4 @@ pub const VOLUMEATTRIBUTESCLASSES: Resource =
 pub const RESOURCECLAIMS: Resource = Resource::new("resource.k8s.io", "v1", "resourceclaims", "ResourceClaim", true);
 pub const RESOURCECLAIMTEMPLATES: Resource =
     Resource::new("resource.k8s.io", "v1", "resourceclaimtemplates", "ResourceClaimTemplate", true);
+pub const RESOURCESLICES: Resource = Resource::new("resource.k8s.io", "v1", "resourceslices", "ResourceSlice", false);

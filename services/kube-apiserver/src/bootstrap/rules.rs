@@ -719,6 +719,15 @@ pub const CONTROLLERS: &[(&str, &[PolicyRule])] = &[
         ],
     ),
     (
+        "device-taint-eviction-controller",
+        &[
+            r(&["delete", "get", "list", "watch"], CORE, &["pods"]),
+            r(CHANGE, CORE, &["pods/status"]),
+            r(READ, RESOURCE, &["deviceclasses", "resourceclaims", "resourceslices"]),
+            EVENTS,
+        ],
+    ),
+    (
         "storage-version-garbage-collector",
         &[
             r(READ, LEASES, &["leases"]),

@@ -13,6 +13,7 @@ use client::resource::PODS;
 use client::{Client, DeleteParams, Informer, Patch, WorkQueue};
 use serde_json::{Value, json};
 
+pub use self::plan::claims_of;
 use self::plan::{Claim, Step};
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};

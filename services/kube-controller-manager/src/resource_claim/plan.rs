@@ -75,7 +75,7 @@ pub(super) fn templates_of(pod: &Value) -> impl Iterator<Item = &str> {
 }
 
 /// Iterates over the names of a pod's claims, both referenced and generated.
-pub(super) fn claims_of(pod: &Value) -> impl Iterator<Item = &str> {
+pub fn claims_of(pod: &Value) -> impl Iterator<Item = &str> {
     let entries = tree::items(pod, &["spec", "resourceClaims"]).iter();
     let statuses = tree::items(pod, &["status", "resourceClaimStatuses"]).iter();
     entries.chain(statuses).map(|entry| tree::str_at(entry, &["resourceClaimName"])).filter(|name| !name.is_empty())

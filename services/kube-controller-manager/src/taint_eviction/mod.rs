@@ -89,22 +89,18 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     if min_toleration_seconds > 0 && !left.is_zero() {
         return Ok(Next::After(left));
     }
-    controller.evict(&pod, now).await?;
+    controller.events.record(&pod, "Normal", "TaintManagerEviction", format!("Marking for deletion Pod {key}"));
+    let detail = "Taint manager: deleting due to NoExecute taint";
+    evict(&controller.client, &pod, pods::disruption_target(&pod, "DeletionByTaintManager", detail, now)).await?;
     Ok(Next::Done)
 }
 
-impl Controller {
-    async fn evict(&self, pod: &Value, now: Timestamp) -> Result<(), Error> {
-        let (namespace, name) = (meta::namespace(pod), meta::name(pod));
-        let message = format!("Marking for deletion Pod {namespace}/{name}");
-        self.events.record(pod, "Normal", "TaintManagerEviction", message);
-        let detail = "Taint manager: deleting due to NoExecute taint";
-        let condition = pods::disruption_target(pod, "DeletionByTaintManager", detail, now);
-        let patch =
-            Patch::Strategic(json!({"metadata": {"uid": meta::uid(pod)}, "status": {"conditions": [condition]}}));
-        ignore_not_found(self.client.patch(PODS, Some(namespace), name, Some("status"), &patch).await)?;
-        let preconditions = DeleteParams { uid: Some(meta::uid(pod).to_owned()), ..DeleteParams::default() };
-        ignore_not_found(self.client.delete(PODS, Some(namespace), name, &preconditions).await)?;
-        Ok(())
-    }
+/// Gives a pod its DisruptionTarget condition and deletes it.
+pub async fn evict(client: &Client, pod: &Value, condition: Value) -> Result<(), Error> {
+    let (namespace, name) = (meta::namespace(pod), meta::name(pod));
+    let patch = Patch::Strategic(json!({"metadata": {"uid": meta::uid(pod)}, "status": {"conditions": [condition]}}));
+    ignore_not_found(client.patch(PODS, Some(namespace), name, Some("status"), &patch).await)?;
+    let preconditions = DeleteParams { uid: Some(meta::uid(pod).to_owned()), ..DeleteParams::default() };
+    ignore_not_found(client.delete(PODS, Some(namespace), name, &preconditions).await)?;
+    Ok(())
 }

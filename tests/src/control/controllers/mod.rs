@@ -2,6 +2,7 @@
 
 mod batch;
 mod cluster;
+mod devices;
 mod nodes;
 mod services;
 mod storage;
@@ -48,6 +49,7 @@ const CASES: &[Case] = cases! {
     cluster: ring_of_owners one_owner_stays wrong_owners namespace_order root_certificate bootstrap_tokens;
     services: mirrored_endpoints address_ranges;
     storage: volumes_in_use ephemeral_volumes late_default_class device_claims;
+    devices: shared_counters device_taints;
     nodes: silent_node late_taint exact_preemption;
 };
 
