@@ -208,12 +208,13 @@ fn build(
         csi: Arc::new(volumes::csi::CsiManager::new(client.clone(), &node_name, &flags.root_dir, wake.clone())),
         claims: Arc::new(allocation::claims::DraManager::restore(&flags.root_dir, client.clone(), wake.clone())?),
         trust_bundles: volumes::trust_bundle::TrustBundles::new(client.clone(), wake.clone()),
-        pod_allocations: pod_allocations::PodAllocations::new(wake),
+        pod_allocations: pod_allocations::PodAllocations::new(wake.clone()),
         allocation: allocation::ResourceManagers::restore(
             &flags.root_dir,
             &config,
             Path::new(allocation::SYSTEM),
             machine.reserved_memory(&config),
+            wake,
         )?,
         tokens: tokens::TokenManager::new(client.clone()),
         images: images::ImageManager::new(

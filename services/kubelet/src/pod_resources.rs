@@ -2,6 +2,7 @@
 //!
 //! Responses are computed from snapshots by the pure functions [`containers`] and [`devices`].
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
@@ -21,6 +22,7 @@ use crate::allocation::memory::Block;
 use crate::cpuset::CpuSet;
 use crate::pod::Pod;
 use crate::shared::Shared;
+use crate::status::compute;
 
 struct Service(Arc<Shared>);
 
@@ -110,6 +112,24 @@ fn devices(pool: &Pool) -> Vec<api::ContainerDevices> {
 }
 
 impl Service {
+    /// Lists the admitted pods, and those that hold devices from before a restart and are not admitted again yet.
+    ///
+    /// # Errors
+    /// The holder of a device is still unknown. A caller would conclude from its absence that the device is free.
+    fn active_pods(&self, pool: &Pool) -> Result<Vec<Arc<Pod>>, Status> {
+        let (is_complete, mut pods) = (self.0.knows_all_pods(), self.0.pod_allocations.pods());
+        let mut holders: BTreeSet<String> = self.0.claims.uids();
+        holders.extend(pool.allocations.iter().map(|allocation| allocation.uid.clone()));
+        holders.retain(|uid| pods.iter().all(|pod| pod.metadata.uid != *uid));
+        if !is_complete && !holders.is_empty() {
+            return Err(Status::unavailable("the pods of this node are not known yet"));
+        }
+        let listed = self.0.pods.iter().filter(|pod| holders.contains(apimachinery::meta::uid(pod)));
+        let unfinished = listed.filter(|pod| !compute::is_terminal(&pod["status"]));
+        pods.extend(unfinished.filter_map(|pod| Pod::from_value(&pod).ok().map(Arc::new)));
+        Ok(pods)
+    }
+
     fn describe(&self, pod: &Pod, pool: &Pool) -> api::PodResources {
         let (given, uid) = (&self.0.allocation, &pod.metadata.uid);
         describe(pod, pool, &|name| {
@@ -126,7 +146,7 @@ impl PodResourcesLister for Service {
         _: Request<api::ListPodResourcesRequest>,
     ) -> Result<Response<api::ListPodResourcesResponse>, Status> {
         let pool = self.0.allocation.devices.snapshot();
-        let pod_resources = self.0.pod_allocations.pods().iter().map(|pod| self.describe(pod, &pool)).collect();
+        let pod_resources = self.active_pods(&pool)?.iter().map(|pod| self.describe(pod, &pool)).collect();
         Ok(Response::new(api::ListPodResourcesResponse { pod_resources }))
     }
 
@@ -145,14 +165,14 @@ impl PodResourcesLister for Service {
         call: Request<api::GetPodResourcesRequest>,
     ) -> Result<Response<api::GetPodResourcesResponse>, Status> {
         let call = call.into_inner();
-        let pods = self.0.pod_allocations.pods();
+        let pool = self.0.allocation.devices.snapshot();
+        let pods = self.active_pods(&pool)?;
         let found =
             pods.iter().find(|p| p.metadata.name == call.pod_name && p.metadata.namespace == call.pod_namespace);
         let Some(pod) = found else {
             let text = format!("pod {} in namespace {} not found", call.pod_name, call.pod_namespace);
             return Err(Status::unknown(text));
         };
-        let pool = self.0.allocation.devices.snapshot();
         Ok(Response::new(api::GetPodResourcesResponse { pod_resources: Some(self.describe(pod, &pool)) }))
     }
 }

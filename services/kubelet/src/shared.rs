@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use client::{Client, EventQueue, EventRecorder, Informer};
 use cri_api::v1;
@@ -103,6 +103,11 @@ impl Shared {
     fn record(&self, object: &Value, warning: bool, reason: &str, message: String) {
         let kind = if warning { "Warning" } else { "Normal" };
         self.events.note(&self.recorder, object, kind, reason, message);
+    }
+
+    /// Tells whether all pod sources have synced. Until then, an unknown pod may still be running.
+    pub fn knows_all_pods(&self) -> bool {
+        self.pods.is_synced() && self.static_pods_read.load(Ordering::Relaxed)
     }
 
     /// Returns the target for a container's lifecycle hooks.

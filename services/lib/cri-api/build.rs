@@ -17,6 +17,7 @@ const PLUGINS: &[&str] = &[
     "proto/pluginregistration.proto",
     "proto/kubelet/device_plugin.proto",
     "proto/kubelet/dra.proto",
+    "proto/kubelet/dra_health.proto",
     "proto/kubelet/pod_resources.proto",
 ];
 

@@ -1,5 +1,5 @@
-//! Device plugins: registration, exclusive allocation, pending pods and the PodResources API. Also DRA: preparing and
-//! unpreparing claims.
+//! Device plugins: registration, exclusive allocation, health, pending pods and the PodResources API. Also DRA:
+//! preparing and unpreparing claims.
 
 use anyhow::{Context as _, Result, ensure};
 use cri_api::pod_resources::ListPodResourcesRequest;
@@ -31,6 +31,20 @@ apiVersion: v1
 kind: Pod
 metadata: {name: waits}
 spec:
+  terminationGracePeriodSeconds: 1
+  containers:
+  - name: main
+    image: corten.local/test-web:v1
+    args: [sleep]
+    resources: {limits: {test.corten.local/widget: 1}}
+"#;
+
+const EARLY: &str = r#"
+apiVersion: v1
+kind: Pod
+metadata: {name: early}
+spec:
+  nodeName: NODE
   terminationGracePeriodSeconds: 1
   containers:
   - name: main
@@ -129,18 +143,51 @@ pub fn run(context: &Context) -> Result<()> {
         ensure!(message.contains(&format!("Insufficient {RESOURCE}")), "{}", pod["status"]);
         Ok(())
     })?;
+    health(context, "both", RESOURCE, "Healthy")?;
     inspector::with_inspector(context, || another_kubelet(context, &plugin))?;
+    health(context, "both", RESOURCE, "Unknown")?;
     // A plugin must register again after a kubelet restart.
     drop(plugin);
     let plugin = Plugin::start(context, PLUGIN)?;
     amounts(context, "3", "2")?;
+    health(context, "both", RESOURCE, "Healthy")?;
     context.kubectl("delete pod/both --timeout=60s")?;
     context.kubectl("wait --for=condition=Ready pod/waits --timeout=60s")?;
     drop(plugin);
     amounts(context, "3", "0")?;
-    context.kubectl("delete pod/waits --timeout=60s")?;
+    health(context, "waits", RESOURCE, "Unknown")?;
+    late_plugin(context)?;
+    context.kubectl("delete pod/waits pod/early --timeout=60s")?;
     written_by_hand(context)?;
     claims(context)
+}
+
+/// Waits until the pod's status shows that health for the first device of a resource or claim.
+fn health(context: &Context, pod: &str, name: &str, expected: &str) -> Result<()> {
+    let shown = context.eventually("the health of a pod's device", || {
+        let container = &context.get(&format!("pod {pod}"))?["status"]["containerStatuses"][0];
+        let entry = &container["allocatedResourcesStatus"][0];
+        ensure!(entry["name"] == name && entry["resources"][0]["health"] == expected, "not {expected}: {container}");
+        Ok(())
+    });
+    shown.map(drop)
+}
+
+/// A pod that reaches the node before the plugin, as after a reboot, waits instead of failing.
+fn late_plugin(context: &Context) -> Result<()> {
+    context.apply(&EARLY.replace("NODE", &context.node().name))?;
+    until_event(context, "early", "DevicePluginNotReady")?;
+    let _plugin = Plugin::start(context, PLUGIN)?;
+    context.kubectl("wait --for=condition=Ready pod/early --timeout=60s").map(drop)
+}
+
+fn until_event(context: &Context, pod: &str, reason: &str) -> Result<()> {
+    let recorded = context.eventually("the reason why a pod does not start", || {
+        let events = context.get(&format!("events --field-selector=involvedObject.name={pod},reason={reason}"))?;
+        ensure!(events["items"].as_array().is_some_and(|e| !e.is_empty()), "no event {reason}");
+        Ok(())
+    });
+    recorded.map(drop)
 }
 
 /// Pods can use an extended resource that an administrator advertises, until it is withdrawn.
@@ -164,12 +211,7 @@ fn claims(context: &Context) -> Result<()> {
     let node = &context.node().name;
     context.apply(&CLAIM.replace("NODE", node))?;
     let uid = context.get("pod claimer")?["metadata"]["uid"].as_str().context("a pod without uid")?.to_owned();
-    context.eventually("a pod that waits for its claim", || {
-        let reason = "FailedPrepareDynamicResources";
-        let events = context.get(&format!("events --field-selector=involvedObject.name=claimer,reason={reason}"))?;
-        ensure!(events["items"].as_array().is_some_and(|e| !e.is_empty()), "no event {reason}");
-        Ok(())
-    })?;
+    until_event(context, "claimer", "FailedPrepareDynamicResources")?;
     let result = json!({"driver": "dra.test.corten.local", "request": "r", "pool": "pool", "device": "device"});
     let status = json!({"status": {
         "allocation": {"devices": {"results": [result]}},
@@ -181,9 +223,17 @@ fn claims(context: &Context) -> Result<()> {
     context.kubectl("wait --for=condition=Ready pod/claimer --timeout=120s")?;
     let output = context.kubectl("exec claimer -- /test-web env CLAIM")?;
     ensure!(output.trim() == "claimed", "the device's variable is {output:?}");
-    inspector::with_inspector(context, || kills::kill(context, "kubelet"))?;
-    context.kubectl("delete pod/claimer --timeout=60s")?;
+    health(context, "claimer", "claim:own", "Unknown")?;
+    // A reboot loses the specifications, so a new kubelet must have them written again.
     let specifications = driver.root.join("run/cdi");
+    let file = specifications.join(format!(
+        "test.corten.local-{}.json",
+        context.get("resourceclaim claimed")?["metadata"]["uid"].as_str().context("a claim without uid")?
+    ));
+    std::fs::remove_file(&file).with_context(|| file.display().to_string())?;
+    inspector::with_inspector(context, || kills::kill(context, "kubelet"))?;
+    context.eventually("the claim to be prepared again", || Ok(std::fs::metadata(&file).map(drop)?))?;
+    context.kubectl("delete pod/claimer --timeout=60s")?;
     let left = std::fs::read_dir(&specifications).with_context(|| specifications.display().to_string())?.count();
     ensure!(left == 0, "{left} claims are still prepared");
     context.kubectl("delete resourceclaim/claimed deviceclass/test.corten.local --timeout=60s")?;

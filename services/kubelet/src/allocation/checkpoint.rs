@@ -3,8 +3,10 @@
 
 use std::fs;
 use std::io::{self, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -76,4 +78,81 @@ pub fn write(path: &Path, text: &str) -> Result<(), CheckpointError> {
         fs::rename(&fresh, path)
     };
     make().map_err(|e| PathError::new(path, e).into())
+}
+
+/// A checkpoint whose writer does not wait for the disk, because it is on the path of a pod's start.
+///
+/// New content is first a pending file, which survives the kubelet's death. It replaces the checkpoint once it is on
+/// the disk. A power cut can damage only the pending file, which its checksum then reveals.
+#[derive(Debug)]
+pub struct WriteBehind {
+    path: PathBuf,
+    /// Number of writes. The lock keeps them in order.
+    writes: Arc<Mutex<u64>>,
+}
+
+impl WriteBehind {
+    pub fn new(path: PathBuf) -> Self {
+        WriteBehind { path, writes: Arc::default() }
+    }
+
+    fn pending(&self) -> PathBuf {
+        self.path.with_extension("pending")
+    }
+
+    /// Decodes the latest intact content. Returns `None` if there is no checkpoint.
+    pub fn read<T>(&self, decode: impl Fn(&str) -> Result<T, CheckpointError>) -> Result<Option<T>, CheckpointError> {
+        let from = |path: &Path| read(path)?.map(|text| decode(&text)).transpose();
+        from(&self.pending()).ok().flatten().map_or_else(|| from(&self.path), |content| Ok(Some(content)))
+    }
+
+    /// Stores the result of `encode`, which runs under the lock so that an older state cannot overtake a newer one.
+    pub fn write(&self, encode: impl FnOnce() -> Result<String, CheckpointError>) -> Result<(), CheckpointError> {
+        let mut writes = self.writes.lock();
+        let (text, fresh, pending) = (encode()?, self.path.with_extension("new"), self.pending());
+        let make = || -> io::Result<fs::File> {
+            let mut file = fs::File::create(&fresh)?;
+            file.write_all(text.as_bytes())?;
+            fs::rename(&fresh, &pending).map(|()| file)
+        };
+        let file = make().map_err(|e| PathError::new(&self.path, e))?;
+        *writes += 1;
+        let (own, writes, path) = (*writes, Arc::clone(&self.writes), self.path.clone());
+        tokio::task::spawn_blocking(move || {
+            let settled = file.sync_all().and_then(|()| {
+                let writes = writes.lock();
+                if *writes == own { fs::rename(&pending, &path) } else { Ok(()) }
+            });
+            if let Err(error) = settled {
+                tracing::error!(file = %path.display(), %error, "failed to flush a checkpoint");
+            }
+        });
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_latest_intact_content_is_read() {
+        let path = std::env::temp_dir().join(format!("kubelet-write-behind-{}", std::process::id()));
+        let file = WriteBehind::new(path.clone());
+        let number = || file.read(|text| Ok(serde_json::from_str::<u32>(text)?)).unwrap();
+        assert_eq!(number(), None);
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        for value in 1..=3 {
+            runtime.block_on(async { file.write(|| Ok(value.to_string())) }).unwrap();
+            assert_eq!(number(), Some(value));
+        }
+        drop(runtime);
+        assert_eq!(number(), Some(3));
+        write(&path, "4").unwrap();
+        fs::write(file.pending(), "5").unwrap();
+        assert_eq!(number(), Some(5), "the kubelet died before the flush");
+        fs::write(file.pending(), "").unwrap();
+        assert_eq!(number(), Some(4), "the power failed before the flush");
+        fs::remove_file(file.pending()).and_then(|()| fs::remove_file(path)).unwrap();
+    }
 }

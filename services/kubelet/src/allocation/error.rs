@@ -99,6 +99,8 @@ pub enum AllocationError {
 pub enum DeviceError {
     #[error("unknown Device Plugin {resource}")]
     UnknownPlugin { resource: String },
+    #[error("waiting for the device plugin of {resource}")]
+    PluginAwaited { resource: String },
     #[error("device plugin GetPreferredAllocation rpc failed with err: {0}")]
     PreferredAllocation(#[source] PluginRpcError),
     #[error("no containers return in allocation response")]
@@ -146,8 +148,8 @@ pub enum DraError {
     Prepare { claim: String, source: Box<DraError> },
     #[error("unprepare ResourceClaim {claim}: {source}")]
     Unprepare { claim: String, source: Box<DraError> },
-    #[error("unsupported version(s) of plugin {plugin}: {versions:?}, only {supported:?} is supported")]
-    UnsupportedVersions { plugin: String, versions: Vec<String>, supported: &'static str },
+    #[error("unsupported version(s) of plugin {plugin}: {versions:?}, only {supported:?} are supported")]
+    UnsupportedVersions { plugin: String, versions: Vec<String>, supported: Vec<&'static str> },
     #[error("{method} failed: {source}")]
     Rpc { method: &'static str, source: runtime::Error },
     #[error("{method} failed: {message}")]

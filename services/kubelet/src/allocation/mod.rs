@@ -9,6 +9,7 @@ pub mod claims;
 pub mod cpus;
 pub mod devices;
 pub mod error;
+pub mod health;
 pub mod memory;
 mod numa;
 #[cfg(test)]
@@ -19,6 +20,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cri_api::v1;
+use tokio::sync::mpsc;
 
 use crate::config::{KubeletConfiguration, NUMA_NODES_MAX};
 use crate::cpuset::CpuSet;
@@ -64,12 +66,13 @@ fn topology_affinity_error() -> PodFailure {
 
 impl ResourceManagers {
     /// Restores the checkpoints under `root`. `reserved` is the node allocatable memory reservation in bytes; `system`
-    /// is normally [`SYSTEM`].
+    /// is normally [`SYSTEM`]. `wake` receives the UIDs of pods that a device plugin has news for.
     pub fn restore(
         root: &Path,
         config: &KubeletConfiguration,
         system: &Path,
         reserved: i128,
+        wake: mpsc::UnboundedSender<String>,
     ) -> Result<Self, AllocationError> {
         let option = |name: &str| config.options.topology_manager_policy_options.get(name).map(String::as_str);
         let numa = numa::read(&system.join("node"), option("prefer-closest-numa-nodes") == Some("true"));
@@ -79,7 +82,7 @@ impl ResourceManagers {
             return Err(AllocationError::TooManyNumaNodes { limit: most });
         }
         Ok(ResourceManagers {
-            devices: Arc::new(DeviceManager::restore(&root.join("device-plugins"))),
+            devices: Arc::new(DeviceManager::restore(&root.join("device-plugins"), wake)),
             cpus: CpuManager::restore(root, config, system)?,
             memory: MemoryManager::restore(root, config, system, reserved)?,
             policy,
@@ -170,6 +173,11 @@ impl ResourceManagers {
         if let Some(resources) = config.linux.as_mut().and_then(|l| l.resources.as_mut()) {
             resources.cpuset_cpus = self.cpus.allowed(&pod.metadata.uid, name).to_string();
             resources.cpuset_mems = CpuSet(self.memory.nodes(&pod.metadata.uid, name).ids().collect()).to_string();
+        }
+        // As upstream does. Otherwise a container would start without its devices once the checkpoint is lost.
+        if let Some(container) = pod.container(name).filter(|c| self.devices.lacks_allocation(&pod.metadata.uid, c)) {
+            let _guard = self.allocation_lock.lock().await;
+            self.devices.allocate(pod, container, None, &mut Reusable::new()).await?;
         }
         self.devices.configure_container(&pod.metadata.uid, name, config).await
     }

@@ -39,7 +39,11 @@ fn machine(name: &str, policy: &str, scope: &str) -> (ResourceManagers, PathBuf)
         options: PolicyOptions { reserved_memory: vec![reserved], ..PolicyOptions::default() },
         ..KubeletConfiguration::default()
     };
-    (ResourceManagers::restore(&base.join("root"), &config, &base.join("sys"), GIB).unwrap(), base)
+    (
+        ResourceManagers::restore(&base.join("root"), &config, &base.join("sys"), GIB, mpsc::unbounded_channel().0)
+            .unwrap(),
+        base,
+    )
 }
 
 /// Builds a pod from (CPUs, GiB) per container.

@@ -31,6 +31,8 @@ pub enum SyncError {
     CreateCgroup(#[source] io::Error),
     #[error("Failed to prepare dynamic resources: {0}")]
     PrepareResources(#[source] DraError),
+    #[error(transparent)]
+    DevicePlugin(DeviceError),
     #[error("network is not ready: container runtime network not ready")]
     NetworkNotReady,
     #[error("Failed to create pod sandbox: {0}")]

@@ -4,6 +4,7 @@
 
 pub mod cancel;
 pub mod container;
+mod devices;
 pub mod dns;
 pub mod env;
 mod env_file;
@@ -26,6 +27,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::admission::Node;
+use crate::allocation::health;
 use crate::backoff::Backoffs;
 use crate::log_links;
 use crate::observed::{ContainerState, RuntimePod};
@@ -121,12 +123,15 @@ impl PodSync {
         }
         let plan = plan::plan(pod, &observed, &self.probes.probe_results(), CpuQuotaPolicy::of(&self.shared.config));
         self.waiting.retain(|name, _| plan.start.iter().any(|s| s.name == *name));
-        let prepared = self.prepare(pod).await;
+        let prepared = match self.prepare_devices(pod, plan.new_sandbox.is_some()).await {
+            Ok(retry) => self.prepare(pod).await.map(|()| retry),
+            Err(error) => Err(error),
+        };
         let mut requeue_after = soonest(deadline, self.token_renewal(pod));
         requeue_after =
             soonest(requeue_after, self.shared.csi.republishes(&pod.metadata.uid).then_some(csi::REPUBLISH_PERIOD));
         let acted = match prepared {
-            Ok(()) => self.apply_plan(pod, &observed, &plan).await,
+            Ok(retry) => self.apply_plan(pod, &observed, &plan).await.map(|delay| soonest(delay, retry)),
             Err(error) => Err(error),
         };
         self.cancel.check()?;
@@ -161,6 +166,13 @@ impl PodSync {
             return Ok(());
         }
         if observed.sandboxes.is_empty() && observed.containers.is_empty() {
+            if let Err(error) = self.check_device_plugins(pod) {
+                // The status may date from before a reboot, and say that the pod is ready.
+                if pod.status["startTime"].is_string() {
+                    self.publish(pod, observed, false);
+                }
+                return Err(error);
+            }
             let node = self.shared.admission_node(pod)?;
             let mut admission = self.shared.pod_allocations.admit(pod, &self.shared.pods.list(), &node);
             if admission.is_err() {
@@ -170,6 +182,8 @@ impl PodSync {
                 admission = self.allocate(pod).await;
             }
             if let Err(failure) = admission {
+                // A plugin that died during the allocation is no reason to reject the pod.
+                self.check_device_plugins(pod)?;
                 let message = failure.message.replacen("Pod was rejected: ", "", 1);
                 self.shared.event(pod, true, failure.reason.clone(), message);
                 self.failure = Some(failure);
@@ -209,8 +223,7 @@ impl PodSync {
     /// Allocates exclusive CPUs, memory and devices.
     async fn allocate(&self, pod: &Pod) -> Result<(), PodFailure> {
         let shared = &self.shared;
-        // Until all pod sources have synced, an unknown pod may still be running.
-        let known = shared.pods.is_synced() && shared.static_pods_read.load(std::sync::atomic::Ordering::Relaxed);
+        let known = shared.knows_all_pods();
         let mut live: HashSet<String> = shared.pod_allocations.pods().iter().map(|p| p.metadata.uid.clone()).collect();
         let listed = shared.pods.list();
         let unfinished = listed.iter().filter(|p| !compute::is_terminal(&p["status"]));
@@ -311,6 +324,7 @@ impl PodSync {
         let mut status = compute::status(&input);
         let is_terminal = compute::is_terminal(&status);
         compute::delay_terminal_phase(&mut status, &input);
+        health::report(&mut status, &current.status, |container| self.device_health(pod, container));
         self.published = Some(status.clone());
         self.shared.status_manager.publish(pod, status);
         is_terminal

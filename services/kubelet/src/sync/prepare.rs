@@ -31,10 +31,6 @@ impl PodSync {
                 cgroups.ensure(pod).and_then(|()| cgroups.update_qos_shares(&self.shared.pod_allocations.pods()));
             result.map_err(|e| self.failed(pod, "FailedCreatePodContainer", SyncError::CreateCgroup(e)))?;
         }
-        self.shared.claims.prepare(pod).await.map_err(|e| {
-            let error = SyncError::PrepareResources(e);
-            self.failed(pod, "FailedPrepareDynamicResources", error)
-        })?;
         let referenced = objects::references(pod);
         self.shared.objects.set_references(&pod.metadata.uid, &referenced);
         let result = match self.cancel.or_cancelled(self.shared.objects.ready(&referenced)).await? {

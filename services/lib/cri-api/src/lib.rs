@@ -1,5 +1,6 @@
 //! gRPC bindings for the container runtime: CRI ([`v1`]) and the [`containerd`] APIs needed to import images. Also
-//! covers kubelet plugins ([`registration`], [`csi`], [`device_plugin`], [`dra`]) and [`pod_resources`].
+//! covers kubelet plugins ([`registration`], [`csi`], [`device_plugin`], [`dra`], [`dra_health`]) and
+//! [`pod_resources`].
 //!
 //! Owns the messages and one way to connect to a Unix socket. It must never decide anything about pods or images, and
 //! it must never hold state. Start reading at [`Runtime`].
@@ -26,6 +27,13 @@ pub mod device_plugin {
 #[allow(missing_docs, clippy::all, clippy::unwrap_used, clippy::expect_used, clippy::too_many_lines)]
 pub mod dra {
     tonic::include_proto!("k8s.io.kubelet.pkg.apis.dra.v1");
+}
+
+/// The health of a DRA driver's devices, v1alpha1. A driver serves it on the socket of [`dra`], and adds the
+/// `SERVICE_NAME` of the server module to the versions with which it registers.
+#[allow(missing_docs, clippy::all, clippy::unwrap_used, clippy::expect_used, clippy::too_many_lines)]
+pub mod dra_health {
+    tonic::include_proto!("v1alpha1");
 }
 
 /// podresources v1, which the kubelet serves.

@@ -1,55 +1,47 @@
 //! Dynamic resource allocation (KEP-4381). Drivers prepare a pod's claims before its containers start, and unprepare
 //! them after the containers exit and before the pod is reported terminal.
 //!
-//! [`plan`] holds the pure decisions and [`state`] the checkpoint. A claim is checkpointed before its drivers are
-//! called, so it is unprepared even after a kubelet restart.
+//! [`plan`] holds the pure decisions, [`driver`] the calls and [`state`] the checkpoint. A claim is checkpointed before
+//! its drivers are called, so it is unprepared even after a kubelet restart.
 
+mod driver;
 mod plan;
+mod reports;
 mod state;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use client::resource::Resource;
-use cri_api::dra;
-use cri_api::dra::dra_plugin_client::DraPluginClient;
 use cri_api::v1;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::mpsc;
-use tonic::transport::Channel;
 
+use super::checkpoint::WriteBehind;
 use super::error::DraError;
+use super::health::{ContainerHealth, Health};
 use crate::plugins::{Handler, HandlerError, Plugin};
 use crate::pod::Pod;
+use driver::Driver;
+use reports::DeviceName;
 use state::{ClaimInfo, Device};
 
 const CLAIMS: Resource<'static> = Resource::new("resource.k8s.io", "v1", "resourceclaims", "ResourceClaim", true);
-/// API version that plugins advertise when they register.
-const VERSION: &str = "v1.DRAPlugin";
-/// Upstream's timeout for driver calls, which may have to reconfigure hardware.
-const RPC_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Namespace and name of a claim.
 type Key = (String, String);
-
-#[derive(Clone, Debug)]
-struct Driver {
-    endpoint: PathBuf,
-    client: DraPluginClient<Channel>,
-}
 
 /// Prepares and tracks the ResourceClaims of this node's pods.
 #[derive(Debug)]
 pub struct DraManager {
     client: client::Client,
-    file: PathBuf,
-    drivers: Mutex<HashMap<String, Driver>>,
+    file: WriteBehind,
+    drivers: Mutex<HashMap<String, Arc<Driver>>>,
     cache: Mutex<BTreeMap<Key, ClaimInfo>>,
     /// Claims prepared by this process. Others are prepared again; drivers must be idempotent.
     prepared: Mutex<BTreeSet<Key>>,
@@ -59,27 +51,13 @@ pub struct DraManager {
     allocation_lock: tokio::sync::Mutex<()>,
 }
 
-fn request<T>(message: T) -> tonic::Request<T> {
-    let mut request = tonic::Request::new(message);
-    request.set_timeout(RPC_TIMEOUT);
-    request
-}
-
-fn message(claim: &ClaimInfo) -> dra::Claim {
-    dra::Claim { namespace: claim.namespace.clone(), uid: claim.uid.clone(), name: claim.name.clone() }
-}
-
 impl DraManager {
-    /// Restores the checkpoint in `root`. `wake` receives the UIDs of waiting pods when a driver registers.
+    /// Restores the checkpoint in `root`. `wake` receives the UIDs of pods that a driver has news for.
     pub fn restore(root: &Path, client: client::Client, wake: mpsc::UnboundedSender<String>) -> Result<Self, DraError> {
-        let file = root.join(state::FILE);
-        let claims = match super::checkpoint::read(&file)? {
-            Some(text) => {
-                state::decode(&text).map_err(|e| DraError::Restore { file: file.to_owned(), source: Box::new(e) })?
-            }
-            None => Vec::new(),
-        };
-        let cache = claims.into_iter().map(|c| ((c.namespace.clone(), c.name.clone()), c)).collect();
+        let path = root.join(state::FILE);
+        let file = WriteBehind::new(path.clone());
+        let claims = file.read(state::decode).map_err(|e| DraError::Restore { file: path, source: Box::new(e) })?;
+        let cache = claims.into_iter().flatten().map(|c| ((c.namespace.clone(), c.name.clone()), c)).collect();
         Ok(DraManager {
             client,
             file,
@@ -93,10 +71,10 @@ impl DraManager {
     }
 
     fn write_checkpoint(&self) -> Result<(), DraError> {
-        Ok(super::checkpoint::write(&self.file, &state::encode(self.cache.lock().values())?)?)
+        Ok(self.file.write(|| state::encode(self.cache.lock().values()))?)
     }
 
-    fn driver(&self, name: &str) -> Result<Driver, DraError> {
+    fn driver(&self, name: &str) -> Result<Arc<Driver>, DraError> {
         let found = self.drivers.lock().get(name).cloned();
         found.ok_or_else(|| DraError::DriverNotRegistered { name: name.to_owned() })
     }
@@ -106,7 +84,6 @@ impl DraManager {
         if pod.spec.resource_claims.is_empty() {
             return Ok(());
         }
-        let _guard = self.allocation_lock.lock().await;
         for (_, name) in plan::names(pod)? {
             let key = (pod.metadata.namespace.clone(), name);
             let mine = self.cache.lock().get(&key).is_some_and(|c| c.pods.contains(&pod.metadata.uid));
@@ -115,6 +92,8 @@ impl DraManager {
             }
             let object = self.client.get(CLAIMS, Some(&key.0), &key.1).await;
             let object = object.map_err(|source| DraError::Fetch { claim: key.1.clone(), source })?;
+            // Only now, so that a pod whose claims are prepared does not wait for the drivers of others.
+            let _guard = self.allocation_lock.lock().await;
             self.prepare_one(pod, key, &object).await?;
         }
         Ok(())
@@ -136,9 +115,10 @@ impl DraManager {
             return Ok(());
         }
         for name in claim.drivers.keys() {
-            let driver = self.driver(name).inspect_err(|_| {
-                self.waiting.lock().insert(pod.metadata.uid.clone());
-            })?;
+            // Enlist before looking, or a registration between the two would not wake the pod.
+            self.waiting.lock().insert(pod.metadata.uid.clone());
+            let driver = self.driver(name)?;
+            self.waiting.lock().remove(&pod.metadata.uid);
             let devices = driver
                 .prepare(&claim)
                 .await
@@ -220,54 +200,47 @@ impl DraManager {
         plan::container_devices(pod, container, &cache).unwrap_or_default().into_iter().map(one).collect()
     }
 
-    fn register(&self, plugin: &Plugin) -> Result<(), DraError> {
-        if !plugin.versions.iter().any(|v| v == VERSION) {
-            return Err(DraError::UnsupportedVersions {
-                plugin: plugin.name.clone(),
-                versions: plugin.versions.clone(),
-                supported: VERSION,
-            });
+    /// Returns the health of the container's devices by claim. Claims that are not prepared yet are left out.
+    pub fn health(&self, pod: &Pod, name: &str) -> ContainerHealth {
+        let (mut all, cache) = (ContainerHealth::new(), self.cache.lock());
+        for part in pod.container(name).into_iter().flat_map(|container| &container.resources.claims) {
+            let devices = plan::part_devices(pod, part, &cache).ok().flatten().map(|(_, devices)| devices);
+            for (driver, device) in devices.into_iter().flatten() {
+                let reported =
+                    self.driver(driver).map(|d| d.reports.lock().health(&device.pool_name, &device.device_name));
+                let entry = all.entry(plan::status_name(part)).or_default();
+                entry.insert(plan::resource_id(driver, device), reported.unwrap_or(Health::Unknown));
+            }
         }
-        let client = DraPluginClient::new(cri_api::connect_unix(&plugin.endpoint));
-        self.drivers.lock().insert(plugin.name.clone(), Driver { endpoint: plugin.endpoint.clone(), client });
+        all
+    }
+
+    /// Wakes the pods that hold one of these devices of a driver.
+    fn wake_holders(&self, driver: &str, devices: &[DeviceName]) {
+        let is_named = |d: &Device| devices.iter().any(|(pool, name)| d.pool_name == *pool && d.device_name == *name);
+        let cache = self.cache.lock();
+        let claims = cache.values().filter(|claim| claim.drivers.get(driver).is_some_and(|d| d.iter().any(is_named)));
+        for uid in claims.flat_map(|claim| &claim.pods) {
+            let _ = self.wake.send(uid.clone());
+        }
+    }
+
+    fn register(self: &Arc<Self>, plugin: &Plugin) -> Result<(), DraError> {
+        let driver = Arc::new(Driver::new(plugin)?);
+        if let Some(replaced) = self.drivers.lock().insert(plugin.name.clone(), Arc::clone(&driver)) {
+            replaced.gone.cancel();
+        }
         for uid in std::mem::take(&mut *self.waiting.lock()) {
             let _ = self.wake.send(uid);
         }
+        let (this, name) = (Arc::clone(self), plugin.name.clone());
+        tokio::spawn(async move {
+            let changed = |devices: &[DeviceName]| this.wake_holders(&name, devices);
+            driver.gone.run_until_cancelled(driver.watch_health(&changed)).await;
+            let forgotten = driver.reports.lock().clear();
+            changed(&forgotten);
+        });
         Ok(())
-    }
-}
-
-impl Driver {
-    async fn prepare(&self, claim: &ClaimInfo) -> Result<Vec<Device>, DraError> {
-        let message = dra::NodePrepareResourcesRequest { claims: vec![message(claim)] };
-        let response = self.client.clone().node_prepare_resources(request(message)).await;
-        let mut response =
-            response.map_err(|e| DraError::Rpc { method: "NodePrepareResources", source: e.into() })?.into_inner();
-        let result = response.claims.remove(&claim.uid).ok_or(DraError::Skipped { method: "NodePrepareResources" })?;
-        if !result.error.is_empty() {
-            return Err(DraError::Driver { method: "NodePrepareResources", message: result.error });
-        }
-        let device = |d: dra::Device| Device {
-            pool_name: d.pool_name,
-            device_name: d.device_name,
-            request_names: d.request_names,
-            cdi_ids: d.cdi_device_ids,
-        };
-        Ok(result.devices.into_iter().map(device).collect())
-    }
-
-    async fn unprepare(&self, claim: &ClaimInfo) -> Result<(), DraError> {
-        let message = dra::NodeUnprepareResourcesRequest { claims: vec![message(claim)] };
-        let response = self.client.clone().node_unprepare_resources(request(message)).await;
-        let mut response =
-            response.map_err(|e| DraError::Rpc { method: "NodeUnprepareResources", source: e.into() })?.into_inner();
-        let result =
-            response.claims.remove(&claim.uid).ok_or(DraError::Skipped { method: "NodeUnprepareResources" })?;
-        if result.error.is_empty() {
-            Ok(())
-        } else {
-            Err(DraError::Driver { method: "NodeUnprepareResources", message: result.error })
-        }
     }
 }
 
@@ -287,7 +260,8 @@ impl Handler for Registration {
         Box::pin(async move {
             // The driver may have re-registered on another socket.
             let mut drivers = self.0.drivers.lock();
-            if drivers.get(&plugin.name).is_some_and(|d| d.endpoint == plugin.endpoint) {
+            if let Some(driver) = drivers.get(&plugin.name).filter(|d| d.endpoint == plugin.endpoint) {
+                driver.gone.cancel();
                 drivers.remove(&plugin.name);
             }
         })

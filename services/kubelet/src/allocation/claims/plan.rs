@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::state::{ClaimInfo, Device};
 use crate::allocation::error::DraError;
-use crate::pod::{Container, Pod};
+use crate::pod::{Container, ContainerClaim, Pod};
 
 /// Returns (pod claim name, ResourceClaim name) pairs, omitting claims that turned out not to be needed.
 ///
@@ -67,22 +67,33 @@ pub fn container_devices<'a>(
     container: &Container,
     claims: &'a BTreeMap<(String, String), ClaimInfo>,
 ) -> Result<Vec<ClaimDevices<'a>>, DraError> {
-    if container.resources.claims.is_empty() {
-        return Ok(Vec::new());
+    container.resources.claims.iter().filter_map(|part| part_devices(pod, part, claims).transpose()).collect()
+}
+
+/// Returns the devices for one entry of a container's `resources.claims`, or `None` if the claim is not needed.
+pub fn part_devices<'a>(
+    pod: &Pod,
+    part: &ContainerClaim,
+    claims: &'a BTreeMap<(String, String), ClaimInfo>,
+) -> Result<Option<ClaimDevices<'a>>, DraError> {
+    let Some((_, name)) = names(pod)?.into_iter().find(|(own, _)| *own == part.name) else { return Ok(None) };
+    let key = (pod.metadata.namespace.clone(), name);
+    let claim = claims.get(&key).ok_or(DraError::UnknownClaim { claim: key.1, namespace: key.0 })?;
+    let devices = claim.drivers.iter().flat_map(|(driver, d)| d.iter().map(move |d| (driver.as_str(), d)));
+    Ok(Some((claim, devices.filter(|(_, d)| matches_request(d, &part.request)).collect())))
+}
+
+/// Names an entry of `resources.claims` as `allocatedResourcesStatus` does.
+pub fn status_name(part: &ContainerClaim) -> String {
+    match part.request.as_str() {
+        "" => format!("claim:{}", part.name),
+        request => format!("claim:{}/{request}", part.name),
     }
-    let names = names(pod)?;
-    let mut all = Vec::new();
-    for part in &container.resources.claims {
-        for (_, name) in names.iter().filter(|(own, _)| *own == part.name) {
-            let namespace = &pod.metadata.namespace;
-            let claim = claims
-                .get(&(namespace.clone(), name.clone()))
-                .ok_or_else(|| DraError::UnknownClaim { claim: name.to_owned(), namespace: namespace.to_owned() })?;
-            let devices = claim.drivers.iter().flat_map(|(driver, d)| d.iter().map(move |d| (driver.as_str(), d)));
-            all.push((claim, devices.filter(|(_, d)| matches_request(d, &part.request)).collect()));
-        }
-    }
-    Ok(all)
+}
+
+/// Returns upstream's `resourceID` of a device: its first CDI name, if it has one.
+pub fn resource_id(driver: &str, device: &Device) -> String {
+    device.cdi_ids.first().cloned().unwrap_or_else(|| format!("{driver}/{}/{}", device.pool_name, device.device_name))
 }
 
 #[cfg(test)]

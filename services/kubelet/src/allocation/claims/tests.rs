@@ -1,9 +1,15 @@
 //! Tests the DRA manager against a driver on a real socket.
 
+use cri_api::dra;
 use cri_api::dra::dra_plugin_server::{DraPlugin, DraPluginServer};
+use cri_api::dra_health::dra_resource_health_server::{DraResourceHealth, DraResourceHealthServer};
+use cri_api::dra_health::{self, HealthStatus};
+use futures_util::StreamExt as _;
+use futures_util::stream::BoxStream;
 use serde_json::json;
 use tokio::net::UnixListener;
-use tokio_stream::wrappers::UnixListenerStream;
+use tokio::sync::watch;
+use tokio_stream::wrappers::{UnixListenerStream, WatchStream};
 use tonic::{Request, Response, Status};
 
 use super::*;
@@ -57,6 +63,28 @@ impl DraPlugin for Fake {
     }
 }
 
+/// Reports the health of the one device, each time for a second.
+struct Monitor(watch::Receiver<HealthStatus>);
+
+#[tonic::async_trait]
+impl DraResourceHealth for Monitor {
+    type NodeWatchResourcesStream = BoxStream<'static, Result<dra_health::NodeWatchResourcesResponse, Status>>;
+
+    async fn node_watch_resources(
+        &self,
+        _: Request<dra_health::NodeWatchResourcesRequest>,
+    ) -> Result<Response<Self::NodeWatchResourcesStream>, Status> {
+        let report = |health: HealthStatus| {
+            let device = Some(dra_health::DeviceIdentifier { pool_name: "pool".into(), device_name: "d1".into() });
+            let health = health.into();
+            let one =
+                dra_health::DeviceHealth { device, health, last_updated_time: 0, health_check_timeout_seconds: 1 };
+            Ok(dra_health::NodeWatchResourcesResponse { devices: vec![one] })
+        };
+        Ok(Response::new(WatchStream::from_changes(self.0.clone()).map(report).boxed()))
+    }
+}
+
 fn pod(uid: &str) -> Pod {
     let spec = json!({
         "resourceClaims": [{"name": "own", "resourceClaimName": "shared"}],
@@ -72,8 +100,36 @@ fn object() -> Value {
         "status": {"reservedFor": [holder("a"), holder("b")], "allocation": {"devices": {"results": results}}}})
 }
 
-fn claims(root: &Path) -> DraManager {
-    DraManager::restore(root, crate::shared::unreachable_client(root), mpsc::unbounded_channel().0).unwrap()
+fn claims(root: &Path) -> Arc<DraManager> {
+    Arc::new(DraManager::restore(root, crate::shared::unreachable_client(root), mpsc::unbounded_channel().0).unwrap())
+}
+
+#[tokio::test]
+async fn pods_are_woken_with_the_health_of_their_devices() {
+    let root = std::env::temp_dir().join(format!("kubelet-claim-health-{}", std::process::id()));
+    std::fs::create_dir_all(&root).unwrap();
+    let ((reports, monitor), endpoint) = (watch::channel(HealthStatus::Unknown), root.join("dra.sock"));
+    let server = tonic::transport::Server::builder().add_service(DraPluginServer::new(Fake::default()));
+    let server = server.add_service(DraResourceHealthServer::new(Monitor(monitor)));
+    tokio::spawn(server.serve_with_incoming(UnixListenerStream::new(UnixListener::bind(&endpoint).unwrap())));
+    let versions = ["v1.DRAPlugin", "v1alpha1.DRAResourceHealth"].map(str::to_owned).to_vec();
+    let plugin = Plugin { kind: "DRAPlugin".into(), name: "d".into(), endpoint, versions };
+    let (wake, mut woken) = mpsc::unbounded_channel();
+    let manager = Arc::new(DraManager::restore(&root, crate::shared::unreachable_client(&root), wake).unwrap());
+    manager.register(&plugin).unwrap();
+    assert!(manager.health(&pod("a"), "c").is_empty());
+    manager.prepare_one(&pod("a"), ("n".into(), "shared".into()), &object()).await.unwrap();
+    let health = || manager.health(&pod("a"), "c")["claim:own"]["v.com/c=1"];
+    assert_eq!(health(), Health::Unknown);
+    let mut woken_with = async || (woken.recv().await.unwrap() == "a").then(health);
+    reports.send(HealthStatus::Unhealthy).unwrap();
+    assert_eq!(woken_with().await, Some(Health::Unhealthy));
+    assert_eq!(woken_with().await, Some(Health::Unknown), "the report expires");
+    reports.send(HealthStatus::Healthy).unwrap();
+    assert_eq!(woken_with().await, Some(Health::Healthy));
+    Registration(Arc::clone(&manager)).deregister(&plugin).await;
+    assert_eq!(woken_with().await, Some(Health::Unknown));
+    let _ = std::fs::remove_dir_all(root);
 }
 
 #[tokio::test]
@@ -84,15 +140,17 @@ async fn a_claim_is_prepared_once_and_unprepared_after_its_last_pod() {
     let listener = UnixListenerStream::new(UnixListener::bind(&endpoint).unwrap());
     let server = DraPluginServer::new(fake.clone());
     tokio::spawn(tonic::transport::Server::builder().add_service(server).serve_with_incoming(listener));
-    let plugin = Plugin { kind: "DRAPlugin".into(), name: "d".into(), endpoint, versions: vec![VERSION.into()] };
+    let plugin = Plugin { kind: "DRAPlugin".into(), name: "d".into(), endpoint, versions: vec!["v1.DRAPlugin".into()] };
     let key = || ("n".to_owned(), "shared".to_owned());
 
     let first = claims(&root);
     let error = first.prepare_one(&pod("a"), key(), &object()).await.unwrap_err().to_string();
     assert_eq!(error, "DRA driver d is not registered");
     assert_eq!(first.waiting.lock().len(), 1);
-    let old = Plugin { versions: vec!["v1beta1.DRAPlugin".into()], ..plugin.clone() };
-    assert!(first.register(&old).unwrap_err().to_string().contains("only \"v1.DRAPlugin\" is supported"));
+    for (version, is_supported) in [("1.0.0", false), ("v1", false), ("v1beta1.DRAPlugin", true)] {
+        let other = Plugin { versions: vec![version.into()], ..plugin.clone() };
+        assert_eq!(first.register(&other).is_ok(), is_supported, "{version}");
+    }
     first.register(&plugin).unwrap();
     assert!(first.waiting.lock().is_empty(), "woken");
     *fake.1.lock() = true;
@@ -112,9 +170,13 @@ async fn a_claim_is_prepared_once_and_unprepared_after_its_last_pod() {
     let second = claims(&root);
     assert_eq!(second.uids().into_iter().collect::<Vec<_>>(), ["b"]);
     assert_eq!(second.release("b").await.unwrap_err().to_string(), "DRA driver d is not registered");
+    let second = claims(&root);
     second.register(&plugin).unwrap();
+    second.prepare_one(&pod("b"), key(), &object()).await.unwrap();
+    assert_eq!(fake.calls(), ["prepare shared"], "a restart or a reboot may have undone it");
     second.release("b").await.unwrap();
     assert_eq!(fake.calls(), ["unprepare shared"]);
     assert!(claims(&root).uids().is_empty());
-    std::fs::remove_dir_all(root).unwrap();
+    // A checkpoint may still be moving.
+    let _ = std::fs::remove_dir_all(root);
 }

@@ -85,7 +85,7 @@ pub fn encode(pool: &Pool) -> Result<String, CheckpointError> {
 }
 
 /// Parses and verifies the checkpoint. Resources have no devices until their plugins re-register; the grace period for
-/// that starts at `now` (Unix seconds).
+/// that starts at `now`.
 pub fn decode(text: &str, now: i64) -> Result<Pool, CheckpointError> {
     let file: DeviceManagerCheckpoint = serde_json::from_str(text)?;
     if file.data.checksum()? != file.checksum {

@@ -1,24 +1,31 @@
 //! The device manager (device plugin API v1beta1). [`registration`] accepts plugins, [`pool`] picks devices (pure), and
 //! this module calls the plugins and writes the [`checkpoint`].
+//!
+//! Unlike upstream, it makes a pod wait for a plugin that is expected back, instead of rejecting it: after a reboot,
+//! pods and plugins start in no particular order.
 
 mod checkpoint;
 pub mod pool;
 pub mod registration;
 mod response;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::error::Error as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
 
 use cri_api::device_plugin as api;
 use cri_api::device_plugin::device_plugin_client::DevicePluginClient;
 use cri_api::v1;
 use parking_lot::Mutex;
 use prost::Message as _;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tonic::transport::Channel;
 
+use super::checkpoint::WriteBehind;
 use super::error::{CheckpointError, DeviceError, PluginRpcError};
+use super::health::ContainerHealth;
 use super::topology::{NumaMask, TopologyHints};
 use crate::pod::{Container, Map, Pod, amount};
 use pool::{DeviceRequest, Ids, Pool, Resource};
@@ -27,6 +34,11 @@ type Plugin = DevicePluginClient<Channel>;
 
 /// Timeout for unary calls to a plugin.
 const RPC_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest wait, after a call lost its connection, for the plugin's list to end too.
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Seconds after the kubelet's start in which a static pod waits for a plugin that has never registered. Other pods are
+/// scheduled only after that.
+const FIRST_REGISTRATION: i64 = 10;
 
 /// Devices of a pod's init containers that later containers may reuse, by resource.
 pub type Reusable = BTreeMap<String, Ids>;
@@ -34,13 +46,19 @@ pub type Reusable = BTreeMap<String, Ids>;
 #[derive(Debug)]
 pub struct DeviceManager {
     dir: PathBuf,
+    file: WriteBehind,
     pool: Mutex<Pool>,
     plugins: Mutex<HashMap<String, Plugin>>,
     changed: watch::Sender<()>,
+    /// Pods that wait for a plugin.
+    waiting: Mutex<BTreeSet<String>>,
+    wake: mpsc::UnboundedSender<String>,
 }
 
-fn unix_now() -> i64 {
-    crate::backoff::now() / 1_000_000_000
+/// Returns the seconds since the kubelet's start. The wall clock may be set just while plugins are awaited.
+fn uptime() -> i64 {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    i64::try_from(START.elapsed().as_secs()).unwrap_or(i64::MAX)
 }
 
 fn request<T>(message: T) -> tonic::Request<T> {
@@ -58,11 +76,11 @@ fn requested_devices(container: &Container) -> impl Iterator<Item = (&str, usize
 
 impl DeviceManager {
     /// Restores the checkpoint. Like upstream, logs and ignores an unusable one: running containers keep their devices,
-    /// but these are no longer tracked.
-    pub fn restore(dir: &Path) -> Self {
-        let read = super::checkpoint::read(&dir.join(checkpoint::FILE));
-        let pool = match read.and_then(|t| t.map_or(Ok(Pool::default()), |t| checkpoint::decode(&t, unix_now()))) {
-            Ok(pool) => pool,
+    /// but these are no longer tracked. `wake` receives the UIDs of pods that a plugin has news for.
+    pub fn restore(dir: &Path, wake: mpsc::UnboundedSender<String>) -> Self {
+        let (file, now) = (WriteBehind::new(dir.join(checkpoint::FILE)), uptime());
+        let pool = match file.read(|text| checkpoint::decode(text, now)) {
+            Ok(pool) => pool.unwrap_or_default(),
             Err(error) => {
                 tracing::error!(%error, "failed to restore the device checkpoint; existing allocations are untracked");
                 Pool::default()
@@ -70,9 +88,12 @@ impl DeviceManager {
         };
         DeviceManager {
             dir: dir.to_owned(),
+            file,
             pool: Mutex::new(pool),
             plugins: Mutex::default(),
             changed: watch::channel(()).0,
+            waiting: Mutex::default(),
+            wake,
         }
     }
 
@@ -83,7 +104,7 @@ impl DeviceManager {
 
     /// Returns capacity and allocatable, in that order.
     pub fn amounts(&self) -> (Map, Map) {
-        self.pool.lock().amounts(unix_now())
+        self.pool.lock().amounts(uptime())
     }
 
     pub fn manages(&self, resource: &str) -> bool {
@@ -95,12 +116,50 @@ impl DeviceManager {
     }
 
     fn write_checkpoint(&self) -> Result<(), CheckpointError> {
-        let text = checkpoint::encode(&self.pool.lock())?;
-        super::checkpoint::write(&self.dir.join(checkpoint::FILE), &text)
+        self.file.write(|| checkpoint::encode(&self.pool.lock()))
+    }
+
+    /// Applies news from a plugin, and wakes the node status, waiting pods and those whose devices changed health.
+    fn update(&self, change: impl FnOnce(&mut Pool)) {
+        let mut pool = self.pool.lock();
+        let before: Vec<_> = pool.allocations.iter().map(|allocation| pool.health(allocation)).collect();
+        change(&mut pool);
+        let affected = pool.allocations.iter().zip(before).filter(|(allocation, old)| pool.health(allocation) != *old);
+        let mut woken = std::mem::take(&mut *self.waiting.lock());
+        woken.extend(affected.map(|(allocation, _)| allocation.uid.clone()));
+        drop(pool);
+        self.changed.send_replace(());
+        for uid in woken {
+            let _ = self.wake.send(uid);
+        }
+    }
+
+    /// Checks that the pod needs no plugin that is expected soon. If it does, the plugin's return wakes the pod.
+    pub fn check_plugins(&self, pod: &Pod) -> Result<(), DeviceError> {
+        let (pool, now) = (self.pool.lock(), uptime());
+        let is_early = pod.is_static() && now < FIRST_REGISTRATION;
+        let is_awaited =
+            |name: &&str| pool.awaits(name, now) || is_early && registration::is_extended(name) && !pool.manages(name);
+        let mut resources = pod.init_and_main_containers().flat_map(requested_devices).map(|(name, _)| name);
+        let Some(resource) = resources.find(is_awaited) else { return Ok(()) };
+        self.waiting.lock().insert(pod.metadata.uid.clone());
+        Err(DeviceError::PluginAwaited { resource: resource.to_owned() })
+    }
+
+    /// Tells whether the container requests devices of a plugin and has none.
+    pub fn lacks_allocation(&self, uid: &str, container: &Container) -> bool {
+        let pool = self.pool.lock();
+        requested_devices(container).any(|(r, _)| pool.manages(r) && pool.allocation(uid, &container.name, r).is_none())
+    }
+
+    pub fn health(&self, uid: &str, container: &str) -> ContainerHealth {
+        let pool = self.pool.lock();
+        pool.allocations_of(uid, container).map(|held| (held.resource.clone(), pool.health(held))).collect()
     }
 
     /// Releases the devices of pods that are no longer `live`.
     pub fn remove_stale(&self, live: &dyn Fn(&str) -> bool) {
+        self.waiting.lock().retain(|uid| live(uid));
         if !self.pool.lock().remove_stale(live) {
             return;
         }
@@ -117,7 +176,7 @@ impl DeviceManager {
 
     /// Returns topology hints for the pod as a whole.
     pub fn pod_hints(&self, pod: &Pod, all: NumaMask) -> TopologyHints {
-        let names: std::collections::BTreeSet<&str> =
+        let names: BTreeSet<&str> =
             pod.init_and_main_containers().flat_map(|c| requested_devices(c).map(|(name, _)| name)).collect();
         let count = |name: &str| usize::try_from(crate::pod::limit(pod, name) / 1000).unwrap_or(0);
         let needs: Vec<(&str, usize)> = names.into_iter().map(|name| (name, count(name))).collect();
@@ -184,12 +243,26 @@ impl DeviceManager {
         found.ok_or_else(|| DeviceError::UnknownPlugin { resource: resource.to_owned() })
     }
 
+    /// Awaits a call to a plugin. If the plugin dies meanwhile, it counts as gone by the time that the error returns.
+    async fn call<T>(
+        &self,
+        call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+    ) -> Result<T, PluginRpcError> {
+        let mut changes = self.changes();
+        let result = call.await;
+        // A status that the plugin itself sent has no source.
+        if result.as_ref().is_err_and(|status| status.source().is_some()) {
+            let _ = tokio::time::timeout(DISCONNECT_TIMEOUT, changes.changed()).await;
+        }
+        Ok(result?.into_inner())
+    }
+
     async fn preferred(&self, needed: &DeviceRequest<'_>, choice: &pool::Candidates) -> Result<Ids, DeviceError> {
         let can = self.pool.lock().resources.get(needed.resource).is_some_and(|r| {
             let options: &api::DevicePluginOptions = &r.options;
             options.get_preferred_allocation_available
         });
-        if !can {
+        if !can || choice.missing == 0 {
             return Ok(Ids::new());
         }
         let (available, must) = choice.preferred_allocation_args();
@@ -199,8 +272,8 @@ impl DeviceManager {
             allocation_size: i32::try_from(needed.count).unwrap_or(i32::MAX),
         };
         let call = request(api::PreferredAllocationRequest { container_requests: vec![one] });
-        let response = self.plugin(needed.resource)?.get_preferred_allocation(call).await;
-        let response = response.map_err(|e| DeviceError::PreferredAllocation(e.into()))?.into_inner();
+        let response = self.call(self.plugin(needed.resource)?.get_preferred_allocation(call)).await;
+        let response = response.map_err(DeviceError::PreferredAllocation)?;
         Ok(response
             .container_responses
             .into_iter()
@@ -213,7 +286,7 @@ impl DeviceManager {
     async fn prepare(&self, resource: &str, ids: &Ids) -> Result<Vec<u8>, DeviceError> {
         let one = api::ContainerAllocateRequest { devices_ids: ids.iter().cloned().collect() };
         let call = request(api::AllocateRequest { container_requests: vec![one] });
-        let response = self.plugin(resource)?.allocate(call).await.map_err(PluginRpcError::from)?.into_inner();
+        let response = self.call(self.plugin(resource)?.allocate(call)).await?;
         let first = response.container_responses.first();
         Ok(first.ok_or(DeviceError::EmptyResponse)?.encode_to_vec())
     }

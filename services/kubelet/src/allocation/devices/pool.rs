@@ -1,4 +1,5 @@
 //! Bookkeeping of advertised and allocated devices. Pure: the caller makes the plugin calls.
+//! Times are seconds since the kubelet's start.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,9 +7,10 @@ use cri_api::device_plugin as api;
 
 use super::super::topology::{NumaMask, TopologyHint};
 use crate::allocation::error::DeviceError;
+use crate::allocation::health::Health;
 use crate::pod::Map;
 
-/// Seconds a resource keeps its capacity after its plugin disconnects.
+/// Seconds for which a resource keeps its capacity, and pods wait, after its plugin disconnects.
 pub const GRACE: i64 = 300;
 
 pub type Ids = BTreeSet<String>;
@@ -27,7 +29,7 @@ pub struct Resource {
     pub options: api::DevicePluginOptions,
     /// Registration counter, used to ignore updates from a replaced plugin.
     pub registration: u64,
-    /// Time the plugin disconnected, in Unix seconds.
+    /// Time since which the plugin is gone. It is back with its next list of devices.
     pub disconnected_at: Option<i64>,
 }
 
@@ -118,6 +120,7 @@ impl Pool {
     /// Applies a `ListAndWatch` update.
     pub fn list(&mut self, resource: &str, registration: u64, devices: Vec<api::Device>) {
         let Some(known) = self.resources.get_mut(resource).filter(|r| r.registration == registration) else { return };
+        known.disconnected_at = None;
         known.devices = devices
             .into_iter()
             .map(|d| {
@@ -136,6 +139,22 @@ impl Pool {
 
     pub fn manages(&self, resource: &str) -> bool {
         self.resources.contains_key(resource) || self.allocations.iter().any(|h| h.resource == resource)
+    }
+
+    /// Tells whether the plugin of a resource is gone, but not yet for so long that it is given up.
+    pub fn awaits(&self, resource: &str, now: i64) -> bool {
+        self.resources.get(resource).and_then(|r| r.disconnected_at).is_some_and(|at| now - at < GRACE)
+    }
+
+    /// Returns the health of an allocation's devices. One that its plugin no longer lists is unhealthy.
+    pub fn health(&self, allocation: &DeviceAllocation) -> BTreeMap<String, Health> {
+        let listed = self.resources.get(&allocation.resource).filter(|r| r.disconnected_at.is_none());
+        let of = |id: &String| match listed.map(|r| r.devices.get(id)) {
+            None => Health::Unknown,
+            Some(Some(device)) if device.healthy => Health::Healthy,
+            Some(_) => Health::Unhealthy,
+        };
+        allocation.devices.values().flatten().map(|id| (id.clone(), of(id))).collect()
     }
 
     /// Returns capacity and allocatable. Both are zero once a disconnected plugin's grace period has expired.

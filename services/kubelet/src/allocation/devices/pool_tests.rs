@@ -38,6 +38,18 @@ fn capacity_tracks_health_and_plugin_registration() {
 }
 
 #[test]
+fn allocated_devices_have_the_health_that_their_plugin_lists() {
+    let mut pool = listed(&[("a", true, None), ("b", false, None)]);
+    pool.record_allocation(&needed("x", 3), &ids("a b unplugged"), Vec::new());
+    let health = |pool: &Pool| pool.health(&pool.allocations[0]).into_values().collect::<Vec<_>>();
+    assert_eq!(health(&pool), [Health::Healthy, Health::Unhealthy, Health::Unhealthy]);
+    assert!(!pool.awaits(GPU, 0));
+    pool.mark_disconnected(GPU, 0, 100);
+    assert_eq!(health(&pool), [Health::Unknown; 3]);
+    assert_eq!([100, 100 + GRACE].map(|now| pool.awaits(GPU, now)), [true, false]);
+}
+
+#[test]
 fn allocation_failures_use_upstream_messages() {
     let mut pool = listed(&[("a", true, None), ("b", true, None), ("c", false, None)]);
     pool.record_allocation(&needed("first", 1), &ids("a"), Vec::new());

@@ -16,7 +16,8 @@ use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
-use super::{DeviceManager, request, unix_now};
+use super::pool::Resource;
+use super::{DeviceManager, request, uptime};
 use crate::allocation::error::{DeviceError, PluginRpcError};
 use crate::path_error::PathError;
 
@@ -49,7 +50,7 @@ fn prepare(dir: &Path) -> io::Result<UnixListener> {
 }
 
 /// Checks for an extended resource name: qualified, with a domain outside `kubernetes.io`.
-fn is_extended(name: &str) -> bool {
+pub(super) fn is_extended(name: &str) -> bool {
     let part = |text: &str| {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
         let ends = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
@@ -90,19 +91,19 @@ async fn connect(devices: &Arc<DeviceManager>, call: &api::RegisterRequest) -> R
     let options = options.map_err(|e| DeviceError::Options(e.into()))?.into_inner();
     let registration = {
         let mut pool = devices.pool.lock();
-        let resource = pool.resources.entry(name.clone()).or_default();
+        let unlisted = || Resource { disconnected_at: Some(uptime()), ..Resource::default() };
+        let resource = pool.resources.entry(name.clone()).or_insert_with(unlisted);
         resource.registration += 1;
         resource.options = options;
-        resource.disconnected_at = None;
+        // Under the same lock, so that of two plugins with one name the same one lists and allocates.
+        devices.plugins.lock().insert(name.clone(), plugin.clone());
         resource.registration
     };
-    devices.plugins.lock().insert(name.clone(), plugin.clone());
     tracing::info!(resource = name, "device plugin registered");
     let devices = Arc::clone(devices);
     tokio::spawn(async move {
         let end = list_and_watch(&devices, plugin, &name, registration).await;
-        devices.pool.lock().mark_disconnected(&name, registration, unix_now());
-        devices.changed.send_replace(());
+        devices.update(|pool| pool.mark_disconnected(&name, registration, uptime()));
         tracing::info!(resource = name, %end, "device plugin disconnected");
     });
     Ok(())
@@ -125,8 +126,7 @@ async fn list_and_watch(
             Some(Err(error)) => return PluginRpcError::from(error).to_string(),
             None => return "it ended its list".into(),
         };
-        devices.pool.lock().list(name, registration, list.devices);
-        devices.changed.send_replace(());
+        devices.update(|pool| pool.list(name, registration, list.devices));
         if let Err(error) = devices.write_checkpoint() {
             tracing::error!(%error, "failed to write the device manager checkpoint");
         }

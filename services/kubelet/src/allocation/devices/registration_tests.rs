@@ -9,18 +9,22 @@ use cri_api::v1;
 use futures_util::Stream;
 use parking_lot::Mutex;
 use serde_json::json;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::WatchStream;
 
 use super::super::Reusable;
 use super::*;
+use crate::allocation::health::Health;
 use crate::pod::Pod;
 
 const GPU: &str = "example.com/gpu";
 
+/// Device IDs and whether they are healthy.
+type List = Vec<(&'static str, bool)>;
+
 #[derive(Clone)]
 struct Fake {
-    devices: watch::Receiver<Vec<(&'static str, bool)>>,
+    devices: watch::Receiver<List>,
     calls: Arc<Mutex<Vec<String>>>,
 }
 
@@ -86,6 +90,23 @@ fn dir(name: &str) -> std::path::PathBuf {
     dir
 }
 
+/// Starts the kubelet's side, and returns it with the UIDs of the pods that it wakes.
+fn kubelet(dir: &Path) -> (Arc<DeviceManager>, mpsc::UnboundedReceiver<String>) {
+    let (wake, woken) = mpsc::unbounded_channel();
+    let devices = Arc::new(DeviceManager::restore(dir, wake));
+    let server = Server::builder().add_service(RegistrationServer::new(RegistrationService(Arc::clone(&devices))));
+    tokio::spawn(server.serve_with_incoming(UnixListenerStream::new(prepare(dir).unwrap())));
+    (devices, woken)
+}
+
+/// Starts a plugin, and returns the sender of its lists and the record of its calls.
+fn plugin(dir: &Path, endpoint: &str, list: List) -> (watch::Sender<List>, Arc<Mutex<Vec<String>>>) {
+    let ((lists, devices), calls) = (watch::channel(list), Arc::default());
+    let server = Server::builder().add_service(DevicePluginServer::new(Fake { devices, calls: Arc::clone(&calls) }));
+    tokio::spawn(server.serve_with_incoming(UnixListenerStream::new(UnixListener::bind(dir.join(endpoint)).unwrap())));
+    (lists, calls)
+}
+
 async fn until(devices: &DeviceManager, expected: (&str, &str)) {
     let mut changes = devices.changes();
     loop {
@@ -98,11 +119,11 @@ async fn until(devices: &DeviceManager, expected: (&str, &str)) {
     }
 }
 
-async fn call(dir: &Path, version: &str, resource: &str) -> Result<(), String> {
+async fn call(dir: &Path, endpoint: &str, version: &str, resource: &str) -> Result<(), String> {
     let mut client = RegistrationClient::new(cri_api::connect_unix(dir.join(SOCKET)));
     let call = api::RegisterRequest {
         version: version.into(),
-        endpoint: "fake.sock".into(),
+        endpoint: endpoint.into(),
         resource_name: resource.into(),
         options: None,
     };
@@ -121,24 +142,12 @@ fn pod(count: u32) -> Pod {
 #[tokio::test]
 async fn a_plugin_registers_serves_and_leaves() {
     let dir = dir("life");
-    let devices = Arc::new(DeviceManager::restore(&dir));
-    let (stop, shutdown) = Shutdown::pair();
-    let listener = prepare(&dir).unwrap();
-    let serving = Server::builder().add_service(RegistrationServer::new(RegistrationService(Arc::clone(&devices))));
-    let waiting = shutdown.clone();
-    tokio::spawn(async move {
-        serving.serve_with_incoming_shutdown(UnixListenerStream::new(listener), waiting.wait()).await.unwrap();
-    });
-    let (lists, list) = watch::channel(vec![("a", true), ("b", true), ("c", false)]);
-    let fake = Fake { devices: list, calls: Arc::default() };
-    let calls = Arc::clone(&fake.calls);
-    let socket = UnixListener::bind(dir.join("fake.sock")).unwrap();
-    let plugin = Server::builder().add_service(DevicePluginServer::new(fake));
-    tokio::spawn(async move { plugin.serve_with_incoming(UnixListenerStream::new(socket)).await.unwrap() });
-    let refused = call(&dir, "v2", GPU).await.unwrap_err();
+    let (devices, mut woken) = kubelet(&dir);
+    let (lists, calls) = plugin(&dir, "fake.sock", vec![("a", true), ("b", true), ("c", false)]);
+    let refused = call(&dir, "fake.sock", "v2", GPU).await.unwrap_err();
     assert_eq!(refused, r#"requested API version "v2" is not supported by kubelet. Supported version is ["v1beta1"]"#);
-    assert_eq!(call(&dir, "v1beta1", "cpu").await.unwrap_err(), r#"the ResourceName "cpu" is invalid"#);
-    call(&dir, "v1beta1", GPU).await.unwrap();
+    assert_eq!(call(&dir, "fake.sock", "v1beta1", "cpu").await.unwrap_err(), r#"the ResourceName "cpu" is invalid"#);
+    call(&dir, "fake.sock", "v1beta1", GPU).await.unwrap();
     until(&devices, ("3", "2")).await;
 
     // The main container reuses the init container's device.
@@ -157,19 +166,66 @@ async fn a_plugin_registers_serves_and_leaves() {
     assert!(refused.unwrap_err().to_string().ends_with("Requested: 2, Available: 1"));
 
     // After a restart the allocations are restored, but there are no devices until the plugin re-registers.
-    let restarted = DeviceManager::restore(&dir);
+    let restarted = DeviceManager::restore(&dir, mpsc::unbounded_channel().0);
     assert_eq!(restarted.snapshot().allocations, devices.snapshot().allocations);
     assert_eq!(restarted.amounts().0[GPU], "0");
 
     lists.send(vec![("a", false), ("b", true)]).unwrap();
     until(&devices, ("2", "1")).await;
+    assert!(woken.is_empty(), "the pod's device is unchanged");
+    lists.send(vec![("a", true), ("b", false)]).unwrap();
+    assert_eq!((woken.recv().await.unwrap().as_str(), devices.health("u", "main")[GPU]["b"]), ("u", Health::Unhealthy));
     // Closing the stream simulates a plugin crash.
     drop(lists);
     until(&devices, ("2", "0")).await;
+    assert_eq!((woken.recv().await.unwrap().as_str(), devices.health("u", "main")[GPU]["b"]), ("u", Health::Unknown));
     devices.remove_stale(&|_| false);
-    assert!(DeviceManager::restore(&dir).snapshot().allocations.is_empty());
-    stop.trigger();
-    fs::remove_dir_all(dir).unwrap();
+    assert!(DeviceManager::restore(&dir, mpsc::unbounded_channel().0).snapshot().allocations.is_empty());
+    // A checkpoint may still be moving.
+    let _ = fs::remove_dir_all(dir);
+}
+
+#[tokio::test]
+async fn a_replaced_plugin_neither_lists_nor_disconnects() {
+    let dir = dir("two");
+    let (devices, _) = kubelet(&dir);
+    let mut lists = Vec::new();
+    for (endpoint, listed, count) in [("a", 1, "1"), ("b", 2, "2"), ("c", 3, "3")] {
+        lists.push(plugin(&dir, endpoint, [("x", true), ("y", true), ("z", true)][..listed].to_vec()).0);
+        call(&dir, endpoint, VERSION, GPU).await.unwrap();
+        until(&devices, (count, count)).await;
+    }
+    // One sends a list and the other ends its stream. Each then loses the task that holds the manager.
+    let (tasks, mut changes) = (Arc::strong_count(&devices), devices.changes());
+    lists[0].send(Vec::new()).unwrap();
+    drop(lists.remove(1));
+    while Arc::strong_count(&devices) > tasks - 2 {
+        changes.changed().await.unwrap();
+    }
+    assert_eq!(devices.amounts().1[GPU], "3");
+    let _ = fs::remove_dir_all(dir);
+}
+
+#[tokio::test]
+async fn pods_wait_for_a_plugin_that_is_expected_back() {
+    let (dir, pod) = (dir("wait"), pod(1));
+    let (before, _) = kubelet(&dir);
+    before.check_plugins(&pod).expect("the resource may not be a plugin's");
+    let _old = plugin(&dir, "fake.sock", vec![("a", true)]);
+    call(&dir, "fake.sock", VERSION, GPU).await.unwrap();
+    until(&before, ("1", "1")).await;
+
+    fs::write(dir.join("other"), "").unwrap();
+    let (devices, mut woken) = kubelet(&dir);
+    assert!(!dir.join("fake.sock").exists() && dir.join("other").exists(), "only sockets are removed");
+    let error = devices.check_plugins(&pod).unwrap_err();
+    assert_eq!(error.to_string(), "waiting for the device plugin of example.com/gpu");
+    let _new = plugin(&dir, "fake.sock", vec![("a", true)]);
+    call(&dir, "fake.sock", VERSION, GPU).await.unwrap();
+    assert_eq!(woken.recv().await.unwrap(), "u");
+    devices.check_plugins(&pod).unwrap();
+    assert!(devices.lacks_allocation("u", &pod.spec.containers[0]));
+    let _ = fs::remove_dir_all(dir);
 }
 
 #[test]
