@@ -87,9 +87,9 @@ pub(crate) const GATES: &[(&str, State)] = &[
     ("DRAConsumableCapacity", Off),
     ("DRADeviceBindingConditions", Off),
     ("DRADeviceTaintRules", Off),
-    ("DRADeviceTaints", Off),
+    ("DRADeviceTaints", On), // off upstream
     ("DRAExtendedResource", Off),
-    ("DRAPartitionableDevices", Off),
+    ("DRAPartitionableDevices", On), // off upstream
     ("DRAPrioritizedList", On),
     ("DRAResourceClaimDeviceStatus", On),
     ("DRASchedulerFilterTimeout", On),
@@ -197,7 +197,7 @@ pub(crate) const GATES: &[(&str, State)] = &[
     ("ReloadKubeletServerCertificateFile", Off), // on upstream
     ("RemoteRequestHeaderUID", On),
     ("ResilientWatchCacheInitialization", Internal),
-    ("ResourceHealthStatus", Off),
+    ("ResourceHealthStatus", On), // off upstream
     ("RestartAllContainersOnContainerExits", Off),
     ("RetryGenerateName", On),
     ("RotateKubeletServerCertificate", On),

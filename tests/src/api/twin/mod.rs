@@ -21,10 +21,10 @@ use crate::bench::stack::{Stack, Store};
 use crate::packages;
 use cases::Case;
 
-/// Feature gates that are on by default in v1.35 but not in the release compared with.
+/// Feature gates that are on in Corten, or whose fields it keeps, but that are off in the release compared with.
 const GATES: &str = "--feature-gates=ContainerRestartRules=true,DRAConsumableCapacity=true,DRADeviceBindingConditions=true,DRADeviceTaints=true,\
     DRAPartitionableDevices=true,DeploymentReplicaSetTerminatingReplicas=true,EnvFiles=true,HPAConfigurableTolerance=true,HostnameOverride=true,\
-    ImageVolume=true,MaxUnavailableStatefulSet=true,MutableCSINodeAllocatableCount=true";
+    ImageVolume=true,MaxUnavailableStatefulSet=true,MutableCSINodeAllocatableCount=true,ResourceHealthStatus=true";
 
 /// Subresources that take the whole object.
 const SUBRESOURCES: [&str; 4] = ["status", "approval", "resize", "ephemeralcontainers"];
