@@ -1,5 +1,6 @@
 //! The DRA driver (v1): prepares the claims that the scheduler has allocated from the node's [`slices`].
 
+mod health;
 mod publisher;
 mod slices;
 
@@ -10,6 +11,7 @@ use std::sync::Arc;
 use client::Resource;
 use cri_api::dra as api;
 use cri_api::dra::dra_plugin_server::{DraPlugin, DraPluginServer};
+use cri_api::dra_health::dra_resource_health_server::{DraResourceHealthServer, SERVICE_NAME as HEALTH_SERVICE};
 use cri_api::registration::registration_server::{Registration, RegistrationServer};
 use cri_api::registration::{InfoRequest, PluginInfo, RegistrationStatus, RegistrationStatusResponse};
 use daemon::{Failure, Outcome};
@@ -32,7 +34,8 @@ pub async fn serve(context: Arc<Context>) -> Outcome {
     let registry = root.join("plugins_registry").join(format!("{DRIVER}-reg.sock"));
     let listen = |path: &Path| files::listen(path).map(UnixListenerStream::new);
     let driver = DraPluginServer::new(Driver(Arc::clone(&context)));
-    let driver = Server::builder().serve_with_incoming(driver, listen(&endpoint)?);
+    let health = DraResourceHealthServer::new(health::Health(Arc::clone(&context)));
+    let driver = Server::builder().add_service(driver).add_service(health).serve_with_incoming(listen(&endpoint)?);
     let registrar = RegistrationServer::new(Registrar { endpoint: endpoint.display().to_string() });
     let registrar = Server::builder().serve_with_incoming(registrar, listen(&registry)?);
     tokio::select! {
@@ -54,7 +57,7 @@ impl Registration for Registrar {
             r#type: "DRAPlugin".to_owned(),
             name: DRIVER.to_owned(),
             endpoint: self.endpoint.clone(),
-            supported_versions: vec!["v1.DRAPlugin".to_owned()],
+            supported_versions: vec!["v1.DRAPlugin".to_owned(), HEALTH_SERVICE.to_owned()],
         }))
     }
 
