@@ -5,8 +5,8 @@
 
 use super::index::{Index, name_of};
 use super::insert::{Inserter, is_live, read_index};
-use super::read;
 use super::uevents::{self, Uevents};
+use super::{layer_directories, read};
 use crate::step::Error;
 use nix::errno::Errno;
 use nix::poll::PollTimeout;
@@ -30,8 +30,8 @@ const SETTLE_LIMIT: Duration = Duration::from_secs(30);
 pub fn run() -> Result<(), Error> {
     // Subscribe before the scan, so that no device falls between the two.
     let events = Uevents::open()?;
-    let files = read_index()?;
-    let mut drivers = Drivers { index: Index::parse(&files), inserter: Inserter::new(), seen: BTreeSet::new() };
+    let (layers, files) = (layer_directories(), read_index()?);
+    let mut drivers = Drivers::new(layers, &files);
     let mut loaded = drivers.load(uevents::scan());
     for node in read("modules.devname")?.lines().filter_map(StaticNode::parse) {
         node.create().unwrap_or_else(|error| println!("{error}"));
@@ -43,10 +43,11 @@ pub fn run() -> Result<(), Error> {
         loaded.extend(drivers.load(added));
     }
     println!("{SETTLED}{}", if loaded.is_empty() { "no drivers loaded".to_owned() } else { loaded.join(" ") });
+    let mut added = drivers.follow(&events, Vec::new())?;
+    drop(files);
     loop {
-        for name in drivers.load(events.receive(PollTimeout::NONE)?.unwrap_or_default()) {
-            println!("{name} loaded for a new device");
-        }
+        let (layers, files) = (layer_directories(), read_index()?);
+        added = Drivers::new(layers, &files).follow(&events, added)?;
     }
 }
 
@@ -55,13 +56,30 @@ fn quiet_period() -> PollTimeout {
 }
 
 struct Drivers<'a> {
+    /// The module directories of the layers that the index covers.
+    layers: Vec<String>,
     index: Index<'a>,
     inserter: Inserter,
     /// The modaliases that have been looked up. A loaded driver takes further devices by itself.
     seen: BTreeSet<String>,
 }
 
-impl Drivers<'_> {
+impl<'a> Drivers<'a> {
+    fn new(layers: Vec<String>, files: &'a [String; 4]) -> Self {
+        Drivers { layers, index: Index::parse(files), inserter: Inserter::new(), seen: BTreeSet::new() }
+    }
+
+    /// Loads drivers for `added` and all later devices. Returns those that appear once there is a further layer.
+    fn follow(mut self, events: &Uevents, mut added: Vec<String>) -> Result<Vec<String>, Error> {
+        while added.is_empty() || layer_directories() == self.layers {
+            for name in self.load(added) {
+                println!("{name} loaded for a new device");
+            }
+            added = events.receive(PollTimeout::NONE)?.unwrap_or_default();
+        }
+        Ok(added)
+    }
+
     /// Loads every driver that matches one of the modaliases, and returns the names of the new ones.
     fn load(&mut self, modaliases: Vec<String>) -> Vec<String> {
         let mut loaded = Vec::new();

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The files that make up an [`Index`], in the order in which [`Index::parse`] takes them.
 pub const FILES: [&str; 4] = ["modules.dep", "modules.alias", "modules.softdep", "modules.builtin"];
 
-/// The modules of an image. A module is identified by its path below the module directory.
+/// The modules of an image. A module is identified by its path below the module directory, and one of a layer by its
+/// absolute path.
 pub struct Index<'a> {
     paths_by_name: BTreeMap<String, &'a str>,
     /// All direct and indirect dependencies by path, separated by spaces, the one to load first at the end.
@@ -24,12 +25,22 @@ pub fn name_of(path: &str) -> String {
     file.split_once(".ko").map_or(file, |(stem, _)| stem).replace('-', "_")
 }
 
+/// Adds the files of a layer whose modules are in `directory`. They take precedence over the image's of the same name.
+pub fn append([dependencies, aliases, softdeps, _]: &mut [String; 4], directory: &str, layer: &[String; 4]) {
+    for line in layer[0].lines() {
+        let paths: Vec<String> = line.split_ascii_whitespace().map(|path| format!("{directory}/{path}")).collect();
+        dependencies.extend([&paths.join(" "), "\n"]);
+    }
+    aliases.push_str(&layer[1]);
+    softdeps.push_str(&layer[2]);
+}
+
 impl<'a> Index<'a> {
     pub fn parse([dependencies, aliases, softdeps, builtin]: &'a [String; 4]) -> Index<'a> {
-        let dependencies: BTreeMap<_, _> = dependencies.lines().filter_map(|line| line.split_once(':')).collect();
+        let modules = || dependencies.lines().filter_map(|line| line.split_once(':'));
         Index {
-            paths_by_name: dependencies.keys().map(|path| (name_of(path), *path)).collect(),
-            dependencies,
+            paths_by_name: modules().map(|(path, _)| (name_of(path), path)).collect(),
+            dependencies: modules().collect(),
             aliases: aliases.lines().filter_map(|line| line.strip_prefix("alias ")?.rsplit_once(' ')).collect(),
             softdeps,
             builtin,
@@ -118,6 +129,23 @@ mod tests {
             assert_eq!(index.find(name), expected, "{name}");
         }
         assert!(index.is_builtin("nvme_core") && index.is_builtin("nvme-core") && !index.is_builtin("nvme"));
+    }
+
+    #[test]
+    fn a_layer_adds_and_replaces_modules() {
+        let mut files = files();
+        let layer = [
+            "u/gpu.ko: k/drm.ko\nk/drm.ko:\nu/uvm.ko: u/gpu.ko k/drm.ko\nu/xfs.ko:\n",
+            "alias pci:v000010DE* gpu\n",
+            "softdep gpu pre: crc32c_generic post: uvm\n",
+            "",
+        ];
+        append(&mut files, "/l", &layer.map(str::to_owned));
+        let index = Index::parse(&files);
+        assert_eq!(index.find("pci:v000010DEd1"), ["/l/u/gpu.ko"]);
+        assert_eq!(index.find("fs-xfs"), ["/l/u/xfs.ko"]);
+        let order = ["/l/k/drm.ko", "k/crc32c_generic.ko", "/l/u/gpu.ko", "/l/u/uvm.ko"];
+        assert_eq!(index.load_order("/l/u/gpu.ko"), order);
     }
 
     #[test]

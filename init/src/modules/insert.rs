@@ -1,14 +1,20 @@
 //! Inserts modules into the kernel, with their parameters from the kernel command line.
 
 use super::index::{self, Index};
-use super::{MODULES_DIR, read};
+use super::{MODULES_DIR, layer_directories, read};
 use crate::step::Error;
 use std::path::Path;
 
-/// Reads the files of the image's [`Index`].
+/// Reads the files of the [`Index`] of the image and the layers.
 pub fn read_index() -> Result<[String; 4], Error> {
     let [dependencies, aliases, softdeps, builtin] = index::FILES.map(read);
-    Ok([dependencies?, aliases?, softdeps?, builtin?])
+    let mut files = [dependencies?, aliases?, softdeps?, builtin?];
+    for directory in layer_directories() {
+        // A layer that cannot be read must not keep the image's modules from loading.
+        let more = index::FILES.map(|name| std::fs::read_to_string(format!("{directory}/{name}")).unwrap_or_default());
+        index::append(&mut files, &directory, &more);
+    }
+    Ok(files)
 }
 
 /// Returns true if the module has been loaded and has finished its initialization.

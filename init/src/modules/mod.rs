@@ -4,11 +4,12 @@
 //! background thread, those that every node needs (netfilter, overlay), since verifying thirty signatures takes a
 //! second on an emulated CPU. All other modules are loaded by this program under two other names, in processes of their
 //! own: [`hotplug`] loads the drivers of the devices that the machine has, and [`modprobe`] whatever the kernel or
-//! machined asks for.
+//! machined asks for. Both also know the modules of mounted layers, which [`layer`] puts to use.
 
 mod hotplug;
 mod index;
 mod insert;
+mod layer;
 mod modprobe;
 mod monitor;
 mod pattern;
@@ -20,11 +21,14 @@ use crate::step::{Error, Outcome};
 use std::io::Read;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 use std::process::ExitCode;
 use std::thread::JoinHandle;
 
 /// A link to the running kernel's module directory.
 const MODULES_DIR: &str = "/usr/lib/modules/corten";
+/// Has a directory for each mounted layer, with the same paths as the image.
+const LAYERS: &str = "/run/corten/layers";
 
 /// Runs `modprobe` or `hotplug` if this process was started under that name; returns `None` otherwise.
 pub fn applet() -> Option<ExitCode> {
@@ -33,7 +37,7 @@ pub fn applet() -> Option<ExitCode> {
     let name = program.rsplit('/').next()?;
     let run = match name {
         "modprobe" => modprobe::run,
-        "hotplug" => |_: &[String]| hotplug::run(),
+        "hotplug" => |arguments: &[String]| arguments.first().map_or_else(hotplug::run, |name| layer::run(name)),
         _ => return None,
     };
     let outcome = if crate::cmdline::Cmdline::read().in_namespace {
@@ -69,6 +73,22 @@ pub fn load(list: &str) -> Outcome {
 fn read(name: &str) -> Result<String, Error> {
     let path = format!("{MODULES_DIR}/{name}");
     std::fs::read_to_string(&path).map_err(|e| linux::Error::new("read", path, e).into())
+}
+
+/// Lists the module directories of the mounted layers that have one.
+fn layer_directories() -> Vec<String> {
+    let layers = uevents::sorted_entries(Path::new(LAYERS));
+    let directories = layers.iter().map(|layer| format!("{}{MODULES_DIR}", layer.display()));
+    directories.filter(|directory| Path::new(directory).exists()).collect()
+}
+
+/// Describes the failure to load a module, with the remedy if its signature is the reason.
+fn explain(module: &str, error: &linux::Error) -> String {
+    if error.is(nix::errno::Errno::EKEYREJECTED) {
+        format!("the kernel does not trust the signer of module {module}: enroll db.crt in the firmware ({error})")
+    } else {
+        error.to_string()
+    }
 }
 
 /// The background thread that loads the `node` list.

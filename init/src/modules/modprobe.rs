@@ -16,7 +16,7 @@ pub fn run(arguments: &[String]) -> Result<(), Error> {
         return update(&name_of(name), parameters);
     }
     let inserter = Inserter::new();
-    let mut outcome = Err(Error::Other(format!("module {name} is not in this image")));
+    let mut outcome = Err(Error::Other(format!("module {name} is not in this image or its layers")));
     // An alias may stand for several implementations, of which one is enough.
     for path in paths {
         let module = name_of(path);
@@ -24,7 +24,7 @@ pub fn run(arguments: &[String]) -> Result<(), Error> {
             update(&module, parameters)
         } else {
             let inserted = inserter.insert_with_dependencies(&index, path, parameters);
-            inserted.map_err(Error::from).and_then(|()| record(&module, parameters))
+            inserted.map_err(|error| Error::Other(super::explain(&module, &error))).and_then(|()| record(&module, parameters))
         };
         outcome = outcome.or(loaded);
     }

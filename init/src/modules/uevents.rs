@@ -13,13 +13,18 @@ const BUFFER_BYTES: usize = 8 << 20;
 
 /// Lists the modaliases of all devices, sorted by bus and address so that interfaces get the same names on every boot.
 pub fn scan() -> Vec<String> {
-    let devices =
-        sorted_entries(Path::new("/sys/bus")).into_iter().flat_map(|bus| sorted_entries(&bus.join("devices")));
-    let texts = devices.filter_map(|device| std::fs::read_to_string(device.join("uevent")).ok());
-    texts.filter_map(|text| modalias(&text).map(str::to_owned)).collect()
+    devices().into_iter().map(|(_, modalias)| modalias).collect()
 }
 
-fn sorted_entries(directory: &Path) -> Vec<PathBuf> {
+/// Lists the directories of all devices with their modaliases, in the order of [`scan`].
+pub fn devices() -> Vec<(PathBuf, String)> {
+    let devices =
+        sorted_entries(Path::new("/sys/bus")).into_iter().flat_map(|bus| sorted_entries(&bus.join("devices")));
+    let read = |device: &Path| Some(modalias(&std::fs::read_to_string(device.join("uevent")).ok()?)?.to_owned());
+    devices.filter_map(|device| read(&device).map(|modalias| (device, modalias))).collect()
+}
+
+pub fn sorted_entries(directory: &Path) -> Vec<PathBuf> {
     let mut paths: Vec<PathBuf> =
         std::fs::read_dir(directory).into_iter().flatten().flatten().map(|e| e.path()).collect();
     paths.sort();

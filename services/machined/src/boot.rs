@@ -24,7 +24,7 @@ use crate::machine::{Machine, Phase};
 use crate::network::{Desired, Network};
 use crate::server::{self, Api};
 use crate::{
-    api_proxy, config, converge, disks, event_sources, files, images, kernel, kernel_args, log_shipping, membership,
+    api_proxy, config, converge, disks, event_sources, files, images, kernel, kernel_args, layers, log_shipping, membership,
     revocations, runtime_gc, snapshots, sources, sriov, time, tokens, virtual_ip, watchdog,
 };
 
@@ -195,6 +195,7 @@ async fn configured(
     revocations::load(&machine);
     let is_clock_plausible = time::raise_to_floor(&machine, &config);
     let mut tasks = subsystems(&machine, &updates);
+    layers::at_boot(&machine, &config).await;
     kernel::load_modules(&machine, &config).await;
     tasks.spawn(disks::user_volumes::start(machine.clone(), updates.clone()).await);
     // Before joining, which an argument of the previous configuration may prevent.
@@ -213,6 +214,7 @@ async fn configured(
     if !is_clock_plausible {
         time::wait_for_sync(&machine, &config).await;
     }
+    tasks.spawn(layers::run(machine.clone(), updates.clone()));
     let Some(running) = start(&machine, &checked, node, trial.as_deref(), &shutdown).await? else { return Ok(()) };
     store_hostname(&machine, &running.node.hostname);
     config::end_trial(&machine.paths)?;

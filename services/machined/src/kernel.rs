@@ -1,6 +1,7 @@
 //! Loads the configured kernel modules and sets the sysctls. A failure is reported by name and stops nothing else.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,8 +56,28 @@ pub(crate) async fn load(machine: &Machine, module: &Module) -> Result<(), Error
     if !machine.owns_kernel {
         return Err(Error::SharedKernel);
     }
-    let mut modprobe = tokio::process::Command::new(machine.paths.at("/sbin/modprobe"));
-    modprobe.arg(&module.name).args(&module.parameters).stdin(Stdio::null()).kill_on_drop(true);
+    run_loader(machine, "/sbin/modprobe", &module.name, &module.parameters).await
+}
+
+/// Offers a mounted layer's firmware and drivers to the devices, and loads those configured modules that it has.
+pub(crate) async fn load_layer(machine: &Machine, config: &Config, name: &str, root: &Path) -> Result<(), Error> {
+    let mut outcome = run_loader(machine, "/sbin/hotplug", name, &[]).await;
+    let index = std::fs::read_to_string(root.join("usr/lib/modules/corten/modules.dep")).unwrap_or_default();
+    for module in config.machine.settings.kernel.modules.iter().filter(|module| lists(&index, &module.name)) {
+        outcome = outcome.and(load(machine, module).await);
+    }
+    outcome
+}
+
+/// Tells whether the text of a `modules.dep` has a line for this module.
+fn lists(index: &str, module: &str) -> bool {
+    let mut names = index.lines().filter_map(|line| line.split_once(".ko")?.0.rsplit('/').next());
+    names.any(|name| name.replace('-', "_") == module.replace('-', "_"))
+}
+
+async fn run_loader(machine: &Machine, program: &str, name: &str, parameters: &[String]) -> Result<(), Error> {
+    let mut modprobe = tokio::process::Command::new(machine.paths.at(program));
+    modprobe.arg(name).args(parameters).stdin(Stdio::null()).kill_on_drop(true);
     let output = tokio::time::timeout(MODPROBE_TIMEOUT, modprobe.output()).await??;
     match String::from_utf8_lossy(&output.stderr).trim() {
         _ if output.status.success() => Ok(()),
@@ -121,5 +142,16 @@ fn write_originals(machine: &Machine, originals: &BTreeMap<String, String>) {
     let json = serde_json::json!(originals).to_string();
     if let Err(error) = files::replace(&machine.paths.at(ORIGINALS), json.as_bytes(), true, false) {
         tracing::warn!("{error}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn modules_of_a_layer_are_found_in_its_index() {
+        let index = "updates/nvidia-uvm.ko: updates/nvidia.ko\nkernel/drm.ko.xz:\n";
+        for (module, expected) in [("nvidia_uvm", true), ("drm", true), ("nvidia", false), ("uvm", false)] {
+            assert_eq!(super::lists(index, module), expected, "{module}");
+        }
     }
 }

@@ -33,6 +33,7 @@ mod join;
 mod kernel;
 mod kernel_args;
 mod kubeconfig;
+mod layers;
 mod log_shipping;
 mod logs;
 mod machine;

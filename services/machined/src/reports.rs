@@ -1,4 +1,4 @@
-//! The states of the virtual IP and of scheduled snapshots, which their tasks publish for health checks.
+//! The states of the virtual IP, scheduled snapshots and layers, which their tasks publish for health checks.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,6 +13,8 @@ pub(crate) struct Reports {
     pub(crate) virtual_ip: watch::Sender<Option<(Ipv4Addr, Holder)>>,
     /// Keyed by the description of the destination.
     pub(crate) snapshots: watch::Sender<BTreeMap<String, Backup>>,
+    /// Keyed by the layer's name.
+    pub(crate) layers: watch::Sender<BTreeMap<String, machine_api::v1::Layer>>,
 }
 
 /// The holder of the virtual IP, as far as this machine knows.

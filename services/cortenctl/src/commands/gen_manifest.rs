@@ -1,9 +1,9 @@
-//! gen upgrade-key and gen manifest: the owner's key, and the signed manifest that lets machines upgrade to an image.
+//! gen upgrade-key and gen manifest: the owner's key, and the signed manifest that allows an image or a layer.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow};
-use release::{MANIFEST_SUFFIX, OCI_LABEL, Release, SigningKey};
+use release::{Layer, LayerManifest, MANIFEST_SUFFIX, OCI_LABEL, Release, SigningKey};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
@@ -19,7 +19,7 @@ pub(crate) struct UpgradeKey {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Manifest {
-    /// The unified kernel image, corten.efi; sign it for Secure Boot first
+    /// A driver layer, or the unified kernel image, corten.efi; sign that for Secure Boot first
     image: PathBuf,
     /// File with the private key
     #[arg(long, default_value = "upgrade.key", value_name = "FILE")]
@@ -41,14 +41,21 @@ pub(crate) fn key(args: &UpgradeKey) -> anyhow::Result<()> {
 pub(crate) fn manifest(args: &Manifest) -> anyhow::Result<()> {
     let (key, name) = (read_key(&args.key)?, args.image.display().to_string());
     let image = std::fs::read(&args.image).with_context(|| name.clone())?;
-    let program = pe::Program::parse(&image).map_err(|error| anyhow!("{name} {error}"))?;
-    let os_release = String::from_utf8_lossy(program.section(".osrel").unwrap_or_default());
-    let release = Release::from_os_release(&os_release).with_context(|| name.clone())?;
-    let signed = key.sign(&release::Manifest { release, size: image.len() as u64, sha256: sha256(&image) })?;
+    let (size, sha256) = (image.len() as u64, sha256(&image));
+    let (signed, arch, file) = if let Some(layer) = Layer::from_file(&image) {
+        let arch = arch::ALL.into_iter().find(|arch| arch.name == layer.architecture);
+        (LayerManifest { layer, size, sha256 }.sign(&key)?, arch, "corten.layer")
+    } else {
+        let program = pe::Program::parse(&image).map_err(|error| anyhow!("{name} {error}"))?;
+        let os_release = String::from_utf8_lossy(program.section(".osrel").unwrap_or_default());
+        let release = Release::from_os_release(&os_release).with_context(|| name.clone())?;
+        let arch = arch::ALL.into_iter().find(|arch| arch.efi.machine.to_le_bytes() == program.machine());
+        (key.sign(&release::Manifest { release, size, sha256 })?, arch, "corten.efi")
+    };
     write(Path::new(&format!("{name}{MANIFEST_SUFFIX}")), signed.as_bytes())?;
     let Some(path) = &args.oci else { return Ok(()) };
-    let architecture = arch_of(program.machine()).with_context(|| format!("{name} is for an unknown processor"))?;
-    write(path, &oci_archive(&image, &signed, architecture)?)
+    let arch = arch.with_context(|| format!("{name} is for an unknown processor"))?;
+    write(path, &oci_archive(file, &image, &signed, arch.oci)?)
 }
 
 fn read_key(path: &Path) -> anyhow::Result<SigningKey> {
@@ -60,21 +67,16 @@ fn write(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
     output::text(&format!("{}\n", path.display()))
 }
 
-/// Translates the machine type of a PE file into OCI's name for the architecture.
-fn arch_of(machine: &[u8]) -> Option<&'static str> {
-    arch::ALL.iter().find(|arch| arch.efi.machine.to_le_bytes() == machine).map(|arch| arch.oci)
-}
-
 fn sha256(bytes: &[u8]) -> String {
     format!("{:x}", Sha256::digest(bytes))
 }
 
-fn oci_archive(image: &[u8], signed: &str, architecture: &str) -> anyhow::Result<Vec<u8>> {
+fn oci_archive(file: &str, image: &[u8], signed: &str, architecture: &str) -> anyhow::Result<Vec<u8>> {
     let media_type = |kind: &str| format!("application/vnd.oci.image.{kind}");
     let descriptor = |kind: &str, blob: &[u8]| -> Value {
         json!({"mediaType": media_type(kind), "digest": format!("sha256:{}", sha256(blob)), "size": blob.len()})
     };
-    let layer = tar_of([("corten.efi".to_owned(), image)])?;
+    let layer = tar_of([(file.to_owned(), image)])?;
     let of_layer = descriptor("layer.v1.tar", &layer);
     let config = serde_json::to_vec(&json!({
         "architecture": architecture,

@@ -12,7 +12,7 @@ use machine_config::{Document, REDACTED};
 use tonic::{Response, Status, Streaming};
 
 use super::{boot_report, create_new_secret, disks, events, health, images, links, memory, mounts, netstat, processes};
-use super::{devices, services, time, version};
+use super::{devices, layers, services, time, version};
 use crate::Global;
 use crate::connect::Client;
 use crate::machines::{Machines, is_not_found};
@@ -81,6 +81,7 @@ async fn collect(bundle: &Bundle, folder: &str, client: &Client) -> anyhow::Resu
     let listed = async { Ok(serde_json::to_string_pretty(&devices::fetch(c()).await?.0)? + "\n") };
     bundle.add(&at("devices.json"), listed).await?;
     bundle.add(&at("mounts.txt"), table(mounts::HEADING, mounts::rows(c(), true))).await?;
+    bundle.add(&at("layers.txt"), table(layers::HEADING, layers::rows(c()))).await?;
     bundle.add(&at("memory.txt"), table(memory::HEADING, memory::rows(c()))).await?;
     bundle.add(&at("netstat.txt"), table(netstat::HEADING, netstat::rows(c(), false))).await?;
     bundle.add(&at("processes.txt"), table(processes::HEADING, processes::rows(c()))).await?;

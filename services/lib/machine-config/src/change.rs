@@ -44,6 +44,7 @@ const EFFECTS: &[(&str, Effect)] = &[
     ("machine.registries", Effect::Live),
     ("machine.sysctls", Effect::Live),
     ("machine.kernel.modules", Effect::Live),
+    ("machine.layers", Effect::Live),
     ("machine.watchdog", Effect::Live),
     ("machine.upgrade", Effect::Live),
     ("machine.logging", Effect::Live),

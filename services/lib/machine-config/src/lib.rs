@@ -43,7 +43,7 @@ pub use reference::{json_schema, reference};
 pub use rotation::{RotationPhase, pem_bundle};
 pub use secrets::Secrets;
 pub use settings::{
-    ClientIdentity, Credentials, HostPort, Kernel, KernelArgs, LogDestination, Mirror, MirrorEndpoint, Module,
+    ClientIdentity, Credentials, HostPort, Kernel, KernelArgs, Layer, LogDestination, Mirror, MirrorEndpoint, Module,
     Registries, Registry, RegistryTls, Settings, Time, Transport, Watchdog,
 };
 pub use snapshots::{Bucket, Snapshots};

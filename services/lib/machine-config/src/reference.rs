@@ -138,6 +138,7 @@ const SECTIONS: &[(&str, &str, &[Row])] = &[
         "A failure is shown on the console and in `cortenctl boot-report`, and stops nothing.",
         settings::KERNEL,
     ),
+    ("Driver layers", "See [driver layers](layers.md).", settings::LAYERS),
     ("The watchdog", "With this section, the machine is reset if its kernel or machined hangs.", settings::WATCHDOG),
     ("Upgrades", "See [upgrading](upgrading.md).", settings::UPGRADE),
     ("Log destinations", "See [operations](operations.md#sending-logs-to-a-server).", settings::LOGGING),

@@ -1,12 +1,15 @@
 //! The identity of a system image, and the signed manifest with which its owner allows machines to upgrade to it.
+//! The same for a driver layer.
 //!
-//! Owns the fields of os-release, the manifest's format and the rules for data formats. Must never do I/O. Start
-//! reading at [`Release`] and [`Manifest`].
+//! Owns the fields of os-release, the manifests' format and the rules for data formats. Must never do I/O. Start
+//! reading at [`Release`], [`Manifest`] and [`Layer`].
 
+mod layer;
 mod manifest;
 
 use serde::{Deserialize, Serialize};
 
+pub use layer::{KERNEL_PLACEHOLDER, Layer, LayerManifest, kernel_tag};
 pub use manifest::{MANIFEST_SUFFIX, MAX_MANIFEST_BYTES, Manifest, OCI_LABEL, PublicKey, SigningKey};
 
 /// The format of all that this system keeps on STATE and DATA. Raise it with any change to what is stored.
@@ -40,6 +43,8 @@ pub enum Error {
          failed trial; take a snapshot, then pass --no-way-back"
     )]
     NoWayBack(String),
+    #[error("the layer was built for the {what} {layer}, not {wanted}")]
+    Unfit { what: &'static str, layer: String, wanted: String },
 }
 
 /// A build of the operating system.
@@ -49,25 +54,29 @@ pub struct Release {
     pub version: String,
     /// The board's name, which also fixes the processor architecture.
     pub board: String,
+    /// The kernel's release, as `uname -r` prints it. Empty for a system from before layers.
+    #[serde(default)]
+    pub kernel: String,
     pub data_format: u32,
     /// The oldest data format to whose systems this one can be rolled back.
     pub oldest_reader: u32,
 }
 
 impl Release {
-    /// Describes the system that is built from this source.
+    /// Describes the system that is built from this source, except for its kernel.
     pub fn of_source(board: &str) -> Self {
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        Self { version, board: board.to_owned(), data_format: DATA_FORMAT, oldest_reader: OLDEST_READER }
+        let (board, kernel) = (board.to_owned(), String::new());
+        Self { version, board, kernel, data_format: DATA_FORMAT, oldest_reader: OLDEST_READER }
     }
 
     /// Renders the text of os-release(5).
     pub fn to_os_release(&self) -> String {
-        let Self { version, board, data_format, oldest_reader } = self;
+        let Self { version, board, kernel, data_format, oldest_reader } = self;
         format!(
             "NAME=\"Corten\"\nID=corten\nVERSION_ID={version}\nIMAGE_VERSION={version}\n\
              PRETTY_NAME=\"Corten {version}\"\nCORTEN_BOARD={board}\nCORTEN_DATA_FORMAT={data_format}\n\
-             CORTEN_OLDEST_READER={oldest_reader}\n"
+             CORTEN_OLDEST_READER={oldest_reader}\nCORTEN_KERNEL={kernel}\n"
         )
     }
 
@@ -79,6 +88,7 @@ impl Release {
         Ok(Self {
             version: field("IMAGE_VERSION")?.to_owned(),
             board: field("CORTEN_BOARD")?.to_owned(),
+            kernel: field("CORTEN_KERNEL").unwrap_or_default().to_owned(),
             data_format: number("CORTEN_DATA_FORMAT")?,
             oldest_reader: number("CORTEN_OLDEST_READER")?,
         })
@@ -104,7 +114,7 @@ mod tests {
 
     #[test]
     fn os_release_round_trips() {
-        let release = Release::of_source("metal-arm64");
+        let release = Release { kernel: "6.12".to_owned(), ..Release::of_source("metal-arm64") };
         assert_eq!(Release::from_os_release(&release.to_os_release()), Ok(release));
         assert_eq!(Release::from_os_release("IMAGE_VERSION=13\n"), Err(Error::Field("CORTEN_BOARD")));
     }

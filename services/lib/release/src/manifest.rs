@@ -3,6 +3,7 @@
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::{Error, Release};
@@ -30,12 +31,17 @@ pub struct Manifest {
 
 impl Manifest {
     pub fn verify(text: &str, trusted: &[PublicKey]) -> Result<Self, Error> {
+        verify(CONTEXT, text, trusted)
+    }
+}
+
+pub(crate) fn verify<T: DeserializeOwned>(context: &str, text: &str, trusted: &[PublicKey]) -> Result<T, Error> {
         if trusted.is_empty() {
             return Err(Error::NoKeys);
         }
         let (json, signature) = text.split_once('\n').ok_or(Error::Signature)?;
         let signature = STANDARD.decode(signature.trim()).map_err(|_| Error::Signature)?;
-        let signed = format!("{CONTEXT}{json}");
+        let signed = format!("{context}{json}");
         if !trusted
             .iter()
             .any(|key| UnparsedPublicKey::new(&ED25519, key).verify(signed.as_bytes(), &signature).is_ok())
@@ -43,7 +49,6 @@ impl Manifest {
             return Err(Error::Signature);
         }
         serde_json::from_str(json).map_err(|error| Error::Malformed(error.to_string()))
-    }
 }
 
 pub struct SigningKey(Ed25519KeyPair);
@@ -66,17 +71,21 @@ impl SigningKey {
     }
 
     pub fn sign(&self, manifest: &Manifest) -> Result<String, Error> {
+        self.sign_in(CONTEXT, manifest)
+    }
+
+    pub(crate) fn sign_in(&self, context: &str, manifest: &impl Serialize) -> Result<String, Error> {
         let json = serde_json::to_string(manifest).map_err(|error| Error::Malformed(error.to_string()))?;
-        let signature = self.0.sign(format!("{CONTEXT}{json}").as_bytes());
+        let signature = self.0.sign(format!("{context}{json}").as_bytes());
         Ok(format!("{json}\n{}\n", STANDARD.encode(signature)))
     }
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    fn key() -> (SigningKey, PublicKey) {
+    pub(crate) fn key() -> (SigningKey, PublicKey) {
         let key = SigningKey::from_pem(&SigningKey::generate().unwrap()).unwrap();
         let public = STANDARD.decode(key.public_base64()).unwrap().try_into().unwrap();
         (key, public)

@@ -7,6 +7,7 @@ pub(crate) mod clock;
 mod disk;
 mod encryption;
 mod kubernetes;
+mod layers;
 mod membership;
 mod services;
 mod snapshots;
@@ -29,6 +30,7 @@ use crate::machine::Machine;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) const SERVICES: &str = "services";
+pub(crate) const LAYERS: &str = "layers";
 /// The subject of the check `node` while the Node lacks only a pod network that the administrator has to install.
 pub(crate) const CNI: &str = "cni";
 
@@ -69,6 +71,7 @@ pub(crate) async fn check(machine: &Machine, running: &Running) -> Vec<Check> {
         ("kube-apiserver", whole(kubernetes::api_server(machine, running))),
         ("upgrade", whole(upgrade::check(machine))),
         ("node", Box::pin(kubernetes::node(machine, running))),
+        (LAYERS, Box::pin(layers::check(machine, running))),
         ("virtual-ip", whole(virtual_ip::check(machine))),
         ("snapshots", whole(snapshots::check(machine))),
     ];

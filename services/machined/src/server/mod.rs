@@ -282,6 +282,10 @@ impl MachineService for Api {
         mounts::call(request.get_ref().all).await.map(Response::new)
     }
 
+    async fn layers(&self, _: Request<LayersRequest>) -> Result<Response<LayersResponse>, Status> {
+        Ok(Response::new(LayersResponse { layers: crate::layers::list(&self.machine, &self.running()?.config) }))
+    }
+
     async fn memory(&self, _: Request<MemoryRequest>) -> Result<Response<MemoryResponse>, Status> {
         crate::meminfo::read().map(Response::new).map_err(|error| Status::internal(error.to_string()))
     }

@@ -10,12 +10,14 @@ use machine_config::Role;
 use release::Manifest;
 use tonic::{Status, Streaming};
 
-use super::{Running, api_client, images, power, quorum};
+use super::{Running, api_client, power, quorum};
 use crate::disks::slots::{self, Slot};
 use crate::machine::Machine;
 use crate::upgrade::source::{self, Download};
 use crate::upgrade::{self, Error, Upgrade, drain};
-use crate::{health, trial};
+use crate::{health, layers, trial};
+
+const SKIP_HINT: &str = "--skip-missing-layers upgrades without them";
 
 pub(super) async fn status(
     machine: &Machine,
@@ -42,7 +44,7 @@ pub(super) async fn stage(
     mut requests: Streaming<UpgradeStageRequest>,
 ) -> Result<UpgradeStageResponse, Status> {
     let options = requests.message().await?.and_then(|first| first.options).unwrap_or_default();
-    let source = options.source.ok_or_else(|| Status::invalid_argument("the first message names no image"))?;
+    let source = options.source.clone().ok_or_else(|| Status::invalid_argument("the first message names no image"))?;
     let upgrade = Upgrade::begin(machine).await?;
     let failed =
         |name: &str, error: daemon::Failure| Status::unavailable(format!("{name}: {}", daemon::chain(&*error)));
@@ -51,18 +53,32 @@ pub(super) async fn stage(
             (text, Download::new(requests.map_ok(|request| request.image).map_err(std::io::Error::other)))
         }
         Source::Url(url) => source::from_url(machine, &url).await.map_err(|error| failed(&url, error))?,
-        Source::Reference(name) => {
-            let id = images::pull(machine, &name).await?.id;
-            source::from_runtime(machine, &id).await.map_err(|error| failed(&name, error))?
-        }
+        Source::Reference(name) => source::from_registry(machine, &name).await.map_err(|error| failed(&name, error))?,
     };
     let manifest = Manifest::verify(&manifest, &running.config.machine.settings.upgrade_keys).map_err(Error::from)?;
     let is_running = upgrade.check(&manifest, !options.no_way_back)?;
     let (version, sha256) = (manifest.release.version.clone(), manifest.sha256.clone());
+    let next = manifest.release.clone();
+    if !is_running {
+        with_layers(machine, &options, layers::prepare(machine, &running.config, &next, true).await)?;
+    }
     if !options.dry_run && !is_running {
         upgrade.stage(manifest, download).await.inspect_err(|e| machine.console_warn(&format!("upgrade: {e}")))?;
+        // After the image, whose sender would not wait this long.
+        layers::collect(machine, &running.config);
+        with_layers(machine, &options, layers::prepare(machine, &running.config, &next, false).await)?;
     }
     Ok(UpgradeStageResponse { version, sha256, is_running })
+}
+
+/// Refuses an upgrade that would lose a layer, unless the caller accepts that.
+fn with_layers(machine: &Machine, options: &UpgradeOptions, found: Result<(), layers::Missing>) -> Result<(), Status> {
+    match found {
+        Err(missing) if options.skip_missing_layers => machine.console_warn(&format!("upgrade: {missing}")),
+        Err(missing) => return Err(Status::failed_precondition(format!("{missing}; {SKIP_HINT}"))),
+        Ok(()) => {}
+    }
+    Ok(())
 }
 
 pub(super) async fn start(
@@ -76,7 +92,10 @@ pub(super) async fn start(
     let upgrade = Upgrade::begin(machine).await?;
     let image = upgrade.staged(request.sha256.as_deref())?;
     if !request.dry_run {
-        let excused = trial::excuses(&health::check(machine, running).await);
+        let mut excused = trial::excuses(&health::check(machine, running).await);
+        // Either the caller has accepted their loss, or this is a rollback, which must stay possible.
+        let absent = layers::absent(machine, &running.config, &image.release);
+        excused.extend(absent.iter().map(|layer| format!("{}/{}", health::LAYERS, layer.name)));
         if running.config.role != Role::Worker {
             quorum::hand_over(machine, running).await;
         }

@@ -8,6 +8,7 @@ use cri_api::containerd::services::content::v1::content_client::ContentClient;
 use cri_api::containerd::services::images::v1::GetImageRequest;
 use cri_api::containerd::services::images::v1::images_client::ImagesClient;
 use cri_api::in_namespace;
+use cri_api::v1::{ImageSpec, PullImageRequest};
 use daemon::Failure;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use release::{MANIFEST_SUFFIX, MAX_MANIFEST_BYTES, OCI_LABEL};
@@ -21,6 +22,7 @@ use crate::sources::http::{self, Chunks, collect};
 
 /// The longest silence of a source. All other work on the disks waits meanwhile.
 const STALL: Duration = Duration::from_secs(30);
+const PULL_TIMEOUT: Duration = Duration::from_secs(3600);
 const MAX_JSON_BYTES: usize = 1 << 20;
 const GZIP_MAGIC: u8 = 0x1F;
 
@@ -39,7 +41,7 @@ impl Download {
     }
 
     /// Copies the image, and at most one byte more than `size`.
-    pub(super) fn copy_to(self, file: &mut impl Write, size: u64) -> io::Result<()> {
+    pub(crate) fn copy_to(self, file: &mut impl Write, size: u64) -> io::Result<()> {
         let is_layer = self.is_layer;
         let mut reader = BufReader::with_capacity(machine_api::CHUNK, self);
         if !is_layer {
@@ -81,8 +83,17 @@ pub(crate) async fn from_url(machine: &Machine, url: &str) -> Result<(String, Do
     Ok((manifest, Download::new(timeout(STALL, http::get(&machine.paths, &url, true)).await??)))
 }
 
+/// Has the container runtime pull an image, with the machine's registry settings.
+pub(crate) async fn from_registry(machine: &Machine, reference: &str) -> Result<(String, Download), Failure> {
+    let image = Some(ImageSpec { image: reference.to_owned(), ..ImageSpec::default() });
+    let mut images = cri_api::Runtime::connect(machine.paths.containerd()).images;
+    let pulled = timeout(PULL_TIMEOUT, images.pull_image(PullImageRequest { image, ..PullImageRequest::default() }));
+    let pulled = pulled.await?.map_err(|status| format!("the container runtime: {}", status.message()))?;
+    from_runtime(machine, &pulled.into_inner().image_ref).await
+}
+
 /// Reads the manifest from the container image with this ID, which is the digest of its configuration.
-pub(crate) async fn from_runtime(machine: &Machine, id: &str) -> Result<(String, Download), Failure> {
+async fn from_runtime(machine: &Machine, id: &str) -> Result<(String, Download), Failure> {
     let channel = cri_api::connect_unix(machine.paths.containerd());
     let config = json(&channel, id).await?;
     let manifest = config["config"]["Labels"][OCI_LABEL].as_str();

@@ -27,6 +27,9 @@ pub(crate) struct Upgrade {
     /// Accept an image whose data the running system cannot read
     #[arg(long)]
     no_way_back: bool,
+    /// Go on although a driver layer cannot be fetched for the image's kernel
+    #[arg(long)]
+    skip_missing_layers: bool,
     #[command(flatten)]
     options: Options,
 }
@@ -55,14 +58,14 @@ pub(crate) struct Options {
 
 /// An image as the machines get it.
 struct Image {
-    source: Source,
+    options: UpgradeOptions,
     /// Empty if the machines fetch it themselves.
     bytes: Vec<u8>,
-    no_way_back: bool,
 }
 
 impl Image {
-    fn open(name: &str, no_way_back: bool) -> anyhow::Result<Self> {
+    fn open(args: &Upgrade) -> anyhow::Result<Self> {
+        let (name, &Upgrade { no_way_back, skip_missing_layers, .. }) = (args.image.as_str(), args);
         let (source, bytes) = match name.split_once("://") {
             Some(("oci", reference)) => (Source::Reference(reference.to_owned()), Vec::new()),
             Some(("http" | "https", _)) => (Source::Url(name.to_owned()), Vec::new()),
@@ -72,11 +75,12 @@ impl Image {
                 (Source::Manifest(manifest.context("sign the image with `cortenctl gen manifest`")?), bytes)
             }
         };
-        Ok(Self { source, bytes, no_way_back })
+        let options = UpgradeOptions { source: Some(source), no_way_back, skip_missing_layers, dry_run: false };
+        Ok(Self { options, bytes })
     }
 
     fn requests(&self, dry_run: bool) -> Vec<UpgradeStageRequest> {
-        let options = UpgradeOptions { source: Some(self.source.clone()), no_way_back: self.no_way_back, dry_run };
+        let options = UpgradeOptions { dry_run, ..self.options.clone() };
         let chunks = self.bytes.chunks(machine_api::CHUNK).take_while(|_| !dry_run);
         let rest = chunks.map(|chunk| UpgradeStageRequest { options: None, image: chunk.to_vec() });
         std::iter::once(UpgradeStageRequest { options: Some(options), image: Vec::new() }).chain(rest).collect()
@@ -84,7 +88,7 @@ impl Image {
 }
 
 pub(crate) async fn upgrade(args: &Upgrade, global: &Global) -> anyhow::Result<()> {
-    run(Some(&Image::open(&args.image, args.no_way_back)?), &args.options, global).await
+    run(Some(&Image::open(args)?), &args.options, global).await
 }
 
 pub(crate) async fn rollback(options: &Options, global: &Global) -> anyhow::Result<()> {

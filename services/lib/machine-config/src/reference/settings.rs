@@ -1,4 +1,4 @@
-//! The rows for time, registries, kernel, watchdog and logging.
+//! The rows for time, registries, kernel, layers, watchdog and logging.
 
 use super::{Row, row};
 
@@ -61,7 +61,7 @@ pub(super) const KERNEL: &[Row] = &[
         "Modules to load, in order. A removed one stays loaded until the next boot.",
         "[{name: nf_conntrack}]",
     ),
-    row("machine.kernel.modules[].name", "name", None, "A module of the image.", "nbd"),
+    row("machine.kernel.modules[].name", "name", None, "A module of the image or of a layer.", "nbd"),
     row(
         "machine.kernel.modules[].parameters",
         "list of `key=value`",
@@ -86,6 +86,31 @@ pub(super) const KERNEL: &[Row] = &[
     ),
 ];
 
+pub(super) const LAYERS: &[Row] = &[
+    row(
+        "machine.layers",
+        "list of up to 16",
+        Some("none"),
+        "Images with drivers, firmware and libraries, signed with a key in `machine.upgrade.trustedKeys`. A new one\n\
+         is mounted at once. A changed or removed one stays mounted as it is until the next boot.",
+        "[{name: nvidia, source: 'https://example.com/nvidia-{kernel}.layer'}]",
+    ),
+    row(
+        "machine.layers[].name",
+        "lower-case letters, digits and dashes",
+        None,
+        "The name of the layer's recipe. It is mounted at `/run/corten/layers/NAME`.",
+        "nvidia",
+    ),
+    row(
+        "machine.layers[].source",
+        "`https://`, `http://` or `oci://` address",
+        None,
+        "The image, which is fetched once. `{kernel}` stands for the kernel's release, with `_` for `+`.",
+        "'oci://example.com/nvidia:{kernel}'",
+    ),
+];
+
 pub(super) const WATCHDOG: &[Row] = &[
     row("machine.watchdog.device", "path", Some("`/dev/watchdog0`"), "The timer's device.", "/dev/watchdog0"),
     row(
@@ -101,7 +126,7 @@ pub(super) const UPGRADE: &[Row] = &[row(
     "machine.upgrade.trustedKeys",
     "list of Ed25519 public keys in base64",
     Some("none: upgrades are refused"),
-    "The keys whose signature allows an image. `cortenctl gen upgrade-key` makes one.",
+    "The keys whose signature allows an image or a layer. `cortenctl gen upgrade-key` makes one.",
     "['MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=']",
 )];
 

@@ -1,8 +1,9 @@
-//! The sections of `machine` that configure the host: time, registries, kernel, watchdog and logging.
+//! The sections of `machine` that configure the host: time, registries, kernel, layers, watchdog and logging.
 
 mod address;
 mod kernel;
 mod kernel_args;
+mod layers;
 mod logging;
 mod registries;
 #[cfg(test)]
@@ -19,6 +20,7 @@ use apimachinery::duration;
 pub use address::HostPort;
 pub use kernel::{Kernel, Module};
 pub use kernel_args::KernelArgs;
+pub use layers::Layer;
 pub use logging::{LogDestination, Transport};
 pub use registries::{ClientIdentity, Credentials, Mirror, MirrorEndpoint, Registries, Registry, RegistryTls};
 pub use time::Time;
@@ -31,6 +33,7 @@ pub struct Settings {
     pub time: Time,
     pub registries: Registries,
     pub kernel: Kernel,
+    pub layers: Vec<Layer>,
     pub watchdog: Option<Watchdog>,
     /// The Ed25519 public keys of `machine.upgrade.trustedKeys`.
     pub upgrade_keys: Vec<[u8; 32]>,
@@ -43,6 +46,7 @@ pub(crate) fn read(machine: &Map<'_>) -> Settings {
         time: section("time").map(time::read).unwrap_or_default(),
         registries: section("registries").map(registries::read).unwrap_or_default(),
         kernel: kernel::read(machine),
+        layers: layers::read(machine),
         watchdog: section("watchdog").map(watchdog::read),
         upgrade_keys: section("upgrade").map(upgrade::trusted_keys).unwrap_or_default(),
         log_destinations: section("logging").map(logging::read).unwrap_or_default(),

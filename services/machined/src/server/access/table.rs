@@ -67,6 +67,7 @@ pub(super) const RULES: &[Rule] = &[
     quiet("Logs", READERS, CONFIGURED),
     quiet("Dmesg", READERS, CONFIGURED),
     quiet("Mounts", READERS, CONFIGURED),
+    quiet("Layers", READERS, RUNNING),
     quiet("Memory", READERS, CONFIGURED),
     quiet("Netstat", READERS, CONFIGURED),
     quiet("Events", READERS, CONFIGURED),

@@ -1,0 +1,20 @@
+//! get layers: the driver layers of machines and their states.
+
+use machine_api::v1::{Layer, LayersRequest};
+
+use crate::connect::Client;
+use crate::output::Rows;
+
+pub(super) const HEADING: &[&str] = &["NAME", "STATE", "KERNEL", "SIZE BYTES", "SHA256", "SOURCE", "MESSAGE"];
+/// Enough digits of a hash to tell two builds apart.
+const DIGITS: usize = 12;
+
+pub(super) async fn rows(mut client: Client) -> anyhow::Result<Rows> {
+    let row = |layer: Layer| {
+        let state = layer.state().as_str_name().trim_start_matches("LAYER_STATE_").to_lowercase();
+        let size = if layer.sha256.is_empty() { String::new() } else { layer.size_bytes.to_string() };
+        let sha256 = layer.sha256.chars().take(DIGITS).collect();
+        vec![layer.name, state, layer.kernel, size, sha256, layer.source, layer.message]
+    };
+    Ok(client.layers(LayersRequest {}).await?.into_inner().layers.into_iter().map(row).collect())
+}

@@ -1,0 +1,125 @@
+//! A driver layer is a squashfs image followed by one block that describes it. Its manifest repeats the description.
+
+use serde::{Deserialize, Serialize};
+
+use crate::manifest::{self, PublicKey, SigningKey};
+use crate::{Error, Release};
+
+/// Stands for [`kernel_tag`] in the source of a layer.
+pub const KERNEL_PLACEHOLDER: &str = "{kernel}";
+
+/// Differs from that of a system's manifest, so that neither passes as the other.
+const CONTEXT: &str = "corten layer manifest v1\n";
+const MAGIC: &[u8] = b"corten layer v1\n";
+const BLOCK: usize = 4096;
+
+/// The facts that decide on which machines a layer may be mounted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Layer {
+    pub name: String,
+    /// The processor's name as in a board's, such as `x86_64`.
+    pub architecture: String,
+    /// The kernel release of its modules; `None` if it has no modules, and so fits any kernel.
+    pub kernel: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LayerManifest {
+    #[serde(flatten)]
+    pub layer: Layer,
+    /// Size of the whole file in bytes.
+    pub size: u64,
+    /// Its SHA-256, in lower-case hexadecimal.
+    pub sha256: String,
+}
+
+/// Spells a kernel release for file names and tags. An OCI tag cannot have a `+`, and S3 takes one for a space.
+pub fn kernel_tag(release: &str) -> String {
+    release.replace('+', "_")
+}
+
+impl Layer {
+    /// Returns the block that ends the layer's file.
+    pub fn to_trailer(&self) -> Result<Vec<u8>, Error> {
+        let json = serde_json::to_vec(self).map_err(|error| Error::Malformed(error.to_string()))?;
+        let mut block = [MAGIC, &json].concat();
+        if block.len() > BLOCK {
+            return Err(Error::Malformed("the description is too long".to_owned()));
+        }
+        block.resize(BLOCK, b' ');
+        Ok(block)
+    }
+
+    /// Reads the description at the end of a file; `None` if the file is no layer.
+    pub fn from_file(file: &[u8]) -> Option<Self> {
+        serde_json::from_slice(file.last_chunk::<BLOCK>()?.strip_prefix(MAGIC)?).ok()
+    }
+
+    /// Checks that this is the layer `name`, and that it was made for `system`.
+    pub fn fits(&self, name: &str, system: &Release) -> Result<(), Error> {
+        let unfit = |what, layer: &str, wanted: &str| {
+            Err(Error::Unfit { what, layer: layer.to_owned(), wanted: wanted.to_owned() })
+        };
+        let architecture = system.board.rsplit('-').next().unwrap_or_default();
+        match &self.kernel {
+            _ if self.name != name => unfit("name", &self.name, name),
+            _ if self.architecture != architecture => unfit("architecture", &self.architecture, architecture),
+            Some(kernel) if *kernel != system.kernel => unfit("kernel", kernel, &system.kernel),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl LayerManifest {
+    pub fn verify(text: &str, trusted: &[PublicKey]) -> Result<Self, Error> {
+        manifest::verify(CONTEXT, text, trusted)
+    }
+
+    pub fn sign(&self, key: &SigningKey) -> Result<String, Error> {
+        key.sign_in(CONTEXT, self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Manifest;
+    use crate::manifest::tests::key;
+
+    fn layer(name: &str, architecture: &str, kernel: Option<&str>) -> Layer {
+        Layer { name: name.to_owned(), architecture: architecture.to_owned(), kernel: kernel.map(str::to_owned) }
+    }
+
+    #[test]
+    fn a_layer_fits_by_name_architecture_and_kernel() {
+        let system = Release { kernel: "6.1".to_owned(), ..Release::of_source("metal-x86_64") };
+        for (layer, expected) in [
+            (layer("gpu", "x86_64", Some("6.1")), ""),
+            (layer("gpu", "x86_64", None), ""),
+            (layer("nic", "x86_64", None), "the layer was built for the name nic, not gpu"),
+            (layer("gpu", "arm64", None), "the layer was built for the architecture arm64, not x86_64"),
+            (layer("gpu", "x86_64", Some("6.2")), "the layer was built for the kernel 6.2, not 6.1"),
+        ] {
+            assert_eq!(layer.fits("gpu", &system).err().map(|error| error.to_string()).unwrap_or_default(), expected);
+        }
+    }
+
+    #[test]
+    fn the_description_is_found_at_the_end_of_the_file() {
+        let layer = layer("gpu", "arm64", Some("6.1"));
+        let file = [vec![7; BLOCK], layer.to_trailer().unwrap()].concat();
+        assert_eq!(Layer::from_file(&file), Some(layer));
+        assert_eq!([&file[..file.len() - 1], &file[..9]].map(Layer::from_file), [None, None]);
+    }
+
+    #[test]
+    fn manifests_of_layers_and_systems_do_not_pass_as_each_other() {
+        let (key, public) = key();
+        let manifest = LayerManifest { layer: layer("gpu", "arm64", None), size: 7, sha256: "ab".repeat(32) };
+        let of_layer = manifest.sign(&key).unwrap();
+        let system = Manifest { release: Release::of_source("board"), size: 7, sha256: manifest.sha256.clone() };
+        assert_eq!(LayerManifest::verify(&of_layer, &[public]), Ok(manifest));
+        assert_eq!(Manifest::verify(&of_layer, &[public]), Err(Error::Signature));
+        assert_eq!(LayerManifest::verify(&key.sign(&system).unwrap(), &[public]), Err(Error::Signature));
+    }
+}
