@@ -2,7 +2,7 @@
 //!
 //! Owns the content and the reproducible layout of an image. Must never need root, put a package manager or a shell on
 //! a node, or produce output that depends on when or by whom it was built. Start reading at [`build`]; [`plan`] lists
-//! the content of the root file system.
+//! the content of the root file system. [`build_layer`] makes a driver layer for an image.
 
 mod binaries;
 mod cpio;
@@ -10,6 +10,7 @@ mod cross;
 mod elf;
 mod host;
 mod kernel;
+mod layer;
 mod media;
 mod oci;
 mod packages;
@@ -25,6 +26,7 @@ mod verity;
 mod workspace;
 
 pub use host::{Tool, ensure_tools};
+pub use layer::build as build_layer;
 pub use media::{Media, UKI_NAME, build as build_media};
 pub use program::{files_of_next, install_program, package_folder};
 pub use secure_boot::Keys;
@@ -40,7 +42,7 @@ pub struct Request {
     pub corten: Option<PathBuf>,
     /// Fetch the packages again even if they are cached.
     pub refresh: bool,
-    /// Sign the loader and the UKI with these keys.
+    /// Sign the loader and the UKI, or the compiled modules of a layer, with these keys.
     pub secure_boot: Option<Keys>,
 }
 
@@ -122,6 +124,7 @@ fn build_in(request: &Request, out: &Path, programs: &[(&str, Vec<u8>)]) -> Resu
     let mut root_tree = plan::root(&plan::Parts {
         board: &board.name,
         is_virtual: board.firmware_packages.is_empty(),
+        kernel: &kernel.release,
         packages: &packages,
         ours: &ours,
         modules: &modules.root,
@@ -173,12 +176,19 @@ fn build_in(request: &Request, out: &Path, programs: &[(&str, Vec<u8>)]) -> Resu
 
 /// Does both at once, since one waits for the network and the other for the compiler.
 fn fetch_and_compile(request: &Request, board: &boards::Board) -> Result<(packages::Packages, binaries::Binaries)> {
-    let (cache, names) = (workspace_root()?.join(".corten/cache/packages"), packages_of(board));
     std::thread::scope(|scope| {
-        let fetch = scope.spawn(|| packages::fetch(&cache, packages::SUITE, board.arch, &names, request.refresh));
+        let fetch = scope.spawn(|| fetch_packages(board, request.refresh));
         let ours = binaries::build(board.arch, request.corten.as_deref());
         Ok((fetch.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?, ours?))
     })
+}
+
+fn fetch_packages(board: &boards::Board, refresh: bool) -> Result<packages::Packages> {
+    packages::fetch(&package_cache()?, packages::Archive::IMAGE, board.arch, &packages_of(board), refresh)
+}
+
+fn package_cache() -> Result<PathBuf> {
+    Ok(workspace_root()?.join(".corten/cache/packages"))
 }
 
 /// Lists the source packages of an image, without their dependencies.

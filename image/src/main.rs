@@ -21,6 +21,9 @@ struct Args {
     /// Sign the image with the keys in this directory, and write it to .corten/image/BOARD-secureboot.
     #[arg(long, value_name = "DIRECTORY")]
     secure_boot: Option<PathBuf>,
+    /// Instead of building an image, build a driver layer for it; --secure-boot signs the modules that are compiled.
+    #[arg(long, value_name = "RECIPE", conflicts_with_all = ["corten", "generate_keys"])]
+    layer: Option<PathBuf>,
     /// Instead of building an image, make this directory with new Secure Boot keys.
     #[arg(long, value_name = "DIRECTORY", conflicts_with_all = ["board", "corten", "refresh", "secure_boot"])]
     generate_keys: Option<PathBuf>,
@@ -48,6 +51,10 @@ fn build(args: Args) -> Result<()> {
     }
     let secure_boot = args.secure_boot.as_deref().map(image::Keys::open).transpose()?;
     let request = image::Request { board: args.board, corten: args.corten, refresh: args.refresh, secure_boot };
+    if let Some(recipe) = &args.layer {
+        println!("{}", image::build_layer(&request, recipe)?.display());
+        return Ok(());
+    }
     let built = image::build(&request)?;
     let media = image::build_media(&built)?;
     for path in built.files().into_iter().chain(media.files()) {

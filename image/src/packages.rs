@@ -13,7 +13,22 @@ use std::process::Command;
 /// Debian suite that images are built from.
 pub const SUITE: &str = "trixie";
 /// The following suite, for testing future versions of the container runtime.
-pub const NEXT_SUITE: &str = "forky";
+const NEXT_SUITE: &str = "forky";
+
+/// The part of Debian from which packages are fetched.
+#[derive(Debug, Clone, Copy)]
+pub struct Archive {
+    suite: &'static str,
+    /// Components beyond those of an image, each after a comma.
+    more: &'static str,
+}
+
+impl Archive {
+    pub const IMAGE: Archive = Archive { suite: SUITE, more: "" };
+    pub const NEXT: Archive = Archive { suite: NEXT_SUITE, more: "" };
+    /// For layers, which their owners build for themselves.
+    pub const WITH_NON_FREE: Archive = Archive { suite: SUITE, more: ",contrib,non-free" };
+}
 
 /// One downloaded package, unpacked.
 #[derive(Debug, Clone)]
@@ -32,30 +47,30 @@ pub struct Packages {
     pub all: Vec<Package>,
 }
 
-/// Fetches these packages of a suite and their dependencies, or takes them from the cache.
-pub fn fetch(cache: &Path, suite: &str, arch: &'static Arch, names: &[String], refresh: bool) -> Result<Packages> {
+/// Fetches these packages and their dependencies, or takes them from the cache.
+pub fn fetch(cache: &Path, from: Archive, arch: &'static Arch, names: &[String], refresh: bool) -> Result<Packages> {
     let foreign = if arch == arch::NATIVE { "" } else { arch.debian };
-    let key = format!("{:x}", Sha256::digest(format!("{suite}{foreign} {}", names.join(" "))));
+    let key = format!("{:x}", Sha256::digest(format!("{}{}{foreign} {}", from.suite, from.more, names.join(" "))));
     let folder = cache.join(&key[..16]);
     let complete = folder.join("complete");
     if refresh || !complete.exists() {
         tree::remove(&folder)?;
         std::fs::create_dir_all(&folder)?;
-        download(&folder, suite, arch, names)?;
+        download(&folder, from, arch, names)?;
         unpack(&folder)?;
         std::fs::write(&complete, names.join("\n"))?;
     }
     Ok(Packages { arch, all: index(&folder)? })
 }
 
-fn download(folder: &Path, suite: &str, arch: &Arch, names: &[String]) -> Result<()> {
+fn download(folder: &Path, Archive { suite, more }: Archive, arch: &Arch, names: &[String]) -> Result<()> {
     say(&format!("fetching {} packages of {suite} and their dependencies", names.len()));
     let folder = std::path::absolute(folder)?;
     // The hook runs once everything is downloaded; mmdebstrap's own output is discarded.
     let hook = format!("cp \"$1\"/var/cache/apt/archives/*.deb '{}'", folder.display());
     let mut command = Command::new("mmdebstrap");
     command.args(["--variant=extract", "--format=tar"]).arg(format!("--include={}", names.join(",")));
-    command.arg("--components=main,non-free-firmware").arg(format!("--architectures={}", arch.debian));
+    command.arg(format!("--components=main,non-free-firmware{more}")).arg(format!("--architectures={}", arch.debian));
     // A testing suite's signature expires after a week, and mirrors may lag. The image's own suite is always checked.
     if suite == NEXT_SUITE {
         command.arg("--aptopt=Acquire::Check-Valid-Until \"false\"");
@@ -126,13 +141,20 @@ impl Packages {
         Ok(files)
     }
 
+    /// Merges all packages into the directory `root`, as hard links. Their files must not be changed there.
+    pub fn link_into(&self, root: &Path) -> Result<()> {
+        let folders = self.all.iter().map(|package| package.folder.join("."));
+        run(Command::new("cp").args(["--archive", "--link", "--force"]).args(folders).arg(root)).map(drop)
+    }
+
     /// Returns the package that contains a file.
     pub fn owner(&self, file: &Path) -> Option<&Package> {
         self.all.iter().find(|package| file.starts_with(&package.folder))
     }
 }
 
-fn collect(base: &Path, folder: &Path, files: &mut BTreeMap<String, PathBuf>) -> Result<()> {
+/// Adds the files and links below `folder`, by their paths below `base`.
+pub fn collect(base: &Path, folder: &Path, files: &mut BTreeMap<String, PathBuf>) -> Result<()> {
     let Ok(entries) = std::fs::read_dir(folder) else { return Ok(()) };
     for entry in entries {
         let path = entry?.path();

@@ -94,6 +94,8 @@ pub struct Parts<'a> {
     pub board: &'a str,
     /// True for a board without firmware for real devices.
     pub is_virtual: bool,
+    /// The kernel's release.
+    pub kernel: &'a str,
     pub packages: &'a Packages,
     pub ours: &'a Binaries,
     /// Kernel modules and their firmware.
@@ -135,7 +137,8 @@ pub fn root(parts: &Parts) -> Result<Tree> {
     let names = crate::read(&parts.packages.file(pci_ids::PATH)?)?;
     tree.bytes(pci_ids::PATH, 0o644, pci_ids::trim(&String::from_utf8_lossy(&names), parts.is_virtual));
     tree.bytes("usr/share/corten/images/pause.tar", 0o644, parts.pause);
-    tree.bytes("etc/os-release", 0o644, release::Release::of_source(parts.board).to_os_release());
+    let release = release::Release { kernel: parts.kernel.to_owned(), ..release::Release::of_source(parts.board) };
+    tree.bytes("etc/os-release", 0o644, release.to_os_release());
     Ok(tree)
 }
 

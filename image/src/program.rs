@@ -2,7 +2,8 @@
 //!
 //! Works only for programs that need at most the C library, such as those written in Go.
 
-use crate::{packages, say, workspace_root};
+use crate::packages::{self, Archive};
+use crate::{say, workspace_root};
 use anyhow::{Context, Result, bail};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -14,7 +15,7 @@ const FOLDER: &str = "/usr/local/bin";
 /// Installs `usr/bin/<program>` of a Debian package of the image's suite for all users of this host.
 pub fn install_program(program: &str, package: &str) -> Result<()> {
     crate::ensure_tools(crate::TOOLS)?;
-    let fetched = fetch(packages::SUITE, &[package])?;
+    let fetched = fetch(Archive::IMAGE, &[package])?;
     let source = fetched.file(&format!("usr/bin/{program}"))?;
     let target = Path::new(FOLDER).join(program);
     let is_root = crate::run(Command::new("id").arg("-u"))?.trim_ascii() == b"0";
@@ -36,7 +37,7 @@ pub fn install_program(program: &str, package: &str) -> Result<()> {
 /// A directory of a Debian package of the image's suite, which is fetched and unpacked but not installed.
 pub fn package_folder(package: &str, folder: &str) -> Result<PathBuf> {
     crate::ensure_tools(crate::TOOLS)?;
-    let fetched = fetch(packages::SUITE, &[package])?;
+    let fetched = fetch(Archive::IMAGE, &[package])?;
     let files = fetched.below(folder)?;
     let file = files.values().next().with_context(|| format!("{package} has no {folder}"))?;
     Ok(file.parent().map(Path::to_owned).unwrap_or_default())
@@ -45,11 +46,11 @@ pub fn package_folder(package: &str, folder: &str) -> Result<PathBuf> {
 /// Fetches files from the next Debian suite by their installed paths. Their dependencies must already be in the image.
 pub fn files_of_next(packages: &[&str], paths: &[&str]) -> Result<Vec<(String, PathBuf)>> {
     crate::ensure_tools(crate::TOOLS)?;
-    let fetched = fetch(packages::NEXT_SUITE, packages)?;
+    let fetched = fetch(Archive::NEXT, packages)?;
     paths.iter().map(|path| Ok(((*path).to_owned(), fetched.file(path)?))).collect()
 }
 
-fn fetch(suite: &str, names: &[&str]) -> Result<packages::Packages> {
+fn fetch(from: Archive, names: &[&str]) -> Result<packages::Packages> {
     let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-    packages::fetch(&workspace_root()?.join(".corten/cache/programs"), suite, arch::NATIVE, &names, false)
+    packages::fetch(&workspace_root()?.join(".corten/cache/programs"), from, arch::NATIVE, &names, false)
 }

@@ -1,4 +1,4 @@
-//! The owner's Secure Boot keys: makes them with OpenSSL and efitools, and signs UEFI programs with sbsigntool.
+//! The owner's Secure Boot keys: makes them with OpenSSL and efitools, and signs UEFI programs and kernel modules.
 
 use crate::host::{Tool, ensure_tools};
 use crate::tree::{self, Tree};
@@ -16,6 +16,11 @@ const VARIABLES: [(&str, &str); 3] = [("PK", "PK"), ("KEK", "PK"), ("db", "KEK")
 const OWNER: &str = "7c0f5b1e-3a52-4c0d-9d6b-c07e4b007001";
 /// Twenty years. Firmware ignores the dates, but other tools do not.
 const DAYS: &str = "7305";
+
+/// The last bytes of a signed module.
+pub(crate) const MODULE_MARKER: &[u8] = b"~Module signature appended~\n";
+/// The kernel's `struct module_signature` for PKCS#7, up to the length of the signature.
+const MODULE_SIGNATURE_HEAD: [u8; 8] = [0, 0, 2, 0, 0, 0, 0, 0];
 
 /// A directory with the keys, their certificates and the signed variables.
 #[derive(Debug, Clone)]
@@ -51,6 +56,19 @@ impl Keys {
         let mut command = Command::new("sbsign");
         command.arg("--key").arg(self.file("db", "key")).arg("--cert").arg(self.file("db", "crt"));
         run(command.arg("--output").arg(program).arg(program)).map(drop)
+    }
+
+    /// Appends a signature to a kernel module. Debian's kernel accepts it if the firmware's `db` has the certificate.
+    pub(crate) fn sign_module(&self, module: Vec<u8>, work: &Path) -> Result<Vec<u8>> {
+        ensure_tools(&[Tool::new("openssl", "openssl")])?;
+        let file = work.join("unsigned.ko");
+        std::fs::write(&file, &module)?;
+        let mut command = Command::new("openssl");
+        command.args(["cms", "-sign", "-binary", "-noattr", "-nocerts", "-md", "sha256", "-outform", "DER"]);
+        command.arg("-signer").arg(self.file("db", "crt")).arg("-inkey").arg(self.file("db", "key"));
+        let signature = run(command.arg("-in").arg(file))?;
+        let length = u32::try_from(signature.len())?.to_be_bytes();
+        Ok([&module, &signature, &MODULE_SIGNATURE_HEAD[..], &length, MODULE_MARKER].concat())
     }
 
     /// Signs the loader in a root file system and adds the variables, so that an installed disk gets both.

@@ -1,4 +1,4 @@
-//! Compresses the root file system into a read-only image.
+//! Compresses the root file system, or a layer, into a read-only image.
 //!
 //! Uses squashfs with zstd. EROFS with lz4hc is a fifth larger, which breaks the size limit of a slot, and EROFS with
 //! zstd takes ten times as long to make and needs newer tools than Debian 12 has.
@@ -27,7 +27,7 @@ pub fn build(tree: &Tree, folder: &Path, image: &Path) -> Result<()> {
             std::fs::remove_file(old)?;
         }
     }
-    say("compressing the root file system");
+    say(&format!("compressing {}", image.file_name().unwrap_or_default().display()));
     // All files get the same timestamp.
     let (mut command, time) = (Command::new("mksquashfs"), epoch.to_string());
     command.arg(folder).arg(image).args(ARGUMENTS).args(["-all-time", &time, "-mkfs-time", &time]);

@@ -4,6 +4,8 @@ mod firmware;
 mod modules;
 mod select;
 
+pub use modules::decompress;
+
 use crate::packages::Packages;
 use crate::tree::Tree;
 use anyhow::{Context, Result};
@@ -27,6 +29,16 @@ pub struct Kernel {
 pub struct Files {
     pub initramfs: Tree,
     pub root: Tree,
+}
+
+/// The modules that a layer adds to an image.
+pub struct Extra<'a> {
+    /// Patterns for modules of the kernel.
+    pub modules: &'a [String],
+    /// Compiled and signed modules by name.
+    pub built: &'a BTreeMap<String, Vec<u8>>,
+    /// Lines for `modules.softdep`, without the keyword.
+    pub softdeps: &'a [String],
 }
 
 /// Finds the only kernel in the packages.
@@ -59,6 +71,14 @@ impl Kernel {
         firmware::add(&mut files.root, packages, &modules.firmware());
         firmware::add_microcode(&mut files.initramfs, packages)?;
         Ok(files)
+    }
+
+    /// Collects a layer's modules, and those of their firmware files that the packages have.
+    pub fn layer_files(&self, work: &Path, extra: &Extra, packages: &Packages) -> Result<Tree> {
+        let modules = modules::Modules::select_extra(self, extra)?;
+        let mut tree = modules.layer_files(work, extra)?;
+        firmware::add(&mut tree, packages, &modules.firmware());
+        Ok(tree)
     }
 }
 

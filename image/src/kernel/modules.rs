@@ -1,8 +1,9 @@
 //! Lays out a board's modules as any distribution does, with depmod's index. Init reads the index, and so does the
 //! `modprobe` of a pod that mounts `/lib/modules`.
 
-use super::{Files, Kernel, select};
+use super::{Extra, Files, Kernel, select};
 use crate::elf::Elf;
+use crate::secure_boot::MODULE_MARKER;
 use crate::tree::Tree;
 use crate::{host, run};
 use anyhow::{Context, Result, ensure};
@@ -20,9 +21,6 @@ const DEPMOD_INPUTS: [&str; 3] = ["modules.builtin", "modules.builtin.modinfo", 
 /// the root file system.
 const CONDITIONAL: [(&str, &str); 3] = [("uefi", "efivarfs"), ("trial", "softdog"), ("verity", "dm-verity")];
 
-/// The last bytes of a signed module.
-const SIGNED: &[u8] = b"~Module signature appended~\n";
-
 /// The parts of a module's `.modinfo` that decide what else the image needs.
 struct Info {
     /// Hard dependencies, and the soft ones that name a module.
@@ -30,7 +28,7 @@ struct Info {
     firmware: Vec<String>,
 }
 
-/// The modules of one board.
+/// The modules of one board, or of a layer.
 pub struct Modules<'a> {
     kernel: &'a Kernel,
     all: BTreeMap<String, Info>,
@@ -51,7 +49,7 @@ impl<'a> Modules<'a> {
         let mut resolve = |patterns: &[String]| {
             select::load_order(&select::expand(patterns, &kernel.modules, &kernel.builtin)?, |name| {
                 if !all.contains_key(name) {
-                    all.insert(name.to_owned(), info(kernel, name).with_context(|| format!("module {name}"))?);
+                    all.insert(name.to_owned(), info(kernel, name, &unpack(kernel, name)?)?);
                 }
                 Ok(all[name].depends.clone())
             })
@@ -65,6 +63,32 @@ impl<'a> Modules<'a> {
         let unpacked = resolve(&board.common_modules)?.iter().chain(early).chain(&node).cloned().collect();
         resolve(&board.on_demand_modules)?;
         Ok(Modules { kernel, all, initramfs, conditional, node, unpacked })
+    }
+
+    /// Resolves a layer's modules. It gets all their dependencies, so that it works whichever of them an image has.
+    pub fn select_extra(kernel: &'a Kernel, extra: &Extra) -> Result<Modules<'a>> {
+        let mut wanted = select::expand(extra.modules, &kernel.modules, &kernel.builtin)?;
+        wanted.extend(extra.built.keys().cloned());
+        let mut all = BTreeMap::new();
+        select::load_order(&wanted, |name| {
+            let bytes = extra.built.get(name).cloned().map_or_else(|| unpack(kernel, name), Ok)?;
+            all.insert(name.to_owned(), info(kernel, name, &bytes)?);
+            Ok(all[name].depends.clone())
+        })?;
+        let (initramfs, conditional, node, unpacked) = Default::default();
+        Ok(Modules { kernel, all, initramfs, conditional, node, unpacked })
+    }
+
+    pub fn layer_files(&self, work: &Path, extra: &Extra) -> Result<Tree> {
+        let mut tree = self.tree(self.all.keys().filter(|name| !extra.built.contains_key(*name)))?;
+        for (name, bytes) in extra.built {
+            tree.bytes(&format!("{}/updates/{name}.ko", self.directory()), 0o644, bytes.clone());
+        }
+        self.add_index(&mut tree, work)?;
+        let path = format!("{}/modules.softdep", self.directory());
+        let lines: String = extra.softdeps.iter().flat_map(|line| ["softdep ", line, "\n"]).collect();
+        tree.bytes(&path, 0o644, [tree.read(&path)?, lines.into_bytes()].concat());
+        Ok(tree)
     }
 
     /// Returns the firmware files that the modules may request, as paths below the firmware directory.
@@ -101,7 +125,7 @@ impl<'a> Modules<'a> {
         for name in names {
             let path = format!("{}/{}", self.directory(), self.path(name));
             if self.unpacked.contains(name) {
-                tree.bytes(&path, 0o644, decompress(self.kernel, name)?);
+                tree.bytes(&path, 0o644, unpack(self.kernel, name)?);
             } else {
                 tree.file(&path, 0o644, &self.kernel.folder.join(self.path(name)));
             }
@@ -137,10 +161,9 @@ impl<'a> Modules<'a> {
     }
 }
 
-fn info(kernel: &Kernel, name: &str) -> Result<Info> {
-    let bytes = decompress(kernel, name)?;
-    ensure!(bytes.ends_with(SIGNED), "it has no signature, so the kernel would refuse it");
-    let elf = Elf::parse(&bytes)?;
+fn info(kernel: &Kernel, name: &str, bytes: &[u8]) -> Result<Info> {
+    ensure!(bytes.ends_with(MODULE_MARKER), "module {name} has no signature, so the kernel would refuse it");
+    let elf = Elf::parse(bytes).with_context(|| format!("module {name}"))?;
     let hard = elf.modinfo("depends").flat_map(|names| names.split(','));
     let soft = elf.modinfo("softdep").flat_map(str::split_ascii_whitespace);
     let names = hard.chain(soft).map(|name| name.replace('-', "_"));
@@ -150,7 +173,11 @@ fn info(kernel: &Kernel, name: &str) -> Result<Info> {
     })
 }
 
-fn decompress(kernel: &Kernel, name: &str) -> Result<Vec<u8>> {
+fn unpack(kernel: &Kernel, name: &str) -> Result<Vec<u8>> {
+    decompress(&kernel.folder.join(&kernel.modules[name]))
+}
+
+pub fn decompress(file: &Path) -> Result<Vec<u8>> {
     // With --force, a module that is not compressed passes through.
-    run(Command::new("xz").args(["--decompress", "--stdout", "--force"]).arg(kernel.folder.join(&kernel.modules[name])))
+    run(Command::new("xz").args(["--decompress", "--stdout", "--force"]).arg(file))
 }

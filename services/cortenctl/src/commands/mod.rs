@@ -19,6 +19,7 @@ pub(crate) mod health;
 pub(crate) mod images;
 pub(crate) mod install;
 pub(crate) mod kubeconfig;
+mod layers;
 pub(crate) mod links;
 pub(crate) mod logs;
 pub(crate) mod memory;

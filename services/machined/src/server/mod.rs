@@ -283,7 +283,7 @@ impl MachineService for Api {
     }
 
     async fn layers(&self, _: Request<LayersRequest>) -> Result<Response<LayersResponse>, Status> {
-        Ok(Response::new(LayersResponse { layers: crate::layers::list(&self.machine, &self.running()?.config) }))
+        Ok(Response::new(LayersResponse { layers: crate::layers::list(&self.machine, &self.member()?.config) }))
     }
 
     async fn memory(&self, _: Request<MemoryRequest>) -> Result<Response<MemoryResponse>, Status> {
