@@ -43,10 +43,19 @@ pub fn package_folder(package: &str, folder: &str) -> Result<PathBuf> {
     Ok(file.parent().map(Path::to_owned).unwrap_or_default())
 }
 
+/// Fetches files from the image's Debian suite by their installed paths.
+pub fn files_of(packages: &[&str], paths: &[&str]) -> Result<Vec<(String, PathBuf)>> {
+    files_of_suite(Archive::STABLE, packages, paths)
+}
+
 /// Fetches files from the next Debian suite by their installed paths. Their dependencies must already be in the image.
 pub fn files_of_next(packages: &[&str], paths: &[&str]) -> Result<Vec<(String, PathBuf)>> {
+    files_of_suite(Archive::NEXT, packages, paths)
+}
+
+fn files_of_suite(suite: Archive, packages: &[&str], paths: &[&str]) -> Result<Vec<(String, PathBuf)>> {
     crate::ensure_tools(crate::TOOLS)?;
-    let fetched = fetch(Archive::NEXT, packages)?;
+    let fetched = fetch(suite, packages)?;
     paths.iter().map(|path| Ok(((*path).to_owned(), fetched.file(path)?))).collect()
 }
 

@@ -13,7 +13,18 @@ use std::process::Command;
 
 /// DKMS, and the programs that every Debian system has and no package therefore depends on.
 const PACKAGES: &[&str] = &[
-    "base-files", "bash", "coreutils", "dash", "diffutils", "dkms", "findutils", "gcc", "grep", "gzip", "mawk", "sed",
+    "base-files",
+    "bash",
+    "coreutils",
+    "dash",
+    "diffutils",
+    "dkms",
+    "findutils",
+    "gcc",
+    "grep",
+    "gzip",
+    "mawk",
+    "sed",
 ];
 /// Links that the packages' installation would make.
 const ALTERNATIVES: [(&str, &str); 2] = [("usr/bin/awk", "mawk"), ("usr/bin/cc", "gcc")];

@@ -24,7 +24,9 @@ pub fn run(arguments: &[String]) -> Result<(), Error> {
             update(&module, parameters)
         } else {
             let inserted = inserter.insert_with_dependencies(&index, path, parameters);
-            inserted.map_err(|error| Error::Other(super::explain(&module, &error))).and_then(|()| record(&module, parameters))
+            inserted
+                .map_err(|error| Error::Other(super::explain(&module, &error)))
+                .and_then(|()| record(&module, parameters))
         };
         outcome = outcome.or(loaded);
     }

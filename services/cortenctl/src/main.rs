@@ -97,7 +97,7 @@ enum Command {
     Unlock(commands::unlock::Unlock),
     /// Change some fields of a machine's configuration
     Patch(commands::apply_config::Patch),
-    /// Print a machine's configuration, or list devices
+    /// Print a machine's configuration, or list devices or layers
     #[command(subcommand)]
     Get(commands::get::Get),
     /// Show the details of a device

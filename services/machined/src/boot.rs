@@ -24,8 +24,8 @@ use crate::machine::{Machine, Phase};
 use crate::network::{Desired, Network};
 use crate::server::{self, Api};
 use crate::{
-    api_proxy, config, converge, disks, event_sources, files, images, kernel, kernel_args, layers, log_shipping, membership,
-    revocations, runtime_gc, snapshots, sources, sriov, time, tokens, virtual_ip, watchdog,
+    api_proxy, config, converge, disks, event_sources, files, images, kernel, kernel_args, layers, log_shipping,
+    membership, revocations, runtime_gc, snapshots, sources, sriov, time, tokens, virtual_ip, watchdog,
 };
 
 /// Time at shutdown for calls to be answered, such as the one that restarts machined.

@@ -20,8 +20,8 @@ static int probe(struct pci_dev *device, const struct pci_device_id *id)
 	return 0;
 }
 
-static struct pci_driver driver = { .name = "corten_test", .id_table = ids, .probe = probe };
-module_pci_driver(driver);
+static struct pci_driver smbus = { .name = "corten_test", .id_table = ids, .probe = probe };
+module_pci_driver(smbus);
 
 MODULE_DESCRIPTION("Test of Corten's driver layers");
-MODULE_LICENSE("Dual MIT/GPL");
+MODULE_LICENSE("Apache-2.0");

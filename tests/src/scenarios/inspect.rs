@@ -24,6 +24,7 @@ const TABLES: [&str; 16] = [
     "links",
     "get devices --all",
     "mounts",
+    "get layers",
     "memory",
     "netstat",
     "images",

@@ -15,6 +15,7 @@ mod controllers;
 mod dashboard;
 mod device_classes;
 mod device_hardware;
+mod device_manager;
 mod devices;
 mod dns;
 mod documents;
@@ -34,6 +35,7 @@ mod install_guide;
 mod joining;
 mod kills;
 mod kubelet;
+mod layers;
 mod leftovers;
 mod limits;
 mod links;
@@ -92,6 +94,7 @@ pub struct Scenario {
 }
 
 const NO_DISKS: &str = "a node in namespaces has no disks";
+const MADE_DEVICES: &str = "its devices are files that this host changes";
 const NO_IPV6: &str = "this host reaches QEMU machines over IPv4 only";
 
 const fn everywhere(name: &'static str, run: Run) -> Scenario {
@@ -181,6 +184,10 @@ pub const SCENARIOS: &[Scenario] = &[
         needs_cluster: false,
         ..namespace_only("network_cards", "its cards are veth interfaces in a made sysfs", network_cards::run)
         ..namespace_only("device_classes", "it writes a sysfs on the node's disk", device_classes::run)
+    Scenario { needs_cluster: false, ..namespace_only("device_manager", MADE_DEVICES, device_manager::run) },
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("upstream_kubelet", "an image has one kubelet", device_manager::upstream::run)
     },
     namespace_only("settings", "its servers listen on the bridge of the namespaces", settings::run),
     namespace_only("snapshots", "its S3 server listens on the bridge of the namespaces", snapshots::run),
@@ -209,6 +216,11 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("guide", NO_DISKS, install_guide::on_virtual_server),
     own_machine("guide_network", NO_DISKS, install_guide::on_three_servers),
     qemu_only("modules", "a node in namespaces loads no modules", modules::run),
+    own_machine("layers", "scenario layer_mounts covers what needs no kernel", layers::in_qemu),
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("layer_mounts", "it edits the node's disk from this host", layers::in_namespaces)
+    },
     own_machine("hardware", "it needs emulated devices", hardware::run),
     own_machine("device_hardware", "it needs emulated devices", device_hardware::run),
     own_machine("arm64", "it needs an emulated processor", arm64::run),

@@ -29,7 +29,7 @@ const MACHINE: &str = "Revocations";
 const EVERY_ROLE: &str = "Machines CredentialsRenew StoreMembers StoreStatus";
 const BACKUP: &str = "StoreSnapshot";
 const READER: &str = "Summary ServiceList Logs Dmesg Events BootReport Time Disks Links Mounts Memory Netstat \
-                      Devices Processes ImageList Revocations Health UpgradeStatus";
+                      Devices Layers Processes ImageList Revocations Health UpgradeStatus";
 const OPERATOR: &str = "ServiceStart ServiceStop ServiceRestart Reboot Shutdown ImagePull StoreDefragment \
                         StoreAlarms StoreMoveLeader";
 /// Calls that a running machine refuses to everyone.

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, anyhow};
 use linux::mount::{self, MsFlags};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::signal::Signal;
+use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 
 use super::cgroups;
 use crate::cluster::write_secret;
@@ -45,7 +46,20 @@ pub struct Arguments {
 /// Path of the machine configuration inside the node.
 const CONFIG_INSIDE: &str = "run/corten-config/config.yaml";
 /// Devices shared with the host.
-const DEVICES: [&str; 9] = ["null", "zero", "full", "random", "urandom", "tty", "kmsg", "fuse", "net/tun"];
+const DEVICES: [&str; 10] =
+    ["null", "zero", "full", "random", "urandom", "tty", "kmsg", "fuse", "net/tun", "loop-control"];
+/// Nodes for the loop devices of layers, which the host makes when they are needed. Each node takes one itself.
+const LOOP_DEVICES: u64 = 64;
+const LOOP_MAJOR: u64 = 7;
+/// The parameters of the whole kernel that upstream's kubelet sets at its start, with its values.
+const KUBELET_SYSCTLS: [(&str, &str); 6] = [
+    ("kernel/keys/root_maxbytes", "25000000"),
+    ("kernel/keys/root_maxkeys", "1000000"),
+    ("kernel/panic", "10"),
+    ("kernel/panic_on_oops", "1"),
+    ("vm/overcommit_memory", "1"),
+    ("vm/panic_on_oom", "0"),
+];
 
 /// Enters new namespaces, waits for the node's init and exits with its exit code.
 pub fn host_side(arguments: &Arguments) -> Result<()> {
@@ -91,6 +105,9 @@ pub fn inside(arguments: &Arguments) -> Result<()> {
     mount::bind(&arguments.var, &root.join("var"))?;
     cgroups::mount_all(&cgroups::hierarchies()?, root)?;
     devices(root)?;
+    if arguments.over.as_ref().is_some_and(|over| over.join("usr/bin/kubelet").exists()) {
+        shield_host(root)?;
+    }
     give_file(
         root,
         CONFIG_INSIDE,
@@ -128,8 +145,21 @@ fn devices(root: &Path) -> Result<()> {
             mount::bind(&host, &target)?;
         }
     }
+    for minor in 0..LOOP_DEVICES {
+        mknod(&dev.join(format!("loop{minor}")), SFlag::S_IFBLK, Mode::S_IRUSR, makedev(LOOP_MAJOR, minor))?;
+    }
     std::os::unix::fs::symlink("pts/ptmx", dev.join("ptmx"))?;
     Ok(())
+}
+
+/// Keeps upstream's kubelet from changing this host's kernel, and from needing a capability to read its log.
+fn shield_host(root: &Path) -> Result<()> {
+    for (name, value) in KUBELET_SYSCTLS {
+        let copy = format!("run/sysctls/{name}");
+        give_file(root, &copy, value.as_bytes())?;
+        mount::bind(&root.join(copy), &root.join("proc/sys").join(name))?;
+    }
+    Ok(mount::bind(Path::new("/dev/null"), &root.join("dev/kmsg"))?)
 }
 
 fn give_file(root: &Path, path: &str, content: &[u8]) -> Result<()> {

@@ -1,11 +1,11 @@
-//! get: a machine's configuration, including its secrets, and the way to `get devices`.
+//! get: a machine's configuration, including its secrets, and the way to `get devices` and `get layers`.
 
 use machine_api::v1::GetConfigRequest;
 use machine_config::Document;
 
-use super::devices;
+use super::{devices, layers};
 use crate::machines::Machines;
-use crate::{Global, output};
+use crate::{Global, listing, output};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Get {
@@ -21,6 +21,8 @@ pub(crate) enum Get {
     /// List GPUs, network cards and other devices with their classes, health and users
     #[command(alias = "device")]
     Devices(devices::Devices),
+    /// List the driver layers with their states
+    Layers(output::Output),
 }
 
 #[derive(Debug, Clone, Copy, Default, clap::ValueEnum)]
@@ -36,6 +38,7 @@ pub(crate) async fn run(get: Get, global: &Global) -> anyhow::Result<()> {
     match get {
         Get::Config { stored, output } => config(stored, output, global).await,
         Get::Devices(args) => devices::run(args, global).await,
+        Get::Layers(output) => listing::print(global, output, layers::HEADING, layers::rows).await,
     }
 }
 

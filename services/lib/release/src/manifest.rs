@@ -36,19 +36,16 @@ impl Manifest {
 }
 
 pub(crate) fn verify<T: DeserializeOwned>(context: &str, text: &str, trusted: &[PublicKey]) -> Result<T, Error> {
-        if trusted.is_empty() {
-            return Err(Error::NoKeys);
-        }
-        let (json, signature) = text.split_once('\n').ok_or(Error::Signature)?;
-        let signature = STANDARD.decode(signature.trim()).map_err(|_| Error::Signature)?;
-        let signed = format!("{context}{json}");
-        if !trusted
-            .iter()
-            .any(|key| UnparsedPublicKey::new(&ED25519, key).verify(signed.as_bytes(), &signature).is_ok())
-        {
-            return Err(Error::Signature);
-        }
-        serde_json::from_str(json).map_err(|error| Error::Malformed(error.to_string()))
+    if trusted.is_empty() {
+        return Err(Error::NoKeys);
+    }
+    let (json, signature) = text.split_once('\n').ok_or(Error::Signature)?;
+    let signature = STANDARD.decode(signature.trim()).map_err(|_| Error::Signature)?;
+    let signed = format!("{context}{json}");
+    if !trusted.iter().any(|key| UnparsedPublicKey::new(&ED25519, key).verify(signed.as_bytes(), &signature).is_ok()) {
+        return Err(Error::Signature);
+    }
+    serde_json::from_str(json).map_err(|error| Error::Malformed(error.to_string()))
 }
 
 pub struct SigningKey(Ed25519KeyPair);

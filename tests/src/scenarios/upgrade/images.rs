@@ -2,12 +2,13 @@
 
 use std::fs;
 use std::io::Read as _;
+use std::path::Path;
 
 use anyhow::{Context as _, Result};
 
 use crate::context::Context;
 
-pub(super) struct Images<'a> {
+pub struct Images<'a> {
     machine: &'a Context,
     key: String,
     /// The patch with which machines trust the key.
@@ -15,25 +16,30 @@ pub(super) struct Images<'a> {
 }
 
 impl<'a> Images<'a> {
-    pub(super) fn new(machine: &'a Context) -> Result<Self> {
+    pub fn new(machine: &'a Context) -> Result<Self> {
         let key = machine.cluster.folder.join("upgrade.key").display().to_string();
         Ok(Self { machine, patch: machine.cortenctl(&["gen", "upgrade-key", "--key", &key])?, key })
     }
 
-    pub(super) fn trust(&self) -> Result<()> {
+    pub fn trust(&self) -> Result<()> {
         let patch = |node| self.machine.cortenctl_on(node, &["patch", "-p", &self.patch]).map(drop);
         self.machine.cluster.nodes.iter().try_for_each(patch)
     }
 
     /// Writes an image with its manifest, and returns its path.
-    pub(super) fn sign(&self, name: &str, image: &[u8]) -> Result<String> {
-        let path = self.machine.cluster.folder.join(format!("{name}.efi")).display().to_string();
+    pub fn sign(&self, name: &str, image: &[u8]) -> Result<String> {
+        self.sign_as(&self.machine.cluster.folder.join(format!("{name}.efi")), image)
+    }
+
+    /// Like [`Images::sign`] for an image or a layer at any path.
+    pub fn sign_as(&self, path: &Path, image: &[u8]) -> Result<String> {
+        let path = path.display().to_string();
         fs::write(&path, image)?;
         self.machine.cortenctl(&["gen", "manifest", &path, "--key", &self.key]).map(|_| path)
     }
 
     /// Returns the OCI archive of an image.
-    pub(super) fn oci(&self, image: &str) -> Result<Vec<u8>> {
+    pub fn oci(&self, image: &str) -> Result<Vec<u8>> {
         let path = format!("{image}.tar");
         self.machine.cortenctl(&["gen", "manifest", image, "--key", &self.key, "--oci", &path])?;
         Ok(fs::read(path)?)
@@ -45,7 +51,7 @@ impl<'a> Images<'a> {
     }
 
     /// Changes the first digit of a field in the section `.osrel`.
-    pub(super) fn with_digit(&self, field: &str, digit: u8) -> Result<Vec<u8>> {
+    pub fn with_digit(&self, field: &str, digit: u8) -> Result<Vec<u8>> {
         let mut image = fs::read(&self.machine.artifacts.uefi()?.media.uki)?;
         let at = find(&image, field.as_bytes(), section(&image, ".osrel")?)? + field.len();
         image[at] = b'0' + digit;
@@ -89,7 +95,7 @@ pub(super) fn section(image: &[u8], name: &str) -> Result<usize> {
 }
 
 /// Returns the offset of the first occurrence of `part` after `from`.
-pub(super) fn find(image: &[u8], part: &[u8], from: usize) -> Result<usize> {
+pub fn find(image: &[u8], part: &[u8], from: usize) -> Result<usize> {
     let at = image[from..].windows(part.len()).position(|window| window == part);
     Ok(from + at.with_context(|| format!("the image has no {}", part.escape_ascii()))?)
 }

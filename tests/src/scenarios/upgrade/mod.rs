@@ -2,9 +2,9 @@
 
 pub mod cluster;
 pub mod cuts;
-mod images;
+pub mod images;
 pub mod rollback;
-mod server;
+pub mod server;
 
 use std::process::Command;
 use std::time::Instant;
