@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use machine_config::{Config, Module};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 
 use crate::files;
 use crate::machine::Machine;
@@ -59,14 +59,17 @@ pub(crate) async fn load(machine: &Machine, module: &Module) -> Result<(), Error
     run_loader(machine, "/sbin/modprobe", &module.name, &module.parameters).await
 }
 
-/// Offers a mounted layer's firmware and drivers to the devices, and loads those configured modules that it has.
+/// Loads those configured modules that a mounted layer has, and offers its firmware and drivers to the devices.
 pub(crate) async fn load_layer(machine: &Machine, config: &Config, name: &str, root: &Path) -> Result<(), Error> {
-    let mut outcome = run_loader(machine, "/sbin/hotplug", name, &[]).await;
+    // A driver that is still loading would miss the firmware of another layer, and get no second try either.
+    static LOADING: Mutex<()> = Mutex::const_new(());
+    let (_guard, mut outcome) = (LOADING.lock().await, Ok(()));
     let index = std::fs::read_to_string(root.join("usr/lib/modules/corten/modules.dep")).unwrap_or_default();
     for module in config.machine.settings.kernel.modules.iter().filter(|module| lists(&index, &module.name)) {
         outcome = outcome.and(load(machine, module).await);
     }
-    outcome
+    // Last, because it knows nothing of the configured parameters.
+    outcome.and(run_loader(machine, "/sbin/hotplug", name, &[]).await)
 }
 
 /// Tells whether the text of a `modules.dep` has a line for this module.

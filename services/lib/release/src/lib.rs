@@ -13,7 +13,7 @@ pub use layer::{KERNEL_PLACEHOLDER, Layer, LayerManifest, kernel_tag};
 pub use manifest::{MANIFEST_SUFFIX, MAX_MANIFEST_BYTES, Manifest, OCI_LABEL, PublicKey, SigningKey};
 
 /// The format of all that this system keeps on STATE and DATA. Raise it with any change to what is stored.
-const DATA_FORMAT: u32 = 1;
+const DATA_FORMAT: u32 = 2;
 /// The oldest format whose systems can still read what this one writes. Raising it ends rollbacks to earlier ones.
 const OLDEST_READER: u32 = 1;
 
