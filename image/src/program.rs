@@ -45,7 +45,7 @@ pub fn package_folder(package: &str, folder: &str) -> Result<PathBuf> {
 
 /// Fetches files from the image's Debian suite by their installed paths.
 pub fn files_of(packages: &[&str], paths: &[&str]) -> Result<Vec<(String, PathBuf)>> {
-    files_of_suite(Archive::STABLE, packages, paths)
+    files_of_suite(Archive::IMAGE, packages, paths)
 }
 
 /// Fetches files from the next Debian suite by their installed paths. Their dependencies must already be in the image.

@@ -5,6 +5,7 @@ mod boot;
 pub mod command;
 mod controllers;
 mod decisions;
+mod devices;
 mod dns;
 mod endurance;
 mod gateway;
@@ -21,7 +22,7 @@ pub mod stack;
 use std::fs;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
 use crate::context::Context;
@@ -77,6 +78,18 @@ pub fn report(context: &Context, ready: Duration) -> Result<()> {
 fn is_ours(process: &Value) -> bool {
     let name = process["name"].as_str().unwrap_or_default();
     !name.starts_with("containerd") && !["pause", "test-web", "runc"].contains(&name)
+}
+
+/// Prints the memory of one service of the first node.
+fn report_memory(context: &Context, service: &str, state: &str, target: f64) -> Result<()> {
+    let processes: Value = serde_json::from_str(&context.cortenctl(&["processes", "-o", "json"])?)?;
+    let daemon = processes.as_array().into_iter().flatten().find(|process| process["name"] == service);
+    let [pss, private, rss] = ["pssBytes", "privateBytes", "rssBytes"]
+        .map(|figure| daemon.and_then(|daemon| daemon[figure].as_f64()).unwrap_or_default() / 1e6);
+    ensure!(pss > 0.0, "{service} is not among {processes}");
+    line(&format!("{service} {state}, MB"), pss, target);
+    println!("    private {private:.1}, with shared pages {rss:.1}");
+    Ok(())
 }
 
 fn line(what: &str, measured: f64, target: f64) {

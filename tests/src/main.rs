@@ -8,6 +8,7 @@ mod api;
 mod bench;
 mod context;
 mod control;
+mod device_lab;
 mod digest;
 mod docker_save;
 mod e2e;

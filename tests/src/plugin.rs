@@ -21,11 +21,7 @@ impl Plugin {
     /// # Errors
     /// The node has no processes, or the program is not built.
     pub fn start(context: &Context, name: &str) -> Result<Plugin> {
-        let file = context.cluster.folder.join(format!("{}.pid", context.node().name));
-        let outer = fs::read_to_string(&file).with_context(|| file.display().to_string())?;
-        let outer = outer.trim();
-        let children = fs::read_to_string(format!("/proc/{outer}/task/{outer}/children"))?;
-        let init = children.split_whitespace().next().context("the node has no init process")?.to_owned();
+        let init = init_process(context)?;
         let program = std::env::current_exe()?.with_file_name("node-plugin");
         let mut command = Command::new(&program);
         let process = command.args(["--enter", &init, name]).stdout(Stdio::null()).spawn();
@@ -39,4 +35,17 @@ impl Drop for Plugin {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
+}
+
+/// Returns the ID that the first node's init has on this host.
+pub fn init_process(context: &Context) -> Result<String> {
+    let file = context.cluster.folder.join(format!("{}.pid", context.node().name));
+    let outer = fs::read_to_string(&file).with_context(|| file.display().to_string())?;
+    children(outer.trim())?.into_iter().next().context("the node has no init process")
+}
+
+/// Lists the IDs of the processes that the main thread of a process has started.
+pub fn children(process: &str) -> Result<Vec<String>> {
+    let list = fs::read_to_string(format!("/proc/{process}/task/{process}/children"))?;
+    Ok(list.split_whitespace().map(str::to_owned).collect())
 }

@@ -121,9 +121,12 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     tasks.spawn(dra::serve(Arc::clone(&context)));
     tasks.spawn(pods::follow(Arc::clone(&context)));
     tasks.spawn(network::serve(Arc::clone(&context)));
-    tasks.spawn(report::serve(context));
+    tasks.spawn(report::serve(Arc::clone(&context)));
     tokio::select! {
-        () = shutdown.wait() => Ok(()),
-        Some(ended) = tasks.join_next() => ended?,
+        () = shutdown.wait() => {}
+        Some(ended) = tasks.join_next() => return ended?,
     }
+    tasks.shutdown().await;
+    dra::withdraw(&context).await;
+    Ok(())
 }

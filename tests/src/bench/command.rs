@@ -10,7 +10,9 @@ use client::Client;
 use super::shapes::{SHAPES, Shape};
 use super::sizes::Sizes;
 use super::stack::Stack;
-use super::{api, boot, controllers, decisions, dns, endurance, gateway, hollow, pods, policy, scheduling, services};
+use super::{
+    api, boot, controllers, decisions, devices, dns, endurance, gateway, hollow, pods, policy, scheduling, services,
+};
 
 #[derive(Subcommand)]
 pub enum Bench {
@@ -69,6 +71,12 @@ pub enum Bench {
         /// Pod counts at which to measure the idle kubelet.
         #[arg(long, value_delimiter = ',', default_value = "10,100")]
         counts: Vec<usize>,
+    },
+    /// Measure the inventory of devices, and device-manager on a made machine in namespaces; needs root.
+    Devices {
+        /// Number of hot plugs, and of pods of each kind. The results are medians.
+        #[arg(long, default_value_t = 40, value_parser = clap::value_parser!(u16).range(1..))]
+        rounds: u16,
     },
     /// Measure cluster DNS beside CoreDNS.
     Dns(dns::Options),
@@ -182,6 +190,7 @@ pub fn run(bench: Bench) -> Result<()> {
         Bench::Pods { kubeconfig, sequential, parallel, counts } => {
             runtime.block_on(pods::run(&kubeconfig, sequential, parallel, &counts))
         }
+        Bench::Devices { rounds } => devices::run(rounds.into()),
         Bench::Dns(options) => dns::run(&runtime, &options),
         Bench::Policy { pods, policies, changes } => policy::run(&runtime, pods, policies, changes),
         Bench::Services { counts, changes, peer } => services::run(&counts, changes, peer.as_deref()),

@@ -4,7 +4,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use client::resource::{NODES, PODS};
 use client::{Client, Patch, Resource};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -14,7 +14,7 @@ use tokio::net::UdpSocket;
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
-use super::line;
+use super::{line, report_memory};
 use crate::context::{Context, TIMEOUT};
 
 const CLUSTER: &str = "policybench";
@@ -38,7 +38,7 @@ pub fn run(runtime: &Runtime, pods: usize, policies: usize, changes: u16) -> Res
         context.kubectl("wait --for=condition=Ready pod/server --timeout=120s")?;
         let client = runtime.block_on(async { Client::from_kubeconfig(&context.cluster.kubeconfig()) })?;
         runtime.block_on(add_pods(&client, pods))?;
-        report_memory(&context, "without policies")?;
+        report_memory(&context, "pod-network", "without policies", TARGET_MEMORY_MB)?;
         let mut times = runtime.block_on(change_policy(&context, &client, policies, changes))?;
         times.sort_unstable();
         println!("{changes} changes of a policy beside {policies} others, at {pods} pods");
@@ -46,7 +46,7 @@ pub fn run(runtime: &Runtime, pods: usize, policies: usize, changes: u16) -> Res
             let time = times[(times.len() - 1) * percent / 100].as_secs_f64() * 1e3;
             line(&format!("in force after, p{percent}, ms"), time, TARGET_MILLISECONDS);
         }
-        report_memory(&context, "with policies")
+        report_memory(&context, "pod-network", "with policies", TARGET_MEMORY_MB)
     };
     let outcome = measure();
     down::down(CLUSTER)?;
@@ -127,15 +127,4 @@ async fn first_answer(socket: UdpSocket) {
             return;
         }
     }
-}
-
-fn report_memory(context: &Context, state: &str) -> Result<()> {
-    let processes: Value = serde_json::from_str(&context.cortenctl(&["processes", "-o", "json"])?)?;
-    let daemon = processes.as_array().into_iter().flatten().find(|process| process["name"] == "pod-network");
-    let [pss, private, rss] = ["pssBytes", "privateBytes", "rssBytes"]
-        .map(|figure| daemon.and_then(|daemon| daemon[figure].as_f64()).unwrap_or_default() / 1e6);
-    ensure!(pss > 0.0, "pod-network is not among {processes}");
-    line(&format!("pod-network {state}, MB"), pss, TARGET_MEMORY_MB);
-    println!("    private {private:.1}, with shared pages {rss:.1}");
-    Ok(())
 }

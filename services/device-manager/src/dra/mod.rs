@@ -24,6 +24,7 @@ use tracing::{info, warn};
 
 use crate::view::Occasion;
 use crate::{CALLS, Context, cdi, files};
+pub use publisher::withdraw;
 
 const CLAIMS: Resource = Resource::new("resource.k8s.io", "v1", "resourceclaims", "ResourceClaim", true);
 

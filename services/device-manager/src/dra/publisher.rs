@@ -1,6 +1,7 @@
 //! Keeps the node's ResourceSlices in the API. A kubelet deletes them all when it starts.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::time::Duration;
 
 use client::{Change, Changes, DeleteParams, Informer, InformerParams, ListParams, Resource, resource};
 use daemon::backoff::Backoff;
@@ -12,6 +13,8 @@ use super::slices::{self, Features};
 use crate::Context;
 
 const SLICES: Resource = Resource::new("resource.k8s.io", "v1", "resourceslices", "ResourceSlice", false);
+/// The API server may be stopping too.
+const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A slice as this process last wrote it. The server adds defaults, so the stored object is no use for comparing.
 #[derive(Debug, Clone)]
@@ -33,7 +36,7 @@ struct Publisher<'a> {
 }
 
 pub async fn publish(context: &Context) {
-    let selector = format!("spec.nodeName={},spec.driver={DRIVER}", context.flags.node_name);
+    let selector = selector(context);
     let features = Features { taints: true, counters: true };
     let mut publisher =
         Publisher { context, selector, features, written: Vec::new(), generation: 0, is_current: false };
@@ -60,6 +63,27 @@ pub async fn publish(context: &Context) {
             () = backoff.wait_after(publisher.is_current) => {}
         }
     }
+}
+
+/// Deletes the slices. The process may have been switched off, and nobody would then prepare the claims that the
+/// scheduler allocates from them.
+pub async fn withdraw(context: &Context) {
+    let delete = async {
+        let params = ListParams { field_selector: selector(context), ..ListParams::default() };
+        for slice in context.client.list(SLICES, None, &params).await?.items {
+            context.client.delete(SLICES, None, &written(&slice, 0).name, &DeleteParams::default()).await?;
+        }
+        Ok::<_, client::Error>(())
+    };
+    match tokio::time::timeout(WITHDRAWAL_TIMEOUT, delete).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => warn!(%error, "cannot delete the ResourceSlices"),
+        Err(_) => warn!("cannot delete the ResourceSlices in time"),
+    }
+}
+
+fn selector(context: &Context) -> String {
+    format!("spec.nodeName={},spec.driver={DRIVER}", context.flags.node_name)
 }
 
 /// Waits for a change that is not the echo of the last write.

@@ -6,6 +6,7 @@
 
 mod connectivity;
 mod datagram;
+mod devices;
 mod dns;
 mod exposure;
 mod grpc;
@@ -33,6 +34,7 @@ const USAGE: &str = "usage: test-web serve [--port N] [--text TEXT]   answer GET
        test-web shout                            write lines forever, a megabyte a second
        test-web hoard PATH MIB                   write a file of that size, and wait
        test-web crowd                            start threads up to the limit, print their number, and wait
+       test-web devices                          print environment and device nodes as far as they may be used, and wait
        test-web env [NAME]                       print one or all environment variables
        test-web echo                             print the input
        test-web cat PATH...                      print files, one after the other
@@ -52,7 +54,7 @@ privileged, in the node's process and network namespaces:
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
-    let patient = matches!(words.as_slice(), [] | ["serve" | "grpc" | "relay" | "listen" | "sleep", ..]);
+    let patient = matches!(words.as_slice(), [] | ["serve" | "grpc" | "relay" | "listen" | "sleep" | "devices", ..]);
     let ready = if patient { exit_on_sigterm() } else { Ok(()) };
     match ready.and_then(|()| run(&words)) {
         Ok(code) => code,
@@ -102,6 +104,7 @@ fn run(words: &[&str]) -> Result<ExitCode, String> {
             addresses.iter().for_each(|address| println!("{address}"));
             Ok(ExitCode::SUCCESS)
         }
+        ["devices"] => print_bytes(devices::report().as_bytes()).and_then(|()| run(&["sleep"])),
         ["sleep"] => loop {
             std::thread::park();
         },

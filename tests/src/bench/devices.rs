@@ -1,0 +1,180 @@
+//! The inventory of a large machine, and device-manager on a made one: its memory, its delay after a hot plug, and its
+//! share of a pod's start.
+
+use std::path::Path;
+use std::time::Instant;
+
+use anyhow::{Context as _, Result, ensure};
+use client::resource::{NODES, PODS};
+use client::{Informer, InformerParams, Resource};
+use cri_api::device_plugin as api;
+use cri_api::device_plugin::device_plugin_client::DevicePluginClient;
+use device_inventory::fixture::{Gpu, Tree};
+use qemu::{Artifacts, Hardware};
+use serde_json::Value;
+
+use super::{line, report_memory};
+use crate::context::Context;
+use crate::device_lab::{Lab, PATIENCE, Request, name_of, pod, with_lab};
+
+const TARGET_INVENTORY_MS: f64 = 20.0;
+const TARGET_MEMORY_MB: f64 = 6.0;
+const TARGET_HOT_PLUG_MS: f64 = 100.0;
+const TARGET_ALLOCATION_MS: f64 = 5.0;
+/// With their virtual functions, these cards are 1,000 PCI functions.
+const CARDS: u32 = 8;
+const FUNCTIONS_PER_CARD: usize = 124;
+const SCANS: usize = 21;
+const GPUS: u32 = 8;
+const CLASS: &str = "amd-gpu";
+const RESOURCE: &str = "amd.com/gpu";
+
+pub fn run(rounds: usize) -> Result<()> {
+    inventory()?;
+    let equip = |_: &Context, tree: &Tree| Ok((0..GPUS).try_for_each(|number| add_gpu(tree, number))?);
+    with_lab("devicebench", Artifacts::build(&Hardware::default())?, equip, |lab| {
+        lab.expect_offer(CLASS, RESOURCE, GPUS as usize)?;
+        println!("a machine with {GPUS} GPUs; medians of {rounds} rounds");
+        report_memory(lab.context, "device-manager", "after the boot", TARGET_MEMORY_MB)?;
+        hot_plug(lab, rounds)?;
+        pod_starts(lab, rounds)?;
+        plugin_calls(lab, rounds)?;
+        report_memory(lab.context, "device-manager", "after all that", TARGET_MEMORY_MB)
+    })
+}
+
+fn address(number: u32) -> String {
+    format!("0000:{:02x}:00.0", number + 1)
+}
+
+fn add_gpu(tree: &Tree, number: u32) -> std::io::Result<()> {
+    tree.add_gpu(&address(number), Gpu::Amd, number)
+}
+
+fn milliseconds(start: Instant) -> f64 {
+    start.elapsed().as_secs_f64() * 1e3
+}
+
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
+}
+
+fn inventory() -> Result<()> {
+    let folder = tempfile::tempdir_in("/dev/shm")?;
+    let tree = Tree::new(folder.path())?;
+    for card in 0..CARDS {
+        let names: Vec<String> = (0..FUNCTIONS_PER_CARD).map(|number| format!("ens{card}v{number}")).collect();
+        tree.add_card(&address(card), &format!("ens{card}"), &names.iter().map(String::as_str).collect::<Vec<_>>())?;
+    }
+    let (count, time) = scan(tree.root());
+    println!("inventory; medians of {SCANS} scans");
+    line(&format!("{count} made functions in tmpfs, ms"), time, TARGET_INVENTORY_MS);
+    // The kernel computes the files of a real sysfs when they are read. With few devices, fixed costs dominate.
+    let (count, time) = scan(Path::new("/"));
+    let each = time * 1e3 / f64::from(u32::try_from(count)?.max(1));
+    println!("    this host's {count} devices: {time:.2} ms, or {each:.0} µs for each");
+    Ok(())
+}
+
+/// Returns the number of devices, and the milliseconds that it takes to list them.
+fn scan(root: &Path) -> (usize, f64) {
+    let once = |_| {
+        let start = Instant::now();
+        device_inventory::scan(root);
+        milliseconds(start)
+    };
+    (device_inventory::scan(root).len(), median((0..SCANS).map(once).collect()))
+}
+
+fn watch(lab: &Lab<'_>, resource: Resource<'static>) -> Informer {
+    lab.runtime.block_on(async {
+        let informer = Informer::start(lab.client.clone(), resource, InformerParams::default());
+        informer.synced().await;
+        informer
+    })
+}
+
+/// Returns the milliseconds from the start of `cause` until the watch shows an object with the effect.
+fn time_until(
+    lab: &Lab<'_>,
+    watched: &Informer,
+    cause: impl FnOnce() -> Result<()>,
+    has_effect: impl Fn(&Value) -> bool,
+) -> Result<f64> {
+    let mut changes = watched.subscribe();
+    while changes.try_recv().is_ok() {}
+    let start = Instant::now();
+    cause()?;
+    let effect = async {
+        while !has_effect(changes.recv().await.context("the watch ended")?.object()) {}
+        Ok(milliseconds(start))
+    };
+    lab.runtime.block_on(async { tokio::time::timeout(PATIENCE, effect).await })?
+}
+
+fn hot_plug(lab: &Lab<'_>, rounds: usize) -> Result<()> {
+    let (nodes, mut times) = (watch(lab, NODES), Vec::new());
+    let more = (GPUS + 1).to_string();
+    for _ in 0..rounds {
+        add_gpu(&lab.tree, GPUS)?;
+        let is_allocatable = |node: &Value| node["status"]["allocatable"][RESOURCE] == *more;
+        times.push(time_until(lab, &nodes, || lab.machine.send_uevent(), is_allocatable)?);
+        lab.change(|tree| tree.remove(&address(GPUS)))?;
+        lab.expect_offer(CLASS, RESOURCE, GPUS as usize)?;
+    }
+    let slowest = times.iter().copied().fold(0.0, f64::max);
+    line("from uevent to allocatable, ms", median(times), TARGET_HOT_PLUG_MS);
+    println!("    at most {slowest:.1}");
+    Ok(())
+}
+
+/// Starts pods of each kind in turn, so that a host whose speed drifts treats all alike.
+fn pod_starts(lab: &Lab<'_>, rounds: usize) -> Result<()> {
+    lab.add_claim("measured", CLASS)?;
+    let requests = [Request::Nothing, Request::Resource(RESOURCE, 1), Request::Claim("measured")];
+    let (pods, mut times) = (watch(lab, PODS), requests.map(|_| Vec::new()));
+    // The first round pays for lazy initialization.
+    for round in 0..=rounds {
+        for (request, times) in requests.iter().zip(&mut times) {
+            let is_running = |pod: &Value| pod["status"]["phase"] == "Running";
+            let time = time_until(lab, &pods, || lab.create(&pod("measured", *request)), is_running)?;
+            times.extend((round > 0).then_some(time));
+            lab.delete_pods()?;
+            lab.expect_offer(CLASS, RESOURCE, GPUS as usize)?;
+        }
+    }
+    let [plain, by_resource, by_claim] = times.map(median);
+    line("an extended resource adds to a start, ms", by_resource - plain, TARGET_ALLOCATION_MS);
+    line("a claim adds, with its scheduling, ms", by_claim - plain, TARGET_ALLOCATION_MS);
+    println!("    from creation to Running: {plain:.1} without a device, {by_resource:.1} and {by_claim:.1} with one");
+    Ok(())
+}
+
+/// Makes the kubelet's three calls for a container, without the noise of the runtime.
+fn plugin_calls(lab: &Lab<'_>, rounds: usize) -> Result<()> {
+    let socket = lab.on_node("/var/lib/kubelet/device-plugins/corten-1.sock")?;
+    let preference = api::ContainerPreferredAllocationRequest {
+        available_device_i_ds: (0..GPUS).map(|number| name_of(&address(number))).collect(),
+        must_include_device_i_ds: Vec::new(),
+        allocation_size: 1,
+    };
+    let times = lab.runtime.block_on(async {
+        let (mut plugin, mut times) = (DevicePluginClient::new(cri_api::connect_unix(socket)), Vec::new());
+        plugin.get_device_plugin_options(api::Empty {}).await?;
+        for _ in 0..rounds {
+            let start = Instant::now();
+            let asked = api::PreferredAllocationRequest { container_requests: vec![preference.clone()] };
+            let preferred = plugin.get_preferred_allocation(asked).await?.into_inner().container_responses.pop();
+            let devices_ids = preferred.unwrap_or_default().device_i_ds;
+            ensure!(devices_ids.len() == 1, "the plugin prefers {devices_ids:?}");
+            let container_requests = vec![api::ContainerAllocateRequest { devices_ids: devices_ids.clone() }];
+            plugin.allocate(api::AllocateRequest { container_requests }).await?;
+            plugin.pre_start_container(api::PreStartContainerRequest { devices_ids }).await?;
+            times.push(milliseconds(start));
+        }
+        Ok(times)
+    })?;
+    line("the plugin's three calls alone, ms", median(times), TARGET_ALLOCATION_MS);
+    Ok(())
+}
