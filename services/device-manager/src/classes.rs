@@ -38,8 +38,8 @@ pub enum Withheld {
     UsedByMachine { class: String, usage: String },
     #[error("class {0} has replicas, but a network card can be in only one pod")]
     SharedCard(String),
-    #[error("it is in the IOMMU group of {0}, whose pod gets the whole group")]
-    SharedGroup(String),
+    #[error("it shares {path} with {other}, which is offered instead")]
+    SharedNode { path: String, other: String },
 }
 
 /// The name of a built-in class, the resource that charts expect of its vendor's own plugin, and its devices.
@@ -66,7 +66,7 @@ fn has_node(device: &Device, prefix: &str) -> bool {
     device.nodes.iter().any(|node| node.path.starts_with(prefix))
 }
 
-pub fn is_vfio(device: &Device) -> bool {
+fn is_vfio(device: &Device) -> bool {
     has_node(device, "/dev/vfio/")
 }
 

@@ -183,7 +183,8 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario {
         needs_cluster: false,
         ..namespace_only("network_cards", "its cards are veth interfaces in a made sysfs", network_cards::run)
-        ..namespace_only("device_classes", "it writes a sysfs on the node's disk", device_classes::run)
+    },
+    Scenario { needs_cluster: false, ..namespace_only("device_classes", MADE_DEVICES, device_classes::run) },
     Scenario { needs_cluster: false, ..namespace_only("device_manager", MADE_DEVICES, device_manager::run) },
     Scenario {
         needs_cluster: false,

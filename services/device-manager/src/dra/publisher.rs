@@ -1,4 +1,4 @@
-//! Keeps the node's ResourceSlices in the API. A kubelet deletes them all when it starts.
+//! Keeps the node's ResourceSlices in the API. Upstream's kubelet deletes them all when it starts.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;

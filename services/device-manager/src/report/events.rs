@@ -48,7 +48,7 @@ fn notices(view: &View) -> BTreeSet<Notice> {
             Some(withheld @ (Withheld::Selector { .. } | Withheld::SharedCard(_))) => {
                 Some(("InvalidDeviceClass", withheld))
             }
-            Some(Withheld::UsedByMachine { .. } | Withheld::SharedGroup(_)) | None => None,
+            Some(Withheld::UsedByMachine { .. } | Withheld::SharedNode { .. }) | None => None,
         };
         notices
             .extend(withheld.map(|(reason, why)| notice(None, reason, format!("Device {name} is not offered: {why}"))));

@@ -137,19 +137,21 @@ pub struct View {
 impl View {
     pub fn new(found: &[Found], ledger: Ledger) -> Self {
         let mut held: BTreeMap<&str, &Hold> = ledger.iter().map(|(_, hold)| (&*hold.device.name, hold)).collect();
-        let mut groups = BTreeMap::new();
-        for hold in held.values() {
-            groups.extend(vfio_group(&hold.device).map(|group| (group, hold.device.name.clone())));
+        let mut owners: BTreeMap<String, String> = BTreeMap::new();
+        for Hold { device, .. } in held.values() {
+            owners.extend(exclusive_nodes(device).map(|path| (path.clone(), device.name.clone())));
         }
         let mut entries: Vec<Entry> = found.iter().map(|f| Entry::present(f, held.remove(&*f.device.name))).collect();
         for entry in entries.iter_mut().filter(|entry| entry.class.is_some()) {
-            let Some(group) = vfio_group(&entry.device) else { continue };
-            let first = groups.entry(group).or_insert_with(|| entry.device.name.clone());
-            if *first != entry.device.name {
-                entry.withheld = Some(Withheld::SharedGroup(first.clone()));
-                entry.is_retired = ledger.iter().any(|(_, hold)| hold.device.name == entry.device.name);
-                entry.class.take_if(|_| !entry.is_retired);
-            }
+            let device = &entry.device;
+            let mut taken = exclusive_nodes(device).filter_map(|path| owners.get_key_value(path));
+            let Some((path, other)) = taken.find(|(_, owner)| **owner != device.name) else {
+                owners.extend(exclusive_nodes(device).map(|path| (path.clone(), device.name.clone())));
+                continue;
+            };
+            entry.withheld = Some(Withheld::SharedNode { path: path.clone(), other: other.clone() });
+            entry.is_retired = ledger.iter().any(|(_, hold)| hold.device.name == device.name);
+            entry.class.take_if(|_| !entry.is_retired);
         }
         entries.extend(held.into_values().map(Entry::gone));
         entries.sort_by(|a, b| a.device.name.cmp(&b.device.name));
@@ -216,7 +218,9 @@ fn check(ledger: &Ledger, unit: Unit<'_>, owner: &Owner) -> Result<(), Refusal> 
     if unit.entry.is_retired { Err(Refusal::Retired(name)) } else { Ok(()) }
 }
 
-/// VFIO has one node for a whole IOMMU group, so only one of its devices can be offered.
-fn vfio_group(device: &Device) -> Option<u32> {
-    device.iommu_group.filter(|_| classes::is_vfio(device))
+/// Lists the nodes that must reach pods through only one device. The members of an IOMMU group have one node in
+/// common, and so have NVMe controllers that share a namespace.
+fn exclusive_nodes(device: &Device) -> impl Iterator<Item = &String> {
+    let is_group = |path: &str| path.starts_with("/dev/vfio/") && path != "/dev/vfio/vfio";
+    device.nodes.iter().filter(move |node| node.is_block || is_group(&node.path)).map(|node| &node.path)
 }

@@ -71,6 +71,16 @@ fn an_iommu_group_is_offered_once() {
     assert_eq!(names(&View::new(&found(&settings, &devices), ledger)), ["gpu-2", "gpu-3"]);
 }
 
+#[test]
+fn a_namespace_of_two_controllers_is_offered_once() {
+    let node = device_api::Node { path: "/dev/nvme0n1".into(), major: 259, minor: 0, is_block: true };
+    let controllers = [1, 2].map(|bus| Device { nodes: vec![node.clone()], ..gpu(bus) });
+    let view = view_of(&settings(vec![class("disks", "true")]), &controllers, &[]);
+    assert_eq!(names(&view), ["gpu-1"]);
+    let expected = "it shares /dev/nvme0n1 with gpu-1, which is offered instead";
+    assert_eq!(view.entries[1].withheld.as_ref().unwrap().to_string(), expected);
+}
+
 /// A pod of the model. Its allocator acts on what it knew some time ago, so it may ask for anything.
 struct Pod {
     name: String,
@@ -198,8 +208,8 @@ impl World {
             if a.device.name == b.device.name {
                 return a.unit == b.unit || !a.is_shared || !b.is_shared;
             }
-            let group = vfio_group(&a.device);
-            a.device.parent.as_ref() == Some(&b.device.name) || (group.is_some() && group == vfio_group(&b.device))
+            let group = a.device.iommu_group;
+            a.device.parent.as_ref() == Some(&b.device.name) || (group.is_some() && group == b.device.iommu_group)
         };
         let mut pairs = running.iter().flat_map(|a| running.iter().map(move |b| (*a, *b)));
         pairs.find(|(a, b)| a.name != b.name && clashes(a, b)).map(|(a, b)| (&*a.unit, &*b.unit))

@@ -15,6 +15,7 @@ const X32: u32 = 0x4000_0000;
 const NUMBER_OFFSET: u32 = 0;
 const ARCH_OFFSET: u32 = 4;
 const FIRST_ARGUMENT_OFFSET: u32 = 16;
+const SECOND_ARGUMENT_OFFSET: u32 = 24;
 
 const DENIED: &[c_long] = &[
     // Other processes' memory and descriptors.
@@ -24,7 +25,6 @@ const DENIED: &[c_long] = &[
     libc::SYS_pidfd_getfd,
     // Namespaces, and ways around the mounts.
     libc::SYS_unshare,
-    libc::SYS_setns,
     libc::SYS_pivot_root,
     libc::SYS_chroot,
     libc::SYS_open_by_handle_at,
@@ -60,12 +60,16 @@ pub fn filter() -> Vec<sock_filter> {
     program.push(load(NUMBER_OFFSET));
     program.extend(fail_if(BPF_JGE, X32, libc::EPERM));
     program.extend(DENIED.iter().flat_map(|call| fail_if(BPF_JEQ, *call as u32, libc::EPERM)));
+    // device-manager enters the network namespaces of pods, which also takes CAP_SYS_ADMIN.
+    let allow = step(BPF_RET, libc::SECCOMP_RET_ALLOW, 0, 0);
+    program.extend([step(BPF_JMP | BPF_JEQ, libc::SYS_setns as u32, 0, 4), load(SECOND_ARGUMENT_OFFSET)]);
+    program.extend([step(BPF_JMP | BPF_JEQ, libc::CLONE_NEWNET.cast_unsigned(), 0, 1), allow, fail(libc::EPERM)]);
     // A filter cannot see the flags of clone3. Only this error makes the C library use clone instead.
     program.extend(fail_if(BPF_JEQ, libc::SYS_clone3 as u32, libc::ENOSYS));
     // A new user namespace has all capabilities.
     program.extend([step(BPF_JMP | BPF_JEQ, libc::SYS_clone as u32, 0, 3), load(FIRST_ARGUMENT_OFFSET)]);
     program.extend(fail_if(BPF_JSET, libc::CLONE_NEWUSER.cast_unsigned(), libc::EPERM));
-    program.push(step(BPF_RET, libc::SECCOMP_RET_ALLOW, 0, 0));
+    program.push(allow);
     program
 }
 
@@ -97,6 +101,12 @@ mod tests {
                 // SAFETY: neither call has an effect, with or without the filter.
                 let result = unsafe { libc::syscall(call, argument, 0, 0, 0, 0) };
                 assert_eq!(Errno::result(result), Err(Errno::EPERM), "system call {call}");
+            }
+            for (kind, expected) in
+                [(libc::CLONE_NEWNET, Errno::EBADF), (libc::CLONE_NEWNS, Errno::EPERM), (0, Errno::EPERM)]
+            {
+                // SAFETY: the descriptor is invalid.
+                assert_eq!(Errno::result(unsafe { libc::setns(-1, kind) }), Err(expected), "setns {kind:#x}");
             }
             std::thread::spawn(|| ()).join().unwrap();
             assert!(std::process::Command::new("/bin/true").status().unwrap().success());

@@ -65,6 +65,15 @@ const KUBELET: &[Capability] = &[
     Capability::NetBindService,
 ];
 
+const DEVICE_MANAGER: &[Capability] = &[
+    // Network cards, and the namespaces of the pods that they move into.
+    Capability::NetAdmin,
+    Capability::SysAdmin,
+    // The nodes of NVIDIA's driver, and its further modules.
+    Capability::Mknod,
+    Capability::SysModule,
+];
+
 const fn watch(groups: &'static [&'static str], resources: &'static [&'static str]) -> PolicyRule {
     PolicyRule { verbs: &["list", "watch"], groups, resources, names: &[] }
 }
@@ -235,8 +244,7 @@ pub const SERVICES: &[Spec] = &[
         ..Spec::new("gateway")
     },
     Spec {
-        // It enters the namespaces of pods that have network cards, which the seccomp filter would deny.
-        privileges: Privileges::All,
+        privileges: Privileges::Only(DEVICE_MANAGER),
         args: Args::Computed,
         switch: Some(Switch::Devices),
         ..Spec::new("device-manager")
