@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::context::{Context, TIMEOUT};
 
-const TABLES: [&str; 16] = [
+const TABLES: [&str; 17] = [
     "version",
     "services",
     "services list",
