@@ -3,6 +3,7 @@
 //! Events only say when to look. A scan takes milliseconds, and is right even if events were lost or never sent, as for
 //! an interface that is in a pod.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use daemon::backoff::Backoff;
 use daemon::{Failure, Outcome};
 use device_api::Device;
 use netlink::{Link, LinkMonitor, Uevents};
+use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use parking_lot::Mutex;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -86,6 +88,7 @@ impl Scanner {
     fn scan(&self) -> io::Result<()> {
         let Context { flags, settings, manager, .. } = &*self.context;
         let mut devices = device_inventory::scan(&flags.host_root);
+        mark_addressed(&mut devices)?;
         let is_held = |device: &Device| {
             let ledger = &manager.view().ledger;
             ledger.overlapping(device).is_some() || ledger.iter().any(|(_, hold)| hold.device.name == device.name)
@@ -98,6 +101,17 @@ impl Scanner {
         };
         manager.set_devices(devices.into_iter().map(found).collect())
     }
+}
+
+/// Keeps the cards that have an IPv4 address for the machine. procfs shows only routes, and an address need not have one.
+fn mark_addressed(devices: &mut [Device]) -> io::Result<()> {
+    let is_ipv4 = |entry: &InterfaceAddress| entry.address.is_some_and(|address| address.as_sockaddr_in().is_some());
+    let addressed: BTreeSet<String> = getifaddrs()?.filter(is_ipv4).map(|entry| entry.interface_name).collect();
+    for device in devices.iter_mut().filter(|device| device.used_by_machine.is_none()) {
+        let interface = device.interfaces.iter().find(|interface| addressed.contains(&interface.name));
+        device.used_by_machine = interface.map(|interface| format!("{} has an address", interface.name));
+    }
+    Ok(())
 }
 
 /// Recognizes the uevents that every pod causes.
@@ -127,6 +141,17 @@ fn has_disks_at_stake(view: &View) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_card_with_an_address_stays_with_the_machine() {
+        let card = |name: &str| {
+            let interfaces = vec![device_api::Interface { name: name.to_owned(), ..Default::default() }];
+            Device { interfaces, ..Device::default() }
+        };
+        let mut devices = [card("lo"), card("absent0")];
+        mark_addressed(&mut devices).unwrap();
+        assert_eq!(devices.map(|device| device.used_by_machine), [Some("lo has an address".to_owned()), None]);
+    }
 
     #[test]
     fn only_the_events_of_pods_are_ignored() {

@@ -9,6 +9,7 @@ use cri_api::pod_resources::ListPodResourcesRequest;
 use cri_api::pod_resources::pod_resources_lister_client::PodResourcesListerClient;
 use daemon::backoff::Backoff;
 use daemon::{Failure, Outcome};
+use device_api::DRIVER;
 use serde_json::{Value, json};
 use tracing::debug;
 
@@ -49,6 +50,9 @@ async fn observe(context: &Context, pods: &Informer, epoch: Instant) -> Result<b
     let mut kubelet = PodResourcesListerClient::new(cri_api::connect_unix(socket));
     let list = tokio::time::timeout(LIST_TIMEOUT, kubelet.list(ListPodResourcesRequest {})).await??;
     for pod in list.into_inner().pod_resources {
+        let claims = pod.containers.iter().flat_map(|container| &container.dynamic_resources);
+        let own = claims.flat_map(|claim| &claim.claim_resources).filter(|device| device.driver_name == DRIVER);
+        observation.prepared.extend(own.map(|device| device.device_name.clone()));
         for devices in pod.containers.into_iter().flat_map(|container| container.devices) {
             let entry = |unit| ((devices.resource_name.clone(), unit), (pod.namespace.clone(), pod.name.clone()));
             observation.listed.extend(devices.device_ids.into_iter().map(entry));

@@ -23,7 +23,7 @@ use tonic::{Request, Response, Status};
 use tracing::{info, warn};
 
 use crate::view::Occasion;
-use crate::{CALLS, Context, cdi, files};
+use crate::{CALLS, Context, cdi, classes, files};
 pub use publisher::withdraw;
 
 const CLAIMS: Resource = Resource::new("resource.k8s.io", "v1", "resourceclaims", "ResourceClaim", true);
@@ -121,13 +121,17 @@ impl Driver {
         info!(target: CALLS, call = %"NodePrepareResources", units = %units.join(","));
         let owner = Owner::Claim { namespace, name, uid };
         manager.change_ledger(|view| view.take(&units, &owner, Occasion::Start))?;
+        // A card can be in only one pod, and that is its owner's.
+        let view = manager.view();
+        let is_card = |unit: &str| view.unit(unit).is_some_and(|unit| classes::is_card(unit.device()));
+        let devices = devices.into_iter().filter(|device| !device.is_admin || !is_card(&device.unit));
         let describe = |device: Allocated| api::Device {
             request_names: vec![device.request],
             pool_name: flags.node_name.clone(),
             cdi_device_ids: vec![cdi::qualified_name(&device.unit)],
             device_name: device.unit,
         };
-        Ok(devices.into_iter().map(describe).collect())
+        Ok(devices.map(describe).collect())
     }
 
     fn unprepare(&self, uid: &str) -> Result<(), crate::manager::Error> {

@@ -22,6 +22,8 @@ pub struct Observation {
     pub last_serial: u64,
     /// The namespace and name of the pod for which the kubelet lists a unit, by extended resource and unit.
     pub listed: BTreeMap<(String, String), (String, String)>,
+    /// The units that the kubelet lists for a claim.
+    pub prepared: BTreeSet<String>,
     pub pods: Vec<LivePod>,
 }
 
@@ -40,8 +42,8 @@ pub struct LivePod {
 enum Evidence {
     /// These pods have the unit.
     Pods(Vec<PodReference>),
-    /// Only the kubelet knows this pod, so no event will announce its end.
-    KubeletOnly(PodReference),
+    /// Only the kubelet knows the pods, so no event will announce their end.
+    KubeletOnly(Vec<PodReference>),
     /// Nothing speaks for the hold. It ends once that has lasted for so many seconds.
     None(u64),
 }
@@ -60,7 +62,7 @@ impl Ledger {
             let since = hold.unclaimed_since.take().unwrap_or(now);
             match observation.evidence(unit, hold) {
                 Evidence::Pods(pods) => hold.pods = pods,
-                Evidence::KubeletOnly(pod) => (hold.pods, is_settled) = (vec![pod], false),
+                Evidence::KubeletOnly(pods) => (hold.pods, is_settled) = (pods, false),
                 Evidence::None(patience) if now - since >= patience => return false,
                 Evidence::None(_) => (hold.unclaimed_since, is_settled) = (Some(since), false),
             }
@@ -75,12 +77,16 @@ impl Observation {
         let resource = &hold.class.resource_name;
         if let Owner::Claim { namespace, name, .. } = &hold.owner {
             let pods = self.live(|pod| pod.reference.namespace == *namespace && pod.claims.contains(name));
-            return if pods.is_empty() { Evidence::None(UNPREPARE_SECONDS) } else { Evidence::Pods(pods) };
+            return match (pods.is_empty(), self.prepared.contains(unit)) {
+                (false, _) => Evidence::Pods(pods),
+                (true, true) => Evidence::KubeletOnly(Vec::new()),
+                (true, false) => Evidence::None(UNPREPARE_SECONDS),
+            };
         }
         if let Some((namespace, name)) = self.listed.get(&(resource.clone(), unit.to_owned())).cloned() {
             let pods = self.live(|pod| pod.reference.namespace == namespace && pod.reference.name == name);
             let unknown = PodReference { namespace, name, uid: String::new() };
-            return if pods.is_empty() { Evidence::KubeletOnly(unknown) } else { Evidence::Pods(pods) };
+            return if pods.is_empty() { Evidence::KubeletOnly(vec![unknown]) } else { Evidence::Pods(pods) };
         }
         if let Some(known) = hold.pods.first() {
             let is_named = |pod: &PodReference| pod.namespace == known.namespace && pod.name == known.name;
@@ -125,7 +131,7 @@ mod tests {
     fn seen(listed: Option<&str>, pods: &[&LivePod]) -> Observation {
         let entry = |pod: &str| ((RESOURCE.to_owned(), "gpu-1".to_owned()), ("default".to_owned(), pod.to_owned()));
         let pods = pods.iter().map(|pod| (*pod).clone()).collect();
-        Observation { last_serial: 1, listed: listed.map(entry).into_iter().collect(), pods }
+        Observation { last_serial: 1, listed: listed.map(entry).into_iter().collect(), pods, prepared: BTreeSet::new() }
     }
 
     #[test]
@@ -161,6 +167,10 @@ mod tests {
         let mut ledger = holding(&claim("one"));
         assert!(ledger.observe(&seen(None, &[&pod]), 0));
         assert_eq!(ledger.get("gpu-1").unwrap().pods, [pod.reference]);
+        // A pod that was deleted by force is still stopping.
+        for now in [1, 900] {
+            assert!(!ledger.observe(&Observation { prepared: ["gpu-1".to_owned()].into(), ..seen(None, &[]) }, now));
+        }
         for (now, is_held) in [(1000, true), (1119, true), (1120, false)] {
             ledger.observe(&seen(None, &[]), now);
             assert_eq!(ledger.get("gpu-1").is_some(), is_held, "{now}");

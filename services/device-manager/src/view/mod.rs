@@ -6,7 +6,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use device_api::{Device, Owner, Problem, Settings};
+use device_api::{Device, Kind, Owner, Problem, Settings};
 
 use crate::cdi::Edits;
 use crate::classes::{self, DeviceClass, Withheld};
@@ -54,7 +54,8 @@ impl Entry {
     /// Tells whether a container may start with it. A hold outlasts a reboot, after which the machine may use the
     /// device itself, and the numbers of a removed device's nodes may soon be another's.
     pub fn is_accessible(&self) -> bool {
-        !self.is_gone && self.device.used_by_machine.is_none()
+        // The machine only wants a GPU in order to divide it, and waits for its pods.
+        !self.is_gone && (self.device.used_by_machine.is_none() || self.device.kind == Kind::Gpu)
     }
 
     fn present(found: &Found, held: Option<&Hold>) -> Self {

@@ -52,7 +52,9 @@ fn a_held_device_keeps_its_class_and_outlasts_its_removal() {
 
     let view = View::new(&found(&shared, &[ill(gpu(1))]), ledger.clone());
     assert!(take(&view, "gpu-1", &Owner::Kubelet, Occasion::Start).is_ok());
-    let used = Device { used_by_machine: Some("it is mounted".into()), ..gpu(1) };
+    let used = Device { used_by_machine: Some("it is mounted".into()), kind: Kind::Nvme, ..gpu(1) };
+    let waiting = View::new(&found(&shared, &[Device { kind: Kind::Gpu, ..used.clone() }]), ledger.clone());
+    assert!(take(&waiting, "gpu-1", &Owner::Kubelet, Occasion::Start).is_ok());
     for (devices, expected) in [
         (vec![], "device gpu-1 is unhealthy: it has been removed"),
         (vec![Device { product: 7, ..gpu(1) }], "device gpu-1 is unhealthy: it has been removed"),
