@@ -32,12 +32,16 @@ pub(super) struct Function {
     pub(super) settings: Vec<FunctionSetting>,
     /// True if its interface is in another network namespace.
     pub(super) is_away: bool,
+    /// True if its interface has an address, or carries a bond, a bridge or a VLAN of the machine.
+    pub(super) is_used_by_machine: bool,
     pub(super) has_iommu: bool,
 }
 
 impl Card {
     pub(super) async fn read(handle: &Handle, paths: &Paths, address: &str) -> Result<Self, netlink::Error> {
-        let mut card = Self::from_sysfs(paths, address);
+        let global = handle.address_entries().await?.into_iter().filter(|entry| entry.global);
+        let addressed: Vec<u32> = global.map(|entry| entry.interface).collect();
+        let mut card = Self::from_sysfs(paths, address, &addressed);
         if let Some(index) = card.link.filter(|_| !card.functions.is_empty()) {
             let mut settings = handle.function_settings(index).await?;
             for (number, function) in (0..).zip(&mut card.functions) {
@@ -48,9 +52,10 @@ impl Card {
     }
 
     /// Reads all but the functions' settings. A card that has gone looks like one without a driver.
-    pub(super) fn from_sysfs(paths: &Paths, address: &str) -> Self {
+    /// `addressed` has the indexes of the interfaces with an address.
+    pub(super) fn from_sysfs(paths: &Paths, address: &str, addressed: &[u32]) -> Self {
         let folder = folder(paths, address);
-        let indexed = |interface: PathBuf| Some((text(&interface.join("ifindex"))?.parse::<u32>().ok()?, interface));
+        let indexed = |interface: PathBuf| Some((index(&interface)?, interface));
         // In switchdev mode, the representors of the functions follow the card's own interface.
         let link = entries(&folder.join("net")).filter_map(indexed).min();
         let flags = link.as_ref().and_then(|(_, interface)| text(&interface.join("flags")));
@@ -64,21 +69,27 @@ impl Card {
             autoprobe: text(&folder.join("sriov_drivers_autoprobe")).is_none_or(|value| value != "0"),
             link: link.map(|(index, _)| index),
             is_up: flags.is_some_and(|flags| flags & nix::libc::IFF_UP != 0),
-            functions: addresses.map(|address| Function::read(paths, address)).collect(),
+            functions: addresses.map(|address| Function::read(paths, address, addressed)).collect(),
         }
     }
 }
 
 impl Function {
-    fn read(paths: &Paths, address: String) -> Self {
+    fn read(paths: &Paths, address: String, addressed: &[u32]) -> Self {
         let folder = folder(paths, &address);
         let net = folder.join("net");
+        let is_upper =
+            |file: PathBuf| file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("upper_"));
+        let is_used = |interface: PathBuf| {
+            index(&interface).is_some_and(|index| addressed.contains(&index)) || entries(&interface).any(is_upper)
+        };
         Self {
             address,
             driver: driver(&folder),
             driver_override: text(&folder.join("driver_override")).filter(|name| name != "(null)"),
             settings: Vec::new(),
             is_away: net.exists() && entries(&net).next().is_none(),
+            is_used_by_machine: entries(&net).any(is_used),
             has_iommu: folder.join("iommu_group").exists(),
         }
     }
@@ -94,6 +105,10 @@ pub(super) fn driver(device: &Path) -> Option<String> {
 
 pub(super) fn text(file: &Path) -> Option<String> {
     fs::read_to_string(file).ok().map(|text| text.trim().to_owned())
+}
+
+fn index(interface: &Path) -> Option<u32> {
+    text(&interface.join("ifindex"))?.parse().ok()
 }
 
 fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {

@@ -1,11 +1,12 @@
 //! The SR-IOV virtual functions of `machine.devices.sriov`.
 //!
-//! A task converges on the configuration whenever that changes or a device does. `card.rs` observes, `wanted.rs`
-//! and `plan.rs` decide, and `apply.rs` acts. Only what the record lists is ever undone, and nothing is done to a
-//! function that would cut off the pod that has it.
+//! A task converges on the configuration whenever that changes or a device does. `card.rs` observes, `wanted.rs`,
+//! `plan.rs` and `course.rs` decide, and `apply.rs` acts. Only what the record lists is ever undone, and nothing is
+//! done to a function that would cut off whoever has it.
 
 mod apply;
 mod card;
+mod course;
 mod plan;
 mod problem;
 mod task;
@@ -13,7 +14,6 @@ mod task;
 mod tests;
 mod wanted;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refusal {
-    #[error("{0}; delete those pods first, or use --mode staged or --mode reboot")]
+    #[error("{0}; end that use first, or use --mode staged or --mode reboot")]
     InUse(String),
     #[error("machine.devices.sriov: cannot tell which functions are in use: {0}")]
     Unobservable(#[from] netlink::Error),
@@ -83,7 +83,7 @@ async fn holders(machine: &Machine) -> Holders {
         (!names.is_empty()).then(|| (status.device.address, names.join(", ")))
     };
     if crate::devices::is_switched_off(&machine.paths) {
-        return Holders::Known(BTreeMap::new());
+        return Holders::Unmanaged;
     }
     match crate::devices::status().await {
         Ok(devices) => Holders::Known(devices.into_iter().filter_map(held).collect()),

@@ -13,6 +13,9 @@ use super::problem::Fault;
 use super::wanted::Wanted;
 use crate::network::snapshot::mac_text;
 
+/// The `driver_override` of a function whose settings were refused. No driver has this name.
+pub(super) const NO_DRIVER: &str = "none";
+
 /// A change of a card. The first number of the last four is that of a function.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Step {
@@ -40,25 +43,39 @@ pub(super) enum Holders {
     Known(BTreeMap<String, String>),
     /// `device-manager` does not answer, so any function may be allocated.
     Unknown,
+    /// `device-manager` is switched off, so a plugin of another maker may have given functions away.
+    Unmanaged,
 }
 
 impl Holders {
-    fn of_card(&self, card: &Card) -> Option<String> {
+    pub(super) fn of_card(&self, card: &Card) -> Option<String> {
         match self {
             Self::Known(holders) => holders.get(&card.address).cloned(),
-            Self::Unknown => None,
+            Self::Unknown | Self::Unmanaged => None,
         }
     }
 
     /// A function without a driver is of no use to its holder, who may be waiting for it since before a reboot.
-    fn of(&self, function: &Function) -> Option<String> {
-        function.driver.as_ref()?;
+    pub(super) fn of(&self, function: &Function) -> Option<String> {
+        let driver = function.driver.as_ref()?;
+        if function.is_used_by_machine {
+            return Some("the machine's own network".to_owned());
+        }
         let holder = match self {
             Self::Known(holders) => holders.get(&function.address).cloned(),
             Self::Unknown => Some("a pod, for all that is known while device-manager does not answer".to_owned()),
+            // Unlike an interface that is away, the use of VFIO leaves no trace in sysfs.
+            Self::Unmanaged => {
+                is_vfio(driver).then(|| "a pod, for all that is known while machine.devices is disabled".to_owned())
+            }
         };
         holder.or_else(|| function.is_away.then(|| "another network namespace".to_owned()))
     }
+}
+
+/// Some cards have a variant of their own, such as `mlx5_vfio_pci`.
+fn is_vfio(driver: &str) -> bool {
+    driver.contains("vfio")
 }
 
 /// Plans for the functions `wanted`. `earlier` has the configuration that may have to be undone.
@@ -131,7 +148,8 @@ impl Change {
         let is_in_effect = |setting: &FunctionSetting| function.settings.contains(setting);
         let undone = wanted.dropped(earlier).filter(is_in_effect).map(initial);
         let settings = wanted.settings.iter().copied().chain(undone).filter(|setting| !is_in_effect(setting)).collect();
-        let foreign = function.driver_override.clone().filter(|driver| Some(driver) != earlier.driver.as_ref());
+        let is_foreign = |driver: &String| driver != NO_DRIVER && Some(driver) != earlier.driver.as_ref();
+        let foreign = function.driver_override.clone().filter(is_foreign);
         let has_wrong_driver = match wanted.driver {
             Some(_) => function.driver != wanted.driver,
             None => function.driver_override != foreign,
@@ -175,8 +193,7 @@ impl Plan {
             self.steps.push(Step::Override(number, change.driver.clone()));
         }
         match change.driver {
-            // Some cards have a variant of their own, such as `mlx5_vfio_pci`.
-            Some(driver) if driver.contains("vfio") && !function.has_iommu => {
+            Some(driver) if is_vfio(&driver) && !function.has_iommu => {
                 self.faults.push(Fault::NoIommu { number, driver });
                 None
             }

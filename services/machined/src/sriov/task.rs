@@ -1,6 +1,6 @@
 //! The task that keeps the virtual functions as they are configured.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::card::Card;
 use super::plan::{Step, plan};
 use super::problem::{Fault, Problem};
 use super::wanted::{Job, Record, Wanted, jobs};
-use super::{RECORD, apply, holders, read_record, scan};
+use super::{RECORD, apply, course, holders, read_record, scan};
 use crate::files;
 use crate::machine::Machine;
 
@@ -106,7 +106,7 @@ impl Task {
                     job.functions.iter().zip(earlier).map(|(new, old)| new.with(&old)).collect(),
                 );
             }
-            failure = self.perform(&handle, &card, &plan.steps).await;
+            failure = self.perform(&handle, &card, plan.steps).await?;
             round += 1;
             if failure.is_some() && round < MAX_ROUNDS {
                 tokio::time::sleep(retry.next_delay()).await;
@@ -114,20 +114,26 @@ impl Task {
         }
     }
 
-    /// Returns the first failure. Only after that of a binding does it go on, so no function works with wrong settings.
-    async fn perform(&self, handle: &Handle, card: &Card, steps: &[Step]) -> Option<Fault> {
-        let mut failure = None;
-        for step in steps {
-            let Err(error) = apply::apply(&self.machine, handle, card, step).await else {
-                tracing::info!("card {}: {step}", card.address);
-                continue;
-            };
-            failure.get_or_insert_with(|| Fault::Failed { step: step.to_string(), reason: error.to_string() });
-            if !matches!(step, Step::Bind(..)) {
-                break;
+    /// Returns the first failure. A step whose function has got a holder is left out, and the next plan says why.
+    async fn perform(&self, handle: &Handle, card: &Card, steps: Vec<Step>) -> Result<Option<Fault>, netlink::Error> {
+        let (mut steps, mut failure) = (VecDeque::from(steps), None);
+        while let Some(step) = steps.pop_front() {
+            if course::is_disruptive(card, &step) {
+                let now = Card::read(handle, &self.machine.paths, &card.address).await?;
+                if course::is_held(&now, &step, &holders(&self.machine).await) {
+                    course::skip(&step, &mut steps);
+                    continue;
+                }
+            }
+            match apply::apply(&self.machine, handle, card, &step).await {
+                Ok(()) => tracing::info!("card {}: {step}", card.address),
+                Err(error) => {
+                    failure.get_or_insert_with(|| Fault::Failed { step: step.to_string(), reason: error.to_string() });
+                    course::skip(&step, &mut steps);
+                }
             }
         }
-        failure
+        Ok(failure)
     }
 
     fn remember(&mut self, address: &str, functions: Vec<Wanted>) {

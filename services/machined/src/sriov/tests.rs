@@ -1,6 +1,6 @@
 //! Runs plans against a model of the kernel, which fails the test for whatever the real one refuses or gets wrong.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs;
 use std::mem::discriminant;
 use std::os::unix::fs::symlink;
@@ -10,6 +10,7 @@ use machine_config::SriovCard;
 use netlink::FunctionSetting::{Mac, SpoofCheck, Trust, Vlan};
 
 use super::card::{self, Card, Function};
+use super::course;
 use super::plan::{Holders, Step, plan};
 use super::wanted::{Record, jobs};
 use crate::machine::Machine;
@@ -32,13 +33,18 @@ struct Model {
     has_iommu: bool,
     holders: Holders,
     record: Record,
+    /// The text of a step that the card refuses.
+    refused: &'static str,
+    /// The address of a device that a pod gets right after the next plan is made.
+    taken: Option<&'static str>,
 }
 
 impl Model {
     fn new() -> Self {
         let card = Card { has_driver: true, is_network: true, limit: 7, autoprobe: true, ..Card::default() };
         let card = Card { address: CARD.to_owned(), link: Some(2), ..card };
-        Self { card, has_iommu: true, holders: Holders::Known(BTreeMap::new()), record: Record::new() }
+        let holders = Holders::Known(BTreeMap::new());
+        Self { card, has_iommu: true, holders, record: Record::new(), refused: "", taken: None }
     }
 
     /// Converges on an entry with these fields, or on none. Returns the steps and then the faults as text.
@@ -53,10 +59,33 @@ impl Model {
                 log.extend(plan.faults.iter().map(ToString::to_string));
                 return log.join(", ");
             }
-            plan.steps.iter().for_each(|step| self.apply(step));
-            log.extend(plan.steps.iter().map(|step| step.to_string().replace("function ", "")));
+            if let Some(address) = self.taken.take() {
+                self.hold(address);
+            }
+            if !self.perform(plan.steps.into(), &mut log) {
+                return log.join(", ");
+            }
         }
         panic!("no end of steps: {log:?}");
+    }
+
+    /// Returns false if a step has failed.
+    fn perform(&mut self, mut steps: VecDeque<Step>, log: &mut Vec<String>) -> bool {
+        let (planned, mut has_succeeded) = (self.card.clone(), true);
+        while let Some(step) = steps.pop_front() {
+            let text = step.to_string().replace("function ", "");
+            if course::is_disruptive(&planned, &step) && course::is_held(&self.card, &step, &self.holders) {
+                course::skip(&step, &mut steps);
+            } else if text == self.refused {
+                has_succeeded = false;
+                log.push(format!("{text} fails"));
+                course::skip(&step, &mut steps);
+            } else {
+                self.apply(&step);
+                log.push(text);
+            }
+        }
+        has_succeeded
     }
 
     fn apply(&mut self, step: &Step) {
@@ -219,6 +248,74 @@ fn functions_in_use_stay_as_they_are() {
 }
 
 #[test]
+fn functions_are_held_without_device_manager_too() {
+    let own = |model: &mut Model| model.card.functions[0].is_used_by_machine = true;
+    let count = "count cannot change while function 0 (0000:01:10.0) is held by the machine's own network";
+    let disabled = |model: &mut Model| model.holders = Holders::Unmanaged;
+    check(&[
+        (ONE, own, "count: 2", count),
+        (ONE, own, "", count),
+        (ONE, own, VFIO, "driver cannot change while function 0 (0000:01:10.0) is held by the machine's own network"),
+        (ONE, disabled, VFIO, "0 unbind, 0 override vfio-pci, 0 driver vfio-pci"),
+        (
+            VFIO,
+            disabled,
+            "",
+            "count cannot change while function 0 (0000:01:10.0) is held by a pod, for all that is known while \
+             machine.devices is disabled",
+        ),
+    ]);
+}
+
+#[test]
+fn a_function_that_gets_a_holder_after_the_plan_is_spared() {
+    let take = |model: &mut Model| model.taken = Some("0000:01:10.2");
+    check(&[
+        ("count: 2", take, ONE, "count cannot change while function 1 (0000:01:10.2) is held by pod a/b"),
+        (
+            "count: 2",
+            take,
+            "count: 2, vlan: 9",
+            "0 vlan 9, vlan cannot change while function 1 (0000:01:10.2) is held by pod a/b",
+        ),
+        (
+            "count: 2",
+            take,
+            "count: 2, driver: vfio-pci",
+            "0 unbind, 0 override vfio-pci, 0 driver vfio-pci, \
+             driver cannot change while function 1 (0000:01:10.2) is held by pod a/b",
+        ),
+        (
+            "",
+            |m| m.taken = Some(CARD),
+            ONE,
+            "link up, autoprobe false, count cannot change while the card is held by pod a/b",
+        ),
+    ]);
+}
+
+#[test]
+fn a_refused_step_stops_only_its_own_function() {
+    check(&[
+        (
+            "",
+            |m| (m.card.is_up, m.refused) = (true, "0 vlan 9"),
+            "count: 2, vlan: 9",
+            "autoprobe false, count 2, 0 vlan 9 fails, 0 override none, 1 vlan 9, autoprobe true, 1 driver default",
+        ),
+        ("count: 2", |m| m.refused = "0 vlan 9", "count: 2, vlan: 9", "0 vlan 9 fails, 1 vlan 9"),
+        ("count: 2", |m| m.refused = "count 0", ONE, "count 0 fails"),
+        // The card accepts the setting at last.
+        (
+            ONE,
+            |m| (m.card.functions[0].driver, m.card.functions[0].driver_override) = (None, Some("none".to_owned())),
+            "count: 1, vlan: 9",
+            "0 vlan 9, 0 override off, 0 driver default",
+        ),
+    ]);
+}
+
+#[test]
 fn impossible_entries_say_why() {
     check(&[
         // The limit is that of the bound driver, not the one in the inventory.
@@ -271,11 +368,19 @@ fn functions_are_found_by_their_links() {
     fs::create_dir(card::folder(&paths, first).join("net")).unwrap();
     symlink(format!("../{first}"), card::folder(&paths, CARD).join("virtfn0")).unwrap();
     symlink(format!("../{second}"), card::folder(&paths, CARD).join("virtfn1")).unwrap();
-    let card = Card::from_sysfs(&paths, CARD);
+    let card = Card::from_sysfs(&paths, CARD, &[3]);
     assert_eq!((card.limit, card.link, card.is_up), (7, Some(3), true));
     let functions = [
         Function { address: first.to_owned(), is_away: true, ..Function::default() },
         Function { address: second.to_owned(), driver_override: Some("vfio-pci".to_owned()), ..Function::default() },
     ];
     assert_eq!(card.functions, functions);
+
+    let interface = card::folder(&paths, first).join("net/eth2");
+    fs::create_dir(&interface).unwrap();
+    fs::write(interface.join("ifindex"), "4\n").unwrap();
+    let is_used = |addressed| Card::from_sysfs(&paths, CARD, addressed).functions[0].is_used_by_machine;
+    assert!(!is_used(&[3]) && is_used(&[3, 4]));
+    symlink("../bond0", interface.join("upper_bond0")).unwrap();
+    assert!(is_used(&[]));
 }

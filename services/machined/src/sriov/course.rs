@@ -1,0 +1,43 @@
+//! Decides what becomes of a plan while it is performed: a step may fail, and a pod may get a function. Pure.
+
+use std::collections::VecDeque;
+
+use netlink::FunctionSetting;
+
+use super::card::Card;
+use super::plan::{Holders, NO_DRIVER, Step};
+
+/// Tells whether a step could cut somebody off. Drivers take seconds, in which a function may get a holder.
+pub(super) fn is_disruptive(card: &Card, step: &Step) -> bool {
+    match *step {
+        Step::Count(_) | Step::Unbind(_) => true,
+        Step::Set(number, FunctionSetting::Vlan(_)) => card.functions[usize::from(number)].driver.is_some(),
+        _ => false,
+    }
+}
+
+/// Tells whether somebody holds what a step changes.
+pub(super) fn is_held(card: &Card, step: &Step, holders: &Holders) -> bool {
+    let mut functions = (0..).zip(&card.functions).filter(|(number, _)| function(step).is_none_or(|n| n == *number));
+    functions.any(|(_, function)| holders.of(function).is_some())
+        || (function(step).is_none() && holders.of_card(card).is_some())
+}
+
+/// Drops the steps that depend on one that was not made: those of its function, or all if it concerns the card.
+pub(super) fn skip(step: &Step, rest: &mut VecDeque<Step>) {
+    let Some(number) = function(step) else { return rest.clear() };
+    let awaits_driver = |later: &Step| matches!(*later, Step::Override(n, _) | Step::Bind(n, _) if n == number);
+    let is_exposed = matches!(step, Step::Set(..)) && rest.iter().any(awaits_driver);
+    rest.retain(|later| function(later) != Some(number));
+    // A driver that is loaded for the other functions would take this one too, although it is outside its VLAN.
+    if is_exposed {
+        rest.push_front(Step::Override(number, Some(NO_DRIVER.to_owned())));
+    }
+}
+
+fn function(step: &Step) -> Option<u16> {
+    match *step {
+        Step::Raise | Step::Autoprobe(_) | Step::Count(_) => None,
+        Step::Unbind(number) | Step::Set(number, _) | Step::Override(number, _) | Step::Bind(number, _) => Some(number),
+    }
+}
