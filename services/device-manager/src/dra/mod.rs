@@ -1,5 +1,6 @@
 //! The DRA driver (v1): prepares the claims that the scheduler has allocated from the node's [`slices`].
 
+mod authority;
 mod health;
 mod publisher;
 mod slices;
@@ -16,6 +17,7 @@ use cri_api::registration::registration_server::{Registration, RegistrationServe
 use cri_api::registration::{InfoRequest, PluginInfo, RegistrationStatus, RegistrationStatusResponse};
 use daemon::{Failure, Outcome};
 use device_api::{DRIVER, Owner};
+use futures_util::TryStreamExt as _;
 use serde_json::Value;
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::Server;
@@ -38,7 +40,7 @@ pub async fn serve(context: Arc<Context>) -> Outcome {
     let health = DraResourceHealthServer::new(health::Health(Arc::clone(&context)));
     let driver = Server::builder().add_service(driver).add_service(health).serve_with_incoming(listen(&endpoint)?);
     let registrar = RegistrationServer::new(Registrar { endpoint: endpoint.display().to_string() });
-    let registrar = Server::builder().serve_with_incoming(registrar, listen(&registry)?);
+    let registrar = Server::builder().serve_with_incoming(registrar, listen(&registry)?.map_ok(authority::mended));
     tokio::select! {
         ended = driver => Ok(ended?),
         ended = registrar => Ok(ended?),
