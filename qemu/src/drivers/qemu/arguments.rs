@@ -15,6 +15,9 @@ use crate::hardware::{self, Boot, Controller};
 
 const PROCESSORS: u32 = 2;
 const MEMORY_MIB: u32 = 4096;
+/// For machines with PCI Express slots. With memory above 4 GiB the firmware puts the slots' windows there too, and in
+/// QEMU 10.0 the virtual functions of `igb` then do not answer their driver.
+const LOW_MEMORY_MIB: u32 = 2560;
 /// Kernel arguments for an emulated processor. Linux would distrust its time stamp counter and read the HPET instead,
 /// at the price of a system call and QEMU's global lock.
 const EMULATED: &str = "corten.emulated tsc=reliable";
@@ -48,13 +51,15 @@ pub fn of(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<Vec<Strin
 fn machine(cluster: &Cluster, node: &Node, qemu: &arch::Qemu) -> Options {
     // Only the CD drive uses the chipset's SATA controller, and probing its empty ports delays the boot.
     let sata = if qemu.has_sata && node.hardware.boot != Boot::Cd { ",sata=off" } else { "" };
+    let has_slots = !node.hardware.slots.is_empty() || node.hardware.cards.iter().any(|card| card.is_in_slot);
+    let memory = if has_slots { LOW_MEMORY_MIB } else { MEMORY_MIB };
     let mut options = vec![
         ("-name", format!("corten-{}", node.name)),
         // Emulation on purpose: a /dev/kvm that exists may still not run a kernel.
         ("-machine", format!("{},accel=tcg{sata}", qemu.machine)),
         ("-cpu", qemu.cpu.to_owned()),
         ("-smp", processors(cluster, node)),
-        ("-m", MEMORY_MIB.to_string()),
+        ("-m", memory.to_string()),
         // Keep earlier console output: a test compares boots.
         ("-chardev", format!("file,id=console0,append=on,path={}", cluster.console_log(node).display())),
         ("-serial", "chardev:console0".to_owned()),
@@ -70,7 +75,7 @@ fn machine(cluster: &Cluster, node: &Node, qemu: &arch::Qemu) -> Options {
     options.extend(node.hardware.rtc_year.map(|year| ("-rtc", format!("base={year}-01-01"))));
     options.extend(node.hardware.watchdog.then(|| ("-device", "i6300esb".to_owned())));
     for n in (0..PROCESSORS).filter(|_| node.hardware.numa) {
-        options.push(("-object", format!("memory-backend-ram,id=memory{n},size={}M", MEMORY_MIB / PROCESSORS)));
+        options.push(("-object", format!("memory-backend-ram,id=memory{n},size={}M", memory / PROCESSORS)));
         options.push(("-numa", format!("node,cpus={n},memdev=memory{n}")));
     }
     options
