@@ -7,6 +7,8 @@ use std::path::Path;
 
 /// The target of /opt/cni/bin. It is on the data disk, because some plugins take hundreds of megabytes.
 pub const PLUGINS: &str = "/var/opt/cni/bin";
+/// The runtime's cache of the plugins' answers, with a JSON object for each network of a sandbox.
+pub const RESULTS: &str = "/var/lib/cni/results";
 /// containerd brings up every sandbox's loopback by itself, through a plugin of that name.
 const OURS: [&str; 2] = ["corten-cni", "loopback"];
 
@@ -32,6 +34,17 @@ fn restore(path: &Path, line: &str) -> io::Result<()> {
     fs::set_permissions(path, fs::Permissions::from_mode(0o755))
 }
 
+/// Removes the results that a power cut has left unfinished. containerd writes them without syncing, and can never stop
+/// a sandbox whose result it cannot parse, while it does without a missing one.
+pub fn remove_torn_results(folder: &Path) {
+    for file in fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()) {
+        if fs::read(&file).is_ok_and(|json| !json.trim_ascii_end().ends_with(b"}")) {
+            // One pod's result must not stop the boot.
+            let _ = fs::remove_file(file);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -47,5 +60,16 @@ mod tests {
         let expected = ["foreign", "#!/usr/bin/corten loopback\n", "#!/usr/bin/corten corten-cni\n"];
         assert_eq!(["other", "loopback", "corten-cni"].map(read), expected);
         fs::remove_dir_all(&folder).unwrap();
+    }
+
+    #[test]
+    fn only_torn_results_are_removed() {
+        let folder = tempfile::tempdir().unwrap();
+        for (content, is_kept) in [("{}", true), ("{}\n", true), ("", false), ("\0\0", false), ("{\"kind", false)] {
+            let file = folder.path().join("corten-1-eth0");
+            fs::write(&file, content).unwrap();
+            remove_torn_results(folder.path());
+            assert_eq!(file.exists(), is_kept, "{content:?}");
+        }
     }
 }

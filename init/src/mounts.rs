@@ -107,7 +107,7 @@ pub fn cgroups(in_namespace: bool) -> Outcome {
     Ok(root.read("cgroup.subtree_control")?)
 }
 
-/// Creates the directories that services expect under /var, and the CNI plugins.
+/// Creates the directories that services expect under /var, and the CNI plugins, and mends the CNI results.
 pub fn data_dirs() -> Outcome {
     for (path, mode) in DATA_DIRS {
         make_dir(path, *mode)?;
@@ -115,6 +115,7 @@ pub fn data_dirs() -> Outcome {
     let _ = std::os::unix::fs::symlink("/run", "/var/run");
     let _ = std::os::unix::fs::symlink("/run/lock", "/var/lock");
     cni::restore_plugins(Path::new(cni::PLUGINS))?;
+    cni::remove_torn_results(Path::new(cni::RESULTS));
     Ok(format!("{} directories", DATA_DIRS.len()))
 }
 

@@ -81,7 +81,9 @@ fn explain(pair: &Context) {
         show(words, pair.kubectl(words));
     }
     for node in &pair.cluster.nodes {
-        for words in ["get devices", "logs device-manager --tail 30", "logs machined --tail 20"] {
+        for words in
+            ["get devices", "logs device-manager --tail 30", "logs machined --tail 20", "logs kubelet --tail 10"]
+        {
             show(&format!("{}: {words}", node.name), pair.cortenctl_on(node, &words.split(' ').collect::<Vec<_>>()));
         }
     }
