@@ -165,6 +165,20 @@ pub(crate) async fn prepare(machine: &Machine, config: &Config, next: &Release, 
     Err(Missing(format!("layers are missing for the kernel {:?}: {}", next.kernel, missing.join("; "))))
 }
 
+/// Stores the new images of layers whose sources change with the next boot. That boot removes the old ones, and may
+/// need a layer to reach the network at all.
+pub(crate) async fn prefetch(machine: &Machine, old: &Config, new: &Config, dry_run: bool) -> Result<(), Missing> {
+    let mut replacing = new.clone();
+    let is_replaced = |layer: &Layer, other: &Layer| other.name == layer.name && other.source != layer.source;
+    let earlier = &old.machine.settings.layers;
+    replacing.machine.settings.layers.retain(|layer| earlier.iter().any(|other| is_replaced(layer, other)));
+    if replacing.machine.settings.layers.is_empty() {
+        return Ok(());
+    }
+    let system = upgrade::release(machine).map_err(|error| Missing(error.to_string()))?;
+    prepare(machine, &replacing, &system, dry_run).await
+}
+
 /// Lists the layers that have no stored image for `system`.
 pub(crate) fn absent<'a>(machine: &Machine, config: &'a Config, system: &Release) -> Vec<&'a Layer> {
     let settings = &config.machine.settings;

@@ -1,4 +1,4 @@
-//! The images of layers on DATA, each beside its signed manifest. DATA is not trusted, so both are checked at each use.
+//! The images of layers on DATA, each beside its signed manifest. Both are checked before every mount.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -56,10 +56,10 @@ impl Store {
     pub(super) fn find(&self, system: &Release, keys: &[PublicKey]) -> Result<Option<Stored>, Error> {
         let mut found = Ok(None);
         for image in [Some(system.kernel.as_str()), None].map(|kernel| self.image(kernel)) {
-            let Ok(signed) = fs::read_to_string(image.with_extension(MANIFEST)) else { continue };
+            let Some(signed) = read_manifest(&image.with_extension(MANIFEST)) else { continue };
             let verified = LayerManifest::verify(&signed, keys);
             match verified.and_then(|manifest| manifest.layer.fits(&self.layer.name, system).map(|()| manifest)) {
-                Ok(manifest) if image.exists() => return Ok(Some(Stored { image, manifest })),
+                Ok(manifest) if image.is_file() => return Ok(Some(Stored { image, manifest })),
                 Ok(_) => {}
                 Err(error) => found = Err(Error::Manifest(error)),
             }
@@ -103,6 +103,12 @@ impl Stored {
         files::remove(&self.image).map_err(Error::File)?;
         Err(Error::Damaged("stored"))
     }
+}
+
+/// Reads only a small regular file: anything else could hold up the boot.
+fn read_manifest(path: &Path) -> Option<String> {
+    fs::metadata(path).ok().filter(|file| file.is_file() && file.len() <= release::MAX_MANIFEST_BYTES as u64)?;
+    fs::read_to_string(path).ok()
 }
 
 fn matches(image: &Path, manifest: &LayerManifest) -> io::Result<bool> {

@@ -20,6 +20,7 @@ use crate::disks;
 use crate::disks::user_volumes::{self, Preview};
 use crate::events::Kind;
 use crate::kernel_args;
+use crate::layers;
 use crate::machine::Machine;
 use crate::sriov;
 
@@ -128,6 +129,10 @@ async fn change(
     }
     let mut outcome = applier.accept(&apply::Request { dry_run: true, ..*request }).map_err(status)?;
     let mut notes = review(machine, &applier.current().config, &outcome).await?;
+    if matches!(outcome.action, Action::Stage | Action::Reboot) {
+        let fetched = layers::prefetch(machine, &applier.current().config, &outcome.config, request.dry_run).await;
+        fetched.map_err(|missing| Status::failed_precondition(missing.to_string()))?;
+    }
     let mut addon = None;
     if !request.dry_run {
         outcome = applier.accept(request).map_err(status)?;

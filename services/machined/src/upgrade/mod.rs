@@ -142,7 +142,9 @@ impl<'a> Upgrade<'a> {
         // Recorded first, so that no trial goes without its record.
         Record::update(self.machine, |record| {
             let installed = Image { release: self.release.clone(), sha256: String::new(), has_run: true };
-            record.slots.entry(slot.other()).or_insert(installed).has_run = true;
+            let running = record.slots.entry(slot.other()).or_insert(installed);
+            // An earlier system may have recorded less of it, such as no kernel for whose sake layers are kept.
+            (running.release, running.has_run) = (self.release.clone(), true);
             record.attempt = Some(attempt);
         })?;
         let armed = slots::arm(self.machine, length).await;
