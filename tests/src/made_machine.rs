@@ -20,7 +20,7 @@ const UEVENT: &[u8] = b"change@/devices/pci0000:00\0ACTION=change\0DEVPATH=/devi
 const HEADER_BYTES: usize = 16;
 /// `NLMSG_MIN_TYPE`. The kernel ignores lower types.
 const MESSAGE_TYPE: u16 = 16;
-/// `NLM_F_REQUEST` and `NLM_F_ACK`.
+/// The flags `NLM_F_REQUEST` and `NLM_F_ACK`.
 const MESSAGE_FLAGS: u16 = 1 | 4;
 
 /// The devices of one node.

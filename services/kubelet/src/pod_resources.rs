@@ -12,6 +12,7 @@ use std::sync::Arc;
 use cri_api::pod_resources as api;
 use cri_api::pod_resources::pod_resources_lister_server::{PodResourcesLister, PodResourcesListerServer};
 use daemon::Shutdown;
+use futures_util::TryStreamExt as _;
 use tokio::net::UnixListener;
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::Server;
@@ -30,9 +31,10 @@ struct Service(Arc<Shared>);
 pub async fn serve(shared: Arc<Shared>, shutdown: Shutdown) -> daemon::Outcome {
     let dir = shared.root.join("pod-resources");
     let listener = listen(&dir).map_err(|e| format!("{}: {e}", dir.display()))?;
+    let incoming = UnixListenerStream::new(listener).map_ok(cri_api::with_valid_authority);
     Server::builder()
         .add_service(PodResourcesListerServer::new(Service(shared)))
-        .serve_with_incoming_shutdown(UnixListenerStream::new(listener), shutdown.wait())
+        .serve_with_incoming_shutdown(incoming, shutdown.wait())
         .await?;
     Ok(())
 }

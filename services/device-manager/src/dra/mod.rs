@@ -1,6 +1,5 @@
 //! The DRA driver (v1): prepares the claims that the scheduler has allocated from the node's [`slices`].
 
-mod authority;
 mod health;
 mod publisher;
 mod slices;
@@ -40,7 +39,8 @@ pub async fn serve(context: Arc<Context>) -> Outcome {
     let health = DraResourceHealthServer::new(health::Health(Arc::clone(&context)));
     let driver = Server::builder().add_service(driver).add_service(health).serve_with_incoming(listen(&endpoint)?);
     let registrar = RegistrationServer::new(Registrar { endpoint: endpoint.display().to_string() });
-    let registrar = Server::builder().serve_with_incoming(registrar, listen(&registry)?.map_ok(authority::mended));
+    let registrar =
+        Server::builder().serve_with_incoming(registrar, listen(&registry)?.map_ok(cri_api::with_valid_authority));
     tokio::select! {
         ended = driver => Ok(ended?),
         ended = registrar => Ok(ended?),

@@ -14,7 +14,7 @@ use crate::Context;
 
 const SLICES: Resource = Resource::new("resource.k8s.io", "v1", "resourceslices", "ResourceSlice", false);
 /// The API server may be stopping too.
-const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(1);
+const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A slice as this process last wrote it. The server adds defaults, so the stored object is no use for comparing.
 #[derive(Debug, Clone)]

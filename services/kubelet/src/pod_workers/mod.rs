@@ -95,8 +95,8 @@ impl PodWorkers {
             return;
         }
         let Ok(pod) = Pod::from_value(object) else { return };
-        // Even a force-deleted pod gets a moment to exit.
-        self.remove(&pod.metadata.uid, pod.grace_period().max(1));
+        // Without a grace period of its deletion it was deleted by force, and gets only a moment to exit.
+        self.remove(&pod.metadata.uid, pod.metadata.deletion_grace_period_seconds.unwrap_or_default().max(1));
     }
 
     fn send(&self, uid: &str, message: Message) {

@@ -5,11 +5,15 @@
 //! Owns the messages and one way to connect to a Unix socket. It must never decide anything about pods or images, and
 //! it must never hold state. Start reading at [`Runtime`].
 
+mod authority;
+
 use std::path::{Path, PathBuf};
 
 use hyper_util::rt::TokioIo;
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint};
+
+pub use authority::with_valid_authority;
 
 /// The subset of CRI v1 that Corten uses.
 #[allow(missing_docs, clippy::all, clippy::unwrap_used, clippy::expect_used, clippy::too_many_lines)]

@@ -28,7 +28,7 @@ impl Default for Settings {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Class {
-    /// A DNS label.
+    /// A DNS label of at most 40 characters.
     pub name: String,
     pub selector: Selector,
     /// The extended resource, such as `nvidia.com/gpu`.
@@ -75,7 +75,7 @@ pub enum Share {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Mig {
-    /// Chooses the GPUs.
+    /// Chooses the GPUs to divide.
     pub selector: Selector,
     /// One profile for each instance, such as `3g.40gb`.
     pub profiles: Vec<String>,

@@ -1,7 +1,8 @@
-//! Lets upstream's kubelet reach the registration socket.
+//! Lets clients in Go reach a server on a Unix socket.
 //!
-//! It sends the socket's path as the `:authority` of its requests, and the HTTP/2 library refuses them for the slashes.
-//! So the value is overwritten on its way in. Its length stays, and no frame has to be rebuilt.
+//! One that dials a bare path, as upstream's kubelet does, sends it as the `:authority` of its requests, and the HTTP/2
+//! library refuses them for the slashes. So the value is overwritten on its way in. Its length stays, and no frame has
+//! to be rebuilt.
 
 use std::io;
 
@@ -20,7 +21,7 @@ const HUFFMAN: u8 = 0x80;
 const BUFFER_BYTES: usize = 4096;
 
 /// Returns a connection that carries the same requests with a valid authority.
-pub fn mended(mut client: UnixStream) -> DuplexStream {
+pub fn with_valid_authority(mut client: UnixStream) -> DuplexStream {
     let (near, far) = tokio::io::duplex(BUFFER_BYTES);
     tokio::spawn(async move {
         let ((requests, mut to_client), (mut responses, to_server)) = (client.split(), tokio::io::split(near));
