@@ -94,7 +94,7 @@ pub struct Parts<'a> {
     pub board: &'a str,
     /// True for a board without firmware for real devices.
     pub is_virtual: bool,
-    /// The kernel's release.
+    /// The kernel's release, as `uname -r` prints it.
     pub kernel: &'a str,
     pub packages: &'a Packages,
     pub ours: &'a Binaries,

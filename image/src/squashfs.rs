@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::Command;
 
 const ARGUMENTS: &[&str] =
-    &["-comp", "zstd", "-Xcompression-level", "13", "-b", "128K", "-all-root", "-no-xattrs", "-no-exports", "-quiet"];
+    &["-comp", "zstd", "-Xcompression-level", "16", "-b", "128K", "-all-root", "-no-xattrs", "-no-exports", "-quiet"];
 
 /// Builds an image from a directory written from `tree`. Reuses an existing image of the same tree, because the output
 /// is deterministic.

@@ -103,7 +103,7 @@ impl Scanner {
     }
 }
 
-/// Keeps the cards that have an IPv4 address for the machine. procfs shows only routes, and an address need not have one.
+/// Marks the cards that have an IPv4 address as used. procfs shows only routes, and an address need not have one.
 fn mark_addressed(devices: &mut [Device]) -> io::Result<()> {
     let is_ipv4 = |entry: &InterfaceAddress| entry.address.is_some_and(|address| address.as_sockaddr_in().is_some());
     let addressed: BTreeSet<String> = getifaddrs()?.filter(is_ipv4).map(|entry| entry.interface_name).collect();

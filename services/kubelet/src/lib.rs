@@ -193,11 +193,8 @@ fn build(
     }
     let cgroups = if config.cgroups_per_qos { Some(cgroups(&config, &machine)?) } else { None };
     let client = Client::from_kubeconfig(&flags.kubeconfig)?;
-    let endpoint = if config.container_runtime_endpoint.is_empty() {
-        &flags.container_runtime_endpoint
-    } else {
-        &config.container_runtime_endpoint
-    };
+    let configured = &config.container_runtime_endpoint;
+    let endpoint = if configured.is_empty() { &flags.container_runtime_endpoint } else { configured };
     let node_ips = node_ip::resolve(flags.node_ip.as_ref());
     let api = cri_api::Runtime::connect(cri_api::socket_path(endpoint));
     let cri = runtime::Cri { api, calls: Arc::default(), is_ipv6_first: node_ips.first().is_some_and(IpAddr::is_ipv6) };

@@ -6,7 +6,7 @@ use apimachinery::tree;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// Upstream's `ResourceHealthStatus`.
+/// The health of a device, which upstream calls `ResourceHealthStatus`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub enum Health {
     Healthy,

@@ -12,7 +12,7 @@ use crate::context::Context;
 
 /// Function 0, which has a MAC address and a class of its own.
 const FAST: &str = "0000:01:10.0";
-/// Function 3.
+/// The address of function 3.
 const VFIO: &str = "0000:01:10.6";
 /// An empty slot, and the address of what is plugged into it.
 const NEW_CARD: (usize, &str) = (4, "0000:06:00.0");
