@@ -7,10 +7,6 @@ fn main() -> Result<(), Box<dyn Error>> {
     // About 100,000 relative relocations are applied at each start. Packed (DT_RELR, glibc 2.36 and later) they take 60
     // KB per process instead of 3 MB.
     println!("cargo::rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
-    // Generic code is compiled once per crate and type, often to the same bytes. This target's linker, lld, folds them.
-    if std::env::var("TARGET")? == "x86_64-unknown-linux-gnu" {
-        println!("cargo::rustc-link-arg-bins=-Wl,--icf=all");
-    }
     println!("cargo::rerun-if-changed=build.rs");
     Ok(std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("applets.rs"), applets())?)
 }
