@@ -36,6 +36,7 @@ pub fn kills(lab: &Lab<'_>) -> Result<()> {
 fn round(lab: &Lab<'_>, victim: &str, delay: Duration) -> Result<()> {
     thread::scope(|scope| {
         let killer = scope.spawn(|| {
+            // It waits for nothing: the random delay chooses the moment of the fault.
             thread::sleep(delay);
             lab.kill(victim)
         });
