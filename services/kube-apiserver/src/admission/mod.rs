@@ -47,8 +47,9 @@ use serde_json::Value;
 
 use crate::context::Context;
 use crate::metrics::Phase;
-use crate::storage::Stored;
+use crate::storage::{Cacher, Stored, keys};
 use api_resources::errors::ApiError;
+use api_resources::resource::Resource;
 
 /// Result of a plugin, which may have to read from the store.
 pub type AdmissionFuture<'a> = BoxFuture<'a, Result<(), ApiError>>;
@@ -150,7 +151,14 @@ fn log_rejection(plugin: &dyn Plugin, request: &AdmissionRequest<'_>, error: &Ap
     tracing::debug!(plugin = plugin.name(), resource = ?request.resource, name = request.name, %error, "rejected");
 }
 
-/// Gets an object from the watch cache, falling back to the store because the cache may lag.
+/// Returns a watch cache that holds this server's own writes, so that a LimitRange or a namespace's label
+/// applies to the very next request. A cache that cannot catch up is used as it is, like upstream's informers.
+async fn current_cache(cx: &Context<'_>, row: &Resource) -> Arc<Cacher> {
+    let storage = &cx.state.storage;
+    storage.cache_with_own_writes(row).await.unwrap_or_else(|_| storage.cache(row))
+}
+
+/// Gets an object from the watch cache, falling back to the store because another server may just have created it.
 async fn get_object(
     cx: &Context<'_>,
     group: &str,
@@ -159,17 +167,16 @@ async fn get_object(
     name: &str,
 ) -> Result<Option<Arc<Stored>>, ApiError> {
     let Some(row) = cx.state.resource(group, "v1", plural) else { return Ok(None) };
-    let storage = &cx.state.storage;
-    match storage.cached_get(row, namespace, name) {
+    match current_cache(cx, row).await.get(&keys::relative(row, namespace, name)) {
         Some(found) => Ok(Some(found)),
-        None => storage.get(row, namespace, name).await,
+        None => cx.state.storage.get(row, namespace, name).await,
     }
 }
 
 /// Lists objects from the watch cache once it has synced. An empty `namespace` lists all.
 async fn list_objects(cx: &Context<'_>, group: &str, plural: &str, namespace: &str) -> Result<Vec<Value>, ApiError> {
     let Some(row) = cx.state.resource(group, "v1", plural) else { return Ok(Vec::new()) };
-    let cache = cx.state.storage.cache(row);
+    let cache = current_cache(cx, row).await;
     cache.synced().await;
     let prefix = if namespace.is_empty() { String::new() } else { format!("{namespace}/") };
     Ok(cache.snapshot(&prefix).0.iter().map(|stored| stored.object()).collect())

@@ -115,7 +115,7 @@ fn add_usage(quota: &Value, delta: &ResourceList, enforced: bool) -> Result<Valu
 async fn charge(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<(), ApiError> {
     let Some(row) = cx.state.resource("", "v1", "resourcequotas") else { return Ok(()) };
     let storage = &cx.state.storage;
-    let cache = storage.cache(row);
+    let cache = super::current_cache(cx, row).await;
     cache.synced().await;
     let (mut pending, _) = cache.snapshot(&format!("{}/", request.namespace));
     let mut cached = true;

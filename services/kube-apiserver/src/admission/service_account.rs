@@ -98,7 +98,7 @@ fn check_mirror_pod(pod: &Value) -> Option<&'static str> {
 async fn wait_for_account(cx: &Context<'_>, namespace: &str, name: &str) -> Result<Option<Arc<Stored>>, ApiError> {
     let Some(accounts) = cx.state.resource("", "v1", "serviceaccounts") else { return Ok(None) };
     let storage = &cx.state.storage;
-    let cache = storage.cache(accounts);
+    let cache = super::current_cache(cx, accounts).await;
     let mut changes = cache.subscribe();
     let key = keys::relative(accounts, namespace, name);
     if let Some(found) = cache.get(&key) {
