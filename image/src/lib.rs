@@ -12,7 +12,7 @@ mod host;
 mod kernel;
 mod layer;
 mod media;
-mod oci;
+pub mod oci;
 mod packages;
 mod pci_ids;
 mod plan;

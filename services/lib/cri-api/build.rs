@@ -6,9 +6,11 @@ const PROTOS: &[&str] = &[
     "proto/runtime.proto",
     "proto/containerd/types.proto",
     "proto/containerd/content.proto",
+    "proto/containerd/diff.proto",
     "proto/containerd/images.proto",
     "proto/containerd/leases.proto",
     "proto/containerd/namespaces.proto",
+    "proto/containerd/snapshots.proto",
 ];
 
 /// Plugin and podresources APIs. These also get servers, for the kubelet and for test plugins.

@@ -1,11 +1,17 @@
-//! Power failure during writes: acknowledged writes survive, pods return, and a deleted token stays deleted.
+//! Power failure during writes: acknowledged writes survive, pods return, new images are whole, and a deleted token
+//! stays deleted.
 
+use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Result, anyhow, ensure};
-use serde_json::json;
+use image::oci;
+use qemu::DriverName;
+use serde_json::{Value, json};
 
+use super::upgrade::images::program_in;
+use super::upgrade::server;
 use super::{joining, workload};
 use crate::context::Context;
 
@@ -16,6 +22,8 @@ pub fn run(context: &Context) -> Result<()> {
     workload::bring_up(context)?;
     let token = joining::first_token(context, context.node())?;
     context.cortenctl(&["token", "delete", &token])?;
+    // Only a virtual machine loses what it has not synced.
+    let images = if context.cluster.driver == DriverName::Qemu { fresh_images(context)? } else { &[] };
     let acknowledged = write_until_power_loss(context)?;
     println!("  {} writes were acknowledged before the power went", acknowledged.len());
     context.boot_again()?;
@@ -25,10 +33,46 @@ pub fn run(context: &Context) -> Result<()> {
     let lost: Vec<&String> = acknowledged.iter().filter(|name| !names.contains(&name.as_str())).collect();
     ensure!(lost.is_empty(), "acknowledged but lost: {lost:?}");
     workload::comes_back(context)?;
+    images.iter().try_for_each(|image| runs(context, image))?;
     let tokens = context.cortenctl(&["token", "list"])?;
     ensure!(!tokens.contains(&token), "a deleted token has come back with the control plane");
     context.kubectl("delete configmaps -l test=power")?;
     workload::take_down(context)
+}
+
+/// Imports one image and pulls another. In this order, neither is saved by a sync for the other.
+fn fresh_images(context: &Context) -> Result<&'static [&'static str]> {
+    const IMPORTED: &str = "corten.local/imported:1";
+    const PULLED: &str = "images.invalid/pulled:1";
+    let built = &context.artifacts.image;
+    let program = context.cluster.folder.join("test-web");
+    fs::write(&program, program_in(&fs::read(&built.test_web)?)?)?;
+    // Another path makes another layer.
+    let archive = |name, path| oci::archive(built.board.arch, &oci::single_binary(name, path, &program, &[]));
+    let file = context.cluster.folder.join("imported.tar").display().to_string();
+    fs::write(&file, archive(IMPORTED, "/imported")?)?;
+    let mirrors = |mirror: Value| {
+        let patch = json!({"machine": {"registries": {"mirrors": {"images.invalid": mirror}}}});
+        context.cortenctl(&["patch", "-p", &patch.to_string()])
+    };
+    mirrors(json!({"endpoints": [server::registry(&archive(PULLED, "/pulled")?)?]}))?;
+    context.cortenctl(&["images", "import", &file])?;
+    context.cortenctl(&["images", "pull", PULLED])?;
+    mirrors(Value::Null)?;
+    runs(context, IMPORTED)?;
+    Ok(&[IMPORTED, PULLED])
+}
+
+fn runs(context: &Context, image: &str) -> Result<()> {
+    context.kubectl(&format!("run fresh --image={image} --image-pull-policy=Never --restart=Never -- exit 0"))?;
+    let mut status = Value::Null;
+    context.eventually("the end of a pod", || {
+        status = context.get("pod fresh")?["status"].take();
+        ensure!(status["phase"] == "Succeeded" || status["phase"] == "Failed", "{status}");
+        Ok(())
+    })?;
+    ensure!(status["phase"] == "Succeeded", "{image} is damaged: {status}");
+    context.kubectl("delete pod fresh").map(drop)
 }
 
 /// Cuts the power while a thread writes, and returns the acknowledged writes.

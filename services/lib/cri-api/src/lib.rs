@@ -46,7 +46,7 @@ pub mod pod_resources {
     tonic::include_proto!("v1");
 }
 
-/// containerd's native content, image, lease and namespace services.
+/// containerd's own services, for images and what they consist of.
 #[allow(missing_docs, clippy::all, clippy::unwrap_used, clippy::expect_used, clippy::too_many_lines)]
 pub mod containerd {
     pub mod types {
@@ -56,6 +56,11 @@ pub mod containerd {
         pub mod content {
             pub mod v1 {
                 tonic::include_proto!("containerd.services.content.v1");
+            }
+        }
+        pub mod diff {
+            pub mod v1 {
+                tonic::include_proto!("containerd.services.diff.v1");
             }
         }
         pub mod images {
@@ -71,6 +76,11 @@ pub mod containerd {
         pub mod namespaces {
             pub mod v1 {
                 tonic::include_proto!("containerd.services.namespaces.v1");
+            }
+        }
+        pub mod snapshots {
+            pub mod v1 {
+                tonic::include_proto!("containerd.services.snapshots.v1");
             }
         }
     }

@@ -1,10 +1,12 @@
 //! Imports image archives into containerd, without a registry.
 //!
-//! `archive.rs` indexes the tar file, `plan.rs` decides what to store (pure), and `store.rs` stores it.
+//! `archive.rs` indexes the tar file, `plan.rs` decides what to store (pure), `store.rs` stores it, and
+//! `unpack.rs` makes its snapshots.
 
 mod archive;
 mod plan;
 mod store;
+mod unpack;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -15,7 +15,26 @@ use super::archive::Archive;
 pub(crate) struct Plan {
     /// Children before the blobs that refer to them.
     pub(crate) blobs: Vec<Blob>,
+    /// Those of the images that this machine can run.
+    pub(crate) roots: Vec<RootFs>,
     pub(crate) images: Vec<Image>,
+}
+
+#[derive(Debug)]
+pub(crate) struct RootFs {
+    /// The digest of the image's config.
+    pub(crate) config: String,
+    /// The lowest first.
+    pub(crate) layers: Vec<Layer>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Layer {
+    pub(crate) blob: Descriptor,
+    /// The digest after decompression.
+    pub(crate) diff_id: String,
+    /// Names the layer together with all below it, as the OCI image specification defines.
+    pub(crate) chain_id: String,
 }
 
 #[derive(Debug)]
@@ -153,6 +172,9 @@ fn collect(
         leaf(archive, child, plan, seen)?;
     }
     if seen.insert(target.digest.clone()) {
+        if let Some(config) = &document.config {
+            plan.roots.extend(root_fs(archive.document(&blob_path(&config.digest)?)?, config, &document.layers));
+        }
         plan.blobs.push(Blob {
             digest: target.digest.clone(),
             size: target.size,
@@ -188,6 +210,25 @@ fn leaf(
     Ok(())
 }
 
+/// Returns `None` for an image of another platform, and for an artifact that is no image, such as an attestation.
+fn root_fs(text: Option<Vec<u8>>, config: &Descriptor, blobs: &[Descriptor]) -> Option<RootFs> {
+    let text: serde_json::Value = serde_json::from_slice(&text?).ok()?;
+    let diff_ids = text["rootfs"]["diff_ids"].as_array().filter(|ids| ids.len() == blobs.len())?;
+    if text["os"] != "linux" || text["architecture"] != arch::NATIVE.oci {
+        return None;
+    }
+    let mut layers: Vec<Layer> = Vec::new();
+    for (blob, diff_id) in blobs.iter().zip(diff_ids) {
+        let diff_id = diff_id.as_str()?.to_owned();
+        let chain_id = match layers.last() {
+            Some(below) => digest(format!("{} {diff_id}", below.chain_id).as_bytes()),
+            None => diff_id.clone(),
+        };
+        layers.push(Layer { blob: blob.clone(), diff_id, chain_id });
+    }
+    Some(RootFs { config: config.digest.clone(), layers })
+}
+
 fn blob_path(digest: &str) -> Result<String, ImportError> {
     let fine =
         digest.strip_prefix("sha256:").is_some_and(|hex| hex.len() == 64 && hex.bytes().all(|b| b.is_ascii_hexdigit()));
@@ -207,6 +248,7 @@ fn docker_save(archive: &Archive, saved: &[u8]) -> Result<Plan, ImportError> {
         for layer in &image.layers {
             layers.push(add_file(archive, layer, DOCKER_LAYER, &mut plan)?);
         }
+        plan.roots.extend(root_fs(archive.document(&image.config)?, &config, &layers));
         let mut labels = BTreeMap::from([("containerd.io/gc.ref.content.config".to_owned(), config.digest.clone())]);
         labels.extend(
             layers.iter().enumerate().map(|(i, l)| (format!("containerd.io/gc.ref.content.l.{i}"), l.digest.clone())),
@@ -336,6 +378,20 @@ mod tests {
         assert!(text.contains("rootfs.diff.tar.gzip") && text.contains(&digest(b"{}")), "{text}");
         assert_eq!(plan.images[0].target.digest, digest(bytes));
         assert_eq!(plan.blobs[2].labels.len(), 3);
+    }
+
+    #[test]
+    fn layers_are_named_with_all_below_them_and_other_platforms_are_not_unpacked() {
+        let blob = Descriptor { media_type: String::new(), digest: "c".into(), size: 0, annotations: BTreeMap::new() };
+        let chain = |architecture: &str, diff_ids: &[&str]| {
+            let rootfs = serde_json::json!({"diff_ids": diff_ids});
+            let config = serde_json::json!({"os": "linux", "architecture": architecture, "rootfs": rootfs});
+            let root = root_fs(Some(config.to_string().into()), &blob, &[blob.clone(), blob.clone()])?;
+            Some(root.layers.into_iter().map(|layer| layer.chain_id).collect::<Vec<_>>())
+        };
+        assert_eq!(chain(arch::NATIVE.oci, &["a", "b"]), Some(vec!["a".to_owned(), digest(b"a b")]));
+        assert_eq!(chain("riscv64", &["a", "b"]), None);
+        assert_eq!(chain(arch::NATIVE.oci, &["a"]), None);
     }
 
     #[test]

@@ -21,6 +21,7 @@ use tonic::{Code, Status};
 use super::ImportError;
 use super::archive::Archive;
 use super::plan::{Blob, Image, Plan, Source};
+use super::unpack::unpack;
 
 const CHUNK: usize = 1024 * 1024;
 
@@ -31,6 +32,7 @@ const PINNED: (&str, &str) = ("io.cri-containerd.pinned", "pinned");
 const EXPIRES: &str = "containerd.io/gc.expire";
 
 pub(super) struct Store {
+    channel: Channel,
     content: ContentClient<Channel>,
     images: ImagesClient<Channel>,
     leases: LeasesClient<Channel>,
@@ -42,7 +44,8 @@ impl Store {
         Self {
             content: ContentClient::new(channel.clone()),
             images: ImagesClient::new(channel.clone()),
-            leases: LeasesClient::new(channel),
+            leases: LeasesClient::new(channel.clone()),
+            channel,
         }
     }
 
@@ -92,6 +95,10 @@ impl Store {
         for blob in plan.blobs {
             self.blob(archive, blob, lease).await?;
         }
+        for root in &plan.roots {
+            let unpacked = unpack(&self.channel, root, lease).await;
+            unpacked.map_err(|status| failed(&format!("failed to unpack {}", root.config), status))?;
+        }
         for image in plan.images {
             self.name(image, pinned).await?;
         }
@@ -132,12 +139,7 @@ impl Store {
     }
 
     async fn name(&mut self, image: Image, pinned: bool) -> Result<(), ImportError> {
-        let target = Descriptor {
-            media_type: image.target.media_type,
-            digest: image.target.digest,
-            size: i64::try_from(image.target.size).unwrap_or(i64::MAX),
-            ..Descriptor::default()
-        };
+        let target = Descriptor::from(&image.target);
         let labels = if pinned { [(PINNED.0.to_owned(), PINNED.1.to_owned())].into() } else { Default::default() };
         let stored = StoredImage { name: image.name.clone(), labels, target: Some(target), ..StoredImage::default() };
         let created = self.images.create(in_namespace(CreateImageRequest { image: Some(stored.clone()) })).await;
@@ -154,6 +156,13 @@ impl Store {
             }
             Err(status) => Err(failed(&format!("failed to create {}", image.name), status)),
         }
+    }
+}
+
+impl From<&super::plan::Descriptor> for Descriptor {
+    fn from(blob: &super::plan::Descriptor) -> Self {
+        let size = i64::try_from(blob.size).unwrap_or(i64::MAX);
+        Self { media_type: blob.media_type.clone(), digest: blob.digest.clone(), size, ..Self::default() }
     }
 }
 

@@ -3,8 +3,10 @@
 use std::fs;
 use std::io::Read as _;
 use std::path::Path;
+use std::process::Command;
 
 use anyhow::{Context as _, Result};
+use qemu::kubectl::output;
 
 use crate::context::Context;
 
@@ -38,6 +40,15 @@ impl<'a> Images<'a> {
         self.machine.cortenctl(&["gen", "manifest", &path, "--key", &self.key]).map(|_| path)
     }
 
+    /// Like [`Images::sign`] for a changed image of a machine with Secure Boot, whose firmware must accept it too.
+    pub fn sign_for_secure_boot(&self, name: &str, image: &[u8]) -> Result<String> {
+        let file = self.machine.cluster.folder.join(format!("{name}.efi"));
+        fs::write(&file, image)?;
+        output(Command::new("sbattach").arg("--remove").arg(&file))?;
+        self.machine.artifacts.image.secure_boot.as_ref().context("the image is not signed")?.sign(&file)?;
+        self.sign(name, &fs::read(&file)?)
+    }
+
     /// Returns the OCI archive of an image.
     pub fn oci(&self, image: &str) -> Result<Vec<u8>> {
         let path = format!("{image}.tar");
@@ -46,7 +57,7 @@ impl<'a> Images<'a> {
     }
 
     /// Returns the image with another major version, by which the boot loader orders the slots.
-    pub(super) fn of_version(&self, major: u8) -> Result<Vec<u8>> {
+    pub fn of_version(&self, major: u8) -> Result<Vec<u8>> {
         self.with_digit("IMAGE_VERSION=", major)
     }
 
@@ -71,10 +82,14 @@ impl<'a> Images<'a> {
 
     /// Returns the program of the sandbox image, which waits for ever.
     pub(super) fn pause(&self) -> Result<Vec<u8>> {
-        let archive = fs::read(self.machine.artifacts.image.root_folder.join("usr/share/corten/images/pause.tar"))?;
-        let layer = unpack(&archive)?.into_iter().max_by_key(|(_, bytes)| bytes.len()).context("no layer")?.1;
-        Ok(unpack(&layer)?.pop().context("no program")?.1)
+        program_in(&fs::read(self.machine.artifacts.image.root_folder.join("usr/share/corten/images/pause.tar"))?)
     }
+}
+
+/// Returns the only file of the container image in an archive.
+pub fn program_in(archive: &[u8]) -> Result<Vec<u8>> {
+    let layer = unpack(archive)?.into_iter().max_by_key(|(_, bytes)| bytes.len()).context("no layer")?.1;
+    Ok(unpack(&layer)?.pop().context("no program")?.1)
 }
 
 /// Returns the files of a tar archive with their paths.

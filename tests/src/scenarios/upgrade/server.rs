@@ -24,7 +24,7 @@ pub(super) fn files(image: &str) -> Result<String> {
 }
 
 /// Serves an OCI archive under any name with the tag 1, and returns the registry's URL.
-pub(super) fn registry(archive: &[u8]) -> Result<String> {
+pub fn registry(archive: &[u8]) -> Result<String> {
     serve(registry_files(archive)?)
 }
 
