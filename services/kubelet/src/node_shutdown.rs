@@ -1,5 +1,8 @@
-//! Graceful node shutdown: terminates pods in priority order and reports their final status. Init stops the API server
-//! after the kubelet for that reason, and the kubelet asks init for more time if its pods need it.
+//! Graceful node shutdown: stops pods in priority order and reports their status. Init stops the API server after the
+//! kubelet for that reason, and the kubelet asks init for more time if its pods need it.
+//!
+//! With a configured grace period, pods are terminated for good, as upstream does it. Without one, where upstream leaves
+//! them to be killed, their containers are stopped in order and start again after the next boot.
 //!
 //! A plain kubelet restart leaves pods alone. A marker file written by init distinguishes the two.
 
@@ -7,6 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
 use crate::config::{KubeletConfiguration, ShutdownPeriod};
@@ -18,16 +22,26 @@ use crate::status::compute::PodFailure;
 /// A priority group and its grace period in seconds.
 type PriorityGroup = (Vec<Arc<Pod>>, u64);
 
-/// Marks the Node as not ready and terminates all pods, if the node is shutting down and a grace period is configured.
+/// The longest times for regular and for critical pods, if none are configured.
+const DEFAULT_PERIODS: [ShutdownPeriod; 2] = [
+    ShutdownPeriod { priority: 0, shutdown_grace_period_seconds: 90 },
+    ShutdownPeriod { priority: CRITICAL_PRIORITY, shutdown_grace_period_seconds: 30 },
+];
+
+/// Marks the Node as not ready and stops all pods, if the node is shutting down.
 pub async fn run(shared: &Arc<Shared>, workers: &PodWorkers) {
-    let periods = periods(&shared.config);
-    if periods.is_empty() || !Path::new(init_api::ENDING).exists() {
+    if !Path::new(init_api::ENDING).exists() {
         return;
     }
     shared.shutting_down.send_replace(true);
     shared.node_event(false, "NodeShutdown", "Shutdown manager detected shutdown event");
-    for (pods, seconds) in stages(shared.pod_allocations.pods(), &periods) {
-        terminate_group(shared, workers, &pods, seconds).await;
+    let configured = periods(&shared.config);
+    for (pods, seconds) in stages(shared.pod_allocations.pods(), or_default(&configured)) {
+        if configured.is_empty() {
+            halt_group(workers, &pods, seconds).await;
+        } else {
+            terminate_group(shared, workers, &pods, seconds).await;
+        }
     }
     // Give the final status updates a moment to be sent.
     let deadline = Instant::now() + STATUS_FLUSH_TIMEOUT;
@@ -43,18 +57,21 @@ const STATUS_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 const DEFAULT_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const MARGIN: Duration = Duration::from_secs(5);
 
-/// Asks init to extend the kubelet's stop timeout if the configured grace periods exceed it.
+/// Asks init to extend the kubelet's stop timeout if the grace periods exceed it.
 pub async fn extend_stop_timeout(shared: Arc<Shared>) {
+    let configured = periods(&shared.config);
     let seconds =
-        periods(&shared.config).iter().fold(0_u64, |sum, p| sum.saturating_add(p.shutdown_grace_period_seconds));
+        or_default(&configured).iter().fold(0_u64, |sum, p| sum.saturating_add(p.shutdown_grace_period_seconds));
     let needed = Duration::from_secs(seconds).saturating_add(MARGIN);
     if needed <= DEFAULT_STOP_TIMEOUT {
         return;
     }
     let ms = u64::try_from(needed.as_millis()).unwrap_or(u64::MAX);
     let request = init_api::Request::ServiceGrace("kubelet".to_owned(), ms);
-    // This fails harmlessly under another init system.
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || init_api::call(&request)).await {
+    // Under another init system there is no socket.
+    if Path::new(init_api::SOCKET).exists()
+        && let Ok(Err(error)) = tokio::task::spawn_blocking(move || init_api::call(&request)).await
+    {
         tracing::warn!("failed to extend the stop timeout; the shutdown grace period may be cut short: {error}");
     }
 }
@@ -72,6 +89,10 @@ fn periods(config: &KubeletConfiguration) -> Vec<ShutdownPeriod> {
     periods
 }
 
+fn or_default(configured: &[ShutdownPeriod]) -> &[ShutdownPeriod] {
+    if configured.is_empty() { &DEFAULT_PERIODS } else { configured }
+}
+
 /// Assigns each pod to the highest period that its priority reaches, or else to the lowest.
 fn stages(pods: Vec<Arc<Pod>>, periods: &[ShutdownPeriod]) -> Vec<PriorityGroup> {
     let mut stages: Vec<PriorityGroup> =
@@ -86,6 +107,17 @@ fn stages(pods: Vec<Arc<Pod>>, periods: &[ShutdownPeriod]) -> Vec<PriorityGroup>
         }
     }
     stages
+}
+
+async fn halt_group(workers: &PodWorkers, pods: &[Arc<Pod>], seconds: u64) {
+    let (limit, (busy, mut all_idle)) = (i64::try_from(seconds).unwrap_or(i64::MAX), mpsc::channel(1));
+    for pod in pods {
+        workers.halt(&pod.metadata.uid, pod.grace_period().min(limit), busy.clone());
+    }
+    drop(busy);
+    if tokio::time::timeout(Duration::from_secs(seconds), all_idle.recv()).await.is_err() {
+        tracing::warn!("pods are still running after the shutdown grace period of {seconds}s");
+    }
 }
 
 async fn terminate_group(shared: &Shared, workers: &PodWorkers, pods: &[Arc<Pod>], seconds: u64) {

@@ -38,7 +38,12 @@ enum Message {
     Wake,
     /// The kubelet is killing the pod, with this grace period in seconds.
     KillPod(PodFailure, i64),
+    /// The node is shutting down. Carries the grace period in seconds.
+    Halt(i64, Busy),
 }
+
+/// Dropped once a worker has nothing left to do.
+pub type Busy = mpsc::Sender<std::convert::Infallible>;
 
 type Workers = Arc<Mutex<HashMap<String, Handle>>>;
 
@@ -146,6 +151,11 @@ impl PodWorkers {
         self.send(uid, Message::KillPod(failure, grace));
     }
 
+    /// Stops a pod's containers until the next boot.
+    pub fn halt(&self, uid: &str, grace: i64, busy: Busy) {
+        self.send(uid, Message::Halt(grace, busy));
+    }
+
     pub fn has_worker(&self, uid: &str) -> bool {
         self.workers.lock().contains_key(uid)
     }
@@ -183,7 +193,7 @@ impl PodWorkers {
         let worker = Worker {
             sync: PodSync::new(Arc::clone(&self.shared), wake, kill_pod),
             shared: Arc::clone(&self.shared),
-            lifecycle: PodLifecycle { state: PodState::default(), pod, known: false, failure: None },
+            lifecycle: PodLifecycle { state: PodState::default(), pod, known: false, failure: None, busy: None },
             backoff: retry(),
         };
         let (workers, exits) = (Arc::clone(&self.workers), Arc::clone(&self.exits));
@@ -217,6 +227,7 @@ struct PodLifecycle {
     known: bool,
     /// Reason for a kill request that has not been passed to the sync yet.
     failure: Option<PodFailure>,
+    busy: Option<Busy>,
 }
 
 struct Next {
@@ -232,6 +243,10 @@ impl PodLifecycle {
             Message::KillPod(failure, grace) => {
                 self.failure.get_or_insert(failure);
                 Event::Terminal(grace)
+            }
+            Message::Halt(grace, busy) => {
+                self.busy = Some(busy);
+                Event::NodeShutdown(grace)
             }
             Message::Pod(pod) => {
                 let old = std::mem::replace(&mut self.pod, pod);
@@ -257,6 +272,8 @@ impl Worker {
                 next = self.perform(action, &mut messages).await;
                 continue;
             }
+            // A shutdown does not wait for retries.
+            self.lifecycle.busy = None;
             let due = next.at.unwrap_or_else(|| Instant::now() + RESYNC);
             tokio::select! {
                 message = messages.recv() => {
@@ -294,7 +311,7 @@ impl Worker {
                     outcome = &mut work => break outcome,
                     Some(message) = messages.recv() => {
                         let Some(next) = self.lifecycle.handle_message(message) else { continue };
-                        if matches!(next, Action::Stop(_)) {
+                        if matches!(next, Action::Stop(_) | Action::Halt(_)) {
                             cancel.cancel();
                         }
                         queued = Some(next);
@@ -376,6 +393,7 @@ async fn run_action(sync: &mut PodSync, action: Action, pod: &Arc<Pod>) -> Resul
             })
         }
         Action::Stop(grace) => sync.stop(pod, grace).await.map(|()| done),
+        Action::Halt(grace) => sync.halt(pod, grace).await.map(|()| Done::default()),
         Action::Release => sync.release(pod).await.map(|()| done),
         Action::Remove => sync.remove(pod).await.map(|()| done),
         Action::Finalize => {

@@ -173,7 +173,7 @@ impl World {
                 self.observed = RuntimePod::default();
                 self.event(Event::Done);
             }
-            Action::Finalize | Action::Exit => {}
+            Action::Halt(_) | Action::Finalize | Action::Exit => {}
         }
     }
 

@@ -6,6 +6,8 @@
 //!                                                               ▼             │
 //!                               Gone ◀──removed── Finalizing ◀── Removing ◀───┘ deleted or removed
 //! ```
+//!
+//! A running pod can also be halted for a node shutdown, which is final for this kubelet but not for the pod.
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Stage {
@@ -22,6 +24,8 @@ pub enum Stage {
     /// Waiting for the API object to be deleted.
     Finalizing,
     Gone,
+    /// Its containers are stopped, or being stopped, and start again after the next boot.
+    Halted,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +36,8 @@ pub enum Event {
     Removed(i64),
     /// The pod is terminal. Carries the grace period for any remaining containers.
     Terminal(i64),
+    /// The node is shutting down. Carries the grace period in seconds.
+    NodeShutdown(i64),
     /// A container or a referenced object changed.
     Woken,
     /// The current stage's action completed.
@@ -44,6 +50,8 @@ pub enum Action {
     Sync,
     /// Stop the containers, cancelling any action in progress.
     Stop(i64),
+    /// Like `Stop`, but keep the pod's sandbox, claims and phase.
+    Halt(i64),
     /// Release volumes and the cgroup.
     Release,
     /// Remove exited containers and logs.
@@ -80,6 +88,7 @@ impl PodState {
                 Some((Stage::Terminating(grace), Action::Stop(grace)))
             }
             (Stage::Running, Event::Terminal(grace)) => Some((Stage::Terminating(grace), Action::Stop(grace))),
+            (Stage::Running, Event::NodeShutdown(grace)) => Some((Stage::Halted, Action::Halt(grace))),
             // The grace period can only be shortened.
             (Stage::Terminating(now), Event::Updated(Some(grace)) | Event::Removed(grace)) if grace < now => {
                 Some((Stage::Terminating(grace), Action::Stop(grace)))
@@ -134,6 +143,14 @@ mod tests {
         use Action::*;
         assert_eq!(actions, [Some(Sync), Some(Stop(30)), Some(Release), Some(Remove), Some(Finalize), Some(Exit)]);
         assert_eq!(state.stage, Stage::Gone);
+    }
+
+    #[test]
+    fn a_halted_pod_stays_down_and_a_terminating_one_goes_on() {
+        let (_, actions) = run(&[Event::NodeShutdown(30), Event::Woken, Event::Updated(None), Event::Terminal(5)]);
+        assert_eq!(actions, [Some(Action::Halt(30)), None, None, None]);
+        let (_, actions) = run(&[Event::Updated(Some(30)), Event::NodeShutdown(30), Event::Done]);
+        assert_eq!(actions, [Some(Action::Stop(30)), None, Some(Action::Release)]);
     }
 
     #[test]

@@ -15,7 +15,7 @@ use super::error::SyncError;
 use super::start::is_anything_running;
 use crate::actions;
 use crate::log_links;
-use crate::observed::ContainerState;
+use crate::observed::{ContainerState, RuntimePod};
 use crate::path_error::PathError;
 use crate::pod::{Container, Pod};
 use crate::shared::Shared;
@@ -79,12 +79,38 @@ impl PodSync {
         observed.sandboxes.first().map(|s| s.ips.clone()).unwrap_or_default()
     }
 
-    /// Stops a pod within `grace` seconds. All preStop hooks run concurrently. Main containers stop in parallel, then
-    /// sidecars in reverse order, then the sandbox.
+    /// Stops a pod within `grace` seconds: its containers, then the sandbox.
     ///
     /// # Errors
     /// Cancelled if the grace period was shortened. Other errors should be retried.
     pub async fn stop(&mut self, pod: &Arc<Pod>, grace: i64) -> Result<(), SyncError> {
+        let observed = self.stop_containers(pod, grace).await?;
+        for sandbox in &observed.sandboxes {
+            self.shared.cri.stop_sandbox(&sandbox.id).await?;
+        }
+        let after = self.shared.cri.observe(&pod.metadata.uid).await?;
+        if is_anything_running(&after) {
+            return Err(SyncError::StillRunning);
+        }
+        self.probes.stop_all();
+        self.read_messages(&after);
+        // Unprepare before the pod is reported terminal, after which its claims may move to another node.
+        Ok(self.shared.claims.release(&pod.metadata.uid).await?)
+    }
+
+    /// Stops a pod's containers for a node shutdown, and reports that they are not ready.
+    pub async fn halt(&mut self, pod: &Arc<Pod>, grace: i64) -> Result<(), SyncError> {
+        self.stop_containers(pod, grace).await?;
+        self.probes.stop_all();
+        let after = self.shared.cri.observe(&pod.metadata.uid).await?;
+        self.read_messages(&after);
+        self.publish(pod, &after, false);
+        Ok(())
+    }
+
+    /// Returns the pod as it was before. All preStop hooks run concurrently. Main containers stop in parallel, then
+    /// sidecars in reverse order.
+    async fn stop_containers(&mut self, pod: &Arc<Pod>, grace: i64) -> Result<RuntimePod, SyncError> {
         self.probes.stop_liveness_and_startup();
         self.waiting.clear();
         let observed = self.shared.cri.observe(&pod.metadata.uid).await?;
@@ -111,17 +137,7 @@ impl PodSync {
             .await?
             .into_iter()
             .collect::<Result<Vec<()>, SyncError>>()?;
-        for sandbox in &observed.sandboxes {
-            self.shared.cri.stop_sandbox(&sandbox.id).await?;
-        }
-        let after = self.shared.cri.observe(&pod.metadata.uid).await?;
-        if is_anything_running(&after) {
-            return Err(SyncError::StillRunning);
-        }
-        self.probes.stop_all();
-        self.read_messages(&after);
-        // Unprepare before the pod is reported terminal, after which its claims may move to another node.
-        Ok(self.shared.claims.release(&pod.metadata.uid).await?)
+        Ok(observed)
     }
 
     /// Publishes readiness changes while `work` runs, so that traffic drains before the pod exits.
