@@ -33,6 +33,11 @@ impl Credentials {
         let server_name = self.server_names.get(address).map(String::as_str);
         machine_client::open_as(address, server_name, self.tls.clone()).await
     }
+
+    /// Fails unless the machine's certificate has this host name.
+    pub(crate) async fn open_as(&self, address: &str, hostname: &str) -> Result<Client, machine_client::Error> {
+        machine_client::open_as(address, Some(hostname), self.tls.clone()).await
+    }
 }
 
 /// Connects to a control-plane machine for a cluster-wide operation: the one given with `-n`, else the first reachable

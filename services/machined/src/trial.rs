@@ -147,8 +147,22 @@ fn obstacles(checks: &[Check], excused: &[String]) -> Vec<String> {
     new.map(|check| format!("{}: {}", check.name, check.reason)).collect()
 }
 
-/// Lists the checks that fail before an upgrade, which the new system need not mend.
-pub(crate) fn excuses(checks: &[Check]) -> Vec<String> {
+/// Lists the checks that keep failing before an upgrade, which the new system need not mend. A check that fails once is
+/// not excused, or a lost request would let a broken system pass.
+pub(crate) async fn lasting_failures<F: Future<Output = Vec<Check>>>(mut check: impl FnMut() -> F) -> Vec<String> {
+    let mut lasting = excuses(&check().await);
+    for _ in 1..ROUNDS {
+        if lasting.is_empty() {
+            break;
+        }
+        tokio::time::sleep(INTERVAL).await;
+        let now = excuses(&check().await);
+        lasting.retain(|key| now.contains(key));
+    }
+    lasting
+}
+
+fn excuses(checks: &[Check]) -> Vec<String> {
     checks.iter().filter(|check| is_failure(check)).map(Check::key).collect()
 }
 
@@ -211,6 +225,14 @@ mod tests {
         assert_eq!(excused, ["services/kube-proxy"], "other versions read this");
         let after = ["kube-proxy", "cluster-dns"].map(failing);
         assert_eq!(obstacles(&after, &excused), ["services: cluster-dns keeps ending"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_single_failure_is_no_excuse() {
+        let failing = |name| Check { name, subject: None, status: Status::Failed, reason: String::new() };
+        let mut rounds = [&["node", "disk-space"][..], &["disk-space"], &["node", "disk-space"]].into_iter();
+        let check = || std::future::ready(rounds.next().unwrap().iter().copied().map(failing).collect());
+        assert_eq!(lasting_failures(check).await, ["disk-space"]);
     }
 
     #[test]

@@ -20,6 +20,10 @@ use tonic::transport::{Channel, Endpoint};
 pub type Client = MachineServiceClient<Channel>;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pings end a call or a stream whose machine has lost its power, which closes no connection.
+const PING_INTERVAL: Duration = Duration::from_secs(20);
+/// Long, because a ping waits behind an image that is being sent.
+const PING_TIMEOUT: Duration = Duration::from_secs(60);
 /// Leaves headroom above gRPC's default of 4 MiB for process lists and boot reports.
 const MAX_RESPONSE_BYTES: usize = 16 * 1024 * 1024;
 
@@ -85,6 +89,7 @@ pub async fn open_from(
     });
     // The authority is never resolved: the connector above ignores it.
     let endpoint = Endpoint::from_static("http://machine").connect_timeout(CONNECT_TIMEOUT);
+    let endpoint = endpoint.http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
     let channel = tokio::time::timeout(CONNECT_TIMEOUT, endpoint.connect_with_connector(connect));
     let channel = channel
         .await

@@ -92,7 +92,7 @@ pub(super) async fn start(
     let upgrade = Upgrade::begin(machine).await?;
     let image = upgrade.staged(request.sha256.as_deref())?;
     if !request.dry_run {
-        let mut excused = trial::excuses(&health::check(machine, running).await);
+        let mut excused = trial::lasting_failures(|| health::check(machine, running)).await;
         // Either the caller has accepted their loss, or this is a rollback, which must stay possible.
         let absent = layers::absent(machine, &running.config, &image.release);
         excused.extend(absent.iter().map(|layer| format!("{}/{}", health::LAYERS, layer.name)));

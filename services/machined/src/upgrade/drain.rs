@@ -25,7 +25,7 @@ pub(crate) async fn drain(api: &Client, name: &str, timeout: Duration) -> Result
     let deadline = Instant::now() + timeout;
     let nodes = api.list(NODES, None, &ListParams::default()).await?.items;
     let (own, others): (Vec<&Value>, Vec<&Value>) = nodes.iter().partition(|node| node["metadata"]["name"] == name);
-    if !others.into_iter().any(|other| takes_pods(other, own.iter().copied().any(is_reserved))) {
+    if !others.into_iter().any(|other| could_take_pods(other, own.iter().copied().any(is_reserved))) {
         return Ok("not drained, because no other node can take its pods".to_owned());
     }
     if !own.into_iter().any(is_cordoned) {
@@ -102,11 +102,10 @@ fn is_reserved(node: &Value) -> bool {
     taints.any(|taint| taint["key"] == "node-role.kubernetes.io/control-plane" && taint["effect"] == "NoSchedule")
 }
 
-/// `are_tolerant` says that the pods come from a node that [`is_reserved`].
-fn takes_pods(node: &Value, are_tolerant: bool) -> bool {
-    let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
-    let is_ready = conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
-    is_ready && !is_cordoned(node) && (are_tolerant || !is_reserved(node))
+/// Counts a node that is cordoned or not Ready too, since that is when disruption budgets matter most. `are_tolerant`
+/// says that the pods come from a node that [`is_reserved`].
+fn could_take_pods(node: &Value, are_tolerant: bool) -> bool {
+    are_tolerant || !is_reserved(node)
 }
 
 /// Selects the pods that something will recreate elsewhere. The others start again after the reboot.
@@ -141,13 +140,13 @@ mod tests {
         let reserved = json!({"taints": [{"key": "node-role.kubernetes.io/control-plane", "effect": "NoSchedule"}]});
         for (spec, ready, are_tolerant, want) in [
             (&json!({}), "True", false, true),
-            (&json!({}), "Unknown", false, false),
-            (&json!({"unschedulable": true}), "True", false, false),
+            (&json!({}), "Unknown", false, true),
+            (&json!({"unschedulable": true}), "True", false, true),
             (&reserved, "True", false, false),
             (&reserved, "True", true, true),
         ] {
             let node = json!({"spec": spec, "status": {"conditions": [{"type": "Ready", "status": ready}]}});
-            assert_eq!(takes_pods(&node, are_tolerant), want, "{node} {are_tolerant}");
+            assert_eq!(could_take_pods(&node, are_tolerant), want, "{node} {are_tolerant}");
         }
     }
 }

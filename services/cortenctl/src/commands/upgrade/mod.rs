@@ -117,7 +117,7 @@ async fn run(image: Option<&Image>, options: &Options, global: &Global) -> anyho
         let plan = step.check().await.with_context(|| step.address.clone())?;
         steps.push((step, plan));
     }
-    steps.sort_by_key(|(_, plan)| plan::rank(&plan.status));
+    steps.sort_by_key(|(_, plan)| plan::rank(&plan.status, plan.version.as_deref()));
     for (_, plan) in &steps {
         plan.print();
     }

@@ -1,5 +1,7 @@
 //! The order in which machines are upgraded, and the steps that would stop the store. Pure.
 
+use std::cmp::Ordering;
+
 use anyhow::bail;
 use machine_api::v1::UpgradeStatusResponse;
 
@@ -12,10 +14,17 @@ pub(super) enum Outage {
     Accepted,
 }
 
-/// Returns a key that sorts control planes first, so that no worker is newer than they are, and their leader last among
-/// them, so that leadership moves once.
-pub(super) fn rank(machine: &UpgradeStatusResponse) -> (bool, bool) {
-    (!machine.is_control_plane, machine.quorum.as_ref().is_some_and(|quorum| quorum.is_leader))
+/// Returns a key by which no worker is ever newer than a control plane: workers come last, unless they go back to a
+/// lower version. The leader is the last control plane, so that leadership moves once.
+pub(super) fn rank(machine: &UpgradeStatusResponse, next: Option<&str>) -> (Ordering, bool) {
+    let parse = |version| semver::Version::parse(version).ok();
+    let goes_back = next.and_then(parse).zip(parse(&machine.version)).is_some_and(|(next, now)| next < now);
+    let turn = match (machine.is_control_plane, goes_back) {
+        (true, _) => Ordering::Equal,
+        (false, true) => Ordering::Less,
+        (false, false) => Ordering::Greater,
+    };
+    (turn, machine.quorum.as_ref().is_some_and(|quorum| quorum.is_leader))
 }
 
 /// Fails if the store would have no quorum while this machine reboots.
@@ -45,11 +54,17 @@ mod tests {
     }
 
     #[test]
-    fn followers_come_before_the_leader_and_workers_last() {
-        assert!(
-            [voter(3, 0, false), voter(3, 0, true), UpgradeStatusResponse::default()]
-                .is_sorted_by(|a, b| rank(a) < rank(b))
-        );
+    fn followers_come_before_the_leader_and_no_worker_is_ever_newer() {
+        let worker = UpgradeStatusResponse { version: "0.9.0".to_owned(), ..UpgradeStatusResponse::default() };
+        let (follower, leader) = (voter(3, 0, false), voter(3, 0, true));
+        for (next, order) in [
+            ("0.10.0", [&follower, &leader, &worker]),
+            ("0.9.0", [&follower, &leader, &worker]),
+            ("0.9.0-rc.1", [&worker, &follower, &leader]),
+            ("0.8.1", [&worker, &follower, &leader]),
+        ] {
+            assert!(order.is_sorted_by(|a, b| rank(a, Some(next)) < rank(b, Some(next))), "{next}");
+        }
     }
 
     #[test]

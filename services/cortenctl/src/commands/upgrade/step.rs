@@ -33,7 +33,7 @@ pub(super) struct Step<'a> {
 pub(super) struct Plan {
     pub(super) status: UpgradeStatusResponse,
     /// The version to go to; `None` if the machine runs the image already.
-    version: Option<String>,
+    pub(super) version: Option<String>,
 }
 
 impl Plan {
@@ -63,7 +63,10 @@ impl Step<'_> {
         if matches!(state, UpgradeState::Rebooting | UpgradeState::Trial) && self.image.is_some() {
             self.outcome().await?;
         }
-        let (status, mut client) = (self.status(true).await?, self.connect().await?);
+        let status = self.status(true).await?;
+        // The Node of this name will be drained, so the machine's word is not enough.
+        let proved = self.credentials.open_as(&self.address, &status.hostname).await;
+        let mut client = proved.with_context(|| format!("checking that it is {:?}", status.hostname))?;
         let version = match self.image {
             Some(image) => {
                 let staged = client.upgrade_stage(tokio_stream::iter(image.requests(true))).await?.into_inner();
