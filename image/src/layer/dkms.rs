@@ -2,11 +2,11 @@
 //!
 //! The kernel's own compiler is thus used on any host. A user namespace stands in for root, and has no network.
 
-use super::recipe::Dkms;
+use super::recipe::{Dkms, Edit};
 use crate::elf::Elf;
 use crate::packages::{self, Packages};
 use crate::{Tool, ensure_tools, kernel, run, say};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
@@ -58,6 +58,7 @@ pub fn build(dkms: &Dkms, tools: &Packages, release: &str, root: &Path) -> Resul
         ensure!(source.join("dkms.conf").is_file(), "{} has no dkms.conf", source.display());
         run(Command::new("cp").arg("-RL").arg(source).arg(root.join(format!("sources/{number}"))))?;
     }
+    dkms.edits.iter().try_for_each(|edit| apply(edit, &root.join("usr/src")))?;
     say(&format!("compiling modules for {release}"));
     let mut command = Command::new("unshare");
     command.args(["--map-root-user", "--mount", "--net", "sh", "-c", ENTER, "sh"]).arg(root).arg(BUILD);
@@ -73,4 +74,39 @@ pub fn build(dkms: &Dkms, tools: &Packages, release: &str, root: &Path) -> Resul
         Ok((name.with_context(|| format!("{} has no name", file.display()))?, module))
     };
     files.values().map(|file| named(file)).collect()
+}
+
+/// Passes over an edit whose text is gone, so that a recipe keeps working once the package is mended.
+fn apply(edit: &Edit, sources: &Path) -> Result<()> {
+    let mut files = BTreeMap::new();
+    packages::collect(sources, sources, &mut files)?;
+    let found: Vec<_> = files.values().filter(|file| file.ends_with(&edit.file)).collect();
+    let [file] = found[..] else { bail!("dkms.edits: {} files end with {}, not one", found.len(), edit.file) };
+    let text = std::fs::read_to_string(file).with_context(|| file.display().to_string())?;
+    if !text.contains(&edit.old) {
+        say(&format!("dkms.edits: {} does not contain {:?}, and stays as it is", edit.file, edit.old));
+        return Ok(());
+    }
+    // The file is a hard link into the cache of packages.
+    std::fs::remove_file(file)?;
+    std::fs::write(file, text.replace(&edit.old, &edit.new)).with_context(|| file.display().to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_edit_changes_one_file_and_not_the_cache() {
+        let folder = tempfile::tempdir().unwrap();
+        let (cached, sources) = (folder.path().join("cached"), folder.path().join("src"));
+        let file = sources.join("driver-1.0/pci.c");
+        std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+        std::fs::write(&cached, "f(a);").unwrap();
+        std::fs::hard_link(&cached, &file).unwrap();
+        let edit = |file: &str| apply(&Edit { file: file.into(), old: "(a)".into(), new: "(a, 0)".into() }, &sources);
+        edit("pci.c").and_then(|()| edit("pci.c")).unwrap();
+        assert_eq!([&file, &cached].map(|file| std::fs::read_to_string(file).unwrap()), ["f(a, 0);", "f(a);"]);
+        assert!(edit("ci.c").unwrap_err().to_string().contains("0 files end with ci.c"));
+    }
 }

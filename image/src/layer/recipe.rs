@@ -34,6 +34,17 @@ pub struct Dkms {
     pub packages: Vec<String>,
     /// Directories with a `dkms.conf`.
     pub sources: Vec<PathBuf>,
+    pub edits: Vec<Edit>,
+}
+
+/// A correction of a packaged source, for a driver that lags behind the kernel.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Edit {
+    /// The end of the file's path, so that the driver's version need not be named.
+    pub file: String,
+    pub old: String,
+    pub new: String,
 }
 
 impl Dkms {
@@ -87,6 +98,7 @@ mod tests {
         for (file, text, words) in [
             ("My.toml", "", "lower-case letters"),
             ("a.toml", "module = []", "unknown field `module`"),
+            ("a.toml", "dkms.edits = [{file = 'a.c', old = 'a'}]", "missing field `new`"),
             ("a.toml", "softdeps = ['a post: b']", "needs modules"),
             ("a.toml", "files = {'usr/a/' = 'usr/b'}", "both or neither"),
             ("a.toml", "files = {'/usr/a' = 'usr/b'}", "leading slash"),
