@@ -14,13 +14,14 @@ use anyhow::{Context as _, Result, ensure};
 use disk_layout::{DATA, LUKS_HEADER_BYTES, MIB, STATE, Table};
 use image::Tool;
 use qemu::drivers::Qemu;
-use qemu::hardware::{Controller, Disk};
+use qemu::hardware::{Boot, Controller, Disk};
 use qemu::kubectl::output;
 use qemu::{Hardware, up};
 use serde_json::{Value, json};
 
 use super::apply::{contains, refused};
 use super::flash::switch_off;
+use super::upgrade::images::Images;
 use crate::context::Context;
 
 const SYSTEM: Disk = Disk { bytes: 4 << 30, ..Disk::new(Controller::Virtio) };
@@ -63,6 +64,24 @@ pub fn with_tpm(context: &Context) -> Result<()> {
         machine.driver().power_off(cluster, node)?;
         machine.boot_again()?;
         opened_by(machine, "the TPM's key")
+    })
+}
+
+/// Under Secure Boot, the TPM opens the disk for the owner's next image too, and again for the previous one.
+pub fn across_an_upgrade(context: &Context) -> Result<()> {
+    let hardware = Hardware { boot: Boot::Disk, secure_boot: true, tpm: true, ..Hardware::default() };
+    context.on_machine("e2esealed", &hardware, |machine| {
+        set_keys(machine, json!({"tpm": true, "recoveryPassphrase": PASSPHRASE}))?;
+        up::boot(&machine.cluster, &machine.artifacts, Instant::now())?;
+        store_marker(machine)?;
+        let images = Images::new(machine)?;
+        images.trust()?;
+        let image = images.sign_for_secure_boot("newer", &images.of_version(9)?)?;
+        for (command, slot) in [(&["upgrade", "--image", &image][..], "b"), (&["rollback"], "a")] {
+            contains(&machine.cortenctl(command)?, &format!("in slot {slot} is marked good"))?;
+            opened_by(machine, "the TPM's key")?;
+        }
+        Ok(())
     })
 }
 

@@ -5,13 +5,11 @@
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 use qemu::drivers::namespace::{BRIDGE_ADDRESS, segment};
 use qemu::hardware::Boot;
-use qemu::kubectl::output;
 use qemu::{DriverName, Hardware, up};
 use serde_json::json;
 
@@ -145,11 +143,7 @@ fn damaged_on_disk(site: &Site, layers: &[(&str, String)], stock: &[u8]) -> Resu
 fn upgrade(site: &Site, layers: &[(&str, &[u8])]) -> Result<()> {
     println!("  upgrading, first without layers for the new kernel");
     let machine = site.machine;
-    let file = machine.cluster.folder.join("next.efi");
-    fs::write(&file, site.images.with_digit("CORTEN_KERNEL=", 9)?)?;
-    output(Command::new("sbattach").arg("--remove").arg(&file))?;
-    machine.artifacts.image.secure_boot.as_ref().context("the image is not signed")?.sign(&file)?;
-    let image = site.images.sign("next", &fs::read(&file)?)?;
+    let image = site.images.sign_for_secure_boot("next", &site.images.with_digit("CORTEN_KERNEL=", 9)?)?;
     let upgrade = |flags: &[&str]| machine.cortenctl(&[&["upgrade", "--no-drain", "--image", &image], flags].concat());
     refused(upgrade(&[]), "layers are missing for the kernel \"9.")?;
     upgrade(&["--skip-missing-layers", "--dry-run"])?;

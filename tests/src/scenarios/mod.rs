@@ -26,6 +26,7 @@ mod five_members;
 mod flash;
 mod full_disk;
 mod gateway;
+mod grace;
 mod hardening;
 mod hardware;
 mod health;
@@ -59,6 +60,7 @@ mod pod_network;
 mod power;
 mod pressure;
 mod refusals;
+mod rejoin;
 mod replacing;
 mod reset;
 mod resize;
@@ -69,6 +71,7 @@ mod rotation;
 mod secure_boot;
 mod services;
 mod settings;
+mod slow_disk;
 mod snapshots;
 mod storage;
 mod stored_config;
@@ -174,6 +177,7 @@ pub const SCENARIOS: &[Scenario] = &[
         needs_cluster: false,
         ..namespace_only("five_members", "five emulated machines are too slow", five_members::run)
     },
+    own_machine("rejoin", "a node in namespaces has no boot to compare with", rejoin::run),
     Scenario { needs_cluster: false, ..everywhere("replacing", replacing::run) },
     Scenario { needs_cluster: false, ..everywhere("network_policy", network_policy::run) },
     namespace_only("rotation", "on emulated machines its restarts take minutes", rotation::run),
@@ -195,6 +199,7 @@ pub const SCENARIOS: &[Scenario] = &[
     namespace_only("virtual_ip", "its client is a process on the bridge of the namespaces", virtual_ip::run),
     own_machine("clock", "a node in namespaces has its host's clock", settings::clock::run),
     own_machine("renewal", "a node in namespaces has its host's clock", settings::renewal::run),
+    own_machine("expiry", "a node in namespaces has its host's clock", settings::renewal::after_expiry),
     qemu_only("orderly", "a node in namespaces has its host's kernel", orderly::run),
     own_machine("pressure", "a node in namespaces has its host's memory and processors", pressure::run),
     own_machine("links", "this host's kernel may have no bonds or VLANs", links::run),
@@ -205,6 +210,7 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("secure_boot", "a node in namespaces has no firmware", secure_boot::run),
     own_machine("volumes", NO_DISKS, volumes::run),
     own_machine("encryption", NO_DISKS, encryption::with_tpm),
+    own_machine("sealed_upgrade", NO_DISKS, encryption::across_an_upgrade),
     own_machine("key_server", NO_DISKS, encryption::with_key_server),
     own_machine("install", NO_DISKS, install::from_iso),
     own_machine("network_install", NO_DISKS, install::from_network),
@@ -214,6 +220,7 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("rollback", NO_DISKS, upgrade::rollback::run),
     own_machine("upgrade_cuts", NO_DISKS, upgrade::cuts::run),
     own_machine("upgrade_cluster", NO_DISKS, upgrade::cluster::run),
+    own_machine("upgrade_worker", NO_DISKS, upgrade::worker::run),
     own_machine("guide", NO_DISKS, install_guide::on_virtual_server),
     own_machine("guide_network", NO_DISKS, install_guide::on_three_servers),
     qemu_only("modules", "a node in namespaces loads no modules", modules::run),
@@ -225,6 +232,8 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("hardware", "it needs emulated devices", hardware::run),
     own_machine("device_hardware", "it needs emulated devices", device_hardware::run),
     own_machine("arm64", "it needs an emulated processor", arm64::run),
+    qemu_only("slow_disk", "the node's disk is this host's", slow_disk::run),
+    everywhere("grace", grace::run),
     everywhere("power", power::run),
     // Last: for five minutes afterwards the node takes no pods, as with upstream's kubelet (disk pressure).
     qemu_only("full_disk", "the node's disk is this host's", full_disk::run),

@@ -38,6 +38,20 @@ impl Qemu {
         qmp::execute(&cluster.node_file(node, "qmp"), "system_powerdown")
     }
 
+    /// Presses the NMI button. With `kernel.unknown_nmi_panic`, the kernel panics.
+    pub fn inject_nmi(cluster: &Cluster, node: &Node) -> Result<()> {
+        qmp::execute(&cluster.node_file(node, "qmp"), "inject-nmi")
+    }
+
+    /// Limits the first disk of a running machine to this many writes per second, or lifts the limit.
+    pub fn throttle_writes(cluster: &Cluster, node: &Node, per_second: Option<u32>) -> Result<()> {
+        let arguments = serde_json::json!({
+            "device": crate::hardware::serial(0), "iops_wr": per_second.unwrap_or(0),
+            "iops": 0, "iops_rd": 0, "bps": 0, "bps_rd": 0, "bps_wr": 0,
+        });
+        qmp::execute_with(&cluster.node_file(node, "qmp"), "block_set_io_throttle", &arguments)
+    }
+
     /// Puts a device into an empty slot of a running machine. It stays until the power goes.
     pub fn plug(cluster: &Cluster, node: &Node, slot: usize, device: Expansion) -> Result<()> {
         qmp::execute_with(&cluster.node_file(node, "qmp"), "device_add", &slots::properties(slot, device))

@@ -1,4 +1,4 @@
-//! A year and a half passes on the clocks of a control plane and a worker, under a steady flow of requests.
+//! A year and a half passes on the clocks of three control planes and a worker, under a steady flow of requests.
 //!
 //! This host's clock stands still, so kubectl and cortenctl are of no use after the first renewal. The scenario's own
 //! clients judge certificates by the machines' time.
@@ -8,14 +8,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Error, Result, ensure};
+use anyhow::{Context as _, Error, Result, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::Method;
 use machine_api::v1::{
-    ApplyConfigRequest, ConfigPatch, HealthRequest, HealthStatus, KubeconfigRequest, ServiceListRequest, TimeRequest,
+    ApplyConfigRequest, ConfigPatch, HealthRequest, HealthStatus, KubeconfigRequest, ServiceListRequest,
+    ServiceRequest, TimeRequest, TokenCreateRequest,
 };
-use qemu::{Hardware, Node, up};
+use qemu::{Hardware, Node, Size, up};
 use rustls_pki_types::UnixTime;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
@@ -27,9 +28,12 @@ use super::clock::HOST;
 use super::ntp;
 use crate::api::session::Session;
 use crate::context::{Context, condition};
+use crate::scenarios::apply::contains;
 
 const DAY: u64 = 24 * 3600;
 const DAYS: u64 = 550;
+/// Half a year before the authorities end.
+const LATE_DAYS: u64 = 3470;
 const STEP_DAYS: usize = 10;
 /// The age at which the Kubernetes client fetches a new kubeconfig.
 const CLIENT_DAYS: u64 = 200;
@@ -57,7 +61,16 @@ struct Trial<'a> {
 
 /// Runs on separate machines.
 pub fn run(context: &Context) -> Result<()> {
-    context.on_machines("e2erenewal", 2, &Hardware::default(), |context| {
+    on_machines(context, Size { control_planes: 3, workers: 1 }, async |trial| trial.run().await)
+}
+
+/// Nearly ten years pass at once. The Node warns of the authorities' end, and a new token brings the worker back.
+pub fn after_expiry(context: &Context) -> Result<()> {
+    on_machines(context, Size { control_planes: 1, workers: 1 }, async |trial| trial.after_expiry().await)
+}
+
+fn on_machines(context: &Context, size: Size, trial: impl AsyncFnOnce(&Trial<'_>) -> Result<()>) -> Result<()> {
+    context.on_machines("e2erenewal", size, &Hardware::default(), |context| {
         up::boot(&context.cluster, &context.artifacts, Instant::now())?;
         let (runtime, clock) = (Runtime::new()?, Arc::new(Clock::default()));
         let serve = || -> Result<u16> {
@@ -67,7 +80,7 @@ pub fn run(context: &Context) -> Result<()> {
             Ok(port)
         };
         let (time_ports, administrator) = ([serve()?, serve()?], administrator(context, &clock)?);
-        runtime.block_on(Trial { context, clock, time_ports, administrator }.run())
+        runtime.block_on(trial(&Trial { context, clock, time_ports, administrator }))
     })
 }
 
@@ -95,18 +108,63 @@ impl Trial<'_> {
             let renewals = self.context.console_of(node).matches("certificates renewed").count();
             ensure!(renewals == 2, "{} renewed its certificates {renewals} times", node.name);
         }
-        Ok(())
+        self.member_returns().await
+    }
+
+    /// Makes the members open new connections, which need their renewed peer certificates.
+    async fn member_returns(&self) -> Result<()> {
+        let mut machine = self.machine(self.context.node()).await?;
+        machine.service_restart(ServiceRequest { name: "store".to_owned() }).await?;
+        until("three healthy members", async || {
+            let checks = machine.health(HealthRequest {}).await?.into_inner().checks;
+            ensure!(checks.iter().any(|check| check.reason.contains("3 of 3 voters are healthy")), "{checks:?}");
+            Ok(())
+        })
+        .await
+    }
+
+    async fn after_expiry(&self) -> Result<()> {
+        let [control_plane, worker] = &self.context.cluster.nodes[..] else { bail!("not two nodes") };
+        let node = async |name| get(&mut self.api(&self.user().await?).await?, &format!("/api/v1/nodes/{name}")).await;
+        let uid = node(&worker.name).await?["metadata"]["uid"].take();
+        self.advance_to(0).await?;
+        self.clock.0.store(LATE_DAYS * DAY, Ordering::SeqCst);
+        until("a warning on the Node", async || {
+            let node = node(&control_plane.name).await?;
+            let found = condition(&node, "CertificatesExpiring").context("no such condition")?;
+            ensure!(found["status"] == "True" && found["reason"] == "AuthorityExpiring", "{found}");
+            Ok(())
+        })
+        .await?;
+        until("the worker's advice", async || contains(&self.context.console_of(worker), "needs a token again"))
+            .await?;
+
+        let request = TokenCreateRequest { ttl_seconds: 3600, description: String::new() };
+        let token = self.machine(control_plane).await?.token_create(request).await?.into_inner().token;
+        // As `cortenctl --insecure` does it.
+        let mut insecure = pki::unverified_client();
+        insecure.client_auth_cert_resolver = self.administrator.client_auth_cert_resolver.clone();
+        let mut machine = machine_client::open(&worker.machine_endpoint(), insecure).await?;
+        machine.apply_config(patch(&json!({"machine": {"token": token}}))).await?;
+        until("the worker's return", async || {
+            let node = node(&worker.name).await?;
+            let ready = condition(&node, "Ready").context("no such condition")?;
+            let heartbeat: jiff::Timestamp = ready["lastHeartbeatTime"].as_str().unwrap_or_default().parse()?;
+            let is_recent = heartbeat.as_second() - pki::now() > i64::try_from((LATE_DAYS - 1) * DAY)?;
+            ensure!(ready["status"] == "True" && is_recent && node["metadata"]["uid"] == uid, "{ready}");
+            Ok(())
+        })
+        .await
     }
 
     /// Steps the worker first: what the control plane issues is valid only from its own time on.
     async fn advance_to(&self, day: u64) -> Result<()> {
         self.clock.0.store(day * DAY, Ordering::SeqCst);
         let port = self.time_ports[usize::try_from(day)? / STEP_DAYS % 2];
-        let text = json!({"machine": {"time": {"disabled": false, "servers": [format!("{HOST}:{port}")]}}}).to_string();
+        let time = json!({"machine": {"time": {"disabled": false, "servers": [format!("{HOST}:{port}")]}}});
         for node in self.context.cluster.nodes.iter().rev() {
             let mut machine = self.machine(node).await?;
-            let patches = vec![ConfigPatch { name: "time".to_owned(), text: text.clone() }];
-            machine.apply_config(ApplyConfigRequest { patches, ..ApplyConfigRequest::default() }).await?;
+            machine.apply_config(patch(&time)).await?;
             until(&format!("the clock of {}", node.name), async || {
                 let shown = machine.time(TimeRequest {}).await?.into_inner();
                 let ahead = shown.time.parse::<jiff::Timestamp>()?.as_second() - pki::now();
@@ -124,7 +182,8 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// Writes to the store and calls each kubelet through the API server, on new connections and without retries.
+    /// Writes to the store and calls kubelets through the API server, on new connections and without retries. It leaves
+    /// out the other control planes, whose clocks are ten days ahead of this one's for a moment.
     async fn load(&self, user: watch::Receiver<Arc<ClientConfig>>, is_over: &AtomicBool) -> Result<usize> {
         let (mut requests, mut pace) = (0, tokio::time::interval(PACE));
         while !is_over.load(Ordering::SeqCst) {
@@ -133,7 +192,7 @@ impl Trial<'_> {
             let round = async {
                 let mut api = self.api(&tls).await?;
                 api.create(CONFIG_MAPS, &json!({"metadata": {"generateName": "load-"}})).await?;
-                for node in &self.context.cluster.nodes {
+                for node in [self.context.node()].into_iter().chain(self.context.cluster.nodes.last()) {
                     get(&mut api, &format!("/api/v1/nodes/{}/proxy/healthz", node.name)).await?;
                 }
                 anyhow::Ok(api.requests())
@@ -199,6 +258,11 @@ impl Trial<'_> {
     }
 }
 
+fn patch(patch: &Value) -> ApplyConfigRequest {
+    let patches = vec![ConfigPatch { name: "patch".to_owned(), text: patch.to_string() }];
+    ApplyConfigRequest { patches, ..ApplyConfigRequest::default() }
+}
+
 /// Makes a client of the machine API whose certificate outlasts the scenario.
 fn administrator(context: &Context, clock: &Arc<Clock>) -> Result<ClientConfig> {
     let config: Value = serde_json::from_slice(&std::fs::read(context.cluster.machine_config(context.node()))?)?;
@@ -207,7 +271,8 @@ fn administrator(context: &Context, clock: &Arc<Clock>) -> Result<ClientConfig> 
     let (common_name, organizations) = ("admin".to_owned(), vec![machine_api::ADMIN.to_owned()]);
     let csr = pki::csr_for(&key, &pki::IssueRequest { common_name, organizations, ..Default::default() })?;
     let uses = pki::Uses { digital_signature: true, client_auth: true, ..Default::default() };
-    let certificate = ca.grant(&pki::Requested::from_pem(&csr)?, uses, pki::now() + i64::try_from(2 * DAYS * DAY)?)?;
+    let certificate =
+        ca.grant(&pki::Requested::from_pem(&csr)?, uses, pki::now() + i64::try_from((LATE_DAYS + 1) * DAY)?)?;
     client(&[ca.cert_pem().to_owned(), certificate, key.private_pem().to_owned()], clock)
 }
 

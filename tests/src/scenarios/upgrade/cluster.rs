@@ -14,7 +14,7 @@ use super::{CLUSTER, fails, hardware};
 use crate::context::{Context, TIMEOUT};
 
 /// Two replicas, of which one must stay.
-const WORKLOAD: &str = r#"
+pub(super) const WORKLOAD: &str = r#"
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: web}
@@ -98,7 +98,7 @@ fn stops_at_the_first_failure(cluster: &Context, images: &Images) -> Result<()> 
     cluster.cortenctl(&["health", "--wait", "3m"]).map(drop)
 }
 
-fn is_schedulable(cluster: &Context) -> Result<()> {
+pub(super) fn is_schedulable(cluster: &Context) -> Result<()> {
     let nodes = cluster.kubectl("get nodes --show-labels")?;
     ensure!(!nodes.contains("SchedulingDisabled") && !nodes.contains("cordoned"), "a cordon is left:\n{nodes}");
     Ok(())

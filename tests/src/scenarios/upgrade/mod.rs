@@ -5,6 +5,7 @@ pub mod cuts;
 pub mod images;
 pub mod rollback;
 pub mod server;
+pub mod worker;
 
 use std::process::Command;
 use std::time::Instant;

@@ -4,8 +4,10 @@
 
 use std::time::Instant;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
+use qemu::drivers::Qemu;
 use qemu::up;
+use serde_json::json;
 
 use super::images::{Images, find, section};
 use super::{CLUSTER, fails, hardware, server};
@@ -15,6 +17,7 @@ use crate::scenarios::secure_boot::altered;
 /// A script that ends at once.
 const ENDS: &[u8] = b"#!/usr/sbin/mkfs.fat --help\n";
 const SILENT: &str = "it ended before it could report";
+const FROZEN: &str = "NMI: Not continuing";
 
 struct Fault {
     name: &'static str,
@@ -24,13 +27,15 @@ struct Fault {
     reason: &'static str,
     /// A part of what the console shows, which proves that the machine went back in the intended way.
     console: &'static str,
+    /// Runs beside the upgrade.
+    meanwhile: fn(&Context) -> Result<()>,
 }
 
 const fn crash(name: &'static str, console: &'static str, image: fn(&Images) -> Result<Vec<u8>>) -> Fault {
-    Fault { name, image, health_timeout: "2m", reason: SILENT, console }
+    Fault { name, image, health_timeout: "2m", reason: SILENT, console, meanwhile: |_| Ok(()) }
 }
 
-const FAULTS: [Fault; 7] = [
+const FAULTS: [Fault; 8] = [
     crash("panic", "Kernel panic", without_initramfs),
     crash("exit", "Attempted to kill init", |images| images.with_program("usr/sbin/init", ENDS.to_vec())),
     Fault {
@@ -49,6 +54,13 @@ const FAULTS: [Fault; 7] = [
     },
     crash("root", "dm-verity device corrupted", |images| altered(images.of_version(9)?)),
     Fault { reason: "the firmware refused", ..crash("refused", "Error loading", not_for_uefi) },
+    // The timeout is so long that neither machined nor the software watchdog could act, even if they still ran.
+    Fault {
+        health_timeout: "1h",
+        reason: "kubelet",
+        meanwhile: freeze,
+        ..crash("freeze", FROZEN, |images| images.with_program("usr/bin/kubelet", ENDS.to_vec()))
+    },
 ];
 
 pub fn run(context: &Context) -> Result<()> {
@@ -69,7 +81,12 @@ fn survives(machine: &Context, images: &Images, fault: &Fault) -> Result<()> {
     println!("  fault {}", fault.name);
     let url = server::files(&images.sign("faulty", &(fault.image)(images)?)?)?;
     let (start, before) = (Instant::now(), machine.console().matches(fault.console).count());
-    fails(machine, &["upgrade", "--image", &url, "--health-timeout", fault.health_timeout], "rolled back from")?;
+    std::thread::scope(|scope| {
+        let meanwhile = scope.spawn(|| (fault.meanwhile)(machine));
+        let upgrade = ["upgrade", "--image", &url, "--health-timeout", fault.health_timeout];
+        let outcome = fails(machine, &upgrade, "rolled back from");
+        meanwhile.join().map_err(|_| anyhow!("the fault panicked"))?.and(outcome)
+    })?;
     println!("  back in the old slot after {} s", start.elapsed().as_secs());
     ensure!(machine.console().matches(fault.console).count() > before, "the console lacks {:?}", fault.console);
     // A check that fails before an upgrade would be excused in the next fault's trial.
@@ -78,6 +95,25 @@ fn survives(machine: &Context, images: &Images, fault: &Fault) -> Result<()> {
         ensure!(said.contains("in slot b") && said.contains(fault.reason), "expected {:?} in:\n{said}", fault.reason);
     }
     machine.kubectl("get configmap kept").map(drop)
+}
+
+/// Halts the kernel for good once the trial is under way, so that only the hardware watchdog can reset the machine.
+fn freeze(machine: &Context) -> Result<()> {
+    machine.eventually("the trial", || {
+        let said = machine.cortenctl(&["version"])?;
+        ensure!(said.contains("on trial") && said.contains("kubelet"), "cortenctl version says:\n{said}");
+        Ok(())
+    })?;
+    let sysctls = json!({"kernel.panic": "0", "kernel.unknown_nmi_panic": "1"});
+    machine.cortenctl(&["patch", "-p", &json!({"machine": {"sysctls": sysctls}}).to_string()])?;
+    Qemu::inject_nmi(&machine.cluster, machine.node())?;
+    machine.eventually("the next boot", || {
+        let console = machine.console();
+        let after = console.rsplit_once(FROZEN).map_or("", |(_, after)| after);
+        ensure!(after.contains("machined") && !after.contains("Rebooting in"), "after the panic came:\n{after}");
+        Ok(())
+    })?;
+    Ok(())
 }
 
 /// The version is higher, so that only the boot counter keeps the loader from choosing the image again.
