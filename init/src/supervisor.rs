@@ -211,11 +211,15 @@ impl Supervisor {
             .all(|other| matches!(self.entries[other].state, State::Running { .. }))
     }
 
-    /// Returns true if a service that must stop first is still running: a dependent, or one that this service outlives.
+    /// Returns true if a service that must stop first is still running: a dependent, or one that this service outlives
+    /// and that is to stop too.
     fn has_live_dependents(&self, row: usize) -> bool {
         let own = &self.specs[row];
-        let depends = |spec: &Spec| spec.after.contains(&own.name) || own.outlives.contains(&spec.name);
-        self.specs.iter().zip(&self.entries).any(|(spec, entry)| depends(spec) && entry.state.is_live())
+        let stops_first = |other: usize| {
+            let spec = &self.specs[other];
+            spec.after.contains(&own.name) || (own.outlives.contains(&spec.name) && !self.wanted(other))
+        };
+        (0..self.specs.len()).any(|other| stops_first(other) && self.entries[other].state.is_live())
     }
 
     fn spawn(&mut self, row: usize, actions: &mut Vec<Action>) {

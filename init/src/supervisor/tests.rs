@@ -177,6 +177,21 @@ fn a_restart_waits_for_a_stopped_dependency() {
 }
 
 #[test]
+fn a_service_outlives_another_only_when_both_stop() {
+    const TABLE: &[Spec] =
+        &[spec("a", Target::Maintenance, &[]), Spec { outlives: &["a"], ..spec("b", Target::Worker, &[]) }];
+    for (event, first) in [(Event::StopAll, A), (Event::Target(Target::Maintenance), B)] {
+        let mut supervisor = Supervisor::new(TABLE);
+        for event in [Event::Target(Target::Worker), Event::Started(A, 10), Event::Started(B, 11)] {
+            supervisor.step(event, 0);
+        }
+        let mut actions = supervisor.step(event, 1);
+        actions.retain(|action| !matches!(action, Action::Log(..)));
+        assert_eq!(actions, [Terminate(first)]);
+    }
+}
+
+#[test]
 fn per_service_timeout_is_honored() {
     history(&[
         (0, Event::Tick, &[Spawn(A)]),

@@ -16,6 +16,7 @@ mod cgroups;
 mod config;
 mod cpuset;
 mod downward_api;
+mod durable;
 mod eviction;
 mod image_reference;
 mod images;

@@ -1,8 +1,8 @@
 //! Graceful node shutdown: stops pods in priority order and reports their status. Init stops the API server after the
 //! kubelet for that reason, and the kubelet asks init for more time if its pods need it.
 //!
-//! With a configured grace period, pods are terminated for good, as upstream does it. Without one, where upstream leaves
-//! them to be killed, their containers are stopped in order and start again after the next boot.
+//! With a configured grace period, pods are terminated for good, as upstream does it. Without one, upstream leaves them
+//! to be killed. Here, they are then halted until the next boot, unless they would never restart.
 //!
 //! A plain kubelet restart leaves pods alone. A marker file written by init distinguishes the two.
 
@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
 use crate::config::{KubeletConfiguration, ShutdownPeriod};
-use crate::pod::{CRITICAL_PRIORITY, Pod};
+use crate::pod::{CRITICAL_PRIORITY, Pod, RestartPolicy};
 use crate::pod_workers::PodWorkers;
 use crate::shared::Shared;
 use crate::status::compute::PodFailure;
@@ -37,11 +37,9 @@ pub async fn run(shared: &Arc<Shared>, workers: &PodWorkers) {
     shared.node_event(false, "NodeShutdown", "Shutdown manager detected shutdown event");
     let configured = periods(&shared.config);
     for (pods, seconds) in stages(shared.pod_allocations.pods(), or_default(&configured)) {
-        if configured.is_empty() {
-            halt_group(workers, &pods, seconds).await;
-        } else {
-            terminate_group(shared, workers, &pods, seconds).await;
-        }
+        let returns = |pod: &Arc<Pod>| configured.is_empty() && pod.spec.restart_policy != RestartPolicy::Never;
+        let (halted, ended): (Vec<_>, Vec<_>) = pods.into_iter().partition(returns);
+        tokio::join!(halt_group(workers, &halted, seconds), terminate_group(shared, workers, &ended, seconds));
     }
     // Give the final status updates a moment to be sent.
     let deadline = Instant::now() + STATUS_FLUSH_TIMEOUT;

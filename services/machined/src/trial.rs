@@ -20,6 +20,8 @@ use crate::upgrade::record::{Attempt, Outcome, Record};
 use crate::upgrade::{self, Error};
 
 const INTERVAL: Duration = Duration::from_secs(2);
+/// Time for pods and services to stop, before the software watchdog cuts a shutdown short.
+const SHUTDOWN: Duration = Duration::from_secs(200);
 /// Healthy rounds in a row that pass a trial. A service that keeps crashing can look well in one.
 const ROUNDS: u32 = 3;
 
@@ -79,6 +81,10 @@ async fn note_phases(machine: &Machine) -> Infallible {
 async fn give_up_after(machine: &Machine, length: Duration) -> Infallible {
     tokio::time::sleep(length.saturating_sub(linux::clock::since_boot())).await;
     machine.console_warn(&format!("upgrade: rebooting after {} s; {}", length.as_secs(), upgrade::state(machine).1));
+    // Dropping it leaves it running.
+    if let Err(error) = Watchdog::arm(&machine.paths.at(SOFTWARE_WATCHDOG)).and_then(|it| it.set_timeout(SHUTDOWN)) {
+        tracing::warn!("{error}");
+    }
     if let Err(error) = machine.init.call(Request::Reboot).await {
         machine.console_warn(&format!("upgrade: waiting for the watchdog: {error}"));
     }

@@ -1,14 +1,15 @@
-//! A shutdown gives a pod its hook and its grace period, and the same pod runs again after the next boot.
+//! A shutdown gives a pod its hook and its grace period, and the same pod runs again after the next boot, unless it
+//! never restarts.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-use crate::context::Context;
+use crate::context::{Context, condition};
 
 /// Longer than the five seconds that init gives to the processes that are left at the end.
 const HOOK: Duration = Duration::from_secs(7);
-const POD: &str = r#"
+const PODS: &str = r#"
 apiVersion: v1
 kind: Pod
 metadata: {name: slow-to-stop}
@@ -18,11 +19,18 @@ spec:
       image: "corten.local/test-web:v1"
       args: [caught]
       lifecycle: {preStop: {sleep: {seconds: HOOK}}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: once}
+spec:
+  restartPolicy: Never
+  containers: [{name: main, image: "corten.local/test-web:v1", args: [caught]}]
 "#;
 
 pub fn run(context: &Context) -> Result<()> {
-    context.apply(&POD.replace("HOOK", &HOOK.as_secs().to_string()))?;
-    context.kubectl("wait --for=condition=Ready pod/slow-to-stop --timeout=300s")?;
+    context.apply(&PODS.replace("HOOK", &HOOK.as_secs().to_string()))?;
+    context.kubectl("wait --for=condition=Ready pod/slow-to-stop pod/once --timeout=300s")?;
     let start = Instant::now();
     context.cortenctl(&["shutdown"])?;
     context.eventually("a machine that is off", || {
@@ -43,5 +51,8 @@ pub fn run(context: &Context) -> Result<()> {
         ensure!(end["message"] == "SIGTERM" && end["exitCode"] == 0, "it has ended with {end}");
         Ok(())
     })?;
-    context.kubectl("delete pod slow-to-stop --grace-period=1").map(drop)
+    let once = context.get("pod once")?;
+    let is_disrupted = condition(&once, "DisruptionTarget").is_some_and(|found| found["status"] == "True");
+    ensure!(is_disrupted && once["status"]["reason"] == "Terminated", "{}", once["status"]);
+    context.kubectl("delete pod slow-to-stop once --grace-period=1").map(drop)
 }

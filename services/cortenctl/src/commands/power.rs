@@ -10,7 +10,7 @@ use crate::connect::{self, Client};
 use crate::machines::Machines;
 
 /// Time for a machine to stop its pods and services.
-const STOP_TIMEOUT: Duration = Duration::from_secs(120);
+const STOP_TIMEOUT: Duration = Duration::from_secs(180);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Reboot {}

@@ -70,14 +70,7 @@ pub fn read(path: &Path) -> Result<Option<String>, CheckpointError> {
 
 /// Replaces the file atomically.
 pub fn write(path: &Path, text: &str) -> Result<(), CheckpointError> {
-    let fresh = path.with_extension("new");
-    let make = || -> io::Result<()> {
-        let mut file = fs::File::create(&fresh)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&fresh, path)
-    };
-    make().map_err(|e| PathError::new(path, e).into())
+    crate::durable::replace(path, text.as_bytes()).map_err(|e| PathError::new(path, e).into())
 }
 
 /// A checkpoint whose writer does not wait for the disk, because it is on the path of a pod's start.

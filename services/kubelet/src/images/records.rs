@@ -226,6 +226,8 @@ fn write(dir: &Path, key: &str, kind: &str, content: impl Serialize) -> io::Resu
     let object = Object { kind: kind.to_owned(), api_version: "kubelet.config.k8s.io/v1beta1".to_owned(), content };
     let mut out = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&fresh)?;
     out.write_all(&serde_json::to_vec(&object)?)?;
+    // Without a sync, a power failure could leave the file empty.
+    out.sync_data()?;
     fs::rename(fresh, path)
 }
 

@@ -1,7 +1,8 @@
 //! One row per service. Fields that a row leaves out have the defaults of [`Spec::new`].
 //!
-//! On shutdown the API server outlives the kubelet, which still has to report the final status of its pods. A kubelet
-//! whose pods need more than its grace period asks init for an extension.
+//! On shutdown the API server outlives the kubelet, which still has to report the final status of its pods. So do
+//! the services that pods need while they stop. A kubelet whose pods need more than its grace period asks init for an
+//! extension.
 
 use init_api::Target;
 
@@ -190,6 +191,7 @@ pub const SERVICES: &[Spec] = &[
             Arg::ServiceSubnet("--service-cluster-ip-range"),
         ]),
         switch: Some(Switch::PodNetwork),
+        outlives: &["kubelet"],
         ..Spec::new("pod-network")
     },
     Spec {
@@ -208,6 +210,7 @@ pub const SERVICES: &[Spec] = &[
         }),
         args: Args::List(&[Arg::Kubeconfig, Arg::PodSubnet("--cluster-cidr"), Arg::NodeName("--hostname-override")]),
         switch: Some(Switch::Proxy),
+        outlives: &["kubelet"],
         ..Spec::new("kube-proxy")
     },
     Spec {
@@ -229,6 +232,7 @@ pub const SERVICES: &[Spec] = &[
             Arg::Literal("--resolv-conf=/run/resolv.conf"),
         ]),
         switch: Some(Switch::Dns),
+        outlives: &["kubelet"],
         ..Spec::new("cluster-dns")
     },
     Spec {

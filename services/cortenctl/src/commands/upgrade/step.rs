@@ -63,10 +63,12 @@ impl Step<'_> {
         if matches!(state, UpgradeState::Rebooting | UpgradeState::Trial) && self.image.is_some() {
             self.outcome().await?;
         }
-        let status = self.status(true).await?;
+        let (status, mut client) = (self.status(true).await?, self.connect().await?);
         // The Node of this name will be drained, so the machine's word is not enough.
-        let proved = self.credentials.open_as(&self.address, &status.hostname).await;
-        let mut client = proved.with_context(|| format!("checking that it is {:?}", status.hostname))?;
+        if !self.options.no_drain {
+            let proved = self.credentials.open_as(&self.address, &status.hostname).await;
+            proved.with_context(|| format!("checking that it is {:?} (--no-drain skips this)", status.hostname))?;
+        }
         let version = match self.image {
             Some(image) => {
                 let staged = client.upgrade_stage(tokio_stream::iter(image.requests(true))).await?.into_inner();

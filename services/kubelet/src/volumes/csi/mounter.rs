@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs;
-use std::io::{self, Write as _};
+use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -295,10 +295,5 @@ fn write(path: &Path, record: &VolumeData) -> io::Result<()> {
         return Ok(());
     }
     make_parent(path)?;
-    let fresh = path.with_extension("new");
-    let mut file = fs::File::create(&fresh)?;
-    file.write_all(&text)?;
-    // Without a sync, a power failure could leave the file empty.
-    file.sync_data()?;
-    fs::rename(fresh, path)
+    crate::durable::replace(path, &text)
 }
