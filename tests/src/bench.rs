@@ -13,6 +13,7 @@ pub mod hollow;
 mod pods;
 mod policy;
 pub mod proxy_lab;
+mod rejoin;
 mod scheduling;
 mod services;
 mod shapes;

@@ -11,7 +11,8 @@ use super::shapes::{SHAPES, Shape};
 use super::sizes::Sizes;
 use super::stack::Stack;
 use super::{
-    api, boot, controllers, decisions, devices, dns, endurance, gateway, hollow, pods, policy, scheduling, services,
+    api, boot, controllers, decisions, devices, dns, endurance, gateway, hollow, pods, policy, rejoin, scheduling,
+    services,
 };
 
 #[derive(Subcommand)]
@@ -77,6 +78,15 @@ pub enum Bench {
         /// Number of hot plugs, and of pods of each kind. The results are medians.
         #[arg(long, default_value_t = 40, value_parser = clap::value_parser!(u16).range(1..))]
         rounds: u16,
+    },
+    /// Measure the time in which a member and a worker return after a power cut, beside the boot of a lone machine.
+    Rejoin {
+        /// Backend that runs the nodes. Four emulated machines also compete for this host's processors.
+        #[arg(long, value_enum, default_value = "qemu")]
+        driver: qemu::DriverName,
+        /// Number of power cuts.
+        #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
+        rounds: u8,
     },
     /// Measure cluster DNS beside CoreDNS.
     Dns(dns::Options),
@@ -191,6 +201,7 @@ pub fn run(bench: Bench) -> Result<()> {
             runtime.block_on(pods::run(&kubeconfig, sequential, parallel, &counts))
         }
         Bench::Devices { rounds } => devices::run(rounds.into()),
+        Bench::Rejoin { driver, rounds } => rejoin::run(driver, rounds),
         Bench::Dns(options) => dns::run(&runtime, &options),
         Bench::Policy { pods, policies, changes } => policy::run(&runtime, pods, policies, changes),
         Bench::Services { counts, changes, peer } => services::run(&counts, changes, peer.as_deref()),

@@ -60,7 +60,6 @@ mod pod_network;
 mod power;
 mod pressure;
 mod refusals;
-mod rejoin;
 mod replacing;
 mod reset;
 mod resize;
@@ -177,7 +176,6 @@ pub const SCENARIOS: &[Scenario] = &[
         needs_cluster: false,
         ..namespace_only("five_members", "five emulated machines are too slow", five_members::run)
     },
-    own_machine("rejoin", "a node in namespaces has no boot to compare with", rejoin::run),
     Scenario { needs_cluster: false, ..everywhere("replacing", replacing::run) },
     Scenario { needs_cluster: false, ..everywhere("network_policy", network_policy::run) },
     namespace_only("rotation", "on emulated machines its restarts take minutes", rotation::run),
