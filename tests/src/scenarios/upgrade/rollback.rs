@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::images::{Images, find, section};
 use super::{CLUSTER, fails, hardware, server};
-use crate::context::Context;
+use crate::context::{Context, TIMEOUT};
 use crate::scenarios::secure_boot::altered;
 
 /// A script that ends at once.
@@ -107,7 +107,8 @@ fn freeze(machine: &Context) -> Result<()> {
     let sysctls = json!({"kernel.panic": "0", "kernel.unknown_nmi_panic": "1"});
     machine.cortenctl(&["patch", "-p", &json!({"machine": {"sysctls": sysctls}}).to_string()])?;
     Qemu::inject_nmi(&machine.cluster, machine.node())?;
-    machine.eventually("the next boot", || {
+    // The watchdog waits for five minutes.
+    machine.within(2 * TIMEOUT, "the next boot", || {
         let console = machine.console();
         let after = console.rsplit_once(FROZEN).map_or("", |(_, after)| after);
         ensure!(after.contains("machined") && !after.contains("Rebooting in"), "after the panic came:\n{after}");
