@@ -12,6 +12,7 @@ use serde_json::json;
 use super::images::{Images, find, section};
 use super::{CLUSTER, fails, hardware, server};
 use crate::context::{Context, TIMEOUT};
+use crate::scenarios::apply::contains;
 use crate::scenarios::secure_boot::altered;
 
 /// A script that ends at once.
@@ -54,9 +55,8 @@ const FAULTS: [Fault; 8] = [
     },
     crash("root", "dm-verity device corrupted", |images| altered(images.of_version(9)?)),
     Fault { reason: "the firmware refused", ..crash("refused", "Error loading", not_for_uefi) },
-    // The timeout is so long that neither machined nor the software watchdog could act, even if they still ran.
     Fault {
-        health_timeout: "1h",
+        health_timeout: "10m",
         reason: "kubelet",
         meanwhile: freeze,
         ..crash("freeze", FROZEN, |images| images.with_program("usr/bin/kubelet", ENDS.to_vec()))
@@ -106,7 +106,11 @@ fn freeze(machine: &Context) -> Result<()> {
     })?;
     let sysctls = json!({"kernel.panic": "0", "kernel.unknown_nmi_panic": "1"});
     machine.cortenctl(&["patch", "-p", &json!({"machine": {"sysctls": sysctls}}).to_string()])?;
-    Qemu::inject_nmi(&machine.cluster, machine.node())?;
+    // An NMI that comes before the sysctls are set is only logged.
+    machine.eventually("the panic", || {
+        Qemu::inject_nmi(&machine.cluster, machine.node())?;
+        contains(&machine.console(), FROZEN)
+    })?;
     // The watchdog waits for five minutes.
     machine.within(2 * TIMEOUT, "the next boot", || {
         let console = machine.console();
