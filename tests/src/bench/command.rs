@@ -81,8 +81,8 @@ pub enum Bench {
     },
     /// Measure the time in which a member and a worker return after a power cut, beside the boot of a lone machine.
     Rejoin {
-        /// Backend that runs the nodes. Four emulated machines also compete for this host's processors.
-        #[arg(long, value_enum, default_value = "qemu")]
+        /// Backend that runs the nodes. In QEMU, a host with fewer than five processors measures its own crowding.
+        #[arg(long, value_enum, default_value = "namespace")]
         driver: qemu::DriverName,
         /// Number of power cuts.
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]

@@ -36,7 +36,7 @@ pub(crate) struct Upgrade {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Take all machines in turn, and stop at the first that fails
+    /// Take all machines in turn, and stop at the first that fails; not for a rollback
     #[arg(long)]
     cluster: bool,
     /// Check everything and show the order, without changing a machine
