@@ -24,7 +24,7 @@ pub(crate) struct Plan {
 pub(crate) struct RootFs {
     /// The digest of the image's config.
     pub(crate) config: String,
-    /// The lowest first.
+    /// In order, from the lowest one up.
     pub(crate) layers: Vec<Layer>,
 }
 
