@@ -36,7 +36,7 @@ pub fn run(context: &Context) -> Result<()> {
     images.iter().try_for_each(|image| runs(context, image))?;
     let tokens = context.cortenctl(&["token", "list"])?;
     ensure!(!tokens.contains(&token), "a deleted token has come back with the control plane");
-    context.kubectl("delete configmaps -l test=power")?;
+    context.kubectl("delete configmaps,pods -l test=power --grace-period=1")?;
     workload::take_down(context)
 }
 
@@ -59,7 +59,9 @@ fn fresh_images(context: &Context) -> Result<&'static [&'static str]> {
     context.cortenctl(&["images", "import", &file])?;
     context.cortenctl(&["images", "pull", PULLED])?;
     mirrors(Value::Null)?;
-    runs(context, IMPORTED)?;
+    // It must not end before the cut: the unmount of its root would sync the whole disk.
+    context.kubectl(&format!("run first-use --labels=test=power --image={IMPORTED} -- sleep"))?;
+    context.kubectl("wait --for=condition=Ready pod/first-use --timeout=300s")?;
     Ok(&[IMPORTED, PULLED])
 }
 
