@@ -108,6 +108,9 @@ pub struct Config {
     /// AuthenticationConfiguration file for JWT authenticators and anonymous access. Reloaded when it changes.
     #[arg(long)]
     pub authentication_config: Option<PathBuf>,
+    /// Check the flags and the configuration files, and exit.
+    #[arg(long)]
+    pub check_config: bool,
     /// Allow anonymous requests to the health and version endpoints. Defaults to true.
     #[arg(long, num_args = 0..=1, default_missing_value = "true")]
     pub anonymous_auth: Option<bool>,

@@ -61,6 +61,9 @@ pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
 
 async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let config = Config::new(args)?;
+    if config.only_checks {
+        return Ok(());
+    }
     let connection = Connection::new()?;
     if config.cleans_up {
         for (family, _) in FAMILIES {

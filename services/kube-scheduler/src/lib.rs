@@ -56,6 +56,9 @@ struct Flags {
     /// Path to a KubeSchedulerConfiguration file
     #[arg(long)]
     config: Option<PathBuf>,
+    /// Check the flags and the configuration files, and exit
+    #[arg(long)]
+    check_config: bool,
     /// Path to a kubeconfig with server address and credentials
     #[arg(long)]
     kubeconfig: Option<PathBuf>,
@@ -100,6 +103,9 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
     let flags = Flags::try_parse_from(args)?;
     tracing::debug!(gates = ?flags.feature_gates, "no feature gate switches the scheduler");
     let config = config::read(flags.config.as_deref())?;
+    if flags.check_config {
+        return Ok(());
+    }
     let kubeconfig = flags.kubeconfig.as_ref().or(config.client_connection.kubeconfig.as_ref());
     let client = Client::from_kubeconfig(kubeconfig.ok_or("--kubeconfig or clientConnection.kubeconfig is needed")?)?;
     let settings = config.settings(&client)?;

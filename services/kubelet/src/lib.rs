@@ -81,11 +81,11 @@ pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
 
 async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let flags = Flags::try_parse_from(args)?;
-    let mut config = match &flags.config {
-        Some(path) => KubeletConfiguration::load(path)?,
-        None => KubeletConfiguration::default(),
-    };
+    let mut config = flags.config.as_deref().map(KubeletConfiguration::load).transpose()?.unwrap_or_default();
     config.override_by(&flags)?;
+    if flags.check_config {
+        return Ok(());
+    }
     certificates::bootstrap(&flags, &config::node_name(&flags), &shutdown).await?;
     if shutdown.triggered() {
         return Ok(());

@@ -37,10 +37,9 @@ pub struct Auditor {
 
 impl Auditor {
     /// Returns `None` if audit logging is not configured.
-    pub fn new(config: &Config) -> Result<Option<Arc<Self>>, String> {
+    pub fn new(config: &Config) -> Result<Option<Arc<Self>>, daemon::Failure> {
         let (Some(log), Some(file)) = (&config.audit_log_path, &config.audit_policy_file) else { return Ok(None) };
-        let text = std::fs::read(file).map_err(|e| format!("{}: {e}", file.display()))?;
-        let policy = Policy::parse(&text).map_err(|e| format!("{}: {e}", file.display()))?;
+        let policy = read_policy(file)?;
         let limits = Limits {
             size: if config.audit_log_maxsize == 0 { DEFAULT_SIZE } else { config.audit_log_maxsize } * MEGABYTE,
             backups: config.audit_log_maxbackup,
@@ -72,6 +71,12 @@ impl Auditor {
         }
         Some(Arc::new(record))
     }
+}
+
+/// Reads and validates a policy. Errors name the file.
+pub fn read_policy(file: &std::path::Path) -> Result<Policy, daemon::Failure> {
+    let text = std::fs::read(file).map_err(|e| format!("{}: {e}", file.display()))?;
+    Ok(Policy::parse(&text).map_err(|e| format!("{}: {e}", file.display()))?)
 }
 
 /// Request metadata that every audit event contains.

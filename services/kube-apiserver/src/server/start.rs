@@ -7,7 +7,7 @@ use crate::admission_config::AdmissionConfiguration;
 use crate::aggregator;
 use crate::allocator::Allocators;
 use crate::apiextensions::{self, Definitions};
-use crate::audit::Auditor;
+use crate::audit::{self, Auditor};
 use crate::authn::ExternalAuthenticators;
 use crate::authz::Authorizer;
 use crate::bootstrap;
@@ -52,6 +52,9 @@ pub fn run(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::Running {
 
 async fn run_process(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::Outcome {
     let config = parse_flags(args)?;
+    if config.check_config {
+        return check_files(&config);
+    }
     let proxies = config.front_proxy.requestheader_client_ca_file.as_deref();
     let authorities: Vec<&Path> = std::iter::once(config.client_ca_file.as_path()).chain(proxies).collect();
     let tls = daemon::tls::server_config_of(
@@ -78,6 +81,15 @@ async fn run_process(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::O
     let withdrawn = bootstrap::master_leases::withdraw(state.clone());
     tokio::join!(listener::serve(state, peers, long_running, listener, tls), withdrawn);
     tracing::info!("stopped");
+    Ok(())
+}
+
+/// Reads the files that an administrator writes. The certificates need not exist yet.
+fn check_files(config: &Config) -> daemon::Outcome {
+    Encryption::new(config)?;
+    ExternalAuthenticators::new(config)?;
+    AdmissionConfiguration::read(config.admission_control_config_file.as_deref())?;
+    config.audit_policy_file.as_deref().map(audit::read_policy).transpose()?;
     Ok(())
 }
 

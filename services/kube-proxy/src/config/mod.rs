@@ -48,6 +48,7 @@ pub struct Config {
     pub min_sync_period: Duration,
     pub conntrack: ConntrackConfig,
     pub cleans_up: bool,
+    pub only_checks: bool,
 }
 
 /// A zero leaves the kernel's value.
@@ -94,6 +95,7 @@ impl Default for Config {
             min_sync_period: Duration::ZERO,
             conntrack: ConntrackConfig::default(),
             cleans_up: false,
+            only_checks: false,
         }
     }
 }
@@ -102,7 +104,7 @@ impl Config {
     /// Reads the command line and the file that it names. Flags override the file.
     pub fn new(args: Vec<String>) -> Result<Config, Failure> {
         let flags = command().try_get_matches_from(args)?;
-        let mut config = Config::default();
+        let mut config = Config { only_checks: flags.get_flag("check-config"), ..Config::default() };
         if let Some(path) = flags.get_one::<String>("config") {
             config.read_file(Path::new(path)).map_err(|source| Error::File { path: path.into(), source })?;
         }
@@ -178,7 +180,6 @@ impl Config {
 fn command() -> Command {
     let flag = |setting: &Setting| {
         let flag = Arg::new(setting.flag).long(setting.flag).help(setting.help).action(ArgAction::Append);
-        // machined has values checked by appending --help, so the parser must find their faults.
         let read = setting.read;
         let check = move |text: &str| read(&mut Config::default(), text).map(|()| text.to_owned());
         let flag = flag.value_name("VALUE").allow_negative_numbers(true).value_parser(check);
@@ -187,6 +188,12 @@ fn command() -> Command {
     Command::new("kube-proxy")
         .about("Programs nftables on this node from the cluster's Services and EndpointSlices.")
         .arg(Arg::new("config").long("config").value_name("FILE").help("A KubeProxyConfiguration; flags override it"))
+        .arg(
+            Arg::new("check-config")
+                .long("check-config")
+                .action(ArgAction::SetTrue)
+                .help("Check the settings and exit"),
+        )
         .args(SETTINGS.iter().filter(|setting| !setting.flag.is_empty()).map(flag))
         .mut_arg("v", |verbosity| verbosity.short('v'))
 }

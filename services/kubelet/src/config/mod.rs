@@ -39,6 +39,9 @@ pub struct Flags {
     /// Path to a KubeletConfiguration file. Built-in defaults are used if omitted.
     #[arg(long)]
     pub config: Option<PathBuf>,
+    /// Check the flags and the configuration files, and exit.
+    #[arg(long)]
+    pub check_config: bool,
     /// Path to the kubeconfig used to connect to the API server.
     #[arg(long)]
     pub kubeconfig: PathBuf,
