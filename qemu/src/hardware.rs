@@ -16,6 +16,9 @@ pub struct Hardware {
     /// Gives each of the two processors a socket and memory of its own.
     #[serde(default)]
     pub numa: bool,
+    /// Makes the firmware try a CD, a stick or the network before the disks.
+    #[serde(default)]
+    pub prefers_medium: bool,
     /// Makes [`Boot::Network`] use HTTP instead of TFTP. A machine reaches this host's loopback at 10.0.2.2.
     pub boot_url: Option<String>,
     /// The firmware tries them in this order.
@@ -50,6 +53,7 @@ impl Default for Hardware {
             boot: Boot::Kernel,
             secure_boot: false,
             numa: false,
+            prefers_medium: false,
             boot_url: None,
             disks: vec![Disk::new(Controller::Virtio)],
             cards: vec![Card::new(VIRTIO_CARD)],

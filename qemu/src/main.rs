@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use qemu::drivers::namespace::node;
-use qemu::hardware::{Boot, DEFAULT_BOARD, Hardware};
+use qemu::hardware::{Boot, Card, DEFAULT_BOARD, Hardware, VIRTIO_CARD};
 use qemu::operate::{self, Change, Power, Target};
 use qemu::{DriverName, Size};
 
@@ -21,38 +21,7 @@ struct Arguments {
 #[derive(Subcommand)]
 enum Command {
     /// Build the image, boot a cluster and print the path of its kubeconfig.
-    Up {
-        /// Name of the cluster.
-        #[arg(long, default_value = "dev")]
-        name: String,
-        /// Backend that runs the nodes.
-        #[arg(long, value_enum, default_value = "qemu")]
-        driver: DriverName,
-        /// Number of nodes to start: one control plane, and workers.
-        #[arg(long, conflicts_with_all = ["control_planes", "workers"])]
-        nodes: Option<u8>,
-        /// Number of control-plane nodes.
-        #[arg(long, default_value_t = 1)]
-        control_planes: u8,
-        /// Number of nodes that only run pods.
-        #[arg(long, default_value_t = 0)]
-        workers: u8,
-        /// Board whose image the nodes boot.
-        #[arg(long, default_value = DEFAULT_BOARD)]
-        board: String,
-        /// Boot the raw disk image with UEFI firmware instead of loading the kernel directly.
-        #[arg(long)]
-        uefi: bool,
-        /// As --uefi, with a signed image and firmware that enrolls its test keys.
-        #[arg(long)]
-        secure_boot: bool,
-        /// Boot without a configuration and print the command that applies one.
-        #[arg(long)]
-        maintenance: bool,
-        /// Give each machine a software TPM.
-        #[arg(long)]
-        tpm: bool,
-    },
+    Up(Up),
     /// Stop a cluster and delete its data.
     Down {
         /// Name of the cluster.
@@ -96,6 +65,58 @@ enum Command {
     },
 }
 
+#[derive(clap::Args)]
+struct Up {
+    /// Name of the cluster.
+    #[arg(long, default_value = "dev")]
+    name: String,
+    /// Backend that runs the nodes.
+    #[arg(long, value_enum, default_value = "qemu")]
+    driver: DriverName,
+    /// Number of nodes to start: one control plane, and workers.
+    #[arg(long, conflicts_with_all = ["control_planes", "workers"])]
+    nodes: Option<u8>,
+    /// Number of control-plane nodes.
+    #[arg(long, default_value_t = 1)]
+    control_planes: u8,
+    /// Number of nodes that only run pods.
+    #[arg(long, default_value_t = 0)]
+    workers: u8,
+    /// Board whose image the nodes boot.
+    #[arg(long, default_value = DEFAULT_BOARD)]
+    board: String,
+    /// Boot the raw disk image with UEFI firmware instead of loading the kernel directly.
+    #[arg(long)]
+    uefi: bool,
+    /// As --uefi, with a signed image and firmware that enrolls its test keys.
+    #[arg(long)]
+    secure_boot: bool,
+    /// Boot without a configuration and print the command that applies one.
+    #[arg(long)]
+    maintenance: bool,
+    /// Give each machine a software TPM.
+    #[arg(long)]
+    tpm: bool,
+    /// Give each machine a further card on this network, which has no DHCP; may be repeated.
+    #[arg(long, value_name = "NAME")]
+    network: Vec<String>,
+}
+
+impl Up {
+    fn size(&self) -> Size {
+        self.nodes.map_or(Size { control_planes: self.control_planes, workers: self.workers }, Size::from)
+    }
+
+    fn hardware(&self) -> Hardware {
+        let Up { secure_boot, maintenance, tpm, .. } = *self;
+        let boot = if self.uefi || secure_boot { Boot::Disk } else { Boot::Kernel };
+        let mut hardware =
+            Hardware { board: self.board.clone(), boot, secure_boot, maintenance, tpm, ..Hardware::default() };
+        hardware.cards.extend(self.network.iter().map(|name| Card::new(VIRTIO_CARD).on(name)));
+        hardware
+    }
+}
+
 fn parse_forward(text: &str) -> Result<(u16, SocketAddr), String> {
     let (port, target) = text.split_once('=').ok_or("must be port=address:port")?;
     let target: SocketAddr = target.parse().map_err(|_| "must be port=address:port")?;
@@ -107,17 +128,7 @@ fn parse_forward(text: &str) -> Result<(u16, SocketAddr), String> {
 
 fn main() -> ExitCode {
     let outcome = match Arguments::parse().command {
-        Command::Up { name, driver, nodes, control_planes, workers, board, uefi, secure_boot, maintenance, tpm } => {
-            let boot = if uefi || secure_boot { Boot::Disk } else { Boot::Kernel };
-            let size = nodes.map_or(Size { control_planes, workers }, Size::from);
-            qemu::up::up(
-                &name,
-                driver,
-                size,
-                &Hardware { board, boot, secure_boot, maintenance, tpm, ..Hardware::default() },
-            )
-            .map(drop)
-        }
+        Command::Up(up) => qemu::up::up(&up.name, up.driver, up.size(), &up.hardware()).map(drop),
         Command::Down { name } => qemu::down::down(&name).map(|removed| {
             println!(
                 "{}",
@@ -137,5 +148,20 @@ fn main() -> ExitCode {
             eprintln!("error: {error:#}");
             ExitCode::FAILURE
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_choose_the_hardware() {
+        let line = "cargo up --uefi --maintenance --board metal-x86_64 --network storage --network dmz";
+        let Command::Up(up) = Arguments::parse_from(line.split(' ')).command else { panic!("another command") };
+        let Hardware { board, boot, maintenance, cards, .. } = up.hardware();
+        assert_eq!((board.as_str(), boot, maintenance), ("metal-x86_64", Boot::Disk, true));
+        let networks: Vec<_> = cards.iter().map(|card| card.network.as_deref()).collect();
+        assert_eq!(networks, [None, Some("storage"), Some("dmz")]);
     }
 }

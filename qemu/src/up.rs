@@ -23,7 +23,7 @@ pub fn up(name: &str, driver_name: DriverName, size: impl Into<Size>, hardware: 
     // Validate before the build, which takes minutes and replaces the image of running clusters.
     cluster::check(name, driver_name, size)?;
     if driver_name != DriverName::Qemu && *hardware != Hardware::default() {
-        bail!("--uefi, --secure-boot, --tpm, --maintenance and --board need --driver qemu");
+        bail!("--uefi, --secure-boot, --tpm, --maintenance, --network and --board need --driver qemu");
     }
     if let Some(running) = already_running(name)? {
         return Ok(running);

@@ -1,35 +1,50 @@
-//! A machine without a configuration finds one on a cloud-init NoCloud volume.
+//! A machine without a configuration finds one on a volume, even if that or its own disk appears late.
 
-use std::fs;
+use std::fs::{self, File};
+use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
 use anyhow::Result;
-use qemu::hardware::{Controller, Disk};
+use qemu::drivers::Qemu;
+use qemu::hardware::{Controller, Disk, serial};
 use qemu::kubectl::output;
-use qemu::{Hardware, down, up};
+use qemu::{Hardware, up};
 
+use super::apply::contains;
 use crate::context::Context;
 
 const CLUSTER: &str = "e2enocloud";
+const SYSTEM: Disk = Disk::new(Controller::Virtio);
 
-/// Runs on a separate cluster.
+/// The volume is that of cloud-init's NoCloud.
 pub fn run(context: &Context) -> Result<()> {
-    down::down(CLUSTER)?;
-    let outcome = boot_with_volume(context);
-    down::down(CLUSTER)?;
-    outcome
+    let disks = vec![SYSTEM, Disk { bytes: 1 << 20, ..SYSTEM }];
+    context.on_machine(CLUSTER, &Hardware { disks, maintenance: true, ..Hardware::default() }, |machine| {
+        make_volume(machine, "CIDATA", "user-data", &machine.cluster.disk_image(machine.node(), 1))?;
+        up::power_on(&machine.cluster, &machine.artifacts, Instant::now())?;
+        up::wait_until_ready(&machine.cluster, &machine.artifacts, Instant::now())
+    })
 }
 
-fn boot_with_volume(context: &Context) -> Result<()> {
-    let disks = vec![Disk::new(Controller::Virtio), Disk { bytes: 1 << 20, ..Disk::new(Controller::Virtio) }];
-    let hardware = Hardware { disks, maintenance: true, ..Hardware::default() };
-    let cluster = up::configure_with(CLUSTER, context.cluster.driver, 1, &hardware, &context.artifacts)?;
-    let (node, user_data) = (cluster.control_plane(), cluster.folder.join("user-data"));
-    fs::copy(cluster.machine_config(node), &user_data)?;
-    let mut iso = Command::new("xorriso");
-    output(iso.args(["-as", "mkisofs", "-R", "-V", "CIDATA", "-o"]).arg(cluster.disk_image(node, 1)).arg(user_data))?;
-    context.driver().prepare(&cluster, &context.artifacts)?;
-    context.driver().power_on(&cluster, node, &context.artifacts)?;
-    up::wait_until_ready(&cluster, &context.artifacts, Instant::now())
+/// The machine boots without any disk. Then a volume with Corten's own label appears, and last the disk that it names.
+pub fn with_late_disks(context: &Context) -> Result<()> {
+    let hardware = Hardware { disks: Vec::new(), slots: vec![None; 2], maintenance: true, ..Hardware::default() };
+    context.on_machine(CLUSTER, &hardware, |machine| {
+        let (cluster, node) = (&machine.cluster, machine.node());
+        let [volume, system] = ["volume.iso", "system.raw"].map(|name| cluster.folder.join(name));
+        make_volume(machine, "corten-config", "config.yaml", &volume)?;
+        File::create(&system)?.set_len(SYSTEM.bytes)?;
+        up::boot(cluster, &machine.artifacts, Instant::now())?;
+        Qemu::plug_disk(cluster, node, 0, "volume", &volume)?;
+        machine.eventually("a complaint", || contains(&machine.console(), "no disk has serial"))?;
+        Qemu::plug_disk(cluster, node, 1, &serial(0), &system)?;
+        up::wait_until_ready(cluster, &machine.artifacts, Instant::now())
+    })
+}
+
+fn make_volume(machine: &Context, label: &str, name: &str, image: &Path) -> Result<()> {
+    let file = machine.cluster.folder.join(name);
+    fs::copy(machine.cluster.machine_config(machine.node()), &file)?;
+    output(Command::new("xorriso").args(["-as", "mkisofs", "-R", "-V", label, "-o"]).arg(image).arg(file)).map(drop)
 }

@@ -23,8 +23,6 @@ const LOW_MEMORY_MIB: u32 = 2560;
 const EMULATED: &str = "corten.emulated tsc=reliable";
 /// Path of the fw_cfg file in the guest's sysfs.
 const CONFIG_IN_GUEST: &str = "/sys/firmware/qemu_fw_cfg/by_name/opt/corten/config/raw";
-/// Boot index of a CD, a stick or the network: after all disks.
-const AFTER_DISKS: usize = 100;
 
 /// Options with their values.
 type Options = Vec<(&'static str, String)>;
@@ -133,15 +131,20 @@ fn boot(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<Options> {
                 options.push(("-device", "virtio-scsi-pci,id=cd-controller".to_owned()));
                 "scsi-cd,bus=cd-controller.0"
             };
-            options.push(("-device", format!("{drive},drive=cd,bootindex={AFTER_DISKS}")));
+            options.push(("-device", format!("{drive},drive=cd,bootindex={}", medium_index(node))));
         }
         Boot::Usb => {
             options.push(read_only("if=none,id=stick", &uefi.media.iso));
-            options.extend(attach(hardware::Disk::new(Controller::Usb), "stick", AFTER_DISKS));
+            options.extend(attach(hardware::Disk::new(Controller::Usb), "stick", medium_index(node)));
         }
         Boot::Kernel | Boot::Disk | Boot::Network => {}
     }
     Ok(options)
+}
+
+/// Returns the boot index of a CD, a stick or the network. Those of the disks start at 1.
+fn medium_index(node: &Node) -> usize {
+    if node.hardware.prefers_medium { 0 } else { 100 }
 }
 
 /// Connects the drive `name` to a new controller. The name is also its serial number.
@@ -177,7 +180,7 @@ fn cards(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<Options> {
         // Without the card's own ROM, which is iPXE, the firmware boots from the network itself.
         let mut device = format!("{},{properties},romfile=", card.model);
         if index == 0 && node.hardware.boot == Boot::Network {
-            device += &format!(",bootindex={AFTER_DISKS}");
+            device += &format!(",bootindex={}", medium_index(node));
         }
         if card.is_in_slot {
             let bus = format!("card{index}");

@@ -10,6 +10,7 @@ mod slots;
 mod tpm;
 
 use std::fs;
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
@@ -41,6 +42,21 @@ impl Qemu {
     /// Presses the NMI button. With `kernel.unknown_nmi_panic`, the kernel panics.
     pub fn inject_nmi(cluster: &Cluster, node: &Node) -> Result<()> {
         qmp::execute(&cluster.node_file(node, "qmp"), "inject-nmi")
+    }
+
+    /// Presses and releases a key of the keyboard, by its name in QEMU.
+    pub fn press_key(cluster: &Cluster, node: &Node, key: &str) -> Result<()> {
+        let arguments = serde_json::json!({"keys": [{"type": "qcode", "data": key}]});
+        qmp::execute_with(&cluster.node_file(node, "qmp"), "send-key", &arguments)
+    }
+
+    /// Puts a virtio disk with this serial number and image into an empty slot of a running machine.
+    pub fn plug_disk(cluster: &Cluster, node: &Node, slot: usize, serial: &str, image: &Path) -> Result<()> {
+        let socket = cluster.node_file(node, "qmp");
+        let file = serde_json::json!({"driver": "file", "node-name": serial, "filename": image});
+        qmp::execute_with(&socket, "blockdev-add", &file)?;
+        let disk = serde_json::json!({"driver": "virtio-blk-pci", "drive": serial, "serial": serial});
+        qmp::execute_with(&socket, "device_add", &slots::in_slot(slot, disk))
     }
 
     /// Limits the first disk of a running machine to this many writes per second, or lifts the limit.

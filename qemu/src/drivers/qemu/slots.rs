@@ -25,14 +25,19 @@ pub fn root_port(bus: &str, number: usize) -> String {
 /// Describes a device in a slot, for `-device` and for `device_add` alike.
 pub fn properties(slot: usize, device: Expansion) -> Value {
     let bus = bus(slot);
-    let mut properties = match device {
+    let properties = match device {
         Expansion::VirtioGpu => json!({"driver": "virtio-gpu-pci"}),
         Expansion::Vga => json!({"driver": "VGA", "romfile": ""}),
         Expansion::Nvme => json!({"driver": "nvme", "drive": format!("{bus}-disk"), "serial": bus}),
         Expansion::Igb => json!({"driver": "igb", "romfile": ""}),
     };
+    in_slot(slot, properties)
+}
+
+/// Completes the properties of a device with its place.
+pub fn in_slot(slot: usize, mut properties: Value) -> Value {
     properties["id"] = device_id(slot).into();
-    properties["bus"] = bus.into();
+    properties["bus"] = bus(slot).into();
     properties
 }
 
