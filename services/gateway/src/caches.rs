@@ -18,6 +18,7 @@ use crate::cluster::{Cluster, GROUP, Key, SERVICE_NAME, key};
 use crate::model::Certificate;
 
 const INGRESSES: Resource = Resource::new("networking.k8s.io", "v1", "ingresses", "Ingress", true);
+pub const INGRESS_CLASSES: Resource = Resource::new("networking.k8s.io", "v1", "ingressclasses", "IngressClass", false);
 const DEFINITIONS: Resource =
     Resource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition", false);
 pub const GATEWAY_CLASSES: Resource = Resource::new(GROUP, "v1", "gatewayclasses", "GatewayClass", false);
@@ -96,6 +97,10 @@ impl Caches {
         for watched in caches.kinds.values().chain(&caches.definitions) {
             watched.informer.synced().await;
         }
+        // During an upgrade, an older API server may still forbid this list.
+        let classes = caches.watch(&caches.client, INGRESS_CLASSES, InformerParams::default());
+        wait_for_lists(std::slice::from_ref(&classes.informer)).await;
+        caches.kinds.insert(INGRESS_CLASSES.kind, classes);
         caches.follow_definitions().await;
         caches
     }

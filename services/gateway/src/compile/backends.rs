@@ -8,7 +8,7 @@ use apimachinery::{meta, tree};
 use serde_json::Value;
 
 use super::{Compiler, Problem, problem, refers_to};
-use crate::cluster::{SERVICE_NAME, port_number};
+use crate::cluster::{SERVICE_NAME, key, port_number};
 use crate::model::Upstream;
 
 impl Compiler<'_> {
@@ -47,7 +47,12 @@ impl Compiler<'_> {
             return Err(fault("UnsupportedProtocol", "expects TLS, which needs a TLSRoute"));
         }
         let is_http2 = kind == "GRPCRoute" || matches!(protocol, "kubernetes.io/h2c" | "grpc");
-        Ok(Arc::new(Upstream { endpoints: self.endpoints(&service, tree::str_at(entry, &["name"])), is_http2 }))
+        let id = (key(&service), tree::str_at(entry, &["name"]).to_owned(), is_http2);
+        if let Some(known) = self.upstreams.get(&id) {
+            return Ok(Arc::clone(known));
+        }
+        let upstream = Arc::new(Upstream { endpoints: self.endpoints(&service, &id.1), is_http2 });
+        Ok(Arc::clone(self.upstreams.entry(id).or_insert(upstream)))
     }
 
     /// Lists the ready endpoints of a port, or else those that still serve while they terminate. A pod of a dual-stack

@@ -29,6 +29,11 @@ impl Compiler<'_> {
         let classes = self.classes();
         let mut gateways = oldest_first(self.cluster.list("Gateway", None));
         let class_of = |gateway: &Value| classes.get(tree::str_at(gateway, &["spec", "gatewayClassName"]));
+        // A Service has an address and perhaps source ranges, which must outlast a class that is made again.
+        let lacks_class = |gateway: &&Arc<Value>| {
+            self.cluster.get("GatewayClass", "", tree::str_at(gateway, &["spec", "gatewayClassName"])).is_none()
+        };
+        self.out.dormant = gateways.iter().filter(lacks_class).map(|gateway| frontend::name_for(gateway)).collect();
         gateways.retain(|gateway| class_of(gateway).is_some());
         let mut parents: Parents<'_> = gateways.iter().map(|g| (key(g), (&**g, self.listeners(g)))).collect();
         let routes = ["HTTPRoute", "GRPCRoute", "TLSRoute"].map(|kind| self.cluster.list(kind, None));
@@ -96,6 +101,8 @@ impl Compiler<'_> {
         ports.into_values().for_each(|port| self.open(service.as_deref(), port));
         if refusal.is_none() {
             self.out.frontends.push(wanted);
+        } else {
+            self.out.dormant.insert(wanted.name);
         }
     }
 

@@ -3,16 +3,38 @@
 use std::sync::Arc;
 
 use apimachinery::{meta, tree};
+use http::StatusCode;
 use serde_json::{Value, json};
 
-use super::{Compiler, problem};
-use crate::cluster::{CLASS, oldest_first};
+use super::{Compiler, annotations, problem};
+use crate::cluster::{CLASS, CONTROLLER, oldest_first};
 use crate::frontend::{self, Frontend};
-use crate::model::{Hosts, Listener, PathMatch, Port, Route, Rule};
+use crate::model::{Filter, Hosts, Listener, PathMatch, Port, Redirect, Route, Rule};
 
-fn is_ours(ingress: &Value) -> bool {
-    let class = meta::annotation(ingress, "kubernetes.io/ingress.class");
-    ingress["spec"]["ingressClassName"].as_str().or(class) == Some(CLASS)
+/// The paths and the TLS hosts that count in one Ingress.
+const ENTRIES: usize = 1000;
+/// A certificate authority asks here over HTTP, also before there is a certificate.
+const CHALLENGES: &str = "/.well-known/acme-challenge/";
+
+/// The listeners of ports 80 and 443.
+struct Listeners {
+    plain: Listener,
+    secure: Listener,
+}
+
+/// The API server decides alike whose Secrets the gateway may read. An Ingress without a class has the default one.
+fn is_ours(ingress: &Value, classes: &[Arc<Value>]) -> bool {
+    let name =
+        ingress["spec"]["ingressClassName"].as_str().or(meta::annotation(ingress, "kubernetes.io/ingress.class"));
+    let is_default = |class| meta::annotation(class, "ingressclass.kubernetes.io/is-default-class") == Some("true");
+    let mut meant =
+        classes.iter().filter(|class| name.map_or_else(|| is_default(class), |name| name == meta::name(class)));
+    name == Some(CLASS) || meant.any(|class| class["spec"]["controller"] == CONTROLLER)
+}
+
+fn listener() -> Listener {
+    let (certificates, routes, fallbacks) = (Hosts::single_label(), Hosts::single_label(), Hosts::single_label());
+    Listener { certificates, routes, fallbacks, ..Listener::default() }
 }
 
 impl Compiler<'_> {
@@ -20,16 +42,15 @@ impl Compiler<'_> {
         let service = self.service(frontend::NAMESPACE, frontend::INGRESS);
         let addresses = service.as_deref().map(frontend::addresses).unwrap_or_default();
         let points: Vec<Value> = addresses.iter().map(|ip| json!({"ip": ip})).collect();
-        let (mut routes, mut fallbacks) = (Hosts::single_label(), Hosts::single_label());
-        let mut secure = Listener { certificates: Hosts::single_label(), ..Listener::default() };
+        let mut listeners = Listeners { plain: listener(), secure: listener() };
+        let classes = self.cluster.list("IngressClass", None);
         // The Service outlasts the last Ingress, since DNS records lead to its address.
         let mut is_needed = service.is_some();
         for ingress in oldest_first(self.cluster.list("Ingress", None)) {
             let shown = tree::items(&ingress, &["status", "loadBalancer", "ingress"]);
-            if is_ours(&ingress) {
+            if is_ours(&ingress, &classes) {
                 is_needed = true;
-                self.ingress_routes(&ingress, &mut routes, &mut fallbacks);
-                self.ingress_certificates(&ingress, &mut secure);
+                self.ingress(&ingress, &mut listeners);
                 if shown != points {
                     self.report(&ingress, json!({"loadBalancer": {"ingress": points}}));
                 }
@@ -37,10 +58,9 @@ impl Compiler<'_> {
                 self.report(&ingress, json!({"loadBalancer": {"ingress": []}}));
             }
         }
-        routes.values_mut().for_each(|routes| Route::sort(routes));
-        let plain = Listener { routes: routes.clone(), fallbacks: fallbacks.clone(), ..Listener::default() };
         let name = frontend::INGRESS.to_owned();
-        for (number, listener) in [(80, plain), (443, Listener { routes, fallbacks, ..secure })] {
+        for (number, mut listener) in [(80, listeners.plain), (443, listeners.secure)] {
+            listener.routes.values_mut().for_each(|routes| Route::sort(routes));
             let mut port = Port { frontend: name.clone(), number, is_tls: number == 443, ..Port::default() };
             *port.listeners.entry("") = listener;
             self.open(service.as_deref(), port);
@@ -50,27 +70,54 @@ impl Compiler<'_> {
         }
     }
 
-    fn ingress_routes(
-        &mut self,
-        ingress: &Arc<Value>,
-        routes: &mut Hosts<Vec<Arc<Route>>>,
-        fallbacks: &mut Hosts<Vec<Arc<Route>>>,
-    ) {
+    fn ingress(&mut self, ingress: &Arc<Value>, listeners: &mut Listeners) {
+        let count = |list, field: &[&str]| -> usize {
+            tree::items(ingress, &["spec", list]).iter().map(|item| tree::items(item, field).len().max(1)).sum()
+        };
+        if count("rules", &["http", "paths"]).max(count("tls", &["hosts"])) > ENTRIES {
+            let message = format!("the Ingress is not served: it has more than {ENTRIES} paths or TLS hosts");
+            return self.out.warnings.push((Arc::clone(ingress), problem("TooLarge", message)));
+        }
+        let problems = annotations::guard(ingress).into_iter().chain(annotations::ignored(ingress));
+        self.out.warnings.extend(problems.map(|problem| (Arc::clone(ingress), problem)));
+        self.ingress_routes(ingress, listeners);
+        self.ingress_certificates(ingress, &mut listeners.secure);
+    }
+
+    fn ingress_routes(&mut self, ingress: &Arc<Value>, Listeners { plain, secure }: &mut Listeners) {
         let rules = tree::items(ingress, &["spec", "rules"]);
         for rule in rules {
             for entry in tree::items(rule, &["http", "paths"]) {
-                let text = tree::str_at(entry, &["path"]);
-                let path = if entry["pathType"] == "Exact" { PathMatch::exact(text) } else { PathMatch::prefix(text) };
-                let route = Route::new(path, self.ingress_rule(ingress, &entry["backend"]));
-                routes.entry(tree::str_at(rule, &["host"])).push(Arc::new(route));
+                let routes = self.ingress_path(ingress, tree::str_at(entry, &["path"]), entry, &entry["backend"]);
+                for (listener, route) in [&mut *plain, &mut *secure].into_iter().zip(routes) {
+                    listener.routes.entry(tree::str_at(rule, &["host"])).push(route);
+                }
             }
         }
         if let Some(backend) = ingress["spec"].get("defaultBackend") {
-            let route = Arc::new(Route::new(PathMatch::prefix("/"), self.ingress_rule(ingress, backend)));
+            let routes = self.ingress_path(ingress, "/", &Value::Null, backend);
             for host in rules.iter().map(|rule| tree::str_at(rule, &["host"])).chain([""]) {
-                fallbacks.entry(host).push(Arc::clone(&route));
+                plain.fallbacks.entry(host).push(Arc::clone(&routes[0]));
+                secure.fallbacks.entry(host).push(Arc::clone(&routes[1]));
             }
         }
+    }
+
+    /// Returns the routes of a path for HTTP and for HTTPS.
+    fn ingress_path(&mut self, ingress: &Arc<Value>, text: &str, entry: &Value, backend: &Value) -> [Arc<Route>; 2] {
+        let text = if annotations::guard(ingress).is_some() { annotations::guarded_prefix(text) } else { text };
+        let route = |rule| {
+            let path = if entry["pathType"] == "Exact" { PathMatch::exact(text) } else { PathMatch::prefix(text) };
+            Arc::new(Route::new(path, rule))
+        };
+        let secure = route(self.ingress_rule(ingress, backend));
+        if !annotations::wants_https(ingress) || text.starts_with(CHALLENGES) {
+            return [Arc::clone(&secure), secure];
+        }
+        let status = StatusCode::PERMANENT_REDIRECT;
+        let filters =
+            vec![Filter::Redirect(Redirect { status, is_tls: Some(true), host: None, port: None, path: None })];
+        [route(Arc::new(Rule { filters, ..Rule::to(self.source(ingress), None) })), secure]
     }
 
     fn ingress_rule(&mut self, ingress: &Arc<Value>, backend: &Value) -> Arc<Rule> {
@@ -81,6 +128,7 @@ impl Compiler<'_> {
             None => Err(problem("InvalidKind", "a backend is not a Service")),
         };
         let upstream = upstream.map_err(|problem| self.out.warnings.push((Arc::clone(ingress), problem))).ok();
+        let upstream = upstream.filter(|_| annotations::guard(ingress).is_none());
         Arc::new(Rule::to(self.source(ingress), upstream))
     }
 

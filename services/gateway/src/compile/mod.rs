@@ -3,6 +3,7 @@
 //!
 //! A fault in one object never affects another: it becomes a condition, or for an Ingress an Event.
 
+mod annotations;
 mod backends;
 mod filters;
 mod gateways;
@@ -20,12 +21,14 @@ use serde_json::Value;
 
 use crate::cluster::{Cluster, GROUP, Key};
 use crate::frontend::{self, Frontend};
-use crate::model::{Certificate, Port, Table};
+use crate::model::{Certificate, Port, Table, Upstream};
 
 #[derive(Debug, Default)]
 pub struct Compiled {
     pub table: Arc<Table>,
     pub frontends: Vec<Frontend>,
+    /// The names of the Services to leave as they are: those of Gateways that are not served at the moment.
+    pub dormant: BTreeSet<String>,
     /// The objects whose status is out of date, each with the fields to replace.
     pub statuses: Vec<(Arc<Value>, Value)>,
     /// The faults of Ingresses, which have no conditions.
@@ -49,8 +52,8 @@ fn problem(reason: &'static str, message: impl Into<String>) -> Problem {
 
 /// Compiles a cluster. `now` becomes the time of the conditions that change.
 pub fn compile(cluster: &dyn Cluster, now: &str) -> Compiled {
-    let mut compiler =
-        Compiler { cluster, now, table: Table::default(), slices: BTreeMap::new(), out: Compiled::default() };
+    let (table, slices, upstreams, out) = Default::default();
+    let mut compiler = Compiler { cluster, now, table, slices, upstreams, out };
     compiler.ingresses();
     compiler.gateway_api();
     Compiled { table: Arc::new(compiler.table), ..compiler.out }
@@ -62,6 +65,8 @@ struct Compiler<'a> {
     table: Table,
     /// The EndpointSlices of the namespaces seen so far, by the name of their Service.
     slices: BTreeMap<String, BTreeMap<String, Vec<Arc<Value>>>>,
+    /// By Service, name of the port and use of HTTP/2. Thousands of paths may share a long list of endpoints.
+    upstreams: BTreeMap<(Key, String, bool), Arc<Upstream>>,
     out: Compiled,
 }
 

@@ -18,13 +18,12 @@ use tracing::warn;
 
 use self::plan::Write;
 use self::presence::Presence;
-use crate::caches::{GATEWAY_CLASSES, resource_of};
+use crate::caches::{GATEWAY_CLASSES, INGRESS_CLASSES, resource_of};
 use crate::cluster::{CLASS, CONTROLLER};
 use crate::compile::Compiled;
 use crate::frontend::NAMESPACE;
 
 const NAME: &str = "gateway";
-const INGRESS_CLASSES: Resource = Resource::new("networking.k8s.io", "v1", "ingressclasses", "IngressClass", false);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
 
 /// The state of the cluster that the leader acts on.
@@ -75,7 +74,7 @@ async fn lead(client: &Client, work: &mut watch::Receiver<Option<Work>>) {
         let mut succeeded = true;
         let current = work.borrow_and_update().clone();
         if let Some(Work { compiled, missing_class }) = current {
-            let mut writes = plan::plan(&compiled.frontends, services.list(), &slices.list(), &nodes);
+            let mut writes = plan::plan(&compiled, services.list(), &slices.list(), &nodes);
             if classes.get("", CLASS).is_none() {
                 writes.push(class(INGRESS_CLASSES, "controller"));
             }

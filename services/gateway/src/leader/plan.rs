@@ -9,6 +9,7 @@ use client::{Resource, resource};
 use serde_json::{Value, json};
 
 use crate::cluster::{SERVICE_NAME, oldest_first};
+use crate::compile::Compiled;
 use crate::frontend::{self, Frontend, NODE_PORTS};
 
 /// The label on all objects that the gateway creates.
@@ -56,8 +57,8 @@ pub fn ready_nodes(nodes: &[Arc<Value>]) -> Vec<Node> {
 }
 
 /// Compares the wanted Services with our existing ones and their slices.
-pub fn plan(wanted: &[Frontend], services: Vec<Arc<Value>>, slices: &[Arc<Value>], nodes: &[Node]) -> Vec<Write> {
-    let services = oldest_first(services);
+pub fn plan(compiled: &Compiled, services: Vec<Arc<Value>>, slices: &[Arc<Value>], nodes: &[Node]) -> Vec<Write> {
+    let (wanted, services) = (&compiled.frontends, oldest_first(services));
     let mut ports = allocate(wanted, &services);
     let (mut writes, mut kept) = (Vec::new(), BTreeSet::new());
     for frontend in wanted {
@@ -76,6 +77,7 @@ pub fn plan(wanted: &[Frontend], services: Vec<Arc<Value>>, slices: &[Arc<Value>
         }
     }
     let unwanted = services.iter().filter(|s| wanted.iter().all(|frontend| frontend.name != meta::name(s)));
+    let unwanted = unwanted.filter(|service| !compiled.dormant.contains(meta::name(service)));
     writes.extend(unwanted.map(|service| Write::Delete(resource::SERVICES, meta::name(service).to_owned())));
     let unwanted = slices.iter().filter(|slice| !kept.contains(meta::name(slice)));
     writes.extend(unwanted.map(|slice| Write::Delete(resource::ENDPOINTSLICES, meta::name(slice).to_owned())));

@@ -82,12 +82,13 @@ pub async fn run(shared: Rc<Shared>, door: Rc<Door>, listener: TcpListener) {
 }
 
 fn client(shared: &Rc<Shared>, door: &Rc<Door>, address: IpAddr) -> Client {
-    let address = HeaderValue::try_from(address.to_string()).unwrap_or(HeaderValue::from_static("unknown"));
+    let header = HeaderValue::try_from(address.to_string()).unwrap_or(HeaderValue::from_static("unknown"));
     Client {
         shared: Rc::clone(shared),
         door: Rc::clone(door),
         watchdog: shared.watchdogs.start(),
-        forwarded: (address, door.port().number.into()),
+        address,
+        forwarded: (header, door.port().number.into()),
         server_name: None,
         upgraded: Cell::new(None),
     }

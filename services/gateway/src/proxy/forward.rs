@@ -43,6 +43,9 @@ pub async fn answer(client: &Client, mut head: Parts, mut upload: Upload, inform
             if let Some(timeout) = route.rule.timeout {
                 upload.watchdog.enter(Phase::under(timeout));
                 deadline = (!timeout.is_zero()).then(|| Box::pin(tokio::time::sleep(timeout)));
+            } else if is_grpc {
+                // Watches are quiet for long, and neither a GRPCRoute nor an Ingress can set a timeout.
+                upload.watchdog.enter(Phase::Tunnel);
             }
             let call = backend::Call { head: &mut head, upload: &mut upload, inform, deadline: &mut deadline };
             follow(client, &port, route, call).await

@@ -20,8 +20,6 @@ use super::state::{Client, Slots};
 use super::watchdog::{Phase, Watchdog};
 
 const STREAMS_PER_CONNECTION: u32 = 100;
-/// The requests in flight on all connections.
-const STREAMS: usize = 16384;
 /// The bytes that a client may send ahead, for one request and for all.
 const WINDOWS: (u32, u32) = (256 << 10, 1 << 20);
 
@@ -44,7 +42,7 @@ pub async fn serve(socket: Socket, client: Rc<Client>) {
             connection.graceful_shutdown();
         }
         while let Some(Ok((request, mut respond))) = ready!(connection.poll_accept(cx)) {
-            let Some(slot) = client.shared.streams.take(STREAMS) else {
+            let Some(slot) = client.shared.admit_stream(client.address) else {
                 respond.send_reset(h2::Reason::REFUSED_STREAM);
                 continue;
             };

@@ -1,6 +1,6 @@
 //! The state that connections share, and the limits on it.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::rc::Rc;
@@ -26,11 +26,14 @@ pub struct Settings {
     pub connections: usize,
     /// The connections of one IPv4 address or IPv6 /64.
     pub connections_per_client: usize,
+    /// The HTTP/2 requests in flight, of all clients and of one.
+    pub streams: (usize, usize),
 }
 
 impl Settings {
     pub fn new(address: IpAddr) -> Settings {
-        Settings { address, tick: Duration::from_secs(1), connections: 16384, connections_per_client: 1024 }
+        let tick = Duration::from_secs(1);
+        Settings { address, tick, connections: 16384, connections_per_client: 1024, streams: (16384, 2048) }
     }
 }
 
@@ -48,13 +51,20 @@ impl Slots {
     }
 }
 
+/// The things that one IPv4 address or IPv6 /64 has in use.
+#[derive(Default)]
+struct Usage {
+    connections: Slots,
+    streams: Slots,
+}
+
 pub struct Shared {
     pub settings: Settings,
     /// The tasks of the clients' connections.
     pub connections: TaskTracker,
-    clients: RefCell<BTreeMap<IpAddr, Slots>>,
+    clients: RefCell<BTreeMap<IpAddr, Usage>>,
     /// HTTP/2 requests in flight.
-    pub streams: Slots,
+    streams: Slots,
     pub mirrors: Slots,
     pub watchdogs: Watchdogs,
     pub pool: Rc<Pool>,
@@ -85,17 +95,27 @@ impl Shared {
         if self.connections.len() >= self.settings.connections {
             return None;
         }
+        self.usage(client).connections.take(self.settings.connections_per_client)
+    }
+
+    /// Counts a new HTTP/2 request, unless there are too many.
+    pub fn admit_stream(&self, client: IpAddr) -> Option<[Slots; 2]> {
+        let (all, own) = self.settings.streams;
+        Some([self.streams.take(all)?, self.usage(client).streams.take(own)?])
+    }
+
+    fn usage(&self, client: IpAddr) -> RefMut<'_, Usage> {
         let network = match client {
             IpAddr::V4(_) => client,
             IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
         };
-        self.clients.borrow_mut().entry(network).or_default().take(self.settings.connections_per_client)
+        RefMut::map(self.clients.borrow_mut(), |clients| clients.entry(network).or_default())
     }
 
     pub fn tick(&self) {
         self.watchdogs.tick();
         self.pool.tick();
-        self.clients.borrow_mut().retain(|_, slots| slots.used() > 0);
+        self.clients.borrow_mut().retain(|_, usage| usage.connections.used() + usage.streams.used() > 0);
     }
 }
 
@@ -129,10 +149,25 @@ pub struct Client {
     pub shared: Rc<Shared>,
     pub door: Rc<Door>,
     pub watchdog: Rc<Watchdog>,
+    pub address: IpAddr,
     /// Its address and the port that it dialled, as headers.
     pub forwarded: (HeaderValue, HeaderValue),
     /// The name from its TLS handshake.
     pub server_name: Option<String>,
     /// The backend that has agreed to a WebSocket.
     pub upgraded: Cell<Option<Connection>>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_client_cannot_take_all_streams() {
+        let ip = |text: &str| text.parse::<IpAddr>().unwrap();
+        let shared = Shared::new(Settings { streams: (3, 2), ..Settings::new(ip("::")) });
+        let clients = ["2001:db8::1", "2001:db8::2", "2001:db8::3", "192.0.2.1", "192.0.2.2"];
+        let slots = clients.map(|client| shared.admit_stream(ip(client)));
+        assert_eq!(slots.each_ref().map(Option::is_some), [true, true, false, true, false]);
+    }
 }

@@ -163,3 +163,17 @@ fn ready_endpoints_of_the_first_family_are_preferred() {
         endpoints.pop();
     }
 }
+
+#[tokio::test]
+async fn a_gateways_service_outlasts_its_class() {
+    let mut rig = Rig::new().await;
+    let services = |rig: &mut Rig| {
+        rig.world.settle();
+        crate::cluster::Cluster::list(&rig.world, "Service", Some(crate::frontend::NAMESPACE))
+    };
+    let before = services(&mut rig);
+    rig.world.remove("GatewayClass", "corten");
+    assert_eq!((before.len(), services(&mut rig)), (1, before));
+    rig.world.remove("Gateway", "edge/web");
+    assert!(services(&mut rig).is_empty());
+}

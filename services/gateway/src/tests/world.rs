@@ -116,7 +116,7 @@ impl World {
             let compiled = compile(self, &self.clock.to_string());
             let (services, slices) =
                 (self.list("Service", Some(NAMESPACE)), self.list("EndpointSlice", Some(NAMESPACE)));
-            let writes = plan(&compiled.frontends, services, &slices, &self.nodes);
+            let writes = plan(&compiled, services, &slices, &self.nodes);
             if writes.is_empty() && compiled.statuses.is_empty() {
                 return compiled;
             }

@@ -21,9 +21,14 @@ pub fn is_gateway(user: &UserInfo) -> bool {
     user.name == "system:gateway" || service.is_some_and(|service| service.group == "system:gateway-proxy")
 }
 
-pub fn has_our_class(ingress: &Value) -> bool {
-    let class = meta::annotation(ingress, "kubernetes.io/ingress.class");
-    ingress["spec"]["ingressClassName"].as_str().or(class) == Some("corten")
+/// Tells whether an Ingress has the class `corten`, or is of one among `classes` that names our controller.
+pub fn has_our_class(ingress: &Value, classes: &[Value]) -> bool {
+    let name =
+        ingress["spec"]["ingressClassName"].as_str().or(meta::annotation(ingress, "kubernetes.io/ingress.class"));
+    let is_default = |class| meta::annotation(class, "ingressclass.kubernetes.io/is-default-class") == Some("true");
+    let mut meant =
+        classes.iter().filter(|class| name.map_or_else(|| is_default(class), |name| name == meta::name(class)));
+    name == Some("corten") || meant.any(|class| class["spec"]["controller"] == CONTROLLER)
 }
 
 /// Allows a list or a watch of one Secret. Its selector must demand the type, which thus also holds for a Secret that
@@ -42,7 +47,9 @@ pub fn allows(a: &Attributes, list: List<'_>) -> bool {
 
 fn by_ingress(a: &Attributes, list: List<'_>) -> bool {
     let refers = |ingress: &Value| tree::items(ingress, &["spec", "tls"]).iter().any(|tls| tls["secretName"] == a.name);
-    list("networking.k8s.io", "ingresses", &a.namespace).iter().any(|ingress| has_our_class(ingress) && refers(ingress))
+    let classes = list("networking.k8s.io", "ingressclasses", "");
+    let ingresses = list("networking.k8s.io", "ingresses", &a.namespace);
+    ingresses.iter().any(|ingress| has_our_class(ingress, &classes) && refers(ingress))
 }
 
 fn by_gateway(a: &Attributes, list: List<'_>) -> bool {
@@ -92,7 +99,8 @@ mod tests {
         let ours = json!([{"name": "own"}, {"name": "map", "kind": "ConfigMap"}, {"name": "granted", "namespace": "b"},
             {"name": "private", "namespace": "b"}, {"name": "granted", "namespace": "c"}]);
         let mut all = match plural {
-            "ingresses" => vec![ingress("corten", "site"), ingress("other", "theirs")],
+            "ingresses" => vec![ingress("corten", "site"), ingress("other", "theirs"), ingress("nginx", "moved")],
+            "ingressclasses" => vec![object("", "nginx", json!({"controller": CONTROLLER}))],
             "gatewayclasses" => vec![class("ours", CONTROLLER), class("corten", "other.test/gateway")],
             "gateways" => vec![gateway("ours", ours), gateway("corten", json!([{"name": "theirs"}]))],
             _ => vec![object(
@@ -111,6 +119,7 @@ mod tests {
         for (verb, key, more, expected) in [
             ("watch", "a/site", TLS, true),
             ("list", "a/own", TLS, true),
+            ("list", "a/moved", TLS, true),
             ("list", "b/granted", TLS, true),
             ("list", "a/site", "", false),
             ("list", "a/site", ",type!=kubernetes.io/tls", false),

@@ -20,6 +20,7 @@ struct Role {
     name: &'static str,
     rules: &'static [PolicyRule],
     users: &'static [&'static str],
+    groups: &'static [&'static str],
     /// Service accounts of kube-system.
     accounts: &'static [&'static str],
 }
@@ -32,7 +33,7 @@ const SCHEDULER: &str = "system:kube-scheduler";
 const SIGNER: &str = "system:controller:bootstrap-signer";
 
 const fn role(namespace: &'static str, name: &'static str, rules: &'static [PolicyRule]) -> Role {
-    Role { namespace, name, rules, users: &[], accounts: &[] }
+    Role { namespace, name, rules, users: &[], groups: &[], accounts: &[] }
 }
 
 const ROLES: &[Role] = &[
@@ -95,6 +96,11 @@ const ROLES: &[Role] = &[
             ],
         )
     },
+    // For the administrator's own records and zones.
+    Role {
+        groups: &["system:cluster-dns"],
+        ..role(SYSTEM, "system:cluster-dns", &[named(&["list", "watch"], CORE, &["configmaps"], &["cluster-dns"])])
+    },
     // For joining machines: bootstrap tokens, and the Leases that record node name ownership.
     Role {
         users: &["system:machined"],
@@ -145,8 +151,9 @@ impl Role {
 
     fn binding(&self) -> Value {
         let users = self.users.iter().map(|u| roles::subject("User", u));
+        let groups = self.groups.iter().map(|group| roles::subject("Group", group));
         let account = |a: &&str| json!({"kind": "ServiceAccount", "name": a, "namespace": SYSTEM});
-        let subjects: Vec<Value> = users.chain(self.accounts.iter().map(account)).collect();
+        let subjects: Vec<Value> = users.chain(groups).chain(self.accounts.iter().map(account)).collect();
         let body = json!({"roleRef": {"apiGroup": RBAC, "kind": "Role", "name": self.name}, "subjects": subjects});
         // Upstream's names of binding and role differ in this one case.
         let name = if self.name == READER { format!("system::{READER}") } else { self.name.to_owned() };

@@ -93,7 +93,7 @@ pub(crate) const NODE_ANNOTATIONS: &[(&str, &str)] = &[("system:pod-network", PO
 pub const GATEWAY_READS: &[PolicyRule] = &[
     watch(CORE, &["namespaces", "services"]),
     WATCH_ENDPOINT_SLICES,
-    watch(&["networking.k8s.io"], &["ingresses"]),
+    watch(&["networking.k8s.io"], &["ingressclasses", "ingresses"]),
     watch(&["apiextensions.k8s.io"], &["customresourcedefinitions"]),
     watch(
         &["gateway.networking.k8s.io"],
@@ -217,12 +217,7 @@ pub const SERVICES: &[Spec] = &[
         privileges: Privileges::Only(&[Capability::NetBindService, Capability::NetAdmin]),
         node_client: Some(NodeClient {
             group: "system:cluster-dns",
-            rules: &[
-                watch(CORE, &["namespaces", "services"]),
-                WATCH_ENDPOINT_SLICES,
-                PolicyRule { names: &["cluster-dns"], ..watch(CORE, &["configmaps"]) },
-                WRITE_EVENTS,
-            ],
+            rules: &[watch(CORE, &["namespaces", "services"]), WATCH_ENDPOINT_SLICES, WRITE_EVENTS],
             reads_node: false,
         }),
         args: Args::List(&[

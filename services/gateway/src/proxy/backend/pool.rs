@@ -9,11 +9,15 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use h2::client::SendRequest;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
 use crate::proxy::body::Failure;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// A node that has died sends no reset. `TCP_USER_TIMEOUT` would also cut off a backend that merely pauses reading.
+const KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_time(Duration::from_secs(15)).with_interval(Duration::from_secs(5)).with_retries(3);
 /// The ticks for which an unused connection is kept.
 const IDLE_TICKS: u32 = 30;
 /// The unused HTTP/1.1 connections that are kept, for one endpoint and for all.
@@ -37,6 +41,7 @@ impl Connection {
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
         let stream = connected.ok().and_then(Result::ok).ok_or(Failure::Unreachable)?;
         let _ = stream.set_nodelay(true);
+        let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
         Ok(Connection(Box::new(Buffered { stream, address, input: BytesMut::new(), output: Vec::new(), idle: 0 })))
     }
 
