@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use daemon::Outcome;
 use daemon::backoff::Backoff;
+use ipnet::IpNet;
 use netlink::nftables::Family;
 use netlink::{Conntrack, Flow, Protocol};
 use parking_lot::Mutex;
@@ -47,13 +48,28 @@ fn sysctls(config: &ConntrackConfig, cpus: u64, most: u64) -> Vec<(&'static str,
 
 /// The UDP and SCTP frontends whose flows need a check, with their serving endpoints; `None` if a frontend is gone.
 #[derive(Debug, Default)]
-pub struct Suspects(BTreeMap<(u8, SocketAddr), Option<Endpoints>>);
+pub struct Suspects {
+    frontends: BTreeMap<(u8, SocketAddr), Option<Endpoints>>,
+    /// The ranges of which `frontends` has all. The others there may have gone while kube-proxy did not run.
+    complete: Vec<IpNet>,
+}
 
 impl Suspects {
+    /// Declares that all frontends in these ranges have been noted.
+    pub fn note_complete(&mut self, ranges: &[IpNet]) {
+        self.complete = ranges.to_vec();
+    }
+
+    fn merge(&mut self, newer: Suspects) {
+        self.frontends.extend(newer.frontends);
+        self.complete.extend(newer.complete);
+    }
+
     pub fn note(&mut self, frontend: Frontend, old: Option<&Route>, new: Option<&Route>) {
         let [old, new] = [old, new].map(|route| route.map(|route| &route.serving_endpoints));
         if frontend.protocol != Protocol::Tcp && old != new {
-            self.0.insert((frontend.protocol.number(), SocketAddr::new(frontend.address, frontend.port)), new.cloned());
+            self.frontends
+                .insert((frontend.protocol.number(), SocketAddr::new(frontend.address, frontend.port)), new.cloned());
         }
     }
 
@@ -61,10 +77,13 @@ impl Suspects {
     /// untranslated flows from before the first endpoint. Flows are kept while a frontend has no endpoints, since the
     /// old one may come back.
     fn is_stale(&self, flow: &Flow) -> bool {
-        match self.0.get(&(flow.protocol, flow.destination)) {
+        match self.frontends.get(&(flow.protocol, flow.destination)) {
             Some(Some(endpoints)) => !endpoints.is_empty() && endpoints.binary_search(&flow.reply_source).is_err(),
             Some(None) => true,
-            None => false,
+            None => {
+                let is_translated = flow.protocol != Protocol::Tcp.number() && flow.reply_source != flow.destination;
+                is_translated && self.complete.iter().any(|range| range.contains(&flow.destination.ip()))
+            }
         }
     }
 }
@@ -79,8 +98,8 @@ pub struct Cleaner {
 impl Cleaner {
     /// Queues a check. The new rules must be in force, or the old ones would recreate the deleted entries.
     pub fn check(&self, suspects: Suspects) {
-        if !suspects.0.is_empty() {
-            self.pending.lock().0.extend(suspects.0);
+        if !suspects.frontends.is_empty() || !suspects.complete.is_empty() {
+            self.pending.lock().merge(suspects);
             self.wake.notify_one();
         }
     }
@@ -106,7 +125,8 @@ impl Cleaner {
             }
             let (start, suspects) = (Instant::now(), std::mem::take(&mut *self.pending.lock()));
             // A frontend that has changed again meanwhile is left to the next round.
-            let is_current = |flow: &Flow| !self.pending.lock().0.contains_key(&(flow.protocol, flow.destination));
+            let is_current =
+                |flow: &Flow| !self.pending.lock().frontends.contains_key(&(flow.protocol, flow.destination));
             let deleted = conntrack.delete_flows(|flow| suspects.is_stale(flow) && is_current(flow)).await;
             is_done = deleted.is_ok();
             match deleted {
@@ -115,7 +135,7 @@ impl Cleaner {
                     tracing::warn!(%error, "failed to delete stale conntrack entries");
                     let mut pending = self.pending.lock();
                     let newer = std::mem::replace(&mut *pending, suspects);
-                    pending.0.extend(newer.0);
+                    pending.merge(newer);
                 }
             }
         }
@@ -129,12 +149,13 @@ mod tests {
     #[test]
     fn flows_to_endpoints_that_do_not_serve_are_stale() {
         let address = |text: &str| text.parse::<SocketAddr>().unwrap();
-        let suspects = Suspects(BTreeMap::from([
+        let frontends = BTreeMap::from([
             ((17, address("10.96.0.9:53")), Some(["10.244.0.2:53", "10.244.0.3:53"].map(address).into())),
             ((132, address("[fd00::1]:30053")), Some([address("[fd01::2]:53")].into())),
             ((17, address("10.96.0.10:53")), Some(Endpoints::default())),
             ((17, address("10.96.0.11:53")), None),
-        ]));
+        ]);
+        let suspects = Suspects { frontends, complete: vec!["10.96.1.0/24".parse().unwrap()] };
         for (protocol, destination, reply_source, expected, name) in [
             (17, "10.96.0.9:53", "10.244.0.3:53", false, "an endpoint that serves"),
             (17, "10.96.0.9:53", "10.244.0.4:53", true, "a pod that is gone"),
@@ -145,6 +166,9 @@ mod tests {
             (132, "[fd00::2]:30053", "[fd00::2]:30053", false, "somebody else's port of the same number"),
             (17, "10.96.0.10:53", "10.244.0.4:53", false, "the Service has no endpoint for a while"),
             (17, "10.96.0.11:53", "10.244.0.2:53", true, "the Service is gone"),
+            (17, "10.96.1.1:53", "10.244.0.2:53", true, "the Service went while kube-proxy was down"),
+            (6, "10.96.1.1:53", "10.244.0.2:53", false, "a connection ends by itself"),
+            (17, "10.96.1.10:53", "10.96.1.10:53", false, "cluster DNS needs no translation"),
         ] {
             let (destination, reply_source) = (address(destination), address(reply_source));
             let flow = Flow { protocol, destination, reply_source, key: Vec::new() };

@@ -138,6 +138,7 @@ impl Proxier {
         }
         // Any flow may have been made under other rules.
         self.table.routes().for_each(|route| self.suspects.note(route.frontend, None, Some(route)));
+        self.suspects.note_complete(&self.table.network.service_cidrs);
         info!(?family, frontends = self.table.routes().count(), "service rules written");
         Ok(())
     }

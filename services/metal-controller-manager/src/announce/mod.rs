@@ -22,6 +22,7 @@ use std::time::{Duration, Instant};
 use client::{Change, Changes, Client, Informer, InformerParams, Resource, resource};
 use daemon::Shutdown;
 use daemon::backoff::Backoff;
+use netlink::LinkMonitor;
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
@@ -36,6 +37,7 @@ const REPEATS: u32 = 4;
 const MIN_HEARTBEAT_GAP: Duration = Duration::from_millis(25);
 /// Backoff after an interface error. It is short, because a load balancer may be unreachable meanwhile.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(5));
+const REBIND_DELAY: Duration = Duration::from_secs(2);
 const EVENT_QUEUE_CAPACITY: usize = 256;
 
 /// An informer that runs only while it is needed.
@@ -103,6 +105,7 @@ pub async fn run(client: &Client, node: &str, services: &Informer, shutdown: &Sh
         retry: None,
         backoff: RETRY,
     };
+    let mut links = LinkMonitor::new().inspect_err(|error| warn!(%error, "not following changes of links")).ok();
     loop {
         let due = announcer.due();
         let more = tokio::select! {
@@ -119,6 +122,10 @@ pub async fn run(client: &Client, node: &str, services: &Informer, shutdown: &Sh
             change = next(&mut announcer.own_node) => change,
             () = announcer.api_probe.changed() => {
                 announcer.reconcile().await;
+                continue;
+            }
+            Some(_) = async { Some(links.as_mut()?.changed().await) } => {
+                announcer.rebind_soon();
                 continue;
             }
             Some(event) = events.recv() => {
@@ -221,6 +228,13 @@ impl Announcer<'_> {
         self.api_probe.set_announcing(!ours.is_empty());
         self.next_heartbeat =
             if ours.is_empty() { None } else { Some(self.next_heartbeat.unwrap_or_else(Instant::now)) };
+    }
+
+    /// Follows a change of links or addresses, such as a new VLAN for a pool. Those of pods come in bursts.
+    fn rebind_soon(&mut self) {
+        if !self.servable.is_empty() {
+            self.retry = self.retry.into_iter().chain([Instant::now() + REBIND_DELAY]).min();
+        }
     }
 
     fn retry_later(&mut self) {

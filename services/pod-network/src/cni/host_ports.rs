@@ -9,6 +9,7 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use ipnet::IpNet;
+use netlink::nftables::{self, Connection, Contents};
 use netlink::{Flow, Protocol};
 
 use super::config::{Network, PortMapping};
@@ -16,6 +17,7 @@ use crate::family::Family;
 
 /// Holds one file of port mappings per pod, named after the pod IP.
 const MAPPINGS_DIR: &str = "/run/cni/corten-host-ports";
+const TABLE: &str = "corten-host-ports";
 
 /// Replaces the host port mappings of a pod. `interface` is the host side of its veth pair.
 pub async fn set(pod: IpAddr, interface: &str, network: &Network) -> io::Result<()> {
@@ -59,6 +61,20 @@ pub async fn unset(pod: IpAddr, network: &Network) -> io::Result<()> {
     // not block pod deletion.
     let is_translated = |flow: &Flow| flow.reply_source.ip() == pod && flow.destination.ip() != pod;
     let _ = netlink::delete_flows(is_translated).await;
+    Ok(())
+}
+
+/// Builds the tables again that somebody has deleted while pods have host ports.
+pub async fn restore(nftables: &Connection, service_ranges: &[IpNet]) -> io::Result<()> {
+    let dir = Path::new(MAPPINGS_DIR);
+    let names = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
+    let pods: Vec<IpAddr> = names.filter_map(|name| name.to_str()?.parse().ok()).collect();
+    for family in [Family::Ipv4, Family::Ipv6] {
+        let Some(pod) = pods.iter().find(|pod| Family::of(**pod) == family) else { continue };
+        if nftables.contents(nftables::Family::of(*pod), TABLE).await.is_ok_and(|found| found == Contents::default()) {
+            apply(dir, family, service_ranges).await?;
+        }
+    }
     Ok(())
 }
 
@@ -145,9 +161,9 @@ fn rules(family: Family, pods: &[Pod], service_range: Option<IpNet>) -> String {
     let not_services = service_range.map(|range| format!("{ip} daddr != {range} ")).unwrap_or_default();
     let loopback = if family == Family::Ipv4 { LOOPBACK_IPV4 } else { LOOPBACK_IPV6 };
     format!(
-        "table {ip} corten-host-ports\n\
-         delete table {ip} corten-host-ports\n\
-         table {ip} corten-host-ports {{\n\
+        "table {ip} {TABLE}\n\
+         delete table {ip} {TABLE}\n\
+         table {ip} {TABLE} {{\n\
          {chains}\
          \tmap one-address {{ type {address_type} . inet_proto . inet_service : verdict; {own} }}\n\
          \tmap any-address {{ type inet_proto . inet_service : verdict; {any} }}\n\

@@ -66,7 +66,8 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let process = Process {
         deltas,
         monitor: LinkMonitor::new()?,
-        table: TableMonitor::new(&nftables, Family::Ip, rules::TABLE)?,
+        ipv4_table: TableMonitor::new(&nftables, Family::Ip, rules::TABLE)?,
+        ipv6_table: TableMonitor::new(&nftables, Family::Ip6, rules::TABLE)?,
         members: Members::default(),
         underlay: Underlay::default(),
         keys: Keys::open(KEY_FILE.into())?,
@@ -89,7 +90,8 @@ struct Process {
     config: Config,
     deltas: mpsc::Receiver<Delta<Node>>,
     monitor: LinkMonitor,
-    table: TableMonitor,
+    ipv4_table: TableMonitor,
+    ipv6_table: TableMonitor,
     members: Members,
     underlay: Underlay,
     keys: Keys,
@@ -139,7 +141,8 @@ impl Process {
                     self.members.apply(delta, &self.config.node_name, &self.config.cluster_cidr)
                 }
                 link = self.monitor.changed() => link.is_none_or(|link| !cni::is_pod_link(&link.name)),
-                _ = self.table.changed() => true,
+                _ = self.ipv4_table.changed() => true,
+                _ = self.ipv6_table.changed() => true,
             };
             if matters {
                 return;

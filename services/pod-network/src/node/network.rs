@@ -79,6 +79,8 @@ impl Network {
                 affected.for_each(|peer| failures.of_node(&peer.name, &reason));
             }
         }
+        let restored = cni::restore_host_ports(&self.nftables, &config.service_cluster_ip_range).await;
+        failures.note("restore the host ports", restored.map_err(Into::into));
         let routed = self.sync_routes(plan, config, failures).await;
         failures.note("update the routes", routed);
         if is_guarded {
@@ -90,7 +92,10 @@ impl Network {
     async fn load_rules(&mut self, plan: &Plan, config: &Config) -> Outcome {
         let text = rules(plan, &config.cluster_cidr, &config.non_masquerade_cidrs);
         // Somebody may have run `nft flush ruleset`.
-        let is_gone = self.nftables.contents(Family::Ip, TABLE).await.is_ok_and(|found| found == Contents::default());
+        let mut is_gone = false;
+        for family in config.cluster_cidr.iter().map(|range| Family::of(range.addr())).chain([Family::Ip]) {
+            is_gone |= self.nftables.contents(family, TABLE).await.is_ok_and(|found| found == Contents::default());
+        }
         if is_gone || text != self.rules {
             netlink::nft(&text).await?;
             self.rules = text;

@@ -23,6 +23,7 @@ pub fn rules(plan: &Plan, cluster: &[IpNet], non_masquerade: &[IpNet]) -> String
             continue;
         }
         table.reverse_path();
+        table.unused_addresses(plan);
         table.guard_vxlan(plan);
         table.guard_wireguard(plan);
         if let Some(range) = range {
@@ -51,6 +52,16 @@ impl Table {
         }
         let rules = matches.iter().map(|packets| format!("iifname \"{INTERFACE_PREFIX}*\" {packets} counter drop"));
         self.chain("reverse-path", "filter hook prerouting priority raw", rules);
+    }
+
+    /// Refuses packets for addresses of this node's range that no pod has. They would follow the default route, and
+    /// their sender would wait in vain.
+    fn unused_addresses(&mut self, plan: &Plan) {
+        let Some(own) = self.family.network(&plan.subnets) else { return };
+        let rule = format!("{} daddr {} oifname != \"{INTERFACE_PREFIX}*\"", self.family.keyword(), own.trunc());
+        // The kernel limits the rate of ICMP errors, and counts its redirects against it.
+        let rules = [format!("{rule} reject with tcp reset"), format!("{rule} reject")];
+        self.chain("unused-addresses", "filter hook forward priority filter", rules);
     }
 
     /// Accepts VXLAN only as the kernels of peers send it, since it carries any source address.
@@ -117,6 +128,9 @@ impl Table {
             rules.push(format!("{ip} daddr @tunnel-ends masquerade"));
         }
         rules.extend(exempt.iter().map(|network| format!("{ip} daddr {network} return")));
+        // Two pods that dial at once would otherwise be given the same port, and one would lose its SYN. UDP keeps its
+        // port, on which NAT traversal relies.
+        rules.push(format!("{ip} daddr != {range} meta l4proto tcp masquerade fully-random"));
         rules.push(format!("{ip} daddr != {range} {ip} daddr != {multicast} masquerade"));
         self.chain("postrouting", "nat hook postrouting priority srcnat", rules);
     }

@@ -12,6 +12,8 @@ use crate::context::Context;
 pub const PORT: u16 = 7000;
 /// Leads to the TCP port of every `pod-N`.
 pub const HOST_PORT: u16 = 17000;
+/// Leads to the pod that [`Pods::reach_through_services`] has chosen.
+pub const NODE_PORT: u16 = 30700;
 pub const DIRECT: &str = "eth0";
 pub const VXLAN: &str = "corten-vxlan";
 pub const WIREGUARD: &str = "corten-wg";
@@ -137,6 +139,35 @@ impl<'a> Pods<'a> {
             Ok(())
         });
         answered.map(drop)
+    }
+
+    /// Reaches the pod with this number by cluster IP and by the first node's port in every protocol and family, and by
+    /// its host port: from the first node, from its own, from the first pod and from itself.
+    pub fn reach_through_services(&self, number: usize) -> Result<()> {
+        let name = format!("pod-{number}");
+        let protocols = &["tcp", "udp", "sctp"][..2 + usize::from(self.has_sctp)];
+        let port =
+            |kind: &&str| json!({"name": kind, "protocol": kind.to_uppercase(), "port": PORT, "nodePort": NODE_PORT});
+        let spec = json!({"type": "NodePort", "ipFamilyPolicy": "PreferDualStack", "selector": {"app": name},
+                          "ports": protocols.iter().map(port).collect::<Value>()});
+        let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "far"}, "spec": spec});
+        self.context.apply(&service.to_string())?;
+        let addresses = |words: String| -> Result<Vec<IpAddr>> {
+            Ok(self.context.kubectl(&words)?.split_whitespace().map(str::parse).collect::<Result<_, _>>()?)
+        };
+        let of_node = |number: usize| addresses(format!("get pod host-{number} -o jsonpath={{.status.podIPs[*].ip}}"));
+        let cluster_ips = addresses("get service far -o jsonpath={.spec.clusterIPs[*]}".to_owned())?;
+        let doors =
+            cluster_ips.into_iter().map(|ip| (ip, PORT)).chain(of_node(1)?.into_iter().map(|ip| (ip, NODE_PORT)));
+        let targets = doors.flat_map(|(ip, port)| protocols.iter().map(move |protocol| target(protocol, ip, port)));
+        let targets = targets.chain(of_node(number)?.into_iter().map(|ip| target("tcp", ip, HOST_PORT)));
+        let (datagrams, streams): (Vec<_>, Vec<_>) =
+            targets.map(|target| (target, name.clone())).partition(|(target, _)| target.starts_with("udp"));
+        for from in ["host-1", &format!("host-{number}"), "pod-1", &name] {
+            self.expect(from, STREAM_BYTES, &streams)?;
+            self.expect(from, 1000, &datagrams)?;
+        }
+        Ok(())
     }
 
     /// Checks that every pod reaches every other from its own address, with streams and with datagrams that fill

@@ -5,17 +5,17 @@ use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
+use netlink::nftables::{Batch, Connection, Contents, Family};
 use qemu::drivers::namespace;
 use qemu::{Cluster, Families, Node, down, setup, up};
 use serde_json::json;
 
-use super::pods::{self, DIRECT, HOST_PORT, PORT, Pods, VXLAN, target};
+use super::pods::{self, DIRECT, HOST_PORT, NODE_PORT, PORT, Pods, VXLAN, target};
 use super::{forgery, plugin};
 use crate::context::Context;
 
 const CLUSTER: &str = "e2esegments";
-const NODE_PORT: u16 = 30700;
 const PATIENCE: Duration = Duration::from_secs(10);
 
 pub fn run(context: &Context) -> Result<()> {
@@ -54,6 +54,8 @@ fn steps(trio: &Context, start: Instant) -> Result<()> {
     for (name, step) in [
         ("every pair of pods", pairs as fn(&Pods) -> Result<()>),
         ("Services and host ports", services),
+        ("deleted tables", deleted_tables),
+        ("an unused address", unused_address),
         ("forged VXLAN", forgery::run),
         ("bandwidth", bandwidth),
         ("the plugin's commands", plugin::run),
@@ -82,24 +84,45 @@ fn pairs(pods: &Pods) -> Result<()> {
     Ok(())
 }
 
-/// Reaches the pod behind the router in every way that translates addresses.
+/// Reaches the pod behind the router in every way that translates addresses, also from outside.
 fn services(pods: &Pods) -> Result<()> {
+    pods.reach_through_services(3)?;
     let trio = pods.context;
-    let spec = json!({"type": "NodePort", "ipFamilyPolicy": "RequireDualStack", "selector": {"app": "pod-3"},
-                      "ports": [{"port": PORT, "nodePort": NODE_PORT}]});
-    trio.apply(&json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "far"}, "spec": spec}).to_string())?;
     let [near, _, far] = [0, 1, 2].map(|index| Families::Dual.addresses(trio.cluster.nodes[index].address));
     let mut doors: Vec<SocketAddr> = near.iter().map(|ip| SocketAddr::new(*ip, NODE_PORT)).collect();
     doors.extend(far.iter().map(|ip| SocketAddr::new(*ip, HOST_PORT)));
-    for door in &doors {
-        trio.eventually(&format!("an answer from {door} to a client outside"), || ask_from_outside(trio, *door))?;
+    doors.iter().try_for_each(|door| {
+        trio.eventually(&format!("an answer from {door} to a client outside"), || ask_from_outside(trio, *door))
+            .map(drop)
+    })
+}
+
+/// The tables come back, those of the CNI plugin too. The daemon is woken by the loss of its own.
+fn deleted_tables(pods: &Pods) -> Result<()> {
+    const OWN: &str = "corten-pod-network";
+    const HOST_PORTS: &str = "corten-host-ports";
+    let (trio, far) = (pods.context, &pods.context.cluster.nodes[2]);
+    let tables = [(Family::Ip, HOST_PORTS), (Family::Ip6, HOST_PORTS), (Family::Ip6, OWN)];
+    for (family, table) in tables {
+        let mut batch = Batch::new(family, table);
+        batch.delete_table();
+        in_node(trio, far, async || Ok(Connection::new()?.commit(batch).await?))?;
     }
-    for address in trio.kubectl("get service far -o jsonpath={.spec.clusterIPs[*]}")?.split_whitespace() {
-        doors.push(SocketAddr::new(address.parse::<IpAddr>()?, PORT));
-    }
-    let targets: Vec<_> = doors.iter().map(|door| (format!("tcp:{door}"), "pod-3".to_owned())).collect();
-    // The last one reaches itself.
-    ["host-1", "host-3", "pod-2", "pod-3"].into_iter().try_for_each(|from| pods.expect(from, 100_000, &targets))
+    trio.eventually("the table for IPv6", || {
+        let contents = in_node(trio, far, async || Ok(Connection::new()?.contents(Family::Ip6, OWN).await?))?;
+        ensure!(contents != Contents::default(), "it is missing");
+        Ok(())
+    })?;
+    services(pods)
+}
+
+/// The node of a pod that is gone says so at once.
+fn unused_address(pods: &Pods) -> Result<()> {
+    let IpAddr::V4(used) = pods.all[1].addresses[0] else { bail!("the first address is not of IPv4") };
+    let unused = target("tcp", Ipv4Addr::from_bits(used.to_bits() + 100).into(), PORT);
+    let answer = pods.run("pod-1", &format!("probe --timeout 10000 {unused}"))?;
+    ensure!(answer.contains("refused"), "{answer}");
+    Ok(())
 }
 
 fn ask_from_outside(trio: &Context, door: SocketAddr) -> Result<()> {
@@ -156,7 +179,7 @@ fn route_change(pods: &Pods) -> Result<()> {
     let everywhere = |expected: Option<&str>| {
         trio.eventually(&format!("a route through {expected:?}"), || {
             trio.cluster.nodes.iter().try_for_each(|node| {
-                let table = in_node(trio, node, || Ok(std::fs::read_to_string("/proc/thread-self/net/route")?))?;
+                let table = in_node(trio, node, async || Ok(std::fs::read_to_string("/proc/thread-self/net/route")?))?;
                 ensure!(pods::interface(&table, Ipv4Addr::new(10, 244, 201, 0)) == expected, "{}: {table}", node.name);
                 Ok(())
             })
@@ -185,15 +208,14 @@ fn encapsulation(pods: &Pods) -> Result<()> {
 
 fn link_mtu(pods: &Pods) -> Result<()> {
     let trio = pods.context;
-    in_node(trio, &trio.cluster.nodes[2], || {
-        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-            let handle = netlink::Handle::new()?;
-            Ok(handle.set_mtu(handle.link_by_name(DIRECT).await?.context(DIRECT)?.index, 1400).await?)
-        })
+    in_node(trio, &trio.cluster.nodes[2], async || {
+        let handle = netlink::Handle::new()?;
+        Ok(handle.set_mtu(handle.link_by_name(DIRECT).await?.context(DIRECT)?.index, 1400).await?)
     })?;
     trio.eventually("a tunnel that follows its link", || pods.has_mtu("host-3", VXLAN, 1350)).map(drop)
 }
 
-fn in_node<T: Send>(trio: &Context, node: &Node, task: impl FnOnce() -> Result<T> + Send) -> Result<T> {
-    linux::netns::run_in(&namespace::node_namespace(&trio.cluster, node), task)?
+fn in_node<T: Send>(trio: &Context, node: &Node, task: impl AsyncFnOnce() -> Result<T> + Send) -> Result<T> {
+    let run = || tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(task());
+    linux::netns::run_in(&namespace::node_namespace(&trio.cluster, node), run)?
 }
