@@ -1,7 +1,7 @@
 //! Builds a board's image: a kernel, an initramfs containing the whole OS, OCI archives, an SBOM and boot media.
 //!
 //! Owns the content and the reproducible layout of an image. Must never need root, put a package manager or a shell on
-//! a node, or produce output that depends on when or by whom it was built. Start reading at [`build`]; [`plan`] lists
+//! a node, or produce output that depends on when it was built. Start reading at [`build`]; [`plan`] lists
 //! the content of the root file system. [`build_layer`] makes a driver layer for an image.
 
 mod binaries;

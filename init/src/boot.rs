@@ -40,7 +40,7 @@ const NODE: &[Step] = &[
     everywhere("kernel parameters", |state| Ok(hostfiles::kernel_parameters(state.cmdline.in_namespace))),
     everywhere("control groups", |state| mounts::cgroups(state.cmdline.in_namespace)),
     machine_only("drivers", BootState::wait_for_drivers),
-    machine_only("data disk", |state| state.storage.mount()),
+    machine_only("data disk", |state| state.storage.mount(&state.cmdline)),
     everywhere("data directories", |_| mounts::data_dirs()),
     everywhere("host files", |_| hostfiles::write()),
 ];
@@ -133,7 +133,7 @@ impl BootState {
     /// Repeats the steps that depend on the data disk, which machined has set up or which has appeared late.
     pub fn mount_late(&mut self) {
         let before = self.storage.missing().map(str::to_owned);
-        let mounted = self.storage.mount();
+        let mounted = self.storage.mount(&self.cmdline);
         // Even a failed attempt may have replaced the tmpfs.
         let outcome = mounts::data_dirs().and_then(|_| hostfiles::write()).and(mounted);
         if self.storage.missing() != before.as_deref() {

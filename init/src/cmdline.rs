@@ -8,6 +8,8 @@ pub struct Cmdline {
     pub echo_all: bool,
     /// `corten.emulated`: the processor is emulated in software.
     pub is_emulated: bool,
+    /// `corten.maintenance`: leave all disks alone.
+    pub is_maintenance: bool,
     /// `corten.log=`: the log filter handed to our own services (RUST_LOG).
     pub log: Option<String>,
     /// `corten.verity=`: the root hash. The first counts, because addons and firmware can only append arguments.
@@ -37,6 +39,7 @@ fn parse(text: &str) -> Cmdline {
                 cmdline.verity = Some(root.to_owned());
             }
             None if word == "corten.emulated" => cmdline.is_emulated = true,
+            None if word == disk_layout::MAINTENANCE_ARGUMENT => cmdline.is_maintenance = true,
             _ => {}
         }
     }
@@ -57,6 +60,7 @@ mod tests {
         let got = parse("console=ttyS0 corten.log=debug,h2=info corten.console=all corten.config=/x quiet\n");
         assert_eq!(got, Cmdline { echo_all: true, log: Some("debug,h2=info".into()), ..Cmdline::default() });
         assert!(parse("quiet corten.emulated").is_emulated);
+        assert!(parse("corten.maintenance quiet").is_maintenance);
         assert_eq!(parse("corten.console=none corten.log="), Cmdline::default());
     }
 }

@@ -4,8 +4,9 @@
 //! Until they are mounted, /var is a tmpfs and only the Maintenance target is accepted: a store or containers in memory
 //! would be silently lost on reboot.
 
+use crate::cmdline::Cmdline;
 use crate::step::{Error, Outcome};
-use disk_layout::{DATA, DATA_MAPPING, LUKS_HEADER_BYTES, MIB, STATE, STATE_MAPPING, Table, ext4};
+use disk_layout::{DATA, DATA_MAPPING, LUKS_HEADER_BYTES, MIB, STATE, STATE_MAPPING, Table, ext4, variables};
 use linux::block::{self, Disk};
 use linux::mount::{self, MsFlags};
 use linux::process::{Exit, run_tool};
@@ -46,11 +47,12 @@ pub enum Storage {
 
 impl Storage {
     /// Mounts the volumes, or else a tmpfs. Having none yet is normal for a new machine, and not an error.
-    pub fn mount(&mut self) -> Outcome {
-        const NONE: &str = "none is set up";
-        let (storage, outcome) = match choose(scan()).and_then(|found| found.map(mount_volumes).transpose()) {
+    pub fn mount(&mut self, cmdline: &Cmdline) -> Outcome {
+        let (found, none) =
+            if cmdline.is_maintenance { (Vec::new(), "none is used in this boot") } else { (scan(), "none is set up") };
+        let (storage, outcome) = match choose(found).and_then(|found| found.map(mount_volumes).transpose()) {
             Ok(Some((storage, summary))) => (storage, Ok(summary)),
-            Ok(None) => (Storage::Missing(NONE.to_owned()), Ok(NONE.to_owned())),
+            Ok(None) => (Storage::Missing(none.to_owned()), Ok(none.to_owned())),
             Err(error) => (Storage::Missing(error.to_string()), Err(error)),
         };
         *self = storage;
@@ -141,7 +143,24 @@ fn scan() -> Vec<Volumes> {
     let usable = disks.iter().filter(|disk| !disk.read_only && !disk.is_optical());
     let table = |disk: &Disk| Table::read(&mut File::open(&disk.device).ok()?, disk.sector_size, disk.size).ok()?;
     let is_legacy = |device: &str| ext4::label(&head(device)) == Some(ext4::LEGACY_LABEL);
-    usable.flat_map(|disk| volumes_on(disk, table(disk), is_legacy)).collect()
+    let variable = std::fs::read(Path::new(variables::DIRECTORY).join(variables::BOOTED_PARTITION));
+    let booted = variables::text(&variable.unwrap_or_default());
+    candidates(usable.map(|disk| (disk, table(disk))), &booted, is_legacy)
+}
+
+/// Lists the installations, or only that on the disk with the `booted` partition: a disk from another machine must not
+/// keep this one from starting.
+fn candidates<'a>(
+    disks: impl Iterator<Item = (&'a Disk, Option<Table>)>,
+    booted: &str,
+    is_legacy: impl Fn(&str) -> bool,
+) -> Vec<Volumes> {
+    let (mut own, mut others) = (Vec::new(), Vec::new());
+    for (disk, table) in disks {
+        let list = if table.as_ref().is_some_and(|table| table.has_partition(booted)) { &mut own } else { &mut others };
+        list.extend(volumes_on(disk, table, &is_legacy));
+    }
+    if own.is_empty() { others } else { own }
 }
 
 fn volumes_on(disk: &Disk, table: Option<Table>, is_legacy: impl Fn(&str) -> bool) -> Vec<Volumes> {
@@ -257,6 +276,22 @@ mod tests {
         assert_eq!(choose(found.clone()).unwrap().unwrap().state(), Some("vda2"));
         found.push(Volumes::Legacy { data: "vdb".into() });
         assert!(choose(found).unwrap_err().to_string().starts_with("vda3 and vdb each hold"));
+    }
+
+    #[test]
+    fn the_data_on_the_booted_disk_wins() {
+        let with_esp = |mut table: Table, guid| {
+            table.partitions[0].guid = disk_layout::Guid(guid);
+            Some(table)
+        };
+        let disks = [disk("vda"), disk("vdb"), disk("stick")];
+        let tables = [with_esp(formatted(), 10), with_esp(formatted(), 11), with_esp(Table::image(), 12)];
+        for (booted, want) in [(11, vec!["vdb3"]), (12, vec!["vda3", "vdb3"]), (13, vec!["vda3", "vdb3"])] {
+            // systemd-boot writes capitals.
+            let booted = disk_layout::Guid(booted).to_string().to_uppercase();
+            let found = candidates(disks.iter().zip(tables.clone()), &booted, |_| false);
+            assert_eq!(found.iter().map(Volumes::data).collect::<Vec<_>>(), want, "{booted}");
+        }
     }
 
     #[test]

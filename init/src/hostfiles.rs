@@ -23,6 +23,9 @@ const PARAMETERS: &[(&str, &str)] = &[
     ("net.ipv6.conf.all.forwarding", "1"),
     ("net.ipv4.conf.all.rp_filter", "0"),
     ("net.ipv4.conf.default.rp_filter", "0"),
+    // Of two ports in one subnet, the kernel would go on using the first after it has lost its carrier.
+    ("net.ipv4.conf.all.ignore_routes_with_linkdown", "1"),
+    ("net.ipv6.conf.all.ignore_routes_with_linkdown", "1"),
     ("net.ipv4.neigh.default.gc_thresh1", "1024"),
     ("net.ipv4.neigh.default.gc_thresh2", "4096"),
     ("net.ipv4.neigh.default.gc_thresh3", "8192"),

@@ -1,11 +1,12 @@
 //! Digests of files that are too large to compare in memory.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::Read;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use aws_lc_rs::digest::{Context, SHA256};
+use qemu::{Artifacts, Hardware};
 
 const BLOCK: usize = 1 << 16;
 static ZEROS: [u8; BLOCK] = [0; BLOCK];
@@ -25,4 +26,24 @@ pub fn of_file(path: &Path) -> Result<Vec<u8>> {
         block.clear();
     }
     Ok(digest.finish().as_ref().to_vec())
+}
+
+/// Builds the image and its boot media twice from the same input; every file must have the same bytes.
+pub fn same_bytes(hardware: &Hardware) -> Result<()> {
+    let build = || -> Result<Vec<(PathBuf, Vec<u8>)>> {
+        let built = Artifacts::build(hardware)?.image;
+        let files = built.files().into_iter().chain(image::build_media(&built)?.files());
+        files.map(|file| of_file(&file).map(|digest| (file, digest))).collect()
+    };
+    let first = build()?;
+    for (file, _) in &first {
+        // An existing file might be reused instead of rebuilt.
+        fs::remove_file(file).with_context(|| file.display().to_string())?;
+    }
+    let second = build()?;
+    let differ = first.iter().zip(&second).find(|(a, b)| a != b);
+    match differ {
+        Some(((file, _), _)) => bail!("{} differs between two builds from the same input", file.display()),
+        None => Ok(()),
+    }
 }

@@ -9,6 +9,7 @@ mod bench;
 mod context;
 mod control;
 mod device_lab;
+mod dhcp_server;
 mod digest;
 mod docker_save;
 mod e2e;

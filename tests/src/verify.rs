@@ -1,8 +1,6 @@
 //! Everything that continuous integration runs, cheapest first.
 
-use std::fs;
 use std::panic::resume_unwind;
-use std::path::PathBuf;
 use std::thread;
 use std::time::Instant;
 
@@ -45,7 +43,10 @@ pub fn run() -> Result<()> {
         }
     }
     image::host_binaries(&[])?;
-    side_by_side(start, &[("unit tests", &unit_tests), ("the same image twice", &same_bytes)])?;
+    side_by_side(
+        start,
+        &[("unit tests", &unit_tests), ("the same image twice", &|| digest::same_bytes(&Hardware::default()))],
+    )?;
     // `cargo test` has replaced some binaries with its unoptimized builds.
     image::host_binaries(&[])?;
     let artifacts = Artifacts::build(&Hardware::default())?;
@@ -99,26 +100,6 @@ fn unit_tests() -> Result<()> {
         bail!("unit tests failed");
     }
     Ok(())
-}
-
-/// Builds the image and its boot media twice from the same input; every file must have the same bytes.
-fn same_bytes() -> Result<()> {
-    let build = || -> Result<Vec<(PathBuf, Vec<u8>)>> {
-        let built = Artifacts::build(&Hardware::default())?.image;
-        let files = built.files().into_iter().chain(image::build_media(&built)?.files());
-        files.map(|file| digest::of_file(&file).map(|digest| (file, digest))).collect()
-    };
-    let first = build()?;
-    for (file, _) in &first {
-        // An existing file might be reused instead of rebuilt.
-        fs::remove_file(file).with_context(|| file.display().to_string())?;
-    }
-    let second = build()?;
-    let differ = first.iter().zip(&second).find(|(a, b)| a != b);
-    match differ {
-        Some(((file, _), _)) => bail!("{} differs between two builds from the same input", file.display()),
-        None => Ok(()),
-    }
 }
 
 fn is_root() -> Result<bool> {

@@ -8,20 +8,20 @@ use crate::tree::{self, Tree};
 use crate::workspace::source_date_epoch;
 use crate::{Built, run, say, size};
 use anyhow::{Context, Result};
-use disk_layout::{ESP, Table, esp};
+use disk_layout::{ESP, MAINTENANCE_ARGUMENT, Table, esp};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// File name of the UKI, in the board's directory and in `pxe/`.
 pub const UKI_NAME: &str = "corten.efi";
-/// Files in `pxe/`: the UKI for the firmware's own PXE or HTTP boot, and a script with its two files for iPXE.
-const PXE_FILES: [&str; 4] = [UKI_NAME, "boot.ipxe", "vmlinuz", "initramfs.cpio"];
+/// Files in `pxe/`: the UKI for the firmware's own PXE or HTTP boot, and two scripts with their files for iPXE.
+const PXE_FILES: [&str; 5] = [UKI_NAME, "boot.ipxe", "maintenance.ipxe", "vmlinuz", "initramfs.cpio"];
 
 const TOOLS: &[Tool] =
     &[Tool::new("mkfs.vfat", "dosfstools"), Tool::new("mcopy", "mtools"), Tool::new("xorriso", "xorriso")];
 
-/// Time for which a signed ISO shows the loader's menu.
+/// Time for which the ISO shows the loader's menu. On a physical server, the loader enrolls keys only from there.
 const MENU_SECONDS: u32 = 5;
 
 /// FAT has no dates before 1980.
@@ -64,11 +64,8 @@ pub fn build(built: &Built) -> Result<Media> {
     uki::write(built, &media.uki)?;
     let mut esp = esp_files(built, &media.uki);
     raw(&esp, &work, &media.raw)?;
-    if built.secure_boot.is_some() {
-        // On a physical server, the loader enrolls keys only from its menu. The later line wins.
-        esp.bytes(esp::LOADER_CONF, 0o644, format!("{}timeout {MENU_SECONDS}\n", esp::LOADER_CONF_TEXT));
-    }
-    iso(&esp, &work, &media.iso)?;
+    add_menu(built, &mut esp);
+    iso(&esp, &built.verity.hash, &work, &media.iso)?;
     pxe(built, &media)?;
     tree::remove(&work)?;
     size::report_media(&media.uki, &[("raw disk image, sparse", &media.raw), ("ISO", &media.iso)])?;
@@ -88,6 +85,15 @@ fn esp_files(built: &Built, uki: &Path) -> Tree {
     tree
 }
 
+fn add_menu(built: &Built, esp: &mut Tree) {
+    // The later line wins.
+    esp.bytes(esp::LOADER_CONF, 0o644, format!("{}timeout {MENU_SECONDS}\n", esp::LOADER_CONF_TEXT));
+    // The options replace the image's own command line. Under Secure Boot, systemd-stub ignores them.
+    let options = format!("{} {MAINTENANCE_ARGUMENT}", built.command_line());
+    let entry = format!("title Install Corten again (Secure Boot off)\nefi /{}\noptions {options}\n", esp::SLOT_A);
+    esp.bytes(esp::MAINTENANCE_ENTRY, 0o644, entry);
+}
+
 fn raw(esp: &Tree, work: &Path, raw: &Path) -> Result<()> {
     let table = Table::image();
     let partition = table.find(ESP).context("the disk layout has no ESP")?;
@@ -98,29 +104,31 @@ fn raw(esp: &Tree, work: &Path, raw: &Path) -> Result<()> {
 }
 
 /// The ESP is a file of the ISO. El Torito points to it for CD drives, and a GPT for sticks.
-fn iso(esp: &Tree, work: &Path, iso: &Path) -> Result<()> {
+fn iso(esp: &Tree, root_hash: &str, work: &Path, iso: &Path) -> Result<()> {
     let folder = work.join("iso");
     std::fs::create_dir(&folder)?;
     let (image, bytes) = (folder.join(esp::ISO_IMAGE), fat::size_for(esp)?);
     File::create(&image)?.set_len(bytes)?;
     fat::write(esp, work, &image, &(0..bytes))?;
     let mut command = tool("xorriso")?;
-    command.args(["-no_rc", "-as", "mkisofs", "-volid", esp::ISO_LABEL, "-rational-rock"]);
+    command.args(["-no_rc", "-as", "mkisofs", "-volid", esp::ISO_LABEL, "-volset", root_hash, "-rational-rock"]);
     command.args(["--set_all_file_dates", &format!("@{}", epoch())]);
     command.args(["--efi-boot", esp::ISO_IMAGE, "-efi-boot-part", "--efi-boot-image", "--protective-msdos-label"]);
     run(command.arg("-o").arg(iso).arg(folder)).map(drop)
 }
 
 fn pxe(built: &Built, media: &Media) -> Result<()> {
-    let [uki, script, kernel, initramfs] = PXE_FILES;
+    let [uki, boot, maintenance, kernel, initramfs] = PXE_FILES;
     let arguments = built.command_line();
     let mut tree = Tree::default();
     tree.file(uki, 0o644, &media.uki);
     tree.file(kernel, 0o644, &built.kernel);
     tree.file(initramfs, 0o644, &built.initramfs);
-    // Under UEFI, older versions of iPXE pass the initramfs only if `initrd=` names it.
-    let text = format!("#!ipxe\nkernel {kernel} initrd={initramfs} {arguments}\ninitrd {initramfs}\nboot\n");
-    tree.bytes(script, 0o644, text);
+    for (script, arguments) in [(maintenance, format!("{arguments} {MAINTENANCE_ARGUMENT}")), (boot, arguments)] {
+        // Under UEFI, older versions of iPXE pass the initramfs only if `initrd=` names it.
+        let text = format!("#!ipxe\nkernel {kernel} initrd={initramfs} {arguments}\ninitrd {initramfs}\nboot\n");
+        tree.bytes(script, 0o644, text);
+    }
     tree.write_to(&media.pxe)
 }
 

@@ -28,7 +28,18 @@ const ENCRYPTION: &str = "/etc/kubernetes/encryption.yaml";
 const AUTHENTICATION: &str = "/etc/kubernetes/authentication.yaml";
 const SCHEDULER: &str = "/etc/kubernetes/kube-scheduler.yaml";
 const PROXY: &str = "/etc/kubernetes/kube-proxy.yaml";
+const KUBELET: &str = "/etc/kubernetes/kubelet.yaml";
 const DEVICES: &str = "/etc/kubernetes/device-manager.json";
+/// The field from which each file is made, in its service's section of the configuration.
+pub(crate) const FIELDS: [(&str, &str); 7] = [
+    (AUDIT_POLICY, "auditPolicy"),
+    (ADMISSION, "admissionControl"),
+    (ENCRYPTION, "encryptionConfiguration"),
+    (AUTHENTICATION, "authenticationConfig"),
+    (SCHEDULER, "config"),
+    (PROXY, "config"),
+    (KUBELET, "extraConfig"),
+];
 
 /// Renders each service's argument file, one argument per line, and the configuration files that they refer to.
 ///
@@ -36,7 +47,7 @@ const DEVICES: &str = "/etc/kubernetes/device-manager.json";
 pub(crate) fn files(config: &Config, node: &Node, cgroup_v2: bool) -> Vec<Entry> {
     let services = SERVICES.iter().filter(|spec| spec.target <= target(config) && is_enabled(spec, config));
     let mut files: Vec<Entry> = services.filter_map(|spec| args_file(spec, config, node)).collect();
-    files.push(Entry::secret("/etc/kubernetes/kubelet.yaml", kubelet_configuration(config, node, cgroup_v2)));
+    files.push(Entry::secret(KUBELET, kubelet_configuration(config, node, cgroup_v2)));
     files.extend(containerd::files(&config.machine.settings.registries));
     files.extend(proxy_configuration(config, node));
     let devices = &config.machine.devices;
@@ -316,7 +327,7 @@ fn metal_controller_manager(config: &Config, node: &Node) -> Vec<String> {
 
 fn kubelet(config: &Config, node: &Node) -> Vec<String> {
     let mut args = vec![
-        "--config=/etc/kubernetes/kubelet.yaml".to_owned(),
+        format!("--config={KUBELET}"),
         "--kubeconfig=/etc/kubernetes/kubelet.conf".to_owned(),
         format!("--hostname-override={}", node.hostname),
         format!("--node-ip={}", commas(&node.ips().collect::<Vec<_>>())),

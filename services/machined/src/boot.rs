@@ -2,6 +2,7 @@
 //! arguments, start the machine API and the API proxy, set PID 1's target, and import images.
 
 mod locked;
+mod maintenance;
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -9,12 +10,14 @@ use std::time::Duration;
 
 use daemon::backoff::Backoff;
 use daemon::{Shutdown, ShutdownTrigger};
+use disk_layout::MAINTENANCE_ARGUMENT;
 use init_api::{Request, Target};
 use machine_config::{Config, Role};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
+use self::maintenance::Cause;
 use crate::apply::{Applier, Unjoined};
 use crate::config::{Checked, ConfigError};
 use crate::converge::Running;
@@ -30,8 +33,13 @@ use crate::{
 
 /// Time at shutdown for calls to be answered, such as the one that restarts machined.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+const APPLY_HINT: &str = "apply-config --insecure -n ADDRESS -f FILE";
 
 pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Outcome {
+    if machine.paths.kernel_command_line().split_ascii_whitespace().any(|word| word == MAINTENANCE_ARGUMENT) {
+        let id = machine_id(&machine)?;
+        return maintenance::run(&machine, &id, ConfigError::Unused.into(), &shutdown).await.map(drop);
+    }
     tokio::select! {
         () = shutdown.wait() => return Ok(()),
         unlocked = locked::unlock(&machine) => unlocked?,
@@ -43,16 +51,11 @@ pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Ou
     };
     let checked = match found {
         Ok(checked) => checked,
-        Err(error) if config::is_stored(&machine.paths) => return repair(&machine, &id, &error, &shutdown).await,
-        Err(error) => {
-            machine.stages.failed("config", error.to_string());
-            machine.console_warn(&format!("maintenance mode: {error}"));
-            machine.phase.send_replace(Phase::Maintenance(error.to_string()));
-            match maintenance(&machine, &id, error, &shutdown).await? {
-                Some(checked) => checked,
-                None => return Ok(()),
-            }
-        }
+        Err(cause) if config::is_stored(&machine.paths) => return repair(&machine, &id, &cause.error, &shutdown).await,
+        Err(cause) => match maintenance::run(&machine, &id, cause, &shutdown).await? {
+            Some(checked) => checked,
+            None => return Ok(()),
+        },
     };
     locked::withhold_keys(&machine).await?;
     let config = &checked.config;
@@ -74,9 +77,9 @@ pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Ou
 }
 
 /// Loads the machine's configuration or, if it has none, takes its first one from a source.
-async fn find(machine: &Arc<Machine>, id: &str) -> Result<Checked, ConfigError> {
+async fn find(machine: &Arc<Machine>, id: &str) -> Result<Checked, Cause> {
     if let Some(checked) = config::load(&machine.paths)? {
-        config::keep(&machine.paths, &checked)?;
+        config::keep(&machine.paths, &checked).map_err(ConfigError::from)?;
         return Ok(checked);
     }
     let found = tokio::select! {
@@ -85,42 +88,7 @@ async fn find(machine: &Arc<Machine>, id: &str) -> Result<Checked, ConfigError> 
         // A URL may never answer, while the machine's own configuration is on a disk that appears late.
         never = disks::watch(machine) => match never {},
     };
-    locked::adopt(machine, id, found).await
-}
-
-/// Serves the machine API with a self-signed certificate until a configuration is applied.
-async fn maintenance(
-    machine: &Arc<Machine>,
-    id: &str,
-    reason: ConfigError,
-    shutdown: &Shutdown,
-) -> Result<Option<Checked>, daemon::Failure> {
-    let mut network = match Network::bring_up(machine, Desired::default(), id).await {
-        Ok(network) => Some(network),
-        Err(error) => {
-            machine.console_warn(&format!("network: {error}"));
-            None
-        }
-    };
-    target(machine, Target::Maintenance).await;
-    let tls = server::tls::maintenance(machine)?;
-    let has_no_source = matches!(reason, ConfigError::None);
-    let (api, mut applied) = Api::maintenance(machine.clone(), reason);
-    let server = Interim::start(tls, api).await?;
-    let config = tokio::select! {
-        () = shutdown.wait() => None,
-        config = applied.recv() => config,
-        never = disks::watch(machine) => match never {},
-        Some(checked) = late_volume(machine, id), if has_no_source => Some(checked),
-        never = print_apply_hint(machine, network.as_mut()) => match never {},
-    };
-    // From here on, connections that stay open are refused too.
-    machine.phase.send_replace(Phase::Booting);
-    server.stop().await;
-    if let Some(network) = network {
-        network.take_down().await;
-    }
-    Ok(config)
+    locked::adopt(machine, id, found.clone()).await.map_err(|error| Cause { error, found: Some(found) })
 }
 
 /// Waits for an administrator to correct a stored configuration that this version rejects. Maintenance mode would hand
@@ -143,7 +111,7 @@ async fn repair(machine: &Arc<Machine>, id: &str, error: &ConfigError, shutdown:
     let server = Interim::start(server::tls::joining(machine, &ca)?, api).await?;
     tokio::select! {
         () = shutdown.wait() => {}
-        never = print_apply_hint(machine, Some(&mut network)) => match never {},
+        never = print_hint(machine, APPLY_HINT, Some(&mut network)) => match never {},
     }
     server.stop().await;
     network.take_down().await;
@@ -170,16 +138,11 @@ impl Interim {
     }
 }
 
-async fn late_volume(machine: &Arc<Machine>, id: &str) -> Option<Checked> {
-    let checked = sources::wait_for_volume(machine, id).await.inspect_err(|e| tracing::error!("/dev: {e}")).ok()?;
-    config::adopt(machine, checked).await.inspect_err(|e| machine.console_warn(&e.to_string())).ok()
-}
-
-/// Prints the apply-config command on the console once the machine has an address.
-async fn print_apply_hint(machine: &Machine, network: Option<&mut Network>) -> std::convert::Infallible {
+/// Prints a cortenctl command on the console once the machine has an address.
+async fn print_hint(machine: &Machine, command: &str, network: Option<&mut Network>) -> std::convert::Infallible {
     if let Some(network) = network {
         let node = network.wait_for_address().await;
-        machine.console_info(&format!("waiting for: cortenctl apply-config --insecure -n {} -f FILE", node.ip));
+        machine.console_info(&format!("waiting for: cortenctl {}", command.replace("ADDRESS", &node.ip.to_string())));
     }
     std::future::pending().await
 }

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use disk_layout::MAINTENANCE_ARGUMENT;
 use machine_config::{Config, Document, Problems};
 
 use crate::disks::{self, encryption};
@@ -14,10 +15,15 @@ const KEPT: &str = "/run/corten/config.yaml";
 /// The configuration on trial, until it is confirmed or its effects are undone.
 const TRIAL: &str = "/run/corten/trial.yaml";
 
+/// Held while a first configuration is stored. A source and an administrator may offer one at the same time.
+static STORING_FIRST: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConfigError {
     #[error("no machine configuration yet")]
     None,
+    #[error("this boot uses no configuration: run `cortenctl install`, or reboot without {MAINTENANCE_ARGUMENT}")]
+    Unused,
     #[error(transparent)]
     File(#[from] FileError),
     #[error(transparent)]
@@ -84,6 +90,7 @@ pub(crate) fn store(paths: &Paths, checked: &Checked) -> Result<(), FileError> {
 
 /// Stores the first configuration of a machine, on a data disk that it sets up if necessary.
 pub(crate) async fn store_first(machine: &Arc<Machine>, checked: &Checked) -> Result<(), ConfigError> {
+    let _guard = STORING_FIRST.lock().await;
     if disks::ensure(machine, checked.config.machine.install.clone(), checked.encryption()).await? {
         return Ok(keep(&machine.paths, checked)?);
     }
@@ -98,6 +105,7 @@ pub(crate) async fn store_first(machine: &Arc<Machine>, checked: &Checked) -> Re
 
 /// Like [`store_first`], but a stored configuration wins: its disk may have appeared since the boot.
 pub(crate) async fn adopt(machine: &Arc<Machine>, found: Checked) -> Result<Checked, ConfigError> {
+    let _guard = STORING_FIRST.lock().await;
     disks::check_addon(machine, &found.config.machine.settings.kernel.args)?;
     disks::ensure(machine, found.config.machine.install.clone().map(disks::unattended), found.encryption()).await?;
     let stored = load(&machine.paths)?;

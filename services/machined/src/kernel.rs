@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Stdio;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use machine_config::{Config, Module};
@@ -32,16 +32,36 @@ pub(crate) enum Error {
 
 type Failures = Vec<(String, Error)>;
 
-/// Applies later configurations. The first one is applied by the boot sequence, before the services start.
+/// Applies later configurations, and the sysctls of links as these appear. The first configuration is applied by the
+/// boot sequence, before the services start.
 pub(crate) async fn run(machine: Arc<Machine>, mut config: watch::Receiver<Arc<Config>>) {
-    while config.changed().await.is_ok() {
-        let config = config.borrow_and_update().clone();
-        load_modules(&machine, &config).await;
-        set_sysctls(&machine, &config);
+    let mut network = machine.network.subscribe();
+    loop {
+        let is_new = tokio::select! {
+            changed = config.changed() => if changed.is_err() { return } else { true },
+            Ok(()) = network.changed() => false,
+        };
+        let config = config.borrow().clone();
+        if is_new {
+            converge(&machine, &config).await;
+        } else if has_new_link(&machine, &config) {
+            set_sysctls(&machine, &config);
+        }
     }
 }
 
-pub(crate) async fn load_modules(machine: &Machine, config: &Config) {
+/// Applies the modules and the sysctls of a configuration, and returns a line for each failure.
+pub(crate) async fn converge(machine: &Machine, config: &Config) -> Vec<String> {
+    [load_modules(machine, config).await, set_sysctls(machine, config)].concat()
+}
+
+/// Tells whether a configured sysctl of the network exists now that has not existed so far.
+fn has_new_link(machine: &Machine, config: &Config) -> bool {
+    let mut names = config.machine.settings.kernel.sysctls.keys().filter(|name| name.starts_with("net."));
+    names.any(|name| linux::sysctl::get(name).is_ok() && !read_originals(machine).contains_key(name))
+}
+
+pub(crate) async fn load_modules(machine: &Machine, config: &Config) -> Vec<String> {
     let modules = &config.machine.settings.kernel.modules;
     let mut failures = Failures::new();
     for module in modules {
@@ -49,7 +69,7 @@ pub(crate) async fn load_modules(machine: &Machine, config: &Config) {
             failures.push((module.name.clone(), error));
         }
     }
-    report(machine, "kernel modules", modules.len(), &failures);
+    report(machine, "kernel modules", modules.len(), &failures)
 }
 
 pub(crate) async fn load(machine: &Machine, module: &Module) -> Result<(), Error> {
@@ -90,7 +110,9 @@ async fn run_loader(machine: &Machine, program: &str, name: &str, parameters: &[
 }
 
 /// Sets the configured sysctls, and restores those that an earlier configuration had set.
-pub(crate) fn set_sysctls(machine: &Machine, config: &Config) {
+pub(crate) fn set_sysctls(machine: &Machine, config: &Config) -> Vec<String> {
+    static ORIGINALS_LOCK: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    let _guard = ORIGINALS_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let wanted = &config.machine.settings.kernel.sysctls;
     let mut originals = read_originals(machine);
     for name in wanted.keys() {
@@ -105,7 +127,7 @@ pub(crate) fn set_sysctls(machine: &Machine, config: &Config) {
     let failures: Failures = removed.chain(wanted).filter_map(failed).collect();
     originals.retain(|name, _| wanted.contains_key(name));
     write_originals(machine, &originals);
-    report(machine, "sysctls", wanted.len(), &failures);
+    report(machine, "sysctls", wanted.len(), &failures)
 }
 
 fn set(machine: &Machine, name: &str, value: &str) -> Result<(), Error> {
@@ -120,20 +142,16 @@ fn set(machine: &Machine, name: &str, value: &str) -> Result<(), Error> {
     Ok(linux::sysctl::set(name, &format!("{value}\n"))?)
 }
 
-/// Shows failures on the console. The first outcome of a stage also goes into the boot report.
-fn report(machine: &Machine, stage: &str, count: usize, failures: &Failures) {
+/// Shows failures on the console, and returns them. The first outcome of a stage also goes into the boot report.
+fn report(machine: &Machine, stage: &str, count: usize, failures: &Failures) -> Vec<String> {
     let lines: Vec<String> = failures.iter().map(|(name, error)| format!("{name}: {error}")).collect();
-    for line in &lines {
-        machine.console_warn(&format!("{stage}: {line}"));
-    }
-    if count == 0 || machine.stages.list().iter().any(|earlier| earlier.name == stage) {
-        return;
-    }
-    if lines.is_empty() {
+    let is_first = count > 0 && machine.stages.list().iter().all(|earlier| earlier.name != stage);
+    if is_first && lines.is_empty() {
         machine.stages.done(stage, format!("{count} applied"));
-    } else {
+    } else if is_first {
         machine.stages.failed(stage, lines.join("; "));
     }
+    lines.iter().map(|line| format!("{stage}: {line}")).inspect(|line| machine.console_warn(line)).collect()
 }
 
 fn read_originals(machine: &Machine) -> BTreeMap<String, String> {

@@ -22,7 +22,7 @@ pub(crate) async fn sync(machine: &Arc<Machine>) -> Result<Option<&'static str>,
     let _guard = BUSY.lock().await;
     let args = Checked::read(&machine.paths.stored_config())?.config.machine.settings.kernel.args.clone();
     // A command line that cannot be read has none of the arguments.
-    let running = std::fs::read_to_string(machine.paths.at("/proc/cmdline")).unwrap_or_default();
+    let running = machine.paths.kernel_command_line();
     Ok(note(disks::write_addon(machine, args.clone()).await?, &args.list, &running))
 }
 

@@ -214,6 +214,10 @@ impl Paths {
         self.at("/var/lib/corten/hostname")
     }
 
+    pub(crate) fn kernel_command_line(&self) -> String {
+        std::fs::read_to_string(self.at("/proc/cmdline")).unwrap_or_default()
+    }
+
     pub(crate) fn containerd(&self) -> PathBuf {
         self.at("/run/containerd/containerd.sock")
     }

@@ -630,6 +630,9 @@ async fn maintenance_mode_accepts_only_configuration() {
     let dir = tempfile::tempdir().unwrap();
     let machine = Arc::new(Machine::new(dir.path().to_owned()));
     fake_init(&machine.paths.at(init_api::SOCKET));
+    // The API server is asked about the generated encryption settings.
+    std::fs::create_dir_all(machine.paths.at("/usr/bin")).unwrap();
+    std::os::unix::fs::symlink("/bin/true", machine.paths.at("/usr/bin/kube-apiserver")).unwrap();
     machine.phase.send_replace(crate::machine::Phase::Maintenance(String::new()));
     let (api, mut applied) = Api::maintenance(machine.clone(), config::ConfigError::None);
     let mut api = MachineServiceClient::new(Guard::new(api));

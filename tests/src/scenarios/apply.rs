@@ -13,9 +13,11 @@ use qemu::kubectl::output;
 use qemu::{Cluster, down, up};
 
 use crate::context::Context;
+use crate::dhcp_server;
 
 const CLUSTER: &str = "e2eapply";
 const OTHER_ADDRESS: &str = "10.5.0.99";
+const USE_DHCP: &str = "[{op: replace, path: /machine/network/interfaces/0, value: {interface: eth0, dhcp: true}}]";
 
 /// Runs on a separate cluster.
 pub fn run(context: &Context) -> Result<()> {
@@ -23,7 +25,9 @@ pub fn run(context: &Context) -> Result<()> {
     let cluster = up::configure(CLUSTER, context.cluster.driver, 1, &context.artifacts)?;
     let cluster = Cluster { config_argument: Some(format!("http://{BRIDGE_ADDRESS}/machine.yaml")), ..cluster };
     let node = Context { cluster, artifacts: context.artifacts.clone() };
-    let outcome = [from_url, live, wrong_address, interrupted, staged].iter().try_for_each(|step| step(&node));
+    let outcome = [from_url, live, wrong_address, no_lease, interrupted, renumbered, staged]
+        .iter()
+        .try_for_each(|step| step(&node));
     let console = fs::read_to_string(node.cluster.console_log(node.node())).unwrap_or_default();
     down::down(CLUSTER)?;
     outcome.with_context(|| format!("the console says:\n{console}"))
@@ -81,8 +85,31 @@ fn live(node: &Context) -> Result<()> {
 
 /// The machine moves to an address at which the administrator does not look, and comes back by itself.
 fn wrong_address(node: &Context) -> Result<()> {
+    comes_back(node, &move_to(OTHER_ADDRESS))
+}
+
+/// The machine also comes back while it still waits for an address.
+fn no_lease(node: &Context) -> Result<()> {
+    comes_back(node, USE_DHCP)
+}
+
+/// The DHCP server takes the machine's address away and gives it another. The certificates and the Node follow.
+fn renumbered(node: &Context) -> Result<()> {
+    let server = dhcp_server::Server::start(&segment(node), node.node().address)?;
+    patch(node, USE_DHCP, &["--mode=try", "--timeout=5m"])?;
+    node.eventually("a lease", || {
+        ensure!(server.renewals() > 0, "the machine has not renewed one");
+        Ok(())
+    })?;
+    server.offer(OTHER_ADDRESS.parse()?);
+    has_room_at(node, 77)?;
+    at_other_address(node, &["apply-config", "--revert"])?;
+    has_room_for(node, 77)
+}
+
+fn comes_back(node: &Context, change: &str) -> Result<()> {
     let config = node.cortenctl(&["get", "config"])?;
-    contains(&patch(node, &move_to(OTHER_ADDRESS), &["--mode=try", "--timeout=2s"])?, "on trial for 2s")?;
+    contains(&patch(node, change, &["--mode=try", "--timeout=2s"])?, "on trial for 2s")?;
     let own = SocketAddr::from((node.node().address, 50000));
     let connect = || TcpStream::connect_timeout(&own, Duration::from_millis(100));
     node.eventually("an unreachable machine", || {

@@ -5,7 +5,9 @@ use std::time::Instant;
 use anyhow::{Result, ensure};
 use qemu::hardware::{Card, Controller, Disk};
 use qemu::{Hardware, up};
+use serde_json::{Value, json};
 
+use super::apply::contains;
 use super::modules;
 use crate::context::Context;
 use crate::inspector;
@@ -26,6 +28,11 @@ const CARDS: [(&str, &str); 4] =
 /// The limit for one slot of the ESP.
 pub(super) const SLOT_BYTES_MAX: u64 = 200_000_000;
 
+/// The image for physical servers has the same bytes when it is built again.
+pub fn same_bytes(_: &Context) -> Result<()> {
+    crate::digest::same_bytes(&Hardware { board: "metal-x86_64".to_owned(), ..Hardware::default() })
+}
+
 pub fn run(context: &Context) -> Result<()> {
     let hardware = Hardware {
         board: "metal-x86_64".to_owned(),
@@ -38,9 +45,11 @@ pub fn run(context: &Context) -> Result<()> {
         let size = image.kernel.metadata()?.len() + image.initramfs.metadata()?.len();
         println!("  kernel and initramfs: {} MB of at most {}", size / 1_000_000, SLOT_BYTES_MAX / 1_000_000);
         ensure!(size <= SLOT_BYTES_MAX, "the image is too large");
+        has_firmware(image)?;
         up::boot(&server.cluster, &server.artifacts, Instant::now())?;
         drivers(server)?;
         devices(server)?;
+        all_are_used(server)?;
         server.prepare()?;
         hotplug_restarts(server)?;
         modules::run(server)
@@ -73,6 +82,31 @@ fn devices(server: &Context) -> Result<()> {
     println!("{links}");
     for (index, (_, driver)) in CARDS.iter().enumerate() {
         ensure!(has_row(&links, &[&format!("eth{index}"), driver]), "eth{index} does not belong to {driver}");
+    }
+    Ok(())
+}
+
+/// Every card gets a lease, and every disk after the system's takes a volume.
+fn all_are_used(server: &Context) -> Result<()> {
+    let leases = |index| contains(&server.cortenctl(&["links"])?, &format!("10.0.{}.15/24", 2 + index));
+    server.eventually("a lease on each card", || (0..CARDS.len()).try_for_each(leases))?;
+    let names: Vec<String> = (1..DISKS.len()).map(qemu::hardware::serial).collect();
+    let volumes: Vec<Value> =
+        names.iter().map(|name| json!({"name": name, "diskSelector": {"serial": name}})).collect();
+    server.cortenctl(&["patch", "--patch", &json!({"machine": {"volumes": volumes}}).to_string()])?;
+    let is_mounted = |name| contains(&server.cortenctl(&["disks"])?, &format!("volume {name}, in use"));
+    server.eventually("a volume on each disk", || names.iter().try_for_each(is_mounted)).map(drop)
+}
+
+/// Drivers take their firmware as optional, so a package that loses a file would go unnoticed.
+fn has_firmware(image: &image::Built) -> Result<()> {
+    for directory in ["bnx2", "bnx2x", "qed", "rtl_nic", "tigon", "cxgb4", "intel/ice"] {
+        let path = image.root_folder.join("usr/lib/firmware").join(directory);
+        ensure!(path.read_dir().is_ok_and(|mut files| files.next().is_some()), "no firmware in {directory}");
+    }
+    let initramfs = String::from_utf8_lossy(&std::fs::read(&image.initramfs)?).into_owned();
+    for vendor in ["AuthenticAMD", "GenuineIntel"] {
+        ensure!(initramfs.contains(&format!("kernel/x86/microcode/{vendor}.bin")), "no microcode for {vendor}");
     }
     Ok(())
 }

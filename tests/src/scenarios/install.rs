@@ -3,14 +3,17 @@
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
-use std::path::Path;
-use std::time::Instant;
+use std::path::PathBuf;
+use std::time::{Instant, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
+use qemu::drivers::Qemu;
 use qemu::hardware::{Boot, Controller, Disk};
 use qemu::{Hardware, up};
 use serde_json::Value;
 
+use super::apply::contains;
+use super::flash::switch_off;
 use crate::context::Context;
 
 /// The smallest size that Corten accepts, so that a disk is refused for no other reason than its contents.
@@ -21,9 +24,7 @@ pub fn from_iso(context: &Context) -> Result<()> {
     let disks = vec![disk(Controller::Virtio), disk(Controller::Nvme)];
     let hardware = Hardware { boot: Boot::Cd, disks, maintenance: true, ..Hardware::default() };
     context.on_machine("e2einstall", &hardware, |machine| {
-        let foreign = machine.cluster.disk_image(machine.node(), 0);
-        make_foreign(&foreign)?;
-        let before = fs::metadata(&foreign)?.modified()?;
+        let foreign = Foreign::make(machine, 0)?;
         up::boot(&machine.cluster, &machine.artifacts, Instant::now())?;
         shows(machine, "disk0", "xfs")?;
         shows(machine, "disk1", "blank")?;
@@ -37,23 +38,60 @@ pub fn from_iso(context: &Context) -> Result<()> {
         let mut document: Value = serde_json::from_slice(&fs::read(&config)?)?;
         document["machine"]["install"] = Value::Null;
         fs::write(&config, document.to_string())?;
+        let wrong_card = "machine: {network: {interfaces: [{interface: eno1, dhcp: true}]}}";
+        refuses(machine, &["apply-config", "-f", &file, "-p", wrong_card], "uses none of the machine's cards")?;
         configure(machine)?;
-        machine.cortenctl(&["shutdown"])?;
-        machine.eventually("a machine that is off", || {
-            ensure!(!machine.driver().is_on(&machine.cluster, machine.node()), "it is on");
-            Ok(())
-        })?;
-        ensure!(fs::metadata(&foreign)?.modified()? == before, "the foreign disk was written to");
-        Ok(())
+        install_again(machine)?;
+        foreign.check(machine)
     })
+}
+
+/// Someone without the machine's credentials chooses the second entry of the ISO's menu.
+fn install_again(machine: &Context) -> Result<()> {
+    switch_off(machine)?;
+    let mut cluster = machine.cluster.clone();
+    cluster.equip(&Hardware { prefers_medium: true, ..machine.node().hardware.clone() })?;
+    fs::remove_file(cluster.console_log(machine.node()))?;
+    machine.driver().power_on(&cluster, cluster.control_plane(), &machine.artifacts)?;
+    machine.eventually("the ISO's menu", || contains(&machine.console(), "Install Corten again"))?;
+    ["down", "ret"].iter().try_for_each(|key| Qemu::press_key(&cluster, machine.node(), key))?;
+    up::wait_for_maintenance(&cluster, &machine.artifacts, Instant::now())?;
+    shows(machine, "disk1", "Corten with data")?;
+    let config = machine.cluster.machine_config(machine.node()).display().to_string();
+    refuses(machine, &["apply-config", "-f", &config], "this boot uses no configuration")?;
+    refuses(machine, &["install", "--serial", "disk1"], "Corten with data) is not blank")?;
+    insecure(machine, &["install", "--serial", "disk1", "--wipe", "--no-reboot"])?;
+    shows(machine, "disk1", "Corten without data")
+}
+
+/// A disk with the data of another system.
+struct Foreign {
+    image: PathBuf,
+    modified: SystemTime,
+}
+
+impl Foreign {
+    fn make(machine: &Context, index: usize) -> Result<Self> {
+        let image = machine.cluster.disk_image(machine.node(), index);
+        fs::write(&image, b"XFSB".repeat(1 << 20))?;
+        File::options().write(true).open(&image)?.set_len(DISK_BYTES)?;
+        Ok(Self { modified: fs::metadata(&image)?.modified()?, image })
+    }
+
+    /// Switches the machine off, so that it writes what it has cached.
+    fn check(&self, machine: &Context) -> Result<()> {
+        switch_off(machine)?;
+        ensure!(fs::metadata(&self.image)?.modified()? == self.modified, "the foreign disk was written to");
+        Ok(())
+    }
 }
 
 /// Also covers 4096-byte sectors, `--wipe`, and the way back from a reset.
 pub fn from_network(context: &Context) -> Result<()> {
-    let disks = vec![Disk { sector_size: 4096, ..Disk::new(Controller::Virtio) }];
+    let disks = vec![Disk { sector_size: 4096, ..Disk::new(Controller::Virtio) }, Disk::new(Controller::Virtio)];
     let hardware = Hardware { boot: Boot::Network, disks, maintenance: true, ..Hardware::default() };
     context.on_machine("e2einstall", &hardware, |machine| {
-        make_foreign(&machine.cluster.disk_image(machine.node(), 0))?;
+        let (_erased, foreign) = (Foreign::make(machine, 0)?, Foreign::make(machine, 1)?);
         up::boot(&machine.cluster, &machine.artifacts, Instant::now())?;
         refuses(machine, &["install", "--disk", "/dev/vda", "--wipe"], "pass corten.efi with --image")?;
         let image = machine.artifacts.uefi()?.media.pxe.join(image::UKI_NAME).display().to_string();
@@ -63,7 +101,8 @@ pub fn from_network(context: &Context) -> Result<()> {
         machine.cortenctl(&["-n", &machine.node().machine_endpoint(), "reset", "--destroy-cluster"])?;
         up::wait_for_maintenance(&machine.cluster, &machine.artifacts, Instant::now())?;
         shows(machine, "disk0", "Corten without data, boot medium")?;
-        configure(machine)
+        configure(machine)?;
+        foreign.check(machine)
     })
 }
 
@@ -108,11 +147,6 @@ fn serve(mut client: &TcpStream, body: &[u8]) -> Result<()> {
         }
     }
     Ok(())
-}
-
-fn make_foreign(image: &Path) -> Result<()> {
-    fs::write(image, b"XFSB".repeat(1 << 20))?;
-    Ok(File::options().write(true).open(image)?.set_len(DISK_BYTES)?)
 }
 
 fn refusals(machine: &Context) -> Result<()> {

@@ -70,5 +70,7 @@ fn docker_archive(context: &Context) -> Result<()> {
     let run = format!("run saved --image={IMAGE} --image-pull-policy=Never --restart=Never -- sleep");
     context.kubectl(&run)?;
     context.kubectl("wait --for=condition=Ready pod/saved --timeout=300s")?;
+    let read = context.kubectl(&format!("exec saved -- /test-web cat /{}", docker_save::UPPER_FILE))?;
+    ensure!(read.trim() == docker_save::UPPER_FILE, "the upper layer's file holds {read:?}");
     context.kubectl("delete pod saved --grace-period=1 --timeout=120s").map(drop)
 }

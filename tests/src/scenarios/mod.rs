@@ -210,6 +210,7 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("encryption", NO_DISKS, encryption::with_tpm),
     own_machine("sealed_upgrade", NO_DISKS, encryption::across_an_upgrade),
     own_machine("key_server", NO_DISKS, encryption::with_key_server),
+    own_machine("late_disks", NO_DISKS, no_cloud::with_late_disks),
     own_machine("install", NO_DISKS, install::from_iso),
     own_machine("network_install", NO_DISKS, install::from_network),
     own_machine("usb_install", NO_DISKS, install::from_stick),
@@ -228,6 +229,7 @@ pub const SCENARIOS: &[Scenario] = &[
         ..namespace_only("layer_mounts", "it edits the node's disk from this host", layers::in_namespaces)
     },
     own_machine("hardware", "it needs emulated devices", hardware::run),
+    own_machine("metal_image", "it builds the image of another board", hardware::same_bytes),
     own_machine("device_hardware", "it needs emulated devices", device_hardware::run),
     own_machine("arm64", "it needs an emulated processor", arm64::run),
     qemu_only("slow_disk", "the node's disk is this host's", slow_disk::run),

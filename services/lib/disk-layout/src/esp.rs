@@ -31,7 +31,10 @@ pub const KEYS: [&str; 3] = ["loader/keys/auto/PK.auth", "loader/keys/auto/KEK.a
 /// The directory below which the root file system of a signed image has the [`KEYS`].
 pub const KEYS_SOURCE: &str = "usr/share/corten";
 
-/// Volume ID of the ISO image.
+/// The entry of the ISO's menu that adds [`crate::MAINTENANCE_ARGUMENT`].
+pub const MAINTENANCE_ENTRY: &str = "loader/entries/maintenance.conf";
+
+/// Volume ID of the ISO image. Its volume set ID is the root hash of the operating system on it.
 pub const ISO_LABEL: &str = "CORTEN";
 
 /// The file in the ISO image that holds a FAT file system laid out like the ESP.

@@ -95,6 +95,11 @@ impl Table {
         self.find(STATE).is_some() && self.find(DATA).is_some()
     }
 
+    /// Returns true if a partition has this unique GUID, in upper or lower case.
+    pub fn has_partition(&self, guid: &str) -> bool {
+        self.partitions.iter().any(|partition| partition.guid.to_string().eq_ignore_ascii_case(guid))
+    }
+
     /// Returns true if there is a partition of this type and it is not marked as unformatted.
     pub fn is_formatted(&self, kind: Guid) -> bool {
         self.find(kind).is_some_and(|partition| partition.attributes & UNFORMATTED == 0)

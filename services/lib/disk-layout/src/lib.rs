@@ -19,3 +19,6 @@ pub use layout::{
     DATA, DATA_MAPPING, ESP, IMAGE_BYTES, LUKS_HEADER_BYTES, MIB, MIN_DISK_BYTES, STATE, STATE_MAPPING, VOLUME,
     format_size,
 };
+
+/// The kernel argument with which a boot uses no disk and no configuration, so that a machine can be installed again.
+pub const MAINTENANCE_ARGUMENT: &str = "corten.maintenance";

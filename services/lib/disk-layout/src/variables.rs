@@ -6,6 +6,12 @@ pub const DIRECTORY: &str = "/sys/firmware/efi/efivars";
 /// The path from which systemd-stub was started. Unlike the loader's variables, it cannot name a refused image.
 pub const STARTED: &str = "StubImageIdentifier-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
 
+/// The GUID of the partition that was booted. A CD and the network have none.
+pub const BOOTED_PARTITION: &str = "LoaderDevicePartUUID-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
+
+/// The name of the boot loader. Missing if the firmware has started the image itself, as it does from the network.
+pub const LOADER: &str = "LoaderInfo-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
+
 /// The path of the last image whose boot the loader has counted since the machine was reset.
 pub const COUNTED: &str = "LoaderBootCountPath-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
 

@@ -1,7 +1,8 @@
 //! Decides what to do with a new configuration on a running machine. Pure.
 
 use machine_api::v1::ApplyMode;
-use machine_config::{Change, ENCRYPTION_PATH, Effect};
+use machine_config::{Change, Config, ENCRYPTION_PATH, Effect, Role};
+use serde_json::Value;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Action {
@@ -39,6 +40,24 @@ pub(super) fn decide(mode: ApplyMode, changes: &[Change]) -> Result<Action, Refu
         (ApplyMode::Auto | ApplyMode::NoReboot, None) => Ok(Action::Apply),
         (ApplyMode::Try, None) => Ok(Action::Try),
     }
+}
+
+/// Returns the API server's `encryptionConfiguration`, if the machine has one.
+pub(crate) fn encryption(config: &Config) -> Option<&Value> {
+    let Role::ControlPlane(own) = &config.role else { return None };
+    own.api_server.encryption_configuration.as_ref()
+}
+
+/// Lists the keys and KMS plugins with which the API server reads stored objects, each by name with its secret.
+pub(crate) fn encryption_keys(config: &Config) -> Vec<(&str, &Value)> {
+    fn items(list: &Value) -> &[Value] {
+        list.as_array().map_or(&[], Vec::as_slice)
+    }
+    let resources = encryption(config).into_iter().flat_map(|document| items(&document["resources"]));
+    let providers = resources.flat_map(|resource| items(&resource["providers"]));
+    let settings = providers.filter_map(Value::as_object).flat_map(|provider| provider.values());
+    let keys = settings.flat_map(|settings| items(&settings["keys"]).iter().chain([settings]));
+    keys.filter_map(|key| Some((key["name"].as_str()?, &key["secret"]))).collect()
 }
 
 /// Judges a change on a worker that cannot join. Only one that has been a member has data that ties it to a cluster.

@@ -9,6 +9,7 @@ pub(crate) mod condition;
 mod plan;
 mod switches;
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -124,12 +125,19 @@ pub(crate) async fn run(
     config: watch::Receiver<Arc<Config>>,
     running: watch::Sender<Arc<Running>>,
 ) {
+    let mut addresses = Addresses { status: network.status(), beside: running.borrow().node.addresses.clone() };
     let mut task = Task { machine, network, config, running, is_network_settled: true };
     let (mut time, mut steps) = (task.machine.time.subscribe(), 0);
     let mut renewal = Backoff::new(FIRST_CHECK, CHECK_INTERVAL);
     let mut pause = FIRST_CHECK;
     loop {
+        let node = task.running.borrow().node.clone();
         let is_changed = tokio::select! {
+            Ok(ip) = addresses.renumbered(&node) => {
+                task.machine.console_warn(&format!("the machine's address has changed to {ip}"));
+                task.is_network_settled = false;
+                true
+            }
             changed = task.config.changed() => if changed.is_err() { return } else { true },
             Ok(now) = async { time.wait_for(|time| time.steps != steps).await.map(|time| time.steps) } => {
                 steps = now;
@@ -154,6 +162,28 @@ pub(crate) async fn run(
             if tokio::time::timeout(backoff.next_delay(), superseded(&task.config)).await.is_ok() {
                 break;
             }
+        }
+    }
+}
+
+/// Notices a node IP that changes without a new configuration, as when a DHCP server renumbers its network.
+struct Addresses {
+    status: watch::Receiver<network::Status>,
+    /// The machine's addresses when it last had all of its node IPs.
+    beside: Vec<IpAddr>,
+}
+
+impl Addresses {
+    async fn renumbered(&mut self, running: &Node) -> Result<IpAddr, watch::error::RecvError> {
+        loop {
+            if let Some(now) = &self.status.borrow_and_update().node {
+                if running.ips().all(|ip| now.addresses.contains(&ip)) {
+                    self.beside.clone_from(&now.addresses);
+                } else if let Some(ip) = plan::successor(running, &self.beside, now) {
+                    return Ok(ip);
+                }
+            }
+            self.status.changed().await?;
         }
     }
 }

@@ -1,10 +1,12 @@
 //! Decides which files a new configuration changes, and which services must restart to read them. Pure.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use node_services::SERVICES;
 use pki::CertInfo;
 
+use crate::credentials::Node;
 use crate::files::Entry;
 use crate::kubeconfig;
 
@@ -22,6 +24,14 @@ pub(super) fn read_at_start(credentials: &[Entry]) -> Vec<Entry> {
     let reduce =
         |entry: &Entry| part(entry).map_or_else(|| entry.clone(), |content| Entry { content, ..entry.clone() });
     credentials.iter().map(reduce).collect()
+}
+
+/// Returns the address that replaces a lost node IP. One that the machine has had `beside` it is on another network,
+/// to which the node must not move just because a DHCP server is down.
+pub(super) fn successor(running: &Node, beside: &[IpAddr], now: &Node) -> Option<IpAddr> {
+    let is_lost =
+        |like: &IpAddr| running.ips().any(|ip| ip.is_ipv4() == like.is_ipv4() && !now.addresses.contains(&ip));
+    now.ips().find(|ip| is_lost(ip) && !beside.contains(ip))
 }
 
 /// Lists the paths that only `old` has.
@@ -52,8 +62,31 @@ mod tests {
     use machine_config::Document;
 
     use super::*;
-    use crate::credentials::{self, Node};
+    use crate::credentials;
     use crate::tests::{document, keys, node};
+
+    #[test]
+    fn only_a_new_address_succeeds_a_lost_one() {
+        let with = |list: &str| {
+            let addresses: Vec<IpAddr> = list.split(' ').map(|ip| ip.parse().unwrap()).collect();
+            Node {
+                ip: addresses[0],
+                secondary_ip: addresses.iter().copied().find(IpAddr::is_ipv6),
+                addresses,
+                ..node()
+            }
+        };
+        let running = with("10.0.0.5 192.0.2.5 fd00::5");
+        for (now, expected) in [
+            ("10.0.0.6 192.0.2.5 fd00::5", Some("10.0.0.6")),
+            ("10.0.0.5 fd00::6", Some("fd00::6")),
+            ("192.0.2.5 fd00::5", None),
+            ("10.0.0.6 10.0.0.5", None),
+        ] {
+            let found = successor(&running, &running.addresses, &with(now)).map(|ip| ip.to_string());
+            assert_eq!(found.as_deref(), expected, "{now}");
+        }
+    }
 
     #[test]
     fn only_readers_of_changed_files_restart() {

@@ -72,7 +72,7 @@ fn esp_device(machine: &Machine) -> Result<Option<String>, Error> {
 /// Finds the ESP of the next boot: that of the data disk, which its installation has put first in the boot order, or
 /// else that of the boot medium.
 fn next_boot(disks: &[Disk]) -> Option<&str> {
-    let mut candidates = disks.iter().filter(|d| d.has_data()).chain(disks.iter().filter(|d| d.is_boot_medium));
+    let mut candidates = super::plan::data_disks(disks).into_iter().chain(disks.iter().filter(|d| d.is_boot_medium));
     candidates.find_map(|disk| match &disk.contents {
         Contents::Corten(table) if table.is_formatted(ESP) => disk.block.partition(table.find(ESP)?.number),
         _ => None,

@@ -13,8 +13,6 @@ use crate::machine::{Machine, Paths};
 
 /// Vendor GUID of the variables that the specification defines.
 const GLOBAL: &str = "8be4df61-93ca-11d2-aa0d-00e098032b8c";
-/// Vendor GUID of the variables of systemd-boot.
-const LOADER: &str = "4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
 /// Non-volatile, and visible both before and after the operating system starts.
 const ATTRIBUTES: [u8; 4] = [7, 0, 0, 0];
 const DESCRIPTION: &str = "Corten";
@@ -23,11 +21,18 @@ const SECOND_WAY: &str = "Corten, good slot";
 /// The directory of efivarfs, in which a file holds a variable's attributes and then its value.
 pub(super) struct Variables(PathBuf);
 
-/// Returns the GUID of the partition from which systemd-boot started, in lower case.
-pub(super) fn boot_partition(paths: &Paths) -> Option<String> {
-    let variables = Variables::open(paths).inspect_err(|error| tracing::warn!("EFI variables: {error}")).ok()??;
-    let text = String::from_utf16_lossy(&words(&variables.read("LoaderDevicePartUUID", LOADER)?));
-    Some(text.trim_end_matches('\0').to_lowercase())
+/// Returns the GUID of the partition from which systemd-boot started; empty if there is none.
+pub(super) fn boot_partition(paths: &Paths) -> String {
+    of_loader(paths, variables::BOOTED_PARTITION).unwrap_or_default()
+}
+
+/// Returns true if the machine has started from a disk, a stick or a CD, rather than from the network or a hypervisor.
+pub(super) fn has_booted_from_medium(paths: &Paths) -> bool {
+    of_loader(paths, variables::LOADER).is_some()
+}
+
+fn of_loader(paths: &Paths, variable: &str) -> Option<String> {
+    Variables::open(paths).inspect_err(|error| tracing::warn!("EFI variables: {error}")).ok()??.text(variable)
 }
 
 /// Returns true if the firmware verified the loader and the image of this boot.

@@ -29,6 +29,8 @@ pub(crate) enum Error {
     TooSmall(String),
     #[error("the machine has no boot medium to take the image from; pass corten.efi with --image")]
     NoImage,
+    #[error("the boot medium is gone; insert it again, or run `cortenctl install` with --image")]
+    MediumGone,
     #[error("both {0} and {1} have the label {2}")]
     SameLabel(String, String, String),
     #[error("the image {0}")]

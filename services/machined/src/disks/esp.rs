@@ -8,9 +8,9 @@ use disk_layout::{ESP, esp};
 use linux::loopdev;
 use linux::mount::{self, MsFlags};
 
-use super::Error;
 use super::inventory::{Contents, Disk};
 use super::uki::Uki;
+use super::{Error, efi};
 use crate::files;
 use crate::machine::Paths;
 
@@ -60,14 +60,16 @@ impl Drop for Mounted {
     }
 }
 
-/// Reads the image from the boot medium. Returns `None` if there is no medium, as after a network boot.
+/// Reads the image from the boot medium. Returns `None` after a network boot, and fails if the medium is gone.
 pub(super) fn boot_image(paths: &Paths, disks: &[Disk]) -> Result<Option<Uki>, Error> {
     let slot = |device: &Path| {
         let mounted = Mounted::new(paths, device, "vfat", MsFlags::MS_RDONLY)?;
         // Only the good slot has its plain name, and after an upgrade that may be the second.
         Uki::check(mounted.read_optional(esp::SLOT_A)?.map_or_else(|| mounted.read(esp::SLOT_B), Ok)?)
     };
-    let Some(medium) = disks.iter().find(|disk| disk.is_boot_medium) else { return Ok(None) };
+    let Some(medium) = disks.iter().find(|disk| disk.is_boot_medium) else {
+        return if efi::has_booted_from_medium(paths) { Err(Error::MediumGone) } else { Ok(None) };
+    };
     if let Contents::Corten(table) = &medium.contents {
         let device = table.find(ESP).and_then(|partition| medium.block.partition(partition.number));
         return device.map(|device| slot(&paths.at(device))).transpose();

@@ -6,11 +6,12 @@ use std::io;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
-use disk_layout::{DATA, MIB, STATE, Table, esp, ext4, format_size};
+use disk_layout::{DATA, MIB, STATE, Table, esp, ext4, format_size, verity};
 use linux::block;
 
 use super::signature::Ends;
 use super::{Error, efi};
+use crate::inotify::Watcher;
 use crate::machine::{Paths, in_namespace};
 
 #[derive(Debug, Clone)]
@@ -39,8 +40,8 @@ pub(super) enum Contents {
         device: String,
         was_reset: bool,
     },
-    /// Corten's ISO image, on a CD or a stick.
-    Iso,
+    /// Corten's ISO image, on a CD or a stick, with the root hash of its operating system.
+    Iso(String),
     /// Anything else, with a description.
     Foreign(String),
     /// The disk cannot be read, for this reason.
@@ -64,7 +65,7 @@ impl Disk {
             Contents::Corten(_) | Contents::Legacy { .. } if self.has_data() => "Corten with data".to_owned(),
             Contents::Corten(_) | Contents::Legacy { .. } => "Corten without data".to_owned(),
             Contents::Volume(table) => format!("volume {}", table.volume_name().unwrap_or_default()),
-            Contents::Iso => "Corten ISO".to_owned(),
+            Contents::Iso(_) => "Corten ISO".to_owned(),
             Contents::Foreign(description) => description.clone(),
             Contents::Unreadable(reason) => format!("unreadable: {reason}"),
         };
@@ -91,20 +92,67 @@ pub(crate) fn devices(paths: &Paths) -> Vec<block::Disk> {
     block::disks(&paths.at("/sys/block"))
 }
 
+/// Follows the list of disks and their partitions.
+pub(crate) struct Changes<'a> {
+    paths: &'a Paths,
+    watcher: Watcher,
+    known: Vec<block::Disk>,
+}
+
+impl<'a> Changes<'a> {
+    pub(crate) fn new(paths: &'a Paths) -> Result<Self, Error> {
+        let dev = paths.at("/dev");
+        Ok(Self { paths, watcher: Watcher::on(&dev).map_err(Error::at(&dev))?, known: Vec::new() })
+    }
+
+    /// Waits until the list differs from that at the last call; at first, from the empty one.
+    pub(crate) async fn next(&mut self) -> Result<(), Error> {
+        // Every write to a device is an event too.
+        while std::mem::replace(&mut self.known, devices(self.paths)) == self.known {
+            self.watcher.wait().await.map_err(Error::at(Path::new("/dev")))?;
+        }
+        Ok(())
+    }
+}
+
 pub(super) fn scan(paths: &Paths) -> Result<Vec<Disk>, Error> {
     let mounted: Vec<String> = linux::mount::mounted()?.into_iter().map(|mount| mount.source).collect();
-    let booted = efi::boot_partition(paths);
-    let disks = devices(paths).into_iter().map(|block| examine(paths, block, &mounted, booted.as_deref()));
+    let booted = Booted::read(paths);
+    let disks = devices(paths).into_iter().map(|block| examine(paths, block, &mounted, &booted));
     // An empty drive reports a made-up size.
     Ok(disks.filter(|disk| !(disk.block.is_optical() && matches!(disk.contents, Contents::Unreadable(_)))).collect())
 }
 
-fn examine(paths: &Paths, block: block::Disk, mounted: &[String], booted: Option<&str>) -> Disk {
+/// The traces that the boot medium has left.
+struct Booted {
+    /// The GUID of its ESP; empty for a CD.
+    partition: String,
+    /// The root hash of the running image, if that has come from a medium.
+    root_hash: Option<String>,
+}
+
+impl Booted {
+    fn read(paths: &Paths) -> Booted {
+        let line = paths.kernel_command_line();
+        let root =
+            line.split_ascii_whitespace().find_map(|word| word.strip_prefix(verity::ARGUMENT)?.strip_prefix('='));
+        let root = root.and_then(verity::Root::parse).filter(|_| efi::has_booted_from_medium(paths));
+        Booted { partition: efi::boot_partition(paths), root_hash: root.map(|root| root.hash) }
+    }
+
+    fn is_from(&self, contents: &Contents) -> bool {
+        match contents {
+            Contents::Corten(table) => table.has_partition(&self.partition),
+            // A stick with another version may have been left in the machine.
+            Contents::Iso(root_hash) => self.root_hash.as_ref() == Some(root_hash),
+            _ => false,
+        }
+    }
+}
+
+fn examine(paths: &Paths, block: block::Disk, mounted: &[String], booted: &Booted) -> Disk {
     let contents = contents(paths, &block).unwrap_or_else(|error| Contents::Unreadable(error.to_string()));
-    let is_boot_medium = match &contents {
-        Contents::Corten(table) => table.partitions.iter().any(|p| booted == Some(&p.guid.to_string())),
-        other => *other == Contents::Iso,
-    };
+    let is_boot_medium = booted.is_from(&contents);
     let is_held = |device: &String, sysfs: &Path| {
         mounted.contains(device) || fs::read_dir(sysfs.join("holders")).is_ok_and(|mut list| list.next().is_some())
     };
@@ -161,7 +209,7 @@ fn contents(paths: &Paths, disk: &block::Disk) -> io::Result<Contents> {
         return Ok(Contents::Blank);
     }
     if ends.iso_label() == Some(esp::ISO_LABEL) {
-        return Ok(Contents::Iso);
+        return Ok(Contents::Iso(ends.iso_volume_set().unwrap_or_default().to_owned()));
     }
     let table = Table::read(&mut file, disk.sector_size, disk.size)?;
     if let Some(table) = table.clone().filter(Table::is_corten) {
@@ -221,6 +269,14 @@ mod tests {
         let device = File::create_new(paths.at("/dev").join(name)).unwrap();
         device.set_len(SIZE).unwrap();
         device
+    }
+
+    #[test]
+    fn only_the_iso_of_the_running_image_is_the_boot_medium() {
+        for (running, on_iso, want) in [(Some("new"), "new", true), (Some("new"), "old", false), (None, "", false)] {
+            let booted = Booted { partition: String::new(), root_hash: running.map(str::to_owned) };
+            assert_eq!(booted.is_from(&Contents::Iso(on_iso.to_owned())), want, "{running:?} {on_iso}");
+        }
     }
 
     #[test]

@@ -23,12 +23,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use init_api::Request;
 use machine_config::{Install, KernelArgs};
 
-use crate::inotify::Watcher;
 use crate::machine::{Machine, Paths};
 pub(crate) use addon::{Written, check as check_addon};
 pub(crate) use efi::is_secure_boot;
 pub(crate) use error::Error;
-pub(crate) use inventory::{Disk, devices};
+pub(crate) use inventory::{Changes, Disk};
 use plan::Plan;
 pub(crate) use plan::unattended;
 pub(crate) use uki::MAX_BYTES as MAX_IMAGE_BYTES;
@@ -140,6 +139,10 @@ fn try_to_mount(paths: &Paths) -> Result<Option<String>, Error> {
     }
 }
 
+pub(crate) async fn check_reset(machine: &Arc<Machine>) -> Result<(), Error> {
+    plan::check_reset(&list(machine).await?)
+}
+
 /// Describes the disk that [`install`] would erase, or returns the reason why it would refuse.
 pub(crate) async fn target(machine: &Arc<Machine>, request: &Install) -> Result<String, Error> {
     Ok(plan::for_install(&list(machine).await?, request)?.to_string())
@@ -179,27 +182,20 @@ pub(crate) async fn watch(machine: &Arc<Machine>) -> Infallible {
 }
 
 async fn wait_for_data(machine: &Arc<Machine>) -> Result<(), Error> {
-    let dev = machine.paths.at("/dev");
-    let watcher = Watcher::on(&dev).map_err(Error::at(&dev))?;
-    let mut known = Vec::new();
+    let mounted_now = |machine: &Machine| {
+        let disks = inventory::scan(&machine.paths)?;
+        let data = plan::data_disks(&disks);
+        // A timeout means that PID 1 is still checking the file system.
+        let is_mounted = || !matches!(mount(&machine.paths), Err(init_api::Error::Rejected(_)));
+        let is_locked = encryption::is_locked(&machine.paths);
+        Ok(is_locked || (matches!(data[..], [disk] if !disk.is_in_use) && is_mounted()))
+    };
+    let mut changes = Changes::new(&machine.paths)?;
     loop {
-        // Every write to a device is an event too, so the disks are read only if the list has changed.
-        let present = inventory::devices(&machine.paths);
-        if present != known {
-            known = present;
-            let mounted_now = |machine: &Machine| {
-                let disks = inventory::scan(&machine.paths)?;
-                let data: Vec<&Disk> = disks.iter().filter(|disk| disk.has_data()).collect();
-                // A timeout means that PID 1 is still checking the file system.
-                let is_mounted = || !matches!(mount(&machine.paths), Err(init_api::Error::Rejected(_)));
-                let is_locked = encryption::is_locked(&machine.paths);
-                Ok(is_locked || (matches!(data[..], [disk] if !disk.is_in_use) && is_mounted()))
-            };
-            if exclusively(machine, mounted_now).await? {
-                return Ok(());
-            }
+        changes.next().await?;
+        if exclusively(machine, mounted_now).await? {
+            return Ok(());
         }
-        watcher.wait().await.map_err(Error::at(&dev))?;
     }
 }
 

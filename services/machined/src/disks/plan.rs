@@ -30,6 +30,19 @@ impl Plan {
     }
 }
 
+/// Lists the disks whose data PID 1 considers: only the one that the machine has booted from, if that has any.
+pub(super) fn data_disks(disks: &[Disk]) -> Vec<&Disk> {
+    let is_own = |disk: &Disk| disk.has_data() && disk.is_boot_medium;
+    let has_own = disks.iter().any(is_own);
+    disks.iter().filter(|disk| if has_own { is_own(disk) } else { disk.has_data() }).collect()
+}
+
+/// Refuses a reset after which the machine would start with the data of another.
+pub(super) fn check_reset(disks: &[Disk]) -> Result<(), Error> {
+    let other = disks.iter().filter(|disk| disk.has_data() && !disk.is_in_use).find(|disk| !disk.is_boot_medium);
+    other.map_or(Ok(()), |disk| Err(unsuitable(disk, "would be used after a reset; remove it first")))
+}
+
 /// Plans for a configured machine whose PID 1 has mounted nothing, for the given `reason`.
 pub(super) fn for_configuration<'a>(
     disks: &'a [Disk],
@@ -37,7 +50,7 @@ pub(super) fn for_configuration<'a>(
     reason: String,
 ) -> Result<(&'a Disk, Plan), Error> {
     // `wipe: true` may be in force at every boot, and must not turn a failure to mount into a loss.
-    match disks.iter().filter(|disk| disk.has_data()).collect::<Vec<_>>()[..] {
+    match data_disks(disks)[..] {
         [] => {}
         // The kernel does not fall back to the backup table, so a torn primary one has to be rewritten.
         [disk @ Disk { contents: Contents::Corten(table), .. }] if disk.block.partitions.is_empty() => {
@@ -106,10 +119,19 @@ pub(super) fn fits(disk: &Disk, selector: &DiskSelector) -> bool {
 pub(super) fn select<'a>(disks: &'a [Disk], selector: &DiskSelector) -> Result<&'a Disk, Error> {
     let found: Vec<&Disk> = disks.iter().filter(|disk| fits(disk, selector)).collect();
     match found[..] {
+        // After a reboot, its partitions would appear once for each path.
+        [disk] if disks.iter().filter(|other| is_same_device(disk, other)).count() > 1 => {
+            Err(unsuitable(disk, "has several paths, and multipath is not supported"))
+        }
         [disk] => Ok(disk),
         [] => Err(Error::NoMatch { selector: selector.to_string(), disks: listed(disks) }),
         _ => Err(Error::SeveralMatch { selector: selector.to_string(), disks: listed(found) }),
     }
+}
+
+/// Compares serial numbers too, because cheap USB bridges all have the same WWID.
+fn is_same_device(one: &Disk, other: &Disk) -> bool {
+    !one.wwid.is_empty() && (&one.wwid, &one.serial, one.block.size) == (&other.wwid, &other.serial, other.block.size)
 }
 
 fn check(disk: &Disk) -> Result<(), Error> {
@@ -167,7 +189,7 @@ pub(super) mod tests {
             }
             "foreign" => Contents::Foreign("xfs".into()),
             "failing" => Contents::Unreadable("EIO".into()),
-            "stick" => Contents::Iso,
+            "stick" => Contents::Iso(String::new()),
             _ => Contents::Blank,
         };
         let partition = block::Partition { sysfs: Default::default(), number: 1, device: String::new(), size: 0 };
@@ -226,6 +248,15 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn the_data_of_another_machine_is_passed_over_and_prevents_a_reset() {
+        let own = Disk { is_boot_medium: true, is_in_use: true, ..disk("data-own") };
+        let disks = [disk("data-other"), own];
+        assert_eq!(data_disks(&disks).iter().map(|disk| &disk.serial).collect::<Vec<_>>(), ["data-own"]);
+        assert!(check_reset(&disks).unwrap_err().to_string().starts_with("data-other"));
+        assert!(check_reset(&disks[1..]).is_ok());
+    }
+
+    #[test]
     fn a_dry_run_names_the_disk() {
         for (name, want) in [
             ("foreign", "erase foreign (480GB, Fast One, serial foreign, xfs)"),
@@ -269,6 +300,16 @@ pub(super) mod tests {
             let got = for_install(&[disk(name)], &by_serial(name, wipe))
                 .map_or_else(|e| e.to_string(), |_| "accepted".into());
             assert!(got.contains(want), "{name} {wipe}: {got}");
+        }
+    }
+
+    #[test]
+    fn a_disk_with_two_paths_is_refused() {
+        let first = DiskSelector { device: Some("path-1".into()), ..DiskSelector::default() };
+        for (wwid, is_refused) in [("naa.5", true), ("", false)] {
+            let disks = ["path-1", "path-2"].map(|name| Disk { serial: "lun".into(), wwid: wwid.into(), ..disk(name) });
+            let error = select(&disks, &first).err().map(|error| error.to_string()).unwrap_or_default();
+            assert_eq!(error.contains("has several paths"), is_refused, "{wwid:?}: {error}");
         }
     }
 

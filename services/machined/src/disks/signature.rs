@@ -1,5 +1,7 @@
 //! Recognises file systems and other formats, so that an administrator sees what a disk holds before erasing it.
 
+use std::ops::Range;
+
 use disk_layout::ext4;
 
 /// Name, offset and magic bytes. Containers come first, as their contents may show through.
@@ -36,7 +38,8 @@ pub(super) struct Ends {
 
 impl Ends {
     pub(super) fn is_blank(&self) -> bool {
-        self.head.iter().chain(&self.tail).all(|byte| *byte == 0)
+        const ZEROES: [u8; 4096] = [0; 4096];
+        self.head.chunks(ZEROES.len()).chain(self.tail.chunks(ZEROES.len())).all(|chunk| ZEROES.starts_with(chunk))
     }
 
     /// Names the format, with its label if it has one.
@@ -65,8 +68,16 @@ impl Ends {
     }
 
     pub(super) fn iso_label(&self) -> Option<&str> {
-        let descriptor = self.head.get(ISO_DESCRIPTOR..ISO_DESCRIPTOR + 72).filter(|d| d.starts_with(b"\x01CD001"))?;
-        std::str::from_utf8(&descriptor[40..]).ok().map(str::trim_end)
+        self.iso_field(40..72)
+    }
+
+    pub(super) fn iso_volume_set(&self) -> Option<&str> {
+        self.iso_field(190..318)
+    }
+
+    fn iso_field(&self, bytes: Range<usize>) -> Option<&str> {
+        let descriptor = self.head.get(ISO_DESCRIPTOR..).filter(|rest| rest.starts_with(b"\x01CD001"))?;
+        std::str::from_utf8(descriptor.get(bytes)?).ok().map(str::trim_end)
     }
 }
 

@@ -195,7 +195,7 @@ impl<'a> Esp<'a> {
         let running = running(machine).ok_or_else(no_slot)?;
         let variables = Variables::open(paths)?.ok_or_else(no_slot)?;
         let disks = inventory::scan(paths)?;
-        let disk = disks.iter().find(|disk| disk.has_data()).ok_or_else(no_slot)?;
+        let disk = *super::plan::data_disks(&disks).first().ok_or_else(no_slot)?;
         // No disk is the boot medium in the first boot of a flashed one, whose GUIDs have changed since.
         if !disk.is_boot_medium && disks.iter().any(|other| other.is_boot_medium) {
             return Err(Error::Slots("it booted from another medium than its data disk; remove that and reboot"));

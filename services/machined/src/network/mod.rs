@@ -63,10 +63,33 @@ pub(crate) enum Error {
     #[error(transparent)]
     Netlink(#[from] netlink::Error),
     /// Everything else is in effect, and these items are tried again when links change.
-    #[error("{}", .0.iter().map(Problem::to_string).collect::<Vec<_>>().join("; "))]
+    #[error("{}", list(.0))]
     Incomplete(Vec<Problem>),
+    #[error("machine.network.interfaces uses none of the machine's cards; see `cortenctl links`: {0}")]
+    Unreachable(String),
     #[error("the network task has stopped")]
     Stopped,
+}
+
+/// Returns notes on the links that a first configuration names in vain. Refuses it if that leaves no card in use,
+/// since nobody could reach the machine to correct it.
+pub(crate) async fn review(machine: &Machine, config: &machine_config::Config) -> Result<Vec<String>, Error> {
+    let interfaces = &config.machine.network.interfaces;
+    if interfaces.is_empty() {
+        return Ok(Vec::new());
+    }
+    let snapshot = snapshot::Snapshot::read(&netlink::Handle::new()?, &machine.paths).await?;
+    let plan::Plan { wanted, problems, .. } = plan::plan(interfaces, &snapshot, &record::Record::default());
+    let settings = &config.machine.settings;
+    let brings_drivers = !settings.layers.is_empty() || !settings.kernel.modules.is_empty();
+    if !brings_drivers && wanted.iter().all(|link| snapshot.named(&link.name).is_none()) {
+        return Err(Error::Unreachable(list(&problems)));
+    }
+    Ok(problems.iter().map(Problem::to_string).collect())
+}
+
+fn list(problems: &[Problem]) -> String {
+    problems.iter().map(Problem::to_string).collect::<Vec<_>>().join("; ")
 }
 
 /// The running network. Dropping it stops the DHCP clients but keeps the addresses.

@@ -12,17 +12,15 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::connection::Peer;
-use super::{Api, State, extra_args, power};
+use super::{Api, State, power, service_settings};
 use crate::apply::plan::{self, Action};
 use crate::apply::{self, Applier, Error, Outcome, Unjoined};
-use crate::config::{self, Checked};
+use crate::config::{self, Checked, ConfigError};
 use crate::disks;
 use crate::disks::user_volumes::{self, Preview};
 use crate::events::Kind;
-use crate::kernel_args;
-use crate::layers;
 use crate::machine::Machine;
-use crate::sriov;
+use crate::{kernel, kernel_args, layers, network, sriov};
 
 /// Time to wait for a change to take effect before answering anyway.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -45,6 +43,9 @@ pub(super) async fn call(
     };
     match &api.state {
         State::Locked(_) => Err(api.wrong_state()),
+        State::Maintenance { reason: reason @ ConfigError::Unused, .. } => {
+            Err(Status::failed_precondition(reason.to_string()))
+        }
         State::Maintenance { apply, .. } => first(&api.machine, apply, &request).await,
         State::Joining(unjoined) => correct(&api.machine, unjoined, &request).await,
         State::Running(applier) => change(&api.machine, applier, peer, &request).await,
@@ -69,8 +70,10 @@ async fn first(
     let args = &checked.config.machine.settings.kernel.args;
     disks::check_addon(machine, args)?;
     disks::encryption::check_tpm(&machine.paths, checked.config.machine.encryption.as_ref())?;
-    extra_args::check(&machine.paths, None, &checked.config).await?;
+    service_settings::check(&machine.paths, None, &checked.config).await?;
     let mut notes = user_volumes::preview(machine, None, &checked.config).await?.notes;
+    let links = network::review(machine, &checked.config).await;
+    notes.extend(links.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?);
     if request.dry_run {
         notes.extend((!args.list.is_empty()).then(|| "machine.kernel.args needs a reboot afterwards".to_owned()));
         let disk = disks::preview(machine, checked.config.machine.install.clone()).await?;
@@ -102,7 +105,7 @@ async fn correct(
     let new = Unjoined::requested(&machine.paths, request).map_err(status)?.config;
     disks::check_addon(machine, &new.machine.settings.kernel.args)?;
     let old = unjoined.current().map(|old| old.config);
-    extra_args::check(&machine.paths, old.as_deref(), &new).await?;
+    service_settings::check(&machine.paths, old.as_deref(), &new).await?;
     let notes = user_volumes::preview(machine, old.as_deref(), &new).await?.notes;
     let changes = unjoined.accept(&machine.paths, request).map_err(status)?;
     let message = if request.dry_run {
@@ -153,6 +156,7 @@ async fn change(
         Action::Apply | Action::Try => {
             applier.publish();
             settled(applier).await?;
+            notes.extend(timeout(SETTLE_TIMEOUT, kernel::converge(machine, &outcome.config)).await.unwrap_or_default());
             let volumes = timeout(SETTLE_TIMEOUT, user_volumes::converge(machine, applier.published())).await;
             notes.extend(volumes.map_or_else(|_| vec!["volumes are still being set up".to_owned()], |v| v.failures));
         }
@@ -171,7 +175,7 @@ async fn change(
 async fn review(machine: &Arc<Machine>, old: &Config, outcome: &Outcome) -> Result<Vec<String>, Status> {
     let args = &outcome.config.machine.settings.kernel.args;
     disks::check_addon(machine, args)?;
-    extra_args::check(&machine.paths, Some(old), &outcome.config).await?;
+    service_settings::check(&machine.paths, Some(old), &outcome.config).await?;
     let Preview { mut notes, formats, removes } = user_volumes::preview(machine, Some(old), &outcome.config).await?;
     if formats && outcome.action == Action::Try {
         return Err(Status::failed_precondition(with_notes("a trial cannot revert the formatting of a disk:", &notes)));
@@ -180,6 +184,15 @@ async fn review(machine: &Arc<Machine>, old: &Config, outcome: &Outcome) -> Resu
         // The revert would take the volume for a new one.
         return Err(Status::failed_precondition("a trial cannot revert the removal of a volume"));
     }
+    let (old_keys, new_keys) = (plan::encryption_keys(old), plan::encryption_keys(&outcome.config));
+    if plan::encryption(old) != plan::encryption(&outcome.config) && outcome.action == Action::Try {
+        let reason = "a trial cannot change encryptionConfiguration: its end would leave objects unreadable";
+        return Err(Status::failed_precondition(reason));
+    }
+    let lost = old_keys.iter().filter(|key| !new_keys.contains(key));
+    notes.extend(
+        lost.map(|(name, _)| format!("objects that are still encrypted with the key {name} become unreadable")),
+    );
     if *args != old.machine.settings.kernel.args && !args.list.is_empty() && !disks::has_esp(machine).await? {
         notes.push(kernel_args::NO_ESP.to_owned());
     }

@@ -8,7 +8,7 @@ use tonic::Status;
 use super::{Api, State, init_status};
 use crate::events::Kind;
 use crate::machine::Machine;
-use crate::{join, membership};
+use crate::{disks, join, membership};
 
 pub(super) async fn call(machine: &Machine, request: Request) -> Result<(), Status> {
     machine.events.record(Kind::Power, &format!("{request:?} requested").to_lowercase());
@@ -17,6 +17,7 @@ pub(super) async fn call(machine: &Machine, request: Request) -> Result<(), Stat
 
 pub(super) async fn reset(api: &Api, request: &ResetRequest) -> Result<ResetResponse, Status> {
     let machine = &api.machine;
+    disks::check_reset(machine).await?;
     let node = if let State::Joining(unjoined) = &api.state {
         // If it has never joined, a Node of its name belongs to another machine.
         join::has_joined(&machine.paths).then(|| unjoined.hostname.clone())

@@ -7,18 +7,21 @@ pub(crate) mod http;
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ::http::Uri;
 use daemon::backoff::Backoff;
 
-use crate::config::{Checked, ConfigError};
-use crate::disks;
-use crate::inotify::Watcher;
+use crate::config::{self, Checked, ConfigError};
+use crate::disks::encryption::Fault;
 use crate::machine::{Machine, in_namespace};
 use crate::network::{Desired, Network};
+use crate::{disks, time};
 
 const ARGUMENT: &str = "corten.config=";
 const SHA256_ARGUMENT: &str = "corten.config.sha256=";
+/// The time without a new disk after which one that has appeared late is used.
+const QUIET_PERIOD: Duration = Duration::from_secs(10);
 
 #[derive(Debug, PartialEq, Eq)]
 enum Source {
@@ -76,27 +79,38 @@ pub(crate) async fn find(machine: &Arc<Machine>, id: &str) -> Result<Checked, Co
     let command_line = if in_namespace() {
         std::env::var("CORTEN_CMDLINE").unwrap_or_default()
     } else {
-        std::fs::read_to_string("/proc/cmdline").unwrap_or_default()
+        machine.paths.kernel_command_line()
     };
     first_of(machine, id, &sources(&command_line)?).await
 }
 
-/// Waits for a volume with a valid configuration. Slow controllers and USB sticks appear after machined has started.
-pub(crate) async fn wait_for_volume(machine: &Arc<Machine>, id: &str) -> std::io::Result<Checked> {
-    let devices = Watcher::on(&machine.paths.at("/dev"))?;
-    let (mut known, mut last) = (Vec::new(), String::new());
+/// Adopts a configuration as soon as the disks allow it: the one that was `found` already, or else one from a volume.
+/// Slow controllers and USB sticks appear after machined has started.
+pub(crate) async fn adopt_late(
+    machine: &Arc<Machine>,
+    id: &str,
+    found: Option<Checked>,
+) -> Result<Checked, disks::Error> {
+    let (mut changes, mut last) = (disks::Changes::new(&machine.paths)?, String::new());
+    let attempt = async || {
+        let found = if let Some(found) = &found { found.clone() } else { first_of(machine, id, &VOLUMES).await? };
+        config::adopt(machine, found).await
+    };
+    let mut needs_change = true;
     loop {
-        // Every write to a device is an event too, so the disks are read only if the list has changed.
-        let present = disks::devices(&machine.paths);
-        if present != known {
-            known = present;
-            match first_of(machine, id, &VOLUMES).await {
-                Ok(checked) => return Ok(checked),
-                Err(ConfigError::None) => {}
-                Err(error) => warn_once(machine, &mut last, error.to_string()),
-            }
+        if needs_change {
+            changes.next().await?;
         }
-        devices.wait().await?;
+        // A disk that holds the machine's data may be about to follow a blank one.
+        while tokio::time::timeout(QUIET_PERIOD, changes.next()).await.ok().transpose()?.is_some() {}
+        let error = match attempt().await {
+            Ok(checked) => return Ok(checked),
+            Err(error) => error,
+        };
+        needs_change = !matches!(error, ConfigError::Disk(disks::Error::Encryption(Fault::KeyServer(..))));
+        if !matches!(error, ConfigError::None) {
+            warn_once(machine, &mut last, error.to_string());
+        }
     }
 }
 
@@ -122,14 +136,21 @@ async fn download(machine: &Machine, id: &str, url: &Uri, sha256: Option<&str>) 
     let network = Network::bring_up(machine, Desired::default(), id).await;
     let network = network.inspect_err(|error| machine.console_warn(&format!("network: {error}")));
     let (mut backoff, mut last) = (Backoff::default(), String::new());
+    let mut knows_time = false;
     // The path and the query may be all that protects the configuration's secrets.
     let host = url.host().unwrap_or_default();
     let waiting = |error: &str| format!("waiting for the configuration from {host}: {error}");
     let checked = loop {
-        match http::fetch(&machine.paths, url, sha256).await {
+        let error = match http::fetch(&machine.paths, url, sha256).await {
             Ok(checked) => break checked,
-            Err(error) => warn_once(machine, &mut last, waiting(&daemon::chain(&*error))),
+            Err(error) => daemon::chain(&*error),
+        };
+        // The machine's clock may be the one that is wrong.
+        if let (true, Ok(network)) = (!knows_time && error.contains("certificate"), &network) {
+            let offered = network.status().borrow().time_servers.clone();
+            knows_time = time::catch_up(machine, &offered).await;
         }
+        warn_once(machine, &mut last, waiting(&error));
         tokio::time::sleep(backoff.next_delay()).await;
     };
     if let Ok(network) = network {

@@ -70,6 +70,16 @@ pub(crate) async fn run(
     }
 }
 
+/// Advances the clock of a machine that has no configuration yet; returns false if no server answers. It never goes
+/// back, since NTP is not authenticated and an earlier time would revive expired certificates.
+pub(crate) async fn catch_up(machine: &Machine, offered: &[IpAddr]) -> bool {
+    let mut sources: Vec<Source> = servers(&Time::default(), offered).into_iter().map(Source::new).collect();
+    let advance = |(server, sample): (HostPort, Sample)| {
+        if sample.offset.is_positive() { correct(machine, &mut Discipline::new(), &server, &sample) } else { Ok(()) }
+    };
+    measure(&mut sources).await.and_then(advance).map_err(|error| report(machine, error.to_string())).is_ok()
+}
+
 /// Lists the servers to query, which is none if the client is disabled.
 fn servers(time: &Time, offered: &[IpAddr]) -> Vec<HostPort> {
     let at = |host: String| HostPort { host, port: Time::NTP_PORT };

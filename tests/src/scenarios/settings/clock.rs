@@ -1,4 +1,4 @@
-//! A machine whose RTC is years off becomes Ready with the right time. It also loads a module and feeds a watchdog.
+//! A machine whose RTC is years off becomes Ready with the right time. It also has a module and a watchdog.
 
 use std::fs;
 use std::net::{Ipv4Addr, UdpSocket};
@@ -52,7 +52,25 @@ fn on_it(context: &Context) -> Result<()> {
     expect_console(context, "is a member of cluster")?;
     runtime.spawn(ntp::serve(server));
     expect_ready_in_time(context)?;
-    health::expect(context, "clock", "Warning", "the clock jumped back by ")
+    health::expect(context, "clock", "Warning", "the clock jumped back by ")?;
+    watchdog_resets(context)
+}
+
+/// The machine boots again once machined stands still.
+fn watchdog_resets(context: &Context) -> Result<()> {
+    context.prepare()?;
+    let args = ["write", "/sys/fs/cgroup/system/machined/cgroup.freeze", "1"];
+    let security = json!({"privileged": true, "runAsUser": 0});
+    let container =
+        json!({"name": "c", "image": "corten.local/test-web:v1", "args": args, "securityContext": security});
+    let spec = json!({"restartPolicy": "Never", "containers": [container]});
+    context
+        .apply(&json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "freeze"}, "spec": spec}).to_string())?;
+    let reset = || {
+        ensure!(context.console().matches("init: boot done").count() == 2, "the machine has booted once");
+        Ok(())
+    };
+    context.eventually("a reset by the watchdog", reset).map(drop)
 }
 
 /// Starts the machine with its RTC in this year.

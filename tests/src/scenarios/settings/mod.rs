@@ -35,6 +35,7 @@ const LOGS: u16 = 5170;
 const NTP: u16 = 123;
 const SYSCTL: &str = "net.ipv4.tcp_keepalive_time";
 const GATES: &str = "RotateKubeletServerCertificate=true,GangScheduling=false";
+const KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=";
 /// Only the second scheduler profile takes this pod, and only the mirror has its image.
 const POD: &str = r#"
 apiVersion: v1
@@ -93,10 +94,12 @@ fn on_it(context: &Context) -> Result<()> {
     for name in ["vm.no_such_sysctl", "no_such_module"] {
         ensure!(report.lines().any(|l| l.contains("FAILED") && l.contains(name)), "no {name} in:\n{report}");
     }
-    ensure!(sysctl(context)? == "611", "{SYSCTL} is not set");
+    ensure!(sysctl(context, SYSCTL)? == "611", "{SYSCTL} is not set");
+    contains(&context.cortenctl(&["logs", "audit"])?, r#""level":"RequestResponse""#)?;
     expect_log_of(&logs, "kubelet")?;
     feature_gates(context)?;
     kernel_arguments_need_an_esp(context, &report)?;
+    sysctls_of_new_links(context)?;
     removed_settings_leave_no_trace(context)
 }
 
@@ -109,7 +112,54 @@ fn feature_gates(context: &Context) -> Result<()> {
     let patch = "cluster:\n  scheduler:\n    extraArgs: {feature-gates: GangScheduling=true}";
     let reason = "patch 1:3: cluster.scheduler.extraArgs.feature-gates: cannot set feature gate GangScheduling to true";
     refused(context.cortenctl(&["patch", "--patch", patch]), reason)?;
-    unknown_flags(context)
+    unknown_flags(context)?;
+    wrong_files(context)?;
+    encryption_keys(context)
+}
+
+fn wrong_files(context: &Context) -> Result<()> {
+    let short_key = encryption(&[("one", "abcd")]);
+    for (part, section, field, value, reason) in [
+        ("machine", "kubelet", "extraConfig", json!({"maxPods": "many"}), "maxPods"),
+        ("cluster", "proxy", "config", json!({"mdoe": "nftables"}), "mdoe"),
+        ("cluster", "scheduler", "config", json!({"profils": 1}), "profils"),
+        ("cluster", "apiServer", "auditPolicy", json!({"rules": [{"level": "Metdata"}]}), "Metdata"),
+        ("cluster", "apiServer", "authenticationConfig", json!({"jwt": [{"issuer": {"urll": "x"}}]}), "urll"),
+        ("cluster", "apiServer", "encryptionConfiguration", short_key, "secret"),
+    ] {
+        let patch = json!({part: {section: {field: value}}}).to_string();
+        let error = context.cortenctl(&["patch", "--patch", &patch]).err().context(patch)?.to_string();
+        [&format!("{part}.{section}: "), &format!("would not start: {field}"), reason]
+            .iter()
+            .try_for_each(|part| contains(&error, part))?;
+    }
+    Ok(())
+}
+
+fn encryption(keys: &[(&str, &str)]) -> Value {
+    let keys: Vec<Value> = keys.iter().map(|(name, secret)| json!({"name": name, "secret": secret})).collect();
+    json!({"resources": [{"resources": ["secrets"], "providers": [{"secretbox": {"keys": keys}}, {"identity": {}}]}]})
+}
+
+/// A key must not vanish without a word, least of all at the end of a trial.
+fn encryption_keys(context: &Context) -> Result<()> {
+    let patch = json!({"cluster": {"apiServer": {"encryptionConfiguration": encryption(&[("new", KEY)])}}}).to_string();
+    refused(
+        context.cortenctl(&["patch", "--patch", &patch, "--mode=try"]),
+        "a trial cannot change encryptionConfiguration",
+    )?;
+    contains(&context.cortenctl(&["patch", "--patch", &patch, "--dry-run"])?, "with the key old become unreadable")
+}
+
+/// The sysctl of a link can only be set after the link that comes with it.
+fn sysctls_of_new_links(context: &Context) -> Result<()> {
+    const OF_BRIDGE: &str = "net.ipv4.conf.br9.arp_ignore";
+    let bridge = json!({"interface": "br9", "bridge": {"interfaces": ["absent0"]}});
+    let link = json!([{"op": "add", "path": "/machine/network/interfaces/-", "value": bridge}]).to_string();
+    let setting = json!({"machine": {"sysctls": {OF_BRIDGE: "2"}}}).to_string();
+    contains(&context.cortenctl(&["patch", "--patch", &setting])?, &format!("sysctls: {OF_BRIDGE}: "))?;
+    context.cortenctl(&["patch", "--patch", &link])?;
+    context.eventually("the link's sysctl", || contains(&sysctl(context, OF_BRIDGE)?, "2")).map(drop)
 }
 
 fn unknown_flags(context: &Context) -> Result<()> {
@@ -137,7 +187,7 @@ fn removed_settings_leave_no_trace(context: &Context) -> Result<()> {
     let removal = json!({"machine": {"sysctls": {SYSCTL: null}, "registries": {"mirrors": {"second.invalid": null}}}});
     context.cortenctl(&["patch", "--patch", &removal.to_string()])?;
     context.eventually("the sysctl's original value", || {
-        let value = sysctl(context)?;
+        let value = sysctl(context, SYSCTL)?;
         ensure!(value == original, "it is {value} instead of {original}");
         Ok(())
     })?;
@@ -164,11 +214,14 @@ fn settings(tls: &Value) -> Value {
                 "extraArgs": {"feature-gates": "NodeSwap=true"},
                 "extraConfig": {"featureGates": {"ReduceDefaultCrashLoopBackOffDecay": true}},
             },
-            "logging": {"destinations": [{"endpoint": format!("tcp://{}", at(LOGS))}]},
+            "network": {"extraHostEntries": [{"ip": BRIDGE_ADDRESS, "aliases": ["logs.invalid"]}]},
+            "logging": {"destinations": [{"endpoint": format!("tcp://logs.invalid:{LOGS}")}]},
         },
         "cluster": {
             "apiServer": {
                 "authenticationConfig": {"anonymous": {"enabled": false}},
+                "auditPolicy": {"rules": [{"level": "RequestResponse", "verbs": ["create"], "namespaces": ["default"]}]},
+                "encryptionConfiguration": encryption(&[("old", KEY)]),
                 "extraArgs": {"feature-gates": "WatchList=false"},
             },
             "controllerManager": {"extraArgs": {"leader-elect-lease-duration": "21s", "feature-gates": GATES}},
@@ -221,9 +274,9 @@ fn mounts_of_pods(context: &Context) -> Result<()> {
     Ok(())
 }
 
-fn sysctl(context: &Context) -> Result<String> {
+fn sysctl(context: &Context, name: &str) -> Result<String> {
     let node = namespace::node_namespace(&context.cluster, context.node());
-    Ok(linux::netns::run_in(&node, || linux::sysctl::get(SYSCTL))??)
+    Ok(linux::netns::run_in(&node, || linux::sysctl::get(name))??)
 }
 
 fn expect_log_of(server: &TcpListener, service: &str) -> Result<()> {

@@ -16,6 +16,7 @@ const REFUSED: &[(&[&str], &str)] = &[
     (&["nomodule"], "would leave the machine without drivers"),
     (&["cgroup_no_v1", "cgroup_disable"], "would change the cgroups that the kubelet needs"),
     (&["corten.config", "corten.config.sha256", "ds"], "would choose the machine's configuration after a reset"),
+    (&["corten.maintenance"], "would keep the machine in maintenance mode"),
 ];
 
 /// The kernel passes arguments that it does not know to the first process as environment variables.

@@ -22,7 +22,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::runtime::Handle;
 
 use super::write::{Writer, make_ext4_from, run};
-use super::{Error, exclusively, inventory};
+use super::{Error, efi, exclusively, inventory};
 use crate::files;
 use crate::machine::{Machine, Paths};
 use luks::{Header, Slot, VolumeKey};
@@ -302,12 +302,14 @@ pub(crate) fn close_unless_mounted(paths: &Paths) -> Result<(), Error> {
     Ok(())
 }
 
+/// Finds the encrypted disk; of several, the one that the machine has booted from, as PID 1 does.
 fn encrypted_disk(paths: &Paths) -> Option<(block::Disk, Table)> {
-    let mut usable = inventory::devices(paths).into_iter().filter(|disk| !disk.read_only && !disk.is_optical());
-    usable.find_map(|disk| {
+    let usable = inventory::devices(paths).into_iter().filter(|disk| !disk.read_only && !disk.is_optical());
+    let encrypted = usable.filter_map(|disk| {
         let table = Table::read(&mut File::open(paths.at(&disk.device)).ok()?, disk.sector_size, disk.size).ok()??;
         table.is_encrypted().then_some((disk, table))
-    })
+    });
+    encrypted.min_by_key(|(_, table)| !table.has_partition(&efi::boot_partition(paths)))
 }
 
 /// Looks up STATE and DATA as the kernel knows them now.

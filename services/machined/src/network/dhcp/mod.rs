@@ -67,7 +67,6 @@ pub(crate) enum Change {
 }
 
 impl Change {
-    /// A renewal keeps its place in the list, since the first lease provides the node IP.
     pub(crate) fn apply(self, bindings: &mut Vec<Binding>) {
         match self {
             Change::Bound(new) => match bindings.iter_mut().find(|old| old.port == new.port) {

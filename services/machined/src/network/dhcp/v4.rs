@@ -7,6 +7,9 @@ use ipnet::Ipv4Net;
 
 use super::{Identity, Incoming, Lease, Outgoing, timers};
 
+/// Relays may discard shorter messages (RFC 1542, section 2.1).
+const MIN_BYTES: usize = 300;
+
 pub(super) fn destination(message: &Outgoing) -> SocketAddr {
     let server = match message {
         Outgoing::Extend { server: Some(server), .. } => server_address(server),
@@ -67,7 +70,9 @@ pub(super) fn encode(message: &Outgoing, identity: Identity) -> Option<Vec<u8>> 
             packet.opts_mut().insert(DhcpOption::RequestedIpAddress(ipv4(*address)?));
         }
     }
-    packet.to_vec().ok()
+    let mut bytes = packet.to_vec().ok()?;
+    bytes.resize(bytes.len().max(MIN_BYTES), 0);
+    Some(bytes)
 }
 
 pub(super) fn decode(packet: &[u8], identity: Identity) -> Option<Incoming> {
@@ -136,6 +141,11 @@ mod tests {
     use super::*;
 
     const WHO: Identity = Identity { mac: [2, 0, 0, 0, 0, 1], xid: 7 };
+
+    #[test]
+    fn messages_are_as_long_as_those_of_bootp() {
+        assert_eq!(encode(&Outgoing::Discover, WHO).unwrap().len(), 300);
+    }
 
     fn reply(kind: MessageType, extra: Vec<DhcpOption>) -> Message {
         let mut message = Message::new_with_id(

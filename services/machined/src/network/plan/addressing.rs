@@ -30,7 +30,9 @@ impl Planner<'_> {
                 ports.push(port);
             }
         }
-        self.plan.record.bindings = self.old.bindings.iter().filter(|b| ports.contains(&b.port)).cloned().collect();
+        // In the order of the links, so that the node IP stays on its link if a lease is lost and another follows.
+        let held = |port: &Port| self.old.bindings.iter().find(|binding| binding.port == *port).cloned();
+        self.plan.record.bindings = ports.iter().filter_map(held).collect();
     }
 
     pub(super) fn configure_addresses(&mut self, managed: &[Managed<'_>]) {
