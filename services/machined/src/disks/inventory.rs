@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
+use std::time::Duration;
 
 use disk_layout::{DATA, MIB, STATE, Table, esp, ext4, format_size, verity};
 use linux::block;
@@ -92,24 +93,31 @@ pub(crate) fn devices(paths: &Paths) -> Vec<block::Disk> {
     block::disks(&paths.at("/sys/block"))
 }
 
+const SYSFS_LAG: Duration = Duration::from_secs(2);
+
 /// Follows the list of disks and their partitions.
 pub(crate) struct Changes<'a> {
     paths: &'a Paths,
     watcher: Watcher,
     known: Vec<block::Disk>,
+    /// True from an event until the list has been read once more, after [`SYSFS_LAG`].
+    may_lag: bool,
 }
 
 impl<'a> Changes<'a> {
-    pub(crate) fn new(paths: &'a Paths) -> Result<Self, Error> {
+    pub(crate) fn since(paths: &'a Paths, known: Vec<block::Disk>) -> Result<Self, Error> {
         let dev = paths.at("/dev");
-        Ok(Self { paths, watcher: Watcher::on(&dev).map_err(Error::at(&dev))?, known: Vec::new() })
+        Ok(Self { paths, watcher: Watcher::on(&dev).map_err(Error::at(&dev))?, known, may_lag: true })
     }
 
-    /// Waits until the list differs from that at the last call; at first, from the empty one.
+    /// Waits until the list differs from the known one, and takes it for that.
     pub(crate) async fn next(&mut self) -> Result<(), Error> {
         // Every write to a device is an event too.
         while std::mem::replace(&mut self.known, devices(self.paths)) == self.known {
-            self.watcher.wait().await.map_err(Error::at(Path::new("/dev")))?;
+            // The kernel makes a disk's node before its entry in /sys/block, which causes no event.
+            let patience = if self.may_lag { SYSFS_LAG } else { Duration::MAX };
+            let event = tokio::time::timeout(patience, self.watcher.wait()).await.ok();
+            self.may_lag = event.transpose().map_err(Error::at(Path::new("/dev")))?.is_some();
         }
         Ok(())
     }

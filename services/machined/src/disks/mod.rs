@@ -190,7 +190,7 @@ async fn wait_for_data(machine: &Arc<Machine>) -> Result<(), Error> {
         let is_locked = encryption::is_locked(&machine.paths);
         Ok(is_locked || (matches!(data[..], [disk] if !disk.is_in_use) && is_mounted()))
     };
-    let mut changes = Changes::new(&machine.paths)?;
+    let mut changes = Changes::since(&machine.paths, Vec::new())?;
     loop {
         changes.next().await?;
         if exclusively(machine, mounted_now).await? {

@@ -91,7 +91,7 @@ pub(crate) async fn adopt_late(
     id: &str,
     found: Option<Checked>,
 ) -> Result<Checked, disks::Error> {
-    let (mut changes, mut last) = (disks::Changes::new(&machine.paths)?, String::new());
+    let (mut changes, mut last) = (disks::Changes::since(&machine.paths, Vec::new())?, String::new());
     let attempt = async || {
         let found = if let Some(found) = &found { found.clone() } else { first_of(machine, id, &VOLUMES).await? };
         config::adopt(machine, found).await

@@ -21,7 +21,6 @@ use tokio::sync::watch;
 use super::write::{self, Writer};
 use super::{Error, exclusively, inventory};
 use crate::files;
-use crate::inotify::Watcher;
 use crate::machine::{Machine, Paths};
 use plan::{Observed, Step};
 
@@ -75,12 +74,9 @@ pub(crate) async fn start(
     }
 }
 
-async fn other_devices(paths: &Paths, known: &[block::Disk]) -> std::io::Result<()> {
-    let watcher = Watcher::on(&paths.at("/dev")).inspect_err(|e| tracing::warn!("not watching for disks: {e}"))?;
-    while inventory::devices(paths) == known {
-        watcher.wait().await?;
-    }
-    Ok(())
+async fn other_devices(paths: &Paths, known: &[block::Disk]) -> Result<(), Error> {
+    let changed = async { inventory::Changes::since(paths, known.to_vec())?.next().await };
+    changed.await.inspect_err(|error| tracing::warn!("not watching for disks: {error}"))
 }
 
 /// Brings the mounts in line with the latest configuration. A volume that fails does not stop the others.
