@@ -56,7 +56,7 @@ pub(crate) async fn run(args: Support, global: &Global) -> anyhow::Result<()> {
 /// Adds the files of one machine. Fails if its configuration cannot be read or the archive cannot be written.
 async fn collect(bundle: &Bundle, folder: &str, client: &Client) -> anyhow::Result<()> {
     let (at, c) = (|name: &str| format!("{folder}/{name}"), || client.clone());
-    // This and the kernel log come first, because they tell what to remove from the others.
+    // These two come first, because they tell what to remove from the others.
     let mut knows_secrets = false;
     let config = async {
         let text = c().get_config(GetConfigRequest {}).await?.into_inner().running;
@@ -66,21 +66,20 @@ async fn collect(bundle: &Bundle, folder: &str, client: &Client) -> anyhow::Resu
         Ok(redacted.text)
     };
     bundle.add(&at("config.yaml"), config).await?;
-    // These hold no secrets, and a machine in maintenance mode has nothing else.
-    bundle.add(&at("version.txt"), table(version::HEADING, version::rows(c()))).await?;
-    bundle.add(&at("disks.txt"), table(disks::HEADING, disks::rows(c()))).await?;
-    bundle.add(&at("links.txt"), table(links::HEADING, links::rows(c()))).await?;
-    let listed = async { Ok(serde_json::to_string_pretty(&devices::fetch(c()).await?.0)? + "\n") };
-    bundle.add(&at("devices.json"), listed).await?;
-    anyhow::ensure!(knows_secrets, "logs left out, since their secrets cannot be removed without the configuration");
+    anyhow::ensure!(knows_secrets, "left out, since its secrets cannot be removed without its configuration");
     let dmesg = async {
         let text = read(c().dmesg(DmesgRequest { follow: false }).await).await?;
         bundle.conceal(config_urls(&text));
         Ok(text)
     };
     bundle.add(&at("dmesg.log"), dmesg).await?;
+    bundle.add(&at("version.txt"), table(version::HEADING, version::rows(c()))).await?;
     bundle.add(&at("boot-report.txt"), table(boot_report::HEADING, boot_report::rows(c()))).await?;
     bundle.add(&at("events.txt"), table(events::HEADING, events::rows(c(), None))).await?;
+    bundle.add(&at("disks.txt"), table(disks::HEADING, disks::rows(c()))).await?;
+    bundle.add(&at("links.txt"), table(links::HEADING, links::rows(c()))).await?;
+    let listed = async { Ok(serde_json::to_string_pretty(&devices::fetch(c()).await?.0)? + "\n") };
+    bundle.add(&at("devices.json"), listed).await?;
     bundle.add(&at("mounts.txt"), table(mounts::HEADING, mounts::rows(c(), true))).await?;
     bundle.add(&at("layers.txt"), table(layers::HEADING, layers::rows(c()))).await?;
     bundle.add(&at("memory.txt"), table(memory::HEADING, memory::rows(c()))).await?;
