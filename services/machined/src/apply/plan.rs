@@ -1,5 +1,6 @@
 //! Decides what to do with a new configuration on a running machine. Pure.
 
+use apimachinery::tree::items;
 use machine_api::v1::ApplyMode;
 use machine_config::{Change, Config, ENCRYPTION_PATH, Effect, Role};
 use serde_json::Value;
@@ -50,13 +51,10 @@ pub(crate) fn encryption(config: &Config) -> Option<&Value> {
 
 /// Lists the keys and KMS plugins with which the API server reads stored objects, each by name with its secret.
 pub(crate) fn encryption_keys(config: &Config) -> Vec<(&str, &Value)> {
-    fn items(list: &Value) -> &[Value] {
-        list.as_array().map_or(&[], Vec::as_slice)
-    }
-    let resources = encryption(config).into_iter().flat_map(|document| items(&document["resources"]));
-    let providers = resources.flat_map(|resource| items(&resource["providers"]));
+    let resources = encryption(config).into_iter().flat_map(|document| items(document, &["resources"]));
+    let providers = resources.flat_map(|resource| items(resource, &["providers"]));
     let settings = providers.filter_map(Value::as_object).flat_map(|provider| provider.values());
-    let keys = settings.flat_map(|settings| items(&settings["keys"]).iter().chain([settings]));
+    let keys = settings.flat_map(|settings| items(settings, &["keys"]).iter().chain([settings]));
     keys.filter_map(|key| Some((key["name"].as_str()?, &key["secret"]))).collect()
 }
 

@@ -142,7 +142,7 @@ impl<'a> Pods<'a> {
     }
 
     /// Reaches the pod with this number by cluster IP and by the first node's port in every protocol and family, and by
-    /// its host port: from the first node, from its own, from the first pod and from itself.
+    /// its host port: from the first node, from its own, and from every pod, itself included.
     pub fn reach_through_services(&self, number: usize) -> Result<()> {
         let name = format!("pod-{number}");
         let protocols = &["tcp", "udp", "sctp"][..2 + usize::from(self.has_sctp)];
@@ -157,13 +157,15 @@ impl<'a> Pods<'a> {
         };
         let of_node = |number: usize| addresses(format!("get pod host-{number} -o jsonpath={{.status.podIPs[*].ip}}"));
         let cluster_ips = addresses("get service far -o jsonpath={.spec.clusterIPs[*]}".to_owned())?;
+        ensure!(cluster_ips.len() == self.all[0].addresses.len(), "the Service lacks a family: {cluster_ips:?}");
         let doors =
             cluster_ips.into_iter().map(|ip| (ip, PORT)).chain(of_node(1)?.into_iter().map(|ip| (ip, NODE_PORT)));
         let targets = doors.flat_map(|(ip, port)| protocols.iter().map(move |protocol| target(protocol, ip, port)));
         let targets = targets.chain(of_node(number)?.into_iter().map(|ip| target("tcp", ip, HOST_PORT)));
         let (datagrams, streams): (Vec<_>, Vec<_>) =
             targets.map(|target| (target, name.clone())).partition(|(target, _)| target.starts_with("udp"));
-        for from in ["host-1", &format!("host-{number}"), "pod-1", &name] {
+        let own_node = format!("host-{number}");
+        for from in ["host-1", &own_node].into_iter().chain(self.all.iter().map(|pod| pod.name.as_str())) {
             self.expect(from, STREAM_BYTES, &streams)?;
             self.expect(from, 1000, &datagrams)?;
         }
