@@ -34,7 +34,7 @@ pub fn start(spec: &Spec, cmdline: &Cmdline, output: OwnedFd) -> Result<Child, F
     let args = std::fs::read_to_string(spec.args_file()).unwrap_or_default();
     let spawn = Spawn {
         argv: argv(spec, &args),
-        env: environment(cmdline),
+        env: environment(spec, cmdline),
         cgroup_procs: cgroup(spec)?,
         output: Some(output),
         capabilities: spec.privileges.mask(),
@@ -49,12 +49,15 @@ fn argv(spec: &Spec, args: &str) -> Vec<OsString> {
     std::iter::once(spec.program().into()).chain(args).collect()
 }
 
-fn environment(cmdline: &Cmdline) -> Vec<(OsString, OsString)> {
+fn environment(spec: &Spec, cmdline: &Cmdline) -> Vec<(OsString, OsString)> {
     let mut env: Vec<(OsString, OsString)> = vec![
         ("PATH".into(), "/usr/bin:/usr/sbin:/bin:/sbin".into()),
         ("HOME".into(), "/run".into()),
         ("TMPDIR".into(), "/tmp".into()),
     ];
+    if spec.is_mostly_idle {
+        env.push(("MALLOC_CONF".into(), "narenas:1,tcache:false".into()));
+    }
     if let Some(log) = &cmdline.log {
         env.push(("RUST_LOG".into(), log.into()));
     }

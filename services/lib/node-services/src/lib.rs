@@ -25,6 +25,8 @@ pub struct Spec {
     pub is_applet: bool,
     /// Worker threads of an applet's async runtime.
     pub threads: usize,
+    /// Runs an applet without the allocator's per-thread caches, which saves about a megabyte and costs speed.
+    pub is_mostly_idle: bool,
     /// The lowest target that runs it.
     pub target: Target,
     /// The setting that decides whether it runs at all. machined switches it on by writing its argument file.
@@ -55,6 +57,7 @@ impl Spec {
             name,
             is_applet: true,
             threads: 1,
+            is_mostly_idle: false,
             target: Target::Worker,
             switch: None,
             after: &["machined"],

@@ -145,6 +145,7 @@ pub const SERVICES: &[Spec] = &[
         ..control_plane("kube-scheduler")
     },
     Spec {
+        is_mostly_idle: true,
         privileges: Privileges::Only(&[Capability::NetRaw]),
         oom_score_adj: CONTROL_PLANE_OOM_SCORE,
         // On workers it only announces load balancer addresses, with an identity that has fewer permissions.
@@ -243,6 +244,7 @@ pub const SERVICES: &[Spec] = &[
         ..Spec::new("gateway")
     },
     Spec {
+        is_mostly_idle: true,
         privileges: Privileges::Only(DEVICE_MANAGER),
         args: Args::Computed,
         switch: Some(Switch::Devices),
