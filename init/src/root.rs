@@ -38,6 +38,8 @@ pub fn mount_image(root: Option<&str>) -> Outcome {
 fn verified(image: &str, root: &str) -> Result<String, Error> {
     let malformed = || Error::Other(format!("{}={root} is not of the form BLOCKS:HASH", verity::ARGUMENT));
     let root = Root::parse(root).ok_or_else(malformed)?;
+    // It fails on a processor that lacks the instructions, and the built-in hash is then used.
+    let _ = modules::load("sha256");
     modules::load("verity")?;
     let parameters = root.parameters(image);
     let table =

@@ -20,6 +20,9 @@ const DEPMOD_INPUTS: [&str; 3] = ["modules.builtin", "modules.builtin.modinfo", 
 /// Lists that init loads in the initramfs only if it needs them: to recognize a trial boot, to time it, and to verify
 /// the root file system.
 const CONDITIONAL: [(&str, &str); 3] = [("uefi", "efivarfs"), ("trial", "softdog"), ("verity", "dm-verity")];
+/// SHA-256 with the processor's own instructions; each architecture has one of these. The kernel never asks for it,
+/// because a slow one is built in, so init loads the list `sha256` before dm-verity.
+const SHA256: [&str; 2] = ["sha256_ssse3", "sha2_ce"];
 
 /// The parts of a module's `.modinfo` that decide what else the image needs.
 struct Info {
@@ -34,7 +37,7 @@ pub struct Modules<'a> {
     all: BTreeMap<String, Info>,
     /// Sorted into load order.
     initramfs: Vec<String>,
-    /// The lists of [`CONDITIONAL`], each in load order.
+    /// The lists of [`CONDITIONAL`] and [`SHA256`], each in load order.
     conditional: Vec<(&'static str, Vec<String>)>,
     /// In load order, without those of the initramfs.
     node: Vec<String>,
@@ -58,7 +61,9 @@ impl<'a> Modules<'a> {
         let mut node = resolve(&board.node_modules)?;
         node.retain(|name| !initramfs.contains(name));
         let conditional = CONDITIONAL.iter().map(|(list, name)| Ok((*list, resolve(&[(*name).to_owned()])?)));
-        let conditional: Vec<(&str, Vec<String>)> = conditional.collect::<Result<_>>()?;
+        let mut conditional: Vec<(&str, Vec<String>)> = conditional.collect::<Result<_>>()?;
+        let sha256 = SHA256.into_iter().filter(|name| kernel.modules.contains_key(*name));
+        conditional.push(("sha256", resolve(&sha256.map(str::to_owned).collect::<Vec<_>>())?));
         let early = initramfs.iter().chain(conditional.iter().flat_map(|(_, names)| names));
         let unpacked = resolve(&board.common_modules)?.iter().chain(early).chain(&node).cloned().collect();
         resolve(&board.on_demand_modules)?;

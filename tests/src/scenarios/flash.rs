@@ -67,6 +67,9 @@ fn configure(machine: &Context) -> Result<()> {
 pub fn root_is_verified(machine: &Context) -> Result<()> {
     let report = machine.cortenctl(&["boot-report"])?;
     ensure!(report.contains("squashfs on /dev/dm-0, verified by dm-verity"), "the boot report:\n{report}");
+    let log = machine.cortenctl(&["dmesg"])?;
+    let hash = log.lines().find(|line| line.contains("verity: sha256 using"));
+    ensure!(hash.is_some_and(|line| !line.contains("generic")), "not the processor's own SHA-256: {hash:?}");
     let disks = machine.cortenctl(&["disks"])?;
     ensure!(!disks.contains("/dev/dm-") && !disks.contains("/dev/loop"), "the disks:\n{disks}");
     Ok(())
