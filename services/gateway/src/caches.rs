@@ -17,14 +17,15 @@ use tracing::warn;
 use crate::cluster::{Cluster, GROUP, Key, SERVICE_NAME, key};
 use crate::model::Certificate;
 
-const INGRESSES: Resource = Resource::new("networking.k8s.io", "v1", "ingresses", "Ingress", true);
+pub const INGRESSES: Resource = Resource::new("networking.k8s.io", "v1", "ingresses", "Ingress", true);
 pub const INGRESS_CLASSES: Resource = Resource::new("networking.k8s.io", "v1", "ingressclasses", "IngressClass", false);
 const DEFINITIONS: Resource =
     Resource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition", false);
 pub const GATEWAY_CLASSES: Resource = Resource::new(GROUP, "v1", "gatewayclasses", "GatewayClass", false);
+pub const GATEWAYS: Resource = Resource::new(GROUP, "v1", "gateways", "Gateway", true);
 const GATEWAY_API: [Resource; 6] = [
     GATEWAY_CLASSES,
-    Resource::new(GROUP, "v1", "gateways", "Gateway", true),
+    GATEWAYS,
     Resource::new(GROUP, "v1", "httproutes", "HTTPRoute", true),
     Resource::new(GROUP, "v1", "grpcroutes", "GRPCRoute", true),
     Resource::new(GROUP, "v1", "tlsroutes", "TLSRoute", true),

@@ -48,6 +48,9 @@ struct Config {
     /// Only forward traffic, and never write statuses or Services. Used on worker nodes.
     #[arg(long)]
     proxy_only: bool,
+    /// Delete the Services that lead to the gateways, unless one still runs on the control plane, and exit.
+    #[arg(long, conflicts_with = "proxy_only")]
+    cleanup: bool,
 }
 
 /// Runs until `shutdown`.
@@ -61,6 +64,9 @@ pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
 async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let config = Config::try_parse_from(args)?;
     let client = Client::from_kubeconfig(&config.kubeconfig)?;
+    if config.cleanup {
+        return leader::cleanup::run(&client).await;
+    }
     let proxy = Proxy::start(Settings::new(Ipv6Addr::UNSPECIFIED.into()))?;
     let (publish, work) = watch::channel(None);
     let (resign, resigned) = Shutdown::pair();

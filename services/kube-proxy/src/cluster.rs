@@ -1,6 +1,7 @@
 //! The cluster's Services with their EndpointSlices, and which of them have changed. Pure.
 
 use std::collections::{BTreeSet, HashMap};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use client::follow::Delta;
@@ -31,6 +32,8 @@ pub struct Cluster {
     entries: HashMap<Name, Box<Entry>>,
     /// The Service of each slice.
     owners: HashMap<Name, Name>,
+    /// The cluster IPs of the Services that are left to another proxy.
+    foreign: HashMap<Name, Box<[IpAddr]>>,
     changed: BTreeSet<Name>,
     has_all_services: bool,
     has_all_slices: bool,
@@ -54,6 +57,10 @@ impl Cluster {
         self.entries.keys()
     }
 
+    pub fn foreign_ips(&self) -> BTreeSet<IpAddr> {
+        self.foreign.values().flat_map(|addresses| addresses.iter().copied()).collect()
+    }
+
     /// Returns the Services that have changed since the last call, including deleted ones.
     pub fn take_changed(&mut self) -> BTreeSet<Name> {
         std::mem::take(&mut self.changed)
@@ -61,14 +68,21 @@ impl Cluster {
 
     /// Returns true if the event affects packets.
     pub fn on_service(&mut self, delta: Delta<ServiceObject>) -> bool {
-        let (name, service) = match delta {
-            Delta::Applied(object) => (name(&object.metadata.namespace, &object.metadata.name), object.read()),
-            Delta::Deleted(identity) => (name(&identity.namespace, &identity.name), None),
+        let (name, service, foreign_ips) = match delta {
+            Delta::Applied(object) => {
+                (name(&object.metadata.namespace, &object.metadata.name), object.read(), object.foreign_ips())
+            }
+            Delta::Deleted(identity) => (name(&identity.namespace, &identity.name), None, Box::default()),
             Delta::Synced => {
                 self.has_all_services = true;
                 return false;
             }
         };
+        if foreign_ips.is_empty() {
+            self.foreign.remove(&name);
+        } else {
+            self.foreign.insert(Arc::clone(&name), foreign_ips);
+        }
         let is_changed = self.get(&name).and_then(|entry| entry.service.as_ref()) != service.as_ref();
         if is_changed {
             self.change(name, |entry| entry.service = service);
@@ -140,6 +154,26 @@ mod tests {
         let labels = json!({"kubernetes.io/service-name": service});
         let metadata = json!({"namespace": "n", "name": "s", "resourceVersion": version, "labels": labels});
         Delta::Applied(serde_json::from_value(json!({"metadata": metadata})).unwrap())
+    }
+
+    #[test]
+    fn the_addresses_of_another_proxy_are_known_while_a_service_opts_out() {
+        let service = |label: &str| -> Delta<ServiceObject> {
+            let metadata = json!({"namespace": "n", "name": "s", "labels": {label: "other"}});
+            let object = json!({"metadata": metadata, "spec": {"clusterIP": "10.96.0.9"}});
+            Delta::Applied(serde_json::from_value(object).unwrap())
+        };
+        let deleted = Delta::Deleted(Identity { namespace: "n".into(), name: "s".into(), ..Identity::default() });
+        let mut cluster = Cluster::new("here");
+        for (name, delta, expected) in [
+            ("another proxy's", service("service.kubernetes.io/service-proxy-name"), true),
+            ("ours", service("app"), false),
+            ("the other label", service("service.kubernetes.io/headless"), true),
+            ("deleted", deleted, false),
+        ] {
+            cluster.on_service(delta);
+            assert_eq!(cluster.foreign_ips().contains(&IpAddr::from([10, 96, 0, 9])), expected, "{name}");
+        }
     }
 
     #[test]

@@ -3,8 +3,8 @@
 //! Conntrack keeps the first translation of a UDP or SCTP flow for as long as packets arrive, so stale entries must be
 //! deleted after the rules have changed. That means reading all entries, which must not delay the next change.
 
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -52,17 +52,20 @@ pub struct Suspects {
     frontends: BTreeMap<(u8, SocketAddr), Option<Endpoints>>,
     /// The ranges of which `frontends` has all. The others there may have gone while kube-proxy did not run.
     complete: Vec<IpNet>,
+    /// The addresses in those ranges whose flows another proxy translates.
+    foreign: BTreeSet<IpAddr>,
 }
 
 impl Suspects {
-    /// Declares that all frontends in these ranges have been noted.
-    pub fn note_complete(&mut self, ranges: &[IpNet]) {
-        self.complete = ranges.to_vec();
+    /// Declares that all frontends in these ranges have been noted, except those at the `foreign` addresses.
+    pub fn note_complete(&mut self, ranges: &[IpNet], foreign: BTreeSet<IpAddr>) {
+        (self.complete, self.foreign) = (ranges.to_vec(), foreign);
     }
 
     fn merge(&mut self, newer: Suspects) {
         self.frontends.extend(newer.frontends);
         self.complete.extend(newer.complete);
+        self.foreign.extend(newer.foreign);
     }
 
     pub fn note(&mut self, frontend: Frontend, old: Option<&Route>, new: Option<&Route>) {
@@ -82,7 +85,8 @@ impl Suspects {
             Some(None) => true,
             None => {
                 let is_translated = flow.protocol != Protocol::Tcp.number() && flow.reply_source != flow.destination;
-                is_translated && self.complete.iter().any(|range| range.contains(&flow.destination.ip()))
+                let ip = flow.destination.ip();
+                is_translated && self.complete.iter().any(|range| range.contains(&ip)) && !self.foreign.contains(&ip)
             }
         }
     }
@@ -155,7 +159,9 @@ mod tests {
             ((17, address("10.96.0.10:53")), Some(Endpoints::default())),
             ((17, address("10.96.0.11:53")), None),
         ]);
-        let suspects = Suspects { frontends, complete: vec!["10.96.1.0/24".parse().unwrap()] };
+        let foreign = BTreeSet::from([IpAddr::from([10, 96, 1, 2])]);
+        let mut suspects = Suspects::default();
+        suspects.merge(Suspects { frontends, complete: vec!["10.96.1.0/24".parse().unwrap()], foreign });
         for (protocol, destination, reply_source, expected, name) in [
             (17, "10.96.0.9:53", "10.244.0.3:53", false, "an endpoint that serves"),
             (17, "10.96.0.9:53", "10.244.0.4:53", true, "a pod that is gone"),
@@ -167,6 +173,7 @@ mod tests {
             (17, "10.96.0.10:53", "10.244.0.4:53", false, "the Service has no endpoint for a while"),
             (17, "10.96.0.11:53", "10.244.0.2:53", true, "the Service is gone"),
             (17, "10.96.1.1:53", "10.244.0.2:53", true, "the Service went while kube-proxy was down"),
+            (17, "10.96.1.2:53", "10.244.0.2:53", false, "the Service is another proxy's"),
             (6, "10.96.1.1:53", "10.244.0.2:53", false, "a connection ends by itself"),
             (17, "10.96.1.10:53", "10.96.1.10:53", false, "cluster DNS needs no translation"),
         ] {

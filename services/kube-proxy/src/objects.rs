@@ -179,6 +179,12 @@ struct Ingress {
 }
 
 impl ServiceObject {
+    /// Returns the cluster IPs of a Service that has opted out, and none for any other.
+    pub fn foreign_ips(&self) -> Box<[IpAddr]> {
+        let all = self.spec.cluster_ips.iter().chain([&self.spec.cluster_ip]);
+        if self.metadata.opts_out() { addresses(all) } else { Box::default() }
+    }
+
     /// Returns `None` if there is nothing to proxy. DNS alone serves headless and ExternalName Services.
     pub fn read(&self) -> Option<Service> {
         let spec = &self.spec;

@@ -81,7 +81,7 @@ impl Proxier {
             return true;
         }
         self.status.record(family, Metrics::queued);
-        match self.apply(&replacements).await {
+        match self.apply(cluster, &replacements).await {
             Ok(kind) => {
                 self.cleaner.check(std::mem::take(&mut self.suspects));
                 self.status.record(family, |metrics| metrics.synced(kind, start.elapsed()));
@@ -107,7 +107,7 @@ impl Proxier {
         replacements
     }
 
-    async fn apply(&mut self, replacements: &[Replacement]) -> Result<SyncKind, netlink::Error> {
+    async fn apply(&mut self, cluster: &Cluster, replacements: &[Replacement]) -> Result<SyncKind, netlink::Error> {
         let (family, before) = (self.family(), std::mem::replace(&mut self.kernel, Kernel::Unknown));
         if !self.table.is_needed() {
             delete_table(&self.connection, family).await?;
@@ -123,13 +123,13 @@ impl Proxier {
             warn!(%error, ?family, "the table is not as expected; rewriting it");
             self.status.record(family, Metrics::sync_failed);
         }
-        self.rewrite().await?;
+        self.rewrite(cluster).await?;
         self.kernel = Kernel::Current;
         Ok(SyncKind::Full)
     }
 
     /// Replaces the table's contents in one transaction, so that no packet misses its rules.
-    async fn rewrite(&mut self) -> Result<(), netlink::Error> {
+    async fn rewrite(&mut self, cluster: &Cluster) -> Result<(), netlink::Error> {
         let (family, everything) = (self.family(), self.table.everything());
         let old = self.connection.contents(family, TABLE).await?;
         if let Err(error) = self.connection.commit(everything.batch_replacing(&old)).await {
@@ -138,7 +138,7 @@ impl Proxier {
         }
         // Any flow may have been made under other rules.
         self.table.routes().for_each(|route| self.suspects.note(route.frontend, None, Some(route)));
-        self.suspects.note_complete(&self.table.network.service_cidrs);
+        self.suspects.note_complete(&self.table.network.service_cidrs, cluster.foreign_ips());
         info!(?family, frontends = self.table.routes().count(), "service rules written");
         Ok(())
     }

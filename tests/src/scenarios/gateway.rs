@@ -124,7 +124,23 @@ fn steps(context: &Context) -> Result<()> {
         ensure!(!left.contains("gateway-front") && readable(context, "front")?.is_empty(), "{left}");
         Ok(())
     })?;
-    Ok(())
+    step("it is switched off, and leaves no Service behind");
+    switch_off(context)
+}
+
+fn switch_off(context: &Context) -> Result<()> {
+    let patch = json!({"cluster": {"gateway": {"enabled": false}}}).to_string();
+    for node in context.cluster.nodes.iter().rev() {
+        context.cortenctl_on(node, &["patch", "-p", &patch])?;
+    }
+    let removed = context.eventually("the end of its Services and of their addresses", || {
+        let left =
+            context.kubectl("get services,endpointslices -A -o name -l app.kubernetes.io/managed-by=corten-gateway")?;
+        let shown = context.kubectl("get ingress shop -o jsonpath={.status.loadBalancer.ingress[*].ip}")?;
+        ensure!(left.trim().is_empty() && shown.trim().is_empty(), "{left}{shown}");
+        Ok(())
+    });
+    removed.map(drop)
 }
 
 fn boot_without_certificate(context: &Context, worker: &Node) -> Result<()> {

@@ -1,5 +1,6 @@
 //! Compiles the Ingresses of our class, which all share ports 80 and 443 of one address.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use apimachinery::{meta, tree};
@@ -35,6 +36,10 @@ fn is_ours(ingress: &Value, classes: &[Arc<Value>]) -> bool {
 fn listener() -> Listener {
     let (certificates, routes, fallbacks) = (Hosts::single_label(), Hosts::single_label(), Hosts::single_label());
     Listener { certificates, routes, fallbacks, ..Listener::default() }
+}
+
+fn path_match(entry: &Value, text: &str) -> PathMatch {
+    if entry["pathType"] == "Exact" { PathMatch::exact(text) } else { PathMatch::prefix(text) }
 }
 
 impl Compiler<'_> {
@@ -75,13 +80,38 @@ impl Compiler<'_> {
             tree::items(ingress, &["spec", list]).iter().map(|item| tree::items(item, field).len().max(1)).sum()
         };
         if count("rules", &["http", "paths"]).max(count("tls", &["hosts"])) > ENTRIES {
-            let message = format!("the Ingress is not served: it has more than {ENTRIES} paths or TLS hosts");
-            return self.out.warnings.push((Arc::clone(ingress), problem("TooLarge", message)));
+            let message = format!("the Ingress has more than {ENTRIES} paths or TLS hosts; answering 500");
+            self.out.warnings.push((Arc::clone(ingress), problem("TooLarge", message)));
+            return self.close_ingress(ingress, listeners);
         }
         let problems = annotations::guard(ingress).into_iter().chain(annotations::ignored(ingress));
         self.out.warnings.extend(problems.map(|problem| (Arc::clone(ingress), problem)));
         self.ingress_routes(ingress, listeners);
         self.ingress_certificates(ingress, &mut listeners.secure);
+    }
+
+    /// Answers 500 wherever an Ingress would be served, since its requests must not fall to another. This looks up no
+    /// Service or Secret, and gives a host one route for each length of prefix, however many paths there are.
+    fn close_ingress(&mut self, ingress: &Value, Listeners { plain, secure }: &mut Listeners) {
+        let closed = Arc::new(Rule::to(self.source(ingress), None));
+        let is_guarded = annotations::guard(ingress).is_some();
+        let route = |path| Arc::new(Route::new(path, Arc::clone(&closed)));
+        let mut hosts: BTreeMap<&str, Vec<PathMatch>> = BTreeMap::from([("", Vec::new())]);
+        for rule in tree::items(ingress, &["spec", "rules"]) {
+            let paths = hosts.entry(tree::str_at(rule, &["host"])).or_default();
+            for entry in tree::items(rule, &["http", "paths"]) {
+                let text = tree::str_at(entry, &["path"]);
+                paths.push(path_match(entry, if is_guarded { annotations::guarded_prefix(text) } else { text }));
+            }
+        }
+        let fallback = ingress["spec"].get("defaultBackend").map(|_| route(PathMatch::prefix("/")));
+        for (host, paths) in hosts {
+            let routes: Vec<Arc<Route>> = PathMatch::merge(paths).into_iter().map(route).collect();
+            for listener in [&mut *plain, &mut *secure] {
+                listener.routes.entry(host).extend(routes.iter().cloned());
+                listener.fallbacks.entry(host).extend(fallback.clone());
+            }
+        }
     }
 
     fn ingress_routes(&mut self, ingress: &Arc<Value>, Listeners { plain, secure }: &mut Listeners) {
@@ -106,10 +136,7 @@ impl Compiler<'_> {
     /// Returns the routes of a path for HTTP and for HTTPS.
     fn ingress_path(&mut self, ingress: &Arc<Value>, text: &str, entry: &Value, backend: &Value) -> [Arc<Route>; 2] {
         let text = if annotations::guard(ingress).is_some() { annotations::guarded_prefix(text) } else { text };
-        let route = |rule| {
-            let path = if entry["pathType"] == "Exact" { PathMatch::exact(text) } else { PathMatch::prefix(text) };
-            Arc::new(Route::new(path, rule))
-        };
+        let route = |rule| Arc::new(Route::new(path_match(entry, text), rule));
         let secure = route(self.ingress_rule(ingress, backend));
         if !annotations::wants_https(ingress) || text.starts_with(CHALLENGES) {
             return [Arc::clone(&secure), secure];

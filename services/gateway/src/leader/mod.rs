@@ -1,6 +1,7 @@
 //! The work that one gateway on the control plane does for all: it keeps our classes and the Services that lead to the
 //! nodes, and writes statuses and Events.
 
+pub mod cleanup;
 pub mod plan;
 mod presence;
 

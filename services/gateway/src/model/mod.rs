@@ -83,9 +83,10 @@ pub struct Route {
 impl Route {
     pub fn new(path: PathMatch, rule: Arc<Rule>) -> Route {
         let rank = match &path {
-            PathMatch::Whole(Text::Exact(_)) => (3, 0),
+            PathMatch::Whole(Text::Exact(_)) | PathMatch::AnyExact(_) => (3, 0),
             PathMatch::Whole(Text::Pattern(_)) => (2, 0),
             PathMatch::Prefix(prefix) => (1, prefix.len()),
+            PathMatch::AnyPrefix(length, _) => (1, *length),
         };
         Route { path, method: None, headers: Vec::new(), query: Vec::new(), rank, rule }
     }
@@ -121,6 +122,9 @@ pub enum PathMatch {
     Whole(Text),
     /// Whole segments, without a final slash.
     Prefix(String),
+    AnyExact(BTreeSet<String>),
+    /// Prefixes that all have this length.
+    AnyPrefix(usize, BTreeSet<String>),
 }
 
 impl PathMatch {
@@ -132,11 +136,32 @@ impl PathMatch {
         PathMatch::Prefix(path::normalize(text).trim_end_matches('/').to_owned())
     }
 
+    /// Merges the exact paths, and the prefixes of each length, so that a request need not be compared with each. The
+    /// result matches the same paths with the same precedence.
+    pub fn merge(matches: Vec<PathMatch>) -> Vec<PathMatch> {
+        let (mut merged, mut exact) = (Vec::new(), BTreeSet::new());
+        let mut prefixes: BTreeMap<usize, BTreeSet<String>> = BTreeMap::new();
+        for each in matches {
+            match each {
+                PathMatch::Whole(Text::Exact(path)) => exact.extend([path]),
+                PathMatch::Prefix(prefix) => prefixes.entry(prefix.len()).or_default().extend([prefix]),
+                other => merged.push(other),
+            }
+        }
+        merged.extend((!exact.is_empty()).then_some(PathMatch::AnyExact(exact)));
+        merged.extend(prefixes.into_iter().map(|(length, prefixes)| PathMatch::AnyPrefix(length, prefixes)));
+        merged
+    }
+
     fn matches(&self, path: &str) -> bool {
+        let ends_segment = |rest: &str| rest.is_empty() || rest.starts_with('/');
         match self {
             PathMatch::Whole(text) => text.matches(path.as_bytes()),
-            PathMatch::Prefix(prefix) => {
-                path.strip_prefix(prefix.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+            PathMatch::Prefix(prefix) => path.strip_prefix(prefix.as_str()).is_some_and(ends_segment),
+            PathMatch::AnyExact(paths) => paths.contains(path),
+            PathMatch::AnyPrefix(length, prefixes) => {
+                let parts = path.split_at_checked(*length);
+                parts.is_some_and(|(start, rest)| ends_segment(rest) && prefixes.contains(start))
             }
         }
     }

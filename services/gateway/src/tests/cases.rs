@@ -16,6 +16,7 @@ use serde_json::Value;
 
 use super::rig::Rig;
 use crate::compile::Compiled;
+use crate::model::PathMatch;
 
 #[tokio::test]
 async fn gateways_conform() {
@@ -45,6 +46,20 @@ async fn ingresses_conform() {
 #[tokio::test]
 async fn tenants_stay_within_their_bounds() {
     run(include_str!("cases/tenants.txt")).await;
+}
+
+#[tokio::test]
+async fn ingresses_beyond_the_limits_are_closed() {
+    let path = "{pathType: Prefix, path: /pNUMBER, backend: {service: {name: b, port: {number: 80}}}}";
+    let many = |one: &str| (0..998).map(|n| one.replace("NUMBER", &n.to_string())).collect::<Vec<_>>().join(", ");
+    run(&include_str!("cases/limits.txt").replace("PATHS", &many(path)).replace("HOSTS", &many("hNUMBER.test"))).await;
+}
+
+#[test]
+fn a_closed_ingress_costs_a_request_few_comparisons() {
+    let prefixes = (0..5000).map(|number| PathMatch::prefix(&format!("/{number}")));
+    let exact = (0..5000).map(|number| PathMatch::exact(&format!("/{number}")));
+    assert_eq!(PathMatch::merge(prefixes.chain(exact).collect()).len(), 5);
 }
 
 async fn run(text: &str) {

@@ -180,9 +180,7 @@ impl Config {
 fn command() -> Command {
     let flag = |setting: &Setting| {
         let flag = Arg::new(setting.flag).long(setting.flag).help(setting.help).action(ArgAction::Append);
-        let read = setting.read;
-        let check = move |text: &str| read(&mut Config::default(), text).map(|()| text.to_owned());
-        let flag = flag.value_name("VALUE").allow_negative_numbers(true).value_parser(check);
+        let flag = flag.value_name("VALUE").allow_negative_numbers(true);
         if setting.is_switch { flag.num_args(0..=1).require_equals(true).default_missing_value("true") } else { flag }
     };
     Command::new("kube-proxy")
@@ -261,7 +259,7 @@ mod tests {
     fn errors_name_the_field_or_flag() {
         for (fields, flags, expected) in [
             ("mode: ipvs", "", ": mode: ipvs is not supported; use nftables"),
-            ("", "--proxy-mode=iptables --help", "'--proxy-mode <VALUE>': iptables is not supported; use nftables"),
+            ("", "--proxy-mode=iptables --check-config", "--proxy-mode: iptables is not supported; use nftables"),
             ("detectLocalMode: BridgeInterface", "", "is not supported; use ClusterCIDR or NodeCIDR"),
             ("", "--profiling", "true is not supported; use false"),
             ("", "--ipvs-scheduler=rr", "unexpected argument '--ipvs-scheduler'"),

@@ -1,4 +1,4 @@
-//! Switches off the services that the configuration no longer enables, and removes what they leave in the kernel.
+//! Switches off the services that the configuration no longer enables, and removes what they leave behind.
 //!
 //! A service keeps its rules and addresses when it stops, so that a restart interrupts nothing. Its argument file is
 //! removed last and thus records that cleaning up is due, even if machined dies halfway. Without that file nothing is
@@ -7,8 +7,8 @@
 use daemon::Outcome;
 use init_api::Request;
 use ipnet::IpNet;
-use machine_config::Config;
-use node_services::{SERVICES, Switch};
+use machine_config::{Config, Role};
+use node_services::{SERVICES, Spec, Switch};
 
 use crate::machine::Machine;
 use crate::{args, files};
@@ -24,6 +24,12 @@ pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
             Some(Switch::Proxy) => delete_tables(spec.name).await?,
             Some(Switch::Dns) => delete_dns_addresses(config).await?,
             Some(Switch::Devices) => files::remove(&machine.paths.at(CDI_SPECIFICATION))?,
+            Some(Switch::Gateway) if !matches!(config.role, Role::Worker) => {
+                // An API server that is down must not keep the machine from the configuration that mends it.
+                if let Err(error) = clean_up(machine, spec).await {
+                    tracing::warn!(%error, "the gateway's Services may be left");
+                }
+            }
             // The pod network changes only with a reboot, and the others leave nothing.
             Some(Switch::PodNetwork | Switch::LoadBalancer | Switch::Gateway) | None => {}
         }
@@ -32,6 +38,17 @@ pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
         machine.init.call(Request::ServiceStart(spec.name.to_owned())).await?;
     }
     Ok(())
+}
+
+/// Runs a service with its last arguments and `--cleanup`. It limits its own time.
+async fn clean_up(machine: &Machine, spec: &Spec) -> Outcome {
+    let arguments = std::fs::read_to_string(machine.paths.at(spec.args_file()))?;
+    let mut command = tokio::process::Command::new(machine.paths.at("/usr/bin").join(spec.name));
+    let output = command.args(arguments.lines()).arg("--cleanup").kill_on_drop(true).output().await?;
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(String::from_utf8_lossy(&output.stderr).lines().last().unwrap_or_default().into())
 }
 
 async fn delete_tables(name: &str) -> Outcome {

@@ -17,7 +17,7 @@ use crate::family::Family;
 
 /// Holds one file of port mappings per pod, named after the pod IP.
 const MAPPINGS_DIR: &str = "/run/cni/corten-host-ports";
-const TABLE: &str = "corten-host-ports";
+pub const TABLE: &str = "corten-host-ports";
 
 /// Replaces the host port mappings of a pod. `interface` is the host side of its veth pair.
 pub async fn set(pod: IpAddr, interface: &str, network: &Network) -> io::Result<()> {

@@ -18,7 +18,7 @@ use std::process::ExitCode;
 pub(crate) use attach::{is_pod_link, pod_routes};
 use config::Command;
 pub(crate) use config::NETWORK_NAME;
-pub(crate) use host_ports::restore as restore_host_ports;
+pub(crate) use host_ports::{TABLE as HOST_PORTS_TABLE, restore as restore_host_ports};
 use serde_json::{Value, json};
 
 /// A CNI error result, written to standard output.

@@ -28,7 +28,7 @@ pub enum Encapsulation {
     /// Direct routes on a shared segment, VXLAN elsewhere.
     #[default]
     Auto,
-    /// Direct routes to every node.
+    /// Direct routes on a shared segment; elsewhere the routers must know the pod CIDRs.
     None,
     /// VXLAN to every node.
     Vxlan,

@@ -2,7 +2,7 @@
 //!
 //! Each node tells the others about itself in an [`announcement`]. From the [`members`] and the [`underlay`], [`plan`]
 //! computes the desired state, which [`network`] applies as [`rules`], [`tunnels`] and [`routes`]. This file starts a
-//! round whenever a Node, a link, an address or the table of rules changes.
+//! round whenever a Node, a link, an address or a table of rules changes.
 
 mod announcement;
 mod config;
@@ -68,6 +68,8 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         monitor: LinkMonitor::new()?,
         ipv4_table: TableMonitor::new(&nftables, Family::Ip, rules::TABLE)?,
         ipv6_table: TableMonitor::new(&nftables, Family::Ip6, rules::TABLE)?,
+        ipv4_host_ports: TableMonitor::new(&nftables, Family::Ip, cni::HOST_PORTS_TABLE)?,
+        ipv6_host_ports: TableMonitor::new(&nftables, Family::Ip6, cni::HOST_PORTS_TABLE)?,
         members: Members::default(),
         underlay: Underlay::default(),
         keys: Keys::open(KEY_FILE.into())?,
@@ -92,6 +94,8 @@ struct Process {
     monitor: LinkMonitor,
     ipv4_table: TableMonitor,
     ipv6_table: TableMonitor,
+    ipv4_host_ports: TableMonitor,
+    ipv6_host_ports: TableMonitor,
     members: Members,
     underlay: Underlay,
     keys: Keys,
@@ -143,6 +147,8 @@ impl Process {
                 link = self.monitor.changed() => link.is_none_or(|link| !cni::is_pod_link(&link.name)),
                 _ = self.ipv4_table.changed() => true,
                 _ = self.ipv6_table.changed() => true,
+                _ = self.ipv4_host_ports.changed() => true,
+                _ = self.ipv6_host_ports.changed() => true,
             };
             if matters {
                 return;

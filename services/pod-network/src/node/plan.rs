@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use netlink::wireguard::Key;
 use serde_json::json;
 
-use super::announcement::{self, Announcement, End, Path};
+use super::announcement::{self, Announcement, Encapsulation, End, Path};
 use super::members::{Member, Members};
 use crate::cni::NETWORK_NAME;
 use crate::family::Family;
@@ -39,6 +39,8 @@ pub struct Plan {
     pub vxlan_mtu: u32,
     pub wireguard_mtu: u32,
     pub peers: Vec<Peer>,
+    /// True if the routers know the pod CIDRs, so that a direct peer behind one needs no route here.
+    pub has_routed_underlay: bool,
     /// The pod addresses that must never travel in the clear, whether or not their tunnel works.
     pub encrypted: Vec<IpNet>,
     /// Nodes whose pods are out of reach, each with the reason.
@@ -111,6 +113,7 @@ pub fn plan(members: &Members, local: Local<'_>) -> Option<Plan> {
             Err(reason) => plan.refused.push((name, reason)),
         }
     }
+    plan.has_routed_underlay = local.announcement.encapsulation == Encapsulation::None;
     let least = local.announcement.encapsulation.wish(true);
     if least == Path::Wireguard {
         // This covers nodes that are still unknown.

@@ -1,6 +1,7 @@
 //! Computes the routes to other nodes' pods, and their difference from the kernel's. Pure.
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 
 use ipnet::IpNet;
 use netlink::{Route, RouteEntry};
@@ -27,17 +28,22 @@ impl NodeRoute<'_> {
     }
 }
 
-/// Lists the routes of the plan, except those through a tunnel that does not exist.
+/// Lists the routes of the plan, except those through a tunnel that does not exist and those left to a router.
 ///
 /// Through a tunnel, the node's own connections start from its address in its pod CIDR, so that the replies take the
 /// tunnel too.
 pub fn desired<'a>(plan: &'a Plan, kernel: &Kernel) -> Vec<NodeRoute<'a>> {
     let [vxlan, wireguard] = [VXLAN, WIREGUARD].map(|name| kernel.named(name).map(|link| link.index));
+    let on_link = kernel.routes.iter().filter(|entry| entry.gateway.is_none() && entry.interface.is_some());
+    let on_link: Vec<IpNet> = on_link.map(|entry| entry.destination).filter(|net| net.prefix_len() > 0).collect();
+    let needs_route = |address: &IpAddr| !plan.has_routed_underlay || on_link.iter().any(|net| net.contains(address));
     let route = |peer: &'a Peer, subnet: IpNet| {
         let family = Family::of(subnet.addr());
         let inside = family.network(&plan.subnets).map(tunnels::address);
         let (gateway, interface, source) = match peer.way {
-            Way::Direct => (Some(family.pick(&peer.addresses)?), None, family.pick(&plan.addresses)),
+            Way::Direct => {
+                (Some(family.pick(&peer.addresses).filter(needs_route)?), None, family.pick(&plan.addresses))
+            }
             Way::Vxlan { .. } => (Some(tunnels::gateway(subnet, &peer.subnets)), Some(vxlan?), inside),
             Way::Wireguard { .. } => (None, Some(wireguard?), inside),
         };
@@ -83,6 +89,7 @@ pub fn stale(kernel: &Kernel, desired: &[NodeRoute<'_>], cluster: &[IpNet]) -> V
 mod tests {
     use netlink::Link;
 
+    use super::super::announcement::Encapsulation;
     use super::super::plan::tests::{DUAL, MIXED, networks, planned};
     use super::*;
 
@@ -109,6 +116,26 @@ mod tests {
         ];
         assert_eq!(desired(&plan, &kernel(&[VXLAN, WIREGUARD])).iter().map(describe).collect::<Vec<_>>(), expected);
         assert_eq!(desired(&plan, &kernel(&[VXLAN])).len(), 4, "a missing tunnel stops no other route");
+    }
+
+    #[test]
+    fn without_encapsulation_distant_nodes_are_left_to_the_router() {
+        let mut kernel = kernel(&[]);
+        let table = [("0.0.0.0/0", ""), ("192.0.2.0/24", ""), ("fd00:1::/64", ""), ("198.51.100.0/24", "192.0.2.254")];
+        kernel.routes.extend(table.map(|(destination, gateway)| RouteEntry {
+            destination: destination.parse().unwrap(),
+            gateway: gateway.parse().ok(),
+            interface: Some(2),
+            source: None,
+            metric: 0,
+            protocol: STATIC,
+        }));
+        let mut rows = MIXED;
+        (rows[0].3, rows[2].3) = (Encapsulation::None, Encapsulation::None);
+        let plan = planned(DUAL, &rows[..3], 1500, None);
+        let peers: Vec<&str> = desired(&plan, &kernel).into_iter().map(|each| &*each.peer.name).collect();
+        assert_eq!(peers, ["b", "b"]);
+        assert!(plan.refused.is_empty(), "{:?}", plan.refused);
     }
 
     #[test]

@@ -4,5 +4,6 @@
 mod forgery;
 mod plugin;
 pub(super) mod pods;
+mod router;
 pub mod segments;
 pub mod tunnels;

@@ -17,6 +17,8 @@ use crate::context::Context;
 
 const CLUSTER: &str = "e2esegments";
 const PATIENCE: Duration = Duration::from_secs(10);
+/// The time within which all nodes follow a change of the Nodes.
+const ROUTE_CHANGE: Duration = Duration::from_secs(1);
 
 pub fn run(context: &Context) -> Result<()> {
     down::down(CLUSTER)?;
@@ -54,6 +56,7 @@ fn steps(trio: &Context, start: Instant) -> Result<()> {
     for (name, step) in [
         ("every pair of pods", pairs as fn(&Pods) -> Result<()>),
         ("Services and host ports", services),
+        ("a load balancer", load_balancer),
         ("deleted tables", deleted_tables),
         ("an unused address", unused_address),
         ("forged VXLAN", forgery::run),
@@ -97,7 +100,25 @@ fn services(pods: &Pods) -> Result<()> {
     })
 }
 
-/// The tables come back, those of the CNI plugin too. The daemon is woken by the loss of its own.
+/// The pool is on the first segment, so a node there takes the client to the pod behind the router.
+fn load_balancer(pods: &Pods) -> Result<()> {
+    let trio = pods.context;
+    let spec = json!({"type": "LoadBalancer", "ipFamilyPolicy": "RequireDualStack", "selector": {"app": "pod-3"},
+                      "ports": [{"port": PORT}]});
+    let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "outside"}, "spec": spec});
+    trio.apply(&service.to_string())?;
+    trio.eventually("an answer from the load balancer in both families", || {
+        let addresses = trio.kubectl("get service outside -o jsonpath={.status.loadBalancer.ingress[*].ip}")?;
+        ensure!(addresses.split_whitespace().count() == 2, "its addresses are {addresses:?}");
+        for address in addresses.split_whitespace() {
+            ask_from_outside(trio, SocketAddr::new(address.parse()?, PORT)).with_context(|| address.to_owned())?;
+        }
+        Ok(())
+    })?;
+    trio.kubectl("delete service outside --timeout=60s").map(drop)
+}
+
+/// Each table comes back when it alone is deleted, those of the CNI plugin too.
 fn deleted_tables(pods: &Pods) -> Result<()> {
     const OWN: &str = "corten-pod-network";
     const HOST_PORTS: &str = "corten-host-ports";
@@ -107,12 +128,12 @@ fn deleted_tables(pods: &Pods) -> Result<()> {
         let mut batch = Batch::new(family, table);
         batch.delete_table();
         in_node(trio, far, async || Ok(Connection::new()?.commit(batch).await?))?;
+        trio.within(PATIENCE, &format!("the table {table} for {family:?}"), || {
+            let contents = in_node(trio, far, async || Ok(Connection::new()?.contents(family, table).await?))?;
+            ensure!(contents != Contents::default(), "it is missing");
+            Ok(())
+        })?;
     }
-    trio.eventually("the table for IPv6", || {
-        let contents = in_node(trio, far, async || Ok(Connection::new()?.contents(Family::Ip6, OWN).await?))?;
-        ensure!(contents != Contents::default(), "it is missing");
-        Ok(())
-    })?;
     services(pods)
 }
 
@@ -185,10 +206,16 @@ fn route_change(pods: &Pods) -> Result<()> {
             })
         })
     };
-    trio.apply(&list.to_string())?;
-    let came = everywhere(Some(VXLAN))?;
-    trio.kubectl("delete node bad new --wait=false")?;
-    println!("  all nodes had a new route {came:.0?} after kubectl, and lost it after {:.0?}", everywhere(None)?);
+    // Load on the host can only make it longer, so the best of three counts.
+    let (mut came, mut went) = (Duration::MAX, Duration::MAX);
+    for _ in 0..3 {
+        trio.apply(&list.to_string())?;
+        came = came.min(everywhere(Some(VXLAN))?);
+        trio.kubectl("delete node bad new --wait=false")?;
+        went = went.min(everywhere(None)?);
+    }
+    println!("  all nodes had a new route {came:.0?} after kubectl, and lost it after {went:.0?}");
+    ensure!(came.max(went) < ROUTE_CHANGE, "that is too slow");
     Ok(())
 }
 

@@ -1,34 +1,40 @@
-//! Three virtual machines, of which only the second asks for tunnels: first VXLAN, then WireGuard with a rotation of
-//! each key. A pod's bandwidth limits load the modules of traffic control.
+//! Three virtual machines, the second of them behind a router. It is reached through VXLAN by default, and then through
+//! WireGuard, with a policy and a rotation of each key. At last the third asks for tunnels on the shared segment. A
+//! pod's bandwidth limits load the modules of traffic control.
 
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use qemu::{Hardware, up};
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::pods::{self, DIRECT, Pods, VXLAN, WIREGUARD};
-use super::segments;
+use super::pods::{self, DIRECT, PORT, Pods, VXLAN, WIREGUARD, target};
+use super::{router, segments};
 use crate::context::Context;
 
 const CLUSTER: &str = "e2etunnels";
 
 pub fn run(context: &Context) -> Result<()> {
-    context.on_machines(CLUSTER, 3, &Hardware::default(), |trio| {
-        let (worker, start) = (&trio.cluster.nodes[1], Instant::now());
-        pods::configure(trio, worker, json!({"encapsulation": "vxlan"}))?;
-        up::boot(&trio.cluster, &trio.artifacts, start)?;
-        let outcome = steps(trio, start);
-        segments::explain(trio, outcome)
+    context.on_machines(CLUSTER, 4, &Hardware::default(), |machines| {
+        let start = Instant::now();
+        let trio = router::boot(machines, start)?;
+        segments::explain(&trio, steps(&trio, start))
     })
 }
 
 fn steps(trio: &Context, start: Instant) -> Result<()> {
-    up::progress(start, "VXLAN");
+    up::progress(start, "two segments: a direct route and VXLAN");
     let pods = Pods::start(trio, &[VXLAN, DIRECT])?;
     ensure!(pods.has_sctp, "the kernel has not loaded SCTP");
-    pods.has_mtu("pod-1", "eth0", 1450)?;
+    router::is_in_between(&pods)?;
+    pods.wait_for_paths(2, &[VXLAN, VXLAN])?;
+    for (pod, interface) in [("pod-1", "eth0"), ("pod-2", "eth0"), ("host-1", VXLAN), ("host-2", VXLAN)] {
+        pods.has_mtu(pod, interface, 1450)?;
+    }
     pods.all_reach_all(1450)?;
+
+    up::progress(start, "Services through VXLAN");
+    pods.reach_through_services(2)?;
 
     up::progress(start, "WireGuard");
     pods::switch(trio, &trio.cluster.nodes[1], "wireguard")?;
@@ -40,16 +46,52 @@ fn steps(trio: &Context, start: Instant) -> Result<()> {
     up::progress(start, "Services through WireGuard");
     pods.reach_through_services(2)?;
 
+    up::progress(start, "a policy across nodes");
+    policy(&pods)?;
+
     let (near, far) = (&pods.all[0], &pods.all[1]);
     for node in &trio.cluster.nodes[..2] {
         up::progress(start, &format!("a new key for {}", node.name));
         pods::rotate_key(trio, node)?;
         let announced = Instant::now();
-        pods.expect(&near.name, 1, &[(pods::target("udp", far.addresses[0], pods::PORT), far.name.clone())])?;
+        pods.expect(&near.name, 1, &[(target("udp", far.addresses[0], PORT), far.name.clone())])?;
         println!("  a probe passed {:.1?} after the key was seen", announced.elapsed());
     }
     pods.all_reach_all(1440)?;
 
+    for (encapsulation, interface, mtu) in [("vxlan", VXLAN, 1450), ("wireguard", WIREGUARD, 1440)] {
+        up::progress(start, &format!("{encapsulation} on the shared segment"));
+        pods::switch(trio, &trio.cluster.nodes[2], encapsulation)?;
+        pods.wait_for_paths(1, &[WIREGUARD, interface])?;
+        pods.all_reach_all(mtu)?;
+    }
+
     up::progress(start, "bandwidth");
     segments::bandwidth(&pods)
+}
+
+/// The distant pod admits one port of one pod, in every protocol.
+fn policy(pods: &Pods) -> Result<()> {
+    const PROTOCOLS: [&str; 3] = ["tcp", "udp", "sctp"];
+    let (trio, server) = (pods.context, &pods.all[1]);
+    let ports: Value = PROTOCOLS.iter().map(|kind| json!({"protocol": kind.to_uppercase(), "port": PORT})).collect();
+    let rule = json!({"from": [{"podSelector": {"matchLabels": {"app": "pod-1"}}}], "ports": ports});
+    let spec = json!({"podSelector": {"matchLabels": {"app": server.name}}, "ingress": [rule]});
+    let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "one"},
+                        "spec": spec});
+    let doors = |port: u16| PROTOCOLS.map(|protocol| target(protocol, server.addresses[0], port));
+    let is_dropped = |from: &str, port: u16| -> Result<()> {
+        let lines = pods.run(from, &format!("probe --timeout 3000 {}", doors(port).join(" ")))?;
+        ensure!(doors(port).iter().all(|door| lines.contains(&format!("{door} timeout"))), "from {from}:\n{lines}");
+        Ok(())
+    };
+    let answers = doors(PORT).map(|door| (door, server.name.clone()));
+    trio.apply(&policy.to_string())?;
+    trio.eventually("a policy that keeps pod-3 out", || is_dropped("pod-3", PORT))?;
+    pods.expect("pod-1", 1000, &answers)?;
+    // Without the policy, a port on which nobody listens would refuse.
+    is_dropped("pod-1", PORT + 1)?;
+    is_dropped("pod-3", PORT)?;
+    trio.kubectl("delete networkpolicy one")?;
+    pods.expect("pod-3", 1000, &answers)
 }

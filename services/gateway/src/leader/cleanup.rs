@@ -1,0 +1,132 @@
+//! Removes the Services of a gateway that is switched off, and their addresses from the statuses that show them.
+//!
+//! Control planes are switched off one by one. Only the last may clean up: a leader elsewhere would create the Services
+//! again, with other addresses and without the source ranges that an administrator has added.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use apimachinery::{meta, tree};
+use client::leader::ElectionConfig;
+use client::{Client, DeleteParams, Error, ListParams, Patch, Resource, resource};
+use daemon::Outcome;
+use serde_json::{Value, json};
+use tracing::{info, warn};
+
+use super::NAME;
+use super::plan::MANAGED_BY;
+use crate::caches::{GATEWAYS, INGRESSES};
+use crate::frontend::{self, NAMESPACE};
+
+/// The machine's other changes wait for this long at most.
+const LIMIT: Duration = Duration::from_secs(40);
+const POLL: Duration = Duration::from_millis(500);
+
+/// Cleans up, unless another gateway of the control plane still runs.
+pub async fn run(client: &Client) -> Outcome {
+    let attempts = async {
+        while let Err(error) = attempt(client).await {
+            warn!(%error, "failed to clean up");
+            tokio::time::sleep(POLL).await;
+        }
+    };
+    Ok(tokio::time::timeout(LIMIT, attempts).await?)
+}
+
+async fn attempt(client: &Client) -> Result<(), Error> {
+    let ours = ListParams { label_selector: format!("{}={}", MANAGED_BY.0, MANAGED_BY.1), ..ListParams::default() };
+    if client.list(resource::SERVICES, Some(NAMESPACE), &ours).await?.items.is_empty() || is_led(client).await? {
+        return Ok(());
+    }
+    let services = client.list(resource::SERVICES, Some(NAMESPACE), &ours).await?.items;
+    let addresses: BTreeSet<&str> = services.iter().flat_map(frontend::addresses).collect();
+    for resource in [INGRESSES, GATEWAYS] {
+        withdraw(client, resource, &addresses).await?;
+    }
+    // The Services go last, since another attempt starts from them.
+    for resource in [resource::ENDPOINTSLICES, resource::SERVICES] {
+        for object in client.list(resource, Some(NAMESPACE), &ours).await?.items {
+            found(client.delete(resource, Some(NAMESPACE), meta::name(&object), &DeleteParams::default()).await)?;
+        }
+    }
+    info!(services = services.len(), "cleaned up");
+    Ok(())
+}
+
+/// Tells whether somebody renews or takes the Lease. One who gives it up meanwhile does its own cleaning.
+async fn is_led(client: &Client) -> Result<bool, Error> {
+    let Some(first) = found(client.get(resource::LEASES, Some(NAMESPACE), NAME).await)? else { return Ok(false) };
+    let end = Instant::now() + patience(&first);
+    while Instant::now() < end {
+        tokio::time::sleep(POLL).await;
+        let lease = client.get(resource::LEASES, Some(NAMESPACE), NAME).await?;
+        if lease["spec"] != first["spec"] {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns the time within which any candidate would have written this Lease.
+fn patience(lease: &Value) -> Duration {
+    let ElectionConfig { lease_duration, retry_period, .. } = ElectionConfig::default();
+    let is_free = tree::str_at(lease, &["spec", "holderIdentity"]).is_empty();
+    // Jitter stretches a candidate's period to more than twice its length.
+    retry_period * 3 + if is_free { Duration::ZERO } else { lease_duration }
+}
+
+/// The pools give the addresses to others, so no DNS record must follow a status there.
+async fn withdraw(client: &Client, resource: Resource<'static>, addresses: &BTreeSet<&str>) -> Result<(), Error> {
+    let Some(list) = found(client.list(resource, None, &ListParams::default()).await)? else { return Ok(()) };
+    for object in &list.items {
+        let Some(status) = withdrawal(object, addresses) else { continue };
+        let (namespace, patch) = (Some(meta::namespace(object)), Patch::Merge(json!({"status": status})));
+        found(client.patch(resource, namespace, meta::name(object), Some("status"), &patch).await)?;
+    }
+    Ok(())
+}
+
+/// Returns the fields to replace in the status of an Ingress or a Gateway that shows one of these addresses.
+fn withdrawal(object: &Value, addresses: &BTreeSet<&str>) -> Option<Value> {
+    if frontend::addresses(object).iter().any(|address| addresses.contains(address)) {
+        return Some(json!({"loadBalancer": {"ingress": []}}));
+    }
+    let mut shown = tree::items(object, &["status", "addresses"]).iter().filter_map(|entry| entry["value"].as_str());
+    let is_ours = shown.any(|address| addresses.contains(address));
+    is_ours.then(|| json!({"addresses": null, "conditions": null, "listeners": null}))
+}
+
+fn found<T>(outcome: Result<T, Error>) -> Result<Option<T>, Error> {
+    match outcome {
+        Err(error) if error.is_not_found() => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_statuses_with_our_addresses_are_withdrawn() {
+        let ours = BTreeSet::from(["192.0.2.1"]);
+        for (status, expected) in [
+            (json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}), Some("loadBalancer")),
+            (json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.2"}]}}), None),
+            (json!({"addresses": [{"value": "192.0.2.1"}]}), Some("addresses")),
+            (json!({"addresses": [{"value": "192.0.2.2"}]}), None),
+            (json!({}), None),
+        ] {
+            let fields = withdrawal(&json!({"status": status}), &ours);
+            assert_eq!(fields.is_some(), expected.is_some(), "{status}");
+            assert!(fields.zip(expected).is_none_or(|(fields, name)| fields.get(name).is_some()), "{status}");
+        }
+    }
+
+    #[test]
+    fn candidates_get_the_time_to_replace_a_leader_that_has_died() {
+        for (holder, seconds) in [(json!(null), 6), (json!(""), 6), (json!("other"), 21)] {
+            assert_eq!(patience(&json!({"spec": {"holderIdentity": holder}})).as_secs(), seconds, "{holder}");
+        }
+    }
+}
