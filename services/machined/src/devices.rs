@@ -4,7 +4,8 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use device_api::{DeviceStatus, STATUS_SOCKET};
+use device_api::{Class, Device, DeviceStatus, Kind, STATUS_SOCKET};
+use machine_config::Config;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
 
@@ -37,12 +38,53 @@ pub(crate) fn scan(root: &Path) -> Vec<DeviceStatus> {
     device_inventory::scan(root).into_iter().map(status).collect()
 }
 
+/// Returns a note on each whole card that a class selects while the machine's network takes all cards.
+///
+/// The network cannot leave such cards out by itself, since one of them may be the only way to the machine.
+pub(crate) async fn review(paths: &Paths, config: &Config) -> Vec<String> {
+    let (devices, root) = (&config.machine.devices, paths.at("/"));
+    if !devices.enabled || devices.settings.classes.is_empty() || !config.machine.network.interfaces.is_empty() {
+        return Vec::new();
+    }
+    let found = tokio::task::spawn_blocking(move || device_inventory::scan(&root)).await.unwrap_or_default();
+    found.iter().filter_map(|device| contested(&devices.settings.classes, device)).collect()
+}
+
+fn contested(classes: &[Class], device: &Device) -> Option<String> {
+    if device.kind != Kind::Network || device.function.is_some() || device.interfaces.is_empty() {
+        return None;
+    }
+    let class = classes.iter().find(|class| class.selector.matches(device).unwrap_or(false))?;
+    Some(format!(
+        "class {} selects the card {}, on which the machine runs DHCP too: list the machine's own cards in \
+         machine.network.interfaces",
+        class.name, device.name
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use tokio::io::AsyncWriteExt as _;
     use tokio::net::UnixListener;
 
     use super::*;
+
+    #[test]
+    fn only_a_whole_card_that_a_class_selects_is_contested() {
+        let interfaces = vec![device_api::Interface::default()];
+        let card = Device { name: "pci-1".into(), kind: Kind::Network, interfaces, ..Device::default() };
+        for (selector, device, expected) in [
+            ("kind == 'network'", card.clone(), true),
+            ("kind == 'nvme'", card.clone(), false),
+            ("true", Device { function: Some(0), ..card.clone() }, false),
+            ("true", Device { interfaces: Vec::new(), ..card.clone() }, false),
+        ] {
+            let class = serde_json::json!({"name": "fast", "selector": selector, "resourceName": "a/b", "replicas": 1});
+            let class: Class = serde_json::from_value(class).unwrap();
+            let note = contested(&[class], &device).unwrap_or_default();
+            assert_eq!(note.starts_with("class fast selects the card pci-1"), expected, "{selector} {device:?}");
+        }
+    }
 
     /// Taking an answer that was cut short for "no devices" would hide allocations.
     #[tokio::test]

@@ -67,9 +67,10 @@ pub fn in_qemu(context: &Context) -> Result<()> {
         kernel_says(machine, BOUND)?;
         contains(&has_files(machine)?, "crc32_pclmul")?;
 
-        upgrade(&site, &[("stock", &stock), ("driver", &driver)])?;
+        upgrade(&site, &layers, &[("stock", &stock), ("driver", &driver)])?;
         contains(&machine.cortenctl(&["boot-report"])?, "stock: mounted; driver: mounted; firmware: mounted")?;
-        kernel_says(machine, BOUND)
+        kernel_says(machine, BOUND)?;
+        roll_back(&site)
     })
 }
 
@@ -139,8 +140,8 @@ fn damaged_on_disk(site: &Site, layers: &[(&str, String)], stock: &[u8]) -> Resu
 }
 
 /// The new image only claims to have another kernel. So it needs other layers before the upgrade, and the stored ones
-/// after it, which the server then no longer has.
-fn upgrade(site: &Site, layers: &[(&str, &[u8])]) -> Result<()> {
+/// after it, which the server then no longer has. The source of `driver` becomes the fixed address of its new build.
+fn upgrade(site: &Site, sources: &[(&str, String)], layers: &[(&str, &[u8])]) -> Result<()> {
     println!("  upgrading, first without layers for the new kernel");
     let machine = site.machine;
     let image = site.images.sign_for_secure_boot("next", &site.images.with_digit("CORTEN_KERNEL=", 9)?)?;
@@ -149,9 +150,16 @@ fn upgrade(site: &Site, layers: &[(&str, &[u8])]) -> Result<()> {
     upgrade(&["--skip-missing-layers", "--dry-run"])?;
 
     site.withdraw()?;
+    let kernel = format!("9{}", &site.kernel[1..]);
     for (name, layer) in layers {
-        site.sign(&site.file(name, &format!("9{}", &site.kernel[1..])), &for_next_kernel(layer)?)?;
+        site.sign(&site.file(name, &kernel), &for_next_kernel(layer)?)?;
     }
+    let mut sources = sources.to_vec();
+    for (_, source) in sources.iter_mut().filter(|(name, _)| *name == "driver") {
+        *source = source.replace("{kernel}", &kernel);
+    }
+    site.configure(&sources)?;
+    site.expect("driver", "outdated", "was built for the kernel 9.")?;
     contains(&upgrade(&[])?, "in slot b is marked good")?;
     // Two for the kernel of each slot, and the firmware for both.
     with_inspector(machine, || {
@@ -159,6 +167,17 @@ fn upgrade(site: &Site, layers: &[(&str, &[u8])]) -> Result<()> {
         ensure!(files.lines().filter(|line| line.ends_with(".layer")).count() == 5, "stored are:\n{files}");
         Ok(())
     })
+}
+
+/// The old kernel gets its layers from the disk, also the one whose source has changed since.
+fn roll_back(site: &Site) -> Result<()> {
+    println!("  rolling back without the server");
+    site.withdraw()?;
+    contains(&site.machine.cortenctl(&["rollback", "--no-drain"])?, "in slot a is marked good")?;
+    site.expect("stock", "mounted", "")?;
+    site.expect("firmware", "mounted", "")?;
+    site.expect("driver", "outdated", "an earlier image stands in")?;
+    kernel_says(site.machine, BOUND)
 }
 
 fn kernel_says(machine: &Context, text: &str) -> Result<()> {

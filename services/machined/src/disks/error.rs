@@ -25,6 +25,10 @@ pub(crate) enum Error {
     NotBlank { disk: String, remedy: &'static str },
     #[error("{disk} {fault}")]
     Unsuitable { disk: String, fault: &'static str },
+    #[error("{disk} belongs to device {device}, which is in use by {holders}")]
+    Allocated { disk: String, device: String, holders: String },
+    #[error("{0} may be in use by a pod: device-manager does not answer")]
+    MaybeAllocated(String),
     #[error("{0} is too small; the minimum is {minimum}", minimum = format_size(MIN_DISK_BYTES))]
     TooSmall(String),
     #[error("the machine has no boot medium to take the image from; pass corten.efi with --image")]

@@ -1,7 +1,8 @@
 //! Driver layers: fetches those of `machine.layers`, mounts them, and has their modules loaded.
 //!
 //! Nothing is unmounted before the machine shuts down, since modules and pods may be using it. A layer whose source has
-//! changed is only fetched, for the next boot. [`store`] keeps the images, and [`plan`] has the decisions.
+//! changed is only fetched, for the next boot. Until it has an image for a kernel, the last one for that kernel stands
+//! in. [`store`] keeps the images, and [`plan`] has the decisions.
 
 mod mount;
 mod plan;
@@ -84,6 +85,7 @@ async fn keep_trying(machine: &Machine, config: &Config, layer: &Layer) {
 /// Takes a layer as far as possible and reports its state. Returns false if another attempt may get further.
 async fn converge(machine: &Machine, config: &Config, layer: &Layer, may_fetch: bool) -> bool {
     let provided = provide(machine, config, layer, may_fetch).await.map_err(|error| daemon::chain(&*error));
+    let has_stand_in = !matches!(provided, Ok(Some(_))) && mount_stand_in(machine, config, layer).await.is_some();
     let mounted = mount::manifest(&machine.paths, &layer.name);
     let mut drivers = Ok(());
     if mounted.is_some() && machine.owns_kernel {
@@ -91,7 +93,7 @@ async fn converge(machine: &Machine, config: &Config, layer: &Layer, may_fetch: 
     }
     let drivers = drivers.err().map(|error| error.to_string());
     let stored = provided.as_ref().map(Option::as_ref).map_err(String::as_str);
-    let report = plan::report(layer, stored, mounted.as_ref(), drivers.as_deref());
+    let report = plan::report(layer, stored, mounted.as_ref(), drivers.as_deref(), has_stand_in);
     let mut earlier = None;
     machine.reports.layers.send_modify(|reports| earlier = reports.insert(layer.name.clone(), report.clone()));
     if earlier.as_ref() != Some(&report) {
@@ -118,6 +120,14 @@ async fn provide(
     let (paths, manifest) = (machine.paths.clone(), stored.manifest.clone());
     tokio::task::spawn_blocking(move || mount::once(&paths, &stored)).await??;
     Ok(Some(manifest))
+}
+
+/// Mounts the image of an earlier source, unless one of its name is mounted. Returns `None` if there is no usable one.
+async fn mount_stand_in(machine: &Machine, config: &Config, layer: &Layer) -> Option<()> {
+    let (system, paths) = (upgrade::release(machine).ok()?, machine.paths.clone());
+    let stored = Store::of(&paths, layer).stand_in(&system, &config.machine.settings.upgrade_keys)?;
+    let mounted = tokio::task::spawn_blocking(move || mount::once(&paths, &stored)).await.ok()?;
+    mounted.inspect_err(|error| tracing::warn!("layer {}: its earlier image: {error}", layer.name)).ok()
 }
 
 /// Downloads and stores the layer's image for `system`.
@@ -165,7 +175,7 @@ pub(crate) async fn prepare(machine: &Machine, config: &Config, next: &Release, 
     Err(Missing(format!("layers are missing for the kernel {:?}: {}", next.kernel, missing.join("; "))))
 }
 
-/// Stores the new images of layers whose sources change with the next boot. That boot removes the old ones, and may
+/// Stores the new images of layers whose sources change with the next boot. That boot is to mount them, and may
 /// need a layer to reach the network at all.
 pub(crate) async fn prefetch(machine: &Machine, old: &Config, new: &Config, dry_run: bool) -> Result<(), Missing> {
     let mut replacing = new.clone();
@@ -179,7 +189,7 @@ pub(crate) async fn prefetch(machine: &Machine, old: &Config, new: &Config, dry_
     prepare(machine, &replacing, &system, dry_run).await
 }
 
-/// Lists the layers that have no stored image for `system`.
+/// Lists the layers that have no stored image from their source for `system`.
 pub(crate) fn absent<'a>(machine: &Machine, config: &'a Config, system: &Release) -> Vec<&'a Layer> {
     let settings = &config.machine.settings;
     let find = |layer| Store::of(&machine.paths, layer).find(system, &settings.upgrade_keys);
@@ -192,9 +202,10 @@ pub(crate) fn collect(machine: &Machine, config: &Config) {
         return;
     }
     let Ok(running) = upgrade::release(machine) else { return };
-    let slots = Record::load(machine).slots.into_values().map(|image| image.release.kernel);
-    let kernels: Vec<String> = slots.chain([running.kernel]).collect();
-    if let Err(error) = store::retain(&machine.paths, &plan::kept(&config.machine.settings.layers, &kernels)) {
+    let slots = Record::load(machine).slots.into_values().map(|image| image.release);
+    let systems: Vec<Release> = slots.chain([running]).collect();
+    let settings = &config.machine.settings;
+    if let Err(error) = store::collect(&machine.paths, &settings.layers, &systems, &settings.upgrade_keys) {
         tracing::warn!("{error}");
     }
 }
@@ -204,7 +215,7 @@ pub(crate) fn list(machine: &Machine, config: &Config) -> Vec<v1::Layer> {
     let (reports, layers) = (machine.reports.layers.borrow().clone(), &config.machine.settings.layers);
     let current = |layer: &Layer| {
         let report = reports.get(&layer.name).filter(|report| report.source == layer.source).cloned();
-        report.unwrap_or_else(|| plan::report(layer, Ok(None), None, None))
+        report.unwrap_or_else(|| plan::report(layer, Ok(None), None, None, false))
     };
     let removed = mount::all(&machine.paths).into_iter().filter(|it| layers.iter().all(|l| l.name != it.layer.name));
     layers.iter().map(current).chain(removed.map(|manifest| plan::removed(&manifest))).collect()

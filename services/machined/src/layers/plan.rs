@@ -23,18 +23,20 @@ pub(super) fn serves_all(layer: &Layer, manifest: &LayerManifest) -> bool {
     manifest.layer.kernel.is_none() && !layer.source.contains(KERNEL_PLACEHOLDER)
 }
 
-/// Lists the stems of the images that systems with these kernels would mount.
+/// Lists the stems of the images that the configured sources have for these kernels.
 pub(super) fn kept(layers: &[Layer], kernels: &[String]) -> BTreeSet<String> {
     let kernels = || kernels.iter().map(|kernel| Some(kernel.as_str())).chain([None]);
     layers.iter().flat_map(|layer| kernels().map(move |kernel| stem(layer, kernel))).collect()
 }
 
 /// Judges a layer by its stored image or the failure to provide it, its mounted image, and a failure of its drivers.
+/// With `has_stand_in`, the image of an earlier source is there for the next boot.
 pub(super) fn report(
     layer: &Layer,
     stored: Result<Option<&LayerManifest>, &str>,
     mounted: Option<&LayerManifest>,
     drivers: Option<&str>,
+    has_stand_in: bool,
 ) -> v1::Layer {
     let (state, message) = match (stored, mounted, drivers) {
         (Err(error), None, _) => (LayerState::Failed, error.to_owned()),
@@ -45,6 +47,9 @@ pub(super) fn report(
             (state, "the new image is stored, and is mounted at the next boot".to_owned())
         }
         (_, Some(_), Some(error)) => (LayerState::Failed, format!("it is mounted, but {error}")),
+        (Err(error), Some(_), None) if has_stand_in => {
+            (LayerState::Outdated, format!("an earlier image stands in: {error}"))
+        }
         (Err(error), Some(_), None) => (LayerState::Outdated, format!("the next boot will lack it: {error}")),
         (Ok(None), Some(_), None) => (LayerState::Outdated, "the new image is being fetched".to_owned()),
         (Ok(Some(_)), Some(_), None) => (LayerState::Mounted, String::new()),
@@ -113,9 +118,11 @@ pub(super) mod tests {
             (Ok(None), Some(&old), None, Outdated, "is being fetched"),
             (Err("404"), Some(&old), None, Outdated, "the next boot will lack it: 404"),
         ] {
-            let report = report(&layer("a"), stored, mounted, drivers);
+            let report = report(&layer("a"), stored, mounted, drivers, false);
             assert!(report.state() == state && sentence(&report).ends_with(text), "{report:?}");
             assert_eq!(report.sha256.is_empty(), mounted.is_none());
         }
+        let report = report(&layer("a"), Err("404"), Some(&old), None, true);
+        assert_eq!((report.state(), report.message.as_str()), (Outdated, "an earlier image stands in: 404"));
     }
 }

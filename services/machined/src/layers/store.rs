@@ -67,6 +67,25 @@ impl Store {
         found
     }
 
+    /// Looks for the last image that fits `system`, from whatever source, if the configured one has none stored.
+    ///
+    /// A fixed address has to name the build for the next kernel before an upgrade. A rollback still needs the old one.
+    pub(super) fn stand_in(&self, system: &Release, keys: &[PublicKey]) -> Option<Stored> {
+        if matches!(self.find(system, keys), Ok(Some(_))) {
+            return None;
+        }
+        let fitting = |image: PathBuf| {
+            let manifest = LayerManifest::verify(&read_manifest(&image.with_extension(MANIFEST))?, keys).ok()?;
+            manifest.layer.fits(&self.layer.name, system).ok()?;
+            let written = fs::metadata(&image).ok().filter(fs::Metadata::is_file)?.modified().ok()?;
+            // An image without modules fits too, but may have been fetched for another kernel.
+            Some(((manifest.layer.kernel.is_some(), written), Stored { image, manifest }))
+        };
+        let paths = fs::read_dir(&self.directory).ok()?.flatten().map(|entry| entry.path());
+        let images = paths.filter(|path| path.extension().is_some_and(|ending| ending == IMAGE));
+        images.filter_map(fitting).max_by_key(|(rank, _)| *rank).map(|(_, stored)| stored)
+    }
+
     /// Stores the image that was fetched for `kernel`. Blocks. The manifest comes last, and so marks it as complete.
     pub(super) fn add(
         &self,
@@ -121,8 +140,24 @@ pub(super) fn exists(paths: &Paths) -> bool {
     paths.at(DIRECTORY).exists()
 }
 
+/// Removes the images that none of these systems would mount.
+pub(super) fn collect(
+    paths: &Paths,
+    layers: &[Layer],
+    systems: &[Release],
+    keys: &[PublicKey],
+) -> Result<(), FileError> {
+    let kernels: Vec<String> = systems.iter().map(|system| system.kernel.clone()).collect();
+    let mut stems = plan::kept(layers, &kernels);
+    for layer in layers {
+        let stand_ins = systems.iter().filter_map(|system| Store::of(paths, layer).stand_in(system, keys));
+        stems.extend(stand_ins.filter_map(|stored| Some(stored.image.file_stem()?.to_str()?.to_owned())));
+    }
+    retain(paths, &stems)
+}
+
 /// Removes everything but the images with these stems and their manifests.
-pub(super) fn retain(paths: &Paths, stems: &BTreeSet<String>) -> Result<(), FileError> {
+fn retain(paths: &Paths, stems: &BTreeSet<String>) -> Result<(), FileError> {
     let directory = paths.at(DIRECTORY);
     for entry in fs::read_dir(&directory).map_err(|error| FileError::new(&directory, error))?.flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -165,11 +200,51 @@ mod tests {
             tokio::task::spawn_blocking(add).await.unwrap()
         }
 
-        fn find(&self, source: &str, kernel: &str) -> Result<Option<Stored>, Error> {
+        fn keys(&self) -> [PublicKey; 1] {
             let public = base64::engine::general_purpose::STANDARD.decode(self.key.public_base64()).unwrap();
-            let system = Release { kernel: kernel.to_owned(), ..Release::of_source("metal-arm64") };
-            Store::of(&self.paths(), &layer(source)).find(&system, &[public.try_into().unwrap()])
+            [public.try_into().unwrap()]
         }
+
+        fn find(&self, source: &str, kernel: &str) -> Result<Option<Stored>, Error> {
+            Store::of(&self.paths(), &layer(source)).find(&system(kernel), &self.keys())
+        }
+
+        fn stand_in(&self, layer: &Layer, kernel: &str) -> Option<PathBuf> {
+            Store::of(&self.paths(), layer).stand_in(&system(kernel), &self.keys()).map(|stored| stored.image)
+        }
+    }
+
+    fn system(kernel: &str) -> Release {
+        Release { kernel: kernel.to_owned(), ..Release::of_source("metal-arm64") }
+    }
+
+    #[tokio::test]
+    async fn the_last_image_for_a_kernel_stays_until_the_source_has_one() {
+        let bench = Bench::new();
+        let sweep = || collect(&bench.paths(), &[layer("new")], &[system("1"), system("2")], &bench.keys()).unwrap();
+        let older = bench.add("older", Some("1"), b"image").await.unwrap().image;
+        File::open(&older).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+        let old = bench.add("old", Some("1"), b"image").await.unwrap().image;
+        bench.add("new", Some("2"), b"image").await.unwrap();
+        sweep();
+        assert!(!older.exists());
+        for (kernel, expected) in [("1", Some(&old)), ("2", None), ("3", None)] {
+            assert_eq!(bench.stand_in(&layer("new"), kernel).as_ref(), expected, "{kernel}");
+        }
+
+        bench.add("new", Some("1"), b"image").await.unwrap();
+        sweep();
+        assert!(!old.exists());
+    }
+
+    #[tokio::test]
+    async fn only_a_trusted_image_of_the_same_name_stands_in() {
+        let mut bench = Bench::new();
+        bench.add("old", None, b"image").await.unwrap();
+        assert!(bench.stand_in(&layer("new"), "1").is_some());
+        assert_eq!(bench.stand_in(&Layer { name: "card".to_owned(), ..layer("new") }, "1"), None);
+        bench.key = Bench::new().key;
+        assert_eq!(bench.stand_in(&layer("new"), "1"), None);
     }
 
     #[tokio::test]

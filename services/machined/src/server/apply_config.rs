@@ -20,7 +20,7 @@ use crate::disks;
 use crate::disks::user_volumes::{self, Preview};
 use crate::events::Kind;
 use crate::machine::Machine;
-use crate::{kernel, kernel_args, layers, network, sriov};
+use crate::{devices, kernel, kernel_args, layers, network, sriov};
 
 /// Time to wait for a change to take effect before answering anyway.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -72,6 +72,7 @@ async fn first(
     disks::encryption::check_tpm(&machine.paths, checked.config.machine.encryption.as_ref())?;
     service_settings::check(&machine.paths, None, &checked.config).await?;
     let mut notes = user_volumes::preview(machine, None, &checked.config).await?.notes;
+    notes.extend(devices::review(&machine.paths, &checked.config).await);
     let links = network::review(machine, &checked.config).await;
     notes.extend(links.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?);
     if request.dry_run {
@@ -196,6 +197,7 @@ async fn review(machine: &Arc<Machine>, old: &Config, outcome: &Outcome) -> Resu
     if *args != old.machine.settings.kernel.args && !args.list.is_empty() && !disks::has_esp(machine).await? {
         notes.push(kernel_args::NO_ESP.to_owned());
     }
+    notes.extend(devices::review(&machine.paths, &outcome.config).await);
     if matches!(outcome.action, Action::Apply | Action::Try) {
         let problems = sriov::review(machine, old, &outcome.config).await;
         notes.extend(problems.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?);

@@ -12,10 +12,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use device_api::DeviceStatus;
 use disk_layout::{Table, VOLUME};
 use linux::block;
 use linux::mount::{self, MsFlags};
 use machine_config::{Config, Volume};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::write::{self, Writer};
@@ -29,6 +31,8 @@ const ROOT: &str = "/var/mnt";
 const KNOWN: &str = "/var/lib/corten/volumes";
 /// Time after which the boot goes on without the volumes. A file system check may take hours.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval of the attempts to format a disk that a pod may have. No event tells of its release.
+const ALLOCATION_RETRY: Duration = Duration::from_secs(10);
 const NO_DEVICES: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV);
 
 /// The result of [`converge`].
@@ -38,6 +42,14 @@ pub(crate) struct Outcome {
     pub(crate) failures: Vec<String>,
     /// The disks that the machine had at the time.
     devices: Vec<block::Disk>,
+    /// True if a volume waits for a disk that a pod has or may have.
+    awaits_release: bool,
+}
+
+impl Outcome {
+    fn failed(failure: String) -> Self {
+        Self { failures: vec![failure], ..Self::default() }
+    }
 }
 
 /// The effects that a configuration would have on the volumes.
@@ -54,7 +66,7 @@ pub(crate) async fn start(
     mut config: watch::Receiver<Arc<Config>>,
 ) -> impl Future<Output = ()> + Send + 'static {
     let count = config.borrow().machine.volumes.len();
-    let is_slow = |_| Outcome { failures: vec!["volumes are still being checked".to_owned()], devices: Vec::new() };
+    let is_slow = |_| Outcome::failed("volumes are still being checked".to_owned());
     let first = tokio::time::timeout(BOOT_TIMEOUT, converge(&machine, config.clone())).await;
     let mut outcome = first.unwrap_or_else(is_slow);
     if !outcome.failures.is_empty() {
@@ -63,12 +75,17 @@ pub(crate) async fn start(
         machine.stages.done("volumes", format!("{count} mounted"));
     }
     async move {
+        let mut reported = Vec::new();
         loop {
-            outcome.failures.iter().for_each(|failure| machine.console_warn(failure));
+            if !outcome.awaits_release || outcome.failures != reported {
+                outcome.failures.iter().for_each(|failure| machine.console_warn(failure));
+            }
             tokio::select! {
                 changed = config.changed() => if changed.is_err() { return },
                 Ok(()) = other_devices(&machine.paths, &outcome.devices), if !outcome.failures.is_empty() => {}
+                () = tokio::time::sleep(ALLOCATION_RETRY), if outcome.awaits_release => {}
             }
+            reported = outcome.failures;
             outcome = converge(&machine, config.clone()).await;
         }
     }
@@ -85,10 +102,22 @@ pub(crate) async fn converge(machine: &Arc<Machine>, config: watch::Receiver<Arc
     let work = move |machine: &Machine| {
         // Read only now, so that a caller that had to wait cannot bring an earlier configuration back.
         let config = config.borrow().clone();
-        apply(machine, &config.machine.volumes)
+        apply(machine, &config)
     };
-    let failures = exclusively(machine, work).await.unwrap_or_else(|error| vec![format!("volumes: {error}")]);
-    Outcome { failures, devices }
+    let outcome = exclusively(machine, work).await.unwrap_or_else(|error| Outcome::failed(format!("volumes: {error}")));
+    Outcome { devices, ..outcome }
+}
+
+/// Asks which devices pods have under the running configuration. Returns `None` if that stays unknown.
+///
+/// At boot no pod runs yet, and `device-manager` starts none with a disk that the machine has taken meanwhile.
+async fn allocations(paths: &Paths, running: Option<&Config>) -> Option<Vec<DeviceStatus>> {
+    if crate::devices::is_switched_off(paths) {
+        return Some(Vec::new());
+    }
+    // No default class offers disks.
+    let may_offer_disks = running.is_some_and(|config| !config.machine.devices.settings.classes.is_empty());
+    crate::devices::status().await.ok().or_else(|| (!may_offer_disks).then(Vec::new))
 }
 
 /// Describes what `new` would do to the volumes that differ from `old`, or refuses it. `old` is `None` for a first
@@ -103,8 +132,10 @@ pub(crate) async fn preview(machine: &Arc<Machine>, old: Option<&Config>, new: &
         return Ok(preview);
     }
     let (disks, known) = (super::list(machine).await?, read_known(&machine.paths)?);
+    let devices = allocations(&machine.paths, old).await;
     let system = super::plan::for_configuration(&disks, new.machine.install.as_ref(), String::new());
-    let observed = Observed { disks: &disks, reserved: system.ok().map(|(disk, _)| disk), known: &known };
+    let reserved = system.ok().map(|(disk, _)| disk);
+    let observed = Observed { disks: &disks, reserved, known: &known, devices: devices.as_deref() };
     for (volume, step) in volumes.iter().zip(plan::decide(volumes, &observed)) {
         preview.formats |= step.as_ref().is_ok_and(|step| step.formats().is_some());
         let note = match &step {
@@ -121,11 +152,11 @@ pub(crate) async fn preview(machine: &Arc<Machine>, old: Option<&Config>, new: &
     Ok(preview)
 }
 
-fn apply(machine: &Machine, volumes: &[Volume]) -> Result<Vec<String>, Error> {
-    let (paths, root) = (&machine.paths, machine.paths.at(ROOT));
+fn apply(machine: &Machine, config: &Config) -> Result<Outcome, Error> {
+    let (paths, root, volumes) = (&machine.paths, machine.paths.at(ROOT), &config.machine.volumes);
     let mut known = read_known(paths)?;
     if volumes.is_empty() && known.is_empty() {
-        return Ok(Vec::new());
+        return Ok(Outcome::default());
     }
     let mounted: Vec<_> = mount::mounted()?.into_iter().map(|mount| mount.target).collect();
     if !mounted.contains(&root) {
@@ -143,17 +174,20 @@ fn apply(machine: &Machine, volumes: &[Volume]) -> Result<Vec<String>, Error> {
     }
     let is_mounted = |volume: &Volume| mounted.contains(&root.join(&volume.name));
     if volumes.iter().all(is_mounted) {
-        return Ok(Vec::new());
+        return Ok(Outcome::default());
     }
     let disks = inventory::scan(paths)?;
-    let steps = plan::decide(volumes, &Observed { disks: &disks, reserved: None, known: &known });
-    let mut failures = Vec::new();
+    let devices = Handle::current().block_on(allocations(paths, Some(config)));
+    let observed = Observed { disks: &disks, reserved: None, known: &known, devices: devices.as_deref() };
+    let steps = plan::decide(volumes, &observed);
+    let mut outcome = Outcome::default();
     for (volume, step) in volumes.iter().zip(steps).filter(|(volume, _)| !is_mounted(volume)) {
         if let Err(error) = step.and_then(|step| set_up(machine, &volume.name, &step, &mut known)) {
-            failures.push(format!("volume {} is not mounted: {error}", volume.name));
+            outcome.awaits_release |= matches!(error, Error::Allocated { .. } | Error::MaybeAllocated(_));
+            outcome.failures.push(format!("volume {} is not mounted: {error}", volume.name));
         }
     }
-    Ok(failures)
+    Ok(outcome)
 }
 
 fn set_up(machine: &Machine, name: &str, step: &Step<'_>, known: &mut BTreeSet<String>) -> Result<(), Error> {

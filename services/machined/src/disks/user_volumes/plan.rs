@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use device_api::DeviceStatus;
 use disk_layout::{Table, VOLUME};
 use machine_config::Volume;
 
@@ -26,6 +27,8 @@ pub(super) struct Observed<'a, 'k> {
     pub(super) reserved: Option<&'a Disk>,
     /// Names of the volumes that this machine has mounted before.
     pub(super) known: &'k BTreeSet<String>,
+    /// The devices with their allocations; `None` if pods may have disks, but nobody tells which.
+    pub(super) devices: Option<&'k [DeviceStatus]>,
 }
 
 /// Returns a step for each volume, in their order.
@@ -47,9 +50,21 @@ pub(super) fn decide<'a>(volumes: &[Volume], observed: &Observed<'a, '_>) -> Vec
         if let Ok(Step::Create(disk)) = step {
             claimed.push(disk);
         }
-        steps.push(step);
+        steps.push(step.and_then(|step| check_allocations(&step, observed.devices).map(|()| step)));
     }
     steps
+}
+
+/// Refuses to format a disk that a pod has. The pod gets only its node, so the kernel knows of no use.
+fn check_allocations(step: &Step<'_>, devices: Option<&[DeviceStatus]>) -> Result<(), Error> {
+    let Some(disk) = step.formats() else { return Ok(()) };
+    let devices = devices.ok_or_else(|| Error::MaybeAllocated(disk.to_string()))?;
+    let mut allocated = devices.iter().filter(|status| !status.allocations.is_empty());
+    let Some(status) = allocated.find(|it| it.device.nodes.iter().any(|node| node.path == disk.block.device)) else {
+        return Ok(());
+    };
+    let holders: Vec<String> = status.allocations.iter().map(ToString::to_string).collect();
+    Err(Error::Allocated { disk: disk.to_string(), device: status.device.name.clone(), holders: holders.join(", ") })
 }
 
 /// Returns `None` if the volume has yet to be made.
@@ -115,6 +130,7 @@ impl Step<'_> {
 
 #[cfg(test)]
 mod tests {
+    use device_api::{Allocation, Device, Node, Owner};
     use machine_config::DiskSelector;
 
     use super::*;
@@ -127,7 +143,20 @@ mod tests {
         Volume { name: name.into(), disk, wipe: text.ends_with('!') }
     }
 
-    /// The disks, the volumes, the known volumes, and the steps. A disk `volume-a` holds the volume `a`.
+    /// Makes the controller of a disk, which a pod has if the disk's name ends with `lent`.
+    fn controller(disk: &Disk) -> DeviceStatus {
+        let nodes = vec![Node { path: disk.block.device.clone(), major: 259, minor: 0, is_block: true }];
+        let allocation = Allocation { owner: Owner::Kubelet, pods: vec!["default/db".into()] };
+        let allocations = Vec::from_iter(disk.serial.ends_with("lent").then_some(allocation));
+        DeviceStatus {
+            device: Device { name: "pci-1".into(), nodes, ..Device::default() },
+            allocations,
+            ..DeviceStatus::default()
+        }
+    }
+
+    /// The disks, the volumes, the known volumes, and the steps. A disk `volume-a` holds the volume `a`. With a
+    /// disk whose name ends with `unknown`, device-manager does not answer.
     const CASES: &[(&str, &str, &str, &[&str])] = &[
         ("data blank", "a=blank", "", &["formats blank"]),
         ("data booted blank", "a=*", "", &["formats blank"]),
@@ -142,6 +171,12 @@ mod tests {
         ("blank-reserved", "a=blank*", "", &["is the system disk"]),
         ("blank-reserved blank", "a=blank*", "", &["formats blank"]),
         ("held", "a=held!", "", &["is in use"]),
+        ("blank-lent", "a=blank-lent", "", &["device pci-1, which is in use by pod default/db"]),
+        ("foreign-lent", "a=foreign-lent!", "", &["is in use by pod default/db"]),
+        ("interrupted-a-lent", "a=x", "", &["is in use by pod default/db"]),
+        ("blank-lent blank", "a=blank", "", &["formats blank"]),
+        ("blank-unknown", "a=blank-unknown", "", &["device-manager does not answer"]),
+        ("volume-a-unknown", "a=x", "a", &["keeps volume-a-unknown"]),
         ("locked", "a=locked!", "", &["cannot be written"]),
         ("failing", "a=failing!", "", &["cannot be read"]),
         ("blank-1 blank-2", "a=blank*", "", &["more than one disk has"]),
@@ -167,7 +202,10 @@ mod tests {
             let volumes: Vec<Volume> = wanted.split(' ').map(volume).collect();
             let reserved = disks.iter().find(|disk| disk.serial.ends_with("reserved"));
             let known = &known.split_whitespace().map(str::to_owned).collect();
-            for (step, want) in decide(&volumes, &Observed { disks: &disks, reserved, known }).iter().zip(*want) {
+            let controllers: Vec<DeviceStatus> = disks.iter().map(controller).collect();
+            let devices = (!names.ends_with("unknown")).then_some(controllers.as_slice());
+            let observed = Observed { disks: &disks, reserved, known, devices };
+            for (step, want) in decide(&volumes, &observed).iter().zip(*want) {
                 let got = match step {
                     Ok(step @ (Step::Create(disk) | Step::Reuse(disk, _))) => {
                         format!("{} {}", if step.formats().is_some() { "formats" } else { "keeps" }, disk.serial)
