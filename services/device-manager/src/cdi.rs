@@ -61,8 +61,16 @@ pub fn variable(name: &str) -> String {
 pub fn unit(name: &str, device: &Device, mut edits: Edits) -> Value {
     edits.env.push(format!("CORTEN_DEVICE_{}={}", variable(name), device.address));
     let mut edits = json!(edits);
-    edits["deviceNodes"] = device.nodes.iter().map(node).collect();
+    let by_path: Vec<Node> = device.nodes.iter().filter_map(|node| by_path(device, node)).collect();
+    edits["deviceNodes"] = device.nodes.iter().chain(&by_path).map(node).collect();
     json!({"name": name, "containerEdits": edits})
+}
+
+/// Gives a node of an Intel GPU the second name that udev would. Intel's library for several GPUs knows no other.
+fn by_path(device: &Device, node: &Node) -> Option<Node> {
+    let kind = ["card", "render"].into_iter().find(|kind| node.path.starts_with(&format!("/dev/dri/{kind}")))?;
+    let is_intel = matches!(device.driver.as_deref(), Some("i915" | "xe"));
+    is_intel.then(|| Node { path: format!("/dev/dri/by-path/pci-{}-{kind}", device.address), ..node.clone() })
 }
 
 /// With type and numbers given, the node need not exist on the host.
@@ -94,5 +102,16 @@ mod tests {
             (&json!("/dev/dri/renderD129"), &json!("c"), &json!(129))
         );
         assert_eq!(specification(Vec::new()), None);
+    }
+
+    #[test]
+    fn only_intels_gpus_also_have_nodes_by_path() {
+        let last = |driver: &str| {
+            let described = unit("gpu-1", &Device { driver: Some(driver.to_owned()), ..gpu(1) }, Edits::default());
+            let node = described["containerEdits"]["deviceNodes"].as_array().unwrap().last().unwrap().clone();
+            (node["path"].clone(), node["minor"].clone())
+        };
+        assert_eq!(last("xe"), (json!("/dev/dri/by-path/pci-0000:01:00.0-render"), json!(129)));
+        assert!(!last("amdgpu").0.to_string().contains("by-path"));
     }
 }

@@ -35,11 +35,13 @@ pub enum Withheld {
     #[error("the selector of class {class} fails for it: {error}")]
     Selector { class: String, error: String },
     #[error("class {class} selects it, but {usage}")]
-    UsedByMachine { class: String, usage: String },
+    Unavailable { class: String, usage: String },
     #[error("class {0} has replicas, but a network card can be in only one pod")]
     SharedCard(String),
     #[error("it shares {path} with {other}, which is offered instead")]
     SharedNode { path: String, other: String },
+    #[error("the pods that have {other} can open its {path}")]
+    HeldNode { path: String, other: String },
 }
 
 /// The name of a built-in class, the resource that charts expect of its vendor's own plugin, and its devices.
@@ -80,11 +82,12 @@ pub fn assign(settings: &Settings, device: &Device) -> Result<Option<DeviceClass
     if device.kind == Kind::Bridge {
         return Ok(None);
     }
+    let usage = device.used_by_machine.as_ref().or(device.unavailable.as_ref());
     let Some(class) = configured(settings, device)? else {
-        return Ok(built_in(settings, device).filter(|_| device.used_by_machine.is_none()));
+        return Ok(built_in(settings, device).filter(|_| usage.is_none()));
     };
-    match &device.used_by_machine {
-        Some(usage) => Err(Withheld::UsedByMachine { class: class.name, usage: usage.clone() }),
+    match usage {
+        Some(usage) => Err(Withheld::Unavailable { class: class.name, usage: usage.clone() }),
         None if class.replicas > 1 && is_card(device) => Err(Withheld::SharedCard(class.name)),
         None => Ok(Some(class)),
     }
@@ -145,6 +148,7 @@ mod tests {
             (vfio(gpu(1), 7), "corten.dev/vfio"),
             (function(2, 0), "corten.dev/sriov"),
             (Device { used_by_machine: Some("eth1 has an address".into()), ..function(2, 0) }, ""),
+            (Device { unavailable: Some("it is divided".into()), ..gpu(1) }, ""),
             (card(2), ""),
         ] {
             assert_eq!(outcome(&Settings::default(), &device), expected, "{device:?}");

@@ -3,14 +3,14 @@
 //! Events only say when to look. A scan takes milliseconds, and is right even if events were lost or never sent, as for
 //! an interface that is in a pod.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use daemon::backoff::Backoff;
 use daemon::{Failure, Outcome};
-use device_api::Device;
+use device_api::{Device, Kind};
 use netlink::{Link, LinkMonitor, Uevents};
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use parking_lot::Mutex;
@@ -34,6 +34,8 @@ pub struct Discovery {
 struct Scanner {
     context: Arc<Context>,
     nvidia: Mutex<Nvidia>,
+    /// The firmware versions of network cards, by the name of the device.
+    firmware: Mutex<BTreeMap<String, String>>,
 }
 
 impl Discovery {
@@ -43,12 +45,12 @@ impl Discovery {
         let mounts = std::path::Path::new("/proc/self/mounts");
         let mounts = std::fs::File::open(mounts).map_err(files::at(mounts))?;
         let discovery = Discovery {
-            scanner: Arc::new(Scanner { context, nvidia }),
+            scanner: Arc::new(Scanner { context, nvidia, firmware: Mutex::default() }),
             uevents: Uevents::new(|uevent| !is_pod_churn(uevent))?,
             links: LinkMonitor::new()?,
             mounts: files::register(mounts.into(), Interest::PRIORITY)?,
         };
-        discovery.scan().await?;
+        discovery.scan(true).await?;
         Ok(discovery)
     }
 
@@ -73,28 +75,34 @@ impl Discovery {
                 () = views.changed(), if is_waiting => true,
             };
             if self.uevents.drain()? || is_due {
-                has_succeeded = self.scan().await.inspect_err(|error| warn!(%error, "cannot offer devices")).is_ok();
+                let scanned = self.scan(false).await;
+                has_succeeded = scanned.inspect_err(|error| warn!(%error, "cannot offer devices")).is_ok();
             }
         }
     }
 
-    fn scan(&self) -> impl Future<Output = io::Result<()>> + use<> {
+    fn scan(&self, is_first: bool) -> impl Future<Output = io::Result<()>> + use<> {
         let scanner = Arc::clone(&self.scanner);
-        async { tokio::task::spawn_blocking(move || scanner.scan()).await? }
+        async move { tokio::task::spawn_blocking(move || scanner.scan(is_first)).await? }
     }
 }
 
 impl Scanner {
-    fn scan(&self) -> io::Result<()> {
+    fn scan(&self, is_first: bool) -> io::Result<()> {
         let Context { flags, settings, manager, .. } = &*self.context;
         let mut devices = device_inventory::scan(&flags.host_root);
         mark_addressed(&mut devices)?;
+        add_firmware(&mut devices, &mut self.firmware.lock(), |name| linux::ethtool::firmware(name).ok());
         let is_held = |device: &Device| {
             let ledger = &manager.view().ledger;
             ledger.overlapping(device).is_some() || ledger.iter().any(|(_, hold)| hold.device.name == device.name)
         };
         let mut nvidia = self.nvidia.lock();
-        nvidia.complete(&mut devices, &is_held);
+        let is_postponed =
+            is_first && nvidia.postpone(&mut devices, manager.view().ledger.iter().map(|(_, hold)| &*hold.device));
+        if !is_postponed {
+            nvidia.complete(&mut devices, &is_held);
+        }
         let found = |device| {
             let edits = nvidia.edits(&device);
             Found::new(settings, device, edits)
@@ -112,6 +120,22 @@ fn mark_addressed(devices: &mut [Device]) -> io::Result<()> {
         device.used_by_machine = interface.map(|interface| format!("{} has an address", interface.name));
     }
     Ok(())
+}
+
+/// Adds the firmware of network cards, which sysfs has only for those with RDMA. Functions have that of their card.
+///
+/// A card that is in a pod has no interface to `ask` about, and keeps the version that is `known`.
+fn add_firmware(devices: &mut [Device], known: &mut BTreeMap<String, String>, ask: impl Fn(&str) -> Option<String>) {
+    let is_lacking = |device: &Device| device.kind == Kind::Network && device.firmware.is_none();
+    let mut former = std::mem::take(known);
+    for card in devices.iter().filter(|device| is_lacking(device) && device.parent.is_none()) {
+        let told = card.interfaces.first().and_then(|interface| ask(&interface.name));
+        let version = told.or_else(|| former.remove(&card.name)).filter(|text| !["", "N/A"].contains(&text.as_str()));
+        known.extend(version.map(|version| (card.name.clone(), version)));
+    }
+    for device in devices.iter_mut().filter(|device| is_lacking(device)) {
+        device.firmware = known.get(device.parent.as_ref().unwrap_or(&device.name)).cloned();
+    }
 }
 
 /// Recognizes the uevents that every pod causes.
@@ -141,6 +165,27 @@ fn has_disks_at_stake(view: &View) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::{card, function};
+
+    #[test]
+    fn a_card_and_its_functions_have_the_firmware_that_its_driver_tells() {
+        let with = |device: Device, name: &str| {
+            let interfaces = vec![device_api::Interface { name: name.to_owned(), ..Default::default() }];
+            Device { interfaces, ..device }
+        };
+        let mut known = BTreeMap::new();
+        // The driver answers with the name of the interface.
+        for (story, devices, expected) in [
+            ("asked", [with(card(1), "1.63"), with(function(1, 0), "other")], [Some("1.63"); 2]),
+            ("in a pod", [card(1), function(1, 0)], [Some("1.63"); 2]),
+            ("not told", [with(card(2), ""), with(card(3), "N/A")], [None; 2]),
+            ("RDMA", [card(1), Device { firmware: Some("22".into()), ..with(card(2), "x") }], [None, Some("22")]),
+        ] {
+            let mut devices = devices;
+            add_firmware(&mut devices, &mut known, |name| Some(name.to_owned()));
+            assert_eq!(devices.each_ref().map(|device| device.firmware.as_deref()), expected, "{story}");
+        }
+    }
 
     #[test]
     fn a_card_with_an_address_stays_with_the_machine() {

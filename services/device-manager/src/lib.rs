@@ -11,6 +11,7 @@ mod discovery;
 mod dra;
 mod files;
 mod ledger;
+mod ledger_file;
 mod manager;
 mod network;
 mod nvidia;

@@ -3,14 +3,22 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tracing::warn;
 
 use crate::ledger::Ledger;
+use crate::ledger_file::LedgerFile;
 use crate::view::{Entry, Found, Refusal, View};
 use crate::{Flags, cdi, files, network};
+
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+/// Subscribers learn of a change to the ledger this much later, so that their work delays neither the answer to the
+/// kubelet nor its next call. Allocations always see the current view.
+const ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(20);
+/// A flush right away would hold up the file system's journal while the runtime makes the pod.
+const FLUSH_DELAY: Duration = Duration::from_millis(500);
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -24,21 +32,16 @@ pub struct Manager {
     /// Its lock also orders the changes.
     found: Mutex<Vec<Found>>,
     view: watch::Sender<Arc<View>>,
-    ledger_file: PathBuf,
+    ledger_file: LedgerFile,
     cdi_file: PathBuf,
     run_dir: PathBuf,
 }
 
 impl Manager {
-    /// Reads the ledger. Only a power cut can damage it, and then no container is running.
     pub fn open(flags: &Flags) -> Self {
-        let ledger_file = flags.state_dir.join("ledger.json");
-        let ledger = files::read_json(&ledger_file).unwrap_or_else(|error| {
-            if error.kind() != io::ErrorKind::NotFound {
-                warn!(%error, "starting with an empty ledger");
-            }
-            Ledger::default()
-        });
+        let ledger_file = LedgerFile::new(&flags.state_dir);
+        let mut ledger = ledger_file.read();
+        ledger.enter_boot(std::fs::read_to_string(BOOT_ID).unwrap_or_default().trim());
         Manager {
             found: Mutex::default(),
             view: watch::Sender::new(Arc::new(View::new(&[], ledger))),
@@ -63,6 +66,10 @@ impl Manager {
         let (old, view) = (self.view(), View::new(&devices, self.view().ledger.clone()));
         // Without any device before, this may be the first scan, and the file that of another process.
         if found.is_empty() || view.entries != old.entries {
+            if view.ledger != old.ledger {
+                self.ledger_file.write(&view.ledger)?;
+                self.ledger_file.flush();
+            }
             self.write_specification(&view)?;
             self.view.send_replace(Arc::new(view));
         }
@@ -81,10 +88,24 @@ impl Manager {
             if view.entries != old.entries {
                 self.write_specification(&view)?;
             }
-            files::write_json(&self.ledger_file, &view.ledger)?;
-            self.view.send_replace(Arc::new(view));
+            self.ledger_file.write(&view.ledger)?;
+            self.replace_and_announce_later(view);
         }
         Ok(())
+    }
+
+    fn replace_and_announce_later(&self, view: View) {
+        self.view.send_if_modified(|current| {
+            *current = Arc::new(view);
+            false
+        });
+        let (sender, file) = (self.view.clone(), self.ledger_file.clone());
+        tokio::spawn(async move {
+            tokio::time::sleep(ANNOUNCEMENT_DELAY).await;
+            sender.send_modify(|_| ());
+            tokio::time::sleep(FLUSH_DELAY).await;
+            tokio::task::spawn_blocking(move || file.flush());
+        });
     }
 
     fn write_specification(&self, view: &View) -> io::Result<()> {

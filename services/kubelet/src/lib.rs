@@ -114,12 +114,12 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     spawn(&mut tasks, log_rotation::run(Arc::clone(&shared), shutdown.clone()));
     let (csi, stop) = (Arc::clone(&shared.csi), shutdown.clone());
     spawn(&mut tasks, async move { csi.refresh_limits(stop).await });
+    spawn(&mut tasks, allocation::claims::wipe::run(Arc::clone(&shared.claims), shared.node_name.clone()));
     let registry = shared.root.join("plugins_registry");
     tasks.spawn(plugins::registry::run(registry, plugin_table(&shared), shutdown.clone()));
     spawn(&mut tasks, static_pods::run(Arc::clone(&shared), workers.clone(), shutdown.clone()));
     let (shutdown_shared, shutdown_workers) = (Arc::clone(&shared), workers.clone());
-    let pod_source = workers.clone();
-    let stop = shutdown.clone();
+    let (pod_source, stop) = (workers.clone(), shutdown.clone());
     spawn(&mut tasks, async move { pod_source.run(stop).await });
     let waker = workers.clone();
     spawn(&mut tasks, async move {

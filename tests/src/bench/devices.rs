@@ -1,6 +1,7 @@
 //! The inventory of a large machine, and device-manager on a made one: its memory, its delay after a hot plug, and its
 //! share of a pod's start.
 
+use std::cell::OnceCell;
 use std::path::Path;
 use std::time::Instant;
 
@@ -81,7 +82,7 @@ fn inventory() -> Result<()> {
 fn scan(root: &Path) -> (usize, f64) {
     let once = |_| {
         let start = Instant::now();
-        device_inventory::scan(root);
+        let _devices = device_inventory::scan(root);
         milliseconds(start)
     };
     (device_inventory::scan(root).len(), median((0..SCANS).map(once).collect()))
@@ -137,18 +138,42 @@ fn pod_starts(lab: &Lab<'_>, rounds: usize) -> Result<()> {
     // The first round pays for lazy initialization.
     for round in 0..=rounds {
         for (request, times) in requests.iter().zip(&mut times) {
-            let is_running = |pod: &Value| pod["status"]["phase"] == "Running";
-            let time = time_until(lab, &pods, || lab.create(&pod("measured", *request)), is_running)?;
-            times.extend((round > 0).then_some(time));
+            let bound = OnceCell::new();
+            let is_running = |pod: &Value| {
+                if pod["spec"]["nodeName"].is_string() {
+                    bound.get_or_init(Instant::now);
+                }
+                pod["status"]["phase"] == "Running"
+            };
+            let whole = time_until(lab, &pods, || lab.create(&pod("measured", *request)), is_running)?;
+            let on_node = milliseconds(*bound.get().context("the pod runs on no node")?);
+            times.extend((round > 0).then_some([on_node, whole - on_node]));
             lab.delete_pods()?;
             lab.expect_offer(CLASS, RESOURCE, GPUS as usize)?;
         }
     }
-    let [plain, by_resource, by_claim] = times.map(median);
-    line("an extended resource adds to a start, ms", by_resource - plain, TARGET_ALLOCATION_MS);
-    line("a claim adds, with its scheduling, ms", by_claim - plain, TARGET_ALLOCATION_MS);
-    println!("    from creation to Running: {plain:.1} without a device, {by_resource:.1} and {by_claim:.1} with one");
+    let [plain, by_resource, by_claim] = times;
+    for (what, times) in [("an extended resource", by_resource), ("a claim", by_claim)] {
+        let added = |part: usize| middle_mean(times.iter().zip(&plain).map(|(a, b)| a[part] - b[part]).collect());
+        let ((on_node, error), (scheduling, _)) = (added(0), added(1));
+        line(&format!("{what} adds to a start, ms"), on_node, TARGET_ALLOCATION_MS);
+        println!("    give or take {error:.1}; before that, its scheduling takes {scheduling:.1} longer");
+    }
+    let usual = median(plain.iter().map(|[on_node, _]| *on_node).collect());
+    println!("    without a device, a start takes {usual:.1} from the binding to Running");
     Ok(())
+}
+
+/// Returns the mean of the middle four fifths, and its standard error. The runtime's time varies by far more than an
+/// allocation takes, so a figure means little without its error.
+fn middle_mean(mut values: Vec<f64>) -> (f64, f64) {
+    values.sort_by(f64::total_cmp);
+    let cut = values.len() / 10;
+    let middle = &values[cut..values.len() - cut];
+    let (kept, mean) = (middle.len() as f64, middle.iter().sum::<f64>() / middle.len() as f64);
+    // The values that were cut off count as the nearest that was kept (Tukey and McLaughlin).
+    let squares = values.iter().map(|value| (value.clamp(middle[0], middle[middle.len() - 1]) - mean).powi(2));
+    (mean, squares.sum::<f64>().sqrt() / kept)
 }
 
 /// Makes the kubelet's three calls for a container, without the noise of the runtime.

@@ -4,9 +4,10 @@
 use anyhow::{Context as _, Result, ensure};
 use cri_api::pod_resources::ListPodResourcesRequest;
 use cri_api::pod_resources::pod_resources_lister_client::PodResourcesListerClient;
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use super::kills;
+use super::{kills, network_cards};
 use crate::context::Context;
 use crate::inspector;
 use crate::plugin::Plugin;
@@ -224,7 +225,7 @@ fn claims(context: &Context) -> Result<()> {
     let output = context.kubectl("exec claimer -- /test-web env CLAIM")?;
     ensure!(output.trim() == "claimed", "the device's variable is {output:?}");
     health(context, "claimer", "claim:own", "Unknown")?;
-    // A reboot loses the specifications, so a new kubelet must have them written again.
+    // A reboot loses the specifications, so a new kubelet must have them written again for a new sandbox.
     let specifications = driver.root.join("run/cdi");
     let file = specifications.join(format!(
         "test.corten.local-{}.json",
@@ -232,12 +233,23 @@ fn claims(context: &Context) -> Result<()> {
     ));
     std::fs::remove_file(&file).with_context(|| file.display().to_string())?;
     inspector::with_inspector(context, || kills::kill(context, "kubelet"))?;
+    kill_sandbox_with("CLAIM=claimed")?;
     context.eventually("the claim to be prepared again", || Ok(std::fs::metadata(&file).map(drop)?))?;
     context.kubectl("delete pod/claimer --timeout=60s")?;
     let left = std::fs::read_dir(&specifications).with_context(|| specifications.display().to_string())?.count();
     ensure!(left == 0, "{left} claims are still prepared");
     context.kubectl("delete resourceclaim/claimed deviceclass/test.corten.local --timeout=60s")?;
     selected(context)
+}
+
+/// Kills the sandbox of the container that has this variable.
+fn kill_sandbox_with(variable: &str) -> Result<()> {
+    let has_it = |process: &std::path::PathBuf| {
+        std::fs::read_to_string(process.join("environ")).is_ok_and(|all| all.split('\0').any(|one| one == variable))
+    };
+    let process = std::fs::read_dir("/proc")?.flatten().map(|entry| entry.path()).find(has_it);
+    let process = process.with_context(|| format!("no process has {variable}"))?;
+    network_cards::signal(&process.join("ns/net"), "pause", Signal::SIGKILL)
 }
 
 /// The scheduler allocates the device that the CEL selectors match; the API server rejects invalid ones.

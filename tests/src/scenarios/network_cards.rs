@@ -1,5 +1,5 @@
-//! Network cards in pods. Each of two nodes has two virtual functions in a made sysfs, and a veth interface of the same
-//! name stands in for each. All four lead to one bridge.
+//! Network cards in pods. Each of two nodes has a card with two virtual functions in a made sysfs, and a veth interface
+//! of the same name stands in for each. All six lead to one bridge.
 
 use std::fs::{self, File};
 use std::net::IpAddr;
@@ -22,7 +22,8 @@ use super::pod_network::pods::{PORT, manifest, target};
 use crate::context::Context;
 use crate::made_machine::MadeMachine;
 
-const FUNCTIONS: [&str; 2] = ["vf0", "vf1"];
+/// The card, and then its functions.
+const INTERFACES: [&str; 3] = ["pf0", "vf0", "vf1"];
 const BRIDGE: &str = "cards";
 const PATIENCE: Duration = Duration::from_secs(90);
 
@@ -37,9 +38,10 @@ pub fn run(context: &Context) -> Result<()> {
         let pools = json!([{"subnet": "192.168.50.0/24", "gateway": "192.168.50.1"}, {"subnet": "fd00:50::/64"}]);
         let network = json!({"mtu": 1400, "pools": pools, "routes": ["10.9.0.0/16"]});
         let class = json!({"name": "fast", "selector": "virtualFunction >= 0", "network": network});
-        pair.patch_configs(&json!({"machine": {"devices": {"classes": [class]}}}))?;
+        let whole = json!({"name": "whole", "selector": "sriov", "network": network});
+        pair.patch_configs(&json!({"machine": {"devices": {"classes": [class, whole]}}}))?;
         for machine in MadeMachine::for_cluster(pair)? {
-            Tree::new(machine.root)?.add_card("0000:01:00.0", "pf0", &FUNCTIONS)?;
+            Tree::new(machine.root)?.add_card("0000:01:00.0", INTERFACES[0], &INTERFACES[1..])?;
         }
         let start = Instant::now();
         up::boot(&pair.cluster, &pair.artifacts, start)?;
@@ -56,6 +58,7 @@ fn steps(lab: &Lab, start: Instant) -> Result<()> {
         ("hostNetwork and a shared claim", refusals),
         ("a card that its pod has changed", return_after_kill),
         ("the next pod of a claim", hand_over),
+        ("whole cards, which exclude their functions", whole_cards),
     ] {
         up::progress(start, name);
         step(lab).context(name)?;
@@ -74,12 +77,14 @@ fn explain(context: &Context) {
 
 fn two_pods(lab: &Lab) -> Result<()> {
     let context = lab.context;
-    let devices = json!({"requests": [{"name": "card", "exactly": {"deviceClassName": "fast.corten.dev"}}]});
-    let claim = json!({"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim", "metadata": {"name": "card"},
-        "spec": {"devices": devices}});
-    context.apply(&claim.to_string())?;
+    for class in ["fast", "whole"] {
+        let request = json!({"name": "card", "exactly": {"deviceClassName": device_api::device_class_name(class)}});
+        let claim = json!({"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim", "metadata": {"name": class},
+            "spec": {"devices": {"requests": [request]}}});
+        context.apply(&claim.to_string())?;
+    }
     lab.create(&lab.pod("annotated", 0, "fast"))?;
-    lab.create(&lab.claiming("claiming"))?;
+    lab.create(&lab.claiming("claiming", "fast"))?;
     let refusal = context.apply(&lab.pod("bad", 0, "fast@eth0").to_string()).err().context("eth0 was accepted")?;
     ensure!(format!("{refusal:#}").contains(&format!("metadata.annotations[{NETWORKS_ANNOTATION}]")), "{refusal:#}");
     let (near, far) = (lab.addresses("annotated", "net1")?, lab.addresses("claiming", "data")?);
@@ -114,7 +119,7 @@ fn refusals(lab: &Lab) -> Result<()> {
     let mut on_host = lab.pod("on-host", 0, "fast");
     on_host["spec"]["hostNetwork"] = true.into();
     lab.create(&on_host)?;
-    lab.create(&lab.claiming("sharing"))?;
+    lab.create(&lab.claiming("sharing", "fast"))?;
     lab.has_event("on-host", "a pod with hostNetwork cannot have a network card")?;
     lab.has_event("sharing", "it is in the pod default/claiming")?;
     lab.reaches("annotated", "claiming")?;
@@ -147,6 +152,43 @@ fn hand_over(lab: &Lab) -> Result<()> {
     (0..2).try_for_each(|node| lab.has_clean_cards(node))
 }
 
+fn whole_cards(lab: &Lab) -> Result<()> {
+    lab.create(&lab.pod("neighbour", 0, "whole"))?;
+    lab.addresses("neighbour", "net1")?;
+    for classes in [["fast", "whole"], ["whole", "fast"]] {
+        let pods = [format!("{}-first", classes[0]), format!("{}-second", classes[1])];
+        compete(lab, &pods, classes)?;
+        for pod in &pods {
+            lab.addresses(pod, "data")?;
+            lab.reaches("neighbour", pod)?;
+            lab.context.kubectl(&format!("delete pod {pod} --timeout=90s"))?;
+        }
+        lab.has_clean_cards(1)?;
+    }
+    lab.context.kubectl("delete pod neighbour --timeout=90s")?;
+    lab.has_clean_cards(0)
+}
+
+/// Creates two pods with claims, of which the second must stay pending. device-manager is stopped meanwhile, or it
+/// would take the overlapping devices out of its slices, and the scheduler would not need their shared counter.
+fn compete(lab: &Lab, pods: &[String; 2], classes: [&str; 2]) -> Result<()> {
+    let (context, node) = (lab.context, &lab.context.cluster.nodes[1]);
+    lab.until("the card and its functions in the slices", || {
+        let names = "jsonpath={.items[*].spec.devices[*].name}";
+        let names =
+            context.kubectl(&format!("get resourceslices --field-selector spec.nodeName={} -o {names}", node.name))?;
+        ensure!(names.split_whitespace().count() == INTERFACES.len(), "they have {names}");
+        Ok(())
+    })?;
+    let namespace = node_namespace(&context.cluster, node);
+    signal(&namespace, "device-manager", Signal::SIGSTOP)?;
+    lab.create(&lab.claiming(&pods[0], classes[0]))?;
+    lab.has_event(&pods[0], "Successfully assigned")?;
+    lab.create(&lab.claiming(&pods[1], classes[1]))?;
+    lab.has_event(&pods[1], "cannot allocate all claims")?;
+    signal(&namespace, "device-manager", Signal::SIGCONT)
+}
+
 impl Lab<'_> {
     fn until(&self, description: &str, check: impl FnMut() -> Result<()>) -> Result<()> {
         self.context.within(PATIENCE, description, check).map(drop)
@@ -162,10 +204,10 @@ impl Lab<'_> {
         pod
     }
 
-    /// Describes a pod of the second node, with the claim `card`.
-    fn claiming(&self, name: &str) -> Value {
-        let mut pod = self.pod(name, 1, "fast@data");
-        pod["spec"]["resourceClaims"] = json!([{"name": "own", "resourceClaimName": "card"}]);
+    /// Describes a pod of the second node, with the claim that is named after its class.
+    fn claiming(&self, name: &str, class: &str) -> Value {
+        let mut pod = self.pod(name, 1, &format!("{class}@data"));
+        pod["spec"]["resourceClaims"] = json!([{"name": "own", "resourceClaimName": class}]);
         pod["spec"]["containers"][0]["resources"] = json!({"claims": [{"name": "own"}]});
         pod
     }
@@ -232,7 +274,7 @@ impl Lab<'_> {
     fn has_clean_cards(&self, node: usize) -> Result<()> {
         let (cluster, before) = (&self.context.cluster, &self.before[node]);
         self.until("the cards as they were", || {
-            let now = inside(&node_namespace(cluster, &cluster.nodes[node]), idle_functions)?;
+            let now = inside(&node_namespace(cluster, &cluster.nodes[node]), idle_cards)?;
             ensure!(now == *before, "they were {before:?}, and are {now:?}");
             let pins = self.pins(node)?;
             ensure!(pins.is_empty(), "left behind: {pins:?}");
@@ -249,22 +291,22 @@ fn plug(context: &Context, node: &Node) -> Result<Vec<LinkProfile>> {
         let index = async |name: &str| anyhow::Ok(switch.link_by_name(name).await?.context("no such link")?.index);
         switch.add_link(BRIDGE, VirtualLink::Bridge { stp: false }).await?;
         switch.set_up(index(BRIDGE).await?).await?;
-        for function in FUNCTIONS {
-            let port = format!("{function}-of-{}", node.address.octets()[3]);
-            switch.add_veth(&port, function).await?;
+        for name in INTERFACES {
+            let port = format!("{name}-of-{}", node.address.octets()[3]);
+            switch.add_veth(&port, name).await?;
             switch.set_master(index(&port).await?, Some(index(BRIDGE).await?)).await?;
             switch.set_up(index(&port).await?).await?;
-            switch.move_to_namespace(index(function).await?, file.as_fd()).await?;
+            switch.move_to_namespace(index(name).await?, file.as_fd()).await?;
         }
         Ok(())
     })?;
-    inside(&namespace, idle_functions)
+    inside(&namespace, idle_cards)
 }
 
 /// Lists the stand-ins that are down and have no address.
-async fn idle_functions(node: Handle) -> Result<Vec<LinkProfile>> {
+async fn idle_cards(node: Handle) -> Result<Vec<LinkProfile>> {
     let (profiles, mut idle) = (node.profiles().await?, Vec::new());
-    for name in FUNCTIONS {
+    for name in INTERFACES {
         let Some(link) = node.link_by_name(name).await? else { continue };
         if !link.up && node.addresses(link.index).await?.is_empty() {
             idle.extend(profiles.iter().find(|profile| profile.index == link.index).cloned());
@@ -291,6 +333,6 @@ fn processes(namespace: &Path, name: &str) -> Result<Vec<Pid>> {
     Ok(pids)
 }
 
-fn signal(namespace: &Path, name: &str, signal: Signal) -> Result<()> {
+pub(super) fn signal(namespace: &Path, name: &str, signal: Signal) -> Result<()> {
     processes(namespace, name)?.into_iter().try_for_each(|pid| Ok(kill(pid, signal)?))
 }

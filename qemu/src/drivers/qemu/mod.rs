@@ -79,6 +79,17 @@ impl Qemu {
         qmp::execute_with(&cluster.node_file(node, "qmp"), "device_del", &arguments)
     }
 
+    /// Connects a device such as `usb-tablet` to a running machine that has a USB controller, one of each model.
+    pub fn plug_usb(cluster: &Cluster, node: &Node, model: &str) -> Result<()> {
+        let arguments = serde_json::json!({"driver": model, "id": model, "bus": "usb.0"});
+        qmp::execute_with(&cluster.node_file(node, "qmp"), "device_add", &arguments)
+    }
+
+    /// Pulls out a device that [`Qemu::plug_usb`] has connected, without asking the machine.
+    pub fn unplug_usb(cluster: &Cluster, node: &Node, model: &str) -> Result<()> {
+        qmp::execute_with(&cluster.node_file(node, "qmp"), "device_del", &serde_json::json!({"id": model}))
+    }
+
     /// Replaces the TPM of a machine that is off, as a new mainboard would.
     pub fn replace_tpm(cluster: &Cluster, node: &Node) -> Result<()> {
         Tpm::of(cluster, node).context("the machine has no TPM")?.replace()

@@ -73,7 +73,7 @@ fn describe(node: &str, devices: &[DeviceStatus]) -> String {
     text
 }
 
-fn state(status: &DeviceStatus) -> [Entry; 7] {
+fn state(status: &DeviceStatus) -> [Entry; 8] {
     let device = &status.device;
     let remedy = device.problem.iter().map(|problem| problem.remedy.clone()).filter(|remedy| !remedy.is_empty());
     let replicas = if status.replicas > 1 { format!(", {} replicas", status.replicas) } else { String::new() };
@@ -91,6 +91,7 @@ fn state(status: &DeviceStatus) -> [Entry; 7] {
         ("Resource", status.resource_name.iter().map(|name| format!("{name}{replicas}")).collect()),
         ("Withheld", status.withheld.iter().cloned().collect()),
         ("Machine's use", device.used_by_machine.iter().cloned().collect()),
+        ("Unavailable", device.unavailable.iter().cloned().collect()),
         ("Allocated to", allocations.collect()),
     ]
 }
@@ -164,6 +165,7 @@ Remedy:         plug it in
 Class:          none
 Withheld:       both a and b select it
 Machine's use:  eth0 has an address
+Unavailable:    it is divided
 PCIe link:      2.5 GT/s, x4
 SR-IOV:         2 of at most 7 virtual functions
 Interfaces:     eth0 (02:00:00:00:00:01), no carrier
@@ -179,7 +181,7 @@ Attributes:     kind == \"network\"
             {"name": "card", "address": "0000:01:00.0", "kind": "network", "productName": "a\x1b[m\u{9b}",
              "problem": {"reason": "no link", "remedy": "plug it in"}, "withheld": "both a and b select it",
              "usedByMachine": "eth0 has an address", "link": {"megatransfers": 2500, "lanes": 4},
-             "sriov": {"count": 2, "limit": 7}, "sensors": {"celsius": 51.2},
+             "sriov": {"count": 2, "limit": 7}, "sensors": {"celsius": 51.2}, "unavailable": "it is divided",
              "interfaces": [{"name": "eth0", "mac": "02:00:00:00:00:01", "carrier": false}]},
             {"name": "disk"},
             {"name": "vf-a", "parent": "card", "function": 1, "deviceClass": "sriov",

@@ -141,6 +141,7 @@ mod tests {
             ),
             (json!({"vendor": 0x10de, "problem": {"reason": "no driver", "remedy": ""}}), "10de:0000||||no driver|"),
             (json!({"withheld": "in use", "usedByMachine": "eth0"}), "0000:0000|||(withheld)|healthy|the machine"),
+            (json!({"unavailable": "it is divided"}), "0000:0000||||healthy|"),
         ] {
             assert_eq!(row(&status(fields))[2..].join("|"), expected);
         }

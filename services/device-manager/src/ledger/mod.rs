@@ -5,10 +5,10 @@
 
 mod release;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use device_api::{Allocation, Device, Owner};
+use device_api::{Allocation, Device, Node, Owner};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -19,6 +19,9 @@ pub use release::{LivePod, Observation};
 #[serde(rename_all = "camelCase")]
 pub struct Ledger {
     last_serial: u64,
+    /// The ID of the boot in which the nodes of the holds have their numbers.
+    #[serde(default)]
+    boot: String,
     /// By the name of the unit.
     holds: BTreeMap<String, Hold>,
 }
@@ -27,8 +30,11 @@ pub struct Ledger {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Hold {
-    /// The device as it was when it was allocated.
+    /// The device as it was when it was allocated, but with the nodes and serial of the last start in this boot.
     pub device: Arc<Device>,
+    /// The nodes that its containers may be able to open, whichever device has their numbers by now.
+    #[serde(default)]
+    pub nodes: BTreeSet<Node>,
     /// Applies until the release, whatever the configuration says by then.
     pub class: Arc<DeviceClass>,
     pub owner: Owner,
@@ -84,8 +90,42 @@ impl Ledger {
     pub fn insert(&mut self, unit: &str, device: &Arc<Device>, class: &Arc<DeviceClass>, owner: &Owner) {
         self.last_serial += 1;
         let (device, class, owner) = (Arc::clone(device), Arc::clone(class), owner.clone());
-        let hold = Hold { device, class, owner, pods: Vec::new(), serial: self.last_serial, unclaimed_since: None };
+        let (nodes, serial) = (device.nodes.iter().cloned().collect(), self.last_serial);
+        let hold = Hold { device, nodes, class, owner, pods: Vec::new(), serial, unclaimed_since: None };
         self.holds.insert(unit.to_owned(), hold);
+    }
+
+    /// Records that a container starts with the device as it is now.
+    pub fn refresh(&mut self, unit: &str, device: &Device) {
+        let Some(hold) = self.holds.get_mut(unit) else { return };
+        // The rest stays: a card that is in its pod has lost the interfaces by which it is known.
+        let held = Arc::make_mut(&mut hold.device);
+        (held.nodes, held.serial) = (device.nodes.clone(), device.serial.clone());
+        // The kubelet's last container has ended, whereas a claim may have others.
+        if hold.owner == Owner::Kubelet {
+            hold.nodes.clear();
+        }
+        hold.nodes.extend(device.nodes.iter().cloned());
+    }
+
+    /// Adds a device's nodes to the claims that hold it. Their containers can get them without notice, since the
+    /// kubelet does not prepare a claim again when it restarts one.
+    pub fn extend_claims(&mut self, device: &Device) {
+        for hold in self.holds.values_mut().filter(|h| h.owner != Owner::Kubelet && h.device.name == device.name) {
+            hold.nodes.extend(device.nodes.iter().cloned());
+        }
+    }
+
+    /// Forgets what containers had if the machine has rebooted. The holds stay, for the containers that follow.
+    pub fn enter_boot(&mut self, boot: &str) {
+        if self.boot == boot {
+            return;
+        }
+        boot.clone_into(&mut self.boot);
+        for hold in self.holds.values_mut() {
+            let held = Arc::make_mut(&mut hold.device);
+            (held.nodes, held.serial, hold.nodes) = (Vec::new(), None, BTreeSet::new());
+        }
     }
 
     /// Releases the units of the claim with this UID.

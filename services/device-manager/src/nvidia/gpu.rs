@@ -91,10 +91,9 @@ impl Gpu {
     pub fn divide(&self, device: &mut Device) -> Vec<Device> {
         // Nothing more is offered of a GPU that waits, so it becomes free, and stays so while it is changed.
         let waiting = self.is_waiting.then_some(WAITING);
-        let part = |instance| Device { used_by_machine: waiting.map(str::to_owned), ..part(device, instance) };
+        let part = |instance| Device { unavailable: waiting.map(str::to_owned), ..part(device, instance) };
         let parts = self.layout.instances.iter().filter(|instance| !instance.nodes.is_empty()).map(part).collect();
-        let usage = waiting.or((self.layout.mode == Mode::Enabled).then_some(DIVIDED));
-        device.used_by_machine = usage.map(str::to_owned).or(device.used_by_machine.take());
+        device.unavailable = waiting.or((self.layout.mode == Mode::Enabled).then_some(DIVIDED)).map(str::to_owned);
         device.bytes = self.bytes;
         parts
     }

@@ -61,12 +61,27 @@ impl Nvidia {
         self.complete_at(Instant::now(), devices, is_held);
     }
 
+    /// Stands in for `complete` in the first scan, so that other devices need not wait for `nvidia-smi`: keeps the GPUs
+    /// from pods, and calls for another scan at once.
+    ///
+    /// Declines if one of the `held` devices is NVIDIA's. It would seem to be gone, and its pods would be told so.
+    pub fn postpone<'a>(&mut self, devices: &mut [Device], mut held: impl Iterator<Item = &'a Device>) -> bool {
+        if held.any(is_ours) {
+            return false;
+        }
+        for device in devices.iter_mut().filter(|device| is_ours(device)) {
+            device.unavailable = Some("it is being prepared".to_owned());
+            self.next_scan = Some(Instant::now());
+        }
+        true
+    }
+
     /// Returns what a container needs besides `device.nodes`; nothing for other devices.
     pub fn edits(&self, device: &Device) -> Arc<Edits> {
         if is_ours(device) { Arc::clone(&self.edits) } else { Arc::default() }
     }
 
-    /// Returns the time at which something that has failed is due again.
+    /// Returns the time at which something that has failed or was postponed is due.
     pub fn next_scan(&self) -> Option<Instant> {
         self.next_scan
     }

@@ -48,7 +48,7 @@ fn notices(view: &View) -> BTreeSet<Notice> {
             Some(withheld @ (Withheld::Selector { .. } | Withheld::SharedCard(_))) => {
                 Some(("InvalidDeviceClass", withheld))
             }
-            Some(Withheld::UsedByMachine { .. } | Withheld::SharedNode { .. }) | None => None,
+            Some(Withheld::Unavailable { .. } | Withheld::SharedNode { .. } | Withheld::HeldNode { .. }) | None => None,
         };
         notices
             .extend(withheld.map(|(reason, why)| notice(None, reason, format!("Device {name} is not offered: {why}"))));

@@ -1,12 +1,13 @@
 //! The devices with their classes and holds at one moment, and the rules for allocating them. Pure.
 
+mod nodes;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use device_api::{Device, Kind, Owner, Problem, Settings};
+use device_api::{Device, Owner, Problem, Settings};
 
 use crate::cdi::Edits;
 use crate::classes::{self, DeviceClass, Withheld};
@@ -54,8 +55,13 @@ impl Entry {
     /// Tells whether a container may start with it. A hold outlasts a reboot, after which the machine may use the
     /// device itself, and the numbers of a removed device's nodes may soon be another's.
     pub fn is_accessible(&self) -> bool {
-        // The machine only wants a GPU in order to divide it, and waits for its pods.
-        !self.is_gone && (self.device.used_by_machine.is_none() || self.device.kind == Kind::Gpu)
+        let is_contested = matches!(self.withheld, Some(Withheld::SharedNode { .. } | Withheld::HeldNode { .. }));
+        !self.is_gone && !is_contested && self.device.used_by_machine.is_none()
+    }
+
+    /// Gives the device a problem that concerns its pods, unless it has one of its own.
+    fn report(&mut self, reason: String, remedy: &str) {
+        Arc::make_mut(&mut self.device).problem.get_or_insert(Problem { reason, remedy: remedy.to_owned() });
     }
 
     fn present(found: &Found, held: Option<&Hold>) -> Self {
@@ -136,26 +142,13 @@ pub struct View {
 }
 
 impl View {
-    pub fn new(found: &[Found], ledger: Ledger) -> Self {
+    /// The view's ledger also has the nodes that claims can get from now on.
+    pub fn new(found: &[Found], mut ledger: Ledger) -> Self {
         let mut held: BTreeMap<&str, &Hold> = ledger.iter().map(|(_, hold)| (&*hold.device.name, hold)).collect();
-        let mut owners: BTreeMap<String, String> = BTreeMap::new();
-        for Hold { device, .. } in held.values() {
-            owners.extend(exclusive_nodes(device).map(|path| (path.clone(), device.name.clone())));
-        }
         let mut entries: Vec<Entry> = found.iter().map(|f| Entry::present(f, held.remove(&*f.device.name))).collect();
-        for entry in entries.iter_mut().filter(|entry| entry.class.is_some()) {
-            let device = &entry.device;
-            let mut taken = exclusive_nodes(device).filter_map(|path| owners.get_key_value(path));
-            let Some((path, other)) = taken.find(|(_, owner)| **owner != device.name) else {
-                owners.extend(exclusive_nodes(device).map(|path| (path.clone(), device.name.clone())));
-                continue;
-            };
-            entry.withheld = Some(Withheld::SharedNode { path: path.clone(), other: other.clone() });
-            entry.is_retired = ledger.iter().any(|(_, hold)| hold.device.name == device.name);
-            entry.class.take_if(|_| !entry.is_retired);
-        }
         entries.extend(held.into_values().map(Entry::gone));
         entries.sort_by(|a, b| a.device.name.cmp(&b.device.name));
+        nodes::guard(&mut entries, &mut ledger);
         let names = entries.iter().map(Entry::unit_names).enumerate();
         let units = names.flat_map(|(index, names)| names.into_iter().map(move |name| (name, index))).collect();
         View { entries, ledger, units }
@@ -191,6 +184,10 @@ impl View {
             let is_own = unit.hold.is_some_and(|hold| hold.owner == *owner);
             // A pod keeps a device that has fallen ill, since it may recover.
             if is_own && matches!(occasion, Occasion::Start) && unit.entry.is_accessible() {
+                // A restarted kubelet prepares claims again whose containers run on with what they have.
+                if *owner == Owner::Kubelet || !unit.hold.is_some_and(|hold| nodes::is_outdated(hold, unit.device())) {
+                    ledger.refresh(name, unit.device());
+                }
                 continue;
             }
             check(&ledger, unit, owner)?;
@@ -217,11 +214,4 @@ fn check(ledger: &Ledger, unit: Unit<'_>, owner: &Owner) -> Result<(), Refusal> 
         return Err(Refusal::Overlaps { unit: name, other, holder });
     }
     if unit.entry.is_retired { Err(Refusal::Retired(name)) } else { Ok(()) }
-}
-
-/// Lists the nodes that must reach pods through only one device. The members of an IOMMU group have one node in
-/// common, and so have NVMe controllers that share a namespace.
-fn exclusive_nodes(device: &Device) -> impl Iterator<Item = &String> {
-    let is_group = |path: &str| path.starts_with("/dev/vfio/") && path != "/dev/vfio/vfio";
-    device.nodes.iter().filter(move |node| node.is_block || is_group(&node.path)).map(|node| &node.path)
 }

@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use device_api::Class;
+use device_api::{Class, Kind, Node};
 use rand::prelude::*;
 
 use super::*;
@@ -53,11 +53,13 @@ fn a_held_device_keeps_its_class_and_outlasts_its_removal() {
     let view = View::new(&found(&shared, &[ill(gpu(1))]), ledger.clone());
     assert!(take(&view, "gpu-1", &Owner::Kubelet, Occasion::Start).is_ok());
     let used = Device { used_by_machine: Some("it is mounted".into()), kind: Kind::Nvme, ..gpu(1) };
-    let waiting = View::new(&found(&shared, &[Device { kind: Kind::Gpu, ..used.clone() }]), ledger.clone());
+    let waiting =
+        View::new(&found(&shared, &[Device { unavailable: Some("it waits".into()), ..gpu(1) }]), ledger.clone());
     assert!(take(&waiting, "gpu-1", &Owner::Kubelet, Occasion::Start).is_ok());
     for (devices, expected) in [
         (vec![], "device gpu-1 is unhealthy: it has been removed"),
         (vec![Device { product: 7, ..gpu(1) }], "device gpu-1 is unhealthy: it has been removed"),
+        (vec![Device { kind: Kind::Gpu, ..used.clone() }], "device gpu-1 is in use by the machine: it is mounted"),
         (vec![used], "device gpu-1 is in use by the machine: it is mounted"),
     ] {
         let view = View::new(&found(&shared, &devices), ledger.clone());
@@ -75,12 +77,107 @@ fn an_iommu_group_is_offered_once() {
 
 #[test]
 fn a_namespace_of_two_controllers_is_offered_once() {
-    let node = device_api::Node { path: "/dev/nvme0n1".into(), major: 259, minor: 0, is_block: true };
+    let node = Node { path: "/dev/nvme0n1".into(), major: 259, minor: 0, is_block: true };
     let controllers = [1, 2].map(|bus| Device { nodes: vec![node.clone()], ..gpu(bus) });
     let view = view_of(&settings(vec![class("disks", "true")]), &controllers, &[]);
     assert_eq!(names(&view), ["gpu-1"]);
     let expected = "it shares /dev/nvme0n1 with gpu-1, which is offered instead";
     assert_eq!(view.entries[1].withheld.as_ref().unwrap().to_string(), expected);
+}
+
+/// Returns `gpu-BUS` with the node that `gpu-NUMBER` usually has.
+fn renumbered(bus: u8, number: u8) -> Device {
+    Device { nodes: gpu(number).nodes, ..gpu(bus) }
+}
+
+fn rescan(view: &View, devices: &[Device]) -> View {
+    View::new(&found(&Settings::default(), devices), view.ledger.clone())
+}
+
+fn after_start(view: &View, devices: &[Device], unit: &str, owner: &Owner) -> View {
+    View::new(&found(&Settings::default(), devices), take(view, unit, owner, Occasion::Start).unwrap())
+}
+
+fn problem<'a>(view: &'a View, unit: &str) -> Option<&'a str> {
+    view.unit(unit).unwrap().device().problem.as_ref().map(|problem| problem.reason.as_str())
+}
+
+#[test]
+fn the_numbers_of_a_removed_device_stay_with_its_pod() {
+    let devices = [renumbered(2, 1)];
+    let view = rescan(&view_of(&Settings::default(), &[gpu(1)], &[("gpu-1", Owner::Kubelet)]), &devices);
+    assert_eq!(names(&view), ["gpu-1"]);
+    let expected = "the pods that have gpu-1 can open its /dev/dri/renderD129";
+    assert_eq!(view.entries[1].withheld.as_ref().unwrap().to_string(), expected);
+    assert_eq!(names(&rescan(&View::default(), &devices)), ["gpu-2"]);
+}
+
+#[test]
+fn nodes_that_are_meant_to_be_shared_withhold_nothing() {
+    let node = |path: &str, minor| Node { path: format!("/dev/{path}"), major: 195, minor, is_block: false };
+    let whole = |bus: u8| Device { nodes: vec![node("nvidia", bus.into()), node("nvidiactl", 255)], ..gpu(bus) };
+    let instance = |id: u32| {
+        let nodes = [whole(1).nodes, vec![node("nvidia-caps/nvidia-cap", 100 + id)]].concat();
+        let (name, parent) = (format!("gpu-1-mig-{id}"), Some("gpu-1".to_owned()));
+        Device { name, parent, profile: Some("1g.5gb".into()), nodes, ..gpu(1) }
+    };
+    let devices = [instance(1), instance(2), whole(2)];
+    let view = view_of(&Settings::default(), &devices, &[("gpu-1-mig-1", claim("a")), ("gpu-2", claim("b"))]);
+    assert_eq!(names(&view), ["gpu-1-mig-1", "gpu-1-mig-2", "gpu-2"]);
+    assert!(view.entries.iter().all(Entry::is_accessible));
+    let successor = Device { nodes: whole(1).nodes, ..gpu(3) };
+    assert_eq!(names(&rescan(&view, &[whole(2), successor])), ["gpu-1-mig-1", "gpu-2"]);
+}
+
+#[test]
+fn a_device_that_comes_back_changed_is_unhealthy_until_its_container_starts() {
+    let serial = |text: &str, device: Device| Device { serial: Some(text.to_owned()), ..device };
+    let with_partition = Device { nodes: [gpu(1).nodes, gpu(9).nodes].concat(), ..serial("a", gpu(1)) };
+    let before = view_of(&Settings::default(), &[with_partition], &[("gpu-1", Owner::Kubelet)]);
+    let changed = Some("it has been replaced or plugged in again");
+    for (device, expected) in [
+        (serial("a", gpu(1)), None),
+        (gpu(1), None),
+        (serial("b", gpu(1)), changed),
+        (serial("a", renumbered(1, 2)), changed),
+    ] {
+        let devices = [device];
+        let view = rescan(&before, &devices);
+        assert_eq!(problem(&view, "gpu-1"), expected, "{devices:?}");
+        let view = after_start(&view, &devices, "gpu-1", &Owner::Kubelet);
+        assert_eq!(problem(&view, "gpu-1"), None, "{devices:?}");
+        assert!(view.ledger.get("gpu-1").unwrap().nodes.iter().eq(&devices[0].nodes), "{devices:?}");
+    }
+}
+
+#[test]
+fn a_claim_keeps_all_numbers_that_its_containers_may_have() {
+    let devices = [renumbered(1, 2)];
+    let view = rescan(&view_of(&Settings::default(), &[gpu(1)], &[("gpu-1", claim("a"))]), &devices);
+    let view = after_start(&view, &devices, "gpu-1", &claim("a"));
+    assert!(problem(&view, "gpu-1").is_some());
+    assert_eq!(names(&rescan(&view, &[renumbered(3, 1), renumbered(4, 2), gpu(5)])), ["gpu-1", "gpu-5"]);
+}
+
+#[test]
+fn devices_may_swap_their_numbers_only_in_a_reboot() {
+    let holds = [("gpu-1", Owner::Kubelet), ("gpu-2", claim("a"))];
+    let mut before = view_of(&Settings::default(), &[gpu(1), gpu(2)], &holds);
+    let devices = [renumbered(1, 2), renumbered(2, 3), renumbered(3, 1)];
+    let refused = take(&rescan(&before, &devices), "gpu-1", &Owner::Kubelet, Occasion::Start).unwrap_err();
+    let expected = "device gpu-1 is unhealthy: the pods that have gpu-2 can open its /dev/dri/renderD130";
+    assert_eq!(refused.to_string(), expected);
+
+    before.ledger.enter_boot("next");
+    let mut view = rescan(&before, &devices);
+    for (unit, owner) in &holds {
+        assert_eq!(names(&view), ["gpu-1", "gpu-2", "gpu-3"]);
+        assert_eq!(problem(&view, unit), None);
+        view = after_start(&view, &devices, unit, owner);
+    }
+    let mut ledger = view.ledger.clone();
+    ledger.enter_boot("next");
+    assert_eq!(ledger, view.ledger);
 }
 
 /// A pod of the model. Its allocator acts on what it knew some time ago, so it may ask for anything.
@@ -92,6 +189,8 @@ struct Pod {
     device: Arc<Device>,
     is_shared: bool,
     is_running: bool,
+    /// The nodes with which its container has started.
+    nodes: Vec<Node>,
     /// The kubelet does not list the devices of init containers.
     is_init: bool,
 }
@@ -123,11 +222,23 @@ impl World {
             (10..20, Some(pod)) => self.start(pod),
             (20..26, Some(pod)) => self.end(pod),
             (26..34, _) => self.observe(),
-            (34..36, _) => self.devices = all_devices().into_iter().filter(|_| self.random.random_bool(0.8)).collect(),
+            (34..36, _) => self.replug(),
             (36..39, _) => self.restart(),
-            (39, _) => self.cut_power(),
+            (39, _) => self.cut_power(number),
             _ => {}
         }
+        self.ledger = self.view().ledger;
+    }
+
+    /// Devices come and go, and the kernel gives GPUs whichever numbers are free.
+    fn replug(&mut self) {
+        let mut numbers = [1, 2, 3];
+        numbers.shuffle(&mut self.random);
+        self.devices = all_devices();
+        for (device, number) in self.devices.iter_mut().take(2).zip(numbers) {
+            device.nodes = gpu(number).nodes;
+        }
+        self.devices.retain(|_| self.random.random_bool(0.8));
     }
 
     fn admit(&mut self, name: String) {
@@ -145,18 +256,25 @@ impl World {
         }
         let (device, is_shared) = (Arc::clone(&unit.entry.device), unit.class.replicas > 1);
         let (unit, resource, is_init) = (unit.name.to_owned(), resource.clone(), self.random.random_bool(0.2));
-        self.pods.push(Pod { name, owner, unit, resource, device, is_shared, is_running: false, is_init });
+        let nodes = Vec::new();
+        self.pods.push(Pod { name, owner, unit, resource, device, is_shared, is_running: false, nodes, is_init });
     }
 
     fn start(&mut self, index: usize) {
         let (view, pod) = (self.view(), &mut self.pods[index]);
         let units = [pod.unit.clone()];
+        let described = view.unit(&pod.unit).filter(|unit| unit.entry.is_accessible());
         let taken = match pod.owner {
             Owner::Kubelet => crate::plugin::take(&view, &pod.resource, &units, Occasion::Start),
+            // The container of a prepared claim starts again with whatever the CDI specification says.
+            Owner::Claim { .. } if pod.is_running && described.is_some() && self.random.random::<bool>() => {
+                Ok(view.ledger.clone())
+            }
             Owner::Claim { .. } => view.take(&units, &pod.owner, Occasion::Start),
         };
         if let Ok(ledger) = taken {
             (self.ledger, pod.is_running, self.starts) = (ledger, true, self.starts + 1);
+            pod.nodes = described.unwrap().device().nodes.clone();
         }
     }
 
@@ -197,11 +315,13 @@ impl World {
     }
 
     /// The ledger is not synced to the disk, so it may be lost together with all containers.
-    fn cut_power(&mut self) {
+    fn cut_power(&mut self, boot: usize) {
         self.pods.iter_mut().for_each(|pod| pod.is_running = false);
         if self.random.random() {
             self.ledger = Ledger::default();
         }
+        self.ledger.enter_boot(&boot.to_string());
+        self.replug();
     }
 
     fn clash(&self) -> Option<(&str, &str)> {
@@ -209,6 +329,9 @@ impl World {
         let clashes = |a: &Pod, b: &Pod| {
             if a.device.name == b.device.name {
                 return a.unit == b.unit || !a.is_shared || !b.is_shared;
+            }
+            if a.nodes.iter().any(|node| b.nodes.contains(node)) {
+                return true;
             }
             let group = a.device.iommu_group;
             a.device.parent.as_ref() == Some(&b.device.name) || (group.is_some() && group == b.device.iommu_group)

@@ -2,7 +2,7 @@
 //! checksum is FNV-1a over the data as go-spew prints it with `%#v`.
 
 use std::fs;
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -73,11 +73,14 @@ pub fn write(path: &Path, text: &str) -> Result<(), CheckpointError> {
     crate::durable::replace(path, text.as_bytes()).map_err(|e| PathError::new(path, e).into())
 }
 
+/// A flush right away would hold up the file system's journal just when the pod's directories are made.
+const FLUSH_DELAY: std::time::Duration = std::time::Duration::from_millis(500);
+
 /// A checkpoint whose writer does not wait for the disk, because it is on the path of a pod's start.
 ///
 /// New content is first a pending file, which survives the kubelet's death. It replaces the checkpoint once it is on
 /// the disk. A power cut can damage only the pending file, which its checksum then reveals.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct WriteBehind {
     path: PathBuf,
     /// Number of writes. The lock keeps them in order.
@@ -96,31 +99,37 @@ impl WriteBehind {
     /// Decodes the latest intact content. Returns `None` if there is no checkpoint.
     pub fn read<T>(&self, decode: impl Fn(&str) -> Result<T, CheckpointError>) -> Result<Option<T>, CheckpointError> {
         let from = |path: &Path| read(path)?.map(|text| decode(&text)).transpose();
-        from(&self.pending()).ok().flatten().map_or_else(|| from(&self.path), |content| Ok(Some(content)))
+        let Ok(Some(content)) = from(&self.pending()) else { return from(&self.path) };
+        // The last process has ended before its flush.
+        self.flush();
+        Ok(Some(content))
     }
 
     /// Stores the result of `encode`, which runs under the lock so that an older state cannot overtake a newer one.
     pub fn write(&self, encode: impl FnOnce() -> Result<String, CheckpointError>) -> Result<(), CheckpointError> {
         let mut writes = self.writes.lock();
         let (text, fresh, pending) = (encode()?, self.path.with_extension("new"), self.pending());
-        let make = || -> io::Result<fs::File> {
-            let mut file = fs::File::create(&fresh)?;
-            file.write_all(text.as_bytes())?;
-            fs::rename(&fresh, &pending).map(|()| file)
-        };
-        let file = make().map_err(|e| PathError::new(&self.path, e))?;
+        let made = fs::write(&fresh, text).and_then(|()| fs::rename(&fresh, pending));
+        made.map_err(|e| PathError::new(&self.path, e))?;
         *writes += 1;
-        let (own, writes, path) = (*writes, Arc::clone(&self.writes), self.path.clone());
-        tokio::task::spawn_blocking(move || {
-            let settled = file.sync_all().and_then(|()| {
-                let writes = writes.lock();
-                if *writes == own { fs::rename(&pending, &path) } else { Ok(()) }
-            });
-            if let Err(error) = settled {
-                tracing::error!(file = %path.display(), %error, "failed to flush a checkpoint");
-            }
+        let file = self.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep(FLUSH_DELAY).await;
+            tokio::task::spawn_blocking(move || file.flush());
         });
         Ok(())
+    }
+
+    /// Makes the pending file the checkpoint. If it is replaced meanwhile, that write has its own flush.
+    fn flush(&self) {
+        let seen = *self.writes.lock();
+        let flushed = fs::File::open(self.pending()).and_then(|file| file.sync_all()).and_then(|()| {
+            let writes = self.writes.lock();
+            if *writes == seen { fs::rename(self.pending(), &self.path) } else { Ok(()) }
+        });
+        if let Some(error) = flushed.err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
+            tracing::error!(file = %self.path.display(), %error, "failed to flush a checkpoint");
+        }
     }
 }
 
@@ -128,22 +137,24 @@ impl WriteBehind {
 mod tests {
     use super::*;
 
-    #[test]
-    fn the_latest_intact_content_is_read() {
+    #[tokio::test]
+    async fn the_latest_intact_content_is_read() {
         let path = std::env::temp_dir().join(format!("kubelet-write-behind-{}", std::process::id()));
         let file = WriteBehind::new(path.clone());
         let number = || file.read(|text| Ok(serde_json::from_str::<u32>(text)?)).unwrap();
         assert_eq!(number(), None);
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         for value in 1..=3 {
-            runtime.block_on(async { file.write(|| Ok(value.to_string())) }).unwrap();
-            assert_eq!(number(), Some(value));
+            file.write(|| Ok(value.to_string())).unwrap();
+            assert_eq!(fs::read_to_string(file.pending()).unwrap(), value.to_string());
         }
-        drop(runtime);
+        let deadline = std::time::Instant::now() + 20 * FLUSH_DELAY;
+        while file.pending().exists() {
+            assert!(std::time::Instant::now() < deadline, "the checkpoint is never flushed");
+            tokio::time::sleep(FLUSH_DELAY / 10).await;
+        }
         assert_eq!(number(), Some(3));
-        write(&path, "4").unwrap();
-        fs::write(file.pending(), "5").unwrap();
-        assert_eq!(number(), Some(5), "the kubelet died before the flush");
+        fs::write(file.pending(), "4").unwrap();
+        assert_eq!(number(), Some(4), "the kubelet died before the flush");
         fs::write(file.pending(), "").unwrap();
         assert_eq!(number(), Some(4), "the power failed before the flush");
         fs::remove_file(file.pending()).and_then(|()| fs::remove_file(path)).unwrap();

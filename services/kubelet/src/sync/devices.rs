@@ -20,10 +20,13 @@ impl PodSync {
     /// Prepares the pod's claims, and returns a delay if that is to be retried.
     ///
     /// Only a new sandbox has to wait for plugins and drivers: after a reboot, devices are unusable until these have
-    /// set them up again. A running pod has its devices, and its containers must still be restarted.
+    /// set them up again. A running pod has its devices, and its containers must still be restarted. Its
+    /// claims are prepared again only if the checkpoint has lost them.
     pub(super) async fn prepare_devices(&self, pod: &Pod, is_new_sandbox: bool) -> Result<Option<Duration>, SyncError> {
         if is_new_sandbox {
             self.check_device_plugins(pod)?;
+        } else if self.shared.claims.has_prepared(pod) {
+            return Ok(None);
         }
         match self.shared.claims.prepare(pod).await {
             Ok(()) => Ok(None),

@@ -44,6 +44,8 @@ pub struct Device {
     pub nodes: Vec<Node>,
     /// Says what the machine itself uses it for, such as `nvme0n1p3 is mounted`. Pods never get such a device.
     pub used_by_machine: Option<String>,
+    /// Says why no new pod gets a sound device, such as `it is divided into MIG instances`. Pods that have it keep it.
+    pub unavailable: Option<String>,
     pub problem: Option<Problem>,
 }
 

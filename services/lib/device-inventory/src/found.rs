@@ -31,8 +31,13 @@ impl Found {
 
     /// Returns the device that the interface, disk or node at a path of sysfs belongs to.
     pub fn owner(&mut self, path: &str) -> Option<&mut Device> {
-        let position = *self.by_address.get(sysfs::owner(path)?)?;
+        let position = self.position(path)?;
         self.devices.get_mut(position)
+    }
+
+    /// Returns the position of the [`owner`](Self::owner) of a path.
+    pub fn position(&self, path: &str) -> Option<usize> {
+        self.by_address.get(sysfs::owner(path)?).copied()
     }
 
     /// Marks every device on a path: whoever had a hub or a controller would have all that is behind it.

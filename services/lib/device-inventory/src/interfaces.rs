@@ -7,19 +7,22 @@ use std::path::Path;
 use device_api::{Interface, Kind};
 
 use crate::found::Found;
-use crate::sysfs::{self, Folder};
+use crate::sysfs::{self, Folder, Member};
+use crate::threads;
 
 /// Clauses that say what the machine does with an interface, by its name.
 type Uses = HashMap<String, String>;
 
-pub(crate) fn add(root: &Path, sys: &Folder, found: &mut Found) -> io::Result<()> {
-    let members = sys.members("class/net")?;
+pub(crate) fn add(root: &Path, sys: &Folder, members: &[Member], found: &mut Found) -> io::Result<()> {
     let mut uses = Uses::new();
-    for member in &members {
+    let interfaces = threads::map(members, |Member { path, .. }| {
+        read(sys, path, found.devices[found.position(path)?].parent.is_some())
+    });
+    for (member, interface) in members.iter().zip(interfaces) {
         let device = found.owner(&member.path);
         let is_function = device.as_ref().is_some_and(|device| device.parent.is_some());
         if let Some(device) = device {
-            device.interfaces.extend(read(sys, &member.path, is_function));
+            device.interfaces.extend(interface);
             if [Kind::Usb, Kind::Other].contains(&device.kind) {
                 device.kind = Kind::Network;
             }
@@ -35,7 +38,7 @@ pub(crate) fn add(root: &Path, sys: &Folder, found: &mut Found) -> io::Result<()
     let (addresses, routes) = ("proc/net/if_inet6", "proc/net/ipv6_route");
     uses.extend(ipv6_uses(&sysfs::optional_table(root, addresses)?, &sysfs::optional_table(root, routes)?));
     uses.extend(ipv4_uses(&sysfs::table(root, "proc/net/route")?));
-    for member in &members {
+    for member in members {
         if let Some(clause) = uses.get(&member.name) {
             found.mark_used(&member.path, &format!("{} {clause}", member.name));
         }

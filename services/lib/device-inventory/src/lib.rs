@@ -16,6 +16,7 @@ mod sensors;
 mod sysfs;
 #[cfg(test)]
 mod tests;
+mod threads;
 mod usb;
 
 use std::path::Path;
@@ -35,10 +36,10 @@ use sysfs::Folder;
 pub fn scan(root: &Path) -> Vec<Device> {
     let Ok(sys) = Folder::open(&root.join("sys")) else { return Vec::new() };
     let mut found = Found::default();
-    pci::add(&sys, &mut found);
+    let ((), interfaces) = threads::join(|| pci::add(&sys, &mut found), || sys.members("class/net"));
     usb::add(&sys, &mut found);
     nodes::add(&sys, &mut found);
-    if let Err(error) = interfaces::add(root, &sys, &mut found) {
+    if let Err(error) = interfaces.and_then(|members| interfaces::add(root, &sys, &members, &mut found)) {
         found.assume_used(&[Kind::Network], &error);
     }
     if let Err(error) = disks::add(root, &sys, &mut found) {
@@ -51,6 +52,6 @@ pub fn scan(root: &Path) -> Vec<Device> {
     for device in &mut devices {
         device.nodes.sort();
     }
-    devices.sort_by(|a, b| a.name.cmp(&b.name));
+    devices.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     devices
 }

@@ -1,6 +1,6 @@
 //! PCI functions, and the virtual functions of cards.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use device_api::{Bus, Device, Kind, PcieLink, Sriov};
 
@@ -9,6 +9,7 @@ use crate::problems;
 use crate::sysfs::{self, Folder, last_part, variable};
 
 const AMD_GRAPHICS: u16 = 0x1002;
+const AMD: u16 = 0x1022;
 const ALTERA: u16 = 0x1172;
 const XILINX: u16 = 0x10ee;
 const INTEL: u16 = 0x8086;
@@ -28,11 +29,29 @@ struct Ids {
     class: u32,
 }
 
+/// The drivers of virtual functions, each with the addresses that it lists as bound. One list costs less than a link
+/// for each function.
+#[derive(Default)]
+struct Drivers(BTreeMap<String, HashSet<String>>);
+
+impl Drivers {
+    fn of(&mut self, folder: &Folder, path: &str) -> Option<String> {
+        if let Some((driver, _)) = self.0.iter().find(|(_, bound)| bound.contains(last_part(path))) {
+            return Some(driver.clone());
+        }
+        let link = format!("{path}/driver");
+        let driver = last_part(&folder.link(&link)?).to_owned();
+        self.0.entry(driver.clone()).or_insert_with(|| folder.list(&link).into_iter().flatten().collect());
+        Some(driver)
+    }
+}
+
 pub(crate) fn add(sys: &Folder, found: &mut Found) {
     let Some(bus) = sys.folder("bus/pci/devices") else { return };
     let mut addresses = bus.list(".").unwrap_or_default();
     // A card's address is lower than those of its functions, which are thus found through it.
     addresses.sort_unstable();
+    let mut drivers = Drivers::default();
     for address in addresses.iter().filter(|address| sysfs::is_pci_address(address)) {
         if found.owner(address).is_some() {
             continue;
@@ -44,19 +63,20 @@ pub(crate) fn add(sys: &Folder, found: &mut Found) {
         let Some((ids, driver)) = identify(&folder, ".") else { continue };
         let device = Device { driver, iommu_group, bridges: sysfs::bridges(&path), ..device };
         let position = found.push(named(address, ids, device));
-        add_functions(&folder, position, found);
+        add_functions(&folder, position, &mut drivers, found);
     }
+    add_links_of_switches(found);
     add_from_drivers(sys, found);
     add_from_classes(sys, found);
 }
 
 /// Adds the virtual functions of a card. There may be hundreds, so each is asked only for what is its own.
-fn add_functions(folder: &Folder, position: usize, found: &mut Found) {
+fn add_functions(folder: &Folder, position: usize, drivers: &mut Drivers, found: &mut Found) {
     let mut known_ids = None;
-    for number in 0..found.devices[position].sriov.map_or(0, |sriov| sriov.count) {
-        let Some(path) = folder.link(&format!("virtfn{number}")) else { continue };
+    let count = found.devices[position].sriov.map_or(0, |sriov| sriov.count);
+    for (number, path) in (0..).zip(function_paths(folder, count).unwrap_or_default()) {
         let iommu_group = iommu_group(folder, &path);
-        let driver = folder.link(&format!("{path}/driver")).map(|target| last_part(&target).to_owned());
+        let driver = drivers.of(folder, &path);
         let identity = known_ids.filter(|_| driver.is_some()).map(|ids| (ids, driver));
         let Some((ids, driver)) = identity.or_else(|| identify(folder, &path)) else { continue };
         known_ids = Some(ids);
@@ -75,6 +95,25 @@ fn add_functions(folder: &Folder, position: usize, found: &mut Found) {
         let function = found.push(named(last_part(&path), ids, device));
         found.functions.push((function, position));
     }
+}
+
+/// Returns the paths from a card to its functions. Their routing IDs are a fixed stride apart (PCI Express, "SR-IOV
+/// Extended Capability"), so the first and the last tell all. If one is missing, all are being removed.
+fn function_paths(folder: &Folder, count: u16) -> Option<Vec<String>> {
+    let steps = count.checked_sub(1)?;
+    let (first, last) = (folder.link("virtfn0")?, folder.link(&format!("virtfn{steps}"))?);
+    let ((domain, first), (_, last)) = (routing_id(&first)?, routing_id(&last)?);
+    let stride = last.checked_sub(first)? / steps.max(1);
+    let path = |id: u16| format!("{domain}:{:02x}:{:02x}.{}", id >> 8, (id >> 3) & 0x1f, id & 7);
+    Some((0..count).map(|number| path(first + number * stride)).collect())
+}
+
+/// Splits a path that ends in an address into the part up to the domain, and bus, device and function as one number.
+fn routing_id(path: &str) -> Option<(&str, u16)> {
+    let mut parts = path.rsplitn(4, [':', '.']);
+    let mut next = || u8::from_str_radix(parts.next()?, 16).ok().map(u16::from);
+    let (function, device, bus) = (next()?, next()?, next()?);
+    Some((parts.next()?, (bus << 8) | (device << 3) | function))
 }
 
 fn physical_function(folder: &Folder) -> Option<Device> {
@@ -119,6 +158,24 @@ fn named(address: &str, Ids { vendor, product, class }: Ids, device: Device) -> 
     Device { name, bus: Bus::Pci, address: address.to_owned(), kind, vendor, product, class, ..device }
 }
 
+/// AMD's and Intel's GPUs sit behind a switch on their own card, and report the link to it: an Arc says 2.5 GT/s on one
+/// lane. The link to the slot is that of the switch's upstream port.
+fn add_links_of_switches(found: &mut Found) {
+    for position in 0..found.devices.len() {
+        let gpu = &found.devices[position];
+        let [_, _, .., upstream, _] = gpu.bridges.as_slice() else { continue };
+        let Some(port) = found.position(upstream).map(|port| &found.devices[port]) else { continue };
+        // The switches in AMD's chipsets have higher product IDs than those on its Instinct cards.
+        let is_own = matches!(
+            (gpu.vendor, port.vendor, port.product),
+            (INTEL, INTEL, _) | (AMD_GRAPHICS, AMD_GRAPHICS, _) | (AMD_GRAPHICS, AMD, 0x1400..=0x15ff)
+        );
+        if gpu.kind == Kind::Gpu && is_own && port.link.is_some() {
+            found.devices[position].link = port.link;
+        }
+    }
+}
+
 fn add_from_drivers(sys: &Folder, found: &mut Found) {
     let mut versions = BTreeMap::new();
     for device in &mut found.devices {
@@ -130,6 +187,10 @@ fn add_from_drivers(sys: &Folder, found: &mut Found) {
             device.firmware = folder.printable("vbios_version");
             device.serial = folder.printable("unique_id");
             device.bytes = folder.number("mem_info_vram_total");
+            // The further partitions are platform devices, so a pod would get a fraction that passes for the whole.
+            if let Some(mode) = folder.printable("current_compute_partition").filter(|mode| mode.ends_with("PX")) {
+                device.problem = device.problem.take().or((mode != "SPX").then(|| problems::partitioned(&mode)));
+            }
         }
     }
 }

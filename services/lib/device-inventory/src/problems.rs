@@ -25,6 +25,10 @@ pub(crate) fn no_answer() -> Problem {
     )
 }
 
+pub(crate) fn partitioned(mode: &str) -> Problem {
+    problem(format!("it is partitioned ({mode})"), "set its compute partition to SPX; partitions are not offered")
+}
+
 pub(crate) fn dead_controller() -> Problem {
     problem("the controller is dead", "look for its errors in the kernel's log; replace it if a reboot does not help")
 }

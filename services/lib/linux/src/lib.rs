@@ -14,6 +14,7 @@ pub mod block;
 pub mod cgroup;
 pub mod clock;
 pub mod dm;
+pub mod ethtool;
 pub mod kmsg;
 pub mod loopdev;
 pub mod memory;

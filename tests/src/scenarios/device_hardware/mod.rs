@@ -22,7 +22,7 @@ const CARD: &str = "0000:01:00.0";
 const SLOTS: [Option<Expansion>; 5] =
     [Some(Expansion::VirtioGpu), Some(Expansion::Vga), Some(Expansion::Nvme), None, None];
 
-const STEPS: [(&str, Run); 10] = [
+const STEPS: [(&str, Run); 11] = [
     ("inventory", inventory),
     ("labels", labels),
     ("functions as configured", functions::as_configured),
@@ -31,6 +31,7 @@ const STEPS: [(&str, Run); 10] = [
     ("a GPU in a pod", slots::gpu),
     ("the system disk", slots::system_disk),
     ("hot plug and unplug", slots::hot_plug),
+    ("a USB device that comes and goes", slots::usb),
     ("a card that is added, changed and dropped", functions::on_new_card),
     ("reboot", functions::after_reboot),
 ];
@@ -69,7 +70,9 @@ fn configure(pair: &Context, node: &Node) -> Result<()> {
     let file = pair.cluster.machine_config(node);
     let mut config: Value = serde_json::from_slice(&fs::read(&file)?)?;
     let disks = json!({"name": "disk", "selector": "kind == 'nvme'"});
-    config["machine"]["devices"] = json!({"classes": [functions::class(), disks], "sriov": functions::entries(node)});
+    let tablets = json!({"name": "tablet", "selector": "bus == 'usb' && productName.contains('Tablet')"});
+    config["machine"]["devices"] =
+        json!({"classes": [functions::class(), disks, tablets], "sriov": functions::entries(node)});
     Ok(fs::write(&file, config.to_string())?)
 }
 
@@ -111,6 +114,10 @@ fn inventory(pair: &Context) -> Result<()> {
         let is_listed = found.iter().all(|device| device.product_name.contains(name) && table.contains(&device.name));
         ensure!(found.len() == count && is_listed, "expected {count} of {kind:?} {driver} {name:?}, found {found:?}");
     }
+    let firmware = device(pair, node, CARD)?.device.firmware;
+    let mut functions = all.iter().filter(|status| status.device.function.is_some());
+    let is_inherited = functions.all(|status| status.device.firmware == firmware);
+    ensure!(firmware.is_some() && is_inherited, "the firmware of the card is {firmware:?}");
     let described = pair.cortenctl_on(node, &["describe", "device", "pci-0000-01-00-0"])?;
     println!("{described}");
     ["Intel Corporation", "82576", "igb", "iommuGroup", CARD]

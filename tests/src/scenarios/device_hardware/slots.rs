@@ -1,7 +1,7 @@
-//! GPUs and disks: their nodes in pods, and a disk that comes and goes.
+//! GPUs, disks and USB devices: their nodes in pods, and devices that come and go.
 
 use anyhow::{Context as _, Result, ensure};
-use device_api::Kind;
+use device_api::{Device, Kind};
 use qemu::drivers::Qemu;
 use qemu::hardware::Expansion;
 
@@ -32,7 +32,7 @@ pub fn gpu(pair: &Context) -> Result<()> {
 pub fn system_disk(pair: &Context) -> Result<()> {
     let node = worker(pair);
     wait_for_allocatable(pair, node, "disk", 1)?;
-    let is_system = |device: &device_api::Device| device.kind == Kind::Nvme && device.address != SPARE_DISK;
+    let is_system = |device: &Device| device.kind == Kind::Nvme && device.address != SPARE_DISK;
     let system = devices(pair, node)?.into_iter().find(|status| is_system(&status.device)).context("no system disk")?;
     ensure!(system.device.used_by_machine.is_some() && system.replicas == 0, "it is offered: {system:?}");
     let slices = pair.kubectl("get resourceslices -o jsonpath={.items[*].spec.devices[*].name}")?;
@@ -53,13 +53,36 @@ pub fn hot_plug(pair: &Context) -> Result<()> {
     exec(pair, "disks", &["write", &block.path, "data"])?;
     Qemu::unplug(&pair.cluster, node, slot)?;
     wait_for_allocatable(pair, node, "disk", 1)?;
+    has_lost(pair, "disks", &disk)
+}
+
+pub fn usb(pair: &Context) -> Result<()> {
+    let (node, model) = (worker(pair), "usb-tablet");
+    Qemu::plug_usb(&pair.cluster, node, model)?;
+    wait_for_allocatable(pair, node, "tablet", 1)?;
+    create_pod(pair, "tablet", node, "tablet", Ask::Resource(1))?;
+    wait_for_pods(pair)?;
+    let found = devices(pair, node)?.into_iter().find(|status| status.device.product_name.contains("Tablet"));
+    let tablet = found.context("no tablet")?.device;
+    let file = tablet.nodes.iter().find(|file| file.path.starts_with("/dev/bus/usb/"));
+    let file = file.with_context(|| format!("no node on the bus: {tablet:?}"))?;
+    exec(pair, "tablet", &["stat", &file.path])?;
+    exec(pair, "tablet", &["write", &file.path, ""])?;
+    Qemu::unplug_usb(&pair.cluster, node, model)?;
+    wait_for_allocatable(pair, node, "tablet", 0)?;
+    has_lost(pair, "tablet", &tablet)
+}
+
+/// Checks that the pod is told of its unplugged device, which is listed as unhealthy until the pod is removed.
+fn has_lost(pair: &Context, pod: &str, lost: &Device) -> Result<()> {
+    let (node, address) = (worker(pair), lost.address.as_str());
     until(pair, "the pod's Event", || {
-        let events = pair.kubectl("get events --field-selector involvedObject.name=disks,reason=DeviceUnhealthy")?;
-        contains(&events, &disk.name)
+        let selector = format!("involvedObject.name={pod},reason=DeviceUnhealthy");
+        contains(&pair.kubectl(&format!("get events --field-selector {selector}"))?, &lost.name)
     })?;
-    ensure!(device(pair, node, address)?.device.problem.is_some(), "the disk that has gone is listed as healthy");
+    ensure!(device(pair, node, address)?.device.problem.is_some(), "the device that has gone is listed as healthy");
     remove_pods(pair)?;
-    until(pair, "the end of the disk's listing", || {
+    until(pair, "the end of the device's listing", || {
         ensure!(devices(pair, node)?.iter().all(|status| status.device.address != address), "it is listed");
         Ok(())
     })

@@ -17,7 +17,8 @@ pub fn hot_plug(lab: &Lab<'_>) -> Result<()> {
     expect_pending(lab, "early", resource)?;
     lab.change(|tree| tree.add_gpu(SLOT, Gpu::Intel, 9))?;
     let early = lab.until("the pod that has waited", || lab.inside("early"))?;
-    ensure!(early.nodes == ["dri/card9=226:9", "dri/renderD137=226:137"], "{early:?}");
+    let by_path = [("card", 9), ("render", 137)].map(|(kind, n)| format!("dri/by-path/pci-{SLOT}-{kind}=226:{n}"));
+    ensure!(early.nodes == [&by_path[0], &by_path[1], "dri/card9=226:9", "dri/renderD137=226:137"], "{early:?}");
     lab.delete_pods()?;
     lab.expect_offer(class, resource, 1)?;
     lab.until("the new DeviceClass", || lab.get(CLASSES, &device_api::device_class_name(class)))?;

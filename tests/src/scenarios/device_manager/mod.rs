@@ -7,6 +7,7 @@ mod faults;
 mod health;
 mod nvidia;
 mod offers;
+mod orphans;
 pub mod upstream;
 
 use std::time::Instant;
@@ -34,12 +35,14 @@ type Step = fn(&mut Lab<'_>) -> Result<()>;
 
 const STEPS: &[(&str, Step)] = &[
     ("offers without configuration", |lab| offers::by_default(lab)),
+    ("drivers that go", |lab| orphans::leave(lab)),
     ("a GPU in each way", |lab| offers::both_ways(lab)),
     ("hot plug", |lab| health::hot_plug(lab)),
     ("allocated devices that go", |lab| health::removal_in_use(lab)),
     ("two classes for one device", |lab| classes::conflict(lab)),
     ("a class changed under use", |lab| classes::change_in_use(lab)),
     ("NVIDIA's driver as a layer", |lab| nvidia::run(lab)),
+    ("the slices of drivers that have gone", |lab| orphans::expect_wiped(lab)),
     ("kills", |lab| faults::kills(lab)),
     ("a power cut", faults::power_cut),
     ("switched off", |lab| classes::disabled(lab)),

@@ -13,7 +13,6 @@ use crate::packages;
 
 /// The parts of the C library that upstream's kubelet links and the image lacks.
 const LIBRARIES: [&str; 2] = ["libpthread.so.0", "libresolv.so.2"];
-const RESTART: &str = "a restart of the kubelet";
 const CALLS: &str = "device_manager::calls: ";
 
 /// Does something, and returns what came of it.
@@ -24,7 +23,7 @@ const STEPS: &[(&str, Step)] = &[
     ("a claim", |lab| lab.add_claim("shared", CLASS).and_then(|()| claimant(lab, "claimant"))),
     ("a second pod of the claim", |lab| claimant(lab, "companion")),
     ("init containers and two GPUs", with_init_containers),
-    (RESTART, restart),
+    ("a restart of the kubelet", restart),
     ("a GPU that goes and returns", removal),
     ("the last GPU", |lab| lab.start("last", Request::Resource(RESOURCE, 1)).map(|inside| summary(&inside))),
     ("the end of all pods", |lab| clear(lab).map(|()| String::new())),
@@ -37,8 +36,7 @@ pub fn run(context: &Context) -> Result<()> {
     artifacts.replaced = image::files_of(&["libc6"], &libraries.each_ref().map(String::as_str))?;
     artifacts.replaced.push(("usr/bin/kubelet".to_owned(), programs.join("kubelet")));
     let (their_version, theirs) = converse(artifacts)?;
-    let (our_version, mut ours) = converse(context.artifacts.clone())?;
-    drop_second_preparation(&mut ours);
+    let (our_version, ours) = converse(context.artifacts.clone())?;
     ensure!(their_version != our_version, "both kubelets are {our_version}");
     let (theirs, ours) = (theirs.join("\n"), ours.join("\n"));
     ensure!(theirs == ours, "the conversations differ.\n--- {their_version}\n{theirs}\n--- {our_version}\n{ours}");
@@ -49,16 +47,6 @@ pub fn run(context: &Context) -> Result<()> {
     );
     println!("  {count} calls are the same from {their_version} and from {our_version}");
     Ok(())
-}
-
-/// Removes the one known difference. After its restart our kubelet prepares the claims of running pods again, and
-/// upstream's only those of a pod that needs a new sandbox. Drivers must accept either.
-fn drop_second_preparation(transcript: &mut Vec<String>) {
-    let mut preparations = (0..transcript.len()).filter(|at| transcript[*at].contains("call=NodePrepareResources"));
-    let is_after_restart = |at: &usize| transcript[..*at].iter().any(|line| line.starts_with(RESTART));
-    if let Some(at) = preparations.find(is_after_restart) {
-        println!("  known difference, only from our kubelet after its restart: {}", transcript.remove(at).trim());
-    }
 }
 
 /// Returns the kubelet's version, and for each step its outcome and its calls.
@@ -93,7 +81,7 @@ fn summary(inside: &Inside) -> String {
 }
 
 /// Waits until plugin and driver have each registered so many times.
-fn expect_registrations(lab: &Lab<'_>, times: usize) -> Result<()> {
+pub fn expect_registrations(lab: &Lab<'_>, times: usize) -> Result<()> {
     lab.until("the registrations", || {
         let calls = calls(lab)?;
         let count = |name| calls.iter().filter(|call| call.contains(name)).count();

@@ -90,7 +90,7 @@ fn nodes(device: &Device) -> Vec<String> {
 
 /// Returns the names, without that of the GPU, of the devices that a new pod could get.
 fn offered(devices: &[Device]) -> Vec<&str> {
-    let usable = devices.iter().filter(|device| device.problem.is_none() && device.used_by_machine.is_none());
+    let usable = devices.iter().filter(|device| device.problem.is_none() && device.unavailable.is_none());
     usable.map(|device| device.name.strip_prefix(GPU).unwrap()).collect()
 }
 
@@ -171,6 +171,21 @@ fn every_lack_is_named_with_a_remedy() {
 }
 
 #[test]
+fn the_first_scan_waits_only_for_gpus_that_pods_have() {
+    let mut machine = Machine::new(&[]);
+    let mut devices = device_inventory::scan(machine.folder.path());
+    let held = devices.clone();
+    assert!(!machine.nvidia.postpone(&mut devices, held.iter()));
+    assert_eq!((&devices, machine.nvidia.next_scan()), (&held, None));
+
+    assert!(machine.nvidia.postpone(&mut devices, [Device::default()].iter()));
+    assert!(offered(&devices).is_empty() && devices[0].problem.is_none() && machine.calls().is_empty());
+    assert!(machine.nvidia.next_scan().unwrap() <= Instant::now());
+    assert_eq!(offered(&machine.scan()), [""]);
+    assert_eq!(machine.nvidia.next_scan(), None);
+}
+
+#[test]
 fn a_whole_gpu_needs_no_nvidia_smi() {
     let mut machine = Machine::new(&[]);
     machine.remove(SMI);
@@ -199,6 +214,7 @@ fn instances_are_created_and_offered_in_the_place_of_their_gpu() {
     let devices = machine.scan();
     assert_eq!(offered(&devices), ["-mig-3g-20gb-1", "-mig-1g-5gb-me-2"]);
     assert!(machine.calls().ends_with("-mig 1; query; -pm 1; mig -cgi 3g.20gb,1g.5gb+me -C; query; mig -lgi"));
+    assert_eq!(devices[0].used_by_machine, None);
     let small = &devices[2];
     assert_eq!((small.parent.as_deref(), small.profile.as_deref()), (Some(GPU), Some("1g.5gb+me")));
     let own = ["/dev/nvidia-caps/nvidia-cap291 236:291", "/dev/nvidia-caps/nvidia-cap292 236:292"].map(str::to_owned);
@@ -220,7 +236,7 @@ fn a_gpu_in_use_is_changed_only_after_its_release() {
         machine.restart(&["7g.40gb"]);
         let devices = machine.scan();
         assert!(offered(&devices).is_empty() && machine.nvidia.is_waiting());
-        assert_eq!(Device { used_by_machine: None, ..devices.last().unwrap().clone() }, held);
+        assert_eq!(Device { unavailable: None, ..devices.last().unwrap().clone() }, held);
         assert!("-pm 1; query; mig -lgi".starts_with(&machine.calls()));
         machine.held.clear();
         assert_eq!(offered(&machine.scan()), ["-mig-7g-40gb-1"]);

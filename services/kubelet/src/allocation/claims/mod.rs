@@ -2,7 +2,7 @@
 //! them after the containers exit and before the pod is reported terminal.
 //!
 //! [`plan`] holds the pure decisions, [`driver`] the calls and [`state`] the checkpoint. A claim is checkpointed before
-//! its drivers are called, so it is unprepared even after a kubelet restart.
+//! its drivers are called, so it is unprepared even after a kubelet restart. [`wipe`] cleans up after drivers.
 
 mod driver;
 mod plan;
@@ -10,6 +10,7 @@ mod reports;
 mod state;
 #[cfg(test)]
 mod tests;
+pub mod wipe;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
@@ -20,7 +21,8 @@ use cri_api::v1;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use serde_json::Value;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
 use super::checkpoint::WriteBehind;
 use super::error::DraError;
@@ -43,12 +45,13 @@ pub struct DraManager {
     file: WriteBehind,
     drivers: Mutex<HashMap<String, Arc<Driver>>>,
     cache: Mutex<BTreeMap<Key, ClaimInfo>>,
-    /// Claims prepared by this process. Others are prepared again; drivers must be idempotent.
+    /// Claims prepared by this process. Others are prepared again for a new sandbox; drivers must be idempotent.
     prepared: Mutex<BTreeSet<Key>>,
     /// Pods waiting for a driver to register.
     waiting: Mutex<BTreeSet<String>>,
     wake: mpsc::UnboundedSender<String>,
     allocation_lock: tokio::sync::Mutex<()>,
+    wipes: watch::Sender<wipe::Schedule>,
 }
 
 impl DraManager {
@@ -67,6 +70,7 @@ impl DraManager {
             waiting: Mutex::default(),
             wake,
             allocation_lock: tokio::sync::Mutex::default(),
+            wipes: watch::Sender::new(wipe::Schedule::new(Instant::now())),
         })
     }
 
@@ -77,6 +81,16 @@ impl DraManager {
     fn driver(&self, name: &str) -> Result<Arc<Driver>, DraError> {
         let found = self.drivers.lock().get(name).cloned();
         found.ok_or_else(|| DraError::DriverNotRegistered { name: name.to_owned() })
+    }
+
+    /// Tells whether all claims of the pod have been prepared for it, be it by an earlier process.
+    pub fn has_prepared(&self, pod: &Pod) -> bool {
+        let cache = self.cache.lock();
+        // A claim is checkpointed without devices before its drivers are called.
+        let is_prepared =
+            |c: &ClaimInfo| c.pods.contains(&pod.metadata.uid) && c.drivers.values().all(|devices| !devices.is_empty());
+        let has = |name: String| cache.get(&(pod.metadata.namespace.clone(), name)).is_some_and(is_prepared);
+        plan::names(pod).is_ok_and(|names| names.into_iter().all(|(_, name)| has(name)))
     }
 
     /// Prepares all claims of the pod. Idempotent.
@@ -230,6 +244,7 @@ impl DraManager {
         if let Some(replaced) = self.drivers.lock().insert(plugin.name.clone(), Arc::clone(&driver)) {
             replaced.gone.cancel();
         }
+        self.wipes.send_modify(|wipes| wipes.register(&plugin.name));
         for uid in std::mem::take(&mut *self.waiting.lock()) {
             let _ = self.wake.send(uid);
         }
@@ -263,6 +278,7 @@ impl Handler for Registration {
             if let Some(driver) = drivers.get(&plugin.name).filter(|d| d.endpoint == plugin.endpoint) {
                 driver.gone.cancel();
                 drivers.remove(&plugin.name);
+                self.0.wipes.send_modify(|wipes| wipes.deregister(&plugin.name, Instant::now()));
             }
         })
     }

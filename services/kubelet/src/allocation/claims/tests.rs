@@ -156,6 +156,7 @@ async fn a_claim_is_prepared_once_and_unprepared_after_its_last_pod() {
     *fake.1.lock() = true;
     let error = first.prepare_one(&pod("a"), key(), &object()).await.unwrap_err().to_string();
     assert_eq!(error, "prepare ResourceClaim shared: NodePrepareResources failed: busy");
+    assert!(!first.has_prepared(&pod("a")), "it is in the checkpoint, but its driver has failed");
     *fake.1.lock() = false;
     first.prepare_one(&pod("a"), key(), &object()).await.unwrap();
     first.prepare_one(&pod("b"), key(), &object()).await.unwrap();
@@ -169,11 +170,12 @@ async fn a_claim_is_prepared_once_and_unprepared_after_its_last_pod() {
     assert!(fake.calls().is_empty());
     let second = claims(&root);
     assert_eq!(second.uids().into_iter().collect::<Vec<_>>(), ["b"]);
+    assert_eq!(["a", "b"].map(|uid| second.has_prepared(&pod(uid))), [false, true]);
     assert_eq!(second.release("b").await.unwrap_err().to_string(), "DRA driver d is not registered");
     let second = claims(&root);
     second.register(&plugin).unwrap();
     second.prepare_one(&pod("b"), key(), &object()).await.unwrap();
-    assert_eq!(fake.calls(), ["prepare shared"], "a restart or a reboot may have undone it");
+    assert_eq!(fake.calls(), ["prepare shared"], "a reboot may have undone it");
     second.release("b").await.unwrap();
     assert_eq!(fake.calls(), ["unprepare shared"]);
     assert!(claims(&root).uids().is_empty());

@@ -108,14 +108,28 @@ fn vfio_without_an_iommu_gives_no_nodes() {
 }
 
 #[test]
+fn a_partitioned_gpu_does_not_pass_for_a_whole_one() {
+    let (_folder, tree) = machine();
+    tree.add_gpu(CARD, Gpu::Amd, 0).unwrap();
+    for (mode, expected) in [("SPX", None), ("UNKNOWN", None), ("CPX", Some("it is partitioned (CPX)"))] {
+        tree.set(CARD, "current_compute_partition", mode).unwrap();
+        assert_eq!(reason(device(&tree, CARD)).as_deref(), expected);
+    }
+}
+
+#[test]
 fn half_a_device_is_left_out() {
     let (_folder, tree) = machine();
     tree.add_card(CARD, "eth1", &["vf0", "vf1", "vf2"]).unwrap();
     let devices = tree.root().join("sys/devices/pci0000:01");
+    let found = || scan(tree.root()).into_iter().map(|device| (device.address, device.function)).collect::<Vec<_>>();
+    for function in ["0000:01:00.1", "0000:01:00.2"] {
+        fs::remove_file(devices.join(function).join("uevent")).unwrap();
+    }
+    assert_eq!(found(), [(CARD.to_owned(), None), ("0000:01:00.3".to_owned(), Some(2))]);
+    // The kernel removes all functions of a card together, beginning with the first.
     fs::remove_file(devices.join("0000:01:00.0/virtfn0")).unwrap();
-    fs::remove_file(devices.join("0000:01:00.2/uevent")).unwrap();
-    let found: Vec<_> = scan(tree.root()).into_iter().map(|device| (device.address, device.function)).collect();
-    assert_eq!(found, [(CARD.to_owned(), None), ("0000:01:00.3".to_owned(), Some(2))]);
+    assert_eq!(found(), [(CARD.to_owned(), None)]);
     assert_eq!(scan(&tree.root().join("nowhere")), []);
 }
 
