@@ -4,16 +4,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use apimachinery::meta;
+pub use gateway_class::{CLASS, CONTROLLER, GROUP};
 use serde_json::Value;
 
 use crate::model::Certificate;
 
-/// The API group of Gateway API.
-pub const GROUP: &str = "gateway.networking.k8s.io";
-/// The name of our IngressClass, and of the GatewayClass that we create.
-pub const CLASS: &str = "corten";
-/// The controller that our classes name.
-pub const CONTROLLER: &str = "corten.dev/gateway";
 /// The label by which an EndpointSlice names its Service.
 pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
 

@@ -8,7 +8,7 @@ use http::StatusCode;
 use serde_json::{Value, json};
 
 use super::{Compiler, annotations, problem};
-use crate::cluster::{CLASS, CONTROLLER, oldest_first};
+use crate::cluster::oldest_first;
 use crate::frontend::{self, Frontend};
 use crate::model::{Filter, Hosts, Listener, PathMatch, Port, Redirect, Route, Rule};
 
@@ -21,16 +21,6 @@ const CHALLENGES: &str = "/.well-known/acme-challenge/";
 struct Listeners {
     plain: Listener,
     secure: Listener,
-}
-
-/// The API server decides alike whose Secrets the gateway may read. An Ingress without a class has the default one.
-fn is_ours(ingress: &Value, classes: &[Arc<Value>]) -> bool {
-    let name =
-        ingress["spec"]["ingressClassName"].as_str().or(meta::annotation(ingress, "kubernetes.io/ingress.class"));
-    let is_default = |class| meta::annotation(class, "ingressclass.kubernetes.io/is-default-class") == Some("true");
-    let mut meant =
-        classes.iter().filter(|class| name.map_or_else(|| is_default(class), |name| name == meta::name(class)));
-    name == Some(CLASS) || meant.any(|class| class["spec"]["controller"] == CONTROLLER)
 }
 
 fn listener() -> Listener {
@@ -53,7 +43,7 @@ impl Compiler<'_> {
         let mut is_needed = service.is_some();
         for ingress in oldest_first(self.cluster.list("Ingress", None)) {
             let shown = tree::items(&ingress, &["status", "loadBalancer", "ingress"]);
-            if is_ours(&ingress, &classes) {
+            if gateway_class::has_our_class(&ingress, classes.iter().map(|class| &**class)) {
                 is_needed = true;
                 self.ingress(&ingress, &mut listeners);
                 if shown != points {

@@ -18,6 +18,40 @@ use super::rig::Rig;
 use crate::compile::Compiled;
 use crate::model::PathMatch;
 
+/// The core tests of Gateway API 1.6 for the kinds that the gateway serves. `TLSRouteListenerTerminateNotSupported` is
+/// left out, since it applies only to gateways that cannot terminate TLS.
+const CORE_TESTS: &str = "
+    GatewayClassObservedGenerationBump GatewayInvalidParametersRef GatewayInvalidRouteKind
+    GatewayInvalidTLSConfiguration GatewayListenerUnsupportedProtocol GatewayModifyListeners
+    GatewayObservedGenerationBump GatewaySecretInvalidReferenceGrant GatewaySecretMissingReferenceGrant
+    GatewaySecretReferenceGrantAllInNamespace GatewaySecretReferenceGrantSpecific GatewayWithAttachedRoutes
+    HTTPRouteCrossNamespace HTTPRouteDisallowedKind HTTPRouteExactPathMatching HTTPRouteHeaderMatching
+    HTTPRouteHostnameIntersection HTTPRouteHTTPSListener HTTPRouteInvalidBackendRefUnknownKind
+    HTTPRouteInvalidCrossNamespaceBackendRef HTTPRouteInvalidCrossNamespaceParentRef
+    HTTPRouteInvalidNonExistentBackendRef HTTPRouteInvalidParentRefNotMatchingSectionName
+    HTTPRouteInvalidReferenceGrant HTTPRouteListenerHostnameMatching HTTPRouteMatching HTTPRouteMatchingAcrossRoutes
+    HTTPRouteMultipleGateways HTTPRouteNoBackendRefs HTTPRouteObservedGenerationBump
+    HTTPRoutePartiallyInvalidViaInvalidReferenceGrant HTTPRoutePathMatchOrder HTTPRouteRedirectHostAndStatus
+    HTTPRouteReferenceGrant HTTPRouteRequestHeaderModifier HTTPRouteServiceTypes HTTPRouteSimpleSameNamespace
+    HTTPRouteWeight GRPCExactMethodMatching GRPCRouteHeaderMatching GRPCRouteListenerHostnameMatching GRPCRouteWeight
+    TLSRouteHostnameIntersection TLSRouteInvalidBackendRefNonexistent TLSRouteInvalidBackendRefUnknownKind
+    TLSRouteInvalidNoMatchingListener TLSRouteInvalidNoMatchingListenerHostname TLSRouteInvalidReferenceGrant
+    TLSRouteListenerPassthroughSupportedKinds TLSRouteSimpleSameNamespace";
+
+#[test]
+fn every_core_conformance_test_has_a_case() {
+    let files = [
+        include_str!("cases/gateways.txt"),
+        include_str!("cases/http_routes.txt"),
+        include_str!("cases/grpc_and_tls_routes.txt"),
+    ];
+    let text = files.join("\n").replace("\n  ", " ");
+    let titles = text.lines().filter_map(|line| line.strip_prefix("== "));
+    let names: Vec<&str> = titles.flat_map(|title| title.split([' ', ','])).collect();
+    let missing: Vec<&str> = CORE_TESTS.split_whitespace().filter(|name| !names.contains(name)).collect();
+    assert!(missing.is_empty(), "no case for {missing:?}");
+}
+
 #[tokio::test]
 async fn gateways_conform() {
     run(include_str!("cases/gateways.txt")).await;

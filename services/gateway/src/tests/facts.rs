@@ -1,5 +1,7 @@
 //! The details of HTTP in which proxies differ, byte by byte.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
 use http_body_util::{BodyExt, Full};
@@ -214,19 +216,37 @@ async fn grpc_echo(listener: TcpListener) {
     stream.send_trailers(HeaderMap::from_iter([("grpc-status".parse().unwrap(), 5.into())])).unwrap();
 }
 
-#[tokio::test]
-async fn grpc_streams_take_turns_and_end_with_trailers() {
-    let mut rig = Rig::new().await;
+/// Opens a stream to [`grpc_echo`]. Requests for other services go to `edge/raw`.
+async fn grpc_stream(rig: &mut Rig) -> (h2::SendStream<Bytes>, h2::RecvStream) {
     let listener = TcpListener::bind((rig.ip, 0)).await.unwrap();
     rig.world.serve("edge/chat", None, &[listener.local_addr().unwrap()]);
     tokio::spawn(grpc_echo(listener));
-    rig.world.put("GRPCRoute edge/r {parentRefs: [{name: web}], rules: [{backendRefs: [{name: chat, port: 80}]}]}");
+    let chat = "{matches: [{method: {service: s}}], backendRefs: [{name: chat, port: 80}]}";
+    let rest = "{backendRefs: [{name: raw, port: 80}]}";
+    rig.world.put(&format!("GRPCRoute edge/r {{parentRefs: [{{name: web}}], rules: [{chat}, {rest}]}}"));
     rig.settle().await;
     let (mut sender, connection) = h2::client::handshake(rig.send("").await).await.unwrap();
     tokio::spawn(connection);
-    let request = Request::post("http://a.test/s/m").header("te", "trailers").body(()).unwrap();
-    let (response, mut stream) = sender.send_request(request, false).unwrap();
-    let mut body = soon(response).await.unwrap().into_body();
+    let request = Request::post("http://a.test/s/m").header("te", "trailers");
+    let request = request.header("content-type", "application/grpc").body(()).unwrap();
+    let (response, stream) = sender.send_request(request, false).unwrap();
+    (stream, soon(response).await.unwrap().into_body())
+}
+
+#[tokio::test]
+async fn a_quiet_grpc_stream_outlasts_other_requests() {
+    let mut rig = Rig::with(|settings| settings.tick = Duration::from_millis(20)).await;
+    let (mut stream, mut body) = grpc_stream(&mut rig).await;
+    // This request is the clock: it starts later, and ends when the usual limit on silence has passed.
+    assert_has(&read_head(&mut rig.send(GET).await).await, &["504"]);
+    stream.send_data("late".into(), false).unwrap();
+    assert_eq!(soon(body.data()).await.unwrap().unwrap(), "late");
+}
+
+#[tokio::test]
+async fn grpc_streams_take_turns_and_end_with_trailers() {
+    let mut rig = Rig::new().await;
+    let (mut stream, mut body) = grpc_stream(&mut rig).await;
     for message in ["one", "two"] {
         stream.send_data(message.into(), false).unwrap();
         assert_eq!(soon(body.data()).await.unwrap().unwrap(), message);

@@ -3,14 +3,12 @@
 //! RBAC cannot express that, and whoever kept Roles for it would need access to all Secrets.
 
 use apimachinery::{meta, tree};
+use gateway_class::{CONTROLLER, GROUP, has_our_class};
 use serde_json::Value;
 
 use super::node_identity::NodeIdentity;
 use crate::request_info::Attributes;
 use crate::user::UserInfo;
-
-const GROUP: &str = "gateway.networking.k8s.io";
-const CONTROLLER: &str = "corten.dev/gateway";
 
 /// Lists the objects of a group and a resource, in one namespace or, if that is empty, in all.
 pub type List<'a> = &'a dyn Fn(&str, &str, &str) -> Vec<Value>;
@@ -19,16 +17,6 @@ pub type List<'a> = &'a dyn Fn(&str, &str, &str) -> Vec<Value>;
 pub fn is_gateway(user: &UserInfo) -> bool {
     let service = NodeIdentity::of(user).and_then(|own| own.service);
     user.name == "system:gateway" || service.is_some_and(|service| service.group == "system:gateway-proxy")
-}
-
-/// Tells whether an Ingress has the class `corten`, or is of one among `classes` that names our controller.
-pub fn has_our_class(ingress: &Value, classes: &[Value]) -> bool {
-    let name =
-        ingress["spec"]["ingressClassName"].as_str().or(meta::annotation(ingress, "kubernetes.io/ingress.class"));
-    let is_default = |class| meta::annotation(class, "ingressclass.kubernetes.io/is-default-class") == Some("true");
-    let mut meant =
-        classes.iter().filter(|class| name.map_or_else(|| is_default(class), |name| name == meta::name(class)));
-    name == Some("corten") || meant.any(|class| class["spec"]["controller"] == CONTROLLER)
 }
 
 /// Allows a list or a watch of one Secret. Its selector must demand the type, which thus also holds for a Secret that

@@ -117,3 +117,50 @@ impl Pool {
         });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// Returns a connection and the backend's end of it.
+    async fn connect() -> (Connection, TcpStream) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let connection = Connection::open(listener.local_addr().unwrap()).await.unwrap();
+        (connection, listener.accept().await.unwrap().0)
+    }
+
+    #[tokio::test]
+    async fn a_dead_backend_is_noticed_within_half_a_minute() {
+        let (connection, _backend) = connect().await;
+        let socket = SockRef::from(&connection.0.stream);
+        assert!(socket.keepalive().unwrap());
+        let probing = socket.tcp_keepalive_interval().unwrap() * socket.tcp_keepalive_retries().unwrap();
+        assert!(socket.tcp_keepalive_time().unwrap() + probing <= Duration::from_secs(30));
+    }
+
+    #[tokio::test]
+    async fn a_connection_is_kept_for_a_while_after_each_use() {
+        let (mut connection, _backend) = connect().await;
+        let (pool, address) = (Pool::default(), connection.0.address);
+        for _ in 0..2 {
+            pool.keep(connection);
+            (0..IDLE_TICKS).for_each(|_| pool.tick());
+            connection = pool.take(address).unwrap();
+        }
+        pool.keep(connection);
+        (0..=IDLE_TICKS).for_each(|_| pool.tick());
+        assert!(pool.take(address).is_none() && pool.kept.get() == 0);
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_the_backend_has_closed_is_not_reused() {
+        let (connection, backend) = connect().await;
+        let (pool, address) = (Pool::default(), connection.0.address);
+        drop(backend);
+        tokio::time::timeout(Duration::from_secs(60), connection.0.stream.readable()).await.unwrap().unwrap();
+        pool.keep(connection);
+        assert!(pool.take(address).is_none() && pool.kept.get() == 0);
+    }
+}
