@@ -26,6 +26,7 @@ pub mod wireguard;
 use std::io;
 
 use netlink_packet_core::ErrorMessage;
+use netlink_packet_route::route::RouteProtocol;
 
 pub use address::AddressEntry;
 pub use conntrack::{Conntrack, Flow, delete_flows};
@@ -65,7 +66,7 @@ pub enum Error {
 
 /// A handle of an rtnetlink socket, which clones share. The socket's task ends with the last handle.
 #[derive(Clone, Debug)]
-pub struct Handle(rtnetlink::Handle);
+pub struct Handle(rtnetlink::Handle, RouteProtocol);
 
 impl Handle {
     /// Opens a socket in the current thread's network namespace. Must be called in a tokio runtime.
@@ -75,7 +76,7 @@ impl Handle {
     pub fn new() -> Result<Handle, Error> {
         let (connection, handle, _) = rtnetlink::new_connection().map_err(Error::Socket)?;
         tokio::spawn(connection);
-        Ok(Handle(handle))
+        Ok(Handle(handle, RouteProtocol::Static))
     }
 }
 

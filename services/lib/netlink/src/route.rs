@@ -53,20 +53,25 @@ impl From<RouteEntry> for Route {
 }
 
 impl Handle {
+    /// Returns a handle whose routes have this origin instead of RTPROT_STATIC, and which deletes only such routes.
+    pub fn with_route_protocol(&self, protocol: u8) -> Handle {
+        Handle(self.0.clone(), protocol.into())
+    }
+
     /// Adds a route or replaces the one with the same destination and metric.
     ///
     /// # Errors
     /// The kernel rejected the request; the same applies to all operations below.
     pub async fn replace_route(&self, route: &Route) -> Result<(), Error> {
         let what = || format!("add route to {}", route.destination);
-        let message = message(route, &what)?;
+        let message = message(route, self.1, &what)?;
         finish(what, self.0.route().add(message).replace().execute().await, &[])
     }
 
     /// As [`Handle::replace_route`], for a gateway that is on the route's interface although no route says so.
     pub async fn replace_onlink_route(&self, route: &Route) -> Result<(), Error> {
         let what = || format!("add route to {}", route.destination);
-        let mut message = message(route, &what)?;
+        let mut message = message(route, self.1, &what)?;
         message.header.flags.insert(RouteFlags::Onlink);
         finish(what, self.0.route().add(message).replace().execute().await, &[])
     }
@@ -74,7 +79,7 @@ impl Handle {
     /// Deletes a route. Succeeds if it does not exist.
     pub async fn delete_route(&self, route: &Route) -> Result<(), Error> {
         let what = || format!("delete route to {}", route.destination);
-        let message = message(route, &what)?;
+        let message = message(route, self.1, &what)?;
         finish(what, self.0.route().del(message).execute().await, &[nix::libc::ESRCH, nix::libc::ENODEV])
     }
 
@@ -97,13 +102,13 @@ impl Handle {
     }
 }
 
-fn message(route: &Route, what: &dyn Fn() -> String) -> Result<RouteMessage, Error> {
+fn message(route: &Route, protocol: RouteProtocol, what: &dyn Fn() -> String) -> Result<RouteMessage, Error> {
     let invalid = |reason: &dyn Display| Error::Message { what: what(), reason: reason.to_string() };
     let destination = route.destination.trunc();
     let mut builder = RouteMessageBuilder::<IpAddr>::new()
         .destination_prefix(destination.addr(), destination.prefix_len())
         .map_err(|e| invalid(&e))?
-        .protocol(RouteProtocol::Static);
+        .protocol(protocol);
     if let Some(gateway) = route.gateway {
         builder = builder.gateway(gateway).map_err(|e| invalid(&e))?;
     } else {

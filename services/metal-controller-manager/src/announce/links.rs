@@ -1,5 +1,6 @@
 //! This machine's network interfaces and the packet sockets on them.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -28,9 +29,12 @@ pub struct Interface {
     pub defaults: Vec<IpNet>,
 }
 
-/// Selects the interface whose subnet contains `ip`, or else one with a default route, if possible of its family.
+/// Selects the interface with the narrowest subnet that contains `ip`, as routing does, or else one with a default
+/// route, if possible of its family.
 pub fn interface_for(ip: IpAddr, interfaces: &[Interface]) -> Option<&Interface> {
-    let near = interfaces.iter().find(|interface| interface.nets.iter().any(|net| net.contains(&ip)));
+    let nets = interfaces.iter().flat_map(|interface| interface.nets.iter().map(move |net| (net, interface)));
+    let narrowest = nets.filter(|(net, _)| net.contains(&ip)).min_by_key(|(net, _)| Reverse(net.prefix_len()));
+    let near = narrowest.map(|(_, interface)| interface);
     near.or_else(|| interfaces.iter().find(|interface| interface.defaults.iter().any(|net| net.contains(&ip))))
         .or_else(|| interfaces.iter().find(|interface| !interface.defaults.is_empty()))
 }
@@ -244,7 +248,9 @@ mod tests {
             interface(1, "10.0.0.5/24 fd00::5/64", ""),
             interface(2, "192.0.2.5/24", "0.0.0.0/0"),
             interface(3, "fd01::5/64", "::/0"),
+            interface(4, "10.0.0.209/29 192.0.2.6/24", ""),
         ];
+        assert_eq!(interface_for("10.0.0.210".parse().unwrap(), &interfaces).map(|p| p.index), Some(4));
         for (ip, expected) in [("10.0.0.9", 1), ("192.0.2.9", 2), ("203.0.113.1", 2), ("fd00::9", 1), ("fd02::9", 3)] {
             assert_eq!(interface_for(ip.parse().unwrap(), &interfaces).map(|p| p.index), Some(expected), "{ip}");
         }

@@ -107,18 +107,19 @@ impl Network {
     async fn sync_routes(&self, plan: &Plan, config: &Config, failures: &mut Failures) -> Outcome {
         let kernel = self.observe().await?;
         let (present, desired, mut outcome) = (Present::new(&kernel), routes::desired(plan, &kernel), Ok(()));
+        let marking = self.handle.with_route_protocol(routes::PROTOCOL);
         for missing in desired.iter().filter(|each| !present.has(&each.route)) {
             let added = if missing.is_onlink() {
-                self.handle.replace_onlink_route(&missing.route).await
+                marking.replace_onlink_route(&missing.route).await
             } else {
-                self.handle.replace_route(&missing.route).await
+                marking.replace_route(&missing.route).await
             };
             if let Err(error) = added {
                 failures.of_node(&missing.peer.name, &daemon::chain(&error));
             }
         }
         for stale in routes::stale(&kernel, &desired, &config.cluster_cidr) {
-            outcome = outcome.and(self.handle.delete_route(&stale).await);
+            outcome = outcome.and(marking.delete_route(&stale).await);
         }
         for route in cni::pod_routes(&kernel.links, &plan.addresses)?.iter().filter(|route| !present.has(route)) {
             outcome = outcome.and(self.handle.replace_route(route).await);

@@ -11,8 +11,9 @@ use super::tunnels::{self, VXLAN, WIREGUARD};
 use super::underlay::Kernel;
 use crate::family::Family;
 
-/// RTPROT_STATIC, the origin of all routes that are added here.
-const STATIC: u8 = 4;
+/// The origin (rtm_protocol) of our routes to other nodes, which tells them from an administrator's. The number is
+/// unassigned. Earlier releases left no routes without it, since an upgrade reboots.
+pub const PROTOCOL: u8 = 67;
 
 /// The route to one of another node's pod CIDRs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,14 +73,12 @@ fn takes_way_of(entry: &RouteEntry, route: &Route) -> bool {
     entry.gateway == route.gateway && (route.interface.is_none() || entry.interface == route.interface)
 }
 
-/// Selects the routes to other nodes' pods that are not desired. This includes the old route to a node that has moved,
+/// Selects our routes to other nodes' pods that are not desired. This includes the old route to a node that has moved,
 /// if the kernel rejects the new one.
 pub fn stale(kernel: &Kernel, desired: &[NodeRoute<'_>], cluster: &[IpNet]) -> Vec<Route> {
     let desired: HashMap<IpNet, &Route> = desired.iter().map(|each| (each.route.destination, &each.route)).collect();
-    let wireguard = kernel.named(WIREGUARD).map(|link| link.index);
     let is_ours = |entry: &&RouteEntry| {
-        let leaves_node = entry.gateway.is_some() || (wireguard.is_some() && entry.interface == wireguard);
-        entry.protocol == STATIC && leaves_node && cluster.iter().any(|range| range.contains(&entry.destination))
+        entry.protocol == PROTOCOL && cluster.iter().any(|range| range.contains(&entry.destination))
     };
     let is_stale = |entry: &&RouteEntry| !desired.get(&entry.destination).is_some_and(|r| takes_way_of(entry, r));
     kernel.routes.iter().filter(is_ours).filter(is_stale).cloned().map(Route::from).collect()
@@ -92,6 +91,9 @@ mod tests {
     use super::super::announcement::Encapsulation;
     use super::super::plan::tests::{DUAL, MIXED, networks, planned};
     use super::*;
+
+    /// RTPROT_STATIC, which the routes of machined and of the CNI plugin have.
+    const STATIC: u8 = 4;
 
     fn kernel(tunnels: &[&str]) -> Kernel {
         let link = |(name, index): (&&str, u32)| Link { index, name: (*name).to_owned(), ..Link::default() };
@@ -144,11 +146,14 @@ mod tests {
         let table = [
             ("0.0.0.0/0", "192.0.2.254", 2, STATIC, false, "the default route"),
             ("10.244.0.5/32", "", 3, STATIC, false, "a local pod"),
-            ("10.244.1.0/24", "192.0.2.2", 2, STATIC, false, "a right route with another source"),
-            ("10.244.2.0/24", "198.51.100.3", 2, STATIC, true, "a node that has moved"),
-            ("10.244.3.0/24", "", 8, STATIC, false, "a peer of WireGuard"),
+            ("10.244.1.0/24", "192.0.2.2", 2, PROTOCOL, false, "a right route with another source"),
+            ("10.244.2.0/24", "198.51.100.3", 2, PROTOCOL, true, "a node that has moved"),
+            ("10.244.3.0/24", "", 8, PROTOCOL, false, "a peer of WireGuard"),
+            ("10.244.0.0/16", "192.0.2.253", 2, STATIC, false, "an administrator's to all pods"),
+            ("10.244.7.0/24", "192.0.2.253", 2, STATIC, false, "an administrator's to one node"),
+            ("203.0.113.0/24", "192.0.2.8", 2, PROTOCOL, false, "another program's with our number"),
             ("10.244.8.0/24", "192.0.2.8", 2, 12, false, "a routing daemon's"),
-            ("fd00:244:0:9::/64", "", 8, STATIC, true, "a node that is gone"),
+            ("fd00:244:0:9::/64", "", 8, PROTOCOL, true, "a node that is gone"),
         ];
         kernel.routes.extend(table.map(|(destination, gateway, interface, protocol, ..)| RouteEntry {
             destination: destination.parse().unwrap(),
