@@ -138,8 +138,15 @@ mod tests {
     #[test]
     fn defaults_have_the_names_that_charts_expect() {
         let instance = Device { profile: Some("1g.10gb+me".into()), ..driven(gpu(1), "nvidia") };
+        let of_kind = |kind, driver| Device { kind, ..driven(gpu(1), driver) };
         for (device, expected) in [
             (gpu(1), "amd.com/gpu"),
+            (driven(gpu(1), "i915"), "gpu.intel.com/i915"),
+            (driven(gpu(1), "xe"), "gpu.intel.com/xe"),
+            (of_kind(Kind::Accelerator, "habanalabs"), "corten.dev/accelerator"),
+            (Device { nodes: Vec::new(), ..of_kind(Kind::Accelerator, "habanalabs") }, ""),
+            (of_kind(Kind::Fpga, "dfl-pci"), "corten.dev/fpga"),
+            (Device { nodes: Vec::new(), ..of_kind(Kind::Fpga, "dfl-pci") }, ""),
             (driven(gpu(1), "nvidia"), "nvidia.com/gpu"),
             (instance, "nvidia.com/mig-1g.10gb.me"),
             (driven(gpu(1), "virtio-pci"), "corten.dev/gpu"),

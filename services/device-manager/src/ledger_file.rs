@@ -2,6 +2,7 @@
 //!
 //! Renaming a file over another makes ext4 write it at once, which takes a millisecond. So the new version is exchanged
 //! with the previous one instead, which stays in case a power cut empties the new one before it is flushed.
+//! After two writes in quick succession both can be empty. The kubelet then tells of each hold as its container starts.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

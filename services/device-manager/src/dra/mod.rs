@@ -23,8 +23,8 @@ use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 use tracing::{info, warn};
 
-use crate::view::Occasion;
-use crate::{CALLS, Context, cdi, classes, files};
+use crate::view::{Occasion, Refusal};
+use crate::{CALLS, Context, cdi, classes, files, manager};
 pub use publisher::withdraw;
 
 const CLAIMS: Resource = Resource::new("resource.k8s.io", "v1", "resourceclaims", "ResourceClaim", true);
@@ -94,6 +94,20 @@ enum ClaimError {
     NotAllocated,
     #[error("the claim has a device of pool {0}, which is not this node's")]
     OtherPool(String),
+    #[error("{prefix}: {0}", prefix = cri_api::ALLOCATION_LOST)]
+    Lost(Refusal),
+}
+
+/// Marks a refusal as final if a pod with an extended resource was first, since it may run for ever. Another claim is
+/// in the way only until it is unprepared, or else the scheduler would not have allocated this one. A hold without a
+/// known pod may end soon; if it gets one instead, the kubelet's next attempt learns of that.
+fn mark_lost(error: manager::Error) -> Failure {
+    match error {
+        manager::Error::Refused(
+            refusal @ (Refusal::Held { is_by_pod: true, .. } | Refusal::Overlaps { is_by_pod: true, .. }),
+        ) => ClaimError::Lost(refusal).into(),
+        other => other.into(),
+    }
 }
 
 fn allocated(claim: &Value, uid: &str, pool: &str) -> Result<Vec<Allocated>, ClaimError> {
@@ -122,7 +136,7 @@ impl Driver {
         let units: Vec<String> = devices.iter().filter(|d| !d.is_admin).map(|d| d.unit.clone()).collect();
         info!(target: CALLS, call = %"NodePrepareResources", units = %units.join(","));
         let owner = Owner::Claim { namespace, name, uid };
-        manager.change_ledger(|view| view.take(&units, &owner, Occasion::Start))?;
+        manager.change_ledger(|view| view.take(&units, &owner, Occasion::Start)).map_err(mark_lost)?;
         // A card can be in only one pod, and that is its owner's.
         let view = manager.view();
         let is_card = |unit: &str| view.unit(unit).is_some_and(|unit| classes::is_card(unit.device()));
@@ -136,7 +150,7 @@ impl Driver {
         Ok(devices.map(describe).collect())
     }
 
-    fn unprepare(&self, uid: &str) -> Result<(), crate::manager::Error> {
+    fn unprepare(&self, uid: &str) -> Result<(), manager::Error> {
         self.0.manager.change_ledger(|view| {
             let mut ledger = view.ledger.clone();
             ledger.release_claim(uid);
@@ -184,6 +198,34 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::ledger::{LivePod, Observation};
+    use crate::testing::{card, claim, class, function, gpu, ill, live_pod, settings, view_of};
+    use crate::view::View;
+
+    #[test]
+    fn a_claim_is_lost_only_to_a_known_pod_of_the_kubelet() {
+        let settings = settings(vec![class("cards", "sriov")]);
+        let devices = [gpu(1), gpu(2), ill(gpu(3)), card(4), function(4, 0)];
+        let holds = [("gpu-1", Owner::Kubelet), ("gpu-2", claim("a")), ("card-4-vf-0", Owner::Kubelet)];
+        let mut view = view_of(&settings, &devices, &holds);
+        let lost = |view: &View| {
+            let mut units = vec!["gpu-1", "card-4", "gpu-2", "gpu-3", "no"];
+            units.retain(|unit| {
+                let refusal = view.take(&[(*unit).to_owned()], &claim("b"), Occasion::Start).unwrap_err();
+                mark_lost(refusal.into()).to_string().starts_with(cri_api::ALLOCATION_LOST)
+            });
+            units.join(" ")
+        };
+        assert_eq!(lost(&view), "", "no pod has been seen yet");
+        let pods = vec![LivePod { claims: ["a".to_owned()].into(), ..live_pod("web", "1") }];
+        let mut observation = Observation { last_serial: view.ledger.last_serial(), pods, ..Observation::default() };
+        for unit in ["gpu-1", "card-4-vf-0"] {
+            let resource = view.ledger.get(unit).unwrap().class.resource_name.clone();
+            observation.listed.insert((resource, unit.to_owned()), ("default".to_owned(), "web".to_owned()));
+        }
+        view.ledger.observe(&observation, 0);
+        assert_eq!(lost(&view), "gpu-1 card-4");
+    }
 
     #[test]
     fn only_our_devices_on_this_node_are_prepared() {

@@ -52,6 +52,12 @@ impl Hold {
         let pods = self.pods.iter().map(|pod| format!("{}/{}", pod.namespace, pod.name)).collect();
         Allocation { owner: self.owner.clone(), pods }
     }
+
+    /// Tells whether a pod has been seen with the unit as an extended resource. Until then, the admission for which the
+    /// kubelet took it may have broken off.
+    pub fn is_by_pod(&self) -> bool {
+        self.owner == Owner::Kubelet && !self.pods.is_empty()
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

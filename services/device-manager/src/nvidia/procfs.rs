@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 use device_api::Node;
 
 const UVM: &str = "nvidia-uvm";
+const MODESET: &str = "nvidia-modeset";
 /// The nodes that all GPUs share: the name in `/dev`, that of its major number in `/proc/devices`, and its minor.
 const SHARED: [(&str, &str, u32); 4] = [
     ("nvidiactl", "nvidia", 255),
-    ("nvidia-modeset", "nvidia-modeset", 254),
+    ("nvidia-modeset", MODESET, 254),
     ("nvidia-uvm", UVM, 0),
     ("nvidia-uvm-tools", UVM, 1),
 ];
@@ -39,7 +40,8 @@ impl Driver {
     pub fn read(root: &Path) -> Option<Self> {
         let folder = root.join("proc/driver/nvidia");
         let version = version(&fs::read_to_string(folder.join("version")).ok()?)?.to_owned();
-        let majors = majors(&fs::read_to_string(root.join("proc/devices")).ok()?);
+        let mut majors = majors(&fs::read_to_string(root.join("proc/devices")).ok()?);
+        add_modeset(&mut majors, &fs::read_to_string(root.join("proc/modules")).unwrap_or_default());
         Some(Driver { folder, version, majors })
     }
 
@@ -105,6 +107,14 @@ fn majors(text: &str) -> BTreeMap<String, u32> {
     text.lines().take_while(|line| *line != "Block devices:").filter_map(parse).collect()
 }
 
+/// Older drivers serve `nvidia-modeset` through their frontend, so only the list of modules shows that it is there.
+fn add_modeset(majors: &mut BTreeMap<String, u32>, modules: &str) {
+    let is_loaded = modules.lines().any(|line| line.starts_with("nvidia_modeset "));
+    if let Some(major) = majors.get("nvidia").copied().filter(|_| is_loaded) {
+        majors.entry(MODESET.to_owned()).or_insert(major);
+    }
+}
+
 fn information(text: &str) -> Option<Information> {
     let known = |name| field(text, name).filter(|value| !value.contains('?') && *value != "Unknown").map(str::to_owned);
     Some(Information {
@@ -135,6 +145,26 @@ mod tests {
     fn only_character_devices_count() {
         let found = majors("Character devices:\n  1 mem\n195 nvidia-frontend\n\nBlock devices:\n  7 loop\n");
         assert_eq!(found, [("mem".to_owned(), 1), ("nvidia".to_owned(), 195)].into());
+    }
+
+    #[test]
+    fn old_and_new_drivers_have_a_node_for_modeset_once_it_is_loaded() {
+        let root = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| fs::write(root.path().join("proc").join(name), text).unwrap();
+        fs::create_dir_all(root.path().join("proc/driver/nvidia")).unwrap();
+        write("driver/nvidia/version", "NVRM version: 535.1\n");
+        let loaded = "nvidia_modeset 4096 0 - Live\nnvidia 4096 1 nvidia_modeset, Live\n";
+        for (devices, modules, expected) in [
+            ("195 nvidia-frontend\n", loaded, Some((195, 254))),
+            ("195 nvidia-frontend\n", "nvidia 4096 0 - Live\n", None),
+            ("195 nvidia\n195 nvidia-modeset\n", loaded, Some((195, 254))),
+        ] {
+            write("devices", devices);
+            write("modules", modules);
+            let nodes = Driver::read(root.path()).unwrap().nodes(0);
+            let found = nodes.iter().find(|node| node.path == "/dev/nvidia-modeset");
+            assert_eq!(found.map(|node| (node.major, node.minor)), expected, "{devices}{modules}");
+        }
     }
 
     #[test]

@@ -60,7 +60,12 @@ fn closest<'a>(candidates: Vec<Candidate<'a>>, anchors: &[Unit<'_>], count: usiz
     }
     let anchors: Vec<Vec<String>> = anchors.iter().map(|unit| place(unit.device())).collect();
     branches.retain(|branch, members| members.len() >= count && anchors.iter().all(|place| place.starts_with(branch)));
-    let slowest = |members: &[Candidate<'_>]| members.iter().map(|(_, unit)| bandwidth(unit.device())).min();
+    // Only the fastest `count` of a branch would be taken, so slower members do not count against it.
+    let slowest = |members: &[Candidate<'_>]| {
+        let mut links: Vec<u32> = members.iter().map(|(_, unit)| bandwidth(unit.device())).collect();
+        links.sort_unstable();
+        links.into_iter().rev().take(count).min()
+    };
     let best = branches.into_iter().max_by_key(|(branch, members)| {
         // A single device has nobody to be close to, but every level counts for the fit.
         let depth = if count + anchors.len() > 1 { branch.len() } else { usize::from(!branch.is_empty()) };
@@ -124,6 +129,16 @@ mod tests {
         let devices = [linked(1, 16), linked(2, 4), linked(3, 16)];
         let view = view_of(&Settings::default(), &devices, &[("gpu-3", claim("a"))]);
         assert_eq!(choose(&view, &names("gpu-", "1 2 3"), &[], 1), ["gpu-1"]);
+    }
+
+    #[test]
+    fn a_slow_neighbour_does_not_count_against_a_fast_unit() {
+        let mut devices = server();
+        for (bus, lanes) in [(0, 16), (1, 4), (4, 8)] {
+            devices[bus].link = Some(PcieLink { megatransfers: 16_000, lanes });
+        }
+        let view = view_of(&Settings::default(), &devices, &[]);
+        assert_eq!(choose(&view, &names("gpu-", "0 1 4"), &[], 1), ["gpu-0"]);
     }
 
     #[test]

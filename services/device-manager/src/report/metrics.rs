@@ -11,8 +11,11 @@ use crate::Context;
 type Gauge = (&'static str, &'static str, fn(&DeviceStatus) -> Option<f64>);
 
 const GAUGES: &[Gauge] = &[
-    ("corten_device_healthy", "1 if a device that is offered or has a problem works, else 0.", |d| {
-        (d.replicas > 0 || d.device.problem.is_some()).then(|| f64::from(d.device.problem.is_none()))
+    ("corten_device_healthy", "1 if a device is offered and works, 0 if it has a problem or is withheld.", |d| {
+        // It is no fault that a class also selects a device which the machine uses or has divided.
+        let is_spare = d.device.used_by_machine.is_none() && d.device.unavailable.is_none();
+        let has_problem = d.device.problem.is_some() || (d.withheld.is_some() && is_spare);
+        (d.replicas > 0 || has_problem).then(|| f64::from(!has_problem))
     }),
     ("corten_device_allocations", "Allocations of an offered device.", |d| {
         (d.replicas > 0).then_some(d.allocations.len() as f64)
@@ -45,4 +48,27 @@ fn page(devices: &[DeviceStatus]) -> String {
     }
     page.process();
     page.into_text()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_withheld_device_is_not_healthy() {
+        for (fields, expected) in [
+            (json!({"replicas": 1}), Some("1")),
+            (json!({"problem": {"reason": "no driver", "remedy": ""}}), Some("0")),
+            (json!({"withheld": "more than one class selects it"}), Some("0")),
+            (json!({"withheld": "it is in use", "usedByMachine": "eth0 has an address"}), None),
+            (json!({"withheld": "it is divided", "unavailable": "it is divided"}), None),
+            (json!({}), None),
+        ] {
+            let text = page(&[serde_json::from_value(fields.clone()).unwrap()]);
+            let sample = text.lines().find(|line| line.starts_with("corten_device_healthy{"));
+            assert_eq!(sample.and_then(|line| line.rsplit(' ').next()), expected, "{fields}");
+        }
+    }
 }

@@ -116,9 +116,9 @@ pub enum Refusal {
     #[error("device {unit} is in use by the machine: {usage}")]
     UsedByMachine { unit: String, usage: String },
     #[error("device {unit} is in use by {holder}")]
-    Held { unit: String, holder: String },
+    Held { unit: String, holder: String, is_by_pod: bool },
     #[error("device {unit} overlaps {other}, which is in use by {holder}")]
-    Overlaps { unit: String, other: String, holder: String },
+    Overlaps { unit: String, other: String, holder: String, is_by_pod: bool },
     #[error("device {0} is leaving its class")]
     Retired(String),
 }
@@ -207,11 +207,12 @@ fn check(ledger: &Ledger, unit: Unit<'_>, owner: &Owner) -> Result<(), Refusal> 
         return Err(Refusal::UsedByMachine { unit: name, usage });
     }
     if let Some(hold) = unit.hold.filter(|hold| hold.owner != *owner) {
-        return Err(Refusal::Held { unit: name, holder: hold.allocation().to_string() });
+        let holder = hold.allocation().to_string();
+        return Err(Refusal::Held { unit: name, holder, is_by_pod: hold.is_by_pod() });
     }
     if let Some(hold) = ledger.overlapping(unit.device()) {
         let (other, holder) = (hold.device.name.clone(), hold.allocation().to_string());
-        return Err(Refusal::Overlaps { unit: name, other, holder });
+        return Err(Refusal::Overlaps { unit: name, other, holder, is_by_pod: hold.is_by_pod() });
     }
     if unit.entry.is_retired { Err(Refusal::Retired(name)) } else { Ok(()) }
 }

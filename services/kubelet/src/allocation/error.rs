@@ -168,6 +168,15 @@ pub enum DraError {
     Checkpoint(#[from] CheckpointError),
 }
 
+impl DraError {
+    /// Returns the name of the claim if its driver has said that the devices went to another pod.
+    pub fn lost_claim(&self) -> Option<&str> {
+        let DraError::Prepare { claim, source } = self else { return None };
+        let DraError::Driver { message, .. } = &**source else { return None };
+        message.starts_with(cri_api::ALLOCATION_LOST).then_some(claim.as_str())
+    }
+}
+
 /// A failed gRPC call to a device plugin.
 #[derive(Debug, thiserror::Error)]
 #[error("rpc error: code = {code:?} desc = {message}")]

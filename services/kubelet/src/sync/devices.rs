@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use super::PodSync;
 use super::error::SyncError;
+use crate::allocation::claims::has_lost_own_claim;
 use crate::allocation::health::ContainerHealth;
 use crate::pod::Pod;
+use crate::status::compute::PodFailure;
 
 /// Delay before the claims of a running pod are prepared again after a failure.
 const RETRY: Duration = Duration::from_secs(10);
@@ -22,15 +24,24 @@ impl PodSync {
     /// Only a new sandbox has to wait for plugins and drivers: after a reboot, devices are unusable until these have
     /// set them up again. A running pod has its devices, and its containers must still be restarted. Its
     /// claims are prepared again only if the checkpoint has lost them.
-    pub(super) async fn prepare_devices(&self, pod: &Pod, is_new_sandbox: bool) -> Result<Option<Duration>, SyncError> {
+    pub(super) async fn prepare_devices(
+        &mut self,
+        pod: &Pod,
+        is_new_sandbox: bool,
+    ) -> Result<Option<Duration>, SyncError> {
         if is_new_sandbox {
             self.check_device_plugins(pod)?;
         } else if self.shared.claims.has_prepared(pod) {
             return Ok(None);
         }
-        match self.shared.claims.prepare(pod).await {
+        let prepared = self.shared.claims.prepare(pod).await;
+        match prepared {
             Ok(()) => Ok(None),
             Err(error) if is_new_sandbox => {
+                if has_lost_own_claim(pod, &error) {
+                    let message = format!("Pod was rejected: {error}");
+                    self.fail(PodFailure { reason: "UnexpectedAdmissionError".into(), message, disruption: false });
+                }
                 Err(self.failed(pod, "FailedPrepareDynamicResources", SyncError::PrepareResources(error)))
             }
             Err(error) => {

@@ -101,6 +101,10 @@ pub mod registration {
 /// The containerd namespace used by Kubernetes.
 pub const NAMESPACE: &str = "k8s.io";
 
+/// The start of a DRA driver's error for a claim that needs another allocation. Corten's kubelet then fails the pod if
+/// the claim is from a template, whereas upstream's retries, as the API has no errors that are final.
+pub const ALLOCATION_LOST: &str = "the claim has lost its device to an extended resource";
+
 /// Image lists and exec output can be far larger than tonic's default of 4 MiB.
 pub const MAX_MESSAGE: usize = 16 * 1024 * 1024;
 

@@ -27,7 +27,7 @@ pub struct Selector {
 /// An expression that cannot select devices.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidSelector {
-    #[error(transparent)]
+    #[error("{0}\n`cortenctl describe device` lists the variables, and IDs are quoted text, as in vendor == \"1af4\"")]
     Compile(#[from] cel::CompileError),
     #[error("must evaluate to bool, not {0}")]
     NotBoolean(String),
@@ -80,7 +80,7 @@ impl Eq for Selector {}
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Kind;
+    use crate::{Kind, Node};
 
     #[test]
     fn expressions_see_every_attribute_of_every_device() {
@@ -96,10 +96,30 @@ mod tests {
     }
 
     #[test]
+    fn cards_are_told_apart_by_product_and_capability() {
+        let card = |product, path: &str| {
+            let nodes = vec![Node { path: path.to_owned(), major: 231, minor: 0, is_block: false }];
+            Device { vendor: 0x15b3, product, nodes, ..Device::default() }
+        };
+        let cards = [card(0x101e, "/dev/infiniband/uverbs0"), card(0x0a2d, "/dev/vfio/7")];
+        for (text, expected) in [
+            ("device == '101e'", [true, false]),
+            ("vendor == '15b3' && device == '0a2d'", [false, true]),
+            ("rdma", [true, false]),
+            ("vfio", [false, true]),
+        ] {
+            let selector = Selector::try_from(text.to_owned()).unwrap();
+            assert_eq!(cards.each_ref().map(|card| selector.matches(card).unwrap()), expected, "{text}");
+        }
+    }
+
+    #[test]
     fn mistakes_are_found_before_any_device_is_seen() {
         for (text, expected) in [
             ("vendr == '10de'", "undeclared reference to 'vendr'"),
             ("vendor == 0x10de", "no matching overload"),
+            ("name == 'a'", "`cortenctl describe device` lists the variables"),
+            ("vendor == 0x10de", "IDs are quoted text"),
             ("vendor", "must evaluate to bool, not string"),
         ] {
             let error = Selector::try_from(text.to_owned()).unwrap_err().to_string();

@@ -13,14 +13,29 @@ use crate::threads;
 /// Clauses that say what the machine does with an interface, by its name.
 type Uses = HashMap<String, String>;
 
-pub(crate) fn add(root: &Path, sys: &Folder, members: &[Member], found: &mut Found) -> io::Result<()> {
-    let mut uses = Uses::new();
-    let interfaces = threads::map(members, |Member { path, .. }| {
-        read(sys, path, found.devices[found.position(path)?].parent.is_some())
-    });
-    for (member, interface) in members.iter().zip(interfaces) {
+/// The interfaces of a machine. Those that belong to no device, or have just gone, are only named.
+pub(crate) struct Listed {
+    members: Vec<Member>,
+    interfaces: Vec<Option<Interface>>,
+}
+
+/// Reads what can be known before the devices are.
+pub(crate) fn list(sys: &Folder) -> io::Result<Listed> {
+    let members = sys.members("class/net")?;
+    let interfaces = threads::map(&members, |Member { path, .. }| sysfs::owner(path).and_then(|_| read(sys, path)));
+    Ok(Listed { members, interfaces })
+}
+
+pub(crate) fn add(root: &Path, sys: &Folder, listed: Listed, found: &mut Found) -> io::Result<()> {
+    let (Listed { members, interfaces }, mut uses) = (listed, Uses::new());
+    for (member, mut interface) in members.iter().zip(interfaces) {
         let device = found.owner(&member.path);
         let is_function = device.as_ref().is_some_and(|device| device.parent.is_some());
+        // Drivers ask their firmware for the speed, which is slow; a function has that of its card. Unknown is -1.
+        if let Some(interface) = interface.as_mut().filter(|interface| interface.carrier == Some(true) && !is_function)
+        {
+            interface.speed = sys.number(&format!("{}/speed", member.path)).filter(|speed| *speed > 0);
+        }
         if let Some(device) = device {
             device.interfaces.extend(interface);
             if [Kind::Usb, Kind::Other].contains(&device.kind) {
@@ -38,7 +53,7 @@ pub(crate) fn add(root: &Path, sys: &Folder, members: &[Member], found: &mut Fou
     let (addresses, routes) = ("proc/net/if_inet6", "proc/net/ipv6_route");
     uses.extend(ipv6_uses(&sysfs::optional_table(root, addresses)?, &sysfs::optional_table(root, routes)?));
     uses.extend(ipv4_uses(&sysfs::table(root, "proc/net/route")?));
-    for member in members {
+    for member in &members {
         if let Some(clause) = uses.get(&member.name) {
             found.mark_used(&member.path, &format!("{} {clause}", member.name));
         }
@@ -46,13 +61,11 @@ pub(crate) fn add(root: &Path, sys: &Folder, members: &[Member], found: &mut Fou
     Ok(())
 }
 
-fn read(sys: &Folder, path: &str, is_function: bool) -> Option<Interface> {
+fn read(sys: &Folder, path: &str) -> Option<Interface> {
     // Reading it fails while the interface is down.
     let carrier = sys.number::<u8>(&format!("{path}/carrier")).map(|carrier| carrier == 1);
-    // Drivers ask their firmware for the speed, which is slow; a function has that of its card. Unknown is -1.
-    let speed = if carrier == Some(true) && !is_function { sys.number(&format!("{path}/speed")) } else { None };
     let mac = sys.text(&format!("{path}/address"))?;
-    Some(Interface { name: sysfs::last_part(path).to_owned(), mac, carrier, speed: speed.filter(|speed| *speed > 0) })
+    Some(Interface { name: sysfs::last_part(path).to_owned(), mac, carrier, speed: None })
 }
 
 /// Reads an entry in an interface's directory. Bonds and bridges are on top of their ports, as VLANs are.

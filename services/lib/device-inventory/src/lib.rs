@@ -36,10 +36,10 @@ use sysfs::Folder;
 pub fn scan(root: &Path) -> Vec<Device> {
     let Ok(sys) = Folder::open(&root.join("sys")) else { return Vec::new() };
     let mut found = Found::default();
-    let ((), interfaces) = threads::join(|| pci::add(&sys, &mut found), || sys.members("class/net"));
+    let ((), interfaces) = threads::join(|| pci::add(&sys, &mut found), || interfaces::list(&sys));
     usb::add(&sys, &mut found);
     nodes::add(&sys, &mut found);
-    if let Err(error) = interfaces.and_then(|members| interfaces::add(root, &sys, &members, &mut found)) {
+    if let Err(error) = interfaces.and_then(|listed| interfaces::add(root, &sys, listed, &mut found)) {
         found.assume_used(&[Kind::Network], &error);
     }
     if let Err(error) = disks::add(root, &sys, &mut found) {

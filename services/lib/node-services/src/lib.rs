@@ -25,7 +25,7 @@ pub struct Spec {
     pub is_applet: bool,
     /// Worker threads of an applet's async runtime.
     pub threads: usize,
-    /// Runs an applet without the allocator's per-thread caches, which saves about a megabyte and costs speed.
+    /// Runs an applet without the allocator's per-thread caches, which saves half a megabyte and costs speed.
     pub is_mostly_idle: bool,
     /// The lowest target that runs it.
     pub target: Target,

@@ -1,6 +1,7 @@
-//! The connection to one registered DRA driver: its calls, and its stream of device health.
+//! The connection to one endpoint of a DRA driver: its calls, its presence, and its stream of device health.
 
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cri_api::dra_health::dra_resource_health_client::DraResourceHealthClient;
@@ -8,7 +9,10 @@ use cri_api::dra_health::dra_resource_health_server::SERVICE_NAME as HEALTH_SERV
 use cri_api::{dra, dra_health};
 use daemon::backoff::Backoff;
 use http::uri::PathAndQuery;
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
+use tokio::net::UnixStream;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -24,13 +28,16 @@ const SERVICES: [&str; 2] = ["v1.DRAPlugin", "v1beta1.DRAPlugin"];
 /// Upstream's timeout for driver calls, which may have to reconfigure hardware.
 const RPC_TIMEOUT: Duration = Duration::from_secs(45);
 const WATCH_RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
+/// Far below the time after which slices are deleted, so that a driver that is back keeps them.
+const RECONNECT: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
 #[derive(Debug)]
 pub struct Driver {
     pub endpoint: PathBuf,
     pub reports: Mutex<Reports>,
-    /// Cancelled when the driver is deregistered or replaced.
+    /// Cancelled when the endpoint is deregistered or registered anew.
     pub gone: CancellationToken,
+    is_connected: AtomicBool,
     service: &'static str,
     reports_health: bool,
     channel: Channel,
@@ -53,10 +60,15 @@ impl Driver {
             endpoint: plugin.endpoint.clone(),
             reports: Mutex::default(),
             gone: CancellationToken::new(),
+            is_connected: AtomicBool::new(false),
             service,
             reports_health: offers(&HEALTH_SERVICE),
             channel: cri_api::connect_unix(&plugin.endpoint),
         })
+    }
+
+    pub fn is_connected(&self) -> bool {
+        self.is_connected.load(Ordering::Relaxed)
     }
 
     async fn call<Q, R>(&self, method: &'static str, message: Q) -> Result<R, DraError>
@@ -97,6 +109,29 @@ impl Driver {
             self.call(method, dra::NodeUnprepareResourcesRequest { claims }).await?;
         let result = response.claims.remove(&claim.uid).ok_or(DraError::Skipped { method })?;
         if result.error.is_empty() { Ok(()) } else { Err(DraError::Driver { method, message: result.error }) }
+    }
+
+    /// Tells `changed` whenever the driver becomes reachable or unreachable, for one that is killed leaves its sockets.
+    ///
+    /// The channel hides its state, so this keeps an idle connection of its own. It speaks HTTP/2 because Go's servers
+    /// wait for an unfinished handshake before they stop.
+    pub async fn watch_connection(&self, changed: &(dyn Fn() + Sync)) {
+        let mut backoff = RECONNECT;
+        loop {
+            // Dropping the sender would close the connection.
+            if let Ok(stream) = UnixStream::connect(&self.endpoint).await
+                && let Ok((_sender, connection)) =
+                    http2::handshake::<_, _, tonic::body::Body>(TokioExecutor::new(), TokioIo::new(stream)).await
+            {
+                self.is_connected.store(true, Ordering::Relaxed);
+                changed();
+                let _ = connection.await;
+                self.is_connected.store(false, Ordering::Relaxed);
+                changed();
+                backoff.reset();
+            }
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
     }
 
     /// Keeps the reports current, if the driver sends any, and tells `changed` of the devices whose health changes.

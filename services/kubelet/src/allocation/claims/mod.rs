@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use client::resource::Resource;
 use cri_api::v1;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::{mpsc, watch};
@@ -30,6 +30,7 @@ use super::health::{ContainerHealth, Health};
 use crate::plugins::{Handler, HandlerError, Plugin};
 use crate::pod::Pod;
 use driver::Driver;
+pub use plan::has_lost_own_claim;
 use reports::DeviceName;
 use state::{ClaimInfo, Device};
 
@@ -43,7 +44,8 @@ type Key = (String, String);
 pub struct DraManager {
     client: client::Client,
     file: WriteBehind,
-    drivers: Mutex<HashMap<String, Arc<Driver>>>,
+    /// The registered endpoints of each driver, oldest first. There are several during a rolling update.
+    drivers: Mutex<HashMap<String, Vec<Arc<Driver>>>>,
     cache: Mutex<BTreeMap<Key, ClaimInfo>>,
     /// Claims prepared by this process. Others are prepared again for a new sandbox; drivers must be idempotent.
     prepared: Mutex<BTreeSet<Key>>,
@@ -78,8 +80,15 @@ impl DraManager {
         Ok(self.file.write(|| state::encode(self.cache.lock().values()))?)
     }
 
+    /// Lists the endpoints of a driver, newest first.
+    fn endpoints(&self, name: &str) -> Vec<Arc<Driver>> {
+        self.drivers.lock().get(name).into_iter().flatten().rev().cloned().collect()
+    }
+
+    /// Picks the newest endpoint that is connected, or else the newest, which may have only just registered.
     fn driver(&self, name: &str) -> Result<Arc<Driver>, DraError> {
-        let found = self.drivers.lock().get(name).cloned();
+        let endpoints = self.endpoints(name);
+        let found = endpoints.iter().find(|d| d.is_connected()).or(endpoints.first()).cloned();
         found.ok_or_else(|| DraError::DriverNotRegistered { name: name.to_owned() })
     }
 
@@ -220,8 +229,9 @@ impl DraManager {
         for part in pod.container(name).into_iter().flat_map(|container| &container.resources.claims) {
             let devices = plan::part_devices(pod, part, &cache).ok().flatten().map(|(_, devices)| devices);
             for (driver, device) in devices.into_iter().flatten() {
-                let reported =
-                    self.driver(driver).map(|d| d.reports.lock().health(&device.pool_name, &device.device_name));
+                // The newest endpoint that knows counts. One that is down has no reports.
+                let report = |d: Arc<Driver>| d.reports.lock().health(&device.pool_name, &device.device_name);
+                let reported = self.endpoints(driver).into_iter().map(report).find(|h| *h != Health::Unknown);
                 let entry = all.entry(plan::status_name(part)).or_default();
                 entry.insert(plan::resource_id(driver, device), reported.unwrap_or(Health::Unknown));
             }
@@ -239,19 +249,39 @@ impl DraManager {
         }
     }
 
+    /// Starts the countdown to the deletion of a driver's slices, or calls it off if any endpoint is connected.
+    fn schedule_wipe(&self, name: &str) {
+        // The lock is held to the end, so that an older verdict cannot overwrite a newer one.
+        let drivers = self.drivers.lock();
+        let is_connected = drivers.get(name).into_iter().flatten().any(|d| d.is_connected());
+        self.wipes.send_modify(|wipes| {
+            if is_connected { wipes.register(name) } else { wipes.deregister(name, Instant::now()) }
+        });
+    }
+
+    /// Forgets the plugin's endpoint and ends its watches. Returns false if it was not registered.
+    fn remove_endpoint(&self, plugin: &Plugin) -> bool {
+        let mut drivers = self.drivers.lock();
+        let Some(endpoints) = drivers.get_mut(&plugin.name) else { return false };
+        let Some(index) = endpoints.iter().position(|d| d.endpoint == plugin.endpoint) else { return false };
+        endpoints.remove(index).gone.cancel();
+        true
+    }
+
     fn register(self: &Arc<Self>, plugin: &Plugin) -> Result<(), DraError> {
         let driver = Arc::new(Driver::new(plugin)?);
-        if let Some(replaced) = self.drivers.lock().insert(plugin.name.clone(), Arc::clone(&driver)) {
-            replaced.gone.cancel();
-        }
-        self.wipes.send_modify(|wipes| wipes.register(&plugin.name));
+        self.remove_endpoint(plugin);
+        self.drivers.lock().entry(plugin.name.clone()).or_default().push(Arc::clone(&driver));
+        self.schedule_wipe(&plugin.name);
         for uid in std::mem::take(&mut *self.waiting.lock()) {
             let _ = self.wake.send(uid);
         }
         let (this, name) = (Arc::clone(self), plugin.name.clone());
         tokio::spawn(async move {
             let changed = |devices: &[DeviceName]| this.wake_holders(&name, devices);
-            driver.gone.run_until_cancelled(driver.watch_health(&changed)).await;
+            let connected = || this.schedule_wipe(&name);
+            let watches = join(driver.watch_health(&changed), driver.watch_connection(&connected));
+            driver.gone.run_until_cancelled(watches).await;
             let forgotten = driver.reports.lock().clear();
             changed(&forgotten);
         });
@@ -273,12 +303,8 @@ impl Handler for Registration {
 
     fn deregister<'a>(&'a self, plugin: &'a Plugin) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            // The driver may have re-registered on another socket.
-            let mut drivers = self.0.drivers.lock();
-            if let Some(driver) = drivers.get(&plugin.name).filter(|d| d.endpoint == plugin.endpoint) {
-                driver.gone.cancel();
-                drivers.remove(&plugin.name);
-                self.0.wipes.send_modify(|wipes| wipes.deregister(&plugin.name, Instant::now()));
+            if self.0.remove_endpoint(plugin) {
+                self.0.schedule_wipe(&plugin.name);
             }
         })
     }

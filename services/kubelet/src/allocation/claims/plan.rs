@@ -29,6 +29,15 @@ pub fn names(pod: &Pod) -> Result<Vec<(String, String)>, DraError> {
     Ok(all)
 }
 
+/// Tells whether the pod should fail because a claim that was generated for it has lost its devices.
+///
+/// Its replacement gets a new claim. A named claim stays allocated while any pod uses it, so one replacement after
+/// another would fail on the same devices.
+pub fn has_lost_own_claim(pod: &Pod, error: &DraError) -> bool {
+    let is_named = |name: &str| pod.spec.resource_claims.iter().any(|c| c.resource_claim_name.as_deref() == Some(name));
+    error.lost_claim().is_some_and(|name| !is_named(name))
+}
+
 /// Builds the state for a ResourceClaim, which must be allocated and reserved for the pod.
 pub fn claim_info(pod: &Pod, object: &Value) -> Result<ClaimInfo, DraError> {
     let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
@@ -132,6 +141,17 @@ mod tests {
         let mut early = pod();
         early.status = Value::Null;
         assert_eq!(names(&early).unwrap_err().to_string(), "pod claim \"made\": ResourceClaim not created yet");
+    }
+
+    #[test]
+    fn only_the_loss_of_a_generated_claim_fails_the_pod() {
+        let lost = cri_api::ALLOCATION_LOST;
+        for (claim, message, fails) in [("p-made-x", lost, true), ("shared", lost, false), ("p-made-x", "busy", false)]
+        {
+            let source = Box::new(DraError::Driver { method: "NodePrepareResources", message: message.into() });
+            let error = DraError::Prepare { claim: claim.into(), source };
+            assert_eq!(has_lost_own_claim(&pod(), &error), fails, "{error}");
+        }
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Tests the DRA manager against a driver on a real socket.
 
+use std::time::Duration;
+
 use cri_api::dra;
 use cri_api::dra::dra_plugin_server::{DraPlugin, DraPluginServer};
 use cri_api::dra_health::dra_resource_health_server::{DraResourceHealth, DraResourceHealthServer};
@@ -130,6 +132,73 @@ async fn pods_are_woken_with_the_health_of_their_devices() {
     Registration(Arc::clone(&manager)).deregister(&plugin).await;
     assert_eq!(woken_with().await, Some(Health::Unknown));
     let _ = std::fs::remove_dir_all(root);
+}
+
+#[tokio::test]
+async fn the_slices_of_a_killed_driver_are_due_unless_it_returns() {
+    let root = std::env::temp_dir().join(format!("kubelet-claim-kill-{}", std::process::id()));
+    std::fs::create_dir_all(&root).unwrap();
+    let (manager, socket) = (claims(&root), root.join("dra.sock"));
+    let versions = vec!["v1.DRAPlugin".into()];
+    let plugin = Plugin { kind: "DRAPlugin".into(), name: "d".into(), endpoint: socket.clone(), versions };
+    let mut wipes = manager.wipes.subscribe();
+    let is_doomed = |schedule: &wipe::Schedule| schedule.is_due("d", Instant::now() + Duration::from_secs(30));
+    manager.register(&plugin).unwrap();
+    let story = async {
+        wipes.wait_for(is_doomed).await.map(drop).unwrap();
+        for _ in 0..2 {
+            let listener = UnixListener::bind(&socket).unwrap();
+            let connection = listener.accept().await.unwrap();
+            wipes.wait_for(|schedule| !is_doomed(schedule)).await.map(drop).unwrap();
+            drop((listener, connection));
+            wipes.wait_for(is_doomed).await.map(drop).unwrap();
+            std::fs::remove_file(&socket).unwrap();
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(20), story).await.unwrap();
+    let _ = std::fs::remove_dir_all(root);
+}
+
+#[tokio::test]
+async fn the_old_endpoint_serves_again_when_an_update_fails() {
+    let root = std::env::temp_dir().join(format!("kubelet-claim-update-{}", std::process::id()));
+    std::fs::create_dir_all(&root).unwrap();
+    let manager = claims(&root);
+    let [old, new] = ["old.sock", "new.sock"].map(|socket| {
+        let versions = vec!["v1.DRAPlugin".into()];
+        Plugin { kind: "DRAPlugin".into(), name: "d".into(), endpoint: root.join(socket), versions }
+    });
+    let start = async |plugin: &Plugin| {
+        let listener = UnixListener::bind(&plugin.endpoint).unwrap();
+        manager.register(plugin).unwrap();
+        let connection = listener.accept().await.unwrap();
+        (listener, connection)
+    };
+    let is_doomed = || manager.wipes.borrow().is_due("d", Instant::now() + Duration::from_secs(30));
+    let until_called = async |plugin: &Plugin, is_connected: bool| {
+        let mut wipes = manager.wipes.subscribe();
+        while !manager.driver("d").is_ok_and(|d| d.endpoint == plugin.endpoint && d.is_connected() == is_connected) {
+            wipes.changed().await.unwrap();
+        }
+        assert_eq!(is_doomed(), !is_connected);
+    };
+    let registration = Registration(Arc::clone(&manager));
+    let story = async {
+        let old_process = start(&old).await;
+        until_called(&old, true).await;
+        let new_process = start(&new).await;
+        until_called(&new, true).await;
+        drop(new_process);
+        until_called(&old, true).await;
+        registration.deregister(&new).await;
+        until_called(&old, true).await;
+        drop(old_process);
+        until_called(&old, false).await;
+        registration.deregister(&old).await;
+    };
+    tokio::time::timeout(Duration::from_secs(20), story).await.unwrap();
+    assert!(manager.driver("d").is_err() && is_doomed());
+    let _ = std::fs::remove_dir_all(&root);
 }
 
 #[tokio::test]

@@ -1,5 +1,5 @@
-//! Deletes the node's ResourceSlices of drivers that have gone, since nobody would prepare the claims that the
-//! scheduler allocates from them.
+//! Deletes the node's ResourceSlices of drivers that have deregistered or cannot be reached, since nobody would prepare
+//! the claims that the scheduler allocates from them.
 //!
 //! Upstream's kubelet deletes all slices when it starts. Here a start counts as the deregistration of every driver, so
 //! those that are still there need not publish again.
@@ -23,7 +23,7 @@ const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(
 /// The times at which slices are to be deleted.
 #[derive(Debug)]
 pub struct Schedule {
-    /// By the name of the driver; `None` while it is registered.
+    /// By the name of the driver; `None` while one of its registered endpoints is reachable.
     drivers: BTreeMap<String, Option<Instant>>,
     /// For all drivers that have not registered with this process; `None` once that is done.
     others: Option<Instant>,
@@ -46,7 +46,7 @@ impl Schedule {
         self.drivers.values().copied().chain([self.others]).flatten().min()
     }
 
-    fn is_due(&self, driver: &str, now: Instant) -> bool {
+    pub(super) fn is_due(&self, driver: &str, now: Instant) -> bool {
         self.drivers.get(driver).copied().unwrap_or(self.others).is_some_and(|at| at <= now)
     }
 
