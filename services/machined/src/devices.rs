@@ -1,21 +1,24 @@
 //! The machine's devices, as `device-manager` reports them or, without it, as the kernel does.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use device_api::{Class, Device, DeviceStatus, Kind, STATUS_SOCKET};
-use machine_config::Config;
+use ipnet::IpNet;
+use machine_config::{Config, Devices};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
 
-use crate::machine::Paths;
+use crate::machine::{Machine, Paths};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Asks `device-manager` for the devices with their classes and allocations. Fails if it does not run.
-pub(crate) async fn status() -> io::Result<Vec<DeviceStatus>> {
-    ask(Path::new(STATUS_SOCKET)).await
+pub(crate) async fn status(paths: &Paths) -> io::Result<Vec<DeviceStatus>> {
+    ask(&paths.at(STATUS_SOCKET)).await
 }
 
 /// Returns true if `device-manager` has no arguments, as is also the case early in the boot.
@@ -29,6 +32,11 @@ async fn ask(socket: &Path) -> io::Result<Vec<DeviceStatus>> {
     Ok(serde_json::from_slice(&json)?)
 }
 
+/// Returns the tree that `device-manager` reads.
+pub(crate) fn host_root(paths: &Paths, config: Option<&Devices>) -> PathBuf {
+    paths.at(config.and_then(|own| own.extra_args.get("host-root")).map_or("/", |r| r))
+}
+
 /// Lists the devices below `root` without classes and allocations. Blocks, since drivers may ask their hardware.
 pub(crate) fn scan(root: &Path) -> Vec<DeviceStatus> {
     let status = |device| {
@@ -38,16 +46,96 @@ pub(crate) fn scan(root: &Path) -> Vec<DeviceStatus> {
     device_inventory::scan(root).into_iter().map(status).collect()
 }
 
-/// Returns a note on each whole card that a class selects while the machine's network takes all cards.
+/// A configuration that gives whole cards both to pods and to the machine's network.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .0.join("; "))]
+pub(crate) struct Contested(Vec<String>);
+
+/// Checks the classes against the machine's devices and addresses. `old` is `None` for a first configuration.
+pub(crate) async fn review(machine: &Machine, old: Option<&Config>, new: &Config) -> Result<Vec<String>, Contested> {
+    let mut notes = review_cards(&machine.paths, old, new).await?;
+    let (old, new) = (old.map(|old| &old.machine.devices).filter(|old| old.enabled), &new.machine.devices);
+    let classes = &new.settings.classes;
+    let is_changed = |class: &&Class| old.is_none_or(|old| !old.settings.classes.contains(class));
+    let changed: Vec<&Class> = classes.iter().filter(is_changed).collect();
+    if !new.enabled || changed.is_empty() {
+        return Ok(notes);
+    }
+    let root = host_root(&machine.paths, Some(new));
+    let mut found = tokio::task::spawn_blocking(move || device_inventory::scan(&root)).await.unwrap_or_default();
+    found.retain(|device| device.kind != Kind::Bridge);
+    notes.extend(conflicts(classes, &changed, &found));
+    // A scan sees neither MIG instances nor the virtual functions that this change is about to make.
+    let adds_functions = !new.sriov.is_empty() && old.is_none_or(|old| old.sriov != new.sriov);
+    if new.settings.mig.is_empty() && !adds_functions {
+        notes.extend(changed.iter().filter_map(|class| selects_nothing(class, &found)));
+    }
+    let own: Vec<IpNet> = machine.network.borrow().addresses.iter().filter_map(|net| net.parse().ok()).collect();
+    notes.extend(own.iter().flat_map(|net| changed.iter().filter_map(move |class| pooled(class, net.addr()))));
+    Ok(notes)
+}
+
+/// Returns a note for each set of classes that select the same devices, if one of them has changed.
+fn conflicts(classes: &[Class], changed: &[&Class], found: &[Device]) -> Vec<String> {
+    let mut shared: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for device in found {
+        let rivals: Vec<&Class> = classes.iter().filter(|c| c.selector.matches(device).unwrap_or(false)).collect();
+        if rivals.len() > 1 && rivals.iter().any(|class| changed.contains(class)) {
+            let names: Vec<&str> = rivals.iter().map(|class| class.name.as_str()).collect();
+            shared.entry(names.join(" and ")).or_default().push(&device.name);
+        }
+    }
+    let note = |(names, devices): (String, Vec<&str>)| {
+        format!("classes {names} select the same devices, which are therefore not offered: {}", devices.join(", "))
+    };
+    shared.into_iter().map(note).collect()
+}
+
+/// The selector `false` gets no note, since it is the way to switch a default class off.
+fn selects_nothing(class: &Class, found: &[Device]) -> Option<String> {
+    let selects = |device: &Device| class.selector.matches(device).unwrap_or(false);
+    if String::from(class.selector.clone()).trim() == "false" || found.iter().any(selects) {
+        return None;
+    }
+    Some(format!(
+        "class {} selects no device that this machine has now: `cortenctl describe device` shows what to select by",
+        class.name
+    ))
+}
+
+/// Returns a note if a pod could get this address of the machine.
+fn pooled(class: &Class, own: IpAddr) -> Option<String> {
+    let mut pools = class.network.pools.iter();
+    let pool = pools.find(|pool| (pool.range.0..=pool.range.1).contains(&own) && pool.gateway != Some(own))?;
+    Some(format!(
+        "the pool {} of class {} contains the machine's own address {own}: give it a range without that",
+        pool.subnet, class.name
+    ))
+}
+
+/// Refuses a class that selects a whole card while the machine's network takes all cards. A card that is contested
+/// under `old` too gets only a note, so that other changes remain possible.
 ///
 /// The network cannot leave such cards out by itself, since one of them may be the only way to the machine.
-pub(crate) async fn review(paths: &Paths, config: &Config) -> Vec<String> {
-    let (devices, root) = (&config.machine.devices, paths.at("/"));
-    if !devices.enabled || devices.settings.classes.is_empty() || !config.machine.network.interfaces.is_empty() {
-        return Vec::new();
+async fn review_cards(paths: &Paths, old: Option<&Config>, new: &Config) -> Result<Vec<String>, Contested> {
+    let (before, classes) = (old.map(rival_classes).unwrap_or_default(), rival_classes(new));
+    if classes.is_empty() {
+        return Ok(Vec::new());
     }
+    let root = paths.at("/");
     let found = tokio::task::spawn_blocking(move || device_inventory::scan(&root)).await.unwrap_or_default();
-    found.iter().filter_map(|device| contested(&devices.settings.classes, device)).collect()
+    let added = found.iter().filter(|device| contested(before, device).is_none());
+    let refusals: Vec<String> = added.filter_map(|device| contested(classes, device)).collect();
+    if !refusals.is_empty() {
+        return Err(Contested(refusals));
+    }
+    Ok(found.iter().filter_map(|device| contested(classes, device)).collect())
+}
+
+/// Returns the classes in effect if the machine's network takes all cards, and otherwise none.
+fn rival_classes(config: &Config) -> &[Class] {
+    let devices = &config.machine.devices;
+    if devices.enabled && config.machine.network.interfaces.is_empty() { &devices.settings.classes } else { &[] }
 }
 
 fn contested(classes: &[Class], device: &Device) -> Option<String> {
@@ -64,10 +152,90 @@ fn contested(classes: &[Class], device: &Device) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::STANDARD;
+    use device_inventory::fixture::Tree;
     use tokio::io::AsyncWriteExt as _;
     use tokio::net::UnixListener;
 
     use super::*;
+
+    /// Parses a worker's configuration with these further fields of `machine`, given in YAML's flow style.
+    fn config(fields: &str) -> Config {
+        let ca = format!("ca: {{crt: {}}}", STANDARD.encode("-----BEGIN CERTIFICATE-----\n"));
+        let text = format!(
+            "version: v1\nmachine: {{type: worker, {ca}, {fields}}}\n\
+             cluster: {{name: demo, endpoint: 'https://h:6443', {ca}}}\n"
+        );
+        machine_config::parse("c", &text).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_change_that_gives_a_card_to_both_pods_and_the_machine_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let tree = Tree::new(dir.path()).unwrap();
+        tree.add_card("0000:01:00.0", "eth0", &["vf0"]).unwrap();
+        tree.add_card("0000:02:00.0", "eth1", &[]).unwrap();
+        let machine = Machine::new(dir.path().to_owned());
+        let class = |selector: &str| format!("devices: {{classes: [{{name: fast, selector: '{selector}'}}]}}");
+        let (one, all) = (config(&class(r#"address == "0000:02:00.0""#)), config(&class("sriov")));
+        let functions = config(&class("virtualFunction >= 0"));
+        let listed = config(&(class("sriov") + ", network: {interfaces: [{interface: eth0, dhcp: true}]}"));
+        let mut off = all.clone();
+        off.machine.devices.enabled = false;
+        // The number of cards that are named in the notes or in the refusal.
+        for (case, old, new, expected) in [
+            ("a first configuration", None, &one, Err(1)),
+            ("every card", None, &all, Err(2)),
+            ("only functions", None, &functions, Ok(0)),
+            ("the machine's cards are listed", None, &listed, Ok(0)),
+            ("switched off", None, &off, Ok(0)),
+            ("a changed class", Some(&functions), &one, Err(1)),
+            ("the list is removed", Some(&listed), &all, Err(2)),
+            ("switched on", Some(&off), &all, Err(2)),
+            ("a further card", Some(&one), &all, Err(1)),
+            ("no change", Some(&all), &all, Ok(2)),
+            ("fewer cards", Some(&all), &one, Ok(1)),
+        ] {
+            let count = |text: String| text.matches("machine.network.interfaces").count();
+            let found = review(&machine, old, new).await;
+            let found = found.map(|notes| count(notes.concat())).map_err(|refusal| count(refusal.to_string()));
+            assert_eq!(found, expected, "{case}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_new_or_changed_class_that_cannot_work_gets_a_note() {
+        let dir = tempfile::tempdir().unwrap();
+        Tree::new(dir.path().join("made")).unwrap().add_nvme("0000:01:00.0", 0).unwrap();
+        let machine = Machine::new(dir.path().to_owned());
+        machine.network.send_modify(|network| network.addresses = vec!["10.0.2.15/24".to_owned()]);
+        let with = |classes: &str, rest: &str| {
+            config(&format!("devices: {{extraArgs: {{host-root: /made}}, classes: [{classes}]{rest}}}"))
+        };
+        let (all, none) = ("{name: a, selector: 'true'}", "{name: b, selector: rdma}");
+        let both = format!("{all}, {{name: b, selector: 'numaNode == 0'}}");
+        let pool =
+            |rest: &str| format!("{{name: a, selector: 'true', network: {{pools: [{{subnet: 10.0.2.0/24{rest}}}]}}}}");
+        let conflict = "classes a and b select the same devices, which are therefore not offered: pci-0000-01-00-0";
+        for (old, new, expected) in [
+            ("", with(all, ""), None),
+            (all, with(&both, ""), Some(conflict)),
+            (both.as_str(), with(&format!("{both}, {{name: c, selector: 'false'}}"), ""), None),
+            ("", with(none, ""), Some("class b selects no device")),
+            (none, with(&format!("{all}, {none}"), ""), None),
+            ("", with(none, ", disabled: true"), None),
+            ("", with(none, ", sriov: [{selector: sriov, count: 2}]"), None),
+            ("", with(none, ", mig: [{selector: render, profiles: [3g.40gb]}]"), None),
+            (all, with(&pool(""), ""), Some("of class a contains the machine's own address 10.0.2.15")),
+            (all, with(&pool(", range: 10.0.2.100-10.0.2.200"), ""), None),
+            (all, with(&pool(", gateway: 10.0.2.15"), ""), None),
+        ] {
+            let notes = review(&machine, Some(&with(old, "")), &new).await.unwrap();
+            assert_eq!(notes.len(), usize::from(expected.is_some()), "{notes:?} for {:?}", new.machine.devices);
+            assert!(notes.concat().contains(expected.unwrap_or_default()), "{notes:?}");
+        }
+    }
 
     #[test]
     fn only_a_whole_card_that_a_class_selects_is_contested() {

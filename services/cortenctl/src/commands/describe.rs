@@ -1,6 +1,8 @@
 //! describe device: all that machines know of one device.
 
-use device_api::{ATTRIBUTES, Attribute, AttributeValue, Device, DeviceStatus, Interface, Owner, Sensors};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use device_api::{ATTRIBUTES, Attribute, AttributeValue, Device, DeviceStatus, Interface, Kind, Owner, Sensors};
 use disk_layout::format_size;
 
 use super::devices;
@@ -22,18 +24,22 @@ pub(crate) enum Describe {
 type Entry = (&'static str, Vec<String>);
 
 pub(crate) async fn run(Describe::Device { name, output }: Describe, global: &Global) -> anyhow::Result<()> {
-    let results = devices::of_machines(global, |all| {
+    let knows_classes = AtomicBool::new(true);
+    let results = devices::of_machines(global, |all, is_managed| {
         let found = with_parts(all, &name);
         if found.is_empty() {
             return Err(tonic::Status::not_found(format!("no device {name} (see get devices --all)")).into());
         }
+        knows_classes.fetch_and(is_managed, Ordering::Relaxed);
         Ok(found)
     });
     let (found, outcome) = results.await?.where_found().split();
     if found.is_empty() {
         return outcome;
     }
-    let text = || found.iter().map(|(node, devices)| describe(node, devices)).collect::<Vec<_>>().join("\n");
+    let knows_classes = knows_classes.load(Ordering::Relaxed);
+    let text =
+        || found.iter().map(|(node, devices)| describe(node, devices, knows_classes)).collect::<Vec<_>>().join("\n");
     output::print_objects(output, &devices::objects(&found), text)?;
     outcome
 }
@@ -52,12 +58,15 @@ fn with_parts(mut all: Vec<DeviceStatus>, name: &str) -> Vec<DeviceStatus> {
     all
 }
 
-/// Renders the result of [`with_parts`].
-fn describe(node: &str, devices: &[DeviceStatus]) -> String {
+/// Renders the result of [`with_parts`]. Without device-manager, a missing class says nothing about the selectors.
+fn describe(node: &str, devices: &[DeviceStatus], knows_classes: bool) -> String {
     let Some((status, parts)) = devices.split_first() else { return String::new() };
     let device = &status.device;
     let mut entries = vec![("Name", vec![device.name.clone()]), ("Node", vec![node.to_owned()])];
     entries.extend(state(status));
+    if knows_classes && lacks_only_a_class(status) {
+        entries.push(("Not offered", vec!["no class selects it; add one under machine.devices.classes".to_owned()]));
+    }
     entries.extend(hardware(device));
     entries.push(("Sensors", sensors(status.sensors)));
     entries.push((if device.sriov.is_some() { "Functions" } else { "Parts" }, parts.iter().map(part).collect()));
@@ -71,6 +80,13 @@ fn describe(node: &str, devices: &[DeviceStatus]) -> String {
         }
     }
     text
+}
+
+fn lacks_only_a_class(status: &DeviceStatus) -> bool {
+    let device = &status.device;
+    let reasons = [&status.withheld, &device.used_by_machine, &device.unavailable];
+    let is_spare = device.kind != Kind::Bridge && device.problem.is_none() && reasons.iter().all(|r| r.is_none());
+    is_spare && status.device_class.is_none()
 }
 
 fn state(status: &DeviceStatus) -> [Entry; 8] {
@@ -190,9 +206,25 @@ Attributes:     kind == \"network\"
         ]))
         .unwrap();
         for name in ["card", "0000:01:00.0"] {
-            let text = describe("n1", &with_parts(all.clone(), name));
+            let text = describe("n1", &with_parts(all.clone(), name), true);
             assert!(text.starts_with(CARD) && !text.contains(['\x1b', '\u{9b}']), "{text}");
         }
         assert!(with_parts(all, "other").is_empty());
+    }
+
+    #[test]
+    fn a_spare_device_without_a_class_says_how_to_offer_it() {
+        for (fields, knows_classes, expected) in [
+            (json!({"kind": "network"}), true, true),
+            (json!({"kind": "network"}), false, false),
+            (json!({"kind": "bridge"}), true, false),
+            (json!({"deviceClass": "a"}), true, false),
+            (json!({"withheld": "both a and b select it"}), true, false),
+            (json!({"usedByMachine": "eth0 has an address"}), true, false),
+            (json!({"problem": {"reason": "no driver", "remedy": ""}}), true, false),
+        ] {
+            let text = describe("n1", &[serde_json::from_value(fields).unwrap()], knows_classes);
+            assert_eq!(text.contains("no class selects it; add one under machine.devices.classes"), expected, "{text}");
+        }
     }
 }

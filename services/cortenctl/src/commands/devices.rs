@@ -30,7 +30,7 @@ const KINDS: [Kind; 9] = {
 const HEADING: &[&str] = &["NAME", "KIND", "PRODUCT", "DRIVER", "NUMA", "CLASS", "HEALTH", "USED BY"];
 
 pub(crate) async fn run(args: Devices, global: &Global) -> anyhow::Result<()> {
-    let results = of_machines(global, |mut devices| {
+    let results = of_machines(global, |mut devices, _| {
         devices.retain(|status| args.shows(status));
         Ok(devices)
     });
@@ -57,17 +57,18 @@ impl Devices {
     }
 }
 
-/// Asks all target machines, and keeps what `choose` leaves of each one's devices.
+/// Asks all target machines, and keeps what `choose` leaves of each one's devices. It also learns whether they are
+/// from device-manager.
 pub(super) async fn of_machines(
     global: &Global,
-    choose: impl Fn(Vec<DeviceStatus>) -> anyhow::Result<Vec<DeviceStatus>>,
+    choose: impl Fn(Vec<DeviceStatus>, bool) -> anyhow::Result<Vec<DeviceStatus>>,
 ) -> anyhow::Result<Results<Vec<DeviceStatus>>> {
     let ask = async |node: &str, client: Client| {
         let (devices, unmanaged) = fetch(client).await?;
         if !unmanaged.is_empty() {
             eprintln!("cortenctl: {node}: no classes or allocations: {}", output::printable(&unmanaged));
         }
-        choose(devices)
+        choose(devices, unmanaged.is_empty())
     };
     Ok(Machines::find(global).await?.together(ask).await)
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use flate2::write::GzEncoder;
-use machine_api::v1::{Data, DmesgRequest, GetConfigRequest, LogsRequest};
+use machine_api::v1::{Data, DmesgRequest, GetConfigRequest, LogsRequest, Mode, VersionRequest};
 use machine_config::{Document, REDACTED};
 use tonic::{Response, Status, Streaming};
 
@@ -56,6 +56,14 @@ pub(crate) async fn run(args: Support, global: &Global) -> anyhow::Result<()> {
 /// Adds the files of one machine. Fails if its configuration cannot be read or the archive cannot be written.
 async fn collect(bundle: &Bundle, folder: &str, client: &Client) -> anyhow::Result<()> {
     let (at, c) = (|name: &str| format!("{folder}/{name}"), || client.clone());
+    if let Some(reason) = why_unconfigured(c()).await? {
+        bundle.conceal(quoted(&reason));
+        collect_public(bundle, folder, client).await?;
+        anyhow::bail!(
+            "left out logs and all else but version, disks, links and devices: a machine in maintenance mode or with \
+             a locked disk does not serve them"
+        );
+    }
     // These two come first, because they tell what to remove from the others.
     let mut knows_secrets = false;
     let config = async {
@@ -73,13 +81,9 @@ async fn collect(bundle: &Bundle, folder: &str, client: &Client) -> anyhow::Resu
         Ok(text)
     };
     bundle.add(&at("dmesg.log"), dmesg).await?;
-    bundle.add(&at("version.txt"), table(version::HEADING, version::rows(c()))).await?;
+    collect_public(bundle, folder, client).await?;
     bundle.add(&at("boot-report.txt"), table(boot_report::HEADING, boot_report::rows(c()))).await?;
     bundle.add(&at("events.txt"), table(events::HEADING, events::rows(c(), None))).await?;
-    bundle.add(&at("disks.txt"), table(disks::HEADING, disks::rows(c()))).await?;
-    bundle.add(&at("links.txt"), table(links::HEADING, links::rows(c()))).await?;
-    let listed = async { Ok(serde_json::to_string_pretty(&devices::fetch(c()).await?.0)? + "\n") };
-    bundle.add(&at("devices.json"), listed).await?;
     bundle.add(&at("mounts.txt"), table(mounts::HEADING, mounts::rows(c(), true))).await?;
     bundle.add(&at("layers.txt"), table(layers::HEADING, layers::rows(c()))).await?;
     bundle.add(&at("memory.txt"), table(memory::HEADING, memory::rows(c()))).await?;
@@ -109,6 +113,23 @@ async fn collect(bundle: &Bundle, folder: &str, client: &Client) -> anyhow::Resu
     Ok(())
 }
 
+/// Returns the reason if the machine is in maintenance mode or locked.
+async fn why_unconfigured(mut client: Client) -> anyhow::Result<Option<String>> {
+    let answer = tokio::time::timeout(TIMEOUT, client.version(VersionRequest {})).await;
+    let version = answer.context("the machine does not answer")??.into_inner();
+    Ok(matches!(version.mode(), Mode::Maintenance | Mode::Locked).then_some(version.reason))
+}
+
+/// Adds the files that a machine in maintenance mode serves to anyone.
+async fn collect_public(bundle: &Bundle, folder: &str, client: &Client) -> anyhow::Result<()> {
+    let (at, c) = (|name: &str| format!("{folder}/{name}"), || client.clone());
+    bundle.add(&at("version.txt"), table(version::HEADING, version::rows(c()))).await?;
+    bundle.add(&at("disks.txt"), table(disks::HEADING, disks::rows(c()))).await?;
+    bundle.add(&at("links.txt"), table(links::HEADING, links::rows(c()))).await?;
+    let listed = async { Ok(serde_json::to_string_pretty(&devices::fetch(c()).await?.0)? + "\n") };
+    bundle.add(&at("devices.json"), listed).await
+}
+
 async fn table(heading: &[&str], rows: impl Future<Output = anyhow::Result<Rows>>) -> anyhow::Result<String> {
     Ok(output::render(heading, &rows.await?))
 }
@@ -125,6 +146,11 @@ async fn read(response: Result<Response<Streaming<Data>>, Status>) -> anyhow::Re
 fn config_urls(dmesg: &str) -> Vec<String> {
     let sources = dmesg.split_whitespace().filter(|word| word.starts_with("corten.config=") || word.starts_with("ds="));
     sources.filter_map(|word| word[word.find("http")?..].split([';', '"']).next().map(str::to_owned)).collect()
+}
+
+/// Finds the values that an error quotes from a rejected configuration or kernel argument, which may be secrets.
+fn quoted(reason: &str) -> Vec<String> {
+    reason.split('"').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
 fn scrub(text: String, secrets: &[String]) -> String {
@@ -187,6 +213,12 @@ impl Bundle {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rejected_values_are_removed_from_the_reason_for_maintenance_mode() {
+        let reason = "\"ftp://h/c?t=1\" is not a valid kernel argument";
+        assert_eq!(scrub(reason.to_owned(), &quoted(reason)), "\"REDACTED\" is not a valid kernel argument");
+    }
 
     #[test]
     fn secrets_and_configuration_urls_are_removed_from_logs() {

@@ -1,4 +1,4 @@
-//! validate: the checks that a machine makes before it accepts a configuration.
+//! validate: the checks of a configuration that need no machine. Only a machine has the services to check their files.
 
 use std::path::PathBuf;
 
@@ -23,5 +23,6 @@ pub(crate) fn run(args: &Validate) -> anyhow::Result<()> {
             .map_err(|error| anyhow::anyhow!("{}: machine.kernel.signedAddon {error}", args.file.display()))?;
     }
     println!("{} is valid", args.file.display());
+    println!("not checked: the services' own flags and files; `cortenctl apply-config --dry-run` checks those");
     Ok(())
 }

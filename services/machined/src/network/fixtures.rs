@@ -67,6 +67,7 @@ pub(super) fn dhcpv6_reply(request: &[u8], lifetime: u32) -> Option<Vec<u8>> {
         DhcpOption::ServerId(vec![0, 3, 0, 1, 2, 0, 0, 0, 0, 9]),
         DhcpOption::IANA(v6::IANA { opts: [DhcpOption::IAAddr(offer)].into_iter().collect(), ..asked.clone() }),
         DhcpOption::DomainNameServers(vec!["fd00:6::1".parse().unwrap()]),
+        DhcpOption::DomainSearchList(vec![dhcproto::Name::from_ascii("six.example.").unwrap()]),
     ];
     let kind = if request.msg_type() == MessageType::Solicit { MessageType::Advertise } else { MessageType::Reply };
     v6::Message::new_with_id(kind, request.xid()).set_opts(options.into_iter().collect()).to_vec().ok()

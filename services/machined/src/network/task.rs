@@ -183,7 +183,9 @@ impl Task {
         let name = identity::hostname(&self.desired, stored.as_deref(), plan, &self.fallback_name);
         let node = identity::node(&self.desired, plan, snapshot, &name);
         let offered: Vec<_> = plan.record.bindings.iter().flat_map(|b| &b.lease.nameservers).copied().collect();
-        let entries = resolver::files(&self.desired.network, &offered, &name, node.as_ref().map(|node| node.ip));
+        let domains: Vec<_> = plan.record.bindings.iter().flat_map(|b| &b.lease.search_domains).cloned().collect();
+        let address = node.as_ref().map(|node| node.ip);
+        let entries = resolver::files(&self.desired.network, &offered, &domains, &name, address);
         if self.written.as_ref() != Some(&entries) {
             if let Err(error) = nix::unistd::sethostname(&name) {
                 tracing::warn!("host name {name}: {error}");

@@ -72,7 +72,7 @@ async fn first(
     disks::encryption::check_tpm(&machine.paths, checked.config.machine.encryption.as_ref())?;
     service_settings::check(&machine.paths, None, &checked.config).await?;
     let mut notes = user_volumes::preview(machine, None, &checked.config).await?.notes;
-    notes.extend(devices::review(&machine.paths, &checked.config).await);
+    notes.extend(devices::review(machine, None, &checked.config).await?);
     let links = network::review(machine, &checked.config).await;
     notes.extend(links.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?);
     if request.dry_run {
@@ -107,7 +107,8 @@ async fn correct(
     disks::check_addon(machine, &new.machine.settings.kernel.args)?;
     let old = unjoined.current().map(|old| old.config);
     service_settings::check(&machine.paths, old.as_deref(), &new).await?;
-    let notes = user_volumes::preview(machine, old.as_deref(), &new).await?.notes;
+    let mut notes = user_volumes::preview(machine, old.as_deref(), &new).await?.notes;
+    notes.extend(devices::review(machine, old.as_deref(), &new).await?);
     let changes = unjoined.accept(&machine.paths, request).map_err(status)?;
     let message = if request.dry_run {
         "dry run: the configuration would be stored and applied without a reboot"
@@ -197,7 +198,7 @@ async fn review(machine: &Arc<Machine>, old: &Config, outcome: &Outcome) -> Resu
     if *args != old.machine.settings.kernel.args && !args.list.is_empty() && !disks::has_esp(machine).await? {
         notes.push(kernel_args::NO_ESP.to_owned());
     }
-    notes.extend(devices::review(&machine.paths, &outcome.config).await);
+    notes.extend(devices::review(machine, Some(old), &outcome.config).await?);
     if matches!(outcome.action, Action::Apply | Action::Try) {
         let problems = sriov::review(machine, old, &outcome.config).await;
         notes.extend(problems.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?);
@@ -210,6 +211,12 @@ async fn write_addon(machine: Arc<Machine>, reboot: bool) -> Result<(), Status> 
     let failed = |error| format!("the configuration was accepted, but its kernel arguments were not written: {error}");
     kernel_args::sync(&machine).await.map_err(|error| Status::internal(failed(error)))?;
     if reboot { power::call(&machine, init_api::Request::Reboot).await } else { Ok(()) }
+}
+
+impl From<devices::Contested> for Status {
+    fn from(refusal: devices::Contested) -> Self {
+        Status::failed_precondition(refusal.to_string())
+    }
 }
 
 fn with_notes(message: &str, notes: &[String]) -> String {

@@ -12,13 +12,14 @@ pub(super) async fn call(machine: &Machine, config: Option<&Devices>) -> Result<
     let reported = match config {
         None => Err("device-manager starts once the machine is in a cluster".to_owned()),
         Some(config) if !config.enabled => Err("device-manager is switched off".to_owned()),
-        Some(_) => devices::status().await.map_err(|error| format!("device-manager does not answer: {error}")),
+        Some(_) => {
+            devices::status(&machine.paths).await.map_err(|error| format!("device-manager does not answer: {error}"))
+        }
     };
     let (devices, unmanaged) = match reported {
         Ok(devices) => (devices, String::new()),
         Err(reason) => {
-            // The tree that device-manager would read.
-            let root = machine.paths.at(config.and_then(|own| own.extra_args.get("host-root")).map_or("/", |r| r));
+            let root = devices::host_root(&machine.paths, config);
             let scanned = tokio::task::spawn_blocking(move || devices::scan(&root)).await;
             (scanned.map_err(|error| Status::internal(error.to_string()))?, reason)
         }

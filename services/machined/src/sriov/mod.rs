@@ -85,7 +85,7 @@ async fn holders(machine: &Machine) -> Holders {
     if crate::devices::is_switched_off(&machine.paths) {
         return Holders::Unmanaged;
     }
-    match crate::devices::status().await {
+    match crate::devices::status(&machine.paths).await {
         Ok(devices) => Holders::Known(devices.into_iter().filter_map(held).collect()),
         Err(_) => Holders::Unknown,
     }

@@ -66,7 +66,7 @@ pub(super) const ROWS: &[Row] = &[
     row(
         "machine.network.searchDomains",
         "list of DNS names",
-        NONE,
+        Some("from DHCP"),
         "Domains in which the machine and its pods look up short names.",
         "[example.com]",
     ),

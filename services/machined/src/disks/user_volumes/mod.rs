@@ -4,6 +4,8 @@
 //! missing volume therefore waits, instead of writing to DATA.
 
 mod plan;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,7 +23,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::write::{self, Writer};
-use super::{Error, exclusively, inventory};
+use super::{Disk, Error, exclusively, inventory};
 use crate::files;
 use crate::machine::{Machine, Paths};
 use plan::{Observed, Step};
@@ -117,7 +119,20 @@ async fn allocations(paths: &Paths, running: Option<&Config>) -> Option<Vec<Devi
     }
     // No default class offers disks.
     let may_offer_disks = running.is_some_and(|config| !config.machine.devices.settings.classes.is_empty());
-    crate::devices::status().await.ok().or_else(|| (!may_offer_disks).then(Vec::new))
+    crate::devices::status(paths).await.ok().or_else(|| (!may_offer_disks).then(Vec::new))
+}
+
+/// Plans the volumes with what `device-manager` says now, so that no caller can format a disk without asking it.
+async fn steps<'a>(
+    paths: &Paths,
+    running: Option<&Config>,
+    volumes: &[Volume],
+    disks: &'a [Disk],
+    reserved: Option<&'a Disk>,
+    known: &BTreeSet<String>,
+) -> Vec<Result<Step<'a>, Error>> {
+    let devices = allocations(paths, running).await;
+    plan::decide(volumes, &Observed { disks, reserved, known, devices: devices.as_deref() })
 }
 
 /// Describes what `new` would do to the volumes that differ from `old`, or refuses it. `old` is `None` for a first
@@ -132,11 +147,10 @@ pub(crate) async fn preview(machine: &Arc<Machine>, old: Option<&Config>, new: &
         return Ok(preview);
     }
     let (disks, known) = (super::list(machine).await?, read_known(&machine.paths)?);
-    let devices = allocations(&machine.paths, old).await;
     let system = super::plan::for_configuration(&disks, new.machine.install.as_ref(), String::new());
     let reserved = system.ok().map(|(disk, _)| disk);
-    let observed = Observed { disks: &disks, reserved, known: &known, devices: devices.as_deref() };
-    for (volume, step) in volumes.iter().zip(plan::decide(volumes, &observed)) {
+    let steps = steps(&machine.paths, old, volumes, &disks, reserved, &known).await;
+    for (volume, step) in volumes.iter().zip(steps) {
         preview.formats |= step.as_ref().is_ok_and(|step| step.formats().is_some());
         let note = match &step {
             Ok(step @ (Step::Create(disk) | Step::Reuse(disk, _))) if step.formats().is_some() => {
@@ -177,9 +191,7 @@ fn apply(machine: &Machine, config: &Config) -> Result<Outcome, Error> {
         return Ok(Outcome::default());
     }
     let disks = inventory::scan(paths)?;
-    let devices = Handle::current().block_on(allocations(paths, Some(config)));
-    let observed = Observed { disks: &disks, reserved: None, known: &known, devices: devices.as_deref() };
-    let steps = plan::decide(volumes, &observed);
+    let steps = Handle::current().block_on(steps(paths, Some(config), volumes, &disks, None, &known));
     let mut outcome = Outcome::default();
     for (volume, step) in volumes.iter().zip(steps).filter(|(volume, _)| !is_mounted(volume)) {
         if let Err(error) = step.and_then(|step| set_up(machine, &volume.name, &step, &mut known)) {

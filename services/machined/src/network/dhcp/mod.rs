@@ -43,6 +43,8 @@ pub(crate) struct Lease {
     /// Destination and gateway; gateway 0.0.0.0 means on-link.
     pub(crate) routes: Vec<(Ipv4Net, Ipv4Addr)>,
     pub(crate) nameservers: Vec<IpAddr>,
+    /// As the server sent them; not yet checked to be DNS names.
+    pub(crate) search_domains: Vec<String>,
     pub(crate) time_servers: Vec<IpAddr>,
     pub(crate) hostname: Option<String>,
     pub(crate) mtu: Option<u16>,

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use dhcproto::Name;
 use dhcproto::v4::{Decodable as _, DhcpOption, Encodable as _, Flags, Message, MessageType, Opcode, OptionCode};
 use ipnet::Ipv4Net;
 
@@ -51,6 +52,8 @@ pub(super) fn encode(message: &Outgoing, identity: Identity) -> Option<Vec<u8>> 
         OptionCode::InterfaceMtu,
         OptionCode::NtpServers,
         OptionCode::ClasslessStaticRoute,
+        OptionCode::DomainName,
+        OptionCode::DomainSearch,
     ]));
     match message {
         Outgoing::Extend { address, .. } => {
@@ -121,8 +124,18 @@ fn lease(message: &Message) -> Option<Lease> {
         _ => Vec::new(),
     };
     let (nameservers, time_servers) = (servers(OptionCode::DomainNameServer), servers(OptionCode::NtpServers));
-    let (address, routes) = (address.into(), routes(message));
-    Some(Lease { address, server, routes, nameservers, time_servers, hostname, mtu, t1, t2, lifetime })
+    let (address, routes, search_domains) = (address.into(), routes(message), search_domains(message));
+    Some(Lease { address, server, routes, nameservers, search_domains, time_servers, hostname, mtu, t1, t2, lifetime })
+}
+
+/// The search list (RFC 3397) replaces the domain name where a server sends both.
+fn search_domains(message: &Message) -> Vec<String> {
+    match (message.opts().get(OptionCode::DomainSearch), message.opts().get(OptionCode::DomainName)) {
+        (Some(DhcpOption::DomainSearch(list)), _) if !list.is_empty() => list.iter().map(Name::to_ascii).collect(),
+        // Some servers end the text with a NUL, and some put several names into it.
+        (_, Some(DhcpOption::DomainName(text))) => text.trim_end_matches('\0').split(' ').map(str::to_owned).collect(),
+        _ => Vec::new(),
+    }
 }
 
 /// Classless routes replace the router option where a server sends both (RFC 3442).
@@ -185,6 +198,23 @@ mod tests {
         assert_eq!(lease.address.to_string(), "10.0.2.15/16");
         assert_eq!((lease.t1, lease.t2, lease.lifetime), (43200, 75600, 86400));
         assert_eq!(lease.routes, [(Ipv4Net::default(), gateway)]);
+    }
+
+    #[test]
+    fn search_domains_are_requested_and_the_list_replaces_the_domain_name() {
+        let request = Message::from_bytes(&encode(&Outgoing::Discover, WHO).unwrap()).unwrap();
+        let asked = request.opts().get(OptionCode::ParameterRequestList);
+        let Some(DhcpOption::ParameterRequestList(asked)) = asked else { panic!("no request list") };
+        assert!(asked.contains(&OptionCode::DomainName) && asked.contains(&OptionCode::DomainSearch));
+        let name = DhcpOption::DomainName("a.example b.example\0".to_owned());
+        let list = DhcpOption::DomainSearch(vec![Name::from_ascii("c.example.").unwrap()]);
+        for (options, expected) in
+            [(vec![], ""), (vec![name.clone()], "a.example,b.example"), (vec![name, list], "c.example.")]
+        {
+            let bytes = reply(MessageType::Ack, options).to_vec().unwrap();
+            let Some(Incoming::Ack(lease)) = decode(&bytes, WHO) else { panic!("no lease") };
+            assert_eq!(lease.search_domains.join(","), expected);
+        }
     }
 
     #[test]
