@@ -2,7 +2,7 @@
 
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::Write;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -87,6 +87,9 @@ pub struct Cluster {
     /// Overrides the driver's value of `corten.config=`.
     #[serde(default)]
     pub config_argument: Option<String>,
+    /// Further loopback ports of this host, each with the TCP address on QEMU's main network that it leads to.
+    #[serde(default)]
+    pub forwards: Vec<(u16, SocketAddrV4)>,
     /// `.corten/<name>` below the workspace.
     #[serde(skip)]
     pub folder: PathBuf,
@@ -144,7 +147,8 @@ impl Cluster {
                 hardware: Hardware::default(),
             });
         }
-        let cluster = Cluster { name: name.to_owned(), driver, nodes: list, config_argument: None, folder };
+        let cluster =
+            Cluster { name: name.to_owned(), driver, nodes: list, config_argument: None, forwards: Vec::new(), folder };
         cluster.save()?;
         Ok(cluster)
     }

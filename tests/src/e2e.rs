@@ -7,7 +7,7 @@ use qemu::{Artifacts, DriverName, Hardware, down, up};
 
 use crate::bench;
 use crate::context::Context;
-use crate::scenarios::{SCENARIOS, Scenario};
+use crate::scenarios::{ONLY_BY_NAME, SCENARIOS, Scenario};
 
 /// Runs the named scenarios, or all, on a fresh cluster.
 ///
@@ -60,7 +60,8 @@ fn choose(names: &[String]) -> Result<Vec<&'static Scenario>> {
     if let Some(unknown) = names.iter().find(|name| SCENARIOS.iter().all(|s| s.name != **name)) {
         bail!("there is no scenario {unknown}; there are: {}", known());
     }
-    Ok(SCENARIOS.iter().filter(|s| names.is_empty() || names.iter().any(|name| name == s.name)).collect())
+    let is_named = |s: &Scenario| names.iter().any(|name| name == s.name);
+    Ok(SCENARIOS.iter().filter(|s| is_named(s) || (names.is_empty() && !ONLY_BY_NAME.contains(&s.name))).collect())
 }
 
 fn run_all(context: &Context, scenarios: &[&Scenario], driver: DriverName) -> Result<()> {

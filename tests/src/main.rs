@@ -50,7 +50,7 @@ enum Command {
         /// Leave the cluster running after a failure.
         #[arg(long)]
         keep: bool,
-        /// Scenarios to run; all by default.
+        /// Scenarios to run; by default all but the one that builds NVIDIA's driver.
         scenario: Vec<String>,
     },
     /// Run a performance benchmark.

@@ -3,7 +3,7 @@
 
 use std::cell::OnceCell;
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use client::resource::{NODES, PODS};
@@ -14,6 +14,7 @@ use device_inventory::fixture::{Gpu, Tree};
 use qemu::{Artifacts, Hardware};
 use serde_json::Value;
 
+use super::pods::{STARTING, operations};
 use super::{line, report_memory};
 use crate::context::Context;
 use crate::device_lab::{Lab, PATIENCE, Request, name_of, pod, with_lab};
@@ -26,6 +27,8 @@ const TARGET_ALLOCATION_MS: f64 = 5.0;
 const CARDS: u32 = 8;
 const FUNCTIONS_PER_CARD: usize = 124;
 const SCANS: usize = 21;
+/// Longer than a daemon keeps the code mapped that it needed for its start.
+const SETTLING_TIME: Duration = Duration::from_secs(35);
 const GPUS: u32 = 8;
 const CLASS: &str = "amd-gpu";
 const RESOURCE: &str = "amd.com/gpu";
@@ -37,6 +40,8 @@ pub fn run(rounds: usize) -> Result<()> {
         lab.expect_offer(CLASS, RESOURCE, GPUS as usize)?;
         println!("a machine with {GPUS} GPUs; medians of {rounds} rounds");
         report_memory(lab.context, "device-manager", "after the boot", TARGET_MEMORY_MB)?;
+        std::thread::sleep(SETTLING_TIME);
+        report_memory(lab.context, "device-manager", "idle", TARGET_MEMORY_MB)?;
         hot_plug(lab, rounds)?;
         pod_starts(lab, rounds)?;
         plugin_calls(lab, rounds)?;
@@ -138,7 +143,7 @@ fn pod_starts(lab: &Lab<'_>, rounds: usize) -> Result<()> {
     // The first round pays for lazy initialization.
     for round in 0..=rounds {
         for (request, times) in requests.iter().zip(&mut times) {
-            let bound = OnceCell::new();
+            let (bound, before) = (OnceCell::new(), time_in_runtime(lab)?);
             let is_running = |pod: &Value| {
                 if pod["spec"]["nodeName"].is_string() {
                     bound.get_or_init(Instant::now);
@@ -147,7 +152,8 @@ fn pod_starts(lab: &Lab<'_>, rounds: usize) -> Result<()> {
             };
             let whole = time_until(lab, &pods, || lab.create(&pod("measured", *request)), is_running)?;
             let on_node = milliseconds(*bound.get().context("the pod runs on no node")?);
-            times.extend((round > 0).then_some([on_node, whole - on_node]));
+            let in_runtime = time_in_runtime(lab)? - before;
+            times.extend((round > 0).then_some([on_node, whole - on_node, on_node - in_runtime]));
             lab.delete_pods()?;
             lab.expect_offer(CLASS, RESOURCE, GPUS as usize)?;
         }
@@ -155,13 +161,21 @@ fn pod_starts(lab: &Lab<'_>, rounds: usize) -> Result<()> {
     let [plain, by_resource, by_claim] = times;
     for (what, times) in [("an extended resource", by_resource), ("a claim", by_claim)] {
         let added = |part: usize| middle_mean(times.iter().zip(&plain).map(|(a, b)| a[part] - b[part]).collect());
-        let ((on_node, error), (scheduling, _)) = (added(0), added(1));
+        let [(on_node, error), (scheduling, _), (own, own_error)] = [0, 1, 2].map(added);
         line(&format!("{what} adds to a start, ms"), on_node, TARGET_ALLOCATION_MS);
         println!("    give or take {error:.1}; before that, its scheduling takes {scheduling:.1} longer");
+        println!("    {own:.1} of it, give or take {own_error:.1}, is outside the runtime's calls");
     }
-    let usual = median(plain.iter().map(|[on_node, _]| *on_node).collect());
+    let usual = median(plain.iter().map(|[on_node, ..]| *on_node).collect());
     println!("    without a device, a start takes {usual:.1} from the binding to Running");
     Ok(())
+}
+
+/// Returns the milliseconds that the runtime has spent on starting pods so far.
+fn time_in_runtime(lab: &Lab<'_>) -> Result<f64> {
+    let path = format!("/api/v1/nodes/{}/proxy/metrics", lab.context.node().name);
+    let seconds = operations(&lab.runtime.block_on(lab.client.get_text(&path))?);
+    Ok(STARTING.iter().filter_map(|operation| seconds.get(*operation)).sum::<f64>() * 1e3)
 }
 
 /// Returns the mean of the middle four fifths, and its standard error. The runtime's time varies by far more than an

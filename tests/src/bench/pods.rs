@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// CRI operations that start a pod, as opposed to status queries.
-const STARTING: [&str; 3] = ["run_podsandbox", "create_container", "start_container"];
+pub(super) const STARTING: [&str; 3] = ["run_podsandbox", "create_container", "start_container"];
 /// Duration of the idle measurement.
 const REST: Duration = Duration::from_secs(20);
 const OWN_SHARE_MS: f64 = 50.0;
@@ -59,12 +59,12 @@ pub async fn run(kubeconfig: &Path, sequential: usize, parallel: usize, counts: 
     );
     // Warm up: the first pod pays for lazy initialization.
     stage.wave("", 1).await?;
-    let (mut rows, before) = (Vec::new(), stage.operations().await?);
+    let (mut rows, before) = (Vec::new(), operations(&stage.metrics().await?));
     for _ in 0..sequential {
         rows.extend(stage.start(1).await?);
         stage.clear().await?;
     }
-    report("one after the other", &rows, &before, &stage.operations().await?);
+    report("one after the other", &rows, &before, &operations(&stage.metrics().await?));
     stage.wave(&format!("{parallel} at once"), parallel).await?;
     for count in counts {
         stage.start(*count).await?;
@@ -141,27 +141,16 @@ impl Stage {
     }
 
     async fn wave(&mut self, title: &str, count: usize) -> Result<()> {
-        let before = self.operations().await?;
+        let before = operations(&self.metrics().await?);
         let rows = self.start(count).await?;
         if !title.is_empty() {
-            report(title, &rows, &before, &self.operations().await?);
+            report(title, &rows, &before, &operations(&self.metrics().await?));
         }
         self.clear().await
     }
 
     async fn metrics(&self) -> Result<String> {
         Ok(self.client.get_text(&format!("/api/v1/nodes/{}/proxy/metrics", self.node)).await?)
-    }
-
-    /// Returns the cumulative seconds spent in CRI calls, by operation.
-    async fn operations(&self) -> Result<HashMap<String, f64>> {
-        let text = self.metrics().await?;
-        let sums = text.lines().filter_map(|line| {
-            let rest = line.strip_prefix("kubelet_runtime_operations_duration_seconds_sum{operation_type=\"")?;
-            let (operation, value) = rest.split_once("\"} ")?;
-            Some((operation.to_owned(), value.parse().ok()?))
-        });
-        Ok(sums.collect())
     }
 
     /// Measures the kubelet's idle resource usage.
@@ -225,4 +214,14 @@ fn report(title: &str, rows: &[Times], before: &HashMap<String, f64>, after: &Ha
         mean(&|t| Some(t.running? - t.requested)),
         api + scheduler + kubelet
     );
+}
+
+/// Reads the cumulative seconds spent in CRI calls, by operation, from the kubelet's metrics.
+pub(super) fn operations(metrics: &str) -> HashMap<String, f64> {
+    let sums = metrics.lines().filter_map(|line| {
+        let rest = line.strip_prefix("kubelet_runtime_operations_duration_seconds_sum{operation_type=\"")?;
+        let (operation, value) = rest.split_once("\"} ")?;
+        Some((operation.to_owned(), value.parse().ok()?))
+    });
+    sums.collect()
 }

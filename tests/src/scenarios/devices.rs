@@ -233,7 +233,7 @@ fn claims(context: &Context) -> Result<()> {
     ));
     std::fs::remove_file(&file).with_context(|| file.display().to_string())?;
     inspector::with_inspector(context, || kills::kill(context, "kubelet"))?;
-    kill_sandbox_with("CLAIM=claimed")?;
+    kill_sandbox(context, "claimer")?;
     context.eventually("the claim to be prepared again", || Ok(std::fs::metadata(&file).map(drop)?))?;
     context.kubectl("delete pod/claimer --timeout=60s")?;
     let left = std::fs::read_dir(&specifications).with_context(|| specifications.display().to_string())?.count();
@@ -242,13 +242,16 @@ fn claims(context: &Context) -> Result<()> {
     selected(context)
 }
 
-/// Kills the sandbox of the container that has this variable.
-fn kill_sandbox_with(variable: &str) -> Result<()> {
-    let has_it = |process: &std::path::PathBuf| {
-        std::fs::read_to_string(process.join("environ")).is_ok_and(|all| all.split('\0').any(|one| one == variable))
+/// Kills the sandbox of a pod. Its UID, which is in the names of its cgroups, keeps other clusters' processes out.
+fn kill_sandbox(context: &Context, pod: &str) -> Result<()> {
+    let uid = context.kubectl(&format!("get pod {pod} -o jsonpath={{.metadata.uid}}"))?;
+    let cgroup = format!("/pod{}/", uid.trim());
+    let is_its = |process: &std::path::PathBuf| {
+        let has = |file: &str, text: &str| std::fs::read_to_string(process.join(file)).is_ok_and(|t| t.contains(text));
+        has("cgroup", &cgroup) && has("comm", "pause")
     };
-    let process = std::fs::read_dir("/proc")?.flatten().map(|entry| entry.path()).find(has_it);
-    let process = process.with_context(|| format!("no process has {variable}"))?;
+    let process = std::fs::read_dir("/proc")?.flatten().map(|entry| entry.path()).find(is_its);
+    let process = process.with_context(|| format!("pod {pod} has no sandbox"))?;
     network_cards::signal(&process.join("ns/net"), "pause", Signal::SIGKILL)
 }
 

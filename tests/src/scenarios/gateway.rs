@@ -4,12 +4,15 @@
 //! definitions instead of minimal ones.
 
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
+use std::io::{BufRead as _, BufReader, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use qemu::{Families, Node, Size, up};
 use serde_json::{Value, json};
 use tokio_rustls::rustls::{ClientConnection, StreamOwned};
@@ -61,8 +64,22 @@ metadata: {name: shop, namespace: edge}
 spec:
   parentRefs: [{name: front}]
   hostnames: [rpc.example]
-  rules: [{backendRefs: [{name: missing, port: 80}]}]
+  rules: [{backendRefs: [{name: health, port: 80}]}]
 ";
+
+/// The backend of the GRPCRoute, which is missing at first.
+const HEALTH: &str = r#"
+apiVersion: v1
+kind: Pod
+metadata: {name: health, namespace: edge, labels: {app: health}}
+spec:
+  containers: [{name: main, image: "corten.local/test-web:v1", args: [grpc, "9000"]}]
+---
+apiVersion: v1
+kind: Service
+metadata: {name: health, namespace: edge}
+spec: {selector: {app: health}, ports: [{port: 80, targetPort: 9000}]}
+"#;
 
 const GRANT: &str = r#"
 apiVersion: gateway.networking.k8s.io/v1
@@ -107,6 +124,10 @@ fn steps(context: &Context) -> Result<()> {
     ingress(context)?;
     step("it serves Gateway API once that is installed");
     let address = gateway_api(context)?;
+    step("gRPC and WebSocket pass");
+    context.eventually("a pod that is admitted", || context.apply(HEALTH).map(drop))?;
+    context.eventually("an answer by gRPC", || grpc(context, address))?;
+    context.eventually("an echo on a WebSocket", || websocket(context, (address.ip(), 443).into()))?;
     step("routes change under load");
     change_under_load(context, address)?;
     step("either node alone serves");
@@ -297,6 +318,48 @@ fn gateway_api(context: &Context) -> Result<SocketAddr> {
     Ok(at(80))
 }
 
+/// Asks for the health of the service `ill`. Its answer shows that the question arrived, and the status is a trailer.
+fn grpc(context: &Context, address: SocketAddr) -> Result<()> {
+    const QUESTION: &[u8] = b"\0\0\0\0\x05\x0a\x03ill";
+    const NOT_SERVING: &[u8] = b"\0\0\0\0\x02\x08\x02";
+    let stream = connect(context, address)?;
+    stream.set_nonblocking(true)?;
+    let call = async {
+        let stream = TokioIo::new(tokio::net::TcpStream::from_std(stream)?);
+        let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await?;
+        tokio::spawn(connection);
+        let request = http::Request::post("http://rpc.example/grpc.health.v1.Health/Check").header("te", "trailers");
+        let request =
+            request.header("content-type", "application/grpc").body(Full::new(Bytes::from_static(QUESTION)))?;
+        let (head, body) = sender.send_request(request).await?.into_parts();
+        let body = body.collect().await?;
+        let status = body.trailers().and_then(|trailers| trailers.get("grpc-status"));
+        ensure!(status.is_some_and(|status| status == "0"), "the trailer is {status:?} after {head:?}");
+        let answer = body.to_bytes();
+        ensure!(answer == NOT_SERVING, "{answer:?}");
+        anyhow::Ok(())
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async { tokio::time::timeout(TIMEOUT * 10, call).await })?
+}
+
+/// Upgrades a connection over TLS, and has two frames returned, one after the other.
+fn websocket(context: &Context, address: SocketAddr) -> Result<()> {
+    let mut stream = BufReader::new(secure(context, connect(context, address)?, "front")?);
+    let request = format!("GET /socket HTTP/1.1\r\nHost: {HOST}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n");
+    stream.get_mut().write_all(request.as_bytes())?;
+    let mut head = String::new();
+    while stream.read_line(&mut head)? > 2 {}
+    ensure!(head.starts_with("HTTP/1.1 101") && head.contains("websocket"), "{head}");
+    for frame in [b"\x81\x83\0\0\0\0one", b"\x81\x83\0\0\0\0two"] {
+        let mut echo = [0_u8; 9];
+        stream.get_mut().write_all(frame)?;
+        stream.read_exact(&mut echo)?;
+        ensure!(echo == *frame, "{echo:?} instead of {frame:?}");
+    }
+    Ok(())
+}
+
 fn change_under_load(context: &Context, address: SocketAddr) -> Result<()> {
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -324,15 +387,11 @@ fn expect(context: &Context, address: SocketAddr, secret: Option<&str>, path: &s
 
 /// Sends a request from the nodes' segment; over TLS if it should meet the certificate of a Secret.
 fn ask(context: &Context, address: SocketAddr, secret: Option<&str>, path: &str) -> Result<String> {
-    let folder = &context.cluster.folder;
-    let mut stream =
-        linux::netns::run_in(&folder.join("segment.ns"), || TcpStream::connect_timeout(&address, TIMEOUT))??;
-    stream.set_read_timeout(Some(TIMEOUT * 10))?;
+    let mut stream = connect(context, address)?;
     let request = format!("GET {path} HTTP/1.1\r\nHost: {HOST}\r\nConnection: close\r\n\r\n");
     let mut answer = String::new();
     if let Some(secret) = secret {
-        let config = daemon::tls::client_config(&folder.join(format!("{secret}.ca")), None)?;
-        let mut stream = StreamOwned::new(ClientConnection::new(config, HOST.try_into()?)?, stream);
+        let mut stream = secure(context, stream, secret)?;
         stream.write_all(request.as_bytes())?;
         stream.read_to_string(&mut answer)?;
     } else {
@@ -340,4 +399,16 @@ fn ask(context: &Context, address: SocketAddr, secret: Option<&str>, path: &str)
         stream.read_to_string(&mut answer)?;
     }
     Ok(answer)
+}
+
+fn connect(context: &Context, address: SocketAddr) -> Result<TcpStream> {
+    let segment = context.cluster.folder.join("segment.ns");
+    let stream = linux::netns::run_in(&segment, || TcpStream::connect_timeout(&address, TIMEOUT))??;
+    stream.set_read_timeout(Some(TIMEOUT * 10))?;
+    Ok(stream)
+}
+
+fn secure(context: &Context, stream: TcpStream, secret: &str) -> Result<StreamOwned<ClientConnection, TcpStream>> {
+    let config = daemon::tls::client_config(&context.cluster.folder.join(format!("{secret}.ca")), None)?;
+    Ok(StreamOwned::new(ClientConnection::new(config, HOST.try_into()?)?, stream))
 }

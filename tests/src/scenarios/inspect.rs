@@ -231,11 +231,10 @@ fn capture(context: &Context) -> Result<()> {
     refuses(context, "pcap --interface nothing0", "not found")
 }
 
-/// Checks that a support bundle is complete despite a machine that is down, and holds no secret of the configuration.
-pub fn support(context: &Context) -> Result<()> {
+/// Runs `support` with these flags, and returns the files of the archive by name.
+pub fn bundle(context: &Context, flags: &str) -> Result<BTreeMap<String, String>> {
     let file = context.cluster.folder.join("support.tar.gz");
-    let node = context.node().machine_endpoint();
-    cortenctl(context, &format!("-n 127.0.0.1:1,{node} support --output {}", file.display()))?;
+    cortenctl(context, &format!("{flags} support --output {}", file.display()))?;
     let mut files = BTreeMap::new();
     for entry in tar::Archive::new(flate2::read::GzDecoder::new(std::fs::File::open(&file)?)).entries()? {
         let entry = entry?;
@@ -243,6 +242,12 @@ pub fn support(context: &Context) -> Result<()> {
         files.insert(name, std::io::read_to_string(entry)?);
     }
     std::fs::remove_file(&file)?;
+    Ok(files)
+}
+
+/// Checks that a support bundle is complete despite a machine that is down, and holds no secret of the configuration.
+pub fn support(context: &Context) -> Result<()> {
+    let files = bundle(context, &format!("-n 127.0.0.1:1,{}", context.node().machine_endpoint()))?;
     let errors = files.get("errors.txt").context("no errors.txt")?;
     // A node in namespaces may not read its host's kernel log.
     let failed: Vec<&str> = errors.lines().filter(|line| !line.contains("dmesg.log")).collect();

@@ -5,11 +5,13 @@
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 use qemu::drivers::namespace::{BRIDGE_ADDRESS, segment};
 use qemu::hardware::Boot;
+use qemu::kubectl::output;
 use qemu::{DriverName, Hardware, up};
 use serde_json::json;
 
@@ -67,10 +69,48 @@ pub fn in_qemu(context: &Context) -> Result<()> {
         kernel_says(machine, BOUND)?;
         contains(&has_files(machine)?, "crc32_pclmul")?;
 
+        patch(machine, &json!({"kernel": {"modules": [{"name": "tcp_vegas"}]}}), &["--mode", "no-reboot"])?;
         upgrade(&site, &layers, &[("stock", &stock), ("driver", &driver)])?;
-        contains(&machine.cortenctl(&["boot-report"])?, "stock: mounted; driver: mounted; firmware: mounted")?;
+        // The kernel is in truth the old one, for which the new source of `driver` has no build.
+        let report = machine.cortenctl(&["boot-report"])?;
+        contains(&report, "stock: mounted; driver: the new image is being fetched; firmware: mounted")?;
+        site.expect("driver", "outdated", "an earlier image stands in")?;
         kernel_says(machine, BOUND)?;
+        has_configured_module(machine)?;
         roll_back(&site)
+    })
+}
+
+/// Follows `docs/layers.md` with the shipped recipe, as far as that goes without a GPU.
+pub fn nvidia(context: &Context) -> Result<()> {
+    let board = "metal-x86_64";
+    let hardware = Hardware { board: board.to_owned(), boot: Boot::Disk, secure_boot: true, ..Hardware::default() };
+    context.on_machine("e2envidia", &hardware, |machine| {
+        println!("  compiling NVIDIA's driver, which takes minutes");
+        let mut command = Command::new(image::host_binaries(&["image"])?.join("image"));
+        command.args([board, "--layer", "layers/nvidia.toml", "--secure-boot", ".corten/test-keys"]);
+        let printed = output(command.current_dir(image::workspace_root()?))?;
+        let layer = fs::read(printed.trim()).with_context(|| format!("the layer {printed:?}"))?;
+        up::boot(&machine.cluster, &machine.artifacts, Instant::now())?;
+
+        println!("  adding the layer of {} MB", layer.len() / 1_000_000);
+        let site = Site::open(machine)?;
+        let layers = [("nvidia", site.publish("nvidia", &layer)?)];
+        site.configure(&layers)?;
+        site.all_are_mounted(&layers)?;
+        machine.prepare()?;
+        with_inspector(machine, || {
+            let library = |name: &str| format!("lib/{}/{name}", machine.artifacts.image.board.arch.triplet);
+            for file in [library("libcuda.so.1"), library("libnvidia-ml.so.1"), "bin/nvidia-smi".to_owned()] {
+                inspector::run(machine, &["stat", &format!("/proc/1/root/run/corten/layers/nvidia/usr/{file}")])?;
+            }
+            Ok(())
+        })?;
+
+        println!("  loading the module, for which no device asks");
+        patch(machine, &json!({"kernel": {"modules": [{"name": "nvidia"}]}}), &["--mode", "no-reboot"])?;
+        // The module's own code says this, so the kernel has accepted its signature and resolved its symbols.
+        kernel_says(machine, "NVRM: No NVIDIA GPU found")
     })
 }
 
@@ -114,10 +154,22 @@ fn has_files(machine: &Context) -> Result<String> {
         contains(&cat(&format!("{layers}/firmware/usr/lib/firmware/corten/test.bin"))?, "firmware of a test")?;
         let triplet = machine.artifacts.image.board.arch.triplet;
         inspector::run(machine, &["stat", &format!("{layers}/stock/usr/lib/{triplet}/libbz2.so.1.0")])?;
+        inspector::run(machine, &["stat", &format!("{layers}/stock/usr/share/doc/bzip2/copyright")])?;
         modules = cat("/proc/modules").unwrap_or_default();
         Ok(())
     })?;
     Ok(modules)
+}
+
+/// The boot has found a module of `machine.kernel.modules` in its layer at the first attempt, with its soft dependency.
+fn has_configured_module(machine: &Context) -> Result<()> {
+    let report = machine.cortenctl(&["boot-report"])?;
+    let stage = report.lines().find(|line| line.contains("kernel modules"));
+    contains(stage.with_context(|| format!("no modules in the boot report:\n{report}"))?, "1 applied")?;
+    with_inspector(machine, || {
+        let modules = inspector::run(machine, &["cat", "/proc/modules"])?;
+        ["tcp_vegas ", "tcp_westwood "].into_iter().try_for_each(|name| contains(&modules, name))
+    })
 }
 
 /// A stored image that has changed is not mounted. The machine boots, and fetches it again once it can.

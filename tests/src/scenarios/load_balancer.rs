@@ -1,11 +1,15 @@
 //! LoadBalancer Services get addresses from the configured pool, are announced on the network and are reachable from
 //! outside.
 
+use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
+use std::os::fd::AsFd as _;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use netlink::Handle;
 use serde_json::Value;
 
 use super::access::FORGER;
@@ -100,6 +104,7 @@ pub fn run(context: &Context) -> Result<()> {
     let ip: IpAddr = node["status"]["addresses"][0]["address"].as_str().unwrap_or_default().parse()?;
     guarded(context, ip)?;
     forgeries(context)?;
+    late_link(context)?;
     readdress(context)?;
     context.eventually("an answer after the node has its address again", || {
         let response = ask(context, SocketAddr::new(address(context, "near")?.parse()?, 80), TIMEOUT)?;
@@ -140,22 +145,55 @@ fn forgeries(context: &Context) -> Result<()> {
 /// deletes all routes that need it. The default route is restored here, as a new lease would do.
 fn readdress(context: &Context) -> Result<()> {
     let node = context.cluster.folder.join(format!("{}.ns", context.node().name));
-    linux::netns::run_in(&node, || {
+    in_namespace(&node, async |handle: Handle| {
+        let link = index_of(&handle, "eth0").await?;
+        let default = handle.routes().await?.into_iter().find(|r| r.destination.to_string() == "0.0.0.0/0");
+        let addresses = handle.addresses(link).await?;
+        let address = addresses.into_iter().find(|a| a.addr().is_ipv4()).context("eth0 has no address")?;
+        handle.delete_address(link, address).await?;
+        handle.add_address(link, address).await?;
+        if let Some(route) = default {
+            handle.replace_route(&netlink::Route::new(route.destination, route.gateway, Some(link))).await?;
+        }
+        Ok(())
+    })
+}
+
+/// Connects the client to the node by a new link, whose small subnet has the address of the Service `outside`. The
+/// client then asks for that address on this link alone, and no Service has changed.
+fn late_link(context: &Context) -> Result<()> {
+    let node = context.cluster.folder.join(format!("{}.ns", context.node().name));
+    let segment = context.cluster.folder.join("segment.ns");
+    let far_side = File::open(&segment)?;
+    in_namespace(&node, async |handle: Handle| {
+        handle.add_veth("late0", "late1").await?;
+        Ok(handle.move_to_namespace(index_of(&handle, "late1").await?, far_side.as_fd()).await?)
+    })?;
+    for (namespace, name, address) in [(&node, "late0", "10.5.0.212/29"), (&segment, "late1", "10.5.0.213/29")] {
+        in_namespace(namespace, async |handle: Handle| {
+            let link = index_of(&handle, name).await?;
+            handle.add_address(link, address.parse()?).await?;
+            Ok(handle.set_up(link).await?)
+        })?;
+    }
+    let answered = context.eventually("an answer on a new link", || {
+        let response = ask(context, SocketAddr::new(address(context, "outside")?.parse()?, 80), TIMEOUT)?;
+        ensure!(response.contains("200 OK"), "{response}");
+        Ok(())
+    });
+    in_namespace(&node, async |handle: Handle| Ok(handle.delete_link(index_of(&handle, "late0").await?).await?))?;
+    answered.map(drop)
+}
+
+fn in_namespace(namespace: &Path, task: impl AsyncFnOnce(Handle) -> Result<()> + Send) -> Result<()> {
+    linux::netns::run_in(namespace, move || -> Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(async {
-            let handle = netlink::Handle::new()?;
-            let link = handle.link_by_name("eth0").await?.context("the node has no eth0")?.index;
-            let default = handle.routes().await?.into_iter().find(|r| r.destination.to_string() == "0.0.0.0/0");
-            let addresses = handle.addresses(link).await?;
-            let address = addresses.into_iter().find(|a| a.addr().is_ipv4()).context("eth0 has no address")?;
-            handle.delete_address(link, address).await?;
-            handle.add_address(link, address).await?;
-            if let Some(route) = default {
-                handle.replace_route(&netlink::Route::new(route.destination, route.gateway, Some(link))).await?;
-            }
-            Ok(())
-        })
+        runtime.block_on(async move { task(Handle::new()?).await })
     })?
+}
+
+async fn index_of(handle: &Handle, name: &str) -> Result<u32> {
+    Ok(handle.link_by_name(name).await?.with_context(|| format!("there is no link {name}"))?.index)
 }
 
 /// Source ranges restrict the load balancer's address but not the node port.

@@ -228,6 +228,7 @@ pub const SCENARIOS: &[Scenario] = &[
         needs_cluster: false,
         ..namespace_only("layer_mounts", "it edits the node's disk from this host", layers::in_namespaces)
     },
+    own_machine("nvidia_layer", "a node in namespaces loads no modules", layers::nvidia),
     own_machine("hardware", "it needs emulated devices", hardware::run),
     own_machine("metal_image", "it builds the image of another board", hardware::same_bytes),
     own_machine("device_hardware", "it needs emulated devices", device_hardware::run),
@@ -240,6 +241,9 @@ pub const SCENARIOS: &[Scenario] = &[
     // Really last: nothing of the cluster is left.
     qemu_only("reset", "scenario pair resets a worker there", reset::run),
 ];
+
+/// Scenarios that a run of all leaves out. Building NVIDIA's driver takes long, and means accepting its licence.
+pub const ONLY_BY_NAME: &[&str] = &["nvidia_layer"];
 
 /// Scenarios that `cargo verify` runs in QEMU. Those for both drivers take a tenth of the time in namespaces;
 /// `pressure` needs QEMU but is too slow. Before a release, `cargo e2e --driver qemu` runs them all.

@@ -20,14 +20,18 @@ use super::load_balancer;
 use crate::context::Context;
 use crate::inspector::{self, Host};
 
-/// Each round kills the next of these on all nodes.
-const VICTIMS: [&str; 3] = ["kube-proxy", "pod-network", "cluster-dns"];
+/// Each round kills the next of these groups on all nodes.
+const VICTIMS: [&[&str]; 3] =
+    [&["kube-proxy", "gateway"], &["pod-network", "metal-controller-manager"], &["cluster-dns"]];
 /// Default number of pods.
 const FEW: usize = 15;
 /// Upper bound of the pods in one round.
 const BATCH: usize = 50;
 const PORT: u16 = 8080;
 const STEADY_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 5, 0, 210);
+/// Unused until the end, so that the client's ARP cache cannot hide a missing announcer.
+const SPARE_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 5, 0, 211);
+const GATEWAY_SERVICE: &str = "gateway-ingress -n kube-system";
 const DNS_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
 /// The second bytes of the default subnets.
 const POD_RANGE: RangeInclusive<u8> = 244..=244;
@@ -58,6 +62,20 @@ kind: Service
 metadata: {name: steady}
 spec: {type: LoadBalancer, loadBalancerIP: 10.5.0.210, selector: {app: steady}, ports: [{port: 8080}]}
 ---
+apiVersion: v1
+kind: Service
+metadata: {name: spare}
+spec: {type: LoadBalancer, loadBalancerIP: 10.5.0.211, selector: {app: steady}, ports: [{port: 8080}]}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: steady}
+spec:
+  ingressClassName: corten
+  rules:
+  - host: outside
+    http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: steady, port: {number: 8080}}}}]}
+---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: {name: one-port}
@@ -77,17 +95,17 @@ pub fn run(context: &Context) -> Result<()> {
         let start = Instant::now();
         // A stale entry must not pass by expiring.
         context.patch_configs(&json!({"machine": {"sysctls": {"net.netfilter.nf_conntrack_udp_timeout": "3600"}}}))?;
+        context.patch_configs(&json!({"cluster": {"gateway": {"enabled": true}}}))?;
         up::boot(&context.cluster, &context.artifacts, start)?;
         context.prepare()?;
         inspector::on_every_node(context, &[])?;
-        context.apply(STEADY)?;
-        context.kubectl("rollout status deployment/steady --timeout=120s")?;
+        start_workload(context)?;
         let hosts = context.cluster.nodes.iter().map(|node| Host::of(context, node)).collect::<Result<Vec<_>>>()?;
         let requests = under_load(context, &hosts, || {
             let rounds = pods.div_ceil(BATCH).max(VICTIMS.len());
-            for (round, victim) in VICTIMS.iter().cycle().take(rounds).enumerate() {
-                up::progress(start, &format!("round {round} kills {victim}"));
-                run_round(context, &hosts, round, pods.div_ceil(rounds), victim)?;
+            for (round, victims) in VICTIMS.iter().cycle().take(rounds).enumerate() {
+                up::progress(start, &format!("round {round} kills {}", victims.join(" and ")));
+                run_round(context, &hosts, round, pods.div_ceil(rounds), victims)?;
             }
             up::progress(start, "the client's endpoints are replaced");
             context.kubectl("delete pods,services -l round --wait=false")?;
@@ -96,14 +114,27 @@ pub fn run(context: &Context) -> Result<()> {
             settle(context, &hosts)
         })?;
         up::progress(start, &format!("none of {requests} requests failed"));
-        // Only now, since an address that moves to another node resets its connections.
-        kill(&hosts, "metal-controller-manager")?;
-        context.eventually("an answer after the announcers' death", || ask(context)).map(drop)
+        context.eventually("an answer after the announcers' death", || ask(context, SPARE_ADDRESS, PORT))?;
+        // A killed gateway takes its connections with it, so it only has to return and find the new endpoints.
+        context.eventually("an answer after the gateways' death", || ask_gateway(context)).map(drop)
     })
 }
 
-fn ask(context: &Context) -> Result<()> {
-    let response = load_balancer::ask(context, (STEADY_ADDRESS, PORT).into(), Duration::from_secs(20))?;
+fn start_workload(context: &Context) -> Result<()> {
+    // Only the worker announces, since an address that moves to another node resets its connections.
+    let excluded = "node.kubernetes.io/exclude-from-external-load-balancers=true";
+    context.kubectl(&format!("label node {} {excluded}", context.node().name))?;
+    context.apply(STEADY)?;
+    context.kubectl("rollout status deployment/steady --timeout=120s")?;
+    context.eventually("a first answer of the gateway", || ask_gateway(context)).map(drop)
+}
+
+fn ask_gateway(context: &Context) -> Result<()> {
+    ask(context, load_balancer::address(context, GATEWAY_SERVICE)?.parse()?, 80)
+}
+
+fn ask(context: &Context, address: Ipv4Addr, port: u16) -> Result<()> {
+    let response = load_balancer::ask(context, (address, port).into(), Duration::from_secs(20))?;
     ensure!(response.contains("200 OK"), "{response:?}");
     Ok(())
 }
@@ -116,13 +147,14 @@ fn kill(hosts: &[Host<'_>], victim: &str) -> Result<()> {
 /// Requests pages through the load balancer during `work`, and returns their number.
 fn under_load(context: &Context, hosts: &[Host<'_>], work: impl FnOnce() -> Result<()>) -> Result<usize> {
     settle(context, hosts)?;
-    context.eventually("a first answer", || ask(context))?;
+    let request = || ask(context, STEADY_ADDRESS, PORT);
+    context.eventually("a first answer", request)?;
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let client = scope.spawn(|| {
             let mut count = 0;
             while !is_over.load(Ordering::Relaxed) {
-                ask(context).inspect_err(|error| println!("  request {count} failed: {error:#}"))?;
+                request().inspect_err(|error| println!("  request {count} failed: {error:#}"))?;
                 count += 1;
                 std::thread::sleep(PACE);
             }
@@ -134,10 +166,10 @@ fn under_load(context: &Context, hosts: &[Host<'_>], work: impl FnOnce() -> Resu
     })
 }
 
-/// Creates a batch and deletes the previous one, except for its first pod and Service, while the victim is down.
-fn run_round(context: &Context, hosts: &[Host<'_>], round: usize, pods: usize, victim: &str) -> Result<()> {
+/// Creates a batch and deletes the previous one, except for its first pod and Service, while the victims are down.
+fn run_round(context: &Context, hosts: &[Host<'_>], round: usize, pods: usize, victims: &[&str]) -> Result<()> {
     context.apply(&batch(context, round, pods).to_string())?;
-    kill(hosts, victim)?;
+    victims.iter().try_for_each(|victim| kill(hosts, victim))?;
     context.kubectl(&format!("delete pods,services -l round,round!={round},!first --wait=false"))?;
     settle(context, hosts)
 }
@@ -174,13 +206,14 @@ fn settle(context: &Context, hosts: &[Host<'_>]) -> Result<()> {
         Ok(())
     })?;
     let (pods, services) = (context.get("pods")?, context.get("services")?);
-    let (pods, services) = (items(&pods, &["items"]), items(&services, &["items"]));
+    let (pods, mut services) = (items(&pods, &["items"]), items(&services, &["items"]).to_vec());
+    services.push(context.get(&format!("service {GATEWAY_SERVICE}"))?);
     for (node, host) in context.cluster.nodes.iter().zip(hosts) {
         context.within(Duration::from_secs(120), &format!("{} to agree with the API", node.name), || {
             attachments(host, node, pods)?;
-            rules(host, pods, services)?;
-            traffic(context, host, node, pods, services)?;
-            flows(context, node, pods, services)
+            rules(host, pods, &services)?;
+            traffic(context, host, node, pods, &services)?;
+            flows(context, node, pods, &services)
         })?;
     }
     Ok(())

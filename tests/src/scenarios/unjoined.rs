@@ -7,7 +7,7 @@ use qemu::Node;
 use qemu::kubectl::output;
 use serde_json::json;
 
-use super::joining;
+use super::{inspect, joining};
 use crate::context::Context;
 
 /// Steps of scenario `pair`, for a worker in maintenance mode. They end when it has a configuration that works.
@@ -22,6 +22,11 @@ pub fn run(pair: &Context, worker: &Node) -> Result<()> {
         })
     };
     shows(&["dashboard"], &["| maintenance |", "Reason     no machine configuration yet"])?;
+    let files = inspect::bundle(pair, &format!("-n {address} --insecure"))?;
+    ensure!(files.keys().eq(["devices.json", "disks.txt", "errors.txt", "links.txt", "version.txt"]), "{files:?}");
+    ensure!(files["links.txt"].contains("eth0") && files["errors.txt"].contains("left out logs"), "{files:?}");
+    let verdict = pair.cortenctl(&["validate", "-f", &config])?;
+    ensure!(verdict.contains("is valid") && verdict.contains("apply-config --dry-run"), "{verdict}");
     shows(&["apply-config", "-f", &config, "--dry-run"], &["would erase no disk"])?;
     // The worker itself is no control plane, its name is taken, and the file's token has been deleted.
     let wrong = json!({

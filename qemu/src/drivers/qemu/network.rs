@@ -105,6 +105,9 @@ fn user_network(id: &str, cluster: &Cluster, image: &Artifacts) -> Result<String
             backend += &format!(",hostfwd=tcp:127.0.0.1:{outside}-{}:{inside}", node.address);
         }
     }
+    for (outside, inside) in &cluster.forwards {
+        backend += &format!(",hostfwd=tcp:127.0.0.1:{outside}-{inside}");
+    }
     if let Some(url) = cluster.nodes.iter().find_map(|node| node.hardware.boot_url.as_ref()) {
         backend += &format!(",bootfile={url}");
     } else if cluster.nodes.iter().any(|node| node.hardware.boot == Boot::Network) {

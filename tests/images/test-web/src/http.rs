@@ -10,7 +10,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves until killed. `/` returns the host name (or `text`), `/healthz` ok, `/client` the caller's address and
 /// `/echo/...` the rest of the path, `/header/NAME` that header; `/redirect?...` redirects to the query. Also answers
-/// UDP datagrams on the same port with the host name.
+/// UDP datagrams on the same port with the host name. `/socket` grants an upgrade to WebSocket, though without the key
+/// that a browser would check, and then returns every byte.
 pub fn serve(port: u16, text: Option<&str>) -> Result<(), String> {
     // A kernel without IPv6 has no [::]; with it, [::] takes IPv4 as well.
     let any = [SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)), SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))];
@@ -44,6 +45,11 @@ fn answer(stream: &TcpStream, host: &str) -> std::io::Result<()> {
     let asked = path.strip_prefix("/header/").map(|name| format!("{name}: "));
     let value = asked.and_then(|start| header.lines().find_map(|line| line.strip_prefix(&start)));
     println!("{peer} {}", request.trim_end());
+    let mut stream = stream;
+    if path == "/socket" && header.to_ascii_lowercase().contains("upgrade: websocket") {
+        stream.write_all(b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")?;
+        return std::io::copy(&mut reader, &mut stream).map(drop);
+    }
     let (status, body) = match path {
         "/" | "/hostname" => ("200 OK", format!("{host}\n")),
         "/healthz" => ("200 OK", "ok\n".to_owned()),
@@ -57,7 +63,6 @@ fn answer(stream: &TcpStream, host: &str) -> std::io::Result<()> {
         Some(place) => ("302 Found", format!("Location: {place}\r\n")),
         None => (status, String::new()),
     };
-    let mut stream = stream;
     let length = body.len();
     write!(
         stream,

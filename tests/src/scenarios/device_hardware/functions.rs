@@ -4,6 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 use qemu::Node;
 use qemu::drivers::Qemu;
 use qemu::hardware::Expansion;
+use qemu::switch::Faults;
 use serde_json::{Value, json};
 
 use super::{Ask, CARD, contains, create_pod, device, devices, exec, has_only_nodes_of, remove_pods, until};
@@ -30,7 +31,8 @@ pub fn entries(node: &Node) -> Value {
         {"number": 3, "driver": "vfio-pci"},
     ]);
     json!([
-        {"selector": format!("address == '{CARD}'"), "count": 4, "vlan": 100, "functions": functions},
+        {"selector": format!("address == '{CARD}'"), "count": 4, "vlan": 100, "spoofCheck": true,
+            "functions": functions},
         {"selector": format!("address == '{}'", NEW_CARD.1), "count": 2},
     ])
 }
@@ -51,6 +53,10 @@ pub fn as_configured(pair: &Context) -> Result<()> {
     }
     let log = pair.cortenctl_on(node, &["logs", "machined"])?;
     ensure!(!log.contains("machine.devices.sriov[0]"), "machined reports a problem: {log}");
+    // The kernel does not log spoof checks. But machined reads them back, and sets each one that differs, again and
+    // again. So a single step means that the check is off for function 1 and on for the others.
+    let steps: Vec<&str> = log.lines().filter(|line| line.contains(" spoofCheck ")).collect();
+    ensure!(matches!(steps[..], [step] if step.contains("function 1 spoofCheck false")), "machined has set {steps:?}");
     Ok(())
 }
 
@@ -154,6 +160,28 @@ pub fn for_vfio(pair: &Context) -> Result<()> {
     has_only_nodes_of(pair, "vfio", node, VFIO)?;
     contains(&exec(pair, "vfio", &["env"])?, &format!("PCIDEVICE_CORTEN_DEV_VFIO={VFIO}"))?;
     remove_pods(pair)
+}
+
+/// The functions of a card are offered only while it has a carrier.
+pub fn without_carrier(pair: &Context) -> Result<()> {
+    let node = worker(pair);
+    let set_cable = |cut| Qemu::link(&pair.cluster, node, 1, Some(Faults { cut, ..Faults::default() }));
+    set_cable(true)?;
+    let noticed =
+        ["fast", "sriov", "vfio"].into_iter().try_for_each(|class| wait_for_allocatable(pair, node, class, 0));
+    let function = device(pair, node, FAST);
+    // Before any failure is returned, because later steps need the cable.
+    set_cable(false)?;
+    noticed?;
+    let problem = function?.device.problem.context("the function is listed as healthy")?;
+    contains(&problem.reason, &format!("its card {CARD} has no carrier"))?;
+    for (class, count) in [("fast", 1), ("sriov", 2), ("vfio", 1)] {
+        wait_for_allocatable(pair, node, class, count)?;
+    }
+    let card = device(pair, node, CARD)?.device;
+    let has_link = card.interfaces.iter().any(|interface| interface.carrier == Some(true));
+    ensure!(has_link && card.problem.is_none(), "{card:?}");
+    Ok(())
 }
 
 pub fn on_new_card(pair: &Context) -> Result<()> {

@@ -22,12 +22,14 @@ const CARD: &str = "0000:01:00.0";
 const SLOTS: [Option<Expansion>; 5] =
     [Some(Expansion::VirtioGpu), Some(Expansion::Vga), Some(Expansion::Nvme), None, None];
 
-const STEPS: [(&str, Run); 11] = [
+const STEPS: [(&str, Run); 13] = [
     ("inventory", inventory),
     ("labels", labels),
     ("functions as configured", functions::as_configured),
     ("a function in a pod on each node", functions::in_pods),
     ("a function for VFIO", functions::for_vfio),
+    ("a cut cable", functions::without_carrier),
+    ("drivers of real GPUs", slots::gpu_drivers),
     ("a GPU in a pod", slots::gpu),
     ("the system disk", slots::system_disk),
     ("hot plug and unplug", slots::hot_plug),

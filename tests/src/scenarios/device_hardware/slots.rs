@@ -29,6 +29,22 @@ pub fn gpu(pair: &Context) -> Result<()> {
     remove_pods(pair)
 }
 
+/// QEMU has no device for these drivers and takes long to load them, so this only looks into the image.
+pub fn gpu_drivers(pair: &Context) -> Result<()> {
+    let root = &pair.artifacts.image.root_folder;
+    let read = |name: &str| std::fs::read_to_string(root.join("usr/lib/modules/corten").join(name));
+    let (modules, aliases) = (read("modules.dep")?, read("modules.alias")?);
+    for driver in ["amdgpu", "i915", "xe"] {
+        let mut files = modules.lines().filter_map(|line| line.split(':').next());
+        ensure!(files.any(|file| file.contains(&format!("/{driver}.ko"))), "the image has no module {driver}");
+        let is_alias = |line: &str| line.starts_with("alias pci:") && line.ends_with(&format!(" {driver}"));
+        ensure!(aliases.lines().any(is_alias), "no PCI device would load {driver}");
+        let firmware = root.join("usr/lib/firmware").join(driver);
+        ensure!(firmware.read_dir().is_ok_and(|mut files| files.next().is_some()), "no firmware for {driver}");
+    }
+    Ok(())
+}
+
 pub fn system_disk(pair: &Context) -> Result<()> {
     let node = worker(pair);
     wait_for_allocatable(pair, node, "disk", 1)?;

@@ -26,7 +26,8 @@ pub fn change_in_use(lab: &Lab<'_>) -> Result<()> {
     let (class, resource) = ("renamed", "corten.dev/renamed");
     let claimant = lab.start("claimant", Request::Claim("first"))?;
     let single = lab.start("single", Request::Resource(RESOURCE, 1))?;
-    lab.configure(&json!({"classes": [{"name": class, "selector": "driver == 'amdgpu'"}]}))?;
+    let selector = "driver == 'amdgpu' && vendor == '1002' && device == '740f' && class == '0380'";
+    lab.configure(&json!({"classes": [{"name": class, "selector": selector}]}))?;
     lab.expect_offer(class, resource, 2)?;
     for holder in [&claimant, &single] {
         expect_description(lab, GPUS[index_of(&holder.units())?].1, &["Class: amd-gpu", "Allocated to:"])?;

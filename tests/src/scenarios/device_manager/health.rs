@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use client::resource::PODS;
 use device_inventory::fixture::Gpu;
 
+use super::offers::expect_gauges;
 use super::{CLASS, GPUS, RESOURCE, add_gpu, expect_description, expect_pending, index_of};
 use crate::device_lab::{CLASSES, Lab, Request, name_of, pod};
 
@@ -46,6 +47,7 @@ pub fn removal_in_use(lab: &Lab<'_>) -> Result<()> {
         }
         expect_description(lab, address, &["Health: it has been removed", &format!("default/{name}")])?;
         expect_health_in_status(lab, name, "Unhealthy")?;
+        expect_gauges(lab, address, &[("healthy", "0"), ("allocations", "1")])?;
     }
     lab.until("a taint on the claim's device", || {
         let device = lab.published(CLASS)?.remove(&name_of(GPUS[pods[0].1].1)).unwrap_or_default();
@@ -55,9 +57,10 @@ pub fn removal_in_use(lab: &Lab<'_>) -> Result<()> {
     })?;
     lab.change(|tree| pods.iter().try_for_each(|(_, index)| add_gpu(tree, *index)))?;
     lab.expect_allocatable(RESOURCE, 3)?;
-    for (name, _) in pods {
+    for (name, index) in pods {
         lab.expect_event(name, "DeviceHealthy", &[])?;
         expect_health_in_status(lab, name, "Healthy")?;
+        expect_gauges(lab, GPUS[index].1, &[("healthy", "1")])?;
         let container = lab.get(PODS, name)?["status"]["containerStatuses"][0].take();
         ensure!(container["ready"] == true && container["restartCount"] == 0, "{name} has {container}");
     }

@@ -8,6 +8,7 @@ mod health;
 mod nvidia;
 mod offers;
 mod orphans;
+mod race;
 pub mod upstream;
 
 use std::time::Instant;
@@ -37,6 +38,9 @@ const STEPS: &[(&str, Step)] = &[
     ("offers without configuration", |lab| offers::by_default(lab)),
     ("drivers that go", |lab| orphans::leave(lab)),
     ("a GPU in each way", |lab| offers::both_ways(lab)),
+    ("claims that lose their GPU", |lab| race::lost_by_claim(lab)),
+    ("a slow link", |lab| offers::slow_link(lab)),
+    ("an accelerator", |lab| offers::accelerator(lab)),
     ("hot plug", |lab| health::hot_plug(lab)),
     ("allocated devices that go", |lab| health::removal_in_use(lab)),
     ("two classes for one device", |lab| classes::conflict(lab)),

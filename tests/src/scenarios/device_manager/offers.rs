@@ -8,7 +8,7 @@ use client::DeleteParams;
 use client::resource::PODS;
 use qemu::drivers::namespace::node_namespace;
 
-use super::{CLASS, DISK, GPUS, RESOURCE, WITHOUT_DRIVER, expect_description, expect_pending, index_of};
+use super::{CLASS, DISK, GPUS, RESOURCE, WITHOUT_DRIVER, expect_description, expect_pending, index_of, statuses};
 use crate::device_lab::{CLASSES, Inside, Lab, PATIENCE, Request, name_of, pod};
 use crate::scenarios::apply::contains;
 
@@ -30,13 +30,22 @@ pub fn by_default(lab: &Lab<'_>) -> Result<()> {
     listing(lab)?;
     expect_description(lab, GPUS[0].1, &["Resource: amd.com/gpu", "/dev/dri/renderD128 (226:128)", "41 °C", "90 W"])?;
     expect_description(lab, WITHOUT_DRIVER, &["Health: no driver", "machine.layers", "Class: none"])?;
+    let gauges = [
+        ("healthy", "1"),
+        ("allocations", "0"),
+        ("temperature_celsius", "41"),
+        ("power_watts", "90"),
+        ("utilization_ratio", "0.25"),
+        ("memory_used_bytes", "1073741824"),
+    ];
+    expect_gauges(lab, GPUS[0].1, &gauges)
+}
+
+/// Checks the metrics of a GPU, given by their names without `corten_device_`.
+pub fn expect_gauges(lab: &Lab<'_>, address: &str, gauges: &[(&str, &str)]) -> Result<()> {
     let page = metrics(lab)?;
-    let gpu = format!(r#"{{class="{CLASS}",device="{}",kind="gpu"}}"#, name_of(GPUS[0].1));
-    for (name, value) in [("healthy", "1"), ("allocations", "0"), ("power_watts", "90"), ("utilization_ratio", "0.25")]
-    {
-        contains(&page, &format!("corten_device_{name}{gpu} {value}\n"))?;
-    }
-    Ok(())
+    let gpu = format!(r#"{{class="{CLASS}",device="{}",kind="gpu"}}"#, name_of(address));
+    gauges.iter().try_for_each(|(name, value)| contains(&page, &format!("corten_device_{name}{gpu} {value}\n")))
 }
 
 fn listing(lab: &Lab<'_>) -> Result<()> {
@@ -102,6 +111,38 @@ fn across(lab: &Lab<'_>, single: &Inside, claimant: &Inside) -> Result<()> {
         lab.expect_allocatable(RESOURCE, if predecessor == "single" { 2 } else { 3 })?;
     }
     Ok(())
+}
+
+/// The first GPU is alone on its NUMA node, which makes it the choice for a single one unless its link is slower.
+pub fn slow_link(lab: &Lab<'_>) -> Result<()> {
+    let address = GPUS[0].1;
+    for (lanes, is_chosen) in [(4_u8, false), (16, true)] {
+        lab.change(|tree| tree.set(address, "current_link_width", &lanes.to_string()))?;
+        lab.until(&format!("a link of {lanes} lanes and free GPUs"), || {
+            let all = statuses(lab)?;
+            let link = all.iter().find(|status| status.device.address == address).and_then(|status| status.device.link);
+            let is_free = all.iter().all(|status| status.allocations.is_empty());
+            ensure!(is_free && link.is_some_and(|link| link.lanes == lanes), "{all:?}");
+            Ok(())
+        })?;
+        let index = index_of(&lab.start(&format!("lanes-{lanes}"), Request::Resource(RESOURCE, 1))?.units())?;
+        ensure!((index == 0) == is_chosen, "with {lanes} lanes to GPU 0, the pod has GPU {index}");
+        lab.delete_pods()?;
+    }
+    Ok(())
+}
+
+/// A device that is no GPU has a class without configuration too.
+pub fn accelerator(lab: &Lab<'_>) -> Result<()> {
+    let (address, class, resource) = ("0000:06:00.0", "accelerator", "corten.dev/accelerator");
+    lab.change(|tree| tree.add_accelerator(address, 0))?;
+    lab.expect_offer(class, resource, 1)?;
+    let inside = lab.start("accelerated", Request::Resource(resource, 1))?;
+    ensure!(inside.units() == [name_of(address)] && inside.nodes == ["accel/accel0=261:0"], "{inside:?}");
+    lab.delete_pods()?;
+    lab.expect_offer(class, resource, 1)?;
+    lab.change(|tree| tree.remove(address))?;
+    lab.expect_offer(class, resource, 0)
 }
 
 /// Checks that a user other than root can use the nodes of the pod's GPU, and no others.

@@ -23,6 +23,8 @@ use specification::{Generator, addresses, items};
 
 /// The number of random cases, after the written ones.
 const RANDOM: u64 = 12;
+/// The number of policies that the tables must cover, unless `POLICIES` asks for a shorter run.
+const LEAST_POLICIES: usize = 60;
 
 pub fn run(context: &Context) -> Result<()> {
     context.on_cluster("e2epolicy", 2.into(), |pair| {
@@ -67,7 +69,8 @@ fn tables(grid: &mut Grid<'_>) -> Result<()> {
     let all: Vec<IpAddr> = grid.world.pods.iter().flat_map(addresses).collect();
     let mut numbers = Random(number("POLICIES_SEED", 1)?);
     let mut random = Generator { below: &mut |limit| numbers.below(limit), addresses: &all };
-    for index in 0..number("POLICIES", RANDOM)? {
+    let random_cases = number("POLICIES", RANDOM)?;
+    for index in 0..random_cases {
         let specs =
             NAMESPACES.map(|name| (name, (0..random.pick(&[1, 1, 2])).map(|_| random.policy()).collect::<Value>()));
         cases.push((format!("random case {index}"), specs.into_iter().collect()));
@@ -82,6 +85,7 @@ fn tables(grid: &mut Grid<'_>) -> Result<()> {
     println!(
         "  {tables} tables of {policies} policies in {seconds} s: {blocked} connections blocked, {allowed} allowed"
     );
+    ensure!(policies >= LEAST_POLICIES || random_cases < RANDOM, "the tables cover only {policies} policies");
     Ok(())
 }
 

@@ -6,4 +6,5 @@ mod plugin;
 pub(super) mod pods;
 mod router;
 pub mod segments;
+mod topology;
 pub mod tunnels;

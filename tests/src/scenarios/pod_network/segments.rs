@@ -12,7 +12,7 @@ use qemu::{Cluster, Families, Node, down, setup, up};
 use serde_json::json;
 
 use super::pods::{self, DIRECT, HOST_PORT, NODE_PORT, PORT, Pods, VXLAN, target};
-use super::{forgery, plugin};
+use super::{forgery, plugin, topology};
 use crate::context::Context;
 
 const CLUSTER: &str = "e2esegments";
@@ -57,6 +57,7 @@ fn steps(trio: &Context, start: Instant) -> Result<()> {
         ("every pair of pods", pairs as fn(&Pods) -> Result<()>),
         ("Services and host ports", services),
         ("a load balancer", load_balancer),
+        ("traffic distribution", topology::run),
         ("deleted tables", deleted_tables),
         ("an unused address", unused_address),
         ("forged VXLAN", forgery::run),
@@ -147,17 +148,19 @@ fn unused_address(pods: &Pods) -> Result<()> {
 }
 
 fn ask_from_outside(trio: &Context, door: SocketAddr) -> Result<()> {
-    const BYTES: u32 = 100_000;
-    linux::netns::run_in(&namespace::segment(&trio.cluster), || {
-        let (mut stream, mut answer) = (TcpStream::connect_timeout(&door, PATIENCE)?, String::new());
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.set_write_timeout(Some(PATIENCE))?;
-        stream.write_all(&BYTES.to_be_bytes())?;
-        stream.write_all(&vec![0; BYTES as usize])?;
-        stream.read_to_string(&mut answer)?;
-        ensure!(answer.starts_with("pod-3 "), "{answer:?}");
-        Ok(())
-    })?
+    linux::netns::run_in(&namespace::segment(&trio.cluster), || ask(door, 100_000, "pod-3"))?
+}
+
+/// Sends a probe of this size from the calling thread's network, and expects the answer of `pod`.
+pub(super) fn ask(door: SocketAddr, bytes: u32, pod: &str) -> Result<()> {
+    let (mut stream, mut answer) = (TcpStream::connect_timeout(&door, PATIENCE)?, String::new());
+    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_write_timeout(Some(PATIENCE))?;
+    stream.write_all(&bytes.to_be_bytes())?;
+    stream.write_all(&vec![0; bytes as usize])?;
+    stream.read_to_string(&mut answer)?;
+    ensure!(answer.starts_with(&format!("{pod} ")), "{answer:?}");
+    Ok(())
 }
 
 /// A megabyte takes two seconds to and from a pod of four megabits, less its burst. Load can only make it longer.
@@ -219,17 +222,22 @@ fn route_change(pods: &Pods) -> Result<()> {
     Ok(())
 }
 
-/// One node's wish changes the path at both ends, and back.
+/// One node's wish changes the path at both ends, and back. An administrator's route into the pod range stays.
 fn encapsulation(pods: &Pods) -> Result<()> {
     let second = &pods.context.cluster.nodes[1];
     let (from, to) = (&pods.all[0], &pods.all[1]);
     let targets = to.addresses.iter().zip(&from.addresses);
     let targets: Vec<_> = targets.map(|(ip, own)| (target("tcp", *ip, PORT), format!("pod-2 {own}\n"))).collect();
+    let router = IpAddr::from(pods.context.node().address);
+    let fixed = netlink::Route::new("10.244.250.0/24".parse()?, Some(router), None);
+    in_node(pods.context, second, async || Ok(netlink::Handle::new()?.replace_route(&fixed).await?))?;
     for (encapsulation, interface) in [("vxlan", VXLAN), ("none", DIRECT)] {
         pods::switch(pods.context, second, encapsulation)?;
         pods.wait_for_paths(2, &[interface, VXLAN])?;
         pods.expect(&from.name, 100_000, &targets)?;
     }
+    let routes = in_node(pods.context, second, async || Ok(netlink::Handle::new()?.routes().await?))?;
+    ensure!(routes.iter().any(|route| route.destination == fixed.destination), "the static route is gone: {routes:?}");
     pods::rotate_key(pods.context, second)
 }
 

@@ -1,23 +1,30 @@
 //! Three virtual machines, the second of them behind a router. It is reached through VXLAN by default, and then through
 //! WireGuard, with a policy and a rotation of each key. At last the third asks for tunnels on the shared segment. A
-//! pod's bandwidth limits load the modules of traffic control.
+//! pod's bandwidth limits load the modules of traffic control. This host is the client from outside.
 
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use qemu::{Hardware, up};
+use qemu::{Hardware, ports, up};
 use serde_json::{Value, json};
 
-use super::pods::{self, DIRECT, PORT, Pods, VXLAN, WIREGUARD, target};
+use super::pods::{self, DIRECT, NODE_PORT, PORT, Pods, VXLAN, WIREGUARD, target};
 use super::{router, segments};
 use crate::context::Context;
 
 const CLUSTER: &str = "e2etunnels";
+/// An address of the load balancer's pool.
+const BALANCED: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 210);
 
 pub fn run(context: &Context) -> Result<()> {
     context.on_machines(CLUSTER, 4, &Hardware::default(), |machines| {
         let start = Instant::now();
-        let trio = router::boot(machines, start)?;
+        let mut cluster = machines.cluster.clone();
+        for (address, port) in [(machines.node().address, NODE_PORT), (BALANCED, PORT)] {
+            cluster.forwards.push((ports::free()?, SocketAddrV4::new(address, port)));
+        }
+        let trio = router::boot(&Context { cluster, artifacts: machines.artifacts.clone() }, start)?;
         segments::explain(&trio, steps(&trio, start))
     })
 }
@@ -36,6 +43,10 @@ fn steps(trio: &Context, start: Instant) -> Result<()> {
     up::progress(start, "Services through VXLAN");
     pods.reach_through_services(2)?;
 
+    up::progress(start, "from outside through VXLAN");
+    add_load_balancer(trio)?;
+    from_outside(trio, 100_000)?;
+
     up::progress(start, "WireGuard");
     pods::switch(trio, &trio.cluster.nodes[1], "wireguard")?;
     pods.wait_for_paths(1, &[WIREGUARD, DIRECT])?;
@@ -45,6 +56,10 @@ fn steps(trio: &Context, start: Instant) -> Result<()> {
 
     up::progress(start, "Services through WireGuard");
     pods.reach_through_services(2)?;
+
+    up::progress(start, "from outside through WireGuard");
+    // The pod's segments are too large for this tunnel, and QEMU's gateway does no path MTU discovery.
+    from_outside(trio, 1000)?;
 
     up::progress(start, "a policy across nodes");
     policy(&pods)?;
@@ -68,6 +83,26 @@ fn steps(trio: &Context, start: Instant) -> Result<()> {
 
     up::progress(start, "bandwidth");
     segments::bandwidth(&pods)
+}
+
+fn add_load_balancer(trio: &Context) -> Result<()> {
+    // The distant node could announce the address on its first card, and then no tunnel would be on the way.
+    let distant = &trio.cluster.nodes[1].name;
+    trio.kubectl(&format!("label node {distant} node.kubernetes.io/exclude-from-external-load-balancers=true"))?;
+    let spec = json!({"type": "LoadBalancer", "loadBalancerIP": BALANCED, "selector": {"app": "pod-2"},
+                      "ports": [{"port": PORT}]});
+    let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "outside"}, "spec": spec});
+    trio.apply(&service.to_string()).map(drop)
+}
+
+/// Reaches the distant pod by the first node's port and by the load balancer. The connections come from QEMU's gateway,
+/// which has to find the load balancer's address by ARP.
+fn from_outside(trio: &Context, bytes: u32) -> Result<()> {
+    for (port, door) in &trio.cluster.forwards {
+        let ask = || segments::ask((Ipv4Addr::LOCALHOST, *port).into(), bytes, "pod-2");
+        trio.eventually(&format!("an answer from {door} to a client outside"), ask)?;
+    }
+    Ok(())
 }
 
 /// The distant pod admits one port of one pod, in every protocol.
