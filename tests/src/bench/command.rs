@@ -156,10 +156,10 @@ pub enum Bench {
     /// Measure HTTP requests per second of processor time through the gateway, and through nginx if it is installed.
     Gateway {
         /// Number of alternating rounds. The ratio is their median.
-        #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..))]
+        #[arg(long, default_value_t = 25, value_parser = clap::value_parser!(u8).range(1..))]
         rounds: u8,
         /// Requests for each proxy in each round.
-        #[arg(long, default_value_t = 100_000)]
+        #[arg(long, default_value_t = 20_000)]
         requests: usize,
     },
     /// Run hollow (simulated) nodes until interrupted.

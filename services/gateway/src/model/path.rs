@@ -29,6 +29,9 @@ pub fn normalize(path: &str) -> Cow<'_, str> {
 /// Tells whether some server would find a `..` segment. Some take `%2F` or a backslash for a slash, and some end a
 /// segment at a semicolon.
 pub fn climbs(path: &str) -> bool {
+    if !path.bytes().any(|byte| matches!(byte, b'.' | b'%')) {
+        return false;
+    }
     let decoded: Cow<'_, [u8]> = percent_decode_str(path).into();
     let mut segments = decoded.split(|byte| matches!(byte, b'/' | b'\\'));
     segments.any(|segment| matches!(segment, [b'.', b'.'] | [b'.', b'.', b';', ..]))

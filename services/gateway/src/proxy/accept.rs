@@ -16,9 +16,10 @@ use rustls::server::{Accepted, Acceptor};
 use rustls::sign::SingleCertAndKey;
 use socket2::{Domain, TcpKeepalive, Type};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio_rustls::server::StartHandshake;
 
+use super::batch::Batched;
 use super::socket::{Socket, Stream};
 use super::state::{Client, Door, Purpose, Shared};
 use super::watchdog::Phase;
@@ -69,7 +70,7 @@ pub async fn run(shared: Rc<Shared>, door: Rc<Door>, listener: TcpListener) {
             shared.metrics.refused.update(|count| count + 1);
             continue;
         };
-        let client = client(&shared, &door, address);
+        let (client, stream) = (client(&shared, &door, address), Batched::new(stream));
         shared.connections.spawn_local(async move {
             match client.door.purpose {
                 Purpose::Presence => show_presence(stream, &client).await,
@@ -95,7 +96,7 @@ fn client(shared: &Rc<Shared>, door: &Rc<Door>, address: IpAddr) -> Client {
 }
 
 /// Greets the leader, and holds its connection for as long as this node serves.
-async fn show_presence(mut stream: TcpStream, client: &Client) {
+async fn show_presence(mut stream: Batched, client: &Client) {
     client.watchdog.enter(Phase::Patient(u32::MAX));
     let mut holding = pin!(async {
         stream.write_u8(b'\n').await?;
@@ -106,7 +107,7 @@ async fn show_presence(mut stream: TcpStream, client: &Client) {
     client.watchdog.guard(open).await;
 }
 
-async fn plain(mut stream: TcpStream, client: Client) -> Option<()> {
+async fn plain(mut stream: Batched, client: Client) -> Option<()> {
     let mut start = Vec::with_capacity(1024);
     while start.len() < PREFACE.len() && PREFACE.starts_with(&start) {
         client.watchdog.guard(stream.read_buf(&mut start)).await?.ok().filter(|read| *read > 0)?;
@@ -125,7 +126,7 @@ async fn http(stream: Box<dyn Stream>, unread: Bytes, client: Client, is_http2: 
     }
 }
 
-async fn secure(mut stream: TcpStream, mut client: Client) -> Option<()> {
+async fn secure(mut stream: Batched, mut client: Client) -> Option<()> {
     let (accepted, greeting) = client.watchdog.guard(hello(&mut stream)).await??;
     let name = accepted.client_hello().server_name().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();
     let port = client.door.port();
@@ -166,7 +167,7 @@ async fn secure(mut stream: TcpStream, mut client: Client) -> Option<()> {
 }
 
 /// Reads a TLS client's greeting, and also returns its bytes.
-async fn hello(stream: &mut TcpStream) -> Option<(Accepted, Vec<u8>)> {
+async fn hello(stream: &mut Batched) -> Option<(Accepted, Vec<u8>)> {
     let (mut acceptor, mut bytes) = (Acceptor::default(), Vec::with_capacity(4096));
     while bytes.len() < HELLO_SIZE {
         let known = bytes.len();
@@ -182,7 +183,7 @@ async fn hello(stream: &mut TcpStream) -> Option<(Accepted, Vec<u8>)> {
     None
 }
 
-async fn refuse(mut stream: TcpStream) -> Option<()> {
+async fn refuse(mut stream: Batched) -> Option<()> {
     stream.write_all(&UNRECOGNIZED_NAME).await.ok()
 }
 

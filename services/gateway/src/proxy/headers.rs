@@ -130,7 +130,9 @@ pub fn prepare(
             headers.insert(COOKIE, joined);
         }
     }
-    headers.insert(HOST, authority.clone());
+    if headers.get(HOST) != Some(authority) {
+        headers.insert(HOST, authority.clone());
+    }
     headers.insert(&FORWARDED_FOR, forwarded.0.clone());
     headers.insert(&FORWARDED_HOST, authority.clone());
     headers.insert(&FORWARDED_PORT, forwarded.1.clone());

@@ -1,11 +1,13 @@
 //! The proxy, which serves a [`Table`] on a thread of its own.
 //!
-//! An HTTP/1.1 request costs no task, timer or lock: the task of the client's connection writes it to a pooled
+//! An HTTP/1.1 request costs no new task, timer or lock: the task of the client's connection writes it to a pooled
 //! connection and reads the answer from there. [`accept`] takes connections, [`serve1`] and [`serve2`] speak HTTP/1.1
-//! and HTTP/2 with clients, [`forward`] applies the rules, and [`backend`] speaks with the endpoints.
+//! and HTTP/2 with clients, [`forward`] applies the rules, and [`backend`] speaks with the endpoints. On both sides,
+//! [`batch`] gathers the system calls.
 
 mod accept;
 mod backend;
+mod batch;
 mod body;
 mod forward;
 mod headers;
@@ -50,7 +52,9 @@ impl Proxy {
         let (commands, receiver) = mpsc::unbounded_channel();
         let (running, ended) = Shutdown::pair();
         std::thread::Builder::new().name("gateway-proxy".to_owned()).spawn(move || {
-            match tokio::runtime::Builder::new_current_thread().enable_all().build_local(LocalOptions::default()) {
+            // Looking for more events in the middle of a batch would mix its steps.
+            let mut builder = tokio::runtime::Builder::new_current_thread();
+            match builder.event_interval(256).enable_all().build_local(LocalOptions::default()) {
                 Ok(runtime) => runtime.block_on(run(Rc::new(Shared::new(settings)), receiver)),
                 Err(error) => warn!(%error, "cannot start the proxy"),
             }

@@ -3,5 +3,5 @@
 mod cases;
 mod facts;
 mod lifetime;
-mod rig;
+pub mod rig;
 mod world;

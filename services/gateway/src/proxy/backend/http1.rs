@@ -233,7 +233,9 @@ impl Exchange {
 }
 
 fn poll_fill(connection: &mut Buffered, cx: &mut Context<'_>) -> Poll<std::io::Result<usize>> {
-    if connection.input.capacity() - connection.input.len() < 4 << 10 {
+    // Start at the front of the buffer again, which is still in the processor's cache.
+    let is_rewound = connection.input.is_empty() && connection.input.try_reclaim(16 << 10);
+    if !is_rewound && connection.input.capacity() - connection.input.len() < 4 << 10 {
         connection.input.reserve(16 << 10);
     }
     tokio_util::io::poll_read_buf(Pin::new(&mut connection.stream), cx, &mut connection.input)

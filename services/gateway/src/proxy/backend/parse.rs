@@ -30,9 +30,7 @@ pub fn block(input: &mut BytesMut, searched: &mut usize) -> Result<Option<Bytes>
 
 /// Returns the number of bytes before the first line feed, or of all.
 fn line_length(bytes: &[u8]) -> usize {
-    // The standard library searches a word at a time here.
-    let length = std::io::BufRead::skip_until(&mut &*bytes, b'\n').unwrap_or_default();
-    length - usize::from(bytes[..length].ends_with(b"\n"))
+    memchr::memchr(b'\n', bytes).unwrap_or(bytes.len())
 }
 
 /// Adds the header lines of a block to `headers`, whose values then share its memory.

@@ -2,7 +2,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
@@ -12,6 +11,7 @@ use h2::client::SendRequest;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
+use crate::proxy::batch::Batched;
 use crate::proxy::body::Failure;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -29,7 +29,7 @@ pub const STREAMS: u32 = 100;
 pub struct Connection(pub(super) Box<Buffered>);
 
 pub struct Buffered {
-    pub(super) stream: TcpStream,
+    pub(super) stream: Batched,
     address: SocketAddr,
     pub(super) input: BytesMut,
     pub(super) output: Vec<u8>,
@@ -42,17 +42,13 @@ impl Connection {
         let stream = connected.ok().and_then(Result::ok).ok_or(Failure::Unreachable)?;
         let _ = stream.set_nodelay(true);
         let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
+        let stream = Batched::new(stream);
         Ok(Connection(Box::new(Buffered { stream, address, input: BytesMut::new(), output: Vec::new(), idle: 0 })))
     }
 
     /// Returns the socket, and the bytes that were read from it but not used.
-    pub fn into_parts(self) -> (TcpStream, BytesMut) {
+    pub fn into_parts(self) -> (Batched, BytesMut) {
         (self.0.stream, self.0.input)
-    }
-
-    /// Tells whether the backend has neither closed nor sent anything. While that holds, it takes no system call.
-    fn is_quiet(&self) -> bool {
-        self.0.stream.try_read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
     }
 }
 
@@ -75,7 +71,9 @@ impl Pool {
     pub(super) fn take(&self, address: SocketAddr) -> Option<Connection> {
         let mut all = self.http1.borrow_mut();
         let kept = all.get_mut(&address)?;
-        std::iter::from_fn(|| kept.pop()).inspect(|_| self.kept.update(|count| count - 1)).find(Connection::is_quiet)
+        std::iter::from_fn(|| kept.pop())
+            .inspect(|_| self.kept.update(|count| count - 1))
+            .find(|connection| connection.0.stream.is_quiet())
     }
 
     pub(super) fn keep(&self, mut connection: Connection) {
@@ -106,7 +104,7 @@ impl Pool {
         let mut http1 = self.http1.borrow_mut();
         http1.retain(|_, kept| {
             kept.iter_mut().for_each(|connection| connection.0.idle += 1);
-            kept.retain(|connection| connection.0.idle <= IDLE_TICKS && connection.is_quiet());
+            kept.retain(|connection| connection.0.idle <= IDLE_TICKS && connection.0.stream.is_quiet());
             !kept.is_empty()
         });
         self.kept.set(http1.values().map(Vec::len).sum());
@@ -120,9 +118,11 @@ impl Pool {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::AsyncReadExt as _;
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::tests::rig::soon;
 
     /// Returns a connection and the backend's end of it.
     async fn connect() -> (Connection, TcpStream) {
@@ -131,16 +131,16 @@ mod tests {
         (connection, listener.accept().await.unwrap().0)
     }
 
-    #[tokio::test]
+    #[tokio::test(flavor = "local")]
     async fn a_dead_backend_is_noticed_within_half_a_minute() {
         let (connection, _backend) = connect().await;
-        let socket = SockRef::from(&connection.0.stream);
+        let socket = connection.0.stream.socket();
         assert!(socket.keepalive().unwrap());
         let probing = socket.tcp_keepalive_interval().unwrap() * socket.tcp_keepalive_retries().unwrap();
         assert!(socket.tcp_keepalive_time().unwrap() + probing <= Duration::from_secs(30));
     }
 
-    #[tokio::test]
+    #[tokio::test(flavor = "local")]
     async fn a_connection_is_kept_for_a_while_after_each_use() {
         let (mut connection, _backend) = connect().await;
         let (pool, address) = (Pool::default(), connection.0.address);
@@ -154,12 +154,12 @@ mod tests {
         assert!(pool.take(address).is_none() && pool.kept.get() == 0);
     }
 
-    #[tokio::test]
+    #[tokio::test(flavor = "local")]
     async fn a_connection_that_the_backend_has_closed_is_not_reused() {
-        let (connection, backend) = connect().await;
+        let (mut connection, backend) = connect().await;
         let (pool, address) = (Pool::default(), connection.0.address);
         drop(backend);
-        tokio::time::timeout(Duration::from_secs(60), connection.0.stream.readable()).await.unwrap().unwrap();
+        soon(connection.0.stream.read_u8()).await.unwrap_err();
         pool.keep(connection);
         assert!(pool.take(address).is_none() && pool.kept.get() == 0);
     }
