@@ -35,12 +35,19 @@ impl LedgerFile {
         })
     }
 
-    pub fn write(&self, ledger: &Ledger) -> io::Result<()> {
+    /// Returns the version that it has deleted. Closing that frees its blocks, which also takes a millisecond.
+    pub fn write(&self, ledger: &Ledger) -> io::Result<Option<fs::File>> {
+        let mut deleted = fs::File::open(&self.previous).ok();
         files::remove(&self.previous)?;
-        files::write_json(&self.previous, ledger)?;
+        if files::write_json(&self.previous, ledger).is_err() {
+            // A full disk needs those blocks.
+            deleted = None;
+            files::write_json(&self.previous, ledger)?;
+        }
         let exchanged = renameat2(AT_FDCWD, &self.previous, AT_FDCWD, &self.current, RenameFlags::RENAME_EXCHANGE);
         // The first version has nothing to be exchanged with.
-        exchanged.or_else(|_| fs::rename(&self.previous, &self.current)).map_err(files::at(&self.current))
+        exchanged.or_else(|_| fs::rename(&self.previous, &self.current)).map_err(files::at(&self.current))?;
+        Ok(deleted)
     }
 
     /// Waits until the latest version is on the disk.

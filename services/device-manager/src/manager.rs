@@ -1,5 +1,6 @@
 //! The state of the process. Every change is on file before anybody learns of it.
 
+use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -88,13 +89,13 @@ impl Manager {
             if view.entries != old.entries {
                 self.write_specification(&view)?;
             }
-            self.ledger_file.write(&view.ledger)?;
-            self.replace_and_announce_later(view);
+            let deleted = self.ledger_file.write(&view.ledger)?;
+            self.replace_and_announce_later(view, deleted);
         }
         Ok(())
     }
 
-    fn replace_and_announce_later(&self, view: View) {
+    fn replace_and_announce_later(&self, view: View, deleted: Option<File>) {
         self.view.send_if_modified(|current| {
             *current = Arc::new(view);
             false
@@ -104,7 +105,10 @@ impl Manager {
             tokio::time::sleep(ANNOUNCEMENT_DELAY).await;
             sender.send_modify(|_| ());
             tokio::time::sleep(FLUSH_DELAY).await;
-            tokio::task::spawn_blocking(move || file.flush());
+            tokio::task::spawn_blocking(move || {
+                file.flush();
+                drop(deleted);
+            });
         });
     }
 

@@ -18,8 +18,13 @@ use crate::ledger::{LivePod, Observation, PodReference};
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
+type Kubelet = PodResourcesListerClient<tonic::transport::Channel>;
+
 pub async fn follow(context: Arc<Context>) -> Outcome {
     let (mut views, epoch) = (context.manager.subscribe(), Instant::now());
+    // The channel connects when it is first used, and again after a restart of the kubelet.
+    let socket = context.flags.kubelet_root_dir.join("pod-resources/kubelet.sock");
+    let mut kubelet = Kubelet::new(cri_api::connect_unix(socket));
     loop {
         while views.latest().ledger.iter().next().is_none() {
             views.changed().await;
@@ -31,7 +36,7 @@ pub async fn follow(context: Arc<Context>) -> Outcome {
         let (mut changes, mut backoff) = (pods.subscribe(), Backoff::default());
         while views.latest().ledger.iter().next().is_some() {
             while changes.try_recv().is_ok() {}
-            let observed = observe(&context, &pods, epoch).await;
+            let observed = observe(&context, &mut kubelet, &pods, epoch).await;
             let is_settled = observed.inspect_err(|error| debug!(%error, "cannot observe the pods")).unwrap_or(false);
             tokio::select! {
                 _ = changes.recv() => backoff.reset(),
@@ -43,11 +48,9 @@ pub async fn follow(context: Arc<Context>) -> Outcome {
 }
 
 /// Brings the ledger up to date, and tells whether it is settled.
-async fn observe(context: &Context, pods: &Informer, epoch: Instant) -> Result<bool, Failure> {
+async fn observe(context: &Context, kubelet: &mut Kubelet, pods: &Informer, epoch: Instant) -> Result<bool, Failure> {
     let mut observation =
         Observation { last_serial: context.manager.view().ledger.last_serial(), ..Default::default() };
-    let socket = context.flags.kubelet_root_dir.join("pod-resources/kubelet.sock");
-    let mut kubelet = PodResourcesListerClient::new(cri_api::connect_unix(socket));
     let list = tokio::time::timeout(LIST_TIMEOUT, kubelet.list(ListPodResourcesRequest {})).await??;
     for pod in list.into_inner().pod_resources {
         let claims = pod.containers.iter().flat_map(|container| &container.dynamic_resources);

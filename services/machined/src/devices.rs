@@ -53,17 +53,18 @@ pub(crate) struct Contested(Vec<String>);
 
 /// Checks the classes against the machine's devices and addresses. `old` is `None` for a first configuration.
 pub(crate) async fn review(machine: &Machine, old: Option<&Config>, new: &Config) -> Result<Vec<String>, Contested> {
-    let mut notes = review_cards(&machine.paths, old, new).await?;
+    let (former_rivals, rivals) = (old.map(rival_classes).unwrap_or_default(), rival_classes(new));
     let (old, new) = (old.map(|old| &old.machine.devices).filter(|old| old.enabled), &new.machine.devices);
     let classes = &new.settings.classes;
     let is_changed = |class: &&Class| old.is_none_or(|old| !old.settings.classes.contains(class));
     let changed: Vec<&Class> = classes.iter().filter(is_changed).collect();
-    if !new.enabled || changed.is_empty() {
-        return Ok(notes);
+    if !new.enabled || (changed.is_empty() && rivals.is_empty()) {
+        return Ok(Vec::new());
     }
     let root = host_root(&machine.paths, Some(new));
     let mut found = tokio::task::spawn_blocking(move || device_inventory::scan(&root)).await.unwrap_or_default();
     found.retain(|device| device.kind != Kind::Bridge);
+    let mut notes = review_cards(former_rivals, rivals, &found)?;
     notes.extend(conflicts(classes, &changed, &found));
     // A scan sees neither MIG instances nor the virtual functions that this change is about to make.
     let adds_functions = !new.sriov.is_empty() && old.is_none_or(|old| old.sriov != new.sriov);
@@ -114,16 +115,10 @@ fn pooled(class: &Class, own: IpAddr) -> Option<String> {
 }
 
 /// Refuses a class that selects a whole card while the machine's network takes all cards. A card that is contested
-/// under `old` too gets only a note, so that other changes remain possible.
+/// by the classes from `before` too gets only a note, so that other changes remain possible.
 ///
 /// The network cannot leave such cards out by itself, since one of them may be the only way to the machine.
-async fn review_cards(paths: &Paths, old: Option<&Config>, new: &Config) -> Result<Vec<String>, Contested> {
-    let (before, classes) = (old.map(rival_classes).unwrap_or_default(), rival_classes(new));
-    if classes.is_empty() {
-        return Ok(Vec::new());
-    }
-    let root = paths.at("/");
-    let found = tokio::task::spawn_blocking(move || device_inventory::scan(&root)).await.unwrap_or_default();
+fn review_cards(before: &[Class], classes: &[Class], found: &[Device]) -> Result<Vec<String>, Contested> {
     let added = found.iter().filter(|device| contested(before, device).is_none());
     let refusals: Vec<String> = added.filter_map(|device| contested(classes, device)).collect();
     if !refusals.is_empty() {

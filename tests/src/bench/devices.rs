@@ -45,7 +45,9 @@ pub fn run(rounds: usize) -> Result<()> {
         hot_plug(lab, rounds)?;
         pod_starts(lab, rounds)?;
         plugin_calls(lab, rounds)?;
-        report_memory(lab.context, "device-manager", "after all that", TARGET_MEMORY_MB)
+        report_memory(lab.context, "device-manager", "under load", TARGET_MEMORY_MB)?;
+        std::thread::sleep(SETTLING_TIME);
+        report_memory(lab.context, "device-manager", "idle again", TARGET_MEMORY_MB)
     })
 }
 
@@ -152,8 +154,10 @@ fn pod_starts(lab: &Lab<'_>, rounds: usize) -> Result<()> {
             };
             let whole = time_until(lab, &pods, || lab.create(&pod("measured", *request)), is_running)?;
             let on_node = milliseconds(*bound.get().context("the pod runs on no node")?);
-            let in_runtime = time_in_runtime(lab)? - before;
-            times.extend((round > 0).then_some([on_node, whole - on_node, on_node - in_runtime]));
+            let after = time_in_runtime(lab)?;
+            let [sandbox, create, start] = [0, 1, 2].map(|operation| after[operation] - before[operation]);
+            let own = on_node - sandbox - create - start;
+            times.extend((round > 0).then_some([on_node, whole - on_node, own, sandbox, create, start]));
             lab.delete_pods()?;
             lab.expect_offer(CLASS, RESOURCE, GPUS as usize)?;
         }
@@ -165,17 +169,20 @@ fn pod_starts(lab: &Lab<'_>, rounds: usize) -> Result<()> {
         line(&format!("{what} adds to a start, ms"), on_node, TARGET_ALLOCATION_MS);
         println!("    give or take {error:.1}; before that, its scheduling takes {scheduling:.1} longer");
         println!("    {own:.1} of it, give or take {own_error:.1}, is outside the runtime's calls");
+        for (operation, (time, error)) in STARTING.iter().zip([3, 4, 5].map(added)) {
+            println!("    {time:.1}, give or take {error:.1}, is in {operation}");
+        }
     }
     let usual = median(plain.iter().map(|[on_node, ..]| *on_node).collect());
     println!("    without a device, a start takes {usual:.1} from the binding to Running");
     Ok(())
 }
 
-/// Returns the milliseconds that the runtime has spent on starting pods so far.
-fn time_in_runtime(lab: &Lab<'_>) -> Result<f64> {
+/// Returns the milliseconds that the runtime has spent on each of [`STARTING`] so far.
+fn time_in_runtime(lab: &Lab<'_>) -> Result<[f64; 3]> {
     let path = format!("/api/v1/nodes/{}/proxy/metrics", lab.context.node().name);
     let seconds = operations(&lab.runtime.block_on(lab.client.get_text(&path))?);
-    Ok(STARTING.iter().filter_map(|operation| seconds.get(*operation)).sum::<f64>() * 1e3)
+    Ok(STARTING.map(|operation| seconds.get(operation).map_or(0.0, |seconds| seconds * 1e3)))
 }
 
 /// Returns the mean of the middle four fifths, and its standard error. The runtime's time varies by far more than an

@@ -5,7 +5,6 @@ mod publisher;
 mod slices;
 
 use std::collections::HashMap;
-use std::path::Path;
 use std::sync::Arc;
 
 use client::Resource;
@@ -16,15 +15,13 @@ use cri_api::registration::registration_server::{Registration, RegistrationServe
 use cri_api::registration::{InfoRequest, PluginInfo, RegistrationStatus, RegistrationStatusResponse};
 use daemon::{Failure, Outcome};
 use device_api::{DRIVER, Owner};
-use futures_util::TryStreamExt as _;
 use serde_json::Value;
-use tokio_stream::wrappers::UnixListenerStream;
-use tonic::transport::Server;
+use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 use tracing::{info, warn};
 
 use crate::view::{Occasion, Refusal};
-use crate::{CALLS, Context, cdi, classes, files, manager};
+use crate::{CALLS, Context, cdi, classes, files, grpc, manager};
 pub use publisher::withdraw;
 
 const CLAIMS: Resource = Resource::new("resource.k8s.io", "v1", "resourceclaims", "ResourceClaim", true);
@@ -34,13 +31,11 @@ pub async fn serve(context: Arc<Context>) -> Outcome {
     let root = &context.flags.kubelet_root_dir;
     let endpoint = root.join("plugins").join(DRIVER).join("dra.sock");
     let registry = root.join("plugins_registry").join(format!("{DRIVER}-reg.sock"));
-    let listen = |path: &Path| files::listen(path).map(UnixListenerStream::new);
     let driver = DraPluginServer::new(Driver(Arc::clone(&context)));
     let health = DraResourceHealthServer::new(health::Health(Arc::clone(&context)));
-    let driver = Server::builder().add_service(driver).add_service(health).serve_with_incoming(listen(&endpoint)?);
+    let driver = grpc::serve(Routes::new(driver).add_service(health), files::listen(&endpoint)?);
     let registrar = RegistrationServer::new(Registrar { endpoint: endpoint.display().to_string() });
-    let registrar =
-        Server::builder().serve_with_incoming(registrar, listen(&registry)?.map_ok(cri_api::with_valid_authority));
+    let registrar = grpc::serve(Routes::new(registrar), files::listen(&registry)?);
     tokio::select! {
         ended = driver => Ok(ended?),
         ended = registrar => Ok(ended?),

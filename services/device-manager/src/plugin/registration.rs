@@ -18,11 +18,11 @@ use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use parking_lot::Mutex;
 use tokio::io::Interest;
 use tokio::sync::{oneshot, watch};
-use tokio_stream::wrappers::UnixListenerStream;
+use tonic::service::Routes;
 use tracing::info;
 
 use super::{Lists, OPTIONS, Plugin, list};
-use crate::{Context, files};
+use crate::{Context, files, grpc};
 
 const KUBELET_SOCKET: &str = "kubelet.sock";
 /// From the request until the kubelet has opened its stream.
@@ -90,7 +90,7 @@ impl Server {
     }
 
     async fn serve_one_registration(&self) -> Result<(), Failure> {
-        let incoming = UnixListenerStream::new(files::listen(&self.directory.join(&self.endpoint))?);
+        let listener = files::listen(&self.directory.join(&self.endpoint))?;
         let (watcher, stream) = oneshot::channel();
         let (context, resource) = (Arc::clone(&self.context), self.resource.clone());
         let plugin = DevicePluginServer::new(Plugin { context, resource, watcher: Mutex::new(Some(watcher)) });
@@ -105,7 +105,7 @@ impl Server {
         };
         tokio::select! {
             ended = conversation => ended,
-            ended = tonic::transport::Server::builder().serve_with_incoming(plugin, incoming) => Ok(ended?),
+            ended = grpc::serve(Routes::new(plugin), listener) => Ok(ended?),
         }
     }
 

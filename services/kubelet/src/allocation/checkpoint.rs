@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -109,7 +110,7 @@ impl WriteBehind {
     pub fn write(&self, encode: impl FnOnce() -> Result<String, CheckpointError>) -> Result<(), CheckpointError> {
         let mut writes = self.writes.lock();
         let (text, fresh, pending) = (encode()?, self.path.with_extension("new"), self.pending());
-        let made = fs::write(&fresh, text).and_then(|()| fs::rename(&fresh, pending));
+        let made = fs::write(&fresh, text).and_then(|()| move_without_flush(&fresh, &pending));
         made.map_err(|e| PathError::new(&self.path, e))?;
         *writes += 1;
         let file = self.clone();
@@ -131,6 +132,16 @@ impl WriteBehind {
             tracing::error!(file = %self.path.display(), %error, "failed to flush a checkpoint");
         }
     }
+}
+
+/// Renames a file. Renaming it over another would make ext4 write it at once, which takes a millisecond.
+fn move_without_flush(from: &Path, to: &Path) -> io::Result<()> {
+    if renameat2(AT_FDCWD, from, AT_FDCWD, to, RenameFlags::RENAME_EXCHANGE).is_err() {
+        return fs::rename(from, to);
+    }
+    // The next write replaces it anyway.
+    let _ = fs::remove_file(from);
+    Ok(())
 }
 
 #[cfg(test)]

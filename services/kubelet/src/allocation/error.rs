@@ -136,6 +136,8 @@ pub enum DeviceError {
 /// A failure to prepare or unprepare a pod's ResourceClaims (Dynamic Resource Allocation).
 #[derive(Debug, thiserror::Error)]
 pub enum DraError {
+    #[error("the preparation was interrupted: {0}")]
+    Interrupted(tokio::task::JoinError),
     #[error("{file}: {source}")]
     Restore { file: PathBuf, source: Box<CheckpointError> },
     #[error("DRA driver {name} is not registered")]

@@ -1,10 +1,14 @@
 //! Makes a pod wait for device plugins and DRA drivers, and reports the health of its devices.
 
+use std::sync::Arc;
 use std::time::Duration;
+
+use tokio_util::task::AbortOnDropHandle;
 
 use super::PodSync;
 use super::error::SyncError;
 use crate::allocation::claims::has_lost_own_claim;
+use crate::allocation::error::DraError;
 use crate::allocation::health::ContainerHealth;
 use crate::pod::Pod;
 use crate::status::compute::PodFailure;
@@ -19,22 +23,39 @@ impl PodSync {
         checked.map_err(|e| self.failed(pod, "DevicePluginNotReady", SyncError::DevicePlugin(e)))
     }
 
-    /// Prepares the pod's claims, and returns a delay if that is to be retried.
+    /// Prepares the pod's claims, and meanwhile the rest of it. Returns a delay if the claims are to be retried.
     ///
     /// Only a new sandbox has to wait for plugins and drivers: after a reboot, devices are unusable until these have
     /// set them up again. A running pod has its devices, and its containers must still be restarted. Its
     /// claims are prepared again only if the checkpoint has lost them.
-    pub(super) async fn prepare_devices(
+    pub(super) async fn prepare_with_devices(
         &mut self,
-        pod: &Pod,
+        pod: &Arc<Pod>,
         is_new_sandbox: bool,
     ) -> Result<Option<Duration>, SyncError> {
         if is_new_sandbox {
             self.check_device_plugins(pod)?;
-        } else if self.shared.claims.has_prepared(pod) {
-            return Ok(None);
         }
-        let prepared = self.shared.claims.prepare(pod).await;
+        if pod.spec.resource_claims.is_empty() || (!is_new_sandbox && self.shared.claims.has_prepared(pod)) {
+            return self.prepare(pod).await.map(|()| None);
+        }
+        // In a task of its own, since directories and volumes are made by calls that block.
+        let (claims, own) = (Arc::clone(&self.shared.claims), Arc::clone(pod));
+        let claims = AbortOnDropHandle::new(tokio::spawn(async move { claims.prepare(&own).await }));
+        // The runtime would otherwise keep the new task for this thread, until after those calls.
+        tokio::task::yield_now().await;
+        let rest = self.prepare(pod).await;
+        let claims = claims.await.map_err(DraError::Interrupted).flatten();
+        let retry = self.report_claims(pod, claims, is_new_sandbox)?;
+        rest.map(|()| retry)
+    }
+
+    fn report_claims(
+        &mut self,
+        pod: &Pod,
+        prepared: Result<(), DraError>,
+        is_new_sandbox: bool,
+    ) -> Result<Option<Duration>, SyncError> {
         match prepared {
             Ok(()) => Ok(None),
             Err(error) if is_new_sandbox => {

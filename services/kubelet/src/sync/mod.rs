@@ -123,10 +123,7 @@ impl PodSync {
         }
         let plan = plan::plan(pod, &observed, &self.probes.probe_results(), CpuQuotaPolicy::of(&self.shared.config));
         self.waiting.retain(|name, _| plan.start.iter().any(|s| s.name == *name));
-        let prepared = match self.prepare_devices(pod, plan.new_sandbox.is_some()).await {
-            Ok(retry) => self.prepare(pod).await.map(|()| retry),
-            Err(error) => Err(error),
-        };
+        let prepared = self.prepare_with_devices(pod, plan.new_sandbox.is_some()).await;
         let mut requeue_after = soonest(deadline, self.token_renewal(pod));
         requeue_after =
             soonest(requeue_after, self.shared.csi.republishes(&pod.metadata.uid).then_some(csi::REPUBLISH_PERIOD));

@@ -27,7 +27,7 @@ pub fn with_valid_authority(mut client: UnixStream) -> DuplexStream {
         let ((requests, mut to_client), (mut responses, to_server)) = (client.split(), tokio::io::split(near));
         // The end of either direction, for whatever reason, closes the connection.
         tokio::select! {
-            _ = forward(requests, to_server) => {}
+            _ = forward(tokio::io::BufReader::with_capacity(BUFFER_BYTES, requests), to_server) => {}
             _ = tokio::io::copy(&mut responses, &mut to_client) => {}
         }
     });

@@ -1,5 +1,6 @@
 //! Shares a scan between two threads. The kernel takes microseconds for every attribute, and there can be thousands.
 
+use std::sync::Mutex;
 use std::thread;
 
 /// For fewer items, starting a thread takes longer than it saves.
@@ -23,10 +24,16 @@ pub(crate) fn map<T: Sync, R: Send>(items: &[T], read: impl Fn(&T) -> R + Sync) 
     if items.len() < WORTH_SHARING {
         return read_all(items);
     }
-    let (first, second) = items.split_at(items.len() / 2);
-    let (mut results, rest) = join(|| read_all(first), || read_all(second));
-    results.extend(rest);
-    results
+    // Each takes the next piece when it is free, since one of them may have to share its processor.
+    let pieces = Mutex::new(items.chunks(WORTH_SHARING / 2).enumerate());
+    let work = || {
+        let next = || pieces.lock().ok()?.next();
+        std::iter::from_fn(next).map(|(at, piece)| (at, read_all(piece))).collect::<Vec<_>>()
+    };
+    let (mut done, rest) = join(work, work);
+    done.extend(rest);
+    done.sort_unstable_by_key(|(at, _)| *at);
+    done.into_iter().flat_map(|(_, results)| results).collect()
 }
 
 #[cfg(test)]
