@@ -162,7 +162,8 @@ impl Claims {
         }
         touched.extend(routes.iter().map(|route| route.frontend));
         let withdraw = |frontend| {
-            let claims = self.by_frontend.entry(frontend).or_default();
+            // Most frontends have one claim, and a vector would make room for four.
+            let claims = self.by_frontend.entry(frontend).or_insert_with(|| Vec::with_capacity(1));
             let old = strongest(claims).cloned();
             claims.retain(|claim| claim.rank.2 != *service);
             Replacement { frontend, old, new: None }

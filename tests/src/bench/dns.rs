@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, UdpSocket};
+use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,14 +16,17 @@ use qemu::ports;
 use qemu::wait::Deadline;
 use serde_json::json;
 
+use super::api::median;
 use super::hollow::create_all;
-use super::stack::Stack;
+use super::stack::{Stack, memory_mb};
 use crate::name_server::NameServer;
 use crate::packages;
 
 const COREDNS: &[&str] = &["coredns=1.8.4"];
 /// The numbers of queries that a client sends before it reads the responses.
 const BURSTS: [usize; 2] = [1, 32];
+/// The turns that each server gets for one figure, which is their median. The speed of a host drifts.
+const ROUNDS: usize = 11;
 /// Each workload asks for this many names in turn.
 const NAMES: usize = 100;
 const FILLING_NAMES: usize = 10_000;
@@ -31,7 +35,9 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const SETTLING: Duration = Duration::from_secs(32);
 
 /// Title, pattern of the names, and the expected response code.
-const WORKLOADS: [(&str, &str, u8); 3] = [
+type Workload = (&'static str, &'static str, u8);
+
+const WORKLOADS: [Workload; 3] = [
     ("cluster names", "s#.default.svc.cluster.local.", 0),
     ("search path", "www.example#.org.default.svc.cluster.local.", 3),
     ("cached outside names", "www.example#.org.", 0),
@@ -43,25 +49,21 @@ pub struct Options {
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u16).range(NAMES as i64..))]
     services: u16,
     /// Number of queries per measurement.
-    #[arg(long, default_value_t = 100_000)]
+    #[arg(long, default_value_t = 10_000)]
     queries: usize,
 }
 
-/// The results of one server.
-struct Figures {
-    /// Answers per second of processor time and the 99th percentile in microseconds, by workload and burst.
-    rows: Vec<[f64; 2]>,
-    /// Resident memory and its anonymous part, in MB.
-    memory: [f64; 2],
-}
-
 /// A DNS server, killed on drop.
-struct Server(Child);
+struct Server {
+    child: Child,
+    port: u16,
+    log: PathBuf,
+}
 
 impl Drop for Server {
     fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        let _ = self.child.kill();
+        let _ = self.child.wait();
     }
 }
 
@@ -88,24 +90,32 @@ pub fn run(runtime: &tokio::runtime::Runtime, options: &Options) -> Result<()> {
     stack.write("Corefile", &corefile)?;
     let mut theirs = Command::new(coredns);
     theirs.args(["-conf", &file("Corefile")]);
-    let ours = measure(&stack, &mut ours, our_port, options)?;
-    report(&ours, &measure(&stack, &mut theirs, their_port, options)?);
-    Ok(())
+    let ours = Server::start(&mut ours, our_port, stack.path("cluster-dns.log"))?;
+    compare(&ours, &Server::start(&mut theirs, their_port, stack.path("coredns.log"))?, options)
 }
 
-fn report(ours: &Figures, theirs: &Figures) {
+fn compare(ours: &Server, theirs: &Server, options: &Options) -> Result<()> {
+    let start = Instant::now();
     let row = |name: &str, ours: f64, theirs: f64, target: &str| {
         println!("{name:<44}{ours:>10.1}{theirs:>10.1}{:>8.2}   {target}", ours / theirs);
     };
     println!("{:<44}{:>10}{:>10}{:>8}   target", "", "ours", "CoreDNS", "ratio");
-    let titles = WORKLOADS.iter().flat_map(|(title, ..)| BURSTS.map(|burst| format!("{title}, {burst} at a time")));
-    for (title, (ours, theirs)) in titles.zip(ours.rows.iter().zip(&theirs.rows)) {
-        println!("{title}");
-        row("  answers per second of processor time", ours[0], theirs[0], "at least 5");
-        row("  p99, µs", ours[1], theirs[1], "at most 0.5");
+    for (workload, burst) in WORKLOADS.into_iter().flat_map(|workload| BURSTS.map(|burst| (workload, burst))) {
+        let (mut our, mut their) = (Vec::new(), Vec::new());
+        for _ in 0..ROUNDS {
+            our.push(ours.measure(workload, options.queries, burst)?);
+            their.push(theirs.measure(workload, options.queries, burst)?);
+        }
+        println!("{}, {burst} at a time", workload.0);
+        row("  answers per second of processor time", median(&our, 0), median(&their, 0), "at least 5");
+        row("  p99, µs", median(&our, 1), median(&their, 1), "at most 0.5");
     }
-    row("resident memory, MB", ours.memory[0], theirs.memory[0], "ours at most 12");
-    row("  of which anonymous", ours.memory[1], theirs.memory[1], "");
+    std::thread::sleep(SETTLING.saturating_sub(start.elapsed()));
+    let (our, their) = (ours.memory()?, theirs.memory()?);
+    row("resident memory (PSS), MB", our[0], their[0], "ours at most 12");
+    row("  of which anonymous", our[1], their[1], "");
+    row("  with all shared pages", our[2], their[2], "");
+    Ok(())
 }
 
 async fn cluster(services: usize, upstream: &str) -> Result<Stack> {
@@ -130,40 +140,38 @@ async fn cluster(services: usize, upstream: &str) -> Result<Stack> {
     Ok(stack)
 }
 
-fn measure(stack: &Stack, command: &mut Command, port: u16, options: &Options) -> Result<Figures> {
-    let log = File::create(stack.path("dns.log"))?;
-    let server = Server(command.stdout(log.try_clone()?).stderr(log).spawn().with_context(|| format!("{command:?}"))?);
-    let (start, pid) = (Instant::now(), server.0.id());
-    let clock = nix::time::clock_getcpuclockid(Pid::from_raw(pid.try_into()?))?;
-    let mut rows = Vec::new();
-    for (title, pattern, code) in WORKLOADS {
+impl Server {
+    fn start(command: &mut Command, port: u16, log: PathBuf) -> Result<Server> {
+        let file = File::create(&log)?;
+        let child = command.stdout(file.try_clone()?).stderr(file).spawn().with_context(|| format!("{command:?}"))?;
+        Ok(Server { child, port, log })
+    }
+
+    /// Returns the answers per second of processor time, and the 99th percentile in microseconds.
+    fn measure(&self, (title, pattern, code): Workload, count: usize, burst: usize) -> Result<[f64; 2]> {
+        let clock = nix::time::clock_getcpuclockid(Pid::from_raw(self.child.id().try_into()?))?;
         let queries = queries(pattern)?;
-        let is_warm = || Ok(load(port, &queries, code, NAMES, 1).ok());
-        let log = || format!("{title}: {}", fs::read_to_string(stack.path("dns.log")).unwrap_or_default());
+        let is_warm = || Ok(load(self.port, &queries, code, NAMES, 1).ok());
+        let log = || format!("{title}: {}", fs::read_to_string(&self.log).unwrap_or_default());
         Deadline::after(SETTLING).until("correct answers", is_warm).with_context(log)?;
-        for burst in BURSTS {
-            let before = Duration::from(clock.now()?);
-            let mut times = load(port, &queries, code, options.queries, burst).with_context(log)?;
-            let used = Duration::from(clock.now()?) - before;
-            times.sort_unstable();
-            let p99 = times.get(times.len() * 99 / 100).context("no queries")?;
-            rows.push([times.len() as f64 / used.as_secs_f64(), p99.as_secs_f64() * 1e6]);
+        let before = Duration::from(clock.now()?);
+        let mut times = load(self.port, &queries, code, count, burst).with_context(log)?;
+        let used = Duration::from(clock.now()?) - before;
+        times.sort_unstable();
+        let p99 = times.get(times.len() * 99 / 100).context("no queries")?;
+        Ok([times.len() as f64 / used.as_secs_f64(), p99.as_secs_f64() * 1e6])
+    }
+
+    /// Measures the memory with a full cache, after each kind of query.
+    fn memory(&self) -> Result<[f64; 3]> {
+        for round in 0..FILLING_NAMES / NAMES {
+            load(self.port, &queries(&format!("www{round}.example#.org."))?, 0, NAMES, 1)?;
         }
+        for (_, pattern, code) in WORKLOADS {
+            load(self.port, &queries(pattern)?, code, NAMES, 1)?;
+        }
+        memory_mb(self.child.id())
     }
-    // Memory is measured with a full cache.
-    for round in 0..FILLING_NAMES / NAMES {
-        load(port, &queries(&format!("www{round}.example#.org."))?, 0, NAMES, 1)?;
-    }
-    std::thread::sleep(SETTLING.saturating_sub(start.elapsed()));
-    for (_, pattern, code) in WORKLOADS {
-        load(port, &queries(pattern)?, code, NAMES, 1)?;
-    }
-    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let megabytes = |field: &str| {
-        let kib = status.lines().find_map(|line| line.strip_prefix(field)?.split_whitespace().next()?.parse().ok());
-        kib.unwrap_or(f64::NAN) * 1024.0 / 1e6
-    };
-    Ok(Figures { rows, memory: ["VmRSS:", "RssAnon:"].map(megabytes) })
 }
 
 /// Encodes a query for each name, with its index as the identifier.

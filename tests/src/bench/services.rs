@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::proxy_lab::Family::IPv4;
 use super::proxy_lab::{CLIENT_POD, CLUSTER_IPS, Host, LOCAL_ENDPOINTS, Lab, REMOTE_ENDPOINT, endpoints};
-use super::stack::{Stack, anonymous_mib, resident_mib};
+use super::stack::{Stack, memory_mb};
 
 const TARGET_CHANGE_MS: f64 = 20.0;
 const TARGET_MEMORY_MB: u64 = 15;
@@ -40,8 +40,14 @@ pub fn run(counts: &[u32], changes: usize, peer: Option<&Path>) -> Result<()> {
         let spec = json!({"clusterIP": PROBE.address(IPv4)});
         lab.runtime.block_on(lab.create_service("probe", spec, &["TCP"], &[(IPv4, Vec::new())]))?;
         println!(
-            "{:<9} {:>8} {:>8} {:>15} {:>21} {:>21} {:>15}",
-            "", "Services", "start s", "first packet us", "change ms: p50, p99", "beside a large set", "MiB, anonymous"
+            "{:<9} {:>8} {:>8} {:>15} {:>21} {:>21} {:>24}",
+            "",
+            "Services",
+            "start s",
+            "first packet us",
+            "change ms: p50, p99",
+            "beside a large set",
+            "MB: PSS, anonymous, RSS"
         );
         let mut created = 0;
         for &count in counts {
@@ -92,9 +98,10 @@ fn measure(lab: &Lab, programs: &Path, count: u32, changes: usize) -> Result<()>
     let beside = change_times(lab, changes)?;
     foreign_set(lab, 0)?;
     std::thread::sleep(SETTLED.saturating_sub(start.elapsed()));
-    let (resident, anonymous) = (resident_mib(proxy.0.id()), anonymous_mib(proxy.0.id()));
+    let [pss, anonymous, rss] = memory_mb(proxy.0.id())?;
+    let memory = format!("{pss:.1} {anonymous:>6.1} {rss:>6.1}");
     let (started, first_packet) = (started.as_secs_f64(), first_packet.as_secs_f64() * 1e6);
-    println!("{count:>8} {started:>8.2} {first_packet:>15.1} {alone:>21} {beside:>21} {resident:>10} {anonymous:>4}");
+    println!("{count:>8} {started:>8.2} {first_packet:>15.1} {alone:>21} {beside:>21} {memory:>24}");
     Ok(())
 }
 
