@@ -19,6 +19,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::time::{Instant, sleep_until};
 use tracing::warn;
 
+use crate::ledger::Ledger;
 use crate::nvidia::Nvidia;
 use crate::view::{Found, View};
 use crate::{Context, files};
@@ -92,6 +93,7 @@ impl Scanner {
         let Context { flags, settings, manager, .. } = &*self.context;
         let mut devices = device_inventory::scan(&flags.host_root);
         mark_addressed(&mut devices)?;
+        keep_cards(&mut devices, &manager.view().ledger);
         add_firmware(&mut devices, &mut self.firmware.lock(), |name| linux::ethtool::firmware(name).ok());
         let is_held = |device: &Device| {
             let ledger = &manager.view().ledger;
@@ -120,6 +122,15 @@ fn mark_addressed(devices: &mut [Device]) -> io::Result<()> {
         device.used_by_machine = interface.map(|interface| format!("{} has an address", interface.name));
     }
     Ok(())
+}
+
+/// Keeps the kind of cards that are in pods. A USB adapter is known as a card only by its interface, which has left.
+fn keep_cards(devices: &mut [Device], ledger: &Ledger) {
+    for device in devices.iter_mut().filter(|device| [Kind::Usb, Kind::Other].contains(&device.kind)) {
+        if ledger.get(&device.name).is_some_and(|hold| hold.device.kind == Kind::Network) {
+            device.kind = Kind::Network;
+        }
+    }
 }
 
 /// Adds the firmware of network cards, which sysfs has only for those with RDMA. Functions have that of their card.
@@ -165,7 +176,15 @@ fn has_disks_at_stake(view: &View) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{card, function};
+    use crate::testing::{card, claim, class, function, settings, view_of};
+
+    #[test]
+    fn an_adapter_stays_a_card_while_its_interface_is_in_a_pod() {
+        let view = view_of(&settings(vec![class("cards", "true")]), &[card(1), card(2)], &[("card-1", claim("a"))]);
+        let mut devices = [1, 2].map(|bus| Device { kind: Kind::Usb, ..card(bus) });
+        keep_cards(&mut devices, &view.ledger);
+        assert_eq!(devices.map(|device| device.kind), [Kind::Network, Kind::Usb]);
+    }
 
     #[test]
     fn a_card_and_its_functions_have_the_firmware_that_its_driver_tells() {

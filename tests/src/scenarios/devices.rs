@@ -239,7 +239,10 @@ fn claims(context: &Context) -> Result<()> {
     let left = std::fs::read_dir(&specifications).with_context(|| specifications.display().to_string())?.count();
     ensure!(left == 0, "{left} claims are still prepared");
     context.kubectl("delete resourceclaim/claimed deviceclass/test.corten.local --timeout=60s")?;
-    selected(context)
+    selected(context)?;
+    // Nobody would prepare the claims that are allocated from the slice of a dead driver.
+    drop(driver);
+    context.kubectl("wait --for=delete resourceslice/selected --timeout=120s").map(drop)
 }
 
 /// Kills the sandbox of a pod. Its UID, which is in the names of its cgroups, keeps other clusters' processes out.
@@ -269,7 +272,7 @@ fn selected(context: &Context) -> Result<()> {
         "{reason}"
     );
     context.kubectl("delete pod/selector --timeout=60s")?;
-    context.kubectl("delete resourceclaim/selected deviceclass/selected.corten.local resourceslice/selected").map(drop)
+    context.kubectl("delete resourceclaim/selected deviceclass/selected.corten.local").map(drop)
 }
 
 /// Device allocations survive a kubelet restart.

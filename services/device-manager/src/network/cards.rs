@@ -81,6 +81,23 @@ impl Cards {
         self.take_back(unit, entry.map(|entry| &*entry.device)).await
     }
 
+    pub fn is_in_pod(&self, unit: &str) -> bool {
+        self.records.get(unit).is_some_and(|record| record.is_ready)
+    }
+
+    /// Returns the request that brings a card back into its running pod, if the kernel has made its interface anew on
+    /// the machine: after it was plugged in again, or its driver was bound again.
+    pub async fn stray(&self, unit: &str, hold: &Hold) -> Result<Option<(Request, Namespace)>, Error> {
+        let record = self.records.get(unit).filter(|record| record.is_ready && record.serial == hold.serial);
+        let (Some(record), Some(namespace)) = (record, Namespace::pinned(&self.pin(unit))?) else { return Ok(None) };
+        let is_stray = record.find(&namespace.enter(Handle::new)?.profiles().await?, record.index).is_none()
+            && self.interface_of(&hold.device, &Handle::new()?.profiles().await?).is_some()
+            && namespace.has_sandbox()?;
+        // The record has the name that the annotation gave it.
+        let request = Request { unit: unit.to_owned(), pod: record.pod.clone(), networks: String::new() };
+        Ok(is_stray.then_some((request, namespace)))
+    }
+
     /// Brings a card into a pod. Returns its record, or `None` if it was there already.
     pub async fn attach(&mut self, order: &Order<'_>) -> Result<Option<Record>, Error> {
         let Order { request, namespace, hold, .. } = *order;
@@ -128,8 +145,7 @@ impl Cards {
         in_pod: &[LinkProfile],
     ) -> Result<Record, Error> {
         let Order { request, namespace, hold: Hold { device, class, serial, .. }, pools, node } = *order;
-        let is_child = |name: &str| self.pci_devices.join(&device.address).join(name).is_dir();
-        let original = plan::interface_of(device, on_machine, is_child).ok_or(Error::NoInterface)?.clone();
+        let original = self.interface_of(device, on_machine).ok_or(Error::NoInterface)?.clone();
         let entries = parse_networks(&request.networks)?;
         let given: Vec<String> = self.in_namespace(namespace.id).into_iter().map(|other| other.interface).collect();
         let (name, preferred) = former.map(|former| (&*former.interface, &*former.addresses)).unzip();
@@ -184,6 +200,10 @@ impl Cards {
             None => info!(unit, pod = record.pod_name(), "a card has gone while it was in a pod"),
         }
         Ok(self.save(unit, None)?)
+    }
+
+    fn interface_of<'a>(&self, device: &Device, on_machine: &'a [LinkProfile]) -> Option<&'a LinkProfile> {
+        plan::interface_of(device, on_machine, |name| self.pci_devices.join(&device.address).join(name).is_dir())
     }
 
     fn pin(&self, unit: &str) -> PathBuf {

@@ -30,7 +30,8 @@ use tokio::time::timeout;
 use tracing::{debug, warn};
 
 use crate::cdi::Hook;
-use crate::{Context, classes, files};
+use crate::ledger::Hold;
+use crate::{Context, classes, files, report};
 use cards::{Cards, Order};
 use error::Error;
 use namespace::Namespace;
@@ -61,7 +62,7 @@ struct Server {
     publisher: status::Publisher,
 }
 
-/// Serves the hook, and takes back the cards whose holds have ended.
+/// Serves the hook, takes back the cards whose holds have ended, and returns to their pods those that have strayed.
 pub async fn serve(context: Arc<Context>) -> Outcome {
     let listener = files::listen(&context.flags.run_dir.join(SOCKET))?;
     let server = Arc::new(Server {
@@ -96,10 +97,31 @@ impl Server {
                 has_succeeded &=
                     taken.await.inspect_err(|error| warn!(%error, unit, "cannot take a card back")).is_ok();
             }
+            for unit in view.units().filter(|unit| unit.entry.is_accessible() && !unit.device().interfaces.is_empty()) {
+                let Some(hold) = unit.hold else { continue };
+                if let Err(error) = self.restore(unit.name, hold).await {
+                    let message = format!("cannot give {} back to the pod: {error}", unit.name);
+                    for pod in &hold.pods {
+                        self.context.note(&pod.object(), "Warning", report::UNHEALTHY, message.clone());
+                    }
+                }
+            }
             tokio::select! {
                 () = views.changed() => {}
                 () = backoff.wait_after(has_succeeded) => {}
             }
+        }
+    }
+
+    /// Moves a card into its pod again if it has reappeared on the machine.
+    async fn restore(&self, unit: &str, hold: &Hold) -> Result<(), Error> {
+        if !self.cards.lock().await.is_in_pod(unit) {
+            return Ok(());
+        }
+        let (unit, hold) = (unit.to_owned(), hold.clone());
+        match self.with_cards(async move |cards| cards.stray(&unit, &hold).await).await? {
+            Some((request, namespace)) => self.attach(request, Ok(namespace)).await,
+            None => Ok(()),
         }
     }
 

@@ -9,7 +9,7 @@ use crate::classes::Withheld;
 use crate::ledger::PodReference;
 use crate::view::View;
 
-const UNHEALTHY: &str = "DeviceUnhealthy";
+pub const UNHEALTHY: &str = "DeviceUnhealthy";
 const HEALTHY: &str = "DeviceHealthy";
 
 /// A fact about a device that concerns a pod, or else the Node.

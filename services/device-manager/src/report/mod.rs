@@ -14,6 +14,7 @@ use tokio::io::AsyncWriteExt;
 use crate::ledger::Hold;
 use crate::view::Entry;
 use crate::{Context, files};
+pub use events::UNHEALTHY;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -40,6 +40,8 @@ pub struct Entry {
     /// It has its class only until its holds end.
     pub is_retired: bool,
     pub is_gone: bool,
+    /// It does not work, and no longer has the driver with which it was allocated.
+    has_lost_driver: bool,
 }
 
 impl Entry {
@@ -53,10 +55,10 @@ impl Entry {
     }
 
     /// Tells whether a container may start with it. A hold outlasts a reboot, after which the machine may use the
-    /// device itself, and the numbers of a removed device's nodes may soon be another's.
+    /// device itself or lack its driver, and the numbers of a removed device's nodes may soon be another's.
     pub fn is_accessible(&self) -> bool {
         let is_contested = matches!(self.withheld, Some(Withheld::SharedNode { .. } | Withheld::HeldNode { .. }));
-        !self.is_gone && !is_contested && self.device.used_by_machine.is_none()
+        !self.is_gone && !self.has_lost_driver && !is_contested && self.device.used_by_machine.is_none()
     }
 
     /// Gives the device a problem that concerns its pods, unless it has one of its own.
@@ -78,6 +80,8 @@ impl Entry {
             is_retired: held.is_some_and(|hold| Some(&hold.class) != assigned.as_ref()),
             class: held.map(|hold| Arc::clone(&hold.class)).or(assigned),
             is_gone: false,
+            has_lost_driver: found.device.problem.is_some()
+                && held.is_some_and(|hold| hold.device.driver != found.device.driver),
         }
     }
 
@@ -85,7 +89,8 @@ impl Entry {
         let problem = Problem { reason: "it has been removed".into(), remedy: "Delete the pods that have it.".into() };
         let device = Arc::new(Device { problem: Some(problem), interfaces: Vec::new(), ..Device::clone(&hold.device) });
         let class = Some(Arc::clone(&hold.class));
-        Entry { device, edits: Arc::default(), class, withheld: None, is_retired: true, is_gone: true }
+        let edits = Arc::default();
+        Entry { device, edits, class, withheld: None, is_retired: true, is_gone: true, has_lost_driver: false }
     }
 }
 

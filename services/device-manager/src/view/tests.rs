@@ -59,6 +59,7 @@ fn a_held_device_keeps_its_class_and_outlasts_its_removal() {
     for (devices, expected) in [
         (vec![], "device gpu-1 is unhealthy: it has been removed"),
         (vec![Device { product: 7, ..gpu(1) }], "device gpu-1 is unhealthy: it has been removed"),
+        (vec![ill(Device { driver: None, ..gpu(1) })], "device gpu-1 is unhealthy: it is on fire"),
         (vec![Device { kind: Kind::Gpu, ..used.clone() }], "device gpu-1 is in use by the machine: it is mounted"),
         (vec![used], "device gpu-1 is in use by the machine: it is mounted"),
     ] {

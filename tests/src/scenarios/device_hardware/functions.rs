@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::{Ask, CARD, contains, create_pod, device, devices, exec, has_only_nodes_of, remove_pods, until};
 use super::{wait_for_allocatable, wait_for_pods, worker};
 use crate::context::Context;
+use crate::inspector;
 
 /// Function 0, which has a MAC address and a class of its own.
 const FAST: &str = "0000:01:10.0";
@@ -99,12 +100,35 @@ pub fn in_pods(pair: &Context) -> Result<()> {
     Ok(())
 }
 
-/// Only the functions lead to the pool's subnet.
-fn talk(pair: &Context) -> Result<()> {
+/// A pod gets its function back, with its address, after the kernel has made the interface anew.
+pub fn rebound(pair: &Context) -> Result<()> {
+    create_pod(pair, "near", worker(pair), "fast", Ask::Claim)?;
+    create_pod(pair, "far", pair.node(), "fast", Ask::Annotation)?;
+    wait_for_pods(pair)?;
+    let before = address(pair)?;
+    inspector::on_every_node(pair, &[])?;
+    let host = inspector::Host::of(pair, pair.node())?;
+    host.run(&["write", "/sys/bus/pci/drivers/igbvf/unbind", FAST])?;
+    host.run(&["write", "/sys/bus/pci/drivers_probe", FAST])?;
+    until(pair, "the function in its pod", || contains(&address(pair)?, &before))?;
+    talk(pair)?;
+    let restarts = pair.kubectl("get pod far -o jsonpath={.status.containerStatuses[0].restartCount}")?;
+    ensure!(restarts.trim() == "0", "the container has restarted {restarts} times");
+    pair.kubectl("delete daemonset/inspectors -n kube-system --cascade=foreground")?;
+    remove_pods(pair)
+}
+
+/// Returns the address that the pod `far` has from the pool.
+fn address(pair: &Context) -> Result<String> {
     let table = exec(pair, "far", &["cat", "/proc/net/fib_trie"])?;
     let is_host = |word: &&str| word.strip_prefix("192.168.50.").is_some_and(|n| matches!(n.parse(), Ok(1..=254_u8)));
     let address = table.split_whitespace().find(is_host).with_context(|| format!("no address of the pool: {table}"))?;
-    let url = format!("http://{address}:8080/");
+    Ok(address.to_owned())
+}
+
+/// Only the functions lead to the pool's subnet.
+fn talk(pair: &Context) -> Result<()> {
+    let url = format!("http://{}:8080/", address(pair)?);
     until(pair, "an answer over the functions", || contains(&exec(pair, "near", &["get", &url])?, "far"))
 }
 

@@ -22,11 +22,12 @@ const CARD: &str = "0000:01:00.0";
 const SLOTS: [Option<Expansion>; 5] =
     [Some(Expansion::VirtioGpu), Some(Expansion::Vga), Some(Expansion::Nvme), None, None];
 
-const STEPS: [(&str, Run); 13] = [
+const STEPS: [(&str, Run); 14] = [
     ("inventory", inventory),
     ("labels", labels),
     ("functions as configured", functions::as_configured),
     ("a function in a pod on each node", functions::in_pods),
+    ("a function whose driver is bound again", functions::rebound),
     ("a function for VFIO", functions::for_vfio),
     ("a cut cable", functions::without_carrier),
     ("drivers of real GPUs", slots::gpu_drivers),
