@@ -22,7 +22,8 @@ const FEATURES: &str = "GRPCRoute Gateway GatewayHTTPListenerIsolation GatewayPo
     HTTPRouteBackendTimeout HTTPRouteHostRewrite HTTPRouteMethodMatching HTTPRouteParentRefPort HTTPRoutePathRedirect \
     HTTPRoutePathRewrite HTTPRoutePortRedirect HTTPRouteQueryParamMatching HTTPRouteRequestMirror \
     HTTPRouteRequestMultipleMirrors HTTPRouteRequestPercentageMirror HTTPRouteRequestTimeout \
-    HTTPRouteResponseHeaderModification HTTPRouteSchemeRedirect ReferenceGrant TLSRoute TLSRouteModeTerminate";
+    HTTPRouteResponseHeaderModification HTTPRouteSchemeRedirect ReferenceGrant TLSRoute TLSRouteModeMixed \
+    TLSRouteModeTerminate";
 
 impl Compiler<'_> {
     pub(super) fn gateway_api(&mut self) {

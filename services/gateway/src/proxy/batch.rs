@@ -10,6 +10,7 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -90,6 +91,11 @@ impl Batched {
         state.ahead.is_none()
             && state.failure.is_none()
             && state.stream.try_read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+    }
+
+    /// Sets `TCP_USER_TIMEOUT`.
+    pub fn set_user_timeout(&self, timeout: Option<Duration>) {
+        let _ = socket2::SockRef::from(&self.0.borrow().stream).set_tcp_user_timeout(timeout);
     }
 
     #[cfg(test)]

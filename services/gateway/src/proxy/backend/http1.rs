@@ -21,6 +21,8 @@ use crate::proxy::headers;
 
 /// The time that a backend has to agree to a body, as clients give it too. Some never do.
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The largest body that the backend's kernel takes even if the backend does not read.
+const SMALL_BODY: u64 = 16 << 10;
 
 /// The part of a request's body that has not been written to the buffer yet.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -57,6 +59,7 @@ pub async fn send(
     let mut connection =
         if is_kept { pool.take(address).ok_or(Failure::Refused)? } else { super::open(address, call).await? };
     let encoder = write_head(call, &mut connection.0.output)?;
+    connection.allow_pauses(!matches!(encoder, Encoder::Length(..=SMALL_BODY)));
     let expects = encoder != Encoder::Length(0) && headers::lists(&call.head.headers, &EXPECT, "100-continue");
     let mut exchange = Box::new(Exchange {
         pool: Rc::clone(pool),
@@ -72,6 +75,7 @@ pub async fn send(
     let status = call.wait(|cx, call| exchange.poll_head(cx, call)).await?;
     let answer = if status == StatusCode::SWITCHING_PROTOCOLS {
         headers::allow_websocket(&mut call.head.headers);
+        exchange.connection.iter_mut().for_each(|connection| connection.allow_pauses(true));
         Answer::Upgraded(exchange.connection.take())
     } else {
         Answer::Http1(exchange)

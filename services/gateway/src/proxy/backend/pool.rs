@@ -15,9 +15,11 @@ use crate::proxy::batch::Batched;
 use crate::proxy::body::Failure;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// A node that has died sends no reset. `TCP_USER_TIMEOUT` would also cut off a backend that merely pauses reading.
+/// A node that has died sends no reset.
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(15)).with_interval(Duration::from_secs(5)).with_retries(3);
+/// The time for the backend's kernel to take what was sent. No keepalive probes go out meanwhile.
+const USER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The ticks for which an unused connection is kept.
 const IDLE_TICKS: u32 = 30;
 /// The unused HTTP/1.1 connections that are kept, for one endpoint and for all.
@@ -34,6 +36,7 @@ pub struct Buffered {
     pub(super) input: BytesMut,
     pub(super) output: Vec<u8>,
     idle: u32,
+    may_pause: bool,
 }
 
 impl Connection {
@@ -42,8 +45,16 @@ impl Connection {
         let stream = connected.ok().and_then(Result::ok).ok_or(Failure::Unreachable)?;
         let _ = stream.set_nodelay(true);
         let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
-        let stream = Batched::new(stream);
-        Ok(Connection(Box::new(Buffered { stream, address, input: BytesMut::new(), output: Vec::new(), idle: 0 })))
+        let (stream, input, output) = (Batched::new(stream), BytesMut::new(), Vec::new());
+        stream.set_user_timeout(Some(USER_TIMEOUT));
+        Ok(Connection(Box::new(Buffered { stream, address, input, output, idle: 0, may_pause: false })))
+    }
+
+    /// Lifts [`USER_TIMEOUT`], which would also cut off a backend that merely stops reading, or puts it back.
+    pub fn allow_pauses(&mut self, may_pause: bool) {
+        if std::mem::replace(&mut self.0.may_pause, may_pause) != may_pause {
+            self.0.stream.set_user_timeout((!may_pause).then_some(USER_TIMEOUT));
+        }
     }
 
     /// Returns the socket, and the bytes that were read from it but not used.
@@ -133,11 +144,15 @@ mod tests {
 
     #[tokio::test(flavor = "local")]
     async fn a_dead_backend_is_noticed_within_half_a_minute() {
-        let (connection, _backend) = connect().await;
+        let (mut connection, _backend) = connect().await;
         let socket = connection.0.stream.socket();
         assert!(socket.keepalive().unwrap());
         let probing = socket.tcp_keepalive_interval().unwrap() * socket.tcp_keepalive_retries().unwrap();
         assert!(socket.tcp_keepalive_time().unwrap() + probing <= Duration::from_secs(30));
+        for (may_pause, expected) in [(false, Some(USER_TIMEOUT)), (true, None), (false, Some(USER_TIMEOUT))] {
+            connection.allow_pauses(may_pause);
+            assert_eq!(socket.tcp_user_timeout().unwrap(), expected);
+        }
     }
 
     #[tokio::test(flavor = "local")]
