@@ -1,6 +1,6 @@
 //! Selects the load balancer addresses that this machine can serve. Pure.
 //!
-//! With externalTrafficPolicy Local, a machine announces an address only if it has a ready endpoint.
+//! With externalTrafficPolicy Local, a machine announces an address only if it has a ready endpoint of its family.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -31,16 +31,23 @@ pub fn addresses<S: Iterator<Item = Arc<Value>>>(
     node: &str,
     slices: impl Fn(&str) -> S,
 ) -> BTreeSet<IpAddr> {
-    let here = |service: &Value| !is_local(service) || has_endpoint(service, node, slices(meta::namespace(service)));
-    let ours = services.iter().filter(|service| is_announced(service) && here(service));
-    ours.flat_map(|service| pools::addresses(service)).collect()
+    let is_here = |service: &Value, address: IpAddr| {
+        !is_local(service) || has_endpoint(service, address, node, slices(meta::namespace(service)))
+    };
+    let mut found = BTreeSet::new();
+    for service in services.iter().filter(|service| is_announced(service)) {
+        found.extend(pools::addresses(service).into_iter().filter(|address| is_here(service, *address)));
+    }
+    found
 }
 
-fn has_endpoint(service: &Value, node: &str, mut slices: impl Iterator<Item = Arc<Value>>) -> bool {
+fn has_endpoint(service: &Value, address: IpAddr, node: &str, mut slices: impl Iterator<Item = Arc<Value>>) -> bool {
+    let family = if address.is_ipv4() { "IPv4" } else { "IPv6" };
     slices.any(|slice| {
         let ready = |endpoint: &Value| endpoint["conditions"]["ready"].as_bool().unwrap_or(true);
         let mut endpoints = tree::items(&slice, &["endpoints"]).iter();
         slice["metadata"]["labels"][SERVICE_LABEL] == service["metadata"]["name"]
+            && slice["addressType"] == family
             && endpoints.any(|endpoint| endpoint["nodeName"] == node && ready(endpoint))
     })
 }
@@ -77,7 +84,9 @@ mod tests {
     #[test]
     fn local_traffic_policy_requires_a_ready_endpoint() {
         let slice = |service: &str, endpoints: Value| {
-            let mut slice = json!({"metadata": {"labels": {SERVICE_LABEL: service}}, "endpoints": endpoints});
+            let family = if endpoints[0]["addresses"][0] == "fd00::1" { "IPv6" } else { "IPv4" };
+            let metadata = json!({"labels": {SERVICE_LABEL: service}});
+            let mut slice = json!({"metadata": metadata, "addressType": family, "endpoints": endpoints});
             trim_slice(&mut slice);
             assert!(slice["endpoints"][0]["addresses"].is_null());
             Arc::new(slice)
@@ -90,6 +99,7 @@ mod tests {
             ),
             slice("near", json!([{"addresses": ["10.0.2.1"], "nodeName": "c"}])),
             slice("other", json!([{"addresses": ["10.0.3.1"], "nodeName": "d"}])),
+            slice("near", json!([{"addresses": ["fd00::1"], "nodeName": "e"}])),
         ];
         let service = |name: &str, policy: &str, ip: &str, marked: bool| {
             let conditions =
@@ -107,7 +117,7 @@ mod tests {
             let found = addresses(&services, node, |_| slices.clone().into_iter());
             found.iter().map(|ip| ip.to_string().split_off(8)).collect::<Vec<_>>().join(" ")
         };
-        for (node, expected) in [("a", "1 2"), ("b", "2"), ("c", "1 2"), ("d", "2")] {
+        for (node, expected) in [("a", "1 2"), ("b", "2"), ("c", "1 2"), ("d", "2"), ("e", "2")] {
             assert_eq!(on(node), expected, "{node}");
         }
     }
