@@ -14,6 +14,8 @@ use nix::sys::socket::{setsockopt, sockopt};
 use qemu::drivers::namespace::BRIDGE_ADDRESS;
 
 const LEASE_SECONDS: u32 = 4;
+/// The search domain that comes with each lease.
+pub const DOMAIN: &str = "rack.example";
 
 /// Stops answering when it is dropped.
 pub struct Server(Arc<State>);
@@ -71,6 +73,7 @@ impl State {
         options.insert(DhcpOption::MessageType(kind));
         options.insert(DhcpOption::ServerIdentifier(BRIDGE_ADDRESS));
         options.insert(DhcpOption::AddressLeaseTime(LEASE_SECONDS));
+        options.insert(DhcpOption::DomainSearch(DOMAIN.parse().into_iter().collect()));
         reply
     }
 }

@@ -13,7 +13,7 @@ use qemu::kubectl::output;
 use qemu::{Cluster, down, up};
 
 use crate::context::Context;
-use crate::dhcp_server;
+use crate::{dhcp_server, plugin};
 
 const CLUSTER: &str = "e2eapply";
 const OTHER_ADDRESS: &str = "10.5.0.99";
@@ -101,10 +101,14 @@ fn renumbered(node: &Context) -> Result<()> {
         ensure!(server.renewals() > 0, "the machine has not renewed one");
         Ok(())
     })?;
+    let resolver = format!("/proc/{}/root/run/resolv.conf", plugin::init_process(node)?);
+    contains(&fs::read_to_string(&resolver)?, &format!("search {}\n", dhcp_server::DOMAIN))?;
     server.offer(OTHER_ADDRESS.parse()?);
     has_room_at(node, 77)?;
     at_other_address(node, &["apply-config", "--revert"])?;
-    has_room_for(node, 77)
+    has_room_for(node, 77)?;
+    ensure!(!fs::read_to_string(&resolver)?.contains(dhcp_server::DOMAIN), "the search domain outlives its lease");
+    Ok(())
 }
 
 fn comes_back(node: &Context, change: &str) -> Result<()> {

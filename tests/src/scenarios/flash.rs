@@ -12,6 +12,7 @@ use qemu::drivers::Qemu;
 use qemu::hardware::{Boot, Controller, Disk};
 use qemu::{Hardware, up};
 
+use super::inspect;
 use crate::context::Context;
 use crate::digest;
 
@@ -51,6 +52,9 @@ fn fill(disk: &Path) -> Result<()> {
 fn configure(machine: &Context) -> Result<()> {
     let start = Instant::now();
     up::boot(&machine.cluster, &machine.artifacts, start)?;
+    let bundle = inspect::bundle(machine, &format!("-n {} --insecure", machine.node().machine_endpoint()))?;
+    let has = |file: &str, text: &str| bundle.get(file).is_some_and(|content| content.contains(text));
+    ensure!(has("disks.txt", "/dev/vdb") && has("errors.txt", "maintenance mode"), "the support bundle: {bundle:?}");
     let arguments = up::apply_config_arguments(&machine.cluster, machine.node());
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let preview = machine.cortenctl(&[&arguments[..], &["--dry-run"]].concat())?;

@@ -56,7 +56,24 @@ fn on_both(pair: &Context) -> Result<()> {
     services(&mut grid)?;
     open_connections(&mut grid)?;
     grid.set_policies(&json!({}))?;
-    grid.check("no policy any more").map(drop)
+    grid.check("no policy any more")?;
+    switched_off(&mut grid)
+}
+
+/// Without enforcement, the rules of a policy go, and new pods do not wait for theirs.
+fn switched_off(grid: &mut Grid<'_>) -> Result<()> {
+    let (context, server) = (grid.context, target("tcp", grid.address("y/a")?, 80));
+    grid.set_policies(&json!({"y": [{"podSelector": {}, "policyTypes": ["Ingress"]}]}))?;
+    grid.expect("z/a", &[(server.clone(), "timeout")])?;
+    for node in &context.cluster.nodes {
+        context.cortenctl_on(node, &["patch", "-p", "cluster: {network: {cni: {networkPolicy: false}}}"])?;
+    }
+    grid.expect("z/a", &[(server, "ok")])?;
+    // The ranges have no spare address.
+    context.kubectl("delete pod b -n y --timeout=120s")?;
+    let node = &context.cluster.nodes[0].name;
+    grid::apply(context, &[grid::pod("y", "late", &json!({}), node, &container("main", &["sleep"]))])?;
+    context.kubectl("wait --for=condition=Ready pod/late -n y --timeout=120s").map(drop)
 }
 
 fn number(variable: &str, default: u64) -> Result<u64> {
