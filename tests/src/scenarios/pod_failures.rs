@@ -1,5 +1,7 @@
 //! Pods that cannot run must be reported with upstream's reasons and messages.
 
+use std::time::Duration;
+
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
 
@@ -166,7 +168,26 @@ pub fn run(context: &Context) -> Result<()> {
     for (name, _, _, expected) in CASES {
         context.eventually(&format!("the expected failure of {name}"), || check(context, name, expected))?;
     }
+    bad_bandwidth(context)?;
     context.kubectl("delete pod -l app=verdict --timeout=60s").map(drop)
+}
+
+/// The runtime leaves each failed sandbox behind, and the events of its removal must not bring the next attempt
+/// forward. The pod's Event names the annotation, and the pod starts once that is corrected.
+fn bad_bandwidth(context: &Context) -> Result<()> {
+    let (key, image) = ("kubernetes.io/egress-bandwidth", "corten.local/test-web:v1");
+    context.kubectl(&format!("run limited --image={image} -l app=verdict --annotations={key}=10Mbps"))?;
+    let waited = context.eventually("five attempts", || {
+        let attempts =
+            context.cortenctl(&["logs", "kubelet", "--tail", "500"])?.matches("retrying pod=limited_").count();
+        ensure!(attempts >= 5, "there were {attempts}");
+        Ok(())
+    })?;
+    ensure!(waited > Duration::from_secs(5), "five attempts within {waited:?}");
+    let expected = Event("FailedCreatePodSandBox", r#"metadata.annotations[kubernetes.io/egress-bandwidth]: "10Mbps""#);
+    check(context, "limited", &expected)?;
+    context.kubectl(&format!("annotate pod limited --overwrite {key}=10M"))?;
+    context.kubectl("wait --for=condition=Ready pod/limited --timeout=120s").map(drop)
 }
 
 /// Builds a case's manifest. Its container fields replace the defaults, since duplicate keys are not allowed.

@@ -90,6 +90,8 @@ pub enum SandboxError {
          is the max, {length} characters requested)"
     )]
     FqdnTooLong { fqdn: String, limit: usize, length: usize },
+    #[error("metadata.annotations[{key}]: {value:?} is not a quantity of bits per second from 1k to 1P")]
+    Bandwidth { key: &'static str, value: String },
     #[error("failed to get sandbox runtime: {0}")]
     RuntimeClass(#[source] client::Error),
     #[error(transparent)]

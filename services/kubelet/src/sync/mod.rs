@@ -22,7 +22,7 @@ mod users;
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
@@ -50,6 +50,8 @@ pub struct PodSync {
     shared: Arc<Shared>,
     probes: Probes,
     backoffs: Backoffs,
+    /// The number of consecutive sandboxes that the runtime has failed to start, and the time of the last.
+    sandbox_failures: Option<(u32, Instant)>,
     waiting: HashMap<String, Waiting>,
     messages: HashMap<String, String>,
     mounted: Option<Mounted>,
@@ -82,6 +84,7 @@ impl PodSync {
             shared,
             probes,
             backoffs,
+            sandbox_failures: None,
             waiting: HashMap::new(),
             messages: HashMap::new(),
             mounted: None,
@@ -257,6 +260,9 @@ impl PodSync {
             return Ok(requeue_after);
         }
         self.cancel.check()?;
+        if let Some(left) = self.sandbox_backoff().filter(|_| plan.new_sandbox.is_some()) {
+            return Ok(soonest(requeue_after, Some(left)));
+        }
         let (id, config, ips) = match (plan.new_sandbox, observed.ready_sandbox()) {
             (Some(attempt), _) => self.create_sandbox(pod, observed, attempt).await?,
             (None, Some(sandbox)) => {

@@ -2,9 +2,11 @@
 
 use std::collections::HashMap;
 
+use apimachinery::quantity::Quantity;
 use cri_api::v1;
 
 use super::dns::Resolver;
+use super::error::SandboxError;
 use super::security;
 use crate::admission;
 use crate::observed::labels;
@@ -26,6 +28,15 @@ pub fn labels(pod: &Pod) -> HashMap<String, String> {
     all.insert(labels::POD_NAMESPACE.into(), pod.metadata.namespace.clone());
     all.insert(labels::POD_UID.into(), pod.metadata.uid.clone());
     all
+}
+
+/// Finds a bandwidth annotation that containerd refuses. Its own message names neither key nor value.
+pub fn invalid_bandwidth(pod: &Pod) -> Option<SandboxError> {
+    let is_valid = |text: &str| text.parse::<Quantity>().is_ok_and(|q| (1000..=10_i64.pow(15)).contains(&q.value()));
+    ["kubernetes.io/ingress-bandwidth", "kubernetes.io/egress-bandwidth"].into_iter().find_map(|key| {
+        let value = pod.metadata.annotations.get(key).filter(|text| !pod.spec.host_network && !is_valid(text))?;
+        Some(SandboxError::Bandwidth { key, value: value.clone() })
+    })
 }
 
 pub fn config(pod: &Pod, attempt: u32, input: &SandboxInput) -> v1::PodSandboxConfig {

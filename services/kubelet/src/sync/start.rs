@@ -3,16 +3,17 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use client::resource::Resource;
 use cri_api::v1;
+use daemon::backoff::Backoff;
 
 use super::cancel::Cancelled;
 use super::error::{ContainerConfigError, EnvError, SandboxError, SyncError};
 use super::plan::Start;
 use super::users::{self, UserNamespace};
-use super::{PodSync, container, env, images, security};
+use super::{PodSync, container, env, images, sandbox, security};
 use crate::actions;
 use crate::backoff::now;
 use crate::log_links;
@@ -25,6 +26,7 @@ use crate::volumes;
 
 /// Keeps a hung postStart hook from blocking the pod forever.
 const POST_START_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+const SANDBOX_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 
 enum NotStarted {
     /// The waiting state and the retry delay in nanoseconds.
@@ -56,6 +58,13 @@ const RUNTIME_CLASSES: Resource = Resource::new("node.k8s.io", "v1", "runtimecla
 const RETRY: i64 = 10_000_000_000;
 
 impl PodSync {
+    /// Returns the time until the runtime may be asked for a sandbox again. The worker's own back-off does not hold
+    /// here, because the removal of what an attempt has left behind causes events that wake it.
+    pub(super) fn sandbox_backoff(&self) -> Option<Duration> {
+        let (count, last) = self.sandbox_failures?;
+        SANDBOX_BACKOFF.after(count).checked_sub(last.elapsed())
+    }
+
     /// Creates the sandbox and returns its ID, configuration and IPs.
     pub(super) async fn create_sandbox(
         &mut self,
@@ -77,7 +86,11 @@ impl PodSync {
         }
         let config = self.sandbox_config(pod, attempt).map_err(|e| refused(self, e))?;
         let result = self.shared.cri.run_sandbox(config.clone(), handler).await;
-        let id = result.map_err(|e| refused(self, e.into()))?;
+        self.sandbox_failures = match result {
+            Ok(_) => None,
+            Err(_) => Some((self.sandbox_failures.map_or(1, |(count, _)| count.saturating_add(1)), Instant::now())),
+        };
+        let id = result.map_err(|e| refused(self, sandbox::invalid_bandwidth(pod).unwrap_or(e.into())))?;
         let fresh = self.shared.cri.observe(&pod.metadata.uid).await?;
         let ips = fresh.sandboxes.iter().find(|s| s.id == id).map(|s| s.ips.clone()).unwrap_or_default();
         // Report the pod IP before the potentially slow image pulls.
