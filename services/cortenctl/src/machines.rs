@@ -153,7 +153,7 @@ impl Machines {
             return Ok(self);
         }
         self.require_complete()?;
-        if self.list.len() == 1 { Ok(self) } else { Err(self.ambiguous()) }
+        if self.list.len() == 1 { Ok(self) } else { Err(self.refuse("acts only on the machines that -n names")) }
     }
 
     /// Fails if discovery may have missed machines.
@@ -170,7 +170,7 @@ impl Machines {
             (Some(machine), 0) => machine.connect().await,
             (Some(last), _) => {
                 self.list.push(last);
-                Err(self.ambiguous())
+                Err(self.refuse("takes one machine, which -n names"))
             }
             (None, _) => bail!("no machine specified: use -n"),
         }
@@ -187,13 +187,13 @@ impl Machines {
         self.list.into_iter().map(target).collect()
     }
 
-    fn ambiguous(&self) -> anyhow::Error {
+    fn refuse(&self, rule: &str) -> anyhow::Error {
         let one = |machine: &Machine| match machine.name.as_str() {
             "" => machine.address.clone(),
             name => format!("{} ({name})", machine.address),
         };
         let list: Vec<String> = self.list.iter().map(one).collect();
-        anyhow!("this command takes one machine, but found {}: select one with -n: {}", list.len(), list.join(", "))
+        anyhow!("this command {rule}; found {}: {}", list.len(), list.join(", "))
     }
 
     /// Runs `work` on each machine in turn, continuing after failures.
@@ -361,8 +361,9 @@ mod tests {
         };
         assert_eq!(machines(&["a"], false).targets()[0].0, "a.example");
         assert_eq!(machines(&["a", "b"], false).targets()[0].0, "a.node");
-        let expected = "this command takes one machine, but found 2: select one with -n: a.example (a), b.example (b)";
+        let expected = "this command acts only on the machines that -n names; found 2: a.example (a), b.example (b)";
         assert_eq!(machines(&["a", "b"], false).require_explicit().unwrap_err().to_string(), expected);
+        let expected = "this command takes one machine, which -n names; found 2: a.example (a), b.example (b)";
         assert_eq!(machines(&["a", "b"], true).one().await.unwrap_err().to_string(), expected);
         assert!(
             machines(&["a", "b"], true).require_explicit().is_ok()

@@ -35,7 +35,8 @@ struct Global {
     /// Context to use instead of the current one
     #[arg(long, global = true, value_name = "NAME")]
     context: Option<String>,
-    /// Target machines, as host or host:port [default: the context's nodes, else all machines]
+    /// Target machines, as host or host:port [default: the context's nodes, else all machines]. Disruptive commands
+    /// never default to several
     #[arg(short, long, global = true, value_delimiter = ',', value_name = "ADDR")]
     nodes: Vec<String>,
     /// Control-plane machines to discover the cluster from; the first reachable one is used
