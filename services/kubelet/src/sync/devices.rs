@@ -7,7 +7,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::PodSync;
 use super::error::SyncError;
-use crate::allocation::claims::has_lost_own_claim;
+use crate::allocation::claims::{Prefetched, has_lost_own_claim};
 use crate::allocation::error::DraError;
 use crate::allocation::health::ContainerHealth;
 use crate::pod::Pod;
@@ -23,6 +23,12 @@ impl PodSync {
         checked.map_err(|e| self.failed(pod, "DevicePluginNotReady", SyncError::DevicePlugin(e)))
     }
 
+    /// Reads the claims of a pod that is about to start for the first time. Others must not wait for the API server.
+    pub(super) async fn prefetch_claims(&self, pod: &Pod) -> Prefetched {
+        let is_new = !self.admitted && pod.status["startTime"].is_null();
+        if is_new { self.shared.claims.prefetch(pod).await } else { Prefetched::new() }
+    }
+
     /// Prepares the pod's claims, and meanwhile the rest of it. Returns a delay if the claims are to be retried.
     ///
     /// Only a new sandbox has to wait for plugins and drivers: after a reboot, devices are unusable until these have
@@ -32,6 +38,7 @@ impl PodSync {
         &mut self,
         pod: &Arc<Pod>,
         is_new_sandbox: bool,
+        fetched: Prefetched,
     ) -> Result<Option<Duration>, SyncError> {
         if is_new_sandbox {
             self.check_device_plugins(pod)?;
@@ -41,7 +48,7 @@ impl PodSync {
         }
         // In a task of its own, since directories and volumes are made by calls that block.
         let (claims, own) = (Arc::clone(&self.shared.claims), Arc::clone(pod));
-        let claims = AbortOnDropHandle::new(tokio::spawn(async move { claims.prepare(&own).await }));
+        let claims = AbortOnDropHandle::new(tokio::spawn(async move { claims.prepare(&own, fetched).await }));
         // The runtime would otherwise keep the new task for this thread, until after those calls.
         tokio::task::yield_now().await;
         let rest = self.prepare(pod).await;

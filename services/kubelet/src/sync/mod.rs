@@ -115,7 +115,8 @@ impl PodSync {
     /// # Errors
     /// The sync should be retried. Errors that concern users have been recorded as events.
     pub async fn sync(&mut self, pod: &Arc<Pod>) -> Result<SyncResult, SyncError> {
-        let observed = self.shared.cri.observe(&pod.metadata.uid).await?;
+        let (fetched, observed) = tokio::join!(self.prefetch_claims(pod), self.shared.cri.observe(&pod.metadata.uid));
+        let observed = observed?;
         self.admit(pod, &observed).await?;
         self.admit_resize(pod);
         let pod = &self.shared.pod_allocations.allocated_pod(pod);
@@ -126,7 +127,7 @@ impl PodSync {
         }
         let plan = plan::plan(pod, &observed, &self.probes.probe_results(), CpuQuotaPolicy::of(&self.shared.config));
         self.waiting.retain(|name, _| plan.start.iter().any(|s| s.name == *name));
-        let prepared = self.prepare_with_devices(pod, plan.new_sandbox.is_some()).await;
+        let prepared = self.prepare_with_devices(pod, plan.new_sandbox.is_some(), fetched).await;
         let mut requeue_after = soonest(deadline, self.token_renewal(pod));
         requeue_after =
             soonest(requeue_after, self.shared.csi.republishes(&pod.metadata.uid).then_some(csi::REPUBLISH_PERIOD));

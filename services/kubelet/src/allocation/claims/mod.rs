@@ -38,6 +38,8 @@ const CLAIMS: Resource<'static> = Resource::new("resource.k8s.io", "v1", "resour
 
 /// Namespace and name of a claim.
 type Key = (String, String);
+/// ResourceClaims of one pod, by name.
+pub type Prefetched = HashMap<String, Value>;
 
 /// Prepares and tracks the ResourceClaims of this node's pods.
 #[derive(Debug)]
@@ -102,8 +104,18 @@ impl DraManager {
         plan::names(pod).is_ok_and(|names| names.into_iter().all(|(_, name)| has(name)))
     }
 
+    /// Reads the claims of a new pod ahead of [`Self::prepare`], which reads again those that fail here.
+    pub async fn prefetch(&self, pod: &Pod) -> Prefetched {
+        let mut fetched = Prefetched::new();
+        for (_, name) in plan::names(pod).unwrap_or_default() {
+            let Ok(object) = self.client.get(CLAIMS, Some(&pod.metadata.namespace), &name).await else { break };
+            fetched.insert(name, object);
+        }
+        fetched
+    }
+
     /// Prepares all claims of the pod. Idempotent.
-    pub async fn prepare(&self, pod: &Pod) -> Result<(), DraError> {
+    pub async fn prepare(&self, pod: &Pod, mut fetched: Prefetched) -> Result<(), DraError> {
         if pod.spec.resource_claims.is_empty() {
             return Ok(());
         }
@@ -113,7 +125,10 @@ impl DraManager {
             if mine && self.prepared.lock().contains(&key) {
                 continue;
             }
-            let object = self.client.get(CLAIMS, Some(&key.0), &key.1).await;
+            let object = match fetched.remove(&key.1) {
+                Some(object) => Ok(object),
+                None => self.client.get(CLAIMS, Some(&key.0), &key.1).await,
+            };
             let object = object.map_err(|source| DraError::Fetch { claim: key.1.clone(), source })?;
             // Only now, so that a pod whose claims are prepared does not wait for the drivers of others.
             let _guard = self.allocation_lock.lock().await;
