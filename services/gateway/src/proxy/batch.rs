@@ -93,7 +93,7 @@ impl Batched {
             && state.stream.try_read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
     }
 
-    /// Sets `TCP_USER_TIMEOUT`.
+    /// Limits the time for which sent bytes may stay unacknowledged.
     pub fn set_user_timeout(&self, timeout: Option<Duration>) {
         let _ = socket2::SockRef::from(&self.0.borrow().stream).set_tcp_user_timeout(timeout);
     }
