@@ -120,7 +120,7 @@ impl Cleaner {
     }
 
     async fn run(&self, family: Family, status: &Status) -> Outcome {
-        let conntrack = Conntrack::new()?;
+        let mut conntrack = Conntrack::new()?;
         let (mut retry, mut is_done) = (Backoff::default(), true);
         loop {
             tokio::select! {
@@ -131,7 +131,7 @@ impl Cleaner {
             // A frontend that has changed again meanwhile is left to the next round.
             let is_current =
                 |flow: &Flow| !self.pending.lock().frontends.contains_key(&(flow.protocol, flow.destination));
-            let deleted = conntrack.delete_flows(|flow| suspects.is_stale(flow) && is_current(flow)).await;
+            let deleted = conntrack.delete_flows(|flow| suspects.is_stale(flow) && is_current(flow));
             is_done = deleted.is_ok();
             match deleted {
                 Ok(deleted) => status.record(family, |metrics| metrics.flows_deleted(deleted, start.elapsed())),

@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::ops::RangeInclusive;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -269,16 +268,13 @@ fn traffic(context: &Context, host: &Host<'_>, node: &Node, pods: &[Value], serv
 
 /// Checks that each translated UDP flow leads from a Service to one of its pods.
 fn flows(context: &Context, node: &Node, pods: &[Value], services: &[Value]) -> Result<()> {
-    let found = Mutex::new(Vec::new());
+    let mut stale = Vec::new();
     linux::netns::run_in(&node_namespace(&context.cluster, node), || {
-        let note = |flow: &netlink::Flow| {
-            found.lock().iter_mut().for_each(|found| found.push((flow.destination.ip(), flow.reply_source.ip())));
+        netlink::delete_flows(|flow| {
+            stale.push((flow.destination.ip(), flow.reply_source.ip()));
             false
-        };
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        anyhow::Ok(runtime.block_on(netlink::delete_flows(note))?)
+        })
     })??;
-    let mut stale = found.into_inner()?;
     stale.retain(|(destination, source)| {
         let service = services.iter().find(|service| cluster_ip(service).map(IpAddr::V4) == Some(*destination));
         let pod = pods.iter().find(|pod| pod_ip(pod).map(IpAddr::V4) == Some(*source));

@@ -4,22 +4,18 @@
 //! Therefore, a change of rules has to delete the flows that it affects.
 
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::OwnedFd;
 
-use futures_util::StreamExt;
-use netlink_packet_core::{
-    DecodeError, ErrorMessage, NLA_HEADER_SIZE, NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkDeserializable,
-    NetlinkHeader, NetlinkMessage, NetlinkPayload, NetlinkSerializable, NlasIterator,
-};
+use netlink_packet_core::{NLA_HEADER_SIZE, NLM_F_DUMP, NLM_F_REQUEST, NlasIterator};
 use nix::libc::{AF_INET, AF_INET6, AF_UNSPEC, ENOENT, IPPROTO_SCTP, IPPROTO_TCP, IPPROTO_UDP};
-use rtnetlink::proto::{ConnectionHandle, new_connection};
-use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 
 use crate::Error;
+use crate::nftables::connection::{exchange, open};
+use crate::nftables::wire::{FAMILY_HEADER, Writer};
 
 /// Message types: subsystem and operation (linux/netfilter/nfnetlink.h).
 const GET: u16 = 0x101;
 const DELETE: u16 = 0x102;
-const HEADER_SIZE: usize = 4;
 
 /// Types of attributes (linux/netfilter/nfnetlink_conntrack.h).
 mod attribute {
@@ -63,131 +59,69 @@ impl Flow {
 ///
 /// # Errors
 /// The same as for [`Conntrack::new`] and [`Conntrack::delete_flows`].
-pub async fn delete_flows(stale: impl Fn(&Flow) -> bool) -> Result<usize, Error> {
-    Conntrack::new()?.delete_flows(stale).await
+pub fn delete_flows(stale: impl FnMut(&Flow) -> bool) -> Result<usize, Error> {
+    Conntrack::new()?.delete_flows(stale)
 }
 
 /// A ctnetlink socket, for a process that also changes nftables: closing one can hold up their commits.
+///
+/// A call blocks while it reads all flows of the namespace. It keeps only those that it is going to delete.
 #[derive(Debug)]
-pub struct Conntrack(ConnectionHandle<Message>);
+pub struct Conntrack(OwnedFd);
 
 impl Conntrack {
-    /// Opens a socket in the current thread's network namespace. Must be called in a tokio runtime.
+    /// Opens a socket in the current thread's network namespace.
     ///
     /// # Errors
     /// The socket cannot be opened.
     pub fn new() -> Result<Conntrack, Error> {
-        let (connection, handle, _) = new_connection::<Message>(NETLINK_NETFILTER).map_err(Error::Socket)?;
-        // The task ends when the handle is dropped.
-        tokio::spawn(connection);
-        Ok(Conntrack(handle))
+        open(0).map(Conntrack).map_err(Error::Socket)
     }
 
     /// Deletes the UDP and SCTP flows of both families that are `stale` and returns their number.
     ///
     /// # Errors
     /// Flows cannot be listed, or one cannot be deleted; the others are deleted nevertheless.
-    pub async fn delete_flows(&self, stale: impl Fn(&Flow) -> bool) -> Result<usize, Error> {
-        self.delete(|flow| i32::from(flow.protocol) != IPPROTO_TCP && stale(flow)).await
+    pub fn delete_flows(&mut self, mut stale: impl FnMut(&Flow) -> bool) -> Result<usize, Error> {
+        self.delete(|flow| i32::from(flow.protocol) != IPPROTO_TCP && stale(flow))
     }
 
     /// Deletes all flows that these addresses have opened, TCP connections too, and returns their number.
     ///
     /// # Errors
     /// The same as for [`Conntrack::delete_flows`].
-    pub async fn delete_flows_from(&self, clients: &[IpAddr]) -> Result<usize, Error> {
-        self.delete(|flow| flow.source().is_some_and(|source| clients.contains(&source.ip()))).await
+    pub fn delete_flows_from(&mut self, clients: &[IpAddr]) -> Result<usize, Error> {
+        self.delete(|flow| flow.source().is_some_and(|source| clients.contains(&source.ip())))
     }
 
-    async fn delete(&self, stale: impl Fn(&Flow) -> bool) -> Result<usize, Error> {
-        let list = Message::Request(GET, header(AF_UNSPEC).to_vec());
-        let flows = self.request("list flows".to_owned(), list, NLM_F_DUMP, stale).await?;
+    fn delete(&mut self, mut stale: impl FnMut(&Flow) -> bool) -> Result<usize, Error> {
+        let mut flows = Vec::new();
+        let listed = exchange(&self.0, &request(GET, NLM_F_DUMP, AF_UNSPEC, &[]), |reply| {
+            flows.extend(reply.payload.get(FAMILY_HEADER..).and_then(flow).filter(&mut stale));
+        });
+        listed.map_err(|(_, source)| Error::Refused { what: "list flows".to_owned(), source })?;
         let (mut deleted, mut refused) = (0, None);
-        for flow in flows {
-            let family = if flow.destination.is_ipv4() { AF_INET } else { AF_INET6 };
-            let delete = Message::Request(DELETE, [&header(family), flow.key.as_slice()].concat());
-            match self.request(format!("delete the flow to {}", flow.destination), delete, NLM_F_ACK, |_| false).await {
-                Ok(_) => deleted += 1,
+        for Flow { destination, key, .. } in flows {
+            let family = if destination.is_ipv4() { AF_INET } else { AF_INET6 };
+            match exchange(&self.0, &request(DELETE, 0, family, &key), |_| {}) {
+                Ok(()) => deleted += 1,
                 // The flow has expired meanwhile.
-                Err(Error::Refused { source, .. }) if source.raw_os_error() == Some(ENOENT) => {}
-                Err(error) => refused = Some(error),
+                Err((_, source)) if source.raw_os_error() == Some(ENOENT) => {}
+                Err((_, source)) => {
+                    refused = Some(Error::Refused { what: format!("delete the flow to {destination}"), source });
+                }
             }
         }
         refused.map_or(Ok(deleted), Err)
     }
-
-    /// Sends a request and collects the flows of the reply that are `wanted`.
-    async fn request(
-        &self,
-        what: String,
-        request: Message,
-        flags: u16,
-        wanted: impl Fn(&Flow) -> bool,
-    ) -> Result<Vec<Flow>, Error> {
-        let mut header = NetlinkHeader::default();
-        header.flags = NLM_F_REQUEST | flags;
-        let message = NetlinkMessage::new(header, NetlinkPayload::InnerMessage(request));
-        let mut answers = match self.0.request(message, rtnetlink::sys::SocketAddr::new(0, 0)) {
-            Ok(answers) => answers,
-            Err(error) => return Err(Error::Message { what, reason: error.to_string() }),
-        };
-        let mut flows = Vec::new();
-        while let Some(answer) = answers.next().await {
-            match answer.payload {
-                NetlinkPayload::InnerMessage(Message::Flow(flow)) if wanted(&flow) => flows.push(flow),
-                NetlinkPayload::Error(error @ ErrorMessage { code: Some(_), .. }) => {
-                    return Err(Error::Refused { what, source: error.to_io() });
-                }
-                _ => {}
-            }
-        }
-        Ok(flows)
-    }
 }
 
-/// Returns the header of a message: address family, version and resource.
-fn header(family: i32) -> [u8; HEADER_SIZE] {
-    [u8::try_from(family).unwrap_or_default(), 0, 0, 0]
-}
-
-/// The messages that are sent and received here.
-#[derive(Debug)]
-enum Message {
-    /// A message type and the payload after the netlink header.
-    Request(u16, Vec<u8>),
-    Flow(Flow),
-    /// A connection of another protocol.
-    Other,
-}
-
-impl NetlinkSerializable for Message {
-    fn message_type(&self) -> u16 {
-        match self {
-            Message::Request(operation, _) => *operation,
-            Message::Flow(_) | Message::Other => 0,
-        }
-    }
-
-    fn buffer_len(&self) -> usize {
-        match self {
-            Message::Request(_, payload) => payload.len(),
-            Message::Flow(_) | Message::Other => 0,
-        }
-    }
-
-    fn serialize(&self, buffer: &mut [u8]) {
-        if let Message::Request(_, payload) = self {
-            buffer.copy_from_slice(payload);
-        }
-    }
-}
-
-impl NetlinkDeserializable for Message {
-    type Error = DecodeError;
-
-    fn deserialize(_: &NetlinkHeader, payload: &[u8]) -> Result<Self, DecodeError> {
-        Ok(payload.get(HEADER_SIZE..).and_then(flow).map_or(Message::Other, Message::Flow))
-    }
+fn request(kind: u16, flags: u16, family: i32, attributes: &[u8]) -> Vec<u8> {
+    let mut writer = Writer::default();
+    let start = writer.begin_message(kind, NLM_F_REQUEST | flags, 0, u8::try_from(family).unwrap_or_default());
+    writer.0.extend_from_slice(attributes);
+    writer.end_message(start);
+    writer.0
 }
 
 /// Reads the attributes of an entry; `None` for one that is not of interest.

@@ -13,14 +13,14 @@
 //!
 //! Unlike the rest of this crate, a batch is a list of changes: deleting what does not exist is an error.
 
-mod connection;
+pub(crate) mod connection;
 mod element;
 mod monitor;
 mod rule;
 mod set;
 #[cfg(test)]
 mod tests;
-mod wire;
+pub(crate) mod wire;
 
 use std::net::IpAddr;
 

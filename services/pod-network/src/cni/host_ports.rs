@@ -60,7 +60,7 @@ pub async fn unset(pod: IpAddr, network: &Network) -> io::Result<()> {
     // Existing flows would keep going to the old address, or to the next pod that gets it. Best effort: a failure must
     // not block pod deletion.
     let is_translated = |flow: &Flow| flow.reply_source.ip() == pod && flow.destination.ip() != pod;
-    let _ = netlink::delete_flows(is_translated).await;
+    let _ = netlink::delete_flows(is_translated);
     Ok(())
 }
 
@@ -82,7 +82,7 @@ pub async fn restore(nftables: &Connection, service_ranges: &[IpNet]) -> io::Res
 async fn redirect_flows(pod: IpAddr, mappings: &[PortMapping]) -> Result<usize, netlink::Error> {
     let addresses = netlink::Handle::new()?.all_addresses().await?;
     let own: Vec<IpAddr> = addresses.iter().map(|address| address.addr()).collect();
-    netlink::delete_flows(|flow| mappings.iter().any(|mapping| is_stale(flow, pod, mapping, &own))).await
+    netlink::delete_flows(|flow| mappings.iter().any(|mapping| is_stale(flow, pod, mapping, &own)))
 }
 
 /// Returns true if a flow targets the host port on one of the node's `own` addresses but is not translated to the pod.

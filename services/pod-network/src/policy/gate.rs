@@ -156,10 +156,14 @@ async fn answer(
     };
     let listed = list_policies(&client, &pod.namespace).await;
     // Packets to the previous holder of an address would count as replies to the new one, and pass as egress.
-    if listed.as_ref().is_none_or(|policies| !policies.is_empty())
-        && let Err(error) = flows.lock().await.delete_flows_from(&addresses).await
-    {
-        warn!(%error, ?addresses, "failed to delete the flows of a previous pod");
+    if listed.as_ref().is_none_or(|policies| !policies.is_empty()) {
+        let mut flows = flows.lock_owned().await;
+        let deleting = tokio::task::spawn_blocking(move || {
+            if let Err(error) = flows.delete_flows_from(&addresses) {
+                warn!(%error, ?addresses, "failed to delete the flows of a previous pod");
+            }
+        });
+        let _ = deleting.await;
     }
     let (obstacle, mut latest) = watch::channel(Some(Obstacle::Rules));
     let _ = waiters.send(Some(Waiter { pod, listed, obstacle })).await;

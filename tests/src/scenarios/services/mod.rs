@@ -4,7 +4,7 @@
 mod client;
 mod late_packet;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
@@ -16,7 +16,7 @@ use crate::bench::proxy_lab::{
     CLIENT_POD, CLUSTER_IPS, FAMILIES, Family, Host, LAN, LOCAL_ENDPOINTS, Lab, NODE_ADDRESS, Proxy, REMOTE_ENDPOINT,
     SERVERS, endpoints,
 };
-use crate::bench::stack::Stack;
+use crate::bench::stack::{Stack, memory_mb};
 use crate::context::Context;
 use client::Seen::{self, Refused, Served, Silence};
 use client::{Caller, PATIENCE, Target, eventually};
@@ -42,7 +42,7 @@ pub fn run(_: &Context) -> Result<()> {
         refusals(&web)?;
         source_ranges(&web)?;
         policy_local(lab)?;
-        datagrams(lab)?;
+        datagrams_among_many(lab, &proxy)?;
         repairs(&web)?;
         restarts(&web, proxy)?;
         node_port_addresses(&web)?;
@@ -204,6 +204,19 @@ fn policy_local(lab: &Lab) -> Result<()> {
     near.set_endpoints(&[REMOTE_ENDPOINT], &[SECOND])?;
     near.expect("a terminating local endpoint", &here(SECOND))?;
     health(" 503 ", 0)
+}
+
+/// The proxy reads all flows of the node to find the stale ones, and must not grow with their number.
+fn datagrams_among_many(lab: &Lab, proxy: &Proxy) -> Result<()> {
+    let socket = lab.at(CLIENT_POD, || Ok(UdpSocket::bind("0.0.0.0:0")?))?;
+    for port in 10_000..60_000 {
+        socket.send_to(b"?", (OUTSIDER.address(Family::IPv4), port))?;
+    }
+    let [_, before, _] = memory_mb(proxy.0.id())?;
+    datagrams(lab)?;
+    let [_, after, _] = memory_mb(proxy.0.id())?;
+    ensure!(after < before + 3.0, "among 50,000 flows, kube-proxy grew from {before:.1} to {after:.1} MB");
+    Ok(())
 }
 
 /// A flow stays with its endpoint as long as that serves, and no longer.

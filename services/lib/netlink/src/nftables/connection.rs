@@ -91,7 +91,7 @@ impl Connection {
 }
 
 /// Opens a non-blocking netfilter socket that is a member of the multicast groups in this mask.
-pub(super) fn open(groups: u32) -> io::Result<OwnedFd> {
+pub(crate) fn open(groups: u32) -> io::Result<OwnedFd> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let socket = socket::socket(AddressFamily::Netlink, SockType::Raw, flags, SockProtocol::NetlinkNetFilter)?;
     socket::bind(socket.as_raw_fd(), &NetlinkAddr::new(0, groups))?;
@@ -129,7 +129,11 @@ fn names(
 ///
 /// Nothing has to be waited for: the kernel queues its replies during `send`, and the next part of a listing during
 /// each `recv`.
-fn exchange(socket: &OwnedFd, request: &[u8], mut on_reply: impl FnMut(&Reply<'_>)) -> Result<(), (u32, io::Error)> {
+pub(crate) fn exchange(
+    socket: &OwnedFd,
+    request: &[u8],
+    mut on_reply: impl FnMut(&Reply<'_>),
+) -> Result<(), (u32, io::Error)> {
     send(socket, request).map_err(|error| (0, error.into()))?;
     let mut datagram = vec![0; DATAGRAM_MAX];
     let (mut first, mut has_overflowed) = (None, false);
