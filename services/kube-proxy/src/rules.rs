@@ -2,15 +2,16 @@
 //!
 //! ```text
 //! before translation  firewall-check ──@firewall-ips, not @source-ranges──▶ drop
-//! translation         from outside   ──@outside-ips──▶ local-pick-N ──@local-endpoints──▶ dnat
-//!                     services       ──@service-ips──▶ pick-N       ──@endpoints────────▶ dnat
+//! translation         from outside   ──@outside-ips──▶ local-pick ──@local-endpoints──▶ dnat
+//!                     services       ──@service-ips──▶ pick       ──@endpoints────────▶ dnat
 //! after translation   @no-endpoint-services, @cluster-ips ──▶ reject;  @service-cidrs ──▶ drop
 //! postrouting         mark, @hairpins ──▶ masquerade
 //! ```
 //!
-//! A Service has no chains of its own, only elements. All frontends with N endpoints share the chain `pick-N`, which
-//! draws a number below N and looks it up with the frontend. The exception is session affinity: there, a chain of the
-//! frontend comes first, and consults a set of recent clients for each endpoint.
+//! A Service has no chains of its own, only elements. The chain `pick` draws a number and looks it up with the frontend.
+//! It serves up to [`FEW`] endpoints. For other frontends, the map `@verdicts` leads elsewhere: all with N endpoints
+//! share the chain `pick-N`, and one with session affinity has a chain that consults a set of recent clients for each
+//! endpoint. That map must stay small, since the kernel checks all of it whenever it gets another element.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -39,6 +40,9 @@ const HAIRPINS: &str = "hairpins";
 const POD_CIDRS: &str = "pod-cidrs";
 const SERVICE_CIDRS: &str = "service-cidrs";
 
+/// The most endpoints among which the chain `pick` chooses. Each more costs a new connection half a lookup.
+const FEW: u32 = 4;
+
 /// The priorities that nft calls `filter`, `dstnat` and `srcnat`.
 const FILTER: i32 = 0;
 const DSTNAT: i32 = -100;
@@ -61,11 +65,19 @@ pub enum Clients {
 }
 
 impl Clients {
-    /// Names the map from frontends to chains.
-    fn verdicts(self) -> &'static str {
+    /// Names the set of the frontends that are up.
+    fn frontends(self) -> &'static str {
         match self {
             Clients::All => "service-ips",
             Clients::Outside => "outside-ips",
+        }
+    }
+
+    /// Names the map from the frontends that the chain `pick` cannot serve to their verdicts.
+    fn verdicts(self) -> &'static str {
+        match self {
+            Clients::All => "verdicts",
+            Clients::Outside => "local-verdicts",
         }
     }
 
@@ -87,6 +99,18 @@ impl Clients {
     fn picker(self, count: u32) -> String {
         self.chain(format_args!("pick-{count}"))
     }
+
+    /// Returns a rule that draws one of `count` numbers, and translates if the frontend has such an endpoint.
+    fn draw(self, count: u32) -> Rule {
+        vec![DnatMap(frontend_and(Random(count)), self.endpoints().to_owned())]
+    }
+
+    /// Returns the chain `pick`. Every draw favours no endpoint, and that with their number cannot miss.
+    fn pick(self) -> Object {
+        let exceptions = vec![VerdictMap(FRONTEND.to_vec(), self.verdicts().to_owned())];
+        let draws = (1..=FEW).rev().map(|count| self.draw(count));
+        chain(&self.chain("pick"), None, [exceptions].into_iter().chain(draws).collect())
+    }
 }
 
 /// An object that several routes may need. It is small, since one is kept for each endpoint.
@@ -107,9 +131,8 @@ impl Shared {
             Shared::ClusterIp(address) => Object::Element(CLUSTER_IPS, Key::new().address(*address), None),
             Shared::Hairpin(address) => Object::Element(HAIRPINS, Key::new().address(*address).address(*address), None),
             Shared::Picker(clients, count) => {
-                let pick = |count| vec![DnatMap(frontend_and(Random(count)), clients.endpoints().to_owned())];
                 // A packet that is on its way here during a commit may draw a number that has just been deleted.
-                chain(&clients.picker(*count), None, vec![pick(*count), pick(1)])
+                chain(&clients.picker(*count), None, vec![clients.draw(*count), clients.draw(1)])
             }
             Shared::RecentClients(name) => set(name, vec![Type::Address(family)], SetKind::Dynamic),
         }
@@ -161,17 +184,21 @@ impl Needs {
             self.shared.push(Shared::Hairpin(endpoint.ip()));
             count += 1;
         }
-        let verdict = if count == 0 {
+        self.element(clients.frontends(), key(route.frontend), None);
+        let verdict = match (count, route.affinity) {
             // The Service is up elsewhere, so a refusal would be wrong.
-            Verdict::Drop
-        } else {
-            self.shared.push(Shared::Picker(clients, count));
-            Verdict::Goto(match route.affinity {
-                Some(affinity) => self.affinity(route.frontend, clients, affinity, (endpoints, count)),
-                None => clients.picker(count),
-            })
+            (0, _) => Verdict::Drop,
+            (..=FEW, None) => return,
+            (_, None) => Verdict::Goto(self.picker(clients, count)),
+            (_, Some(affinity)) => Verdict::Goto(self.affinity(route.frontend, clients, affinity, (endpoints, count))),
         };
         self.element(clients.verdicts(), key(route.frontend), Some(verdict.into()));
+    }
+
+    /// Adds the chain that picks one of `count` endpoints. Returns its name.
+    fn picker(&mut self, clients: Clients, count: u32) -> String {
+        self.shared.push(Shared::Picker(clients, count));
+        clients.picker(count)
     }
 
     /// Adds the chain that sends known clients to their endpoints and remembers new ones. Returns its name.
@@ -191,7 +218,7 @@ impl Needs {
             self.shared.push(Shared::RecentClients(set.into()));
         }
         // If the sets are full, further clients are served without affinity.
-        let rules = known.into_iter().chain(new).chain([vec![goto(&clients.picker(count))]]);
+        let rules = known.into_iter().chain(new).chain([vec![goto(&self.picker(clients, count))]]);
         let name = clients.chain(format_args!("affinity-{}", label(frontend)));
         self.own.push(chain(&name, None, rules.collect()));
         name
@@ -221,6 +248,7 @@ fn sets(family: Family) -> Vec<Object> {
         sets.push(set(name, frontend(&[]), SetKind::Plain));
     }
     for clients in [Clients::All, Clients::Outside] {
+        sets.push(set(clients.frontends(), frontend(&[]), SetKind::Plain));
         sets.push(set(clients.verdicts(), frontend(&[]), SetKind::VerdictMap));
         sets.push(set(clients.endpoints(), frontend(&[Type::Integer]), SetKind::Map(vec![address, Type::Port])));
     }
@@ -231,17 +259,17 @@ fn sets(family: Family) -> Vec<Object> {
 fn nat_chains(mark: u32) -> Vec<Object> {
     let base = |hook, priority| Some(BaseChain { hook, priority, is_nat: true });
     let is_no_pod = || NotIn(vec![Source], POD_CIDRS.to_owned());
-    let dispatch = |clients: Clients| VerdictMap(FRONTEND.to_vec(), clients.verdicts().to_owned());
+    let dispatch = |clients: Clients| vec![is_in(&FRONTEND, clients.frontends()), goto(&clients.chain("pick"))];
     let is_not_admitted = NotIn(frontend_and(Source), SOURCE_RANGES.to_owned());
     let firewall = vec![vec![is_in(&FRONTEND, FIREWALL_IPS), is_not_admitted, Statement::Verdict(Verdict::Drop)]];
     let services = vec![
         vec![is_in(&FRONTEND, MASQUERADE_ALL), SetMark(mark)],
         vec![is_no_pod(), is_in(&FRONTEND, MASQUERADE_ALL_BUT_PODS), SetMark(mark)],
-        vec![dispatch(Clients::All)],
+        dispatch(Clients::All),
     ];
     // The node's own connections start in the hook `output`, so here all but pods are outside.
-    let prerouting =
-        vec![vec![jump("firewall-check")], vec![is_no_pod(), dispatch(Clients::Outside)], vec![jump("services")]];
+    let from_outside = [vec![is_no_pod()], dispatch(Clients::Outside)].concat();
+    let prerouting = vec![vec![jump("firewall-check")], from_outside, vec![jump("services")]];
     let postrouting = vec![
         vec![HasMark(mark), ClearMark(mark), Statement::Masquerade],
         vec![IsTranslated, is_in(&[Source, Destination], HAIRPINS), Statement::Masquerade],
@@ -249,6 +277,8 @@ fn nat_chains(mark: u32) -> Vec<Object> {
     vec![
         chain("firewall-check", None, firewall),
         chain("services", None, services),
+        Clients::All.pick(),
+        Clients::Outside.pick(),
         chain("nat-prerouting", base(Hook::Prerouting, DSTNAT), prerouting),
         chain("nat-output", base(Hook::Output, DSTNAT), vec![vec![jump("firewall-check")], vec![jump("services")]]),
         chain("nat-postrouting", base(Hook::Postrouting, SRCNAT), postrouting),

@@ -110,7 +110,7 @@ fn event<T: DeserializeOwned>(objects: &mut BTreeMap<String, Value>, object: Val
 #[test]
 fn packets_fare_as_the_specification_says_after_every_change() {
     let seeds = std::env::var("PROXY_SIM_SEEDS").map_or(20, |seeds| seeds.parse().unwrap());
-    let (mut seen, mut spread, nothing) = (HashSet::new(), 0, BTreeSet::new());
+    let (mut seen, mut spread, mut widest, nothing) = (HashSet::new(), 0, 0, BTreeSet::new());
     for seed in 0..seeds {
         let mut history = History::new(seed);
         for step in 0..30 {
@@ -135,10 +135,11 @@ fn packets_fare_as_the_specification_says_after_every_change() {
                 kernel.remembered.clear();
                 seen.insert(discriminant(&first));
                 spread += usize::from(is_sticky && found.len() > 1);
+                widest = widest.max(if is_sticky { 0 } else { found.len() });
             }
         }
     }
-    assert!(seen.len() == 5 && spread > 100, "the histories are too dull: {seen:?}, {spread}");
+    assert!(seen.len() == 5 && spread > 100 && widest > 4, "the histories are too dull: {seen:?}, {spread}, {widest}");
 }
 
 #[test]
@@ -193,11 +194,12 @@ fn names(objects: &BTreeSet<Object>) -> Contents {
 #[test]
 fn an_endpoint_changes_only_the_elements_of_its_service() {
     let mut history = History::new(0);
-    let mut set = |number: u8, last_endpoint: u8| {
+    let mut set = |number: u8, hosts: &[u8]| {
         let name = format!("s{number}");
         let metadata = json!({"namespace": "n", "name": name, "labels": {"kubernetes.io/service-name": name}});
         let spec = json!({"clusterIP": format!("10.96.0.{number}"), "ports": [{"port": 80}]});
-        let endpoints = [1, last_endpoint].map(|host| json!({"addresses": [format!("10.244.{number}.{host}")]}));
+        let endpoints: Value =
+            hosts.iter().map(|host| json!({"addresses": [format!("10.244.{number}.{host}")]})).collect();
         let object = json!({"metadata": metadata, "spec": spec, "ports": [{"port": 8080}], "endpoints": endpoints});
         history.cluster.on_service(event(&mut history.world.services, object.clone(), false));
         history.cluster.on_slice(event(&mut history.world.slices, object, false));
@@ -206,7 +208,9 @@ fn an_endpoint_changes_only_the_elements_of_its_service() {
         let set = |object| if let Object::Element(set, ..) = object { set } else { "no element" };
         ipv4.removed.into_iter().chain(ipv4.added).map(set).collect::<Vec<_>>()
     };
-    set(1, 2);
-    assert!((2..50).all(|number| !set(number, 2).contains(&"no element")), "a Service has no chain of its own");
-    assert_eq!(set(7, 3), ["endpoints", "hairpins", "endpoints", "hairpins"]);
+    let costly = |set: &&str| ["no element", "verdicts"].contains(set);
+    assert!((1..50).all(|number| !set(number, &[1, 2]).iter().any(costly)), "a Service has no chain and no verdict");
+    assert_eq!(set(7, &[1, 3]), ["endpoints", "hairpins", "endpoints", "hairpins"]);
+    assert_eq!(set(7, &[1, 3, 4, 5]), ["endpoints", "endpoints", "hairpins", "hairpins"]);
+    assert_eq!(set(7, &[1, 3, 4, 5, 6]), ["no element", "endpoints", "hairpins", "verdicts"]);
 }
