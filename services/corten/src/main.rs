@@ -1,21 +1,13 @@
 //! The multi-call binary for all of a node's Rust processes except PID 1.
 //!
 //! Owns the dispatch on the program name or the first argument. Must never contain behaviour of its own.
-//!
-//! jemalloc is selected here rather than in the libraries, because it deadlocks with libfaketime, which tests use to
-//! shift the clocks of store members.
+
+mod allocator;
 
 use std::path::Path;
 use std::process::ExitCode;
 
 use daemon::{Running, Shutdown};
-use tikv_jemallocator::Jemalloc;
-
-/// Also used by the linked C++ code. With glibc's malloc, a multi-threaded server with short-lived buffers spends a
-/// third of its CPU time allocating. `.cargo/config.toml` tunes it for ten processes per node (jemalloc(3), "TUNING"):
-/// few arenas, and freed pages are returned to the kernel after a second.
-#[global_allocator]
-static ALLOCATOR: Jemalloc = Jemalloc;
 
 /// A service's number of worker threads and its entry point.
 struct Service(usize, fn(Vec<String>, Shutdown) -> Running);
@@ -33,7 +25,9 @@ fn main() -> ExitCode {
     }
     let name = file_name(args.first());
     match SERVICES.iter().find(|(applet, _)| *applet == name) {
-        Some((name, Service(threads, run))) => daemon::main(name, *threads, |shutdown| run(args, shutdown)),
+        Some((name, Service(threads, run))) => {
+            daemon::main(name, *threads, |shutdown| allocator::trimming(run(args, shutdown)))
+        }
         None if CNI_PLUGINS.contains(&name.as_str()) => pod_network::cni::main(&name),
         None if name == device_manager::CARD_HOOK => device_manager::card_hook(&args),
         None => {

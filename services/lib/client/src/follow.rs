@@ -3,8 +3,8 @@
 //! An [`crate::Informer`] caches whole objects, which dominates memory when there are tens of thousands. Here only the
 //! fields of `T` are deserialized.
 
-use std::collections::HashMap;
-use std::collections::hash_map::Entry;
+use std::collections::HashSet;
+use std::hash::{Hash, Hasher};
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -53,7 +53,7 @@ pub async fn follow<T: PartialObject, M: Send>(
     wrap: fn(Delta<T>) -> M,
 ) {
     let selection = Selection { field_selector: field_selector.to_owned(), ..Selection::default() };
-    let mut follower = Follower { sender, wrap, known: Known::default(), unlisted: HashMap::new() };
+    let mut follower = Follower { sender, wrap, known: Known::default(), unlisted: Known::default() };
     list_watch::run(&client, resource, &selection, &mut follower).await;
 }
 
@@ -62,33 +62,59 @@ struct Follower<T, M> {
     wrap: fn(Delta<T>) -> M,
     known: Known,
     /// Objects that were known when the current list began and have not appeared in it yet.
-    unlisted: HashMap<Key, Box<str>>,
+    unlisted: Known,
 }
 
-type Key = (Box<str>, Box<str>);
-
-/// The UID of each delivered object, by namespace and name.
+/// The delivered objects.
 #[derive(Debug, Default)]
-struct Known(HashMap<Key, Box<str>>);
+struct Known(HashSet<Record>);
+
+/// `namespace/name/uid` in one allocation, since there is one for every object. The UID is not part of the key.
+#[derive(Debug)]
+struct Record(Box<str>);
+
+impl Record {
+    fn new(id: &Identity) -> Record {
+        Record([&*id.namespace, &id.name, &id.uid].join("/").into())
+    }
+
+    /// Splits it into the key and the UID. Neither a namespace nor a name can contain a slash.
+    fn parts(&self) -> ([&str; 2], &str) {
+        let mut parts = self.0.splitn(3, '/');
+        let [namespace, name, uid] = [(); 3].map(|()| parts.next().unwrap_or_default());
+        ([namespace, name], uid)
+    }
+
+    fn identity(&self) -> Identity {
+        let ([namespace, name], uid) = self.parts();
+        Identity { namespace: namespace.into(), name: name.into(), uid: uid.into(), resource_version: Box::default() }
+    }
+}
+
+impl PartialEq for Record {
+    fn eq(&self, other: &Record) -> bool {
+        self.parts().0 == other.parts().0
+    }
+}
+
+impl Eq for Record {}
+
+impl Hash for Record {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.parts().0.hash(state);
+    }
+}
 
 impl Known {
     /// Records an object. If it replaces one with the same name and another UID, returns the replaced one.
     fn applied(&mut self, id: Identity) -> Option<Identity> {
-        match self.0.entry((id.namespace.clone(), id.name.clone())) {
-            Entry::Vacant(entry) => {
-                entry.insert(id.uid);
-                None
-            }
-            Entry::Occupied(entry) if **entry.get() == *id.uid => None,
-            Entry::Occupied(mut entry) => {
-                let uid = entry.insert(id.uid.clone());
-                Some(Identity { uid, ..id })
-            }
-        }
+        let old = self.0.replace(Record::new(&id))?;
+        let (_, uid) = old.parts();
+        (*uid != *id.uid).then(|| Identity { uid: uid.into(), ..id })
     }
 
-    fn remove(&mut self, id: &Identity) -> Option<Box<str>> {
-        self.0.remove(&(id.namespace.clone(), id.name.clone()))
+    fn remove(&mut self, id: &Identity) -> Option<Record> {
+        self.0.take(&Record::new(id))
     }
 }
 
@@ -101,22 +127,19 @@ impl<T: PartialObject, M: Send> Sink for Follower<T, M> {
 
     fn begin(&mut self) {
         // Extend rather than replace: a list that failed halfway has left entries here.
-        self.unlisted.extend(self.known.0.drain());
+        self.unlisted.0.extend(self.known.0.drain());
     }
 
     async fn page(&mut self, items: Vec<T>) {
         for item in items {
-            let id = item.identity();
-            if let Some(uid) = self.unlisted.remove(&(id.namespace.clone(), id.name.clone())) {
-                self.known.applied(Identity { uid, ..id });
-            }
+            self.known.0.extend(self.unlisted.remove(&item.identity()));
             self.applied(item).await;
         }
     }
 
     async fn end(&mut self) {
-        for ((namespace, name), uid) in std::mem::take(&mut self.unlisted) {
-            self.send(Delta::Deleted(Identity { namespace, name, uid, resource_version: Box::default() })).await;
+        for record in std::mem::take(&mut self.unlisted).0 {
+            self.send(Delta::Deleted(record.identity())).await;
         }
         self.send(Delta::Synced).await;
     }
@@ -160,7 +183,8 @@ mod tests {
         let mut known = Known::default();
         assert_eq!(known.applied(id("1")), None);
         assert_eq!(known.applied(id("1")), None);
-        assert_eq!(known.applied(id("2")), Some(id("1")));
-        assert_eq!(known.remove(&id("2")).as_deref(), Some("2"));
+        assert_eq!(known.applied(id("2/3")), Some(id("1")));
+        assert_eq!(known.applied(Identity { namespace: "n".into(), ..id("4") }), None);
+        assert_eq!(known.remove(&id("")).map(|record| record.identity()), Some(id("2/3")));
     }
 }
