@@ -46,6 +46,11 @@ impl Compiler<'_> {
             if gateway_class::has_our_class(&ingress, classes.iter().map(|class| &**class)) {
                 is_needed = true;
                 self.ingress(&ingress, &mut listeners);
+                if service.is_some() && points.is_empty() {
+                    let (namespace, name) = (frontend::NAMESPACE, frontend::INGRESS);
+                    let message = format!("Service {namespace}/{name} has no address yet; see its Events");
+                    self.out.warnings.push((Arc::clone(&ingress), problem("AddressNotAssigned", message)));
+                }
                 if shown != points {
                     self.report(&ingress, json!({"loadBalancer": {"ingress": points}}));
                 }

@@ -7,28 +7,33 @@ use std::collections::BTreeMap;
 pub struct Hosts<T> {
     /// Wildcards are stored without their star, so a suffix of a name finds them.
     values: BTreeMap<String, T>,
+    /// The value of the empty key. With AVX-512, a comparison with an empty string can take the processor's slow path.
+    any: Option<T>,
     /// True if a star stands for one label, as in an Ingress. In Gateway API it stands for any number.
     is_single_label: bool,
 }
 
 impl<T: Default> Hosts<T> {
     pub fn single_label() -> Self {
-        Hosts { values: BTreeMap::new(), is_single_label: true }
+        Hosts { values: BTreeMap::new(), any: None, is_single_label: true }
     }
 
     pub fn entry(&mut self, pattern: &str) -> &mut T {
-        self.values.entry(pattern.trim_start_matches('*').to_owned()).or_default()
+        match pattern.trim_start_matches('*') {
+            "" => self.any.get_or_insert_default(),
+            key => self.values.entry(key.to_owned()).or_default(),
+        }
     }
 
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
-        self.values.values_mut()
+        self.values.values_mut().chain(&mut self.any)
     }
 
     /// Iterates over the values for a host, the most specific first.
     pub fn matching<'a>(&'a self, host: &str) -> impl Iterator<Item = &'a T> {
         let dots = host.bytes().enumerate().filter(|(_, byte)| *byte == b'.');
         let suffixes = dots.map(|(at, _)| &host[at..]).take(if self.is_single_label { 1 } else { usize::MAX });
-        std::iter::once(host).chain(suffixes).chain([""]).filter_map(|key| self.values.get(key))
+        std::iter::once(host).chain(suffixes).filter_map(|key| self.values.get(key)).chain(&self.any)
     }
 }
 
