@@ -21,6 +21,9 @@ pub struct Hardware {
     pub prefers_medium: bool,
     /// Makes [`Boot::Network`] use HTTP instead of TFTP. A machine reaches this host's loopback at 10.0.2.2.
     pub boot_url: Option<String>,
+    /// Leaves the first card its ROM, which is iPXE, to fetch `boot_url` in place of the firmware.
+    #[serde(default)]
+    pub ipxe: bool,
     /// The firmware tries them in this order.
     pub disks: Vec<Disk>,
     /// The first is on the main network and gets the node's address.
@@ -55,6 +58,7 @@ impl Default for Hardware {
             numa: false,
             prefers_medium: false,
             boot_url: None,
+            ipxe: false,
             disks: vec![Disk::new(Controller::Virtio)],
             cards: vec![Card::new(VIRTIO_CARD)],
             maintenance: false,

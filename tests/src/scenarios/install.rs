@@ -2,14 +2,14 @@
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
-use std::path::PathBuf;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
 use std::time::{Instant, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
 use qemu::drivers::Qemu;
 use qemu::hardware::{Boot, Controller, Disk};
-use qemu::{Hardware, up};
+use qemu::{Cluster, Hardware, up};
 use serde_json::Value;
 
 use super::apply::contains;
@@ -46,13 +46,19 @@ pub fn from_iso(context: &Context) -> Result<()> {
     })
 }
 
-/// Someone without the machine's credentials chooses the second entry of the ISO's menu.
-fn install_again(machine: &Context) -> Result<()> {
+/// Starts an installed machine again, with this hardware and its medium first in the boot order.
+fn boot_medium_first(machine: &Context, hardware: Hardware) -> Result<Cluster> {
     switch_off(machine)?;
     let mut cluster = machine.cluster.clone();
-    cluster.equip(&Hardware { prefers_medium: true, ..machine.node().hardware.clone() })?;
+    cluster.equip(&Hardware { prefers_medium: true, ..hardware })?;
     fs::remove_file(cluster.console_log(machine.node()))?;
     machine.driver().power_on(&cluster, cluster.control_plane(), &machine.artifacts)?;
+    Ok(cluster)
+}
+
+/// Someone without the machine's credentials chooses the second entry of the ISO's menu.
+fn install_again(machine: &Context) -> Result<()> {
+    let cluster = boot_medium_first(machine, machine.node().hardware.clone())?;
     machine.eventually("the ISO's menu", || contains(&machine.console(), "Install Corten again"))?;
     ["down", "ret"].iter().try_for_each(|key| Qemu::press_key(&cluster, machine.node(), key))?;
     up::wait_for_maintenance(&cluster, &machine.artifacts, Instant::now())?;
@@ -122,28 +128,53 @@ pub fn from_stick(context: &Context) -> Result<()> {
 /// The firmware has no other source than the URL that it gets from DHCP.
 pub fn from_http(context: &Context) -> Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-    let boot_url = Some(format!("http://10.0.2.2:{}/{}", listener.local_addr()?.port(), image::UKI_NAME));
+    let boot_url = url(listener.local_addr()?, image::UKI_NAME);
     let hardware = Hardware { boot: Boot::Network, boot_url, maintenance: true, ..Hardware::default() };
+    context.on_machine("e2einstall", &hardware, |machine| install_over_http(machine, listener))
+}
+
+/// Runs both scripts: one installs a blank machine, and the other takes a configured one back to maintenance mode.
+pub fn from_ipxe(context: &Context) -> Result<()> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    let address = listener.local_addr()?;
+    let boot_url = url(address, "boot.ipxe");
+    let hardware = Hardware { boot: Boot::Network, boot_url, ipxe: true, maintenance: true, ..Hardware::default() };
     context.on_machine("e2einstall", &hardware, |machine| {
-        let image = machine.artifacts.uefi()?.media.pxe.join(image::UKI_NAME);
-        let body = fs::read(&image)?;
-        std::thread::spawn(move || listener.incoming().flatten().for_each(|client| drop(serve(&client, &body))));
-        up::boot(&machine.cluster, &machine.artifacts, Instant::now())?;
-        install(machine, &["--serial", "disk0", "--image", &image.display().to_string()])?;
-        shows(machine, "disk0", "Corten without data, boot medium")
+        install_over_http(machine, listener)?;
+        configure(machine)?;
+        let boot_url = url(address, "maintenance.ipxe");
+        let cluster = boot_medium_first(machine, Hardware { boot_url, ..machine.node().hardware.clone() })?;
+        up::wait_for_maintenance(&cluster, &machine.artifacts, Instant::now())?;
+        shows(machine, "disk0", "Corten with data")
     })
 }
 
-/// Answers all requests of a connection with one file. The firmware asks for its size first.
-fn serve(mut client: &TcpStream, body: &[u8]) -> Result<()> {
+/// Names a file of the server at `address` as a machine reaches it.
+fn url(address: SocketAddr, file: &str) -> Option<String> {
+    Some(format!("http://10.0.2.2:{}/{file}", address.port()))
+}
+
+fn install_over_http(machine: &Context, listener: TcpListener) -> Result<()> {
+    let folder = machine.artifacts.uefi()?.media.pxe.clone();
+    let image = folder.join(image::UKI_NAME).display().to_string();
+    std::thread::spawn(move || listener.incoming().flatten().for_each(|client| drop(serve(&client, &folder))));
+    up::boot(&machine.cluster, &machine.artifacts, Instant::now())?;
+    install(machine, &["--serial", "disk0", "--image", &image])?;
+    shows(machine, "disk0", "Corten without data, boot medium")
+}
+
+/// Answers the requests of a connection with files of `folder`. The firmware asks for a file's size first.
+fn serve(mut client: &TcpStream, folder: &Path) -> Result<()> {
     let mut lines = BufReader::new(client).lines().map_while(Result::ok);
     while let Some(request) = lines.next() {
         lines.find(String::is_empty);
+        let name = request.split(' ').nth(1).and_then(|path| Path::new(path).file_name());
+        let body = fs::read(folder.join(name.context("no file is named")?))?;
         let head =
             format!("HTTP/1.1 200 OK\r\nContent-Type: application/efi\r\nContent-Length: {}\r\n\r\n", body.len());
         client.write_all(head.as_bytes())?;
         if request.starts_with("GET ") {
-            client.write_all(body)?;
+            client.write_all(&body)?;
         }
     }
     Ok(())

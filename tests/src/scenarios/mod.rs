@@ -215,6 +215,7 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("network_install", NO_DISKS, install::from_network),
     own_machine("usb_install", NO_DISKS, install::from_stick),
     own_machine("http_install", NO_DISKS, install::from_http),
+    own_machine("ipxe_install", NO_DISKS, install::from_ipxe),
     own_machine("upgrade", NO_DISKS, upgrade::run),
     own_machine("rollback", NO_DISKS, upgrade::rollback::run),
     own_machine("upgrade_cuts", NO_DISKS, upgrade::cuts::run),

@@ -177,8 +177,11 @@ fn cards(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<Options> {
     let mut options = Options::new();
     for (index, card) in node.hardware.cards.iter().enumerate() {
         let (backend, properties) = network::card(cluster, node, index, image)?;
-        // Without the card's own ROM, which is iPXE, the firmware boots from the network itself.
-        let mut device = format!("{},{properties},romfile=", card.model);
+        let mut device = format!("{},{properties}", card.model);
+        if index > 0 || !node.hardware.ipxe {
+            // Without the card's own ROM, the firmware boots from the network itself.
+            device += ",romfile=";
+        }
         if index == 0 && node.hardware.boot == Boot::Network {
             device += &format!(",bootindex={}", medium_index(node));
         }
@@ -189,7 +192,7 @@ fn cards(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<Options> {
         }
         options.extend([("-netdev", backend), ("-device", device)]);
     }
-    if node.hardware.boot_url.is_some() {
+    if node.hardware.boot_url.is_some() && !node.hardware.ipxe {
         // The firmware would try HTTP only after PXE has timed out.
         options.extend([4, 6].map(|ip| ("-fw_cfg", format!("name=opt/org.tianocore/IPv{ip}PXESupport,string=n"))));
     }
