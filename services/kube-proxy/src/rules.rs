@@ -8,10 +8,10 @@
 //! postrouting         mark, @hairpins ──▶ masquerade
 //! ```
 //!
-//! A Service has no chains of its own, only elements. The chain `pick` draws a number and looks it up with the frontend.
-//! It serves up to [`FEW`] endpoints. For other frontends, the map `@verdicts` leads elsewhere: all with N endpoints
-//! share the chain `pick-N`, and one with session affinity has a chain that consults a set of recent clients for each
-//! endpoint. That map must stay small, since the kernel checks all of it whenever it gets another element.
+//! A Service has no chains of its own, only elements. The chain `pick` draws a number and looks it up with the
+//! frontend. It serves up to [`FEW`] endpoints. For other frontends, the map `@verdicts` leads elsewhere: all with N
+//! endpoints share the chain `pick-N`, and one with session affinity has a chain that consults a set of recent clients
+//! for each endpoint. That map must stay small, since the kernel checks all of it whenever it gets another element.
 
 use std::net::{IpAddr, SocketAddr};
 
