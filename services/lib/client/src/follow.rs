@@ -65,7 +65,7 @@ struct Follower<T, M> {
     unlisted: Known,
 }
 
-/// The delivered objects.
+/// The objects that the receiver has been told of.
 #[derive(Debug, Default)]
 struct Known(HashSet<Record>);
 

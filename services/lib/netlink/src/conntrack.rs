@@ -6,12 +6,11 @@
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 
-use netlink_packet_core::{NLA_HEADER_SIZE, NLM_F_DUMP, NLM_F_REQUEST, NlasIterator};
+use netlink_packet_core::{NLM_F_DUMP, NLM_F_REQUEST};
 use nix::libc::{AF_INET, AF_INET6, AF_UNSPEC, ENOENT, IPPROTO_SCTP, IPPROTO_TCP, IPPROTO_UDP};
 
 use crate::Error;
-use crate::nftables::connection::{exchange, open};
-use crate::nftables::wire::{FAMILY_HEADER, Writer};
+use crate::nfnetlink::{FAMILY_HEADER, Writer, exchange, open, parts, value};
 
 /// Message types: subsystem and operation (linux/netfilter/nfnetlink.h).
 const GET: u16 = 0x101;
@@ -166,28 +165,6 @@ impl Direction {
             destination: end(attribute::DESTINATION, attribute::DESTINATION_PORT)?,
         })
     }
-}
-
-/// An attribute of a message.
-struct Attribute<'a> {
-    kind: u16,
-    value: &'a [u8],
-    /// The raw attribute with header and padding, for sending back to the kernel.
-    whole: &'a [u8],
-}
-
-fn parts(attributes: &[u8]) -> impl Iterator<Item = Attribute<'_>> {
-    NlasIterator::new(attributes).map_while(|part| {
-        let part = part.ok()?;
-        let (kind, length) = (part.kind(), usize::from(part.length()));
-        let rest = part.into_inner();
-        let whole = &rest[..length.next_multiple_of(4).min(rest.len())];
-        Some(Attribute { kind, value: rest.get(NLA_HEADER_SIZE..length)?, whole })
-    })
-}
-
-pub(crate) fn value(attributes: &[u8], kind: u16) -> Option<&[u8]> {
-    parts(attributes).find(|part| part.kind == kind).map(|part| part.value)
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ pub mod frames;
 mod link;
 mod monitor;
 mod neighbour;
+mod nfnetlink;
 mod nft;
 pub mod nftables;
 mod profile;

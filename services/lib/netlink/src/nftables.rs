@@ -13,14 +13,14 @@
 //!
 //! Unlike the rest of this crate, a batch is a list of changes: deleting what does not exist is an error.
 
-pub(crate) mod connection;
+mod connection;
 mod element;
 mod monitor;
 mod rule;
 mod set;
 #[cfg(test)]
 mod tests;
-pub(crate) mod wire;
+mod wire;
 
 use std::net::IpAddr;
 
@@ -30,7 +30,8 @@ pub use monitor::{Interference, TableMonitor};
 pub use rule::{BaseChain, Chain, Hook, Rule, Selector, Statement};
 pub use set::{Set, SetKind, Type};
 
-use wire::{NAME, Writer, message};
+use crate::nfnetlink::Writer;
+use wire::{NAME, message};
 
 /// The most bytes of elements in one message. An attribute's length has 16 bits, and an element is far below the rest.
 const ELEMENTS_MAX: usize = 60_000;

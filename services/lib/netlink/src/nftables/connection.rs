@@ -4,16 +4,13 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 
-use nix::errno::Errno;
-use nix::sys::socket::{self, AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, sockopt};
+use nix::sys::socket::{self, NetlinkAddr};
 use tokio::sync::Mutex;
 
-use super::wire::{self, NAME, Reply, Writer, message, replies};
+use super::wire::{self, NAME, message};
 use super::{Batch, Family, rule, set};
 use crate::Error;
-
-/// The largest datagram of a listing or of notifications. Errors may be longer, since they quote the request.
-pub(super) const DATAGRAM_MAX: usize = 32 << 10;
+use crate::nfnetlink::{Reply, Writer, exchange, open};
 
 /// A netfilter socket, which clones share.
 ///
@@ -90,14 +87,6 @@ impl Connection {
     }
 }
 
-/// Opens a non-blocking netfilter socket that is a member of the multicast groups in this mask.
-pub(crate) fn open(groups: u32) -> io::Result<OwnedFd> {
-    let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-    let socket = socket::socket(AddressFamily::Netlink, SockType::Raw, flags, SockProtocol::NetlinkNetFilter)?;
-    socket::bind(socket.as_raw_fd(), &NetlinkAddr::new(0, groups))?;
-    Ok(socket)
-}
-
 /// Lists the objects of one kind in a table, and returns one attribute of each that is wanted.
 fn names(
     socket: &OwnedFd,
@@ -122,50 +111,5 @@ fn names(
             Err(Error::Refused { what: format!("nftables: list table {table}"), source })
         }
         _ => Ok(names),
-    }
-}
-
-/// Sends a request and reads all replies. Returns the first error, with the sequence number of its message.
-///
-/// Nothing has to be waited for: the kernel queues its replies during `send`, and the next part of a listing during
-/// each `recv`.
-pub(crate) fn exchange(
-    socket: &OwnedFd,
-    request: &[u8],
-    mut on_reply: impl FnMut(&Reply<'_>),
-) -> Result<(), (u32, io::Error)> {
-    send(socket, request).map_err(|error| (0, error.into()))?;
-    let mut datagram = vec![0; DATAGRAM_MAX];
-    let (mut first, mut has_overflowed) = (None, false);
-    loop {
-        match socket::recv(socket.as_raw_fd(), &mut datagram, MsgFlags::empty()) {
-            Ok(length) => {
-                for reply in replies(&datagram[..length]) {
-                    first = first.or(reply.error().map(|code| (reply.sequence, code)));
-                    on_reply(&reply);
-                }
-            }
-            Err(Errno::EAGAIN) => break,
-            Err(Errno::EINTR) => {}
-            // There were more errors than the buffer holds. The first ones are still in it.
-            Err(Errno::ENOBUFS) if !has_overflowed => has_overflowed = true,
-            Err(error) => return Err((0, error.into())),
-        }
-    }
-    let error = first.or(has_overflowed.then_some((0, Errno::ENOBUFS as i32)));
-    error.map_or(Ok(()), |(sequence, code)| Err((sequence, io::Error::from_raw_os_error(code))))
-}
-
-/// Sends one datagram, as a transaction must be, and raises the socket's limit if it is too large.
-fn send(socket: &OwnedFd, request: &[u8]) -> nix::Result<()> {
-    let send = || socket::send(socket.as_raw_fd(), request, MsgFlags::empty()).map(drop);
-    match send() {
-        Err(Errno::EMSGSIZE) => {
-            // The kernel doubles the size, which leaves room for its overhead. In a user namespace it cannot be forced.
-            socket::setsockopt(socket, sockopt::SndBufForce, &request.len())
-                .or_else(|_| socket::setsockopt(socket, sockopt::SndBuf, &request.len()))?;
-            send()
-        }
-        sent => sent,
     }
 }

@@ -5,8 +5,9 @@ use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
 
-use super::wire::{ITEM, Writer};
+use super::wire::ITEM;
 use crate::Protocol;
+use crate::nfnetlink::Writer;
 
 /// Attributes of an element.
 const KEY: u16 = 1;

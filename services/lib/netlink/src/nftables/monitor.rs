@@ -9,10 +9,10 @@ use socket2::{SockFilter, SockRef};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use super::connection::{DATAGRAM_MAX, open};
-use super::wire::{message, replies};
+use super::wire::message;
 use super::{Connection, Family};
 use crate::Error;
+use crate::nfnetlink::{DATAGRAM_MAX, open, replies};
 
 /// The mask of the multicast group `NFNLGRP_NFTABLES`.
 const GROUP: u32 = 1 << 6;

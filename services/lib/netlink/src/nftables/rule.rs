@@ -6,9 +6,10 @@
 use std::net::SocketAddr;
 
 use super::element::octets;
-use super::wire::{ITEM, NAME, Writer};
+use super::wire::{ITEM, NAME};
 use super::{Family, Type, Verdict};
 use crate::Protocol;
+use crate::nfnetlink::Writer;
 
 /// The attribute of a chain that holds its name.
 pub(super) const CHAIN_NAME: u16 = 3;

@@ -1,7 +1,8 @@
 //! Definitions of sets and maps.
 
 use super::Family;
-use super::wire::{ITEM, NAME, Writer};
+use super::wire::{ITEM, NAME};
+use crate::nfnetlink::Writer;
 
 /// Attributes of a set.
 pub(super) const FLAGS: u16 = 3;
