@@ -89,7 +89,12 @@ async fn scales_from_one_member_to_three_and_back() {
     let refused = joined.kv.range(get("/k")).await.unwrap_err();
     assert_eq!(refused.message(), "etcdserver: rpc not supported for learner");
     assert!(joined.maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner().is_learner);
-    cluster.clients(0).cluster.member_promote(promote).await.unwrap();
+    // The learner can serve an entry before the leader has learned that it has it.
+    while let Err(refused) = cluster.clients(0).cluster.member_promote(promote).await {
+        assert!(refused.message().contains("in sync with leader"), "{refused:?}");
+        assert!(std::time::Instant::now() < deadline, "{}", cluster.log(0));
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
     assert_eq!(list(&cluster, 1).await, [("m0".into(), false), ("m1".into(), false)]);
     let refused = cluster.clients(1).cluster.member_promote(promote).await.unwrap_err();
     assert_eq!(refused.message(), "etcdserver: can only promote a learner member");
