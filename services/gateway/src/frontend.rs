@@ -17,6 +17,9 @@ pub const NAMESPACE: &str = "kube-system";
 pub const INGRESS: &str = "gateway-ingress";
 /// The load balancer's annotation that selects an address pool.
 pub const POOL: &str = "corten.dev/load-balancer-pool";
+/// The beginnings of other load balancers' annotations, which pass from a Gateway to its Service.
+const BALANCERS: [&str; 5] =
+    ["metallb.io/", "metallb.universe.tf/", "kube-vip.io/", "lbipam.cilium.io/", "io.cilium/lb-ipam-"];
 
 /// The port on which a node shows the leader that it serves. All ports are above the kernel's ephemeral range.
 pub const PRESENCE_PORT: u16 = 61000;
@@ -35,6 +38,14 @@ pub struct Frontend {
     /// The addresses that the Gateway asks for.
     pub addresses: Vec<String>,
     pub pool: Option<String>,
+    pub annotations: Vec<(String, Value)>,
+}
+
+/// Selects the annotations of a Gateway's infrastructure that are meant for another load balancer.
+pub fn annotations(gateway: &Value) -> Vec<(String, Value)> {
+    let all = gateway["spec"]["infrastructure"]["annotations"].as_object().into_iter().flatten();
+    let meant = all.filter(|(name, _)| BALANCERS.iter().any(|start| name.starts_with(start)));
+    meant.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
 /// Names the Service of a Gateway. The hash is long enough that nobody finds a name that collides with another's.

@@ -43,7 +43,7 @@ impl Compiler<'_> {
         let entry = tree::items(&service, &["spec", "ports"]).iter().find(is_meant);
         let entry = entry.ok_or_else(|| fault("BackendNotFound", &format!("has no TCP port {port}")))?;
         let protocol = tree::str_at(entry, &["appProtocol"]);
-        if kind != "TLSRoute" && matches!(protocol, "https" | "kubernetes.io/wss") {
+        if !matches!(kind, "TLSRoute" | "Ingress") && matches!(protocol, "https" | "kubernetes.io/wss") {
             return Err(fault("UnsupportedProtocol", "expects TLS, which needs a TLSRoute"));
         }
         let is_http2 = kind == "GRPCRoute" || matches!(protocol, "kubernetes.io/h2c" | "grpc");

@@ -71,6 +71,7 @@ impl Compiler<'_> {
             gateway: Some(meta::key(gateway)),
             ports: listeners.iter().filter(|draft| draft.refusal.is_none()).map(|draft| draft.port).collect(),
             addresses: asked_addresses(gateway).map(str::to_owned).collect(),
+            annotations: frontend::annotations(gateway),
             pool: gateway["spec"]["infrastructure"]["annotations"][frontend::POOL].as_str().map(str::to_owned),
         };
         let service = self.service(frontend::NAMESPACE, &wanted.name).filter(|_| refusal.is_none());

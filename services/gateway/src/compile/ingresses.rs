@@ -25,7 +25,7 @@ struct Listeners {
 
 fn listener() -> Listener {
     let (certificates, routes, fallbacks) = (Hosts::single_label(), Hosts::single_label(), Hosts::single_label());
-    Listener { certificates, routes, fallbacks, ..Listener::default() }
+    Listener { certificates, routes, fallbacks, has_default_certificate: true, ..Listener::default() }
 }
 
 fn path_match(entry: &Value, text: &str) -> PathMatch {
@@ -152,24 +152,5 @@ impl Compiler<'_> {
         let upstream = upstream.map_err(|problem| self.out.warnings.push((Arc::clone(ingress), problem))).ok();
         let upstream = upstream.filter(|_| annotations::guard(ingress).is_none());
         Arc::new(Rule::to(self.source(ingress), upstream))
-    }
-
-    fn ingress_certificates(&mut self, ingress: &Arc<Value>, listener: &mut Listener) {
-        for entry in tree::items(ingress, &["spec", "tls"]) {
-            let Some(name) = entry["secretName"].as_str().filter(|name| !name.is_empty()) else { continue };
-            match self.certificate(meta::namespace(ingress), name) {
-                Ok(certificate) => {
-                    let hosts: Vec<&str> = tree::items(entry, &["hosts"]).iter().filter_map(Value::as_str).collect();
-                    for host in if hosts.is_empty() { vec![""] } else { hosts } {
-                        let listed = listener.certificates.entry(host);
-                        // A younger Ingress cannot replace the certificate of a host.
-                        if listed.is_empty() || host.is_empty() {
-                            listed.push(Arc::clone(&certificate));
-                        }
-                    }
-                }
-                Err(problem) => self.out.warnings.push((Arc::clone(ingress), problem)),
-            }
-        }
     }
 }

@@ -5,6 +5,7 @@
 
 mod annotations;
 mod backends;
+mod certificates;
 mod filters;
 mod gateways;
 mod ingresses;

@@ -82,7 +82,7 @@ impl Compiler<'_> {
         }
         let (source, timeout) = (Arc::clone(source), timeout(&spec["timeouts"])?);
         Ok(match self.filters(route, spec, unresolved)? {
-            Some(filters) => Rule { source, filters, backends, timeout },
+            Some(filters) => Rule { filters, backends, timeout, ..Rule::to(source, None) },
             None => Rule::to(source, None),
         })
     }

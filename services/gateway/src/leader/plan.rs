@@ -120,12 +120,23 @@ fn service(frontend: &Frontend, ports: &BTreeMap<u16, u16>, existing: Option<&Va
     if let Some(gateway) = &frontend.gateway {
         let addresses = Some(frontend.addresses.join(",")).filter(|addresses| !addresses.is_empty());
         let mut annotations = json!({"corten.dev/gateway": gateway, "corten.dev/load-balancer-ips": addresses, frontend::POOL: frontend.pool});
+        copy_annotations(frontend, existing, &mut annotations);
         if let Some(annotations) = annotations.as_object_mut().filter(|_| existing.is_none()) {
             annotations.retain(|_, value| !value.is_null());
         }
         service["metadata"]["annotations"] = annotations;
     }
     converge(resource::SERVICES, &frontend.name, service, existing).filter(|_| !ports.is_empty())
+}
+
+/// Adds a Gateway's annotations to a patch. Their names are recorded, so that no others are ever removed.
+fn copy_annotations(frontend: &Frontend, existing: Option<&Value>, patch: &mut Value) {
+    const COPIED: &str = "corten.dev/copied-annotations";
+    let before = existing.and_then(|service| meta::annotation(service, COPIED)).unwrap_or_default();
+    before.split_whitespace().for_each(|name| patch[name] = Value::Null);
+    frontend.annotations.iter().for_each(|(name, value)| patch[name] = value.clone());
+    let names: Vec<&str> = frontend.annotations.iter().map(|(name, _)| name.as_str()).collect();
+    patch[COPIED] = json!((!names.is_empty()).then(|| names.join(" ")));
 }
 
 fn slice(family: &str, ports: &BTreeMap<u16, u16>, existing: Option<&Value>, nodes: &[Node]) -> Value {

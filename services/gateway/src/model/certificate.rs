@@ -1,6 +1,7 @@
 //! The certificates with which listeners end TLS.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, LazyLock};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -10,35 +11,61 @@ use serde_json::Value;
 
 use super::Listener;
 
+/// The counterpart of ingress-nginx's "fake certificate". A proxy in front that does not verify is content with it.
+static DEFAULT: LazyLock<Option<Arc<Certificate>>> = LazyLock::new(|| {
+    let request = pki::IssueRequest {
+        common_name: "Corten default certificate".to_owned(),
+        dns_names: vec!["ingress.local".to_owned()],
+        usage: pki::Usage::Server,
+        valid_for_days: 3650,
+        ..Default::default()
+    };
+    let issued = pki::self_signed(&request).ok()?;
+    Certificate::from_pem(&issued.cert_pem, &issued.key_pem).map(Arc::new)
+});
+
 #[derive(Debug)]
 pub struct Certificate {
     pub key: Arc<CertifiedKey>,
-    /// The DNS names that it is valid for.
-    names: Vec<String>,
+    /// The DNS names that it is valid for, in lower case.
+    names: BTreeSet<String>,
 }
 
 impl Certificate {
     /// Reads a TLS Secret. Returns `None` unless it holds a certificate and the key that belongs to it.
     pub fn from_secret(secret: &Value) -> Option<Certificate> {
         let text = |field: &str| String::from_utf8(STANDARD.decode(secret["data"][field].as_str()?).ok()?).ok();
-        let chain = text("tls.crt")?;
-        let key = daemon::tls::certified_key(&format!("{chain}\n{}", text("tls.key")?)).ok()?;
-        Some(Certificate { key: Arc::new(key), names: pki::CertInfo::from_pem(&chain).ok()?.dns_names })
+        Certificate::from_pem(&text("tls.crt")?, &text("tls.key")?)
+    }
+
+    fn from_pem(chain: &str, key: &str) -> Option<Certificate> {
+        let key = Arc::new(daemon::tls::certified_key(&format!("{chain}\n{key}")).ok()?);
+        let info = pki::CertInfo::from_pem(chain).ok()?;
+        let names = if info.dns_names.is_empty() { vec![info.common_name] } else { info.dns_names };
+        Some(Certificate { key, names: names.iter().map(|name| name.to_ascii_lowercase()).collect() })
+    }
+
+    pub fn is_for(&self, host: &str) -> bool {
+        self.fit(host) > 0
     }
 
     /// Rates the fit for a host: 2 for its very name, 1 for a wildcard, else 0.
     fn fit(&self, host: &str) -> u8 {
-        let parent = host.split_once('.').map(|(_, parent)| parent);
-        let is_wildcard = |name: &String| parent.is_some() && name.strip_prefix("*.") == parent;
-        if self.names.iter().any(|name| name == host) { 2 } else { u8::from(self.names.iter().any(is_wildcard)) }
+        let has_wildcard = |(_, parent)| self.names.contains(&format!("*.{parent}"));
+        if self.names.contains(host) { 2 } else { u8::from(host.split_once('.').is_some_and(has_wildcard)) }
     }
 }
 
 impl Listener {
     /// Chooses the certificate that fits a server name best, among those that the client can verify.
     pub fn certificate(&self, host: &str, schemes: &[SignatureScheme]) -> Option<&Arc<Certificate>> {
-        let listed = self.certificates.matching(host).next()?;
-        let usable = listed.iter().filter(|certificate| certificate.key.key.choose_scheme(schemes).is_some());
-        usable.min_by_key(|certificate| std::cmp::Reverse(certificate.fit(host)))
+        let is_usable = |certificate: &&Arc<Certificate>| certificate.key.key.choose_scheme(schemes).is_some();
+        let listed = self.certificates.matching(host).take(1).flatten().filter(is_usable);
+        let spares = || self.spare_certificates.matching(host).flatten().filter(is_usable);
+        listed
+            .min_by_key(|certificate| std::cmp::Reverse(certificate.fit(host)))
+            .or_else(|| spares().find(|certificate| certificate.is_for(host)))
+            .or_else(|| spares().next())
+            .or_else(|| if self.has_default_certificate { DEFAULT.as_ref() } else { None })
     }
 }

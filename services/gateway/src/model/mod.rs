@@ -6,6 +6,7 @@ mod certificate;
 mod filter;
 mod hosts;
 pub mod path;
+mod transport;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -20,6 +21,7 @@ use regex::bytes::Regex;
 pub use certificate::Certificate;
 pub use filter::{Filter, HeaderEdit, NewPath, Redirect};
 pub use hosts::{Hosts, covers};
+pub use transport::{BackendTls, Transport};
 
 /// Everything that a node serves.
 #[derive(Debug, Default)]
@@ -44,6 +46,10 @@ pub struct Port {
 pub struct Listener {
     pub mode: Mode,
     pub certificates: Hosts<Vec<Arc<Certificate>>>,
+    /// All that Ingresses list for a host, even without a rule for it. They serve hosts that have no other.
+    pub spare_certificates: Hosts<Vec<Arc<Certificate>>>,
+    /// True if a host without any certificate gets a self-signed one.
+    pub has_default_certificate: bool,
     /// Each list is in the order of precedence.
     pub routes: Hosts<Vec<Arc<Route>>>,
     /// The default backends of Ingresses.
@@ -192,13 +198,14 @@ pub struct Rule {
     pub backends: Vec<Backend>,
     /// The time for the whole exchange. Zero asks for no limit at all.
     pub timeout: Option<Duration>,
+    pub transport: Transport,
 }
 
 impl Rule {
     /// Makes a rule that only forwards.
     pub fn to(source: Arc<str>, upstream: Option<Arc<Upstream>>) -> Rule {
         let backends = vec![Backend { weight: 1, filters: Vec::new(), upstream }];
-        Rule { source, filters: Vec::new(), backends, timeout: None }
+        Rule { source, filters: Vec::new(), backends, timeout: None, transport: Transport::default() }
     }
 
     /// Chooses a backend by weight. `draw` returns a random number below its argument.

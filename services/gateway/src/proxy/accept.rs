@@ -28,8 +28,6 @@ use crate::model::{Listener, Mode};
 
 /// The beginning of HTTP/2 without TLS.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0";
-/// The fatal TLS alert `unrecognized_name`.
-const UNRECOGNIZED_NAME: [u8; 7] = [21, 3, 3, 0, 2, 2, 112];
 /// The most bytes of a TLS client's greeting.
 const HELLO_SIZE: usize = 64 << 10;
 
@@ -126,28 +124,25 @@ async fn http(stream: Box<dyn Stream>, unread: Bytes, client: Client, is_http2: 
     }
 }
 
+/// Serves TLS. A name that nothing serves ends the connection without an alert, as Gateway API's conformance asks.
 async fn secure(mut stream: Batched, mut client: Client) -> Option<()> {
     let (accepted, greeting) = client.watchdog.guard(hello(&mut stream)).await??;
     let name = accepted.client_hello().server_name().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();
     let port = client.door.port();
-    let Some(listener) = port.listeners.matching(&name).next() else { return refuse(stream).await };
+    let listener = port.listeners.matching(&name).next()?;
     let mode = listener.mode;
     let backend = match mode {
         Mode::Http => None,
-        Mode::Terminate | Mode::Passthrough => match connect(listener, &name).await {
-            None => return refuse(stream).await,
-            connected => connected,
-        },
+        Mode::Terminate | Mode::Passthrough => Some(connect(listener, &name).await?),
     };
     let (stream, unread, is_http2): (Box<dyn Stream>, _, _) = if mode == Mode::Passthrough {
         (Box::new(stream), greeting.into(), false)
     } else {
-        let certificate = listener.certificate(&name, accepted.client_hello().signature_schemes());
-        let Some(certificate) = certificate else { return refuse(stream).await };
+        let certificate = listener.certificate(&name, accepted.client_hello().signature_schemes())?;
         let mut config = client.shared.tls.clone();
         config.cert_resolver = Arc::new(SingleCertAndKey::from(Arc::clone(&certificate.key)));
         if mode == Mode::Http {
-            config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+            config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
         }
         let handshake = StartHandshake::from_parts(accepted, stream).into_stream(Arc::new(config));
         let stream = client.watchdog.guard(handshake).await?.ok()?;
@@ -183,16 +178,12 @@ async fn hello(stream: &mut Batched) -> Option<(Accepted, Vec<u8>)> {
     None
 }
 
-async fn refuse(mut stream: Batched) -> Option<()> {
-    stream.write_all(&UNRECOGNIZED_NAME).await.ok()
-}
-
 /// Connects to a backend of the TLSRoute for a name.
 async fn connect(listener: &Listener, name: &str) -> Option<backend::Connection> {
     let route = listener.routes.matching(name).flatten().next()?;
     let upstream = route.rule.backend(forward::draw)?.upstream.as_ref()?;
     for address in backend::candidates(upstream) {
-        if let Ok(connection) = backend::Connection::open(address).await {
+        if let Ok(connection) = backend::Connection::open(&address.into(), route.rule.transport.connect_timeout).await {
             return Some(connection);
         }
     }

@@ -1,4 +1,4 @@
-//! Bodies on their way, which are never held as a whole.
+//! Bodies on their way, which are streamed unless a rule asks to gather them.
 
 use std::pin::Pin;
 use std::rc::Rc;
@@ -10,17 +10,27 @@ use hyper::body::{Body, Frame, Incoming};
 use tokio::sync::oneshot;
 
 use super::headers;
-use super::watchdog::Watchdog;
+use super::state::Slots;
+use super::watchdog::{Phase, Watchdog};
+use crate::model::Transport;
 
 /// The largest body that is mirrored.
 const MIRRORED_SIZE: usize = 256 << 10;
+/// The largest body that is gathered.
+const GATHERED_SIZE: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
     #[error("the request's body is incomplete or malformed")]
     Client,
+    #[error("the request's body is too large")]
+    TooLarge,
     #[error("the backend accepts no connection")]
     Unreachable,
+    #[error("the backend has not accepted a connection in time")]
+    ConnectTimeout,
+    #[error("the TLS handshake with the backend has failed")]
+    Handshake,
     /// The backend has not seen the request, or says that it has not acted on it.
     #[error("the backend has refused the request")]
     Refused,
@@ -41,19 +51,78 @@ pub enum Source {
     Whole(Bytes),
 }
 
+/// The step that an exchange waits for.
+#[derive(Clone, Copy)]
+pub enum Turn {
+    /// The client must send or take something.
+    Client,
+    /// The backend must take more of the request.
+    Send,
+    /// The backend must send more of the response.
+    Read,
+}
+
 /// The body of a request.
 pub struct Upload {
     source: Source,
     pub watchdog: Rc<Watchdog>,
     /// True once a part is gone, so that the request cannot be sent again.
     pub is_touched: bool,
+    /// The bytes that may still come.
+    allowance: u64,
+    /// The beginning of the body, if it was read ahead, and its share of the memory for that.
+    gathered: Vec<u8>,
+    pub slot: Option<Slots>,
+    /// The watchdog's phase for each [`Turn`], if they differ.
+    phases: Option<[Phase; 3]>,
     /// A copy for the mirrors, and their way to get it when it is complete.
     copy: (Vec<u8>, Vec<oneshot::Sender<Bytes>>),
 }
 
 impl Upload {
     pub fn new(source: Source, watchdog: Rc<Watchdog>) -> Upload {
-        Upload { source, watchdog, is_touched: false, copy: Default::default() }
+        Upload {
+            source,
+            watchdog,
+            is_touched: false,
+            allowance: u64::MAX,
+            gathered: Vec::new(),
+            slot: None,
+            phases: None,
+            copy: Default::default(),
+        }
+    }
+
+    /// Puts a rule's limits on size and silence in force.
+    pub fn limit(&mut self, transport: &Transport) {
+        self.allowance = transport.max_body_size.unwrap_or(u64::MAX);
+        if transport.send_timeout.or(transport.read_timeout).is_some() {
+            let usual = self.watchdog.phase();
+            let send = transport.send_timeout.map_or(usual, Phase::lasting);
+            let read = transport.read_timeout.map_or(usual, Phase::lasting);
+            // A stream that is open in both directions counts as the client's turn.
+            self.phases = Some([Phase::Patient(usual.patience().max(read.patience())), send, read]);
+        }
+    }
+
+    /// Has the watchdog apply the limit of a turn, so that a slow client does not count against the backend.
+    pub fn begin(&self, turn: Turn) {
+        let phase = self.phases.map(|phases| phases[turn as usize]);
+        if let Some(phase) = phase.filter(|phase| *phase != self.watchdog.phase()) {
+            self.watchdog.enter(phase);
+        }
+    }
+
+    /// Reads ahead, and returns the body's length unless that exceeds [`GATHERED_SIZE`]. Trailers are then lost.
+    pub fn poll_gather(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<usize>, Failure>> {
+        while self.gathered.len() <= GATHERED_SIZE {
+            let Some(frame) = ready!(self.poll_source(cx)).transpose()? else {
+                self.source = Source::Whole(Bytes::new());
+                return Poll::Ready(Ok(Some(self.gathered.len())));
+            };
+            self.gathered.extend_from_slice(&frame.into_data().unwrap_or_default());
+        }
+        Poll::Ready(Ok(None))
     }
 
     /// Asks for a copy, which never comes if the body is too large or not read to its end.
@@ -71,13 +140,8 @@ impl Upload {
         let bytes = Bytes::from(bytes);
         senders.into_iter().for_each(|sender| drop(sender.send(bytes.clone())));
     }
-}
 
-impl Body for Upload {
-    type Data = Bytes;
-    type Error = Failure;
-
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Next {
+    fn poll_source(&mut self, cx: &mut Context<'_>) -> Next {
         let mut frame = match &mut self.source {
             Source::Http1(body) => ready!(Pin::new(body).poll_frame(cx)).transpose().map_err(|_| Failure::Client)?,
             Source::Http2(stream) => ready!(poll_stream(stream, cx)).map_err(|_| Failure::Client)?,
@@ -86,7 +150,8 @@ impl Body for Upload {
         if let Some(trailers) = frame.as_mut().and_then(Frame::trailers_mut) {
             headers::clean_trailers(trailers);
         }
-        self.is_touched = true;
+        let length = frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len);
+        self.allowance = self.allowance.checked_sub(length as u64).ok_or(Failure::TooLarge)?;
         self.watchdog.progress();
         if !self.copy.1.is_empty() {
             let data = frame.as_ref().and_then(Frame::data_ref);
@@ -99,9 +164,25 @@ impl Body for Upload {
         }
         Poll::Ready(frame.map(Ok))
     }
+}
+
+impl Body for Upload {
+    type Data = Bytes;
+    type Error = Failure;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Next {
+        let next = if self.gathered.is_empty() {
+            ready!(self.poll_source(cx))
+        } else {
+            Some(Ok(Frame::data(std::mem::take(&mut self.gathered).into())))
+        };
+        self.is_touched = true;
+        Poll::Ready(next)
+    }
 
     fn is_end_stream(&self) -> bool {
         match &self.source {
+            _ if !self.gathered.is_empty() => false,
             Source::Http1(body) => body.is_end_stream(),
             Source::Http2(stream) => stream.is_end_stream(),
             Source::Whole(bytes) => bytes.is_empty(),
@@ -128,6 +209,11 @@ pub struct Pump {
 impl Pump {
     pub fn new(stream: SendStream<Bytes>) -> Pump {
         Pump { stream, waiting: Bytes::new() }
+    }
+
+    /// Tells whether the peer, and not the body, holds things up.
+    pub fn is_blocked(&self) -> bool {
+        !self.waiting.is_empty()
     }
 
     /// Ends with the body, or early if the peer wants no more of it. Only a failure of the body is an error.

@@ -12,10 +12,10 @@ use http::{HeaderValue, Method, Response, StatusCode, Uri};
 
 use super::backend::{self, Answer, Inform, Reply};
 use super::body::{Failure, Source, Upload};
-use super::headers;
 use super::state::{Client, Purpose};
 use super::watchdog::Phase;
-use crate::model::{Filter, Mode, NewPath, Port, Route, Upstream, path};
+use super::{headers, origin};
+use crate::model::{Filter, Mode, NewPath, Port, Route, Transport, Upstream, path};
 
 /// The copies of requests that may be in flight, and the time that each may take.
 const MIRRORS: (usize, Duration) = (256, Duration::from_secs(30));
@@ -47,7 +47,9 @@ pub async fn answer(client: &Client, mut head: Parts, mut upload: Upload, inform
                 // Watches are quiet for long, and neither a GRPCRoute nor an Ingress can set a timeout.
                 upload.watchdog.enter(Phase::Tunnel);
             }
-            let call = backend::Call { head: &mut head, upload: &mut upload, inform, deadline: &mut deadline };
+            let transport = &route.rule.transport;
+            let call =
+                backend::Call { head: &mut head, upload: &mut upload, transport, inform, deadline: &mut deadline };
             follow(client, &port, route, call).await
         }
     };
@@ -68,7 +70,8 @@ pub async fn answer(client: &Client, mut head: Parts, mut upload: Upload, inform
 fn find<'p>(client: &Client, port: &'p Port, head: &mut Parts) -> Result<&'p Route, (StatusCode, &'static str)> {
     const NO_ROUTE: (StatusCode, &str) = (StatusCode::NOT_FOUND, "no route matches the request");
     let authority = headers::authority(head)?;
-    headers::prepare(head, &authority, &client.forwarded, port.is_tls)?;
+    headers::prepare(head, &authority)?;
+    let claims = origin::state(&mut head.headers, &authority, &client.forwarded, port.is_tls);
     // Servers differ in their reading of `..`, so none gets to see one.
     if path::climbs(head.uri.path()) {
         head.uri = path::resolve(&head.uri).ok_or((StatusCode::BAD_REQUEST, "the path is ambiguous"))?;
@@ -85,7 +88,15 @@ fn find<'p>(client: &Client, port: &'p Port, head: &mut Parts) -> Result<&'p Rou
             return Err((StatusCode::MISDIRECTED_REQUEST, "the host belongs to another listener"));
         }
     }
-    listener.route(&host, &path::normalize(head.uri.path()), head).ok_or(NO_ROUTE)
+    let route = listener.route(&host, &path::normalize(head.uri.path()), head).ok_or(NO_ROUTE)?;
+    if route.rule.transport.has_nginx_headers {
+        if head.method == Method::TRACE {
+            return Err((StatusCode::METHOD_NOT_ALLOWED, "TRACE is not supported"));
+        }
+        origin::restore(&mut head.headers, &claims);
+        headers::remove_invalid(&mut head.headers);
+    }
+    Ok(route)
 }
 
 async fn follow(
@@ -167,7 +178,9 @@ fn mirror(client: &Client, upstream: &Arc<Upstream>, head: &Parts, upload: &mut 
     tokio::task::spawn_local(tokio::time::timeout(MIRRORS.1, async move {
         let _slot = slot;
         let mut upload = Upload::new(Source::Whole(body.await.ok()?), Rc::default());
-        let call = backend::Call { head: &mut head, upload: &mut upload, inform: &drop, deadline: &mut None };
+        let transport = &Transport::default();
+        let call =
+            backend::Call { head: &mut head, upload: &mut upload, transport, inform: &drop, deadline: &mut None };
         let answer = backend::send(&pool, &upstream, call).await.ok()?.into_body();
         Reply::new(answer, upload, None).discard().await;
         Some(())
@@ -177,8 +190,11 @@ fn mirror(client: &Client, upstream: &Arc<Upstream>, head: &Parts, upload: &mut 
 fn failed(failure: Failure) -> Refusal {
     let status = match failure {
         Failure::Client => StatusCode::BAD_REQUEST,
-        Failure::Timeout => StatusCode::GATEWAY_TIMEOUT,
-        Failure::Unreachable | Failure::Refused | Failure::Closed | Failure::Backend => StatusCode::BAD_GATEWAY,
+        Failure::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+        Failure::Timeout | Failure::ConnectTimeout => StatusCode::GATEWAY_TIMEOUT,
+        Failure::Unreachable | Failure::Handshake | Failure::Refused | Failure::Closed | Failure::Backend => {
+            StatusCode::BAD_GATEWAY
+        }
     };
     (status, failure.to_string().into())
 }
@@ -187,10 +203,11 @@ fn refuse((status, text): &Refusal, is_grpc: bool) -> Response<Answer> {
     if !is_grpc {
         return plain(*status, "text/plain; charset=utf-8", format!("{text}\n"));
     }
-    // UNIMPLEMENTED, DEADLINE_EXCEEDED, INTERNAL and UNAVAILABLE.
+    // UNIMPLEMENTED, DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, INTERNAL and UNAVAILABLE.
     let code: u16 = match *status {
         StatusCode::NOT_FOUND => 12,
         StatusCode::GATEWAY_TIMEOUT => 4,
+        StatusCode::PAYLOAD_TOO_LARGE => 8,
         StatusCode::BAD_REQUEST => 13,
         _ => 14,
     };

@@ -4,15 +4,12 @@ use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, HOST, TE, TRANSFER_ENCODI
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version};
 
+use super::origin;
+
 /// The most bytes in the head of a request or a response.
 pub const HEAD_SIZE: usize = 64 << 10;
 /// The most header lines in it.
 pub const LINES: usize = 256;
-
-static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-static FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
-static FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
-static FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
 /// Checks a request's head, and returns its one Host.
 pub fn authority(head: &Parts) -> Result<HeaderValue, (StatusCode, &'static str)> {
@@ -25,12 +22,15 @@ pub fn authority(head: &Parts) -> Result<HeaderValue, (StatusCode, &'static str)
     }
     let mut hosts = head.headers.get_all(HOST).iter();
     let host = hosts.next();
-    if hosts.next().is_some() || (host.is_none() && head.version != Version::HTTP_2) {
+    if hosts.next().is_some() || (host.is_none() && head.version == Version::HTTP_11) {
         return Err(bad("the request must have exactly one Host header"));
     }
     // The authority of HTTP/2, or of an absolute target, goes before the header.
     let authority = head.uri.authority().and_then(|authority| HeaderValue::from_str(authority.as_str()).ok());
-    let authority = authority.or_else(|| host.cloned()).filter(|authority| is_authority(authority.as_bytes()));
+    // Health checks often name no host. ingress-nginx then sends the name of its default server.
+    let nameless = || (head.version == Version::HTTP_10).then(|| HeaderValue::from_static("_"));
+    let authority =
+        authority.or_else(|| host.cloned()).or_else(nameless).filter(|authority| is_authority(authority.as_bytes()));
     authority.ok_or(bad("the request has no valid host"))
 }
 
@@ -77,52 +77,45 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
     doomed.into_iter().for_each(|name| drop(headers.remove(name)));
 }
 
-/// Tells whether a header says where a request comes from. Some servers read an underscore as a dash.
-fn is_origin(name: &HeaderName) -> bool {
-    matches!(name.as_str().as_bytes(), [b'x', b'-' | b'_', b'f', b'o', b'r', b'w', b'a', b'r', b'd', b'e', b'd', ..])
-        || matches!(name.as_str(), "forwarded" | "x-real-ip" | "x-real_ip" | "x_real-ip" | "x_real_ip")
+fn remove_where(headers: &mut HeaderMap, is_doomed: impl Fn(&HeaderName) -> bool) {
+    let doomed: Vec<HeaderName> = headers.keys().filter(|name| is_doomed(name)).cloned().collect();
+    doomed.into_iter().for_each(|name| drop(headers.remove(name)));
+}
+
+/// Removes the headers of a request that nginx calls invalid. To CGI, `Remote_User` is the same as `Remote-User`.
+pub fn remove_invalid(headers: &mut HeaderMap) {
+    remove_where(headers, |name| !name.as_str().bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-'));
+}
+
+/// Removes the headers of a response that nginx keeps from clients (`proxy_hide_header`).
+pub fn remove_hidden(headers: &mut HeaderMap) {
+    remove_where(headers, |name| matches!(name.as_str(), "server" | "x-pad") || name.as_str().starts_with("x-accel-"));
 }
 
 /// Removes the trailers of a request that would do harm at a backend that merges them into the headers.
 pub fn clean_trailers(trailers: &mut HeaderMap) {
-    let is_unfit = |name: &HeaderName| {
-        is_hop_by_hop(name) || is_origin(name) || matches!(name.as_str(), "content-length" | "host")
-    };
-    let doomed: Vec<HeaderName> = trailers.keys().filter(|name| is_unfit(name)).cloned().collect();
-    for name in doomed {
-        trailers.remove(name);
-    }
+    remove_where(trailers, |name| {
+        is_hop_by_hop(name) || origin::is_claim(name) || matches!(name.as_str(), "content-length" | "host")
+    });
 }
 
-/// Turns a client's headers into those for the backend. `forwarded` has the client's address and the port it dialled.
-pub fn prepare(
-    head: &mut Parts,
-    authority: &HeaderValue,
-    forwarded: &(HeaderValue, HeaderValue),
-    is_tls: bool,
-) -> Result<(), (StatusCode, &'static str)> {
+/// Turns the headers of a client's connection into those for the backend's.
+pub fn prepare(head: &mut Parts, authority: &HeaderValue) -> Result<(), (StatusCode, &'static str)> {
     let headers = &mut head.headers;
-    if headers.keys().any(|name| is_hop_by_hop(name) || is_origin(name)) {
+    if headers.keys().any(is_hop_by_hop) {
         if elements(headers, &TRANSFER_ENCODING).any(|coding| !coding.eq_ignore_ascii_case(b"chunked")) {
             return Err((StatusCode::NOT_IMPLEMENTED, "the only transfer coding is chunked"));
         }
         if headers.contains_key(TRANSFER_ENCODING) {
             headers.remove(CONTENT_LENGTH);
         }
-        // No other upgrade is passed on: after one to h2c, the client could send requests that no route allows.
-        let is_websocket = head.version == Version::HTTP_11
-            && lists(headers, &CONNECTION, "upgrade")
-            && lists(headers, &UPGRADE, "websocket");
+        let protocols = upgrade(headers).filter(|_| head.version == Version::HTTP_11);
         let takes_trailers = lists(headers, &TE, "trailers");
         remove_hop_by_hop(headers);
-        let claims: Vec<HeaderName> = headers.keys().filter(|name| is_origin(name)).cloned().collect();
-        claims.into_iter().for_each(|name| drop(headers.remove(name)));
         if takes_trailers {
             headers.insert(TE, HeaderValue::from_static("trailers"));
         }
-        if is_websocket {
-            allow_websocket(headers);
-        }
+        set_upgrade(headers, protocols);
     }
     if head.version == Version::HTTP_2 && headers.get_all(COOKIE).iter().nth(1).is_some() {
         let crumbs: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
@@ -133,19 +126,26 @@ pub fn prepare(
     if headers.get(HOST) != Some(authority) {
         headers.insert(HOST, authority.clone());
     }
-    headers.insert(&FORWARDED_FOR, forwarded.0.clone());
-    headers.insert(&FORWARDED_HOST, authority.clone());
-    headers.insert(&FORWARDED_PORT, forwarded.1.clone());
-    let scheme =
-        if is_tls { const { HeaderValue::from_static("https") } } else { const { HeaderValue::from_static("http") } };
-    headers.insert(&FORWARDED_PROTO, scheme);
     Ok(())
 }
 
-/// Adds the headers with which a request asks for a WebSocket, and a response grants it.
-pub fn allow_websocket(headers: &mut HeaderMap) {
-    headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
-    headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
+/// Returns the protocols in `Upgrade`, except for those that carry further HTTP requests, which no route would check.
+pub fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
+    let is_allowed = |protocol: &&[u8]| {
+        let lower = protocol.to_ascii_lowercase();
+        let mut words = lower.split(|byte| !byte.is_ascii_alphanumeric());
+        !lower.is_empty() && !words.any(|word| matches!(word, b"h2c" | b"h2" | b"http" | b"tls"))
+    };
+    let protocols: Vec<&[u8]> = elements(headers, &UPGRADE).filter(is_allowed).collect();
+    HeaderValue::from_bytes(&protocols.join(&b", "[..])).ok().filter(|joined| !joined.is_empty())
+}
+
+/// Adds the headers with which a request asks for another protocol, and a response grants it.
+pub fn set_upgrade(headers: &mut HeaderMap, protocols: Option<HeaderValue>) {
+    if let Some(protocols) = protocols {
+        headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+        headers.insert(UPGRADE, protocols);
+    }
 }
 
 /// Reads Content-Length, if there is one.

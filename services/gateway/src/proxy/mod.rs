@@ -12,6 +12,7 @@ mod body;
 mod forward;
 mod headers;
 mod metrics;
+mod origin;
 mod serve1;
 mod serve2;
 mod socket;

@@ -1,13 +1,13 @@
 //! HTTP/1.1 with clients.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
 
 use http::{Request, Response, StatusCode, Version};
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 
@@ -20,7 +20,11 @@ use super::state::Client;
 
 pub async fn serve(socket: Socket, client: &Client) {
     let interim = Rc::clone(&socket.interim);
-    let service = service_fn(|request| answer(client, &interim, request));
+    let has_body = Cell::new(false);
+    let service = service_fn(|request: Request<Incoming>| {
+        has_body.set(!request.body().is_end_stream());
+        answer(client, &interim, request)
+    });
     let mut builder = hyper::server::conn::http1::Builder::new();
     // The watchdog limits the time for a head. One buffer makes one system call, and one TLS record, of a response.
     builder.header_read_timeout(None).max_headers(LINES).max_buf_size(HEAD_SIZE).writev(false);
@@ -35,11 +39,14 @@ pub async fn serve(socket: Socket, client: &Client) {
         }
         polled
     });
-    if let (Some(Ok(())), Some(backend)) = (client.watchdog.guard(serving).await, client.upgraded.take()) {
-        let parts = connection.into_parts();
-        let mut socket = parts.io.into_inner();
+    let Some(Ok(())) = client.watchdog.guard(serving).await else { return };
+    let parts = connection.into_parts();
+    let mut socket = parts.io.into_inner();
+    if let Some(backend) = client.upgraded.take() {
         socket.unread = [parts.read_buf, socket.unread].concat().into();
         Box::pin(socket.tunnel(backend, &client.watchdog)).await;
+    } else if has_body.get() && !is_closing {
+        Box::pin(socket.linger(&client.watchdog)).await;
     }
 }
 

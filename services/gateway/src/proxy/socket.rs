@@ -35,14 +35,20 @@ impl Socket {
 
     /// Copies between client and backend until both have closed.
     pub async fn tunnel(mut self, backend: Connection, watchdog: &Watchdog) {
+        watchdog.enter(backend.silence().map_or(Phase::Tunnel, Phase::lasting));
         let (mut backend, early) = backend.into_parts();
-        watchdog.enter(Phase::Tunnel);
         let copying = async {
             self.write_all(&early).await?;
             self.flush().await?;
             tokio::io::copy_bidirectional(&mut self, &mut backend).await
         };
         watchdog.guard(copying).await;
+    }
+
+    /// Reads until the client closes. Unread bytes would make the kernel send a reset, which can destroy the response.
+    pub async fn linger(mut self, watchdog: &Watchdog) {
+        watchdog.enter(Phase::Head);
+        watchdog.guard(tokio::io::copy(&mut self, &mut tokio::io::sink())).await;
     }
 
     fn poll_urgent(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -154,7 +154,7 @@ pub struct Client {
     pub forwarded: (HeaderValue, HeaderValue),
     /// The name from its TLS handshake.
     pub server_name: Option<String>,
-    /// The backend that has agreed to a WebSocket.
+    /// The backend that has agreed to an upgrade.
     pub upgraded: Cell<Option<Connection>>,
 }
 

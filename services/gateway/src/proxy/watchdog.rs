@@ -17,7 +17,7 @@ pub enum Phase {
     Idle,
     /// The next part of a request or of its response.
     Busy,
-    /// The next bytes of a WebSocket, of a TLSRoute's connection, or of a request whose rule asks for no timeout.
+    /// The next bytes of an upgraded connection, of a TLSRoute, or of a request whose rule asks for no timeout.
     Tunnel,
     /// Anything, for this many ticks.
     Patient(u32),
@@ -30,8 +30,13 @@ impl Phase {
         if timeout.is_zero() { Phase::Tunnel } else { Phase::Patient(beyond) }
     }
 
+    /// Returns the phase that ends after this much silence.
+    pub fn lasting(silence: Duration) -> Phase {
+        Phase::Patient(u32::try_from(silence.as_secs()).unwrap_or(u32::MAX))
+    }
+
     /// Returns the ticks that may pass without progress.
-    fn patience(self) -> u32 {
+    pub fn patience(self) -> u32 {
         match self {
             Phase::Head => 10,
             Phase::Idle => 75,

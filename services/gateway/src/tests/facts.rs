@@ -60,10 +60,9 @@ async fn headers_of_one_hop_and_claims_of_origin_stop_here() {
         &head,
         &["GET / HTTP/1.1", "\nhost: a.test:81\n", "x-forwarded-for: 127.0.0.1\n", "x-forwarded-port: 80\n"],
     );
-    assert_has(
-        &head,
-        &["!secret", "!connection", "!keep-alive", "!te:", "!upgrade", "!203.0.113.1", "!for=x", "!b.test"],
-    );
+    assert_has(&head, &["x-real-ip: 127.0.0.1\n", "x-original-forwarded-for: 203.0.113.1\n"]);
+    assert_eq!(head.matches("203.0.113.1").count(), 1, "{head}");
+    assert_has(&head, &["!secret", "!connection", "!keep-alive", "!te:", "!upgrade", "!for=x", "!b.test"]);
     write(&mut backend, "HTTP/1.1 200 OK\nConnection: inner\nInner: 1\nKeep-Alive: 5\nContent-Length: 0\n\n").await;
     assert_has(&read_head(&mut client).await, &["200 OK", "!inner", "!keep-alive"]);
 }
@@ -116,7 +115,7 @@ async fn a_websocket_joins_the_two_streams() {
     let mut client =
         rig.send("GET / HTTP/1.1\nHost: a.test\nConnection: keep-alive, Upgrade\nUpgrade: WebSocket\n\n").await;
     let (mut backend, head) = rig.accept().await;
-    assert_has(&head, &["connection: Upgrade\n", "upgrade: websocket\n"]);
+    assert_has(&head, &["connection: upgrade\n", "upgrade: WebSocket\n"]);
     let switch =
         "HTTP/1.1 101 Switching Protocols\nConnection: Upgrade\nUpgrade: websocket\nSec-WebSocket-Accept: k\n\n";
     write(&mut backend, &format!("{switch}early")).await;

@@ -177,3 +177,16 @@ async fn a_gateways_service_outlasts_its_class() {
     rig.world.remove("Gateway", "edge/web");
     assert!(services(&mut rig).is_empty());
 }
+
+#[tokio::test]
+async fn annotations_for_load_balancers_come_and_go_with_the_gateways() {
+    let mut rig = Rig::new().await;
+    let spec = "gatewayClassName: corten, listeners: [{name: http, port: 80, protocol: HTTP}]";
+    for (annotations, pool) in [("{metallb.io/address-pool: lan, other: x}", Some("lan")), ("{}", None)] {
+        rig.world.put(&format!("Gateway edge/web {{{spec}, infrastructure: {{annotations: {annotations}}}}}"));
+        rig.settle().await;
+        let service = rig.world.frontend("edge/web").unwrap();
+        let found = ["metallb.io/address-pool", "other"].map(|name| apimachinery::meta::annotation(&service, name));
+        assert_eq!(found, [pool, None]);
+    }
+}

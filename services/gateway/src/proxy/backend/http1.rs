@@ -1,7 +1,6 @@
 //! HTTP/1.1 with backends. hyper's client would need a task for each connection and two channels for each request.
 
 use std::io::Write;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
@@ -13,10 +12,10 @@ use http::{HeaderMap, Method, Response, StatusCode};
 use hyper::body::{Body, Frame};
 use tokio::io::AsyncWrite;
 
-use super::parse::{self, Decoder};
+use super::parse::{self, Decoder, StatusLine};
 use super::pool::{Buffered, Connection, Pool};
-use super::{Answer, Call, Deadline, INTERIM, has_passed};
-use crate::proxy::body::{Failure, Next, Upload};
+use super::{Answer, Call, Deadline, INTERIM, Peer, has_passed};
+use crate::proxy::body::{Failure, Next, Turn, Upload};
 use crate::proxy::headers;
 
 /// The time that a backend has to agree to a body, as clients give it too. Some never do.
@@ -52,12 +51,12 @@ pub struct Exchange {
 /// Sends a request on a kept connection, or on a new one.
 pub async fn send(
     pool: &Rc<Pool>,
-    address: SocketAddr,
+    peer: &Peer,
     is_kept: bool,
     call: &mut Call<'_>,
 ) -> Result<Response<Answer>, Failure> {
     let mut connection =
-        if is_kept { pool.take(address).ok_or(Failure::Refused)? } else { super::open(address, call).await? };
+        if is_kept { pool.take(peer).ok_or(Failure::Refused)? } else { super::open(peer, call).await? };
     let encoder = write_head(call, &mut connection.0.output)?;
     connection.allow_pauses(!matches!(encoder, Encoder::Length(..=SMALL_BODY)));
     let expects = encoder != Encoder::Length(0) && headers::lists(&call.head.headers, &EXPECT, "100-continue");
@@ -72,10 +71,9 @@ pub async fn send(
         decoder: Decoder::UntilClose,
         is_reusable: false,
     });
-    let status = call.wait(|cx, call| exchange.poll_head(cx, call)).await?;
+    let StatusLine { status, reason, .. } = call.wait(|cx, call| exchange.poll_head(cx, call)).await?;
     let answer = if status == StatusCode::SWITCHING_PROTOCOLS {
-        headers::allow_websocket(&mut call.head.headers);
-        exchange.connection.iter_mut().for_each(|connection| connection.allow_pauses(true));
+        exchange.connection.iter_mut().for_each(|connection| connection.upgrade(call.transport.read_timeout));
         Answer::Upgraded(exchange.connection.take())
     } else {
         Answer::Http1(exchange)
@@ -83,6 +81,9 @@ pub async fn send(
     let mut response = Response::new(answer);
     *response.status_mut() = status;
     *response.headers_mut() = std::mem::take(&mut call.head.headers);
+    if let Some(reason) = reason {
+        response.extensions_mut().insert(reason);
+    }
     Ok(response)
 }
 
@@ -150,6 +151,14 @@ impl Exchange {
                 self.sent = 0;
             }
         }
+        // TLS holds back what the kernel had no room for.
+        let is_blocked = Pin::new(stream).poll_flush(cx).is_pending() || !output.is_empty();
+        upload.begin(match self.encoder {
+            Encoder::Broken => Turn::Read,
+            _ if is_blocked => Turn::Send,
+            Encoder::Length(0) => Turn::Read,
+            _ => Turn::Client,
+        });
         Ok(())
     }
 
@@ -180,7 +189,7 @@ impl Exchange {
 
     /// Waits for the final response, and puts its headers in place of the request's. hyper then uses that memory for
     /// the next request.
-    fn poll_head(&mut self, cx: &mut Context<'_>, call: &mut Call<'_>) -> Poll<Result<StatusCode, Failure>> {
+    fn poll_head(&mut self, cx: &mut Context<'_>, call: &mut Call<'_>) -> Poll<Result<StatusLine, Failure>> {
         loop {
             self.send(cx, call.upload)?;
             let Some(Connection(connection)) = &mut self.connection else { return Poll::Ready(Err(Failure::Backend)) };
@@ -206,7 +215,7 @@ impl Exchange {
                 if self.expecting.take().is_some() && !line.status.is_success() {
                     self.encoder = Encoder::Broken;
                 }
-                return Poll::Ready(Ok(line.status));
+                return Poll::Ready(Ok(line));
             }
             let (mut response, mut headers) = (Response::new(()), HeaderMap::new());
             parse::head(&block, &line, false, &mut headers)?;

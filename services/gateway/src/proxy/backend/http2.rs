@@ -1,7 +1,6 @@
-//! HTTP/2 without TLS with backends.
+//! HTTP/2 with backends.
 
 use std::cell::Cell;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
@@ -13,8 +12,8 @@ use http::{Request, Response, StatusCode, Uri, Version};
 use hyper::body::Body;
 
 use super::pool::{Multiplexed, Pool, STREAMS};
-use super::{Answer, Call, INTERIM};
-use crate::proxy::body::{Failure, Next, Pump, Upload, poll_stream};
+use super::{Answer, Call, INTERIM, Peer};
+use crate::proxy::body::{Failure, Next, Pump, Turn, Upload, poll_stream};
 use crate::proxy::headers::HEAD_SIZE;
 use crate::proxy::socket::Socket;
 
@@ -31,12 +30,11 @@ pub struct Exchange {
 /// Sends a request on a shared connection, or on a new one.
 pub async fn send(
     pool: &Rc<Pool>,
-    address: SocketAddr,
+    peer: &Peer,
     is_kept: bool,
     call: &mut Call<'_>,
 ) -> Result<Response<Answer>, Failure> {
-    let connection =
-        if is_kept { pool.share(address).ok_or(Failure::Refused)? } else { open(pool, address, call).await? };
+    let connection = if is_kept { pool.share(peer).ok_or(Failure::Refused)? } else { open(pool, peer, call).await? };
     let is_empty = call.upload.is_end_stream();
     let sent = connection.sender.clone().send_request(request(call).ok_or(Failure::Client)?, is_empty);
     let (mut answer, stream) = sent.map_err(|_| {
@@ -64,7 +62,8 @@ fn request(call: &Call<'_>) -> Option<Request<()>> {
     let mut request = Request::new(());
     *request.headers_mut() = call.head.headers.clone();
     let host = request.headers_mut().remove(HOST)?;
-    let uri = Uri::builder().scheme("http").authority(host.as_bytes());
+    let scheme = if call.transport.tls.is_some() { "https" } else { "http" };
+    let uri = Uri::builder().scheme(scheme).authority(host.as_bytes());
     *request.uri_mut() = uri.path_and_query(call.head.uri.path_and_query()?.clone()).build().ok()?;
     (*request.method_mut(), *request.version_mut()) = (call.head.method.clone(), Version::HTTP_2);
     Some(request)
@@ -80,8 +79,8 @@ fn failure(error: &h2::Error) -> Failure {
     }
 }
 
-async fn open(pool: &Pool, address: SocketAddr, call: &mut Call<'_>) -> Result<Rc<Multiplexed>, Failure> {
-    let (stream, _) = super::open(address, call).await?.into_parts();
+async fn open(pool: &Pool, peer: &Peer, call: &mut Call<'_>) -> Result<Rc<Multiplexed>, Failure> {
+    let (stream, _) = super::open(peer, call).await?.into_parts();
     let mut builder = h2::client::Builder::new();
     builder.enable_push(false).max_send_buffer_size(64 << 10).initial_max_send_streams(STREAMS as usize);
     builder.initial_window_size(WINDOW).initial_connection_window_size(WINDOW * STREAMS);
@@ -94,15 +93,16 @@ async fn open(pool: &Pool, address: SocketAddr, call: &mut Call<'_>) -> Result<R
         let _ = driver.await;
         pooled.upgrade().inspect(|connection| connection.is_usable.set(false));
     });
-    pool.add(address, Rc::clone(&connection));
+    pool.add(peer.clone(), Rc::clone(&connection));
     Ok(connection)
 }
 
 fn pump(request: &mut Option<Pump>, cx: &mut Context<'_>, upload: &mut Upload) -> Result<(), Failure> {
     if let Some(Poll::Ready(outcome)) = request.as_mut().map(|pump| pump.poll(cx, upload)) {
         *request = None;
-        return outcome;
+        outcome?;
     }
+    upload.begin(request.as_ref().map_or(Turn::Read, |pump| if pump.is_blocked() { Turn::Send } else { Turn::Client }));
     Ok(())
 }
 

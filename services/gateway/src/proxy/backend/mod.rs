@@ -4,6 +4,7 @@ mod http1;
 mod http2;
 mod parse;
 mod pool;
+mod wire;
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -12,21 +13,25 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use http::Response;
-use http::header::UPGRADE;
+use http::header::{CONTENT_LENGTH, EXPECT, UPGRADE};
 use http::request::Parts;
+use http::{Response, StatusCode};
 use hyper::body::{Body, Frame, SizeHint};
 use tokio::time::Sleep;
 
 pub use self::pool::{Connection, Pool};
-use super::body::{Failure, Next, Upload};
+use self::wire::Peer;
+use super::body::{Failure, Next, Turn, Upload};
+use super::headers;
 use super::watchdog::Phase;
-use crate::model::Upstream;
+use crate::model::{Transport, Upstream};
 
 /// The endpoints that one request tries at most.
 const ATTEMPTS: usize = 3;
 /// The informational responses that may precede a final one.
 const INTERIM: u8 = 8;
+/// The requests in flight whose bodies are gathered. Further ones are streamed.
+const GATHERED: usize = 128;
 
 /// Passes an informational response on to the client.
 pub type Inform<'a> = &'a dyn Fn(Response<()>);
@@ -36,6 +41,7 @@ type Deadline = Option<Pin<Box<Sleep>>>;
 pub struct Call<'a> {
     pub head: &'a mut Parts,
     pub upload: &'a mut Upload,
+    pub transport: &'a Transport,
     pub inform: Inform<'a>,
     pub deadline: &'a mut Deadline,
 }
@@ -54,6 +60,35 @@ impl Call<'_> {
         })
         .await
     }
+
+    /// Applies the rule's limits to the body, and finds out its length if the rule asks for that.
+    async fn prepare(&mut self, pool: &Pool, is_http2: bool) -> Result<(), Failure> {
+        self.upload.limit(self.transport);
+        if self.upload.is_end_stream() {
+            return Ok(());
+        }
+        let length = headers::length(&self.head.headers).map_err(|_| Failure::Client)?;
+        if length.zip(self.transport.max_body_size).is_some_and(|(length, most)| length > most) {
+            return Err(Failure::TooLarge);
+        }
+        if !self.transport.buffers_requests || is_http2 {
+            return Ok(());
+        }
+        if self.head.headers.remove(EXPECT).is_some() {
+            let mut agreement = Response::new(());
+            *agreement.status_mut() = StatusCode::CONTINUE;
+            (self.inform)(agreement);
+        }
+        if length.is_none()
+            && let Some(slot) = pool.gathered.take(GATHERED)
+        {
+            self.upload.slot = Some(slot);
+            if let Some(length) = self.wait(|cx, call| call.upload.poll_gather(cx)).await? {
+                self.head.headers.insert(CONTENT_LENGTH, length.into());
+            }
+        }
+        Ok(())
+    }
 }
 
 fn has_passed(deadline: &mut Deadline, cx: &mut Context<'_>) -> bool {
@@ -68,24 +103,32 @@ pub fn candidates(upstream: &Upstream) -> impl Iterator<Item = SocketAddr> {
 }
 
 pub async fn send(pool: &Rc<Pool>, upstream: &Upstream, mut call: Call<'_>) -> Result<Response<Answer>, Failure> {
-    let is_http2 = upstream.is_http2 && !call.head.headers.contains_key(UPGRADE);
+    let is_http2 = (upstream.is_http2 || call.transport.is_http2) && !call.head.headers.contains_key(UPGRADE);
+    call.prepare(pool, is_http2).await?;
     let mut last = Failure::Unreachable;
     for address in candidates(upstream) {
+        let peer = Peer { address, is_http2, tls: call.transport.tls.clone() };
         // A kept connection may close just as the request arrives. That says nothing about a new one.
         for is_kept in [true, false] {
             let outcome = if is_http2 {
-                Box::pin(http2::send(pool, address, is_kept, &mut call)).await
+                Box::pin(http2::send(pool, &peer, is_kept, &mut call)).await
             } else {
-                http1::send(pool, address, is_kept, &mut call).await
+                http1::send(pool, &peer, is_kept, &mut call).await
             };
+            call.upload.begin(Turn::Client);
             last = match outcome {
-                Ok(response) => return Ok(response),
+                Ok(mut response) => {
+                    if call.transport.has_nginx_headers {
+                        headers::remove_hidden(response.headers_mut());
+                    }
+                    return Ok(response);
+                }
                 Err(failure) => failure,
             };
             let is_safe = match last {
-                Failure::Unreachable | Failure::Refused => true,
+                Failure::Unreachable | Failure::ConnectTimeout | Failure::Handshake | Failure::Refused => true,
                 Failure::Closed => call.head.method.is_idempotent(),
-                Failure::Client | Failure::Backend | Failure::Timeout => false,
+                Failure::Client | Failure::TooLarge | Failure::Backend | Failure::Timeout => false,
             };
             if !is_safe || call.upload.is_touched {
                 return Err(last);
@@ -96,8 +139,8 @@ pub async fn send(pool: &Rc<Pool>, upstream: &Upstream, mut call: Call<'_>) -> R
 }
 
 /// Opens a connection within the time limits of a call.
-async fn open(address: SocketAddr, call: &mut Call<'_>) -> Result<Connection, Failure> {
-    let mut opening = Box::pin(Connection::open(address));
+async fn open(peer: &Peer, call: &mut Call<'_>) -> Result<Connection, Failure> {
+    let mut opening = Box::pin(Connection::open(peer, call.transport.connect_timeout));
     call.wait(|cx, _| opening.as_mut().poll(cx)).await
 }
 
@@ -106,7 +149,7 @@ pub enum Answer {
     Whole(Bytes),
     Http1(Box<http1::Exchange>),
     Http2(Box<http2::Exchange>),
-    /// No body follows, but a WebSocket.
+    /// No body follows, but another protocol.
     Upgraded(Option<Connection>),
 }
 
@@ -149,6 +192,7 @@ impl Body for Reply {
             Answer::Http2(exchange) => ready!(exchange.poll_frame(cx, upload)),
             Answer::Upgraded(_) => None,
         };
+        upload.begin(Turn::Client);
         upload.watchdog.progress();
         Poll::Ready(next)
     }

@@ -7,6 +7,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use http::header::{CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use hyper::body::Frame;
+use hyper::ext::ReasonPhrase;
 
 use crate::proxy::body::Failure;
 use crate::proxy::headers::{self, HEAD_SIZE, LINES};
@@ -51,6 +52,8 @@ fn fields(block: &Bytes, mut rest: &[u8], headers: &mut HeaderMap) -> Result<(),
 /// The first line of a response.
 pub struct StatusLine {
     pub status: StatusCode,
+    /// The text after the status, unless it is the usual one. Some APIs put their error messages there.
+    pub reason: Option<ReasonPhrase>,
     is_http11: bool,
 }
 
@@ -59,7 +62,10 @@ pub fn status_line(block: &[u8]) -> Result<StatusLine, Failure> {
         return Err(MALFORMED);
     };
     let status = StatusCode::from_bytes(&[*a, *b, *c]).map_err(|_| MALFORMED)?;
-    Ok(StatusLine { status, is_http11: *minor == b'1' })
+    let text = block.get("HTTP/1.1 200".len()..line_length(block)).unwrap_or_default().trim_ascii();
+    let is_usual = status.canonical_reason().is_some_and(|usual| usual.as_bytes() == text);
+    let reason = if is_usual { None } else { ReasonPhrase::try_from(text).ok() };
+    Ok(StatusLine { status, reason, is_http11: *minor == b'1' })
 }
 
 /// Reads the end-to-end headers of a response. Returns its framing, and true if the connection can be used again.
@@ -84,7 +90,9 @@ pub fn head(
             headers.remove(CONNECTION);
         }
         is_reusable &= !headers::lists(headers, &CONNECTION, "close");
+        let protocols = if line.status == StatusCode::SWITCHING_PROTOCOLS { headers::upgrade(headers) } else { None };
         headers::remove_hop_by_hop(headers);
+        headers::set_upgrade(headers, protocols);
     }
     let status = line.status;
     if status.is_informational() || status == StatusCode::NO_CONTENT {

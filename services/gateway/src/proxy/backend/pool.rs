@@ -2,7 +2,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -11,8 +10,10 @@ use h2::client::SendRequest;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
+use super::wire::{Peer, Wire};
 use crate::proxy::batch::Batched;
 use crate::proxy::body::Failure;
+use crate::proxy::state::Slots;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A node that has died sends no reset.
@@ -31,34 +32,50 @@ pub const STREAMS: u32 = 100;
 pub struct Connection(pub(super) Box<Buffered>);
 
 pub struct Buffered {
-    pub(super) stream: Batched,
-    address: SocketAddr,
+    pub(super) stream: Wire,
+    peer: Peer,
     pub(super) input: BytesMut,
     pub(super) output: Vec<u8>,
     idle: u32,
     may_pause: bool,
+    silence: Option<Duration>,
 }
 
 impl Connection {
-    pub async fn open(address: SocketAddr) -> Result<Connection, Failure> {
-        let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-        let stream = connected.ok().and_then(Result::ok).ok_or(Failure::Unreachable)?;
+    pub async fn open(peer: &Peer, timeout: Option<Duration>) -> Result<Connection, Failure> {
+        let opening = tokio::time::timeout(timeout.unwrap_or(CONNECT_TIMEOUT), Connection::connect(peer.clone()));
+        opening.await.unwrap_or(Err(Failure::ConnectTimeout))
+    }
+
+    async fn connect(peer: Peer) -> Result<Connection, Failure> {
+        let stream = TcpStream::connect(peer.address).await.map_err(|_| Failure::Unreachable)?;
         let _ = stream.set_nodelay(true);
         let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
         let (stream, input, output) = (Batched::new(stream), BytesMut::new(), Vec::new());
         stream.set_user_timeout(Some(USER_TIMEOUT));
-        Ok(Connection(Box::new(Buffered { stream, address, input, output, idle: 0, may_pause: false })))
+        let stream = Wire::new(stream, &peer).await.ok_or(Failure::Handshake)?;
+        Ok(Connection(Box::new(Buffered { stream, peer, input, output, idle: 0, may_pause: false, silence: None })))
+    }
+
+    /// Prepares for another protocol, which may have a limit of its own on silence.
+    pub(super) fn upgrade(&mut self, silence: Option<Duration>) {
+        self.allow_pauses(true);
+        self.0.silence = silence;
+    }
+
+    pub fn silence(&self) -> Option<Duration> {
+        self.0.silence
     }
 
     /// Lifts [`USER_TIMEOUT`], which would also cut off a backend that merely stops reading, or puts it back.
     pub fn allow_pauses(&mut self, may_pause: bool) {
         if std::mem::replace(&mut self.0.may_pause, may_pause) != may_pause {
-            self.0.stream.set_user_timeout((!may_pause).then_some(USER_TIMEOUT));
+            self.0.stream.tcp().set_user_timeout((!may_pause).then_some(USER_TIMEOUT));
         }
     }
 
     /// Returns the socket, and the bytes that were read from it but not used.
-    pub fn into_parts(self) -> (Batched, BytesMut) {
+    pub fn into_parts(self) -> (Wire, BytesMut) {
         (self.0.stream, self.0.input)
     }
 }
@@ -72,16 +89,18 @@ pub struct Multiplexed {
 
 #[derive(Default)]
 pub struct Pool {
-    http1: RefCell<BTreeMap<SocketAddr, Vec<Connection>>>,
+    /// The requests in flight whose bodies were read ahead.
+    pub(super) gathered: Slots,
+    http1: RefCell<BTreeMap<Peer, Vec<Connection>>>,
     kept: Cell<usize>,
-    http2: RefCell<BTreeMap<SocketAddr, Vec<Rc<Multiplexed>>>>,
+    http2: RefCell<BTreeMap<Peer, Vec<Rc<Multiplexed>>>>,
 }
 
 impl Pool {
     /// Takes the connection that was used last, so that the others can expire.
-    pub(super) fn take(&self, address: SocketAddr) -> Option<Connection> {
+    pub(super) fn take(&self, peer: &Peer) -> Option<Connection> {
         let mut all = self.http1.borrow_mut();
-        let kept = all.get_mut(&address)?;
+        let kept = all.get_mut(peer)?;
         std::iter::from_fn(|| kept.pop())
             .inspect(|_| self.kept.update(|count| count - 1))
             .find(|connection| connection.0.stream.is_quiet())
@@ -89,7 +108,7 @@ impl Pool {
 
     pub(super) fn keep(&self, mut connection: Connection) {
         let mut all = self.http1.borrow_mut();
-        let kept = all.entry(connection.0.address).or_default();
+        let kept = all.entry(connection.0.peer.clone()).or_default();
         if kept.len() < IDLE.0 && self.kept.get() < IDLE.1 {
             connection.0.idle = 0;
             connection.0.output.shrink_to(8 << 10);
@@ -99,16 +118,16 @@ impl Pool {
     }
 
     /// Finds an HTTP/2 connection with room for another request.
-    pub(super) fn share(&self, address: SocketAddr) -> Option<Rc<Multiplexed>> {
+    pub(super) fn share(&self, peer: &Peer) -> Option<Rc<Multiplexed>> {
         let has_room = |shared: &&Rc<Multiplexed>| {
             let most = shared.sender.current_max_send_streams().min(STREAMS as usize);
             shared.is_usable.get() && Rc::strong_count(shared) <= most
         };
-        self.http2.borrow().get(&address)?.iter().find(has_room).inspect(|shared| shared.idle.set(0)).cloned()
+        self.http2.borrow().get(peer)?.iter().find(has_room).inspect(|shared| shared.idle.set(0)).cloned()
     }
 
-    pub(super) fn add(&self, address: SocketAddr, shared: Rc<Multiplexed>) {
-        self.http2.borrow_mut().entry(address).or_default().push(shared);
+    pub(super) fn add(&self, peer: Peer, shared: Rc<Multiplexed>) {
+        self.http2.borrow_mut().entry(peer).or_default().push(shared);
     }
 
     pub fn tick(&self) {
@@ -138,14 +157,14 @@ mod tests {
     /// Returns a connection and the backend's end of it.
     async fn connect() -> (Connection, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let connection = Connection::open(listener.local_addr().unwrap()).await.unwrap();
+        let connection = Connection::open(&listener.local_addr().unwrap().into(), None).await.unwrap();
         (connection, listener.accept().await.unwrap().0)
     }
 
     #[tokio::test(flavor = "local")]
     async fn a_dead_backend_is_noticed_within_half_a_minute() {
         let (mut connection, _backend) = connect().await;
-        let socket = connection.0.stream.socket();
+        let socket = connection.0.stream.tcp().socket();
         assert!(socket.keepalive().unwrap());
         let probing = socket.tcp_keepalive_interval().unwrap() * socket.tcp_keepalive_retries().unwrap();
         assert!(socket.tcp_keepalive_time().unwrap() + probing <= Duration::from_secs(30));
@@ -158,24 +177,24 @@ mod tests {
     #[tokio::test(flavor = "local")]
     async fn a_connection_is_kept_for_a_while_after_each_use() {
         let (mut connection, _backend) = connect().await;
-        let (pool, address) = (Pool::default(), connection.0.address);
+        let (pool, peer) = (Pool::default(), connection.0.peer.clone());
         for _ in 0..2 {
             pool.keep(connection);
             (0..IDLE_TICKS).for_each(|_| pool.tick());
-            connection = pool.take(address).unwrap();
+            connection = pool.take(&peer).unwrap();
         }
         pool.keep(connection);
         (0..=IDLE_TICKS).for_each(|_| pool.tick());
-        assert!(pool.take(address).is_none() && pool.kept.get() == 0);
+        assert!(pool.take(&peer).is_none() && pool.kept.get() == 0);
     }
 
     #[tokio::test(flavor = "local")]
     async fn a_connection_that_the_backend_has_closed_is_not_reused() {
         let (mut connection, backend) = connect().await;
-        let (pool, address) = (Pool::default(), connection.0.address);
+        let (pool, peer) = (Pool::default(), connection.0.peer.clone());
         drop(backend);
         soon(connection.0.stream.read_u8()).await.unwrap_err();
         pool.keep(connection);
-        assert!(pool.take(address).is_none() && pool.kept.get() == 0);
+        assert!(pool.take(&peer).is_none() && pool.kept.get() == 0);
     }
 }

@@ -1,0 +1,48 @@
+//! Chooses the certificates of an Ingress's hosts, as ingress-nginx does (`createServers`, `extractTLSSecretName`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use apimachinery::{meta, tree};
+use serde_json::Value;
+
+use super::{Compiler, problem};
+use crate::model::{Certificate, Listener};
+
+impl Compiler<'_> {
+    /// Adds the certificates of an Ingress. The oldest Ingress must come first.
+    pub(super) fn ingress_certificates(&mut self, ingress: &Arc<Value>, listener: &mut Listener) {
+        let mut all = Vec::new();
+        let mut listed: BTreeMap<&str, (&str, Arc<Certificate>)> = BTreeMap::new();
+        for entry in tree::items(ingress, &["spec", "tls"]) {
+            let Some(name) = entry["secretName"].as_str().filter(|name| !name.is_empty()) else { continue };
+            let found = self.certificate(meta::namespace(ingress), name);
+            let Ok(certificate) = found.map_err(|problem| self.out.warnings.push((Arc::clone(ingress), problem)))
+            else {
+                continue;
+            };
+            let hosts: Vec<&str> = tree::items(entry, &["hosts"]).iter().filter_map(Value::as_str).collect();
+            for host in if hosts.is_empty() { vec![""] } else { hosts } {
+                listed.entry(host).or_insert((name, Arc::clone(&certificate)));
+                listener.spare_certificates.entry(host).push(Arc::clone(&certificate));
+            }
+            all.push(certificate);
+        }
+        let hosts = tree::items(ingress, &["spec", "rules"]).iter().map(|rule| tree::str_at(rule, &["host"]));
+        for host in hosts.filter(|host| !host.is_empty()).collect::<BTreeSet<_>>() {
+            let own = listed.get(host);
+            if let Some((name, _)) = own.filter(|(_, certificate)| !certificate.is_for(host)) {
+                let message = format!("the certificate in Secret {name} is not valid for {host}");
+                self.out.warnings.push((Arc::clone(ingress), problem("InvalidCertificateRef", message)));
+            }
+            let mut candidates = own.map(|(_, certificate)| certificate).into_iter().chain(&all);
+            if let Some(certificate) = candidates.find(|certificate| certificate.is_for(host)) {
+                let chosen = listener.certificates.entry(host);
+                // A younger Ingress cannot replace the certificate of a host.
+                if chosen.is_empty() {
+                    chosen.push(Arc::clone(certificate));
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! The way in which a rule's requests travel to its backends.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The settings of ingress-nginx's `proxy-*` annotations and their like. The default is the gateway's own behaviour.
+#[derive(Clone, Debug, Default)]
+pub struct Transport {
+    /// The most bytes in a request's body. A larger one gets status 413.
+    pub max_body_size: Option<u64>,
+    /// True if a body of unknown length is gathered first, for backends that need a Content-Length.
+    pub buffers_requests: bool,
+    /// The time for a connection to one endpoint, with its TLS handshake.
+    pub connect_timeout: Option<Duration>,
+    /// The time for which a backend may send nothing, in whole seconds.
+    pub read_timeout: Option<Duration>,
+    /// The time for which a backend may take nothing of a request, in whole seconds.
+    pub send_timeout: Option<Duration>,
+    /// True for HTTP/2, whatever the Service says.
+    pub is_http2: bool,
+    pub tls: Option<Arc<BackendTls>>,
+    /// True if headers are hidden, passed and added as by ingress-nginx, where the gateway's own way differs.
+    pub has_nginx_headers: bool,
+}
+
+/// TLS to a backend. By default no name is sent and any certificate is taken, as by nginx.
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct BackendTls {
+    /// The name that the certificate must have. Without one, that is the endpoint's address.
+    pub name: Option<String>,
+    /// True if the name is sent in the handshake (SNI).
+    pub sends_name: bool,
+    /// The authorities to verify the certificate with, in PEM.
+    pub ca: Option<String>,
+    /// The gateway's own certificate and key, in PEM.
+    pub identity: Option<String>,
+}
+
+impl std::fmt::Debug for BackendTls {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("BackendTls").field("name", &self.name).finish_non_exhaustive()
+    }
+}

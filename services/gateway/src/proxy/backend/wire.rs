@@ -1,0 +1,113 @@
+//! A connection to an endpoint below HTTP, with or without TLS.
+
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use rustls::ClientConfig;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::sign::SingleCertAndKey;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+use crate::model::BackendTls;
+use crate::proxy::batch::Batched;
+use crate::proxy::socket::Stream;
+
+/// An endpoint and the way to speak with it. Only requests that agree in all of this may share a connection.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Peer {
+    pub address: SocketAddr,
+    pub is_http2: bool,
+    pub tls: Option<Arc<BackendTls>>,
+}
+
+impl From<SocketAddr> for Peer {
+    fn from(address: SocketAddr) -> Peer {
+        Peer { address, is_http2: false, tls: None }
+    }
+}
+
+pub enum Wire {
+    Plain(Batched),
+    Tls(Box<TlsStream<Batched>>),
+}
+
+impl Wire {
+    /// Performs the handshake that a peer needs, if any.
+    pub async fn new(stream: Batched, peer: &Peer) -> Option<Wire> {
+        let Some(tls) = &peer.tls else { return Some(Wire::Plain(stream)) };
+        let name = match &tls.name {
+            Some(name) => ServerName::try_from(name.clone()).ok()?,
+            None => peer.address.ip().into(),
+        };
+        let mut config = config(tls)?;
+        config.alpn_protocols.extend(peer.is_http2.then(|| b"h2".to_vec()));
+        let handshake = Box::pin(TlsConnector::from(Arc::new(config)).connect(name, stream));
+        Some(Wire::Tls(Box::new(handshake.await.ok()?)))
+    }
+
+    pub fn tcp(&self) -> &Batched {
+        match self {
+            Wire::Plain(stream) => stream,
+            Wire::Tls(stream) => stream.get_ref().0,
+        }
+    }
+
+    /// Tells whether the peer has neither closed nor sent anything.
+    pub fn is_quiet(&self) -> bool {
+        !matches!(self, Wire::Tls(stream) if !stream.get_ref().1.wants_read()) && self.tcp().is_quiet()
+    }
+
+    fn stream(&mut self) -> Pin<&mut dyn Stream> {
+        match self {
+            Wire::Plain(stream) => Pin::new(stream),
+            Wire::Tls(stream) => Pin::new(stream),
+        }
+    }
+}
+
+fn config(tls: &BackendTls) -> Option<ClientConfig> {
+    let mut config = match &tls.ca {
+        Some(ca) => {
+            let mut roots = rustls::RootCertStore::empty();
+            roots.add_parsable_certificates(CertificateDer::pem_slice_iter(ca.as_bytes()).flatten());
+            ClientConfig::builder().with_root_certificates(roots).with_no_client_auth()
+        }
+        None => pki::unverified_client(),
+    };
+    if let Some(identity) = &tls.identity {
+        config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(daemon::tls::certified_key(identity).ok()?));
+    }
+    config.enable_sni = tls.sends_name;
+    config.resumption = rustls::client::Resumption::disabled();
+    Some(config)
+}
+
+impl AsyncRead for Wire {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        match self.stream().poll_read(cx, buffer) {
+            // Many servers close without ending TLS first.
+            Poll::Ready(Err(error)) if error.kind() == ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
+            polled => polled,
+        }
+    }
+}
+
+impl AsyncWrite for Wire {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        self.stream().poll_write(cx, data)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.stream().poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.stream().poll_shutdown(cx)
+    }
+}

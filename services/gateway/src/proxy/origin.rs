@@ -1,0 +1,76 @@
+//! The headers that tell a backend where a request comes from. They are those of ingress-nginx's `nginx.tmpl`.
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+/// The claims that a backend gets to see under another name.
+static ORIGINALS: [(HeaderName, HeaderName); 2] = [
+    (FORWARDED_FOR, HeaderName::from_static("x-original-forwarded-for")),
+    (FORWARDED_HOST, HeaderName::from_static("x-original-forwarded-host")),
+];
+/// The headers that [`state`] fills, in its order.
+static STATED: [HeaderName; 7] = [
+    FORWARDED_FOR,
+    HeaderName::from_static("x-real-ip"),
+    FORWARDED_HOST,
+    HeaderName::from_static("x-forwarded-port"),
+    HeaderName::from_static("x-forwarded-proto"),
+    HeaderName::from_static("x-forwarded-scheme"),
+    HeaderName::from_static("x-scheme"),
+];
+
+/// Tells whether a backend might trust a header as the gateway's. Some servers read an underscore as a dash.
+pub fn is_claim(name: &HeaderName) -> bool {
+    match name.as_str().as_bytes() {
+        [b'x', b'-' | b'_', rest @ ..] => {
+            rest.starts_with(b"forwarded")
+                || rest.starts_with(b"original-forwarded-")
+                || matches!(rest, b"real-ip" | b"real_ip" | b"scheme")
+        }
+        // CGI turns `Proxy` into the variable HTTP_PROXY.
+        other => matches!(other, b"forwarded" | b"proxy"),
+    }
+}
+
+/// Replaces a client's claims with the facts, and returns the claims. `forwarded` has the client's address and the port
+/// that it dialled.
+pub fn state(
+    headers: &mut HeaderMap,
+    authority: &HeaderValue,
+    (address, port): &(HeaderValue, HeaderValue),
+    is_tls: bool,
+) -> HeaderMap {
+    let claims = headers.iter().filter(|(name, _)| is_claim(name));
+    let claims: HeaderMap = claims.map(|(name, value)| (name.clone(), value.clone())).collect();
+    claims.keys().for_each(|name| drop(headers.remove(name)));
+    for (name, original) in &ORIGINALS {
+        let lines: Vec<&[u8]> = claims.get_all(name).iter().map(HeaderValue::as_bytes).collect();
+        if !lines.is_empty()
+            && let Ok(joined) = HeaderValue::from_bytes(&lines.join(&b", "[..]))
+        {
+            headers.insert(original, joined);
+        }
+    }
+    let scheme =
+        if is_tls { const { HeaderValue::from_static("https") } } else { const { HeaderValue::from_static("http") } };
+    for (name, value) in STATED.iter().zip([address, address, authority, port, &scheme, &scheme, &scheme]) {
+        headers.insert(name, value.clone());
+    }
+    if headers.get(REQUEST_ID).is_none_or(HeaderValue::is_empty)
+        && let Ok(id) = HeaderValue::try_from(format!("{:032x}", rand::random::<u128>()))
+    {
+        headers.insert(REQUEST_ID, id);
+    }
+    claims
+}
+
+/// Puts back the claims that ingress-nginx has no opinion on, such as `X-Forwarded-Prefix`.
+pub fn restore(headers: &mut HeaderMap, claims: &HeaderMap) {
+    for (name, value) in claims {
+        if name.as_str().starts_with("x-forwarded-") && !STATED.contains(name) {
+            headers.append(name, value.clone());
+        }
+    }
+}
