@@ -7,6 +7,7 @@ const PROTOS: &[&str] = &[
     "proto/containerd/types.proto",
     "proto/containerd/content.proto",
     "proto/containerd/diff.proto",
+    "proto/containerd/events.proto",
     "proto/containerd/images.proto",
     "proto/containerd/leases.proto",
     "proto/containerd/namespaces.proto",

@@ -46,7 +46,7 @@ pub mod pod_resources {
     tonic::include_proto!("v1");
 }
 
-/// containerd's own services, for images and what they consist of.
+/// containerd's own services, for images, what they consist of, and events.
 #[allow(missing_docs, clippy::all, clippy::unwrap_used, clippy::expect_used, clippy::too_many_lines)]
 pub mod containerd {
     pub mod types {
@@ -61,6 +61,11 @@ pub mod containerd {
         pub mod diff {
             pub mod v1 {
                 tonic::include_proto!("containerd.services.diff.v1");
+            }
+        }
+        pub mod events {
+            pub mod v1 {
+                tonic::include_proto!("containerd.services.events.v1");
             }
         }
         pub mod images {
