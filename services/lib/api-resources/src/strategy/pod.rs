@@ -80,17 +80,19 @@ fn prepare_for_update(_: &Context<'_>, sub: Option<&str>, new: &mut Value, old: 
     Ok(())
 }
 
-/// Discards changes other than to the containers' resources and resize policies.
+/// Discards changes other than to the containers' resources and resize policies. A list with other names or another
+/// order is kept, for [`validate_resize_order`] to refuse.
 fn drop_non_resize_changes(new: &mut Value, old: &Value) {
     let mut spec = old["spec"].clone();
-    for list in ["containers", "initContainers"] {
-        let requested = items(new, &["spec", list]).to_vec();
-        each(&mut spec, list, |c| {
-            let name = str_at(c, &["name"]).to_owned();
-            if let Some(w) = requested.iter().find(|w| str_at(w, &["name"]) == name) {
-                for field in ["resources", "resizePolicy"] {
-                    restore(c, w, field);
-                }
+    for list in LISTS {
+        let requested = items(new, &["spec", list]);
+        if requested.iter().map(|c| &c["name"]).ne(items(&spec, &[list]).iter().map(|c| &c["name"])) {
+            restore(&mut spec, &new["spec"], list);
+            continue;
+        }
+        super::tree::each_indexed(&mut spec, list, |i, c| {
+            for field in ["resources", "resizePolicy"] {
+                restore(c, &requested[i], field);
             }
         });
     }
@@ -153,6 +155,11 @@ fn validate_resize(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
     if running.is_some_and(|c| at(c, &["resources"]).is_none()) {
         errors.push(FieldError::forbidden("spec", "Pod running on node without support for resize"));
     }
+    let misplaced: Vec<FieldError> = LISTS.iter().flat_map(|list| validate_resize_order(list, new, old)).collect();
+    if !misplaced.is_empty() {
+        errors.extend(misplaced);
+        return;
+    }
     for list in ["initContainers", "containers"] {
         let (mine, theirs) = (items(new, &["spec", list]), items(old, &["spec", list]));
         for (i, (n, o)) in mine.iter().zip(theirs).enumerate() {
@@ -160,6 +167,19 @@ fn validate_resize(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
             validate_resized_container(errors, &format!("spec.{list}[{i}].resources"), n, o, stays, list);
         }
     }
+}
+
+/// Follows upstream's `validatePodResizeContainerOrdering`.
+fn validate_resize_order(list: &str, new: &Value, old: &Value) -> Vec<FieldError> {
+    let new = items(new, &["spec", list]);
+    let old = items(old, &["spec", list]);
+    if new.len() != old.len() {
+        let detail = format!("{list} may not be added or removed on resize");
+        return vec![FieldError::forbidden(format!("spec.{list}"), detail)];
+    }
+    let detail = format!("{list} may not be renamed or reordered on resize");
+    let moved = (0..new.len()).filter(|i| new[*i]["name"] != old[*i]["name"]);
+    moved.map(|i| FieldError::forbidden(format!("spec.{list}[{i}].name"), detail.clone())).collect()
 }
 
 fn validate_resized_container(errors: &mut Vec<FieldError>, path: &str, n: &Value, o: &Value, stays: bool, list: &str) {
