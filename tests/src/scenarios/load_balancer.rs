@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use netlink::Handle;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::access::FORGER;
+use super::apply::contains;
 use super::workload;
 use crate::context::Context;
 
@@ -103,6 +104,7 @@ pub fn run(context: &Context) -> Result<()> {
     let node = context.get(&format!("node {}", context.node().name))?;
     let ip: IpAddr = node["status"]["addresses"][0]["address"].as_str().unwrap_or_default().parse()?;
     guarded(context, ip)?;
+    sharing(context)?;
     forgeries(context)?;
     late_link(context)?;
     readdress(context)?;
@@ -123,6 +125,34 @@ pub fn run(context: &Context) -> Result<()> {
     context
         .kubectl("delete service/outside service/any service/near service/guarded service/impossible service/foreign --timeout=60s")?;
     workload::take_down(context)
+}
+
+/// Services with the annotations of MetalLB and kube-vip share an address, which outlasts the first of them.
+fn sharing(context: &Context) -> Result<()> {
+    const SHARED: Ipv4Addr = Ipv4Addr::new(10, 5, 0, 218);
+    let create = |name: &str, port: u16| {
+        let annotations = json!({"metallb.io/allow-shared-ip": "web", "metallb.universe.tf/loadBalancerIPs": SHARED,
+            "kube-vip.io/egress": "true"});
+        let spec = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "selector": {"app": "web"},
+            "ports": [{"port": port, "targetPort": "http"}]});
+        let metadata = json!({"name": name, "annotations": annotations});
+        context.apply(&json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec}).to_string())
+    };
+    let answers = |port: u16| contains(&ask(context, (SHARED, port).into(), TIMEOUT)?, "200 OK");
+    create("first", 80)?;
+    create("second", 81)?;
+    context.eventually("both ports of a shared address", || answers(80).and_then(|()| answers(81)))?;
+    create("third", 80)?;
+    context.eventually("Events about a port in use and an annotation", || {
+        let events = context.kubectl("get events --field-selector involvedObject.name=third")?;
+        contains(&events, "another Service has its TCP port 80").and(contains(&events, "kube-vip.io/egress"))
+    })?;
+    context.kubectl("delete service first")?;
+    context.eventually("the port's next user", || {
+        contains(&address(context, "third")?, &SHARED.to_string())?;
+        answers(80).and_then(|()| answers(81))
+    })?;
+    context.kubectl("delete service second third").map(drop)
 }
 
 /// Checks that datagrams with a forged source do not leave the node.

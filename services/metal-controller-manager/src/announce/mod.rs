@@ -158,7 +158,7 @@ impl Announcer<'_> {
                 InformerParams { field_selector, trim: Some(servable::trim_node), ..InformerParams::default() };
             self.own_node = Some(Subscription::start(self.client, resource::NODES, params));
         }
-        if !announced().any(|service| servable::is_local(service)) {
+        if !announced().any(|service| crate::pools::is_local(service)) {
             self.slices = None;
         } else if self.slices.is_none() {
             let params =

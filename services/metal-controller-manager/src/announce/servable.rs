@@ -1,6 +1,7 @@
 //! Selects the load balancer addresses that this machine can serve. Pure.
 //!
 //! With externalTrafficPolicy Local, a machine announces an address only if it has a ready endpoint of its family.
+//! For a shared address, that must hold for each of its Services.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -20,11 +21,6 @@ pub fn is_announced(service: &Value) -> bool {
     pools::is_managed(service) && pools::is_assigned(service)
 }
 
-/// Tells whether a Service preserves client addresses, so that only nodes with its endpoints can serve it.
-pub fn is_local(service: &Value) -> bool {
-    service["spec"]["externalTrafficPolicy"] == "Local"
-}
-
 /// Returns the addresses that `node` can serve. `slices` lists the EndpointSlices of a namespace.
 pub fn addresses<S: Iterator<Item = Arc<Value>>>(
     services: &[Arc<Value>],
@@ -32,13 +28,17 @@ pub fn addresses<S: Iterator<Item = Arc<Value>>>(
     slices: impl Fn(&str) -> S,
 ) -> BTreeSet<IpAddr> {
     let is_here = |service: &Value, address: IpAddr| {
-        !is_local(service) || has_endpoint(service, address, node, slices(meta::namespace(service)))
+        !pools::is_local(service) || has_endpoint(service, address, node, slices(meta::namespace(service)))
     };
     let mut found = BTreeSet::new();
+    let mut unfit = BTreeSet::new();
     for service in services.iter().filter(|service| is_announced(service)) {
-        found.extend(pools::addresses(service).into_iter().filter(|address| is_here(service, *address)));
+        for address in pools::addresses(service) {
+            let set = if is_here(service, address) { &mut found } else { &mut unfit };
+            set.insert(address);
+        }
     }
-    found
+    &found - &unfit
 }
 
 fn has_endpoint(service: &Value, address: IpAddr, node: &str, mut slices: impl Iterator<Item = Arc<Value>>) -> bool {
@@ -110,6 +110,7 @@ mod tests {
         };
         let services = [
             service("near", "Local", "192.0.2.1", true),
+            service("sharing", "Cluster", "192.0.2.1", true),
             service("far", "Cluster", "192.0.2.2", true),
             service("foreign", "Cluster", "192.0.2.3", false),
         ];

@@ -3,12 +3,14 @@
 //! Announcers recognize these addresses by the Service condition `corten.dev/Assigned`, so only the control plane needs
 //! the pool configuration.
 
+mod annotations;
 mod plan;
 mod range;
+mod sharing;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashMap;
+use std::collections::HashSet;
 use std::time::Duration;
 
 use apimachinery::meta;
@@ -19,6 +21,7 @@ use tracing::{info, warn};
 
 pub use plan::{ASSIGNED_CONDITION, addresses, is_assigned, is_managed};
 pub use range::Pool;
+pub use sharing::is_local;
 
 use self::plan::Action;
 
@@ -29,32 +32,26 @@ const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(
 pub async fn run(client: &Client, pools: Option<&[Pool]>, services: &Informer) {
     let events = EventRecorder::new(client.clone(), crate::NAME, None);
     let mut changes = services.subscribe();
-    // The last reported error by Service UID, to avoid duplicate events.
-    let mut refused: HashMap<String, String> = HashMap::new();
+    // The warnings of the last pass with the UIDs of their Services, to avoid duplicate events.
+    let mut reported: HashSet<(String, String)> = HashSet::new();
     let mut retry = RETRY;
     loop {
         let mut failed = false;
+        let known = std::mem::take(&mut reported);
         let all = services.list();
         for (service, action) in pools.map_or_else(|| plan::release_all(&all), |pools| plan::plan(&all, pools)) {
-            let uid = meta::uid(&service).to_owned();
-            match action {
-                Action::Assign(ips) => {
-                    refused.remove(&uid);
-                    failed |= !assign(client, &events, &service, &ips).await;
-                }
-                Action::Release => failed |= !write(client, &service, None).await,
-                Action::Reject(reason) => {
-                    // Leave addresses that another controller assigned.
-                    if plan::is_assigned(&service) {
-                        failed |= !write(client, &service, None).await;
-                    }
-                    if refused.get(&uid) != Some(&reason) {
-                        let message = format!("Error syncing load balancer: failed to ensure load balancer: {reason}");
-                        events.event(&service, "Warning", "SyncLoadBalancerFailed", &message).await;
-                        refused.insert(uid, reason);
-                    }
-                }
+            failed |= match &action {
+                Action::Assign(ips) => !assign(client, &events, &service, ips).await,
+                // Leave addresses that another controller assigned.
+                Action::Release | Action::Reject(_) => is_assigned(&service) && !write(client, &service, None).await,
+                Action::Warn(_) => false,
+            };
+            let Some((reason, message)) = warning(&action) else { continue };
+            let entry = (meta::uid(&service).to_owned(), message);
+            if !known.contains(&entry) {
+                events.event(&service, "Warning", reason, &entry.1).await;
             }
+            reported.insert(entry);
         }
         tokio::select! {
             change = changes.recv() => if change.is_none() { return },
@@ -62,6 +59,18 @@ pub async fn run(client: &Client, pools: Option<&[Pool]>, services: &Informer) {
         }
         // Coalesce a burst of changes into one pass.
         while changes.try_recv().is_ok() {}
+    }
+}
+
+/// Returns the reason and the message of an action's Event, if that is a warning.
+fn warning(action: &Action) -> Option<(&'static str, String)> {
+    match action {
+        Action::Assign(_) | Action::Release => None,
+        Action::Reject(reason) => {
+            let message = format!("Error syncing load balancer: failed to ensure load balancer: {reason}");
+            Some(("SyncLoadBalancerFailed", message))
+        }
+        Action::Warn(text) => Some(("AnnotationIgnored", format!("Not followed: {text}"))),
     }
 }
 

@@ -1,7 +1,6 @@
 //! Address allocation. Pure and deterministic: a Service keeps its addresses while they are valid, and the other
-//! Services are served oldest first.
+//! Services are served oldest first, beginning with those that name an address.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -9,13 +8,13 @@ use apimachinery::{meta, tree};
 use serde_json::Value;
 
 use super::Pool;
+use super::annotations::{self, ADDRESSES, Meaning, POOL};
+use super::sharing::{Allocations, Terms};
 
 /// Our `spec.loadBalancerClass`. Services without a class are also served.
 pub const CLASS: &str = "corten.dev/l2";
-/// Annotation: the pool to take addresses from.
-pub const POOL: &str = "corten.dev/load-balancer-pool";
-/// Annotation: the requested addresses, separated by commas. It overrides `spec.loadBalancerIP`.
-pub const ADDRESSES: &str = "corten.dev/load-balancer-ips";
+/// The most annotations that one Event names.
+const REPORTED: usize = 8;
 
 /// The condition type that marks a Service's addresses as allocated from a pool.
 pub const ASSIGNED_CONDITION: &str = "corten.dev/Assigned";
@@ -28,6 +27,8 @@ pub enum Action {
     Release,
     /// The request cannot be satisfied, for the given reason.
     Reject(String),
+    /// The Service has annotations without effect, which the text describes.
+    Warn(String),
 }
 
 /// Tells whether a Service is a load balancer of our class or of none.
@@ -38,8 +39,13 @@ pub fn is_managed(service: &Value) -> bool {
 
 /// Tells whether this controller assigned a Service's addresses.
 pub fn is_assigned(service: &Value) -> bool {
+    assigned_since(service).is_some()
+}
+
+fn assigned_since(service: &Value) -> Option<&str> {
     let mut conditions = tree::items(service, &["status", "conditions"]).iter();
-    conditions.any(|condition| condition["type"] == ASSIGNED_CONDITION && condition["status"] == "True")
+    let found = conditions.find(|condition| condition["type"] == ASSIGNED_CONDITION && condition["status"] == "True");
+    found.map(|condition| tree::str_at(condition, &["lastTransitionTime"]))
 }
 
 /// Returns the IP addresses in `status.loadBalancer.ingress`.
@@ -57,13 +63,17 @@ struct Request<'p> {
     families: Vec<bool>,
     /// True for RequireDualStack. Otherwise families without a free address are skipped.
     all: bool,
+    terms: Terms<'p>,
 }
 
 /// Plans all Services at once and returns those that need a write or an event.
 pub fn plan(services: &[Arc<Value>], pools: &[Pool]) -> Vec<(Arc<Value>, Action)> {
     let mut services: Vec<&Arc<Value>> = services.iter().collect();
-    services.sort_by_cached_key(|service| (meta::creation_timestamp(service).to_owned(), meta::key(service)));
-    let mut taken: BTreeSet<IpAddr> = BTreeSet::new();
+    // If Services can no longer share an address, it stays with the one that has had it longest, however old they are.
+    services.sort_by_cached_key(|&service| {
+        (!is_assigned(service), assigned_since(service), meta::creation_timestamp(service), meta::key(service))
+    });
+    let mut taken = Allocations::default();
     let mut actions = Vec::new();
     let mut living = Vec::new();
     for service in services {
@@ -75,18 +85,22 @@ pub fn plan(services: &[Arc<Value>], pools: &[Pool]) -> Vec<(Arc<Value>, Action)
             }
             continue;
         }
-        let request = request(service, pools);
+        let (request, ignored) = interpret(service, pools);
+        if !ignored.is_empty() {
+            actions.push((Arc::clone(service), Action::Warn(ignored.join("; "))));
+        }
         let kept = request.as_ref().map(|request| request.keep(&has, &taken)).unwrap_or_default();
-        taken.extend(&kept);
+        taken.add(&kept, Terms::of(service));
         if meta::deletion_timestamp(service).is_none() {
             living.push((service, request, has, kept));
         }
     }
+    living.sort_by_key(|(_, request, ..)| request.as_ref().is_ok_and(|request| request.fixed.is_empty()));
     for (service, request, has, kept) in living {
         let action = match request.and_then(|request| request.complete(&kept, &taken)) {
             Ok(ips) if ips == has && is_assigned(service) => continue,
             Ok(ips) => {
-                taken.extend(&ips);
+                taken.add(&ips, Terms::of(service));
                 Action::Assign(ips)
             }
             Err(reason) => Action::Reject(reason),
@@ -102,26 +116,40 @@ pub fn release_all(services: &[Arc<Value>]) -> Vec<(Arc<Value>, Action)> {
     ours.map(|service| (Arc::clone(service), Action::Release)).collect()
 }
 
-fn request<'p>(service: &Value, pools: &'p [Pool]) -> Result<Request<'p>, String> {
-    let named = meta::annotation(service, POOL);
-    let pools: Vec<&Pool> = pools.iter().filter(|pool| named.is_none_or(|name| pool.name == name)).collect();
+/// Reads the request of a Service, and describes the annotations that have no part in it.
+fn interpret<'p>(service: &'p Value, pools: &'p [Pool]) -> (Result<Request<'p>, String>, Vec<String>) {
+    let mut ignored: Vec<String> = annotations::ignored(service).take(REPORTED).collect();
+    let whole = request(service, pools, |_| true);
+    // An annotation for another load balancer, left over in a manifest, must not take a Service off the network.
+    if let Err(reason) = &whole
+        && is_assigned(service)
+        && let Ok(own) = request(service, pools, |name| [POOL, ADDRESSES].contains(&name))
+    {
+        ignored.push(reason.clone());
+        return (Ok(own), ignored);
+    }
+    (whole, ignored)
+}
+
+fn request<'p>(service: &'p Value, pools: &'p [Pool], counts: fn(&str) -> bool) -> Result<Request<'p>, String> {
+    let find = |meaning| annotations::find(service, meaning).filter(|(name, _)| counts(name));
+    let named = find(Meaning::Pool);
+    let pools: Vec<&Pool> = pools.iter().filter(|pool| named.is_none_or(|(_, name)| pool.name == name)).collect();
     if pools.is_empty() {
         return Err(match named {
-            Some(name) => format!("there is no address pool {name:?} (annotation {POOL})"),
+            Some((field, name)) => format!("there is no address pool {name:?} (annotation {field})"),
             None => {
                 "no address pools are configured (cluster.loadBalancerPools of the machine configuration)".to_owned()
             }
         });
     }
-    let (field, text) = match meta::annotation(service, ADDRESSES) {
-        Some(text) => (ADDRESSES, text),
-        None => ("spec.loadBalancerIP", tree::str_at(service, &["spec", "loadBalancerIP"])),
-    };
+    let (field, text) =
+        find(Meaning::Addresses).unwrap_or(("spec.loadBalancerIP", tree::str_at(service, &["spec", "loadBalancerIP"])));
     let listed = tree::items(service, &["spec", "ipFamilies"]);
     let families: Vec<bool> = listed.iter().map(|family| family == "IPv4").collect();
     let families = if families.is_empty() { vec![true] } else { families };
     let mut fixed: Vec<IpAddr> = Vec::new();
-    for ip in text.split(',').map(str::trim).filter(|ip| !ip.is_empty()) {
+    for ip in annotations::elements(text) {
         let parsed: IpAddr = ip.parse().map_err(|_| format!("{field}: {ip:?} is not an IP address"))?;
         if !pools.iter().any(|pool| pool.contains(parsed)) {
             return Err(format!("{field}: {ip} is in none of the address pools it may be taken from"));
@@ -131,29 +159,40 @@ fn request<'p>(service: &Value, pools: &'p [Pool]) -> Result<Request<'p>, String
         }
         fixed.push(parsed);
     }
-    Ok(Request { fixed, pools, families, all: service["spec"]["ipFamilyPolicy"] == "RequireDualStack" })
+    Ok(Request {
+        fixed,
+        pools,
+        families,
+        all: service["spec"]["ipFamilyPolicy"] == "RequireDualStack",
+        terms: Terms::of(service),
+    })
 }
 
-impl Request<'_> {
+impl<'p> Request<'p> {
+    fn is_in_pools(&self, ip: IpAddr) -> bool {
+        self.pools.iter().any(|pool| pool.contains(ip))
+    }
+
     /// Selects the addresses of `has` that the Service may keep: those that it asks for, else one of each family.
-    fn keep(&self, has: &[IpAddr], taken: &BTreeSet<IpAddr>) -> Vec<IpAddr> {
-        let is_usable = |ip: &IpAddr| !taken.contains(ip) && self.pools.iter().any(|pool| pool.contains(*ip));
+    fn keep(&self, has: &[IpAddr], taken: &Allocations<'p>) -> Vec<IpAddr> {
+        let is_usable = |ip: &IpAddr| taken.check(*ip, self.terms).is_ok() && self.is_in_pools(*ip);
         let open = self.families.iter().filter(|v4| of_family(&self.fixed, **v4).next().is_none());
         let chosen = open.filter_map(|v4| of_family(has, *v4).find(is_usable));
         self.fixed.iter().copied().filter(|ip| has.contains(ip) && is_usable(ip)).chain(chosen).collect()
     }
 
     /// Adds to the kept addresses what is missing, and sorts them as `spec.ipFamilies`.
-    fn complete(&self, kept: &[IpAddr], taken: &BTreeSet<IpAddr>) -> Result<Vec<IpAddr>, String> {
-        if let Some(ip) = self.fixed.iter().find(|ip| !kept.contains(ip) && taken.contains(ip)) {
-            return Err(format!("{ip} belongs to another Service"));
+    fn complete(&self, kept: &[IpAddr], taken: &Allocations<'p>) -> Result<Vec<IpAddr>, String> {
+        for ip in self.fixed.iter().filter(|ip| !kept.contains(ip)) {
+            taken.check(*ip, self.terms).map_err(|conflict| format!("{ip} {conflict}"))?;
         }
         let mut chosen = Vec::new();
         for &v4 in &self.families {
             let mut ips: Vec<IpAddr> = of_family(&self.fixed, v4).collect();
             if ips.is_empty() {
-                let free = self.pools.iter().flat_map(|pool| pool.addresses(v4)).filter(|ip| !taken.contains(ip));
-                ips.extend(of_family(kept, v4).chain(free).next());
+                let free = self.pools.iter().flat_map(|pool| pool.addresses(v4)).filter(|ip| taken.is_free(*ip));
+                let shared = taken.shareable(self.terms).filter(|ip| ip.is_ipv4() == v4 && self.is_in_pools(*ip));
+                ips.extend(of_family(kept, v4).chain(shared).chain(free).next());
             }
             if ips.is_empty() && (self.all || self.families.len() == 1) {
                 return Err(format!("the address pools have no free {} address", if v4 { "IPv4" } else { "IPv6" }));

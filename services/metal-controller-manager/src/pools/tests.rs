@@ -5,7 +5,8 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::Pool;
-use super::plan::{ADDRESSES, ASSIGNED_CONDITION, Action, POOL, plan};
+use super::annotations::{ADDRESSES, POOL};
+use super::plan::{ASSIGNED_CONDITION, Action, plan};
 use super::range::PoolError;
 
 fn pools(text: &[&str]) -> Vec<Pool> {
@@ -39,6 +40,7 @@ fn decide(services: &[Arc<Value>], from: &[&str]) -> Vec<String> {
             Action::Assign(ips) => ips.iter().fold(name, |text, ip| format!("{text} {ip}")),
             Action::Release => format!("{name} -"),
             Action::Reject(reason) => format!("{name}: {reason}"),
+            Action::Warn(text) => format!("{name}? {text}"),
         }
     };
     plan(services, &pools(from)).into_iter().map(render).collect()
@@ -117,7 +119,7 @@ fn requested_ips_are_granted_or_rejected_by_field() {
     }
     let owner = service("1", &json!({}), &json!({}), &["192.0.2.1"]);
     let rival = service("2", &json!({"loadBalancerIP": "192.0.2.1"}), &json!({}), &[]);
-    assert_eq!(decide(&[owner, rival], &from), ["2: 192.0.2.1 belongs to another Service"]);
+    assert!(decide(&[owner, rival], &from)[0].starts_with("2: 192.0.2.1 belongs to another Service"));
     let none = "1: no address pools are configured (cluster.loadBalancerPools of the machine configuration)";
     assert_eq!(decide(&[service("1", &json!({}), &json!({}), &[])], &[]), [none]);
 }
@@ -133,6 +135,103 @@ fn a_change_of_families_leaves_the_other_address_alone() {
     ];
     for (spec, has, expected) in cases {
         assert_eq!(decide(&[service("1", &spec, &json!({}), has)], &from), expected, "{has:?}");
+    }
+}
+
+/// Builds a Service from words: `TCP/53`, `Local`, `app=NAME`, `in=NAMESPACE`, `has=ADDRESS`, `since=TIME`,
+/// `wants=ADDRESS`, `key=KEY`, and any annotation.
+fn described(name: &str, words: &str) -> Arc<Value> {
+    let has: Vec<&str> = words.split(' ').filter_map(|word| word.strip_prefix("has=")).collect();
+    let mut object = (*service(name, &json!({}), &json!({}), &has)).clone();
+    for word in words.split_whitespace() {
+        match word.split_once('=').or(word.split_once('/')).unwrap_or((word, "")) {
+            ("has", _) => {}
+            ("Local", _) => object["spec"]["externalTrafficPolicy"] = json!("Local"),
+            ("app", app) => object["spec"]["selector"] = json!({"app": app}),
+            ("in", namespace) => object["metadata"]["namespace"] = json!(namespace),
+            ("since", time) => object["status"]["conditions"][0]["lastTransitionTime"] = json!(time),
+            ("wants", ip) => object["spec"]["loadBalancerIP"] = json!(ip),
+            ("key", key) => object["metadata"]["annotations"]["metallb.io/allow-shared-ip"] = json!(key),
+            (protocol @ ("TCP" | "UDP"), port) => {
+                object["spec"]["ports"] = json!([{"protocol": protocol, "port": port.parse::<u16>().unwrap()}]);
+            }
+            (annotation, value) => object["metadata"]["annotations"][annotation] = json!(value),
+        }
+    }
+    Arc::new(object)
+}
+
+fn outcome(services: &[&str]) -> String {
+    let services: Vec<_> = (1..).zip(services).map(|(age, words)| described(&format!("{age}"), words)).collect();
+    decide(&services, &["a=192.0.2.1-192.0.2.9", "b=198.51.100.1"]).join(" | ")
+}
+
+#[test]
+fn an_address_is_shared_on_its_owners_terms() {
+    const SHARED: &str = "2 192.0.2.5";
+    let cilium = "lbipam.cilium.io/sharing-key=k";
+    let open = format!("{cilium} lbipam.cilium.io/sharing-cross-namespace=n,other");
+    let kube_vip = "kube-vip.io/loadbalancerIPs=192.0.2.5";
+    for (owner, joiner, expected) in [
+        ("key=k TCP/53", "key=k UDP/53", SHARED),
+        ("key=k TCP/53", "metallb.universe.tf/allow-shared-ip=k TCP/80 in=other", SHARED),
+        ("key=k TCP/53", "key=k TCP/53", "its TCP port 53"),
+        ("key=k", "key=l", "belongs to another Service"),
+        ("", "key=k", "belongs to another Service"),
+        ("key=", "key=", "belongs to another Service"),
+        ("key=k Local app=a", "key=k Local app=a", SHARED),
+        ("key=k Local app=a", "key=k Local app=b", "the same pods"),
+        ("key=k Local app=a", "key=k Local app=a in=other", "the same pods"),
+        ("key=k Local app=a", "key=k app=a", "the same pods"),
+        ("key=k app=a", "key=k Local", "the same pods"),
+        ("key=k Local", "key=k app=a", SHARED),
+        (cilium, "io.cilium/lb-ipam-sharing-key=k", SHARED),
+        (cilium, "key=k in=other", "another namespace"),
+        (&open, &format!("{cilium} in=other"), "another namespace"),
+        (&open, &format!("{open} in=other"), SHARED),
+        (kube_vip, kube_vip, SHARED),
+        (kube_vip, &format!("{kube_vip} in=other"), "another namespace"),
+    ] {
+        let got = outcome(&[&format!("has=192.0.2.5 {owner}"), &format!("wants=192.0.2.5 {joiner}")]);
+        assert!(got.contains(expected) && !got.contains('|'), "{owner} and {joiner}: {got}");
+    }
+}
+
+#[test]
+fn a_key_alone_finds_the_address_and_nobody_takes_one_over() {
+    for (services, expected) in [
+        (["key=k TCP/53", "key=k UDP/53"], "1 192.0.2.1 | 2 192.0.2.1"),
+        (["key=k TCP/53", "key=k TCP/53"], "1 192.0.2.1 | 2 192.0.2.2"),
+        (["key=k TCP/53", "key=k UDP/53 wants=192.0.2.5"], "2 192.0.2.5 | 1 192.0.2.5"),
+        (["", "wants=192.0.2.1"], "2 192.0.2.1 | 1 192.0.2.2"),
+        (["key=k TCP/80 has=192.0.2.5 since=9", "key=k TCP/53 has=192.0.2.5 since=8"], ""),
+        (["key=k TCP/53 has=192.0.2.5 since=9", "key=k TCP/53 has=192.0.2.5 since=8"], "1 192.0.2.1"),
+        (["key=k has=192.0.2.5 since=9", "has=192.0.2.5 since=8"], "1 192.0.2.1"),
+    ] {
+        assert_eq!(outcome(&services), expected, "{services:?}");
+    }
+}
+
+#[test]
+fn annotations_of_other_load_balancers_are_followed_or_reported() {
+    for (words, expected) in [
+        ("metallb.io/loadBalancerIPs=192.0.2.5", "1 192.0.2.5"),
+        ("metallb.universe.tf/loadBalancerIPs=192.0.2.5", "1 192.0.2.5"),
+        ("kube-vip.io/loadbalancerIPs=192.0.2.5 kube-vip.io/vipHost=n1", "1 192.0.2.5"),
+        ("lbipam.cilium.io/ips=192.0.2.5 io.cilium/lb-ipam-ips=192.0.2.5", "1 192.0.2.5"),
+        ("metallb.universe.tf/address-pool=b example.com/other=x", "1 198.51.100.1"),
+        ("metallb.io/address-pool=c", "1: there is no address pool \"c\" (annotation metallb.io/address-pool)"),
+        (
+            "metallb.io/address-pool=c has=192.0.2.5",
+            "1? there is no address pool \"c\" (annotation metallb.io/address-pool)",
+        ),
+        ("metallb.io/new=x", "1? metallb.io/new: this load balancer has no such setting | 1 192.0.2.1"),
+        (
+            "metallb.io/address-pool=a corten.dev/load-balancer-pool=b",
+            "1? metallb.io/address-pool: corten.dev/load-balancer-pool overrides it | 1 198.51.100.1",
+        ),
+    ] {
+        assert_eq!(outcome(&[words]), expected, "{words}");
     }
 }
 
