@@ -6,7 +6,7 @@ use client::follow::{Delta, follow};
 use client::{Client, Informer, InformerParams, Resource, resource};
 use daemon::backoff::Backoff;
 use netlink::nftables::{Connection, Family, Interference, TableMonitor};
-use netlink::{Handle, LinkMonitor};
+use netlink::{AddressEntry, Handle, LinkMonitor};
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio::task::JoinSet;
 
@@ -86,7 +86,7 @@ async fn watch_surroundings(
                 let surroundings = Surroundings {
                     node: node.get("", &name).map(|object| Node::new(&object)).unwrap_or_default(),
                     service_cidrs: cidrs.list().iter().flat_map(|object| networks(&object["spec"]["cidrs"])).collect(),
-                    local_addresses: addresses.iter().filter(|a| a.global).map(|a| a.address.addr()).collect(),
+                    local_addresses: addresses.iter().filter(|a| is_reachable(a)).map(|a| a.address.addr()).collect(),
                 };
                 if sender.send(Event::Surroundings(surroundings)).await.is_err() {
                     return;
@@ -101,6 +101,12 @@ async fn watch_surroundings(
             () = retry.wait_after(addresses.is_ok()) => {}
         }
     }
+}
+
+/// Tells whether other machines can dial an address. The virtual IP has host scope, but is on a real link.
+fn is_reachable(entry: &AddressEntry) -> bool {
+    const LOOPBACK: u32 = 1;
+    entry.global || (entry.address.addr().is_ipv4() && entry.interface != LOOPBACK)
 }
 
 async fn address_changed(monitor: Option<&mut LinkMonitor>) {

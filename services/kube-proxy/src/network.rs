@@ -18,7 +18,7 @@ pub struct Surroundings {
     pub node: Node,
     /// The ranges of all ServiceCIDR objects.
     pub service_cidrs: Vec<IpNet>,
-    /// The global addresses of the machine's interfaces. Only read if nodePortAddresses names ranges.
+    /// The machine's addresses that others can dial. Only read if nodePortAddresses names ranges.
     pub local_addresses: Vec<IpAddr>,
 }
 

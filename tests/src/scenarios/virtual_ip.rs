@@ -1,7 +1,7 @@
 //! Three control planes share the address of their endpoint, through power cuts, a lost quorum and a split segment.
 
 use std::fs;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -17,6 +17,21 @@ const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 5, 0, 100);
 const LIMIT: Duration = Duration::from_secs(60);
 /// A move takes about a second. The rest is for an election in the store, and for a busy host.
 const MOVED_WITHIN: Duration = Duration::from_secs(10);
+
+/// A node port that leads to a listener on the bridge, so that it needs no pod.
+const NODE_PORT: &str = "
+apiVersion: v1
+kind: Service
+metadata: {name: back}
+spec: {type: NodePort, ports: [{port: 80, nodePort: 30080}]}
+---
+apiVersion: discovery.k8s.io/v1
+kind: EndpointSlice
+metadata: {name: back, labels: {kubernetes.io/service-name: back}}
+addressType: IPv4
+ports: [{port: 7080}]
+endpoints: [{addresses: [10.5.0.1]}]
+";
 
 /// Runs on a separate cluster.
 pub fn run(context: &Context) -> Result<()> {
@@ -39,6 +54,7 @@ fn start(context: &Context) -> Result<()> {
         let mut config: Value = serde_json::from_slice(&fs::read(&file)?)?;
         config["cluster"]["endpoint"] = json!(format!("https://{ADDRESS}:6443"));
         config["cluster"]["virtualIP"] = json!({"address": ADDRESS});
+        config["cluster"]["proxy"]["config"]["nodePortAddresses"] = json!(["10.5.0.0/24"]);
         fs::write(&file, serde_json::to_vec_pretty(&config)?)?;
     }
     up::boot(&context.cluster, &context.artifacts, Instant::now())?;
@@ -52,7 +68,17 @@ fn start(context: &Context) -> Result<()> {
     let addresses = context.kubectl("get nodes,endpointslices -o wide")?;
     ensure!(!addresses.contains(&ADDRESS.to_string()), "a Node or the API's Service has the address:\n{addresses}");
     println!("  two machines joined through the address, which {} holds", holder.name);
-    Ok(())
+    context.within(LIMIT, "a Service", || context.apply(NODE_PORT).map(drop))?;
+    node_port(context)
+}
+
+fn node_port(context: &Context) -> Result<()> {
+    let connect = || {
+        let _endpoint = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 7080))?;
+        TcpStream::connect_timeout(&(ADDRESS, 30080).into(), Duration::from_secs(1)).map(drop)
+    };
+    let from_outside = || Ok(linux::netns::run_in(&segment(&context.cluster), connect)??);
+    context.within(LIMIT, "a node port at the address", from_outside).map(drop)
 }
 
 fn power_cuts(context: &Context) -> Result<()> {
@@ -62,6 +88,7 @@ fn power_cuts(context: &Context) -> Result<()> {
     context.within(MOVED_WITHIN, "a ready API server at the address", || ask(context, "/readyz"))?;
     println!("  the API is ready again {:.1} s after the holder's power was cut", cut.elapsed().as_secs_f64());
     let second = moved_from(context, first, "/readyz")?;
+    node_port(context)?;
     context.driver().power_off(&context.cluster, second)?;
     let survivor = moved_from(context, second, "/version")?;
     context.within(LIMIT, "the loss of the quorum", || match ask(context, "/readyz") {

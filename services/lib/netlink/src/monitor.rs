@@ -4,10 +4,17 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use netlink_packet_core::{NetlinkMessage, NetlinkPayload};
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::address::AddressScope;
+use netlink_packet_route::address::{AddressAttribute, AddressMessage, AddressScope};
 use rtnetlink::MulticastGroup;
 
 use crate::{Error, Link};
+
+/// Tells whether `hold_address` has merely prolonged an address, whose time of change is then not that of its creation.
+fn is_renewal(address: &AddressMessage) -> bool {
+    let is_changed =
+        |one: &AddressAttribute| matches!(one, AddressAttribute::CacheInfo(info) if info.tstamp != info.cstamp);
+    address.header.scope == AddressScope::Host && address.attributes.iter().any(is_changed)
+}
 
 /// Reports when an interface or an address has appeared, changed or gone.
 pub struct LinkMonitor(BoxStream<'static, Option<Link>>);
@@ -22,8 +29,7 @@ impl LinkMonitor {
         let groups = [MulticastGroup::Link, MulticastGroup::Ipv4Ifaddr, MulticastGroup::Ipv6Ifaddr];
         let changes = subscribe(&groups, |message| match message.payload {
             NetlinkPayload::InnerMessage(NewLink(link) | DelLink(link)) => Some(Some(link.into())),
-            // The kernel reports each renewal by `hold_address`.
-            NetlinkPayload::InnerMessage(NewAddress(address)) if address.header.scope == AddressScope::Host => None,
+            NetlinkPayload::InnerMessage(NewAddress(address)) if is_renewal(&address) => None,
             _ => Some(None),
         });
         changes.map(LinkMonitor)
