@@ -18,6 +18,7 @@ mod field_paths;
 mod inspector;
 mod made_machine;
 mod name_server;
+mod nginx;
 mod packages;
 mod plugin;
 mod random;

@@ -1,4 +1,4 @@
-//! Fetches clients and upstream components that Debian does not package, once per checkout.
+//! Fetches clients and upstream components that are not installed on the host, once per checkout.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -42,6 +42,17 @@ pub fn programs(packages: &[&str]) -> Result<Option<PathBuf>> {
         micromamba
     })?;
     Ok(Some(folder.join("bin")))
+}
+
+/// Unpacks a package of the host's Debian suite and returns its root. An installation would start its service.
+pub fn debian(package: &str) -> Result<PathBuf> {
+    let script = r#"rm -rf "$1" && mkdir -p "$1" && cd "$1" &&
+        { apt-get download "$2" || { apt-get update && apt-get download "$2"; }; } && dpkg-deb -x ./*.deb ."#;
+    once(&format!("debian-{package}"), |folder| {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", script, "sh"]).arg(folder).arg(package);
+        shell
+    })
 }
 
 fn answers(command: &mut Command) -> bool {

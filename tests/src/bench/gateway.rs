@@ -1,11 +1,10 @@
 //! HTTP through the gateway beside Debian's nginx, in requests per second of the proxy's processor time.
 //!
-//! Both have one thread, keep their connections to the backend, set the same four `X-Forwarded` headers and write no
-//! log. Clients and backend are in this process.
+//! Both have one thread, keep their connections to the backend, set the same headers and write no log.
+//! Clients and backend are in this process.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -13,22 +12,13 @@ use futures_util::future::try_join_all;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
+use crate::nginx::Nginx;
+
 const TARGET: f64 = 1.3;
-const NGINX: &str = "/usr/sbin/nginx";
 const CONNECTIONS: usize = 64;
 const BODY_SIZE: usize = 1024;
 const REQUEST: &[u8] = b"GET /shop/items?page=2 HTTP/1.1\r\nHost: shop.example\r\nUser-Agent: benchmark/1.0\r\n\
     Accept: */*\r\nAccept-Encoding: gzip\r\n\r\n";
-
-/// A process that is killed when it is dropped.
-struct Peer(Child);
-
-impl Drop for Peer {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 pub async fn run(rounds: usize, requests: usize) -> Result<()> {
     // An address of its own, since the gateway opens fixed ports too.
@@ -38,13 +28,11 @@ pub async fn run(rounds: usize, requests: usize) -> Result<()> {
         (listener.local_addr()?, SocketAddr::from((ip, 61080)), SocketAddr::from((ip, 61081)));
     tokio::spawn(serve(listener));
     let _proxy = gateway::forward_host(ours, "shop.example", backend).await?;
-    let mut proxies = vec![("gateway", ours, thread("gateway-proxy")?)];
-    let folder = tempfile::tempdir()?;
-    let nginx = Path::new(NGINX).exists().then(|| nginx(folder.path(), theirs, backend)).transpose()?;
-    match &nginx {
-        Some(Peer(child)) => proxies.push(("nginx", theirs, format!("/proc/{}", child.id()).into())),
-        None => println!("no comparison: {NGINX} is missing (Debian package nginx)"),
-    }
+    let nginx = nginx(theirs, backend)?;
+    let proxies = [
+        ("gateway", ours, thread("gateway-proxy")?),
+        ("nginx", theirs, format!("/proc/{}", nginx.process.id()).into()),
+    ];
     let mut ratios = Vec::new();
     for round in 1..=rounds {
         let mut rates = Vec::new();
@@ -69,30 +57,23 @@ fn thread(name: &str) -> Result<PathBuf> {
     tasks.find(is_named).with_context(|| format!("no thread {name}"))
 }
 
-fn nginx(folder: &Path, listen: SocketAddr, backend: SocketAddr) -> Result<Peer> {
-    let temporary =
-        ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path {kind};"));
+fn nginx(listen: SocketAddr, backend: SocketAddr) -> Result<Nginx> {
     let config = format!(
-        "daemon off; master_process off; pid nginx.pid; events {{ worker_connections 1024; }}
-        http {{
-            access_log off; keepalive_requests 100000000; {}
-            upstream shop {{ server {backend}; keepalive 256; keepalive_requests 100000000; }}
-            server {{
-                listen {listen}; server_name shop.example;
-                location / {{
-                    proxy_pass http://shop; proxy_http_version 1.1; proxy_set_header Connection '';
-                    proxy_set_header Host $http_host; proxy_set_header X-Forwarded-Host $http_host;
-                    proxy_set_header X-Forwarded-For $remote_addr; proxy_set_header X-Forwarded-Port 80;
-                    proxy_set_header X-Forwarded-Proto $scheme;
-                }}
+        "keepalive_requests 100000000;
+        upstream shop {{ server {backend}; keepalive 256; keepalive_requests 100000000; }}
+        server {{
+            listen {listen}; server_name shop.example;
+            location / {{
+                proxy_pass http://shop; proxy_http_version 1.1; proxy_set_header Connection '';
+                proxy_set_header Host $http_host; proxy_set_header X-Forwarded-Host $http_host;
+                proxy_set_header X-Forwarded-For $remote_addr; proxy_set_header X-Forwarded-Port 80;
+                proxy_set_header X-Forwarded-Proto $scheme; proxy_set_header X-Forwarded-Scheme $scheme;
+                proxy_set_header X-Scheme $scheme; proxy_set_header X-Real-IP $remote_addr;
+                proxy_set_header X-Request-ID $request_id;
             }}
-        }}",
-        temporary.concat()
+        }}"
     );
-    std::fs::write(folder.join("nginx.conf"), config)?;
-    let mut command = Command::new(NGINX);
-    command.args(["-e", "stderr", "-c", "nginx.conf", "-p"]).arg(folder).stdin(Stdio::null());
-    Ok(Peer(command.spawn().context(NGINX)?))
+    Nginx::start(None, &config)
 }
 
 /// Returns the requests per second of the processor time of `task`, on connections that are warm.
