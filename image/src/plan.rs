@@ -46,10 +46,9 @@ const DIRECTORIES: &[(&str, u32)] = &[
     ("run", 0o755),
     ("tmp", 0o1777),
     ("var", 0o755),
-    ("etc/kubernetes", 0o700),
     ("root", 0o700),
-    ("mnt", 0o755),
-    ("opt", 0o755),
+    // Agents that use eBPF mount it in search of kernel headers.
+    ("usr/src", 0o755),
 ];
 
 /// Links: merged /usr as in Debian, and files of /etc that change, which live in /run.
@@ -66,11 +65,11 @@ const LINKS: &[(&str, &str)] = &[
     ("usr/sbin/hotplug", "init"),
     ("etc/resolv.conf", "/run/resolv.conf"),
     ("etc/hosts", "/run/hosts"),
+    ("etc/hostname", "/run/hostname"),
     ("etc/machine-id", "/run/machine-id"),
     ("etc/mtab", "/proc/self/mounts"),
-    // DaemonSets write to these. The links are relative for the sake of pods that mount the whole root.
+    // DaemonSets write to it. The link is relative for the sake of pods that mount the whole root.
     ("etc/cni", "../run/cni"),
-    ("opt/cni", "../var/opt/cni"),
 ];
 
 /// Static files, as path and content.
@@ -79,6 +78,10 @@ const FILES: &[(&str, &str)] = &[
     ("etc/passwd", "root:x:0:0:root:/root:/sbin/nologin\nnobody:x:65534:65534:nobody:/:/sbin/nologin\n"),
     ("etc/group", "root:x:0:\ntty:x:5:\nnogroup:x:65534:\n"),
     ("etc/protocols", "ip 0 IP\nicmp 1 ICMP\ntcp 6 TCP\nudp 17 UDP\nipv6-icmp 58 IPv6-ICMP\nsctp 132 SCTP\n"),
+    ("etc/timezone", "Etc/UTC\n"),
+    // Pods can add files to /etc. These two would put other code into the system's programs, so their names are taken.
+    ("etc/ld.so.preload", ""),
+    ("etc/ld.so.cache", ""),
 ];
 
 /// Files copied unchanged from packages.
@@ -111,6 +114,15 @@ pub fn root(parts: &Parts) -> Result<Tree> {
     for (path, to) in LINKS {
         tree.link(path, to);
     }
+    for (path, directory) in disk_layout::host_paths::LINKED {
+        // Relative, for the sake of pods that mount the whole root.
+        let up = "../".repeat(path.matches('/').count() - 1);
+        tree.link(&path[1..], &format!("{up}{}", &directory[1..]));
+    }
+    tree.bytes("etc/localtime", 0o644, utc_zone());
+    // Longhorn and Cilium look up the kernel's features there.
+    let kernel_config = format!("boot/config-{}", parts.kernel);
+    tree.file(&kernel_config, 0o644, &parts.packages.file(&kernel_config)?);
     for (path, text) in FILES {
         tree.bytes(path, 0o644, *text);
     }
@@ -181,6 +193,14 @@ fn libraries(tree: &mut Tree, packages: &Packages, programs: &[PathBuf]) -> Resu
     Ok(())
 }
 
+/// Encodes UTC as a time zone file of version 2 (RFC 8536), which has its data twice.
+fn utc_zone() -> Vec<u8> {
+    // No indicators, leap seconds or transitions; one type of local time, with a name of four bytes.
+    let counts = [0_u32, 0, 0, 0, 1, 4].map(u32::to_be_bytes).concat();
+    let block = [&b"TZif2"[..], &[0; 15], &counts, &[0; 6], b"UTC\0"].concat();
+    [&block[..], &block, b"\nUTC0\n"].concat()
+}
+
 /// Concatenates Mozilla's CA certificates into one bundle.
 fn certificates(packages: &Packages) -> Result<Vec<u8>> {
     let mut bundle = Vec::new();
@@ -191,4 +211,16 @@ fn certificates(packages: &Packages) -> Result<Vec<u8>> {
         }
     }
     Ok(bundle)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_c_library_reads_the_time_zone() {
+        let file = std::env::temp_dir().join(format!("localtime-{}", std::process::id()));
+        std::fs::write(&file, super::utc_zone()).unwrap();
+        let date = std::process::Command::new("date").env("TZ", &file).arg("+%Z %z").output().unwrap();
+        std::fs::remove_file(file).unwrap();
+        assert_eq!(String::from_utf8_lossy(&date.stdout), "UTC +0000\n");
+    }
 }

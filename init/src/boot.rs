@@ -8,7 +8,7 @@ use crate::cmdline::Cmdline;
 use crate::console::Console;
 use crate::disks::Storage;
 use crate::step::{Error, Outcome};
-use crate::{emulation, hostfiles, modules, mounts, now_ms, root, trial};
+use crate::{emulation, host_paths, hostfiles, modules, mounts, now_ms, root, trial};
 use init_api::Stage;
 
 struct Step {
@@ -34,6 +34,7 @@ const INITRAMFS: &[Step] = &[
 
 /// Steps between entering the root file system and starting supervision.
 const NODE: &[Step] = &[
+    everywhere("/etc", |_| host_paths::open_etc()),
     everywhere("file systems", |state| mounts::node(state.cmdline.in_namespace)),
     machine_only("hotplug", BootState::start_hotplug),
     machine_only("module loader", BootState::start_module_loader),

@@ -12,6 +12,7 @@ mod console;
 mod control;
 mod disks;
 mod emulation;
+mod host_paths;
 mod hostfiles;
 mod logs;
 mod modules;

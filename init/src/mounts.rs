@@ -1,7 +1,7 @@
 //! Tables of the node's mounts and directories.
 
-use crate::cni;
 use crate::step::Outcome;
+use crate::{cni, host_paths};
 use linux::cgroup::Cgroup;
 use linux::mount::{self, MsFlags};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -80,7 +80,7 @@ pub fn node(in_namespace: bool) -> Outcome {
     for (points_to, link) in LINKS {
         let _ = std::os::unix::fs::symlink(points_to, link);
     }
-    for dir in ["/run/lock", "/run/cni/net.d", "/run/corten/args"] {
+    for dir in ["/run/lock", "/run/udev", "/run/cni/net.d", "/run/corten/args"] {
         make_dir(dir, 0o755)?;
     }
     if !in_namespace {
@@ -116,6 +116,7 @@ pub fn data_dirs() -> Outcome {
     let _ = std::os::unix::fs::symlink("/run/lock", "/var/lock");
     cni::restore_plugins(Path::new(cni::PLUGINS))?;
     cni::remove_torn_results(Path::new(cni::RESULTS));
+    host_paths::make_directories()?;
     Ok(format!("{} directories", DATA_DIRS.len()))
 }
 

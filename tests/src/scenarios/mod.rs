@@ -30,6 +30,7 @@ mod grace;
 mod hardening;
 mod hardware;
 mod health;
+mod host_paths;
 mod inspect;
 mod install;
 mod install_guide;

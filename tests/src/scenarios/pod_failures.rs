@@ -142,10 +142,19 @@ const CASES: &[Case] = &[
     (
         "no-file",
         "volumes: [{name: v, hostPath: {path: /etc/none, type: File}}]",
-        "",
+        "volumeMounts: [{name: v, mountPath: /v}]",
         Event(
             "FailedMount",
             r#"MountVolume.SetUp failed for volume "v" : hostPath type check failed: /etc/none is not a file"#,
+        ),
+    ),
+    (
+        "read-only-root",
+        "volumes: [{name: v, hostPath: {path: /tank/films}}]",
+        "volumeMounts: [{name: v, mountPath: /v}]",
+        Event(
+            "FailedMount",
+            "/tank/films cannot be created on a read-only file system; use a writable path, such as /srv/films",
         ),
     ),
 ];

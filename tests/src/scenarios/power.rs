@@ -1,5 +1,5 @@
-//! Power failure during writes: acknowledged writes survive, pods return, new images are whole, and a deleted token
-//! stays deleted.
+//! Power failure during writes: acknowledged writes survive, pods return, new images are whole, host paths keep
+//! their data, and a deleted token stays deleted.
 
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,13 +12,14 @@ use serde_json::{Value, json};
 
 use super::upgrade::images::program_in;
 use super::upgrade::server;
-use super::{joining, workload};
+use super::{host_paths, joining, workload};
 use crate::context::Context;
 
 /// Minimum acknowledged writes before the power is cut.
 const ACKNOWLEDGED_MIN: usize = 10;
 
 pub fn run(context: &Context) -> Result<()> {
+    host_paths::write(context)?;
     workload::bring_up(context)?;
     let token = joining::first_token(context, context.node())?;
     context.cortenctl(&["token", "delete", &token])?;
@@ -33,6 +34,7 @@ pub fn run(context: &Context) -> Result<()> {
     let lost: Vec<&String> = acknowledged.iter().filter(|name| !names.contains(&name.as_str())).collect();
     ensure!(lost.is_empty(), "acknowledged but lost: {lost:?}");
     workload::comes_back(context)?;
+    host_paths::read_back(context)?;
     images.iter().try_for_each(|image| runs(context, image))?;
     let tokens = context.cortenctl(&["token", "list"])?;
     ensure!(!tokens.contains(&token), "a deleted token has come back with the control plane");

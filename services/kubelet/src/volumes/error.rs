@@ -68,6 +68,10 @@ pub enum VolumeError {
     UnknownMedium { medium: String },
     #[error("hostPath type {path_type:?} is unknown")]
     UnknownHostPathType { path_type: String },
+    #[error("hostPath {path} cannot be created on a read-only file system; use a writable path, such as {instead}")]
+    HostPathReadOnly { path: PathBuf, instead: PathBuf },
+    #[error("hostPath {path} cannot be created: {source}")]
+    HostPathNotCreated { path: PathBuf, source: io::Error },
     #[error("hostPath type check failed: {path} is not a {expected}")]
     HostPathTypeMismatch { path: PathBuf, expected: &'static str },
     #[error("volume {volume:?}: path {path:?} is not inside the volume")]

@@ -3,7 +3,9 @@
 use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, OpenOptionsExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
+use nix::sys::statvfs::{FsFlags, statvfs};
 
 use super::error::VolumeError;
 use crate::pod::HostPath;
@@ -13,19 +15,12 @@ pub fn setup(volume: &HostPath) -> Result<PathBuf, VolumeError> {
     let path = PathBuf::from(&volume.path);
 
     let path_type = volume.kind.as_deref().unwrap_or_default();
-    match path_type {
-        "DirectoryOrCreate" if !path.exists() => {
-            fs::DirBuilder::new().recursive(true).mode(0o755).create(&path)?;
+    prepare(&path, path_type).map_err(|source| match source.kind() {
+        io::ErrorKind::ReadOnlyFilesystem => {
+            VolumeError::HostPathReadOnly { instead: writable_for(&path), path: path.clone() }
         }
-        "FileOrCreate" if !path.exists() => {
-            // `create_new` does not follow a symlink planted by another pod.
-            match fs::File::options().write(true).create_new(true).mode(0o644).open(&path) {
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                result => drop(result?),
-            }
-        }
-        _ => {}
-    }
+        _ => VolumeError::HostPathNotCreated { path: path.clone(), source },
+    })?;
     let found = fs::metadata(&path).map(|m| m.file_type());
     let type_check = match path_type {
         "" => return Ok(path),
@@ -40,6 +35,57 @@ pub fn setup(volume: &HostPath) -> Result<PathBuf, VolumeError> {
         (true, _) => Ok(path),
         (false, expected) => Err(VolumeError::HostPathTypeMismatch { path, expected }),
     }
+}
+
+/// Creates a missing path if its type allows that.
+fn prepare(path: &Path, path_type: &str) -> io::Result<()> {
+    keep_on_disk(path, path_type)?;
+    match path_type {
+        _ if path.exists() => Ok(()),
+        // The runtime creates it, as with upstream, but its error would not name a better place.
+        "" if !is_read_only(path) => Ok(()),
+        _ => create(path, path_type),
+    }
+}
+
+fn create(path: &Path, path_type: &str) -> io::Result<()> {
+    let created = match path_type {
+        "" | "DirectoryOrCreate" => fs::DirBuilder::new().recursive(true).mode(0o755).create(path),
+        // `create_new` does not follow a symlink planted by another pod.
+        "FileOrCreate" => fs::File::options().write(true).create_new(true).mode(0o644).open(path).map(drop),
+        _ => Ok(()),
+    };
+    unless_present(created)
+}
+
+/// Makes a missing entry of /etc, which is in memory, a link to the data disk. Some programs keep their state there.
+fn keep_on_disk(path: &Path, path_type: &str) -> io::Result<()> {
+    let disk = Path::new(disk_layout::host_paths::ETC);
+    let Ok(below) = path.strip_prefix("/etc") else { return Ok(()) };
+    let Some(name) = below.iter().next() else { return Ok(()) };
+    let entry = Path::new("/etc").join(name);
+    // Only Corten's own system has the directory.
+    if entry.exists() || !disk.exists() {
+        return Ok(());
+    }
+    create(&disk.join(below), path_type)?;
+    if !disk.join(name).exists() {
+        return Ok(());
+    }
+    // Relative, for the sake of pods that mount the whole root.
+    unless_present(std::os::unix::fs::symlink(format!("..{}", disk.join(name).display()), entry))
+}
+
+fn unless_present(created: io::Result<()>) -> io::Result<()> {
+    created.or_else(|error| if error.kind() == io::ErrorKind::AlreadyExists { Ok(()) } else { Err(error) })
+}
+
+fn is_read_only(path: &Path) -> bool {
+    path.ancestors().find_map(|above| statvfs(above).ok()).is_some_and(|fs| fs.flags().contains(FsFlags::ST_RDONLY))
+}
+
+fn writable_for(path: &Path) -> PathBuf {
+    Path::new("/srv").join(path.file_name().unwrap_or_default())
 }
 
 #[cfg(test)]

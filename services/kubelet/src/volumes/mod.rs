@@ -72,7 +72,9 @@ pub fn volume_dir(root: &Path, uid: &str, plugin: &str, name: &str) -> PathBuf {
 pub fn setup(root: &Path, pod: &Pod, sources: &Sources<'_>) -> Result<Mounted, MountError> {
     let group = pod.spec.security_context.fs_group.and_then(|g| u32::try_from(g).ok());
     let mut mounted = Mounted::new();
-    for volume in &pod.spec.volumes {
+    // Charts declare host paths for options that are off, and upstream never looks at those.
+    let is_used = |name: &str| pod.all_containers().flat_map(|c| &c.volume_mounts).any(|mount| mount.name == name);
+    for volume in pod.spec.volumes.iter().filter(|volume| volume.host_path.is_none() || is_used(&volume.name)) {
         let source = setup_volume(root, volume, group, sources).map_err(|e| MountError::set_up(volume, e))?;
         mounted.insert(volume.name.clone(), source);
     }

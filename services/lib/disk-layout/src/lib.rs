@@ -7,6 +7,7 @@ pub mod esp;
 pub mod ext4;
 mod gpt;
 mod guid;
+pub mod host_paths;
 mod layout;
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,4 @@
-//! /run/resolv.conf and /run/hosts, which /etc points to. Pure.
+//! /run/resolv.conf, /run/hosts and /run/hostname, which /etc points to. Pure.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -43,7 +43,7 @@ pub(super) fn files(
     offered_domains: &[String],
     hostname: &str,
     address: Option<IpAddr>,
-) -> [Entry; 2] {
+) -> [Entry; 3] {
     let mut resolv = String::new();
     for server in servers(network, offered) {
         let _ = writeln!(resolv, "nameserver {server}");
@@ -58,7 +58,11 @@ pub(super) fn files(
     for entry in &network.extra_hosts {
         let _ = writeln!(hosts, "{} {}", entry.ip, entry.aliases.join(" "));
     }
-    [Entry::public("/run/resolv.conf", resolv), Entry::public("/run/hosts", hosts)]
+    [
+        Entry::public("/run/resolv.conf", resolv),
+        Entry::public("/run/hosts", hosts),
+        Entry::public("/run/hostname", format!("{hostname}\n")),
+    ]
 }
 
 #[cfg(test)]
@@ -77,7 +81,7 @@ mod tests {
             (format!("{a},{b},c"), format!("search {a} {b}\n")),
         ] {
             let offered: Vec<String> = offered.split(',').map(str::to_owned).collect();
-            let [resolv, _] = files(&Network::default(), &[], &offered, "n1", None);
+            let [resolv, ..] = files(&Network::default(), &[], &offered, "n1", None);
             assert_eq!(resolv.content, expected);
         }
     }
@@ -86,7 +90,7 @@ mod tests {
     fn configured_servers_replace_offered_ones() {
         let ip = |s: &str| s.parse().unwrap();
         let offered = [ip("10.0.2.3"), ip("1.1.1.1"), ip("2.2.2.2"), ip("3.3.3.3")];
-        let [resolv, hosts] = files(&Network::default(), &offered, &[], "n1", Some(ip("10.0.2.15")));
+        let [resolv, hosts, _] = files(&Network::default(), &offered, &[], "n1", Some(ip("10.0.2.15")));
         assert_eq!(resolv.content, "nameserver 10.0.2.3\nnameserver 1.1.1.1\nnameserver 2.2.2.2\n");
         assert!(hosts.content.ends_with("10.0.2.15 n1\n"));
         let network = Network {
@@ -95,7 +99,7 @@ mod tests {
             extra_hosts: vec![HostEntry { ip: ip("192.0.2.7"), aliases: vec!["nas".into(), "registry".into()] }],
             ..Network::default()
         };
-        let [resolv, hosts] = files(&network, &offered, &["c.example".to_owned()], "n1", None);
+        let [resolv, hosts, _] = files(&network, &offered, &["c.example".to_owned()], "n1", None);
         assert_eq!(resolv.content, "nameserver 9.9.9.9\nsearch a.example b.example\n");
         assert!(hosts.content.ends_with("127.0.0.1 n1\n192.0.2.7 nas registry\n"));
     }

@@ -54,7 +54,7 @@ pub(super) struct Task {
     /// The names of the links that the last plan wanted.
     names: Vec<String>,
     problems: Vec<Problem>,
-    written: Option<[Entry; 2]>,
+    written: Option<[Entry; 3]>,
     status: watch::Sender<Status>,
     summary: watch::Sender<NetworkSummary>,
     /// True if the kernel's state has changed since the last plan.
