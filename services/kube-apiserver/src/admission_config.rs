@@ -1,13 +1,20 @@
 //! Parses `--admission-control-config-file`, an AdmissionConfiguration of apiserver.config.k8s.io/v1.
 
+mod event_limits;
+mod placement;
+
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 use apimachinery::config_file::Lines;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use crate::webhook::Users;
 use crate::{config_file, pod_security};
+pub use event_limits::LimitType;
+pub use placement::{Labels, tolerations};
 
 #[derive(Debug, thiserror::Error)]
 #[error("--admission-control-config-file {0}: {1}")]
@@ -29,6 +36,10 @@ pub struct AdmissionConfiguration {
     pub mutating: Users,
     /// The credentials for validating webhooks.
     pub validating: Users,
+    /// The labels that the pods of each namespace may select, and the cluster's default selector.
+    pub node_selectors: HashMap<String, Labels>,
+    pub tolerations: placement::Tolerations,
+    pub event_limits: event_limits::EventLimits,
 }
 
 #[derive(Deserialize)]
@@ -72,6 +83,13 @@ impl AdmissionConfiguration {
                 }
                 "MutatingAdmissionWebhook" => read.mutating = users(configuration, &lines, &at)?,
                 "ValidatingAdmissionWebhook" => read.validating = users(configuration, &lines, &at)?,
+                "PodNodeSelector" => {
+                    let selectors: placement::NodeSelectors =
+                        lines.typed(configuration.into(), &at).map_err(Problem::Form)?;
+                    read.node_selectors = selectors.pod_node_selector_plugin_config;
+                }
+                "PodTolerationRestriction" => read.tolerations = in_own_group(&name, configuration, &lines, &at)?,
+                "EventRateLimit" => read.event_limits = in_own_group(&name, configuration, &lines, &at)?,
                 _ => {
                     return Err(Problem::Form(lines.place(&format!("plugins[{index}].name: {name} is not supported"))));
                 }
@@ -79,6 +97,17 @@ impl AdmissionConfiguration {
         }
         Ok(read)
     }
+}
+
+/// Reads the kind `Configuration` of the API group that is named after a plugin.
+fn in_own_group<T: DeserializeOwned>(
+    plugin: &str,
+    configuration: Map<String, Value>,
+    lines: &Lines,
+    at: &str,
+) -> Result<T, Problem> {
+    let version = format!("{}.admission.k8s.io/v1alpha1", plugin.to_lowercase());
+    config_file::parse_embedded(configuration, &[&version], "Configuration", lines, at).map_err(Problem::Form)
 }
 
 fn users(configuration: Map<String, Value>, lines: &Lines, at: &str) -> Result<Users, Problem> {

@@ -7,7 +7,6 @@ use super::{AdmissionFuture, AdmissionRequest, Plugin};
 use crate::context::Context;
 use api_resources::strategy::tree::items;
 
-/// Disabled unless listed in `--enable-admission-plugins`, as upstream.
 pub struct DenyServiceExternalIPs;
 
 impl Plugin for DenyServiceExternalIPs {
@@ -15,11 +14,12 @@ impl Plugin for DenyServiceExternalIPs {
         "DenyServiceExternalIPs"
     }
 
-    fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> AdmissionFuture<'a> {
-        let enabled = &cx.state.config.kubeadm.enable_admission_plugins;
-        let denied = request.is("", "services")
-            && adds_addresses(request.object, request.old)
-            && enabled.iter().any(|name| name == self.name());
+    fn is_enabled_by_default(&self) -> bool {
+        false
+    }
+
+    fn validate<'a>(&'a self, _: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> AdmissionFuture<'a> {
+        let denied = request.is("", "services") && adds_addresses(request.object, request.old);
         let reason = "Use of external IPs is denied by admission control.";
         Box::pin(std::future::ready(if denied { Err(request.forbidden(reason)) } else { Ok(()) }))
     }

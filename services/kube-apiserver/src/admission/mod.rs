@@ -5,19 +5,26 @@
 //!
 //! A new object is defaulted once, before admission. A mutating plugin must default the fields that it adds.
 
+mod always_pull_images;
+mod anti_affinity;
 mod certificates;
 mod default_class;
 mod device_admin;
 mod escalation;
+mod event_rate_limit;
 mod expression;
+mod extended_resource_toleration;
 mod external_ips;
 mod limit_ranger;
 mod matching;
 mod mountable_secrets;
 mod namespace_lifecycle;
 mod node_restriction;
+mod owner_references;
 mod pod_networks;
+mod pod_node_selector;
 mod pod_security;
+mod pod_toleration_restriction;
 mod pod_topology;
 mod policy;
 mod priority;
@@ -59,6 +66,11 @@ pub trait Plugin: Sync {
     /// Returns the name used in flags and metrics.
     fn name(&self) -> &'static str;
 
+    /// Returns false if it runs only when `--enable-admission-plugins` names it.
+    fn is_enabled_by_default(&self) -> bool {
+        true
+    }
+
     /// Synchronous form of [`Plugin::admit`] for plugins that need no cluster state.
     fn mutate(&self, _: &mut AdmissionRequest<'_>) -> Result<(), ApiError> {
         Ok(())
@@ -79,15 +91,22 @@ pub trait Plugin: Sync {
 /// nothing is reserved for a request that another plugin rejects.
 pub static PLUGINS: &[&dyn Plugin] = &[
     &namespace_lifecycle::NamespaceLifecycle,
+    &anti_affinity::LimitPodHardAntiAffinityTopology,
     &limit_ranger::LimitRanger,
     &service_account::ServiceAccount,
     &node_restriction::NodeRestriction,
     &taint_nodes::TaintNodesByCondition,
+    &always_pull_images::AlwaysPullImages,
     &pod_security::PodSecurity,
+    &pod_node_selector::PodNodeSelector,
     &priority::Priority,
     &tolerations::DefaultTolerationSeconds,
+    &pod_toleration_restriction::PodTolerationRestriction,
+    &event_rate_limit::EventRateLimit,
+    &extended_resource_toleration::ExtendedResourceToleration,
     &default_class::DefaultStorageClass,
     &storage_in_use::StorageObjectInUseProtection,
+    &owner_references::OwnerReferencesPermissionEnforcement,
     &volume_resize::PersistentVolumeClaimResize,
     &runtime_class::RuntimeClass,
     &certificates::CertificateApproval,
@@ -118,6 +137,9 @@ pub async fn admit(cx: &Context<'_>, request: &mut AdmissionRequest<'_>) -> Resu
     loop {
         let mut begun = Instant::now();
         for (index, plugin) in PLUGINS.iter().enumerate() {
+            if !is_enabled(*plugin, cx) {
+                continue;
+            }
             let verdict = plugin.admit(cx, request).await;
             let took = lap(&mut begun);
             cx.state.metrics.record_admission(index, Phase::Admit, request.operation, verdict.is_err(), took);
@@ -133,12 +155,20 @@ pub async fn admit(cx: &Context<'_>, request: &mut AdmissionRequest<'_>) -> Resu
 pub async fn validate(cx: &Context<'_>, request: AdmissionRequest<'_>) -> Result<(), ApiError> {
     let mut begun = Instant::now();
     for (index, plugin) in PLUGINS.iter().enumerate() {
+        if !is_enabled(*plugin, cx) {
+            continue;
+        }
         let verdict = plugin.validate(cx, &request).await;
         let took = lap(&mut begun);
         cx.state.metrics.record_admission(index, Phase::Validate, request.operation, verdict.is_err(), took);
         verdict.inspect_err(|error| log_rejection(*plugin, &request, error))?;
     }
     Ok(())
+}
+
+fn is_enabled(plugin: &dyn Plugin, cx: &Context<'_>) -> bool {
+    plugin.is_enabled_by_default()
+        || cx.state.config.kubeadm.enable_admission_plugins.iter().any(|name| name == plugin.name())
 }
 
 /// Returns the time since `begun` and resets it, so the clock is read only once per plugin.
@@ -171,6 +201,17 @@ async fn get_object(
         Some(found) => Ok(Some(found)),
         None => cx.state.storage.get(row, namespace, name).await,
     }
+}
+
+/// Reads an annotation of the request's namespace.
+async fn namespace_annotation(
+    cx: &Context<'_>,
+    request: &AdmissionRequest<'_>,
+    key: &str,
+) -> Result<Option<String>, ApiError> {
+    let namespace = get_object(cx, "", "namespaces", "", request.namespace).await?;
+    let namespace = namespace.ok_or_else(|| ApiError::not_found("", "namespaces", request.namespace))?;
+    Ok(apimachinery::meta::annotation(&namespace.object(), key).map(str::to_owned))
 }
 
 /// Lists objects from the watch cache once it has synced. An empty `namespace` lists all.

@@ -54,6 +54,11 @@ impl<'a> AdmissionRequest<'a> {
         self.subresource.is_none() && self.resource.group() == group && self.resource.plural() == plural
     }
 
+    /// Returns true if the request creates or updates an object of this resource.
+    pub fn writes(&self, group: &str, plural: &str) -> bool {
+        self.is(group, plural) && matches!(self.operation, Operation::Create | Operation::Update)
+    }
+
     /// Builds the 403 error that rejects this request.
     pub fn forbidden(&self, reason: &str) -> ApiError {
         let name = if self.name.is_empty() { meta::generate_name(self.object) } else { self.name };
