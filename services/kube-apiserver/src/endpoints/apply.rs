@@ -98,7 +98,7 @@ pub fn configuration(call: &Call, of: Expected<'_>, text: &[u8]) -> Result<Confi
         return Err(field_manager::schema_error(&tree, &reason));
     }
     let object = match of.ty() {
-        Some(ty) => typed(ty, tree.clone()).map_err(|reason| field_manager::schema_error(&tree, &reason))?,
+        Some(ty) => typed(ty, &tree).map_err(|reason| field_manager::schema_error(&tree, &reason))?,
         None => tree,
     };
     Ok(Configuration { object, warnings })
@@ -125,8 +125,8 @@ fn parse(text: &[u8]) -> Result<(Value, Vec<String>), String> {
 }
 
 /// Decodes against the schema. Unknown fields are always an error, since no manager could own them.
-fn typed(ty: TypeRef<'_>, tree: Value) -> Result<Value, String> {
-    let decoded = strict::decode_value(tree, ty).map_err(|e| e.to_string())?;
+fn typed(ty: TypeRef<'_>, tree: &Value) -> Result<Value, String> {
+    let mut decoded = strict::decode_value(tree.clone(), ty).map_err(|e| e.to_string())?;
     let unknown: Vec<String> = decoded
         .strict_errors
         .iter()
@@ -138,5 +138,20 @@ fn typed(ty: TypeRef<'_>, tree: Value) -> Result<Value, String> {
         [one] => return Err(one.clone()),
         several => return Err(format!("errors:\n  {}", several.join("\n  "))),
     }
+    restore_nulls(&mut decoded.object, tree);
     Ok(decoded.object)
+}
+
+/// Puts back the nulls that decoding has dropped or made zero. A manager that applies one clears the field and owns it.
+fn restore_nulls(decoded: &mut Value, sent: &Value) {
+    match (decoded, sent) {
+        (decoded, Value::Null) => *decoded = Value::Null,
+        (Value::Object(decoded), Value::Object(sent)) => {
+            sent.iter().for_each(|(key, sent)| restore_nulls(decoded.entry(key).or_insert(Value::Null), sent));
+        }
+        (Value::Array(decoded), Value::Array(sent)) => {
+            decoded.iter_mut().zip(sent).for_each(|(decoded, sent)| restore_nulls(decoded, sent));
+        }
+        _ => {}
+    }
 }

@@ -70,10 +70,6 @@ async fn try_create(
     field_manager: &FieldManager,
 ) -> Result<Arc<Stored>, ApiError> {
     let cx = call.context(dry_run);
-    // A non-numeric resourceVersion counts as unset.
-    if !dry_run && meta::resource_version(&object).parse::<u64>().is_ok_and(|version| version != 0) {
-        return Err(ApiError::bad_request("resourceVersion should not be set on objects to be created"));
-    }
     generic::prepare_for_admission(&mut object, namespace)?;
     generic::dedup_owners(&cx.for_strategy(), &mut object);
     res.strategy.reset_status(&mut object);
@@ -96,6 +92,11 @@ async fn try_create(
     validate(&cx, res, namespace, &mut object).await?;
     // Admission may have taken long enough for the definition to be deleted.
     res.check_creatable(&name)?;
+    // Upstream's storage refuses this, so admission has had its say. A non-numeric resourceVersion counts as unset.
+    if !dry_run && meta::resource_version(&object).parse::<u64>().is_ok_and(|version| version != 0) {
+        return Err(ApiError::bad_request("resourceVersion should not be set on objects to be created"));
+    }
+    meta::metadata_mut(&mut object).remove("resourceVersion");
     allocation.keep();
     res.coerce(&mut object);
     if dry_run {

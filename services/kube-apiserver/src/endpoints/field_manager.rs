@@ -7,7 +7,7 @@ use api_resources::errors::{ApiError, FieldError};
 use api_resources::resource::Resource;
 use api_resources::strategy::tree::restore;
 use apimachinery::managed::{self, ApplyError, Conflict, ResetFields, Writer};
-use apimachinery::meta;
+use apimachinery::{meta, strict};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -144,13 +144,27 @@ pub async fn apply(
     }
     let force = call.query.flag("force");
     match with_writer(call, res, sub, manager, |writer| managed::apply(writer, live, config, force)).await? {
-        Some(Ok(new)) => Ok(new),
+        // Decoding drops the nulls again, now that they have their owner.
+        Some(Ok(new)) => match res.schema().filter(|_| has_null(config)) {
+            Some(ty) => {
+                Ok(strict::decode_value(new, ty).map_err(|error| schema_error(config, &error.to_string()))?.object)
+            }
+            None => Ok(new),
+        },
         Some(Err(ApplyError::Conflicts(conflicts))) => Err(conflict(conflicts, sub)),
         Some(Err(ApplyError::List(error))) => Err(schema_error(config, &error.to_string())),
         None => Err(ApiError::not_implemented(format!(
             "server-side apply of {}: its schema is not known",
             group_resource(res.group(), res.plural())
         ))),
+    }
+}
+
+fn has_null(value: &Value) -> bool {
+    match value {
+        Value::Array(items) => items.iter().any(has_null),
+        Value::Object(fields) => fields.values().any(has_null),
+        other => other.is_null(),
     }
 }
 

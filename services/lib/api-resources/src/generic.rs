@@ -38,9 +38,7 @@ pub fn prepare_for_admission(object: &mut Value, namespace: &str) -> Result<(), 
     } else {
         metadata.insert("namespace".into(), namespace.into());
     }
-    for field in
-        ["uid", "creationTimestamp", "selfLink", "deletionTimestamp", "deletionGracePeriodSeconds", "resourceVersion"]
-    {
+    for field in ["uid", "creationTimestamp", "selfLink", "deletionTimestamp", "deletionGracePeriodSeconds"] {
         metadata.remove(field);
     }
     drop_empty(metadata);

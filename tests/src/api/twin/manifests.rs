@@ -64,10 +64,6 @@ async fn send_variant(
 ) -> Result<()> {
     let resource = at.rsplit('/').next().unwrap_or_default();
     for (update_name, method, media, query) in UPDATES.into_iter().filter(|_| !name.is_empty()) {
-        // Upstream treats an applied null as taking the field from its owner; we treat it as absent.
-        if update_name == "apply" && has_null(&object) {
-            continue;
-        }
         let outcome = both.send(method, &format!("{at}/{name}?dryRun=All&{query}"), media, &object).await?;
         found.note(format!("{resource} {update_name} {path}"), outcome);
     }
@@ -78,15 +74,6 @@ async fn send_variant(
     let outcome = both.send(Method::POST, &format!("{at}?dryRun=All"), JSON, &object).await?;
     found.note(format!("{resource} create {path}"), outcome);
     Ok(())
-}
-
-fn has_null(value: &Value) -> bool {
-    match value {
-        Value::Null => true,
-        Value::Array(list) => list.iter().any(has_null),
-        Value::Object(map) => map.values().any(has_null),
-        _ => false,
-    }
 }
 
 /// Creates the manifests unchanged, then resends them with each update method.

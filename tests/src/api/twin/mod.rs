@@ -182,8 +182,11 @@ fn comparable(value: Value) -> Value {
     ];
     match value {
         Value::Object(mut map) => {
-            // These depend on the time or the store; the golden corpus covers them.
-            map.remove("managedFields");
+            // The other entries depend on the time and on controllers; the golden corpus covers them.
+            if let Some(Value::Array(managers)) = map.remove("managedFields") {
+                let applied = managers.into_iter().find(|entry| entry["manager"] == "twin");
+                map.extend(applied.map(|mut entry| ("managedFields".to_owned(), entry["fieldsV1"].take())));
+            }
             map.remove("resourceVersion");
             // The status is written by controllers that are built into upstream's server.
             if matches!(map.get("kind").and_then(Value::as_str), Some("APIService" | "CustomResourceDefinition")) {

@@ -63,7 +63,7 @@ async fn apply(call: &Call, target: &Target, text: &[u8]) -> Result<Response, Ap
     let scale = super::super::apply::configuration(call, SCALE, text)?.object;
     let mut config = json!({"apiVersion": res.api_version(), "kind": res.kind(), "metadata": {"name": target.name}});
     if let Some(replicas) = scale["spec"].get("replicas") {
-        write_replicas(res, &mut config, replicas.clone());
+        write_replicas(res, &mut config, replicas.as_i64().unwrap_or(0).into());
     }
     let field_manager = FieldManager::Apply(manager);
     let change = Change { sub: Some("scale"), field_manager, ..Change::new(call, target, call.dry_run()?) };

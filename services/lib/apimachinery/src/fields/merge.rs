@@ -36,7 +36,10 @@ fn find_atomics(slot: Slot<'_>, value: &Value, path: String, found: &mut Vec<Str
 }
 
 fn over(slot: Slot<'_>, live: &Value, config: &Value) -> Value {
-    match (slot.structure(config), live, config) {
+    match (slot.structure(if config.is_null() { live } else { config }), live, config) {
+        // A null says nothing about members that have owners of their own.
+        (Structure::Struct(_) | Structure::Map(_), Value::Object(map), Value::Null) if !map.is_empty() => live.clone(),
+        (Structure::List(_), Value::Array(items), Value::Null) if !items.is_empty() => live.clone(),
         (Structure::Struct(ty), Value::Object(live), Value::Object(config)) => {
             maps(live, config, |name| field_slot(ty, name).0)
         }

@@ -93,6 +93,14 @@ pub(super) fn field_slot<'a>(ty: TypeRef<'a>, name: &str) -> (Slot<'a>, bool) {
 impl List<'_> {
     /// Returns the step that identifies an element.
     pub fn step(&self, item: &Value) -> Result<String, String> {
+        if item.is_null() {
+            let kind = if self.keyed {
+                "with keys may not have a null element"
+            } else {
+                "without keys has an element that's an explicit null"
+            };
+            return Err(format!("associative list {kind}"));
+        }
         if !self.keyed {
             return Ok(format!("v:{item}"));
         }
