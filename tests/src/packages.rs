@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 
 /// Upstream's control plane, in the newest release on conda-forge.
 pub const KUBERNETES: &[&str] = &["kubernetes-server=1.34.3"];
+pub const COREDNS: &[&str] = &["coredns=1.8.4"];
 
 /// Installs a Python package (`NAME==VERSION`) and returns its directory. Prints a notice and returns `None` if pip is
 /// unavailable.

@@ -9,6 +9,7 @@
 //! The Service `kube-system/kube-dns` reserves them and is labelled so that kube-proxy ignores it. Administrators who
 //! run their own DNS servers give that Service a selector.
 
+mod address;
 mod answer;
 mod cache;
 mod forward;
@@ -88,8 +89,12 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let observed = Arc::clone(&resolver);
     tokio::spawn(daemon::http::serve_metrics(config.metrics_bind_address, move || observed.metrics()));
     let mut servers = JoinSet::new();
-    for address in addresses {
-        add_to_loopback(address.ip()).await?;
+    for mut address in addresses {
+        if !address.ip().is_loopback() {
+            address::add_to_loopback(address).await?;
+            servers.spawn(address::translate_port(address));
+            address.set_port(address::SOCKET_PORT);
+        }
         servers.spawn(server::Sockets::bind(address).await?.serve(Arc::clone(&resolver)));
         info!(%address, zone = config.cluster_domain, "serving");
     }
@@ -97,14 +102,4 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         () = shutdown.wait() => Ok(()),
         Some(ended) = servers.join_next() => ended?,
     }
-}
-
-/// Makes the address local. Pods reach it through their default route.
-async fn add_to_loopback(address: IpAddr) -> Outcome {
-    if !address.is_loopback() {
-        let handle = netlink::Handle::new()?;
-        let loopback = handle.link_by_name("lo").await?.ok_or("this network namespace has no loopback interface")?;
-        handle.add_anycast_address(loopback.index, address).await?;
-    }
-    Ok(())
 }

@@ -28,16 +28,20 @@ pub fn soa(domain: &str) -> Record {
 }
 
 impl Records {
-    /// Denies all names of a zone that get no records. Zones must be added before records.
+    /// Denies all names of a zone that get no records. Zones must be added before records; a later call only
+    /// replaces the SOA.
     pub fn add_zone(&mut self, zone: &str, soa: Record) {
         let owner = name::encode(zone).map(Vec::into_boxed_slice);
-        self.zones.insert(zone.into(), Some(Record { owner, ..soa.clone() }));
+        // A denial lasts for the last field at most (RFC 2308).
+        let ttl = soa.data.last_chunk().map_or(0, |minimum| u32::from_be_bytes(*minimum)).min(soa.ttl);
+        self.zones.insert(zone.into(), Some(Record { owner, ttl, ..soa.clone() }));
+        self.names.entry(zone.into()).or_default().retain(|record| record.kind != kind::SOA);
         self.add(zone, soa);
     }
 
     /// Takes a zone out of the zones above it. Returns false if it is known already.
     pub fn delegate(&mut self, zone: &str) -> bool {
-        self.zones.insert(zone.into(), None).is_none()
+        !self.zones.contains_key(zone) && self.zones.insert(zone.into(), None).is_none()
     }
 
     /// Adds a record of a name or wildcard. Returns false if a CNAME would stand beside other records.

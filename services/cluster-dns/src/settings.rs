@@ -1,8 +1,9 @@
 //! Reads the ConfigMap `kube-system/cluster-dns`, which `docs/dns.md` describes. Pure.
 
-mod record;
+mod dialect;
 #[cfg(test)]
 mod tests;
+mod zone_file;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,7 +13,8 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName};
 
 use crate::records::{self, Records};
-use crate::wire::{PORT, name};
+use crate::wire::{PORT, kind, name};
+use zone_file::Line;
 
 const TLS_PORT: u16 = 853;
 
@@ -64,6 +66,10 @@ pub enum Problem {
     Missing(&'static str),
     #[error("{0:?} is not {1}")]
     Invalid(String, &'static str),
+    #[error("{1} in {0:?}")]
+    Syntax(String, String),
+    #[error("{0} is not supported; {1}")]
+    Unsupported(&'static str, &'static str),
     #[error("{0:?} is in the cluster's domain")]
     InCluster(String),
     #[error("{0:?} is outside the zone")]
@@ -85,7 +91,7 @@ pub fn parse(data: &Data, identity: &Identity) -> Result<Settings, Error> {
         let of_key = |problem| Error::Key(key.clone(), problem);
         match (key.as_str(), key.strip_suffix(".zone")) {
             (_, Some(zone)) => {
-                let zone = outside_cluster(absolute(zone, "").map_err(of_key)?, identity).map_err(of_key)?;
+                let zone = zone_name(zone, identity).map_err(of_key)?;
                 settings.records.add_zone(&zone, records::soa(&identity.domain));
                 files.push((key, text, zone));
             }
@@ -95,69 +101,50 @@ pub fn parse(data: &Data, identity: &Identity) -> Result<Settings, Error> {
             _ => return Err(of_key(Problem::UnknownKey)),
         }
     }
-    each_line("forward", data.get("forward").map_or("", String::as_str), |words| {
-        let rule = rule(words, data, identity)?;
+    let in_forward = |(line, problem)| Error::Line("forward".to_owned(), line, problem);
+    for entry in dialect::entries(data.get("forward").map_or("", String::as_str)).map_err(in_forward)? {
+        let words: Vec<&str> =
+            entry.words.iter().filter(|word| !word.is_empty()).map(|word| word.trim_matches('"')).collect();
+        let rule = rule(&words, data, identity).map_err(|problem| in_forward((entry.line, problem)))?;
         if !settings.records.delegate(&rule.zone) {
-            return Err(Problem::Twice(words[0].clone()));
+            return Err(in_forward((entry.line, Problem::Twice(words[0].to_owned()))));
         }
         settings.rules.push(rule);
-        Ok(())
-    })?;
+    }
     for (key, text, zone) in files {
-        each_line(key, text, |words| {
-            let (owner, record) = record::parse(words, &zone)?;
-            let owner = outside_cluster(owner, identity)?;
-            if settings.records.add(&owner, record) { Ok(()) } else { Err(Problem::BesideAlias(owner)) }
-        })?;
+        add_file(&mut settings.records, text, &zone, identity)
+            .map_err(|(line, problem)| Error::Line(key.clone(), line, problem))?;
     }
     Ok(settings)
 }
 
-/// Passes on the words of each line that has any.
-fn each_line(key: &str, text: &str, mut read: impl FnMut(&[String]) -> Result<(), Problem>) -> Result<(), Error> {
-    for (number, line) in (1..).zip(text.lines()) {
-        let outcome = words(line).and_then(|words| if words.is_empty() { Ok(()) } else { read(&words) });
-        outcome.map_err(|problem| Error::Line(key.to_owned(), number, problem))?;
+/// Adds the records of a zone file. An error comes with its line.
+fn add_file(records: &mut Records, text: &str, zone: &str, identity: &Identity) -> Result<(), (usize, Problem)> {
+    let is_delegation =
+        |line: &Line| matches!(line.record.kind, kind::NS | kind::DS) && !zone.is_empty() && line.owner != zone;
+    let (delegations, lines): (Vec<_>, Vec<_>) = zone_file::parse(text, zone)?.into_iter().partition(is_delegation);
+    // The resolvers of pods follow no referrals, so these names are forwarded.
+    for Line { owner, .. } in delegations {
+        records.delegate(&owner);
+    }
+    for Line { number, owner, record } in lines {
+        let owner = outside_cluster(owner, identity).map_err(|problem| (number, problem))?;
+        if record.kind == kind::SOA {
+            records.add_zone(zone, record);
+        } else if !records.add(&owner, record) {
+            return Err((number, Problem::BesideAlias(owner)));
+        }
     }
     Ok(())
 }
 
-/// Splits a line up to its comment. Within quotes, a backslash protects the next character.
-fn words(line: &str) -> Result<Vec<String>, Problem> {
-    let (mut words, mut rest) = (Vec::new(), line.trim_start());
-    while !rest.is_empty() && !rest.starts_with(['#', ';']) {
-        let mut word = String::new();
-        if let Some(quoted) = rest.strip_prefix('"') {
-            let mut characters = quoted.chars();
-            loop {
-                match characters.next().ok_or(Problem::Missing("a closing quote"))? {
-                    '"' => break,
-                    '\\' => word.extend(characters.next()),
-                    other => word.push(other),
-                }
-            }
-            rest = characters.as_str();
-        } else {
-            let (bare, after) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
-            word.push_str(bare);
-            rest = after;
-        }
-        words.push(word);
-        rest = rest.trim_start();
+/// Converts the name of a zone to a text as in [`name`].
+fn zone_name(word: &str, identity: &Identity) -> Result<String, Problem> {
+    let text = word.strip_suffix('.').unwrap_or(word);
+    if word.is_empty() || name::encode(text).is_none() {
+        return Err(Problem::Invalid(word.to_owned(), "a DNS name"));
     }
-    Ok(words)
-}
-
-/// Converts a name to a text as in [`name`]. As in a zone file, it is below `origin` unless it ends with a dot.
-fn absolute(word: &str, origin: &str) -> Result<String, Problem> {
-    let text = match word.strip_suffix('.') {
-        Some(complete) => complete.to_owned(),
-        None if origin.is_empty() => word.to_owned(),
-        None if word == "@" => origin.to_owned(),
-        None => format!("{word}.{origin}"),
-    };
-    let is_valid = !word.is_empty() && name::encode(&text).is_some();
-    if is_valid { Ok(text.to_lowercase()) } else { Err(Problem::Invalid(word.to_owned(), "a DNS name")) }
+    outside_cluster(text.to_lowercase(), identity)
 }
 
 fn outside_cluster(text: String, identity: &Identity) -> Result<String, Problem> {
@@ -165,11 +152,11 @@ fn outside_cluster(text: String, identity: &Identity) -> Result<String, Problem>
 }
 
 /// Reads `ZONE SERVER… [tls_servername=NAME] [ca=KEY]`.
-fn rule(words: &[String], data: &Data, identity: &Identity) -> Result<Rule, Problem> {
-    let zone = outside_cluster(absolute(&words[0], "")?, identity)?;
+fn rule(words: &[&str], data: &Data, identity: &Identity) -> Result<Rule, Problem> {
+    let zone = zone_name(words[0], identity)?;
     let (mut servers, mut tls, mut has_plain) = (Vec::new(), None::<Tls>, false);
     for word in &words[1..] {
-        let invalid = |expected| Problem::Invalid(word.clone(), expected);
+        let invalid = |expected| Problem::Invalid((*word).to_owned(), expected);
         match (word.split_once('='), word.strip_prefix("tls://")) {
             (Some(("tls_servername", host)), _) => {
                 let host = ServerName::try_from(host.to_owned()).map_err(|_| invalid("the name of a server"))?;

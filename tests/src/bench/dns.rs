@@ -22,7 +22,6 @@ use super::stack::{Stack, memory_mb};
 use crate::name_server::NameServer;
 use crate::packages;
 
-const COREDNS: &[&str] = &["coredns=1.8.4"];
 /// The numbers of queries that a client sends before it reads the responses.
 const BURSTS: [usize; 2] = [1, 32];
 /// The turns that each server gets for one figure, which is their median. The speed of a host drifts.
@@ -68,7 +67,7 @@ impl Drop for Server {
 }
 
 pub fn run(runtime: &tokio::runtime::Runtime, options: &Options) -> Result<()> {
-    let coredns = packages::programs(COREDNS)?.context("CoreDNS is missing")?.join("coredns");
+    let coredns = packages::programs(packages::COREDNS)?.context("CoreDNS is missing")?.join("coredns");
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
     let upstream = socket.local_addr()?.to_string();
     runtime.spawn(Arc::new(NameServer::default()).serve_udp(socket));

@@ -90,7 +90,7 @@ fn resources(context: &Context) -> Result<()> {
     let api = row(context, "netstat --listening", &[("local", ":50000"), ("state", "LISTEN")])?;
     let machined = row(context, "services", &[("service", "machined")])?;
     ensure!(api["pid"] == machined["pid"], "{api} does not belong to {machined}");
-    row(context, "netstat --listening", &[("protocol", "udp"), ("local", ":53"), ("state", "UNCONNECTED")])?;
+    row(context, "netstat --listening", &[("protocol", "udp"), ("local", ":10053"), ("state", "UNCONNECTED")])?;
     row(context, "netstat", &[("local", ":50000"), ("state", "ESTABLISHED")])?;
     ensure!(row(context, "netstat --listening", &[("state", "ESTABLISHED")]).is_err(), "--listening has no effect");
     Ok(())

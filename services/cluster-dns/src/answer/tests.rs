@@ -255,6 +255,9 @@ _ldap._tcp SRV 1 2 389 ldap.example.org.
 docs CNAME example.org.
 * A 192.0.2.9
 *.deep.er A 192.0.2.8
+ns.child 1h A 192.0.2.53
+  AAAA 2001:db8::53
+child NS ns.child
 ";
 
 const OWN_NAMES: &[(&str, RecordType, &str)] = &[
@@ -283,6 +286,9 @@ const OWN_NAMES: &[(&str, RecordType, &str)] = &[
     ("docs.lab.", A, "docs.lab. 30 CNAME example.org. and what is said of example.org."),
     ("sub.lab.", A, "somebody else's"),
     ("x.sub.lab.", A, "somebody else's"),
+    ("child.lab.", A, "somebody else's"),
+    ("x.child.lab.", A, "somebody else's"),
+    ("ns.child.lab.", AAAA, "ns.child.lab. 3600 AAAA 2001:db8::53"),
     ("ads.blocked.", A, "no name"),
 ];
 

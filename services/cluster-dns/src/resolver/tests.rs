@@ -302,9 +302,12 @@ async fn entries_are_prefetched_and_outlive_their_servers() {
 }
 
 #[tokio::test]
-async fn forged_and_unrelated_records_are_not_believed() {
+async fn forged_replies_are_ignored_and_unrelated_records_answer_no_other_question() {
     let server = Server::start("127.0.0.1", |asked, _| {
         let name = asked.queries[0].name().to_ascii();
+        if name == "bank.org." {
+            return vec![response(asked, NoError)];
+        }
         let mut wrong_id = response(asked, NoError);
         wrong_id.answers = vec![record(&name, 100, A, "203.0.113.1")];
         let (mut wrong_name, mut wrong_type) = (wrong_id.clone(), wrong_id.clone());
@@ -322,9 +325,14 @@ async fn forged_and_unrelated_records_are_not_believed() {
     let resolver = forwarding_to(&[&server]);
     for name in (0..20).map(|number| format!("n{number}.org.")) {
         let response = ask(&resolver, &name).await;
-        assert_eq!(render(&response.answers), format!("{name} 50 CNAME b.org., b.org. 50 A 192.0.2.1"));
-        assert!(response.authorities.is_empty() && response.additionals.is_empty());
+        assert_eq!(
+            render(&response.answers),
+            format!("{name} 50 CNAME b.org., b.org. 50 A 192.0.2.1, bank.org. 50 A 203.0.113.1")
+        );
+        assert_eq!(render(&response.authorities), "org. 50 NS bank.org.");
+        assert_eq!(render(&response.additionals), "bank.org. 50 A 203.0.113.1");
     }
+    assert_eq!(render(&ask(&resolver, "bank.org.").await.answers), "bank.org. 100 A 192.0.2.1");
     let (ids, ports): (HashSet<u16>, HashSet<u16>) = server.asked.lock().iter().copied().unzip();
     assert!(ids.len() > 15 && ports.len() > 15, "{ids:?} {ports:?}");
 }

@@ -1,4 +1,4 @@
-//! The exchange with an upstream server: our question, and the part of its reply that is believed.
+//! The exchange with an upstream server: our question, and its reply.
 
 use super::{CLASS_IN, Code, HEADER_BYTES, Record, Request, flag, kind, name, opt, word};
 
@@ -78,6 +78,7 @@ pub struct Reply {
     pub ttl: u32,
     pub(super) answers: Vec<Record>,
     pub(super) authorities: Vec<Record>,
+    pub(super) additionals: Vec<Record>,
 }
 
 impl Reply {
@@ -91,6 +92,7 @@ impl Reply {
             ttl: 0,
             answers: Vec::new(),
             authorities: Vec::new(),
+            additionals: Vec::new(),
         }
     }
 
@@ -99,9 +101,13 @@ impl Reply {
         !matches!(self.code, Code::NoError | Code::NxDomain)
     }
 
+    pub(super) fn records(&self) -> impl Iterator<Item = &Record> {
+        self.answers.iter().chain(&self.authorities).chain(&self.additionals)
+    }
+
     /// Estimates the bytes that it takes in memory.
     pub fn size(&self) -> usize {
-        size_of::<Reply>() + self.answers.iter().chain(&self.authorities).map(size).sum::<usize>()
+        size_of::<Reply>() + self.records().map(size).sum::<usize>()
     }
 
     /// Reads a message. `None` if it is malformed or is not the response to `question`.
@@ -135,7 +141,9 @@ impl Reply {
         if code == Code::NoError && is_referral {
             return Some(Reply { code: Code::ServFail, ..reply });
         }
-        authorities.retain(|record| matches!(record.kind, kind::SOA | kind::NSEC | kind::NSEC3 | kind::RRSIG));
+        // No answer depends on this section, so damage in it is no reason to fail.
+        reply.additionals = section(message, &mut at, word(message, 10)?, &mut room).unwrap_or_default();
+        reply.additionals.shrink_to_fit();
         reply.answers = chain(answers, question.name());
         reply.answers.shrink_to_fit();
         authorities.shrink_to_fit();
@@ -148,7 +156,7 @@ impl Reply {
     }
 
     fn lifetime(&self) -> u32 {
-        let shortest = self.answers.iter().chain(&self.authorities).map(|record| record.ttl).min().unwrap_or(0);
+        let shortest = self.records().map(|record| record.ttl).min().unwrap_or(0);
         if !self.is_denial {
             return shortest;
         }
@@ -218,7 +226,7 @@ fn expand_data(message: &[u8], start: usize, kind: u16) -> Option<Vec<u8>> {
     Some(data)
 }
 
-/// Keeps the answers for `name` and for the CNAMEs that lead from it, in that order.
+/// Sorts answers: those for `name`, those for the CNAMEs that lead from it, and then any others.
 fn chain(mut answers: Vec<Record>, name: &[u8]) -> Vec<Record> {
     let (mut kept, mut name) = (Vec::new(), name.to_vec());
     for _ in 0..ALIASES_MAX {
@@ -236,5 +244,6 @@ fn chain(mut answers: Vec<Record>, name: &[u8]) -> Vec<Record> {
         name = alias.data.to_vec();
         kept.push(alias);
     }
+    kept.extend(answers);
     kept
 }

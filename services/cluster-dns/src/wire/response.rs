@@ -139,7 +139,7 @@ impl Response {
     /// Appends records with a TTL of at most `ttl_max`, and rotates the addresses among them.
     pub fn records(&mut self, section: Section, records: &[Record], ttl_max: u32) {
         let is_address = |record: &Record| matches!(record.kind, kind::A | kind::AAAA);
-        for run in records.chunk_by(|a, b| is_address(a) && a.kind == b.kind) {
+        for run in records.chunk_by(|a, b| is_address(a) && a.kind == b.kind && a.owner == b.owner) {
             let (last, first) = run.split_at(self.first_of(run.len()));
             for Record { owner, kind, ttl, data } in first.iter().chain(last) {
                 let owner = owner.as_deref().map_or(Owner::Current, Owner::Name);
@@ -161,8 +161,27 @@ impl Response {
             self.flags |= flag::TRUNCATED;
         }
         self.records(Section::Answer, &reply.answers, ttl_max);
-        self.records(Section::Authority, &reply.authorities, ttl_max);
+        if !self.all_or_none(Section::Authority, &reply.authorities, ttl_max) {
+            // Name servers are not worth a second query over TCP (RFC 2181, section 9).
+            for record in reply.authorities.iter().filter(|record| record.kind != kind::NS) {
+                self.records(Section::Authority, std::slice::from_ref(record), ttl_max);
+            }
+        }
+        self.all_or_none(Section::Additional, &reply.additionals, ttl_max);
         reply.code
+    }
+
+    /// Appends records if they all fit. Otherwise it changes nothing and returns false.
+    fn all_or_none(&mut self, section: Section, records: &[Record], ttl_max: u32) -> bool {
+        let length = self.bytes.len();
+        let before = (self.counts, self.flags, self.is_full);
+        self.records(section, records, ttl_max);
+        let fits = !self.is_full;
+        if !fits {
+            self.bytes.truncate(length);
+            (self.counts, self.flags, self.is_full) = before;
+        }
+        fits
     }
 
     pub fn finish(mut self, code: Code) -> Vec<u8> {

@@ -77,7 +77,7 @@ fn damaged_replies_are_passed_on_well_formed_and_without_new_records() {
     let is_known = |record: &Record| [A, AAAA, CNAME, MX, SOA, SRV].contains(&record.kind.into());
     for bytes in mutations(&whole) {
         let Some((reply, response)) = relay(&bytes) else { continue };
-        if !reply.answers.iter().chain(&reply.authorities).all(is_known) {
+        if !reply.records().all(is_known) {
             continue;
         }
         let ours = Message::from_vec(&response).unwrap_or_else(|error| panic!("{error}: {bytes:?}"));
@@ -108,11 +108,30 @@ fn a_referral_is_a_failure_and_not_a_denial() {
 }
 
 #[test]
-fn only_a_dname_above_the_name_is_kept() {
-    for (owner, count) in [(&b"\x03ORG\0"[..], 1), (b"\x03com\0", 0), (b"\x02rg\0", 0)] {
-        let mut message = empty_reply().to_vec().unwrap();
-        message[7] = 1;
+fn a_dname_above_the_name_precedes_its_cname() {
+    for (owner, position) in [(&b"\x03ORG\0"[..], 0), (b"\x03com\0", 1), (b"\x02rg\0", 1)] {
+        let mut message = empty_reply().add_answer(record("example.org.", 9, CNAME, "example.b.")).to_vec().unwrap();
+        message[7] = 2;
         message.extend([owner, &[0, 39, 0, 1, 0, 0, 0, 9, 0, 3], b"\x01b\0"].concat());
-        assert_eq!(relay(&message).unwrap().0.answers.len(), count, "{owner:?}");
+        assert_eq!(relay(&message).unwrap().0.answers[position].kind, kind::DNAME, "{owner:?}");
+    }
+}
+
+#[test]
+fn name_servers_and_their_addresses_never_truncate_an_answer() {
+    let query = query("example.org.", A).to_vec().unwrap();
+    let (request, _) = Request::parse(&query).unwrap();
+    for (servers, expected) in [(2, [1, 2, 2]), (8, [1, 8, 0]), (20, [1, 0, 0])] {
+        let mut message = empty_reply();
+        message.add_answer(record("example.org.", 9, A, "192.0.2.1"));
+        for server in (0..servers).map(|number| format!("ns{number}.example.org.")) {
+            message.add_authority(record("example.org.", 9, NS, &server));
+            message.add_additional(record(&server, 9, A, "192.0.2.53"));
+        }
+        let mut response = Response::new(&request, Transport::Udp, Vec::new(), 0);
+        let code = response.reply(&relay(&message.to_vec().unwrap()).unwrap().0, u32::MAX);
+        let sent = Message::from_vec(&response.finish(code)).unwrap();
+        assert_eq!([sent.answers.len(), sent.authorities.len(), sent.additionals.len()], expected);
+        assert!(!sent.metadata.truncation);
     }
 }

@@ -155,6 +155,7 @@ impl<'a> Kernel<'a> {
                 trip.is_masqueraded = true;
                 return Next::Accept;
             }
+            Statement::SetSourcePort(_) | Statement::SetDestinationPort(_) => panic!("the model has no {statement:?}"),
             Statement::Reset => return Next::End(Fate::Reset),
             Statement::Reject => return Next::End(Fate::Unreachable),
             Statement::Verdict(verdict) => return self.verdict(verdict, trip),
@@ -180,6 +181,7 @@ impl<'a> Kernel<'a> {
             Selector::Source => Field::Address(trip.packet.source),
             Selector::Destination => Field::Address(trip.packet.destination.ip()),
             Selector::Protocol => Field::Protocol(trip.packet.protocol),
+            Selector::SourcePort => panic!("the model has no source ports"),
             Selector::DestinationPort => Field::Port(trip.packet.destination.port()),
             Selector::Random(count) => Field::Integer(trip.roll(*count)),
         };

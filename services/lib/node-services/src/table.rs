@@ -215,7 +215,7 @@ pub const SERVICES: &[Spec] = &[
         ..Spec::new("kube-proxy")
     },
     Spec {
-        privileges: Privileges::Only(&[Capability::NetBindService, Capability::NetAdmin]),
+        privileges: Privileges::Only(&[Capability::NetAdmin]),
         node_client: Some(NodeClient {
             group: "system:cluster-dns",
             rules: &[watch(CORE, &["namespaces", "services"]), WATCH_ENDPOINT_SLICES, WRITE_EVENTS],

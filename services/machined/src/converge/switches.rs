@@ -22,7 +22,10 @@ pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
         machine.init.stop(spec.name).await?;
         match spec.switch {
             Some(Switch::Proxy) => delete_tables(spec.name).await?,
-            Some(Switch::Dns) => delete_dns_addresses(config).await?,
+            Some(Switch::Dns) => {
+                delete_dns_addresses(config).await?;
+                delete_tables(spec.name).await?;
+            }
             Some(Switch::Devices) => files::remove(&machine.paths.at(CDI_SPECIFICATION))?,
             Some(Switch::Gateway) if !matches!(config.role, Role::Worker) => {
                 // An API server that is down must not keep the machine from the configuration that mends it.

@@ -25,6 +25,10 @@ const META_PROTOCOL: u32 = 16;
 const CT_STATE: u32 = 0;
 const CT_STATUS: u32 = 2;
 
+/// Bases of the expression `payload`.
+const NETWORK_HEADER: u32 = 1;
+const TRANSPORT_HEADER: u32 = 2;
+
 /// A point on the path of packets through the kernel, with the kernel's number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Hook {
@@ -63,6 +67,8 @@ pub enum Selector {
     Destination,
     /// In nft: `meta l4proto`
     Protocol,
+    /// In nft: `th sport`
+    SourcePort,
     /// In nft: `th dport`
     DestinationPort,
     /// In nft: `numgen random mod N`
@@ -95,6 +101,10 @@ pub enum Statement {
     SetMark(u32),
     /// In nft: `meta mark set meta mark & ~BITS`
     ClearMark(u32),
+    /// In nft: `th sport set PORT`, for UDP and TCP.
+    SetSourcePort(u16),
+    /// In nft: `th dport set PORT`, for UDP and TCP.
+    SetDestinationPort(u16),
     /// In nft: `update @SET { ip saddr timeout SECONDS }`, which does not match if the set is full.
     RememberSource(String, u32),
     /// In nft: `KEY vmap @MAP`
@@ -187,6 +197,8 @@ impl Expressions<'_> {
             }
             Statement::SetMark(bits) => self.change_mark(!bits, *bits),
             Statement::ClearMark(bits) => self.change_mark(!bits, 0),
+            Statement::SetSourcePort(port) => self.set_port(0, *port),
+            Statement::SetDestinationPort(port) => self.set_port(2, *port),
             Statement::RememberSource(set, seconds) => {
                 self.key(&[Selector::Source]);
                 // Set; operation: update; register; timeout.
@@ -219,8 +231,6 @@ impl Expressions<'_> {
 
     /// Loads the parts of a key into consecutive registers.
     fn key(&mut self, selectors: &[Selector]) {
-        const NETWORK_HEADER: u32 = 1;
-        const TRANSPORT_HEADER: u32 = 2;
         let address = Type::Address(self.family).length();
         let source = if self.family == Family::Ip6 { 8 } else { 12 };
         let mut register = REGISTER;
@@ -228,6 +238,7 @@ impl Expressions<'_> {
             register += match selector {
                 Selector::Source => self.payload(register, NETWORK_HEADER, source, address),
                 Selector::Destination => self.payload(register, NETWORK_HEADER, source + address, address),
+                Selector::SourcePort => self.payload(register, TRANSPORT_HEADER, 0, 2),
                 Selector::DestinationPort => self.payload(register, TRANSPORT_HEADER, 2, 2),
                 Selector::Protocol => {
                     self.load("meta", META_PROTOCOL, register);
@@ -247,6 +258,13 @@ impl Expressions<'_> {
         let arguments = [(1, Number(register)), (2, Number(header)), (3, Number(offset)), (4, Number(length))];
         self.expression("payload", arguments);
         length.div_ceil(4)
+    }
+
+    fn set_port(&mut self, offset: u32, port: u16) {
+        self.immediate(REGISTER, Data(&port.to_be_bytes()));
+        // Source register; header, offset and length; flags: update the transport's checksum.
+        let arguments = [(5, REGISTER), (2, TRANSPORT_HEADER), (3, offset), (4, 2), (8, 1)];
+        self.expression("payload", arguments.map(|(kind, number)| (kind, Number(number))));
     }
 
     /// Loads a key of `meta` or `ct`.

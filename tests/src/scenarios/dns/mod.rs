@@ -1,6 +1,8 @@
 //! Cluster DNS as the resolvers of glibc and musl in a pod see it, with upstream servers on the bridge: search paths,
 //! large answers, the cache, TLS, and the ConfigMap with its mistakes.
 
+mod coredns;
+
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream, UdpSocket};
@@ -93,7 +95,8 @@ pub fn run(context: &Context) -> Result<()> {
     let outcome = resolvers(context)
         .and_then(|()| cache(context, &servers))
         .and_then(|()| tls(context, &servers))
-        .and_then(|()| mistakes(context, &servers));
+        .and_then(|()| mistakes(context, &servers))
+        .and_then(|()| coredns::run(context));
     if outcome.is_err() {
         println!("{}", context.cortenctl(&["logs", "cluster-dns"]).unwrap_or_default());
     }
@@ -252,7 +255,7 @@ fn mistakes(context: &Context, servers: &Servers) -> Result<()> {
     with_records("git.own.test A 192.0.2.8\nwiki.own.test A 192.0.2")?;
     context.within(LIMIT, "the Event", || {
         let events = context.kubectl("get events -n kube-system --field-selector involvedObject.name=cluster-dns")?;
-        contains(&events, r#"key records, line 2: "192.0.2" is not an IPv4 address"#)
+        contains(&events, r#"key records, line 2: expected IPv4 address in "wiki.own.test A 192.0.2""#)
     })?;
     expect(context, "glibc", "git.own.test.", "192.0.2.7")?;
     context.cortenctl(&["services", "restart", "cluster-dns"])?;
