@@ -51,7 +51,7 @@ async fn heads_are_checked_and_may_be_large() {
 #[tokio::test]
 async fn headers_of_one_hop_and_claims_of_origin_stop_here() {
     let rig = rig("raw").await;
-    let request = "GET http://a.test:81/ HTTP/1.1\nHost: b.test\nConnection: secret, upgrade, x-forwarded-for\nSecret: 1\n\
+    let request = "GET http://a.test:81/ HTTP/1.1\nHost: b.test\nConnection: secret, upgrade, x-real-ip\nSecret: 1\n\
         Keep-Alive: 5\nTE: gzip\nUpgrade: h2c\nX-Forwarded-For: 203.0.113.1\nX-Forwarded-Port: 1\nForwarded: for=x\n\
         X-Real-IP: 203.0.113.1\nX_Forwarded_For: 203.0.113.1\n\n";
     let mut client = rig.send(request).await;
