@@ -94,7 +94,7 @@ async fn try_create(
     res.check_creatable(&name)?;
     // Upstream's storage refuses this, so admission has had its say. A non-numeric resourceVersion counts as unset.
     if !dry_run && meta::resource_version(&object).parse::<u64>().is_ok_and(|version| version != 0) {
-        return Err(ApiError::bad_request("resourceVersion should not be set on objects to be created"));
+        return Err(ApiError::new(500, "", "resourceVersion should not be set on objects to be created"));
     }
     meta::metadata_mut(&mut object).remove("resourceVersion");
     allocation.keep();
