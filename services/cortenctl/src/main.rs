@@ -106,6 +106,8 @@ enum Command {
     Describe(commands::describe::Describe),
     /// Check a configuration file without contacting a machine
     Validate(commands::validate::Validate),
+    /// Tell how the Ingresses in manifests would be served differently, without contacting a cluster
+    CheckIngress(commands::check_ingress::CheckIngress),
     /// Print a completion script for a shell
     Completion(commands::completion::Completion),
     /// List processes and their memory usage
@@ -200,6 +202,7 @@ async fn dispatch(command: Command, global: &Global) -> anyhow::Result<()> {
         Command::Get(args) => commands::get::run(args, global).await,
         Command::Describe(args) => commands::describe::run(args, global).await,
         Command::Validate(args) => commands::validate::run(&args),
+        Command::CheckIngress(args) => commands::check_ingress::run(&args),
         Command::Completion(args) => commands::completion::run(&args),
         Command::Processes(args) => commands::processes::run(args, global).await,
         Command::Links(args) => commands::links::run(args, global).await,

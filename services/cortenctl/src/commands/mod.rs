@@ -3,6 +3,7 @@
 pub(crate) mod apply_config;
 pub(crate) mod boot_report;
 pub(crate) mod bootstrap;
+pub(crate) mod check_ingress;
 pub(crate) mod completion;
 pub(crate) mod credentials;
 pub(crate) mod dashboard;

@@ -43,7 +43,7 @@ impl Compiler<'_> {
         let mut is_needed = service.is_some();
         for ingress in oldest_first(self.cluster.list("Ingress", None)) {
             let shown = tree::items(&ingress, &["status", "loadBalancer", "ingress"]);
-            if gateway_class::has_our_class(&ingress, classes.iter().map(|class| &**class)) {
+            if gateway_class::our_class(&ingress, classes.iter().map(|class| &**class)).is_some() {
                 is_needed = true;
                 self.ingress(&ingress, &mut listeners);
                 if service.is_some() && points.is_empty() {

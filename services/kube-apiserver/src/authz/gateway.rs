@@ -1,9 +1,9 @@
-//! Lets the gateway read the TLS Secrets that an Ingress or a Gateway of its class refers to, and no others. Pure.
+//! Lets the gateway read only the Secrets and ConfigMaps that an Ingress or a Gateway of its class refers to. Pure.
 //!
 //! RBAC cannot express that, and whoever kept Roles for it would need access to all Secrets.
 
 use apimachinery::{meta, tree};
-use gateway_class::{CONTROLLER, GROUP, has_our_class};
+use gateway_class::{CONTROLLER, GROUP, Referent, our_class};
 use serde_json::Value;
 
 use super::node_identity::NodeIdentity;
@@ -19,25 +19,23 @@ pub fn is_gateway(user: &UserInfo) -> bool {
     user.name == "system:gateway" || service.is_some_and(|service| service.group == "system:gateway-proxy")
 }
 
-/// Allows a list or a watch of one Secret. Its selector must demand the type, which thus also holds for a Secret that
-/// is created during the watch.
+/// Allows a list or a watch of one object. For a Secret, the selector must demand the type, which thus also holds for
+/// one that is created during the watch.
 pub fn allows(a: &Attributes, list: List<'_>) -> bool {
-    let is_secret = a.path.is_none() && a.group.is_empty() && a.resource == "secrets" && a.subresource.is_empty();
-    let is_narrow = !a.namespace.is_empty()
-        && !a.name.is_empty()
-        && a.field_selector.exact("metadata.name") == Some(&a.name)
-        && a.field_selector.exact("type") == Some("kubernetes.io/tls");
-    is_secret
+    let Some(referent) = Referent::of(&a.resource, a.field_selector.exact("type")) else { return false };
+    let is_core = a.path.is_none() && a.group.is_empty() && a.subresource.is_empty();
+    let is_narrow =
+        !a.namespace.is_empty() && !a.name.is_empty() && a.field_selector.exact("metadata.name") == Some(&a.name);
+    is_core
         && is_narrow
         && matches!(a.verb.as_str(), "list" | "watch")
-        && (by_ingress(a, list) || by_gateway(a, list))
+        && (by_ingress(a, referent, list) || (referent == Referent::TlsSecret && by_gateway(a, list)))
 }
 
-fn by_ingress(a: &Attributes, list: List<'_>) -> bool {
-    let refers = |ingress: &Value| tree::items(ingress, &["spec", "tls"]).iter().any(|tls| tls["secretName"] == a.name);
+fn by_ingress(a: &Attributes, referent: Referent, list: List<'_>) -> bool {
     let classes = list("networking.k8s.io", "ingressclasses", "");
     let ingresses = list("networking.k8s.io", "ingresses", &a.namespace);
-    ingresses.iter().any(|ingress| has_our_class(ingress, &classes) && refers(ingress))
+    ingresses.iter().any(|ingress| our_class(ingress, &classes).is_some() && referent.is_named_by(ingress, &a.name))
 }
 
 fn by_gateway(a: &Attributes, list: List<'_>) -> bool {
@@ -111,6 +109,8 @@ mod tests {
             ("list", "b/granted", TLS, true),
             ("list", "a/site", "", false),
             ("list", "a/site", ",type!=kubernetes.io/tls", false),
+            ("list", "a/site", ",type=Opaque", false),
+            ("list", "a/own", ",type=Opaque", false),
             ("get", "a/site", TLS, false),
             ("deletecollection", "a/site", TLS, false),
             ("list", "site", TLS, false),

@@ -121,7 +121,7 @@ async fn validate(cx: &Context<'_>, res: &Resource, namespace: &str, object: &mu
     admission::validate(cx, AdmissionRequest::new(Operation::Create, res, namespace, &name, object)).await?;
     warnings::on_write(res, None, object, None).into_iter().for_each(|text| cx.warn(text));
     let is_ingress = res.group() == "networking.k8s.io" && res.plural() == "ingresses";
-    if is_ingress && !cx.state.config.enable_gateway && gateway_class::has_our_class(object, std::iter::empty()) {
+    if is_ingress && !cx.state.config.enable_gateway && gateway_class::our_class(object, []).is_some() {
         cx.warn("the Ingress class \"corten\" is not served until cluster.gateway.enabled is set".to_owned());
     }
     Ok(())

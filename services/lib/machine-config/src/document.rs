@@ -190,7 +190,7 @@ fn lookup<'a>(value: &'a Value, path: &str) -> Option<&'a Value> {
 /// Parses the documents of a file, omitting empty ones.
 fn documents(file: &str, text: &str) -> Result<Vec<yaml::Document>, Problems> {
     let invalid = |line, reason: &str| Problems::of_file(file, line, format!("not valid YAML: {reason}"));
-    let parts = split(text);
+    let parts = split_yaml(text);
     if parts.len() > MAX_DOCUMENTS {
         return Err(Problems::of_file(file, None, format!("holds more than {MAX_DOCUMENTS} documents")));
     }
@@ -219,7 +219,7 @@ fn without_value(message: &str) -> String {
 
 /// Splits a YAML stream before each `---` and after each `...`, which YAML reserves at the start of a line even inside
 /// strings. Returns each part with the number of lines before it.
-fn split(text: &str) -> Vec<(usize, &str)> {
+pub fn split_yaml(text: &str) -> Vec<(usize, &str)> {
     let is_marker = |line: &str, marker: &str| {
         line.strip_prefix(marker).is_some_and(|rest| rest.chars().next().is_none_or(char::is_whitespace))
     };

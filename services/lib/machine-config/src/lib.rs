@@ -33,7 +33,7 @@ pub use config::{
     ApiServer, Authority, Cluster, Cni, Config, ControlPlane, Devices, Function, Kubelet, Machine, Pool, Proxy, Role,
     Scheduler, SriovCard,
 };
-pub use document::{Document, parse};
+pub use document::{Document, parse, split_yaml};
 pub use encryption::{ENCRYPTION_PATH, Encryption, KeyServer};
 pub use generate::{Cluster as NewCluster, Documents, generate};
 pub use install::{DiskSelector, Install, InvalidSize, SizeRange};

@@ -1,0 +1,144 @@
+//! check-ingress: the points in which the gateway would serve the Ingresses of some manifests otherwise than written.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use apimachinery::{meta, tree, yaml};
+use ingress_annotations::{Effect, Finding, NGINX_CLASS, Plan};
+use serde_json::Value;
+
+use crate::output::{self, Output, Rows};
+
+/// The names that ingress-nginx's manifests and chart give to its ConfigMaps, after the name of a release.
+const CONFIG_MAPS: [&str; 6] = [
+    "ingress-nginx-controller",
+    "ingress-nginx-tcp",
+    "ingress-nginx-udp",
+    "nginx-configuration",
+    "tcp-services",
+    "udp-services",
+];
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct CheckIngress {
+    /// Files of YAML or JSON, folders to search for them, or - for standard input
+    #[arg(required = true, value_name = "PATH")]
+    paths: Vec<PathBuf>,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Default)]
+struct Manifests {
+    /// Each with the name of its file.
+    objects: Vec<(String, Value)>,
+    /// The errors of the documents that are not YAML, such as Helm's templates.
+    unreadable: Vec<String>,
+}
+
+pub(crate) fn run(args: &CheckIngress) -> anyhow::Result<()> {
+    let mut manifests = Manifests::default();
+    for path in &args.paths {
+        manifests.read(path).with_context(|| path.display().to_string())?;
+    }
+    manifests
+        .objects
+        .sort_by_cached_key(|(_, object)| (meta::creation_timestamp(object).to_owned(), meta::key(object)));
+    let findings = manifests.findings();
+    let row = |((file, object), finding): &(&(String, Value), Finding)| {
+        let name = format!("{}/{}", meta::kind(object), meta::key(object));
+        vec![file.clone(), name, format!("{:?}", finding.effect).to_lowercase(), output::printable(&finding.message)]
+    };
+    if !findings.is_empty() || !args.output.is_table() {
+        let rows: Rows = findings.iter().map(row).collect();
+        output::print(args.output, &["FILE", "OBJECT", "EFFECT", "DIFFERENCE"], &rows)?;
+    }
+    let count = manifests.of_kind("Ingress").count();
+    if args.output.is_table() {
+        output::text(&format!("Ingresses checked: {count}; differences: {}\n", findings.len()))?;
+    }
+    ensure!(manifests.unreadable.is_empty(), "not checked: {}", manifests.unreadable.join("; "));
+    ensure!(count > 0, "the manifests contain no Ingress");
+    ensure!(findings.iter().all(|(_, finding)| finding.effect != Effect::Closed), "some paths would be closed");
+    Ok(())
+}
+
+impl Manifests {
+    fn read(&mut self, path: &Path) -> anyhow::Result<()> {
+        if path.is_dir() {
+            for entry in std::fs::read_dir(path)? {
+                let entry = entry?;
+                let inner = entry.path();
+                let is_manifest = inner.extension().is_some_and(|end| end == "yaml" || end == "yml" || end == "json");
+                let is_hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
+                if !is_hidden && (entry.file_type()?.is_dir() || is_manifest) {
+                    self.read(&inner).with_context(|| inner.display().to_string())?;
+                }
+            }
+            return Ok(());
+        }
+        let file = path.display().to_string();
+        let text =
+            if file == "-" { std::io::read_to_string(std::io::stdin())? } else { std::fs::read_to_string(path)? };
+        for (lines_before, part) in machine_config::split_yaml(&text) {
+            match yaml::document(part) {
+                Ok(document) => self.add(&file, &document.tree),
+                Err(error) => self.unreadable.push(format!("{file}, document at line {}: {error}", lines_before + 1)),
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, file: &str, object: &Value) {
+        if meta::kind(object).ends_with("List") {
+            tree::items(object, &["items"]).iter().for_each(|item| self.add(file, item));
+        } else {
+            self.objects.push((file.to_owned(), object.clone()));
+        }
+    }
+
+    fn of_kind(&self, kind: &'static str) -> impl Iterator<Item = &(String, Value)> {
+        self.objects.iter().filter(move |(_, object)| meta::kind(object) == kind)
+    }
+
+    /// Judges all Ingresses as if their classes were ours, and `nginx` the default one.
+    fn findings(&self) -> Vec<(&(String, Value), Finding)> {
+        let objects = self.of_kind("Ingress").map(|(_, object)| object);
+        let plan = Plan::new(objects.map(|object| (object, gateway_class::named_class(object).unwrap_or(NGINX_CLASS))));
+        let mut all = Vec::new();
+        for (manifest, planned) in self.of_kind("Ingress").zip(plan.ingresses) {
+            let findings = planned.findings.into_iter().chain(self.other_differences(planned.object));
+            all.extend(findings.map(|finding| (manifest, finding)));
+        }
+        for manifest @ (_, object) in self.of_kind("ConfigMap") {
+            let is_nginx = CONFIG_MAPS.iter().any(|name| meta::name(object).ends_with(name));
+            for (key, _) in object["data"].as_object().filter(|_| is_nginx).into_iter().flatten() {
+                let fault = format!("{key} is a setting for all of ingress-nginx");
+                all.push((manifest, Finding::ignored("IgnoredSetting", &fault)));
+            }
+        }
+        all
+    }
+
+    /// Finds the differences that do not come from annotations or paths.
+    fn other_differences(&self, ingress: &Value) -> Vec<Finding> {
+        let paths = tree::items(ingress, &["spec", "rules"]).iter().flat_map(|r| tree::items(r, &["http", "paths"]));
+        let backends = paths.map(|path| &path["backend"]).chain(ingress["spec"].get("defaultBackend"));
+        let mut findings = Vec::new();
+        for (_, service) in self.of_kind("Service").filter(|(_, service)| service["spec"]["type"] == "ExternalName") {
+            let is_used = backends.clone().any(|backend| backend["service"]["name"] == meta::name(service));
+            if is_used && meta::namespace(service) == meta::namespace(ingress) {
+                let fault = format!("Service {} is of type ExternalName, which is not supported", meta::key(service));
+                findings.push(Finding::closed("InvalidKind", &fault));
+            }
+        }
+        if let Some(class) =
+            gateway_class::named_class(ingress).filter(|c| *c != NGINX_CLASS && c.contains(NGINX_CLASS))
+        {
+            let message =
+                format!("the class {class} lacks ingress-nginx's defaults, and shares the address of all classes");
+            findings.push(Finding { effect: Effect::Ignored, reason: "OtherClass", message });
+        }
+        findings
+    }
+}

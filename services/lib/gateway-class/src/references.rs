@@ -1,0 +1,53 @@
+//! The Secrets and ConfigMaps that an Ingress refers to.
+
+use apimachinery::{meta, tree};
+use serde_json::Value;
+
+/// The prefix of ingress-nginx's annotations.
+pub const NGINX_PREFIX: &str = "nginx.ingress.kubernetes.io/";
+
+/// A sort of object that the gateway may read by name. Tokens and pull secrets have other types, and stay hidden.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Referent {
+    TlsSecret,
+    OpaqueSecret,
+    ConfigMap,
+}
+
+impl Referent {
+    /// Classifies a request by its resource and by the `type` that its field selector demands.
+    pub fn of(resource: &str, secret_type: Option<&str>) -> Option<Referent> {
+        match resource {
+            "secrets" => [Self::TlsSecret, Self::OpaqueSecret].into_iter().find(|r| r.secret_type() == secret_type),
+            "configmaps" => Some(Self::ConfigMap),
+            _ => None,
+        }
+    }
+
+    pub fn secret_type(self) -> Option<&'static str> {
+        match self {
+            Self::TlsSecret => Some("kubernetes.io/tls"),
+            Self::OpaqueSecret => Some("Opaque"),
+            Self::ConfigMap => None,
+        }
+    }
+
+    /// Tells whether an Ingress refers to such an object in its own namespace.
+    pub fn is_named_by(self, ingress: &Value, name: &str) -> bool {
+        let annotations: &[&str] = match self {
+            Self::TlsSecret => &["proxy-ssl-secret"],
+            Self::OpaqueSecret => &["auth-secret", "proxy-ssl-secret"],
+            Self::ConfigMap => &["auth-proxy-set-headers", "custom-headers"],
+        };
+        let mut values =
+            annotations.iter().filter_map(|key| meta::annotation(ingress, &format!("{NGINX_PREFIX}{key}")));
+        let is_served = tree::items(ingress, &["spec", "tls"]).iter().any(|tls| tls["secretName"] == name);
+        (self == Self::TlsSecret && is_served) || values.any(|value| local_name(ingress, value) == Some(name))
+    }
+}
+
+/// Returns the name in `NAME` or `NAMESPACE/NAME`, unless the namespace is not that of the Ingress.
+pub fn local_name<'a>(ingress: &Value, reference: &'a str) -> Option<&'a str> {
+    let (namespace, name) = meta::split_key(reference.trim());
+    (namespace.is_empty() || namespace == meta::namespace(ingress)).then_some(name)
+}

@@ -1,0 +1,164 @@
+//! The annotations that keep clients out: source ranges, authentication and rate limits.
+
+use std::net::IpAddr;
+
+use http::uri::Authority;
+use http::{HeaderName, HeaderValue, Method};
+use ipnet::IpNet;
+
+use super::reader::{Reader, WITH_VARIABLES};
+use crate::template::Template;
+
+#[derive(Debug)]
+pub struct Access {
+    allowlist: Option<Vec<IpNet>>,
+    denylist: Vec<IpNet>,
+    pub basic: Option<BasicAuth>,
+    pub external: Option<ExternalAuth>,
+    /// True if passing one of the checks is enough.
+    pub satisfy_any: bool,
+}
+
+impl Access {
+    pub(super) fn read(reader: &mut Reader<'_>) -> Access {
+        Access {
+            allowlist: reader.networks("allowlist-source-range").or_else(|| reader.networks("whitelist-source-range")),
+            denylist: reader.networks("denylist-source-range").unwrap_or_default(),
+            basic: BasicAuth::read(reader),
+            external: ExternalAuth::read(reader),
+            satisfy_any: reader.choice("satisfy", &["all", "any"]) == Some("any"),
+        }
+    }
+
+    pub fn is_restricted(&self) -> bool {
+        self.allowlist.is_some() || !self.denylist.is_empty() || self.basic.is_some() || self.external.is_some()
+    }
+
+    /// Judges a client by the source ranges. Returns `None` if they say nothing about it.
+    pub fn admits(&self, client: IpAddr) -> Option<bool> {
+        let covers = |networks: &[IpNet]| networks.iter().any(|network| network.contains(&client));
+        if covers(&self.denylist) { Some(false) } else { self.allowlist.as_deref().map(covers) }
+    }
+}
+
+#[derive(Debug)]
+pub struct BasicAuth {
+    pub secret: String,
+    /// True if the Secret has a key for each user, rather than a file of htpasswd under `auth`.
+    pub is_map: bool,
+    /// The value of `WWW-Authenticate`.
+    pub challenge: HeaderValue,
+}
+
+impl BasicAuth {
+    fn read(reader: &mut Reader<'_>) -> Option<BasicAuth> {
+        match (reader.has("auth-type"), reader.has("auth-secret")) {
+            (false, false) => return None,
+            (true, false) => reader.reject("auth-secret", "set together with auth-type"),
+            (false, true) => reader.reject("auth-type", "set together with auth-secret"),
+            (true, true) => {}
+        }
+        reader.choice("auth-type", &["basic"]);
+        let challenge = reader.parse("auth-realm", "one line", |realm| format!("Basic realm={realm:?}").parse().ok());
+        Some(BasicAuth {
+            is_map: reader.choice("auth-secret-type", &["auth-file", "auth-map"]) == Some("auth-map"),
+            secret: reader.reference("auth-secret")?,
+            challenge: challenge.unwrap_or(HeaderValue::from_static("Basic realm=\"\"")),
+        })
+    }
+}
+
+#[derive(Debug)]
+pub struct ExternalAuth {
+    pub is_tls: bool,
+    /// The server's name or address. `None` stands for the host of the Ingress's rule.
+    pub host: Option<String>,
+    pub port: u16,
+    /// The path and the query to ask for.
+    pub target: Template,
+    pub method: Method,
+    /// The URL to which a client is sent after status 401.
+    pub signin: Option<Template>,
+    /// The headers that go from the server's answer to the backend.
+    pub response_headers: Vec<HeaderName>,
+    pub request_redirect: Option<Template>,
+    /// The name of a ConfigMap with more headers for the server.
+    pub proxy_set_headers: Option<String>,
+    pub always_set_cookie: bool,
+}
+
+impl ExternalAuth {
+    fn read(reader: &mut Reader<'_>) -> Option<ExternalAuth> {
+        let expected = "an HTTP or HTTPS URL with a fixed host or $host, and only supported variables";
+        let (is_tls, host, port, target) = reader.parse("auth-url", expected, split_url)?;
+        let parameter = reader.text("auth-signin-redirect-param").unwrap_or("rd");
+        let headers = reader.list("auth-response-headers", "a list of header names", |name| name.parse().ok());
+        Some(ExternalAuth {
+            is_tls,
+            host,
+            port,
+            target,
+            method: reader.parse("auth-method", "a method", |text| text.parse().ok()).unwrap_or(Method::GET),
+            signin: reader.parse("auth-signin", WITH_VARIABLES, |url| signin(url, parameter)),
+            response_headers: headers.unwrap_or_default(),
+            request_redirect: reader.template("auth-request-redirect"),
+            proxy_set_headers: reader.reference("auth-proxy-set-headers"),
+            always_set_cookie: reader.flag("auth-always-set-cookie") == Some(true),
+        })
+    }
+}
+
+/// Returns the use of TLS, the host, the port and the target.
+fn split_url(url: &str) -> Option<(bool, Option<String>, u16, Template)> {
+    let (scheme, rest) = url.split_once("://").filter(|(scheme, _)| matches!(*scheme, "http" | "https"))?;
+    let end = rest.find(['/', '?']).into_iter().chain(rest.find("$request_uri")).min();
+    let (authority, target) = rest.split_at(end.unwrap_or(rest.len()));
+    let authority: Authority = authority.parse().ok()?;
+    let host = match authority.host() {
+        "$host" | "$http_host" | "$best_http_host" => None,
+        _ if authority.as_str().contains(['$', '@']) => return None,
+        name => Some(name.to_ascii_lowercase()),
+    };
+    let is_tls = scheme == "https";
+    let port = authority.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
+    let slash = if target.starts_with(['/', '$']) { "" } else { "/" };
+    Some((is_tls, host, port, Template::parse(&format!("{slash}{target}"))?))
+}
+
+/// Adds the way back to the URL of a login page, unless it has one (`buildAuthSignURL`).
+fn signin(url: &str, parameter: &str) -> Option<Template> {
+    if url.split(['?', '&']).any(|pair| pair.split_once('=').is_some_and(|(name, _)| name == parameter)) {
+        return Template::parse(url);
+    }
+    let mark = if url.contains('?') { '&' } else { '?' };
+    Template::parse(&format!("{url}{mark}{parameter}=$scheme://$http_host$escaped_request_uri"))
+}
+
+/// The limits for each client of an Ingress. Zero means no limit.
+#[derive(Debug)]
+pub struct Limits {
+    pub per_second: u32,
+    pub per_minute: u32,
+    /// The seconds, or minutes, whose requests a client may send in advance.
+    pub burst_multiplier: u32,
+    /// Requests in flight at a time.
+    pub connections: u32,
+    pub exempt: Vec<IpNet>,
+}
+
+impl Limits {
+    pub(super) fn read(reader: &mut Reader<'_>) -> Option<Limits> {
+        let numbers = ["limit-rps", "limit-rpm", "limit-connections"].map(|name| reader.number(name).unwrap_or(0));
+        let [per_second, per_minute, connections] = numbers;
+        (numbers != [0; 3]).then(|| Limits {
+            per_second,
+            per_minute,
+            burst_multiplier: reader.number("limit-burst-multiplier").filter(|factor| *factor > 0).unwrap_or(5),
+            connections,
+            exempt: reader
+                .networks("limit-allowlist")
+                .or_else(|| reader.networks("limit-whitelist"))
+                .unwrap_or_default(),
+        })
+    }
+}

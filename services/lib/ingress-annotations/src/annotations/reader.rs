@@ -1,0 +1,135 @@
+//! Takes typed values out of an Ingress's annotations, and reports all that are invalid or left over.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use gateway_class::NGINX_PREFIX;
+use http::HeaderValue;
+use ipnet::IpNet;
+use serde_json::Value;
+
+use crate::Finding;
+use crate::table::{Treatment, treatment};
+use crate::template::Template;
+
+pub const WITH_VARIABLES: &str = "a valid text with only the variables of nginx that are supported";
+
+pub struct Reader<'a> {
+    ingress: &'a Value,
+    /// The annotations that we follow and have not taken yet, without their prefix.
+    unread: BTreeMap<&'a str, &'a str>,
+    findings: BTreeSet<Finding>,
+    pub closes_host: Option<String>,
+}
+
+impl<'a> Reader<'a> {
+    pub fn new(ingress: &'a Value) -> Reader<'a> {
+        let mut reader = Reader { ingress, unread: BTreeMap::new(), findings: BTreeSet::new(), closes_host: None };
+        for (key, value) in ingress["metadata"]["annotations"].as_object().into_iter().flatten() {
+            let value = value.as_str().unwrap_or_default().trim();
+            // Charts leave unused annotations empty. An empty list of those who may enter is another matter.
+            if value.is_empty() && !key.ends_with("whitelist-source-range") && !key.ends_with("allowlist-source-range")
+            {
+                continue;
+            }
+            match treatment(key, value) {
+                None => {}
+                Some(Treatment::Strict | Treatment::Lenient) => {
+                    reader.unread.insert(key.trim_start_matches(NGINX_PREFIX), value);
+                }
+                Some(Treatment::Harmless) => {
+                    reader.findings.insert(Finding::ignored("IgnoredAnnotation", &format!("{key} is not supported")));
+                }
+                Some(closing) => {
+                    let fault = format!("{key} is not supported and may restrict access");
+                    reader.findings.insert(Finding::closed("UnsupportedAnnotation", &fault));
+                    if closing == Treatment::ClosesHost {
+                        reader.closes_host = Some(key.clone());
+                    }
+                }
+            }
+        }
+        reader
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.unread.is_empty()
+    }
+
+    pub fn has(&self, name: &str) -> bool {
+        self.unread.contains_key(name)
+    }
+
+    /// Reports that an annotation must be `expected`, with the effect that the table gives it.
+    pub fn reject(&mut self, name: &str, expected: &str) {
+        let key = format!("{NGINX_PREFIX}{name}");
+        let finding = if treatment(&key, "") == Some(Treatment::Lenient) { Finding::ignored } else { Finding::closed };
+        self.findings.insert(finding("InvalidAnnotation", &format!("{key} must be {expected}")));
+    }
+
+    pub fn text(&mut self, name: &str) -> Option<&'a str> {
+        self.unread.remove(name)
+    }
+
+    /// Takes an annotation, and rejects it if `parse` does.
+    pub fn parse<T>(&mut self, name: &str, expected: &str, parse: impl FnOnce(&'a str) -> Option<T>) -> Option<T> {
+        let parsed = parse(self.text(name)?);
+        if parsed.is_none() {
+            self.reject(name, expected);
+        }
+        parsed
+    }
+
+    /// Accepts the spellings of Go's `strconv.ParseBool`.
+    pub fn flag(&mut self, name: &str) -> Option<bool> {
+        self.parse(name, "true or false", |text| match text {
+            "1" | "t" | "T" | "true" | "True" | "TRUE" => Some(true),
+            "0" | "f" | "F" | "false" | "False" | "FALSE" => Some(false),
+            _ => None,
+        })
+    }
+
+    pub fn number(&mut self, name: &str) -> Option<u32> {
+        self.parse(name, "a whole number without a unit", |text| text.parse().ok())
+    }
+
+    pub fn choice(&mut self, name: &str, choices: &[&'static str]) -> Option<&'static str> {
+        self.parse(name, &choices.join(" or "), |text| choices.iter().copied().find(|c| c.eq_ignore_ascii_case(text)))
+    }
+
+    pub fn template(&mut self, name: &str) -> Option<Template> {
+        self.parse(name, WITH_VARIABLES, Template::parse)
+    }
+
+    pub fn header_value(&mut self, name: &str) -> Option<HeaderValue> {
+        self.parse(name, "a valid value for a header", |text| text.replace('\n', " ").parse().ok())
+    }
+
+    /// Takes a list of one or more items, separated by commas.
+    pub fn list<T>(&mut self, name: &str, expected: &str, item: impl Fn(&str) -> Option<T>) -> Option<Vec<T>> {
+        self.parse(name, expected, |text| {
+            let items = text.split(',').map(str::trim).filter(|text| !text.is_empty());
+            items.map(item).collect::<Option<Vec<T>>>().filter(|items| !items.is_empty())
+        })
+    }
+
+    pub fn networks(&mut self, name: &str) -> Option<Vec<IpNet>> {
+        let network = |text: &str| text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from));
+        self.list(name, "a list of addresses or CIDRs", network)
+    }
+
+    /// Takes the name of a Secret, a ConfigMap or a Service.
+    pub fn reference(&mut self, name: &str) -> Option<String> {
+        let ingress = self.ingress;
+        let local = |text| gateway_class::local_name(ingress, text).map(str::to_owned);
+        self.parse(name, "a name in the namespace of the Ingress", local)
+    }
+
+    pub fn finish(mut self) -> BTreeSet<Finding> {
+        for name in self.unread.keys() {
+            let fault = format!("{NGINX_PREFIX}{name} has no effect with the other annotations as they are");
+            self.findings.insert(Finding::ignored("IgnoredAnnotation", &fault));
+        }
+        self.findings
+    }
+}

@@ -1,0 +1,77 @@
+//! The annotations for the way to a backend: sizes, timeouts, protocol and TLS.
+
+use std::time::Duration;
+
+use super::reader::Reader;
+
+/// A field that is `None` leaves the gateway's own behaviour.
+#[derive(Debug)]
+pub struct Transport {
+    /// The most bytes in a request's body.
+    pub max_body_size: Option<u64>,
+    pub buffers_requests: bool,
+    pub connect_timeout: Option<Duration>,
+    pub read_timeout: Option<Duration>,
+    pub send_timeout: Option<Duration>,
+    pub is_http2: bool,
+    pub tls: Option<ProxySsl>,
+    pub ssl_passthrough: bool,
+}
+
+#[derive(Debug)]
+pub struct ProxySsl {
+    /// The Secret with `ca.crt`, and perhaps with a client certificate.
+    pub secret: Option<String>,
+    pub verifies: bool,
+    pub name: Option<String>,
+    /// True if the name is sent in the handshake.
+    pub sends_name: bool,
+}
+
+impl Transport {
+    pub(super) fn read(reader: &mut Reader<'_>, has_nginx_class: bool) -> Transport {
+        let protocol = reader.choice("backend-protocol", &["HTTP", "HTTPS", "GRPC", "GRPCS"]).unwrap_or("HTTP");
+        let body_size = reader.parse("proxy-body-size", "a size such as 8m", size);
+        let mut timeout = |name, default| {
+            let positive = |text: &str| text.parse::<u32>().ok().filter(|seconds| *seconds > 0);
+            let seconds = reader.parse(name, "a positive number of seconds without a unit", positive);
+            seconds.or(has_nginx_class.then_some(default)).map(|seconds| Duration::from_secs(seconds.into()))
+        };
+        Transport {
+            max_body_size: body_size.or(has_nginx_class.then_some(1 << 20)).filter(|size| *size > 0),
+            connect_timeout: timeout("proxy-connect-timeout", 5),
+            read_timeout: timeout("proxy-read-timeout", 60),
+            send_timeout: timeout("proxy-send-timeout", 60),
+            buffers_requests: switch(reader, "proxy-request-buffering").unwrap_or(has_nginx_class),
+            is_http2: protocol.starts_with("GRPC"),
+            tls: protocol.ends_with('S').then(|| ProxySsl::read(reader)),
+            ssl_passthrough: reader.flag("ssl-passthrough") == Some(true),
+        }
+    }
+}
+
+impl ProxySsl {
+    fn read(reader: &mut Reader<'_>) -> ProxySsl {
+        let verifies = switch(reader, "proxy-ssl-verify") == Some(true);
+        if verifies && !reader.has("proxy-ssl-secret") {
+            reader.reject("proxy-ssl-secret", "set together with proxy-ssl-verify");
+        }
+        ProxySsl {
+            secret: reader.reference("proxy-ssl-secret"),
+            verifies,
+            name: reader.parse("proxy-ssl-name", "a fixed name", |name| (!name.contains('$')).then(|| name.to_owned())),
+            sends_name: switch(reader, "proxy-ssl-server-name") == Some(true),
+        }
+    }
+}
+
+fn switch(reader: &mut Reader<'_>, name: &str) -> Option<bool> {
+    reader.choice(name, &["on", "off", "true", "false"]).map(|choice| matches!(choice, "on" | "true"))
+}
+
+/// Reads bytes with one of nginx's binary units.
+fn size(text: &str) -> Option<u64> {
+    let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let power = ["", "k", "m", "g"].iter().position(|known| known.eq_ignore_ascii_case(unit))?;
+    digits.parse::<u64>().ok()?.checked_mul(1 << (10 * power))
+}

@@ -1,0 +1,50 @@
+//! The meaning of Ingresses that were written for ingress-nginx or another controller.
+//!
+//! Owns the table of annotations, their parsing, and the order in which the paths of a host are matched. `gateway`
+//! serves the resulting [`Plan`] and `cortenctl` prints its findings, so the two agree. Must never do I/O. Start
+//! reading at `table.rs`.
+
+mod annotations;
+mod pattern;
+mod plan;
+mod table;
+mod template;
+
+pub use annotations::Annotations;
+pub use annotations::access::{Access, BasicAuth, ExternalAuth, Limits};
+pub use annotations::balancing::{Affinity, Canary, HeaderRule};
+pub use annotations::cors::Cors;
+pub use annotations::routing::{Redirect, Routing};
+pub use annotations::transport::{ProxySsl, Transport};
+pub use plan::{Action, Host, Ingress, Location, Matcher, Plan};
+pub use template::{Part, Template};
+
+/// The class whose Ingresses get ingress-nginx's defaults without asking for them.
+pub const NGINX_CLASS: &str = "nginx";
+
+/// A point in which an Ingress is not served as it is written.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Finding {
+    pub effect: Effect,
+    /// The reason of its Event.
+    pub reason: &'static str,
+    pub message: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Effect {
+    /// Requests get status 500, rather than reach a backend that may be meant for few.
+    Closed,
+    /// Requests are served as if the annotation or the path were not there.
+    Ignored,
+}
+
+impl Finding {
+    pub fn closed(reason: &'static str, fault: &str) -> Finding {
+        Finding { effect: Effect::Closed, reason, message: format!("{fault}; answering 500") }
+    }
+
+    pub fn ignored(reason: &'static str, fault: &str) -> Finding {
+        Finding { effect: Effect::Ignored, reason, message: format!("{fault}; ignoring it") }
+    }
+}

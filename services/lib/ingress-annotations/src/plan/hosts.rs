@@ -1,0 +1,134 @@
+//! Settles what the Ingresses of one host mean together: conflicts, canaries, the root and further names.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use apimachinery::{meta, tree};
+use http::StatusCode;
+
+use super::matching::{Matcher, Rank};
+use super::{Action, CHALLENGES, Entry, Host, Location, Plan};
+use crate::Finding;
+use crate::annotations::routing::Redirect;
+
+/// Entries by their path and its type.
+type ByPath<'a> = BTreeMap<(&'a str, Option<&'a str>), Entry<'a>>;
+
+impl<'a> Plan<'a> {
+    pub(super) fn host(&mut self, name: &str, entries: Vec<Entry<'a>>) -> Host<'a> {
+        let (canaries, entries): (Vec<_>, Vec<_>) =
+            entries.into_iter().partition(|entry| self.ingresses[entry.ingress].annotations.canary.is_some());
+        let owners = self.owners(name, &entries);
+        let canaries = self.canaries(name, canaries, &owners);
+        let members = || entries.iter().map(|entry| (entry, &self.ingresses[entry.ingress]));
+        let is_regex_host = members().any(|(entry, ingress)| ingress.asks_for_regex(entry.path));
+        let restriction = members().find_map(|(_, ingress)| {
+            Some(format!("{} of Ingress {}", ingress.annotations.closes_host.as_ref()?, meta::key(ingress.object)))
+        });
+        let app_root = members().filter(|(_, ingress)| !ingress.is_closed).find_map(|(entry, ingress)| {
+            let redirect = Action::Redirect(ingress.annotations.routing.app_root.clone()?);
+            Some(entry.location(Matcher::Exact("/".to_owned()), Rank::First, redirect))
+        });
+        let has_tls = members().any(|(_, ingress)| !tree::items(ingress.object, &["spec", "tls"]).is_empty());
+        let mut host = Host { locations: Vec::from_iter(app_root), has_tls, ..Host::default() };
+        for entry in entries {
+            let canary = canaries.get(&(entry.path, entry.path_type));
+            let action = self.action(name, entry, canary, restriction.as_deref());
+            if entry.path_type.is_some() {
+                host.locations.extend(self.ingresses[entry.ingress].locations(entry, action, is_regex_host));
+            } else if host.default_backend.is_none() {
+                host.default_backend = Some(entry.location(Matcher::Prefix(String::new()), Rank::First, action));
+            }
+        }
+        host.locations.sort_by(|a, b| b.rank.cmp(&a.rank));
+        host
+    }
+
+    /// Decides the fate of an entry's requests. `restriction` names an unsupported annotation for the whole host.
+    fn action(
+        &mut self,
+        host: &str,
+        entry: Entry<'a>,
+        canary: Option<&Entry<'a>>,
+        restriction: Option<&str>,
+    ) -> Action<'a> {
+        let ingress = &mut self.ingresses[entry.ingress];
+        let annotations = &ingress.annotations;
+        let restriction = restriction.filter(|_| annotations.has_nginx_class && !entry.path.starts_with(CHALLENGES));
+        let asks_own_host = annotations.access.external.as_ref().is_some_and(|auth| auth.host.is_none());
+        let fault = if ingress.is_closed {
+            return Action::Close;
+        } else if let Some(restriction) = restriction {
+            format!("{restriction} is not supported and may restrict the whole host {host:?}")
+        } else if asks_own_host && (host.is_empty() || host.starts_with('*')) {
+            // The client would choose the server that judges it.
+            "auth-url can use $host only in a rule for one host name".to_owned()
+        } else if let Some(redirect) = &annotations.routing.redirect {
+            return Action::Redirect(redirect.clone());
+        } else {
+            let canary = canary.map(|canary| (canary.ingress, canary.backend));
+            return Action::Forward { backend: entry.backend, canary };
+        };
+        ingress.findings.insert(Finding::closed("UnsupportedAnnotation", &fault));
+        Action::Close
+    }
+
+    /// Finds the first claim to each path, and reports the others.
+    fn owners(&mut self, host: &str, entries: &[Entry<'a>]) -> ByPath<'a> {
+        let mut owners = ByPath::new();
+        for entry in entries {
+            let owner = owners.entry((entry.path, entry.path_type)).or_insert(*entry).ingress;
+            if owner != entry.ingress && entry.path_type.is_some() {
+                let owner = meta::key(self.ingresses[owner].object);
+                let fault = format!("the path {host}{} belongs to Ingress {owner}", entry.path);
+                self.ingresses[entry.ingress].findings.insert(Finding::ignored("PathConflict", &fault));
+            }
+        }
+        owners
+    }
+
+    /// Finds the canary of each path, and reports those that get no requests.
+    fn canaries(&mut self, host: &str, mut entries: Vec<Entry<'a>>, owners: &ByPath<'a>) -> ByPath<'a> {
+        entries.retain(|entry| {
+            let is_restricted = |entry: &Entry<'_>| self.ingresses[entry.ingress].annotations.access.is_restricted();
+            let fault = match owners.get(&(entry.path, entry.path_type)) {
+                _ if self.ingresses[entry.ingress].is_closed => "is closed, so the main Ingress keeps its requests",
+                None => "has no main Ingress with the same host, path and pathType",
+                Some(main) if is_restricted(entry) && !is_restricted(main) => "is restricted, unlike its main Ingress",
+                Some(_) => return true,
+            };
+            let fault = format!("the canary for {host}{} {fault}", entry.path);
+            self.ingresses[entry.ingress].findings.insert(Finding::ignored("UnusedCanary", &fault));
+            false
+        });
+        self.owners(host, &entries)
+    }
+
+    /// Adds aliases and the hosts that only redirect from or to `www`. Neither replaces a host of some rule.
+    pub(super) fn add_names(&mut self) {
+        let mut taken: BTreeSet<String> = self.hosts.keys().cloned().collect();
+        for (index, ingress) in self.ingresses.iter_mut().enumerate() {
+            let routing = &ingress.annotations.routing;
+            if ingress.is_too_large || ingress.annotations.canary.is_some() {
+                continue;
+            }
+            let Some(host) = ingress.hosts().next().and_then(|name| self.hosts.get_mut(name)) else { continue };
+            for alias in &routing.aliases {
+                if taken.insert(alias.clone()) {
+                    host.aliases.push(alias.clone());
+                } else if !host.aliases.contains(alias) {
+                    ingress.findings.insert(Finding::ignored("HostConflict", &format!("the alias {alias} is in use")));
+                }
+            }
+            let is_name = |name: &&str| !name.is_empty() && !name.starts_with('*');
+            for name in ingress.hosts().filter(|name| routing.from_to_www_redirect && is_name(name)) {
+                let other = name.strip_prefix("www.").map_or_else(|| format!("www.{name}"), str::to_owned);
+                let redirect = Redirect::new(StatusCode::PERMANENT_REDIRECT, &format!("$scheme://{name}$request_uri"));
+                if let Some(action) = redirect.filter(|_| taken.insert(other.clone())).map(Action::Redirect) {
+                    let matcher = Matcher::Prefix(String::new());
+                    let location = Location { ingress: index, path: "/", matcher, action, rank: Rank::First };
+                    self.hosts.insert(other, Host { locations: vec![location], ..Host::default() });
+                }
+            }
+        }
+    }
+}

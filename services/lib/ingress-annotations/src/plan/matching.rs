@@ -1,0 +1,113 @@
+//! The requests that a path of an Ingress stands for (`updateServerLocations` and `buildLocation` in ingress-nginx).
+
+use std::sync::Arc;
+
+use http::StatusCode;
+use regex::bytes::Regex;
+
+use super::{Action, Entry, Ingress, Location};
+use crate::annotations::routing::Redirect;
+use crate::{Finding, pattern};
+
+/// The regular expressions in one Ingress.
+const PATTERNS: usize = 256;
+
+/// A test of a request's decoded path.
+#[derive(Clone, Debug)]
+pub enum Matcher {
+    Exact(String),
+    /// Matches whole segments only.
+    Prefix(String),
+    /// Matches a part of a name too.
+    Start(String),
+    CaselessStart(String),
+    Pattern(Arc<Regex>),
+}
+
+/// The precedence of a location; the greater wins.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Rank {
+    /// By the length of the path as it is written, then by its text.
+    Length(usize, String),
+    Exact,
+    First,
+}
+
+impl Rank {
+    fn of(path: &str) -> Rank {
+        Rank::Length(path.len(), path.to_owned())
+    }
+}
+
+impl<'a> Entry<'a> {
+    pub(super) fn location(&self, matcher: Matcher, rank: Rank, action: Action<'a>) -> Location<'a> {
+        Location { ingress: self.ingress, path: self.path, matcher, action, rank }
+    }
+}
+
+impl<'a> Ingress<'a> {
+    pub(super) fn asks_for_regex(&self, path: &str) -> bool {
+        self.annotations.routing.use_regex || self.annotations.routing.rewrites(path)
+    }
+
+    /// Makes the locations of a path. `is_regex_host` is true if any path of the host asks for regular expressions.
+    pub(super) fn locations(&mut self, entry: Entry<'a>, action: Action<'a>, is_regex_host: bool) -> Vec<Location<'a>> {
+        let path = entry.path;
+        let bare = path.trim_end_matches('/');
+        let folder = format!("{bare}/");
+        // In any class, a restriction must cover all that it covered before, or an open neighbour would get the rest.
+        let is_guarded = self.is_closed || self.annotations.access.is_restricted();
+        let is_like_nginx = self.annotations.has_nginx_class || is_guarded;
+        let is_guarded_pattern = is_guarded && path.contains(pattern::OPERATORS);
+        if self.asks_for_regex(path) {
+            return vec![self.regex_location(entry, path, action)];
+        }
+        if is_guarded_pattern && self.is_closed {
+            return vec![close_start(entry, path)];
+        }
+        let is_regex = is_like_nginx && is_regex_host;
+        let is_prefix = entry.path_type == Some("Prefix");
+        let mut locations = Vec::new();
+        if is_regex || is_guarded_pattern {
+            locations.push(self.regex_location(entry, path, action.clone()));
+        }
+        if is_regex {
+            locations.extend((is_prefix && folder != path).then(|| self.regex_location(entry, &folder, action)));
+        } else if entry.path_type == Some("Exact") {
+            locations.push(entry.location(Matcher::Exact(path.to_owned()), Rank::Exact, action));
+        } else if is_prefix || !is_like_nginx {
+            locations.push(entry.location(Matcher::Prefix(bare.to_owned()), Rank::of(&folder), action));
+        } else {
+            if folder == path && !bare.is_empty() {
+                // nginx sends a client on to the folder, unless another location has the name without the slash.
+                let redirect = Redirect::new(StatusCode::MOVED_PERMANENTLY, "$scheme://$http_host$uri/$is_args$args");
+                let action = redirect.filter(|_| !self.is_closed).map_or(Action::Close, Action::Redirect);
+                let rank = Rank::Length(bare.len(), String::new());
+                locations.push(entry.location(Matcher::Exact(bare.to_owned()), rank, action));
+            }
+            locations.push(entry.location(Matcher::Start(path.to_owned()), Rank::of(path), action));
+        }
+        locations
+    }
+
+    fn regex_location(&mut self, entry: Entry<'a>, text: &str, action: Action<'a>) -> Location<'a> {
+        if !text.contains(pattern::OPERATORS) && !text.contains('.') {
+            return entry.location(Matcher::CaselessStart(text.to_owned()), Rank::of(text), action);
+        }
+        self.patterns += 1;
+        let fault = if self.is_too_large || self.patterns > PATTERNS {
+            format!("some paths are beyond the limit of {PATTERNS} regular expressions")
+        } else if let Some(regex) = pattern::compile(&format!("(?is)^{text}")) {
+            return entry.location(Matcher::Pattern(Arc::new(regex)), Rank::of(text), action);
+        } else {
+            format!("the regular expression {} is invalid, too large, looks around or refers back", entry.path)
+        };
+        self.findings.insert(Finding::closed("UnsupportedPath", &fault));
+        close_start(entry, text)
+    }
+}
+
+/// Closes all that a pattern might match, since we cannot tell what it does match.
+fn close_start<'a>(entry: Entry<'a>, text: &str) -> Location<'a> {
+    entry.location(Matcher::CaselessStart(pattern::literal_start(text).to_owned()), Rank::of(text), Action::Close)
+}

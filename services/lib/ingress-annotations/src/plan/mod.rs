@@ -1,0 +1,155 @@
+//! Arranges the paths of all Ingresses by host. Several annotations affect the other Ingresses of a host too.
+
+mod hosts;
+mod matching;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use apimachinery::tree;
+use serde_json::Value;
+
+pub use self::matching::Matcher;
+use self::matching::Rank;
+use crate::annotations::Annotations;
+use crate::annotations::routing::Redirect;
+use crate::{Effect, Finding, NGINX_CLASS};
+
+/// The paths and the TLS hosts that count in one Ingress.
+const ENTRIES: usize = 1000;
+/// A certificate authority asks here over HTTP and without a password.
+const CHALLENGES: &str = "/.well-known/acme-challenge";
+
+#[derive(Debug)]
+pub struct Plan<'a> {
+    /// In the order given. Everything else refers to an Ingress by its index here.
+    pub ingresses: Vec<Ingress<'a>>,
+    /// By name or wildcard; the empty name stands for any host.
+    pub hosts: BTreeMap<String, Host<'a>>,
+}
+
+#[derive(Debug)]
+pub struct Ingress<'a> {
+    pub object: &'a Value,
+    pub annotations: Arc<Annotations>,
+    pub findings: BTreeSet<Finding>,
+    /// True if none of its paths is served.
+    pub is_closed: bool,
+    /// True if it is closed for its size, so that nothing should be spent on it.
+    pub is_too_large: bool,
+    /// The number of regular expressions that were compiled for it.
+    patterns: usize,
+}
+
+#[derive(Debug, Default)]
+pub struct Host<'a> {
+    /// The first that matches takes a request.
+    pub locations: Vec<Location<'a>>,
+    pub default_backend: Option<Location<'a>>,
+    /// Further names, none of which is a host itself.
+    pub aliases: Vec<String>,
+    /// True if one of its Ingresses has a section `tls`.
+    pub has_tls: bool,
+}
+
+#[derive(Debug)]
+pub struct Location<'a> {
+    pub ingress: usize,
+    /// The path as the Ingress spells it; empty for a default backend.
+    pub path: &'a str,
+    pub matcher: Matcher,
+    pub action: Action<'a>,
+    rank: Rank,
+}
+
+impl Location<'_> {
+    /// Tells whether it is exempt from authentication and from the redirect to HTTPS.
+    pub fn is_acme_challenge(&self) -> bool {
+        self.path.starts_with(CHALLENGES) && !self.path.contains('|')
+    }
+
+    /// Returns the path for an affinity cookie, which for a pattern is the folder above all its matches.
+    pub fn cookie_path(&self) -> &str {
+        if self.path.starts_with('/') && !self.path.contains(crate::pattern::OPERATORS) {
+            return self.path;
+        }
+        let start = crate::pattern::literal_start(self.path);
+        start.rfind('/').map_or("/", |end| &start[..=end])
+    }
+}
+
+#[derive(Clone, Debug)]
+pub enum Action<'a> {
+    /// Leads to an `IngressBackend`, and for some requests to that of a canary Ingress.
+    Forward {
+        backend: &'a Value,
+        canary: Option<(usize, &'a Value)>,
+    },
+    Redirect(Redirect),
+    Close,
+}
+
+/// A path or the default backend of an Ingress.
+#[derive(Clone, Copy)]
+struct Entry<'a> {
+    ingress: usize,
+    path: &'a str,
+    /// `None` for a default backend.
+    path_type: Option<&'a str>,
+    backend: &'a Value,
+}
+
+impl<'a> Plan<'a> {
+    /// Plans Ingresses, each given with the name of its class. In a conflict, the earlier one wins.
+    pub fn new(ingresses: impl IntoIterator<Item = (&'a Value, &'a str)>) -> Plan<'a> {
+        let ingresses = ingresses.into_iter().map(|(object, class)| Ingress::new(object, class)).collect();
+        let mut plan = Plan { ingresses, hosts: BTreeMap::new() };
+        for (name, entries) in plan.entries() {
+            let host = plan.host(name, entries);
+            plan.hosts.insert(name.to_owned(), host);
+        }
+        plan.add_names();
+        plan
+    }
+
+    fn entries(&self) -> BTreeMap<&'a str, Vec<Entry<'a>>> {
+        let mut hosts: BTreeMap<&str, Vec<Entry<'_>>> = BTreeMap::new();
+        for (ingress, each) in self.ingresses.iter().enumerate() {
+            for rule in tree::items(each.object, &["spec", "rules"]) {
+                let entries = tree::items(rule, &["http", "paths"]).iter().map(|item| Entry {
+                    ingress,
+                    path: item["path"].as_str().filter(|path| !path.is_empty()).unwrap_or("/"),
+                    path_type: Some(tree::str_at(item, &["pathType"])),
+                    backend: &item["backend"],
+                });
+                hosts.entry(tree::str_at(rule, &["host"])).or_default().extend(entries);
+            }
+            if let Some(backend) = each.object["spec"].get("defaultBackend") {
+                for host in each.hosts().chain([""]).collect::<BTreeSet<_>>() {
+                    hosts.entry(host).or_default().push(Entry { ingress, path: "", path_type: None, backend });
+                }
+            }
+        }
+        hosts
+    }
+}
+
+impl<'a> Ingress<'a> {
+    fn new(object: &'a Value, class: &str) -> Ingress<'a> {
+        let (annotations, mut findings) = Annotations::read(object, class == NGINX_CLASS);
+        let count = |list, field: &[&str]| -> usize {
+            tree::items(object, &["spec", list]).iter().map(|item| tree::items(item, field).len().max(1)).sum()
+        };
+        let is_too_large = count("rules", &["http", "paths"]).max(count("tls", &["hosts"])) > ENTRIES;
+        if is_too_large {
+            let fault = format!("the Ingress has more than {ENTRIES} paths or TLS hosts");
+            findings.insert(Finding::closed("TooLarge", &fault));
+        }
+        let is_closed = findings.iter().any(|finding| finding.effect == Effect::Closed);
+        Ingress { object, annotations: Arc::new(annotations), findings, is_closed, is_too_large, patterns: 0 }
+    }
+
+    fn hosts(&self) -> impl Iterator<Item = &'a str> + use<'a> {
+        tree::items(self.object, &["spec", "rules"]).iter().map(|rule| tree::str_at(rule, &["host"]))
+    }
+}

@@ -1,0 +1,71 @@
+//! Texts with nginx's variables, such as `https://$host/login?rd=$escaped_request_uri`.
+
+/// The parts in one text. Each may repeat most of a request's head.
+const PARTS: usize = 32;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Template(pub Vec<Part>);
+
+/// Literal text, or the variable that nginx has under this name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Part {
+    Text(String),
+    /// A group of the path's regular expression, from `$1` to `$9`.
+    Capture(usize),
+    Scheme,
+    /// The host in lower case, without a port.
+    Host,
+    /// The path and the query as they came.
+    RequestUri,
+    EscapedRequestUri,
+    /// The normalized path, without the query.
+    Uri,
+    Args,
+    IsArgs,
+    RequestMethod,
+    RemoteAddr,
+    Header(String),
+    Cookie(String),
+    Arg(String),
+}
+
+impl Template {
+    /// Reads `$NAME` and `${NAME}`. Returns `None` for a variable that we lack, a control character or too many parts.
+    pub fn parse(text: &str) -> Option<Template> {
+        let literal = |text: &str| (!text.is_empty()).then(|| Part::Text(text.to_owned()));
+        let mut pieces = text.split('$');
+        let mut parts = Vec::from_iter(pieces.next().and_then(literal));
+        for piece in pieces {
+            let end = piece.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(piece.len());
+            let (name, rest) = match piece.as_bytes().first()? {
+                b'{' => piece[1..].split_once('}')?,
+                b'1'..=b'9' => piece.split_at(1),
+                _ => piece.split_at(end),
+            };
+            parts.push(variable(name)?);
+            parts.extend(literal(rest));
+        }
+        (parts.len() <= PARTS && !text.contains(char::is_control)).then_some(Template(parts))
+    }
+}
+
+fn variable(name: &str) -> Option<Part> {
+    Some(match name {
+        "scheme" | "pass_access_scheme" => Part::Scheme,
+        "host" => Part::Host,
+        "best_http_host" => Part::Header("host".to_owned()),
+        "request_uri" => Part::RequestUri,
+        "escaped_request_uri" => Part::EscapedRequestUri,
+        "uri" => Part::Uri,
+        "args" | "query_string" => Part::Args,
+        "is_args" => Part::IsArgs,
+        "request_method" => Part::RequestMethod,
+        "remote_addr" | "binary_remote_addr" => Part::RemoteAddr,
+        _ => match name.split_once('_') {
+            Some(("http", header)) => Part::Header(header.replace('_', "-")),
+            Some(("cookie", cookie)) => Part::Cookie(cookie.to_owned()),
+            Some(("arg", parameter)) => Part::Arg(parameter.to_owned()),
+            _ => Part::Capture(name.parse().ok()?),
+        },
+    })
+}
