@@ -1,5 +1,5 @@
 //! The informers behind [`Cluster`]. The kinds of Gateway API are watched while their definitions are established, and
-//! each Secret by name while something refers to it.
+//! each Secret or ConfigMap by name while something refers to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use apimachinery::{meta, tree};
 use client::{Change, Client, Informer, InformerParams, Resource, resource};
+use gateway_class::Referent;
 use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
-use crate::cluster::{Cluster, GROUP, Key, SERVICE_NAME, key};
+use crate::cluster::{Cluster, GROUP, Key, Reference, SERVICE_NAME, key};
 use crate::model::Certificate;
 
 pub const INGRESSES: Resource = Resource::new("networking.k8s.io", "v1", "ingresses", "Ingress", true);
@@ -59,7 +60,7 @@ struct Watched {
     _events: AbortOnDropHandle<()>,
 }
 
-struct WatchedSecret {
+struct WatchedReferent {
     watched: Watched,
     /// Counts as a user of its connection.
     _client: Arc<Client>,
@@ -74,7 +75,7 @@ pub struct Caches {
     kinds: BTreeMap<&'static str, Watched>,
     /// The definition of each kind of [`GATEWAY_API`]. Those of other projects are large, and are not fetched.
     definitions: Vec<Watched>,
-    secrets: BTreeMap<Key, WatchedSecret>,
+    referents: BTreeMap<Reference, WatchedReferent>,
     sender: mpsc::UnboundedSender<Event>,
     events: mpsc::UnboundedReceiver<Event>,
 }
@@ -83,8 +84,8 @@ impl Caches {
     /// Starts the informers and waits for their lists.
     pub async fn start(client: Client, kubeconfig: PathBuf) -> Caches {
         let (sender, events) = mpsc::unbounded_channel();
-        let (secret_clients, kinds, definitions, secrets) = Default::default();
-        let mut caches = Caches { client, kubeconfig, secret_clients, kinds, definitions, secrets, sender, events };
+        let (secret_clients, kinds, definitions, referents) = Default::default();
+        let mut caches = Caches { client, kubeconfig, secret_clients, kinds, definitions, referents, sender, events };
         for resource in [resource::NAMESPACES, resource::SERVICES, resource::ENDPOINTSLICES, INGRESSES] {
             let watched =
                 caches.watch(&caches.client, resource, InformerParams { compact: true, ..InformerParams::default() });
@@ -149,30 +150,34 @@ impl Caches {
         wait_for_lists(&started).await;
     }
 
-    /// Watches exactly these Secrets. Returns true if some of them are new.
-    pub async fn watch_secrets(&mut self, wanted: &BTreeSet<Key>) -> bool {
-        self.secrets.retain(|key, _| wanted.contains(key));
+    /// Watches exactly these objects. Returns true if some of them are new.
+    pub async fn watch_referents(&mut self, wanted: &BTreeSet<Reference>) -> bool {
+        self.referents.retain(|key, _| wanted.contains(key));
         let mut started = Vec::new();
         let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-        for (namespace, _) in self.secrets.keys() {
+        for (_, (namespace, _)) in self.referents.keys() {
             *counts.entry(namespace.clone()).or_default() += 1;
         }
-        for key in wanted {
+        for reference @ (referent, key) in wanted {
             let count = counts.entry(key.0.clone()).or_default();
             // An Ingress can name anything, including text that would change the selector's meaning.
             let is_name = key.1.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
             if is_name
                 && !key.1.is_empty()
                 && *count < SECRETS_PER_NAMESPACE
-                && !self.secrets.contains_key(key)
+                && !self.referents.contains_key(reference)
                 && let Some(client) = self.secret_client()
             {
                 // The API server demands the type, so that a reference cannot expose a Secret of another sort.
-                let field_selector = format!("metadata.name={},type=kubernetes.io/tls", key.1);
+                let (resource, field_selector) = match referent.secret_type() {
+                    Some(kind) => (resource::SECRETS, format!("metadata.name={},type={kind}", key.1)),
+                    None => (resource::CONFIGMAPS, format!("metadata.name={}", key.1)),
+                };
                 let params = InformerParams { namespace: Some(key.0.clone()), field_selector, ..Default::default() };
-                let watched = self.watch(&client, resource::SECRETS, params);
+                let watched = self.watch(&client, resource, params);
                 started.push(watched.informer.clone());
-                self.secrets.insert(key.clone(), WatchedSecret { watched, _client: client, parsed: Mutex::default() });
+                self.referents
+                    .insert(reference.clone(), WatchedReferent { watched, _client: client, parsed: Mutex::default() });
                 *count += 1;
             }
         }
@@ -183,7 +188,7 @@ impl Caches {
     /// Finds a connection with room for another watch.
     fn secret_client(&mut self) -> Option<Arc<Client>> {
         let has_room = |client: &Arc<Client>| Arc::strong_count(client) <= SECRETS.0;
-        if !self.secret_clients.iter().any(has_room) && self.secrets.len() < SECRETS.1 {
+        if !self.secret_clients.iter().any(has_room) && self.referents.len() < SECRETS.1 {
             let client = Client::from_kubeconfig(&self.kubeconfig);
             self.secret_clients.push(Arc::new(client.inspect_err(|error| warn!(%error, "cannot watch Secrets")).ok()?));
         }
@@ -211,8 +216,12 @@ impl Cluster for Caches {
         self.kinds.get(kind)?.informer.get(namespace, name)
     }
 
+    fn referent(&self, reference @ (_, (namespace, name)): &Reference) -> Option<Arc<Value>> {
+        self.referents.get(reference)?.watched.informer.get(namespace, name)
+    }
+
     fn certificate(&self, key: &Key) -> Option<Arc<Certificate>> {
-        let WatchedSecret { watched, parsed, .. } = self.secrets.get(key)?;
+        let WatchedReferent { watched, parsed, .. } = self.referents.get(&(Referent::TlsSecret, key.clone()))?;
         let secret = watched.informer.get(&key.0, &key.1)?;
         let mut parsed = parsed.lock().unwrap_or_else(PoisonError::into_inner);
         if parsed.0 != meta::resource_version(&secret) {

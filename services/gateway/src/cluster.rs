@@ -14,12 +14,16 @@ pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 /// The namespace and the name of an object.
 pub type Key = (String, String);
+/// A Secret or a ConfigMap, which is watched by name.
+pub type Reference = (gateway_class::Referent, Key);
 
 /// The objects of a cluster, by kind. A kind that is not installed has none.
 pub trait Cluster {
     fn list(&self, kind: &str, namespace: Option<&str>) -> Vec<Arc<Value>>;
 
     fn get(&self, kind: &str, namespace: &str, name: &str) -> Option<Arc<Value>>;
+
+    fn referent(&self, reference: &Reference) -> Option<Arc<Value>>;
 
     /// Returns the content of a TLS Secret, unless it is missing or unusable.
     fn certificate(&self, key: &Key) -> Option<Arc<Certificate>>;

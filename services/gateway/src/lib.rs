@@ -1,9 +1,10 @@
 //! The gateway, which serves Ingresses and Gateway API on every node of a cluster that enables it.
 //!
 //! Owns the way of HTTP, gRPC and TLS from a load balancer's address to a Service's endpoints, and the status of the
-//! objects that describe it. Must never connect to anything but the endpoints that a route may refer to, and never
-//! write to the API on a worker. Start reading at [`compile`], which is pure and yields the [`model`] that [`proxy`]
-//! serves. [`caches`] feeds it; [`leader`] writes statuses and keeps the Services that lead to the nodes.
+//! objects that describe it. Must never connect to anything but the endpoints that a route may refer to and its
+//! server for authentication, and never write to the API on a worker. Start reading at [`compile`], which is pure and
+//! yields the [`model`] that [`proxy`] serves. [`caches`] feeds it; [`leader`] writes statuses and keeps the Services
+//! that lead to the nodes.
 
 mod caches;
 mod cluster;
@@ -102,7 +103,7 @@ async fn follow(client: Client, kubeconfig: PathBuf, proxy: &Proxy, publish: wat
         let spent = started.elapsed();
         // Certificates are loaded first, so that a listener that changes its Secret is never without one.
         let held_for = started.duration_since(*held_since.get_or_insert(started));
-        if caches.watch_secrets(&compiled.secrets).await && held_for < HOLD_BACK {
+        if caches.watch_referents(&compiled.references).await && held_for < HOLD_BACK {
             continue;
         }
         held_since = None;

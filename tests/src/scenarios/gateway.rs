@@ -122,6 +122,8 @@ fn steps(context: &Context) -> Result<()> {
     step("it is switched on, and serves an Ingress in both families");
     switch_on(context)?;
     ingress(context)?;
+    step("it follows annotations as ingress-nginx does");
+    super::gateway_annotations::run(context)?;
     step("it serves Gateway API once that is installed");
     let address = gateway_api(context)?;
     step("gRPC and WebSocket pass");
@@ -401,7 +403,7 @@ fn ask(context: &Context, address: SocketAddr, secret: Option<&str>, path: &str)
     Ok(answer)
 }
 
-fn connect(context: &Context, address: SocketAddr) -> Result<TcpStream> {
+pub(super) fn connect(context: &Context, address: SocketAddr) -> Result<TcpStream> {
     let segment = context.cluster.folder.join("segment.ns");
     let stream = linux::netns::run_in(&segment, || TcpStream::connect_timeout(&address, TIMEOUT))??;
     stream.set_read_timeout(Some(TIMEOUT * 10))?;

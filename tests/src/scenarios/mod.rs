@@ -26,6 +26,7 @@ mod five_members;
 mod flash;
 mod full_disk;
 mod gateway;
+mod gateway_annotations;
 mod grace;
 mod hardening;
 mod hardware;

@@ -1,60 +1,146 @@
-//! The annotations that charts put on an Ingress for other controllers, as far as ignoring them would do harm. Pure.
+//! Resolves the Secrets, ConfigMaps and servers that the annotations of an Ingress name.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use apimachinery::meta;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use gateway_class::Referent;
+use http::HeaderName;
+use ingress_annotations::{Annotations, BasicAuth, ExternalAuth, ProxySsl, Template};
 use serde_json::Value;
 
-use super::{Problem, problem};
+use super::filters::RESERVED;
+use super::{Compiler, Problem, problem};
+use crate::model::{AuthServer, BackendTls, Referents, Transport, Upstream, Users};
 
-const NGINX: &str = "nginx.ingress.kubernetes.io/";
-/// Under whichever controller's prefix, they restrict who may reach the backends. Snippets and middlewares may do so.
-const GUARDS: [&str; 12] = [
-    "allow-list",
-    "allowlist-source-range",
-    "auth-tls-secret",
-    "auth-type",
-    "auth-url",
-    "basic-auth-secret",
-    "configuration-snippet",
-    "deny-list",
-    "denylist-source-range",
-    "router.middlewares",
-    "server-snippet",
-    "whitelist-source-range",
-];
-/// They change what a backend expects. Each with the value that changes nothing.
-const REWRITES: [(&str, &str); 4] =
-    [("backend-protocol", "HTTP"), ("rewrite-target", ""), ("ssl-passthrough", "false"), ("use-regex", "false")];
-/// The source ranges that cert-manager gives the Ingress of a challenge.
-const EVERYBODY: &str = "0.0.0.0/0,::/0";
+/// The headers in one ConfigMap.
+const HEADERS: usize = 64;
 
-/// Returns the reason for which an Ingress must not be served: it would be open to those whom it means to keep out.
-pub(super) fn guard(ingress: &Value) -> Option<Problem> {
-    let restricts = |(name, value): &(&String, &Value)| {
-        let Some((_, name)) = name.split_once('/') else { return false };
-        let admits_all = *value == EVERYBODY && !name.starts_with("deny");
-        GUARDS.contains(&name) && *value != "" && !admits_all
-    };
-    let (name, _) = ingress["metadata"]["annotations"].as_object()?.iter().find(restricts)?;
-    Some(problem("UnsupportedAnnotation", format!("{name} may restrict access and is not supported; answering 500")))
+fn invalid(fault: &str) -> Problem {
+    problem("InvalidReference", format!("{fault}; answering 500"))
 }
 
-/// Returns the prefix to close for a path of a guarded Ingress. A regular expression would match nothing here, and
-/// leave its requests to another Ingress.
-pub(super) fn guarded_prefix(path: &str) -> &str {
-    path.split(['(', '[', '*', '+', '?', '$', '|', '\\']).next().unwrap_or_default().trim_end_matches('.')
+fn secret_text(secret: &Value, key: &str) -> Option<String> {
+    Some(String::from_utf8_lossy(&STANDARD.decode(secret["data"][key].as_str()?).ok()?).into_owned())
 }
 
-pub(super) fn ignored(ingress: &Value) -> impl Iterator<Item = Problem> {
-    let set = REWRITES.into_iter().filter(|(name, plain)| of_nginx(ingress, name).is_some_and(|value| value != *plain));
-    set.map(|(name, _)| problem("IgnoredAnnotation", format!("{NGINX}{name} has no effect; an HTTPRoute has filters")))
-}
+impl Compiler<'_> {
+    /// Returns `None`, with a warning, if something is missing or unusable.
+    pub(super) fn referents(&mut self, ingress: &Arc<Value>, annotations: &Annotations) -> Option<Arc<Referents>> {
+        self.try_referents(ingress, annotations).map(Arc::new).map_err(|problem| self.warn(ingress, problem)).ok()
+    }
 
-/// Tells whether an Ingress asks for HTTP to be redirected to HTTPS.
-pub(super) fn wants_https(ingress: &Value) -> bool {
-    let is_on = |name| of_nginx(ingress, name) == Some("true");
-    is_on("force-ssl-redirect") || (is_on("ssl-redirect") && ingress["spec"].get("tls").is_some())
-}
+    fn try_referents(&mut self, ingress: &Arc<Value>, annotations: &Annotations) -> Result<Referents, Problem> {
+        let Annotations { access, transport, .. } = annotations;
+        // All are looked up before any fails, so that all are watched from the start.
+        let users = access.basic.as_ref().map(|basic| self.users(ingress, basic));
+        let custom_headers = self.headers(ingress, annotations.custom_headers.as_deref(), |text| text.parse().ok());
+        let auth_headers = access.external.as_ref().and_then(|auth| auth.proxy_set_headers.as_deref());
+        let auth_headers = self.headers(ingress, auth_headers, Template::parse);
+        let tls = transport.tls.as_ref().map(|ssl| self.backend_tls(ingress, ssl));
+        Ok(Referents {
+            users: users.transpose()?.unwrap_or_default(),
+            custom_headers: custom_headers?.into_iter().collect(),
+            auth_headers: auth_headers?,
+            transport: Transport {
+                max_body_size: transport.max_body_size,
+                buffers_requests: transport.buffers_requests,
+                connect_timeout: transport.connect_timeout,
+                read_timeout: transport.read_timeout,
+                send_timeout: transport.send_timeout,
+                is_http2: transport.is_http2,
+                tls: tls.transpose()?.map(Arc::new),
+                has_nginx_headers: annotations.has_nginx_class,
+            },
+        })
+    }
 
-fn of_nginx<'a>(ingress: &'a Value, name: &str) -> Option<&'a str> {
-    meta::annotation(ingress, &format!("{NGINX}{name}"))
+    fn referent(&mut self, referent: Referent, ingress: &Value, name: &str) -> Result<Arc<Value>, Problem> {
+        let reference = (referent, (meta::namespace(ingress).to_owned(), name.to_owned()));
+        let found = self.cluster.referent(&reference);
+        self.out.references.insert(reference);
+        found.ok_or_else(|| match referent.secret_type() {
+            Some(kind) => invalid(&format!("Secret {name} is missing or is not of type {kind}")),
+            None => invalid(&format!("ConfigMap {name} is missing")),
+        })
+    }
+
+    fn users(&mut self, ingress: &Arc<Value>, basic: &BasicAuth) -> Result<Users, Problem> {
+        let name = &basic.secret;
+        let secret = self.referent(Referent::OpaqueSecret, ingress, name)?;
+        let text = if basic.is_map {
+            let entries = secret["data"].as_object().into_iter().flatten();
+            entries.filter_map(|(user, _)| Some(format!("{user}:{}\n", secret_text(&secret, user)?))).collect()
+        } else {
+            secret_text(&secret, "auth").ok_or_else(|| invalid(&format!("Secret {name} has no key auth")))?
+        };
+        let users = Users::parse(&text);
+        if users.unusable > 0 {
+            let message = format!("some users in Secret {name} cannot log in: their hashes are unknown or too costly");
+            self.warn(ingress, problem("UnsupportedPasswordHash", message));
+        }
+        Ok(users)
+    }
+
+    /// Reads the headers in a ConfigMap, if one is named.
+    fn headers<T>(
+        &mut self,
+        ingress: &Value,
+        name: Option<&str>,
+        parse: fn(&str) -> Option<T>,
+    ) -> Result<Vec<(HeaderName, T)>, Problem> {
+        let Some(name) = name else { return Ok(Vec::new()) };
+        let map = self.referent(Referent::ConfigMap, ingress, name)?;
+        let entries = || map["data"].as_object().into_iter().flatten();
+        if entries().count() > HEADERS {
+            return Err(invalid(&format!("ConfigMap {name} has more than {HEADERS} headers")));
+        }
+        let header = |(key, value): (&String, &Value)| {
+            let header = key.parse().ok().filter(|header: &HeaderName| !RESERVED.contains(&header.as_str()));
+            let header = header.zip(value.as_str().map(str::trim).and_then(parse));
+            header.ok_or_else(|| invalid(&format!("the header {key} in ConfigMap {name} is invalid or reserved")))
+        };
+        entries().map(header).collect()
+    }
+
+    fn backend_tls(&mut self, ingress: &Value, ssl: &ProxySsl) -> Result<BackendTls, Problem> {
+        let mut tls = BackendTls { name: ssl.name.clone(), sends_name: ssl.sends_name, ..BackendTls::default() };
+        let Some(name) = &ssl.secret else { return Ok(tls) };
+        let typed = self.referent(Referent::TlsSecret, ingress, name);
+        let secret = typed.or(self.referent(Referent::OpaqueSecret, ingress, name))?;
+        let pair = secret_text(&secret, "tls.crt").zip(secret_text(&secret, "tls.key"));
+        tls.identity = pair.map(|(chain, key)| format!("{chain}\n{key}"));
+        if ssl.verifies {
+            let ca = secret_text(&secret, "ca.crt");
+            tls.ca = Some(ca.ok_or_else(|| invalid(&format!("Secret {name} has no key ca.crt")))?);
+        }
+        Ok(tls)
+    }
+
+    /// Finds the server of `auth-url`. A node does not ask the cluster's DNS, so Services are resolved here.
+    pub(super) fn auth_server(&mut self, auth: &ExternalAuth, rule_host: &str) -> Result<AuthServer, Problem> {
+        let host = auth.host.as_deref().unwrap_or(rule_host).trim_end_matches('.');
+        let unusable = || invalid(&format!("auth-url must not lead to {host}"));
+        let service = match host.split('.').collect::<Vec<_>>()[..] {
+            [name, namespace, "svc"] | [name, namespace, "svc", "cluster", "local"] => Some((namespace, name)),
+            [name, namespace] | [name, namespace, "svc", ..] => {
+                self.service(namespace, name).map(|_| (namespace, name))
+            }
+            _ => None,
+        };
+        let upstream = match (service, host.trim_matches(['[', ']']).parse::<IpAddr>()) {
+            (Some((namespace, name)), _) => Some(self.upstream("Ingress", namespace, name, &auth.port.into())?),
+            (None, Ok(ip)) if self.cluster.may_dial(ip) => {
+                Some(Arc::new(Upstream { endpoints: vec![SocketAddr::new(ip, auth.port)], is_http2: false }))
+            }
+            (None, Ok(_)) => return Err(unusable()),
+            (None, Err(_)) => None,
+        };
+        let name = Some(host.trim_matches(['[', ']']).to_owned());
+        let tls = auth.is_tls.then(|| Arc::new(BackendTls { name, sends_name: true, ..BackendTls::default() }));
+        let transport = Transport { tls, ..Transport::default() };
+        Ok(AuthServer { host: host.parse().map_err(|_| unusable())?, upstream, transport })
+    }
 }

@@ -10,7 +10,7 @@ use crate::cluster::port_number;
 use crate::model::{Filter, HeaderEdit, NewPath, Redirect};
 
 /// Headers that no filter may change. A false length would spill into other requests on the same connection.
-const RESERVED: [&str; 8] =
+pub(super) const RESERVED: [&str; 8] =
     ["connection", "content-length", "host", "keep-alive", "proxy-connection", "te", "transfer-encoding", "upgrade"];
 
 pub(super) fn unsupported(subject: &str) -> Problem {

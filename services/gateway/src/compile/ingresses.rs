@@ -1,35 +1,40 @@
-//! Compiles the Ingresses of our class, which all share ports 80 and 443 of one address.
+//! Compiles the Ingresses of our classes, which all share ports 80 and 443 of one address.
+//!
+//! The crate `ingress-annotations` decides what their paths mean. This adds the backends.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use apimachinery::{meta, tree};
-use http::StatusCode;
+use ingress_annotations::{Action, Annotations, Host, Location, Plan};
 use serde_json::{Value, json};
 
-use super::{Compiler, annotations, problem};
+use super::{Compiler, Problem, problem};
 use crate::cluster::oldest_first;
 use crate::frontend::{self, Frontend};
-use crate::model::{Filter, Hosts, Listener, PathMatch, Port, Redirect, Route, Rule};
+use crate::model::{Hosts, Listener, PathMatch, Policy, Port, Referents, Route, Rule, Upstream};
 
-/// The paths and the TLS hosts that count in one Ingress.
-const ENTRIES: usize = 1000;
-/// A certificate authority asks here over HTTP, also before there is a certificate.
-const CHALLENGES: &str = "/.well-known/acme-challenge/";
+/// The findings about one Ingress that become Events, the gravest first.
+const FINDINGS: usize = 20;
 
-/// The listeners of ports 80 and 443.
-struct Listeners {
-    plain: Listener,
-    secure: Listener,
+/// An Ingress with the things that its paths share.
+struct Ingress<'a> {
+    object: &'a Arc<Value>,
+    annotations: Arc<Annotations>,
+    /// `None` if the Ingress is closed.
+    referents: Option<Arc<Referents>>,
+    /// The rule for its closed paths.
+    closed: Arc<Rule>,
 }
 
 fn listener() -> Listener {
-    let (certificates, routes, fallbacks) = (Hosts::single_label(), Hosts::single_label(), Hosts::single_label());
-    Listener { certificates, routes, fallbacks, has_default_certificate: true, ..Listener::default() }
-}
-
-fn path_match(entry: &Value, text: &str) -> PathMatch {
-    if entry["pathType"] == "Exact" { PathMatch::exact(text) } else { PathMatch::prefix(text) }
+    Listener {
+        certificates: Hosts::single_label(),
+        routes: Hosts::single_label(),
+        fallbacks: Hosts::single_label(),
+        has_default_certificate: true,
+        decodes_paths: true,
+        ..Listener::default()
+    }
 }
 
 impl Compiler<'_> {
@@ -37,120 +42,144 @@ impl Compiler<'_> {
         let service = self.service(frontend::NAMESPACE, frontend::INGRESS);
         let addresses = service.as_deref().map(frontend::addresses).unwrap_or_default();
         let points: Vec<Value> = addresses.iter().map(|ip| json!({"ip": ip})).collect();
-        let mut listeners = Listeners { plain: listener(), secure: listener() };
         let classes = self.cluster.list("IngressClass", None);
-        // The Service outlasts the last Ingress, since DNS records lead to its address.
-        let mut is_needed = service.is_some();
+        let mut ours = Vec::new();
         for ingress in oldest_first(self.cluster.list("Ingress", None)) {
             let shown = tree::items(&ingress, &["status", "loadBalancer", "ingress"]);
-            if gateway_class::our_class(&ingress, classes.iter().map(|class| &**class)).is_some() {
-                is_needed = true;
-                self.ingress(&ingress, &mut listeners);
+            if let Some(class) = gateway_class::our_class(&ingress, classes.iter().map(|class| &**class)) {
                 if service.is_some() && points.is_empty() {
                     let (namespace, name) = (frontend::NAMESPACE, frontend::INGRESS);
                     let message = format!("Service {namespace}/{name} has no address yet; see its Events");
-                    self.out.warnings.push((Arc::clone(&ingress), problem("AddressNotAssigned", message)));
+                    self.warn(&ingress, problem("AddressNotAssigned", message));
                 }
                 if shown != points {
                     self.report(&ingress, json!({"loadBalancer": {"ingress": points}}));
                 }
+                ours.push((ingress, class));
             } else if !shown.is_empty() && shown == points {
                 self.report(&ingress, json!({"loadBalancer": {"ingress": []}}));
             }
         }
         let name = frontend::INGRESS.to_owned();
-        for (number, mut listener) in [(80, listeners.plain), (443, listeners.secure)] {
-            listener.routes.values_mut().for_each(|routes| Route::sort(routes));
+        for (number, listener) in [80, 443].into_iter().zip(self.ingress_listeners(&ours)) {
             let mut port = Port { frontend: name.clone(), number, is_tls: number == 443, ..Port::default() };
             *port.listeners.entry("") = listener;
             self.open(service.as_deref(), port);
         }
-        if is_needed {
+        // The Service outlasts the last Ingress, since DNS records lead to its address.
+        if service.is_some() || !ours.is_empty() {
             self.out.frontends.push(Frontend { name, ports: [80, 443].into(), ..Frontend::default() });
         }
     }
 
-    fn ingress(&mut self, ingress: &Arc<Value>, listeners: &mut Listeners) {
-        let count = |list, field: &[&str]| -> usize {
-            tree::items(ingress, &["spec", list]).iter().map(|item| tree::items(item, field).len().max(1)).sum()
+    pub(super) fn warn(&mut self, ingress: &Arc<Value>, problem: Problem) {
+        self.out.warnings.push((Arc::clone(ingress), problem));
+    }
+
+    /// Makes the listeners for HTTP and for HTTPS out of Ingresses and the names of their classes.
+    fn ingress_listeners(&mut self, ours: &[(Arc<Value>, &str)]) -> [Listener; 2] {
+        let plan = Plan::new(ours.iter().map(|(object, class)| (&**object, *class)));
+        let mut secure = listener();
+        let mut ingresses = Vec::new();
+        for ((object, _), planned) in ours.iter().zip(plan.ingresses) {
+            for finding in planned.findings.into_iter().take(FINDINGS) {
+                self.warn(object, problem(finding.reason, finding.message));
+            }
+            if !planned.is_too_large {
+                self.ingress_certificates(object, &mut secure);
+            }
+            let referents = if planned.is_closed { None } else { self.referents(object, &planned.annotations) };
+            let closed = Arc::new(Rule::to(self.source(object), None));
+            ingresses.push(Ingress { object, annotations: planned.annotations, referents, closed });
+        }
+        for (name, host) in &plan.hosts {
+            let routes = self.host_routes(&ingresses, (name, host), &host.locations);
+            let fallbacks = self.host_routes(&ingresses, (name, host), host.default_backend.as_slice());
+            for name in host.aliases.iter().chain([name]) {
+                secure.routes.entry(name).clone_from(&routes);
+                secure.fallbacks.entry(name).clone_from(&fallbacks);
+            }
+            let certificate = secure.certificates.matching(name).flatten().next().cloned();
+            for other in host.aliases.iter().chain(&host.redirected_from) {
+                secure.spare_certificates.entry(other).extend(certificate.clone());
+            }
+        }
+        [Listener { routes: secure.routes.clone(), fallbacks: secure.fallbacks.clone(), ..listener() }, secure]
+    }
+
+    fn host_routes(
+        &mut self,
+        ingresses: &[Ingress<'_>],
+        host: (&str, &Host<'_>),
+        locations: &[Location<'_>],
+    ) -> Vec<Arc<Route>> {
+        let mut routes = Vec::new();
+        // A closed Ingress may have any number of paths, so neighbours among them become few routes.
+        for run in locations.chunk_by(|a, b| a.ingress == b.ingress && ingresses[a.ingress].referents.is_none()) {
+            let rule = self.ingress_rule(ingresses, host, &run[0]);
+            let rule = rule.map_or_else(|| Arc::clone(&ingresses[run[0].ingress].closed), Arc::new);
+            let paths = PathMatch::merge(run.iter().map(|location| PathMatch::from(&location.matcher)).collect());
+            routes.extend(paths.into_iter().map(|path| Arc::new(Route::new(path, Arc::clone(&rule)))));
+        }
+        routes
+    }
+
+    /// Returns `None` for a location that is closed.
+    fn ingress_rule(
+        &mut self,
+        ingresses: &[Ingress<'_>],
+        (name, host): (&str, &Host<'_>),
+        location: &Location<'_>,
+    ) -> Option<Rule> {
+        let ingress = &ingresses[location.ingress];
+        let referents = ingress.referents.as_ref()?;
+        let routing = &ingress.annotations.routing;
+        let wants_https = routing.force_ssl_redirect || (routing.ssl_redirect && host.has_tls);
+        let mut policy = Policy {
+            annotations: Arc::clone(&ingress.annotations),
+            referents: Arc::clone(referents),
+            auth_server: None,
+            redirect: None,
+            redirects_to_https: wants_https && !location.is_acme_challenge(),
+            authenticates: !location.is_acme_challenge(),
+            rewrites: !location.path.is_empty() && routing.rewrites(location.path),
+            cookie_path: location.cookie_path().to_owned(),
+            canary: None,
         };
-        if count("rules", &["http", "paths"]).max(count("tls", &["hosts"])) > ENTRIES {
-            let message = format!("the Ingress has more than {ENTRIES} paths or TLS hosts; answering 500");
-            self.out.warnings.push((Arc::clone(ingress), problem("TooLarge", message)));
-            return self.close_ingress(ingress, listeners);
-        }
-        let problems = annotations::guard(ingress).into_iter().chain(annotations::ignored(ingress));
-        self.out.warnings.extend(problems.map(|problem| (Arc::clone(ingress), problem)));
-        self.ingress_routes(ingress, listeners);
-        self.ingress_certificates(ingress, &mut listeners.secure);
-    }
-
-    /// Answers 500 wherever an Ingress would be served, since its requests must not fall to another. This looks up no
-    /// Service or Secret, and gives a host one route for each length of prefix, however many paths there are.
-    fn close_ingress(&mut self, ingress: &Value, Listeners { plain, secure }: &mut Listeners) {
-        let closed = Arc::new(Rule::to(self.source(ingress), None));
-        let is_guarded = annotations::guard(ingress).is_some();
-        let route = |path| Arc::new(Route::new(path, Arc::clone(&closed)));
-        let mut hosts: BTreeMap<&str, Vec<PathMatch>> = BTreeMap::from([("", Vec::new())]);
-        for rule in tree::items(ingress, &["spec", "rules"]) {
-            let paths = hosts.entry(tree::str_at(rule, &["host"])).or_default();
-            for entry in tree::items(rule, &["http", "paths"]) {
-                let text = tree::str_at(entry, &["path"]);
-                paths.push(path_match(entry, if is_guarded { annotations::guarded_prefix(text) } else { text }));
-            }
-        }
-        let fallback = ingress["spec"].get("defaultBackend").map(|_| route(PathMatch::prefix("/")));
-        for (host, paths) in hosts {
-            let routes: Vec<Arc<Route>> = PathMatch::merge(paths).into_iter().map(route).collect();
-            for listener in [&mut *plain, &mut *secure] {
-                listener.routes.entry(host).extend(routes.iter().cloned());
-                listener.fallbacks.entry(host).extend(fallback.clone());
-            }
-        }
-    }
-
-    fn ingress_routes(&mut self, ingress: &Arc<Value>, Listeners { plain, secure }: &mut Listeners) {
-        let rules = tree::items(ingress, &["spec", "rules"]);
-        for rule in rules {
-            for entry in tree::items(rule, &["http", "paths"]) {
-                let routes = self.ingress_path(ingress, tree::str_at(entry, &["path"]), entry, &entry["backend"]);
-                for (listener, route) in [&mut *plain, &mut *secure].into_iter().zip(routes) {
-                    listener.routes.entry(tree::str_at(rule, &["host"])).push(route);
+        let mut upstream = None;
+        match &location.action {
+            Action::Close => return None,
+            Action::Redirect(redirect) => policy.redirect = Some(redirect.clone()),
+            Action::Forward { backend, canary } => {
+                upstream = self.ingress_backend(ingress, backend);
+                policy.canary = canary.and_then(|(index, backend)| {
+                    let upstream = self.ingress_backend(&ingresses[index], backend)?;
+                    (!upstream.endpoints.is_empty()).then(|| (Arc::clone(&ingresses[index].annotations), upstream))
+                });
+                if let Some(auth) = &ingress.annotations.access.external {
+                    let server = self.auth_server(auth, name);
+                    policy.auth_server = server.map_err(|problem| self.warn(ingress.object, problem)).ok();
                 }
             }
         }
-        if let Some(backend) = ingress["spec"].get("defaultBackend") {
-            let routes = self.ingress_path(ingress, "/", &Value::Null, backend);
-            for host in rules.iter().map(|rule| tree::str_at(rule, &["host"])).chain([""]) {
-                plain.fallbacks.entry(host).push(Arc::clone(&routes[0]));
-                secure.fallbacks.entry(host).push(Arc::clone(&routes[1]));
-            }
-        }
+        let policy = (!ingress.annotations.is_plain || policy.canary.is_some()).then(|| Box::new(policy));
+        let source = Arc::clone(&ingress.closed.source);
+        Some(Rule { policy, transport: referents.transport.clone(), ..Rule::to(source, upstream) })
     }
 
-    /// Returns the routes of a path for HTTP and for HTTPS.
-    fn ingress_path(&mut self, ingress: &Arc<Value>, text: &str, entry: &Value, backend: &Value) -> [Arc<Route>; 2] {
-        let text = if annotations::guard(ingress).is_some() { annotations::guarded_prefix(text) } else { text };
-        let route = |rule| Arc::new(Route::new(path_match(entry, text), rule));
-        let secure = route(self.ingress_rule(ingress, backend));
-        if !annotations::wants_https(ingress) || text.starts_with(CHALLENGES) {
-            return [Arc::clone(&secure), secure];
-        }
-        let status = StatusCode::PERMANENT_REDIRECT;
-        let filters =
-            vec![Filter::Redirect(Redirect { status, is_tls: Some(true), host: None, port: None, path: None })];
-        [route(Arc::new(Rule { filters, ..Rule::to(self.source(ingress), None) })), secure]
-    }
-
-    fn ingress_rule(&mut self, ingress: &Arc<Value>, backend: &Value) -> Arc<Rule> {
+    fn ingress_backend(&mut self, ingress: &Ingress<'_>, backend: &Value) -> Option<Arc<Upstream>> {
+        let namespace = meta::namespace(ingress.object);
         let port = &backend["service"]["port"];
-        let port = port.get("name").unwrap_or(&port["number"]);
-        let upstream = match backend["service"]["name"].as_str() {
-            Some(name) => self.upstream("Ingress", meta::namespace(ingress), name, port),
+        let mut upstream = match backend["service"]["name"].as_str() {
+            Some(name) => self.upstream("Ingress", namespace, name, port.get("name").unwrap_or(&port["number"])),
             None => Err(problem("InvalidKind", "a backend is not a Service")),
         };
-        let upstream = upstream.map_err(|problem| self.out.warnings.push((Arc::clone(ingress), problem))).ok();
-        let upstream = upstream.filter(|_| annotations::guard(ingress).is_none());
-        Arc::new(Rule::to(self.source(ingress), upstream))
+        if let Some(name) = &ingress.annotations.routing.default_backend
+            && upstream.as_ref().is_ok_and(|upstream| upstream.endpoints.is_empty())
+        {
+            let service = self.service(namespace, name).unwrap_or_default();
+            upstream = self.upstream("Ingress", namespace, name, &service["spec"]["ports"][0]["port"]);
+        }
+        upstream.map_err(|problem| self.warn(ingress.object, problem)).ok()
     }
 }

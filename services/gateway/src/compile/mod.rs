@@ -18,9 +18,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use apimachinery::{meta, tree};
+use gateway_class::Referent;
 use serde_json::Value;
 
-use crate::cluster::{Cluster, GROUP, Key};
+use crate::cluster::{Cluster, GROUP, Key, Reference};
 use crate::frontend::{self, Frontend};
 use crate::model::{Certificate, Port, Table, Upstream};
 
@@ -36,8 +37,8 @@ pub struct Compiled {
     pub warnings: Vec<(Arc<Value>, Problem)>,
     /// The Services that were looked for. Changes of others, or of their endpoints, do not matter.
     pub services: BTreeSet<Key>,
-    /// The Secrets that were looked for, all of which the gateway may read.
-    pub secrets: BTreeSet<Key>,
+    /// The Secrets and ConfigMaps that were looked for, all of which the gateway may read.
+    pub references: BTreeSet<Reference>,
 }
 
 /// A fault, with the reason that the specification has for it.
@@ -80,7 +81,7 @@ impl Compiler<'_> {
     fn certificate(&mut self, namespace: &str, name: &str) -> Result<Arc<Certificate>, Problem> {
         let key = (namespace.to_owned(), name.to_owned());
         let found = self.cluster.certificate(&key);
-        self.out.secrets.insert(key);
+        self.out.references.insert((Referent::TlsSecret, key));
         found.ok_or_else(|| {
             let fault = "is missing, is not of type kubernetes.io/tls, or holds no certificate with its key";
             problem("InvalidCertificateRef", format!("Secret {namespace}/{name} {fault}"))

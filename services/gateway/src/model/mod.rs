@@ -5,7 +5,10 @@
 mod certificate;
 mod filter;
 mod hosts;
+mod htpasswd;
 pub mod path;
+mod path_match;
+mod policy;
 mod transport;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +24,9 @@ use regex::bytes::Regex;
 pub use certificate::Certificate;
 pub use filter::{Filter, HeaderEdit, NewPath, Redirect};
 pub use hosts::{Hosts, covers};
+pub use htpasswd::{PasswordHash, Users};
+pub use path_match::PathMatch;
+pub use policy::{AuthServer, Policy, Referents};
 pub use transport::{BackendTls, Transport};
 
 /// Everything that a node serves.
@@ -50,6 +56,8 @@ pub struct Listener {
     pub spare_certificates: Hosts<Vec<Arc<Certificate>>>,
     /// True if a host without any certificate gets a self-signed one.
     pub has_default_certificate: bool,
+    /// True if routes see a path with all escapes decoded, as in nginx.
+    pub decodes_paths: bool,
     /// Each list is in the order of precedence.
     pub routes: Hosts<Vec<Arc<Route>>>,
     /// The default backends of Ingresses.
@@ -68,8 +76,24 @@ pub enum Mode {
 }
 
 impl Listener {
-    /// Finds the route of a request. `host` is in lower case and `path` is normalized.
-    pub fn route(&self, host: &str, path: &str, request: &Parts) -> Option<&Route> {
+    /// Finds the route of a request. `host` is in lower case.
+    pub fn route(&self, host: &str, request: &Parts) -> Option<&Route> {
+        if !self.decodes_paths {
+            return self.first_match(host, &path::normalize(request.uri.path()), request);
+        }
+        let decoded = path::decode(request.uri.path());
+        let decoded = String::from_utf8_lossy(&decoded);
+        let route = self.first_match(host, &decoded, request)?;
+        // The backend must not take the path for one that another Ingress restricts.
+        match path::other_reading(&decoded).and_then(|path| self.first_match(host, &path, request)) {
+            Some(other) if other.rule.is_restricted() && other.rule.source != route.rule.source => {
+                (!route.rule.is_restricted()).then_some(other)
+            }
+            _ => Some(route),
+        }
+    }
+
+    fn first_match(&self, host: &str, path: &str, request: &Parts) -> Option<&Route> {
         let mut candidates = self.routes.matching(host).chain(self.fallbacks.matching(host)).flatten();
         candidates.find(|route| route.matches(path, request)).map(AsRef::as_ref)
     }
@@ -89,10 +113,11 @@ pub struct Route {
 impl Route {
     pub fn new(path: PathMatch, rule: Arc<Rule>) -> Route {
         let rank = match &path {
-            PathMatch::Whole(Text::Exact(_)) | PathMatch::AnyExact(_) => (3, 0),
+            PathMatch::Whole(Text::Exact(_)) => (3, 0),
             PathMatch::Whole(Text::Pattern(_)) => (2, 0),
             PathMatch::Prefix(prefix) => (1, prefix.len()),
-            PathMatch::AnyPrefix(length, _) => (1, *length),
+            // The others come from Ingresses, whose routes are made in order.
+            _ => (0, 0),
         };
         Route { path, method: None, headers: Vec::new(), query: Vec::new(), rank, rule }
     }
@@ -124,56 +149,6 @@ fn parameter(query: &str, name: &str) -> Option<Vec<u8>> {
 }
 
 #[derive(Debug)]
-pub enum PathMatch {
-    Whole(Text),
-    /// Whole segments, without a final slash.
-    Prefix(String),
-    AnyExact(BTreeSet<String>),
-    /// Prefixes that all have this length.
-    AnyPrefix(usize, BTreeSet<String>),
-}
-
-impl PathMatch {
-    pub fn exact(text: &str) -> PathMatch {
-        PathMatch::Whole(Text::Exact(path::normalize(text).into_owned()))
-    }
-
-    pub fn prefix(text: &str) -> PathMatch {
-        PathMatch::Prefix(path::normalize(text).trim_end_matches('/').to_owned())
-    }
-
-    /// Merges the exact paths, and the prefixes of each length, so that a request need not be compared with each. The
-    /// result matches the same paths with the same precedence.
-    pub fn merge(matches: Vec<PathMatch>) -> Vec<PathMatch> {
-        let (mut merged, mut exact) = (Vec::new(), BTreeSet::new());
-        let mut prefixes: BTreeMap<usize, BTreeSet<String>> = BTreeMap::new();
-        for each in matches {
-            match each {
-                PathMatch::Whole(Text::Exact(path)) => exact.extend([path]),
-                PathMatch::Prefix(prefix) => prefixes.entry(prefix.len()).or_default().extend([prefix]),
-                other => merged.push(other),
-            }
-        }
-        merged.extend((!exact.is_empty()).then_some(PathMatch::AnyExact(exact)));
-        merged.extend(prefixes.into_iter().map(|(length, prefixes)| PathMatch::AnyPrefix(length, prefixes)));
-        merged
-    }
-
-    fn matches(&self, path: &str) -> bool {
-        let ends_segment = |rest: &str| rest.is_empty() || rest.starts_with('/');
-        match self {
-            PathMatch::Whole(text) => text.matches(path.as_bytes()),
-            PathMatch::Prefix(prefix) => path.strip_prefix(prefix.as_str()).is_some_and(ends_segment),
-            PathMatch::AnyExact(paths) => paths.contains(path),
-            PathMatch::AnyPrefix(length, prefixes) => {
-                let parts = path.split_at_checked(*length);
-                parts.is_some_and(|(start, rest)| ends_segment(rest) && prefixes.contains(start))
-            }
-        }
-    }
-}
-
-#[derive(Debug)]
 pub enum Text {
     Exact(String),
     /// Anchored at both ends.
@@ -199,13 +174,22 @@ pub struct Rule {
     /// The time for the whole exchange. Zero asks for no limit at all.
     pub timeout: Option<Duration>,
     pub transport: Transport,
+    pub policy: Option<Box<Policy>>,
 }
 
 impl Rule {
     /// Makes a rule that only forwards.
     pub fn to(source: Arc<str>, upstream: Option<Arc<Upstream>>) -> Rule {
         let backends = vec![Backend { weight: 1, filters: Vec::new(), upstream }];
-        Rule { source, filters: Vec::new(), backends, timeout: None, transport: Transport::default() }
+        Rule { source, filters: Vec::new(), backends, timeout: None, transport: Transport::default(), policy: None }
+    }
+
+    /// Tells whether the rule of an Ingress keeps some clients out, or all.
+    fn is_restricted(&self) -> bool {
+        match &self.policy {
+            Some(policy) => policy.annotations.access.is_restricted(),
+            None => self.backends.iter().all(|backend| backend.upstream.is_none()),
+        }
     }
 
     /// Chooses a backend by weight. `draw` returns a random number below its argument.

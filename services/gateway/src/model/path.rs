@@ -7,23 +7,45 @@ use percent_encoding::percent_decode_str;
 
 /// Decodes the characters that need no escape, resolves `.` and `..` and merges slashes (RFC 3986, section 6.2.2).
 pub fn normalize(path: &str) -> Cow<'_, str> {
-    let is_plain = path.as_bytes().windows(2).all(|pair| !matches!(pair, [b'%', _] | [b'/', b'/' | b'.']));
-    if is_plain {
+    if is_plain(path) {
         return Cow::Borrowed(path);
     }
-    let decoded = decode_unreserved(path);
+    Cow::Owned(String::from_utf8_lossy(&remove_dot_segments(decode_unreserved(path).as_bytes())).into_owned())
+}
+
+/// Like [`normalize`], but decodes all escapes, even that of a slash. This is nginx's `$uri`.
+pub fn decode(path: &str) -> Cow<'_, [u8]> {
+    if is_plain(path) {
+        return Cow::Borrowed(path.as_bytes());
+    }
+    Cow::Owned(remove_dot_segments(&percent_decode_str(path).collect::<Vec<u8>>()))
+}
+
+/// Returns a decoded path as those servers read it that drop parameters or take a backslash for a slash, if it has any.
+pub fn other_reading(path: &str) -> Option<String> {
+    memchr::memchr2(b';', b'\\', path.as_bytes())?;
+    let segments: Vec<&str> = path.split(['/', '\\']).filter_map(|segment| segment.split(';').next()).collect();
+    String::from_utf8(remove_dot_segments(segments.join("/").as_bytes())).ok()
+}
+
+fn is_plain(path: &str) -> bool {
+    path.as_bytes().windows(2).all(|pair| !matches!(pair, [b'%', _] | [b'/', b'/' | b'.']))
+}
+
+fn remove_dot_segments(path: &[u8]) -> Vec<u8> {
+    let split = || path.split(|byte| *byte == b'/');
     let mut segments = Vec::new();
-    for segment in decoded.split('/') {
+    for segment in split() {
         match segment {
-            "" | "." => {}
-            ".." => drop(segments.pop()),
+            b"" | b"." => {}
+            b".." => drop(segments.pop()),
             _ => segments.push(segment),
         }
     }
-    if matches!(decoded.rsplit('/').next(), Some("" | "." | "..")) {
-        segments.push("");
+    if matches!(split().next_back(), Some(b"" | b"." | b"..")) {
+        segments.push(b"");
     }
-    Cow::Owned(format!("/{}", segments.join("/")))
+    [b"/", &segments.join(&b'/')[..]].concat()
 }
 
 /// Tells whether some server would find a `..` segment. Some take `%2F` or a backslash for a slash, and some end a

@@ -182,7 +182,7 @@ async fn hello(stream: &mut Batched) -> Option<(Accepted, Vec<u8>)> {
 async fn connect(listener: &Listener, name: &str) -> Option<backend::Connection> {
     let route = listener.routes.matching(name).flatten().next()?;
     let upstream = route.rule.backend(forward::draw)?.upstream.as_ref()?;
-    for address in backend::candidates(upstream) {
+    for address in backend::candidates(upstream, None) {
         if let Ok(connection) = backend::Connection::open(&address.into(), route.rule.transport.connect_timeout).await {
             return Some(connection);
         }

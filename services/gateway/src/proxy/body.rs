@@ -10,6 +10,7 @@ use hyper::body::{Body, Frame, Incoming};
 use tokio::sync::oneshot;
 
 use super::headers;
+use super::policy::Permit;
 use super::state::Slots;
 use super::watchdog::{Phase, Watchdog};
 use crate::model::Transport;
@@ -73,6 +74,8 @@ pub struct Upload {
     /// The beginning of the body, if it was read ahead, and its share of the memory for that.
     gathered: Vec<u8>,
     pub slot: Option<Slots>,
+    /// Counts the exchange against `limit-connections`.
+    pub permit: Option<Permit>,
     /// The watchdog's phase for each [`Turn`], if they differ.
     phases: Option<[Phase; 3]>,
     /// A copy for the mirrors, and their way to get it when it is complete.
@@ -88,6 +91,7 @@ impl Upload {
             allowance: u64::MAX,
             gathered: Vec::new(),
             slot: None,
+            permit: None,
             phases: None,
             copy: Default::default(),
         }

@@ -14,14 +14,15 @@ use super::backend::{self, Answer, Inform, Reply};
 use super::body::{Failure, Source, Upload};
 use super::state::{Client, Purpose};
 use super::watchdog::Phase;
-use super::{headers, origin};
+use super::{headers, origin, policy};
 use crate::model::{Filter, Mode, NewPath, Port, Route, Transport, Upstream, path};
 
 /// The copies of requests that may be in flight, and the time that each may take.
 const MIRRORS: (usize, Duration) = (256, Duration::from_secs(30));
 
 /// The status and the text of an answer that the gateway gives itself.
-type Refusal = (StatusCode, Cow<'static, str>);
+pub type Refusal = (StatusCode, Cow<'static, str>);
+pub const NO_BACKEND: Refusal = (StatusCode::INTERNAL_SERVER_ERROR, Cow::Borrowed("the route has no valid backend"));
 
 pub fn draw(below: u64) -> u64 {
     rand::random_range(0..below)
@@ -36,6 +37,7 @@ pub async fn answer(client: &Client, mut head: Parts, mut upload: Upload, inform
     let (started, port) = (Instant::now(), client.door.port());
     let is_grpc = head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
     let (mut source, mut deadline) = ("", None);
+    let mut added = None;
     let outcome = match find(client, &port, &mut head) {
         Err((status, text)) => Err((status, text.into())),
         Ok(route) => {
@@ -50,7 +52,12 @@ pub async fn answer(client: &Client, mut head: Parts, mut upload: Upload, inform
             let transport = &route.rule.transport;
             let call =
                 backend::Call { head: &mut head, upload: &mut upload, transport, inform, deadline: &mut deadline };
-            follow(client, &port, route, call).await
+            match &route.rule.policy {
+                Some(policy) => {
+                    Box::pin(policy::follow(client, route, policy, call, added.insert(Default::default()))).await
+                }
+                None => follow(client, &port, route, call).await,
+            }
         }
     };
     let status = outcome.as_ref().map_or_else(|(status, _)| *status, Response::status);
@@ -60,6 +67,9 @@ pub async fn answer(client: &Client, mut head: Parts, mut upload: Upload, inform
         upload.watchdog.enter(Phase::Busy);
         refuse(&refusal, is_grpc)
     });
+    if let Some(added) = added {
+        added.add_to(response.headers_mut());
+    }
     if head.method == Method::HEAD {
         *response.body_mut() = Answer::Whole(Bytes::new());
     }
@@ -88,7 +98,7 @@ fn find<'p>(client: &Client, port: &'p Port, head: &mut Parts) -> Result<&'p Rou
             return Err((StatusCode::MISDIRECTED_REQUEST, "the host belongs to another listener"));
         }
     }
-    let route = listener.route(&host, &path::normalize(head.uri.path()), head).ok_or(NO_ROUTE)?;
+    let route = listener.route(&host, head).ok_or(NO_ROUTE)?;
     if route.rule.transport.has_nginx_headers {
         if head.method == Method::TRACE {
             return Err((StatusCode::METHOD_NOT_ALLOWED, "TRACE is not supported"));
@@ -115,7 +125,7 @@ async fn follow(
         redirect
     } else {
         let upstream = backend.and_then(|backend| backend.upstream.as_ref());
-        let upstream = upstream.ok_or((StatusCode::INTERNAL_SERVER_ERROR, "the route has no valid backend".into()))?;
+        let upstream = upstream.ok_or(NO_BACKEND)?;
         for filter in filters() {
             if let Filter::Mirror { upstream, share } = filter
                 && draw(share.1) < share.0
@@ -123,18 +133,29 @@ async fn follow(
                 mirror(client, upstream, call.head, call.upload);
             }
         }
-        if upstream.endpoints.is_empty() {
-            return Err((StatusCode::SERVICE_UNAVAILABLE, "the backend has no ready endpoint".into()));
-        }
-        backend::send(&client.shared.pool, upstream, call).await.map_err(failed)?
+        send(client, upstream, None, call).await?
     };
-    if let Answer::Upgraded(connection) = response.body_mut() {
-        client.upgraded.set(connection.take());
-    }
     for filter in filters() {
         if let Filter::ResponseHeaders(edit) = filter {
             edit.apply(response.headers_mut());
         }
+    }
+    Ok(response)
+}
+
+/// Passes a request to a Service, beginning with the endpoint of the index `first`.
+pub async fn send(
+    client: &Client,
+    upstream: &Upstream,
+    first: Option<usize>,
+    call: backend::Call<'_>,
+) -> Result<Response<Answer>, Refusal> {
+    if upstream.endpoints.is_empty() {
+        return Err((StatusCode::SERVICE_UNAVAILABLE, "the backend has no ready endpoint".into()));
+    }
+    let mut response = backend::send(&client.shared.pool, upstream, first, call).await.map_err(failed)?;
+    if let Answer::Upgraded(connection) = response.body_mut() {
+        client.upgraded.set(connection.take());
     }
     Ok(response)
 }
@@ -181,7 +202,7 @@ fn mirror(client: &Client, upstream: &Arc<Upstream>, head: &Parts, upload: &mut 
         let transport = &Transport::default();
         let call =
             backend::Call { head: &mut head, upload: &mut upload, transport, inform: &drop, deadline: &mut None };
-        let answer = backend::send(&pool, &upstream, call).await.ok()?.into_body();
+        let answer = backend::send(&pool, &upstream, None, call).await.ok()?.into_body();
         Reply::new(answer, upload, None).discard().await;
         Some(())
     }));
@@ -203,12 +224,15 @@ fn refuse((status, text): &Refusal, is_grpc: bool) -> Response<Answer> {
     if !is_grpc {
         return plain(*status, "text/plain; charset=utf-8", format!("{text}\n"));
     }
-    // UNIMPLEMENTED, DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, INTERNAL and UNAVAILABLE.
+    // UNIMPLEMENTED, DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, INTERNAL, UNAUTHENTICATED, PERMISSION_DENIED and
+    // UNAVAILABLE.
     let code: u16 = match *status {
         StatusCode::NOT_FOUND => 12,
         StatusCode::GATEWAY_TIMEOUT => 4,
         StatusCode::PAYLOAD_TOO_LARGE => 8,
         StatusCode::BAD_REQUEST => 13,
+        StatusCode::UNAUTHORIZED | StatusCode::FOUND => 16,
+        StatusCode::FORBIDDEN => 7,
         _ => 14,
     };
     let mut response = plain(StatusCode::OK, "application/grpc", String::new());

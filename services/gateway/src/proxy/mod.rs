@@ -3,7 +3,7 @@
 //! An HTTP/1.1 request costs no new task, timer or lock: the task of the client's connection writes it to a pooled
 //! connection and reads the answer from there. [`accept`] takes connections, [`serve1`] and [`serve2`] speak HTTP/1.1
 //! and HTTP/2 with clients, [`forward`] applies the rules, and [`backend`] speaks with the endpoints. On both sides,
-//! [`batch`] gathers the system calls.
+//! [`batch`] gathers the system calls. Only the annotations of an Ingress, which [`policy`] applies, cost more.
 
 mod accept;
 mod backend;
@@ -13,6 +13,7 @@ mod forward;
 mod headers;
 mod metrics;
 mod origin;
+mod policy;
 mod serve1;
 mod serve2;
 mod socket;

@@ -14,6 +14,7 @@ use tokio_util::task::TaskTracker;
 
 use super::backend::{Connection, Pool};
 use super::metrics::Metrics;
+use super::policy;
 use super::watchdog::{Watchdog, Watchdogs};
 use crate::model::Port;
 
@@ -69,6 +70,7 @@ pub struct Shared {
     pub watchdogs: Watchdogs,
     pub pool: Rc<Pool>,
     pub metrics: Metrics,
+    pub policies: Arc<policy::State>,
     /// Copied for each handshake; the copies share the sessions.
     pub tls: ServerConfig,
 }
@@ -86,6 +88,7 @@ impl Shared {
             watchdogs: Watchdogs::default(),
             pool: Rc::default(),
             metrics: Metrics::default(),
+            policies: Arc::default(),
             tls: ServerConfig::builder().with_no_client_auth().with_cert_resolver(no_certificates),
         }
     }

@@ -3,13 +3,15 @@
 //! ```text
 //! == NAME…                     begins a case
 //! + KIND KEY YAML              creates or updates an object; indented lines continue it
+//! * NAME CLASS HOST PATH…      the same for an Ingress with one path; see `World::put_ingress`
 //! - KIND KEY                   deletes it
 //! ? KIND KEY => WORD…          expects words in its status
 //! > GATEWAY REQUEST => WORD…   expects words in the outcome of a request; see `Rig::ask`
 //! % GATEWAY REQUEST => WORD=PERCENT…
 //! ```
 //!
-//! `!WORD` expects that no word begins like that. `@a` is short for `backendRefs: [{name: a, port: 80}]`.
+//! `!WORD` expects that no word begins like that. `@a` is short for `backendRefs: [{name: a, port: 80}]`. `␣` is a
+//! space within a word.
 
 use apimachinery::{meta, tree};
 use serde_json::Value;
@@ -78,6 +80,11 @@ async fn ingresses_conform() {
 }
 
 #[tokio::test]
+async fn annotations_are_followed_or_close_their_ingress() {
+    run(include_str!("cases/annotations.txt")).await;
+}
+
+#[tokio::test]
 async fn tenants_stay_within_their_bounds() {
     run(include_str!("cases/tenants.txt")).await;
 }
@@ -104,7 +111,7 @@ async fn run(text: &str) {
     for (mark, line) in text.lines().filter_map(|line| line.split_once(' ')).filter(|(mark, _)| *mark != "#") {
         let (subject, expected) = line.split_once(" => ").unwrap_or((line, ""));
         let (kind, key) = subject.split_once(' ').unwrap_or_default();
-        if matches!(mark, "==" | "+" | "-") {
+        if matches!(mark, "==" | "+" | "*" | "-") {
             settled = None;
         } else if settled.is_none() {
             settled = Some(rig.settle().await);
@@ -117,6 +124,7 @@ async fn run(text: &str) {
                 match mark {
                     "==" => (rig.world, case) = (start.clone(), line),
                     "+" => rig.world.put(line),
+                    "*" => rig.world.put_ingress(line),
                     "-" => rig.world.remove(kind, key),
                     _ => panic!("{mark} {line}"),
                 }
@@ -125,7 +133,7 @@ async fn run(text: &str) {
         };
         let holds = |wanted: &str| match wanted.strip_prefix('!') {
             Some(start) => !words.iter().any(|word| word.starts_with(start)),
-            None => words.iter().any(|word| word == wanted),
+            None => words.iter().any(|word| *word == wanted.replace('␣', " ")),
         };
         if !expected.split(' ').all(holds) {
             failures.push(format!("{case}: {line}\n    got {}", words.join(" ")));
@@ -180,6 +188,6 @@ fn status(object: &Value, compiled: &Compiled) -> Vec<String> {
     words.extend(addresses.chain(points).map(|address| format!("address={}", address.as_str().unwrap())));
     let warnings = compiled.warnings.iter().filter(|(other, _)| meta::key(other) == meta::key(object));
     words.extend(warnings.map(|(_, problem)| format!("warning={}", problem.reason)));
-    words.extend(compiled.secrets.iter().map(|(namespace, name)| format!("reads={namespace}/{name}")));
+    words.extend(compiled.references.iter().map(|(_, (namespace, name))| format!("reads={namespace}/{name}")));
     words
 }

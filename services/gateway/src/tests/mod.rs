@@ -3,5 +3,6 @@
 mod cases;
 mod facts;
 mod lifetime;
+mod policies;
 pub mod rig;
 mod world;

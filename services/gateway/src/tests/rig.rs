@@ -121,7 +121,8 @@ impl Rig {
         request = if is_http2 { request.uri(format!("http://{host}{target}")) } else { request.uri(target.as_str()) };
         headers.extend((!is_http2).then_some(("host", host)));
         headers.extend((scheme == "grpc").then_some(("content-type", "application/grpc")));
-        let request = headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
+        let request =
+            headers.into_iter().fold(request, |request, (name, value)| request.header(name, value.replace('␣', " ")));
         let (head, body) = exchange(stream, request.body(Full::default()).unwrap(), is_http2).await?.into_parts();
         words.push(head.status.as_str().to_owned());
         words.extend(describe('<', &head.headers));

@@ -9,7 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, Key, SERVICE_NAME, is_remote};
+use crate::cluster::{Cluster, Key, Reference, SERVICE_NAME, is_remote};
 use crate::compile::{Compiled, compile};
 use crate::frontend::{self, NAMESPACE};
 use crate::leader::plan::{Node, Write, plan};
@@ -41,6 +41,10 @@ impl Cluster for World {
 
     fn get(&self, kind: &str, namespace: &str, name: &str) -> Option<Arc<Value>> {
         self.find(kind, format!("{namespace}/{name}").trim_start_matches('/'))
+    }
+
+    fn referent(&self, (referent, (namespace, name)): &Reference) -> Option<Arc<Value>> {
+        self.get(referent.secret_type().map_or("ConfigMap", |_| "Secret"), namespace, name)
     }
 
     fn certificate(&self, key: &Key) -> Option<Arc<Certificate>> {
@@ -80,6 +84,23 @@ impl World {
             object = json!({"spec": object});
         }
         self.store(kind, key, object);
+    }
+
+    /// Puts an Ingress into `edge`, with its class, from `NAME CLASS HOST PATH TYPE SERVICE KEY: VALUE, …`. The type
+    /// `Other` is ImplementationSpecific, and a key without a prefix gets that of ingress-nginx.
+    pub fn put_ingress(&mut self, line: &str) {
+        let words: Vec<&str> = line.split(' ').collect();
+        let [name, class, host, path, kind, service, rest @ ..] = &words[..] else { panic!("{line}") };
+        let (short, _) = apimachinery::yaml::parse(format!("{{{}}}", rest.join(" ")).as_bytes()).expect(line);
+        let whole = |key: &str| [if key.contains('/') { "" } else { gateway_class::NGINX_PREFIX }, key].concat();
+        let annotations: Value =
+            short.as_object().unwrap().iter().map(|(key, value)| (whole(key), value.clone())).collect();
+        let backend = json!({"service": {"name": service, "port": {"number": 80}}});
+        let path =
+            json!({"path": path, "pathType": kind.replace("Other", "ImplementationSpecific"), "backend": backend});
+        let spec = json!({"ingressClassName": class, "rules": [{"host": host, "http": {"paths": [path]}}]});
+        self.store("IngressClass", class, json!({"spec": {"controller": gateway_class::CONTROLLER}}));
+        self.store("Ingress", &format!("edge/{name}"), json!({"metadata": {"annotations": annotations}, "spec": spec}));
     }
 
     fn store(&mut self, kind: &str, key: &str, mut object: Value) {

@@ -95,18 +95,23 @@ fn has_passed(deadline: &mut Deadline, cx: &mut Context<'_>) -> bool {
     deadline.as_mut().is_some_and(|sleep| sleep.as_mut().poll(cx).is_ready())
 }
 
-/// Iterates over the endpoints to try, from a random one on.
-pub fn candidates(upstream: &Upstream) -> impl Iterator<Item = SocketAddr> {
+/// Iterates over the endpoints to try, from the index `first` or else a random one on.
+pub fn candidates(upstream: &Upstream, first: Option<usize>) -> impl Iterator<Item = SocketAddr> {
     let endpoints = &upstream.endpoints;
-    let first = if endpoints.len() > 1 { rand::random_range(0..endpoints.len()) } else { 0 };
+    let first = first.unwrap_or_else(|| if endpoints.len() > 1 { rand::random_range(0..endpoints.len()) } else { 0 });
     endpoints[first..].iter().chain(&endpoints[..first]).take(ATTEMPTS).copied()
 }
 
-pub async fn send(pool: &Rc<Pool>, upstream: &Upstream, mut call: Call<'_>) -> Result<Response<Answer>, Failure> {
+pub async fn send(
+    pool: &Rc<Pool>,
+    upstream: &Upstream,
+    first: Option<usize>,
+    mut call: Call<'_>,
+) -> Result<Response<Answer>, Failure> {
     let is_http2 = (upstream.is_http2 || call.transport.is_http2) && !call.head.headers.contains_key(UPGRADE);
     call.prepare(pool, is_http2).await?;
     let mut last = Failure::Unreachable;
-    for address in candidates(upstream) {
+    for address in candidates(upstream, first) {
         let peer = Peer { address, is_http2, tls: call.transport.tls.clone() };
         // A kept connection may close just as the request arrives. That says nothing about a new one.
         for is_kept in [true, false] {

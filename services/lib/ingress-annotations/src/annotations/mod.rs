@@ -1,4 +1,4 @@
-//! The annotations of one Ingress, parsed. Names and defaults are those of ingress-nginx's `internal/ingress/annotations`.
+//! The annotations of one Ingress, parsed. Names and defaults are those of ingress-nginx's package `annotations`.
 
 pub mod access;
 pub mod balancing;

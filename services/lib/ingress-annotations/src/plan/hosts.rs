@@ -6,7 +6,7 @@ use apimachinery::{meta, tree};
 use http::StatusCode;
 
 use super::matching::{Matcher, Rank};
-use super::{Action, CHALLENGES, Entry, Host, Location, Plan};
+use super::{Action, CHALLENGES, Claims, Entry, Host, Location, Plan};
 use crate::Finding;
 use crate::annotations::routing::Redirect;
 
@@ -14,19 +14,30 @@ use crate::annotations::routing::Redirect;
 type ByPath<'a> = BTreeMap<(&'a str, Option<&'a str>), Entry<'a>>;
 
 impl<'a> Plan<'a> {
-    pub(super) fn host(&mut self, name: &str, entries: Vec<Entry<'a>>) -> Host<'a> {
+    pub(super) fn host(&mut self, name: &str, Claims { ingresses, entries }: Claims<'a>) -> Host<'a> {
         let (canaries, entries): (Vec<_>, Vec<_>) =
             entries.into_iter().partition(|entry| self.ingresses[entry.ingress].annotations.canary.is_some());
         let owners = self.owners(name, &entries);
         let canaries = self.canaries(name, canaries, &owners);
-        let members = || entries.iter().map(|entry| (entry, &self.ingresses[entry.ingress]));
-        let is_regex_host = members().any(|(entry, ingress)| ingress.asks_for_regex(entry.path));
+        let members = || {
+            ingresses
+                .iter()
+                .map(|index| (*index, &self.ingresses[*index]))
+                .filter(|(_, ingress)| ingress.annotations.canary.is_none())
+        };
+        let is_regex_host = entries.iter().any(|entry| self.ingresses[entry.ingress].asks_for_regex(entry.path));
         let restriction = members().find_map(|(_, ingress)| {
             Some(format!("{} of Ingress {}", ingress.annotations.closes_host.as_ref()?, meta::key(ingress.object)))
         });
-        let app_root = members().filter(|(_, ingress)| !ingress.is_closed).find_map(|(entry, ingress)| {
-            let redirect = Action::Redirect(ingress.annotations.routing.app_root.clone()?);
-            Some(entry.location(Matcher::Exact("/".to_owned()), Rank::First, redirect))
+        let app_root = members().filter(|(_, ingress)| !ingress.is_closed).find_map(|(index, ingress)| {
+            let action = Action::Redirect(ingress.annotations.routing.app_root.clone()?);
+            Some(Location {
+                ingress: index,
+                path: "/",
+                matcher: Matcher::Exact("/".to_owned()),
+                action,
+                rank: Rank::First,
+            })
         });
         let has_tls = members().any(|(_, ingress)| !tree::items(ingress.object, &["spec", "tls"]).is_empty());
         let mut host = Host { locations: Vec::from_iter(app_root), has_tls, ..Host::default() };
@@ -126,6 +137,7 @@ impl<'a> Plan<'a> {
                 if let Some(action) = redirect.filter(|_| taken.insert(other.clone())).map(Action::Redirect) {
                     let matcher = Matcher::Prefix(String::new());
                     let location = Location { ingress: index, path: "/", matcher, action, rank: Rank::First };
+                    self.hosts.entry(name.to_owned()).or_default().redirected_from = Some(other.clone());
                     self.hosts.insert(other, Host { locations: vec![location], ..Host::default() });
                 }
             }

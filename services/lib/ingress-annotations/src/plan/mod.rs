@@ -48,6 +48,8 @@ pub struct Host<'a> {
     pub default_backend: Option<Location<'a>>,
     /// Further names, none of which is a host itself.
     pub aliases: Vec<String>,
+    /// The host with or without `www` that only redirects here.
+    pub redirected_from: Option<String>,
     /// True if one of its Ingresses has a section `tls`.
     pub has_tls: bool,
 }
@@ -99,21 +101,29 @@ struct Entry<'a> {
     backend: &'a Value,
 }
 
+/// Everything that Ingresses say about one host.
+#[derive(Default)]
+struct Claims<'a> {
+    /// Includes those whose rule has no paths.
+    ingresses: BTreeSet<usize>,
+    entries: Vec<Entry<'a>>,
+}
+
 impl<'a> Plan<'a> {
     /// Plans Ingresses, each given with the name of its class. In a conflict, the earlier one wins.
     pub fn new(ingresses: impl IntoIterator<Item = (&'a Value, &'a str)>) -> Plan<'a> {
         let ingresses = ingresses.into_iter().map(|(object, class)| Ingress::new(object, class)).collect();
         let mut plan = Plan { ingresses, hosts: BTreeMap::new() };
-        for (name, entries) in plan.entries() {
-            let host = plan.host(name, entries);
+        for (name, claims) in plan.claims() {
+            let host = plan.host(name, claims);
             plan.hosts.insert(name.to_owned(), host);
         }
         plan.add_names();
         plan
     }
 
-    fn entries(&self) -> BTreeMap<&'a str, Vec<Entry<'a>>> {
-        let mut hosts: BTreeMap<&str, Vec<Entry<'_>>> = BTreeMap::new();
+    fn claims(&self) -> BTreeMap<&'a str, Claims<'a>> {
+        let mut hosts: BTreeMap<&str, Claims<'_>> = BTreeMap::new();
         for (ingress, each) in self.ingresses.iter().enumerate() {
             for rule in tree::items(each.object, &["spec", "rules"]) {
                 let entries = tree::items(rule, &["http", "paths"]).iter().map(|item| Entry {
@@ -122,11 +132,17 @@ impl<'a> Plan<'a> {
                     path_type: Some(tree::str_at(item, &["pathType"])),
                     backend: &item["backend"],
                 });
-                hosts.entry(tree::str_at(rule, &["host"])).or_default().extend(entries);
+                let claims = hosts.entry(tree::str_at(rule, &["host"])).or_default();
+                claims.ingresses.insert(ingress);
+                claims.entries.extend(entries);
             }
             if let Some(backend) = each.object["spec"].get("defaultBackend") {
-                for host in each.hosts().chain([""]).collect::<BTreeSet<_>>() {
-                    hosts.entry(host).or_default().push(Entry { ingress, path: "", path_type: None, backend });
+                // In ingress-nginx, only an Ingress without rules takes the hosts that nobody has.
+                let takes_all = !each.annotations.has_nginx_class || each.hosts().next().is_none();
+                for host in each.hosts().chain(takes_all.then_some("")).collect::<BTreeSet<_>>() {
+                    let claims = hosts.entry(host).or_default();
+                    claims.ingresses.insert(ingress);
+                    claims.entries.push(Entry { ingress, path: "", path_type: None, backend });
                 }
             }
         }

@@ -1,0 +1,158 @@
+//! Users and their password hashes, in the formats of Apache's htpasswd and of nginx's `auth_basic_user_file`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use md5::{Digest, Md5};
+use sha_crypt::{Sha256Params, Sha512Params, sha256_crypt_b64, sha512_crypt_b64};
+use sha1::Sha1;
+use subtle::ConstantTimeEq;
+
+/// The highest cost of bcrypt and the most rounds of SHA-crypt. Either takes about a second.
+const BCRYPT_COST: u32 = 14;
+const SHA_ROUNDS: usize = 1_000_000;
+/// The bytes in a password, as in htpasswd. The work of some schemes grows with them.
+const PASSWORD_SIZE: usize = 256;
+
+#[derive(Default)]
+pub struct Users {
+    hashes: BTreeMap<String, Arc<PasswordHash>>,
+    /// The number of lines that let nobody in, since their hash is of an unknown kind or too costly.
+    pub unusable: usize,
+}
+
+impl std::fmt::Debug for Users {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Users").finish_non_exhaustive()
+    }
+}
+
+impl Users {
+    /// Reads lines of the form `USER:HASH[:COMMENT]`. The first line of a user counts.
+    pub fn parse(text: &str) -> Users {
+        let mut users = Users::default();
+        for line in text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#')) {
+            let mut fields = line.split(':');
+            match fields.next().zip(fields.next().and_then(PasswordHash::parse)) {
+                Some((name, hash)) => _ = users.hashes.entry(name.to_owned()).or_insert(Arc::new(hash)),
+                None => users.unusable += 1,
+            }
+        }
+        users
+    }
+
+    pub fn hash_of(&self, user: &[u8]) -> Option<&Arc<PasswordHash>> {
+        self.hashes.get(std::str::from_utf8(user).ok()?)
+    }
+}
+
+#[derive(PartialEq, Eq, Hash)]
+pub struct PasswordHash {
+    scheme: Scheme,
+    salt: Vec<u8>,
+    /// The result for the right password. For bcrypt it is the whole text.
+    digest: Vec<u8>,
+}
+
+#[derive(PartialEq, Eq, Hash)]
+enum Scheme {
+    Plain,
+    Sha1,
+    /// With the prefix, which goes into the hash.
+    Md5(&'static str),
+    /// With the number of rounds.
+    Sha256(usize),
+    Sha512(usize),
+    Bcrypt,
+}
+
+impl PasswordHash {
+    fn parse(text: &str) -> Option<PasswordHash> {
+        let new = |scheme, salt: &[u8], digest: &[u8]| {
+            (text.len() <= PASSWORD_SIZE).then(|| PasswordHash { scheme, salt: salt.to_vec(), digest: digest.to_vec() })
+        };
+        if let Some(password) = text.strip_prefix("{PLAIN}") {
+            return new(Scheme::Plain, b"", password.as_bytes());
+        }
+        if let Some(encoded) = text.strip_prefix("{SHA}").or(text.strip_prefix("{SSHA}")) {
+            let bytes = STANDARD.decode(encoded).ok()?;
+            let (digest, salt) = bytes.split_at_checked(Sha1::output_size())?;
+            return new(Scheme::Sha1, salt, digest);
+        }
+        let rounds = |field: &str| field.strip_prefix("rounds=")?.parse().ok().filter(|rounds| *rounds <= SHA_ROUNDS);
+        let (scheme, salt, digest) = match text.strip_prefix('$')?.split('$').collect::<Vec<_>>()[..] {
+            ["1", salt, digest] => (Scheme::Md5("$1$"), salt, digest),
+            ["apr1", salt, digest] => (Scheme::Md5("$apr1$"), salt, digest),
+            ["5", salt, digest] => (Scheme::Sha256(sha_crypt::ROUNDS_DEFAULT), salt, digest),
+            ["6", salt, digest] => (Scheme::Sha512(sha_crypt::ROUNDS_DEFAULT), salt, digest),
+            ["5", field, salt, digest] => (Scheme::Sha256(rounds(field)?), salt, digest),
+            ["6", field, salt, digest] => (Scheme::Sha512(rounds(field)?), salt, digest),
+            ["2a" | "2b" | "2y", cost, _] if cost.parse::<u32>().ok()? <= BCRYPT_COST => (Scheme::Bcrypt, "", text),
+            _ => return None,
+        };
+        new(scheme, salt.as_bytes(), digest.as_bytes())
+    }
+
+    /// Checks a password, which is slow by design.
+    pub fn verify(&self, password: &[u8]) -> bool {
+        password.len() <= PASSWORD_SIZE && self.compare(password) == Some(true)
+    }
+
+    fn compare(&self, password: &[u8]) -> Option<bool> {
+        let salt = &self.salt;
+        let digest: Vec<u8> = match self.scheme {
+            Scheme::Plain => password.to_vec(),
+            Scheme::Sha1 => Sha1::digest([password, salt].concat()).to_vec(),
+            Scheme::Md5(prefix) => md5_crypt(password, salt, prefix),
+            Scheme::Sha256(rounds) => sha256_crypt_b64(password, salt, &Sha256Params::new(rounds).ok()?).ok()?.into(),
+            Scheme::Sha512(rounds) => sha512_crypt_b64(password, salt, &Sha512Params::new(rounds).ok()?).ok()?.into(),
+            Scheme::Bcrypt => return bcrypt::verify(password, std::str::from_utf8(&self.digest).ok()?).ok(),
+        };
+        Some(digest.ct_eq(&self.digest).into())
+    }
+}
+
+/// Computes FreeBSD's MD5-crypt, which is htpasswd's default under another prefix.
+fn md5_crypt(password: &[u8], salt: &[u8], prefix: &str) -> Vec<u8> {
+    const ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+    const ORDER: [usize; 16] = [12, 6, 0, 13, 7, 1, 14, 8, 2, 15, 9, 3, 5, 10, 4, 11];
+    let mut input = [password, prefix.as_bytes(), salt].concat();
+    input.extend(Md5::digest([password, salt, password].concat()).iter().cycle().take(password.len()));
+    let bits = std::iter::successors(Some(password.len()), |rest| Some(rest / 2)).take_while(|rest| *rest > 0);
+    input.extend(bits.map(|rest| if rest % 2 == 1 { 0 } else { password[0] }));
+    let digest = (0..1000).fold(Md5::digest(input), |digest, round| {
+        let (first, last) = if round % 2 == 1 { (password, &digest[..]) } else { (&digest[..], password) };
+        let salt = if round % 3 == 0 { &[] } else { salt };
+        let middle = if round % 7 == 0 { &[] } else { password };
+        Md5::digest([first, salt, middle, last].concat())
+    });
+    let number = u128::from_le_bytes(ORDER.map(|index| digest[index]));
+    (0..22).map(|place| ALPHABET[(number >> (6 * place)) as usize % 64]).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The scenario `gateway` has htpasswd make the other kinds.
+    #[test]
+    fn only_the_right_password_passes() {
+        for (hash, password) in [
+            ("$apr1$dX5w8s6k$mrDZwWMHUdkhd.TKLjBn70", "sesame"),
+            ("$1$XVrbiIRj$He0VesxpuFSn04XLefRNi0", "a password of more than sixteen bytes"),
+            ("{SSHA}IdfzURG1vYyQ1FyGVPK2qgo4BTpzYWx0", "sesame"),
+            ("{PLAIN}sesame", "sesame"),
+        ] {
+            let users = Users::parse(&format!("# staff\r\nann:{hash}:Ann\r\nann:{{PLAIN}}\n"));
+            let verify = |password: &str| users.hash_of(b"ann").unwrap().verify(password.as_bytes());
+            assert_eq!([password, "other", "", hash].map(verify), [true, false, false, false], "{hash}");
+        }
+    }
+
+    #[test]
+    fn costly_and_unknown_hashes_are_left_out() {
+        assert_eq!(Users::parse("a:$2y$15$x\nb:$6$rounds=1000001$s$x\nc:Sq6QfEpcPWkzg\nd:\ne").unusable, 5);
+    }
+}

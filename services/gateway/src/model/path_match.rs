@@ -1,0 +1,109 @@
+//! The tests that a route makes of a path.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use ingress_annotations::Matcher;
+use regex::bytes::{Captures, Regex};
+
+use super::{Text, path};
+
+#[derive(Debug)]
+pub enum PathMatch {
+    Whole(Text),
+    /// Whole segments, without a final slash.
+    Prefix(String),
+    /// The first characters, which may end within a segment.
+    Start(String),
+    CaselessStart(String),
+    /// A pattern that need not match the whole path.
+    Search(Arc<Regex>),
+    AnyExact(BTreeSet<String>),
+    /// Prefixes that all have this length.
+    AnyPrefix(usize, BTreeSet<String>),
+    /// Starts in lower case that all have this length.
+    AnyCaselessStart(usize, BTreeSet<String>),
+}
+
+impl PathMatch {
+    pub fn exact(text: &str) -> PathMatch {
+        PathMatch::Whole(Text::Exact(path::normalize(text).into_owned()))
+    }
+
+    pub fn prefix(text: &str) -> PathMatch {
+        PathMatch::Prefix(path::normalize(text).trim_end_matches('/').to_owned())
+    }
+
+    /// Merges the exact paths, and the prefixes and starts of each length, so that a request need not be compared with
+    /// each. The result matches the same paths, and starts in either case.
+    pub fn merge(matches: Vec<PathMatch>) -> Vec<PathMatch> {
+        if matches.len() < 2 {
+            return matches;
+        }
+        let mut starts: BTreeMap<usize, BTreeSet<String>> = BTreeMap::new();
+        let (mut merged, mut exact) = (Vec::new(), BTreeSet::new());
+        let mut prefixes: BTreeMap<usize, BTreeSet<String>> = BTreeMap::new();
+        for each in matches {
+            match each {
+                PathMatch::Whole(Text::Exact(path)) => exact.extend([path]),
+                PathMatch::Prefix(prefix) => prefixes.entry(prefix.len()).or_default().extend([prefix]),
+                PathMatch::Start(start) | PathMatch::CaselessStart(start) => {
+                    starts.entry(start.len()).or_default().insert(start.to_ascii_lowercase());
+                }
+                other => merged.push(other),
+            }
+        }
+        merged.extend((!exact.is_empty()).then_some(PathMatch::AnyExact(exact)));
+        merged.extend(prefixes.into_iter().map(|(length, prefixes)| PathMatch::AnyPrefix(length, prefixes)));
+        merged.extend(starts.into_iter().map(|(length, starts)| PathMatch::AnyCaselessStart(length, starts)));
+        merged
+    }
+
+    /// Returns the groups of an Ingress's pattern in a decoded path.
+    pub fn captures<'p>(&self, path: &'p [u8]) -> Option<Captures<'p>> {
+        let PathMatch::Search(regex) = self else { return None };
+        regex.captures(without_line_feed(path))
+    }
+
+    pub(super) fn matches(&self, path: &str) -> bool {
+        let ends_segment = |rest: &str| rest.is_empty() || rest.starts_with('/');
+        match self {
+            PathMatch::Whole(text) => text.matches(path.as_bytes()),
+            PathMatch::Prefix(prefix) => path.strip_prefix(prefix.as_str()).is_some_and(ends_segment),
+            PathMatch::Start(start) => path.starts_with(start.as_str()),
+            PathMatch::CaselessStart(start) => {
+                path.get(..start.len()).is_some_and(|own| own.eq_ignore_ascii_case(start))
+            }
+            PathMatch::Search(regex) => {
+                regex.is_match(path.as_bytes()) || (path.ends_with('\n') && self.captures(path.as_bytes()).is_some())
+            }
+            PathMatch::AnyCaselessStart(length, starts) => {
+                path.get(..*length).is_some_and(|start| starts.contains(&start.to_ascii_lowercase()))
+            }
+            PathMatch::AnyExact(paths) => paths.contains(path),
+            PathMatch::AnyPrefix(length, prefixes) => {
+                let parts = path.split_at_checked(*length);
+                parts.is_some_and(|(start, rest)| ends_segment(rest) && prefixes.contains(start))
+            }
+        }
+    }
+}
+
+/// Drops a final line feed, before which PCRE's `$` matches too.
+fn without_line_feed(path: &[u8]) -> &[u8] {
+    path.strip_suffix(b"\n").unwrap_or(path)
+}
+
+impl From<&Matcher> for PathMatch {
+    /// Makes a test for a listener that decodes paths.
+    fn from(matcher: &Matcher) -> PathMatch {
+        let decoded = |text: &str| String::from_utf8_lossy(&path::decode(text)).into_owned();
+        match matcher {
+            Matcher::Exact(text) => PathMatch::Whole(Text::Exact(decoded(text))),
+            Matcher::Prefix(text) => PathMatch::Prefix(decoded(text)),
+            Matcher::Start(text) => PathMatch::Start(decoded(text)),
+            Matcher::CaselessStart(text) => PathMatch::CaselessStart(decoded(text)),
+            Matcher::Pattern(regex) => PathMatch::Search(Arc::clone(regex)),
+        }
+    }
+}

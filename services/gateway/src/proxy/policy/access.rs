@@ -1,0 +1,102 @@
+//! Combines source ranges, basic and external authentication, as nginx's `satisfy` does.
+
+use http::header::{AUTHORIZATION, CONTENT_LENGTH, LOCATION, SET_COOKIE, WWW_AUTHENTICATE};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+
+use super::external_auth;
+use super::variables::{Request, header_value};
+use crate::model::Policy;
+use crate::proxy::forward::Refusal;
+use crate::proxy::headers;
+use crate::proxy::state::Client;
+
+/// The outcomes of the checks so far.
+#[derive(Default)]
+struct Verdict {
+    satisfy_any: bool,
+    has_passed: bool,
+    /// Status 401 goes before 403, since a client can do something about it.
+    denial: Option<StatusCode>,
+    challenge: Option<HeaderValue>,
+}
+
+impl Verdict {
+    fn is_open(&self) -> bool {
+        if self.satisfy_any { !self.has_passed } else { self.denial.is_none() }
+    }
+
+    fn record(&mut self, has_passed: bool, denial: StatusCode) {
+        if has_passed {
+            self.has_passed = true;
+        } else if self.denial != Some(StatusCode::UNAUTHORIZED) {
+            self.denial = Some(denial);
+        }
+    }
+}
+
+/// Admits or refuses a request. Returns the headers with which the server of `auth-url` has admitted it.
+pub async fn check(
+    client: &Client,
+    request: &Request<'_>,
+    policy: &Policy,
+    added: &mut HeaderMap,
+) -> Result<HeaderMap, Refusal> {
+    let access = &policy.annotations.access;
+    let mut verdict = Verdict { satisfy_any: access.satisfy_any, ..Verdict::default() };
+    let mut identity = HeaderMap::new();
+    if let Some(is_admitted) = access.admits(request.client) {
+        verdict.record(is_admitted, StatusCode::FORBIDDEN);
+    }
+    if let Some(basic) = access.basic.as_ref().filter(|_| policy.authenticates && verdict.is_open()) {
+        let is_known = client.shared.policies.verifier.check(request, &policy.referents.users).await?;
+        verdict.record(is_known, StatusCode::UNAUTHORIZED);
+        verdict.challenge = (!is_known).then(|| basic.challenge.clone());
+    }
+    if let Some(auth) = access.external.as_ref().filter(|_| policy.authenticates && verdict.is_open()) {
+        let (status, answer) = Box::pin(external_auth::ask(client, request, policy, auth)).await?;
+        verdict.record(status.is_success(), status);
+        verdict.challenge = verdict.challenge.or_else(|| answer.get(WWW_AUTHENTICATE).cloned());
+        if status.is_success()
+            || auth.always_set_cookie
+            || (status == StatusCode::UNAUTHORIZED && auth.signin.is_some())
+        {
+            for cookie in answer.get_all(SET_COOKIE) {
+                added.append(SET_COOKIE, cookie.clone());
+            }
+        }
+        identity = answer;
+    }
+    let signin = access.external.as_ref().and_then(|auth| auth.signin.as_ref());
+    match (verdict.denial.filter(|_| !(verdict.satisfy_any && verdict.has_passed)), signin) {
+        (None, _) => Ok(identity),
+        (Some(StatusCode::UNAUTHORIZED), Some(signin)) => {
+            added.insert(LOCATION, header_value(request.render(signin))?);
+            Err((StatusCode::FOUND, "authentication is required".into()))
+        }
+        (Some(StatusCode::UNAUTHORIZED), None) => {
+            added.extend(verdict.challenge.map(|challenge| (WWW_AUTHENTICATE, challenge)));
+            Err((StatusCode::UNAUTHORIZED, "authentication is required".into()))
+        }
+        (Some(status), _) => Err((status, "access is denied".into())),
+    }
+}
+
+/// Hides the password from the backend, and lets only the server of `auth-url` fill the `auth-response-headers`.
+pub fn identify(request: &mut HeaderMap, policy: &Policy, identity: HeaderMap) {
+    let access = &policy.annotations.access;
+    if access.basic.is_some() {
+        request.remove(AUTHORIZATION);
+    }
+    let Some(auth) = &access.external else { return };
+    let trusted =
+        || auth.response_headers.iter().filter(|name| *name != CONTENT_LENGTH && !headers::is_hop_by_hop(name));
+    // Some servers read an underscore as a dash.
+    let is_alike = |a: &HeaderName, b: &HeaderName| a.as_str().split(['-', '_']).eq(b.as_str().split(['-', '_']));
+    let claims: Vec<HeaderName> = request.keys().filter(|name| trusted().any(|t| is_alike(name, t))).cloned().collect();
+    for name in claims {
+        request.remove(name);
+    }
+    for (name, value) in identity.iter().filter(|(name, _)| trusted().any(|trusted| trusted == *name)) {
+        request.append(name, value.clone());
+    }
+}

@@ -1,0 +1,99 @@
+//! Chooses between a backend and its canary, and among their endpoints.
+//!
+//! Affinity is rendezvous hashing: a key goes to the endpoint with which it has the highest score. So all threads and
+//! nodes agree without shared state. A cookie holds a random key and the score of its endpoint.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use http::header::SET_COOKIE;
+use http::{HeaderMap, HeaderValue};
+use ingress_annotations::{Affinity, Canary, HeaderRule};
+
+use super::variables::Request;
+use crate::frontend::hash;
+use crate::model::{Policy, Upstream};
+
+/// Returns the backend and, under affinity, the index of the endpoint to try first.
+pub fn choose<'p>(
+    request: &Request<'_>,
+    policy: &'p Policy,
+    main: &'p Upstream,
+    added: &mut HeaderMap,
+) -> (&'p Upstream, Option<usize>) {
+    let canary = policy.canary.as_ref().and_then(|(annotations, to)| Some((annotations.canary.as_ref()?, &**to)));
+    let drawn = canary.filter(|(canary, _)| takes(canary, request));
+    let upstream = drawn.map_or(main, |(_, upstream)| upstream);
+    let Some(affinity) = &policy.annotations.affinity else {
+        let key = policy.annotations.upstream_hash_by.as_ref().map(|key| hash(&request.render(key)));
+        return (upstream, key.and_then(|key| best(key, upstream)));
+    };
+    let session = request.cookie(&affinity.name).and_then(parse_cookie);
+    if let Some((key, known)) = session {
+        let sticky = canary.filter(|(canary, _)| canary.is_sticky).map(|(_, upstream)| upstream);
+        for side in [main].into_iter().chain(sticky) {
+            if let Some(index) = side.endpoints.iter().position(|endpoint| score(key, endpoint) == known) {
+                return (side, if affinity.is_persistent { Some(index) } else { best(key, side) });
+            }
+        }
+    }
+    // The key is kept, so that several Services can share one cookie.
+    let key = session.map_or_else(rand::random, |(key, _)| key);
+    let first = best(key, upstream).filter(|_| drawn.is_none_or(|(canary, _)| canary.is_sticky));
+    let value = first.map(|index| format!("{key:x}.{:x}", score(key, &upstream.endpoints[index])));
+    if let Some(cookie) = value.and_then(|value| set_cookie(&value, affinity, policy, request.is_tls)) {
+        added.append(SET_COOKIE, cookie);
+    }
+    (upstream, first)
+}
+
+/// Decides by header, else by cookie, else by weight (`route_to_alternative_balancer` in ingress-nginx).
+fn takes(canary: &Canary, request: &Request<'_>) -> bool {
+    let wish = |value: &[u8]| matches!(value, b"always" | b"never").then_some(value == b"always");
+    let by_header = canary.header.as_ref().and_then(|(name, rule)| {
+        let value = request.head.headers.get(name)?.as_bytes();
+        match rule {
+            HeaderRule::AlwaysOrNever => wish(value),
+            HeaderRule::Value(wanted) => (value == wanted.as_bytes()).then_some(true),
+            HeaderRule::Pattern(pattern) => pattern.is_match(value).then_some(true),
+        }
+    });
+    let by_cookie = || wish(request.cookie(canary.cookie.as_ref()?)?.as_bytes());
+    by_header.or_else(by_cookie).unwrap_or_else(|| rand::random_range(0..canary.weight_total) < canary.weight)
+}
+
+fn best(key: u64, upstream: &Upstream) -> Option<usize> {
+    (0..upstream.endpoints.len()).max_by_key(|index| score(key, &upstream.endpoints[*index]))
+}
+
+/// Mixes a key with an address by the finalizer of SplitMix64. A change here would move all sessions.
+fn score(key: u64, endpoint: &SocketAddr) -> u64 {
+    let address = match endpoint.ip() {
+        IpAddr::V4(ip) => ip.to_bits().into(),
+        IpAddr::V6(ip) => ip.to_bits(),
+    };
+    [(address >> 64) as u64, address as u64, endpoint.port().into()].into_iter().fold(key, |state, word| {
+        let steps = [(30, 0xbf58_476d_1ce4_e5b9), (27, 0x94d0_49bb_1331_11eb), (31, 1)];
+        steps.into_iter().fold(state ^ word, |bits: u64, (shift, factor)| (bits ^ (bits >> shift)).wrapping_mul(factor))
+    })
+}
+
+fn parse_cookie(value: &str) -> Option<(u64, u64)> {
+    let (key, score) = value.split_once('.')?;
+    u64::from_str_radix(key, 16).ok().zip(u64::from_str_radix(score, 16).ok())
+}
+
+fn set_cookie(value: &str, affinity: &Affinity, policy: &Policy, is_tls: bool) -> Option<HeaderValue> {
+    let end = |seconds: u32| jiff::Timestamp::now().checked_add(Duration::from_secs(seconds.into())).ok();
+    let parts = [
+        Some(format!("{}={value}", affinity.name)),
+        affinity.expires.and_then(end).map(|end| end.strftime("Expires=%a, %d %b %Y %H:%M:%S GMT").to_string()),
+        affinity.max_age.map(|seconds| format!("Max-Age={seconds}")),
+        affinity.domain.as_ref().map(|domain| format!("Domain={domain}")),
+        Some(format!("Path={}", affinity.path.as_ref().unwrap_or(&policy.cookie_path))),
+        (is_tls || affinity.is_secure).then(|| "Secure".to_owned()),
+        Some("HttpOnly".to_owned()),
+        affinity.same_site.map(|rule| format!("SameSite={rule}")),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join("; ").parse().ok()
+}

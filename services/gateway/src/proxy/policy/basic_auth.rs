@@ -1,0 +1,73 @@
+//! Checks passwords (RFC 7617) without holding up other requests: one at a time, on another thread.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use http::StatusCode;
+use parking_lot::Mutex;
+use sha2::{Digest, Sha256};
+
+use super::recent::Recent;
+use super::variables::Request;
+use crate::model::{PasswordHash, Users};
+use crate::proxy::forward::Refusal;
+
+/// The time for which a request waits for its check.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// A lock that is granted in the order of arrival.
+type Queue = Arc<tokio::sync::Mutex<()>>;
+/// A hash, and the SHA-256 of a password.
+type Attempt = (Arc<PasswordHash>, [u8; 32]);
+
+#[derive(Default)]
+pub struct Verifier {
+    /// A browser repeats the password with every request.
+    accepted: Mutex<Recent<Attempt, (), 4096>>,
+    /// Each namespace has one place in the queue for the thread, so a flood of guesses delays others by one check.
+    namespaces: Mutex<Recent<String, Queue, 1024>>,
+    thread: Queue,
+}
+
+impl Verifier {
+    /// Tells whether a request has the password of one of the users.
+    pub async fn check(&self, request: &Request<'_>, users: &Users) -> Result<bool, Refusal> {
+        let Some((hash, password)) = credentials(&request.header("authorization"), users) else { return Ok(false) };
+        let namespace = request.route.rule.source.split('/').nth(1).unwrap_or_default();
+        let outcome = tokio::time::timeout(PATIENCE, self.verify(namespace, hash, password)).await;
+        outcome.map_err(|_| (StatusCode::SERVICE_UNAVAILABLE, "too many passwords wait for their check".into()))
+    }
+
+    async fn verify(&self, namespace: &str, hash: Arc<PasswordHash>, password: Vec<u8>) -> bool {
+        let attempt: Attempt = (Arc::clone(&hash), Sha256::digest(&password).into());
+        if self.accepted.lock().contains(&attempt) {
+            return true;
+        }
+        let queue = Arc::clone(self.namespaces.lock().entry(namespace.to_owned()));
+        let _place = queue.lock().await;
+        if self.accepted.lock().contains(&attempt) {
+            return true;
+        }
+        let turn = Arc::clone(&self.thread).lock_owned().await;
+        let work = tokio::task::spawn_blocking(move || {
+            // The work goes on if the client leaves, and so must its turn.
+            let _turn = turn;
+            hash.verify(&password)
+        });
+        let is_right = work.await.unwrap_or(false);
+        if is_right {
+            self.accepted.lock().entry(attempt);
+        }
+        is_right
+    }
+}
+
+/// Returns the user's hash and the password that is offered.
+fn credentials(authorization: &str, users: &Users) -> Option<(Arc<PasswordHash>, Vec<u8>)> {
+    let (_, encoded) = authorization.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
+    let decoded = STANDARD.decode(encoded.trim()).ok()?;
+    let mut fields = decoded.splitn(2, |byte| *byte == b':');
+    Some((Arc::clone(users.hash_of(fields.next()?)?), fields.next()?.to_vec()))
+}

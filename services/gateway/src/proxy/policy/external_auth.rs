@@ -1,0 +1,142 @@
+//! Asks the server of `auth-url` about a request, like nginx's `auth_request` with ingress-nginx's headers.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use http::header::{CONTENT_LENGTH, EXPECT, HOST};
+use http::request::Parts;
+use http::{HeaderMap, StatusCode, Uri};
+use ingress_annotations::ExternalAuth;
+use parking_lot::Mutex;
+
+use super::recent::Recent;
+use super::variables::{Request, header_value};
+use crate::cluster::is_remote;
+use crate::model::{AuthServer, Policy, Upstream};
+use crate::proxy::backend::{self, Call, Reply};
+use crate::proxy::body::{Source, Upload};
+use crate::proxy::forward::Refusal;
+use crate::proxy::headers;
+use crate::proxy::state::Client;
+
+/// The time for the server's answer, and for its body, which is read only to keep the connection.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+const BODY_TIMEOUT: Duration = Duration::from_millis(200);
+/// The time for which the addresses of a name are kept, and the lack of any.
+const ADDRESS_LIFETIME: Duration = Duration::from_secs(30);
+const FAILURE_LIFETIME: Duration = Duration::from_secs(1);
+/// The header by which some servers recognize the form of the question.
+const SENT_FROM: (&str, &str) = ("x-sent-from", "nginx-ingress-controller");
+
+fn failure(text: &'static str) -> Refusal {
+    (StatusCode::INTERNAL_SERVER_ERROR, text.into())
+}
+
+/// Returns the server's headers and its status, which is a success, 401 or 403.
+pub async fn ask(
+    client: &Client,
+    request: &Request<'_>,
+    policy: &Policy,
+    auth: &ExternalAuth,
+) -> Result<(StatusCode, HeaderMap), Refusal> {
+    let server = policy.auth_server.as_ref().ok_or(failure("the route has no valid server for authentication"))?;
+    // Such a question would come back here without end.
+    if request.header(SENT_FROM.0) == SENT_FROM.1 {
+        return Err(failure("the server for authentication is itself behind auth-url"));
+    }
+    let mut head = question(request, policy, auth, server)?;
+    let exchange = async {
+        let upstream = match &server.upstream {
+            Some(upstream) => Arc::clone(upstream),
+            None => client.shared.policies.resolver.resolve(server.host.to_str().ok()?, auth.port).await?,
+        };
+        let mut upload = Upload::new(Source::Whole(Bytes::new()), Rc::default());
+        let transport = &server.transport;
+        let call = Call { head: &mut head, upload: &mut upload, transport, inform: &drop, deadline: &mut None };
+        let (answer, body) = backend::send(&client.shared.pool, &upstream, None, call).await.ok()?.into_parts();
+        let _ = tokio::time::timeout(BODY_TIMEOUT, Reply::new(body, upload, None).discard()).await;
+        Some((answer.status, answer.headers))
+    };
+    match tokio::time::timeout(ANSWER_TIMEOUT, exchange).await {
+        Ok(Some(answer)) if matches!(answer.0.as_u16(), 200..300 | 401 | 403) => Ok(answer),
+        Ok(Some(_)) => Err(failure("the server for authentication has answered with an unexpected status")),
+        _ => Err(failure("the server for authentication does not answer")),
+    }
+}
+
+/// Makes the request for the server: the client's headers, the facts about its request, and no body.
+fn question(
+    request: &Request<'_>,
+    policy: &Policy,
+    auth: &ExternalAuth,
+    server: &AuthServer,
+) -> Result<Parts, Refusal> {
+    let (mut head, ()) = http::Request::new(()).into_parts();
+    let uri = Uri::try_from(request.render(&auth.target));
+    head.uri = uri.map_err(|_| failure("the URL for authentication is not valid"))?;
+    head.method = auth.method.clone();
+    head.headers = request.head.headers.clone();
+    headers::remove_hop_by_hop(&mut head.headers);
+    head.headers.remove(CONTENT_LENGTH);
+    head.headers.remove(EXPECT);
+    head.headers.insert(HOST, server.host.clone());
+    let target = request.target();
+    let url = format!("{}://{}{target}", request.scheme(), request.header("host"));
+    let redirect = auth.request_redirect.as_ref().map(|template| request.render(template));
+    for (name, value) in [
+        SENT_FROM,
+        ("x-original-url", &url),
+        ("x-original-uri", target),
+        ("x-forwarded-uri", target),
+        ("x-original-method", request.head.method.as_str()),
+        ("x-forwarded-method", request.head.method.as_str()),
+        ("x-auth-request-redirect", redirect.as_deref().unwrap_or(target)),
+    ] {
+        head.headers.insert(name, header_value(value.to_owned())?);
+    }
+    for (name, template) in policy.referents.auth_headers.iter().filter(|(name, _)| name != SENT_FROM.0) {
+        head.headers.insert(name, header_value(request.render(template))?);
+    }
+    Ok(head)
+}
+
+/// The addresses of a name, with the time until which they hold.
+type Addresses = Arc<tokio::sync::Mutex<Option<(Instant, Arc<Upstream>)>>>;
+
+/// Resolves names outside the cluster, each once at a time.
+#[derive(Default)]
+pub struct Resolver(Mutex<Recent<(String, u16), Addresses, 1024>>);
+
+impl Resolver {
+    async fn resolve(&self, host: &str, port: u16) -> Option<Arc<Upstream>> {
+        let name = (host.to_owned(), port);
+        let entry = Arc::clone(self.0.lock().entry(name.clone()));
+        let mut known = entry.lock_owned().await;
+        if let Some((_, upstream)) = known.as_ref().filter(|(until, _)| Instant::now() < *until) {
+            return Some(Arc::clone(upstream));
+        }
+        // A lookup cannot be cancelled, so it keeps the lock even if the client leaves.
+        let lookup = tokio::spawn(async move {
+            let found = tokio::net::lookup_host(name).await.into_iter().flatten();
+            let mut endpoints: Vec<_> = found.filter(|address| is_remote(address.ip())).collect();
+            // The resolver lists first the family that this node can reach.
+            let family = endpoints.first().map(|address| address.is_ipv4());
+            endpoints.retain(|address| Some(address.is_ipv4()) == family);
+            let until = Instant::now() + if endpoints.is_empty() { FAILURE_LIFETIME } else { ADDRESS_LIFETIME };
+            Arc::clone(&known.insert((until, Arc::new(Upstream { endpoints, is_http2: false }))).1)
+        });
+        lookup.await.ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[tokio::test]
+    async fn a_name_never_leads_to_the_node_itself() {
+        let resolver = super::Resolver::default();
+        assert_eq!(resolver.resolve("localhost", 80).await.unwrap().endpoints, []);
+        assert_eq!(resolver.resolve("192.0.2.1", 80).await.unwrap().endpoints, ["192.0.2.1:80".parse().unwrap()]);
+    }
+}

@@ -1,0 +1,75 @@
+//! Limits for each client of an Ingress, like nginx's `limit_req … nodelay` and `limit_conn`.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ingress_annotations::Limits;
+use parking_lot::Mutex;
+
+use super::recent::Recent;
+
+/// The pairs of Ingress and client that are remembered.
+const CLIENTS: usize = 65_536;
+
+#[derive(Default)]
+pub struct Limiter(Mutex<Recent<(Arc<str>, IpAddr), Usage, CLIENTS>>);
+
+/// Counts as a request in flight until it is dropped.
+#[derive(Clone, Default)]
+pub struct Permit(Arc<()>);
+
+#[derive(Default)]
+struct Usage {
+    /// The times at which the leaky buckets for seconds and for minutes will be empty.
+    drained: [Option<Instant>; 2],
+    in_flight: Permit,
+}
+
+impl Limiter {
+    /// Counts a request, unless it is beyond a limit.
+    pub fn admit(&self, source: &Arc<str>, client: IpAddr, limits: &Limits, now: Instant) -> Option<Permit> {
+        if limits.exempt.iter().any(|network| network.contains(&client)) {
+            return Some(Permit::default());
+        }
+        let mut clients = self.0.lock();
+        let usage = clients.entry((Arc::clone(source), client));
+        if limits.connections > 0 && Arc::strong_count(&usage.in_flight.0) > limits.connections as usize {
+            return None;
+        }
+        let mut drained = usage.drained;
+        for (bucket, (rate, seconds)) in drained.iter_mut().zip([(limits.per_second, 1), (limits.per_minute, 60)]) {
+            let period = Duration::from_secs(seconds);
+            let Some(interval) = period.checked_div(rate) else { continue };
+            let backlog = bucket.map_or(Duration::ZERO, |time| time.saturating_duration_since(now));
+            if backlog > period * limits.burst_multiplier {
+                return None;
+            }
+            *bucket = Some(now + backlog + interval);
+        }
+        usage.drained = drained;
+        Some(usage.in_flight.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::State;
+    use super::*;
+
+    #[test]
+    fn threads_share_one_bucket_that_drains_at_the_rate() {
+        let limits = Limits { per_second: 10, per_minute: 0, burst_multiplier: 5, connections: 0, exempt: Vec::new() };
+        let state = State::default();
+        let start = Instant::now();
+        let admitted = |source: &str, client: u8, seconds| {
+            let now = start + Duration::from_secs(seconds);
+            let admit = |_| state.limiter.admit(&source.into(), [192, 0, 2, client].into(), &limits, now);
+            (0..100).filter_map(admit).count()
+        };
+        let together: usize = std::thread::scope(|scope| {
+            [(); 4].map(|()| scope.spawn(|| admitted("a", 1, 0))).map(|thread| thread.join().unwrap()).iter().sum()
+        });
+        assert_eq!([together, admitted("a", 1, 2), admitted("a", 2, 2), admitted("b", 1, 2)], [51, 20, 51, 51]);
+    }
+}

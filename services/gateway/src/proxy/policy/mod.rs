@@ -1,0 +1,115 @@
+//! Applies the annotations of an Ingress to a request, in the order of nginx's phases: redirects, limits, access, and
+//! then the backend.
+
+mod access;
+mod balance;
+mod basic_auth;
+mod external_auth;
+mod limits;
+mod recent;
+mod rewrite;
+mod variables;
+
+use std::time::Instant;
+
+use bytes::Bytes;
+use http::header::{ACCESS_CONTROL_ALLOW_ORIGIN, LOCATION, ORIGIN, SET_COOKIE, STRICT_TRANSPORT_SECURITY, VARY};
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
+
+pub use self::limits::Permit;
+use self::variables::Request;
+use super::backend::{Answer, Call};
+use super::forward::{self, Refusal};
+use super::state::Client;
+use crate::model::{Policy, Route};
+
+const HSTS: &str = "max-age=31536000; includeSubDomains";
+
+/// The state that outlasts requests and tables. It is bounded, and any number of threads can share it. Affinity needs
+/// none.
+#[derive(Default)]
+pub struct State {
+    limiter: limits::Limiter,
+    verifier: basic_auth::Verifier,
+    resolver: external_auth::Resolver,
+}
+
+/// The headers that a policy gives to the answer, be it the backend's or the gateway's own.
+#[derive(Default)]
+pub struct ResponseHeaders(HeaderMap);
+
+impl ResponseHeaders {
+    pub fn add_to(&self, headers: &mut HeaderMap) {
+        for (name, value) in &self.0 {
+            if value.is_empty() {
+                headers.remove(name);
+            } else if name == SET_COOKIE || name == VARY {
+                headers.append(name, value.clone());
+            } else {
+                headers.insert(name, value.clone());
+            }
+        }
+    }
+}
+
+/// Answers a request whose rule has a policy.
+pub async fn follow(
+    client: &Client,
+    route: &Route,
+    policy: &Policy,
+    call: Call<'_>,
+    ResponseHeaders(added): &mut ResponseHeaders,
+) -> Result<Response<Answer>, Refusal> {
+    let annotations = &policy.annotations;
+    let request = Request { head: call.head, client: client.address, is_tls: client.door.port().is_tls, route };
+    if request.is_tls && annotations.has_nginx_class {
+        added.insert(STRICT_TRANSPORT_SECURITY, HeaderValue::from_static(HSTS));
+    }
+    added.extend(policy.referents.custom_headers.clone());
+    if add_cors(&request, policy, added) && request.head.method == Method::OPTIONS {
+        return Ok(empty(StatusCode::NO_CONTENT));
+    }
+    if let Some((status, location)) = rewrite::redirect(&request, policy) {
+        added.insert(LOCATION, variables::header_value(location)?);
+        return Ok(empty(status));
+    }
+    if let Some(limits) = &annotations.limits {
+        let permit = client.shared.policies.limiter.admit(&route.rule.source, client.address, limits, Instant::now());
+        call.upload.permit = Some(permit.ok_or((StatusCode::SERVICE_UNAVAILABLE, "too many requests".into()))?);
+    }
+    let identity = access::check(client, &request, policy, added).await?;
+    let upstream = route.rule.backends.first().and_then(|backend| backend.upstream.as_deref());
+    let choice = upstream.map(|main| balance::choose(&request, policy, main, added));
+    let relocation =
+        annotations.routing.proxy_redirect.as_ref().map(|(from, to)| [from, to].map(|t| request.render(t)));
+    rewrite::Changes::of(&request, policy)?.apply(call.head);
+    access::identify(&mut call.head.headers, policy, identity);
+    let (upstream, first) = choice.ok_or(forward::NO_BACKEND)?;
+    let mut response = forward::send(client, upstream, first, call).await?;
+    if let Some([from, to]) = relocation
+        && let Some(rest) = response.headers().get(LOCATION).and_then(|old| old.to_str().ok()?.strip_prefix(&from))
+    {
+        let location = variables::header_value(to + rest)?;
+        response.headers_mut().insert(LOCATION, location);
+    }
+    Ok(response)
+}
+
+/// Adds the headers of CORS, and tells whether the request's origin is allowed.
+fn add_cors(request: &Request<'_>, policy: &Policy, added: &mut HeaderMap) -> bool {
+    let Some(cors) = &policy.annotations.cors else { return false };
+    let allowed = cors.allow_origin(request.head.headers.get(ORIGIN));
+    if allowed.as_ref().is_none_or(|origin| origin != "*") {
+        added.append(VARY, HeaderValue::from_static("Origin"));
+    }
+    let Some(origin) = allowed else { return false };
+    added.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+    added.extend(cors.headers.clone());
+    true
+}
+
+fn empty(status: StatusCode) -> Response<Answer> {
+    let mut response = Response::new(Answer::Whole(Bytes::new()));
+    *response.status_mut() = status;
+    response
+}

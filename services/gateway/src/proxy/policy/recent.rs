@@ -1,0 +1,45 @@
+//! A map of bounded size, which forgets the entries that were not used for longest.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+
+/// Holds at least the latest `SIZE` entries, and at most twice as many.
+pub struct Recent<K, V, const SIZE: usize> {
+    young: HashMap<K, V>,
+    old: HashMap<K, V>,
+}
+
+impl<K, V, const SIZE: usize> Default for Recent<K, V, SIZE> {
+    fn default() -> Self {
+        Recent { young: HashMap::new(), old: HashMap::new() }
+    }
+}
+
+impl<K: Eq + Hash, V: Default, const SIZE: usize> Recent<K, V, SIZE> {
+    /// Looks for an entry without counting that as a use.
+    pub fn contains(&self, key: &K) -> bool {
+        self.young.contains_key(key) || self.old.contains_key(key)
+    }
+
+    pub fn entry(&mut self, key: K) -> &mut V {
+        let kept = self.old.remove(&key);
+        if self.young.len() >= SIZE && !self.young.contains_key(&key) {
+            self.old = std::mem::take(&mut self.young);
+        }
+        self.young.entry(key).or_insert_with(|| kept.unwrap_or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_entry_in_use_outlasts_a_flood_of_others() {
+        let mut recent = super::Recent::<u32, u32, 4>::default();
+        for other in 1..=100 {
+            *recent.entry(0) += 1;
+            recent.entry(other);
+        }
+        assert_eq!(*recent.entry(0), 100);
+        assert!(recent.young.len() + recent.old.len() <= 8);
+    }
+}

@@ -1,0 +1,77 @@
+//! Redirects and rewrites, by the rules of nginx's `return` and `rewrite`. Pure.
+
+use http::header::HOST;
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, StatusCode, Uri};
+use ingress_annotations::{Part, Template};
+
+use super::variables::{Request, header_value};
+use crate::model::{Policy, path};
+use crate::proxy::forward::Refusal;
+
+/// Returns the status and the location, if the request is redirected.
+pub fn redirect(request: &Request<'_>, policy: &Policy) -> Option<(StatusCode, String)> {
+    if let Some(redirect) = &policy.redirect {
+        return Some((redirect.status, request.render(&redirect.location)));
+    }
+    if let Some(url) = rewrite_target(policy).filter(|target| is_url(target)) {
+        return Some((StatusCode::FOUND, rewritten(request, url)));
+    }
+    let secure = || (StatusCode::PERMANENT_REDIRECT, format!("https://{}{}", request.host(), request.target()));
+    (policy.redirects_to_https && !request.is_tls).then(secure)
+}
+
+/// The differences between a client's request and the one for the backend.
+pub struct Changes {
+    target: Option<Uri>,
+    headers: HeaderMap,
+}
+
+impl Changes {
+    pub fn of(request: &Request<'_>, policy: &Policy) -> Result<Changes, Refusal> {
+        let routing = &policy.annotations.routing;
+        let mut changes = Changes { target: None, headers: HeaderMap::new() };
+        if let Some(template) = rewrite_target(policy) {
+            let text = rewritten(request, template);
+            let target = Uri::try_from(if text.starts_with('/') { text } else { format!("/{text}") }).ok();
+            // A group can begin in the middle of a name, and so turn its last dots into a segment.
+            let target = target.filter(|target| !path::climbs(target.path()));
+            changes.target = Some(target.ok_or((StatusCode::BAD_REQUEST, "the new path is not valid".into()))?);
+        }
+        let prefix = HeaderName::from_static("x-forwarded-prefix");
+        for (name, template) in [(HOST, &routing.upstream_vhost), (prefix, &routing.x_forwarded_prefix)] {
+            if let Some(template) = template {
+                changes.headers.insert(name, header_value(request.render(template))?);
+            }
+        }
+        Ok(changes)
+    }
+
+    pub fn apply(self, head: &mut Parts) {
+        head.headers.extend(self.headers);
+        if let Some(target) = self.target {
+            head.uri = target;
+        }
+    }
+}
+
+fn rewrite_target(policy: &Policy) -> Option<&Template> {
+    policy.annotations.routing.rewrite_target.as_ref().filter(|_| policy.rewrites)
+}
+
+fn is_url(template: &Template) -> bool {
+    match template.0.first() {
+        Some(Part::Text(text)) => text.starts_with("http://") || text.starts_with("https://"),
+        first => first == Some(&Part::Scheme),
+    }
+}
+
+/// Renders a target and appends the request's query, unless the target ends with a question mark.
+fn rewritten(request: &Request<'_>, template: &Template) -> String {
+    let text = request.render(template);
+    match (text.strip_suffix('?'), request.head.uri.query()) {
+        (Some(bare), _) => bare.to_owned(),
+        (None, None | Some("")) => text,
+        (None, Some(query)) => format!("{text}{}{query}", if text.contains('?') { '&' } else { '?' }),
+    }
+}

@@ -1,0 +1,127 @@
+//! The annotations whose tests must play a server or keep a cookie. The others are in `cases/annotations.txt`.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use tokio::net::TcpStream;
+
+use super::rig::{Rig, assert_has, read_head, read_rest, write};
+
+const GET: &str = "GET / HTTP/1.1\nHost: a.test\nConnection: close\n\n";
+
+async fn serve(rig: &mut Rig, service: &str, annotations: &str) {
+    rig.world.put_ingress(&format!("i corten a.test / Prefix {service} {annotations}"));
+    rig.settle().await;
+}
+
+async fn send(rig: &Rig, text: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(rig.address("ingress", 80).unwrap()).await.unwrap();
+    write(&mut stream, text).await;
+    stream
+}
+
+#[tokio::test]
+async fn the_server_of_auth_url_decides_and_names_the_user() {
+    let mut rig = Rig::new().await;
+    rig.world.put("ConfigMap edge/more {metadata: {}, data: {X-Site: $host}}");
+    let url = "auth-url: 'http://raw.edge.svc.cluster.local/check?m=$request_method', auth-proxy-set-headers: more";
+    let signin = "location: https://a.test/in?rd=http://a.test%2Fx%3Fy%3D1\n";
+    for (more, status, expected) in [
+        ("auth-response-headers: 'X-User, X-Role'", 202, &["200 OK", ">x-user=ann", "!boss", "set-cookie: s=2"][..]),
+        ("", 401, &["1.1 401", "www-authenticate: Bearer", "!set-cookie"]),
+        ("auth-signin: 'https://$host/in'", 401, &["1.1 302", signin, "set-cookie: s=2"]),
+        ("auth-signin: 'https://b.test/?to=$uri', auth-signin-redirect-param: to", 401, &["https://b.test/?to=/x\n"]),
+        ("auth-always-set-cookie: 'true'", 403, &["1.1 403", "set-cookie: s=2"]),
+        ("", 302, &["1.1 500"]),
+    ] {
+        serve(&mut rig, "a", &format!("{url}, {more}")).await;
+        let request = "POST /x?y=1 HTTP/1.1\nHost: a.test\nConnection: close\nCookie: s=1\nX-Role: boss\nX_User: boss\n\
+            Content-Length: 2\n\nhi";
+        let mut client = send(&rig, request).await;
+        let (mut server, head) = rig.accept().await;
+        assert_has(&head, &["GET /check?m=POST ", "host: raw.edge.svc", "cookie: s=1", "!content-length: 2"]);
+        assert_has(&head, &["x-original-url: http://a.test/x?y=1\n", "x-original-method: POST", "x-site: a.test"]);
+        let rest = "X-User: ann\nSet-Cookie: s=2\nWWW-Authenticate: Bearer\nConnection: close\nContent-Length: 0";
+        write(&mut server, &format!("HTTP/1.1 {status} Any\n{rest}\n\n")).await;
+        assert_has(&read_rest(&mut client).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn a_request_counts_as_a_connection_until_its_answer_ends() {
+    let mut rig = Rig::new().await;
+    serve(&mut rig, "raw", "limit-connections: '1'").await;
+    for _ in 0..2 {
+        let mut client = send(&rig, GET).await;
+        let (mut backend, _) = rig.accept().await;
+        write(&mut backend, "HTTP/1.1 200 OK\nConnection: close\nContent-Length: 2\n\nh").await;
+        read_head(&mut client).await;
+        assert_has(&read_head(&mut send(&rig, GET).await).await, &["1.1 503"]);
+        write(&mut backend, "i").await;
+        assert_eq!(read_rest(&mut client).await, "hi");
+    }
+}
+
+#[tokio::test]
+async fn the_location_of_a_backend_is_replaced() {
+    let mut rig = Rig::new().await;
+    serve(&mut rig, "raw", "proxy-redirect-from: 'http://inner/', proxy-redirect-to: 'https://$host/app/'").await;
+    let mut client = send(&rig, GET).await;
+    write(&mut rig.accept().await.0, "HTTP/1.1 302 Found\nLocation: http://inner/x\nContent-Length: 0\n\n").await;
+    assert_has(&read_head(&mut client).await, &["location: https://a.test/app/x\n"]);
+}
+
+/// Gives the Service `many` the endpoints of these others.
+fn gather(rig: &mut Rig, services: &[&str]) {
+    let endpoint = |name: &&str| {
+        let slice = rig.world.find("EndpointSlice", &format!("edge/{name}-0")).unwrap();
+        SocketAddr::new(rig.ip, crate::cluster::port_number(&slice["ports"][0]["port"]).unwrap())
+    };
+    let endpoints: Vec<SocketAddr> = services.iter().map(endpoint).collect();
+    rig.world.serve("edge/many", None, &endpoints);
+}
+
+/// Returns the endpoint that answers, and the cookie that is set.
+async fn visit(rig: &Rig, cookie: &str) -> (String, Option<String>) {
+    let words = rig.ask(&format!("ingress GET http://a.test/ cookie:{}", cookie.split(';').next().unwrap())).await;
+    let after = |start| words.iter().find_map(|word| word.strip_prefix(start).map(str::to_owned));
+    (after("edge/").unwrap(), after("<set-cookie="))
+}
+
+#[tokio::test]
+async fn a_cookie_keeps_a_client_with_its_endpoint_and_with_the_canary() {
+    let mut rig = Rig::new().await;
+    gather(&mut rig, &["a", "b"]);
+    rig.world.put_ingress("canary corten a.test / Prefix c canary: 'true', canary-weight: '33'");
+    let affinity = "affinity: cookie, session-cookie-name: s, session-cookie-max-age: '9', session-cookie-expires: '9'";
+    serve(&mut rig, "many", affinity).await;
+    let mut sessions = Vec::new();
+    for _ in 0..60 {
+        let (endpoint, cookie) = visit(&rig, "s=stale").await;
+        let cookie = cookie.unwrap();
+        assert_has(&cookie, &["s=", " GMT; Max-Age=9; Path=/; HttpOnly"]);
+        assert_eq!(visit(&rig, &cookie).await, (endpoint.clone(), None));
+        sessions.push((endpoint, cookie));
+    }
+    assert_eq!(sessions.iter().map(|session| &session.0).collect::<BTreeSet<_>>().len(), 3);
+    gather(&mut rig, &["a", "h2"]);
+    serve(&mut rig, "many", &format!("{affinity}, affinity-mode: persistent")).await;
+    for (before, cookie) in sessions {
+        let (after, new) = visit(&rig, &cookie).await;
+        assert_eq!([after != before, new.is_some()], [before == "b"; 2]);
+    }
+}
+
+#[tokio::test]
+async fn equal_keys_lead_to_one_endpoint() {
+    let mut rig = Rig::new().await;
+    gather(&mut rig, &["a", "b"]);
+    serve(&mut rig, "many", "upstream-hash-by: $cookie_user").await;
+    let mut seen = BTreeSet::new();
+    for cookie in (0..40).map(|user| format!("user={user}")) {
+        let first = visit(&rig, &cookie).await;
+        assert_eq!(visit(&rig, &cookie).await, first);
+        seen.insert(first);
+    }
+    assert_eq!(seen.len(), 2);
+}
