@@ -21,7 +21,7 @@ const UNTYPED_ERRORS: &[(&str, usize)] = &[
     ("api-resources", 2),
     ("apimachinery", 30),
     ("cortenctl", 2),
-    ("kube-apiserver", 59),
+    ("kube-apiserver", 57),
     ("kube-controller-manager", 19),
     ("metal-controller-manager", 2),
     ("qemu", 1),

@@ -1,6 +1,7 @@
-//! Command-line flags, named as upstream's. Unsupported flags and values are rejected.
+//! Command-line flags, named as upstream's. `component_flags` has sorted out those that are not followed.
 
 use clap::Parser;
+use component_flags::{API_SERVER, CommandLine};
 use feature_gates::{FeatureGates, RuntimeConfig};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -63,6 +64,15 @@ pub struct Config {
     /// Accepted issuer of service account tokens. May be repeated; new tokens use the first.
     #[arg(long, default_value = "https://kubernetes.default.svc.cluster.local")]
     pub service_account_issuer: Vec<String>,
+    /// URL of the public keys in the OpenID discovery document. Defaults to a path below the issuer.
+    #[arg(long)]
+    pub service_account_jwks_uri: Option<String>,
+    /// Keep the tokens that pods get by default valid for a year, for clients that read them only once.
+    #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
+    pub service_account_extend_token_expiration: bool,
+    /// Longest lifetime that a TokenRequest gets, at least 1h; 0 means no limit.
+    #[arg(long, default_value = "0s", value_parser = duration)]
+    pub service_account_max_token_expiration: std::time::Duration,
     /// Accepted audiences of service account tokens. Defaults to --service-account-issuer.
     #[arg(long, value_delimiter = ',')]
     pub api_audiences: Vec<String>,
@@ -87,7 +97,7 @@ pub struct Config {
     /// Audit policy file that selects the requests to log.
     #[arg(long, requires = "audit_log_path")]
     pub audit_policy_file: Option<PathBuf>,
-    /// File to write audit events to.
+    /// File to write audit events to; `-` means standard output.
     #[arg(long, requires = "audit_policy_file")]
     pub audit_log_path: Option<PathBuf>,
     /// Maximum age of rotated audit logs in days; 0 means no limit.
@@ -131,7 +141,7 @@ pub struct Config {
     #[command(flatten)]
     pub oidc: OidcFlags,
     #[command(flatten)]
-    pub kubeadm: KubeadmFlags,
+    pub admission: AdmissionFlags,
     /// Use API Priority and Fairness instead of the two max-in-flight limits.
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     pub enable_priority_and_fairness: bool,
@@ -145,6 +155,9 @@ pub struct Config {
     /// Time to keep serving after SIGTERM while /readyz fails.
     #[arg(long, default_value = "0s", value_parser = duration)]
     pub shutdown_delay_duration: std::time::Duration,
+    /// Default and maximum timeout of requests that are not long-running.
+    #[arg(long, default_value = "1m0s", value_parser = duration)]
+    pub request_timeout: std::time::Duration,
     /// Minimum duration in seconds of a watch that sets no timeout.
     #[arg(long, default_value_t = 1800)]
     pub min_request_timeout: u64,
@@ -164,26 +177,21 @@ pub enum AuditFormat {
     Legacy,
 }
 
-/// Flags that kubeadm's manifests pass. Only values that match this server's behaviour are accepted.
-#[derive(clap::Args, Clone, Debug, Default)]
-pub struct KubeadmFlags {
-    /// Allow privileged containers. Must be true; use Pod Security admission to restrict them per namespace.
-    #[arg(long, value_parser = ["true"], num_args = 0..=1, default_missing_value = "true")]
-    pub allow_privileged: Option<String>,
-    /// Admission plugins to enable. Only DenyServiceExternalIPs is optional; all others are always enabled.
+/// Flags that select and tune admission plugins.
+#[derive(clap::Args, Clone, Debug)]
+pub struct AdmissionFlags {
+    /// Admission plugins to run in addition to the default ones.
     #[arg(long, value_delimiter = ',')]
     pub enable_admission_plugins: Vec<String>,
-    /// Node address types for kubelet connections, in order of preference. Must start with InternalIP,ExternalIP.
-    #[arg(long, value_parser = address_types)]
-    pub kubelet_preferred_address_types: Option<String>,
-    /// Reach aggregated API servers and webhooks at their endpoints instead of their cluster IP. Must be true.
-    #[arg(long, value_parser = ["true"], num_args = 0..=1, default_missing_value = "true")]
-    pub enable_aggregator_routing: Option<String>,
-}
-
-fn address_types(text: &str) -> Result<String, String> {
-    let supported = text.split(',').take(2).eq(["InternalIP", "ExternalIP"]);
-    if supported { Ok(text.to_owned()) } else { Err("must begin with InternalIP,ExternalIP".to_owned()) }
+    /// Default admission plugins to leave out.
+    #[arg(long, value_delimiter = ',')]
+    pub disable_admission_plugins: Vec<String>,
+    /// Seconds for which a pod without its own toleration stays on a node that is not ready.
+    #[arg(long, default_value_t = 300)]
+    pub default_not_ready_toleration_seconds: i64,
+    /// Seconds for which a pod without its own toleration stays on an unreachable node.
+    #[arg(long, default_value_t = 300)]
+    pub default_unreachable_toleration_seconds: i64,
 }
 
 /// Flags for request header authentication by a front proxy.
@@ -259,6 +267,25 @@ fn port_range(text: &str) -> Result<(u16, u16), String> {
 }
 
 impl Config {
+    /// Reads the command line, and checks the flags against each other.
+    pub fn read(args: impl IntoIterator<Item: Into<String>>) -> Result<Self, daemon::Failure> {
+        let config = Config::try_parse_from(CommandLine::new(API_SERVER, args)?.args)?;
+        let is_disabled = |name: &&String| config.admission.disable_admission_plugins.contains(name);
+        if let Some(name) = config.admission.enable_admission_plugins.iter().find(is_disabled) {
+            return Err(format!("{name} is in both --enable-admission-plugins and --disable-admission-plugins").into());
+        }
+        if config.request_timeout.is_zero() {
+            return Err("--request-timeout must be greater than 0".into());
+        }
+        if (1..3600).contains(&config.service_account_max_token_expiration.as_secs()) {
+            return Err("--service-account-max-token-expiration must be at least 1h".into());
+        }
+        if config.service_account_jwks_uri.as_ref().is_some_and(|uri| !uri.starts_with("https://")) {
+            return Err("--service-account-jwks-uri must begin with https://".into());
+        }
+        Ok(config)
+    }
+
     /// Returns the advertise address, or else the bind address unless it is unspecified.
     pub fn address(&self) -> Option<SocketAddr> {
         let ip = self.advertise_address.unwrap_or(self.bind_address);

@@ -14,13 +14,16 @@ use pki::Ca;
 use crate::clock::seconds;
 use crate::signers::{SIGNERS, SigningConfig};
 
-/// The command line. Upstream flags that only repeat the content of the kubeconfig are omitted.
+/// The flags that are followed. `component_flags` has sorted out upstream's others.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "kube-controller-manager", about = "Runs the core control loops of a Kubernetes cluster")]
 pub struct Config {
     /// Path to the kubeconfig file with the API server's address and credentials
     #[arg(long)]
     pub kubeconfig: PathBuf,
+    /// Check the flags, and exit
+    #[arg(long)]
+    pub check_config: bool,
     /// Path to the PEM CA bundle to publish in every namespace as kube-root-ca.crt
     #[arg(long)]
     pub root_ca_file: Option<PathBuf>,
@@ -75,9 +78,6 @@ pub struct Config {
     /// Interval between attempts to acquire or renew the Lease
     #[arg(long, default_value = "2s", value_parser = period)]
     pub leader_elect_retry_period: Duration,
-    /// Resource type of the leader election lock
-    #[arg(long, default_value = "leases", value_parser = ["leases"])]
-    pub leader_elect_resource_lock: String,
     /// Name of the leader election Lease
     #[arg(long, default_value = "kube-controller-manager")]
     pub leader_elect_resource_name: String,

@@ -173,6 +173,7 @@ pub fn enabled(selection: &[String], gates: &[FeatureGates]) -> Result<Vec<&'sta
                 continue;
             }
             None => &mut added,
+            Some(name) if ABSENT.contains(&name) => continue,
             Some(_) => &mut left_out,
         };
         let row = named(item.trim_start_matches('-')).ok_or_else(|| ControllersError::Unknown(item.clone()))?;
@@ -181,6 +182,19 @@ pub fn enabled(selection: &[String], gates: &[FeatureGates]) -> Result<Vec<&'sta
     let chosen = |c: &&Controller| !left_out.contains(&c.name) && (all || added.contains(&c.name));
     Ok(TABLE.iter().filter(chosen).filter(|c| c.gate.is_none_or(|gate| gate.is_on(gates))).collect())
 }
+
+/// Names and aliases of upstream's controllers that Corten lacks. They can only be disabled.
+const ABSENT: &[&str] = &[
+    "cloud-node-lifecycle",
+    "cloud-node-lifecycle-controller",
+    "kube-apiserver-serving-clustertrustbundle-publisher-controller",
+    "node-route-controller",
+    "podcertificaterequest-cleaner-controller",
+    "route",
+    "selinux-warning-controller",
+    "service",
+    "service-lb-controller",
+];
 
 /// Runs the controllers. Returns only if one of them exits, which is an error.
 pub async fn run(enabled: Vec<&'static Controller>, context: Context) -> ControllersError {

@@ -81,6 +81,7 @@ use std::sync::Arc;
 
 use clap::Parser;
 use client::{Client, EventRecorder};
+use component_flags::{CONTROLLER_MANAGER, CommandLine};
 use daemon::Shutdown;
 
 use crate::config::Config;
@@ -99,12 +100,15 @@ pub fn run(args: Vec<String>, shutdown: Shutdown) -> daemon::Running {
 }
 
 async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
-    let config = Config::try_parse_from(args)?;
+    let config = Config::try_parse_from(CommandLine::new(CONTROLLER_MANAGER, args)?.args)?;
     let enabled = controllers::enabled(&config.controllers, &config.feature_gates)?;
-    let root_ca = config.read_root_ca()?;
     let legacy_token_period = clock::seconds(config.legacy_service_account_token_clean_up_period);
     let cluster_cidrs = config.parse_cluster_cidrs()?;
     let election = config.election()?;
+    if config.check_config {
+        return Ok(());
+    }
+    let root_ca = config.read_root_ca()?;
     let autoscaling = config.autoscaling.settings();
     worker::set_concurrency(config.concurrent.by_queue());
     let signing = config.read_signing()?.map(Arc::new);

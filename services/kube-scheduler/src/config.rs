@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use apimachinery::{config_file, duration};
 use client::Client;
+use client::leader::ElectionConfig;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -221,17 +222,27 @@ fn validate_leader_election(election: &LeaderElectionConfiguration) -> Result<()
         let reason = "resourceLock must be \"leases\"";
         return Err(FieldError::new(format!("resourceLock: Invalid value: {lock:?}: {reason}")));
     }
-    let constants = [
-        ("leaseDuration", &election.lease_duration, "15s"),
-        ("renewDeadline", &election.renew_deadline, "10s"),
-        ("retryPeriod", &election.retry_period, "2s"),
-    ];
-    for (name, value, supported) in constants {
-        if value.as_deref().is_some_and(|value| duration::parse(value) != duration::parse(supported)) {
-            return Err(FieldError::new(format!("{name}: only {supported} is supported")));
+    election.durations([&None; 3]).map(drop)
+}
+
+impl LeaderElectionConfiguration {
+    /// Returns the lease duration, renew deadline and retry period. The flags, in that order, override the fields.
+    pub fn durations(&self, [lease, renew, retry]: [&Option<String>; 3]) -> Result<ElectionConfig, FieldError> {
+        let read = |name: &str, flag: &Option<String>, field: &Option<String>, default: Duration| {
+            let given = flag.as_deref().or(field.as_deref()).map(duration::parse).transpose();
+            let given = given.map_err(|error| FieldError::new(format!("{name}: {error}")));
+            given.map(|given| given.filter(|given| !given.is_zero()).unwrap_or(default))
+        };
+        let default = ElectionConfig::default();
+        let lease_duration = read("leaseDuration", lease, &self.lease_duration, default.lease_duration)?;
+        let renew_deadline = read("renewDeadline", renew, &self.renew_deadline, default.renew_deadline)?;
+        let retry_period = read("retryPeriod", retry, &self.retry_period, default.retry_period)?;
+        if lease_duration <= renew_deadline || renew_deadline <= retry_period {
+            let reason = "must be greater than renewDeadline, which must be greater than retryPeriod";
+            return Err(FieldError::new(format!("leaseDuration: {reason}")));
         }
+        Ok(ElectionConfig { lease_duration, renew_deadline, retry_period })
     }
-    Ok(())
 }
 
 fn profiles(config: &KubeSchedulerConfiguration) -> Result<Vec<Profile>, FieldError> {

@@ -46,6 +46,7 @@ use std::sync::Arc;
 
 use clap::Parser;
 use client::Client;
+use component_flags::{CommandLine, SCHEDULER};
 use daemon::Shutdown;
 
 const NAME: &str = "kube-scheduler";
@@ -65,6 +66,15 @@ struct Flags {
     /// Schedule only while holding the leader election Lease
     #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
     leader_elect: bool,
+    /// Time that candidates wait after the last observed renewal before taking over leadership [default: 15s]
+    #[arg(long)]
+    leader_elect_lease_duration: Option<String>,
+    /// Time for which the leader tries to renew its Lease before it steps down [default: 10s]
+    #[arg(long)]
+    leader_elect_renew_deadline: Option<String>,
+    /// Interval between attempts to acquire or renew the Lease [default: 2s]
+    #[arg(long)]
+    leader_elect_retry_period: Option<String>,
     /// Name of the leader election Lease
     #[arg(long, default_value = NAME)]
     leader_elect_resource_name: String,
@@ -100,9 +110,12 @@ pub fn run(args: Vec<String>, shutdown: Shutdown) -> daemon::Running {
 }
 
 async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
-    let flags = Flags::try_parse_from(args)?;
+    let flags = Flags::try_parse_from(CommandLine::new(SCHEDULER, args)?.args)?;
     tracing::debug!(gates = ?flags.feature_gates, "no feature gate switches the scheduler");
     let config = config::read(flags.config.as_deref())?;
+    let overrides =
+        [&flags.leader_elect_lease_duration, &flags.leader_elect_renew_deadline, &flags.leader_elect_retry_period];
+    let durations = config.leader_election.durations(overrides)?;
     if flags.check_config {
         return Ok(());
     }
@@ -122,8 +135,9 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
         let namespace = election.resource_namespace.as_ref().unwrap_or(&flags.leader_elect_resource_namespace);
         // A standby is ready as soon as it can take over.
         metrics.set_synced();
+        let identity = client::leader::identity(NAME);
         let held =
-            leadership.insert(client::leader::acquire(&client, namespace, name, &client::leader::identity(NAME)).await);
+            leadership.insert(client::leader::acquire_with(&client, namespace, name, &identity, durations).await);
         tokio::select! {
             () = held.lost() => "leadership was lost",
             () = scheduler::run(client.clone(), settings, Arc::clone(&metrics)) => "the scheduling loop ended",

@@ -58,7 +58,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use clap::Parser;
 use client::{Client, EventQueue, EventRecorder, Informer, InformerParams, resource};
 use daemon::{Outcome, Running, Shutdown};
 use tokio::sync::{broadcast, mpsc, watch};
@@ -80,9 +79,7 @@ pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
 }
 
 async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
-    let flags = Flags::try_parse_from(args)?;
-    let mut config = flags.config.as_deref().map(KubeletConfiguration::load).transpose()?.unwrap_or_default();
-    config.override_by(&flags)?;
+    let (flags, config) = config::read(args)?;
     if flags.check_config {
         return Ok(());
     }
@@ -194,10 +191,8 @@ fn build(
     }
     let cgroups = if config.cgroups_per_qos { Some(cgroups(&config, &machine)?) } else { None };
     let client = Client::from_kubeconfig(&flags.kubeconfig)?;
-    let configured = &config.container_runtime_endpoint;
-    let endpoint = if configured.is_empty() { &flags.container_runtime_endpoint } else { configured };
     let node_ips = node_ip::resolve(flags.node_ip.as_ref());
-    let api = cri_api::Runtime::connect(cri_api::socket_path(endpoint));
+    let api = cri_api::Runtime::connect(cri_api::socket_path(&config.container_runtime_endpoint));
     let cri = runtime::Cri { api, calls: Arc::default(), is_ipv6_first: node_ips.first().is_some_and(IpAddr::is_ipv6) };
     let mine = InformerParams { field_selector: format!("spec.nodeName={node_name}"), ..InformerParams::default() };
     let own = InformerParams { field_selector: format!("metadata.name={node_name}"), ..InformerParams::default() };

@@ -1,9 +1,8 @@
 //! Command lines and configuration files of the other services. Pure.
 
-use std::collections::BTreeMap;
-
+use apimachinery::config_file::without_nulls;
 use init_api::Target;
-use machine_config::{ApiServer, Cni, Config, ControlPlane, Role, Scheduler};
+use machine_config::{ApiServer, Cni, Config, ControlPlane, ExtraArgs, Role, Scheduler};
 use node_services::{Arg, Args, SERVICES, Spec, Switch};
 use serde_json::{Value, json};
 
@@ -11,13 +10,8 @@ use crate::containerd;
 use crate::credentials::{FRONT_PROXY_CLIENT, GATEWAY_PROXY_FILE, Node};
 use crate::files::Entry;
 
-/// KubeletConfiguration defaults, which `extraConfig` can override.
-const KUBELET_DEFAULTS: &[(&str, &str)] = &[
-    // Upstream has no default limit, which lets a fork bomb in a pod take down the machine.
-    ("podPidsLimit", "4096"),
-    // Without a seccomp profile, a container can use every system call.
-    ("seccompDefault", "true"),
-];
+/// Flags whose values in `extraArgs` add to ours.
+const ADDITIVE_FLAGS: [&str; 2] = ["enable-admission-plugins", "register-with-taints"];
 pub(crate) const STORE_DATA: &str = "/var/lib/store";
 /// Makes a store without data join the members that it lists.
 pub(crate) const STORE_JOIN_FILE: &str = "/var/lib/store/join";
@@ -169,12 +163,12 @@ fn device_manager(config: &Config, node: &Node) -> Vec<String> {
     ]
 }
 
-/// Applies `extraArgs`. They replace our flags of the same name, because a repeated flag is an error.
-fn with_extra(mut args: Vec<String>, extra: &BTreeMap<String, String>) -> Vec<String> {
-    for (name, value) in extra {
+/// Applies `extraArgs`. Except for [`ADDITIVE_FLAGS`], they replace our flags of the same name.
+fn with_extra(mut args: Vec<String>, extra: &ExtraArgs) -> Vec<String> {
+    for (name, values) in extra {
         let flag = format!("--{name}");
-        args.retain(|arg| arg.split('=').next() != Some(&flag));
-        args.push(format!("{flag}={value}"));
+        args.retain(|arg| ADDITIVE_FLAGS.contains(&name.as_str()) || arg.split('=').next() != Some(&flag));
+        args.extend(values.iter().map(|value| format!("{flag}={value}")));
     }
     args
 }
@@ -340,26 +334,43 @@ fn kubelet(config: &Config, node: &Node) -> Vec<String> {
 }
 
 fn kubelet_configuration(config: &Config, node: &Node, cgroup_v2: bool) -> String {
-    let cgroups = if cgroup_v2 { "" } else { "failCgroupV1: false\nenforceNodeAllocatable: []\n" };
-    // Each value is written as one line of JSON, which is valid YAML.
-    let own = &config.machine.kubelet.extra_config;
-    let address = json!(any_address(node)).to_string();
-    let defaults = KUBELET_DEFAULTS.iter().copied().chain([("address", address.as_str())]);
-    let defaults = defaults.filter(|(name, _)| !own.contains_key(*name));
-    let extra = own.iter().map(|(name, value)| format!("{name}: {value}\n"));
-    let extra: String = extra.chain(defaults.map(|(name, value)| format!("{name}: {value}\n"))).collect();
-    format!(
-        "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n\
-         authentication:\n  anonymous:\n    enabled: false\n  webhook:\n    enabled: true\n    cacheTTL: 4s\n  x509:\n    clientCAFile: {PKI}/ca.crt\n\
-         authorization:\n  mode: Webhook\n  webhook:\n    cacheAuthorizedTTL: 4s\n    cacheUnauthorizedTTL: 4s\n\
-         cgroupDriver: cgroupfs\n{cgroups}\
-         clusterDNS: {dns}\nclusterDomain: {domain}\n\
-         containerRuntimeEndpoint: unix:///run/containerd/containerd.sock\n\
-         failSwapOn: false\n\
-         resolvConf: /run/resolv.conf\n\
-         tlsCertFile: {PKI}/kubelet.crt\ntlsPrivateKeyFile: {PKI}/kubelet.key\n{extra}",
+    let mut fields = json!({
+        "apiVersion": "kubelet.config.k8s.io/v1beta1",
+        "kind": "KubeletConfiguration",
+        "address": any_address(node),
+        "authentication": {
+            "anonymous": {"enabled": false},
+            "webhook": {"enabled": true, "cacheTTL": "4s"},
+            "x509": {"clientCAFile": format!("{PKI}/ca.crt")},
+        },
+        "authorization": {"mode": "Webhook", "webhook": {"cacheAuthorizedTTL": "4s", "cacheUnauthorizedTTL": "4s"}},
+        "cgroupDriver": "cgroupfs",
         // Every pod has the primary family, and musl would send each query to both addresses.
-        dns = json!([config.cluster.dns_service_ips()[0]]),
-        domain = config.cluster.dns_domain,
-    )
+        "clusterDNS": [config.cluster.dns_service_ips()[0]],
+        "clusterDomain": config.cluster.dns_domain,
+        "containerRuntimeEndpoint": "unix:///run/containerd/containerd.sock",
+        "failSwapOn": false,
+        // Upstream has no default limit, which lets a fork bomb in a pod take down the machine.
+        "podPidsLimit": 4096,
+        "resolvConf": "/run/resolv.conf",
+        // Without a seccomp profile, a container can use every system call.
+        "seccompDefault": true,
+        "tlsCertFile": format!("{PKI}/kubelet.crt"),
+        "tlsPrivateKeyFile": format!("{PKI}/kubelet.key"),
+    });
+    if !cgroup_v2 {
+        fields["failCgroupV1"] = json!(false);
+        fields["enforceNodeAllocatable"] = json!([]);
+    }
+    overlay(&mut fields, without_nulls(json!(config.machine.kubelet.extra_config)));
+    // Each value is written as one line of JSON, which is valid YAML.
+    fields.as_object().into_iter().flatten().map(|(name, value)| format!("{name}: {value}\n")).collect()
+}
+
+/// Replaces the fields of `base` that `own` has, at any depth.
+fn overlay(base: &mut Value, own: Value) {
+    match own {
+        Value::Object(own) if base.is_object() => own.into_iter().for_each(|(name, own)| overlay(&mut base[name], own)),
+        own => *base = own,
+    }
 }

@@ -185,6 +185,7 @@ pub(crate) fn own_files(config: &Config, keys: &ControlPlane, node: &Node) -> Re
 fn issue_own(config: &Config, keys: &ControlPlane, node: &Node) -> Result<PerIdentity<Issued>, Error> {
     let authorities = Authorities::new(config, keys)?;
     let mut names = config.machine.cert_sans.clone();
+    names.extend(config.machine.network.fqdn());
     names.push(config.cluster.endpoint.host.clone());
     names.extend(config.cluster.virtual_ip.map(|shared| shared.address.to_string()));
     names.extend([Ipv4Addr::LOCALHOST.to_string(), Ipv6Addr::LOCALHOST.to_string()]);
@@ -253,6 +254,7 @@ fn front_proxy_files(keys: &ControlPlane, client: IssueRequest) -> Result<Vec<En
 pub(crate) fn api_server(config: &Config, node: &Node) -> IssueRequest {
     let domain = &config.cluster.dns_domain;
     let mut wanted = config.machine.cert_sans.clone();
+    wanted.extend(config.machine.network.fqdn());
     wanted.push(config.cluster.endpoint.host.clone());
     wanted.extend(config.cluster.virtual_ip.map(|shared| shared.address.to_string()));
     let (mut names, mut ips) = split(&wanted);

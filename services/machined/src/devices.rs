@@ -34,7 +34,7 @@ async fn ask(socket: &Path) -> io::Result<Vec<DeviceStatus>> {
 
 /// Returns the tree that `device-manager` reads.
 pub(crate) fn host_root(paths: &Paths, config: Option<&Devices>) -> PathBuf {
-    paths.at(config.and_then(|own| own.extra_args.get("host-root")).map_or("/", |r| r))
+    paths.at(config.and_then(|own| own.extra_args.get("host-root")?.last()).map_or("/", |r| r))
 }
 
 /// Lists the devices below `root` without classes and allocations. Blocks, since drivers may ask their hardware.

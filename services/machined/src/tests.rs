@@ -131,7 +131,7 @@ fn required_files_exist_with_correct_identity() {
 fn arguments_follow_the_configuration() {
     let text = document().0.replace(
         "  network:\n    # hostname",
-        "  kubelet: {extraArgs: {node-ip: 192.0.2.1, v: \"2\"}, extraConfig: {cpuManagerPolicy: static, systemReserved: {cpu: 500m}, maxPods: 50}}\n  network:\n    # hostname",
+        "  kubelet: {extraArgs: {node-ip: 192.0.2.1, v: 2, register-with-taints: 'a:NoSchedule'}, extraConfig: {authorization: {mode: null, webhook: {cacheAuthorizedTTL: 1m}}, cpuManagerPolicy: static, systemReserved: {cpu: 500m}, maxPods: 50}}\n  network:\n    # hostname",
     );
     let text = text.replace("allowSchedulingOnControlPlanes: true", "allowSchedulingOnControlPlanes: false");
     let pools = "  loadBalancerPools: [{name: lan, addresses: [192.0.2.0/28, 192.0.2.64-192.0.2.70]}]\n";
@@ -149,14 +149,18 @@ fn arguments_follow_the_configuration() {
         ("metal-controller-manager", "--load-balancer-pool=lan=192.0.2.0/28,192.0.2.64-192.0.2.70"),
         ("kubelet", "--node-ip=192.0.2.1"),
         ("kubelet", "--v=2"),
+        ("kubelet", "--register-with-taints=a:NoSchedule"),
         ("cluster-dns", "--cluster-ip=10.96.0.10"),
         ("pod-network", "--service-cluster-ip-range=10.96.0.0/12"),
     ] {
         assert!(args(service).lines().any(|l| l == line), "{service}: {line} in {}", args(service));
     }
     assert_eq!(args("kubelet").matches("--node-ip").count(), 1);
-    let fields = "cpuManagerPolicy: \"static\"\nmaxPods: 50\nsystemReserved: {\"cpu\":\"500m\"}\npodPidsLimit: 4096\nseccompDefault: true\naddress: \"0.0.0.0\"\n";
-    assert!(files["/etc/kubernetes/kubelet.yaml"].ends_with(fields), "{}", files["/etc/kubernetes/kubelet.yaml"]);
+    let authorization =
+        r#"authorization: {"mode":"Webhook","webhook":{"cacheAuthorizedTTL":"1m","cacheUnauthorizedTTL":"4s"}}"#;
+    for field in ["maxPods: 50", r#"systemReserved: {"cpu":"500m"}"#, "podPidsLimit: 4096", authorization] {
+        assert!(files["/etc/kubernetes/kubelet.yaml"].lines().any(|line| line == field), "{field}");
+    }
     assert!(args("kube-scheduler").ends_with('\n'));
     let worker = Config { role: machine_config::Role::Worker, ..config };
     let files = crate::args::files(&worker, &node(), true);

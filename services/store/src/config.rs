@@ -33,6 +33,12 @@ pub struct Config {
     /// URLs to listen on for client traffic
     #[arg(long, value_delimiter = ',', default_value = "http://127.0.0.1:2379")]
     pub listen_client_urls: Vec<Url>,
+    /// Further URLs that serve only metrics and health; https uses the certificates for client traffic
+    #[arg(long, value_delimiter = ',')]
+    pub listen_metrics_urls: Vec<Url>,
+    /// Check the flags, and exit
+    #[arg(long)]
+    pub check_config: bool,
     /// Client URLs of this member to advertise to the rest of the cluster
     #[arg(long, value_delimiter = ',', default_value = "http://127.0.0.1:2379")]
     pub advertise_client_urls: Vec<Url>,
@@ -91,7 +97,7 @@ pub struct Config {
     #[arg(long, default_value_t = 100_000)]
     pub max_watchers_per_stream: usize,
     /// Interval between progress notifications of idle watches; 0 means the default
-    #[arg(long, alias = "experimental-watch-progress-notify-interval", default_value = "10m", value_parser = duration)]
+    #[arg(long, default_value = "10m", value_parser = duration)]
     pub watch_progress_notify_interval: Duration,
 }
 
@@ -196,6 +202,7 @@ impl Config {
                 return Err(Invalid(format!("{url}: plain HTTP is allowed on loopback addresses only")));
             }
         }
+        self.listen_metrics_urls.iter().try_for_each(|url| url.address().map(drop))?;
         self.retention()?;
         if self.client_cert_auth && self.trusted_ca_file.is_none() {
             return Err(Invalid("--client-cert-auth needs --trusted-ca-file".into()));

@@ -34,6 +34,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser;
+use component_flags::{CommandLine, STORE};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
@@ -65,7 +66,11 @@ async fn run_member(args: Vec<String>, shutdown: daemon::Shutdown, faults: Fault
         let command = offline::Offline::try_parse_from(args)?;
         return Ok(tokio::task::spawn_blocking(move || offline::run(command)).await??);
     }
-    let config = Config::try_parse_from(args)?.with_join_file()?;
+    let config = Config::try_parse_from(CommandLine::new(STORE, args)?.args)?;
+    if config.check_config {
+        return Ok(config.validate()?);
+    }
+    let config = config.with_join_file()?;
     config.validate()?;
     let fatal = Fatal::new();
     space::release_ballast(&config.data_dir);
@@ -129,6 +134,9 @@ async fn serve(member: Arc<Member>, core: Handle, shutdown: daemon::Shutdown) ->
         tasks.spawn(server.clone().serve(url.clone()));
     }
     drop(server);
+    for url in &member.config.listen_metrics_urls {
+        tasks.spawn(Server::for_monitors(member.clone(), shutdown.clone()).serve(url.clone()));
+    }
     let compact = compactor::run(member.clone(), retention, shutdown.clone());
     let (lead, compare) = (member.clone().lead(shutdown.clone()), corruption::run(member, shutdown));
     tasks.spawn(async move {

@@ -7,6 +7,7 @@ mod conformance;
 mod connections;
 mod encryption;
 pub mod extension;
+mod flags;
 mod flood;
 mod golden;
 mod helm;
@@ -64,6 +65,13 @@ const CHECKS: &[Check] = &[
         arguments: &["--shutdown-delay-duration=1s"],
         files: &[],
         run: |stack| Box::pin(connections::run(stack)),
+    },
+    Check {
+        name: "flags",
+        store: Store::Corten,
+        arguments: flags::ARGUMENTS,
+        files: &[],
+        run: |stack| Box::pin(flags::run(stack)),
     },
     plain("surface", Store::Corten, |stack| Box::pin(surface::run(stack))),
     Check {

@@ -22,7 +22,12 @@ pub(crate) fn run(args: &Validate) -> anyhow::Result<()> {
         pe::signed_addon(addon, &arguments.command_line())
             .map_err(|error| anyhow::anyhow!("{}: machine.kernel.signedAddon {error}", args.file.display()))?;
     }
+    for warning in &config.warnings {
+        println!("{}", crate::output::printable(warning));
+    }
     println!("{} is valid", args.file.display());
-    println!("not checked: the services' own flags and files; `cortenctl apply-config --dry-run` checks those");
+    println!(
+        "not checked: the services' own files, and their limits on values; `cortenctl apply-config --dry-run` checks those"
+    );
     Ok(())
 }

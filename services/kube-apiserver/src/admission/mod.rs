@@ -167,8 +167,10 @@ pub async fn validate(cx: &Context<'_>, request: AdmissionRequest<'_>) -> Result
 }
 
 fn is_enabled(plugin: &dyn Plugin, cx: &Context<'_>) -> bool {
-    plugin.is_enabled_by_default()
-        || cx.state.config.kubeadm.enable_admission_plugins.iter().any(|name| name == plugin.name())
+    let flags = &cx.state.config.admission;
+    let is_in = |names: &[String]| names.iter().any(|name| name == plugin.name());
+    (plugin.is_enabled_by_default() || is_in(&flags.enable_admission_plugins))
+        && !is_in(&flags.disable_admission_plugins)
 }
 
 /// Returns the time since `begun` and resets it, so the clock is read only once per plugin.

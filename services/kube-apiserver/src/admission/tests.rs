@@ -24,14 +24,23 @@ fn pods_get_a_token_where_the_field_expects_it() {
 }
 
 #[test]
+fn the_table_of_flags_lists_these_plugins() {
+    use component_flags::admission::{PLUGINS as LISTED, State};
+    let listed = LISTED.iter().filter(|(_, state)| matches!(state, State::On | State::Off | State::Required));
+    let mut own: Vec<_> = super::PLUGINS.iter().map(|plugin| (plugin.name(), plugin.is_enabled_by_default())).collect();
+    own.sort_unstable();
+    assert_eq!(own, listed.map(|(name, state)| (*name, *state != State::Off)).collect::<Vec<_>>());
+}
+
+#[test]
 fn tolerations_are_added_once() {
     let mut pod = json!({"spec": {"tolerations": [{"key": "node.kubernetes.io/not-ready", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 5}]}});
-    tolerations::apply(&mut pod);
-    tolerations::apply(&mut pod);
+    tolerations::apply(&mut pod, [30, 300]);
+    tolerations::apply(&mut pod, [30, 300]);
     let list = pod["spec"]["tolerations"].as_array().expect("list");
     assert_eq!((list.len(), &list[0]["tolerationSeconds"], &list[1]["tolerationSeconds"]), (2, &json!(5), &json!(300)));
     let mut all = json!({"spec": {"tolerations": [{"operator": "Exists"}]}});
-    tolerations::apply(&mut all);
+    tolerations::apply(&mut all, [30, 300]);
     assert_eq!(all["spec"]["tolerations"].as_array().map(Vec::len), Some(1));
 }
 

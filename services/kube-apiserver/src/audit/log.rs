@@ -5,6 +5,7 @@ use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
+use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -32,8 +33,12 @@ struct Open {
 }
 
 impl Log {
-    /// Opens the log for appending, creates its directory if needed and prunes backups.
+    /// Opens the log for appending, creates its directory if needed and prunes backups. `-` is standard output.
     pub fn open(path: &Path, limits: Limits) -> io::Result<Self> {
+        if path == Path::new("-") {
+            let open = Mutex::new(Open { file: io::stdout().as_fd().try_clone_to_owned()?.into(), size: 0 });
+            return Ok(Self { path: path.to_owned(), limits: Limits { size: u64::MAX, ..limits }, open });
+        }
         std::fs::create_dir_all(directory_of(path))?;
         let log = Self { path: path.to_owned(), limits, open: Mutex::new(Open::at(path)?) };
         log.prune(Timestamp::now())?;

@@ -29,8 +29,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// Default and maximum timeout of requests that are not long-running.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time that requests wait for the RBAC bootstrap policy after startup.
 const RBAC_BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(10);
 const AUDIT_ID: &str = "audit-id";
@@ -120,20 +118,20 @@ fn audit_id(headers: &HeaderMap) -> String {
     given.map_or_else(|| uuid::Uuid::new_v4().to_string(), str::to_string)
 }
 
-/// Returns the `timeout` parameter capped at [`REQUEST_TIMEOUT`], or `None` for long-running requests.
-fn request_timeout(attributes: &Attributes, query: &Query) -> Result<Option<Duration>, ApiError> {
+/// Returns the `timeout` parameter capped at `limit`, or `None` for long-running requests.
+fn request_timeout(attributes: &Attributes, query: &Query, limit: Duration) -> Result<Option<Duration>, ApiError> {
     if is_long_running(attributes) {
         return Ok(None);
     }
     let requested = match query.get("timeout") {
-        "" => return Ok(Some(REQUEST_TIMEOUT)),
+        "" => return Ok(Some(limit)),
         // A negative timeout is treated as unset.
         text => config::duration(text.strip_prefix('-').unwrap_or(text)).map_err(|reason| {
             ApiError::bad_request(format!("invalid timeout specified in the request URL - {reason}"))
         })?,
     };
     let none = requested.is_zero() || query.get("timeout").starts_with('-');
-    Ok(Some(if none { REQUEST_TIMEOUT } else { requested.min(REQUEST_TIMEOUT) }))
+    Ok(Some(if none { limit } else { requested.min(limit) }))
 }
 
 fn is_apply(headers: &HeaderMap) -> bool {
@@ -150,7 +148,7 @@ async fn chain(
     request_state: &mut RequestState,
 ) -> Result<Response, ApiError> {
     let path = request.uri().path().to_string();
-    let authenticated = match request_timeout(&info.attributes, &query) {
+    let authenticated = match request_timeout(&info.attributes, &query, state.config.request_timeout) {
         Ok(limit) => authenticate(&state, &peer, request.headers(), &path).await.map(|caller| (limit, caller)),
         Err(error) => Err(error),
     };

@@ -21,7 +21,6 @@ use crate::storage::encryption::Encryption;
 use crate::storage::{Storage, Store, compactor};
 use crate::tokens::Tokens;
 use api_resources::registry::Registry;
-use clap::{CommandFactory, FromArgMatches};
 use daemon::backoff::Backoff;
 use daemon::tls::ClientAuth;
 use std::net::SocketAddr;
@@ -51,7 +50,7 @@ pub fn run(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::Running {
 }
 
 async fn run_process(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::Outcome {
-    let config = parse_flags(args)?;
+    let config = Config::read(args)?;
     if config.check_config {
         return check_files(&config);
     }
@@ -176,17 +175,6 @@ async fn become_ready(state: Shared) {
     tracing::info!("ready");
 }
 
-/// Parses the command line and rejects names of admission plugins that do not exist.
-fn parse_flags(args: impl IntoIterator<Item: Into<std::ffi::OsString> + Clone>) -> Result<Config, clap::Error> {
-    let command = Config::command().mut_arg("enable_admission_plugins", |arg| arg.value_parser(plugin));
-    Config::from_arg_matches(&command.try_get_matches_from(args)?)
-}
-
-fn plugin(name: &str) -> Result<String, String> {
-    let known = PLUGINS.iter().any(|plugin| plugin.name() == name);
-    if known { Ok(name.to_owned()) } else { Err("unknown admission plugin".to_owned()) }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -201,7 +189,7 @@ mod tests {
                 --requestheader-username-headers=X-Remote-User --secure-port=6443 --service-account-issuer=https://kubernetes.default.svc.cluster.local \
                 --service-account-key-file=p --service-account-signing-key-file=k --service-cluster-ip-range=10.96.0.0/12 --tls-cert-file=c \
                 --tls-private-key-file=k";
-            parse_flags(["kube-apiserver"].into_iter().chain(given.split_whitespace()).chain(more.split(' ')))
+            Config::read(["kube-apiserver"].into_iter().chain(given.split_whitespace()).chain(more.split(' ')))
         };
         let settled = "--allow-privileged=true --enable-admission-plugins=NodeRestriction \
                        --kubelet-preferred-address-types=InternalIP,ExternalIP,Hostname";
@@ -209,7 +197,10 @@ mod tests {
         for other in [
             "--allow-privileged=false",
             "--enable-admission-plugins=AlwaysDeny",
-            "--kubelet-preferred-address-types=Hostname,InternalIP",
+            "--enable-admission-plugins=Priority --disable-admission-plugins=Priority",
+            "--request-timeout=0",
+            "--service-account-max-token-expiration=59m",
+            "--service-account-jwks-uri=http://keys",
         ] {
             assert!(parse(other).is_err(), "{other}");
         }

@@ -37,6 +37,8 @@ pub struct Tokens {
     cache: SignatureCache,
     issuers: Vec<String>,
     audiences: Vec<String>,
+    jwks_uri: Option<String>,
+    extends_expiration: bool,
 }
 
 impl Tokens {
@@ -57,6 +59,8 @@ impl Tokens {
             cache: SignatureCache::default(),
             issuers: config.service_account_issuer.clone(),
             audiences: config.audiences().to_vec(),
+            jwks_uri: config.service_account_jwks_uri.clone(),
+            extends_expiration: config.service_account_extend_token_expiration,
         })
     }
 
@@ -71,7 +75,7 @@ impl Tokens {
 
     /// Signs a token that is valid for `seconds` from the Unix time `now`.
     pub fn issue(&self, bound: &Bound, audiences: &[String], seconds: i64, now: i64) -> Result<String, String> {
-        let extend = audiences.iter().all(|a| self.audiences.contains(a));
+        let extend = self.extends_expiration && audiences.iter().all(|a| self.audiences.contains(a));
         let claims = claims::build(self.issuer(), bound, audiences, claims::Lifetime { seconds, now, extend });
         let mut header = Header::new(self.signer.algorithm);
         header.typ = None;
@@ -116,9 +120,10 @@ impl Tokens {
         let mut algorithms: Vec<&str> = self.verifiers.iter().map(Verifier::algorithm_name).collect();
         algorithms.sort_unstable();
         algorithms.dedup();
+        let below_issuer = format!("{}/openid/v1/jwks", self.issuer().trim_end_matches('/'));
         json!({
             "issuer": self.issuer(),
-            "jwks_uri": format!("{}/openid/v1/jwks", self.issuer().trim_end_matches('/')),
+            "jwks_uri": self.jwks_uri.as_ref().unwrap_or(&below_issuer),
             "response_types_supported": ["id_token"],
             "subject_types_supported": ["public"],
             "id_token_signing_alg_values_supported": algorithms,

@@ -13,6 +13,8 @@ fn tokens(pem: &str) -> Tokens {
         cache: SignatureCache::default(),
         issuers: vec![ISSUER.into()],
         audiences: vec!["api".into()],
+        jwks_uri: None,
+        extends_expiration: true,
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use apimachinery::yaml;
 use clap::{Arg, ArgAction, Command};
+use component_flags::{CommandLine, PROXY};
 use daemon::Failure;
 use ipnet::IpNet;
 use serde_json::Value;
@@ -103,17 +104,14 @@ impl Default for Config {
 impl Config {
     /// Reads the command line and the file that it names. Flags override the file.
     pub fn new(args: Vec<String>) -> Result<Config, Failure> {
-        let flags = command().try_get_matches_from(args)?;
+        let flags = command().try_get_matches_from(CommandLine::new(PROXY, args)?.args)?;
         let mut config = Config { only_checks: flags.get_flag("check-config"), ..Config::default() };
         if let Some(path) = flags.get_one::<String>("config") {
             config.read_file(Path::new(path)).map_err(|source| Error::File { path: path.into(), source })?;
         }
         for setting in SETTINGS.iter().filter(|setting| !setting.flag.is_empty()) {
-            if let Some(values) = flags.get_many::<String>(setting.flag) {
-                let values: Vec<&str> = values.map(String::as_str).collect();
-                // A repeated flag extends a list, and replaces any other value.
-                let counting = if setting.is_list { &values[..] } else { &values[values.len().saturating_sub(1)..] };
-                config.set(setting, format!("--{}", setting.flag), &counting.join(","))?;
+            if let Some(value) = flags.get_one::<String>(setting.flag) {
+                config.set(setting, format!("--{}", setting.flag), value)?;
             }
         }
         config.complete()
@@ -178,11 +176,7 @@ impl Config {
 }
 
 fn command() -> Command {
-    let flag = |setting: &Setting| {
-        let flag = Arg::new(setting.flag).long(setting.flag).help(setting.help).action(ArgAction::Append);
-        let flag = flag.value_name("VALUE").allow_negative_numbers(true);
-        if setting.is_switch { flag.num_args(0..=1).require_equals(true).default_missing_value("true") } else { flag }
-    };
+    let flag = |setting: &Setting| Arg::new(setting.flag).long(setting.flag).help(setting.help).value_name("VALUE");
     Command::new("kube-proxy")
         .about("Programs nftables on this node from the cluster's Services and EndpointSlices.")
         .arg(Arg::new("config").long("config").value_name("FILE").help("A KubeProxyConfiguration; flags override it"))
@@ -193,7 +187,6 @@ fn command() -> Command {
                 .help("Check the settings and exit"),
         )
         .args(SETTINGS.iter().filter(|setting| !setting.flag.is_empty()).map(flag))
-        .mut_arg("v", |verbosity| verbosity.short('v'))
 }
 
 /// Writes the value of a field as that of its flag. An unset value becomes empty.
@@ -252,7 +245,10 @@ mod tests {
             logging: {verbosity: 0, options: {json: {infoBufferSize: '0'}}}\nnodePortAddresses: null\nportRange: ''\n\
             nftables: {masqueradeAll: false, masqueradeBit: null, minSyncPeriod: 0s, syncPeriod: 0s}\n\
             oomScoreAdj: null\nshowHiddenMetricsForVersion: ''\nfeatureGates: {NFTablesProxyMode: true}";
-        assert_eq!(read(fields, "-v=2 --oom-score-adj -998 --proxy-mode=nftables").unwrap(), read("", "").unwrap());
+        assert_eq!(
+            read(fields, "-v=2 --ipvs-strict-arp --oom-score-adj -998 --proxy-mode=nftables").unwrap(),
+            read("", "").unwrap()
+        );
     }
 
     #[test]
@@ -261,8 +257,8 @@ mod tests {
             ("mode: ipvs", "", ": mode: ipvs is not supported; use nftables"),
             ("", "--proxy-mode=iptables --check-config", "--proxy-mode: iptables is not supported; use nftables"),
             ("detectLocalMode: BridgeInterface", "", "is not supported; use ClusterCIDR or NodeCIDR"),
-            ("", "--profiling", "true is not supported; use false"),
-            ("", "--ipvs-scheduler=rr", "unexpected argument '--ipvs-scheduler'"),
+            ("", "--init-only", "--init-only: is not supported"),
+            ("", "--ipvs=rr", "unexpected argument '--ipvs'"),
             ("conntrack: {max: 1}", "", ": conntrack.max: unknown field"),
             ("conntrack: 1", "", ": conntrack: must be a mapping"),
             ("nftables: {masqueradeBit: 32}", "", ": nftables.masqueradeBit: must be between 0 and 31"),

@@ -1,4 +1,5 @@
-//! The table of settings, each with its field of KubeProxyConfiguration and upstream's flag.
+//! The table of settings, each with its field of KubeProxyConfiguration and upstream's flag. Flags that the
+//! proxy does not follow are sorted out before, by `component_flags`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -21,31 +22,20 @@ pub struct Setting {
     pub field: &'static str,
     pub flag: &'static str,
     pub help: &'static str,
-    /// True if the flag means `true` without a value.
-    pub is_switch: bool,
-    pub is_list: bool,
     pub read: Read,
 }
 
 const fn value(field: &'static str, flag: &'static str, help: &'static str, read: Read) -> Setting {
-    Setting { field, flag, help, is_switch: false, is_list: false, read }
+    Setting { field, flag, help, read }
 }
 
-const fn switch(field: &'static str, flag: &'static str, help: &'static str, read: Read) -> Setting {
-    Setting { is_switch: true, ..value(field, flag, help, read) }
+/// Describes a field that tunes a mechanism which this proxy lacks, or another mode. It never affects packets.
+const fn ignored(field: &'static str) -> Setting {
+    value(field, "", "", |_, _| Ok(()))
 }
 
-const fn list(field: &'static str, flag: &'static str, help: &'static str, read: Read) -> Setting {
-    Setting { is_list: true, ..value(field, flag, help, read) }
-}
-
-/// Describes a setting that tunes a mechanism which this proxy lacks, or another mode. It never affects packets.
-const fn ignored(field: &'static str, flag: &'static str) -> Setting {
-    value(field, flag, "Accepted, without effect", |_, _| Ok(()))
-}
-
-const fn always_off(field: &'static str, flag: &'static str) -> Setting {
-    switch(field, flag, "Must be false", |_, text| one_of(text, &["false"]))
+const fn always_off(field: &'static str) -> Setting {
+    value(field, "", "", |_, text| one_of(text, &["false"]))
 }
 
 pub const SETTINGS: &[Setting] = &[
@@ -55,7 +45,7 @@ pub const SETTINGS: &[Setting] = &[
     value("hostnameOverride", "hostname-override", "The name of the Node, if not the hostname", |config, text| {
         set(&mut config.node_name, text.to_owned())
     }),
-    list("clusterCIDR", "cluster-cidr", "The ranges of pod addresses, separated by commas", |config, text| {
+    value("clusterCIDR", "cluster-cidr", "The ranges of pod addresses, separated by commas", |config, text| {
         set(&mut config.cluster_cidrs, ranges(text)?)
     }),
     value(
@@ -71,14 +61,14 @@ pub const SETTINGS: &[Setting] = &[
     value("bindAddress", "bind-address", "Replaces the Node's primary address", |config, text| {
         set(&mut config.bind_address, Some(text.parse::<IpAddr>()?).filter(|address| !address.is_unspecified()))
     }),
-    list("nodePortAddresses", "nodeport-addresses", "Ranges of addresses for node ports, or primary", node_ports),
+    value("nodePortAddresses", "nodeport-addresses", "Ranges of addresses for node ports, or primary", node_ports),
     value("healthzBindAddress", "healthz-bind-address", "The address of /healthz and /livez", |config, text| {
         set(&mut config.healthz_address, listen_address(text, HEALTHZ_PORT)?)
     }),
     value("metricsBindAddress", "metrics-bind-address", "The address of /metrics and /proxyMode", |config, text| {
         set(&mut config.metrics_address, listen_address(text, METRICS_PORT)?)
     }),
-    switch("nftables.masqueradeAll", "masquerade-all", "Masquerades pods at cluster IPs too", |config, text| {
+    value("nftables.masqueradeAll", "masquerade-all", "Masquerades pods at cluster IPs too", |config, text| {
         set(&mut config.masquerades_all, text.parse()?)
     }),
     value("nftables.masqueradeBit", "", "", |config, text| {
@@ -114,31 +104,30 @@ pub const SETTINGS: &[Setting] = &[
     value("conntrack.udpStreamTimeout", "conntrack-udp-timeout-stream", TIMEOUT, |config, text| {
         set(&mut config.conntrack.udp_stream_timeout, period(text)?)
     }),
-    switch("conntrack.tcpBeLiberal", "conntrack-tcp-be-liberal", "Tracks late packets, drops none", |config, text| {
+    value("conntrack.tcpBeLiberal", "conntrack-tcp-be-liberal", "Tracks late packets, drops none", |config, text| {
         set(&mut config.conntrack.is_tcp_liberal, text.parse()?)
     }),
     // No gate switches the proxy, so the values are only checked.
-    list("featureGates", "feature-gates", "Name=true|false pairs, separated by commas", |_, text| {
+    value("featureGates", "feature-gates", "Name=true|false pairs, separated by commas", |_, text| {
         Ok(text.parse::<FeatureGates>().map(drop)?)
     }),
-    switch("", "cleanup", "Deletes the rules and exits", |config, text| set(&mut config.cleans_up, text.parse()?)),
-    always_off("bindAddressHardFail", "bind-address-hard-fail"),
-    always_off("enableProfiling", "profiling"),
-    always_off("windowsRunAsService", ""),
-    always_off("", "init-only"),
-    ignored("clientConnection.acceptContentTypes", ""),
-    ignored("clientConnection.burst", "kube-api-burst"),
-    ignored("clientConnection.contentType", "kube-api-content-type"),
-    ignored("clientConnection.qps", "kube-api-qps"),
-    ignored("configSyncPeriod", "config-sync-period"),
-    ignored("detectLocal", ""),
-    ignored("iptables", ""),
-    ignored("ipvs", ""),
-    ignored("logging", "v"),
-    ignored("oomScoreAdj", "oom-score-adj"),
-    ignored("portRange", ""),
-    ignored("showHiddenMetricsForVersion", "show-hidden-metrics-for-version"),
-    ignored("winkernel", ""),
+    value("", "cleanup", "Deletes the rules and exits", |config, text| set(&mut config.cleans_up, text.parse()?)),
+    always_off("bindAddressHardFail"),
+    ignored("enableProfiling"),
+    always_off("windowsRunAsService"),
+    ignored("clientConnection.acceptContentTypes"),
+    ignored("clientConnection.burst"),
+    ignored("clientConnection.contentType"),
+    ignored("clientConnection.qps"),
+    ignored("configSyncPeriod"),
+    ignored("detectLocal"),
+    ignored("iptables"),
+    ignored("ipvs"),
+    ignored("logging"),
+    ignored("oomScoreAdj"),
+    ignored("portRange"),
+    ignored("showHiddenMetricsForVersion"),
+    ignored("winkernel"),
 ];
 
 const TIMEOUT: &str = "The time after which an idle flow is forgotten; 0 leaves the kernel's value";

@@ -7,8 +7,6 @@ use crate::image_reference::PatternError;
 /// An invalid setting. Each message starts with the field's path, which locates its line in the file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ValidationError {
-    #[error("readOnlyPort: an unauthenticated port is not supported, only 0")]
-    ReadOnlyPort,
     #[error("crashLoopBackOff.maxContainerRestartPeriod: must be between 1s and 300s")]
     RestartPeriodOutOfRange,
     #[error("maxParallelImagePulls: must not be larger than 1 unless serializeImagePulls is false")]
@@ -63,8 +61,6 @@ pub enum ValidationError {
     AllowlistWithoutPolicy,
     #[error("preloadedImagesVerificationAllowlist[{index}]: {pattern:?} {source}")]
     InvalidPattern { index: usize, pattern: String, source: PatternError },
-    #[error("{field}: {value} is not supported, only {supported}")]
-    FixedValue { field: String, value: String, supported: String },
     #[error(transparent)]
     Eviction(#[from] ThresholdError),
 }
@@ -77,13 +73,4 @@ pub enum ContentError {
     Located { report: String },
     #[error("kind must be KubeletConfiguration of kubelet.config.k8s.io/v1beta1")]
     WrongKind,
-}
-
-/// An invalid flag that overrides the configuration file.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum FlagError {
-    #[error("--eviction-hard: {value:?} is not of the form signal<quantity,...")]
-    EvictionSyntax { value: String },
-    #[error("--eviction-hard: {0}")]
-    EvictionValue(#[source] ValidationError),
 }

@@ -1,18 +1,18 @@
-//! Flags and the KubeletConfiguration file. [`validation`] checks values, [`fixed`] lists the fields with one supported
-//! value and [`tuning`] those that are ignored.
+//! Flags and the KubeletConfiguration file. [`validation`] checks values. The table of `component_flags` maps flags to
+//! fields, and sorts out the settings that this kubelet does not follow.
 
 mod duration;
 mod error;
-mod fixed;
 pub mod thresholds;
-mod tuning;
 mod validation;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use apimachinery::config_file::{self, Lines};
 use clap::Parser;
+use component_flags::{CommandLine, KUBELET};
 use feature_gates::FeatureGates;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -20,9 +20,7 @@ use serde_json::Value;
 use crate::cpuset::CpuSet;
 use crate::pod::{Map, amount};
 pub use duration::GoDuration;
-use error::{ContentError, FlagError};
-pub use fixed::Fixed;
-pub use tuning::Tuning;
+use error::ContentError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
@@ -34,7 +32,7 @@ pub enum ConfigError {
 
 /// The Kubernetes node agent. Registers the node and runs the pods assigned to it.
 #[derive(Clone, Debug, Parser)]
-#[command(name = "kubelet")]
+#[command(name = "kubelet", after_help = "As upstream, flags such as --max-pods override the fields of --config.")]
 pub struct Flags {
     /// Path to a KubeletConfiguration file. Built-in defaults are used if omitted.
     #[arg(long)]
@@ -54,19 +52,12 @@ pub struct Flags {
     /// IP address of the node, or one of each family with a comma. Defaults to the source address of the default route.
     #[arg(long)]
     pub node_ip: Option<crate::node_ip::NodeIps>,
-    /// Unix socket of the CRI container runtime.
-    #[arg(long, default_value = "unix:///run/containerd/containerd.sock")]
-    pub container_runtime_endpoint: String,
     /// Directory for kubelet state, such as pod volumes and checkpoints.
     #[arg(long, default_value = "/var/lib/kubelet")]
     pub root_dir: PathBuf,
     /// Directory for certificates issued by the cluster. Defaults to `pki` under --root-dir.
     #[arg(long)]
     pub cert_dir: Option<PathBuf>,
-    /// Comma-separated hard eviction thresholds, such as `memory.available<1Gi`. Overrides evictionHard in the config
-    /// file.
-    #[arg(long)]
-    pub eviction_hard: Option<String>,
     /// Labels to add when registering the node, as comma-separated `key=value` pairs.
     #[arg(long, value_delimiter = ',')]
     pub node_labels: Vec<String>,
@@ -78,8 +69,7 @@ pub struct Flags {
     pub feature_gates: Vec<FeatureGates>,
 }
 
-/// The kubelet.config.k8s.io/v1beta1 configuration. [`Fixed`] holds the fields with one supported value and [`Tuning`]
-/// those for mechanisms this kubelet lacks. Unknown fields are rejected rather than silently ignored.
+/// The fields of the kubelet.config.k8s.io/v1beta1 configuration that this kubelet follows or shows in `/configz`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[allow(missing_docs)]
@@ -161,10 +151,6 @@ pub struct KubeletConfiguration {
     pub feature_gates: FeatureGates,
     #[serde(flatten)]
     pub options: PolicyOptions,
-    #[serde(flatten)]
-    pub fixed: Fixed,
-    #[serde(flatten)]
-    pub tuning: Tuning,
 }
 
 /// Resource manager policy options and other rarely set fields.
@@ -305,7 +291,7 @@ impl Default for KubeletConfiguration {
             node_status_report_frequency: GoDuration::seconds(300),
             node_status_max_images: 50,
             node_lease_duration_seconds: 40,
-            container_runtime_endpoint: String::new(),
+            container_runtime_endpoint: "unix:///run/containerd/containerd.sock".into(),
             container_log_max_size: "10Mi".into(),
             container_log_max_files: 5,
             container_log_monitor_interval: GoDuration::seconds(10),
@@ -336,38 +322,57 @@ impl Default for KubeletConfiguration {
             shutdown_grace_period_critical_pods: GoDuration::seconds(0),
             feature_gates: FeatureGates::default(),
             options: PolicyOptions::default(),
-            fixed: Fixed::default(),
-            tuning: Tuning::default(),
         }
     }
 }
 
+/// Reads the command line and the file that it names. They are validated together, since flags override fields.
+pub fn read(args: Vec<String>) -> Result<(Flags, KubeletConfiguration), daemon::Failure> {
+    let line = CommandLine::new(KUBELET, args)?;
+    let flags = Flags::try_parse_from(&line.args)?;
+    let mut config = match &flags.config {
+        Some(path) => KubeletConfiguration::load(path, &line)?,
+        None => KubeletConfiguration::new(&Value::Null, &Lines::default(), &line)?,
+    };
+    flags.feature_gates.iter().for_each(|gates| config.feature_gates.merge(gates));
+    Ok((flags, config))
+}
+
 impl KubeletConfiguration {
-    /// Reads, defaults and validates a configuration file.
-    pub fn load(path: &Path) -> Result<Self, ConfigError> {
+    fn load(path: &Path, flags: &CommandLine) -> Result<Self, ConfigError> {
         let text =
             std::fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-        Self::parse(&text).map_err(|source| ConfigError::Content { path: path.to_owned(), source })
+        Self::parse(&text, flags).map_err(|source| ConfigError::Content { path: path.to_owned(), source })
     }
 
-    fn parse(text: &str) -> Result<Self, ContentError> {
-        let (mut config, lines): (Self, _) =
-            apimachinery::config_file::parse(text).map_err(|report| ContentError::Located { report })?;
-        if config.kind != "KubeletConfiguration" || config.api_version != "kubelet.config.k8s.io/v1beta1" {
+    fn parse(text: &str, flags: &CommandLine) -> Result<Self, ContentError> {
+        let (file, lines): (Value, _) = config_file::parse(text).map_err(|report| ContentError::Located { report })?;
+        if file["kind"] != "KubeletConfiguration" || file["apiVersion"] != "kubelet.config.k8s.io/v1beta1" {
             return Err(ContentError::WrongKind);
         }
-        config.fill_zeroes();
-        validation::check(&config)
-            .map_err(|error| ContentError::Located { report: lines.place(&error.to_string()) })?;
-        for name in config.tuning.set() {
-            tracing::info!("{name} has no effect in this kubelet");
+        Self::new(&file, &lines, flags)
+    }
+
+    fn new(file: &Value, lines: &Lines, flags: &CommandLine) -> Result<Self, ContentError> {
+        let located = |error: &dyn std::error::Error| ContentError::Located { report: lines.place(&error.to_string()) };
+        let mut fields = KUBELET.followed_fields(file).map_err(|error| located(&error))?;
+        flags.override_fields(&mut fields);
+        // As upstream, a limit of several pulls implies that they are not serialized.
+        if fields["serializeImagePulls"].is_null() && fields["maxParallelImagePulls"].as_u64() > Some(1) {
+            fields["serializeImagePulls"] = false.into();
         }
+        let mut config: Self = lines.typed(fields, "").map_err(|report| ContentError::Located { report })?;
+        config.fill_zeroes();
+        validation::check(&config).map_err(|error| located(&error))?;
         Ok(config)
     }
 
-    /// A zero duration in the file means the default.
+    /// A zero duration or an empty endpoint means the default.
     fn fill_zeroes(&mut self) {
         let default = KubeletConfiguration::default();
+        if self.container_runtime_endpoint.is_empty() {
+            self.container_runtime_endpoint = default.container_runtime_endpoint;
+        }
         let pairs = [
             (&mut self.node_status_update_frequency, default.node_status_update_frequency),
             (&mut self.node_status_report_frequency, default.node_status_report_frequency),
@@ -380,17 +385,6 @@ impl KubeletConfiguration {
                 *value = fallback;
             }
         }
-    }
-
-    /// Applies the flags that take precedence over the file.
-    pub fn override_by(&mut self, flags: &Flags) -> Result<(), FlagError> {
-        flags.feature_gates.iter().for_each(|gates| self.feature_gates.merge(gates));
-        let Some(text) = &flags.eviction_hard else { return Ok(()) };
-        let pair = |part: &str| part.split_once('<').map(|(signal, value)| (signal.to_owned(), value.to_owned()));
-        let invalid = || FlagError::EvictionSyntax { value: text.to_owned() };
-        let pairs: Option<Map> = text.split(',').filter(|part| !part.is_empty()).map(pair).collect();
-        self.eviction_hard = Some(pairs.ok_or_else(invalid)?);
-        validation::check(self).map_err(FlagError::EvictionValue)
     }
 
     /// Returns the first and the longest delay before a container restarts.
@@ -447,12 +441,38 @@ mod tests {
 
     const HEAD: &str = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n";
 
+    fn parse(text: &str) -> Result<KubeletConfiguration, ContentError> {
+        KubeletConfiguration::parse(text, &CommandLine::default())
+    }
+
+    fn with_flag(fields: &str, flag: &str) -> Result<KubeletConfiguration, daemon::Failure> {
+        let file = tempfile::NamedTempFile::new()?;
+        std::fs::write(&file, format!("{HEAD}{fields}"))?;
+        let args = ["kubelet", "--kubeconfig=/k", &format!("--config={}", file.path().display()), flag];
+        Ok(read(args.map(str::to_owned).into())?.1)
+    }
+
+    #[test]
+    fn the_table_has_the_fields_that_are_followed() {
+        use component_flags::Support::{Managed, Works};
+        let own = serde_json::to_value(parse(&format!("{HEAD}{ALL}")).unwrap()).unwrap();
+        KUBELET.followed_fields(&own).unwrap();
+        for (support, setting) in KUBELET.settings() {
+            // These two are only shown, for the tools that audit `/configz`.
+            let Some(path) = setting.field.filter(|path| !["cgroupDriver", "readOnlyPort"].contains(path)) else {
+                continue;
+            };
+            let is_read = own.pointer(&format!("/{}", path.replace('.', "/"))).is_some();
+            assert_eq!(is_read, matches!(support, Works | Managed(_)), "{path}");
+        }
+    }
+
     #[test]
     fn known_fields_are_read_and_the_rest_defaulted() {
         let text = format!(
             "{HEAD}clusterDNS: [10.96.0.10]\ncgroupsPerQOS: false\nauthentication:\n  x509:\n    clientCAFile: /ca.crt\n"
         );
-        let config = KubeletConfiguration::parse(&text).unwrap();
+        let config = parse(&text).unwrap();
         assert_eq!(config.cluster_dns, ["10.96.0.10"]);
         assert!(!config.cgroups_per_qos);
         assert_eq!(config.authentication.x509.client_ca_file, Path::new("/ca.crt"));
@@ -461,16 +481,15 @@ mod tests {
 
     #[test]
     fn unknown_fields_and_unsupported_values_are_rejected_by_name() {
-        let error = KubeletConfiguration::parse(&format!("{HEAD}maxPodz: 3\n")).unwrap_err().to_string();
+        let error = parse(&format!("{HEAD}maxPodz: 3\n")).unwrap_err().to_string();
         let line = HEAD.lines().count() + 1;
         assert!(error.starts_with(&format!("line {line}: maxPodz: unknown field")), "{error}");
         assert!(error.contains("maxPodz"), "{error}");
         for (line, field) in [
-            ("cgroupDriver: systemd", "cgroupDriver"),
             ("evictionHard: {memory.free: 1Mi}", "evictionHard"),
             ("evictionSoft: {memory.available: 1Mi}", "evictionSoftGracePeriod"),
             ("imageGCLowThresholdPercent: 90", "imageGCLowThresholdPercent"),
-            ("nodeStatusUpdateFrequency: fast", "fast"),
+            ("nodeStatusUpdateFrequency: fast", "nodeStatusUpdateFrequency"),
             ("kubeReserved: {gpu: '1'}", "kubeReserved"),
             ("cpuManagerPolicy: dynamic", "cpuManagerPolicy"),
             ("cpuManagerPolicy: static", "kubeReserved"),
@@ -486,7 +505,7 @@ mod tests {
             ("featureGates: {Fast: true}", "featureGates: unrecognized feature gate: Fast"),
             ("featureGates: {MemoryQoS: true}", "cannot set feature gate MemoryQoS"),
             ("readOnlyPort: 10255", "readOnlyPort"),
-            ("cgroupRoot: /pods", "cgroupRoot"),
+            ("runOnce: true", "runOnce"),
             ("imagePullCredentialsVerificationPolicy: Sometimes", "imagePullCredentialsVerificationPolicy"),
             ("preloadedImagesVerificationAllowlist: [host.io/a]", "preloadedImagesVerificationAllowlist"),
             (
@@ -500,7 +519,7 @@ mod tests {
                 "shutdownGracePeriodByPodPriority",
             ),
         ] {
-            let error = KubeletConfiguration::parse(&format!("{HEAD}{line}\n")).unwrap_err().to_string();
+            let error = parse(&format!("{HEAD}{line}\n")).unwrap_err().to_string();
             assert!(error.contains(field), "{line}: {error}");
         }
     }
@@ -510,7 +529,7 @@ mod tests {
 
     #[test]
     fn all_upstream_fields_are_recognized() {
-        let config = KubeletConfiguration::parse(&format!("{HEAD}{ALL}")).unwrap();
+        let config = parse(&format!("{HEAD}{ALL}")).unwrap();
         assert!(config.options.enable_debugging_handlers == Some(true));
     }
 
@@ -524,11 +543,11 @@ mod tests {
     }
 
     #[test]
-    fn the_eviction_flag_overrides_the_file() {
+    fn flags_override_the_file_before_it_is_validated() {
+        assert_eq!(with_flag("cpuManagerPolicy: static", "--kube-reserved=cpu=1").unwrap().reserved("cpu"), 1000);
         let flag = |value: &str| {
-            let arguments = ["kubelet", "--kubeconfig=/k", &format!("--eviction-hard={value}")];
-            let mut config = KubeletConfiguration::default();
-            config.override_by(&Flags::try_parse_from(arguments).unwrap()).map(|()| config.eviction_hard.unwrap())
+            let config = with_flag("evictionHard: {pid.available: '9'}", &format!("--eviction-hard={value}"));
+            config.map(|config| config.eviction_hard.unwrap())
         };
         let map = flag("nodefs.available<1Gi,memory.available<5%").unwrap();
         assert_eq!((map["nodefs.available"].as_str(), map.len()), ("1Gi", 2));
@@ -545,9 +564,7 @@ mod tests {
             (gate.to_owned(), "ReduceDefaultCrashLoopBackOffDecay=false", [10, 300]),
             (format!("{gate}crashLoopBackOff: {{maxContainerRestartPeriod: 100s}}\n"), "", [1, 100]),
         ] {
-            let mut config = KubeletConfiguration::parse(&format!("{HEAD}{file}")).unwrap();
-            let flags = Flags::try_parse_from(["kubelet", "--kubeconfig=/k", &format!("--feature-gates={flag}")]);
-            config.override_by(&flags.unwrap()).unwrap();
+            let config = with_flag(&file, &format!("--feature-gates={flag}")).unwrap();
             assert_eq!(config.restart_delays().map(|delay| delay.as_secs()), want, "{file} {flag}");
         }
     }
@@ -559,11 +576,11 @@ mod tests {
              evictionHard: {{memory.available: 200Mi, nodefs.available: '5%'}}\nsystemReserved: {{memory: 100Mi, cpu: 50m}}\n\
              runtimeRequestTimeout: 2m0s\nshutdownGracePeriod: 0m25s\nshutdownGracePeriodCriticalPods: 20s\n"
         );
-        let config = KubeletConfiguration::parse(&text).unwrap();
+        let config = parse(&text).unwrap();
         assert_eq!(config.node_status_update_frequency, GoDuration::seconds(10));
         assert_eq!(config.shutdown_grace_period, GoDuration::seconds(25));
         assert_eq!(config.reserved("cpu"), 50);
-        assert_eq!(config.tuning.set(), ["fileCheckFrequency", "runtimeRequestTimeout"]);
+        assert_eq!(parse(&format!("{HEAD}maxParallelImagePulls: 3")).unwrap().parallel_pulls(), 3);
         assert_eq!(config.parallel_pulls(), 1);
     }
 }

@@ -13,25 +13,16 @@ use crate::pod::Map;
 
 /// Rejects invalid and unsupported values.
 pub fn check(config: &KubeletConfiguration) -> Result<(), ValidationError> {
-    config.fixed.check()?;
-    one_of("cgroupDriver", &config.cgroup_driver, &["cgroupfs"])?;
     one_of("authorization.mode", &config.authorization.mode, &["", "Webhook"])?;
-    one_of("memorySwap.swapBehavior", &config.memory_swap.swap_behavior, &["", "NoSwap", "LimitedSwap"])?;
     cpu_manager(config)?;
     memory_manager(config)?;
     let policies = ["", "none", "best-effort", "restricted", "single-numa-node"];
     one_of("topologyManagerPolicy", &config.topology_manager_policy, &policies)?;
     one_of("topologyManagerScope", &config.topology_manager_scope, &["", "container", "pod"])?;
     topology_options(config)?;
-    if config.read_only_port != 0 {
-        return Err(ValidationError::ReadOnlyPort);
-    }
     let restart = config.options.crash_loop_back_off.max_container_restart_period.map(|p| p.0);
     if restart.is_some_and(|p| p < Duration::from_secs(1) || p > Duration::from_secs(300)) {
         return Err(ValidationError::RestartPeriodOutOfRange);
-    }
-    for (index, value) in config.enforce_node_allocatable.iter().enumerate() {
-        one_of(&format!("enforceNodeAllocatable[{index}]"), value, &["pods", "none"])?;
     }
     reservation("systemReserved", &config.system_reserved)?;
     reservation("kubeReserved", &config.kube_reserved)?;
@@ -70,7 +61,6 @@ const CPU_OPTIONS: &[&str] = &[
 ];
 
 fn cpu_manager(config: &KubeletConfiguration) -> Result<(), ValidationError> {
-    one_of("cpuManagerPolicy", &config.cpu_manager_policy, &["", "none", "static"])?;
     CpuSet::parse(&config.reserved_system_cpus).map_err(ValidationError::InvalidReservedCpus)?;
     let options = &config.options.cpu_manager_policy_options;
     let is_static = config.cpu_manager_policy == "static";
@@ -99,7 +89,6 @@ fn cpu_manager(config: &KubeletConfiguration) -> Result<(), ValidationError> {
 
 /// Checks syntax only; the memory manager checks the amounts against the hardware.
 fn memory_manager(config: &KubeletConfiguration) -> Result<(), ValidationError> {
-    one_of("memoryManagerPolicy", &config.memory_manager_policy, &["", "None", "Static"])?;
     for (index, entry) in config.options.reserved_memory.iter().enumerate() {
         for (kind, text) in &entry.limits {
             let field = format!("reservedMemory[{index}].limits.{kind}");

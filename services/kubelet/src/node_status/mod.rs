@@ -5,6 +5,7 @@
 mod lease;
 pub mod object;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -198,10 +199,12 @@ impl Reporter {
     async fn register(&self, snapshot: &object::NodeSnapshot) -> Result<(), client::Error> {
         let config = &self.shared.config;
         let mut node = object::node(snapshot, &self.flags.node_labels, &self.flags.register_with_taints);
-        if !config.register_with_taints.is_empty() {
-            let flags = node["spec"]["taints"].as_array().cloned().unwrap_or_default();
-            let all: Vec<Value> = flags.into_iter().chain(config.register_with_taints.iter().cloned()).collect();
-            node["spec"]["taints"] = all.into();
+        let flags = node["spec"]["taints"].as_array().into_iter().flatten();
+        // A Node with two taints of the same key and effect is invalid, so the last one counts.
+        let keyed = |taint: &Value| ((taint["key"].to_string(), taint["effect"].to_string()), taint.clone());
+        let taints: BTreeMap<_, _> = config.register_with_taints.iter().chain(flags).map(keyed).collect();
+        if !taints.is_empty() {
+            node["spec"]["taints"] = taints.into_values().collect();
         }
         if !config.provider_id.is_empty() {
             node["spec"]["providerID"] = config.provider_id.as_str().into();

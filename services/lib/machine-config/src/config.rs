@@ -21,12 +21,17 @@ pub mod network;
 pub use cluster_network::{Cni, Proxy};
 pub use devices::{Devices, Function, SriovCard};
 
+/// Flags by name without the leading dashes, each with one value for every time that it is given.
+pub type ExtraArgs = BTreeMap<String, Vec<String>>;
+
 /// A validated machine configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
     pub machine: Machine,
     pub cluster: Cluster,
     pub role: Role,
+    /// Lines for the user about settings that are accepted but not followed.
+    pub warnings: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,23 +53,20 @@ pub struct ControlPlane {
     pub etcd_ca: Authority,
     /// Certificates of further CAs that the store trusts.
     pub accepted_etcd_cas: Vec<String>,
-    /// Extra flags of the store, without leading dashes.
-    pub store_args: BTreeMap<String, String>,
+    pub store_args: ExtraArgs,
     /// Signs service account tokens.
     pub service_account_key: String,
     /// Further keys whose tokens are accepted.
     pub accepted_service_account_keys: Vec<String>,
     pub api_server: ApiServer,
-    /// Flags of the controller manager by name, without the leading dashes.
-    pub controller_manager_args: BTreeMap<String, String>,
+    pub controller_manager_args: ExtraArgs,
     pub scheduler: Scheduler,
 }
 
 /// Scheduler settings, which the scheduler validates at startup.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Scheduler {
-    /// Flags by name, without the leading dashes.
-    pub extra_args: BTreeMap<String, String>,
+    pub extra_args: ExtraArgs,
     /// Fields of a KubeSchedulerConfiguration (`kubescheduler.config.k8s.io/v1`).
     pub config: Option<Value>,
 }
@@ -72,8 +74,7 @@ pub struct Scheduler {
 /// API server settings, which the API server validates at startup.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ApiServer {
-    /// Flags by name, without the leading dashes.
-    pub extra_args: BTreeMap<String, String>,
+    pub extra_args: ExtraArgs,
     /// Plugins of an AdmissionConfiguration (`apiserver.config.k8s.io/v1`).
     pub admission_control: Vec<Value>,
     /// Fields of a Policy (`audit.k8s.io/v1`) that replaces the default one.
@@ -124,8 +125,7 @@ impl Machine {
 /// Overrides of the kubelet's defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Kubelet {
-    /// Flags by name, without the leading dashes.
-    pub extra_args: BTreeMap<String, String>,
+    pub extra_args: ExtraArgs,
     /// Additional KubeletConfiguration fields (`kubelet.config.k8s.io/v1beta1`).
     pub extra_config: BTreeMap<String, Value>,
     /// Overrides the detected node IPs, with at most one of each family.

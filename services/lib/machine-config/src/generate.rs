@@ -36,7 +36,7 @@ pub fn generate(cluster: &Cluster, secrets: &Secrets) -> Result<Documents, Probl
     argument("name", &cluster.name, |v| values::dns_name(v).map(drop))?;
     argument("endpoint", &cluster.endpoint, |v| values::endpoint(v).map(drop))?;
     for san in &cluster.cert_sans {
-        argument("certificate name", san, |v| values::name_or_address(v).map(drop))?;
+        argument("certificate name", san, |v| values::certificate_name(v).map(drop))?;
     }
     if let Some(disk) = &cluster.install_disk {
         argument("install disk", disk, |v| install::device(v).map(drop))?;

@@ -30,8 +30,8 @@ mod volumes;
 pub use change::{Change, Effect, changes};
 pub use config::network;
 pub use config::{
-    ApiServer, Authority, Cluster, Cni, Config, ControlPlane, Devices, Function, Kubelet, Machine, Pool, Proxy, Role,
-    Scheduler, SriovCard,
+    ApiServer, Authority, Cluster, Cni, Config, ControlPlane, Devices, ExtraArgs, Function, Kubelet, Machine, Pool,
+    Proxy, Role, Scheduler, SriovCard,
 };
 pub use document::{Document, parse, split_yaml};
 pub use encryption::{ENCRYPTION_PATH, Encryption, KeyServer};

@@ -1,14 +1,15 @@
 //! Validates a document into a [`Config`].
 
 mod cluster_network;
+mod components;
 mod devices;
 mod network;
 
-use std::collections::BTreeMap;
+use component_flags::{API_SERVER, CONTROLLER_MANAGER, SCHEDULER, STORE};
 
-use feature_gates::{FeatureGates, RuntimeConfig};
-
-use crate::config::{ApiServer, Authority, Cluster, Config, ControlPlane, Kubelet, Machine, Pool, Role, Scheduler};
+use crate::config::{
+    ApiServer, Authority, Cluster, Config, ControlPlane, ExtraArgs, Kubelet, Machine, Pool, Role, Scheduler,
+};
 use crate::encryption;
 use crate::install;
 use crate::reader::{Field, Map};
@@ -17,6 +18,7 @@ use crate::snapshots;
 use crate::values::{self, Invalid};
 use crate::virtual_ip;
 use crate::volumes;
+use components::extra_args;
 
 /// The fields that only control-plane machines require.
 struct Keys {
@@ -26,8 +28,8 @@ struct Keys {
     etcd_ca: Option<Trust>,
     service_account: Option<(String, Vec<String>)>,
     api_server: ApiServer,
-    store_args: BTreeMap<String, String>,
-    controller_manager_args: BTreeMap<String, String>,
+    store_args: ExtraArgs,
+    controller_manager_args: ExtraArgs,
     scheduler: Scheduler,
 }
 
@@ -42,6 +44,7 @@ pub(crate) fn document(root: Map<'_>) -> Option<Config> {
     let needs_keys = control_plane == Some(true);
     let machine = machine_map.and_then(|m| machine(m, needs_keys));
     let cluster = cluster_field.and_then(|f| cluster(f.map(), needs_keys, machine.as_ref().map(|(own, _)| own)));
+    let warnings = root.warnings();
     root.finish();
     version?;
     let (machine, machine_ca) = machine?;
@@ -52,7 +55,7 @@ pub(crate) fn document(root: Map<'_>) -> Option<Config> {
     devices::check_subnets(&machine_field, &machine.devices.settings.classes, &subnets);
     keys.machine_ca = machine_ca;
     let role = if control_plane? { Role::ControlPlane(Box::new(control_plane_role(keys)?)) } else { Role::Worker };
-    Some(Config { machine, cluster, role })
+    Some(Config { machine, cluster, role, warnings })
 }
 
 fn control_plane_role(keys: Keys) -> Option<ControlPlane> {
@@ -84,7 +87,7 @@ fn machine(map: Map<'_>, needs_key: bool) -> Option<(Machine, Option<String>)> {
     let token = map.optional("token").and_then(|f| f.parse_secret(values::token));
     let ca = map.required("ca").and_then(|f| authority(f.map(), needs_key));
     let accepted_cas = accepted_cas(&map);
-    let cert_sans = map.items("certSANs").iter().filter_map(|f| f.parse(values::name_or_address)).collect();
+    let cert_sans = map.items("certSANs").iter().filter_map(|f| f.parse(values::certificate_name)).collect();
     let network = map.optional("network").map(|f| network::read(f.map())).unwrap_or_default();
     let kubelet = map.optional("kubelet").map(|f| kubelet(f.map())).unwrap_or_default();
     let install = map.optional("install").and_then(|f| install::read(&f));
@@ -114,86 +117,21 @@ fn machine(map: Map<'_>, needs_key: bool) -> Option<(Machine, Option<String>)> {
 
 const MANAGED: &str = "is managed by the system and cannot be set";
 
-/// KubeletConfiguration fields that other components depend on and that cannot be overridden.
-const MANAGED_KUBELET_FIELDS: &[&str] = &[
-    "apiVersion",
-    "kind",
-    "authentication",
-    "authorization",
-    "cgroupDriver",
-    "cgroupsPerQOS",
-    "clusterDNS",
-    "clusterDomain",
-    "containerRuntimeEndpoint",
-    "enforceNodeAllocatable",
-    "failCgroupV1",
-    "failSwapOn",
-    "resolvConf",
-    "tlsCertFile",
-    "tlsPrivateKeyFile",
-];
-
 fn kubelet(map: Map<'_>) -> Kubelet {
     let node_ips = map.optional("nodeIP").and_then(|f| f.parse(cluster_network::node_ips)).unwrap_or_default();
-    let extra_args = extra_args(&map, &[]);
-    let mut extra_config = BTreeMap::new();
-    if let Some(field) = map.optional("extraConfig") {
-        for (name, value) in field.map().all() {
-            if MANAGED_KUBELET_FIELDS.contains(&name) {
-                value.reject(MANAGED);
-            } else {
-                if name == "featureGates" && !value.json().is_null() {
-                    check_gates(&value.map());
-                }
-                extra_config.insert(name.to_owned(), value.json());
-            }
-        }
-    }
+    let extra_args = components::kubelet_args(&map);
+    let extra_config = map.optional("extraConfig").map(|f| components::extra_config(&f)).unwrap_or_default();
     map.finish();
     Kubelet { extra_args, extra_config, node_ips }
 }
 
-/// Checks the gates of a KubeletConfiguration, with which the kubelet would otherwise refuse to start.
-fn check_gates(gates: &Map<'_>) {
-    for (name, field) in gates.all() {
-        if let Some(Err(error)) = field.boolean().map(|value| feature_gates::check(name, value)) {
-            field.reject(error.to_string());
-        }
-    }
-}
-
-/// Reads the `extraArgs` mapping of a section, which must not have any of the `managed` flags.
-fn extra_args(map: &Map<'_>, managed: &[&str]) -> BTreeMap<String, String> {
-    let mut flags = BTreeMap::new();
-    let Some(field) = map.optional("extraArgs") else { return flags };
-    for (name, value) in field.map().all() {
-        if name.is_empty() || name.starts_with('-') || name.contains(['=', '\n']) {
-            value.reject("is not a valid flag name (omit the leading dashes)");
-        } else if managed.contains(&name) {
-            value.reject(MANAGED);
-        } else if let Some(text) = value.text() {
-            if text.contains('\n') {
-                value.reject("must be a single line");
-            } else if name == "feature-gates"
-                && let Err(error) = text.parse::<FeatureGates>()
-            {
-                value.reject(error.to_string());
-            } else if name == "runtime-config"
-                && let Err(error) = text.parse::<RuntimeConfig>()
-            {
-                value.reject(error.to_string());
-            }
-            flags.insert(name.to_owned(), text.to_owned());
-        }
-    }
-    flags
-}
-
-fn api_server(map: Map<'_>) -> ApiServer {
+fn api_server(map: Map<'_>, runs: bool) -> ApiServer {
     let document = |name| map.optional(name).and_then(|field| field.json_mapping());
+    let extra_args = extra_args(&map, API_SERVER, runs);
+    let plugins = map.items("admissionControl");
     let settings = ApiServer {
-        extra_args: extra_args(&map, &[]),
-        admission_control: map.items("admissionControl").iter().map(Field::json).collect(),
+        admission_control: plugins.iter().map(|field| components::admission_plugin(field, &extra_args)).collect(),
+        extra_args,
         audit_policy: document("auditPolicy"),
         encryption_configuration: document("encryptionConfiguration"),
         authentication_config: None,
@@ -210,58 +148,25 @@ fn api_server(map: Map<'_>) -> ApiServer {
     ApiServer { authentication_config, ..settings }
 }
 
-/// Flags of the controller manager that carry its credentials or repeat `cluster.network`.
-const MANAGED_CONTROLLER_MANAGER_FLAGS: &[&str] = &[
-    "cluster-cidr",
-    "cluster-signing-cert-file",
-    "cluster-signing-key-file",
-    "kubeconfig",
-    "root-ca-file",
-    "service-account-private-key-file",
-    "service-cluster-ip-range",
-    "use-service-account-credentials",
-];
-
-fn controller_manager(map: Map<'_>) -> BTreeMap<String, String> {
-    let flags = extra_args(&map, MANAGED_CONTROLLER_MANAGER_FLAGS);
+fn controller_manager(map: Map<'_>, runs: bool) -> ExtraArgs {
+    let flags = extra_args(&map, CONTROLLER_MANAGER, runs);
     map.finish();
     flags
 }
 
-/// Flags of the store that carry its identity, addresses and credentials.
-const MANAGED_STORE_FLAGS: &[&str] = &[
-    "advertise-client-urls",
-    "cert-file",
-    "client-cert-auth",
-    "data-dir",
-    "initial-advertise-peer-urls",
-    "initial-cluster",
-    "initial-cluster-state",
-    "join-file",
-    "key-file",
-    "listen-client-urls",
-    "listen-peer-urls",
-    "name",
-    "peer-cert-file",
-    "peer-client-cert-auth",
-    "peer-key-file",
-    "peer-trusted-ca-file",
-    "trusted-ca-file",
-];
-
 /// An authority with the certificates of the others that are accepted beside it.
 type Trust = (Authority, Vec<String>);
 
-fn etcd(map: Map<'_>) -> (Option<Trust>, BTreeMap<String, String>) {
+fn etcd(map: Map<'_>, runs: bool) -> (Option<Trust>, ExtraArgs) {
     let ca = map.required("ca").and_then(|f| authority(f.map(), true));
     let accepted = accepted_cas(&map);
-    let flags = extra_args(&map, MANAGED_STORE_FLAGS);
+    let flags = extra_args(&map, STORE, runs);
     map.finish();
     (ca.and_then(|(cert, key)| Some((Authority { cert, key: key? }, accepted))), flags)
 }
 
-fn scheduler(map: Map<'_>) -> Scheduler {
-    let extra_args = extra_args(&map, &["config", "kubeconfig"]);
+fn scheduler(map: Map<'_>, runs: bool) -> Scheduler {
+    let extra_args = extra_args(&map, SCHEDULER, runs);
     let config = map.optional("config").and_then(|field| {
         if !field.json()["clientConnection"]["kubeconfig"].is_null() {
             field.reject(format!("clientConnection.kubeconfig {MANAGED}"));
@@ -276,7 +181,7 @@ fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<
     let name = map.required("name").and_then(|f| f.parse(values::dns_name));
     let endpoint = map.required("endpoint").and_then(|f| f.parse(values::endpoint));
     let ca = map.required("ca").and_then(|f| authority(f.map(), needs_keys));
-    let (etcd_ca, store_args) = section(&map, "etcd", needs_keys).map(etcd).unwrap_or_default();
+    let (etcd_ca, store_args) = section(&map, "etcd", needs_keys).map(|m| etcd(m, needs_keys)).unwrap_or_default();
     let service_account = section(&map, "serviceAccount", needs_keys).and_then(|m| {
         let key = m.required("key").and_then(|f| f.parse_secret(values::private_key));
         let accepted = accepted(&m.items("acceptedKeys"), "key", values::private_key);
@@ -284,10 +189,10 @@ fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<
         Some((key?, accepted))
     });
     let accepted_cas = accepted_cas(&map);
-    let api_server = map.optional("apiServer").map(|field| api_server(field.map())).unwrap_or_default();
+    let api_server = map.optional("apiServer").map(|field| api_server(field.map(), needs_keys)).unwrap_or_default();
     let controller_manager_args =
-        map.optional("controllerManager").map(|field| controller_manager(field.map())).unwrap_or_default();
-    let scheduler = map.optional("scheduler").map(|field| scheduler(field.map())).unwrap_or_default();
+        map.optional("controllerManager").map(|field| controller_manager(field.map(), needs_keys)).unwrap_or_default();
+    let scheduler = map.optional("scheduler").map(|field| scheduler(field.map(), needs_keys)).unwrap_or_default();
     let network = cluster_network::network(&map);
     let proxy = cluster_network::proxy(&map);
     let dns_enabled = !cluster_network::switch(&map, "dns", "disabled");

@@ -6,17 +6,20 @@ use serde_json::{Map as Object, Value};
 
 use crate::values::Invalid;
 
-/// Collects the validation errors of one document, as paths and messages.
+/// Collects the validation errors of one document, as paths and messages, and its warnings.
 #[derive(Default)]
-pub(crate) struct Report(RefCell<Vec<(String, String)>>);
+pub(crate) struct Report {
+    errors: RefCell<Vec<(String, String)>>,
+    warnings: RefCell<Vec<String>>,
+}
 
 impl Report {
     pub(crate) fn add(&self, path: &str, message: impl Into<String>) {
-        self.0.borrow_mut().push((path.to_owned(), message.into()));
+        self.errors.borrow_mut().push((path.to_owned(), message.into()));
     }
 
     pub(crate) fn into_list(self) -> Vec<(String, String)> {
-        self.0.into_inner()
+        self.errors.into_inner()
     }
 }
 
@@ -49,6 +52,11 @@ impl<'a> Field<'a> {
         self.report.add(&self.path, message);
     }
 
+    /// Records a remark that does not make the document invalid.
+    pub(crate) fn warn(&self, message: String) {
+        self.report.warnings.borrow_mut().push(format!("warning: {}: {message}", self.path));
+    }
+
     fn unexpected(&self, expected: &str) {
         self.reject(format!("expected {expected}, found {}", describe(self.value)));
     }
@@ -71,6 +79,18 @@ impl<'a> Field<'a> {
             }
             _ => {
                 self.unexpected("a string");
+                None
+            }
+        }
+    }
+
+    /// Reads text that may be empty, and needs no quotes if it is a number or a boolean.
+    pub(crate) fn scalar(&self) -> Option<String> {
+        match self.value {
+            Value::String(text) => Some(text.clone()),
+            Value::Number(_) | Value::Bool(_) => Some(self.value.to_string()),
+            _ => {
+                self.unexpected("a string, a number, true or false");
                 None
             }
         }
@@ -176,6 +196,11 @@ impl<'a> Map<'a> {
     /// Iterates over a mapping with free-form keys.
     pub(crate) fn all(&self) -> impl Iterator<Item = (&'a str, Field<'a>)> {
         self.entries.into_iter().flatten().map(|(key, value)| (key.as_str(), self.child(key, value)))
+    }
+
+    /// Returns the warnings about the whole document so far.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        self.field.report.warnings.borrow().clone()
     }
 
     pub(crate) fn finish(self) {

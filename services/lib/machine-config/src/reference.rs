@@ -189,7 +189,7 @@ const MACHINE: &[Row] = &[
         "list of DNS names and addresses",
         Some("none"),
         "Extra certificate names for the machine API and the API server, for example for a load balancer or a\n\
-         port-forwarding router. Only control-plane machines look at it.",
+         port-forwarding router. A name may begin with `*.`. Only control-plane machines look at it.",
         "[k8s.example.com, 203.0.113.7]",
     ),
 ];
@@ -206,7 +206,7 @@ const KUBELET: &[Row] = &[
         "machine.kubelet.extraArgs",
         "flags without leading dashes",
         Some("none"),
-        "Extra kubelet flags.",
+        "Extra kubelet [flags](configuring.md#flags). They override `extraConfig`.",
         "{node-labels: 'example.com/rack=r7'}",
     ),
     row(
@@ -302,7 +302,7 @@ const CONTROL_PLANE: &[Row] = &[
         "cluster.apiServer.extraArgs",
         "flags without leading dashes",
         Some("none"),
-        "Extra API server flags.",
+        "Extra API server [flags](configuring.md#flags).",
         "{max-requests-inflight: '800'}",
     ),
     row(

@@ -57,7 +57,7 @@ const PROBLEMS: &[(&str, &str, &str)] = &[
     (
         "  kubelet: {extraConfig: {maxPods: 50, resolvConf: /x}}\n",
         "",
-        "config.yaml:9: machine.kubelet.extraConfig.resolvConf: is managed by the system and cannot be set",
+        "config.yaml:9: machine.kubelet.extraConfig.resolvConf: is managed by the system and cannot be set: set machine.network.nameservers and searchDomains",
     ),
     (
         "    interfaces:\n      - interface: eth0\n        addresses: [\"10.0.0/24\"]\n",
@@ -141,7 +141,7 @@ fn api_server_settings_pass_through_after_shape_check() {
 #[test]
 fn numbers_and_booleans_parse_like_go() {
     let text = worker(
-        "    interfaces: [{interface: eth0, dhcp: yes, mtu: 0x5dc}]\n  kubelet: {extraConfig: {a: 0644, b: 0o644, c: off}}\n",
+        "    interfaces: [{interface: eth0, dhcp: yes, mtu: 0x5dc}]\n  kubelet: {extraConfig: {maxPods: 0644, port: 0o644, seccompDefault: off}}\n",
         "",
     );
     let machine = parse("c", &text).unwrap().machine;
@@ -149,13 +149,39 @@ fn numbers_and_booleans_parse_like_go() {
     assert_eq!((settings.dhcp.ipv4, settings.mtu), (true, Some(1500)));
     let extra: Vec<String> = machine.kubelet.extra_config.values().map(ToString::to_string).collect();
     assert_eq!(extra, ["420", "420", "false"]);
-    let wrong = parse("c", &worker("  kubelet: {extraArgs: {v: 4, quiet: on}}\n", "")).unwrap_err();
-    let messages: Vec<&str> = wrong.list.iter().map(|p| p.message.as_str()).collect();
-    let wanted = [
-        "expected a string, found true (put it in quotes)",
-        "expected a string, found the number 4 (put it in quotes)",
-    ];
-    assert_eq!(messages, wanted);
+    let more = "  kubelet: {extraArgs: {v: 2, fail_swap_on: on, eviction-hard: '', cluster-dns: [a, b]}}\n  sysctls: {a.b: 1}\n";
+    let machine = parse("c", &worker(more, "")).unwrap().machine;
+    let flags = r#"{"cluster-dns": ["a", "b"], "eviction-hard": [""], "fail-swap-on": ["true"], "v": ["2"]}"#;
+    assert_eq!(format!("{:?}", machine.kubelet.extra_args), flags);
+    assert_eq!(machine.settings.kernel.sysctls["a.b"], "1");
+}
+
+#[test]
+fn settings_are_accepted_reported_or_refused() {
+    let base = crate::Document::read("c", &documents().controlplane).unwrap();
+    for (patch, expected) in [
+        ("machine: {certSANs: ['*.K8s.example'], network: {hostname: Node1.lab.example}}", ""),
+        ("machine: {certSANs: ['a.*.example']}", "is neither a DNS name nor an IP address"),
+        ("machine: {network: {hostname: 192.0.2.1}}", "is not a DNS name"),
+        ("machine: {kubelet: {extraConfig: {authorization: {mode: Webhook}, readOnlyPort: 0}}}", ""),
+        ("machine: {kubelet: {extraConfig: {authorization: {mode: AlwaysAllow}}}}", "authorization.mode: is managed"),
+        ("machine: {kubelet: {extraConfig: {authorization: 1}}}", "authorization: expected a mapping"),
+        ("machine: {kubelet: {extraConfig: {maxPod: 1}}}", "maxPod: unknown field (did you mean maxPods?)"),
+        ("machine: {kubelet: {extraConfig: {maxPods: '1'}}}", "maxPods: expected a whole number"),
+        ("machine: {kubelet: {extraConfig: {registryPullQPS: 9}}}", "warning: machine.kubelet.extraConfig.registry"),
+        ("machine: {kubelet: {extraArgs: {anonymous-auth: [false, true]}}}", "anonymous-auth: is managed"),
+        ("machine: {kubelet: {extraArgs: {register-with-taints: 'a:NoExecute,b=c'}}}", ": b=c is no taint"),
+        ("machine: {kubelet: {extraArgs: {node-labels: node-role.kubernetes.io/a=}}}", "use `kubectl label`"),
+        ("cluster: {etcd: {extraArgs: {client-cert-auth: true, auto-tls: false}}}", ""),
+        ("cluster: {etcd: {extraArgs: {peer-crl-file: /x}}}", "p:1: cluster.etcd.extraArgs.peer-crl-file: is not sup"),
+        ("cluster: {proxy: {extraArgs: {proxy-mode: ipvs}}}", "p:1: cluster.proxy.extraArgs.proxy-mode: ipvs is not"),
+        ("cluster: {proxy: {disabled: true, extraArgs: {proxy-mode: ipvs}}}", "warning: cluster.proxy.extraArgs"),
+        ("cluster: {apiServer: {admissionControl: [{name: EventRateLimit}]}}", "[0]: has no effect until the flag"),
+    ] {
+        let outcome = base.clone().patch("p", patch).unwrap().validate(crate::read::document);
+        let found = outcome.map_or_else(|problems| problems.to_string(), |config| config.warnings.concat());
+        assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{patch}: {found}");
+    }
 }
 
 #[test]

@@ -67,6 +67,22 @@ pub(crate) fn host_name(text: &str) -> Result<String, Invalid> {
     Ok(text.to_owned())
 }
 
+/// Splits a host name from the domain that may follow it. Case does not matter in either.
+pub(crate) fn host_and_domain(text: &str) -> Result<(String, Option<String>), Invalid> {
+    let text = text.to_ascii_lowercase();
+    let Some((host, domain)) = text.split_once('.') else { return Ok((host_name(&text)?, None)) };
+    if !is_dns_name(&text) || address(&text).is_ok() {
+        return Err("is not a DNS name".into());
+    }
+    Ok((host.to_owned(), Some(domain.to_owned())))
+}
+
+/// Validates a subject alternative name. Its first label may be a wildcard (RFC 9525, section 6.3).
+pub(crate) fn certificate_name(text: &str) -> Result<String, Invalid> {
+    let text = text.to_ascii_lowercase();
+    if text.strip_prefix("*.").is_some_and(is_dns_name) { Ok(text) } else { name_or_address(&text) }
+}
+
 pub(crate) fn dns_name(text: &str) -> Result<String, Invalid> {
     if is_dns_name(text) { Ok(text.to_owned()) } else { Err("is not a DNS name".into()) }
 }

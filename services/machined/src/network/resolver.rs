@@ -54,7 +54,9 @@ pub(super) fn files(
     }
     let mut hosts = "127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\n".to_owned();
     let own = address.unwrap_or(IpAddr::from([127, 0, 0, 1]));
-    let _ = writeln!(hosts, "{own} {hostname}");
+    // `hostname --fqdn` prints the first name.
+    let names = network.fqdn().map_or_else(|| hostname.to_owned(), |fqdn| format!("{fqdn} {hostname}"));
+    let _ = writeln!(hosts, "{own} {names}");
     for entry in &network.extra_hosts {
         let _ = writeln!(hosts, "{} {}", entry.ip, entry.aliases.join(" "));
     }
@@ -94,6 +96,8 @@ mod tests {
         assert_eq!(resolv.content, "nameserver 10.0.2.3\nnameserver 1.1.1.1\nnameserver 2.2.2.2\n");
         assert!(hosts.content.ends_with("10.0.2.15 n1\n"));
         let network = Network {
+            hostname: Some("n1".into()),
+            domain: Some("lab".into()),
             nameservers: vec![ip("9.9.9.9")],
             search_domains: vec!["a.example".into(), "b.example".into()],
             extra_hosts: vec![HostEntry { ip: ip("192.0.2.7"), aliases: vec!["nas".into(), "registry".into()] }],
@@ -101,6 +105,6 @@ mod tests {
         };
         let [resolv, hosts, _] = files(&network, &offered, &["c.example".to_owned()], "n1", None);
         assert_eq!(resolv.content, "nameserver 9.9.9.9\nsearch a.example b.example\n");
-        assert!(hosts.content.ends_with("127.0.0.1 n1\n192.0.2.7 nas registry\n"));
+        assert!(hosts.content.ends_with("127.0.0.1 n1.lab n1\n192.0.2.7 nas registry\n"));
     }
 }

@@ -72,6 +72,7 @@ async fn first(
     disks::encryption::check_tpm(&machine.paths, checked.config.machine.encryption.as_ref())?;
     service_settings::check(&machine.paths, None, &checked.config).await?;
     let mut notes = user_volumes::preview(machine, None, &checked.config).await?.notes;
+    notes.extend_from_slice(&checked.config.warnings);
     notes.extend(devices::review(machine, None, &checked.config).await?);
     let links = network::review(machine, &checked.config).await;
     notes.extend(links.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?);
@@ -108,6 +109,7 @@ async fn correct(
     let old = unjoined.current().map(|old| old.config);
     service_settings::check(&machine.paths, old.as_deref(), &new).await?;
     let mut notes = user_volumes::preview(machine, old.as_deref(), &new).await?.notes;
+    notes.extend_from_slice(&new.warnings);
     notes.extend(devices::review(machine, old.as_deref(), &new).await?);
     let changes = unjoined.accept(&machine.paths, request).map_err(status)?;
     let message = if request.dry_run {
@@ -198,6 +200,7 @@ async fn review(machine: &Arc<Machine>, old: &Config, outcome: &Outcome) -> Resu
     if *args != old.machine.settings.kernel.args && !args.list.is_empty() && !disks::has_esp(machine).await? {
         notes.push(kernel_args::NO_ESP.to_owned());
     }
+    notes.extend_from_slice(&outcome.config.warnings);
     notes.extend(devices::review(machine, Some(old), &outcome.config).await?);
     if matches!(outcome.action, Action::Apply | Action::Try) {
         let problems = sriov::review(machine, old, &outcome.config).await;

@@ -16,7 +16,7 @@ use crate::machine::Paths;
 const SCRATCH: &str = "/run/corten/check";
 /// Ends a service once it has parsed the flags before it.
 const FLAGS: &str = "--help";
-/// Ends a service once it has read its configuration files too.
+/// Ends a service once it has also checked its flags against each other and read its configuration files.
 const FILES: &str = "--check-config";
 
 /// A service, its section of the configuration, and its flag for a check.
@@ -36,9 +36,9 @@ fn subjects(config: &Config) -> Vec<Subject> {
         let documents = [&server.audit_policy, &server.authentication_config, &server.encryption_configuration];
         let has_files = !server.admission_control.is_empty() || documents.iter().any(|document| document.is_some());
         all.extend([
-            (("store", "cluster.etcd", FLAGS), !own.store_args.is_empty()),
+            (("store", "cluster.etcd", FILES), !own.store_args.is_empty()),
             (("kube-apiserver", "cluster.apiServer", FILES), !server.extra_args.is_empty() || has_files),
-            (("kube-controller-manager", "cluster.controllerManager", FLAGS), !own.controller_manager_args.is_empty()),
+            (("kube-controller-manager", "cluster.controllerManager", FILES), !own.controller_manager_args.is_empty()),
             (
                 ("kube-scheduler", "cluster.scheduler", FILES),
                 !scheduler.extra_args.is_empty() || scheduler.config.is_some(),

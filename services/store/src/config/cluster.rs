@@ -45,10 +45,10 @@ pub struct ClusterFlags {
     #[arg(long, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true", value_parser = boolean)]
     pub strict_reconfig_check: bool,
     /// Maximum number of learners in the cluster
-    #[arg(long, alias = "experimental-max-learners", default_value_t = 1)]
+    #[arg(long, default_value_t = 1)]
     pub max_learners: usize,
     /// Interval between corruption checks of the members' data; 0 disables them
-    #[arg(long, alias = "experimental-corrupt-check-time", default_value = "1h", value_parser = duration)]
+    #[arg(long, default_value = "1h", value_parser = duration)]
     pub corrupt_check_time: Duration,
 }
 

@@ -47,6 +47,8 @@ pub const VERSION: &str = "3.6.0";
 const KV_PATH: &str = "/etcdserverpb.KV/";
 /// Allowance for framing in addition to the largest request.
 const OVERHEAD: usize = 512 << 10;
+/// Concurrent requests on one connection to `--listen-metrics-urls`.
+const MONITOR_STREAMS: u32 = 8;
 
 /// Metadata key of forwarded requests, which must not be forwarded again.
 const FORWARDED: &str = "corten-forwarded";
@@ -68,6 +70,7 @@ fn is_forwarded<T>(request: &tonic::Request<T>) -> bool {
 enum Audience {
     Clients,
     Members,
+    Monitors,
 }
 
 /// All services of a member.
@@ -93,6 +96,11 @@ impl Server {
             .add_service(MaintenanceServer::new(maintenance::Maintenance(member.clone())))
             .prepare();
         Server { member, kv: None, routes, audience: Audience::Members, shutdown }
+    }
+
+    /// Creates a server for metrics and health alone. It may be open to everybody, so it has no gRPC service.
+    pub fn for_monitors(member: Arc<Member>, shutdown: Shutdown) -> Self {
+        Server { member, kv: None, routes: Routes::default(), audience: Audience::Monitors, shutdown }
     }
 
     /// Creates the services for clients.
@@ -123,7 +131,7 @@ impl Server {
         let listener = TcpListener::bind(url.address()?).await.map_err(|e| format!("cannot listen on {url}: {e}"))?;
         let config = &self.member.config;
         let (cert, key, ca, required) = match self.audience {
-            Audience::Clients => {
+            Audience::Clients | Audience::Monitors => {
                 tracing::info!(%url, "ready to serve client requests");
                 (&config.cert_file, &config.key_file, &config.trusted_ca_file, config.client_cert_auth)
             }
@@ -177,6 +185,7 @@ impl Server {
         let streams = match self.audience {
             Audience::Clients => self.member.config.max_concurrent_streams,
             Audience::Members => u32::MAX,
+            Audience::Monitors => MONITOR_STREAMS,
         };
         let shutdown = self.shutdown.clone();
         let service = service_fn(move |mut request: Request<Incoming>| {

@@ -1,6 +1,7 @@
 //! The settings of a machine take effect: registries, sysctls, time and log servers, and those of the control plane.
 
 pub mod clock;
+mod flags;
 mod ntp;
 mod registry;
 pub mod renewal;
@@ -78,6 +79,7 @@ fn on_it(context: &Context) -> Result<()> {
     runtime.spawn(registry::serve_stranger(stranger, overheard.clone()));
     runtime.spawn(ntp::serve(time));
     configure(context, &settings(&tls))?;
+    configure(context, &flags::settings()?)?;
     context.boot_again()?;
 
     pull_and_remove(context)?;
@@ -97,6 +99,7 @@ fn on_it(context: &Context) -> Result<()> {
     ensure!(sysctl(context, SYSCTL)? == "611", "{SYSCTL} is not set");
     contains(&context.cortenctl(&["logs", "audit"])?, r#""level":"RequestResponse""#)?;
     expect_log_of(&logs, "kubelet")?;
+    flags::check(context)?;
     feature_gates(context)?;
     kernel_arguments_need_an_esp(context, &report)?;
     sysctls_of_new_links(context)?;
@@ -112,7 +115,6 @@ fn feature_gates(context: &Context) -> Result<()> {
     let patch = "cluster:\n  scheduler:\n    extraArgs: {feature-gates: GangScheduling=true}";
     let reason = "patch 1:3: cluster.scheduler.extraArgs.feature-gates: cannot set feature gate GangScheduling to true";
     refused(context.cortenctl(&["patch", "--patch", patch]), reason)?;
-    unknown_flags(context)?;
     wrong_files(context)?;
     encryption_keys(context)
 }
@@ -120,7 +122,7 @@ fn feature_gates(context: &Context) -> Result<()> {
 fn wrong_files(context: &Context) -> Result<()> {
     let short_key = encryption(&[("one", "abcd")]);
     for (part, section, field, value, reason) in [
-        ("machine", "kubelet", "extraConfig", json!({"maxPods": "many"}), "maxPods"),
+        ("machine", "kubelet", "extraConfig", json!({"podsPerCore": -1}), "podsPerCore"),
         ("cluster", "proxy", "config", json!({"mdoe": "nftables"}), "mdoe"),
         ("cluster", "scheduler", "config", json!({"profils": 1}), "profils"),
         ("cluster", "apiServer", "auditPolicy", json!({"rules": [{"level": "Metdata"}]}), "Metdata"),
@@ -160,19 +162,6 @@ fn sysctls_of_new_links(context: &Context) -> Result<()> {
     contains(&context.cortenctl(&["patch", "--patch", &setting])?, &format!("sysctls: {OF_BRIDGE}: "))?;
     context.cortenctl(&["patch", "--patch", &link])?;
     context.eventually("the link's sysctl", || contains(&sysctl(context, OF_BRIDGE)?, "2")).map(drop)
-}
-
-fn unknown_flags(context: &Context) -> Result<()> {
-    for (part, section, name, value) in [
-        ("machine", "kubelet", "max-pod", "5"),
-        ("cluster", "apiServer", "secure-port", "many"),
-        ("cluster", "controllerManager", "leader-elekt", "true"),
-        ("cluster", "scheduler", "leader-elekt", "true"),
-    ] {
-        let patch = json!({part: {section: {"extraArgs": {name: value}}}}).to_string();
-        refused(context.cortenctl(&["patch", "--patch", &patch]), "would not start")?;
-    }
-    Ok(())
 }
 
 fn kernel_arguments_need_an_esp(context: &Context, boot_report: &str) -> Result<()> {

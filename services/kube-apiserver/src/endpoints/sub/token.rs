@@ -47,6 +47,7 @@ pub async fn token_request(
     }
     let mut bound = Bound { namespace: namespace.to_owned(), service_account: reference(&account), ..Bound::default() };
     bind(cx, namespace, name, &request, &mut bound).await?;
+    let seconds = shortened(cx, &bound, seconds);
     let now = time::parse_rfc3339(&cx.now)
         .map_or_else(|_| jsonwebtoken::get_current_timestamp().cast_signed(), |t| t.as_second());
     let token = cx.state.tokens.issue(&bound, &audiences, seconds, now).map_err(ApiError::internal)?;
@@ -66,6 +67,17 @@ pub async fn token_request(
     }
     request["status"] = json!({"token": token, "expirationTimestamp": time::rfc3339(expires)});
     Ok(request)
+}
+
+/// Applies `--service-account-max-token-expiration`. As upstream, the tokens in Secrets do not expire.
+fn shortened(cx: &Context<'_>, bound: &Bound, seconds: i64) -> i64 {
+    let limit = cx.state.config.service_account_max_token_expiration.as_secs().cast_signed();
+    let fills_secret = bound.secret.is_some() && cx.user.name == "system:kube-controller-manager";
+    if limit == 0 || seconds <= limit || fills_secret {
+        return seconds;
+    }
+    cx.warn(format!("requested expiration of {seconds} seconds shortened to {limit} seconds"));
+    limit
 }
 
 async fn admit(cx: &Context<'_>, namespace: &str, name: &str, request: &mut Value) -> Result<(), ApiError> {

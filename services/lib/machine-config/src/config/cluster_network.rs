@@ -1,9 +1,9 @@
 //! The settings of the built-in pod network and service proxy.
 
-use std::collections::BTreeMap;
-
 use ipnet::IpNet;
 use serde_json::Value;
+
+use super::ExtraArgs;
 
 /// Settings of the built-in pod network. `None` leaves the choice to pod-network.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,8 +25,7 @@ impl Default for Cni {
 /// Settings of kube-proxy, which it validates at startup.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Proxy {
-    /// Flags by name, without the leading dashes.
-    pub extra_args: BTreeMap<String, String>,
+    pub extra_args: ExtraArgs,
     /// Fields of a KubeProxyConfiguration (`kubeproxy.config.k8s.io/v1alpha1`).
     pub config: Option<Value>,
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use device_api::{Selector, Settings};
 
+use super::ExtraArgs;
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Devices {
     /// Runs `device-manager`. Virtual functions are made either way.
@@ -11,13 +13,13 @@ pub struct Devices {
     /// The content of its configuration file.
     pub settings: Settings,
     /// Its flags by name, without the leading dashes.
-    pub extra_args: BTreeMap<String, String>,
+    pub extra_args: ExtraArgs,
     pub sriov: Vec<SriovCard>,
 }
 
 impl Default for Devices {
     fn default() -> Self {
-        Self { enabled: true, settings: Settings::default(), extra_args: BTreeMap::new(), sriov: Vec::new() }
+        Self { enabled: true, settings: Settings::default(), extra_args: ExtraArgs::new(), sriov: Vec::new() }
     }
 }
 

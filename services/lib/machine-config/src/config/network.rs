@@ -9,12 +9,22 @@ use ipnet::IpNet;
 pub struct Network {
     /// Defaults to the name from DHCP, else to one derived from the machine ID.
     pub hostname: Option<String>,
+    /// The rest of a configured host name after its first dot.
+    pub domain: Option<String>,
     /// If empty, the servers from DHCP are used.
     pub nameservers: Vec<IpAddr>,
     pub search_domains: Vec<String>,
     pub extra_hosts: Vec<HostEntry>,
     /// If empty, every network card has [`Settings::automatic`].
     pub interfaces: Vec<Interface>,
+}
+
+impl Network {
+    /// Returns the configured host name with its domain, if it has one.
+    #[must_use]
+    pub fn fqdn(&self) -> Option<String> {
+        Some(format!("{}.{}", self.hostname.as_ref()?, self.domain.as_ref()?))
+    }
 }
 
 /// A line of hosts(5).

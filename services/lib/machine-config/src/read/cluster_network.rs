@@ -122,7 +122,7 @@ fn one_of(field: &Field<'_>, names: &[&'static str]) -> Option<&'static str> {
 pub(super) fn proxy(cluster: &Map<'_>) -> Option<Proxy> {
     let Some(map) = cluster.optional("proxy").map(|f| f.map()) else { return Some(Proxy::default()) };
     let is_disabled = map.optional("disabled").and_then(|f| f.boolean()) == Some(true);
-    let extra_args = extra_args(&map, &["cluster-cidr", "config", "hostname-override", "kubeconfig"]);
+    let extra_args = extra_args(&map, component_flags::PROXY, !is_disabled);
     let config = map.optional("config").and_then(|field| {
         let fields = field.map();
         let connection = fields.optional("clientConnection").and_then(|f| f.map().optional("kubeconfig"));

@@ -57,9 +57,10 @@ const AS_ABOVE: &str = "As for an interface.";
 pub(super) const ROWS: &[Row] = &[
     row(
         "machine.network.hostname",
-        "lower-case letters, digits and dashes, at most 63",
+        "letters, digits and dashes, at most 63, optionally with a domain",
         Some("from DHCP, else derived from the machine ID"),
-        "Name of the machine and of its Node.",
+        "Name of the machine and of its Node, up to the first dot and in lower case. The whole name is added to\n\
+         `/etc/hosts` and, on the control plane, to `machine.certSANs`.",
         "worker-1",
     ),
     row("machine.network.nameservers", "list of addresses", Some("from DHCP"), "DNS servers.", "[192.0.2.53]"),

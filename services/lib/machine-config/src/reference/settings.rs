@@ -49,7 +49,7 @@ pub(super) const REGISTRIES: &[Row] = &[
 pub(super) const KERNEL: &[Row] = &[
     row(
         "machine.sysctls",
-        "mapping of strings",
+        "mapping of strings and numbers",
         Some("none"),
         "Kernel parameters. A removed one gets its earlier value back. Write a dot in an interface's name as a slash.",
         "{vm.swappiness: '10', net.ipv4.conf.eth0/7.proxy_arp: '1'}",

@@ -35,6 +35,8 @@ fn sysctls(map: &Map<'_>) -> BTreeMap<String, String> {
     for (name, field) in map.all() {
         if !is_sysctl(name) {
             field.reject("is not the name of a sysctl, such as vm.swappiness");
+        } else if field.json().is_number() {
+            sysctls.insert(name.to_owned(), field.json().to_string());
         } else if let Some(value) = field.text() {
             sysctls.insert(name.to_owned(), value.to_owned());
         }

@@ -51,7 +51,7 @@ const WRONG: &[(&str, &str)] = &[
     ("registries: {config: {a: {tls: {ca: '!'}}}}", "registries.config.a.tls.ca: is not base64"),
     ("sysctls: {swappiness: '1'}", "sysctls.swappiness: is not the name of a sysctl"),
     ("sysctls: {vm.//.x: '1'}", "sysctls.vm.//.x: is not the name of a sysctl"),
-    ("sysctls: {vm.swappiness: 1}", "sysctls.vm.swappiness: expected a string, found the number 1"),
+    ("sysctls: {vm.swappiness: on}", "sysctls.vm.swappiness: expected a string, found true"),
     ("kernel: {modules: [{name: -r}]}", "kernel.modules[0].name: \"-r\" is not a module name"),
     ("kernel: {modules: [{name: a, parameters: ['b=1 c=2']}]}", "kernel.modules[0].parameters[0]: \"b=1 c=2\" is not"),
     ("kernel: {modules: [{name: a-b}, {name: a_b}]}", "kernel.modules[1]: module \"a_b\" is listed twice"),

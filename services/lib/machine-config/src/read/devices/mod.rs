@@ -9,7 +9,7 @@ use apimachinery::names;
 use device_api::{Class, MAX_CLASS_NAME_BYTES, Mig, Selector, Settings};
 
 pub(super) use self::network::check_subnets;
-use super::extra_args;
+use super::{MANAGED, components};
 use crate::config::Devices;
 use crate::reader::{Field, Map};
 use crate::values::{self, Invalid};
@@ -30,7 +30,11 @@ pub(super) fn read(map: Map<'_>) -> Devices {
             classes: classes(&map.items("classes")),
             mig: migs(&map.items("mig")),
         },
-        extra_args: extra_args(&map, MANAGED_FLAGS),
+        extra_args: components::read_args(&map, |name, _, field| {
+            if MANAGED_FLAGS.contains(&name.replace('_', "-").as_str()) {
+                field.reject(MANAGED);
+            }
+        }),
         sriov: sriov::read(&map.items("sriov")),
     };
     map.finish();

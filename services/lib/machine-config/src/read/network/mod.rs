@@ -22,7 +22,7 @@ struct Entry<'a> {
 }
 
 pub(super) fn read(map: Map<'_>) -> Network {
-    let hostname = map.optional("hostname").and_then(|f| f.parse(values::host_name));
+    let (hostname, domain) = map.optional("hostname").and_then(|f| f.parse(values::host_and_domain)).unzip();
     let nameservers = map.items("nameservers").iter().filter_map(|f| f.parse(values::address)).collect();
     let search_domains = map.items("searchDomains").iter().filter_map(|f| f.parse(values::dns_name)).collect();
     let extra_hosts = map.items("extraHostEntries").iter().filter_map(host_entry).collect();
@@ -30,7 +30,7 @@ pub(super) fn read(map: Map<'_>) -> Network {
     map.finish();
     relations::check(&entries);
     let interfaces = entries.into_iter().map(|entry| entry.interface).collect();
-    Network { hostname, nameservers, search_domains, extra_hosts, interfaces }
+    Network { hostname, domain: domain.flatten(), nameservers, search_domains, extra_hosts, interfaces }
 }
 
 fn host_entry(field: &Field<'_>) -> Option<HostEntry> {

@@ -1,0 +1,76 @@
+//! The admission plugins of upstream and of Corten, as `--enable-admission-plugins` and its opposite name them.
+
+use State::{NoMeaning, Off, On, Refused, Required};
+
+use crate::error::Error;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum State {
+    /// It runs unless it is disabled.
+    On,
+    /// It runs if it is enabled.
+    Off,
+    /// It always runs, since the isolation of nodes or namespaces rests on it.
+    Required,
+    /// It does nothing, repeats a required plugin or guards an API that Corten does not serve.
+    NoMeaning,
+    /// Corten lacks it. The phrase follows its name.
+    Refused(&'static str),
+}
+
+pub const PLUGINS: &[(&str, State)] = &[
+    ("AlwaysAdmit", NoMeaning),
+    ("AlwaysDeny", Refused("is not supported; use a ValidatingAdmissionPolicy")),
+    ("AlwaysPullImages", Off),
+    ("CertificateApproval", On),
+    ("CertificateSigning", On),
+    ("CertificateSubjectRestriction", On),
+    ("ClusterTrustBundleAttest", NoMeaning),
+    ("DefaultIngressClass", On),
+    ("DefaultStorageClass", On),
+    ("DefaultTolerationSeconds", On),
+    ("DenyServiceExternalIPs", Off),
+    ("DeviceAdminAccess", Required),
+    ("EscalationCheck", Required),
+    ("EventRateLimit", Off),
+    ("ExtendedResourceToleration", Off),
+    ("ImagePolicyWebhook", Refused("is not supported; use a validating webhook or a ValidatingAdmissionPolicy")),
+    ("LimitPodHardAntiAffinityTopology", Off),
+    ("LimitRanger", On),
+    ("MutatingAdmissionPolicy", On),
+    ("MutatingAdmissionWebhook", On),
+    ("NamespaceAutoProvision", Refused("is not supported; create namespaces before their objects")),
+    ("NamespaceExists", NoMeaning),
+    ("NamespaceLifecycle", Required),
+    ("NodeDeclaredFeatureValidator", NoMeaning),
+    ("NodeRestriction", Required),
+    ("OwnerReferencesPermissionEnforcement", Off),
+    ("PersistentVolumeClaimResize", On),
+    ("PersistentVolumeLabel", NoMeaning),
+    ("PodNetworks", Required),
+    ("PodNodeSelector", Off),
+    ("PodSecurity", On),
+    ("PodSecurityPolicy", Refused("is not supported; use PodSecurity")),
+    ("PodTolerationRestriction", Off),
+    ("PodTopologyLabels", On),
+    ("Priority", On),
+    ("ResourceQuota", On),
+    ("RuntimeClass", On),
+    ("SecurityContextDeny", Refused("is not supported; use PodSecurity")),
+    ("ServiceAccount", On),
+    ("StorageObjectInUseProtection", On),
+    ("TaintNodesByCondition", On),
+    ("ValidatingAdmissionPolicy", On),
+    ("ValidatingAdmissionWebhook", On),
+];
+
+/// Checks that a plugin exists, and can be enabled or disabled.
+pub(crate) fn check(name: &str, enable: bool) -> Result<(), Error> {
+    let known = PLUGINS.iter().map(|(name, _)| *name);
+    match PLUGINS.iter().find(|(known, _)| *known == name) {
+        None => Err(Error::unknown(format!("admission plugin {name}"), name, known)),
+        Some((name, Refused(phrase))) if enable => Err(Error::Plugin(name, phrase)),
+        Some((name, Required)) if !enable => Err(Error::Plugin(name, "is required and cannot be disabled")),
+        Some(_) => Ok(()),
+    }
+}

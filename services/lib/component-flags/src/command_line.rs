@@ -1,0 +1,73 @@
+//! Reads a command line as Go's programs do, and leaves the component only the flags that it follows.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use crate::component::Component;
+use crate::error::{Error, SettingError};
+use crate::kind::Kind;
+use crate::setting::{Setting, Support};
+
+/// The part of a command line that a component follows.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct CommandLine {
+    /// The program's name, flags as `--name=value`, and then the arguments that the table lacks, such as `--help`.
+    pub args: Vec<String>,
+    /// The values of flags that override fields of the configuration file, by path.
+    fields: Vec<(&'static str, Value)>,
+}
+
+impl CommandLine {
+    /// Reads the arguments, of which the first names the program, and logs a warning for each that is not followed.
+    ///
+    /// # Errors
+    /// A flag is refused, or its value is missing or malformed.
+    pub fn new(component: Component, args: impl IntoIterator<Item: Into<String>>) -> Result<Self, SettingError> {
+        let mut args = args.into_iter().map(Into::<String>::into);
+        let mut line = CommandLine { args: args.next().into_iter().collect(), fields: Vec::new() };
+        let mut flags = BTreeMap::new();
+        let mut others = Vec::new();
+        while let Some(arg) = args.next() {
+            let (word, value) = arg.split_once('=').map_or((arg.as_str(), None), |(word, value)| (word, Some(value)));
+            let name = word.strip_prefix("--").or_else(|| word.strip_prefix('-'));
+            let Some((support, setting)) = name.and_then(|name| component.flag(name)) else {
+                others.push(arg);
+                continue;
+            };
+            let value = value.or((setting.kind == Kind::Bool).then_some("true")).map(str::to_owned);
+            let missing = || SettingError { name: word.to_owned(), source: Error::Expected("a value") };
+            let (.., values) = flags.entry(setting.flag.unwrap_or_default()).or_insert((support, setting, Vec::new()));
+            values.push(value.or_else(|| args.next()).ok_or_else(missing)?);
+        }
+        for (name, (support, setting, values)) in flags {
+            let name = format!("--{name}");
+            line.add(&name, support, setting, &values).map_err(|source| SettingError { name, source })?;
+        }
+        line.args.extend(others);
+        Ok(line)
+    }
+
+    fn add(&mut self, name: &str, support: Support, setting: &Setting, texts: &[String]) -> Result<(), Error> {
+        let value = setting.kind.parse(texts)?;
+        if !setting.judge(support, &value)?.passes(name) {
+            return Ok(());
+        }
+        let text = setting.kind.format(&value);
+        match (setting.field, setting.kind) {
+            (Some(path), _) => self.fields.push((path, value)),
+            (None, Kind::Repeated) => self.args.extend(texts.iter().map(|text| format!("{name}={text}"))),
+            // An empty list or choice leaves the default.
+            (None, kind) if text.is_empty() && kind != Kind::Text => {}
+            (None, _) => self.args.push(format!("{name}={text}")),
+        }
+        Ok(())
+    }
+
+    /// Replaces the fields that flags override, in a result of [`Component::followed_fields`].
+    pub fn override_fields(&self, document: &mut Value) {
+        for (path, value) in &self.fields {
+            *path.split('.').fold(&mut *document, |section, name| &mut section[name]) = value.clone();
+        }
+    }
+}

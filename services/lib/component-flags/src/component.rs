@@ -1,0 +1,89 @@
+//! Finds the rows for a component's flags and fields.
+
+use serde_json::{Map, Value};
+
+use crate::error::{Error, SettingError};
+use crate::setting::{Group, Setting, Support, Verdict};
+
+/// A program with its part of the table.
+#[derive(Debug, Clone, Copy)]
+pub struct Component {
+    /// The name of Corten's program.
+    pub name: &'static str,
+    pub(crate) parts: &'static [&'static [Group]],
+    /// A prefix that flags have in some of upstream's versions.
+    pub(crate) optional_prefix: &'static str,
+}
+
+impl Component {
+    pub(crate) const fn new(name: &'static str, parts: &'static [&'static [Group]]) -> Self {
+        Component { name, parts, optional_prefix: "" }
+    }
+
+    /// Lists all rows of the component.
+    pub fn settings(self) -> impl Iterator<Item = (Support, &'static Setting)> {
+        let groups = self.parts.iter().copied().flatten();
+        groups.flat_map(|(support, settings)| settings.iter().map(|setting| (*support, setting)))
+    }
+
+    /// Finds a flag by its name without leading dashes. As upstream, `_` may stand for `-`.
+    pub fn flag(self, name: &str) -> Option<(Support, &'static Setting)> {
+        let name = name.strip_prefix(self.optional_prefix).unwrap_or(name).replace('_', "-");
+        self.settings().find(|(_, setting)| setting.flag == Some(&name))
+    }
+
+    /// Judges a flag with the values of all its occurrences.
+    ///
+    /// # Errors
+    /// The flag is unknown or refused, or a value is malformed.
+    pub fn judge_flag(self, name: &str, values: &[String]) -> Result<Verdict, Error> {
+        let known = self.settings().filter_map(|(_, setting)| setting.flag);
+        let (support, setting) = self.flag(name).ok_or_else(|| Error::unknown("flag".into(), name, known))?;
+        setting.judge(support, &setting.kind.parse(values)?)
+    }
+
+    /// Judges the field at a path such as `authorization.mode`. Returns `None` for a mapping whose fields have their
+    /// own rows.
+    ///
+    /// # Errors
+    /// The field is unknown or refused, or has the wrong type.
+    pub fn judge_field(self, path: &str, value: &Value) -> Result<Option<Verdict>, Error> {
+        let known = || self.settings().filter_map(|(_, setting)| setting.field);
+        let is_section = || known().any(|field| field.strip_prefix(path).is_some_and(|rest| rest.starts_with('.')));
+        match self.settings().find(|(_, setting)| setting.field == Some(path)) {
+            _ if value.is_null() => Ok(Some(Verdict::Needless)),
+            Some((support, setting)) => {
+                if matches!(support, Support::Works | Support::Managed(_)) {
+                    setting.kind.check(value)?;
+                }
+                setting.judge(support, value).map(Some)
+            }
+            None if !is_section() => Err(Error::unknown("field".into(), path, known())),
+            None if value.is_object() => Ok(None),
+            None => Err(Error::Expected("a mapping")),
+        }
+    }
+
+    /// Returns those fields of a configuration file that the component follows, and logs warnings about the others.
+    ///
+    /// # Errors
+    /// The first error of [`Component::judge_field`].
+    pub fn followed_fields(self, document: &Value) -> Result<Value, SettingError> {
+        self.followed_below("", document)
+    }
+
+    fn followed_below(self, prefix: &str, section: &Value) -> Result<Value, SettingError> {
+        let mut followed = Map::new();
+        for (name, value) in section.as_object().into_iter().flatten() {
+            let path = format!("{prefix}{name}");
+            let kept = match self.judge_field(&path, value) {
+                Ok(Some(verdict)) => verdict.passes(&path).then(|| value.clone()),
+                Ok(None) => Some(self.followed_below(&format!("{path}."), value)?)
+                    .filter(|fields| *fields != Value::Object(Map::new())),
+                Err(source) => return Err(SettingError { name: path, source }),
+            };
+            followed.extend(kept.map(|value| (name.clone(), value)));
+        }
+        Ok(followed.into())
+    }
+}

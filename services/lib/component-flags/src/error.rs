@@ -1,0 +1,36 @@
+//! The reasons for refusing a setting.
+
+/// The fault of a flag or field, as a phrase that follows its name.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error("unknown {noun}{}", .similar.map(|name| format!(" (did you mean {name}?)")).unwrap_or_default())]
+    Unknown { noun: String, similar: Option<&'static str> },
+    #[error("expected {0}")]
+    Expected(&'static str),
+    #[error("{value} is not supported; use {}", .supported.join(" or "))]
+    Choice { value: String, supported: &'static [&'static str] },
+    #[error("is not supported: {0}")]
+    Refused(&'static str),
+    #[error("{0} {1}")]
+    Plugin(&'static str, &'static str),
+    #[error(transparent)]
+    Gate(#[from] feature_gates::Error),
+}
+
+impl Error {
+    /// Reports an unknown name, with the known one that it may be a slip for.
+    pub(crate) fn unknown(noun: String, name: &str, known: impl Iterator<Item = &'static str>) -> Self {
+        const MAX_EDITS: usize = 3;
+        let nearest = known.map(|known| (strsim::levenshtein(name, known), known)).min();
+        let similar = nearest.filter(|(edits, _)| *edits <= MAX_EDITS.min(name.len() / 2)).map(|(_, known)| known);
+        Error::Unknown { noun, similar }
+    }
+}
+
+/// An [`Error`] with the flag, or the path of the field, that has it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{name}: {source}")]
+pub struct SettingError {
+    pub name: String,
+    pub source: Error,
+}

@@ -1,0 +1,147 @@
+//! The types of values, with the syntax of Go's `pflag` and of `k8s.io/component-base/cli/flag`.
+
+use std::net::IpAddr;
+
+use apimachinery::{duration, strconv};
+use feature_gates::{FeatureGates, RuntimeConfig};
+use serde_json::{Value, json};
+
+use crate::admission;
+use crate::error::Error;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// The flag alone means true.
+    Bool,
+    Int,
+    Float,
+    Duration,
+    Ip,
+    Text,
+    OneOf(&'static [&'static str]),
+    /// Text for a flag that may be given several times.
+    Repeated,
+    /// Items with commas between them.
+    List,
+    ListOf(&'static [&'static str]),
+    /// Pairs such as `cpu=1,memory=1Gi`.
+    Map,
+    /// Pairs such as `memory.available<1Gi`.
+    Thresholds,
+    /// Amounts by NUMA node, such as `0:memory=1Gi,hugepages-2Mi=4Mi;1:memory=2Gi`.
+    ReservedMemory,
+    FeatureGates,
+    RuntimeConfig,
+    EnabledPlugins,
+    DisabledPlugins,
+    /// A field whose structure only the component checks.
+    Any,
+}
+
+impl Kind {
+    /// Parses all occurrences of a flag into the value of its field. Lists add up; otherwise the last one counts.
+    pub(crate) fn parse(self, texts: &[String]) -> Result<Value, Error> {
+        let last = texts.last().map_or("", String::as_str);
+        let all = texts.join(",");
+        let checked = |check: &dyn Fn(&str) -> Result<(), Error>| -> Result<Value, Error> {
+            items(&all, ',').map(|item| check(item).map(|()| item)).collect()
+        };
+        let value = match self {
+            Kind::Bool => strconv::parse_bool(last).map(Value::from),
+            Kind::Int => integer(last).map(Value::from),
+            Kind::Float => last.parse::<f64>().ok().filter(|number| number.is_finite()).map(Value::from),
+            Kind::Duration => duration::parse_signed(last).is_ok().then(|| last.into()),
+            Kind::Ip => (last.is_empty() || last.parse::<IpAddr>().is_ok()).then(|| last.into()),
+            Kind::Text | Kind::Any => Some(last.into()),
+            Kind::OneOf(supported) => Some(one_of(last, supported).map(|()| last.into())?),
+            Kind::Repeated => Some(texts.into()),
+            Kind::List => Some(items(&all, ',').collect()),
+            Kind::ListOf(supported) => Some(checked(&|item| one_of(item, supported))?),
+            Kind::Map => pairs(&all, '='),
+            Kind::Thresholds => pairs(&all, '<'),
+            Kind::ReservedMemory => items(&texts.join(";"), ';').map(reservation).collect(),
+            Kind::FeatureGates => Some(all.parse::<FeatureGates>().map(|_| all.as_str().into())?),
+            Kind::RuntimeConfig => Some(all.parse::<RuntimeConfig>().map(|_| all.as_str().into())?),
+            Kind::EnabledPlugins => Some(checked(&|name| admission::check(name, true))?),
+            Kind::DisabledPlugins => Some(checked(&|name| admission::check(name, false))?),
+        };
+        value.ok_or(Error::Expected(self.description()))
+    }
+
+    /// Checks the value of a field in a configuration file.
+    pub(crate) fn check(self, value: &Value) -> Result<(), Error> {
+        let (fits, expected) = match self {
+            Kind::Any | Kind::ReservedMemory => return Ok(()),
+            Kind::Bool => (value.is_boolean(), self.description()),
+            Kind::Int | Kind::Float => (value.is_number(), self.description()),
+            Kind::List | Kind::ListOf(_) => (value.is_array(), "a list"),
+            Kind::Map | Kind::Thresholds => (value.is_object(), "a mapping"),
+            _ => (value.is_string(), self.description()),
+        };
+        if fits { self.parse(&[self.format(value)]).map(drop) } else { Err(Error::Expected(expected)) }
+    }
+
+    /// Writes a value as that of a flag, in the plainest spelling.
+    pub(crate) fn format(self, value: &Value) -> String {
+        let sign = if self == Kind::Thresholds { '<' } else { '=' };
+        let pair = |(name, value)| format!("{name}{sign}{}", self.format(value));
+        match value {
+            Value::Null => String::new(),
+            Value::String(text) => text.clone(),
+            Value::Bool(_) | Value::Number(_) => value.to_string(),
+            Value::Array(items) => items.iter().map(|item| self.format(item)).collect::<Vec<_>>().join(","),
+            Value::Object(fields) => fields.iter().map(pair).collect::<Vec<_>>().join(","),
+        }
+    }
+
+    /// Compares two formatted values, so that `1m` equals `60s`.
+    pub(crate) fn is_same(self, one: &str, other: &str) -> bool {
+        match self {
+            Kind::Duration => duration::parse(one) == duration::parse(other),
+            Kind::Float => one.parse::<f64>() == other.parse(),
+            _ => one == other,
+        }
+    }
+
+    fn description(self) -> &'static str {
+        match self {
+            Kind::Bool => "true or false",
+            Kind::Int => "a whole number",
+            Kind::Float => "a number",
+            Kind::Duration => "a duration such as 90s or 1h30m",
+            Kind::Ip => "an IP address",
+            Kind::Map => "pairs such as a=b,c=d",
+            Kind::Thresholds => "thresholds such as memory.available<500Mi,nodefs.available<10%",
+            Kind::ReservedMemory => "amounts by NUMA node such as 0:memory=1Gi;1:memory=2Gi",
+            _ => "a string",
+        }
+    }
+}
+
+fn items(text: &str, separator: char) -> impl Iterator<Item = &str> {
+    text.split(separator).map(str::trim).filter(|item| !item.is_empty())
+}
+
+fn pairs(text: &str, sign: char) -> Option<Value> {
+    items(text, ',').map(|item| item.split_once(sign).map(|(name, value)| (name.trim(), value.trim()))).collect()
+}
+
+fn reservation(text: &str) -> Option<Value> {
+    let (node, limits) = text.split_once(':')?;
+    Some(json!({"numaNode": node.parse::<u32>().ok()?, "limits": pairs(limits, '=')?}))
+}
+
+fn one_of(text: &str, supported: &'static [&'static str]) -> Result<(), Error> {
+    let is_supported = text.is_empty() || supported.contains(&text);
+    if is_supported { Ok(()) } else { Err(Error::Choice { value: text.to_owned(), supported }) }
+}
+
+/// Parses like Go's `strconv.ParseInt` with base 0, where a prefix selects the base.
+fn integer(text: &str) -> Option<i64> {
+    let text = text.replace('_', "").to_ascii_lowercase();
+    let (sign, number) = text.split_at(usize::from(text.starts_with(['-', '+'])));
+    let mut bases = [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8), ("", 10)].into_iter();
+    let digits_after = |prefix| number.strip_prefix(prefix).filter(|rest| rest.starts_with(char::is_alphanumeric));
+    let (digits, base) = bases.find_map(|(prefix, base)| Some((digits_after(prefix)?, base)))?;
+    i64::from_str_radix(&format!("{sign}{digits}"), base).ok()
+}

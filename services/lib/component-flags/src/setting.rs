@@ -1,0 +1,97 @@
+//! A row of the table, and the verdict on a value for it.
+
+use serde_json::Value;
+
+use crate::error::Error;
+use crate::kind::Kind;
+
+/// The treatment of a setting. Each text gives the reason, or names what to use instead.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Support {
+    Works,
+    /// It works, but `machined` sets it, so a machine configuration cannot.
+    Managed(&'static str),
+    /// It is accepted in silence, since it concerns a mechanism that Corten does not have.
+    NoMeaning(&'static str),
+    /// It is accepted with a warning.
+    NotFollowed(&'static str),
+    Refused(&'static str),
+}
+
+/// Settings that have the same support for the same reason.
+pub(crate) type Group = (Support, &'static [Setting]);
+
+/// A flag, a field of the component's configuration file, or a flag that sets such a field.
+#[derive(Debug, Clone, Copy)]
+pub struct Setting {
+    /// The name without leading dashes.
+    pub flag: Option<&'static str>,
+    /// The path with dots, such as `authorization.mode`.
+    pub field: Option<&'static str>,
+    pub kind: Kind,
+    built_in: &'static [&'static str],
+}
+
+/// The outcome for a value that a component can start with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    Followed,
+    /// The component follows it, but a machine configuration must not have it.
+    Managed(&'static str),
+    /// Nothing is lost without it.
+    Needless,
+    NotFollowed(&'static str),
+}
+
+impl Verdict {
+    /// Returns the phrase to show after the setting's name, if the user must be told.
+    pub fn warning(self) -> Option<String> {
+        let Verdict::NotFollowed(reason) = self else { return None };
+        Some(format!("is not followed yet: {reason}"))
+    }
+
+    /// Tells whether the component gets the setting, and logs the warning if there is one.
+    pub(crate) fn passes(self, name: &str) -> bool {
+        if let Some(warning) = self.warning() {
+            tracing::warn!("{name} {warning}");
+        }
+        matches!(self, Verdict::Followed | Verdict::Managed(_))
+    }
+}
+
+pub(crate) const fn flag(name: &'static str, kind: Kind) -> Setting {
+    Setting { flag: Some(name), field: None, kind, built_in: &[] }
+}
+
+pub(crate) const fn field(path: &'static str, kind: Kind) -> Setting {
+    Setting { flag: None, field: Some(path), kind, built_in: &[] }
+}
+
+impl Setting {
+    /// Names the field that the flag overrides.
+    pub(crate) const fn sets(self, path: &'static str) -> Self {
+        Setting { field: Some(path), ..self }
+    }
+
+    /// Lists values that ask for what Corten does anyway, and so pass in silence. A final `*` matches any rest.
+    pub(crate) const fn unless(self, built_in: &'static [&'static str]) -> Self {
+        Setting { built_in, ..self }
+    }
+
+    pub(crate) fn judge(&self, support: Support, value: &Value) -> Result<Verdict, Error> {
+        let text = self.kind.format(value);
+        let is_built_in = self.built_in.iter().any(|own| match own.strip_suffix('*') {
+            Some(prefix) => text.starts_with(prefix),
+            None => self.kind.is_same(own, &text),
+        });
+        match support {
+            Support::Works => Ok(Verdict::Followed),
+            Support::Managed(_) if is_built_in => Ok(Verdict::Followed),
+            Support::Managed(advice) => Ok(Verdict::Managed(advice)),
+            Support::NoMeaning(_) => Ok(Verdict::Needless),
+            _ if is_built_in || text.is_empty() => Ok(Verdict::Needless),
+            Support::NotFollowed(reason) => Ok(Verdict::NotFollowed(reason)),
+            Support::Refused(advice) => Err(Error::Refused(advice)),
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Flags of kube-proxy. The proxy has its own table of the fields of KubeProxyConfiguration.
+
+use crate::kind::Kind::{Bool, Duration, Int, Ip, List, OneOf, Text};
+use crate::setting::Support::{Managed, NoMeaning, NotFollowed, Refused, Works};
+use crate::setting::{Group, flag};
+
+pub(crate) const SETTINGS: &[Group] = &[
+    (
+        Works,
+        &[
+            flag("bind-address", Ip),
+            flag("cleanup", Bool),
+            flag("conntrack-max-per-core", Int),
+            flag("conntrack-min", Int),
+            flag("conntrack-tcp-be-liberal", Bool),
+            flag("conntrack-tcp-timeout-close-wait", Duration),
+            flag("conntrack-tcp-timeout-established", Duration),
+            flag("conntrack-udp-timeout", Duration),
+            flag("conntrack-udp-timeout-stream", Duration),
+            flag("detect-local-mode", OneOf(&["ClusterCIDR", "NodeCIDR"])),
+            flag("healthz-bind-address", Text),
+            flag("iptables-min-sync-period", Duration),
+            flag("iptables-sync-period", Duration),
+            flag("masquerade-all", Bool),
+            flag("metrics-bind-address", Text),
+            flag("nodeport-addresses", List),
+            flag("proxy-mode", OneOf(&["nftables"])),
+        ],
+    ),
+    (Managed("set cluster.network.podSubnets"), &[flag("cluster-cidr", List)]),
+    (Managed("set cluster.proxy.config"), &[flag("config", Text)]),
+    (Managed("set machine.network.hostname"), &[flag("hostname-override", Text)]),
+    (
+        NoMeaning("it belongs to another proxy-mode or detect-local-mode"),
+        &[
+            flag("iptables-masquerade-bit", Int),
+            flag("ipvs-exclude-cidrs", List),
+            flag("ipvs-min-sync-period", Duration),
+            flag("ipvs-scheduler", Text),
+            flag("ipvs-strict-arp", Bool),
+            flag("ipvs-sync-period", Duration),
+            flag("ipvs-tcp-timeout", Duration),
+            flag("ipvs-tcpfin-timeout", Duration),
+            flag("ipvs-udp-timeout", Duration),
+            flag("pod-bridge-interface", Text),
+            flag("pod-interface-name-prefix", Text),
+        ],
+    ),
+    (
+        NoMeaning("upstream's proxy does not read it either"),
+        &[flag("boot-id-file", Text), flag("machine-id-file", Text)],
+    ),
+    (NoMeaning("the proxy acts on events instead of polling"), &[flag("config-sync-period", Duration)]),
+    (NoMeaning("init protects the services from the OOM killer"), &[flag("oom-score-adj", Int)]),
+    (NoMeaning("there is no Go profiler"), &[flag("profiling", Bool)]),
+    (NoMeaning("no metric is hidden"), &[flag("show-hidden-metrics-for-version", Text)]),
+    (
+        NotFollowed("the proxy goes on if the port for metrics is taken"),
+        &[flag("bind-address-hard-fail", Bool).unless(&["false"])],
+    ),
+    (
+        NotFollowed("node ports are not served on loopback addresses"),
+        &[flag("iptables-localhost-nodeports", Bool).unless(&["false"])],
+    ),
+    (
+        Refused("the proxy would end at once; use cluster.proxy.disabled"),
+        &[flag("init-only", Bool).unless(&["false"]), flag("write-config-to", Text)],
+    ),
+];

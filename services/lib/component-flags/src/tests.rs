@@ -1,0 +1,93 @@
+use std::collections::BTreeSet;
+
+use serde_json::json;
+
+use crate::*;
+
+fn read(component: Component, args: &str) -> Result<CommandLine, SettingError> {
+    CommandLine::new(component, ["program"].into_iter().chain(args.split(' ')))
+}
+
+#[test]
+fn no_flag_or_field_has_two_rows() {
+    for component in COMPONENTS {
+        let mut seen = BTreeSet::new();
+        for (_, setting) in component.settings() {
+            assert!(setting.flag.is_none_or(|name| seen.insert(("flag", name))), "{setting:?}");
+            assert!(setting.field.is_none_or(|path| seen.insert(("field", path))), "{setting:?}");
+        }
+    }
+}
+
+#[test]
+fn command_lines_are_read_as_in_go() {
+    for (component, given, expected) in [
+        (API_SERVER, "--anonymous-auth=False --profiling -v 2", "--anonymous-auth=false"),
+        (API_SERVER, "--help --anonymous_auth", "--anonymous-auth=true --help"),
+        (API_SERVER, "--secure-port 1 --secure-port=0x1_0", "--secure-port=16"),
+        (API_SERVER, "--audit-log-maxage=010 --audit-log-maxsize=0", "--audit-log-maxage=8 --audit-log-maxsize=0"),
+        (API_SERVER, "--api-audiences=a,b --api-audiences c --disable-admission-plugins=", "--api-audiences=a,b,c"),
+        (
+            API_SERVER,
+            "--service-account-issuer=b --service-account-issuer a",
+            "--service-account-issuer=b --service-account-issuer=a",
+        ),
+        (CONTROLLER_MANAGER, "--controllers -ttl,* --kube-api-qps 100", "--controllers=-ttl,*"),
+        (PROXY, "--metrics-bind-address= --oom-score-adj -998", "--metrics-bind-address="),
+        (STORE, "-experimental-max-learners 2 --quota-backend-bytes=-1", "--max-learners=2 --quota-backend-bytes=-1"),
+    ] {
+        assert_eq!(read(component, given).unwrap().args[1..].join(" "), expected);
+    }
+    assert_eq!(read(KUBELET, "--max-pods").unwrap_err().to_string(), "--max-pods: expected a value");
+}
+
+#[test]
+fn verdicts_depend_on_the_value() {
+    for (component, name, value, expected) in [
+        (API_SERVER, "profiling", "false", "Needless"),
+        (API_SERVER, "profiling", "nein", "expected true or false"),
+        (API_SERVER, "goaway-chance", "0.0", "Needless"),
+        (API_SERVER, "goaway-chance", ".001", "NotFollowed"),
+        (API_SERVER, "kubelet-preferred-address-types", "InternalIP,Hostname", "Needless"),
+        (API_SERVER, "kubelet-preferred-address-types", "Hostname,InternalIP", "NotFollowed"),
+        (API_SERVER, "allow-privileged", "1", "Needless"),
+        (API_SERVER, "allow-privileged", "0", "is not supported: use Pod Security"),
+        (API_SERVER, "token-auth-file", "", "Needless"),
+        (API_SERVER, "authorization-mode", "Node,Webhook,RBAC", "Webhook is not supported; use Node or RBAC"),
+        (API_SERVER, "enable-admission-plugins", "NodeRestriction, AlwaysPullImages", "Followed"),
+        (API_SERVER, "enable-admission-plugins", "ImagePolicyWebhook", "ImagePolicyWebhook is not supported; use"),
+        (API_SERVER, "enable-admission-plugins", "Priorty", "unknown admission plugin Priorty (did you mean Priority"),
+        (API_SERVER, "disable-admission-plugins", "AlwaysDeny,PodSecurity", "Followed"),
+        (API_SERVER, "disable-admission-plugins", "NodeRestriction", "NodeRestriction is required"),
+        (CONTROLLER_MANAGER, "node-startup-grace-period", "60s", "Needless"),
+        (CONTROLLER_MANAGER, "node-startup-grace-period", "60", "expected a duration"),
+        (KUBELET, "max-pod", "1", "unknown flag (did you mean max-pods?)"),
+        (KUBELET, "max-pods", "0x-1", "expected a whole number"),
+        (KUBELET, "anonymous-auth", "false", "Followed"),
+        (KUBELET, "anonymous_auth", "true", "Managed"),
+        (KUBELET, "client-ca-file", "", "Managed"),
+        (STORE, "experimental-data-dir", "/x", "Managed"),
+    ] {
+        let outcome = component.judge_flag(name, &[value.to_owned()]);
+        let found = outcome.map_or_else(|error| error.to_string(), |verdict| format!("{verdict:?}"));
+        assert!(found.starts_with(expected), "{name}={value}: {found}");
+    }
+}
+
+#[test]
+fn flags_replace_the_fields_that_are_followed() {
+    let file = json!({"kubeReserved": {"pid": "1"}, "port": 1, "syncFrequency": "1m", "logging": {"verbosity": 4}});
+    let mut fields = KUBELET.followed_fields(&file).unwrap();
+    let flags = "--kube-reserved=cpu=1 --kube-reserved=memory=1Gi --eviction-hard= --eviction-soft=pid.available<5% \
+                 --anonymous-auth=f --reserved-memory=0:memory=1Gi;1:memory=2Gi --registry-qps=9";
+    read(KUBELET, flags).unwrap().override_fields(&mut fields);
+    let expected = json!({
+        "authentication": {"anonymous": {"enabled": false}},
+        "evictionHard": {},
+        "evictionSoft": {"pid.available": "5%"},
+        "kubeReserved": {"cpu": "1", "memory": "1Gi"},
+        "port": 1,
+        "reservedMemory": [{"numaNode": 0, "limits": {"memory": "1Gi"}}, {"numaNode": 1, "limits": {"memory": "2Gi"}}],
+    });
+    assert_eq!(fields, expected);
+}
