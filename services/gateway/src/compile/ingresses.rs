@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::{Compiler, Problem, problem};
 use crate::cluster::oldest_first;
 use crate::frontend::{self, Frontend};
-use crate::model::{Hosts, Listener, PathMatch, Policy, Port, Referents, Route, Rule, Upstream};
+use crate::model::{Hosts, Listener, Mode, PathMatch, Policy, Port, Referents, Route, Rule, Upstream};
 
 /// The findings about one Ingress that become Events, the gravest first.
 const FINDINGS: usize = 20;
@@ -61,9 +61,8 @@ impl Compiler<'_> {
             }
         }
         let name = frontend::INGRESS.to_owned();
-        for (number, listener) in [80, 443].into_iter().zip(self.ingress_listeners(&ours)) {
-            let mut port = Port { frontend: name.clone(), number, is_tls: number == 443, ..Port::default() };
-            *port.listeners.entry("") = listener;
+        for (number, listeners) in [80, 443].into_iter().zip(self.ingress_listeners(&ours)) {
+            let port = Port { frontend: name.clone(), number, is_tls: number == 443, listeners };
             self.open(service.as_deref(), port);
         }
         // The Service outlasts the last Ingress, since DNS records lead to its address.
@@ -77,7 +76,7 @@ impl Compiler<'_> {
     }
 
     /// Makes the listeners for HTTP and for HTTPS out of Ingresses and the names of their classes.
-    fn ingress_listeners(&mut self, ours: &[(Arc<Value>, &str)]) -> [Listener; 2] {
+    fn ingress_listeners(&mut self, ours: &[(Arc<Value>, &str)]) -> [Hosts<Listener>; 2] {
         let plan = Plan::new(ours.iter().map(|(object, class)| (&**object, *class)));
         let mut secure = listener();
         let mut ingresses = Vec::new();
@@ -92,7 +91,11 @@ impl Compiler<'_> {
             let closed = Arc::new(Rule::to(self.source(object), None));
             ingresses.push(Ingress { object, annotations: planned.annotations, referents, closed });
         }
+        let mut ports: [Hosts<Listener>; 2] = Default::default();
         for (name, host) in &plan.hosts {
+            if let Some((index, backend)) = host.passthrough {
+                *ports[1].entry(name) = self.passthrough(&ingresses[index], backend);
+            }
             let routes = self.host_routes(&ingresses, (name, host), &host.locations);
             let fallbacks = self.host_routes(&ingresses, (name, host), host.default_backend.as_slice());
             for name in host.aliases.iter().chain([name]) {
@@ -104,7 +107,18 @@ impl Compiler<'_> {
                 secure.spare_certificates.entry(other).extend(certificate.clone());
             }
         }
-        [Listener { routes: secure.routes.clone(), fallbacks: secure.fallbacks.clone(), ..listener() }, secure]
+        *ports[0].entry("") =
+            Listener { routes: secure.routes.clone(), fallbacks: secure.fallbacks.clone(), ..listener() };
+        *ports[1].entry("") = secure;
+        ports
+    }
+
+    fn passthrough(&mut self, ingress: &Ingress<'_>, backend: &Value) -> Listener {
+        let upstream = self.ingress_backend(ingress, backend).filter(|_| ingress.referents.is_some());
+        let rule = Arc::new(Rule::to(Arc::clone(&ingress.closed.source), upstream));
+        let mut listener = Listener { mode: Mode::Passthrough, ..Listener::default() };
+        listener.routes.entry("").push(Arc::new(Route::new(PathMatch::prefix("/"), rule)));
+        listener
     }
 
     fn host_routes(

@@ -5,4 +5,5 @@ mod facts;
 mod lifetime;
 mod policies;
 pub mod rig;
+mod transport;
 mod world;

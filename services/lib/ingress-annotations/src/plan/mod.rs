@@ -2,6 +2,7 @@
 
 mod hosts;
 mod matching;
+mod passthrough;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -52,6 +53,8 @@ pub struct Host<'a> {
     pub redirected_from: Option<String>,
     /// True if one of its Ingresses has a section `tls`.
     pub has_tls: bool,
+    /// The Ingress and the `IngressBackend` that get its TLS connections as they are.
+    pub passthrough: Option<(usize, &'a Value)>,
 }
 
 #[derive(Debug)]
@@ -115,7 +118,8 @@ impl<'a> Plan<'a> {
         let ingresses = ingresses.into_iter().map(|(object, class)| Ingress::new(object, class)).collect();
         let mut plan = Plan { ingresses, hosts: BTreeMap::new() };
         for (name, claims) in plan.claims() {
-            let host = plan.host(name, claims);
+            let mut host = plan.host(name, claims);
+            host.passthrough = plan.passthrough(name, &host);
             plan.hosts.insert(name.to_owned(), host);
         }
         plan.add_names();
@@ -160,6 +164,9 @@ impl<'a> Ingress<'a> {
         if is_too_large {
             let fault = format!("the Ingress has more than {ENTRIES} paths or TLS hosts");
             findings.insert(Finding::closed("TooLarge", &fault));
+        }
+        if annotations.transport.ssl_passthrough && annotations.access.is_restricted() {
+            findings.insert(Finding::closed("UnsupportedAnnotation", "ssl-passthrough would bypass its restrictions"));
         }
         let is_closed = findings.iter().any(|finding| finding.effect == Effect::Closed);
         Ingress { object, annotations: Arc::new(annotations), findings, is_closed, is_too_large, patterns: 0 }

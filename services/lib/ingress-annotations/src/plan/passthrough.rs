@@ -1,0 +1,44 @@
+//! Decides which hosts end TLS at their backend, for the annotation `ssl-passthrough`.
+
+use std::collections::BTreeSet;
+
+use apimachinery::meta;
+use serde_json::Value;
+
+use super::{Action, Host, Plan};
+use crate::Finding;
+
+impl<'a> Plan<'a> {
+    /// Finds the Ingress and the backend that take a host's connections, and reports the others that ask for them.
+    pub(super) fn passthrough(&mut self, name: &str, host: &Host<'a>) -> Option<(usize, &'a Value)> {
+        let locations = || host.locations.iter().chain(&host.default_backend);
+        let members: BTreeSet<usize> = locations().map(|location| location.ingress).collect();
+        let owner = meta::namespace(self.ingresses[*members.first()?].object);
+        let is_restricted = members.iter().map(|index| &self.ingresses[*index]).any(|ingress| {
+            meta::namespace(ingress.object) == owner
+                && (ingress.is_closed || ingress.annotations.access.is_restricted())
+        });
+        let mut found = None;
+        for index in members {
+            let ingress = &mut self.ingresses[index];
+            if !ingress.annotations.transport.ssl_passthrough || ingress.is_closed {
+                continue;
+            }
+            let root = locations().find(|location| location.ingress == index && matches!(location.path, "/" | ""));
+            let fault = match root.map(|location| &location.action) {
+                _ if name.is_empty() || name.starts_with('*') => "needs a rule for one host name",
+                _ if found.is_some() || meta::namespace(ingress.object) != owner => "yields to an older Ingress",
+                _ if is_restricted => "would bypass the restrictions of another Ingress",
+                Some(Action::Forward { backend, .. }) => {
+                    found = Some((index, *backend));
+                    continue;
+                }
+                _ => "needs a backend for the path /",
+            };
+            ingress
+                .findings
+                .insert(Finding::ignored("UnusedPassthrough", &format!("ssl-passthrough for {name:?} {fault}")));
+        }
+        found
+    }
+}
