@@ -130,6 +130,8 @@ fn steps(context: &Context) -> Result<()> {
     context.eventually("a pod that is admitted", || context.apply(HEALTH).map(drop))?;
     context.eventually("an answer by gRPC", || grpc(context, address))?;
     context.eventually("an echo on a WebSocket", || websocket(context, (address.ip(), 443).into()))?;
+    step("clients and backends see what they see with nginx");
+    super::gateway_parity::run(context)?;
     step("routes change under load");
     change_under_load(context, address)?;
     step("either node alone serves");

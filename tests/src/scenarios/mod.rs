@@ -27,6 +27,7 @@ mod flash;
 mod full_disk;
 mod gateway;
 mod gateway_annotations;
+mod gateway_parity;
 mod grace;
 mod hardening;
 mod hardware;
