@@ -59,6 +59,8 @@ pub struct Built {
     pub root_folder: PathBuf,
     /// The test web server's OCI archive; it is not part of the OS.
     pub test_web: PathBuf,
+    /// The client of the image's containerd, for tests; it is not part of the OS either.
+    pub ctr: PathBuf,
     pub sbom: PathBuf,
     /// systemd-stub, from which [`build_media`] makes the UKI.
     stub: PathBuf,
@@ -167,6 +169,7 @@ fn build_in(request: &Request, out: &Path, programs: &[(&str, Vec<u8>)]) -> Resu
         root_image,
         root_folder,
         test_web,
+        ctr: packages.file("usr/bin/ctr")?,
         sbom,
         stub,
         verity,

@@ -118,10 +118,12 @@ pub fn normalize(image: &str) -> String {
         Some((path, last)) => format!("{path}/{}", last.split(':').next().unwrap_or_default()),
         None => name.split(':').next().unwrap_or_default().to_owned(),
     };
-    match name.split_once('/') {
-        Some((first, _)) if first.contains(['.', ':']) || first == "localhost" => name,
-        Some(_) => format!("{DEFAULT_REGISTRY}/{name}"),
-        None => format!("{DEFAULT_REGISTRY}/library/{name}"),
+    match split(&name) {
+        (None | Some(DEFAULT_REGISTRY | "index.docker.io"), path) => {
+            let library = if path.contains('/') { "" } else { "library/" };
+            format!("{DEFAULT_REGISTRY}/{library}{path}")
+        }
+        _ => name,
     }
 }
 
@@ -201,6 +203,8 @@ mod tests {
     fn image_names_are_normalized() {
         for (image, full) in [
             ("nginx", "docker.io/library/nginx"),
+            ("docker.io/nginx", "docker.io/library/nginx"),
+            ("index.docker.io/me/app", "docker.io/me/app"),
             ("nginx:1.27", "docker.io/library/nginx"),
             ("me/app@sha256:00", "docker.io/me/app"),
             ("localhost:5000/a/b:c", "localhost:5000/a/b"),

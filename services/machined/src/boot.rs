@@ -251,7 +251,8 @@ async fn serve(
     let listener = listen(machine_api::PORT).await?;
     let first_token = running.config.machine.token.clone().filter(|_| is_control_plane);
     revocations::follow(machine.clone(), applier.clone(), shutdown.clone());
-    let api = Api::running(machine.clone(), applier);
+    images::load(&machine);
+    let api = Api::running(machine.clone(), applier.clone());
     machine.phase.send_replace(Phase::Running);
     // A bootstrap must come after the first target.
     let changes = machine.membership.changes.lock().await;
@@ -264,18 +265,22 @@ async fn serve(
     if is_control_plane {
         tasks.spawn(membership::run(machine.clone(), converged));
     }
-    let import = tokio::spawn(images::import_shipped(machine.clone()));
+    tasks.spawn(provide_images(machine.clone(), applier));
     let gc = tokio::spawn(runtime_gc::run(machine.clone()));
     let bootstrap = first_token.map(|token| tokio::spawn(tokens::bootstrap(machine, token)));
     shutdown.wait().await;
     if let Some(bootstrap) = bootstrap {
         bootstrap.abort();
     }
-    import.abort();
     gc.abort();
     drop(tasks);
     let _ = serving.await;
     Ok(())
+}
+
+async fn provide_images(machine: Arc<Machine>, applier: Arc<Applier>) {
+    images::import_shipped(&machine).await;
+    images::follow(&machine, || revocations::sources(&machine, &applier.running())).await;
 }
 
 async fn bring_up(machine: &Machine, wanted: Desired, id: &str) -> Network {

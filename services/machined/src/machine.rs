@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use machine_api::v1::{NetworkSummary, TimeResponse};
+use machine_api::v1::{ImageCatalogResponse, NetworkSummary, TimeResponse};
 use tokio::sync::{Mutex, Notify, RwLock, watch};
 
 use crate::events::{Events, Kind};
@@ -28,6 +28,7 @@ pub(crate) struct Machine {
     pub(crate) following: watch::Sender<Following>,
     pub(crate) network: watch::Sender<NetworkSummary>,
     pub(crate) membership: Membership,
+    pub(crate) images: Images,
     /// The state of the NTP client.
     pub(crate) time: watch::Sender<TimeResponse>,
     pub(crate) clock_jump: watch::Sender<Option<ClockJump>>,
@@ -96,6 +97,18 @@ impl Phase {
     }
 }
 
+/// The state of the imported images.
+#[derive(Debug, Default)]
+pub(crate) struct Images {
+    pub(crate) catalog: watch::Sender<ImageCatalogResponse>,
+    /// Held while an image and its entry in the catalog change.
+    pub(crate) changes: Mutex<()>,
+    /// Held while another machine's catalog is taken over, so that only one of them sends an image.
+    pub(crate) following: Mutex<()>,
+    /// Has a receiver for each import by an administrator that is under way.
+    pub(crate) uploads: watch::Sender<()>,
+}
+
 /// The machine's part in the control plane.
 #[derive(Debug, Default)]
 pub(crate) struct Membership {
@@ -161,6 +174,7 @@ impl Machine {
             following,
             network,
             membership,
+            images: Images::default(),
             time,
             clock_jump,
             trial,

@@ -65,7 +65,7 @@ pub(crate) fn follow(machine: Arc<Machine>, applier: Arc<Applier>, shutdown: Shu
 }
 
 /// Lists the hosts that may be other control-plane machines.
-fn sources(machine: &Machine, running: &Running) -> BTreeSet<String> {
+pub(crate) fn sources(machine: &Machine, running: &Running) -> BTreeSet<String> {
     let is_own = |ip: IpAddr| ip.is_loopback() || running.node.addresses.contains(&ip);
     let remembered = discovery::remembered(&machine.paths).into_iter().map(|ip| ip.to_string());
     let hosts = remembered.chain([running.config.cluster.endpoint.host.clone()]);

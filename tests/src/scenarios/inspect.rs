@@ -98,7 +98,7 @@ fn resources(context: &Context) -> Result<()> {
 
 /// Pulling and removing are part of the scenario `settings`, which has a registry.
 fn images(context: &Context) -> Result<()> {
-    row(context, "images list", &[("image", "corten.local/test-web:v1"), ("pinned", "no")])?;
+    row(context, "images list", &[("image", "corten.local/test-web:v1"), ("pinned", "yes")])?;
     let pause = row(context, "images", &[("image", "/pause:"), ("pinned", "yes")])?;
     for reference in [&pause["image"], &pause["id"]] {
         refuses(context, &format!("images remove {}", reference.as_str().unwrap_or_default()), "is pinned")?;

@@ -33,6 +33,7 @@ mod hardening;
 mod hardware;
 mod health;
 mod host_paths;
+mod images;
 mod inspect;
 mod install;
 mod install_guide;
@@ -173,6 +174,10 @@ pub const SCENARIOS: &[Scenario] = &[
         ..namespace_only("segments", "its router is a network namespace", pod_network::segments::run)
     },
     own_machine("tunnels", "this host's kernel may have no WireGuard or SCTP", pod_network::tunnels::run),
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("images", "ctr uses the socket of a node's runtime", images::run)
+    },
     namespace_only("roles", "it reads a worker's disk and calls from its network namespace", roles::run),
     Scenario { needs_cluster: false, ..everywhere("members", members::run) },
     Scenario {

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::joining;
 use super::load_balancer::{TIMEOUT, address, ask};
-use super::{apply, compromised_node, extension, unjoined, workload};
+use super::{apply, compromised_node, extension, images, unjoined, workload};
 use crate::context::{Context, condition};
 
 const CLUSTER: &str = "e2epair";
@@ -161,7 +161,7 @@ fn wait_until_off(pair: &Context, node: &Node) -> Result<()> {
 }
 
 /// A reset worker waits for a configuration and its Node is deleted automatically. Once configured, it joins as a new
-/// machine.
+/// machine, and gets the imported images.
 fn reset(pair: &Context) -> Result<()> {
     let worker = pair.cluster.nodes.last().context("a second machine")?;
     let uid = || pair.kubectl(&format!("get node {} -o jsonpath={{.metadata.uid}}", worker.name));
@@ -181,7 +181,7 @@ fn reset(pair: &Context) -> Result<()> {
         pair.kubectl(&format!("wait --for=condition=Ready node/{} --timeout=10s", worker.name)).map(drop)
     })?;
     ensure!(uid()? != first, "it is the old Node");
-    Ok(())
+    images::wait_for(pair, worker, &["corten.local/test-web:v1"], &[])
 }
 
 fn manifest(worker: &str) -> String {

@@ -25,7 +25,7 @@ const PROTO: &str = include_str!("../../../services/lib/machine-api/proto/machin
 
 /// The expectation, written apart from machined's table. Only administrators may make a call that is not named here.
 const ANYONE: &str = "Version Join";
-const MACHINE: &str = "Revocations";
+const MACHINE: &str = "Revocations ImageCatalog ImageExport";
 const EVERY_ROLE: &str = "Machines CredentialsRenew StoreMembers StoreStatus";
 const BACKUP: &str = "StoreSnapshot";
 const READER: &str = "Summary ServiceList Logs Dmesg Events BootReport Time Disks Links Mounts Memory Netstat \

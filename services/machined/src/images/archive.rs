@@ -2,66 +2,120 @@
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::{self, Read as _, Seek as _, SeekFrom};
-use std::path::{Path, PathBuf};
+use std::io::{self, BufReader, Read, Seek as _};
+use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
+
+use serde::de::DeserializeOwned;
+use tar::EntryType;
 
 use super::ImportError;
 
-/// Size limit in bytes for an index or manifest, which is read into memory.
-const MAX_DOCUMENT: u64 = 4 * 1024 * 1024;
+/// Size limit in bytes for a JSON document, as in containerd.
+const MAX_DOCUMENT: u64 = 20 * 1024 * 1024;
+/// Limits a chain of links, which may be a circle.
+const MAX_LINKS: usize = 8;
 
 #[derive(Debug)]
-pub(crate) struct Archive {
-    path: PathBuf,
-    /// Offset and size of each regular file's content.
-    entries: HashMap<String, (u64, u64)>,
+pub(super) struct Archive {
+    entries: HashMap<String, Entry>,
+}
+
+#[derive(Debug)]
+pub(super) enum Entry {
+    File(Section),
+    /// Another name for the entry at this path. `docker save` writes a repeated layer so.
+    Link(String),
+    /// A manifest generated during the import.
+    Made(Vec<u8>),
+}
+
+/// A range of the tar file, with a read position of its own.
+#[derive(Debug, Clone)]
+pub(super) struct Section {
+    file: Arc<File>,
+    offset: u64,
+    size: u64,
+}
+
+impl Read for Section {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let wanted = buffer.len().min(usize::try_from(self.size).unwrap_or(usize::MAX));
+        let length = self.file.read_at(&mut buffer[..wanted], self.offset)?;
+        self.offset += length as u64;
+        self.size -= length as u64;
+        Ok(length)
+    }
 }
 
 impl Archive {
-    pub(super) fn open(path: &Path) -> Result<Self, ImportError> {
-        let failed = |source| ImportError::Read { path: path.to_owned(), source };
-        let mut tar = tar::Archive::new(File::open(path).map_err(failed)?);
+    pub(super) fn index(mut file: Arc<File>) -> Result<Self, ImportError> {
+        file.rewind()?;
+        let length = file.metadata()?.len();
         let mut entries = HashMap::new();
-        for entry in tar.entries_with_seek().map_err(failed)? {
-            let entry = entry.map_err(|e| ImportError::Format(e.to_string()))?;
-            if entry.header().entry_type().is_file() {
-                let name = String::from_utf8_lossy(&entry.path_bytes()).trim_start_matches("./").to_owned();
-                entries.insert(name, (entry.raw_file_position(), entry.size()));
+        for entry in tar::Archive::new(&*file).entries_with_seek()? {
+            // The library's message would quote the file's bytes.
+            let entry = entry.map_err(|_| ImportError::Format("it is no tar file, or a damaged one".to_owned()))?;
+            let name = clean(&String::from_utf8_lossy(&entry.path_bytes()));
+            let link = String::from_utf8_lossy(&entry.link_name_bytes().unwrap_or_default()).into_owned();
+            let section = Section { file: file.clone(), offset: entry.raw_file_position(), size: entry.size() };
+            let found = match entry.header().entry_type() {
+                EntryType::Regular if section.offset.saturating_add(section.size) > length => {
+                    return Err(ImportError::Format(format!("truncated in {name}")));
+                }
+                EntryType::Regular => Entry::File(section),
+                EntryType::Symlink => Entry::Link(format!("{name}/../{link}")),
+                EntryType::Link => Entry::Link(link),
+                _ => continue,
+            };
+            entries.insert(name, found);
+        }
+        Ok(Self { entries })
+    }
+
+    /// Adds an entry to the index, unless the name is taken.
+    pub(super) fn add(&mut self, name: String, entry: Entry) {
+        self.entries.entry(name).or_insert(entry);
+    }
+
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.open(name).is_ok()
+    }
+
+    pub(super) fn size(&self, name: &str) -> Result<u64, ImportError> {
+        Ok(self.open(name)?.limit())
+    }
+
+    pub(super) fn json<T: DeserializeOwned>(&self, name: &str) -> Result<T, ImportError> {
+        let reader = BufReader::new(self.open(name)?.take(MAX_DOCUMENT));
+        serde_json::from_reader(reader).map_err(|error| ImportError::Format(format!("{name}: {error}")))
+    }
+
+    /// Opens an entry for streaming. The limit is its size.
+    pub(super) fn open(&self, name: &str) -> Result<io::Take<Box<dyn Read + Send>>, ImportError> {
+        let sized = |reader: Box<dyn Read + Send>, size| Ok(reader.take(size));
+        let mut path = name;
+        for _ in 0..MAX_LINKS {
+            match self.entries.get(&clean(path)) {
+                Some(Entry::File(section)) => return sized(Box::new(section.clone()), section.size),
+                Some(Entry::Made(bytes)) => return sized(Box::new(io::Cursor::new(bytes.clone())), bytes.len() as u64),
+                Some(Entry::Link(target)) => path = target,
+                None => break,
             }
         }
-        // Detect a truncated archive once, rather than on each read.
-        let length = std::fs::metadata(path).map_err(failed)?.len();
-        if let Some((name, _)) = entries.iter().find(|(_, (offset, size))| offset + size > length) {
-            return Err(ImportError::Format(format!("truncated in {name}")));
+        Err(ImportError::Format(format!("{name} is missing")))
+    }
+}
+
+/// Resolves `.` and `..` lexically. The result only ever names an entry.
+fn clean(path: &str) -> String {
+    let mut parts = Vec::new();
+    for part in path.split('/').filter(|part| !matches!(*part, "" | ".")) {
+        if part == ".." {
+            parts.pop();
+        } else {
+            parts.push(part);
         }
-        Ok(Self { path: path.to_owned(), entries })
     }
-
-    pub(super) fn size(&self, name: &str) -> Option<u64> {
-        self.entries.get(name).map(|(_, size)| *size)
-    }
-
-    /// Reads a whole entry of at most [`MAX_DOCUMENT`] bytes; `None` if it does not exist.
-    pub(super) fn document(&self, name: &str) -> Result<Option<Vec<u8>>, ImportError> {
-        let Some(size) = self.size(name) else { return Ok(None) };
-        if size > MAX_DOCUMENT {
-            return Err(ImportError::Format(format!("{name} has {size} bytes")));
-        }
-        self.reader(name)
-            .and_then(|mut reader| {
-                let mut bytes = Vec::new();
-                reader.read_to_end(&mut bytes)?;
-                Ok(Some(bytes))
-            })
-            .map_err(|source| ImportError::Read { path: self.path.clone(), source })
-    }
-
-    /// Opens an entry for streaming.
-    pub(super) fn reader(&self, name: &str) -> io::Result<io::Take<File>> {
-        let (offset, size) =
-            *self.entries.get(name).ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, name.to_owned()))?;
-        let mut file = File::open(&self.path)?;
-        file.seek(SeekFrom::Start(offset))?;
-        Ok(file.take(size))
-    }
+    parts.join("/")
 }

@@ -1,94 +1,169 @@
-//! Imports image archives into containerd, without a registry.
+//! Images without a registry: imports archives into containerd, and keeps them on all machines.
 //!
-//! `archive.rs` indexes the tar file, `plan.rs` decides what to store (pure), `store.rs` stores it, and
-//! `unpack.rs` makes its snapshots.
+//! `archive.rs` indexes the tar file, `plan.rs` decides what to store, `store.rs` stores it, and `unpack.rs` makes its
+//! snapshots, which containerd's own import would not sync. `catalog.rs` records the result. With `follow.rs`, each
+//! machine follows the catalogs of the control plane, whose `export.rs` sends what it lacks.
 
 mod archive;
+mod catalog;
+mod content;
+mod docker;
+mod export;
+mod follow;
+mod name;
 mod plan;
+mod platform;
+mod remove;
+mod shipped;
 mod store;
+#[cfg(test)]
+mod tests;
 mod unpack;
 
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
-use daemon::backoff::Backoff;
+use futures_util::{Stream, TryStreamExt as _};
+use machine_api::v1::ImageImportResponse;
+use tokio::io::AsyncWriteExt as _;
+use tonic::{Code, Status};
 
+use crate::files::FileError;
 use crate::machine::Machine;
+use archive::Archive;
+pub(crate) use catalog::load;
+pub(crate) use export::export;
+pub(crate) use follow::follow;
+use plan::{Image, Plan};
+pub(crate) use remove::remove;
+pub(crate) use shipped::import_shipped;
 
-/// Archives in the OS image.
-const SHIPPED: &str = "/usr/share/corten/images";
+/// The directory for archives that arrive, since importing needs random access.
+const SPOOL: &str = "/var/tmp";
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ImportError {
-    #[error("{path}: {source}")]
-    Read { path: PathBuf, source: std::io::Error },
+    #[error("the archive on the machine's disk: {0}")]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Catalog(#[from] FileError),
+    #[error("the transfer failed: {}", .0.message())]
+    Transfer(#[from] Box<Status>),
+    #[error("it needs {} of free space", disk_layout::format_size(*.0))]
+    NoRoom(u64),
     #[error("not an image archive: {0}")]
     Format(String),
-    #[error("the container runtime {what}: {status}")]
-    Runtime { what: String, status: Box<tonic::Status> },
+    #[error("{0:?} is not a name that a pod can use")]
+    Name(String),
+    #[error("{0}")]
+    CannotRun(String),
+    #[error("image {0:?} not found")]
+    NotFound(String),
+    #[error("image {0:?} is pinned as part of the operating system, and pods need it")]
+    Shipped(String),
+    #[error("the container runtime {what}: {}", status.message())]
+    Runtime { what: String, status: Box<Status> },
 }
 
 impl ImportError {
     /// Returns true if the error suggests that the runtime is not ready yet.
     fn is_transient(&self) -> bool {
-        matches!(self, Self::Runtime { status, .. } if matches!(status.code(), tonic::Code::Unavailable | tonic::Code::Unimplemented | tonic::Code::Unknown))
+        let Self::Runtime { status, .. } = self else { return false };
+        matches!(status.code(), Code::Unavailable | Code::Unimplemented | Code::Unknown)
     }
 }
 
-/// Imports an archive and returns its image names. Idempotent.
-pub(crate) async fn import(containerd: &Path, archive: PathBuf, pinned: bool) -> Result<Vec<String>, ImportError> {
-    let (archive, plan) = match tokio::task::spawn_blocking(move || read(&archive)).await {
-        Ok(result) => result?,
-        Err(error) => return Err(ImportError::Format(error.to_string())),
+impl From<ImportError> for Status {
+    fn from(error: ImportError) -> Self {
+        let code = match &error {
+            ImportError::Format(_) | ImportError::Name(_) | ImportError::CannotRun(_) => Code::InvalidArgument,
+            ImportError::NotFound(_) => Code::NotFound,
+            ImportError::Shipped(_) => Code::FailedPrecondition,
+            ImportError::Transfer(status) => status.code(),
+            _ => Code::Unavailable,
+        };
+        Status::new(code, error.to_string())
+    }
+}
+
+/// The sender of an archive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// With `no_keep`, names that the catalog lacks are treated like those of pulled images.
+    Administrator { no_keep: bool },
+    /// The version is that of its catalog's entry.
+    ControlPlane { version: i64 },
+}
+
+/// Writes an archive to a file without a name, which not even a power cut leaves behind.
+pub(crate) async fn spool(
+    machine: &Machine,
+    mut chunks: impl Stream<Item = Result<Vec<u8>, Status>> + Unpin,
+) -> Result<Arc<File>, ImportError> {
+    let mut file = tokio::fs::File::from_std(tempfile::tempfile_in(machine.paths.at(SPOOL))?);
+    while let Some(chunk) = chunks.try_next().await.map_err(Box::new)? {
+        file.write_all(&chunk).await?;
+    }
+    file.flush().await?;
+    Ok(Arc::new(file.into_std().await))
+}
+
+/// Imports an archive, and returns once pods find its images. Those without a name get `name`. Idempotent.
+pub(crate) async fn import(
+    machine: &Arc<Machine>,
+    file: Arc<File>,
+    name: String,
+    origin: Origin,
+) -> Result<ImageImportResponse, ImportError> {
+    let (archive, Plan { images, refused }) = read(file, name).await?;
+    let names: BTreeSet<String> = images.iter().flat_map(Image::names).collect();
+    exclusively(machine, keep(machine.clone(), archive, images, origin)).await?;
+    Ok(ImageImportResponse { names: Vec::from_iter(names), refused })
+}
+
+async fn keep(machine: Arc<Machine>, archive: Archive, images: Vec<Image>, origin: Origin) -> Result<(), ImportError> {
+    let mut store = store::Store::connect(&machine.paths.containerd());
+    let version = |name: &str| match origin {
+        Origin::Administrator { .. } => catalog::next_version(&machine, name),
+        Origin::ControlPlane { version } => version,
     };
-    let names = plan.images.iter().map(|i| i.name.clone()).collect();
-    store::Store::connect(containerd).import(&archive, plan, pinned).await?;
-    Ok(names)
-}
-
-fn read(path: &Path) -> Result<(archive::Archive, plan::Plan), ImportError> {
-    let archive = archive::Archive::open(path)?;
-    let plan = plan::plan(&archive)?;
-    Ok((archive, plan))
-}
-
-/// Imports the archives of the OS image once the runtime is up.
-pub(crate) async fn import_shipped(machine: Arc<Machine>) {
-    let dir = machine.paths.at(SHIPPED);
-    let mut archives: Vec<PathBuf> =
-        std::fs::read_dir(&dir).into_iter().flatten().flatten().map(|e| e.path()).collect();
-    archives.retain(|p| p.extension().is_some_and(|e| e == "tar"));
-    archives.sort();
-    if archives.is_empty() {
-        return;
-    }
-    let socket = machine.paths.containerd();
-    if let Err(error) = crate::inotify::wait_until_exists(&socket).await {
-        machine.stages.failed("images", error.to_string());
-        return;
-    }
-    let mut names = Vec::new();
-    for archive in archives {
-        match import_with_retry(&socket, &archive).await {
-            Ok(new) => names.extend(new),
-            Err(error) => machine.stages.failed("images", format!("{}: {error}", archive.display())),
+    for image in images {
+        let mut kept = image.names();
+        // An administrator may have changed it during the transfer.
+        if kept.iter().any(|name| version(name) < catalog::get(&machine, name).version) {
+            continue;
         }
+        kept.retain(|name| origin != Origin::Administrator { no_keep: true } || catalog::is_kept(&machine, name));
+        // The added names by digest pin nothing, so that an image whose tag has moved on can be collected.
+        let mut pinned: BTreeSet<String> = image.records().into_keys().collect();
+        pinned.retain(|name| kept.contains(name) || catalog::is_kept(&machine, name));
+        store.import(&archive, &image, &pinned).await?;
+        let entries = kept.iter().map(|name| (name.clone(), catalog::describe(&image, version(name)))).collect();
+        catalog::record(&machine, entries)?;
+        store.wait_until_found(&image, !pinned.is_empty()).await?;
     }
-    machine.stages.done("images", names.join(" "));
+    Ok(())
 }
 
-/// Retries transient errors: containerd creates its socket before loading its plugins and sends no readiness event.
-async fn import_with_retry(socket: &Path, archive: &Path) -> Result<Vec<String>, ImportError> {
-    let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
-    for _ in 0..60 {
-        match import(socket, archive.to_owned(), true).await {
-            Err(error) if error.is_transient() => {
-                tracing::debug!("{}: {error}", archive.display());
-                tokio::time::sleep(backoff.next_delay()).await;
-            }
-            other => return other,
-        }
-    }
-    import(socket, archive.to_owned(), true).await
+async fn read(file: Arc<File>, name: String) -> Result<(Archive, Plan), ImportError> {
+    let work = move || {
+        let mut archive = Archive::index(file)?;
+        plan::plan(&mut archive, &name).map(|plan| (archive, plan))
+    };
+    tokio::task::spawn_blocking(work).await.map_err(io::Error::from)?
+}
+
+/// Makes one change at a time, in a task of its own, so that a caller who hangs up cannot cancel it halfway.
+async fn exclusively<T: Send + 'static>(
+    machine: &Arc<Machine>,
+    change: impl Future<Output = Result<T, ImportError>> + Send + 'static,
+) -> Result<T, ImportError> {
+    let machine = machine.clone();
+    let task = tokio::spawn(async move {
+        let _turn = machine.images.changes.lock().await;
+        change.await
+    });
+    task.await.map_err(io::Error::from)?
 }

@@ -1,18 +1,24 @@
-//! Writes a plan to containerd, under a lease that prevents garbage collection until the images are created.
+//! Writes an image to containerd, under a lease that prevents garbage collection until it has its names.
 
-use std::io::Read as _;
+use std::collections::BTreeSet;
+use std::io::Read;
 use std::path::Path;
+use std::time::Duration;
 
 use cri_api::containerd::services::content::v1::content_client::ContentClient;
-use cri_api::containerd::services::content::v1::{InfoRequest, WriteAction, WriteContentRequest};
+use cri_api::containerd::services::content::v1::{Info, InfoRequest, UpdateRequest, WriteAction, WriteContentRequest};
 use cri_api::containerd::services::images::v1::images_client::ImagesClient;
 use cri_api::containerd::services::images::v1::{
-    CreateImageRequest, GetImageRequest, Image as StoredImage, UpdateImageRequest,
+    CreateImageRequest, DeleteImageRequest, GetImageRequest, Image as StoredImage, UpdateImageRequest,
 };
 use cri_api::containerd::services::leases::v1::leases_client::LeasesClient;
 use cri_api::containerd::services::leases::v1::{CreateRequest, DeleteRequest};
 use cri_api::containerd::types::Descriptor;
+use cri_api::v1::image_service_client::ImageServiceClient;
+use cri_api::v1::{ImageSpec, ImageStatusRequest, RemoveImageRequest};
 use cri_api::{in_lease, in_namespace};
+use daemon::backoff::Backoff;
+use prost_types::FieldMask;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
@@ -20,12 +26,15 @@ use tonic::{Code, Status};
 
 use super::ImportError;
 use super::archive::Archive;
-use super::plan::{Blob, Image, Plan, Source};
+use super::content::{self, Blob, blob_path};
+use super::plan::Image;
 use super::unpack::unpack;
 
 const CHUNK: usize = 1024 * 1024;
+/// Time for CRI to learn of a new name.
+const FOUND_WITHIN: Duration = Duration::from_secs(60);
 
-/// Keeps the runtime and the kubelet from removing an image that comes with the OS.
+/// Keeps the kubelet from collecting an image.
 const PINNED: (&str, &str) = ("io.cri-containerd.pinned", "pinned");
 
 /// Label that makes a leaked lease expire.
@@ -36,6 +45,7 @@ pub(super) struct Store {
     content: ContentClient<Channel>,
     images: ImagesClient<Channel>,
     leases: LeasesClient<Channel>,
+    cri: ImageServiceClient<Channel>,
 }
 
 impl Store {
@@ -45,37 +55,78 @@ impl Store {
             content: ContentClient::new(channel.clone()),
             images: ImagesClient::new(channel.clone()),
             leases: LeasesClient::new(channel.clone()),
+            cri: ImageServiceClient::new(channel.clone()),
             channel,
         }
     }
 
-    pub(super) async fn import(mut self, archive: &Archive, plan: Plan, pinned: bool) -> Result<(), ImportError> {
-        if self.is_complete(&plan).await? {
+    /// Stores, unpacks and names an image, and pins the names in `pinned`.
+    pub(super) async fn import(
+        &mut self,
+        archive: &Archive,
+        image: &Image,
+        pinned: &BTreeSet<String>,
+    ) -> Result<(), ImportError> {
+        if self.is_complete(image, pinned).await? {
             return Ok(());
         }
         let lease = format!("corten-import-{:016x}", rand::random::<u64>());
         let end = (jiff::Timestamp::now() + jiff::SignedDuration::from_hours(1)).to_string();
         let request = CreateRequest { id: lease.clone(), labels: [(EXPIRES.to_owned(), end)].into() };
         self.leases.create(in_namespace(request)).await.map_err(|s| failed("failed to create a lease", s))?;
-        let result = self.write(archive, plan, pinned, &lease).await;
+        let result = self.write(archive, image, pinned, &lease).await;
         // The images now reference the content. After a failure it should be collected.
         let _ = self.leases.delete(in_namespace(DeleteRequest { id: lease, sync: false })).await;
         result
     }
 
-    /// Returns true if all images already point at their targets and all blobs exist.
-    async fn is_complete(&mut self, plan: &Plan) -> Result<bool, ImportError> {
-        for image in &plan.images {
-            let found = match self.images.get(in_namespace(GetImageRequest { name: image.name.clone() })).await {
-                Ok(found) => found.into_inner().image.and_then(|i| i.target),
+    /// Looks an image up as the kubelet does.
+    pub(super) async fn find(&mut self, reference: &str) -> Result<Option<cri_api::v1::Image>, ImportError> {
+        let found = self.cri.image_status(ImageStatusRequest { image: spec(reference), verbose: false }).await;
+        Ok(found.map_err(|status| failed(&format!("failed to look up {reference}"), status))?.into_inner().image)
+    }
+
+    /// Waits for CRI, which learns of names in the background and announces nothing.
+    pub(super) async fn wait_until_found(&mut self, image: &Image, is_pinned: bool) -> Result<(), ImportError> {
+        let deadline = tokio::time::Instant::now() + FOUND_WITHIN;
+        let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_secs(1));
+        for name in image.records().into_keys() {
+            loop {
+                match self.find(&name).await {
+                    Ok(Some(found)) if found.id == image.root.config && (found.pinned || !is_pinned) => break,
+                    _ if tokio::time::Instant::now() < deadline => tokio::time::sleep(backoff.next_delay()).await,
+                    Ok(_) => return Err(failed("does not find the image", Status::deadline_exceeded(name))),
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn remove(&mut self, id: &str) -> Result<(), ImportError> {
+        let removed = self.cri.remove_image(RemoveImageRequest { image: spec(id) }).await;
+        removed.map(drop).map_err(|status| failed(&format!("failed to remove {id}"), status))
+    }
+
+    pub(super) async fn remove_name(&mut self, name: &str) -> Result<(), ImportError> {
+        let removed = self.images.delete(in_namespace(DeleteImageRequest { name: name.to_owned(), sync: false })).await;
+        removed.map(drop).map_err(|status| failed(&format!("failed to remove {name}"), status))
+    }
+
+    /// Returns true if all names already point at their targets with the right pin, and all blobs exist.
+    async fn is_complete(&mut self, image: &Image, pinned: &BTreeSet<String>) -> Result<bool, ImportError> {
+        for (name, target) in image.records() {
+            let found = match self.images.get(in_namespace(GetImageRequest { name: name.clone() })).await {
+                Ok(found) => found.into_inner().image.unwrap_or_default(),
                 Err(status) if status.code() == Code::NotFound => return Ok(false),
                 Err(status) => return Err(failed("failed to look up an image", status)),
             };
-            if found.is_none_or(|t| t.digest != image.target.digest) {
+            let lacks_pin = pinned.contains(&name) && !found.labels.contains_key(PINNED.0);
+            if lacks_pin || found.target.is_none_or(|found| found.digest != target.digest) {
                 return Ok(false);
             }
         }
-        for blob in &plan.blobs {
+        for blob in &image.content.blobs {
             if !self.has(&blob.digest).await? {
                 return Ok(false);
             }
@@ -91,42 +142,58 @@ impl Store {
         }
     }
 
-    async fn write(&mut self, archive: &Archive, plan: Plan, pinned: bool, lease: &str) -> Result<(), ImportError> {
-        for blob in plan.blobs {
+    async fn write(
+        &mut self,
+        archive: &Archive,
+        image: &Image,
+        pinned: &BTreeSet<String>,
+        lease: &str,
+    ) -> Result<(), ImportError> {
+        for blob in &image.content.blobs {
             self.blob(archive, blob, lease).await?;
         }
-        for root in &plan.roots {
-            let unpacked = unpack(&self.channel, root, lease).await;
-            unpacked.map_err(|status| failed(&format!("failed to unpack {}", root.config), status))?;
-        }
-        for image in plan.images {
-            self.name(image, pinned).await?;
+        let unpacked = unpack(&self.channel, &image.root, lease).await;
+        unpacked.map_err(|status| failed(&format!("failed to unpack {}", image.root.config), status))?;
+        // The pinned ones first, or the kubelet could collect the image in between.
+        let mut records = Vec::from_iter(image.records());
+        records.sort_by_key(|(name, _)| !pinned.contains(name));
+        for (name, target) in records {
+            self.name(&name, target.into(), pinned.contains(&name)).await?;
         }
         Ok(())
     }
 
-    async fn blob(&mut self, archive: &Archive, blob: Blob, lease: &str) -> Result<(), ImportError> {
-        let digest = blob.digest.clone();
+    async fn blob(&mut self, archive: &Archive, blob: &Blob, lease: &str) -> Result<(), ImportError> {
+        let digest = &blob.digest;
         let (sender, receiver) = mpsc::channel(2);
-        let reader: Box<dyn std::io::Read + Send> = match &blob.source {
-            Source::Entry(name) => {
-                Box::new(archive.reader(name).map_err(|e| ImportError::Format(format!("{name}: {e}")))?)
-            }
-            Source::Bytes(bytes) => Box::new(std::io::Cursor::new(bytes.clone())),
-        };
+        let reader = archive.open(&blob_path(digest))?;
         let reference = format!("{lease}-{digest}");
-        let feeding = tokio::task::spawn_blocking(move || feed(reader, &blob, &reference, &sender));
+        let copy = blob.clone();
+        let feeding = tokio::task::spawn_blocking(move || feed(reader, &copy, &reference, &sender));
         let result = self.send(receiver, lease).await;
         // The RPC's result decides; the feeder's error only explains why the stream ended early.
         let fed = feeding.await.map_err(|e| ImportError::Format(e.to_string()))?;
         match result {
             Ok(()) => fed,
-            Err(status) if status.code() == Code::AlreadyExists => Ok(()),
+            Err(status) if status.code() == Code::AlreadyExists => self.label(blob).await,
             Err(status) => {
                 fed?;
                 Err(failed(&format!("failed to store {digest}"), status))
             }
         }
+    }
+
+    /// Adds the references of a blob that was there before, as an index with fewer platforms may be.
+    async fn label(&mut self, blob: &Blob) -> Result<(), ImportError> {
+        // An empty mask would remove all labels.
+        if blob.labels.is_empty() {
+            return Ok(());
+        }
+        let update_mask = Some(FieldMask { paths: blob.labels.keys().map(|key| format!("labels.{key}")).collect() });
+        let labels = blob.labels.clone().into_iter().collect();
+        let info = Some(Info { digest: blob.digest.clone(), labels, ..Info::default() });
+        let updated = self.content.update(in_namespace(UpdateRequest { info, update_mask })).await;
+        updated.map(drop).map_err(|status| failed(&format!("failed to label {}", blob.digest), status))
     }
 
     async fn send(&mut self, receiver: mpsc::Receiver<WriteContentRequest>, lease: &str) -> Result<(), Status> {
@@ -138,29 +205,29 @@ impl Store {
         if committed { Ok(()) } else { Err(Status::aborted("the content was not committed")) }
     }
 
-    async fn name(&mut self, image: Image, pinned: bool) -> Result<(), ImportError> {
-        let target = Descriptor::from(&image.target);
+    async fn name(&mut self, name: &str, target: Descriptor, pinned: bool) -> Result<(), ImportError> {
         let labels = if pinned { [(PINNED.0.to_owned(), PINNED.1.to_owned())].into() } else { Default::default() };
-        let stored = StoredImage { name: image.name.clone(), labels, target: Some(target), ..StoredImage::default() };
+        let stored = StoredImage { name: name.to_owned(), labels, target: Some(target), ..StoredImage::default() };
         let created = self.images.create(in_namespace(CreateImageRequest { image: Some(stored.clone()) })).await;
         match created {
             Ok(_) => Ok(()),
             Err(status) if status.code() == Code::AlreadyExists => {
-                let mask = prost_types::FieldMask { paths: vec!["target".to_owned()] };
+                // This drops CRI's own label too, without which it registers the ID of the new target.
+                let mask = FieldMask { paths: vec!["target".to_owned(), "labels".to_owned()] };
                 let request = UpdateImageRequest { image: Some(stored), update_mask: Some(mask) };
                 self.images
                     .update(in_namespace(request))
                     .await
                     .map(drop)
-                    .map_err(|s| failed(&format!("failed to update {}", image.name), s))
+                    .map_err(|s| failed(&format!("failed to update {name}"), s))
             }
-            Err(status) => Err(failed(&format!("failed to create {}", image.name), status)),
+            Err(status) => Err(failed(&format!("failed to create {name}"), status)),
         }
     }
 }
 
-impl From<&super::plan::Descriptor> for Descriptor {
-    fn from(blob: &super::plan::Descriptor) -> Self {
+impl From<&content::Descriptor> for Descriptor {
+    fn from(blob: &content::Descriptor) -> Self {
         let size = i64::try_from(blob.size).unwrap_or(i64::MAX);
         Self { media_type: blob.media_type.clone(), digest: blob.digest.clone(), size, ..Self::default() }
     }
@@ -168,7 +235,7 @@ impl From<&super::plan::Descriptor> for Descriptor {
 
 /// Streams a blob as write requests. Only the last one commits, so a truncated blob is never stored.
 fn feed(
-    mut reader: Box<dyn std::io::Read + Send>,
+    mut reader: impl Read,
     blob: &Blob,
     reference: &str,
     sender: &mpsc::Sender<WriteContentRequest>,
@@ -198,6 +265,10 @@ fn feed(
             return Ok(());
         }
     }
+}
+
+fn spec(reference: &str) -> Option<ImageSpec> {
+    Some(ImageSpec { image: reference.to_owned(), ..ImageSpec::default() })
 }
 
 fn failed(what: &str, status: Status) -> ImportError {

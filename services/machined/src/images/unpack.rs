@@ -15,7 +15,7 @@ use cri_api::{in_lease, in_namespace};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::plan::{Layer, RootFs};
+use super::content::{Layer, RootFs};
 
 /// As in containerd's configuration.
 const SNAPSHOTTER: &str = "overlayfs";

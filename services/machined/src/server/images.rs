@@ -1,12 +1,20 @@
-//! ImageList, ImagePull and ImageRemove. They use CRI, like the kubelet, so the machine's registry settings apply.
+//! The calls about images. ImagePull uses CRI, like the kubelet, so the machine's registry settings apply.
+
+use std::sync::Arc;
 
 use cri_api::v1::image_service_client::ImageServiceClient;
-use cri_api::v1::{ImageSpec, ImageStatusRequest, ListImagesRequest, PullImageRequest, RemoveImageRequest};
-use machine_api::v1::{Image, ImageListResponse};
-use tonic::Status;
+use cri_api::v1::{ImageSpec, ImageStatusRequest, ListImagesRequest, PullImageRequest};
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use machine_api::v1::{Image, ImageCatalogResponse, ImageImportRequest, ImageImportResponse, ImageListResponse};
+use tokio_stream::wrappers::WatchStream;
 use tonic::transport::Channel;
+use tonic::{Status, Streaming};
 
-use crate::machine::Machine;
+use crate::images::{self, Origin};
+use crate::machine::{Following, Machine};
+
+pub(super) type Catalogs = BoxStream<'static, Result<ImageCatalogResponse, Status>>;
 
 pub(super) async fn list(machine: &Machine) -> Result<ImageListResponse, Status> {
     let response = connect(machine).list_images(ListImagesRequest::default()).await.map_err(failed)?;
@@ -22,19 +30,26 @@ pub(super) async fn pull(machine: &Machine, reference: &str) -> Result<Image, St
     find(&mut runtime, &id).await
 }
 
-pub(super) async fn remove(machine: &Machine, reference: &str) -> Result<Image, Status> {
-    let mut runtime = connect(machine);
-    let image = find(&mut runtime, reference).await?;
-    if image.pinned {
-        let reason = format!("image {reference:?} is pinned: it is part of the operating system, and pods need it");
-        return Err(Status::failed_precondition(reason));
-    }
-    // By ID, in case the name has moved to another image since it was checked.
-    let request = RemoveImageRequest { image: spec(&image.id) };
-    // In a task of its own, so that a client that hangs up cannot cancel it halfway.
-    let removal = tokio::spawn(async move { runtime.remove_image(request).await });
-    removal.await.map_err(|error| Status::internal(error.to_string()))?.map_err(failed)?;
-    Ok(image)
+pub(super) async fn import(
+    machine: &Arc<Machine>,
+    mut requests: Streaming<ImageImportRequest>,
+) -> Result<ImageImportResponse, Status> {
+    let _uploading = machine.images.uploads.subscribe();
+    let ImageImportRequest { bytes, name, no_keep } = requests.message().await?.unwrap_or_default();
+    let chunks = stream::iter([Ok(bytes)]).chain(requests.map_ok(|request| request.bytes));
+    let file = images::spool(machine, chunks).await?;
+    Ok(images::import(machine, file, name, Origin::Administrator { no_keep }).await?)
+}
+
+pub(super) async fn remove(machine: &Arc<Machine>, reference: &str) -> Result<Image, Status> {
+    Ok(describe(images::remove(machine, reference).await?))
+}
+
+/// Streams the catalog until machined stops, which an open call would delay.
+pub(super) fn catalog(machine: &Machine) -> Catalogs {
+    let mut following = machine.following.subscribe();
+    let stopped = async move { following.wait_for(|state| *state == Following::Stopped).await.is_ok() };
+    WatchStream::new(machine.images.catalog.subscribe()).map(Ok).take_until(stopped).boxed()
 }
 
 fn connect(machine: &Machine) -> ImageServiceClient<Channel> {

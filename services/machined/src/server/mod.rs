@@ -8,7 +8,6 @@ mod devices;
 mod disks;
 mod events;
 mod health;
-mod image_import;
 mod images;
 pub(crate) mod join;
 mod kubeconfig;
@@ -176,6 +175,8 @@ impl MachineService for Api {
     type EventsStream = events::Stream;
     type PacketCaptureStream = packet_capture::Stream;
     type RevocationsStream = people::Stream;
+    type ImageCatalogStream = images::Catalogs;
+    type ImageExportStream = DataStream;
     type InstallStream = disks::Progress;
     type StoreSnapshotStream = DataStream;
 
@@ -262,8 +263,19 @@ impl MachineService for Api {
         Ok(Response::new(people::revoked(&self.machine)))
     }
 
-    async fn image_import(&self, request: Request<Streaming<Data>>) -> Result<Response<ImageImportResponse>, Status> {
-        image_import::call(&self.machine, request.into_inner()).await.map(Response::new)
+    async fn image_import(
+        &self,
+        request: Request<Streaming<ImageImportRequest>>,
+    ) -> Result<Response<ImageImportResponse>, Status> {
+        images::import(&self.machine, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn image_catalog(&self, _: Request<ImageCatalogRequest>) -> Result<Response<images::Catalogs>, Status> {
+        Ok(Response::new(images::catalog(&self.machine)))
+    }
+
+    async fn image_export(&self, request: Request<ImageExportRequest>) -> Result<Response<DataStream>, Status> {
+        crate::images::export(&self.machine, &request.get_ref().digest).map(Response::new)
     }
 
     async fn image_list(&self, _: Request<ImageListRequest>) -> Result<Response<ImageListResponse>, Status> {

@@ -18,6 +18,7 @@ const READERS: Who = Who::Groups(&[ADMIN, OPERATOR, READER]);
 /// For calls that can interrupt a machine, but neither reveal a secret nor choose the code that it runs.
 const OPERATORS: Who = Who::Groups(&[ADMIN, OPERATOR]);
 const BACKUPS: Who = Who::Groups(&[ADMIN, BACKUP]);
+const MACHINES: Who = Who::Groups(&[ADMIN, machine_api::MACHINE]);
 const ADMINS: Who = Who::Groups(&[ADMIN]);
 
 /// The state of the machine when a call arrives.
@@ -100,6 +101,8 @@ pub(super) const RULES: &[Rule] = &[
     logged("ImagePull", OPERATORS, RUNNING),
     logged("ImageRemove", ADMINS, RUNNING),
     logged("ImageImport", ADMINS, RUNNING),
+    quiet("ImageCatalog", MACHINES, RUNNING),
+    logged("ImageExport", MACHINES, RUNNING),
     // Membership. Join authenticates its caller itself, by a token or a machine certificate, and logs the result.
     quiet("Join", ANYONE, RUNNING),
     logged("Leave", ADMINS, RUNNING),

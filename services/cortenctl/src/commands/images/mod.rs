@@ -1,15 +1,12 @@
 //! images: list, pull, import, remove.
 
-use std::path::{Path, PathBuf};
+mod archive;
+mod import;
 
-use anyhow::Context as _;
-use machine_api::v1::{Data, Image, ImageListRequest, ImageRequest};
-use tokio::io::AsyncReadExt as _;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
+use machine_api::v1::{Image, ImageListRequest, ImageRequest};
 
 use crate::connect::Client;
-use crate::machines::{Machines, Results};
+use crate::machines::Machines;
 use crate::output::{self, Rows};
 use crate::{Global, listing};
 
@@ -30,11 +27,8 @@ enum Action {
         /// Name of the image, as in a pod
         image: String,
     },
-    /// Import the images of an archive (OCI layout or docker-save)
-    Import {
-        /// Path to the tar archive
-        file: PathBuf,
-    },
+    /// Import the images of archives (OCI layout or docker save), and keep them on all machines
+    Import(import::Import),
     /// Remove an image with all its names
     Remove {
         /// Name or ID of the image
@@ -56,7 +50,7 @@ pub(crate) async fn run(args: Images, global: &Global) -> anyhow::Result<()> {
             let work = async |_: &str, mut c: Client| Ok(rows_of(c.image_remove(request(&image)).await?.into_inner()));
             listing::show(args.output, HEADING, targets(global).await?.together(work).await.where_found())
         }
-        Some(Action::Import { file }) => listing::show(args.output, &["IMAGE"], import(&file, global).await?),
+        Some(Action::Import(import)) => listing::show(args.output, &["IMAGE"], import.run(global).await?),
     }
 }
 
@@ -76,33 +70,4 @@ fn rows_of(image: Image) -> Rows {
     let names = if image.names.is_empty() { vec![String::new()] } else { image.names };
     let pinned = if image.pinned { "yes" } else { "no" };
     names.into_iter().map(|name| vec![name, image.id.clone(), image.size_bytes.to_string(), pinned.into()]).collect()
-}
-
-async fn import(file: &Path, global: &Global) -> anyhow::Result<Results<Rows>> {
-    let open = async || tokio::fs::File::open(file).await.with_context(|| file.display().to_string());
-    // Report a missing file once, not as a failure of each machine.
-    open().await?;
-    let work = async |_: &str, client: Client| {
-        Ok(send(client, open().await?).await?.into_iter().map(|name| vec![name]).collect())
-    };
-    Ok(targets(global).await?.together(work).await)
-}
-
-async fn send(mut client: Client, mut archive: tokio::fs::File) -> anyhow::Result<Vec<String>> {
-    let (sender, receiver) = mpsc::channel(4);
-    let feeding = async move {
-        loop {
-            let mut bytes = vec![0; machine_api::CHUNK];
-            let n = archive.read(&mut bytes).await?;
-            bytes.truncate(n);
-            // A closed channel means that the RPC has failed; its error has the reason.
-            if n == 0 || sender.send(Data { bytes }).await.is_err() {
-                return Ok::<(), std::io::Error>(());
-            }
-        }
-    };
-    let (fed, response) = tokio::join!(feeding, client.image_import(ReceiverStream::new(receiver)));
-    let names = response?.into_inner().names;
-    fed?;
-    Ok(names)
 }

@@ -1,0 +1,69 @@
+//! Turns a file or a pipe, compressed or not, into a tar file that can be sent to many machines at once.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Seek as _, SeekFrom};
+use std::path::Path;
+
+use anyhow::{Context as _, ensure};
+use tokio::sync::Mutex;
+
+type Decoder = fn(&mut dyn BufRead, &mut File) -> io::Result<u64>;
+
+/// The formats of k3s and `docker load`, by their first bytes. Parallel compressors write several streams in a row.
+const FORMATS: &[(&[u8], Decoder)] = &[
+    (b"\x1f\x8b", |from, to| io::copy(&mut flate2::bufread::MultiGzDecoder::new(from), to)),
+    (b"BZh", |from, to| io::copy(&mut bzip2::bufread::MultiBzDecoder::new(from), to)),
+    (b"\xfd7zXZ\0", |from, to| io::copy(&mut lzma_rust2::XzReader::new(from, true), to)),
+    (b"\x28\xb5\x2f\xfd", decode_zstd),
+    // pzstd begins with a skippable frame.
+    (b"\x50\x2a\x4d\x18", decode_zstd),
+    (b"\x04\x22\x4d\x18", decode_lz4),
+    // The legacy format of lz4.
+    (b"\x02\x21\x4c\x18", decode_lz4),
+];
+
+fn decode_zstd(from: &mut dyn BufRead, to: &mut File) -> io::Result<u64> {
+    let mut decoder = zstd::Decoder::with_buffer(from)?;
+    // The largest window of `zstd --long`.
+    decoder.window_log_max(31)?;
+    io::copy(&mut decoder, to)
+}
+
+fn decode_lz4(from: &mut dyn BufRead, to: &mut File) -> io::Result<u64> {
+    let mut length = 0;
+    while !from.fill_buf()?.is_empty() {
+        length += io::copy(&mut lz4_flex::frame::FrameDecoder::new(&mut *from), to)?;
+    }
+    Ok(length)
+}
+
+pub(super) struct Archive(Mutex<File>);
+
+impl Archive {
+    /// Opens a path, or the standard input for `-`. All but a plain tar file is copied to a temporary one.
+    pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
+        ensure!(!path.is_dir(), "it is a directory: name the archives in it, or pipe an OCI layout through tar");
+        let is_input = path == Path::new("-");
+        let mut source: Box<dyn Read> = if is_input { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
+        let mut start = Vec::new();
+        source.by_ref().take(8).read_to_end(&mut start)?;
+        ensure!(!start.is_empty(), "it is empty");
+        let decode: Decoder = match FORMATS.iter().find(|(magic, _)| start.starts_with(magic)) {
+            Some((_, decode)) => *decode,
+            None if !is_input && path.is_file() => return Ok(Self(File::open(path)?.into())),
+            None => |from, to| io::copy(from, to),
+        };
+        let mut source = BufReader::new(start.as_slice().chain(source));
+        let copy = tempfile::tempfile().and_then(|mut copy| decode(&mut source, &mut copy).map(|_| copy));
+        Ok(Self(copy.with_context(|| format!("cannot unpack it to {}", std::env::temp_dir().display()))?.into()))
+    }
+
+    /// Reads the chunk at an offset, which is empty at the end.
+    pub(super) async fn chunk(&self, offset: u64) -> io::Result<Vec<u8>> {
+        let mut file = self.0.lock().await;
+        let mut bytes = Vec::with_capacity(machine_api::CHUNK);
+        file.seek(SeekFrom::Start(offset))?;
+        (&*file).take(machine_api::CHUNK as u64).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+}

@@ -1,0 +1,65 @@
+//! images import: sends archives to the machines.
+
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+use machine_api::v1::{ImageImportRequest, ImageImportResponse};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::archive::Archive;
+use crate::Global;
+use crate::connect::Client;
+use crate::machines::Results;
+use crate::output::Rows;
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Import {
+    /// Tar archives, plain or compressed with gzip, zstd, bzip2, lz4 or xz; - is the standard input
+    #[arg(required = true)]
+    files: Vec<PathBuf>,
+    /// Name for an image that has none in its archive, or only a tag
+    #[arg(long, alias = "base-name")]
+    name: Option<String>,
+    /// Treat the images like pulled ones: the kubelet may collect them, and no other machine fetches them
+    #[arg(long)]
+    no_keep: bool,
+}
+
+impl Import {
+    pub(super) async fn run(&self, global: &Global) -> anyhow::Result<Results<Rows>> {
+        // Report a bad file once, not as a failure of each machine.
+        let open = |path: &PathBuf| Archive::open(path).with_context(|| path.display().to_string());
+        let archives = self.files.iter().map(open).collect::<anyhow::Result<Vec<_>>>()?;
+        let work = async |address: &str, mut client: Client| {
+            let mut rows = Rows::new();
+            for (path, archive) in self.files.iter().zip(&archives) {
+                let response = self.send(&mut client, archive).await.with_context(|| path.display().to_string())?;
+                response.refused.iter().for_each(|reason| eprintln!("cortenctl: {address}: {reason}"));
+                rows.extend(response.names.into_iter().map(|name| vec![name]));
+            }
+            Ok(rows)
+        };
+        Ok(super::targets(global).await?.together(work).await)
+    }
+
+    async fn send(&self, client: &mut Client, archive: &Archive) -> anyhow::Result<ImageImportResponse> {
+        let (sender, receiver) = mpsc::channel(4);
+        let feeding = async move {
+            let mut offset = 0;
+            loop {
+                let bytes = archive.chunk(offset).await?;
+                offset += bytes.len() as u64;
+                let request =
+                    ImageImportRequest { bytes, name: self.name.clone().unwrap_or_default(), no_keep: self.no_keep };
+                // A closed channel means that the RPC has failed; its error has the reason.
+                if request.bytes.is_empty() || sender.send(request).await.is_err() {
+                    return Ok::<(), std::io::Error>(());
+                }
+            }
+        };
+        let (fed, response) = tokio::join!(feeding, client.image_import(ReceiverStream::new(receiver)));
+        fed?;
+        Ok(response?.into_inner())
+    }
+}

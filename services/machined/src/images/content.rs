@@ -1,0 +1,162 @@
+//! Finds the blobs of one image in an archive, and the manifest that the runtime will choose on this machine.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use super::ImportError;
+use super::archive::Archive;
+use super::platform::{self, Platform};
+
+/// The prefix of the labels with which a blob keeps others from containerd's garbage collector.
+pub(super) const REFERS_TO: &str = "containerd.io/gc.ref.content";
+/// Limits the nesting of indexes, of which tools write one.
+const MAX_DEPTH: usize = 4;
+
+/// An OCI content descriptor.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Descriptor {
+    #[serde(default)]
+    pub(super) media_type: String,
+    pub(super) digest: String,
+    pub(super) size: u64,
+    #[serde(skip_serializing)]
+    pub(super) annotations: Option<BTreeMap<String, String>>,
+    #[serde(skip_serializing)]
+    pub(super) platform: Option<Platform>,
+}
+
+/// An index or a manifest: the fields of both. Go writes an empty list as `null`.
+#[derive(Debug, Deserialize)]
+pub(super) struct Document {
+    pub(super) manifests: Option<Vec<Descriptor>>,
+    config: Option<Descriptor>,
+    layers: Option<Vec<Descriptor>>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Blob {
+    pub(super) digest: String,
+    pub(super) size: u64,
+    pub(super) labels: BTreeMap<String, String>,
+}
+
+/// A manifest that this machine can run.
+#[derive(Debug)]
+pub(super) struct RootFs {
+    pub(super) manifest: Descriptor,
+    /// The digest of the config, which is the image's ID.
+    pub(super) config: String,
+    /// In order, from the lowest one up.
+    pub(super) layers: Vec<Layer>,
+    /// The result of [`platform::rank`].
+    pub(super) rank: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct Layer {
+    pub(super) blob: Descriptor,
+    /// The digest after decompression.
+    pub(super) diff_id: String,
+    /// Names the layer together with all below it, as the OCI image specification defines.
+    pub(super) chain_id: String,
+}
+
+/// The parts of an image. Those of other platforms are kept for the machines that fetch it from this one.
+#[derive(Debug, Default)]
+pub(super) struct Content {
+    /// Children before the blobs that refer to them.
+    pub(super) blobs: Vec<Blob>,
+    /// The platforms of which no blob is missing.
+    pub(super) platforms: BTreeSet<String>,
+}
+
+impl Content {
+    /// Adds an index or a manifest with all that it refers to, and returns the part that runs here.
+    pub(super) fn add(
+        &mut self,
+        archive: &Archive,
+        target: &Descriptor,
+        depth: usize,
+    ) -> Result<Option<RootFs>, ImportError> {
+        if depth > MAX_DEPTH {
+            return Err(ImportError::Format(format!("{} is nested too deeply", target.digest)));
+        }
+        let document: Document = archive.json(&blob_path(&target.digest))?;
+        let mut labels = BTreeMap::new();
+        let mut root = None;
+        let children = document.manifests.unwrap_or_default();
+        let chosen = choose(&children);
+        for (i, child) in children.iter().enumerate().filter(|(_, child)| archive.has(&blob_path(&child.digest))) {
+            labels.insert(format!("{REFERS_TO}.m.{i}"), child.digest.clone());
+            // Archives leave out the layers of other platforms, so those may fail.
+            let added = self.add(archive, child, depth + 1);
+            if chosen == Some(i) {
+                root = added?;
+            }
+        }
+        if let Some(config) = &document.config {
+            let layers = document.layers.unwrap_or_default();
+            let numbered = layers.iter().enumerate().map(|(i, layer)| (format!("l.{i}"), layer));
+            for (key, child) in numbered.chain([("config".to_owned(), config)]) {
+                labels.insert(format!("{REFERS_TO}.{key}"), child.digest.clone());
+                self.push(archive, child, BTreeMap::new())?;
+            }
+            if let Some((platform, layers)) = read_config(archive, config, layers) {
+                let rank = platform::rank_alone(&platform);
+                root =
+                    rank.map(|rank| RootFs { manifest: target.clone(), config: config.digest.clone(), layers, rank });
+                self.platforms.insert(platform);
+            }
+        }
+        self.push(archive, target, labels)?;
+        Ok(root)
+    }
+
+    fn push(
+        &mut self,
+        archive: &Archive,
+        blob: &Descriptor,
+        labels: BTreeMap<String, String>,
+    ) -> Result<(), ImportError> {
+        let size = archive.size(&blob_path(&blob.digest))?;
+        if size != blob.size {
+            return Err(ImportError::Format(format!("{} has {size} bytes, not {}", blob.digest, blob.size)));
+        }
+        self.blobs.push(Blob { digest: blob.digest.clone(), size, labels });
+        Ok(())
+    }
+}
+
+/// Chooses from an index as containerd's `images.Manifest` does: the best platform, else the first entry without one.
+fn choose(children: &[Descriptor]) -> Option<usize> {
+    let rank = |child: &Descriptor| child.platform.as_ref().map_or(Some(usize::MAX), |own| platform::rank(&own.name()));
+    children.iter().enumerate().filter_map(|(i, child)| Some((rank(child)?, i))).min().map(|(_, i)| i)
+}
+
+/// Returns platform and layers; `None` for an artifact that is no image, such as an attestation or a Helm chart.
+fn read_config(archive: &Archive, config: &Descriptor, blobs: Vec<Descriptor>) -> Option<(String, Vec<Layer>)> {
+    let config: serde_json::Value = archive.json(&blob_path(&config.digest)).ok()?;
+    let diff_ids = config["rootfs"]["diff_ids"].as_array().filter(|ids| ids.len() == blobs.len())?;
+    let mut layers: Vec<Layer> = Vec::new();
+    for (blob, diff_id) in blobs.into_iter().zip(diff_ids) {
+        let diff_id = diff_id.as_str().filter(|_| !blob.media_type.ends_with("json"))?.to_owned();
+        let chain_id = match layers.last() {
+            Some(below) => digest(format!("{} {diff_id}", below.chain_id).as_bytes()),
+            None => diff_id.clone(),
+        };
+        layers.push(Layer { blob, diff_id, chain_id });
+    }
+    Some((Platform::deserialize(&config).ok()?.name(), layers))
+}
+
+/// Returns a blob's place in an OCI layout.
+pub(super) fn blob_path(digest: &str) -> String {
+    format!("blobs/{}", digest.replace(':', "/"))
+}
+
+pub(super) fn digest(bytes: &[u8]) -> String {
+    format!("sha256:{:x}", Sha256::digest(bytes))
+}

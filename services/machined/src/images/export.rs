@@ -1,0 +1,90 @@
+//! Streams an imported image from containerd to another machine, as an OCI archive without names.
+
+use std::collections::BTreeSet;
+
+use cri_api::containerd::services::content::v1::content_client::ContentClient;
+use cri_api::containerd::services::content::v1::{InfoRequest, ReadContentRequest};
+use cri_api::in_namespace;
+use machine_api::v1::{CatalogEntry, Data};
+use serde_json::json;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+use super::content::{REFERS_TO, blob_path};
+use crate::machine::Machine;
+
+/// The unit of a tar file in bytes.
+const BLOCK: u64 = 512;
+
+/// Serves only what the catalog lists: an image that a pod has pulled with its Secret is not for other machines.
+pub(crate) fn export(machine: &Machine, digest: &str) -> Result<ReceiverStream<Result<Data, Status>>, Status> {
+    let entry = machine.images.catalog.borrow().images.values().find(|entry| entry.digest == digest).cloned();
+    let entry = entry.ok_or_else(|| Status::not_found(format!("no imported image has the digest {digest:?}")))?;
+    let content = ContentClient::new(cri_api::connect_unix(machine.paths.containerd()));
+    let (sender, receiver) = mpsc::channel(2);
+    tokio::spawn(async move {
+        let tar = Tar(sender);
+        if let Err(status) = write(content, entry, &tar).await {
+            // Fails only if the caller has left.
+            let _ = tar.0.send(Err(status)).await;
+        }
+    });
+    Ok(ReceiverStream::new(receiver))
+}
+
+async fn write(mut content: ContentClient<Channel>, image: CatalogEntry, tar: &Tar) -> Result<(), Status> {
+    let mut seen = BTreeSet::from([image.digest.clone()]);
+    let mut waiting = vec![image.digest.clone()];
+    let mut manifests = Vec::new();
+    while let Some(digest) = waiting.pop() {
+        let info = match content.info(in_namespace(InfoRequest { digest: digest.clone() })).await {
+            // An index may list platforms that were never imported.
+            Err(status) if status.code() == Code::NotFound && digest != image.digest => continue,
+            found => found?.into_inner().info.unwrap_or_default(),
+        };
+        let size = info.size.unsigned_abs();
+        if digest == image.digest {
+            manifests.push(json!({"mediaType": image.media_type, "digest": digest, "size": size}));
+        }
+        let children = info.labels.into_iter().filter(|(key, _)| key.starts_with(REFERS_TO)).map(|(_, child)| child);
+        waiting.extend(children.filter(|child| seen.insert(child.clone())));
+        tar.begin(&blob_path(&digest), size).await?;
+        let request = ReadContentRequest { digest, ..ReadContentRequest::default() };
+        let mut chunks = content.read(in_namespace(request)).await?.into_inner();
+        while let Some(chunk) = chunks.message().await? {
+            tar.send(chunk.data).await?;
+        }
+        tar.pad(size).await?;
+    }
+    let index = json!({"schemaVersion": 2, "manifests": manifests}).to_string();
+    for (name, text) in [("index.json", index.as_str()), ("oci-layout", r#"{"imageLayoutVersion":"1.0.0"}"#)] {
+        tar.begin(name, text.len() as u64).await?;
+        tar.send(text.into()).await?;
+        tar.pad(text.len() as u64).await?;
+    }
+    tar.send(vec![0; 2 * BLOCK as usize]).await
+}
+
+/// A tar file on its way to the caller. The library's builder would block a thread for as long as the caller likes.
+struct Tar(mpsc::Sender<Result<Data, Status>>);
+
+impl Tar {
+    async fn begin(&self, name: &str, size: u64) -> Result<(), Status> {
+        let mut header = tar::Header::new_gnu();
+        header.set_path(name)?;
+        header.set_mode(0o644);
+        header.set_size(size);
+        header.set_cksum();
+        self.send(header.as_bytes().to_vec()).await
+    }
+
+    async fn pad(&self, size: u64) -> Result<(), Status> {
+        self.send(vec![0; (size.next_multiple_of(BLOCK) - size) as usize]).await
+    }
+
+    async fn send(&self, bytes: Vec<u8>) -> Result<(), Status> {
+        self.0.send(Ok(Data { bytes })).await.map_err(|_| Status::cancelled("the caller has left"))
+    }
+}

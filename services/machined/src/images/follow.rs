@@ -1,0 +1,138 @@
+//! Repeats the imports and removals of the control-plane machines, so that a new or absent machine misses none.
+//!
+//! It never listens to a worker, which could otherwise choose the code that runs on other machines.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::Failure;
+use daemon::backoff::Backoff;
+use futures_util::TryStreamExt as _;
+use futures_util::future::{join, join_all};
+use machine_api::v1::{CatalogEntry, ImageCatalogRequest, ImageExportRequest};
+use machine_client::Client;
+use tokio::time::sleep;
+
+use super::catalog::{self, Step};
+use super::{ImportError, Origin, SPOOL, exclusively, remove};
+use crate::discovery;
+use crate::events::Kind;
+use crate::machine::Machine;
+
+const RECONNECT: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
+/// Slow in the end, since each attempt may transfer gigabytes.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(600));
+/// Free space that a fetch needs, in multiples of the image's size: for the archive, its blobs and their files.
+const ROOM: u64 = 4;
+
+type Entries = HashMap<String, CatalogEntry>;
+
+/// Follows the hosts that `sources` lists, which may change with the API servers.
+pub(crate) async fn follow(machine: &Arc<Machine>, sources: impl Fn() -> BTreeSet<String>) {
+    let mut api_servers = machine.membership.api_servers.subscribe();
+    loop {
+        let hosts = sources();
+        let streams = join_all(hosts.iter().map(|host| follow_one(machine, host)));
+        let discovered = async { while api_servers.changed().await.is_ok() && sources() == hosts {} };
+        tokio::select! {
+            _ = join(streams, std::future::pending::<()>()) => {}
+            () = discovered => {}
+        }
+    }
+}
+
+async fn follow_one(machine: &Arc<Machine>, host: &str) {
+    let mut backoff = RECONNECT;
+    loop {
+        if let Err(error) = subscribe(machine, host).await {
+            tracing::debug!("images of {host}: {}", daemon::chain(&*error));
+        }
+        sleep(backoff.next_delay()).await;
+    }
+}
+
+async fn subscribe(machine: &Arc<Machine>, host: &str) -> Result<(), Failure> {
+    let mut client = discovery::connect(&machine.paths, host).await?;
+    let mut stream = client.image_catalog(ImageCatalogRequest {}).await?.into_inner();
+    let mut theirs = stream.message().await?;
+    let mut backoff = RETRY;
+    while let Some(catalog) = &theirs {
+        let problems = converge(machine, &mut client, &catalog.images).await;
+        for problem in &problems {
+            let text = format!("cannot follow the images of {host}: {problem}");
+            tracing::info!("{text}");
+            machine.events.record(Kind::Warning, &text);
+        }
+        if problems.is_empty() {
+            backoff.reset();
+        }
+        tokio::select! {
+            next = stream.message() => theirs = next?,
+            () = sleep(backoff.next_delay()), if !problems.is_empty() => {}
+        }
+    }
+    Ok(())
+}
+
+/// Takes over all newer entries, and describes those that fail.
+async fn converge(machine: &Arc<Machine>, client: &mut Client, theirs: &Entries) -> Vec<String> {
+    let _turn = machine.images.following.lock().await;
+    // cortenctl may be sending the same images to this machine.
+    machine.images.uploads.closed().await;
+    let mut problems = Vec::new();
+    // Removals come first, since they make room.
+    if let Err(error) = exclusively(machine, note_and_remove(machine.clone(), theirs.clone())).await {
+        problems.push(error.to_string());
+    }
+    let mut missing: BTreeMap<String, Entries> = BTreeMap::new();
+    for (name, entry) in theirs {
+        if catalog::step(&catalog::get(machine, name), entry) == Step::Fetch {
+            missing.entry(entry.digest.clone()).or_default().insert(name.clone(), entry.clone());
+        }
+    }
+    for (digest, entries) in missing {
+        let names = Vec::from_iter(entries.keys().cloned()).join(", ");
+        match fetch(machine, client, digest, entries).await {
+            Ok(()) => tracing::info!("fetched {names} from the control plane"),
+            Err(error) => problems.push(format!("{names}: {error}")),
+        }
+    }
+    problems
+}
+
+async fn note_and_remove(machine: Arc<Machine>, theirs: Entries) -> Result<(), ImportError> {
+    let mut noted = Entries::new();
+    for (name, entry) in theirs {
+        let own = catalog::get(&machine, &name);
+        match catalog::step(&own, &entry) {
+            Step::Note => noted.extend([(name, CatalogEntry { version: entry.version, ..own })]),
+            Step::Remove => {
+                remove::name(&machine, &name).await?;
+                catalog::record(&machine, [(name, entry)].into())?;
+            }
+            Step::Fetch | Step::Ignore => {}
+        }
+    }
+    Ok(catalog::record(&machine, noted)?)
+}
+
+/// Transfers an image once, and imports it under each of its names.
+async fn fetch(
+    machine: &Arc<Machine>,
+    client: &mut Client,
+    digest: String,
+    entries: Entries,
+) -> Result<(), ImportError> {
+    let needed = entries.values().map(|entry| entry.size_bytes).max().unwrap_or_default().saturating_mul(ROOM);
+    let disk = nix::sys::statvfs::statvfs(&machine.paths.at(SPOOL)).map_err(std::io::Error::from)?;
+    if disk.blocks_available() * disk.fragment_size() < needed {
+        return Err(ImportError::NoRoom(needed));
+    }
+    let chunks = client.image_export(ImageExportRequest { digest }).await.map_err(Box::new)?.into_inner();
+    let file = super::spool(machine, chunks.map_ok(|data| data.bytes)).await?;
+    for (name, entry) in entries {
+        super::import(machine, file.clone(), name, Origin::ControlPlane { version: entry.version }).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,48 @@
+//! The names under which the runtime looks for an image, as `ParseDockerRef` of distribution/reference has them. Pure.
+
+use super::ImportError;
+
+/// An image reference whose repository has its registry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Reference {
+    pub(super) repository: String,
+    pub(super) tag: Option<String>,
+    pub(super) digest: Option<String>,
+}
+
+impl Reference {
+    /// Parses `[HOST/]PATH[:TAG][@DIGEST]`.
+    pub(super) fn parse(text: &str) -> Result<Self, ImportError> {
+        let is_host =
+            |first: &str| first.contains(['.', ':']) || first == "localhost" || first.contains(char::is_uppercase);
+        let (host, rest) = text.split_once('/').filter(|(first, _)| is_host(first)).unwrap_or(("docker.io", text));
+        let host = if host == "index.docker.io" { "docker.io" } else { host };
+        let (rest, digest) = split_off(rest, '@');
+        let (path, tag) = split_off(rest, ':');
+        if path.contains(char::is_uppercase) || !path.split('/').chain(tag.as_deref()).all(is_word) {
+            return Err(ImportError::Name(text.to_owned()));
+        }
+        let library = if host == "docker.io" && !path.contains('/') { "library/" } else { "" };
+        Ok(Self { repository: format!("{host}/{library}{path}"), tag, digest })
+    }
+
+    /// Lists the forms in which the runtime stores it, none of which has both tag and digest.
+    pub(super) fn names(&self) -> Vec<String> {
+        let tag = self.tag.as_deref().or(self.digest.is_none().then_some("latest"));
+        let tagged = tag.map(|tag| format!("{}:{tag}", self.repository));
+        tagged.into_iter().chain(self.digest.as_deref().map(|digest| self.at(digest))).collect()
+    }
+
+    pub(super) fn at(&self, digest: &str) -> String {
+        format!("{}@{digest}", self.repository)
+    }
+}
+
+fn split_off(text: &str, separator: char) -> (&str, Option<String>) {
+    text.split_once(separator).map_or((text, None), |(front, back)| (front, Some(back.to_owned())))
+}
+
+/// Returns true if the text has only the characters of a tag.
+pub(super) fn is_word(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+}

@@ -1,0 +1,46 @@
+//! The platforms that this machine runs, written `OS/ARCHITECTURE[/VARIANT]`. Pure.
+
+use serde::Deserialize;
+
+/// The fields that a descriptor's platform and an image's config share.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub(super) struct Platform {
+    os: String,
+    architecture: String,
+    variant: Option<String>,
+}
+
+impl Platform {
+    /// Normalizes it as containerd's `platforms.Normalize` does. An image that names no platform fits any.
+    pub(super) fn name(&self) -> String {
+        let os = if self.os.is_empty() { "linux" } else { &self.os };
+        let architecture = match self.architecture.as_str() {
+            "" => arch::NATIVE.oci,
+            "x86_64" | "x86-64" => "amd64",
+            "aarch64" => "arm64",
+            "i386" => "386",
+            other => other,
+        };
+        match (architecture, self.variant.as_deref().unwrap_or_default()) {
+            (_, "") | ("amd64", "v1") | ("arm64", "v8" | "8") | ("arm", "v7" | "7") => format!("{os}/{architecture}"),
+            (_, variant) => format!("{os}/{architecture}/{variant}"),
+        }
+    }
+}
+
+/// Ranks a platform as containerd's `platforms.Only` does, with 0 for the best; `None` if the machine cannot run it.
+pub(super) fn rank(name: &str) -> Option<usize> {
+    let older: &[&str] = match arch::NATIVE.oci {
+        "amd64" => &["386"],
+        "arm64" => &["arm/v8", "arm", "arm/v6", "arm/v5"],
+        _ => &[],
+    };
+    let architecture = name.strip_prefix("linux/")?;
+    [arch::NATIVE.oci].iter().chain(older).position(|own| *own == architecture)
+}
+
+/// Ranks the platform of a lone manifest. The runtime refuses higher variants only in an index.
+pub(super) fn rank_alone(name: &str) -> Option<usize> {
+    rank(name).or_else(|| rank(name.rsplit_once('/')?.0).map(|_| usize::MAX))
+}

@@ -1,0 +1,46 @@
+//! Removes images, except for those of the operating system.
+
+use std::sync::Arc;
+
+use cri_api::v1::Image;
+use machine_api::v1::CatalogEntry;
+
+use super::store::Store;
+use super::{ImportError, catalog, exclusively, shipped};
+use crate::machine::Machine;
+
+/// Removes an image with all its names, and records that for the machines that follow this one.
+pub(crate) async fn remove(machine: &Arc<Machine>, reference: &str) -> Result<Image, ImportError> {
+    exclusively(machine, whole(machine.clone(), reference.to_owned())).await
+}
+
+async fn whole(machine: Arc<Machine>, reference: String) -> Result<Image, ImportError> {
+    let mut store = Store::connect(&machine.paths.containerd());
+    let image = store.find(&reference).await?.ok_or_else(|| ImportError::NotFound(reference.clone()))?;
+    let of_system = shipped::names(&machine).await?;
+    if names(&image).any(|name| of_system.contains(name)) {
+        return Err(ImportError::Shipped(reference));
+    }
+    let removed = |name| CatalogEntry { version: catalog::next_version(&machine, name), ..CatalogEntry::default() };
+    let kept = names(&image).filter(|name| catalog::is_kept(&machine, name));
+    // First, because the command can be repeated only while the image is there.
+    catalog::record(&machine, kept.map(|name| (name.clone(), removed(name))).collect())?;
+    store.remove(&image.id).await?;
+    Ok(image)
+}
+
+/// Removes one name, and its image unless that is kept under another. The caller holds the lock for changes.
+pub(super) async fn name(machine: &Machine, name: &str) -> Result<(), ImportError> {
+    let mut store = Store::connect(&machine.paths.containerd());
+    let of_system = shipped::names(machine).await?;
+    let is_needed = |other: &String| other != name && (of_system.contains(other) || catalog::is_kept(machine, other));
+    match store.find(name).await?.filter(|_| !of_system.contains(name)) {
+        Some(image) if names(&image).any(is_needed) => store.remove_name(name).await,
+        Some(image) => store.remove(&image.id).await,
+        None => Ok(()),
+    }
+}
+
+fn names(image: &Image) -> impl Iterator<Item = &String> {
+    image.repo_tags.iter().chain(&image.repo_digests)
+}

@@ -1,0 +1,138 @@
+//! Decisions about odd archives and catalogs. The scenario `images` has the archives of real tools.
+
+use machine_api::v1::CatalogEntry;
+use serde_json::{Value, json};
+
+use super::catalog::{Step, step};
+use super::content::{blob_path, digest};
+use super::name::Reference;
+use super::*;
+
+const OWN: &str = arch::NATIVE.oci;
+
+/// The files of an OCI layout.
+#[derive(Default)]
+struct Layout(Vec<(String, String)>);
+
+impl Layout {
+    fn blob(&mut self, content: &Value) -> Value {
+        let text = content.to_string();
+        let digest = digest(text.as_bytes());
+        self.0.push((blob_path(&digest), text.clone()));
+        json!({"digest": digest, "size": text.len()})
+    }
+
+    fn manifest(&mut self, architecture: &str, has_layers: bool) -> Value {
+        let layer = if has_layers { self.blob(&json!(1)) } else { Self::default().blob(&json!(2)) };
+        let config = self.blob(&json!({"architecture": architecture, "rootfs": {"diff_ids": ["a", "b"]}}));
+        let mut manifest = self.blob(&json!({"config": config, "layers": [layer, layer]}));
+        manifest["platform"] = json!({"os": "linux", "architecture": architecture});
+        manifest
+    }
+
+    fn plan(&self, tops: &[(&str, &Value)], fallback: &str) -> Result<Plan, ImportError> {
+        let named = |(name, top): &(&str, &Value)| {
+            let annotations = json!({"org.opencontainers.image.ref.name": name});
+            json!({"digest": top["digest"], "size": top["size"], "annotations": annotations})
+        };
+        let index = json!({"manifests": Vec::from_iter(tops.iter().map(named))});
+        let mut tar = tar::Builder::new(tempfile::tempfile()?);
+        for (name, text) in self.0.iter().chain([&("index.json".to_owned(), index.to_string())]) {
+            let mut header = tar::Header::new_gnu();
+            header.set_size(text.len() as u64);
+            tar.append_data(&mut header, name, text.as_bytes())?;
+        }
+        plan::plan(&mut Archive::index(tar.into_inner()?.into())?, fallback)
+    }
+}
+
+#[test]
+fn names_are_normalized_like_containerd() {
+    for (name, full) in [
+        ("nginx", "docker.io/library/nginx:latest"),
+        ("me/app:1", "docker.io/me/app:1"),
+        ("docker.io/nginx:1", "docker.io/library/nginx:1"),
+        ("index.docker.io/library/nginx:1", "docker.io/library/nginx:1"),
+        ("localhost/a", "localhost/a:latest"),
+        ("[fd00::1]:5000/a/b", "[fd00::1]:5000/a/b:latest"),
+        ("Host/a:V1", "Host/a:V1"),
+        ("a.io/b@sha256:00", "a.io/b@sha256:00"),
+        ("a.io/b:1@sha256:00", "a.io/b:1 a.io/b@sha256:00"),
+    ] {
+        assert_eq!(Reference::parse(name).unwrap().names().join(" "), full);
+    }
+    for name in ["", "App:1", "a.io//b", "a:", "a b"] {
+        assert!(Reference::parse(name).is_err(), "{name}");
+    }
+}
+
+#[test]
+fn only_the_own_platform_of_an_index_must_be_whole() {
+    let mut layout = Layout::default();
+    let [own, torn_own, other, torn_other] =
+        [(OWN, true), (OWN, false), ("s390x", true), ("s390x", false)].map(|(a, whole)| layout.manifest(a, whole));
+    let absent_own = json!({"digest": digest(b""), "size": 0, "platform": own["platform"]});
+    let mut plan = |children: [&Value; 2]| {
+        let index = layout.blob(&json!({"manifests": children}));
+        layout.plan(&[("a.io/b:1", &index)], "")
+    };
+    let image = plan([&torn_other, &own]).unwrap().images.remove(0);
+    assert_eq!(image.root.layers[1].chain_id, digest(b"a b"));
+    assert_eq!(image.records().len(), 3);
+    assert_eq!(Vec::from_iter(image.content.platforms), [format!("linux/{OWN}")]);
+    assert!(plan([&other, &torn_own]).unwrap_err().to_string().ends_with("is missing"));
+    assert!(plan([&other, &absent_own]).unwrap_err().to_string().ends_with("only for linux/s390x"));
+}
+
+#[test]
+fn each_entry_is_named_or_refused() {
+    let mut layout = Layout::default();
+    let own = layout.manifest(OWN, true);
+    let other = layout.manifest("s390x", true);
+    let config = layout.blob(&json!({}));
+    let artifact = layout.blob(&json!({"config": config, "layers": null}));
+    let hash = own["digest"].as_str().unwrap();
+    for (tops, fallback, name, refused) in [
+        (vec![("a.io/b:1", &own), ("a.io/b:1", &other), ("", &artifact)], "x", "a.io/b:1".to_owned(), 0),
+        (vec![("a.io/b:1", &own), ("a.io/c:1", &other), ("a.io/d:1", &artifact)], "", "a.io/b:1".to_owned(), 2),
+        (vec![("v1", &own)], "a.io/b", "a.io/b:v1".to_owned(), 0),
+        (vec![("v1", &own)], "a.io/b:2", "a.io/b:2".to_owned(), 0),
+        (vec![("", &own)], "a.io/b", format!("a.io/b@{hash}"), 0),
+        (vec![("v1", &own)], "", format!("localhost/import-{}:v1", &hash[7..19]), 0),
+    ] {
+        let plan = layout.plan(&tops, fallback).unwrap();
+        assert_eq!(Vec::from_iter(plan.images.iter().flat_map(Image::names)), [name]);
+        assert_eq!(plan.refused.len(), refused, "{tops:?}");
+    }
+}
+
+#[test]
+fn the_later_change_wins() {
+    let entry = |(version, digest): (i64, &str), architecture: &str| {
+        let platforms = vec![format!("linux/{architecture}")];
+        CatalogEntry { version, digest: digest.to_owned(), platforms, ..CatalogEntry::default() }
+    };
+    for (own, other, architecture, expected) in [
+        ((0, ""), (1, "a"), OWN, Step::Fetch),
+        ((1, "b"), (2, "a"), OWN, Step::Fetch),
+        ((1, "b"), (2, "a"), "s390x", Step::Ignore),
+        ((1, "a"), (1, "a"), OWN, Step::Ignore),
+        ((1, "a"), (2, "a"), OWN, Step::Note),
+        ((1, "a"), (2, ""), OWN, Step::Remove),
+        ((0, ""), (2, ""), OWN, Step::Note),
+        ((2, ""), (1, "a"), OWN, Step::Ignore),
+    ] {
+        assert_eq!(step(&entry(own, OWN), &entry(other, architecture)), expected, "{own:?} {other:?}");
+    }
+}
+
+#[test]
+fn the_catalog_outlasts_a_restart_and_versions_never_fall() {
+    let root = tempfile::tempdir().unwrap();
+    let ahead = CatalogEntry { version: i64::MAX - 1, digest: "d".to_owned(), ..CatalogEntry::default() };
+    catalog::record(&Machine::new(root.path().into()), [("a".to_owned(), ahead)].into()).unwrap();
+    let machine = Machine::new(root.path().into());
+    load(&machine);
+    assert_eq!(catalog::next_version(&machine, "a"), i64::MAX);
+    assert_eq!(export(&machine, "of a pulled image").unwrap_err().code(), Code::NotFound);
+}
