@@ -183,13 +183,14 @@ fn validate_resize_order(list: &str, new: &Value, old: &Value) -> Vec<FieldError
 }
 
 fn validate_resized_container(errors: &mut Vec<FieldError>, path: &str, n: &Value, o: &Value, stays: bool, list: &str) {
+    let is_kept = |path: &[&str]| items(n, path) == items(o, path);
+    let mut fixed = is_kept(&["resizePolicy"]) && is_kept(&["resources", "claims"]);
     if !stays {
-        if !same(n.get("resources"), o.get("resources")) {
+        if !fixed || !same(n.get("resources"), o.get("resources")) {
             errors.push(FieldError::forbidden("spec", "resources for non-sidecar init containers are immutable"));
         }
         return;
     }
-    let mut fixed = true;
     for kind in ["requests", "limits"] {
         let all = |c: &Value| map_at(c, &["resources", kind]).cloned().unwrap_or_default();
         let (is, was) = (all(n), all(o));
