@@ -1,45 +1,90 @@
-//! Matches a pod's pull secrets against an image name. Pure.
-//!
-//! Secrets hold docker's configuration in one of two forms: `kubernetes.io/dockerconfigjson` with `{"auths": {REGISTRY:
-//! {...}}}` and the older `kubernetes.io/dockercfg` without the outer field.
+//! Finds the credentials for an image in a pod's pull secrets and in the node's Docker configuration, like upstream's
+//! `BasicDockerKeyring`.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use apimachinery::go_json;
-use base64::Engine as _;
 use cri_api::v1::AuthConfig;
-use serde_json::{Map, Value};
+use serde_json::Value;
 use sha2::Digest as _;
 
 use super::access::Secret;
+use super::docker_config::{self, DockerConfigError, Format};
 use crate::image_reference::{DEFAULT_REGISTRY, normalize};
 use crate::objects::{Kind, data};
 
-/// Registry credentials and the secret they came from.
+/// Each format with its key in a Secret and its file in the kubelet's root directory. The first that exists counts.
+const FORMATS: [(Format, &str, &str); 2] =
+    [(Format::ConfigJson, ".dockerconfigjson", "config.json"), (Format::Dockercfg, ".dockercfg", ".dockercfg")];
+const DOCKER_HUB: [&str; 3] = [DEFAULT_REGISTRY, "index.docker.io", "registry-1.docker.io"];
+
+/// Registry credentials and their origin.
 #[derive(Clone, Debug)]
 pub struct Credential {
     pub auth: AuthConfig,
-    pub secret: Secret,
+    /// `None` for those of the node.
+    pub secret: Option<Secret>,
+    pattern: String,
 }
 
-/// Returns the matching credentials, most specific first.
-pub fn credentials(image: &str, secrets: &[Arc<Value>]) -> Vec<Credential> {
+/// The outcome of a search for one image.
+#[derive(Debug, Default)]
+pub struct Lookup {
+    /// The pod's before the node's, each with the most specific first.
+    pub credentials: Vec<Credential>,
+    /// The name of each Secret or file with something unusable, and the first reason.
+    pub problems: Vec<(String, DockerConfigError)>,
+}
+
+/// Searches the Secrets, then the file in `root`, the kubelet's root directory.
+pub fn lookup(image: &str, secrets: &[Arc<Value>], root: &Path) -> Lookup {
     let image = normalize(image);
-    let mut found: Vec<(String, Credential)> = Vec::new();
-    for (secret, entries) in secrets.iter().filter_map(|s| Some((s, entries(s)?))) {
-        for (key, entry) in entries {
-            let pattern = pattern(&key);
-            if matches(&pattern, &image)
-                && let Some(auth) = auth(&entry, &key)
-            {
-                let secret = source(secret, &auth, entry["email"].as_str().unwrap_or_default());
-                found.push((pattern, Credential { auth, secret }));
-            }
+    let mut found = Lookup::default();
+    for secret in secrets {
+        let config = FORMATS.iter().find_map(|(format, key, _)| Some((*format, data(Kind::Secret, secret, key)?)));
+        let config = config.ok_or(DockerConfigError::NoKey);
+        if let Err(error) = config.and_then(|(format, text)| found.add(&image, format, &text, Some(secret))) {
+            found.problems.push((format!("Secret {}", secret["metadata"]["name"]), error));
         }
     }
-    // Longer patterns are more specific; equal ones keep the order of the secrets.
-    found.sort_by_key(|(pattern, _)| std::cmp::Reverse(pattern.len()));
-    found.into_iter().map(|(_, credential)| credential).collect()
+    let own = FORMATS.iter().find_map(|(format, _, file)| Some((*format, file, std::fs::read(root.join(file)).ok()?)));
+    if let Some((format, file, text)) = own
+        && let Err(error) = found.add(&image, format, &text, None)
+    {
+        found.problems.push((root.join(file).display().to_string(), error));
+    }
+    // In reverse order, a path precedes its prefixes and a name a wildcard. Equal ones keep the order of the Secrets.
+    found.credentials.sort_by(|a, b| (b.secret.is_some(), &b.pattern).cmp(&(a.secret.is_some(), &a.pattern)));
+    found
+}
+
+impl Lookup {
+    /// Adds the entries that match. A broken one does not hide the others.
+    fn add(
+        &mut self,
+        image: &str,
+        format: Format,
+        text: &[u8],
+        secret: Option<&Value>,
+    ) -> Result<(), DockerConfigError> {
+        let mut outcome = Ok(());
+        for (key, entry) in docker_config::entries(format, text)? {
+            let pattern = pattern(&key);
+            if !matches(&pattern, image) {
+                continue;
+            }
+            match docker_config::auth(&entry) {
+                Ok(auth) => {
+                    let email = docker_config::field(&entry, "email").as_str().unwrap_or_default();
+                    let secret = secret.map(|secret| source(secret, &auth, email));
+                    self.credentials.push(Credential { auth, secret, pattern });
+                }
+                Err(error) => outcome = outcome.and(Err(error)),
+            }
+        }
+        outcome
+    }
 }
 
 /// Hashes the credentials like upstream: over their Go JSON encoding.
@@ -63,82 +108,51 @@ fn source(secret: &Value, auth: &AuthConfig, email: &str) -> Secret {
     }
 }
 
-fn entries(secret: &Value) -> Option<Map<String, Value>> {
-    let parse = |key: &str| data(Kind::Secret, secret, key).and_then(|d| serde_json::from_slice::<Value>(&d).ok());
-    let config = match parse(".dockerconfigjson") {
-        Some(mut config) => config["auths"].take(),
-        None => parse(".dockercfg")?,
-    };
-    match config {
-        Value::Object(entries) => Some(entries),
-        _ => None,
-    }
-}
-
-/// Strips the scheme and API version, and normalizes Docker Hub's aliases.
+/// Reduces a key, which may be any URL, to `HOST[:PORT]/[PATH]` without the version of the registry's API.
 fn pattern(key: &str) -> String {
     let key = key.strip_prefix("https://").or_else(|| key.strip_prefix("http://")).unwrap_or(key);
-    let key = key.trim_end_matches('/');
-    let key = ["/v1", "/v2"].iter().find_map(|version| key.strip_suffix(version)).unwrap_or(key);
-    match key {
-        "index.docker.io" | "registry-1.docker.io" => DEFAULT_REGISTRY.to_owned(),
-        other => other.to_owned(),
+    let (authority, path) = split(key.split(['?', '#']).next().unwrap_or_default(), '/');
+    let host = authority.rsplit('@').next().unwrap_or_default();
+    match split(path, '/') {
+        ("v1" | "v2", rest) => format!("{host}/{rest}"),
+        _ => format!("{host}/{path}"),
     }
 }
 
-/// Matches the host label by label with globs, and the path by prefix.
+fn split(text: &str, separator: char) -> (&str, &str) {
+    text.split_once(separator).unwrap_or((text, ""))
+}
+
+/// Matches the host label by label with wildcards, the port exactly, and the path by prefix.
 fn matches(pattern: &str, image: &str) -> bool {
-    let split = |text: &str| -> (String, String) {
-        let (host, path) = text.split_once('/').unwrap_or((text, ""));
-        (host.to_owned(), path.to_owned())
-    };
-    let ((host, path), (image_host, image_path)) = (split(pattern), split(image));
-    let port = |host: &str| host.split_once(':').map(|(_, p)| p.to_owned());
-    let parts = |host: &str| -> Vec<String> {
-        host.split(':').next().unwrap_or_default().split('.').map(str::to_owned).collect()
-    };
-    let (pattern_parts, given) = (parts(&host), parts(&image_host));
-    let path_fits = path.is_empty() || image_path == path || image_path.starts_with(&format!("{path}/"));
-    port(&host) == port(&image_host)
-        && pattern_parts.len() == given.len()
-        && pattern_parts.iter().zip(&given).all(|(w, g)| glob(w.as_bytes(), g.as_bytes()))
-        && path_fits
+    let (host, path) = split(pattern, '/');
+    let (image_host, image_path) = split(image, '/');
+    let (name, port) = split(host, ':');
+    let (image_name, image_port) = split(image_host, ':');
+    let is_same_host = port == image_port
+        && name.split('.').count() == image_name.split('.').count()
+        && name.split('.').zip(image_name.split('.')).all(|(pattern, label)| glob(pattern, label));
+    let is_docker_hub = DOCKER_HUB.contains(&host) && DOCKER_HUB.contains(&image_host);
+    (is_same_host || is_docker_hub) && image_path.starts_with(path)
 }
 
-fn glob(pattern: &[u8], text: &[u8]) -> bool {
-    match (pattern, text) {
-        ([], []) => true,
-        ([b'*', rest @ ..], _) => (0..=text.len()).any(|i| glob(rest, &text[i..])),
-        ([b'?', rest @ ..], [_, tail @ ..]) => glob(rest, tail),
-        ([p, rest @ ..], [t, tail @ ..]) if p == t => glob(rest, tail),
-        _ => false,
-    }
-}
-
-fn auth(entry: &Value, key: &str) -> Option<AuthConfig> {
-    let field = |name: &str| entry[name].as_str().unwrap_or_default().to_owned();
-    let mut auth = AuthConfig {
-        username: field("username"),
-        password: field("password"),
-        identity_token: field("identitytoken"),
-        registry_token: field("registrytoken"),
-        server_address: key.to_owned(),
-        ..AuthConfig::default()
-    };
-    if auth.username.is_empty()
-        && let Ok(bytes) = base64::engine::general_purpose::STANDARD.decode(field("auth"))
-        && let Some((user, password)) = String::from_utf8_lossy(&bytes).split_once(':')
-    {
-        (auth.username, auth.password) = (user.to_owned(), password.trim_end_matches('\0').to_owned());
-    }
-    let useful = !auth.username.is_empty() || !auth.identity_token.is_empty() || !auth.registry_token.is_empty();
-    useful.then_some(auth)
+/// Lets `*` stand for any text. It never backtracks, because tenants write both arguments.
+fn glob(pattern: &str, text: &str) -> bool {
+    let mut parts = pattern.split('*');
+    let (Some(first), Some(last)) = (parts.next(), parts.next_back()) else { return pattern == text };
+    let middle = text.strip_prefix(first).and_then(|rest| rest.strip_suffix(last));
+    middle.and_then(|middle| parts.try_fold(middle, |rest, part| Some(rest.split_once(part)?.1))).is_some()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use base64::Engine as _;
     use serde_json::json;
+
+    fn credentials(image: &str, secrets: &[Arc<Value>]) -> Vec<Credential> {
+        lookup(image, secrets, Path::new("/nonexistent")).credentials
+    }
 
     fn encode(text: &str) -> String {
         base64::engine::general_purpose::STANDARD.encode(text)
@@ -158,7 +172,22 @@ mod tests {
             ("host:5000", "host:5000/a", true),
             ("host.io", "host.io:5000/a", false),
             ("host.io/team", "host.io/team/a", true),
-            ("host.io/team", "host.io/teams/a", false),
+            ("host.io/team", "host.io/teams/a", true),
+            ("host.io/team/", "host.io/teams/a", false),
+            ("https://host.io/v2/team", "host.io/team/a", true),
+            ("https://host.io/v2/team", "host.io/other/a", false),
+            ("http://user@host.io/?query", "host.io/a", true),
+            ("host.io", "host.io.example/a", false),
+            ("*.io", "host.io:5000/a", false),
+            ("eu-*-r*y.*.io", "eu-west-registry.host.io/a", true),
+            ("ab*ba.io", "aba.io/a", false),
+            ("[fd00::1]:5000", "[fd00::1]:5000/a", true),
+            ("[fd00::1]:5000", "[fd00::2]:5000/a", false),
+            ("docker.io/team", "team/a", true),
+            ("https://index.docker.io/v1/", "index.docker.io/team/a", true),
+            ("https://index.docker.io/v1/", "localhost/a", false),
+            ("registry-1.docker.io", "registry-1.docker.io/team/a", true),
+            ("", "nginx", false),
         ] {
             assert_eq!(matches(&pattern(key), &normalize(image)), expected, "{key} {image}");
         }
@@ -180,7 +209,7 @@ mod tests {
         let of = |entry: Value| {
             let mut object = Value::clone(&secret(&json!({"auths": {"host.io": entry}})));
             object["metadata"] = json!({"uid": "u", "namespace": "n", "name": "s"});
-            credentials("host.io/a", &[Arc::new(object)]).remove(0).secret
+            credentials("host.io/a", &[Arc::new(object)]).remove(0).secret.unwrap()
         };
         let plain = of(json!({"username": "u", "password": "<p&q>", "email": "m"}));
         let text = r#"{"username":"u","password":"\u003cp\u0026q\u003e","email":"m"}"#;

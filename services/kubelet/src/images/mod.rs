@@ -4,6 +4,7 @@
 //! that, and [`gc`] selects unused images for removal.
 
 pub mod access;
+mod docker_config;
 pub mod gc;
 pub mod keyring;
 pub mod records;

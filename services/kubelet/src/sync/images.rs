@@ -85,7 +85,7 @@ pub async fn ensure(
     records.recover_intents(&shared.cri).await.map_err(uninspected)?;
     let found = shared.cri.image(image).await.map_err(|e| uninspected(e.into()))?;
     let credentials = credentials(shared, target.pod, image);
-    let secrets: Vec<Secret> = credentials.iter().map(|c| c.secret.clone()).collect();
+    let secrets: Vec<Secret> = credentials.iter().filter_map(|c| c.secret.clone()).collect();
     if let Some(found) = found.filter(|i| policy != "Always" && records.may_use(image, &i.id, &secrets)) {
         let text = format!("Container image {image:?} already present on machine and can be accessed by the pod");
         target.event(shared, false, "Pulled", text);
@@ -165,10 +165,11 @@ async fn pull(
     }
 }
 
-/// Looks up credentials for the image in the pod's pull secrets.
+/// Looks up credentials for the image and reports unusable ones.
 fn credentials(shared: &Arc<Shared>, pod: &Pod, image: &str) -> Vec<Credential> {
     let (mut secrets, mut unavailable) = (Vec::new(), Vec::new());
-    for reference in &pod.spec.image_pull_secrets {
+    // Charts leave an empty name where no Secret is configured.
+    for reference in pod.spec.image_pull_secrets.iter().filter(|reference| !reference.name.is_empty()) {
         match shared.objects.get(Kind::Secret, &pod.metadata.namespace, &reference.name) {
             Some(secret) => secrets.push(secret),
             None => unavailable.push(reference.name.as_str()),
@@ -181,28 +182,34 @@ fn credentials(shared: &Arc<Shared>, pod: &Pod, image: &str) -> Vec<Credential> 
         );
         shared.event(pod, true, "FailedToRetrieveImagePullSecret", message);
     }
-    keyring::credentials(image, &secrets)
+    let found = keyring::lookup(image, &secrets, &shared.root);
+    for (source, error) in found.problems {
+        shared.event(
+            pod,
+            true,
+            "InvalidImagePullSecret",
+            format!("Unable to use {source} for image {image:?}: {error}"),
+        );
+    }
+    found.credentials
 }
 
-/// Tries each credential in turn, or pulls anonymously if there are none.
+/// Tries each credential in turn, and at last none: only then does containerd use those of the machine configuration.
+/// The error is that of the first, most specific attempt.
 async fn pull_with_any(
     shared: &Arc<Shared>,
     image: &str,
     credentials: Vec<Credential>,
     sandbox: &v1::PodSandboxConfig,
 ) -> Result<Option<Secret>, Error> {
-    let mut last = None;
-    for Credential { auth, secret } in credentials {
+    let mut first = None;
+    for Credential { auth, secret, .. } in credentials {
         match shared.cri.pull(image, Some(auth), sandbox.clone()).await {
-            Ok(()) => return Ok(Some(secret)),
-            Err(error) => last = Some(error),
+            Ok(()) => return Ok(secret),
+            Err(error) => first = first.or(Some(error)),
         }
     }
-    match last {
-        Some(error) => Err(error),
-        // There are no credentials, so pull anonymously.
-        None => shared.cri.pull(image, None, sandbox.clone()).await.map(|()| None),
-    }
+    shared.cri.pull(image, None, sandbox.clone()).await.map(|()| None).map_err(|error| first.unwrap_or(error))
 }
 
 /// The runtime does not record pull failures, so the back-off counts from its last update.
