@@ -127,6 +127,12 @@ pub fn normalize(image: &str) -> String {
     }
 }
 
+/// Appends `:latest` to a name that has neither tag nor digest.
+pub fn with_default_tag(image: &str) -> String {
+    let last = image.rsplit('/').next().unwrap_or_default();
+    if last.contains(':') { image.to_owned() } else { format!("{image}:latest") }
+}
+
 /// Validates an entry of `preloadedImagesVerificationAllowlist`.
 pub fn check_pattern(pattern: &str) -> Result<(), PatternError> {
     match pattern.strip_suffix("/*") {

@@ -18,6 +18,8 @@ mod cpuset;
 mod downward_api;
 mod durable;
 mod eviction;
+mod exec_exits;
+mod expansion;
 mod image_reference;
 mod images;
 mod log_format;
@@ -108,6 +110,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         let serving = Arc::clone(&serving);
         spawn(&mut tasks, certificates::run(Arc::clone(&shared), serving, role, pki.clone(), shutdown.clone()));
     }
+    spawn(&mut tasks, Arc::clone(&shared.cri.exec_exits).watch(shared.cri.api.channel.clone()));
     spawn(&mut tasks, log_rotation::run(Arc::clone(&shared), shutdown.clone()));
     let (csi, stop) = (Arc::clone(&shared.csi), shutdown.clone());
     spawn(&mut tasks, async move { csi.refresh_limits(stop).await });
@@ -193,7 +196,12 @@ fn build(
     let client = Client::from_kubeconfig(&flags.kubeconfig)?;
     let node_ips = node_ip::resolve(flags.node_ip.as_ref());
     let api = cri_api::Runtime::connect(cri_api::socket_path(&config.container_runtime_endpoint));
-    let cri = runtime::Cri { api, calls: Arc::default(), is_ipv6_first: node_ips.first().is_some_and(IpAddr::is_ipv6) };
+    let cri = runtime::Cri {
+        api,
+        calls: Arc::default(),
+        exec_exits: Arc::default(),
+        is_ipv6_first: node_ips.first().is_some_and(IpAddr::is_ipv6),
+    };
     let mine = InformerParams { field_selector: format!("spec.nodeName={node_name}"), ..InformerParams::default() };
     let own = InformerParams { field_selector: format!("metadata.name={node_name}"), ..InformerParams::default() };
     Ok(Shared {

@@ -24,6 +24,8 @@ pub struct MachineInfo {
     /// True if the host uses the unified cgroup hierarchy.
     pub cgroup2: bool,
     pub apparmor: bool,
+    /// The `thermal_throttle` directory of each CPU that has one.
+    pub throttle_counters: Vec<String>,
     pub machine_id: String,
     pub system_uuid: String,
     pub boot_id: String,
@@ -52,6 +54,7 @@ impl MachineInfo {
             huge_pages: huge_pages(Path::new("/sys/kernel/mm/hugepages")),
             cgroup2: Path::new("/sys/fs/cgroup/cgroup.controllers").exists(),
             apparmor: line("/sys/module/apparmor/parameters/enabled") == "Y",
+            throttle_counters: throttle_counters(),
             system_uuid: if uuid.is_empty() { machine_id.clone() } else { uuid },
             machine_id,
             boot_id: line("/proc/sys/kernel/random/boot_id"),
@@ -102,6 +105,12 @@ impl MachineInfo {
         }
         amounts
     }
+}
+
+fn throttle_counters() -> Vec<String> {
+    let cpus =
+        (0..=u16::MAX).map(|i| format!("/sys/devices/system/cpu/cpu{i}")).take_while(|cpu| Path::new(cpu).exists());
+    cpus.map(|cpu| format!("{cpu}/thermal_throttle")).filter(|path| Path::new(path).exists()).collect()
 }
 
 /// Returns the resource name for a page size, such as `hugepages-2Mi`.

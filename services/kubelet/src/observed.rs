@@ -74,6 +74,9 @@ pub struct RuntimeContainer {
     pub stop_signal: Option<String>,
     /// Actual resources, if the runtime reports them.
     pub resources: Option<CgroupResources>,
+    /// The amounts that it was started with or resized to. The pod's worker adds them, as the runtime knows no memory
+    /// request.
+    pub actuated: Option<Amounts>,
     /// Identity of the main process, if the runtime reports it.
     pub user: Option<User>,
 }
@@ -96,6 +99,13 @@ pub struct CgroupResources {
     pub quota: i64,
     /// Memory limit in bytes; zero if unlimited.
     pub memory: i64,
+}
+
+/// Request and limit of the resizable resources, in milli-units; zero if absent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Amounts {
+    pub cpu: [i128; 2],
+    pub memory: [i128; 2],
 }
 
 /// All sandboxes and containers of a pod, newest first.
@@ -172,6 +182,7 @@ impl RuntimeContainer {
                 quota: r.cpu_quota.max(0),
                 memory: r.memory_limit_in_bytes.max(0),
             }),
+            actuated: None,
             id: status.id,
         }
     }

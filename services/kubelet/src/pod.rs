@@ -201,6 +201,9 @@ impl Pod {
             && let Some(uid) = pod.metadata.annotations.get(HASH_ANNOTATION)
         {
             pod.metadata.uid.clone_from(uid);
+        } else if !pod.metadata.resource_version.is_empty() {
+            // Whoever creates a pod must not make it pass for a static one, which is never evicted.
+            pod.metadata.annotations.insert(SOURCE_ANNOTATION.into(), "api".into());
         }
         Ok(pod)
     }
@@ -223,6 +226,13 @@ impl Pod {
     /// Finds an init, main or ephemeral container.
     pub fn container(&self, name: &str) -> Option<&Container> {
         self.all_containers().find(|c| c.name == name)
+    }
+
+    /// Finds the status of an init or main container by the runtime's ID.
+    pub fn container_status(&self, id: &str) -> Option<&Value> {
+        let lists =
+            ["containerStatuses", "initContainerStatuses"].iter().filter_map(|list| self.status[*list].as_array());
+        lists.flatten().find(|status| status["containerID"].as_str().is_some_and(|full| full.ends_with(id)))
     }
 
     /// Returns the container's `fieldPath` for events.

@@ -98,6 +98,7 @@ impl PodAllocations {
             return Err(failure);
         }
         pods.insert(pod.metadata.uid.clone(), Arc::clone(pod));
+        self.retry_deferred();
         Ok(())
     }
 
@@ -107,6 +108,10 @@ impl PodAllocations {
             return;
         }
         self.removed.notify_waiters();
+        self.retry_deferred();
+    }
+
+    fn retry_deferred(&self) {
         for waiting in std::mem::take(&mut *self.waiting.lock()) {
             self.wake.as_ref().map(|wake| wake.send(waiting));
         }
@@ -245,6 +250,17 @@ mod tests {
         admitted.remove("b");
         admitted.resize(&larger, &node()).unwrap();
         assert_eq!(admitted.allocated_pod(&larger).spec.containers[0].resources.requests["cpu"], "1800m");
+    }
+
+    #[test]
+    fn a_pod_that_shrinks_wakes_a_deferred_one() {
+        let (wake, mut woken) = mpsc::unbounded_channel();
+        let admitted = PodAllocations::new(wake);
+        admitted.admit(&pod("a", "1"), &[], &node()).unwrap();
+        admitted.admit(&pod("b", "1"), &[], &node()).unwrap();
+        admitted.resize(&pod("a", "1500m"), &node()).unwrap_err();
+        admitted.resize(&pod("b", "500m"), &node()).unwrap();
+        assert_eq!(woken.try_recv().unwrap(), "a");
     }
 
     #[test]

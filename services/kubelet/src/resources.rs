@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use cri_api::v1;
 
 use crate::config::KubeletConfiguration;
-use crate::observed::{CgroupResources, RuntimeContainer};
-use crate::pod::{Container, Pod, QosClass, amount, guaranteed_cpus};
+use crate::observed::{Amounts, CgroupResources, RuntimeContainer};
+use crate::pod::{Container, Pod, QosClass, Resources, amount, guaranteed_cpus};
 
 const PERIOD: i64 = 100_000;
 const MIN_SHARES: i64 = 2;
@@ -80,7 +80,7 @@ impl CpuQuotaPolicy {
 }
 
 /// Node properties that affect container resources.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeResources {
     /// Total memory in bytes.
     pub memory: i128,
@@ -90,6 +90,8 @@ pub struct NodeResources {
     pub quota_policy: CpuQuotaPolicy,
     /// Total swap in bytes, set only with `swapBehavior: LimitedSwap`.
     pub swap: Option<i128>,
+    /// The resource name for each page size of the kernel, such as `hugepages-2Mi`.
+    pub huge_pages: Vec<String>,
 }
 
 pub fn cgroup_resources(pod: &Pod, container: &Container, node: &NodeResources) -> CgroupResources {
@@ -114,16 +116,24 @@ pub fn changed(
     instance: &RuntimeContainer,
     quota_policy: CpuQuotaPolicy,
 ) -> Vec<&'static str> {
-    let Some(actual) = instance.resources else { return Vec::new() };
     let desired = cgroup_resources(pod, container, &NodeResources { quota_policy, ..NodeResources::default() });
+    let actual = instance.resources.unwrap_or(desired);
+    let allocated = amounts(&container.resources);
+    let actuated = instance.actuated.unwrap_or(allocated);
     let mut changed = Vec::new();
-    if actual.shares != desired.shares || (desired.quota != 0 && actual.quota != desired.quota) {
+    let has_other_quota = desired.quota != 0 && actual.quota != desired.quota;
+    if actuated.cpu != allocated.cpu || actual.shares != desired.shares || has_other_quota {
         changed.push("cpu");
     }
-    if actual.memory != desired.memory {
+    if actuated.memory != allocated.memory || actual.memory != desired.memory {
         changed.push("memory");
     }
     changed
+}
+
+pub fn amounts(resources: &Resources) -> Amounts {
+    let of = |name| [amount(&resources.requests, name), amount(&resources.limits, name)];
+    Amounts { cpu: of("cpu"), memory: of("memory") }
 }
 
 pub fn resources(pod: &Pod, container: &Container, node: &NodeResources) -> v1::LinuxContainerResources {
@@ -142,7 +152,7 @@ pub fn resources(pod: &Pod, container: &Container, node: &NodeResources) -> v1::
         cpu_shares: amounts.shares,
         memory_limit_in_bytes: amounts.memory,
         oom_score_adj: oom_score_adj(pod, container, node.memory),
-        hugepage_limits: huge_pages(container),
+        hugepage_limits: huge_pages(pod, container, node),
         unified,
         ..Default::default()
     }
@@ -157,15 +167,31 @@ fn swap_limit(pod: &Pod, container: &Container, node: &NodeResources) -> i128 {
     if eligible && node.memory > 0 { request * swap / node.memory } else { 0 }
 }
 
-/// Converts huge page limits to the kernel's size names, such as `2MB`.
-fn huge_pages(container: &Container) -> Vec<v1::HugepageLimit> {
-    let limits = container.resources.limits.keys().filter_map(|key| Some((key, key.strip_prefix("hugepages-")?)));
-    limits
-        .map(|(key, size)| v1::HugepageLimit {
-            page_size: size.replace('i', "B"),
-            limit: u64::try_from(amount(&container.resources.limits, key) / 1000).unwrap_or(0),
-        })
-        .collect()
+/// Limits every page size, under the kernel's name such as `2MB`. Without a limit of zero, a container that asks for no
+/// pages could take those of others.
+fn huge_pages(pod: &Pod, container: &Container, node: &NodeResources) -> Vec<v1::HugepageLimit> {
+    let one = |resource: &String| v1::HugepageLimit {
+        page_size: resource.trim_start_matches("hugepages-").replace('i', "B"),
+        limit: u64::try_from(limit(pod, container, resource) / 1000).unwrap_or(0),
+    };
+    node.huge_pages.iter().map(one).collect()
+}
+
+/// Returns the sum over the containers, and the overhead. Runtimes that put a pod into a virtual machine size it by
+/// these.
+pub fn of_sandbox(pod: &Pod, quota_policy: CpuQuotaPolicy) -> [v1::LinuxContainerResources; 2] {
+    let convert = |cpu_request, cpu_limit, memory: i128| v1::LinuxContainerResources {
+        cpu_period: PERIOD,
+        cpu_quota: if quota_policy.enabled { quota(cpu_limit) } else { 0 },
+        cpu_shares: shares(cpu_request),
+        memory_limit_in_bytes: i64::try_from(memory / 1000).unwrap_or(0),
+        ..Default::default()
+    };
+    let cpu = amount(&pod.spec.overhead, "cpu");
+    let memory = amount(&pod.spec.overhead, "memory");
+    let total = |resource| crate::pod::limit(pod, resource);
+    let containers = convert(crate::pod::request(pod, "cpu") - cpu, total("cpu") - cpu, total("memory") - memory);
+    [containers, if pod.spec.overhead.is_empty() { Default::default() } else { convert(cpu, cpu, memory) }]
 }
 
 /// Settings for the pod-level cgroup.
@@ -235,10 +261,11 @@ mod tests {
 
     #[test]
     fn huge_pages_are_limited_by_size() {
-        let pod = pod(json!([{"resources": {"limits": {"hugepages-2Mi": "4Mi", "hugepages-1Gi": "2Gi"}}}]));
-        let limits = resources_of(&pod, &NodeResources::default()).hugepage_limits;
+        let pod = pod(json!([{"resources": {"limits": {"hugepages-2Mi": "4Mi"}}}]));
+        let huge_pages = vec!["hugepages-1Gi".into(), "hugepages-2Mi".into()];
+        let limits = resources_of(&pod, &NodeResources { huge_pages, ..NodeResources::default() }).hugepage_limits;
         let found: Vec<(&str, u64)> = limits.iter().map(|l| (l.page_size.as_str(), l.limit)).collect();
-        assert_eq!(found, [("1GB", 2 << 30), ("2MB", 4 << 20)]);
+        assert_eq!(found, [("1GB", 0), ("2MB", 4 << 20)]);
     }
 
     #[test]

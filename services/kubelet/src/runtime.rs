@@ -8,6 +8,8 @@ use std::time::Duration;
 use cri_api::{Runtime, v1};
 use tonic::{Code, Status, TimeoutExpired};
 
+use crate::exec_exits::ExecExits;
+use crate::image_reference::with_default_tag;
 use crate::observed::{ContainerState, RuntimeContainer, RuntimePod, Sandbox, labels, state};
 use crate::runtime_metrics::RuntimeMetrics;
 use crate::signal;
@@ -95,6 +97,7 @@ pub struct ListEntry {
 pub struct Cri {
     pub api: Runtime,
     pub calls: Arc<RuntimeMetrics>,
+    pub exec_exits: Arc<ExecExits>,
     /// True if IPv6 is the node's primary family.
     pub is_ipv6_first: bool,
 }
@@ -260,12 +263,18 @@ impl Cri {
     ///
     /// # Errors
     /// `DeadlineExceeded` if the command exceeded `limit`. The runtime reports this only after every process has closed
-    /// the output pipes, which may never happen.
+    /// the output pipes, or it has given up waiting for that.
     pub async fn exec(&self, id: &str, command: &[String], limit: Duration) -> CriResult<(i32, Vec<u8>)> {
         let seconds = i64::try_from(limit.as_secs().max(1)).unwrap_or(i64::MAX);
         let message = v1::ExecSyncRequest { container_id: id.to_owned(), cmd: command.to_vec(), timeout: seconds };
         let (cri, call) = (self.clone(), request(message, limit + EXEC_TIMEOUT_MARGIN));
-        let response = run_detached(async move { call!(cri.runtime.exec_sync, "exec_sync", call) }).await?;
+        let response = match run_detached(async move { call!(cri.runtime.exec_sync, "exec_sync", call) }).await {
+            Ok(response) => response,
+            Err(error) => {
+                let code = self.exec_exits.code_behind(&error.message).ok_or(error)?;
+                return Ok((code, format!("exit code {code}; the output is lost, as a child holds it open").into()));
+            }
+        };
         let mut output = response.stdout;
         output.extend(response.stderr);
         Ok((response.exit_code, output))
@@ -344,7 +353,11 @@ impl Cri {
 
     /// Pulls an image without a timeout, since the duration depends on the registry.
     pub async fn pull(&self, name: &str, auth: Option<v1::AuthConfig>, sandbox: v1::PodSandboxConfig) -> CriResult<()> {
-        let image = Some(v1::ImageSpec { image: name.to_owned(), ..Default::default() });
+        let image = Some(v1::ImageSpec {
+            image: with_default_tag(name),
+            annotations: sandbox.annotations.clone(),
+            ..Default::default()
+        });
         let call = v1::PullImageRequest { image, auth, sandbox_config: Some(sandbox) };
         call!(self.images.pull_image, "pull_image", call).map(drop).map_err(Error::from)
     }

@@ -133,6 +133,12 @@ impl Shared {
             single_process_oom: config.single_process_oom_kill.unwrap_or(!self.machine.cgroup2),
             quota_policy: CpuQuotaPolicy::of(config),
             swap: (config.memory_swap.swap_behavior == "LimitedSwap").then_some(self.machine.swap),
+            huge_pages: self
+                .machine
+                .huge_pages
+                .iter()
+                .map(|(size, _)| crate::machine_info::huge_resource(*size))
+                .collect(),
         }
     }
 

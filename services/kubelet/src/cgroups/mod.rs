@@ -74,13 +74,14 @@ impl Cgroups {
             return Ok(());
         }
         self.make(&path)?;
-        self.apply(pod)
+        let limits = pod_limits(pod, self.quota_policy);
+        self.write(&path, &self.version.pod(&limits, self.pids, &crate::pod::huge_pages(pod)))
     }
 
-    /// Writes the pod's current limits.
+    /// Writes the pod's current CPU and memory settings.
     pub fn apply(&self, pod: &Pod) -> io::Result<()> {
-        let (limits, huge) = (pod_limits(pod, self.quota_policy), crate::pod::huge_pages(pod));
-        self.write(&relative(pod.qos(), &pod.metadata.uid), &self.version.pod(&limits, self.pids, &huge))
+        let limits = pod_limits(pod, self.quota_policy);
+        self.write(&relative(pod.qos(), &pod.metadata.uid), &self.version.pod(&limits, None, &[]))
     }
 
     /// Like [`Cgroups::apply`], but only raises limits.

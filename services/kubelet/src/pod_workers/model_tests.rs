@@ -238,6 +238,7 @@ impl World {
             log_path: String::new(),
             stop_signal: None,
             resources: None,
+            actuated: None,
             user: None,
         });
     }

@@ -133,7 +133,7 @@ impl Probes {
     }
 
     fn start(&self, pod: &Arc<Pod>, container: &Container, instance: &RuntimeContainer, ip: &str) -> Task {
-        let before = published(pod, &instance.id);
+        let before = pod.container_status(&instance.id);
         {
             let mut probe_results = self.probe_results.lock();
             if container.startup_probe.is_none() || before.is_some_and(|s| s["started"] == true) {
@@ -162,14 +162,6 @@ impl Probes {
         };
         Task(Some(tokio::spawn(worker.run()).abort_handle()))
     }
-}
-
-fn published<'a>(pod: &'a Pod, id: &str) -> Option<&'a serde_json::Value> {
-    ["containerStatuses", "initContainerStatuses"]
-        .iter()
-        .filter_map(|list| pod.status[*list].as_array())
-        .flatten()
-        .find(|s| s["containerID"].as_str().is_some_and(|full| full.ends_with(id)))
 }
 
 impl ProbeWorker {
@@ -255,7 +247,7 @@ impl ProbeWorker {
         }
     }
 
-    /// A timed-out exec probe may leave children that are never reaped.
+    /// An exec probe may leave children that are never reaped.
     fn allow_for_zombies(&self) {
         if let Some(cgroups) = &self.shared.cgroups
             && let Err(error) = cgroups.allow_for_zombies(&self.pod, crate::machine_info::has_tasks_to_spare())
@@ -305,7 +297,7 @@ impl ProbeWorker {
                 Err(HandlerFailure::Unknown(_) | HandlerFailure::Truncated(_)) => "unknown",
             },
         });
-        if outcome.is_err() && probe.handler.exec.is_some() {
+        if probe.handler.exec.is_some() {
             self.allow_for_zombies();
         }
         match outcome {

@@ -95,6 +95,8 @@ fn pod(text: &str, file: &Path, node: &str) -> Result<Value, ManifestError> {
         metadata["annotations"] = json!({});
     }
     metadata["annotations"][HASH_ANNOTATION] = uid.into();
+    // A manifest may be a copy of a pod from the API, whose pods this field tells apart.
+    metadata.as_object_mut().and_then(|fields| fields.remove("resourceVersion"));
     metadata["annotations"][SOURCE_ANNOTATION] = "file".into();
     let spec = &mut pod["spec"];
     spec["nodeName"] = node.into();

@@ -51,6 +51,7 @@ impl Case {
             log_path: String::new(),
             stop_signal: None,
             resources: None,
+            actuated: None,
             user: None,
         });
         self.observed.sort();

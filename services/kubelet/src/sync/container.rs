@@ -5,10 +5,10 @@ use std::path::Path;
 
 use cri_api::v1;
 
-use super::env::expand;
 use super::error::ContainerConfigError;
 use super::images::LocalImage;
 use super::{plan, security};
+use crate::expansion::expand;
 use crate::observed::labels;
 use crate::pod::{Container, Pod, VolumeMount};
 use crate::resources;
@@ -54,7 +54,7 @@ pub fn config(
         working_dir: container.working_dir.clone(),
         envs: parts.env.iter().map(|(key, value)| v1::KeyValue { key: key.clone(), value: value.clone() }).collect(),
         mounts: mounts(pod, container, parts, &get)?,
-        devices: devices(container, parts)?,
+        devices: devices(pod, container, parts)?,
         labels: HashMap::from([
             (labels::CONTAINER_NAME.to_owned(), container.name.clone()),
             (labels::POD_NAME.to_owned(), pod.metadata.name.clone()),
@@ -184,23 +184,27 @@ fn one_mount(pod: &Pod, mount: &VolumeMount) -> v1::Mount {
     }
 }
 
-fn devices(container: &Container, parts: &ContainerInput<'_>) -> Result<Vec<v1::Device>, ContainerConfigError> {
+fn devices(
+    pod: &Pod,
+    container: &Container,
+    parts: &ContainerInput<'_>,
+) -> Result<Vec<v1::Device>, ContainerConfigError> {
     let one = |device: &crate::pod::VolumeDevice| match parts.mounted.get(&device.name) {
         Some(Source::Device(path)) => Ok(v1::Device {
             container_path: device.device_path.clone(),
             host_path: path.to_string_lossy().into_owned(),
-            permissions: "mrw".into(),
+            permissions: if volumes::is_read_only(pod, &device.name) { "r" } else { "mrw" }.into(),
         }),
         _ => Err(ContainerConfigError::UnknownBlockVolume { name: device.name.clone() }),
     };
     container.volume_devices.iter().map(one).collect()
 }
 
-/// Expands a `subPathExpr`, where an unknown variable is an error instead of a literal.
+/// Expands a `subPathExpr`, where an unknown or empty variable is an error: it could expose the whole volume.
 fn resolved(expression: &str, get: &dyn Fn(&str) -> Option<String>) -> Result<String, ContainerConfigError> {
     let missing = std::cell::RefCell::new(None);
     let text = expand(expression, &|name| {
-        let value = get(name);
+        let value = get(name).filter(|value| !value.is_empty());
         if value.is_none() {
             missing.replace(Some(name.to_owned()));
         }
@@ -229,7 +233,8 @@ mod tests {
     fn build(container: serde_json::Value) -> Result<v1::ContainerConfig, ContainerConfigError> {
         let pod = Pod::from_value(&json!({
             "metadata": {"name": "p", "namespace": "n", "uid": "u"},
-            "spec": {"containers": [container], "volumes": [{"name": "m", "configMap": {"name": "m"}}, {"name": "e", "emptyDir": {}}]},
+            "spec": {"containers": [container], "volumes": [{"name": "m", "configMap": {"name": "m"}}, {"name": "e", "emptyDir": {}},
+                {"name": "b", "persistentVolumeClaim": {"readOnly": true}}]},
         }))
         .unwrap();
         let path = |text: &str| Source::Path(PathBuf::from(text));
@@ -242,7 +247,7 @@ mod tests {
         let parts = ContainerInput {
             attempt: 2,
             image: &LocalImage { id: "sha256:1".into(), user: security::ImageUser::default() },
-            env: &[("A".into(), "x".into())],
+            env: &[("A".into(), "x".into()), ("EMPTY".into(), String::new())],
             mounted: &mounted,
             hosts_file: Path::new("/p/etc-hosts"),
             message_file: Path::new("/p/msg"),
@@ -288,6 +293,8 @@ mod tests {
         );
         let expr = json!([{"name": "e", "mountPath": "/e", "subPathExpr": "$(NOPE)"}]);
         assert!(build(json!({"name": "c", "volumeMounts": expr})).unwrap_err().to_string().contains("NOPE"));
+        let expr = json!([{"name": "e", "mountPath": "/e", "subPathExpr": "$(EMPTY)"}]);
+        assert!(build(json!({"name": "c", "volumeMounts": expr})).unwrap_err().to_string().contains("EMPTY"));
     }
 
     #[test]
@@ -297,6 +304,7 @@ mod tests {
         .unwrap();
         let mount = &config.mounts[0];
         assert_eq!((mount.image.as_ref().unwrap().image.as_str(), mount.image_sub_path.as_str()), ("sha256:2", "d"));
+        assert_eq!(config.devices[0].permissions, "r");
         assert!(mount.readonly && mount.host_path.is_empty());
         assert_eq!(
             (config.devices[0].host_path.as_str(), config.devices[0].container_path.as_str()),

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::error::EnvError;
 use crate::downward_api::{self, DownwardContext};
+use crate::expansion::expand;
 use crate::objects::{Kind, Lookup, data, keys};
 use crate::pod::{Container, EnvSource, FileKeyRef, KeyRef, Pod};
 
@@ -137,31 +138,6 @@ fn key_of(kind: Kind, pod: &Pod, reference: &KeyRef, lookup: &Lookup<'_>) -> Res
             })
         }
     }
-}
-
-/// Expands `$(NAME)` and the escape `$$`. Unknown references are left unchanged.
-pub fn expand(text: &str, get: &dyn Fn(&str) -> Option<String>) -> String {
-    let mut out = String::with_capacity(text.len());
-    let mut rest = text;
-    while let Some(at) = rest.find('$') {
-        out.push_str(&rest[..at]);
-        let after = &rest[at + 1..];
-        if let Some(tail) = after.strip_prefix('$') {
-            out.push('$');
-            rest = tail;
-        } else if let Some((name, tail)) = after.strip_prefix('(').and_then(|t| t.split_once(')')) {
-            match get(name) {
-                Some(value) => out.push_str(&value),
-                None => out.push_str(&format!("$({name})")),
-            }
-            rest = tail;
-        } else {
-            out.push('$');
-            rest = after;
-        }
-    }
-    out.push_str(rest);
-    out
 }
 
 /// Returns Docker-link-style variables for the `kubernetes` Service and, with `links`, for the namespace's Services.

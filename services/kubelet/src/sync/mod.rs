@@ -61,6 +61,7 @@ pub struct PodSync {
     admitted: bool,
     claims: HashMap<String, Arc<Value>>,
     resize: Resize,
+    actuated: resize::Actuated,
     kill_pod: KillPod,
     cancel: Cancel,
 }
@@ -94,6 +95,7 @@ impl PodSync {
             admitted: false,
             claims: HashMap::new(),
             resize: Resize::default(),
+            actuated: resize::Actuated::default(),
             kill_pod,
             cancel: Cancel::default(),
         }
@@ -116,11 +118,11 @@ impl PodSync {
     /// The sync should be retried. Errors that concern users have been recorded as events.
     pub async fn sync(&mut self, pod: &Arc<Pod>) -> Result<SyncResult, SyncError> {
         let (fetched, observed) = tokio::join!(self.prefetch_claims(pod), self.shared.cri.observe(&pod.metadata.uid));
-        let observed = observed?;
+        let mut observed = observed?;
         self.admit(pod, &observed).await?;
         self.admit_resize(pod);
         let pod = &self.shared.pod_allocations.allocated_pod(pod);
-        self.track_containers(pod, &observed);
+        self.track_containers(pod, &mut observed);
         let deadline = self.check_deadline(pod);
         if self.publish_settled(pod, &observed).is_terminal || self.failure.is_some() {
             return Ok(SyncResult { is_terminal: true, requeue_after: None });
@@ -137,8 +139,8 @@ impl PodSync {
         };
         self.cancel.check()?;
         // Publish any progress, even if the sync failed partway.
-        let fresh = self.shared.cri.observe(&pod.metadata.uid).await?;
-        self.track_containers(pod, &fresh);
+        let mut fresh = self.shared.cri.observe(&pod.metadata.uid).await?;
+        self.track_containers(pod, &mut fresh);
         let reported = self.publish_settled(pod, &fresh);
         if self.failure.is_some() {
             return Ok(SyncResult { is_terminal: true, requeue_after: None });
@@ -279,7 +281,8 @@ impl PodSync {
         Ok(requeue_after)
     }
 
-    fn track_containers(&mut self, pod: &Arc<Pod>, observed: &RuntimePod) {
+    fn track_containers(&mut self, pod: &Arc<Pod>, observed: &mut RuntimePod) {
+        self.actuated.track(pod, observed);
         // Our last published status is newer than the informer's copy.
         let mut current = Pod::clone(pod);
         current.status = overlay(&pod.status, self.published.as_ref());

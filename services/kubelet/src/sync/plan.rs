@@ -64,11 +64,14 @@ pub struct Plan {
     pub initialized: bool,
 }
 
-/// Hashes name and image, to detect the spec changes that require a restart.
+/// Hashes name and image, to detect the spec changes that require a restart. Upstream's `HashContainer` applies FNV-1a
+/// to Go's print of the bytes of their JSON.
 pub fn spec_hash(container: &Container) -> String {
-    use sha2::Digest as _;
-    let digest = sha2::Sha256::digest(format!("{}\0{}", container.name, container.image));
-    format!("{digest:.8x}")
+    let json = serde_json::json!({"image": container.image, "name": container.name}).to_string();
+    let bytes: Vec<String> = json.bytes().map(|byte| byte.to_string()).collect();
+    let printed = format!("([]uint8)[{}]", bytes.join(" "));
+    let hash = printed.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+    format!("{hash:x}")
 }
 
 pub fn plan(pod: &Pod, observed: &RuntimePod, probe_results: &ProbeResults, quota_policy: CpuQuotaPolicy) -> Plan {

@@ -39,6 +39,7 @@ fn instance(
         log_path: String::new(),
         stop_signal: None,
         resources: None,
+        actuated: None,
         user: None,
     }
 }
@@ -273,5 +274,5 @@ fn status_is_delayed_for_new_run_once_containers() {
 #[test]
 fn spec_hash_is_stable() {
     let container = Container { name: "c".into(), image: "i".into(), ..Container::default() };
-    assert_eq!(spec_hash(&container), "1d62bac4");
+    assert_eq!(spec_hash(&container), "f434d456");
 }

@@ -1,6 +1,6 @@
 //! Sets up what containers depend on: directories, the cgroup, referenced objects, tokens and volumes.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -13,6 +13,7 @@ use super::{dns, sandbox};
 use crate::objects::{self, Kind};
 use crate::path_error::PathError;
 use crate::pod::Pod;
+use crate::resources::CpuQuotaPolicy;
 use crate::status::compute::PodFailure;
 use crate::volumes::error::{ClaimError, MountError};
 use crate::volumes::{self, claim, payload};
@@ -175,12 +176,22 @@ impl PodSync {
             host_name,
             resolver,
             cgroup_parent: self.shared.cgroups.as_ref().map(|c| c.parent(pod)).unwrap_or_default(),
+            quota_policy: CpuQuotaPolicy::of(config),
+            volume_groups: self.volume_groups(),
         };
         let mut config = sandbox::config(pod, attempt, &context);
         if let Some(users) = UserNamespace::of(&self.shared.root, pod)? {
             users.apply_to_sandbox(&mut config);
         }
         Ok(config)
+    }
+
+    /// Lists the groups that the pod's PersistentVolumes grant by their annotation.
+    pub(super) fn volume_groups(&self) -> Vec<i64> {
+        let groups =
+            self.claims.values().filter_map(|pv| apimachinery::meta::annotation(pv, "pv.beta.kubernetes.io/gid"));
+        let groups: BTreeSet<i64> = groups.filter_map(|text| text.parse().ok()).collect();
+        groups.into_iter().collect()
     }
 
     pub(super) fn hosts_path(&self, pod: &Pod) -> PathBuf {

@@ -1,18 +1,61 @@
-//! In-place pod resize (KEP-1287): admits the new resources and applies them to running containers.
+//! In-place pod resize (KEP-1287): admits the new resources and applies them to the pod's cgroup and
+//! its running containers. A container that has to restart is stopped before, and started afterwards.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
+
+use serde::Deserialize as _;
+use serde_json::json;
 
 use super::PodSync;
 use super::error::ResizeError;
 use super::plan::Plan;
 use crate::admission;
-use crate::observed::{RuntimeContainer, RuntimePod};
-use crate::pod::{Container, Pod};
+use crate::observed::{Amounts, RuntimeContainer, RuntimePod};
+use crate::pod::{Container, Pod, Resources};
 use crate::pod_allocations;
-use crate::resources;
+use crate::resources::{self, PodLimits};
 use crate::status::compute::PodFailure;
 use crate::status::resize::{Pending, Resize};
+
+/// The resources that have been put into effect, which trail the allocated ones during a resize.
+#[derive(Debug, Default)]
+pub struct Actuated {
+    /// Unknown until the first sync, since the kubelet may have been killed during a resize.
+    pod: Option<PodLimits>,
+    /// Keyed by the container's ID.
+    containers: HashMap<String, Amounts>,
+}
+
+impl Actuated {
+    /// Adds the amounts to the observed containers. One that is seen for the first time has those in the pod's status
+    /// if an earlier kubelet started it, and else the allocated ones.
+    pub fn track(&mut self, pod: &Pod, observed: &mut RuntimePod) {
+        self.containers.retain(|id, _| observed.containers.iter().any(|instance| instance.id == *id));
+        for instance in &mut observed.containers {
+            let Some(container) = pod.container(&instance.name) else { continue };
+            let amounts = self.containers.entry(instance.id.clone()).or_insert_with(|| {
+                let status = pod.container_status(&instance.id);
+                let reported = status.and_then(|status| Resources::deserialize(&status["resources"]).ok());
+                resources::amounts(reported.as_ref().unwrap_or(&container.resources))
+            });
+            instance.actuated = Some(*amounts);
+        }
+    }
+}
+
+/// Describes the pod's resources for an Event.
+fn summary(pod: &Pod) -> String {
+    let one = |c: &Container| json!({"name": c.name, "resources": {"limits": c.resources.limits, "requests": c.resources.requests}});
+    let mut summary = json!({"generation": pod.metadata.generation});
+    for (name, list) in [("initContainers", &pod.spec.init_containers), ("containers", &pod.spec.containers)] {
+        if !list.is_empty() {
+            summary[name] = list.iter().map(one).collect();
+        }
+    }
+    summary.to_string()
+}
 
 /// Admits a resize or explains why it is pending. Pure except for the callback that allocates.
 fn decide(pod: &Pod, node: &admission::Node, allocate: impl FnOnce() -> Result<(), PodFailure>) -> Option<Pending> {
@@ -62,7 +105,8 @@ fn resized<'a>(
 impl PodSync {
     pub(super) fn admit_resize(&mut self, pod: &Arc<Pod>) {
         let shared = &self.shared;
-        if !pod_allocations::resources_differ(pod, &shared.pod_allocations.allocated_pod(pod)) {
+        let before = shared.pod_allocations.allocated_pod(pod);
+        if !pod_allocations::resources_differ(pod, &before) {
             self.resize.pending = None;
             return;
         }
@@ -79,30 +123,32 @@ impl PodSync {
             let reason = if reason == "Deferred" { "ResizeDeferred" } else { "ResizeInfeasible" };
             shared.event(pod, true, reason, message);
         }
+        if pending.is_none() {
+            shared.event(pod, false, "ResizeStarted", format!("Pod resize started: {}", summary(pod)));
+            self.resize.progress = Some(None);
+            // The new resources may be the cure for a crash loop.
+            let pairs = pod.init_and_main_containers().zip(before.init_and_main_containers());
+            for (container, _) in pairs.filter(|(new, old)| new.resources != old.resources) {
+                self.backoffs.reset(&container.name);
+            }
+        }
         self.resize.pending = pending;
     }
 
-    /// Applies the allocated resources to running containers. Returns a retry delay on failure.
+    /// Applies the allocated resources to the pod's cgroup and running containers. Returns a retry delay on failure.
     pub(super) async fn apply_resize(
         &mut self,
         pod: &Arc<Pod>,
         observed: &RuntimePod,
         plan: &Plan,
     ) -> Option<Duration> {
-        if plan.resize.is_empty() {
-            self.resize.progress = None;
-            return None;
-        }
-        let failed_before = matches!(self.resize.progress, Some(Some(_)));
-        if !failed_before {
-            self.resize.progress = Some(None);
-            self.publish(pod, observed, false);
-        }
         let Err(error) = self.actuate_resize(pod, observed, plan).await else {
-            self.resize.progress = None;
+            if self.resize.progress.take().is_some() {
+                self.shared.event(pod, false, "ResizeCompleted", format!("Pod resize completed: {}", summary(pod)));
+            }
             return None;
         };
-        if !failed_before {
+        if !matches!(self.resize.progress, Some(Some(_))) {
             self.shared.event(pod, true, "ResizeError", error.to_string());
         }
         self.resize.progress = Some(Some(error.to_string()));
@@ -137,33 +183,39 @@ impl PodSync {
         Ok(lowered)
     }
 
-    async fn actuate_resize(&self, pod: &Arc<Pod>, observed: &RuntimePod, plan: &Plan) -> Result<(), ResizeError> {
-        check_decreases(&self.lowered(pod, observed, plan).await?)?;
-        // The pod cgroup must never be tighter than its containers, so it grows first and shrinks last.
-
+    async fn actuate_resize(&mut self, pod: &Pod, observed: &RuntimePod, plan: &Plan) -> Result<(), ResizeError> {
+        let node = self.shared.node_resources();
+        let limits = resources::pod_limits(pod, node.quota_policy);
+        if plan.resize.is_empty() && self.actuated.pod == Some(limits) {
+            return Ok(());
+        }
+        self.actuated.pod = None;
+        // The pod cgroup must never be tighter than its containers, so it grows first and shrinks last. It grows even
+        // if the rest fails, for a container that is about to start.
         if let Some(cgroups) = &self.shared.cgroups {
             cgroups.raise_limits(pod).map_err(ResizeError::Cgroup)?;
         }
-        let node = self.shared.node_resources();
-        for (instance, container) in resized(pod, observed, plan) {
-            let desired = resources::resources(pod, container, &node);
-            self.shared
-                .cri
-                .update(&instance.id, desired)
-                .await
-                .map_err(|source| ResizeError::Container { name: container.name.clone(), source })?;
+        check_decreases(&self.lowered(pod, observed, plan).await?)?;
+        let mut containers: Vec<_> = resized(pod, observed, plan).collect();
+        // Memory is taken from one container before it is given to another.
+        containers.sort_by_key(|(instance, container)| {
+            resources::cgroup_resources(pod, container, &node).memory - instance.resources.map_or(0, |r| r.memory)
+        });
+        for (instance, container) in containers {
+            let updated = self.shared.cri.update(&instance.id, resources::resources(pod, container, &node)).await;
+            updated.map_err(|source| ResizeError::Container { name: container.name.clone(), source })?;
+            self.actuated.containers.insert(instance.id.clone(), resources::amounts(&container.resources));
         }
-        match &self.shared.cgroups {
-            Some(cgroups) => cgroups.apply(pod).map_err(ResizeError::Cgroup),
-            None => Ok(()),
+        if let Some(cgroups) = &self.shared.cgroups {
+            cgroups.apply(pod).map_err(ResizeError::Cgroup)?;
         }
+        self.actuated.pod = Some(limits);
+        Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     fn pod(cpu: &str) -> Pod {
@@ -189,6 +241,21 @@ mod tests {
         let mut of_node = pod("1");
         of_node.metadata.annotations.insert(crate::pod::SOURCE_ANNOTATION.into(), "file".into());
         assert!(matches!(decide(&of_node, &node, || Ok(())), Some(Pending::Infeasible(_))));
+    }
+
+    #[test]
+    fn a_request_that_changed_while_the_kubelet_was_away_is_a_resize() {
+        let memory = |amount| json!({"requests": {"memory": amount}});
+        let status = json!({"containerStatuses": [{"containerID": "containerd://old", "resources": memory("1Mi")}]});
+        let spec = json!({"containers": [{"name": "c", "resources": memory("2Mi")}]});
+        let pod = Pod::from_value(&json!({"spec": spec, "status": status})).unwrap();
+        for (id, expected) in [("old", &["memory"][..]), ("new", &[])] {
+            let instance = RuntimeContainer { id: id.into(), name: "c".into(), ..RuntimeContainer::default() };
+            let mut observed = RuntimePod { containers: vec![instance], ..RuntimePod::default() };
+            Actuated::default().track(&pod, &mut observed);
+            let policy = resources::CpuQuotaPolicy::default();
+            assert_eq!(resources::changed(&pod, &pod.spec.containers[0], &observed.containers[0], policy), expected);
+        }
     }
 
     #[test]

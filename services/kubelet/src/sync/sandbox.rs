@@ -11,6 +11,7 @@ use super::security;
 use crate::admission;
 use crate::observed::labels;
 use crate::pod::Pod;
+use crate::resources::{self, CpuQuotaPolicy};
 
 /// Inputs to the sandbox configuration besides the spec.
 #[derive(Clone, Debug, Default)]
@@ -19,6 +20,9 @@ pub struct SandboxInput {
     pub resolver: Resolver,
     /// Empty if `cgroupsPerQOS` is off.
     pub cgroup_parent: String,
+    pub quota_policy: CpuQuotaPolicy,
+    /// The groups that own its PersistentVolumes.
+    pub volume_groups: Vec<i64>,
 }
 
 /// Returns the pod's labels plus those that identify the pod.
@@ -40,8 +44,9 @@ pub fn invalid_bandwidth(pod: &Pod) -> Option<SandboxError> {
 }
 
 pub fn config(pod: &Pod, attempt: u32, input: &SandboxInput) -> v1::PodSandboxConfig {
-    let privileged = pod.init_and_main_containers().any(|c| c.security_context.privileged == Some(true));
+    let privileged = pod.all_containers().any(|c| c.security_context.privileged == Some(true));
     let context = &pod.spec.security_context;
+    let [resources, overhead] = resources::of_sandbox(pod, input.quota_policy);
     let mut sysctls: HashMap<String, String> = HashMap::new();
     for sysctl in &context.sysctls {
         sysctls.insert(admission::normalize_sysctl(&sysctl.name), sysctl.value.clone());
@@ -60,7 +65,7 @@ pub fn config(pod: &Pod, attempt: u32, input: &SandboxInput) -> v1::PodSandboxCo
             searches: input.resolver.searches.clone(),
             options: input.resolver.options.clone(),
         }),
-        port_mappings: if pod.spec.host_network { Vec::new() } else { port_mappings(pod) },
+        port_mappings: port_mappings(pod),
         labels: labels(pod),
         annotations: pod.metadata.annotations.clone().into_iter().collect(),
         linux: Some(v1::LinuxPodSandboxConfig {
@@ -70,7 +75,7 @@ pub fn config(pod: &Pod, attempt: u32, input: &SandboxInput) -> v1::PodSandboxCo
                 // Runtimes reject a group without a user. It would only affect the pause process.
                 run_as_user: context.run_as_user.map(|value| v1::Int64Value { value }),
                 run_as_group: context.run_as_user.and(context.run_as_group).map(|value| v1::Int64Value { value }),
-                supplemental_groups: security::groups(pod),
+                supplemental_groups: security::groups(pod, &input.volume_groups),
                 supplemental_groups_policy: security::groups_policy(pod).into(),
                 selinux_options: security::selinux(context.se_linux_options.as_ref()),
                 privileged,
@@ -78,14 +83,14 @@ pub fn config(pod: &Pod, attempt: u32, input: &SandboxInput) -> v1::PodSandboxCo
                 ..Default::default()
             }),
             sysctls,
-            overhead: None,
-            resources: None,
+            overhead: Some(overhead),
+            resources: Some(resources),
         }),
     }
 }
 
 fn port_mappings(pod: &Pod) -> Vec<v1::PortMapping> {
-    let ports = pod.init_and_main_containers().flat_map(|c| &c.ports);
+    let ports = pod.spec.containers.iter().chain(&pod.spec.init_containers).flat_map(|c| &c.ports);
     ports
         .map(|p| v1::PortMapping {
             protocol: match p.protocol.as_str() {

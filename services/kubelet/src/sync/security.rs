@@ -3,7 +3,7 @@
 use cri_api::v1;
 
 use super::error::{ContainerConfigError, NonRootError};
-use crate::pod::{Container, Pod, SeLinuxOptions, SeccompProfile};
+use crate::pod::{Capabilities, Container, Pod, SeLinuxOptions, SeccompProfile};
 
 /// The conventional list of /proc and /sys paths hidden from containers.
 const MASKED: &[&str] = &[
@@ -33,14 +33,16 @@ pub fn namespaces(pod: &Pod) -> v1::NamespaceOption {
         network: node_or(pod.spec.host_network, v1::NamespaceMode::Pod).into(),
         pid: node_or(pod.spec.host_pid, pid).into(),
         ipc: node_or(pod.spec.host_ipc, v1::NamespaceMode::Pod).into(),
+        userns_options: Some(v1::UserNamespace { mode: v1::NamespaceMode::Node.into(), ..Default::default() }),
         ..Default::default()
     }
 }
 
 /// Supplementary groups of every process in the pod.
-pub fn groups(pod: &Pod) -> Vec<i64> {
+pub fn groups(pod: &Pod, of_volumes: &[i64]) -> Vec<i64> {
     let context = &pod.spec.security_context;
-    context.supplemental_groups.iter().copied().chain(context.fs_group).collect()
+    let of_volumes = of_volumes.iter().filter(|group| !context.supplemental_groups.contains(group));
+    context.fs_group.iter().chain(&context.supplemental_groups).chain(of_volumes).copied().collect()
 }
 
 pub fn profile(kind: v1::security_profile::ProfileType) -> v1::SecurityProfile {
@@ -72,6 +74,10 @@ pub struct NodeSecurity {
     pub seccomp_default: bool,
     /// Base directory of `Localhost` profiles.
     pub seccomp_dir: std::path::PathBuf,
+    /// Paths to mask besides the usual ones: these counters tell of the work of other containers.
+    pub throttle_counters: Vec<String>,
+    /// The groups that own the pod's PersistentVolumes.
+    pub volume_groups: Vec<i64>,
 }
 
 /// Picks the container's AppArmor profile, then the pod's. `Localhost` refers to a profile name, not a file.
@@ -151,18 +157,18 @@ pub fn context(
     }
     let (own, shared) = (&container.security_context, &pod.spec.security_context);
     let privileged = own.privileged == Some(true);
-    let list = |paths: &[&str]| -> Vec<String> {
+    let list = |paths: &[&str], more: &[String]| -> Vec<String> {
         if privileged || own.proc_mount.as_deref() == Some("Unmasked") {
             Vec::new()
         } else {
-            paths.iter().map(|p| (*p).to_owned()).collect()
+            paths.iter().map(|p| (*p).to_owned()).chain(more.iter().cloned()).collect()
         }
     };
     // Fall back to the image's user, then root, because runtimes reject a group without a user.
     let named = own.run_as_user.or(shared.run_as_user);
     let user = named.or(image.uid).or(image.name.is_empty().then_some(0));
     v1::LinuxContainerSecurityContext {
-        capabilities: Some(v1::Capability {
+        capabilities: (own.capabilities != Capabilities::default()).then(|| v1::Capability {
             add_capabilities: own.capabilities.add.clone(),
             drop_capabilities: own.capabilities.drop.clone(),
             add_ambient_capabilities: Vec::new(),
@@ -174,10 +180,10 @@ pub fn context(
         run_as_username: if user.is_none() { image.name.clone() } else { String::new() },
         run_as_group: own.run_as_group.or(shared.run_as_group).map(|value| v1::Int64Value { value }),
         readonly_rootfs: own.read_only_root_filesystem == Some(true),
-        supplemental_groups: groups(pod),
+        supplemental_groups: groups(pod, &node.volume_groups),
         no_new_privs: own.allow_privilege_escalation == Some(false),
-        masked_paths: list(MASKED),
-        readonly_paths: list(READ_ONLY),
+        masked_paths: list(MASKED, &node.throttle_counters),
+        readonly_paths: list(READ_ONLY, &[]),
         seccomp: Some(seccomp(pod, container, node)),
         apparmor: apparmor(pod, container),
         supplemental_groups_policy: groups_policy(pod).into(),
@@ -202,10 +208,12 @@ mod tests {
             json!({"runAsUser": 5}),
             json!({"runAsUser": 1, "runAsGroup": 2, "fsGroup": 3, "supplementalGroups": [4]}),
         );
-        let context = context(&pod, &pod.spec.containers[0], &ImageUser::default(), &NodeSecurity::default(), None);
+        let node = NodeSecurity { throttle_counters: vec!["/sys/counter".into()], ..NodeSecurity::default() };
+        let context = context(&pod, &pod.spec.containers[0], &ImageUser::default(), &node, None);
+        assert!(context.masked_paths.contains(&node.throttle_counters[0]));
         assert_eq!(context.run_as_user.map(|v| v.value), Some(5));
         assert_eq!(context.run_as_group.map(|v| v.value), Some(2));
-        assert_eq!(context.supplemental_groups, [4, 3]);
+        assert_eq!(context.supplemental_groups, [3, 4]);
         assert!(context.masked_paths.contains(&"/proc/kcore".to_owned()));
     }
 
@@ -226,7 +234,7 @@ mod tests {
     #[test]
     fn profiles_come_from_the_container_then_the_pod_then_the_node() {
         use v1::security_profile::ProfileType;
-        let node = NodeSecurity { seccomp_default: true, seccomp_dir: "/s".into() };
+        let node = NodeSecurity { seccomp_default: true, seccomp_dir: "/s".into(), ..NodeSecurity::default() };
         let pick = |container, shared| {
             let pod = pod(container, shared);
             let context = context(&pod, &pod.spec.containers[0], &ImageUser::default(), &node, None);

@@ -238,6 +238,8 @@ impl PodSync {
             security: &security::NodeSecurity {
                 seccomp_default: self.shared.config.seccomp_default,
                 seccomp_dir: self.shared.root.join("seccomp"),
+                throttle_counters: self.shared.machine.throttle_counters.clone(),
+                volume_groups: self.volume_groups(),
             },
             target: start.target.as_deref(),
             recursive_read_only: self.shared.recursive_read_only(),
