@@ -41,7 +41,6 @@ pub enum Request<'a> {
 /// Returns a pod whose container reports its devices in its log.
 pub fn pod(name: &str, request: Request<'_>) -> Value {
     let mut container = json!({"name": "main", "image": "corten.local/test-web:v1", "args": ["devices"]});
-    // Upstream's kubelet needs the program `mount` for a token, and the image has none.
     let mut spec = json!({"terminationGracePeriodSeconds": 1, "automountServiceAccountToken": false});
     match request {
         Request::Nothing => {}

@@ -91,6 +91,36 @@ spec:
       timeoutSeconds: 1
       periodSeconds: 1
       failureThreshold: 1
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: sick-parent}
+spec:
+  terminationGracePeriodSeconds: 0
+  containers:
+  - name: c
+    image: corten.local/test-web:v1
+    livenessProbe: {exec: {command: [/test-web, abandon, "1"]}, timeoutSeconds: 200, failureThreshold: 1}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: ready-parent}
+spec:
+  containers:
+  - name: c
+    image: corten.local/test-web:v1
+    env: [{name: CODE, value: "0"}]
+    readinessProbe: {exec: {command: [/test-web, abandon, $(CODE)]}, timeoutSeconds: 200}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: hook-parent}
+spec:
+  restartPolicy: Never
+  containers:
+  - name: c
+    image: corten.local/test-web:v1
+    lifecycle: {postStart: {exec: {command: [/test-web, abandon, "0"]}}}
 "#;
 
 pub fn run(context: &Context) -> Result<()> {
@@ -101,7 +131,7 @@ pub fn run(context: &Context) -> Result<()> {
     ensure!(colour.trim() == "deep blue", "the file's variable is {colour:?}");
     own_signal(context)?;
     leaving(context)?;
-    for pod in ["sick", "hung"] {
+    for pod in ["sick", "hung", "sick-parent"] {
         let took = context.eventually("a failed liveness probe restarts the container", || {
             let status = context.get(&format!("pod {pod}"))?["status"]["containerStatuses"][0].clone();
             ensure!(status["restartCount"].as_u64() > Some(0), "{pod}: {status}");
@@ -110,7 +140,9 @@ pub fn run(context: &Context) -> Result<()> {
         // Must hold even if the command's children keep its output open.
         ensure!(took < Duration::from_secs(100), "{pod} was restarted after {took:?}");
     }
-    context.kubectl("delete pod/life pod/sick pod/hung --timeout=60s")?;
+    // A command that succeeds may leave a child too.
+    context.kubectl("wait --for=condition=Ready pod/ready-parent pod/hook-parent --timeout=100s")?;
+    context.kubectl("delete pod life sick hung sick-parent ready-parent hook-parent --timeout=60s")?;
     context.eventually("the events tell of the probes and the hook", || {
         let late = r#"Liveness probe failed: command timed out: "/test-web linger 600" timed out after 1s"#;
         for (pod, reason, text) in

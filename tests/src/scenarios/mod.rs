@@ -12,6 +12,7 @@ mod compromised_node;
 mod configuration;
 mod control_plane_faults;
 mod controllers;
+mod cri_twin;
 mod dashboard;
 mod device_classes;
 mod device_hardware;
@@ -63,10 +64,12 @@ mod pod_failures;
 mod pod_network;
 mod power;
 mod pressure;
+mod pull_secrets;
 mod refusals;
 mod replacing;
 mod reset;
 mod resize;
+mod resize_matrix;
 mod restarts;
 mod restore;
 mod roles;
@@ -131,6 +134,7 @@ pub const SCENARIOS: &[Scenario] = &[
     everywhere("access", access::run),
     everywhere("kubelet", kubelet::run),
     everywhere("resize", resize::run),
+    everywhere("resize_matrix", resize_matrix::run),
     everywhere("pod_environment", pod_environment::run),
     namespace_only("dns", "its upstream servers listen on the bridge of the namespaces", dns::run),
     everywhere("pod_failures", pod_failures::run),
@@ -199,6 +203,11 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario {
         needs_cluster: false,
         ..namespace_only("upstream_kubelet", "an image has one kubelet", device_manager::upstream::run)
+    },
+    Scenario { needs_cluster: false, ..namespace_only("cri_twin", "an image has one kubelet", cri_twin::run) },
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("pull_secrets", "its registries listen on the bridge of the namespaces", pull_secrets::run)
     },
     namespace_only("settings", "its servers listen on the bridge of the namespaces", settings::run),
     namespace_only("snapshots", "its S3 server listens on the bridge of the namespaces", snapshots::run),

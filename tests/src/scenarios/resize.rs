@@ -26,7 +26,8 @@ pub fn run(context: &Context) -> Result<()> {
     context.kubectl("wait --for=condition=Ready pod/resized --timeout=300s")?;
     soft(context)?;
     hard(context)?;
-    context.kubectl("delete pod/resized --timeout=60s").map(drop)
+    context.kubectl("delete pod/resized --timeout=60s")?;
+    super::resize_matrix::sample(context)
 }
 
 /// A container's CPU quota per 100 ms in microseconds, and its memory limit in bytes, read from inside.

@@ -30,6 +30,7 @@ const USAGE: &str = "usage: test-web serve [--port N] [--text TEXT]   answer GET
        test-web resolve NAME|ADDRESS             print the addresses, or the names, one per line
        test-web sleep                            wait for SIGTERM
        test-web linger SECONDS                   wait for a child that runs this long, as a shell does
+       test-web abandon CODE                     exit with this code, and leave a child that holds the output open
        test-web caught                           wait for a signal and leave its name as the termination message
        test-web shout                            write lines forever, a megabyte a second
        test-web hoard PATH MIB                   write a file of that size, and wait
@@ -108,10 +109,8 @@ fn run(words: &[&str]) -> Result<ExitCode, String> {
         ["sleep"] => loop {
             std::thread::park();
         },
-        ["linger", seconds] => {
-            let child = std::process::Command::new("/proc/self/exe").args(["last", seconds]).status();
-            child.map(|_| ExitCode::FAILURE).map_err(|e| e.to_string())
-        }
+        ["linger", seconds] => child(seconds).status().map(|_| ExitCode::FAILURE).map_err(|e| e.to_string()),
+        ["abandon", code] => child("600").spawn().map_err(|e| e.to_string()).and_then(|_| run(&["exit", code])),
         ["last", seconds] => {
             std::thread::sleep(std::time::Duration::from_secs(seconds.parse().map_err(|e| format!("{seconds}: {e}"))?));
             Ok(ExitCode::SUCCESS)
@@ -145,6 +144,12 @@ fn run(words: &[&str]) -> Result<ExitCode, String> {
         ["node", words @ ..] => node(words).map(|()| ExitCode::SUCCESS),
         _ => inspect(words).map(|()| ExitCode::SUCCESS),
     }
+}
+
+fn child(seconds: &str) -> std::process::Command {
+    let mut command = std::process::Command::new("/proc/self/exe");
+    command.args(["last", seconds]);
+    command
 }
 
 /// Runs the commands that access environment variables, files and standard input.

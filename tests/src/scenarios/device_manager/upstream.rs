@@ -11,8 +11,6 @@ use crate::context::Context;
 use crate::device_lab::{Inside, Lab, Request, pod, with_lab};
 use crate::packages;
 
-/// The parts of the C library that upstream's kubelet links and the image lacks.
-const LIBRARIES: [&str; 2] = ["libpthread.so.0", "libresolv.so.2"];
 const CALLS: &str = "device_manager::calls: ";
 
 /// Does something, and returns what came of it.
@@ -32,9 +30,7 @@ const STEPS: &[(&str, Step)] = &[
 pub fn run(context: &Context) -> Result<()> {
     let Some(programs) = packages::programs(packages::KUBERNETES)? else { return Ok(()) };
     let mut artifacts = context.artifacts.clone();
-    let libraries = LIBRARIES.map(|name| format!("usr/lib/{}-linux-gnu/{name}", std::env::consts::ARCH));
-    artifacts.replaced = image::files_of(&["libc6"], &libraries.each_ref().map(String::as_str))?;
-    artifacts.replaced.push(("usr/bin/kubelet".to_owned(), programs.join("kubelet")));
+    artifacts.replaced = packages::kubelet_files(&programs)?;
     let (their_version, theirs) = converse(artifacts)?;
     let (our_version, ours) = converse(context.artifacts.clone())?;
     ensure!(their_version != our_version, "both kubelets are {our_version}");
