@@ -21,6 +21,15 @@ const TOOLS: &[Tool] = &[
     Tool::new("faketime", "faketime"),
     Tool::new("nbdkit", "nbdkit"),
     Tool::new("pip3", "python3-pip"),
+    // The other side of the seams that unit tests cover.
+    Tool::new("dnsmasq", "dnsmasq-base"),
+    Tool::new("fdisk", "fdisk"),
+    Tool::new("cryptsetup", "cryptsetup-bin"),
+    Tool::new("cloud-localds", "cloud-image-utils"),
+    Tool::new("mkfs.ext4", "e2fsprogs"),
+    Tool::new("mkfs.vfat", "dosfstools"),
+    Tool::new("mkfs.xfs", "xfsprogs"),
+    Tool::new("mlabel", "mtools"),
 ];
 
 /// The checks that cargo itself does.

@@ -684,3 +684,10 @@ async fn a_request_that_outlasts_maintenance_mode_is_refused() {
         assert_eq!(tonic::Status::from_header_map(call.await.unwrap().headers()).unwrap().code(), code);
     }
 }
+
+/// Runs outside tools in a folder. `cargo verify` installs them.
+pub(crate) fn shell(folder: &std::path::Path, script: &str) {
+    let mut shell = std::process::Command::new("sh");
+    let output = shell.args(["-c", script]).env("PATH", "/usr/sbin:/usr/bin").current_dir(folder).output().unwrap();
+    assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
+}

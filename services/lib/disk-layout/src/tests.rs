@@ -99,3 +99,20 @@ fn sizes_read_like_labels() {
     let sizes = [MIB, 20 << 30, 480_103_981_056, 999_999_999_999, 1_920_383_410_176];
     assert_eq!(sizes.map(crate::format_size), ["1.05MB", "21.5GB", "480GB", "1.00TB", "1.92TB"]);
 }
+
+#[test]
+fn fdisk_finds_no_fault_in_our_table_and_we_read_its_changes() {
+    for sector_size in [512, 4096] {
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(SIZE).unwrap();
+        let mut table = Table::new(sector_size, SIZE, || Guid::from_random(7));
+        table.write(&mut file).unwrap();
+        // Verifies the table, renames the second partition and writes. `cargo verify` installs fdisk.
+        let script = format!("printf '%s\\n' v x n 2 other r w | LC_ALL=C /usr/sbin/fdisk -b {sector_size} \"$0\"");
+        let output = std::process::Command::new("sh").args(["-c", &script]).arg(file.path()).output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&output.stderr).trim(), "");
+        assert!(String::from_utf8_lossy(&output.stdout).contains("No errors detected"), "{output:?}");
+        table.partitions[1].name = "other".to_owned();
+        assert_eq!(Table::read(&mut file, sector_size, SIZE).unwrap(), Some(table));
+    }
+}

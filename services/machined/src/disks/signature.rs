@@ -77,7 +77,8 @@ impl Ends {
 
     fn iso_field(&self, bytes: Range<usize>) -> Option<&str> {
         let descriptor = self.head.get(ISO_DESCRIPTOR..).filter(|rest| rest.starts_with(b"\x01CD001"))?;
-        std::str::from_utf8(descriptor.get(bytes)?).ok().map(str::trim_end)
+        // The standard pads with blanks, but blkid also takes NULs.
+        Some(std::str::from_utf8(descriptor.get(bytes)?).ok()?.trim_end_matches([' ', '\0']))
     }
 }
 
@@ -102,7 +103,28 @@ mod tests {
         assert_eq!(ends(&[(43, b"CIDATA     FAT12   ")]).label(), Some(("vfat", "CIDATA")));
         assert_eq!(ends(&[(71, b"cidata     FAT32   ")]).label(), Some(("vfat", "cidata")));
         assert_eq!(ends(&[(1080, b"\x53\xef"), (1144, b"corten-config")]).label(), Some(("ext4", "corten-config")));
-        let label = format!("{:32}", "CORTEN");
+        let label = format!("{:16}", "CORTEN");
         assert_eq!(ends(&[(32768, b"\x01CD001"), (32808, label.as_bytes())]).iso_label(), Some("CORTEN"));
+    }
+
+    #[test]
+    fn volumes_of_the_usual_tools_are_named_and_found_by_their_label() {
+        let luks = "cryptsetup luksFormat -q --disable-locks --pbkdf pbkdf2 --pbkdf-force-iterations 1000 disk data";
+        for (command, description, label) in [
+            ("cloud-localds disk data", "iso9660 \"cidata\"", Some((ISO, "cidata"))),
+            ("cloud-localds --filesystem vfat disk data", "vfat", Some(("vfat", "cidata"))),
+            ("mkfs.vfat -F 16 -n CIDATA disk", "vfat", Some(("vfat", "CIDATA"))),
+            ("mkfs.vfat -F 32 disk && mlabel -i disk ::CIDATA", "vfat", Some(("vfat", "CIDATA"))),
+            ("mkfs.ext4 -L corten-config disk", "ext4 \"corten-config\"", Some(("ext4", "corten-config"))),
+            ("mkfs.xfs disk", "xfs", None),
+            ("mkswap --pagesize 4096 disk", "swap", None),
+            (luks, "LUKS", None),
+        ] {
+            let folder = tempfile::tempdir().unwrap();
+            crate::tests::shell(folder.path(), &format!("truncate -s 320M disk && echo text > data && {command}"));
+            let disk = std::fs::File::open(folder.path().join("disk")).unwrap();
+            let ends = crate::disks::inventory::read_ends(&disk, disk.metadata().unwrap().len(), 1 << 20).unwrap();
+            assert_eq!((ends.describe().as_deref(), ends.label()), (Some(description), label), "{command}");
+        }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::Read as _;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 
 use linux::mount::MsFlags;
 
@@ -19,8 +19,7 @@ pub(super) fn read(paths: &Paths, label: &str, name: &str) -> Result<Option<(Str
     let labelled = |device: &String, size: u64| {
         // Without O_NONBLOCK, opening a CD drive closes its tray. A device that cannot be read has no label.
         let file = File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open(paths.at(device)).ok()?;
-        let ends = inventory::read_ends(&file, size.min(HEAD_BYTES), 0).ok()?;
-        let (fstype, found) = ends.label()?;
+        let (fstype, found) = identify(&file, size)?;
         found.eq_ignore_ascii_case(label).then(|| (device.clone(), fstype))
     };
     // A hybrid ISO image has the label on the disk and on a partition.
@@ -42,4 +41,51 @@ pub(super) fn read(paths: &Paths, label: &str, name: &str) -> Result<Option<(Str
         .and_then(|n| if n as u64 > MAX_FILE_BYTES { Err(std::io::ErrorKind::FileTooLarge.into()) } else { Ok(()) });
     read.map_err(Error::at(place.as_ref()))?;
     Ok(Some((place, text)))
+}
+
+/// Returns the type and label of the file system on a device of `size` bytes.
+fn identify(device: &File, size: u64) -> Option<(&'static str, String)> {
+    let ends = inventory::read_ends(device, size.min(HEAD_BYTES), 0).ok()?;
+    let (fstype, label) = ends.label()?;
+    let in_directory = if fstype == "vfat" { fat_label(device, &ends.head) } else { None };
+    Some((fstype, in_directory.unwrap_or_else(|| label.to_owned())))
+}
+
+/// Reads the label at the beginning of FAT's root directory. Windows leaves the copy in the boot sector at `NO NAME`.
+fn fat_label(device: &File, boot_sector: &[u8]) -> Option<String> {
+    const VOLUME_ID: u8 = 0x08;
+    const ARCHIVE: u8 = 0x20;
+    const DELETED: u8 = 0xe5;
+    let number = |at: usize, bytes| boot_sector[at..][..bytes].iter().rfold(0, |n, byte| (n << 8) | u64::from(*byte));
+    let [sector_bytes, cluster_sectors, reserved, tables] =
+        [number(11, 2), number(13, 1), number(14, 2), number(16, 1)];
+    let sector = match number(22, 2) {
+        // FAT32 has a wider size of a table, and its root in a cluster. Those count from 2.
+        0 => reserved + tables * number(36, 4) + number(44, 4).checked_sub(2)? * cluster_sectors,
+        table_sectors => reserved + tables * table_sectors,
+    };
+    let mut directory = [0; 4096];
+    device.read_exact_at(&mut directory, sector * sector_bytes).ok()?;
+    let mut entries = directory.chunks(32).take_while(|entry| entry[0] != 0);
+    let entry = entries.find(|entry| entry[0] != DELETED && entry[11] & !ARCHIVE == VOLUME_ID)?;
+    Some(String::from_utf8_lossy(&entry[..11]).trim_end().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_label_of_fat_is_the_one_that_blkid_reads() {
+        for (bits, copy) in [(16, 43), (32, 71)] {
+            let folder = tempfile::tempdir().unwrap();
+            let script = format!(
+                "mkfs.vfat -C -F {bits} -n CIDATA disk 65536 && printf 'NO NAME' | dd of=disk bs=1 seek={copy} \
+                 conv=notrunc && test $(blkid -p -s LABEL -o value disk) = CIDATA"
+            );
+            crate::tests::shell(folder.path(), &script);
+            let disk = File::open(folder.path().join("disk")).unwrap();
+            assert_eq!(identify(&disk, HEAD_BYTES), Some(("vfat", "CIDATA".to_owned())));
+        }
+    }
 }

@@ -329,14 +329,17 @@ mod tests {
         assert!(read(&device).is_err());
     }
 
-    /// The hash is from an implementation whose slots cryptsetup opens. Scenario `encryption` asks cryptsetup.
     #[test]
-    fn stripes_are_encrypted_and_merged_as_cryptsetup_does() {
-        let mut stripes = vec![0; STRIPES * KEY_BYTES];
-        xts(&std::array::from_fn(|index| index as u8), Direction::Decrypt, &mut stripes).unwrap();
-        assert_eq!(
-            format!("{:x}", Sha256::digest(merge(&stripes))),
-            "7b4e8db89bc34d04c8b2d8688b9e4cd2421f8151ac38aadf3ab538cdfd20820d"
-        );
+    fn cryptsetup_opens_our_slot_and_adds_one_that_we_open() {
+        let folder = tempfile::tempdir().unwrap();
+        let device = File::create_new(folder.path().join("disk")).unwrap();
+        device.set_len(2 * LUKS_HEADER_BYTES).unwrap();
+        let slot = Slot { secret: b"ours".to_vec(), token: Some(json!({"type": "test"})) };
+        format(device.try_clone().unwrap(), "STATE", &KEY, &[slot]).unwrap();
+        let script = "printf ours > old && printf theirs > new && cryptsetup luksAddKey --disable-locks \
+            --pbkdf pbkdf2 --pbkdf-force-iterations 1000 --key-file old disk new";
+        crate::tests::shell(folder.path(), script);
+        let header = read(&device).unwrap();
+        assert_eq!([header.open(None, b"theirs"), header.open(Some("test"), b"ours")], [Some(KEY); 2]);
     }
 }
