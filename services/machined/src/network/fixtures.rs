@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use dhcproto::{Decodable as _, Encodable as _, v4, v6};
+use dhcproto::{Decodable as _, Encodable as _, v6};
 use netlink::{AddressEntry, Link};
 
 use super::Desired;
@@ -35,24 +35,6 @@ pub(super) fn machine(cards: u8) -> Snapshot {
 
 pub(super) fn address(interface: u32, address: &str) -> AddressEntry {
     AddressEntry { interface, address: address.parse().unwrap(), global: true, tentative: false }
-}
-
-/// Answers any request with the address 10.7.0.50/24.
-pub(super) fn dhcpv4_reply(request: &[u8]) -> Option<Vec<u8>> {
-    use v4::{DhcpOption, MessageType};
-    let mut message = v4::Message::from_bytes(request).ok()?;
-    let is_discover = message.opts().has_msg_type(MessageType::Discover);
-    let server = [10, 7, 0, 1].into();
-    let options = [
-        DhcpOption::MessageType(if is_discover { MessageType::Offer } else { MessageType::Ack }),
-        DhcpOption::ServerIdentifier(server),
-        DhcpOption::AddressLeaseTime(3600),
-        DhcpOption::Router(vec![server]),
-        DhcpOption::DomainNameServer(vec![server]),
-        DhcpOption::NtpServers(vec![server]),
-    ];
-    message.set_opcode(v4::Opcode::BootReply).set_yiaddr([10, 7, 0, 50]).set_opts(options.into_iter().collect());
-    message.to_vec().ok()
 }
 
 /// Answers any request with the address fd00:6::50 for `lifetime` seconds.

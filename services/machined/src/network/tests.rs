@@ -2,43 +2,54 @@
 //! may lack; the scenario `links` covers them.
 
 use std::fs::{self, File};
-use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::io::Read as _;
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::symlink;
+use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
 use netlink::{Handle, LinkMonitor, Route, VirtualLink};
 use nix::sched::{CloneFlags, unshare};
-use socket2::{Domain, Protocol, Socket, Type};
-use tokio::net::UdpSocket;
 
 use super::Network;
-use super::fixtures::{desired, dhcpv4_reply, dhcpv6_reply};
+use super::fixtures::desired;
 use super::identity::Family;
 use super::snapshot::Snapshot;
 use crate::credentials::Node;
 use crate::discovery;
 use crate::machine::{Machine, Paths};
 
-/// A machine in the namespaces of the current thread, and a switch with a router and DHCP servers in another.
+/// A machine in the namespaces of the current thread, and a switch with dnsmasq in another.
 struct Lab {
     paths: Paths,
     machine: Handle,
     switch: Handle,
     lan: u32,
+    dnsmasq: Child,
+}
+
+impl Drop for Lab {
+    fn drop(&mut self) {
+        let _ = self.dnsmasq.kill().and_then(|()| self.dnsmasq.wait());
+    }
 }
 
 fn in_lab(test: impl AsyncFnOnce(&Lab) + Send + 'static) {
+    in_lab_with(String::new(), test);
+}
+
+/// Gives dnsmasq further flags, which are separated by blanks.
+fn in_lab_with(flags: String, test: impl AsyncFnOnce(&Lab) + Send + 'static) {
     if !nix::unistd::geteuid().is_root() {
         eprintln!("skipped: needs root");
         return;
     }
-    let thread = std::thread::spawn(|| {
+    let thread = std::thread::spawn(move || {
         let root = tempfile::tempdir().unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
-            let lab = Lab::new(Machine::new(root.path().to_owned()).paths).await;
+            let lab = Lab::new(Machine::new(root.path().to_owned()).paths, &flags).await;
             if tokio::time::timeout(Duration::from_secs(30), test(&lab)).await.is_err() {
                 panic!("timed out with {:#?}", lab.snapshot().await);
             }
@@ -54,46 +65,31 @@ fn new_namespaces() -> Handle {
     Handle::new().unwrap()
 }
 
-/// Advertises a default route and the prefix fd00:a::/64 for an hour (RFC 4861, 4.2 and 4.6.2).
-fn router_advertisement(solicitation: &[u8]) -> Option<Vec<u8>> {
-    let header = [134, 0, 0, 0, 64, 0, 14, 16, 0, 0, 0, 0, 0, 0, 0, 0];
-    let option = [3, 4, 64, 0xc0, 0, 0, 14, 16, 0, 0, 14, 16, 0, 0, 0, 0];
-    let prefix = "fd00:a::".parse::<Ipv6Addr>().unwrap().octets();
-    (solicitation[0] == 133).then(|| [header, option, prefix].concat())
-}
-
-/// Answers each packet, to its sender unless `to` is given.
-fn serve(socket: Socket, to: Option<SocketAddr>, answer: fn(&[u8]) -> Option<Vec<u8>>) {
-    socket.bind_device(Some(b"lan")).unwrap();
-    socket.set_nonblocking(true).unwrap();
-    let socket = UdpSocket::from_std(socket.into()).unwrap();
-    tokio::spawn(async move {
-        let mut buffer = [0; 2048];
-        while let Ok((length, sender)) = socket.recv_from(&mut buffer).await {
-            if let Some(reply) = answer(&buffer[..length]) {
-                let _ = socket.send_to(&reply, to.unwrap_or(sender)).await;
-            }
-        }
-    });
+/// Starts DHCP, DHCPv6 and router advertisements in the current namespace.
+fn dnsmasq(flags: &str) -> Child {
+    const FLAGS: &str = "--no-daemon --conf-file=/dev/null --log-facility=- --leasefile-ro --port=0 --no-ping \
+        --dhcp-range=10.7.0.50,10.7.0.50 --dhcp-option=6,10.7.0.1 --dhcp-option=42,10.7.0.1 \
+        --dhcp-range=fd00:6::50,fd00:6::50 --dhcp-option=option6:dns-server,[fd00:6::1] \
+        --dhcp-option=option6:ntp-server,[fd00:6::2] --dhcp-range=fd00:a::,ra-only";
+    let flags = FLAGS.split_whitespace().chain(flags.split_whitespace());
+    let started = Command::new("/usr/sbin/dnsmasq").args(flags).stderr(Stdio::piped()).spawn();
+    let mut server = started.expect("dnsmasq, of Debian's dnsmasq-base");
+    // It logs once its sockets are open.
+    server.stderr.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    server
 }
 
 impl Lab {
-    async fn new(paths: Paths) -> Self {
+    async fn new(paths: Paths, flags: &str) -> Self {
         let switch = new_namespaces();
         switch.add_link("lan", VirtualLink::Bridge { stp: false }).await.unwrap();
         let lan = switch.link_by_name("lan").await.unwrap().unwrap().index;
         switch.set_up(lan).await.unwrap();
-        switch.add_address(lan, "10.7.0.1/24".parse().unwrap()).await.unwrap();
-        let udp = |address: &str| Socket::from(std::net::UdpSocket::bind(address).unwrap());
-        let (v4, v6) = (udp("0.0.0.0:67"), udp("[::]:547"));
-        v4.set_broadcast(true).unwrap();
-        serve(v4, "255.255.255.255:68".parse().ok(), dhcpv4_reply);
-        v6.join_multicast_v6(&"ff02::1:2".parse().unwrap(), lan).unwrap();
-        serve(v6, None, |request| dhcpv6_reply(request, 3600));
-        let router = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6)).unwrap();
-        router.set_multicast_hops_v6(255).unwrap();
-        serve(router, Some(SocketAddrV6::new("ff02::1".parse().unwrap(), 0, 0, lan).into()), router_advertisement);
-        Self { paths, machine: new_namespaces(), switch, lan }
+        for address in ["10.7.0.1/24", "fd00:6::1/64", "fd00:a::1/64"] {
+            switch.add_address(lan, address.parse().unwrap()).await.unwrap();
+        }
+        let dnsmasq = dnsmasq(flags);
+        Self { paths, machine: new_namespaces(), switch, lan, dnsmasq }
     }
 
     /// Adds a card with the driver `igb` to the machine, and connects it to the switch.
@@ -244,7 +240,28 @@ fn ipv6_comes_from_dhcp_and_router_advertisements_despite_forwarding() {
         lab.wait_for("eth0", "fd00:a::").await;
         assert!(network.wait_for_address().await.ip.is_ipv6());
         assert!(lab.describe("eth0").await.ends_with("to ::/0 at 1024"));
+        assert_eq!(fs::read_to_string(lab.paths.at("/run/resolv.conf")).unwrap(), "nameserver fd00:6::1\n");
+        assert_eq!(format!("{:?}", network.status().borrow().time_servers), "[fd00:6::2]");
         network.reconfigure(desired("{interface: eth0}")).await.unwrap();
         assert_eq!(lab.describe("eth0").await, "mtu 1500");
     });
+}
+
+#[test]
+fn a_lease_is_complete_however_the_server_packs_its_options() {
+    const WANTED: &str = "--dhcp-option=121,10.8.0.0/16,10.7.0.9,0.0.0.0/0,10.7.0.1 --dhcp-option=26,1400 \
+        --dhcp-option=119,a.rack.example,b.rack.example --dhcp-host=*:*:*:*:*:*,n7";
+    let filler = |code| format!("--dhcp-option-force={code},{}", "x".repeat(234));
+    // dnsmasq sends later flags first: options that push ours into the field `file`, or one with an address too many.
+    for other in [[224, 225, 226, 227].map(filler).join(" "), "--dhcp-option-force=16,10.7.0.2,10.7.0.3".to_owned()] {
+        in_lab_with(format!("{WANTED} {other}"), async |lab| {
+            lab.plug("eth0", "0000:03:00.0").await;
+            let mut network = lab.start("{interface: eth0, dhcp: true, slaac: false}").await;
+            assert_eq!(network.wait_for_address().await.hostname, "n7");
+            let expected = "mtu 1400, 10.7.0.50/24, to 0.0.0.0/0 at 1024, to 10.8.0.0/16 at 1024";
+            assert_eq!(lab.describe("eth0").await, expected);
+            let resolver = fs::read_to_string(lab.paths.at("/run/resolv.conf")).unwrap();
+            assert_eq!(resolver, "nameserver 10.7.0.1\nsearch a.rack.example b.rack.example\n");
+        });
+    }
 }

@@ -1,6 +1,8 @@
 //! Encodes and decodes DHCPv4 packets.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::ops::Range;
 
 use dhcproto::Name;
 use dhcproto::v4::{Decodable as _, DhcpOption, Encodable as _, Flags, Message, MessageType, Opcode, OptionCode};
@@ -10,6 +12,12 @@ use super::{Identity, Incoming, Lease, Outgoing, timers};
 
 /// Relays may discard shorter messages (RFC 1542, section 2.1).
 const MIN_BYTES: usize = 300;
+/// Unless the client names a size, servers leave out the options that do not fit into 576 bytes.
+const MAX_REPLY_BYTES: u16 = 1280;
+/// Offset of the options in a message.
+const OPTIONS: usize = 240;
+/// The fields `file` and `sname`, each with the bit of option 52 which says that it holds further options.
+const OVERLOADED: [(u8, Range<usize>); 2] = [(1, 108..236), (2, 44..108)];
 
 pub(super) fn destination(message: &Outgoing) -> SocketAddr {
     let server = match message {
@@ -41,6 +49,7 @@ pub(super) fn encode(message: &Outgoing, identity: Identity) -> Option<Vec<u8>> 
     );
     let kind = if *message == Outgoing::Discover { MessageType::Discover } else { MessageType::Request };
     packet.opts_mut().insert(DhcpOption::MessageType(kind));
+    packet.opts_mut().insert(DhcpOption::MaxMessageSize(MAX_REPLY_BYTES));
     // Type 1 is Ethernet.
     let identifier = std::iter::once(1).chain(identity.mac).collect();
     packet.opts_mut().insert(DhcpOption::ClientIdentifier(identifier));
@@ -79,17 +88,40 @@ pub(super) fn encode(message: &Outgoing, identity: Identity) -> Option<Vec<u8>> 
 }
 
 pub(super) fn decode(packet: &[u8], identity: Identity) -> Option<Incoming> {
-    let message = Message::from_bytes(packet).ok()?;
+    let mut message = Message::from_bytes(packet.get(..OPTIONS)?).ok()?;
     let is_ours = usize::from(message.hlen()) == identity.mac.len() && message.chaddr() == identity.mac;
     if message.opcode() != Opcode::BootReply || message.xid() != identity.xid || !is_ours {
         return None;
     }
+    message.set_opts(options(packet).collect());
     match message.opts().msg_type()? {
         MessageType::Offer => lease(&message).map(Incoming::Offer),
         MessageType::Ack => lease(&message).map(Incoming::Ack),
         MessageType::Nak => Some(Incoming::Nak),
         _ => None,
     }
+}
+
+/// Decodes each option by itself, from all its parts (RFC 3396). dhcproto would stop at the first that it cannot
+/// decode, and miss those in overloaded fields.
+fn options(packet: &[u8]) -> impl Iterator<Item = DhcpOption> {
+    let overload = parts(&packet[OPTIONS..]).find(|part| part[0] == u8::from(OptionCode::OptionOverload));
+    let bits = overload.and_then(|part| part.get(2).copied()).unwrap_or(0);
+    let further = OVERLOADED.into_iter().filter(|(bit, _)| bits & bit != 0).map(|(_, field)| &packet[field]);
+    let mut by_code = BTreeMap::<u8, Vec<u8>>::new();
+    for part in parts(&packet[OPTIONS..]).chain(further.flat_map(parts)) {
+        by_code.entry(part[0]).or_default().extend(part);
+    }
+    by_code.into_values().filter_map(|bytes| DhcpOption::from_bytes(&bytes).ok())
+}
+
+/// Splits a field into options, each with its code and length.
+fn parts(mut field: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        field = &field[field.iter().position(|code| *code != u8::from(OptionCode::Pad))?..];
+        let length = field.get(1).filter(|_| field[0] != u8::from(OptionCode::End))?;
+        field.split_off(..2 + usize::from(*length))
+    })
 }
 
 fn lease(message: &Message) -> Option<Lease> {
@@ -110,7 +142,7 @@ fn lease(message: &Message) -> Option<Lease> {
     let lifetime = number(OptionCode::AddressLeaseTime)?;
     let (t1, t2, lifetime) = timers(number(OptionCode::Renewal), number(OptionCode::Rebinding), lifetime);
     let hostname = match options.get(OptionCode::Hostname) {
-        Some(DhcpOption::Hostname(name)) => Some(name.clone()),
+        Some(DhcpOption::Hostname(name)) => Some(name.trim_end_matches('\0').to_owned()),
         _ => None,
     };
     let mtu = match options.get(OptionCode::InterfaceMtu) {
@@ -242,5 +274,12 @@ mod tests {
             packet.opts().get(OptionCode::RequestedIpAddress).is_none()
                 && packet.opts().get(OptionCode::ServerIdentifier).is_none()
         );
+    }
+
+    #[test]
+    fn a_host_name_may_end_with_a_nul() {
+        let bytes = reply(MessageType::Ack, vec![DhcpOption::Hostname("n1\0".to_owned())]).to_vec().unwrap();
+        let Some(Incoming::Ack(lease)) = decode(&bytes, WHO) else { panic!("no lease") };
+        assert_eq!(lease.hostname.unwrap(), "n1");
     }
 }

@@ -6,8 +6,8 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6};
 
 use dhcproto::Name;
 use dhcproto::v6::{
-    Decodable as _, DhcpOption, DhcpOptions, Encodable as _, IAAddr, IANA, Message, MessageType, ORO, OptionCode,
-    SERVER_PORT, Status,
+    Decodable as _, DhcpOption, DhcpOptions, Encodable as _, IAAddr, IANA, Message, MessageType, NtpSuboption, ORO,
+    OptionCode, SERVER_PORT, Status,
 };
 
 use super::{Identity, Incoming, Lease, Millis, Outgoing, timers};
@@ -37,7 +37,9 @@ pub(super) fn encode(message: &Outgoing, identity: Identity, elapsed: Millis) ->
     let options = [
         DhcpOption::ClientId(duid(identity)),
         DhcpOption::IANA(IANA { id: iaid(identity), t1: 0, t2: 0, opts: addresses }),
-        DhcpOption::ORO(ORO { opts: vec![OptionCode::DomainNameServers, OptionCode::DomainSearchList] }),
+        DhcpOption::ORO(ORO {
+            opts: vec![OptionCode::DomainNameServers, OptionCode::DomainSearchList, OptionCode::NtpServer],
+        }),
         DhcpOption::ElapsedTime((elapsed / 10).try_into().unwrap_or(u16::MAX)),
     ];
     let mut packet = Message::new_with_id(kind, xid(identity));
@@ -47,15 +49,18 @@ pub(super) fn encode(message: &Outgoing, identity: Identity, elapsed: Millis) ->
 
 pub(super) fn decode(packet: &[u8], identity: Identity) -> Option<Incoming> {
     let message = Message::from_bytes(packet).ok()?;
-    let (mut client, mut server, mut association, mut nameservers) = (None, None, None, Vec::new());
-    let mut search_domains = Vec::new();
+    let (mut client, mut server, mut association) = (None, None, None);
+    let mut settings = Lease::default();
     for option in message.opts().iter() {
         match option {
             DhcpOption::ClientId(id) => client = Some(id),
             DhcpOption::ServerId(id) => server = Some(id),
             DhcpOption::IANA(found) if found.id == iaid(identity) => association = Some(found),
-            DhcpOption::DomainNameServers(list) => nameservers = list.iter().copied().map(IpAddr::V6).collect(),
-            DhcpOption::DomainSearchList(list) => search_domains = list.iter().map(Name::to_ascii).collect(),
+            DhcpOption::DomainNameServers(list) => {
+                settings.nameservers = list.iter().copied().map(IpAddr::V6).collect()
+            }
+            DhcpOption::DomainSearchList(list) => settings.search_domains = list.iter().map(Name::to_ascii).collect(),
+            DhcpOption::NtpServer(list) => settings.time_servers.extend(list.iter().filter_map(time_server)),
             _ => {}
         }
     }
@@ -63,7 +68,7 @@ pub(super) fn decode(packet: &[u8], identity: Identity) -> Option<Incoming> {
         return None;
     }
     let server = server?;
-    let lease = association.and_then(|association| lease(association, server, nameservers, search_domains));
+    let lease = association.and_then(|association| lease(association, server, settings));
     // A failure of the server is no reason to give up an address.
     let is_refusal = association.is_some() || has_status(message.opts(), Status::NotOnLink);
     match (message.msg_type(), lease) {
@@ -75,14 +80,19 @@ pub(super) fn decode(packet: &[u8], identity: Identity) -> Option<Incoming> {
 }
 
 /// Returns `None` if the server has no address for us or withdraws it, which it does with a lifetime of 0.
-fn lease(association: &IANA, server: &[u8], nameservers: Vec<IpAddr>, search_domains: Vec<String>) -> Option<Lease> {
+fn lease(association: &IANA, server: &[u8], settings: Lease) -> Option<Lease> {
     let offer = association.opts.iter().find_map(|option| match option {
         DhcpOption::IAAddr(offer) if offer.valid_life > 0 => Some(offer),
         _ => None,
     })?;
     let (t1, t2, lifetime) = timers(Some(association.t1), Some(association.t2), offer.valid_life);
     let address = IpAddr::V6(offer.addr).into();
-    Some(Lease { address, server: server.to_vec(), nameservers, search_domains, t1, t2, lifetime, ..Lease::default() })
+    Some(Lease { address, server: server.to_vec(), t1, t2, lifetime, ..settings })
+}
+
+/// Takes a unicast address, but no name or multicast group (RFC 5908).
+fn time_server(source: &NtpSuboption) -> Option<IpAddr> {
+    if let NtpSuboption::ServerAddress(address) = source { Some((*address).into()) } else { None }
 }
 
 fn has_status(options: &DhcpOptions, status: Status) -> bool {
@@ -125,7 +135,7 @@ mod tests {
             let has = |option: DhcpOption| packet.opts().iter().any(|other| *other == option);
             assert_eq!((packet.msg_type(), packet.xid()), (kind, [2, 3, 4]));
             assert!(has(DhcpOption::ClientId(vec![0, 3, 0, 1, 2, 0, 0, 0, 0, 1])) && has(DhcpOption::ElapsedTime(150)));
-            let asked = vec![OptionCode::DomainNameServers, OptionCode::DomainSearchList];
+            let asked = vec![OptionCode::DomainNameServers, OptionCode::DomainSearchList, OptionCode::NtpServer];
             assert!(has(DhcpOption::ORO(ORO { opts: asked })));
             assert_eq!(has(DhcpOption::ServerId(vec![7])), has_server, "{message:?}");
             let Some(DhcpOption::IANA(association)) = packet.opts().get(OptionCode::IANA) else { panic!("no IA_NA") };
