@@ -26,7 +26,10 @@ const EXCEPTIONS: &[(&str, &str)] = &[
         "addedAffinity bindTimeoutSeconds defaultConstraints defaultingType ignorePreferredTermsOfExistingPods \
          requestedToCapacityRatio scoringStrategy shape",
     ),
-    ("audit events, Tables and RangeAllocations are not in the table", "columnDefinitions range responseStatus"),
+    (
+        "audit events, Tables and RangeAllocations are not in the table",
+        "columnDefinitions range responseStatus sourceIPs",
+    ),
     ("JWT claims, JWKs and OIDC discovery", "aud crv exp iat iss issuer jti jwks_uri kid nbf sub use warnafter"),
     (
         "OpenAPI documents",

@@ -10,18 +10,18 @@ use anyhow::{Context as _, Result, ensure};
 pub const KUBERNETES: &[&str] = &["kubernetes-server=1.34.3"];
 pub const COREDNS: &[&str] = &["coredns=1.8.4"];
 
-/// Installs a Python package (`NAME==VERSION`) and returns its directory. Prints a notice and returns `None` if pip is
-/// unavailable.
+/// Installs Python packages (`NAME==VERSION`, separated by spaces) and returns their directory. Prints a notice and
+/// returns `None` if pip is unavailable.
 pub fn python(package: &str) -> Result<Option<PathBuf>> {
     if !answers(Command::new("python3").args(["-m", "pip", "--version"])) {
         println!("  skipped: python3 -m pip is unavailable (Debian package python3-pip)");
         return Ok(None);
     }
-    once(&package.replace("==", "-"), |folder| {
+    once(&package.replace("==", "-").replace(' ', "-"), |folder| {
         let mut pip = Command::new("python3");
         pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--target"])
             .arg(folder)
-            .arg(package);
+            .args(package.split(' '));
         pip
     })
     .map(Some)

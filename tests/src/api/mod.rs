@@ -10,6 +10,7 @@ pub mod extension;
 mod flags;
 mod flood;
 mod golden;
+mod handover;
 mod helm;
 mod history;
 mod hostile;
@@ -23,7 +24,7 @@ mod python;
 mod requests;
 mod responses;
 pub mod session;
-mod shell;
+pub mod shell;
 mod surface;
 mod terraform;
 mod twin;
@@ -152,6 +153,7 @@ const CHECKS: &[Check] = &[
         files: &[("encryption.yaml", kms::PLAIN)],
         run: |stack| Box::pin(kms::run(stack)),
     },
+    plain("handover", Store::Corten, |stack| Box::pin(handover::run(stack))),
     Check {
         name: "requests",
         store: Store::Corten,

@@ -3,7 +3,7 @@
 //! In a script, `$ COMMAND` must succeed and `! COMMAND` must fail; lines indented by two spaces continue the command.
 //! `> TEXT` must appear in its stdout or stderr and `- TEXT` must not. All other lines are comments.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
@@ -24,23 +24,27 @@ struct Step {
 pub fn run(stack: &Stack, session: &str, more: Option<&Path>) -> Result<()> {
     // This writes the kubeconfig.
     stack.client()?;
-    let folder = stack.path("");
-    let steps = parse(session);
-    println!("  {} commands", steps.len());
     let own = std::env::var("PATH").unwrap_or_default();
     let programs = more.map_or_else(|| own.clone(), |more| format!("{}:{own}", more.display()));
-    tokio::task::block_in_place(|| steps.iter().try_for_each(|step| run_step(step, &folder, &programs)))
+    let variables = [("PATH", programs.into()), ("KUBECONFIG", stack.path("admin.conf"))];
+    tokio::task::block_in_place(|| run_in(&stack.path(""), session, &variables))
 }
 
-fn run_step(step: &Step, folder: &Path, programs: &str) -> Result<()> {
+/// Runs a script in any directory, with these variables in its environment.
+pub fn run_in(folder: &Path, session: &str, variables: &[(&str, PathBuf)]) -> Result<()> {
+    let steps = parse(session);
+    println!("  {} commands", steps.len());
+    steps.iter().try_for_each(|step| run_step(step, folder, variables))
+}
+
+fn run_step(step: &Step, folder: &Path, variables: &[(&str, PathBuf)]) -> Result<()> {
     let output = Command::new("sh")
         .arg("-c")
         .arg(format!("{{ {}\n}} 2>&1", step.command))
         .current_dir(folder)
         // Clients keep their caches below HOME.
         .env("HOME", folder)
-        .env("PATH", programs)
-        .env("KUBECONFIG", folder.join("admin.conf"))
+        .envs(variables.iter().cloned())
         .output()
         .context("sh")?;
     let stdout = String::from_utf8_lossy(&output.stdout);

@@ -211,6 +211,13 @@ impl Stack {
         self.ready(&self.client()?).await
     }
 
+    /// Replaces the API server with that of `programs`, on the same store and with the same flags.
+    pub async fn replace_api(&mut self, programs: &Path) -> Result<()> {
+        tokio::task::block_in_place(|| self.stop_api())?;
+        programs.clone_into(&mut self.api.0);
+        self.run_api().await
+    }
+
     /// Starts a further API server on the same store, without waiting for it.
     pub fn add_api(&mut self) -> Result<SocketAddr> {
         let ((corten, mut arguments), port) = (self.api.clone(), ports::free()?);

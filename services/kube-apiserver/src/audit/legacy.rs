@@ -24,7 +24,8 @@ pub fn line(event: &Value) -> String {
         text("/requestReceivedTimestamp"),
         text("/auditID"),
         text("/stage"),
-        or("/sourceIPs/0", "<unknown>"),
+        // Only the last address is beyond the client's control.
+        event.pointer("/sourceIPs").and_then(|all| all.as_array()?.last()?.as_str()).unwrap_or("<unknown>"),
         text("/verb"),
         user_groups.unwrap_or_else(none),
         other_groups.unwrap_or_else(|| "<lookup>".to_owned()),

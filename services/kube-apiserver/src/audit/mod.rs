@@ -12,11 +12,12 @@ use crate::config::{AuditFormat, Config};
 use crate::request_info::Attributes;
 use crate::user::UserInfo;
 use api_resources::errors::ApiError;
-use apimachinery::{meta, time};
+use apimachinery::{time, yaml};
 use log::{Limits, Log};
 use parking_lot::Mutex;
 use policy::{AuditConfig, Level, Policy, Stage};
 use serde_json::{Map, Value, json};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::time::Duration;
@@ -26,6 +27,8 @@ const DEFAULT_SIZE: u64 = 100;
 const MEGABYTE: u64 = 1 << 20;
 /// Bytes of a name in a request body that are recorded.
 const NAME_MAX: usize = 1024;
+/// Addresses from the header X-Forwarded-For that are recorded.
+const FORWARDED_MAX: usize = 16;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 pub struct Auditor {
@@ -86,12 +89,25 @@ pub struct RequestMetadata<'a> {
     pub attributes: &'a Attributes,
     /// Path including the query string.
     pub uri: String,
-    /// IP address of the client.
-    pub source: String,
-    pub agent: &'a str,
+    /// IP address of the client, or of the last proxy.
+    pub source: IpAddr,
+    pub headers: &'a http::HeaderMap,
 }
 
 impl RequestMetadata<'_> {
+    fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+
+    /// Lists the addresses that proxies claim, and last the real one, as upstream's `SourceIPs` does.
+    fn source_ips(&self) -> Vec<IpAddr> {
+        let claimed = |name| self.header(name).unwrap_or_default().split(',').filter_map(|ip| ip.trim().parse().ok());
+        let mut all: Vec<IpAddr> = claimed("x-forwarded-for").take(FORWARDED_MAX).collect();
+        all.extend(claimed("x-real-ip").next().filter(|ip| !all.contains(ip)));
+        all.extend(Some(self.source).filter(|ip| all.last() != Some(ip)));
+        all
+    }
+
     fn to_event(&self) -> Map<String, Value> {
         let mut event = Map::new();
         let mut put = |name: &str, value: Value| event.insert(name.into(), value);
@@ -100,8 +116,10 @@ impl RequestMetadata<'_> {
         put("auditID", self.id.into());
         put("requestURI", self.uri.as_str().into());
         put("verb", self.attributes.verb.as_str().into());
-        put("sourceIPs", json!([self.source]));
-        put("userAgent", self.agent.into());
+        put("sourceIPs", json!(self.source_ips()));
+        if let Some(agent) = self.header("user-agent") {
+            put("userAgent", agent.into());
+        }
         if self.attributes.path.is_none() {
             put("objectRef", reference(self.attributes));
         }
@@ -162,15 +180,28 @@ impl Record {
         }
     }
 
-    /// Records the name in the request body if the path has none, and the whole body at level Request and above.
+    /// Completes `objectRef` from the request body, and records the whole body at level Request and above.
     pub fn set_request_object(&self, object: &Value) {
-        let (mut event, name) = (self.event.lock(), meta::name(object));
-        if let Some(reference) = event.get_mut("objectRef").filter(|r| r.get("name").is_none() && !name.is_empty()) {
-            // The name is not validated yet, and could be as long as the body.
-            reference["name"] = name[..name.floor_char_boundary(NAME_MAX)].into();
+        let mut event = self.event.lock();
+        for field in ["name", "uid", "resourceVersion"] {
+            if let Some(Value::Object(reference)) = event.get_mut("objectRef")
+                && let Some(text) = object["metadata"][field].as_str().filter(|text| !text.is_empty())
+            {
+                // The text is not validated yet, and could be as long as the body.
+                reference.entry(field).or_insert_with(|| text[..text.floor_char_boundary(NAME_MAX)].into());
+            }
         }
         if self.logs_request_body() {
             event.insert("requestObject".into(), self.redact(object.clone()));
+        }
+    }
+
+    /// Records the body of a patch at level Request and above.
+    pub fn set_request_patch(&self, body: &[u8]) {
+        if self.logs_request_body()
+            && let Ok(patch) = serde_json::from_slice(body).or_else(|_| yaml::parse(body).map(|(tree, _)| tree))
+        {
+            self.event.lock().insert("requestObject".into(), self.redact(patch));
         }
     }
 
@@ -182,34 +213,41 @@ impl Record {
         self.settings.level >= Level::RequestResponse
     }
 
-    /// Records the response body at level RequestResponse, if it is JSON.
-    pub fn set_response_object(&self, body: &[u8]) {
-        if self.logs_response_body()
-            && let Ok(object) = serde_json::from_slice(body)
-        {
-            let object = self.redact(object);
+    /// Records the response at level RequestResponse. At the others, `object` is not called.
+    pub fn set_response_object(&self, object: impl FnOnce() -> Value) {
+        if self.logs_response_body() {
+            let object = self.redact(object());
             self.event.lock().insert("responseObject".into(), object);
         }
     }
 
     fn redact(&self, mut object: Value) -> Value {
-        if self.settings.omit_managed_fields
-            && let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut)
-        {
-            metadata.remove("managedFields");
+        let omit = |object: &mut Value| {
+            if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
+                metadata.remove("managedFields");
+            }
+        };
+        if self.settings.omit_managed_fields {
+            omit(&mut object);
+            object.get_mut("items").and_then(Value::as_array_mut).into_iter().flatten().for_each(omit);
         }
         object
     }
 
-    /// Records an error as `responseStatus`.
+    /// Records an error as the response.
     pub fn set_error(&self, error: &ApiError) {
-        let mut status = error.to_value();
         // Plain-text errors have no Status to record.
-        if !error.is_plain()
-            && let Some(status) = status.as_object_mut()
-        {
-            status.retain(|field, _| !matches!(field.as_str(), "kind" | "apiVersion"));
-            self.event.lock().insert("responseStatus".into(), Value::Object(std::mem::take(status)));
+        if !error.is_plain() {
+            self.set_status(&error.to_value());
+        }
+    }
+
+    /// Records a Status as the response, and as `responseStatus`.
+    pub fn set_status(&self, status: &Value) {
+        self.set_response_object(|| status.clone());
+        if let Value::Object(mut fields) = status.clone() {
+            fields.retain(|field, _| !matches!(field.as_str(), "kind" | "apiVersion"));
+            self.event.lock().insert("responseStatus".into(), fields.into());
         }
     }
 
@@ -239,7 +277,7 @@ impl Record {
         event.insert("stageTimestamp".into(), time::now_rfc3339_micro().into());
         let code = self.code.load(Ordering::Relaxed);
         if code > 0 {
-            event.entry("responseStatus").or_insert_with(|| json!({"metadata": {}, "code": code}));
+            event.entry("responseStatus").or_insert_with(|| json!({"metadata": {}}))["code"] = code.into();
         }
         if stage == Stage::RequestReceived || stage == Stage::ResponseStarted {
             event.remove("responseObject");
@@ -294,12 +332,12 @@ mod tests {
             id: "1",
             attributes: &attributes,
             uri: "/api/v1/namespaces/n/pods".into(),
-            source: "10.0.0.1".into(),
-            agent: "kubectl",
+            source: [10, 0, 0, 1].into(),
+            headers: &http::HeaderMap::new(),
         };
         let record = auditor.begin(&request, Some(&who)).expect("is recorded");
         record.set_request_object(&json!({"metadata": {"name": "p", "managedFields": []}}));
-        record.set_response_object(b"{\"kind\":\"Pod\"}");
+        record.set_response_object(|| json!({"kind": "Pod"}));
         record.response_started(201, false);
         drop(record);
         assert_eq!(auditor.events(), 2);

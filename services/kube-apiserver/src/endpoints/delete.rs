@@ -102,6 +102,9 @@ impl DeleteOptions {
         if !matches!(kind, "" | "DeleteOptions") {
             return Err(ApiError::bad_request(format!("expected DeleteOptions, got {kind}")));
         }
+        if let Some(record) = call.audit.as_ref().filter(|_| !text.is_empty()) {
+            record.set_request_object(&options);
+        }
         let parsed = Self::parse(&options)?;
         Ok(Self { sent: Some(options), ..parsed })
     }
@@ -133,6 +136,7 @@ pub async fn delete(call: &Call, target: &Target, request: Request) -> Result<Re
                 status["details"].as_object_mut().map(|d| d.remove("group"));
             }
             let pretty = negotiate::is_pretty(&call.query, &call.headers);
+            encode::audit_status(call, &status);
             Ok(respond::status(call.headers.get(http::header::ACCEPT), pretty, 200, &status))
         }
     }

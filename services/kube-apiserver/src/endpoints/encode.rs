@@ -50,6 +50,7 @@ pub fn one(call: &Call, res: &Resource, status: u16, object: &Stored) -> Result<
         let meta = ListMeta { revision: object.revision, ..ListMeta::default() };
         transformed(call, res, accepted.form, &object.object(), &meta)
     };
+    audit(call, as_tree);
     Ok(match (accepted.encoding, accepted.form) {
         (Encoding::Json, Form::Object) if !is_pretty(call) => send(call, status, JSON, object.json.clone()),
         (Encoding::Protobuf, form) => {
@@ -75,12 +76,14 @@ pub fn scale(call: &Call, scale: &Value, revision: i64) -> Result<Response, ApiE
     let Form::Table(version) = accepted.form else { return value(call, 200, scale) };
     let meta = ListMeta { revision, ..ListMeta::default() };
     let table = complete_table(call, printers::scale_table(scale), std::slice::from_ref(scale), &meta, version);
+    audit(call, || table.clone());
     write(call, 200, accepted.encoding, &table)
 }
 
 /// Responds with an object that is not stored, such as a Status or a review.
 pub fn value(call: &Call, status: u16, value: &Value) -> Result<Response, ApiError> {
     let accepted = call.accepted()?;
+    audit(call, || value.clone());
     match (accepted.form, accepted.encoding) {
         (Form::Object, Encoding::Protobuf) => match protobuf::object(value) {
             Ok(body) => Ok(send(call, status, protobuf::MEDIA_TYPE, body)),
@@ -123,6 +126,20 @@ fn write(call: &Call, status: u16, encoding: Encoding, value: &Value) -> Result<
     }
 }
 
+/// Gives the audit log the Status with which a request has succeeded.
+pub fn audit_status(call: &Call, status: &Value) {
+    if let Some(record) = &call.audit {
+        record.set_status(status);
+    }
+}
+
+/// Gives the audit log the response as a tree, whichever encoding the client gets.
+fn audit(call: &Call, tree: impl FnOnce() -> Value) {
+    if let Some(record) = &call.audit {
+        record.set_response_object(tree);
+    }
+}
+
 fn is_pretty(call: &Call) -> bool {
     negotiate::is_pretty(&call.query, &call.headers)
 }
@@ -130,9 +147,6 @@ fn is_pretty(call: &Call) -> bool {
 /// Builds the response, gzipped if it is large and the client accepts that.
 fn send(call: &Call, status: u16, media_type: &'static str, body: impl Into<Bytes>) -> Response {
     let body = body.into();
-    if let Some(record) = &call.audit {
-        record.set_response_object(&body);
-    }
     let compressed = (body.len() > GZIP_THRESHOLD && may_compress(call)).then(|| gzip(&body)).flatten();
     match compressed {
         Some(compressed) => mark_gzipped(respond::with_type(status, media_type, full(compressed))),
@@ -178,6 +192,7 @@ pub fn transformed(call: &Call, res: &Resource, form: Form, object: &Value, meta
 
 pub fn list(call: &Call, res: &Resource, items: Vec<Arc<Stored>>, meta: &ListMeta) -> Result<Response, ApiError> {
     let accepted = call.accepted()?;
+    audit(call, || list_tree(call, res, accepted.form, items.clone(), meta));
     match (accepted.encoding, accepted.form) {
         (Encoding::Json, Form::Object) if !is_pretty(call) => Ok(send_list(call, ListEncoder::new(res, items, meta))),
         (Encoding::Protobuf, form) => match list_message(res, form, &items, meta) {
@@ -188,9 +203,9 @@ pub fn list(call: &Call, res: &Resource, items: Vec<Arc<Stored>>, meta: &ListMet
     }
 }
 
-/// Responds with a JSON list. Large lists are streamed unless the audit record needs the whole body.
+/// Responds with a JSON list. Large lists are streamed.
 fn send_list(call: &Call, text: ListEncoder) -> Response {
-    if text.size() <= GZIP_THRESHOLD || call.audit.as_ref().is_some_and(|record| record.logs_response_body()) {
+    if text.size() <= GZIP_THRESHOLD {
         return send(call, 200, JSON, text.into_vec());
     }
     if may_compress(call) {

@@ -99,7 +99,7 @@ pub async fn patch(call: &Call, target: &Target, request: Request) -> Result<Res
     let kind = patch::Kind::of(call.header(http::header::CONTENT_TYPE), res.custom.is_none())?;
     let text = body::read(request.into_body()).await?;
     if let Some(record) = &call.audit {
-        record.set_request_object(&serde_json::from_slice(&text).unwrap_or_default());
+        record.set_request_patch(&text);
     }
     if kind == patch::Kind::Apply {
         return apply::apply(call, target, &text).await;

@@ -8,7 +8,7 @@ use crate::aggregator::{Forward, Server};
 use crate::audit::{Record, RequestMetadata};
 use crate::authn::{Caller, Peer, front_proxy, impersonate};
 use crate::authz::Decision;
-use crate::context::{Call, header};
+use crate::context::Call;
 use crate::flowcontrol::{self, Classification, Seat, Work};
 use crate::metrics::{AuthenticationResult, Labels};
 use crate::request_info::{Attributes, RequestInfo};
@@ -318,8 +318,8 @@ fn begin_audit(
         id,
         attributes,
         uri: request.uri().path_and_query().map(ToString::to_string).unwrap_or_default(),
-        source: peer.address.ip().to_string(),
-        agent: header(request.headers(), &http::header::USER_AGENT).unwrap_or_default(),
+        source: peer.address.ip().to_canonical(),
+        headers: request.headers(),
     };
     auditor.begin(&requested, user)
 }

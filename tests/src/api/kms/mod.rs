@@ -1,6 +1,6 @@
 //! Encryption at rest with a KMS plugin: content of the store's files, key rotation, an outage and a destroyed key.
 
-mod service;
+pub mod service;
 
 use std::time::{Duration, Instant};
 

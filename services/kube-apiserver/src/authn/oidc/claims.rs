@@ -4,8 +4,8 @@ use super::provider::{Mapping, Provider};
 use crate::user::UserInfo;
 use serde_json::Value;
 
-/// Tolerated clock skew between provider and cluster, in seconds.
-const LEEWAY: i64 = 10;
+/// Tolerated clock skew between provider and cluster, in seconds, as in upstream's go-oidc.
+const LEEWAY: i64 = 60;
 /// Prefix of user and group names that are reserved for the cluster.
 const RESERVED: &str = "system:";
 
@@ -22,7 +22,7 @@ pub fn user(claims: &Value, provider: &Provider, now: i64) -> Result<UserInfo, S
         Some(exp) if now < exp as i64 => {}
         _ => return Err("oidc: token is expired".into()),
     }
-    if claims["nbf"].as_i64().is_some_and(|nbf| now + LEEWAY < nbf) {
+    if claims["nbf"].as_f64().is_some_and(|nbf| now + LEEWAY < nbf as i64) {
         return Err("oidc: token is not valid yet".into());
     }
     for (key, value) in &provider.required {
@@ -116,7 +116,7 @@ mod tests {
             ("aud", json!("d")),
             ("exp", json!(50)),
             ("exp", Value::Null),
-            ("nbf", json!(61)),
+            ("nbf", json!(111)),
             ("hd", json!("y.org")),
             ("sub", json!("")),
             ("groups", json!([1])),

@@ -1,7 +1,7 @@
 //! POST pods/<name>/binding: the scheduler's decision.
 
 use super::super::update::check_namespace;
-use super::super::{Target, decode};
+use super::super::{Target, decode, encode};
 use crate::admission::{self, AdmissionRequest, Operation};
 use crate::context::Call;
 use crate::storage::{self, Preconditions};
@@ -31,6 +31,7 @@ pub async fn create(call: &Call, target: &Target, request: Request) -> Result<Re
         call.state.storage.guaranteed_update(&target.res, &target.namespace, &target.name, &any, bind).await?;
     }
     let status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
+    encode::audit_status(call, &status);
     Ok(respond::json(201, &status))
 }
 

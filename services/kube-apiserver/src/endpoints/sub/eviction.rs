@@ -2,7 +2,7 @@
 
 use super::super::delete::{self, DeleteOptions};
 use super::super::update::check_namespace;
-use super::super::{Target, decode, read};
+use super::super::{Target, decode, encode, read};
 use crate::admission::{self, AdmissionRequest, Operation};
 use crate::context::Call;
 use crate::storage::{Preconditions, Stored};
@@ -45,6 +45,7 @@ pub async fn create(call: &Call, target: &Target, sub: &Subresource, request: Re
             Ok(()) => {
                 let status =
                     json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
+                encode::audit_status(call, &status);
                 return Ok(respond::json(201, &status));
             }
         }
