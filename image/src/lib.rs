@@ -28,7 +28,7 @@ mod workspace;
 pub use host::{Tool, ensure_tools};
 pub use layer::build as build_layer;
 pub use media::{Media, UKI_NAME, build as build_media};
-pub use program::{files_of, files_of_next, install_program, package_folder};
+pub use program::{files_of, files_of_next, install_program, package_folder, unpack_packages};
 pub use secure_boot::Keys;
 pub use workspace::{cargo, host_binaries, root as workspace_root, target_dir};
 

@@ -12,6 +12,8 @@ use std::process::Command;
 
 /// Debian suite that images are built from.
 pub const SUITE: &str = "trixie";
+/// The release that [`SUITE`] names.
+pub const RELEASE: u32 = 13;
 /// The following suite, for testing future versions of the container runtime.
 const NEXT_SUITE: &str = "forky";
 
@@ -38,6 +40,15 @@ pub struct Package {
     /// Checksum of the .deb file.
     pub sha256: String,
     folder: PathBuf,
+}
+
+impl Package {
+    /// Returns `NAME@VERSION` of the source package, under which Debian publishes security advisories.
+    pub fn source(&self) -> Result<String> {
+        let mut command = Command::new("dpkg-deb");
+        command.args(["-W", "--showformat=${source:Package}@${source:Version}"]);
+        Ok(String::from_utf8(run(command.arg(self.folder.with_added_extension("deb")))?)?)
+    }
 }
 
 /// All packages an image can take files from.

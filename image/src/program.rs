@@ -43,6 +43,13 @@ pub fn package_folder(package: &str, folder: &str) -> Result<PathBuf> {
     Ok(file.parent().map(Path::to_owned).unwrap_or_default())
 }
 
+/// Unpacks packages of the image's suite and their dependencies into the directory `root`, for use with chroot. The
+/// files are hard links into a cache and must not be changed.
+pub fn unpack_packages(packages: &[&str], root: &Path) -> Result<()> {
+    crate::ensure_tools(crate::TOOLS)?;
+    fetch(Archive::IMAGE, packages)?.link_into(root)
+}
+
 /// Fetches files from the image's Debian suite by their installed paths.
 pub fn files_of(packages: &[&str], paths: &[&str]) -> Result<Vec<(String, PathBuf)>> {
     files_of_suite(Archive::IMAGE, packages, paths)

@@ -2,7 +2,7 @@
 //! our programs.
 
 use crate::kernel::Kernel;
-use crate::packages::{Package, Packages};
+use crate::packages::{Package, Packages, RELEASE};
 use crate::tree::{Node, Source, Tree};
 use crate::workspace::{metadata, source_date_epoch};
 use anyhow::{Context, Result};
@@ -17,7 +17,7 @@ const PROGRAMS: &[&str] = &["corten", "init", "pause"];
 pub fn document(board: &Board, packages: &Packages, root: &Tree, kernel: &Kernel) -> Result<Vec<u8>> {
     let created = jiff::Timestamp::from_second(source_date_epoch()).context("SOURCE_DATE_EPOCH")?.to_string();
     let mut parts: Vec<Value> =
-        debian(board, packages, root, kernel).into_iter().map(|p| debian_package(board, p)).collect();
+        debian(board, packages, root, kernel).into_iter().map(|p| debian_package(board, p)).collect::<Result<_>>()?;
     parts.extend(crates(&metadata(false)?)?);
     let describes: Vec<Value> = parts.iter().map(|part| relationship("SPDXRef-DOCUMENT", part)).collect();
     let document = json!({
@@ -53,9 +53,12 @@ fn debian<'a>(board: &Board, packages: &'a Packages, root: &Tree, kernel: &Kerne
     by_name.into_values().collect()
 }
 
-fn debian_package(board: &Board, package: &Package) -> Value {
-    let locator = format!("pkg:deb/debian/{}@{}?arch={}", package.name, package.version, board.arch.debian);
-    json!({
+fn debian_package(board: &Board, package: &Package) -> Result<Value> {
+    // Scanners look advisories up by release and source package: those of libc6 are filed under glibc.
+    let [name, version, source] = [&package.name, &package.version, &package.source()?].map(|part| escape(part));
+    let arch = board.arch.debian;
+    let locator = format!("pkg:deb/debian/{name}@{version}?arch={arch}&distro=debian-{RELEASE}&upstream={source}");
+    Ok(json!({
         "SPDXID": format!("SPDXRef-deb-{}", spdx_id(&package.name)),
         "name": package.name,
         "versionInfo": package.version,
@@ -65,7 +68,12 @@ fn debian_package(board: &Board, package: &Package) -> Value {
         "filesAnalyzed": false,
         "checksums": [{ "algorithm": "SHA256", "checksumValue": package.sha256 }],
         "externalRefs": [purl(&locator)],
-    })
+    }))
+}
+
+/// Escapes a name or version for a package URL.
+fn escape(part: &str) -> String {
+    part.replace('+', "%2B").replace('@', "%40")
 }
 
 fn purl(locator: &str) -> Value {
@@ -131,7 +139,7 @@ fn crate_package(package: &Value) -> Value {
         "downloadLocation": "NOASSERTION",
         "licenseDeclared": license,
         "filesAnalyzed": false,
-        "externalRefs": [purl(&format!("pkg:cargo/{name}@{version}"))],
+        "externalRefs": [purl(&format!("pkg:cargo/{name}@{}", escape(version)))],
     })
 }
 

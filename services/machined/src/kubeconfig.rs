@@ -9,11 +9,12 @@ pub(crate) const OWN_SERVER: &str = "/etc/kubernetes/kube-scheduler.conf";
 
 /// Renders a kubeconfig with one context and embedded credentials.
 pub(crate) fn render(cluster: &str, user: &str, server: &str, ca_pem: &str, identity: &Issued) -> String {
+    // The credentials get this name too: of several merged files, kubectl keeps only the first entry of a name.
     let context = format!("{user}@{cluster}");
     format!(
-        "apiVersion: v1\nkind: Config\ncurrent-context: {context:?}\ncontexts:\n- name: {context:?}\n  context:\n    cluster: {cluster:?}\n    user: {user:?}\n\
+        "apiVersion: v1\nkind: Config\ncurrent-context: {context:?}\ncontexts:\n- name: {context:?}\n  context:\n    cluster: {cluster:?}\n    user: {context:?}\n\
          clusters:\n- name: {cluster:?}\n  cluster:\n    server: {server:?}\n    certificate-authority-data: {}\n\
-         users:\n- name: {user:?}\n  user:\n    client-certificate-data: {}\n    client-key-data: {}\n",
+         users:\n- name: {context:?}\n  user:\n    client-certificate-data: {}\n    client-key-data: {}\n",
         STANDARD.encode(ca_pem),
         STANDARD.encode(&identity.cert_pem),
         STANDARD.encode(&identity.key_pem),

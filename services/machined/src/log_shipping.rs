@@ -21,8 +21,10 @@ use tokio::task::JoinSet;
 use crate::machine::Machine;
 use crate::{logs, udp};
 
-/// Longer lines are truncated, so that a record fits into a datagram even if every byte must be escaped.
+/// Bytes of a line that are kept in memory.
 const MAX_LINE: usize = 8192;
+/// Bytes of a record. By default, rsyslog breaks one of more than 8096 into pieces that are no longer JSON.
+const MAX_RECORD: usize = 8000;
 const QUEUED_RECORDS: usize = 64;
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Limits the reports of failures, each of which is another record to send.
@@ -72,11 +74,23 @@ async fn encode(service: &str, mut chunks: mpsc::Receiver<io::Result<Vec<u8>>>, 
         };
         let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
         for line in complete_lines(&mut partial, &chunk) {
-            let record = json!({"time": Timestamp::now().to_string(), "host": host, "service": service, "msg": line});
-            if records.send(format!("{record}\n")).await.is_err() {
+            if records.send(record(&host, service, &line)).await.is_err() {
                 return;
             }
         }
+    }
+}
+
+/// Renders a line of JSON, with as much of the message as fits.
+fn record(host: &str, service: &str, mut message: &str) -> String {
+    let time = Timestamp::now().to_string();
+    loop {
+        let text = format!("{}\n", json!({"time": time, "host": host, "service": service, "msg": message}));
+        if text.len() <= MAX_RECORD || message.is_empty() {
+            return text;
+        }
+        // Escapes make a message longer, so it is cut in proportion.
+        message = &message[..message.floor_char_boundary(message.len() * MAX_RECORD / text.len())];
     }
 }
 
@@ -180,10 +194,10 @@ mod tests {
         let server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let log = ship(Transport::Udp, server.local_addr().unwrap().port());
         log(&format!("one\n{}\n", "\x01".repeat(3 * MAX_LINE)));
-        for expected in ["one".to_owned(), "\x01".repeat(MAX_LINE)] {
+        for expected in ["one".to_owned(), "\x01".repeat(1000)] {
             let mut datagram = vec![0; 65_536];
             let length = tokio::time::timeout(SEND_TIMEOUT, server.recv(&mut datagram)).await.unwrap().unwrap();
-            assert_eq!(message(&datagram[..length]), expected);
+            assert!(length <= MAX_RECORD && message(&datagram[..length]).starts_with(&expected));
         }
     }
 

@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::io::{self, Read};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
@@ -20,6 +21,8 @@ use crate::schema::{self, Applied, state};
 
 /// Length of the SHA-256 digest after the archive.
 const DIGEST: usize = 32;
+/// Offset and bytes of the magic number of a bbolt database, which etcd's snapshots are.
+const BBOLT: (u64, [u8; 4]) = (16, 0xED0C_DAED_u32.to_le_bytes());
 
 /// Commands other than running a member.
 #[derive(Debug, Parser)]
@@ -124,6 +127,13 @@ fn unpack(file: &Path, dir: &Path, unchecked: bool) -> Result<[u8; 32], OfflineE
     let failed = |e: io::Error| file_error(file, e);
     let mut source = fs::File::open(file).map_err(failed)?;
     let length = source.metadata().map_err(failed)?.len();
+    let mut magic = [0; 4];
+    if source.read_exact_at(&mut magic, BBOLT.0).is_ok() && magic == BBOLT.1 {
+        return Err(file_error(
+            file,
+            "this is a snapshot of etcd, whose format differs; move its objects with kubectl",
+        ));
+    }
     let signed = length % 512 == DIGEST as u64;
     if !signed && !unchecked {
         return Err(file_error(file, "snapshot missing hash but --skip-hash-check=false"));

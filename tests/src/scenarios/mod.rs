@@ -77,12 +77,14 @@ mod rotation;
 mod secure_boot;
 mod services;
 mod settings;
+mod site;
 mod slow_disk;
 mod snapshots;
 mod storage;
 mod stored_config;
 mod streams;
 mod switch;
+mod tools;
 mod unjoined;
 mod upgrade;
 mod upstream_control_plane;
@@ -210,6 +212,11 @@ pub const SCENARIOS: &[Scenario] = &[
         ..namespace_only("pull_secrets", "its registries listen on the bridge of the namespaces", pull_secrets::run)
     },
     namespace_only("settings", "its servers listen on the bridge of the namespaces", settings::run),
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("site", "its servers listen on the bridge of the namespaces", site::run)
+    },
+    everywhere("tools", tools::run),
     namespace_only("snapshots", "its S3 server listens on the bridge of the namespaces", snapshots::run),
     namespace_only("virtual_ip", "its client is a process on the bridge of the namespaces", virtual_ip::run),
     own_machine("clock", "a node in namespaces has its host's clock", settings::clock::run),

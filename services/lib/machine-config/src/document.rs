@@ -42,6 +42,10 @@ impl Document {
     pub fn read(file: &str, text: &str) -> Result<Self, Problems> {
         let mut documents = documents(file, text)?.into_iter();
         let (lines, result) = documents.next().map(|first| (first.lines, first.tree)).unwrap_or_default();
+        if let Some(kind) = foreign_kind(text, &result) {
+            let message = format!("this is {kind}, which Corten does not read; start from `cortenctl gen config`");
+            return Err(Problems::of_file(file, None, message));
+        }
         let first = Layer { file: file.to_owned(), lines, result };
         let read = Self { first, later: Vec::new(), text: text.to_owned() };
         documents.try_fold(read, |read, document| read.with(file, document))
@@ -132,6 +136,17 @@ impl Document {
             }
         }
         origin.or_else(|| Some(self.origin(&path[..path.rfind(['.', '['])?]))).unwrap_or(&self.first)
+    }
+}
+
+/// Recognizes the files of other systems, for which a list of wrong fields would mislead.
+fn foreign_kind(text: &str, tree: &Value) -> Option<&'static str> {
+    if tree["version"] == "v1alpha1" && tree["cluster"]["controlPlane"].is_object() {
+        Some("a machine configuration of Talos")
+    } else if tree["trustdinfo"].is_object() {
+        Some("a secrets bundle of Talos")
+    } else {
+        (text.starts_with("#cloud-config") && tree["machine"].is_null()).then_some("user data for cloud-init")
     }
 }
 

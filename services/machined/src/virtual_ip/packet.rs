@@ -30,11 +30,16 @@ pub(super) fn encode(shared: VirtualIp, priority: u8) -> Vec<u8> {
 /// the machines of one cluster have different ones while it is being changed.
 pub(super) fn decode(packet: &[u8], address: Ipv4Addr) -> Option<Advertisement> {
     let (header, message) = packet.split_at_checked(usize::from(packet.first()? & 0xf) * 4)?;
-    let &[VERSION_AND_TYPE, _, priority, 1, high, low, _, _, a, b, c, d] = message else { return None };
+    let &[VERSION_AND_TYPE, _, priority, count, high, low, _, _, ref addresses @ ..] = message else { return None };
     let from = <[u8; 4]>::try_from(header.get(12..16)?).ok()?.into();
     let interval = Duration::from_millis(10 * u64::from(u16::from_be_bytes([high & 0xf, low])));
-    let is_valid = header[8] == TTL && internet_checksum(message) == 0 && !interval.is_zero();
-    (is_valid && [a, b, c, d] == address.octets()).then_some(Advertisement { from, priority, interval })
+    // keepalived, by default, includes a pseudo-header. Ignoring it would leave the address with two holders.
+    let length = u16::try_from(message.len()).ok()?.to_be_bytes();
+    let with_pseudo_header = [header.get(12..20)?, &[0, PROTOCOL as u8], &length, message].concat();
+    let is_intact = internet_checksum(message) == 0 || internet_checksum(&with_pseudo_header) == 0;
+    let is_valid = header[8] == TTL && is_intact && addresses.len() == 4 * usize::from(count) && !interval.is_zero();
+    let is_ours = addresses.chunks(4).any(|octets| octets == address.octets());
+    (is_valid && is_ours).then_some(Advertisement { from, priority, interval })
 }
 
 #[cfg(test)]

@@ -97,7 +97,7 @@ impl Port {
 
     /// Waits for another machine's advertisement of the address.
     pub(super) async fn receive(&self) -> Result<Advertisement, Error> {
-        let mut buffer = [0; 128];
+        let mut buffer = [0; 1500];
         loop {
             let length = self.vrrp.recv(&mut buffer).await?;
             let heard = packet::decode(&buffer[..length], self.shared.address);

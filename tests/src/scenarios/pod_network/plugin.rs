@@ -68,9 +68,27 @@ pub fn run(pods: &Pods) -> Result<()> {
         let answer = call(command, more)?;
         ensure!(answer["code"].as_u64() == code, "{command} with {more}: {answer}");
     }
+    with_cnitool(&node, &namespace, list.clone())?;
     let links = pods.run("pod-2", "cat /proc/net/dev")?;
     ensure!(!links.contains("net1"), "{links}");
     keeps_first_interface(pods)
+}
+
+/// The CNI project's own client parses the plugin's result, and hands it back to CHECK. It knows only CNI 1.0.
+fn with_cnitool(node: &str, namespace: &Path, mut list: Value) -> Result<()> {
+    let Some(programs) = crate::packages::programs(&["cni=1.0.1"])? else { return Ok(()) };
+    let folder = PathBuf::from(format!("/proc/{node}/root/var/lib/cnitool"));
+    fs::create_dir_all(&folder)?;
+    fs::copy(programs.join("cnitool"), folder.join("cnitool"))?;
+    list["name"] = "second".into();
+    fs::write(folder.join("second.conflist"), list.to_string())?;
+    for command in ["add", "check", "del"] {
+        let mut tool = Command::new("nsenter");
+        tool.args(["--target", node, "--mount", "--net", "/var/lib/cnitool/cnitool", command, "second"]).arg(namespace);
+        tool.envs([("NETCONFPATH", "/var/lib/cnitool"), ("CNI_PATH", "/opt/cni/bin"), ("CNI_IFNAME", "net1")]);
+        qemu::kubectl::output(tool.env("CNI_ARGS", "K8S_POD_NAMESPACE=default;K8S_POD_NAME=pod-2"))?;
+    }
+    Ok(())
 }
 
 fn keeps_first_interface(pods: &Pods) -> Result<()> {

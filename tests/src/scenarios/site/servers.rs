@@ -1,0 +1,66 @@
+//! Runs Debian's servers on the bridge of a cluster, in a root directory of their own, without installing them.
+
+use std::fs::{self, File};
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
+use std::process::{Child, Command};
+
+use anyhow::{Context as _, Result};
+use qemu::Cluster;
+use qemu::drivers::namespace::segment;
+
+const PACKAGES: &[&str] = &["dash", "dnsmasq-base", "chrony", "keepalived", "rsyslog", "promtool", "tcpdump"];
+
+pub struct Site {
+    pub root: PathBuf,
+    network: PathBuf,
+}
+
+/// A running server, which is killed with all its processes on drop.
+pub struct Server(Child);
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+impl Site {
+    pub fn unpack(cluster: &Cluster) -> Result<Self> {
+        let root = cluster.folder.join("site");
+        for folder in ["dev", "proc", "run", "tmp", "etc/iproute2"] {
+            fs::create_dir_all(root.join(folder))?;
+        }
+        image::unpack_packages(PACKAGES, &root)?;
+        for folder in ["bin", "sbin", "lib", "lib64"] {
+            symlink(format!("usr/{folder}"), root.join(folder))?;
+        }
+        fs::write(root.join("etc/passwd"), "root:x:0:0::/:/bin/sh\n")?;
+        fs::write(root.join("etc/group"), "root:x:0:\n")?;
+        Ok(Self { root, network: segment(cluster) })
+    }
+
+    /// Prepares a line of the shell. It cannot set this host's clock.
+    pub fn command(&self, line: &str) -> Command {
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--net={}", self.network.display())).current_dir(&self.root);
+        command.args(["setpriv", "--bounding-set=-sys_time", "--inh-caps=-all"]);
+        command.args(["unshare", "--pid", "--kill-child", "--mount-proc=proc"]);
+        command.args(["sh", "-c", r#"mount --bind /dev dev && chroot . sh -c "$0"; exit"#, line]);
+        command.env_clear().env("PATH", "/usr/sbin:/usr/bin");
+        command
+    }
+
+    /// Starts a server whose configuration is in `/NAME.conf` and whose output goes to `/NAME.log`.
+    pub fn start(&self, name: &str, flags: &str, configuration: &str) -> Result<Server> {
+        fs::write(self.root.join(format!("{name}.conf")), configuration)?;
+        let log = File::create(self.root.join(format!("{name}.log")))?;
+        let started = self.command(&format!("{name} {flags}")).stdout(log.try_clone()?).stderr(log).spawn();
+        started.map(Server).context("nsenter")
+    }
+
+    /// Reads a file of the servers; one that is missing is empty.
+    pub fn read(&self, file: &str) -> String {
+        String::from_utf8_lossy(&fs::read(self.root.join(file)).unwrap_or_default()).into_owned()
+    }
+}
