@@ -19,6 +19,7 @@ mod inspector;
 mod made_machine;
 mod name_server;
 mod nginx;
+mod openssl;
 mod packages;
 mod plugin;
 mod random;

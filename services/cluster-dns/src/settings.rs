@@ -8,9 +8,8 @@ mod zone_file;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use rustls::RootCertStore;
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, ServerName};
+use pki::Roots;
+use rustls_pki_types::ServerName;
 
 use crate::records::{self, Records};
 use crate::wire::{PORT, kind, name};
@@ -46,8 +45,8 @@ pub struct Rule {
 pub struct Tls {
     /// The name in the servers' certificates; by default their address.
     pub server_name: Option<ServerName<'static>>,
-    /// Empty for the public authorities.
-    pub authorities: Vec<CertificateDer<'static>>,
+    /// `None` for the public authorities.
+    pub authorities: Option<Roots>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -164,7 +163,7 @@ fn rule(words: &[&str], data: &Data, identity: &Identity) -> Result<Rule, Proble
             }
             (Some(("ca", key)), _) => {
                 let text = data.get(key).ok_or_else(|| invalid("a key of this ConfigMap"))?;
-                tls.get_or_insert_default().authorities = authorities(text)?;
+                tls.get_or_insert_default().authorities = Some(authorities(text)?);
             }
             (Some(_), _) => return Err(invalid("one of the options tls_servername and ca")),
             (None, Some(server)) => {
@@ -191,10 +190,6 @@ fn address(word: &str, port: u16) -> Result<SocketAddr, Problem> {
     address.map_err(|_| Problem::Invalid(word.to_owned(), "an IP address with an optional port"))
 }
 
-fn authorities(pem: &str) -> Result<Vec<CertificateDer<'static>>, Problem> {
-    let certificates: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
-    match RootCertStore::empty().add_parsable_certificates(certificates.iter().cloned()) {
-        (1.., 0) => Ok(certificates),
-        _ => Err(Problem::Missing("certificates in PEM format")),
-    }
+fn authorities(pem: &str) -> Result<Roots, Problem> {
+    Roots::from_pem(pem.as_bytes()).map_err(|_| Problem::Missing("certificates in PEM format"))
 }

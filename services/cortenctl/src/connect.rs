@@ -5,9 +5,7 @@ use std::ops::Range;
 use std::sync::Once;
 
 use anyhow::{Context as _, bail};
-use rustls::{ClientConfig, RootCertStore};
-use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::ClientConfig;
 
 use crate::Global;
 use crate::context::{self, Context};
@@ -84,16 +82,10 @@ pub(crate) fn credentials(context: &Context) -> anyhow::Result<Credentials> {
     if let Some(warning) = expiry_warning(own.not_before..own.not_after, pki::now()) {
         WARNED.call_once(|| eprintln!("cortenctl: {warning}"));
     }
-    let mut roots = RootCertStore::empty();
-    for cert in CertificateDer::pem_slice_iter(context.ca.as_bytes()) {
-        roots.add(cert.context("the context's ca")?).context("the context's ca")?;
-    }
-    let chain: Vec<_> = CertificateDer::pem_slice_iter(context.crt.as_bytes())
-        .collect::<Result<_, _>>()
-        .context("the context's crt")?;
-    let key = PrivateKeyDer::from_pem_slice(context.key.as_bytes()).context("the context's key")?;
-    let tls = ClientConfig::builder().with_root_certificates(roots).with_client_auth_cert(chain, key);
-    Ok(Credentials { tls: tls.context("the context's crt and key")?, server_names: context.server_names.clone() })
+    let mut tls = pki::Roots::from_pem(context.ca.as_bytes()).context("the context's ca")?.client();
+    let identity = pki::certified_key(context.crt.as_bytes(), context.key.as_bytes());
+    pki::present(&mut tls, identity.context("the context's crt and key")?);
+    Ok(Credentials { tls, server_names: context.server_names.clone() })
 }
 
 /// Warns in the last third of a certificate's life, but for no more than 30 days.

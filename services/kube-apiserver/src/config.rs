@@ -52,6 +52,8 @@ pub struct Config {
     /// Private key file for --tls-cert-file.
     #[arg(long)]
     pub tls_private_key_file: PathBuf,
+    #[command(flatten)]
+    pub tls: daemon::tls::ServerOptions,
     /// CA bundle used to verify client certificates.
     #[arg(long)]
     pub client_ca_file: PathBuf,

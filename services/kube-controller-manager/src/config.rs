@@ -63,6 +63,11 @@ pub struct Config {
     /// Path to the PEM private key for --tls-cert-file
     #[arg(long, requires = "tls_cert_file")]
     pub tls_private_key_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub tls: daemon::tls::ServerOptions,
+    /// Path to the PEM certificate authorities of clients
+    #[arg(long)]
+    pub client_ca_file: Option<PathBuf>,
     /// Use leader election, and run the controllers only while this instance is the leader
     #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
     pub leader_elect: bool,

@@ -124,7 +124,7 @@ struct ExtenderConfig {
     bind_verb: String,
     #[serde(rename = "enableHTTPS")]
     enable_https: bool,
-    tls_config: Option<Value>,
+    tls_config: Option<extender::TlsConfig>,
     http_timeout: Option<String>,
     node_cache_capable: bool,
     managed_resources: Vec<ManagedResource>,
@@ -378,8 +378,8 @@ fn extenders(config: &KubeSchedulerConfiguration) -> Result<Vec<extender::Settin
 }
 
 fn extender(configured: &ExtenderConfig) -> Result<extender::Settings, FieldError> {
-    if !configured.url_prefix.starts_with("http://") || configured.enable_https || configured.tls_config.is_some() {
-        return Err(FieldError::new("urlPrefix: only plain http:// is supported"));
+    if !["http://", "https://"].iter().any(|scheme| configured.url_prefix.starts_with(scheme)) {
+        return Err(FieldError::new("urlPrefix: must begin with http:// or https://"));
     }
     if !configured.preempt_verb.is_empty() {
         return Err(FieldError::new("preemptVerb: not supported"));
@@ -397,6 +397,7 @@ fn extender(configured: &ExtenderConfig) -> Result<extender::Settings, FieldErro
     let timeout = configured.http_timeout.as_deref().map(duration::parse).transpose();
     Ok(extender::Settings {
         url_prefix: configured.url_prefix.clone(),
+        http: configured.tls_config.clone().unwrap_or_default().client(configured.enable_https)?,
         filter_verb: configured.filter_verb.clone(),
         prioritize_verb: configured.prioritize_verb.clone(),
         bind_verb: configured.bind_verb.clone(),

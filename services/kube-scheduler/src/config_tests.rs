@@ -32,7 +32,7 @@ fn errors_name_the_field() {
             "profiles[0].pluginConfig.InterPodAffinity: hardPodAffinityWeight: Invalid value: 101: not in valid range [0-100]",
         ),
         ("profiles: [{plugins: {bind: {disabled: [{name: '*'}]}}}]", "plugins.bind.disabled[0]"),
-        ("extenders: [{urlPrefix: 'https://x', nodeCacheCapable: true}]", "extenders[0].urlPrefix"),
+        ("extenders: [{urlPrefix: 'ftp://x', nodeCacheCapable: true}]", "extenders[0].urlPrefix"),
         ("extenders: [{urlPrefix: 'http://x', preemptVerb: p, nodeCacheCapable: true}]", "extenders[0].preemptVerb"),
         (
             "extenders: [{urlPrefix: 'http://x', bindVerb: b, nodeCacheCapable: true}, {urlPrefix: 'http://y', bindVerb: b}]",

@@ -93,6 +93,8 @@ struct Flags {
     /// File with the private key of --tls-cert-file
     #[arg(long, requires = "tls_cert_file")]
     tls_private_key_file: Option<PathBuf>,
+    #[command(flatten)]
+    tls: daemon::tls::ServerOptions,
     /// File with the certificate authorities of clients
     #[arg(long)]
     client_ca_file: Option<PathBuf>,
@@ -169,6 +171,7 @@ async fn serve(
         port: flags.secure_port,
         identity: flags.tls_cert_file.clone().zip(flags.tls_private_key_file.clone()),
         client_ca: flags.client_ca_file.clone(),
+        tls: flags.tls.clone(),
     };
     server::run(settings, client.clone(), Arc::clone(metrics), shutdown.clone()).await
 }

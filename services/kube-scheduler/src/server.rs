@@ -13,7 +13,8 @@ use axum::routing::get;
 use axum::{Extension, Router};
 use client::{Client, resource};
 use daemon::Shutdown;
-use daemon::tls::{self, ClientAuth};
+use daemon::secure_serving::{ClientCertificate, SecureServing};
+use daemon::tls::{self, ServerOptions};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::service::TowerToHyperService;
 use serde_json::{Value, json};
@@ -29,6 +30,7 @@ pub struct Settings {
     pub identity: Option<(PathBuf, PathBuf)>,
     /// File with the certificate authorities of clients.
     pub client_ca: Option<PathBuf>,
+    pub tls: ServerOptions,
 }
 
 #[derive(Clone)]
@@ -37,36 +39,21 @@ struct Shared {
     metrics: Arc<Metrics>,
 }
 
-/// Client certificate in DER form, verified by TLS.
-#[derive(Clone)]
-struct Certificate(Option<Vec<u8>>);
-
 /// Serves requests until `shutdown`.
 ///
 /// # Errors
 /// The address is in use, or a certificate is invalid.
 pub async fn run(settings: Settings, client: Client, metrics: Arc<Metrics>, shutdown: Shutdown) -> daemon::Outcome {
-    let auth = if settings.client_ca.is_some() { ClientAuth::Optional } else { ClientAuth::None };
-    let alpn: &[&[u8]] = &[b"h2", b"http/1.1"];
-    let ca = settings.client_ca.as_deref();
-    let config = match &settings.identity {
-        Some((certificate, key)) => tls::server_config(certificate, key, ca, auth, alpn)?,
-        None => {
-            // The TLS configuration is read from files; this directory is private and is deleted afterwards.
-            let folder = tempfile::tempdir()?;
-            let (certificate, key) = (folder.path().join("tls.crt"), folder.path().join("tls.key"));
-            let own = self_signed()?;
-            std::fs::write(&certificate, own.cert_pem)?;
-            std::fs::write(&key, own.key_pem)?;
-            tls::server_config(&certificate, &key, ca, auth, alpn)?
-        }
+    let certificate = match &settings.identity {
+        Some((certificate, key)) => tls::key_pair(certificate, key)?,
+        None => tls::self_signed("kube-scheduler", IpAddr::from([127, 0, 0, 1]))?,
     };
+    let tls = SecureServing::new(certificate, [settings.client_ca.as_deref()], &settings.tls)?;
     let address = SocketAddr::new(settings.address, settings.port);
     let listener = TcpListener::bind(address).await.map_err(|e| format!("{address}: {e}"))?;
     let app = routes(Shared { client, metrics });
-    daemon::accept::tls(listener, config, shutdown, move |stream, _peer| {
-        let certificate = daemon::accept::peer_certificate(&stream);
-        let app = app.clone().layer(Extension(Certificate(certificate)));
+    tls.accept(listener, shutdown, move |stream, _peer, [certificate]| {
+        let app = app.clone().layer(Extension(certificate));
         async move {
             let server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
             let service = TowerToHyperService::new(app);
@@ -77,17 +64,6 @@ pub async fn run(settings: Settings, client: Client, metrics: Arc<Metrics>, shut
     })
     .await;
     Ok(())
-}
-
-fn self_signed() -> Result<pki::Issued, pki::Error> {
-    pki::self_signed(&pki::IssueRequest {
-        common_name: "kube-scheduler".to_owned(),
-        dns_names: vec!["localhost".to_owned()],
-        ips: vec![IpAddr::from([127, 0, 0, 1])],
-        usage: pki::Usage::Server,
-        valid_for_days: 365,
-        ..pki::IssueRequest::default()
-    })
 }
 
 fn routes(shared: Shared) -> Router {
@@ -109,7 +85,7 @@ async fn ready(State(shared): State<Shared>) -> Response {
 
 async fn metrics(
     State(shared): State<Shared>,
-    Extension(certificate): Extension<Certificate>,
+    Extension(certificate): Extension<ClientCertificate>,
     headers: HeaderMap,
 ) -> Response {
     match user(&shared.client, &certificate, &headers).await {
@@ -127,9 +103,8 @@ async fn metrics(
 }
 
 /// Authenticates a request and returns user, groups and uid as fields of a SubjectAccessReview.
-async fn user(client: &Client, certificate: &Certificate, headers: &HeaderMap) -> Option<Value> {
-    if let Some(der) = &certificate.0 {
-        let identity = pki::peer_identity(der).ok()?;
+async fn user(client: &Client, certificate: &ClientCertificate, headers: &HeaderMap) -> Option<Value> {
+    if let Some(identity) = certificate.identity() {
         return Some(json!({"user": identity.common_name, "groups": identity.organizations}));
     }
     let token = headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ")?;

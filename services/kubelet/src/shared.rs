@@ -201,8 +201,10 @@ fn reference(pod: &Pod) -> Value {
 pub fn unreachable_client(dir: &std::path::Path) -> Client {
     let config = dir.join("kubeconfig");
     let text = "apiVersion: v1\nkind: Config\ncurrent-context: c\n\
-        clusters: [{name: c, cluster: {server: 'https://127.0.0.1:9', certificate-authority-data: Cg==}}]\n\
+        clusters: [{name: c, cluster: {server: 'https://127.0.0.1:9', certificate-authority-data: AUTHORITY}}]\n\
         users: [{name: c, user: {token: t}}]\ncontexts: [{name: c, context: {cluster: c, user: c}}]\n";
-    std::fs::write(&config, text).unwrap();
+    let authority =
+        base64::Engine::encode(&base64::prelude::BASE64_STANDARD, pki::Ca::generate("test").unwrap().cert_pem());
+    std::fs::write(&config, text.replace("AUTHORITY", &authority)).unwrap();
     Client::from_kubeconfig(&config).unwrap()
 }

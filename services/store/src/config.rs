@@ -66,6 +66,12 @@ pub struct Config {
     /// Require clients to present a certificate
     #[arg(long, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true", value_parser = boolean)]
     pub client_cert_auth: bool,
+    /// Oldest TLS version that is served: TLS1.2 or TLS1.3.
+    #[arg(long)]
+    pub tls_min_version: Option<daemon::tls::Version>,
+    /// Cipher suites for TLS 1.2, separated by commas.
+    #[arg(long, value_delimiter = ',')]
+    pub cipher_suites: Vec<daemon::tls::CipherSuite>,
     /// Database size in bytes that raises the NOSPACE alarm; 0 means 2 GiB, a negative number no limit
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     pub quota_backend_bytes: i64,

@@ -3,6 +3,7 @@
 
 mod aggregator;
 mod audit;
+mod certificates;
 mod conformance;
 mod connections;
 mod encryption;
@@ -117,6 +118,7 @@ const CHECKS: &[Check] = &[
     plain("replicas", Store::Corten, |stack| Box::pin(extension::replicas::run(stack))),
     plain("corpus", Store::Corten, |stack| Box::pin(extension::corpus::run(stack))),
     plain("aggregator", Store::Corten, |stack| Box::pin(aggregator::run(stack))),
+    plain("certificates", Store::Corten, |stack| Box::pin(certificates::run(stack))),
     plain("hostile", Store::Corten, |stack| Box::pin(hostile::run(stack))),
     Check {
         name: "identity",

@@ -121,7 +121,10 @@ impl Stack {
         let name = component.name();
         fs::write(self.path(&format!("{name}.conf")), kubeconfig(port, &user))?;
         let mut command = applet(&self.components, name);
-        command.args([format!("--kubeconfig={}", file(&format!("{name}.conf"))), "--secure-port=0".to_owned()]);
+        command.arg(format!("--kubeconfig={}", file(&format!("{name}.conf"))));
+        if !more.iter().any(|flag| flag.starts_with("--secure-port=")) {
+            command.arg("--secure-port=0");
+        }
         if component == Component::ControllerManager {
             let root_ca = format!("--root-ca-file={}", file("ca.crt"));
             command.args([root_ca, "--use-service-account-credentials=true".to_owned()]);

@@ -40,8 +40,10 @@ pub async fn run() -> Result<()> {
     hollow::register(std::slice::from_ref(&client), HOLLOW_NODES).await?;
     let hollow_nodes = tokio::spawn(hollow::live(stack.client()?, HOLLOW_NODES, POD_START_DELAY));
     let listener = TcpListener::bind("127.0.0.1:0").await?;
-    stack.write("scheduler.yaml", &configuration(listener.local_addr()?.port()))?;
-    let extender = tokio::spawn(serve_extender(listener, client.clone()));
+    stack.write("scheduler.yaml", &configuration(listener.local_addr()?.port(), &stack.path("").to_string_lossy()))?;
+    let [certificate, key, ca] = ["server.crt", "server.key", "ca.crt"].map(|name| stack.path(name));
+    let tls = daemon::tls::server_config(&certificate, &key, Some(&ca), daemon::tls::ClientAuth::Required, &[])?;
+    let extender = tokio::spawn(serve_extender(listener, tls.into(), client.clone()));
     let config = format!("--config={}", stack.path("scheduler.yaml").display());
     let port = stack.api_address().port();
     let mut scheduler = stack.spawn_component(Component::Scheduler, port, &["--leader-elect=false", &config])?;
@@ -54,7 +56,7 @@ pub async fn run() -> Result<()> {
     outcome
 }
 
-fn configuration(port: u16) -> String {
+fn configuration(port: u16, folder: &str) -> String {
     format!(
         "apiVersion: kubescheduler.config.k8s.io/v1
 kind: KubeSchedulerConfiguration
@@ -66,7 +68,8 @@ profiles:
   - name: NodeResourcesFit
     args: {{scoringStrategy: {{type: MostAllocated, resources: [{{name: cpu, weight: 1}}]}}}}
 extenders:
-- urlPrefix: http://127.0.0.1:{port}
+- urlPrefix: https://127.0.0.1:{port}
+  tlsConfig: {{caFile: {folder}/ca.crt, certFile: {folder}/admin.crt, keyFile: {folder}/admin.key}}
   filterVerb: filter
   prioritizeVerb: prioritize
   bindVerb: bind
@@ -78,8 +81,9 @@ extenders:
 }
 
 /// Serves an extender that filters out one node, prefers another and binds pods itself.
-async fn serve_extender(listener: TcpListener, client: Client) {
+async fn serve_extender(listener: TcpListener, tls: tokio_rustls::TlsAcceptor, client: Client) {
     while let Ok((stream, _)) = listener.accept().await {
+        let Ok(stream) = tls.accept(stream).await else { continue };
         let client = client.clone();
         tokio::spawn(async move {
             let server = auto::Builder::new(TokioExecutor::new());
@@ -95,16 +99,16 @@ async fn answer(client: Client, request: Request<Incoming>) -> Result<Response<F
     let path = request.uri().path().to_owned();
     let body = request.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();
     let args: Value = serde_json::from_slice(&body).unwrap_or_default();
-    let names = || args["nodenames"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let names = || args["NodeNames"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let response = if path == "/filter" {
         let refused =
             names().filter(|name| *name == FILTERED_NODE).map(|name| (name.to_owned(), json!("no licence here")));
-        json!({"nodenames": names().filter(|name| *name != FILTERED_NODE).collect::<Vec<_>>(),
-               "failedNodes": refused.collect::<serde_json::Map<_, _>>()})
+        json!({"NodeNames": names().filter(|name| *name != FILTERED_NODE).collect::<Vec<_>>(),
+               "FailedAndUnresolvableNodes": null, "FailedNodes": refused.collect::<serde_json::Map<_, _>>()})
     } else if path == "/bind" {
         json!({"Error": bind(&client, &args).await.err().map(|error| format!("{error:#}")).unwrap_or_default()})
     } else {
-        names().map(|name| json!({"host": name, "score": if name == PREFERRED { 10 } else { 0 }})).collect()
+        names().map(|name| json!({"Host": name, "Score": if name == PREFERRED { 10 } else { 0 }})).collect()
     };
     Ok(Response::new(Full::new(Bytes::from(response.to_string()))))
 }

@@ -1,4 +1,4 @@
-//! Scheduled snapshots appear in a directory and in a bucket of rclone's S3 server, are pruned, and can be restored.
+//! Scheduled snapshots appear in a directory and in buckets of rclone and MinIO, are pruned, and can be restored.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::apply::contains;
 use super::inspect;
 use crate::context::Context;
-use crate::packages;
+use crate::{openssl, packages};
 
 const CLUSTER: &str = "e2esnapshots";
 const LIMIT: Duration = Duration::from_secs(60);
@@ -40,9 +40,10 @@ impl Drop for Server {
     }
 }
 
-/// Runs on a separate cluster. Without micromamba, it leaves out the bucket.
+/// Runs on a separate cluster. Without micromamba, it leaves out the buckets.
 pub fn run(context: &Context) -> Result<()> {
     let programs = packages::programs(&["rclone=1.73.3"])?;
+    let minio = packages::programs(&["minio-server=2025.01.20.14.49.07"])?;
     context.on_cluster(CLUSTER, 1.into(), |context| {
         up::boot(&context.cluster, &context.artifacts, Instant::now())?;
         context.kubectl("create configmap before --from-literal=state=kept")?;
@@ -67,8 +68,46 @@ pub fn run(context: &Context) -> Result<()> {
         if server.is_some() {
             wrong_credentials(context)?;
         }
-        files.iter().try_for_each(|file| restore(context, file))
+        files.iter().try_for_each(|file| restore(context, file))?;
+        minio.as_ref().map_or(Ok(()), |programs| with_minio(context, &programs.join("minio")))
     })
+}
+
+/// Uses a MinIO whose certificate is its own authority, as `openssl req -x509` and MinIO's certgen make it.
+fn with_minio(context: &Context, minio: &Path) -> Result<()> {
+    image::ensure_tools(&[image::Tool::new("curl", "curl")])?;
+    let folder = context.cluster.folder.join("minio");
+    fs::create_dir_all(folder.join("data/backups"))?;
+    let words = format!("basicConstraints=critical,CA:TRUE subjectAltName=IP:{BRIDGE_ADDRESS}");
+    let certificate = openssl::issue(&folder, "public", None, &words)?;
+    fs::rename(folder.join("public.key"), folder.join("private.key"))?;
+    let address = format!("{BRIDGE_ADDRESS}:{}", PORT + 1);
+    let mut command = Command::new(minio);
+    command.args(["server", "--quiet", "--address", &address, "--certs-dir", ".", "data"]).current_dir(&folder);
+    command.envs([("MINIO_ROOT_USER", ACCESS_KEY), ("MINIO_ROOT_PASSWORD", SECRET_KEY)]).env("HOME", &folder);
+    command.envs([("MINIO_UPDATE", "off"), ("MINIO_BROWSER", "off"), ("MINIO_CI_CD", "1")]);
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(fs::File::create(folder.join("log"))?);
+    let _server = Server(linux::netns::run_in(&segment(&context.cluster), || command.spawn())?.context("minio")?);
+    let curl = |name: &str, action: [&str; 2]| {
+        let mut curl = Command::new("curl");
+        curl.args(["-sSfk", "--noproxy", "*", "--max-time", "30", "-u", &format!("{ACCESS_KEY}:{SECRET_KEY}")]);
+        curl.args(["--aws-sigv4", "aws:amz:us-east-1:s3", "-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]);
+        curl.args(action).arg(format!("https://{address}/backups/some/folder/{name}")).current_dir(&folder);
+        let output = linux::netns::run_in(&segment(&context.cluster), || curl.output())??;
+        ensure!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
+        anyhow::Ok(())
+    };
+    context.within(LIMIT, "MinIO", || FOREIGN.iter().try_for_each(|name| curl(name, ["-T", "public.crt"])))?;
+
+    let ca = STANDARD.encode(certificate);
+    let s3 = json!({"endpoint": format!("https://{address}"), "secretKey": SECRET_KEY, "ca": ca});
+    patch(context, &json!({"schedule": "@every 1s", "retention": 2, "s3": s3}))?;
+    // MinIO keeps each object in a directory of its name.
+    let objects = folder.join("data/backups/some/folder");
+    appear_and_expire(context, &objects)?;
+    patch(context, &json!({"schedule": "@yearly"}))?;
+    context.within(LIMIT, "a download", || curl(own(&objects)?.last().context("no snapshot")?, ["-o", "newest"]))?;
+    restore(context, &folder.join("newest"))
 }
 
 /// Starts an S3 server with a private CA, and returns the settings for it.

@@ -10,9 +10,8 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures_util::{SinkExt, StreamExt};
 use parking_lot::Mutex;
-use rustls::{ClientConfig, RootCertStore};
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, ServerName};
+use rustls::ClientConfig;
+use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
@@ -25,7 +24,6 @@ use crate::metrics::ForwardMetrics;
 use crate::settings::Tls;
 use crate::wire::word;
 
-const SYSTEM_CA_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const QUEUE_CAPACITY: usize = 64;
 
@@ -38,15 +36,7 @@ pub struct Connector {
 
 impl Connector {
     pub fn new(tls: &Tls) -> Self {
-        let mut roots = RootCertStore::empty();
-        if tls.authorities.is_empty() {
-            // Without the file, every handshake fails and says that the issuer is unknown.
-            let public = CertificateDer::pem_file_iter(SYSTEM_CA_BUNDLE).into_iter().flatten();
-            roots.add_parsable_certificates(public.flatten());
-        }
-        roots.add_parsable_certificates(tls.authorities.iter().cloned());
-        daemon::tls::install_provider();
-        let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let config = tls.authorities.clone().unwrap_or_else(daemon::tls::system_roots).client();
         Connector { config: Arc::new(config), server_name: tls.server_name.clone() }
     }
 }

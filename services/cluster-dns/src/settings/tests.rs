@@ -9,7 +9,7 @@ fn rules_have_default_ports() {
     let found: Vec<_> = rules.iter().map(|rule| format!("{:?} {:?}", rule.zone, rule.servers)).collect();
     let first = r#""corp.example" [192.0.2.1:53, 192.0.2.2:5353, [2001:db8::1]:53, [2001:db8::2]:54]"#;
     assert_eq!(found, [first, r#""" [192.0.2.9:853]"#]);
-    assert!(rules[0].tls.is_none() && rules[1].tls.as_ref().is_some_and(|tls| tls.authorities.len() == 1));
+    assert!(rules[0].tls.is_none() && rules[1].tls.as_ref().is_some_and(|tls| tls.authorities.is_some()));
 }
 
 /// Key, text, and the error after the key's name.

@@ -83,7 +83,8 @@ impl Compiler<'_> {
         let found = self.cluster.certificate(&key);
         self.out.references.insert((Referent::TlsSecret, key));
         found.ok_or_else(|| {
-            let fault = "is missing, is not of type kubernetes.io/tls, or holds no certificate with its key";
+            let fault = "is missing, is not of type kubernetes.io/tls, or holds no certificate with its key, which must \
+                         have no passphrase and be ECDSA, Ed25519 or RSA of at least 2048 bits";
             problem("InvalidCertificateRef", format!("Secret {namespace}/{name} {fault}"))
         })
     }

@@ -39,7 +39,8 @@ impl Certificate {
     }
 
     fn from_pem(chain: &str, key: &str) -> Option<Certificate> {
-        let key = Arc::new(daemon::tls::certified_key(&format!("{chain}\n{key}")).ok()?);
+        let pair = pki::certified_key(chain.as_bytes(), key.as_bytes());
+        let key = Arc::new(pair.inspect_err(|error| tracing::warn!(%error, "a TLS Secret is unusable")).ok()?);
         let info = pki::CertInfo::from_pem(chain).ok()?;
         let names = if info.dns_names.is_empty() { vec![info.common_name] } else { info.dns_names };
         Some(Certificate { key, names: names.iter().map(|name| name.to_ascii_lowercase()).collect() })

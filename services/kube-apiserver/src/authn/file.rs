@@ -4,8 +4,6 @@
 use super::oidc::provider::{CaBundle, Mapping, Provider};
 use crate::config_file;
 use api_resources::errors::FieldError;
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject;
 use serde::Deserialize;
 use std::collections::BTreeSet;
 
@@ -247,8 +245,7 @@ fn check_audiences(errors: &mut Vec<FieldError>, path: &str, issuer: &Issuer) {
 }
 
 fn holds_certificate(pem: &str) -> bool {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-    found.is_ok_and(|list| !list.is_empty())
+    pki::Roots::from_pem(pem.as_bytes()).is_ok()
 }
 
 fn required_claims(errors: &mut Vec<FieldError>, path: &str, rules: Vec<ClaimRule>) -> Vec<(String, String)> {

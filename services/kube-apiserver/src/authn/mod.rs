@@ -12,11 +12,12 @@ pub mod x509;
 
 pub use external::ExternalAuthenticators;
 
-use crate::config::Config;
+use crate::config::{Config, FrontProxy};
 use crate::storage::Storage;
 use crate::tokens::Tokens;
 use crate::user::UserInfo;
 use bearer::TokenError;
+use daemon::secure_serving::ClientCertificate;
 use http::HeaderMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -37,6 +38,26 @@ pub struct Peer {
     pub user: Option<Arc<UserInfo>>,
     /// True if the client is trusted to pass users in request headers.
     pub is_front_proxy: bool,
+    /// The client CA's objection to the certificate. Such a client may use a token, but is never anonymous.
+    refusal: Option<Arc<pki::Refusal>>,
+}
+
+impl Peer {
+    /// Identifies a client by the verdicts of the client CA and of the front proxy's CA.
+    pub fn new(
+        address: SocketAddr,
+        client: &ClientCertificate,
+        proxy: &ClientCertificate,
+        config: &FrontProxy,
+    ) -> Self {
+        let proxy = proxy.verified().and_then(|der| pki::peer_identity(der).ok());
+        Self {
+            address,
+            user: client.verified().and_then(x509::user).map(Arc::new),
+            is_front_proxy: proxy.is_some_and(|proxy| front_proxy::is_allowed(config, &proxy.common_name)),
+            refusal: client.refusal().cloned().map(Arc::new),
+        }
+    }
 }
 
 /// The authenticated caller of a request.
@@ -66,7 +87,9 @@ pub async fn authenticate(
     if let Some(user) = &peer.user {
         return Ok(Some(user.as_ref().clone().into()));
     }
-    let Some(token) = bearer::from_headers(headers) else { return Ok(None) };
+    let Some(token) = bearer::from_headers(headers) else {
+        return peer.refusal.as_ref().map_or(Ok(None), |reason| Err(reason.to_string().into()));
+    };
     let (user, _) = bearer::verify(authn, &token, authn.config.audiences()).await?;
     Ok(Some(Caller { user, token: Some(token) }))
 }

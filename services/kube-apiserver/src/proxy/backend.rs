@@ -4,8 +4,9 @@
 use crate::config::Config;
 use crate::transport::body::{Body, full};
 use api_resources::errors::ApiError;
+use daemon::web::{self, LenientEof};
 use hyper::body::Incoming;
-use hyper::client::conn::http1::{self, SendRequest};
+use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
 use rustls_pki_types::ServerName;
 use std::net::{IpAddr, SocketAddr};
@@ -116,7 +117,7 @@ where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let (sender, connection) =
-        http1::handshake(TokioIo::new(stream)).await.map_err(|e| format!("http to {peer}: {e}"))?;
+        web::http1().handshake(TokioIo::new(LenientEof(stream))).await.map_err(|e| format!("http to {peer}: {e}"))?;
     tokio::spawn(async move {
         if let Err(error) = connection.with_upgrades().await {
             tracing::debug!(%peer, %error, "backend connection failed");
@@ -144,6 +145,26 @@ impl Connection {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    #[tokio::test]
+    async fn a_response_may_have_odd_fields_and_end_without_a_tls_alert() {
+        let certificate = daemon::tls::self_signed("pod", [127, 0, 0, 1].into()).unwrap();
+        let tls = daemon::tls::server_config_with(certificate, None, daemon::tls::ClientAuth::None, &[]).unwrap();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let (_running, shutdown) = daemon::Shutdown::pair();
+        tokio::spawn(daemon::accept::tls(listener, tls, shutdown, |mut stream, _| async move {
+            assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
+            let response = format!("HTTP/1.0 200 OK\r\n{}\r\nwhole", "X-A : 1\r\n".repeat(200));
+            stream.write_all(response.as_bytes()).await.unwrap();
+            stream.flush().await.unwrap();
+        }));
+        let backends = Backends { kubelet: None, unverified: Arc::new(pki::unverified_client()).into() };
+        let pod = Endpoint { scheme: Scheme::Https, address: [127, 0, 0, 1].into(), port };
+        let response = backends.connect(&pod).await.unwrap().get("/").await.unwrap();
+        assert_eq!(&crate::transport::body::read(response.into_body()).await.unwrap()[..], b"whole");
+    }
 
     #[test]
     fn os_errors_match_go_messages() {

@@ -293,7 +293,7 @@ async fn authenticate(state: &Shared, peer: &Peer, headers: &HeaderMap, path: &s
         }
         Ok(None) => (AuthenticationResult::Failure, Err(ApiError::unauthorized())),
         Err(reason) => {
-            tracing::debug!(peer = %peer.address, why = %reason, "rejected a bearer token");
+            tracing::debug!(peer = %peer.address, why = %reason, "rejected a credential");
             (AuthenticationResult::Error, Err(ApiError::unauthorized()))
         }
     };

@@ -4,18 +4,15 @@ use super::activity::{Activity, TrackedBody};
 use super::handler;
 use super::long_running::{Bearer, LongRunning};
 use super::timeouts::TimeoutStream;
-use crate::authn::{Peer, front_proxy, x509};
-use crate::config::{Config, FrontProxy};
+use crate::authn::Peer;
 use crate::state::Shared;
 use crate::transport::body::Request;
 use daemon::accept::Connection;
+use daemon::secure_serving::{ClientCertificate, SecureServing};
 use daemon::socket::AbortHandle;
-use daemon::tls::{self, TlsError};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use rustls::server::danger::ClientCertVerifier;
-use rustls_pki_types::CertificateDer;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -30,53 +27,14 @@ const MAX_HEADER_BYTES: u32 = 1 << 20;
 /// Time for connections to drain on shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Distinguishes clients from front proxies, which share the listener, by their certificate's CA.
-pub struct PeerVerifier {
-    /// Verifiers for clients and for front proxies. `None` without a proxy CA: the TLS handshake is then sufficient.
-    verifiers: Option<[Arc<dyn ClientCertVerifier>; 2]>,
-    config: FrontProxy,
-}
-
-impl PeerVerifier {
-    pub fn new(config: &Config) -> Result<Self, TlsError> {
-        let proxies = config.front_proxy.requestheader_client_ca_file.as_deref();
-        let verifiers = match proxies {
-            Some(ca) => Some([tls::client_verifier(&config.client_ca_file)?, tls::client_verifier(ca)?]),
-            None => None,
-        };
-        Ok(Self { verifiers, config: config.front_proxy.clone() })
-    }
-
-    fn identify(&self, address: SocketAddr, chain: &[CertificateDer<'_>]) -> Peer {
-        let leaf = chain.first().map(AsRef::<[u8]>::as_ref);
-        let user = || leaf.and_then(x509::user).map(Arc::new);
-        let Some([clients, proxies]) = &self.verifiers else {
-            return Peer { address, user: user(), is_front_proxy: false };
-        };
-        let name = leaf.and_then(|der| pki::peer_identity(der).ok()).map(|i| i.common_name);
-        let allowed = name.is_some_and(|n| front_proxy::is_allowed(&self.config, &n));
-        Peer {
-            address,
-            user: user().filter(|_| tls::is_good(clients.as_ref(), chain)),
-            is_front_proxy: allowed && tls::is_good(proxies.as_ref(), chain),
-        }
-    }
-}
-
 /// Serves until shutdown, then waits for connections to drain.
-pub async fn serve(
-    state: Shared,
-    peers: Arc<PeerVerifier>,
-    long_running: Arc<LongRunning>,
-    listener: TcpListener,
-    tls: Arc<rustls::ServerConfig>,
-) {
+pub async fn serve(state: Shared, long_running: Arc<LongRunning>, listener: TcpListener, tls: SecureServing<2>) {
     let closing = state.closing.clone();
     let tracker = tokio_util::task::TaskTracker::new();
     let connections = tracker.clone();
-    daemon::accept::tls(listener, tls, closing, move |stream, address| {
+    tls.accept(listener, closing, move |stream, address, verdicts| {
         let (state, connections) = (state.clone(), connections.clone());
-        connections.track_future(connection(state, peers.clone(), long_running.clone(), stream, address))
+        connections.track_future(connection(state, long_running.clone(), stream, address, verdicts))
     })
     .await;
     tracker.close();
@@ -85,14 +43,15 @@ pub async fn serve(
 
 async fn connection(
     state: Shared,
-    peers: Arc<PeerVerifier>,
     long_running: Arc<LongRunning>,
     stream: Connection,
     address: SocketAddr,
+    [as_client, as_proxy]: [ClientCertificate; 2],
 ) {
     // A socket that is bound to `::` shows IPv4 clients as mapped addresses.
     let address = SocketAddr::new(address.ip().to_canonical(), address.port());
-    let peer = peers.identify(address, &daemon::accept::peer_chain(&stream));
+    let peer = Peer::new(address, &as_client, &as_proxy, &state.config.front_proxy);
+    let is_stranger = as_client.refusal().is_some() && !peer.is_front_proxy;
     let closing = state.closing.clone();
     let abort = stream.get_ref().0.abort_handle();
     let activity = Activity::opened();
@@ -108,6 +67,10 @@ async fn connection(
             let mut response = handler::handle(state.clone(), peer, request).await;
             // Only with a new connection can the client's retry reach another server.
             if matches!(response.status().as_u16(), 429 | 503) && state.storage.is_cut_off() {
+                refused.notify_one();
+            }
+            // Likewise, only a new connection brings a renewed certificate.
+            if is_stranger && response.status() == http::StatusCode::UNAUTHORIZED {
                 refused.notify_one();
             }
             let upgraded = response.status() == http::StatusCode::SWITCHING_PROTOCOLS;

@@ -1,6 +1,6 @@
 //! Start order: flags, store, caches, listener, bootstrap, ready.
 
-use super::listener::{self, PeerVerifier};
+use super::listener;
 use super::long_running::{self, LongRunning};
 use crate::admission::PLUGINS;
 use crate::admission_config::AdmissionConfiguration;
@@ -22,9 +22,8 @@ use crate::storage::{Storage, Store, compactor};
 use crate::tokens::Tokens;
 use api_resources::registry::Registry;
 use daemon::backoff::Backoff;
-use daemon::tls::ClientAuth;
+use daemon::secure_serving::SecureServing;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -55,16 +54,9 @@ async fn run_process(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::O
         return check_files(&config);
     }
     let proxies = config.front_proxy.requestheader_client_ca_file.as_deref();
-    let authorities: Vec<&Path> = std::iter::once(config.client_ca_file.as_path()).chain(proxies).collect();
-    let tls = daemon::tls::server_config_of(
-        &config.tls_cert_file,
-        &config.tls_private_key_file,
-        &authorities,
-        ClientAuth::Optional,
-        &[b"h2", b"http/1.1"],
-    )?;
+    let certificate = daemon::tls::key_pair(&config.tls_cert_file, &config.tls_private_key_file)?;
+    let tls = SecureServing::new(certificate, [Some(config.client_ca_file.as_path()), proxies], &config.tls)?;
     let listener = TcpListener::bind(SocketAddr::new(config.bind_address, config.secure_port)).await?;
-    let peers = Arc::new(PeerVerifier::new(&config)?);
     let long_running = Arc::new(LongRunning::default());
     let state = build(config, shutdown)?;
     tracing::info!(address = %listener.local_addr()?, store = ?state.config.etcd_servers, "serving");
@@ -78,7 +70,7 @@ async fn run_process(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::O
     tokio::spawn(become_ready(state.clone()));
     tokio::spawn(long_running::run(state.clone(), long_running.clone()));
     let withdrawn = bootstrap::master_leases::withdraw(state.clone());
-    tokio::join!(listener::serve(state, peers, long_running, listener, tls), withdrawn);
+    tokio::join!(listener::serve(state, long_running, listener, tls), withdrawn);
     tracing::info!("stopped");
     Ok(())
 }

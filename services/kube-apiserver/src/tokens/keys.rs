@@ -1,4 +1,4 @@
-//! Loads RSA and ECDSA P-256 keys for service account tokens from PEM files.
+//! Loads RSA and ECDSA keys for service account tokens from PEM files.
 
 use std::path::Path;
 
@@ -11,9 +11,12 @@ use sha2::{Digest, Sha256};
 
 use super::Error;
 
+/// Length of a SubjectPublicKeyInfo on the curve P-384.
+const P384_KEY_BYTES: usize = 120;
+
 /// Private key that signs tokens.
 pub struct Signer {
-    /// RS256 or ES256, by the key's type.
+    /// RS256, ES256 or ES384, by the key's type.
     pub algorithm: Algorithm,
     /// Key ID for the token header.
     pub kid: String,
@@ -24,7 +27,7 @@ pub struct Signer {
 /// Public key that verifies tokens.
 #[derive(Clone)]
 pub struct Verifier {
-    /// RS256 or ES256, by the key's type.
+    /// RS256, ES256 or ES384, by the key's type.
     pub algorithm: Algorithm,
     /// Key ID: a digest of the public key, so that all servers agree on it.
     pub kid: String,
@@ -43,11 +46,11 @@ impl Signer {
     /// Parses a PEM-encoded private key.
     pub fn from_pem(pem: &str) -> Result<Self, String> {
         // Normalize to PKCS#8, which the JWT library requires.
-        let pair = pki::KeyPair::from_pem(pem).map_err(|e| e.to_string())?;
+        let pair = pki::KeyPair::for_tokens(pem).map_err(|e| e.to_string())?;
         let verifier = Verifier::from_public_pem(pair.public_pem())?;
         let private = pair.private_pem().as_bytes();
         let key = match verifier.algorithm {
-            Algorithm::ES256 => EncodingKey::from_ec_pem(private),
+            Algorithm::ES256 | Algorithm::ES384 => EncodingKey::from_ec_pem(private),
             _ => EncodingKey::from_rsa_pem(private),
         }
         .map_err(|e| e.to_string())?;
@@ -68,15 +71,18 @@ impl Verifier {
         Self::from_pem(&text).map_err(|reason| Error::Key(path.into(), reason))
     }
 
-    /// Parses all keys in a PEM text, deriving public keys from private ones.
+    /// Parses all keys in a PEM text, deriving public keys from private ones and certificates.
     pub fn from_pem(text: &str) -> Result<Vec<Self>, String> {
         let mut found = Vec::new();
         for block in blocks(text) {
             let label = block.lines().next().unwrap_or_default();
             if label.contains("PUBLIC KEY") {
                 found.push(Self::from_public_pem(&block)?);
+            } else if label.contains("BEGIN CERTIFICATE-") {
+                let certificate = pki::CertInfo::from_pem(&block).map_err(|e| e.to_string())?;
+                found.push(Self::from_public_pem(&certificate.public_pem())?);
             } else if label.contains("PRIVATE KEY") {
-                let pair = pki::KeyPair::from_pem(&block).map_err(|e| e.to_string())?;
+                let pair = pki::KeyPair::for_tokens(&block).map_err(|e| e.to_string())?;
                 found.push(Self::from_public_pem(pair.public_pem())?);
             }
         }
@@ -91,18 +97,24 @@ impl Verifier {
         let body: String = pem.lines().filter(|l| !l.starts_with("-----")).map(str::trim).collect();
         let der = STANDARD.decode(body).map_err(|e| e.to_string())?;
         let kid = URL_SAFE_NO_PAD.encode(Sha256::digest(&der));
+        let is_p384 = algorithm == Algorithm::ES256 && der.len() == P384_KEY_BYTES;
+        let algorithm = if is_p384 { Algorithm::ES384 } else { algorithm };
         let jwk = Jwk::from_decoding_key(&key, Some(algorithm)).map_err(|e| e.to_string())?;
         let mut jwk = serde_json::to_value(jwk).map_err(|e| e.to_string())?;
         jwk["kid"] = json!(kid);
         jwk["use"] = json!("sig");
         if algorithm == Algorithm::ES256 && jwk["crv"] != "P-256" {
-            return Err(format!("is an ECDSA key on {}; only P-256 is supported", jwk["crv"]));
+            return Err(format!("is an ECDSA key on {}; only P-256 and P-384 are supported", jwk["crv"]));
         }
         Ok(Self { algorithm, kid, key, jwk })
     }
 
     pub fn algorithm_name(&self) -> &'static str {
-        if self.algorithm == Algorithm::ES256 { "ES256" } else { "RS256" }
+        match self.algorithm {
+            Algorithm::ES256 => "ES256",
+            Algorithm::ES384 => "ES384",
+            _ => "RS256",
+        }
     }
 }
 

@@ -1,17 +1,16 @@
 //! Calls one server over pooled connections, with a pool for each of its addresses.
 
 use super::dial::{Address, Connector, Dialer, HTTP1};
-use super::{ClientConfig, Credentials, Error, Server, ServiceReference, service};
+use super::{ClientConfig, Credentials, Error, Server, service};
 use crate::proxy::backend::{self, Connection};
 use crate::storage::Storage;
 use crate::transport::body::{self, Body};
 use bytes::Bytes;
-use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT};
+use daemon::web;
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, RETRY_AFTER, USER_AGENT};
 use http::uri::{Authority, PathAndQuery, Scheme, Uri};
-use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper_util::client::legacy;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
 use parking_lot::Mutex;
 use rand::seq::IndexedMutRandom;
 use std::sync::Arc;
@@ -20,6 +19,8 @@ use tokio::time::Instant;
 
 /// Limit for the response to a [`Client::post`]. It leaves room for the largest object in a patch, in Base64.
 const MAX_RESPONSE: usize = 4 * body::LIMIT;
+/// As in client-go.
+const MAX_RETRIES: usize = 10;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Time after which new requests get new connections, and so a renewed client certificate. Go servers verify it in
 /// every request, and would refuse a connection that is never idle once its certificate has expired.
@@ -32,9 +33,8 @@ const PING: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs
 pub struct Client {
     authority: Authority,
     path: String,
-    service: Option<ServiceReference>,
     dialer: Arc<Dialer>,
-    credentials: Credentials,
+    config: ClientConfig,
     endpoints: Mutex<Endpoints>,
 }
 
@@ -59,37 +59,57 @@ impl Client {
         let authority = uri.authority().ok_or(Error::Url(url))?.clone();
         let host = authority.host().trim_matches(['[', ']']);
         let dialer = Arc::new(Dialer::new(config, host)?);
-        let (service, pools) = match &config.server {
-            Server::Service(reference) => (Some(reference.clone()), Vec::new()),
-            Server::Url(_) => (None, vec![Pool::new(&dialer, (host.to_owned(), authority.port_u16().unwrap_or(443)))]),
+        let pools = match &config.server {
+            Server::Service(_) => Vec::new(),
+            Server::Url(_) => vec![Pool::new(&dialer, (host.to_owned(), port(&authority)))],
         };
         let endpoints = Mutex::new(Endpoints { revisions: Vec::new(), pools });
-        let credentials = config.credentials.clone();
-        Ok(Self { authority, path: uri.path().to_owned(), service, dialer, credentials, endpoints })
+        Ok(Self { authority, path: uri.path().to_owned(), dialer, config: config.clone(), endpoints })
     }
 
     /// Posts JSON to the configured path and returns the body of a successful response. The server learns the
     /// `timeout` from the query.
     pub async fn post(&self, storage: &Storage, agent: &str, json: Vec<u8>, timeout: Duration) -> Result<Bytes, Error> {
-        let path = format!("{}?timeout={}s", self.path, timeout.as_millis().div_ceil(1000));
+        let url = format!("https://{}{}?timeout={}s", self.authority, self.path, timeout.as_millis().div_ceil(1000));
         let exchange = async {
-            let request = http::Request::post(&path)
+            let request = http::Request::post(&url)
                 .header(ACCEPT, "application/json, */*")
                 .header(CONTENT_TYPE, "application/json")
                 .header(USER_AGENT, agent)
-                .body(body::full(json));
-            let (head, body) = self.send(storage, request.map_err(|e| Error::Url(e.to_string()))?).await?.into_parts();
-            Ok((head, read(body).await?))
+                .body(Bytes::from(json))
+                .map_err(|e| Error::Url(e.to_string()))?;
+            let mut retries = 0;
+            loop {
+                let response =
+                    web::fetch(request.clone(), MAX_RESPONSE, |request| self.route(storage, request)).await?;
+                match retry_after(&response).filter(|_| retries < MAX_RETRIES) {
+                    Some(delay) => tokio::time::sleep(delay).await,
+                    None => return Ok(response.into_parts()),
+                }
+                retries += 1;
+            }
         };
         let (head, body) = tokio::time::timeout(timeout, exchange)
             .await
             .unwrap_or(Err(Error::Deadline))
-            .map_err(|cause| Error::Post(format!("https://{}{path}", self.authority), Box::new(cause)))?;
+            .map_err(|cause| Error::Post(url, Box::new(cause)))?;
         if head.status.is_success() {
             return Ok(body);
         }
         let content_type = head.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
         Err(Error::of_response(head.status.as_u16(), content_type, &body))
+    }
+
+    /// Sends a request to the server in its URL. One to which we were redirected gets none of our credentials.
+    async fn route(&self, storage: &Storage, request: http::Request<Bytes>) -> Result<http::Response<Incoming>, Error> {
+        let own = &self.authority;
+        let is_own = |to: &Authority| to.host().eq_ignore_ascii_case(own.host()) && port(to) == port(own);
+        if request.uri().authority().is_some_and(is_own) {
+            return self.send(storage, request.map(body::full)).await;
+        }
+        let server = Server::Url(request.uri().to_string());
+        let other = Self::new(&ClientConfig { server, credentials: Credentials::default(), ..self.config.clone() })?;
+        other.send(storage, request.map(body::full)).await
     }
 
     /// Sends a request with its own path and query, and returns as soon as the response begins. Only connecting has a
@@ -105,7 +125,7 @@ impl Client {
         // The pool takes this version to mean whichever is negotiated.
         *request.version_mut() = http::Version::HTTP_11;
         request.headers_mut().remove(HOST);
-        request.headers_mut().extend(self.credentials.authorization()?.map(|value| (AUTHORIZATION, value)));
+        request.headers_mut().extend(self.config.credentials.authorization()?.map(|value| (AUTHORIZATION, value)));
         self.pick(storage).await?.connections.request(request).await.map_err(|error| Error::of_exchange(&error))
     }
 
@@ -118,7 +138,8 @@ impl Client {
 
     /// Picks one of the server's current addresses at random.
     async fn pick(&self, storage: &Storage) -> Result<Arc<Pool>, Error> {
-        if let Some(reference) = &self.service {
+        let service = if let Server::Service(reference) = &self.config.server { Some(reference) } else { None };
+        if let Some(reference) = service {
             let objects = service::objects(storage, reference).await.map_err(|e| Error::Storage(e.to_string()))?;
             let revisions: Vec<i64> = objects.iter().map(|object| object.revision).collect();
             let mut endpoints = self.endpoints.lock();
@@ -133,7 +154,7 @@ impl Client {
                 *endpoints = Endpoints { revisions, pools };
             }
         }
-        self.any_pool().ok_or_else(|| Error::NoEndpoints(self.service.iter().map(|s| s.name.as_str()).collect()))
+        self.any_pool().ok_or_else(|| Error::NoEndpoints(service.iter().map(|s| s.name.as_str()).collect()))
     }
 
     fn any_pool(&self) -> Option<Arc<Pool>> {
@@ -149,9 +170,7 @@ impl Client {
 impl Pool {
     fn new(dialer: &Arc<Dialer>, address: Address) -> Arc<Self> {
         let address = Arc::new(address);
-        let connections = legacy::Client::builder(TokioExecutor::new())
-            .timer(TokioTimer::new())
-            .pool_timer(TokioTimer::new())
+        let connections = web::pool()
             .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_max_idle_per_host(MAX_IDLE_CONNECTIONS)
             .http2_keep_alive_interval(PING.0)
@@ -162,12 +181,14 @@ impl Pool {
     }
 }
 
-async fn read(body: Incoming) -> Result<Bytes, Error> {
-    match Limited::new(body, MAX_RESPONSE).collect().await {
-        Ok(collected) => Ok(collected.to_bytes()),
-        Err(error) if error.is::<LengthLimitError>() => Err(Error::TooLarge(MAX_RESPONSE)),
-        Err(_) => Err(Error::Transport("unexpected EOF".into())),
-    }
+fn port(authority: &Authority) -> u16 {
+    authority.port_u16().unwrap_or(443)
+}
+
+/// Returns the delay that a busy server asks for, as client-go's `checkWait`.
+fn retry_after(response: &http::Response<Bytes>) -> Option<Duration> {
+    let seconds = response.headers().get(RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
+    matches!(response.status().as_u16(), 429 | 500..600).then(|| Duration::from_secs(seconds))
 }
 
 #[cfg(test)]

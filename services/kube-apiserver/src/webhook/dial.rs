@@ -1,12 +1,13 @@
 //! TLS connections to one address, for hyper's connection pool.
 
-use super::verify::Verifier;
 use super::{ClientConfig, Credentials, Error};
 use crate::proxy::backend::errno;
+use daemon::web::LenientEof;
 use futures_util::future::BoxFuture;
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::TokioIo;
+use pki::Roots;
 use rustls_pki_types::ServerName;
 use std::io;
 use std::pin::Pin;
@@ -30,15 +31,19 @@ pub type Address = (String, u16);
 pub struct Dialer {
     server_name: ServerName<'static>,
     /// `None` accepts any certificate.
-    verifier: Option<Arc<Verifier>>,
+    roots: Option<Roots>,
     credentials: Credentials,
 }
 
 impl Dialer {
     pub fn new(config: &ClientConfig, host: &str) -> Result<Self, Error> {
+        let roots = || match config.ca_bundle.as_slice() {
+            [] => Ok(daemon::tls::system_roots()),
+            bundle => Roots::from_pem(bundle).map_err(|_| Error::CaBundle),
+        };
         Ok(Self {
             server_name: ServerName::try_from(host.to_owned()).map_err(|e| Error::Url(e.to_string()))?,
-            verifier: (!config.insecure_skip_tls_verify).then(|| Verifier::new(&config.ca_bundle)).transpose()?,
+            roots: (!config.insecure_skip_tls_verify).then(roots).transpose()?,
             credentials: config.credentials.clone(),
         })
     }
@@ -52,12 +57,9 @@ impl Dialer {
 
     fn tls(&self) -> Result<rustls::ClientConfig, Error> {
         daemon::tls::install_provider();
-        let mut tls = pki::unverified_client();
-        if let Some(verifier) = &self.verifier {
-            tls.dangerous().set_certificate_verifier(verifier.clone());
-        }
+        let mut tls = self.roots.as_ref().map_or_else(pki::unverified_client, Roots::client);
         if let Some(pair) = self.credentials.certified_key()? {
-            tls.client_auth_cert_resolver = Arc::new(rustls::sign::SingleCertAndKey::from(pair));
+            pki::present(&mut tls, pair);
         }
         Ok(tls)
     }
@@ -91,16 +93,16 @@ impl tower::Service<http::Uri> for Connector {
 
     fn call(&mut self, _: http::Uri) -> Self::Future {
         let Self(dialer, address) = self.clone();
-        Box::pin(async move { Ok(Stream(TokioIo::new(dialer.dial(&address, &[HTTP2, HTTP1]).await?))) })
+        Box::pin(async move { Ok(Stream(TokioIo::new(LenientEof(dialer.dial(&address, &[HTTP2, HTTP1]).await?)))) })
     }
 }
 
 /// A connection that tells the pool which version of HTTP was negotiated.
-pub struct Stream(TokioIo<TlsStream<TcpStream>>);
+pub struct Stream(TokioIo<LenientEof<TlsStream<TcpStream>>>);
 
 impl Connection for Stream {
     fn connected(&self) -> Connected {
-        let is_http2 = self.0.inner().get_ref().1.alpn_protocol() == Some(HTTP2);
+        let is_http2 = self.0.inner().0.get_ref().1.alpn_protocol() == Some(HTTP2);
         if is_http2 { Connected::new().negotiated_h2() } else { Connected::new() }
     }
 }

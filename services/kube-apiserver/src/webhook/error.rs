@@ -33,7 +33,7 @@ pub enum Error {
     ConnectTimeout(SocketAddr),
     #[error("net/http: TLS handshake timeout")]
     HandshakeTimeout,
-    #[error("tls: failed to verify certificate: x509: {0}")]
+    #[error("tls: failed to verify certificate: {0}")]
     Certificate(String),
     #[error("http: server gave HTTP response to HTTPS client")]
     NotTls,
@@ -42,8 +42,6 @@ pub enum Error {
     Transport(String),
     #[error("context deadline exceeded")]
     Deadline,
-    #[error("the response is larger than {0} bytes")]
-    TooLarge(usize),
     #[error("Post {0:?}: {1}")]
     Post(String, Box<Error>),
     /// The server answered with this HTTP status, which is not a success.
@@ -51,11 +49,17 @@ pub enum Error {
     Status(u16, String),
 }
 
+impl From<daemon::web::Error> for Error {
+    fn from(error: daemon::web::Error) -> Self {
+        Self::Transport(error.to_string())
+    }
+}
+
 impl Error {
     /// Describes a failed handshake, read or write.
     pub(super) fn of_io(error: &std::io::Error) -> Self {
         match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-            Some(rustls::Error::General(reason)) => Self::Certificate(reason.clone()),
+            Some(rustls::Error::Other(refusal)) => Self::Certificate(refusal.to_string()),
             Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => Self::NotTls,
             Some(rustls::Error::AlertReceived(alert)) => Self::Transport(format!("remote error: tls: {alert:?}")),
             Some(other) => Self::Transport(format!("tls: {other}")),

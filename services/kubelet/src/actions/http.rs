@@ -6,6 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::web::{self, LenientEof};
 use http::header::{
     ACCEPT, AUTHORIZATION, CONNECTION, CONTENT_LENGTH, HOST, HeaderMap, HeaderName, HeaderValue, LOCATION, TRAILER,
     TRANSFER_ENCODING, USER_AGENT,
@@ -13,7 +14,7 @@ use http::header::{
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
-use hyper::client::conn::{http1, http2};
+use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -294,12 +295,8 @@ where
                 .map_or(HttpError::Protocol(error), |diagnosis| HttpError::Malformed { diagnosis }),
         }
     };
-    // Match Go's header casing and leniency, which some servers depend on.
-    let mut builder = http1::Builder::new();
-    builder.title_case_headers(true);
-    builder.allow_spaces_after_header_name_in_responses(true).allow_obsolete_multiline_headers_in_responses(true);
-    let (mut sender, connection) =
-        builder.handshake(TokioIo::new(RecordingStream::new(stream, &response))).await.map_err(explain)?;
+    let stream = RecordingStream::new(LenientEof(stream), &response);
+    let (mut sender, connection) = web::http1().handshake(TokioIo::new(stream)).await.map_err(explain)?;
     // The connection closes once the response is read or dropped.
     tokio::spawn(connection);
     sender.send_request(request).await.map_err(explain)
@@ -422,6 +419,23 @@ mod tests {
         }
         let short = probe(&action("/short"), "127.0.0.1", port, LIMIT).await;
         assert_eq!(short, Err(HandlerFailure::Truncated("unexpected EOF".into())));
+    }
+
+    #[tokio::test]
+    async fn a_response_may_have_odd_fields_and_end_without_a_tls_alert() {
+        let certificate = daemon::tls::self_signed("pod", [127, 0, 0, 1].into()).unwrap();
+        let tls = daemon::tls::server_config_with(certificate, None, daemon::tls::ClientAuth::None, &[]).unwrap();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let (_running, shutdown) = daemon::Shutdown::pair();
+        tokio::spawn(daemon::accept::tls(listener, tls, shutdown, |mut stream, _| async move {
+            assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
+            let response = format!("HTTP/1.0 200 OK\r\n{}\r\nwhole", "X-A : 1\r\n".repeat(200));
+            stream.write_all(response.as_bytes()).await.unwrap();
+            stream.flush().await.unwrap();
+        }));
+        let action = HttpGet { scheme: "HTTPS".into(), ..action("/") };
+        assert_eq!(probe(&action, "127.0.0.1", port, LIMIT).await, Ok(None));
     }
 
     #[tokio::test]

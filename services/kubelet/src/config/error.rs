@@ -19,6 +19,8 @@ pub enum ValidationError {
     CriticalGracePeriodTooLong,
     #[error("shutdownGracePeriodByPodPriority: cannot be set together with shutdownGracePeriod")]
     ConflictingGracePeriods,
+    #[error("{field}: {value:?} is unknown")]
+    UnknownName { field: &'static str, value: String },
     #[error("reservedSystemCPUs: {0}")]
     InvalidReservedCpus(#[source] CpuSetError),
     #[error("{field}: unknown option, only {supported}")]

@@ -92,6 +92,8 @@ pub struct KubeletConfiguration {
     pub authorization: Authorization,
     pub tls_cert_file: PathBuf,
     pub tls_private_key_file: PathBuf,
+    pub tls_min_version: String,
+    pub tls_cipher_suites: Vec<String>,
     pub static_pod_path: String,
     pub resolv_conf: PathBuf,
     pub address: IpAddr,
@@ -273,6 +275,8 @@ impl Default for KubeletConfiguration {
             authorization: Authorization::default(),
             tls_cert_file: PathBuf::new(),
             tls_private_key_file: PathBuf::new(),
+            tls_min_version: String::new(),
+            tls_cipher_suites: Vec::new(),
             static_pod_path: String::new(),
             resolv_conf: "/etc/resolv.conf".into(),
             address: IpAddr::from([0, 0, 0, 0]),
@@ -392,6 +396,18 @@ impl KubeletConfiguration {
         let is_reduced = feature_gates::REDUCE_DEFAULT_CRASH_LOOP_BACK_OFF_DECAY.is_on([&self.feature_gates]);
         let [first, longest] = if is_reduced { REDUCED_RESTART_DELAYS } else { crate::backoff::DEFAULT_DELAYS };
         [first, self.options.crash_loop_back_off.max_container_restart_period.map_or(longest, |period| period.0)]
+    }
+
+    /// Parses `tlsMinVersion` and `tlsCipherSuites`.
+    pub fn tls_options(&self) -> Result<daemon::tls::ServerOptions, error::ValidationError> {
+        fn parse<T: std::str::FromStr>(field: &'static str, name: &str) -> Result<T, error::ValidationError> {
+            name.parse().map_err(|_| error::ValidationError::UnknownName { field, value: name.to_owned() })
+        }
+        let suites = self.tls_cipher_suites.iter().map(|name| parse("tlsCipherSuites", name));
+        Ok(daemon::tls::ServerOptions {
+            tls_min_version: Some(parse("tlsMinVersion", &self.tls_min_version)?),
+            tls_cipher_suites: suites.collect::<Result<_, _>>()?,
+        })
     }
 
     /// Returns the maximum number of concurrent image pulls.

@@ -27,6 +27,7 @@ pub fn check(config: &KubeletConfiguration) -> Result<(), ValidationError> {
     reservation("systemReserved", &config.system_reserved)?;
     reservation("kubeReserved", &config.kube_reserved)?;
     images(config)?;
+    config.tls_options()?;
     thresholds::parse(config).map(drop)?;
     shutdown(config)?;
     if config.max_parallel_image_pulls.is_some_and(|n| n > 1) && config.serialize_image_pulls {

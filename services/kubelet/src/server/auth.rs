@@ -12,6 +12,7 @@ use axum::http::{Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use client::resource;
+use daemon::secure_serving::ClientCertificate;
 use daemon::socket::{AbortHandle, WeakAbortHandle};
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
@@ -34,8 +35,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub struct Peer {
-    /// The verified client certificate, in DER.
-    pub certificate: Option<Vec<u8>>,
+    pub certificate: ClientCertificate,
     /// Aborts the connection, including an upgraded one.
     pub connection: AbortHandle,
 }
@@ -85,10 +85,9 @@ impl WebhookAuth {
         WebhookAuth { shared, users, decisions: Arc::new(Mutex::new(TtlCache(HashMap::new()))) }
     }
 
-    async fn authenticate(&self, certificate: Option<&[u8]>, token: Option<&str>) -> Option<User> {
+    async fn authenticate(&self, certificate: &ClientCertificate, token: Option<&str>) -> Option<User> {
         let config = &self.shared.config.authentication;
-        if let Some(der) = certificate {
-            let identity = pki::peer_identity(der).ok()?;
+        if let Some(identity) = certificate.identity() {
             let name = identity.common_name;
             return Some(User { name, groups: identity.organizations, ..User::default() });
         }
@@ -98,6 +97,7 @@ impl WebhookAuth {
                 self.review_token(token).await.map_err(unknown).ok().flatten()
             }
             Some(_) => None,
+            None if certificate.refusal().is_some() => None,
             None => config.anonymous.enabled.then(|| User {
                 name: "system:anonymous".into(),
                 groups: vec!["system:unauthenticated".into()],
@@ -223,8 +223,8 @@ pub async fn check(
     next: Next,
 ) -> Response {
     // A certificate takes precedence, and needs no checks: the connection is closed when it expires.
-    let token = bearer(&request).filter(|_| peer.certificate.is_none());
-    let Some(user) = webhook_auth.authenticate(peer.certificate.as_deref(), token.as_deref()).await else {
+    let token = bearer(&request).filter(|_| peer.certificate.identity().is_none());
+    let Some(user) = webhook_auth.authenticate(&peer.certificate, token.as_deref()).await else {
         return ErrorResponse(StatusCode::UNAUTHORIZED, "Unauthorized".into()).into_response();
     };
     let (verb, subresources) = (verb(request.method()), subresources(request.uri().path()));

@@ -22,7 +22,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use daemon::Shutdown;
-use daemon::tls::{self, ClientAuth};
+use daemon::secure_serving::SecureServing;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
@@ -68,20 +68,17 @@ impl From<QueryError> for ErrorResponse {
 pub async fn run(shared: Arc<Shared>, serving: Arc<ServingCertificate>, shutdown: Shutdown) -> daemon::Outcome {
     let config = &shared.config;
     let ca = &config.authentication.x509.client_ca_file;
-    let (ca, auth) =
-        if ca.as_os_str().is_empty() { (None, ClientAuth::None) } else { (Some(ca.as_path()), ClientAuth::Optional) };
-    let alpn: &[&[u8]] = &[b"h2", b"http/1.1"];
-    let tls = if config.server_tls_bootstrap {
-        tls::server_config_with(serving, ca, auth, alpn)?
-    } else {
-        tls::server_config(&config.tls_cert_file, &config.tls_private_key_file, ca, auth, alpn)?
+    let ca = Some(ca.as_path()).filter(|path| !path.as_os_str().is_empty());
+    let certificate: Arc<dyn rustls::server::ResolvesServerCert> = match config.server_tls_bootstrap {
+        true => serving,
+        false => daemon::tls::key_pair(&config.tls_cert_file, &config.tls_private_key_file)?,
     };
+    let tls = SecureServing::new(certificate, [ca], &config.tls_options()?)?;
     let address = SocketAddr::new(config.address, config.port);
     let listener = TcpListener::bind(address).await.map_err(|e| format!("{address}: {e}"))?;
     let webhook_auth = auth::WebhookAuth::new(Arc::clone(&shared));
     let app = routes(shared, webhook_auth);
-    daemon::accept::tls(listener, tls, shutdown, move |stream, _peer| {
-        let certificate = daemon::accept::peer_certificate(&stream);
+    tls.accept(listener, shutdown, move |stream, _peer, [certificate]| {
         let peer = auth::Peer { certificate, connection: stream.get_ref().0.abort_handle() };
         let app = app.clone().layer(axum::Extension(peer));
         async move {

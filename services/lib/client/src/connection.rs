@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,9 +17,6 @@ use hyper_util::client::legacy::Client as HttpClient;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use parking_lot::{Mutex, RwLock};
-use rustls::RootCertStore;
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::error::Error;
 use crate::kubeconfig::{self, Access};
@@ -198,22 +195,14 @@ fn bearer(token: &str) -> Result<HeaderValue, Error> {
 }
 
 fn tls_config(access: &Access) -> Result<rustls::ClientConfig, Error> {
-    let bad =
-        |description: &str, reason: String| Error::Request(format!("{description} for {}: {reason}", access.server));
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(&access.ca) {
-        let certificate = certificate.map_err(|e| bad("certificate authority", e.to_string()))?;
-        roots.add(certificate).map_err(|e| bad("certificate authority", e.to_string()))?;
-    }
-    let builder = rustls::ClientConfig::builder().with_root_certificates(Arc::new(roots));
-    let Some((certificate, key)) = &access.certificate else {
-        return Ok(builder.with_no_client_auth());
+    let bad = |description: &str, reason: pki::Error| {
+        Error::Request(format!("{description} for {}: {reason}", access.server))
     };
-    let chain = CertificateDer::pem_slice_iter(certificate)
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|e| bad("client certificate", e.to_string()))?;
-    let key = PrivateKeyDer::from_pem_slice(key).map_err(|e| bad("client key", e.to_string()))?;
-    builder.with_client_auth_cert(chain, key).map_err(|e| bad("client certificate", e.to_string()))
+    let mut tls = pki::Roots::from_pem(&access.ca).map_err(|e| bad("certificate authority", e))?.client();
+    if let Some((certificate, key)) = &access.certificate {
+        pki::present(&mut tls, pki::certified_key(certificate, key).map_err(|e| bad("client certificate", e))?);
+    }
+    Ok(tls)
 }
 
 fn with_causes(error: &dyn std::error::Error) -> String {

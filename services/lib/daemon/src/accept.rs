@@ -18,9 +18,32 @@ pub type Connection = TlsStream<Socket>;
 /// A peer that has not finished its handshake by then is dropped, so that idle sockets cannot pile up.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Accepts connections until `shutdown`, and runs the handshake and `serve` in one task per connection.
+/// Accepts connections until `shutdown`, and runs the handshake and `serve` in one task per connection. `config`
+/// must verify the client certificates that it asks for.
 pub async fn tls<S, F>(listener: TcpListener, config: Arc<rustls::ServerConfig>, shutdown: Shutdown, serve: S)
 where
+    S: Fn(Connection, SocketAddr) -> F + Clone + Send + 'static,
+    F: Future<Output = ()> + Send + 'static,
+{
+    handshakes(listener, config, shutdown, move |mut stream, peer| {
+        let (socket, session) = stream.get_mut();
+        socket.is_peer_verified = true;
+        // rustls does not validate the certificate again when a session is resumed.
+        if let Some(expiry) = chain_expiry(session.peer_certificates().unwrap_or_default()) {
+            socket.expire_at(expiry);
+        }
+        serve(stream, peer)
+    })
+    .await;
+}
+
+/// Like [`tls`], without a belief in the client's certificate.
+pub(crate) async fn handshakes<S, F>(
+    listener: TcpListener,
+    config: Arc<rustls::ServerConfig>,
+    shutdown: Shutdown,
+    serve: S,
+) where
     S: Fn(Connection, SocketAddr) -> F + Clone + Send + 'static,
     F: Future<Output = ()> + Send + 'static,
 {
@@ -42,29 +65,26 @@ where
         let (acceptor, serve) = (acceptor.clone(), serve.clone());
         tokio::spawn(async move {
             match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(Socket::new(stream))).await {
-                Ok(Ok(mut stream)) => {
-                    // rustls does not validate the certificate again when a session is resumed.
-                    if let Some(expiry) = chain_expiry(stream.get_ref().1.peer_certificates().unwrap_or_default()) {
-                        stream.get_mut().0.expire_at(expiry);
-                    }
-                    serve(stream, peer).await;
+                Ok(Ok(stream)) => serve(stream, peer).await,
+                Ok(Err(error)) => {
+                    let error = pki::Refusal::behind(&error).map_or_else(|| error.to_string(), ToString::to_string);
+                    tracing::warn!(%peer, %error, "TLS handshake refused");
                 }
-                Ok(Err(error)) => tracing::warn!(%peer, %error, "TLS handshake refused"),
                 Err(_) => tracing::debug!(%peer, "TLS handshake timed out"),
             }
         });
     }
 }
 
-/// The client's end-entity certificate in DER, if it sent one.
+/// The client's end-entity certificate in DER, if the handshake has verified one.
 pub fn peer_certificate(stream: &Connection) -> Option<Vec<u8>> {
-    stream.get_ref().1.peer_certificates().and_then(|chain| chain.first()).map(|c| c.as_ref().to_vec())
+    peer_chain(stream).first().map(|leaf| leaf.to_vec())
 }
 
-/// All certificates the client sent, its own first; empty if it sent none.
+/// All certificates the client sent, its own first; empty unless the handshake has verified them.
 pub fn peer_chain(stream: &Connection) -> Vec<CertificateDer<'static>> {
-    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    chain.iter().map(|c| c.clone().into_owned()).collect()
+    let (socket, session) = stream.get_ref();
+    session.peer_certificates().filter(|_| socket.is_peer_verified).unwrap_or_default().to_vec()
 }
 
 /// Returns when the first certificate of a chain expires, in seconds since 1970.

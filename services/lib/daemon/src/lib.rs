@@ -1,7 +1,7 @@
 //! Shared infrastructure of long-running processes: startup, logging, graceful shutdown, retries, metrics and TLS.
 //!
 //! Owns the process lifecycle from `main` to the exit code. Must never know about Kubernetes, the store or machines.
-//! Start reading at [`main`] and [`Shutdown`], then [`tls`], [`accept`] and [`backoff`].
+//! Start reading at [`main`] and [`Shutdown`], then [`tls`], [`accept`], [`web`] and [`backoff`].
 //!
 //! Every process drops the code and constant pages of its binary and libraries 30 seconds after it starts. Ten
 //! processes run the same binary, and most of the code they touch is only needed at startup.
@@ -12,9 +12,11 @@ pub mod http;
 pub mod metrics;
 pub mod process;
 mod reloading;
+pub mod secure_serving;
 mod shutdown;
 pub mod socket;
 pub mod tls;
+pub mod web;
 
 use std::pin::Pin;
 use std::process::ExitCode;

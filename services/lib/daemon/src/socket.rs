@@ -71,6 +71,8 @@ pub struct Socket {
     stream: TcpStream,
     abort: AbortHandle,
     certificate: Option<Expiry>,
+    /// True if the handshake has verified the client's certificates.
+    pub(crate) is_peer_verified: bool,
 }
 
 /// The expiry of the client's certificate. Reads and writes compare the clock; the timer wakes the reader of an idle
@@ -83,12 +85,13 @@ struct Expiry {
 
 impl Socket {
     pub(crate) fn new(stream: TcpStream) -> Self {
-        Self { stream, abort: AbortHandle::default(), certificate: None }
+        Self { stream, abort: AbortHandle::default(), certificate: None, is_peer_verified: false }
     }
 
     /// Sets the expiry of the client's certificate, in seconds since 1970.
     pub(crate) fn expire_at(&mut self, seconds: i64) {
         let at = SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
+        let at = self.certificate.as_ref().map_or(at, |earlier| earlier.at.min(at));
         let left = at.duration_since(SystemTime::now()).unwrap_or_default();
         self.certificate = Some(Expiry { at, timer: Box::pin(sleep(left)) });
     }

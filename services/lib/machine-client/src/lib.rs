@@ -118,20 +118,12 @@ async fn dial(source: Option<IpAddr>, addresses: &[SocketAddr]) -> std::io::Resu
 }
 
 fn refused(address: String, source: tonic::transport::Error) -> Error {
-    use rustls::CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
-    match tls_error(&source) {
-        Some(rustls::Error::InvalidCertificate(
-            Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. },
-        )) => Error::Clock { address, now: apimachinery::time::now_rfc3339() },
+    match pki::Refusal::behind(&source) {
+        Some(pki::Refusal::Expired { .. } | pki::Refusal::NotYetValid { .. }) => {
+            Error::Clock { address, now: apimachinery::time::now_rfc3339() }
+        }
         _ => Error::Refused { address, source },
     }
-}
-
-/// Finds a TLS error in the chain of causes.
-fn tls_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a rustls::Error> {
-    let of_io = |error: &'a std::io::Error| error.get_ref()?.downcast_ref::<rustls::Error>();
-    let own = error.downcast_ref::<rustls::Error>();
-    own.or_else(|| error.downcast_ref().and_then(of_io)).or_else(|| tls_error(error.source()?))
 }
 
 fn split(address: &str) -> Result<(String, u16), Error> {

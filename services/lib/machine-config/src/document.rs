@@ -161,7 +161,7 @@ fn key_checks(config: &Config) -> Vec<(&'static str, Result<(), pki::Error>)> {
         ("machine.ca", Ca::from_pem(&config.machine.ca_cert, &keys.machine_ca_key).map(drop)),
         ("cluster.ca", Ca::from_pem(&config.cluster.ca_cert, &keys.cluster_ca_key).map(drop)),
         ("cluster.etcd.ca", Ca::from_pem(&keys.etcd_ca.cert, &keys.etcd_ca.key).map(drop)),
-        ("cluster.serviceAccount.key", KeyPair::from_pem(&keys.service_account_key).map(drop)),
+        ("cluster.serviceAccount.key", KeyPair::for_tokens(&keys.service_account_key).map(drop)),
     ]
 }
 
@@ -178,7 +178,7 @@ fn accepted_checks(config: &Config) -> Vec<(&'static str, Result<(), pki::Error>
         ("cluster.acceptedCAs", authorities(&config.cluster.accepted_cas)),
     ];
     if let Role::ControlPlane(own) = &config.role {
-        let keys = own.accepted_service_account_keys.iter().try_for_each(|pem| KeyPair::from_pem(pem).map(drop));
+        let keys = own.accepted_service_account_keys.iter().try_for_each(|pem| KeyPair::for_tokens(pem).map(drop));
         checks.push(("cluster.etcd.acceptedCAs", authorities(&own.accepted_etcd_cas)));
         checks.push(("cluster.serviceAccount.acceptedKeys", keys));
     }

@@ -4,14 +4,17 @@ use std::net::IpAddr;
 
 use rand::RngCore as _;
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
-    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyUsagePurpose, PublicKeyData, SanType, SerialNumber,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod,
+    KeyUsagePurpose, PublicKeyData, SanType, SerialNumber, SigningKey as _, SubjectPublicKeyInfo,
 };
 use sha2::{Digest as _, Sha256};
+use x509_parser::extensions::ParsedExtension;
 use x509_parser::time::ASN1Time;
 
+use crate::der::{self, BIT_STRING, SEQUENCE, element};
 use crate::info::CertInfo;
-use crate::{Error, key};
+use crate::verify::Certificate;
+use crate::{Error, key, pem_text};
 
 const DAY: i64 = 24 * 3600;
 const CA_DAYS: i64 = 3650;
@@ -71,6 +74,8 @@ impl Issued {
 pub struct Ca {
     cert_pem: String,
     key_pem: String,
+    /// The subject in DER.
+    name: Vec<u8>,
     issuer: Issuer<'static, rcgen::KeyPair>,
 }
 
@@ -111,15 +116,23 @@ impl Ca {
     /// Loads a CA and checks that the key matches the certificate.
     pub fn from_pem(cert_pem: &str, key_pem: &str) -> Result<Self, Error> {
         let info = CertInfo::from_pem(cert_pem)?;
-        if !info.is_ca {
+        let der = crate::certificates_from_pem(cert_pem)?.swap_remove(0);
+        let certificate = Certificate::parse(&der).map_err(|e| Error::Certificate(e.to_string()))?;
+        if !info.is_ca || !certificate.can_sign() {
             return Err(Error::NotAnAuthority(info.common_name));
         }
         let key = key::parse(key_pem)?;
         if key.subject_public_key_info() != info.public_key_info {
             return Err(Error::Mismatch(info.common_name));
         }
-        let issuer = Issuer::from_ca_cert_pem(cert_pem, key).map_err(|e| Error::Certificate(e.to_string()))?;
-        Ok(Self { cert_pem: cert_pem.to_owned(), key_pem: key_pem.to_owned(), issuer })
+        let mut params = CertificateParams::default();
+        for extension in certificate.x509.extensions() {
+            if let ParsedExtension::SubjectKeyIdentifier(id) = extension.parsed_extension() {
+                params.key_identifier_method = KeyIdMethod::PreSpecified(id.0.to_vec());
+            }
+        }
+        let name = certificate.subject().to_vec();
+        Ok(Self { cert_pem: cert_pem.to_owned(), key_pem: key_pem.to_owned(), name, issuer: Issuer::new(params, key) })
     }
 
     #[must_use]
@@ -132,31 +145,29 @@ impl Ca {
         &self.key_pem
     }
 
-    pub(crate) fn issuer(&self) -> &Issuer<'static, rcgen::KeyPair> {
-        &self.issuer
+    /// Issues a PEM certificate for a SubjectPublicKeyInfo, with `subject` in DER or else that of `params`.
+    ///
+    /// rcgen writes only one attribute of each type, but a user has several groups and a company's CA has a name such
+    /// as `DC=com, DC=example`. So its certificate is a draft, whose names are replaced.
+    pub(crate) fn sign(&self, params: &CertificateParams, subject: Option<&[u8]>, key: &[u8]) -> Result<String, Error> {
+        let draft = params.signed_by(&SubjectPublicKeyInfo::from_der(key)?, &self.issuer)?;
+        let fields = der::sequence(draft.der()).and_then(|parts| der::sequence(parts.first()?.raw));
+        let fields: Vec<&[u8]> = fields.iter().flatten().map(|field| field.raw).collect();
+        let [version, serial, algorithm, _, validity, drafted, _, extensions] = fields[..] else {
+            return Err(Error::Certificate("the draft has unexpected fields".to_owned()));
+        };
+        let subject = subject.unwrap_or(drafted);
+        let unsigned = element(SEQUENCE, &[version, serial, algorithm, &self.name, validity, subject, key, extensions]);
+        let signature = element(BIT_STRING, &[&[0], &self.issuer.key().sign(&unsigned)?]);
+        Ok(pem_text::encode("CERTIFICATE", &element(SEQUENCE, &[&unsigned, algorithm, &signature])))
     }
 
     /// Generates a key and issues a certificate for it.
     pub fn issue(&self, request: IssueRequest) -> Result<Issued, Error> {
         let key = rcgen::KeyPair::generate()?;
-        let cert = leaf(&request)?.signed_by(&key, &self.issuer)?;
-        Ok(Issued { cert_pem: cert.pem(), key_pem: key.serialize_pem() })
+        let cert_pem = self.sign(&leaf(&request)?, None, &key.subject_public_key_info())?;
+        Ok(Issued { cert_pem, key_pem: key.serialize_pem() })
     }
-
-    /// Signs the public key of a CSR. All names and extensions come from `request`, never from the CSR.
-    pub fn sign_csr(&self, csr_pem: &str, request: &IssueRequest) -> Result<String, Error> {
-        let csr = CertificateSigningRequestParams::from_pem(csr_pem).map_err(|e| Error::Request(e.to_string()))?;
-        Ok(leaf(request)?.signed_by(&csr.public_key, &self.issuer)?.pem())
-    }
-}
-
-/// Returns the hex SHA-256 of a CSR's public key, after verifying the CSR's signature.
-///
-/// # Errors
-/// The CSR is malformed or its signature is invalid.
-pub fn csr_key_fingerprint(csr_pem: &str) -> Result<String, Error> {
-    let csr = CertificateSigningRequestParams::from_pem(csr_pem).map_err(|e| Error::Request(e.to_string()))?;
-    Ok(crate::fingerprint(&csr.public_key.subject_public_key_info()))
 }
 
 /// Generates a key and a self-signed certificate.
@@ -166,7 +177,7 @@ pub fn self_signed(request: &IssueRequest) -> Result<Issued, Error> {
     Ok(Issued { cert_pem: cert.pem(), key_pem: key.serialize_pem() })
 }
 
-fn leaf(request: &IssueRequest) -> Result<CertificateParams, Error> {
+pub(crate) fn leaf(request: &IssueRequest) -> Result<CertificateParams, Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name = subject(&request.common_name, &request.organizations)?;
     for name in &request.dns_names {

@@ -5,9 +5,10 @@ use std::net::IpAddr;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use sha2::{Digest as _, Sha256};
-use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
+use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate, X509Version};
 
-use crate::Error;
+use crate::verify::Certificate;
+use crate::{Error, name, pem_text};
 
 /// The subject of a verified peer certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -33,7 +34,7 @@ pub struct CertInfo {
     pub not_before: i64,
     /// Unix time in seconds.
     pub not_after: i64,
-    /// The CA flag of the basic constraints.
+    /// The CA flag of the basic constraints. Version 1 has none, and counts as a CA if it is its own issuer.
     pub is_ca: bool,
     /// The SubjectPublicKeyInfo in DER.
     pub public_key_info: Vec<u8>,
@@ -53,14 +54,20 @@ impl CertInfo {
         Ok(Self {
             common_name: identity.common_name,
             organizations: identity.organizations,
-            issuer_common_name: last_text(cert.issuer().iter_common_name()),
+            issuer_common_name: name::common_name(cert.issuer()),
             dns_names,
             ips,
             not_before: cert.validity().not_before.timestamp(),
             not_after: cert.validity().not_after.timestamp(),
-            is_ca: cert.is_ca(),
+            is_ca: cert.is_ca() || (cert.version == X509Version::V1 && cert.subject() == cert.issuer()),
             public_key_info: cert.public_key().raw.to_vec(),
         })
+    }
+
+    /// Returns a "PUBLIC KEY" PEM block.
+    #[must_use]
+    pub fn public_pem(&self) -> String {
+        pem_text::encode("PUBLIC KEY", &self.public_key_info)
     }
 
     /// Returns true if less than a third of the lifetime remains, or the certificate is not yet valid.
@@ -70,7 +77,7 @@ impl CertInfo {
     }
 }
 
-/// Extracts the subject of a certificate that TLS has already verified.
+/// Extracts the subject of a certificate that is already verified.
 pub fn peer_identity(der: &[u8]) -> Result<PeerIdentity, Error> {
     Ok(identity_of(&parse(der)?))
 }
@@ -80,7 +87,7 @@ pub fn certificates_from_pem(pem: &str) -> Result<Vec<Vec<u8>>, Error> {
     let all: Result<Vec<_>, _> =
         CertificateDer::pem_slice_iter(pem.as_bytes()).map(|c| c.map(|c| c.to_vec())).collect();
     match all {
-        Ok(list) if list.is_empty() => Err(Error::Certificate("no certificate in the text".to_owned())),
+        Ok(list) if list.is_empty() => Err(Error::no_certificate()),
         Ok(list) => Ok(list),
         Err(e) => Err(Error::Certificate(e.to_string())),
     }
@@ -91,9 +98,9 @@ pub fn certificates_from_pem(pem: &str) -> Result<Vec<Vec<u8>>, Error> {
 #[must_use]
 pub fn is_issued_by(pem: &str, bundle: &str) -> bool {
     let Ok(der) = CertificateDer::from_pem_slice(pem.as_bytes()) else { return false };
-    let Ok(certificate) = parse(&der) else { return false };
-    let has_signed = |ca: X509Certificate<'_>| certificate.verify_signature(Some(ca.public_key())).is_ok();
-    CertificateDer::pem_slice_iter(bundle.as_bytes()).flatten().any(|ca| parse(&ca).is_ok_and(has_signed))
+    let Ok(certificate) = Certificate::parse(&der) else { return false };
+    let has_signed = |ca: Certificate<'_>| certificate.check_signed_by(&ca).is_ok();
+    pem_text::sections(bundle.as_bytes()).any(|ca: CertificateDer<'_>| Certificate::parse(&ca).is_ok_and(has_signed))
 }
 
 /// SHA-256 of the DER form, in hexadecimal.
@@ -107,13 +114,8 @@ fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Error> {
 }
 
 fn identity_of(cert: &X509Certificate<'_>) -> PeerIdentity {
-    let organizations = cert.subject().iter_organization().filter_map(|o| o.as_str().ok().map(str::to_owned)).collect();
-    PeerIdentity { common_name: last_text(cert.subject().iter_common_name()), organizations }
-}
-
-/// Returns the last of several values, as Go does.
-fn last_text<'a>(names: impl Iterator<Item = &'a x509_parser::x509::AttributeTypeAndValue<'a>>) -> String {
-    names.last().and_then(|n| n.as_str().ok()).unwrap_or_default().to_owned()
+    let organizations = cert.subject().iter_organization().filter_map(name::text).collect();
+    PeerIdentity { common_name: name::common_name(cert.subject()), organizations }
 }
 
 fn alternative_names(cert: &X509Certificate<'_>) -> (Vec<String>, Vec<IpAddr>) {
@@ -122,13 +124,7 @@ fn alternative_names(cert: &X509Certificate<'_>) -> (Vec<String>, Vec<IpAddr>) {
         for name in &names.value.general_names {
             match name {
                 GeneralName::DNSName(n) => dns.push((*n).to_owned()),
-                GeneralName::IPAddress(bytes) => {
-                    if let Ok(v4) = <[u8; 4]>::try_from(*bytes) {
-                        ips.push(IpAddr::from(v4));
-                    } else if let Ok(v6) = <[u8; 16]>::try_from(*bytes) {
-                        ips.push(IpAddr::from(v6));
-                    }
-                }
+                GeneralName::IPAddress(bytes) => ips.extend(name::address(bytes)),
                 _ => {}
             }
         }

@@ -1,8 +1,10 @@
 //! Private keys in PKCS#8 PEM, and CSR generation.
 
-use rcgen::{CertificateParams, DnType, SanType};
+use rcgen::{CertificateParams, DnType, PublicKeyData as _, SanType};
+use rustls_pki_types::PrivateKeyDer;
 
-use crate::{Error, IssueRequest};
+use crate::der::{self, INTEGER, OCTET_STRING, SEQUENCE, element};
+use crate::{Error, IssueRequest, pem_text};
 
 /// A PEM-encoded private and public key.
 pub struct KeyPair {
@@ -21,8 +23,18 @@ impl KeyPair {
         Ok(Self::wrap(&parse(pem)?))
     }
 
+    /// Like [`Self::from_pem`], but only for the types of key that sign service account tokens.
+    pub fn for_tokens(pem: &str) -> Result<Self, Error> {
+        let key = parse(pem)?;
+        let usable = [&rcgen::PKCS_RSA_SHA256, &rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ECDSA_P384_SHA384];
+        if !usable.contains(&key.algorithm()) {
+            return Err(Error::Key("one for tokens must be RSA, or ECDSA on P-256 or P-384".to_owned()));
+        }
+        Ok(Self::wrap(&key))
+    }
+
     fn wrap(key: &rcgen::KeyPair) -> Self {
-        Self { private_pem: key.serialize_pem(), public_pem: key.public_key_pem() }
+        Self { private_pem: pem_text::encode("PRIVATE KEY", &pkcs8(key)), public_pem: key.public_key_pem() }
     }
 
     /// Returns a "PRIVATE KEY" PEM block.
@@ -69,5 +81,17 @@ pub fn csr_for(key: &KeyPair, requested: &IssueRequest) -> Result<String, Error>
 }
 
 pub(crate) fn parse(pem: &str) -> Result<rcgen::KeyPair, Error> {
-    rcgen::KeyPair::from_pem(pem).map_err(|e| Error::Key(e.to_string()))
+    rcgen::KeyPair::try_from(&pem_text::private_key(pem.as_bytes())?).map_err(|_| Error::unsupported_key())
+}
+
+/// Encodes a key as PKCS#8 (RFC 5208, 5). rcgen returns it in the format in which it was read.
+fn pkcs8(key: &rcgen::KeyPair) -> Vec<u8> {
+    let private = key.serialized_der();
+    let public = key.subject_public_key_info();
+    match (PrivateKeyDer::try_from(private), der::sequence(&public).as_deref()) {
+        (Ok(PrivateKeyDer::Pkcs1(_) | PrivateKeyDer::Sec1(_)), Some([algorithm, _])) => {
+            element(SEQUENCE, &[&element(INTEGER, &[&[0]]), algorithm.raw, &element(OCTET_STRING, &[private])])
+        }
+        _ => private.to_vec(),
+    }
 }

@@ -1,28 +1,30 @@
-//! Certificates and keys: creates CAs, issues certificates, and parses those of peers.
+//! Certificates and keys: creates CAs, issues certificates, and verifies those of peers.
 //!
 //! Owns the choice of algorithms (ECDSA P-256 for certificates, RSA 2048 for service account tokens), validity periods
 //! and PEM encoding. Must never do I/O beyond the clock and the random source, or make authorization decisions.
 //!
-//! Start reading at [`Ca`] and [`CertInfo`]. [`unverified_client`] is for servers that cannot be verified.
+//! Start reading at [`Ca`] and [`Roots`]. [`unverified_client`] is for servers that cannot be verified.
 
 mod authority;
+mod der;
 mod info;
 mod key;
-mod pinned;
+mod name;
+mod pem_text;
 mod request;
-mod subject;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod token;
-mod unverified;
+mod verify;
 
-pub use authority::{Ca, IssueRequest, Issued, Usage, csr_key_fingerprint, self_signed};
+pub use authority::{Ca, IssueRequest, Issued, Usage, self_signed};
 pub use info::{CertInfo, PeerIdentity, certificates_from_pem, fingerprint, is_issued_by, peer_identity};
 pub use key::{KeyPair, csr, csr_for, service_account_key};
-pub use pinned::{pin, pinned_client};
-pub use request::{Requested, Uses};
+pub use request::{Requested, Uses, csr_key_fingerprint};
+pub use tls::{certified_key, pin, pinned_client, possession_verifier, present, unverified_client};
 pub use token::bootstrap_token;
-pub use unverified::unverified_client;
+pub use verify::{Purpose, Refusal, Roots};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -44,6 +46,16 @@ pub enum Error {
     Organizations(usize),
     #[error("failed to create the certificate: {0}")]
     Crypto(#[from] rcgen::Error),
+}
+
+impl Error {
+    fn no_certificate() -> Self {
+        Self::Certificate("no certificate in the text".to_owned())
+    }
+
+    fn unsupported_key() -> Self {
+        Self::Key("it must be RSA of 2048 to 8192 bits, ECDSA on P-256, P-384 or P-521, or Ed25519".to_owned())
+    }
 }
 
 /// Returns the current Unix time in seconds.

@@ -5,10 +5,7 @@
 
 use std::net::IpAddr;
 
-use pem::{EncodeConfig, LineEnding, Pem};
-use rcgen::{
-    CertificateParams, DistinguishedName, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose, SanType, SubjectPublicKeyInfo,
-};
+use rcgen::{CertificateParams, DistinguishedName, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose, SanType};
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::cri_attributes::ParsedCriAttribute;
 use x509_parser::extensions::{GeneralName, ParsedExtension, X509Extension};
@@ -16,8 +13,10 @@ use x509_parser::oid_registry::OID_X509_EXT_SUBJECT_ALT_NAME;
 use x509_parser::prelude::FromDer as _;
 use x509_parser::x509::AttributeTypeAndValue;
 
-use crate::authority::{self, Ca};
-use crate::{CertInfo, Error, subject};
+use crate::authority::{self, Ca, IssueRequest};
+use crate::name::{self, address};
+use crate::verify::signature;
+use crate::{CertInfo, Error, Refusal};
 
 /// The contents of a signing request that can get into a certificate. Like Go's crypto/x509, it ignores the rest.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -51,7 +50,7 @@ impl Requested {
         let bad = |e: &dyn std::fmt::Display| Error::Request(e.to_string());
         let (_, block) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).map_err(|e| bad(&e))?;
         let (_, request) = X509CertificationRequest::from_der(&block.contents).map_err(|e| bad(&e))?;
-        request.verify_signature().map_err(|e| bad(&e))?;
+        check_signature(&request).map_err(|e| bad(&e.to_string().trim_start_matches("x509: ")))?;
         let info = &request.certification_request_info;
         let mut requested = Requested { public_key_info: info.subject_pki.raw.to_vec(), ..Requested::default() };
         for name in info.subject.iter_common_name() {
@@ -104,13 +103,18 @@ impl Requested {
     }
 }
 
-fn text(name: &AttributeTypeAndValue<'_>, label: &str) -> Result<String, Error> {
-    name.as_str().map(str::to_owned).map_err(|e| Error::Request(format!("its {label} is no text: {e}")))
+fn text(attribute: &AttributeTypeAndValue<'_>, label: &str) -> Result<String, Error> {
+    name::text(attribute).ok_or_else(|| Error::Request(format!("its {label} is no text")))
 }
 
-fn address(bytes: &[u8]) -> Option<IpAddr> {
-    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-    v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+fn check_signature(request: &X509CertificationRequest<'_>) -> Result<(), Refusal> {
+    let info = &request.certification_request_info;
+    signature::check_key_size(&info.subject_pki)?;
+    match signature::check(&info.subject_pki, &request.signature_algorithm, info.raw, &request.signature_value) {
+        // Go takes SHA-1 here, since a request's signature vouches for nothing but the possession of its key.
+        Err(Refusal::InsecureAlgorithm(_)) if request.verify_signature().is_ok() => Ok(()),
+        outcome => outcome,
+    }
 }
 
 impl Ca {
@@ -140,13 +144,22 @@ impl Ca {
         let until = until.min(CertInfo::from_pem(self.cert_pem())?.not_after);
         // Backdated by five minutes to tolerate clock skew.
         authority::set_validity(&mut params, crate::now() - 300, until)?;
-        let key = SubjectPublicKeyInfo::from_der(&requested.public_key_info)?;
-        let draft = params.signed_by(&key, self.issuer())?;
-        let (name, groups) = (&requested.common_name, &requested.organizations);
-        let der = subject::replaced(draft.der(), name, groups, self.issuer().key())?;
-        let lines = EncodeConfig::new().set_line_ending(LineEnding::LF);
-        Ok(pem::encode_config(&Pem::new("CERTIFICATE", der), lines))
+        let subject = name::subject(&requested.common_name, &requested.organizations);
+        self.sign(&params, Some(&subject), &requested.public_key_info)
     }
+
+    /// Signs the public key of a CSR. All names and extensions come from `request`, never from the CSR.
+    pub fn sign_csr(&self, csr_pem: &str, request: &IssueRequest) -> Result<String, Error> {
+        self.sign(&authority::leaf(request)?, None, &Requested::from_pem(csr_pem)?.public_key_info)
+    }
+}
+
+/// Returns the hex SHA-256 of a CSR's public key, after verifying the CSR's signature.
+///
+/// # Errors
+/// The CSR is malformed or its signature is invalid.
+pub fn csr_key_fingerprint(csr_pem: &str) -> Result<String, Error> {
+    Ok(crate::fingerprint(&Requested::from_pem(csr_pem)?.public_key_info))
 }
 
 #[cfg(test)]
@@ -241,7 +254,7 @@ mod tests {
                 .push(CustomExtension::from_oid_content(&alternative, vec![0x30, 3, 0x82, 1, b'b']));
         });
         let wide = request(|params| {
-            let masters = DnValue::BmpString("system:masters".try_into().unwrap());
+            let masters = DnValue::UniversalString("system:masters".try_into().unwrap());
             params.distinguished_name.push(DnType::OrganizationName, masters);
         });
         let own = request(|_| {});

@@ -1,6 +1,6 @@
 use crate::{
-    Ca, CertInfo, Error, IssueRequest, KeyPair, Usage, certificates_from_pem, csr, fingerprint, peer_identity,
-    service_account_key,
+    Ca, CertInfo, Error, IssueRequest, KeyPair, Purpose, Refusal, Roots, Usage, certificates_from_pem, csr,
+    fingerprint, peer_identity, service_account_key,
 };
 
 fn request() -> IssueRequest {
@@ -79,4 +79,57 @@ fn a_derived_authority_depends_on_its_parent_key_alone() {
     let leaf = derive(&one).issue(IssueRequest { valid_for_days: 1, ..IssueRequest::default() }).unwrap();
     assert!(crate::is_issued_by(&leaf.cert_pem, derive(&one).cert_pem()));
     assert!(!crate::is_issued_by(&leaf.cert_pem, derive(&other).cert_pem()));
+}
+
+fn chain(pem: &str) -> Vec<rustls_pki_types::CertificateDer<'static>> {
+    certificates_from_pem(pem).unwrap().into_iter().map(Into::into).collect()
+}
+
+#[test]
+fn the_search_for_an_issuer_is_bounded() {
+    let ca = Ca::generate("ca").unwrap();
+    let namesake = Ca::generate("ca").unwrap();
+    let leaf = chain(&ca.issue(request()).unwrap().cert_pem);
+    for (namesakes, refusal) in [(99, None), (100, Some(Refusal::Limit("signature check attempts")))] {
+        let roots = Roots::from_pem((namesake.cert_pem().repeat(namesakes) + ca.cert_pem()).as_bytes()).unwrap();
+        assert_eq!(roots.verify(&leaf, Purpose::Client, crate::now()).err(), refusal);
+    }
+}
+
+#[test]
+fn a_path_is_valid_between_its_own_dates() {
+    let ca = Ca::generate("ca").unwrap();
+    let bundle = format!("-----BEGIN CERTIFICATE-----\ndamaged\n{}{}", ca.key_pem(), ca.cert_pem());
+    let roots = Roots::from_pem(bundle.replace('\n', "\r\n").as_bytes()).unwrap();
+    let leaf = ca.issue(request()).unwrap().cert_pem;
+    let CertInfo { not_before: from, not_after: until, .. } = CertInfo::from_pem(&leaf).unwrap();
+    let unneeded = ca.issue(IssueRequest::default()).unwrap().cert_pem;
+    let presented = chain(&[&leaf, &unneeded, ca.cert_pem()].concat());
+    let verify = |now| roots.verify(&presented, Purpose::Client, now);
+    assert_eq!([from, until - 1].map(verify), [Ok(until), Ok(until)]);
+    assert_eq!(verify(from - 1), Err(Refusal::NotYetValid { now: from - 1, from }));
+    assert_eq!(verify(until), Err(Refusal::Expired { now: until, until }));
+    assert_eq!(Roots::default().verify(&presented, Purpose::Client, from), Err(Refusal::UnknownAuthority));
+}
+
+#[test]
+fn a_certificate_with_a_changed_byte_is_refused() {
+    let ca = Ca::generate("ca").unwrap();
+    let roots = Roots::from_pem(ca.cert_pem().as_bytes()).unwrap();
+    let leaf = chain(&ca.issue(request()).unwrap().cert_pem).remove(0);
+    for at in 0..leaf.len() {
+        let mut changed = leaf.to_vec();
+        changed[at] ^= 1;
+        assert!(roots.verify(&[changed.into()], Purpose::Client, crate::now()).is_err(), "byte {at}");
+    }
+}
+
+#[test]
+fn an_unusable_key_is_refused_with_the_reason() {
+    let ca = Ca::generate("ca").unwrap();
+    let ed25519 = Ca::derive("other", ca.key_pem()).unwrap();
+    let refusal = |key: &str| crate::certified_key(ca.cert_pem().as_bytes(), key.as_bytes()).unwrap_err().to_string();
+    assert!(refusal(&ca.key_pem().replace("PRIVATE", "ENCRYPTED PRIVATE")).contains("passphrase"));
+    assert!(refusal(ed25519.key_pem()).contains("does not belong"));
+    assert!(KeyPair::for_tokens(ed25519.key_pem()).is_err_and(|error| error.to_string().contains("for tokens")));
 }

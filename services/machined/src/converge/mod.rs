@@ -53,7 +53,7 @@ impl Running {
         let own = credentials.iter().filter(|entry| [MACHINE_CRT, MACHINE_KEY].contains(&entry.path.as_str()));
         let pem: Vec<&str> = own.map(|entry| entry.content.as_str()).collect();
         let certificate = Arc::new(daemon::tls::certified_key(&pem.join("\n"))?);
-        let verifier = daemon::tls::optional_client_verifier(&config.machine.trusted_cas())?;
+        let verifier = pki::Roots::from_pem(config.machine.trusted_cas().as_bytes())?.client_verifier(false);
         Ok(Self { config, node, certificate, verifier, credentials })
     }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use daemon::Failure;
+use daemon::web::Body;
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, HOST};
 use http::{Method, Request, request};
 use http_body_util::{BodyExt as _, Limited, StreamBody};
@@ -11,7 +12,6 @@ use jiff::Timestamp;
 use machine_config::Bucket;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio_stream::StreamExt as _;
-use tonic::body::Body;
 
 use super::Snapshot;
 use super::plan::TIME_FORMAT;
@@ -33,7 +33,7 @@ pub(super) async fn list(paths: &Paths, bucket: &Bucket, start: &str) -> Result<
     let first = format!("list-type=2&prefix={}", utf8_percent_encode(&format!("{}{start}", bucket.prefix), ESCAPED));
     let (mut names, mut query) = (Vec::new(), first.clone());
     loop {
-        let request = signed(bucket, &Method::GET, None, &query, Timestamp::now()).body(Body::empty())?;
+        let request = signed(bucket, &Method::GET, None, &query, Timestamp::now()).body(Body::default())?;
         let page = send(paths, bucket, request, TIMEOUT).await?;
         if !page.contains("<ListBucketResult") {
             return Err("the answer is not a list of objects: check cluster.snapshots.s3.pathStyle".into());
@@ -50,14 +50,14 @@ pub(super) async fn list(paths: &Paths, bucket: &Bucket, start: &str) -> Result<
 
 /// Uploads in one request. If the snapshot breaks off, the body is short and the server creates no object.
 pub(super) async fn put(paths: &Paths, bucket: &Bucket, name: &str, snapshot: Snapshot) -> Result<(), Failure> {
-    let body = Body::new(StreamBody::new(snapshot.chunks.map(|chunk| chunk.map(Frame::data))));
+    let body = Body::new(StreamBody::new(snapshot.chunks.map(|chunk| chunk.map(Frame::data).map_err(Failure::from))));
     let request = signed(bucket, &Method::PUT, Some(name), "", Timestamp::now()).header(CONTENT_LENGTH, snapshot.bytes);
     let request = request.body(body)?;
     send(paths, bucket, request, UPLOAD_TIMEOUT).await.map(drop)
 }
 
 pub(super) async fn delete(paths: &Paths, bucket: &Bucket, name: &str) -> Result<(), Failure> {
-    let request = signed(bucket, &Method::DELETE, Some(name), "", Timestamp::now()).body(Body::empty())?;
+    let request = signed(bucket, &Method::DELETE, Some(name), "", Timestamp::now()).body(Body::default())?;
     send(paths, bucket, request, TIMEOUT).await.map(drop)
 }
 
@@ -83,10 +83,11 @@ fn signed(bucket: &Bucket, method: &Method, name: Option<&str>, query: &str, now
 }
 
 async fn send(paths: &Paths, bucket: &Bucket, request: Request<Body>, limit: Duration) -> Result<String, Failure> {
-    let client = web::client(web::trusting(paths, bucket.ca.as_deref())?);
+    let client = web::client(paths, bucket.ca.as_deref())?;
     let method = request.method().clone();
     let exchange = async {
-        let (head, body) = client.request(request).await?.into_parts();
+        // Redirects are not followed: the signature holds for one host and path.
+        let (head, body) = client.send(request).await?.into_parts();
         Ok::<_, Failure>((head.status, Limited::new(body, MAX_ANSWER_BYTES).collect().await?.to_bytes()))
     };
     let (status, bytes) = tokio::time::timeout(limit, exchange).await.map_err(|_| format!("{method} timed out"))??;

@@ -4,10 +4,12 @@ use std::io;
 use std::time::Duration;
 
 use daemon::Failure;
+use daemon::web::Client;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use http::{StatusCode, Uri};
+use http::{Request, StatusCode, Uri};
 use http_body_util::BodyExt as _;
+use hyper::body::Bytes;
 use sha2::{Digest as _, Sha256};
 
 use crate::config::Checked;
@@ -21,13 +23,8 @@ pub(crate) type Chunks = BoxStream<'static, io::Result<Vec<u8>>>;
 
 /// Returns the chunks of the file at this URL. `verifies` makes an HTTPS server need a certificate from a public CA.
 pub(crate) async fn get(paths: &Paths, url: &Uri, verifies: bool) -> Result<Chunks, Failure> {
-    daemon::tls::install_provider();
-    let tls = if verifies && url.scheme_str() == Some("https") {
-        web::trusting(paths, None)?
-    } else {
-        pki::unverified_client()
-    };
-    let response = web::client(tls).get(url.clone()).await?;
+    let client = if verifies { web::client(paths, None)? } else { Client::new(pki::unverified_client()) };
+    let response = client.follow(Request::get(url).body(Bytes::new())?).await?;
     match response.status() {
         StatusCode::OK => {
             Ok(response.into_body().into_data_stream().map_ok(Vec::from).map_err(io::Error::other).boxed())
@@ -72,14 +69,17 @@ mod tests {
     use super::*;
     use crate::machine::Machine;
 
+    /// Fetches from a server that answers after one redirect.
     async fn fetch_from(status: &str, body: &str, sha256: Option<&str>) -> Result<Checked, Failure> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/m.yaml", listener.local_addr().unwrap()).parse().unwrap();
         let response = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
         tokio::spawn(async move {
-            let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
-            while !lines.next_line().await.unwrap().unwrap().is_empty() {}
-            let _ = lines.get_mut().write_all(response.as_bytes()).await;
+            for response in ["HTTP/1.0 302 Found\r\nLocation: /elsewhere\r\n\r\n", &response] {
+                let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
+                while !lines.next_line().await.unwrap().unwrap().is_empty() {}
+                let _ = lines.get_mut().write_all(response.as_bytes()).await;
+            }
         });
         fetch(&Machine::new("/nonexistent".into()).paths, &url, sha256).await
     }

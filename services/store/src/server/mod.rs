@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use daemon::Shutdown;
 use daemon::accept::Connection;
-use daemon::tls::ClientAuth;
+use daemon::tls::{ClientAuth, ServerOptions};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -150,7 +150,11 @@ impl Server {
                 (Some(ca), false) => (Some(ca.as_path()), ClientAuth::Optional),
                 (None, _) => (None, ClientAuth::None),
             };
-            let tls = daemon::tls::server_config(cert, key, ca, auth, &[b"h2", b"http/1.1"])?;
+            let options = ServerOptions {
+                tls_min_version: config.tls_min_version,
+                tls_cipher_suites: config.cipher_suites.clone(),
+            };
+            let tls = options.server_config(daemon::tls::key_pair(cert, key)?, ca, auth, &[b"h2", b"http/1.1"])?;
             let shutdown = self.shutdown.clone();
             let serve = move |stream: Connection, _| {
                 let name = if required { common_name(&stream) } else { None };

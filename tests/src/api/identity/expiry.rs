@@ -46,8 +46,8 @@ async fn certificate(stack: &Stack) -> Result<()> {
     timeout_at(end + PROPAGATION_TIMEOUT, wait_for_end(events)).await.context("a watch outlives its certificate")?;
     ensure!(resting.get(DEFAULT).await.is_err(), "a connection outlives its certificate");
     // The session could be resumed without the certificate.
-    let again = async { open().await?.get(DEFAULT).await };
-    ensure!(again.await.is_err(), "an expired certificate was accepted on a new connection");
+    let again = open().await?.get(DEFAULT).await?.status;
+    ensure!(again == 401, "an expired certificate on a new connection: {again}");
     Ok(())
 }
 

@@ -136,12 +136,8 @@ async fn certificates(stack: &Stack) -> Result<()> {
     let der = pki::certificates_from_pem(&pem)?.into_iter().next().context("a certificate")?;
     let id = json!([format!("X509SHA256={}", pki::fingerprint(&der))]);
     ensure!(user["extra"]["authentication.kubernetes.io/credential-id"] == id, "{user}");
-    // A certificate from another CA is rejected, either in the handshake or on the first request.
     let strange = stack.tls_untrusted("root", &["system:masters"])?;
-    let status = match Session::open(stack.api_address(), &strange).await {
-        Ok(session) => Client(session).self_review(&[]).await.map_or(401, |response| response.status),
-        Err(_) => 401,
-    };
+    let status = Client(Session::open(stack.api_address(), &strange).await?).self_review(&[]).await?.status;
     ensure!(status == 401, "a certificate of another authority: {status}");
     Ok(())
 }

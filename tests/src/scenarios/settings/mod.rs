@@ -1,5 +1,6 @@
 //! The settings of a machine take effect: registries, sysctls, time and log servers, and those of the control plane.
 
+mod brought;
 pub mod clock;
 mod flags;
 mod ntp;
@@ -80,6 +81,7 @@ fn on_it(context: &Context) -> Result<()> {
     runtime.spawn(ntp::serve(time));
     configure(context, &settings(&tls))?;
     configure(context, &flags::settings()?)?;
+    configure(context, &brought::settings(context)?)?;
     context.boot_again()?;
 
     pull_and_remove(context)?;
@@ -100,6 +102,7 @@ fn on_it(context: &Context) -> Result<()> {
     contains(&context.cortenctl(&["logs", "audit"])?, r#""level":"RequestResponse""#)?;
     expect_log_of(&logs, "kubelet")?;
     flags::check(context)?;
+    brought::kubelet_port(context)?;
     feature_gates(context)?;
     kernel_arguments_need_an_esp(context, &report)?;
     sysctls_of_new_links(context)?;

@@ -7,9 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use rustls::ClientConfig;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::sign::SingleCertAndKey;
+use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -73,15 +71,11 @@ impl Wire {
 
 fn config(tls: &BackendTls) -> Option<ClientConfig> {
     let mut config = match &tls.ca {
-        Some(ca) => {
-            let mut roots = rustls::RootCertStore::empty();
-            roots.add_parsable_certificates(CertificateDer::pem_slice_iter(ca.as_bytes()).flatten());
-            ClientConfig::builder().with_root_certificates(roots).with_no_client_auth()
-        }
+        Some(ca) => pki::Roots::from_pem(ca.as_bytes()).ok()?.client(),
         None => pki::unverified_client(),
     };
     if let Some(identity) = &tls.identity {
-        config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(daemon::tls::certified_key(identity).ok()?));
+        pki::present(&mut config, daemon::tls::certified_key(identity).ok()?);
     }
     config.enable_sni = tls.sends_name;
     config.resumption = rustls::client::Resumption::disabled();

@@ -6,19 +6,15 @@ pub mod provider;
 
 use super::bearer::TokenError;
 use crate::transport::body;
-use crate::transport::body::full;
 use crate::user::UserInfo;
-use jsonwebtoken::jwk::JwkSet;
+use daemon::web;
+use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{DecodingKey, Validation};
 use parking_lot::Mutex;
 use provider::{CaBundle, Provider};
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, ServerName};
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 
 /// Applies separately to the discovery document and the JWKS.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,12 +27,14 @@ pub enum Error {
     Issuer(String),
     #[error(transparent)]
     Tls(#[from] daemon::tls::TlsError),
+    #[error("certificateAuthority: {0}")]
+    Authority(#[from] pki::Error),
 }
 
 /// Authenticator for one provider, with its cached keys.
 pub struct Oidc {
     provider: Provider,
-    tls: TlsConnector,
+    roots: pki::Roots,
     keys: Mutex<Keys>,
     fetching: tokio::sync::Mutex<()>,
 }
@@ -54,13 +52,11 @@ impl Oidc {
         if url.is_none_or(|u| u.scheme_str() != Some("https") || u.host().is_none() || u.query().is_some()) {
             return Err(Error::Issuer(provider.issuer));
         }
-        let mut tls = match &provider.ca_bundle {
-            CaBundle::File(path) => daemon::tls::client_config(path, None)?,
-            CaBundle::Text(pem) => tls_config(pem)?,
+        let roots = match &provider.ca_bundle {
+            CaBundle::File(path) => daemon::tls::roots(path)?,
+            CaBundle::Text(pem) => pki::Roots::from_pem(pem.as_bytes())?,
         };
-        Arc::make_mut(&mut tls).alpn_protocols = vec![b"http/1.1".to_vec()];
-        let (tls, keys) = (TlsConnector::from(tls), Mutex::default());
-        Ok(Self { provider, tls, keys, fetching: tokio::sync::Mutex::default() })
+        Ok(Self { provider, roots, keys: Mutex::default(), fetching: tokio::sync::Mutex::default() })
     }
 
     /// Returns true if the configuration equals `provider`.
@@ -122,10 +118,13 @@ impl Oidc {
             return Err(format!("oidc: {configuration} has the unexpected issuer {}", document["issuer"]));
         }
         let url = document["jwks_uri"].as_str().ok_or("oidc: the discovery document has no jwks_uri")?.to_owned();
-        let set: JwkSet = serde_json::from_value(self.get(&url).await?).map_err(|e| format!("oidc: {url}: {e}"))?;
-        let keys = set.keys.iter().filter_map(|jwk| {
-            let key = DecodingKey::from_jwk(jwk).ok()?;
-            Some((jwk.common.key_id.clone(), key))
+        let set = self.get(&url).await?;
+        let listed = set["keys"].as_array().ok_or_else(|| format!("oidc: {url} has no keys"))?;
+        // A key of an unknown kind does not spoil the others (RFC 7517, 5).
+        let keys = listed.iter().filter_map(|jwk| {
+            let jwk: Jwk = serde_json::from_value(jwk.clone()).ok()?;
+            let key = DecodingKey::from_jwk(&jwk).ok()?;
+            Some((jwk.common.key_id, key))
         });
         self.keys.lock().set = Arc::new(keys.collect());
         Ok(())
@@ -140,37 +139,18 @@ impl Oidc {
     }
 
     async fn fetch(&self, url: &str) -> Result<Value, daemon::Failure> {
-        let uri: http::Uri = url.parse()?;
-        let authority = uri.authority().filter(|_| uri.scheme_str() == Some("https")).ok_or("not an https URL")?;
-        let host = authority.host().trim_matches(['[', ']']).to_owned();
-        let tcp = TcpStream::connect((host.as_str(), authority.port_u16().unwrap_or(443))).await?;
-        let stream = self.tls.connect(ServerName::try_from(host)?, tcp).await?;
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(hyper_util::rt::TokioIo::new(stream)).await?;
-        tokio::spawn(connection);
-        let path = uri.path_and_query().map_or("/", |p| p.as_str());
-        let request = http::Request::builder()
-            .uri(path)
-            .header(http::header::HOST, authority.as_str())
-            .header(http::header::ACCEPT, "application/json")
-            .body(full(bytes::Bytes::new()))?;
-        let response = sender.send_request(request).await?;
+        let request = http::Request::get(url).header(http::header::ACCEPT, "application/json");
+        let request = request.body(bytes::Bytes::new())?;
+        if request.uri().scheme_str() != Some("https") {
+            return Err("not an https URL".into());
+        }
+        // A new connection, since a kept one may have died unnoticed in the hours between fetches.
+        let response = web::Client::new(self.roots.client()).fetch(request, body::LIMIT).await?;
         if !response.status().is_success() {
             return Err(format!("unexpected status {}", response.status()).into());
         }
-        Ok(serde_json::from_slice(&body::read(response.into_body()).await?)?)
+        Ok(serde_json::from_slice(response.body())?)
     }
-}
-
-/// Builds a TLS configuration that trusts only the CAs in `pem`.
-fn tls_config(pem: &str) -> Result<Arc<rustls::ClientConfig>, daemon::tls::TlsError> {
-    let invalid = |error: String| daemon::tls::TlsError::Config(format!("certificateAuthority: {error}"));
-    daemon::tls::install_provider();
-    let mut roots = rustls::RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
-        roots.add(certificate.map_err(|e| invalid(e.to_string()))?).map_err(|e| invalid(e.to_string()))?;
-    }
-    Ok(Arc::new(rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth()))
 }
 
 /// Decodes the claims without verifying the signature.

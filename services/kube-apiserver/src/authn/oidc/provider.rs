@@ -1,11 +1,11 @@
 //! Configuration of an OpenID Connect provider, from flags or from the authentication configuration file. Pure.
 
 use crate::config::OidcFlags;
+use daemon::tls::SYSTEM_CA_BUNDLE;
 use jsonwebtoken::Algorithm;
 use std::path::{Path, PathBuf};
 
 /// Path of the system CA bundle on Debian.
-const SYSTEM_CA_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
 /// Algorithms accepted for providers from the file: asymmetric ones only.
 const SIGNING_ALGORITHMS: [Algorithm; 8] = [
     Algorithm::RS256,

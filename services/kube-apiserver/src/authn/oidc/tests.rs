@@ -90,12 +90,19 @@ fn answer(
 ) -> Result<http::Response<body::Body>, Infallible> {
     let document = match request.uri().path() {
         "/.well-known/openid-configuration" => json!({"issuer": issuer, "jwks_uri": format!("{issuer}/keys")}),
+        "/keys" => {
+            return Ok(http::Response::builder()
+                .status(302)
+                .header("location", "new")
+                .body(body::full(""))
+                .expect("valid"));
+        }
         _ => {
             fetches.fetch_add(1, Ordering::Relaxed);
-            json!({"keys": [newest.lock().verifier().jwk]})
+            json!({"keys": [{"kty": "OKP", "crv": "X448", "use": 1}, newest.lock().verifier().jwk]})
         }
     };
-    Ok(http::Response::new(full(document.to_string())))
+    Ok(http::Response::new(body::full(document.to_string())))
 }
 
 #[tokio::test]

@@ -197,7 +197,7 @@ fn validate_conversion(errors: &mut Vec<FieldError>, spec: &Value, old: Option<&
 fn invalid_bundle(spec: &Value) -> Option<&str> {
     let bundle = str_at(spec, &["conversion", "webhook", "clientConfig", "caBundle"]);
     let pem = STANDARD.decode(bundle).unwrap_or_default();
-    let valid = pki::certificates_from_pem(&String::from_utf8_lossy(&pem)).is_ok_and(|found| !found.is_empty());
+    let valid = pki::Roots::from_pem(&pem).is_ok();
     (!bundle.is_empty() && !valid).then_some(bundle)
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The secret is the result of ECDH between the server's key and one of ours, whose private half is thrown away. To
 //! get it again, the server multiplies our public half, hidden by the addition of a random point. So neither the server
-//! nor the network learns the secret, and plain HTTP is enough.
+//! nor the network learns the secret, and plain or unverified HTTP is enough.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -12,10 +12,8 @@ use aws_lc_rs::signature::{ECDSA_P521_SHA512_FIXED, UnparsedPublicKey};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use daemon::Failure;
+use daemon::web::Client;
 use http::{Method, Request, StatusCode};
-use http_body_util::{BodyExt as _, Limited};
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioExecutor;
 use machine_config::KeyServer;
 use num_bigint::BigUint;
 use serde_json::{Value, json};
@@ -67,8 +65,9 @@ pub(super) async fn recover(token: &Value) -> Result<[Vec<u8>; 2], Error> {
 async fn ask(method: Method, url: String, body: String) -> Result<Value, Error> {
     let call = async {
         let request = Request::builder().method(method).uri(url).header("content-type", "application/jwk+json");
-        let response = Client::builder(TokioExecutor::new()).build_http().request(request.body(body)?).await?;
-        Ok::<_, Failure>((response.status(), Limited::new(response.into_body(), MAX_BYTES).collect().await?.to_bytes()))
+        let client = Client::new(pki::unverified_client());
+        let response = client.fetch(request.body(body.into())?, MAX_BYTES).await?;
+        Ok::<_, Failure>((response.status(), response.into_body()))
     };
     let answer = tokio::time::timeout(TIMEOUT, call).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
     match answer.map_err(Error::Request)? {

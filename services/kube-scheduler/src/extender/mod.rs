@@ -3,6 +3,8 @@
 //! Only extenders that know nodes by name (`nodeCacheCapable`) are supported, with the verbs filter, prioritize and
 //! bind. The configuration rejects anything else, so that no extender is silently ignored.
 
+mod tls;
+
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
@@ -10,10 +12,6 @@ use bytes::Bytes;
 use client::Client;
 use client::resource::PODS;
 use http::{Method, Request, header};
-use http_body_util::{BodyExt, Full};
-use hyper_util::client::legacy::Client as HttpClient;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -23,15 +21,19 @@ use crate::cycle::FitError;
 use crate::framework::MAX_NODE_SCORE;
 use crate::pod::Pod;
 use crate::status::Status;
+pub use tls::TlsConfig;
 
 /// Upper bound of an extender's scores.
 const MAX_EXTENDER_PRIORITY: i64 = 10;
+/// An extender may repeat whole Nodes in its answer.
+const MAX_RESPONSE: usize = 64 << 20;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An entry of `extenders` in the configuration. An empty verb means that the extender does not have that call.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub url_prefix: String,
+    pub http: daemon::web::Client,
     pub filter_verb: String,
     pub prioritize_verb: String,
     pub bind_verb: String,
@@ -46,7 +48,6 @@ pub struct Settings {
 
 pub struct Extender {
     settings: Settings,
-    http: HttpClient<HttpConnector, Full<Bytes>>,
     client: Client,
 }
 
@@ -69,12 +70,13 @@ pub struct ExtenderResult {
 }
 
 #[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[serde(default)]
 struct ExtenderFilterResult {
-    // Upstream's JSON tag is in lower case, but Go accepts any.
-    #[serde(alias = "nodeNames", rename = "nodenames")]
+    #[serde(rename = "nodenames")]
     node_names: Option<Vec<String>>,
+    #[serde(rename = "failednodes")]
     failed_nodes: BTreeMap<String, String>,
+    #[serde(rename = "failedandunresolvablenodes")]
     failed_and_unresolvable_nodes: BTreeMap<String, String>,
     error: String,
 }
@@ -82,12 +84,11 @@ struct ExtenderFilterResult {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct ExtenderBindingResult {
-    // Upstream's type has no JSON tags, so the Go name is on the wire.
-    #[serde(alias = "error", rename = "Error")]
     error: String,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct HostPriority {
     host: String,
     score: i64,
@@ -96,7 +97,7 @@ struct HostPriority {
 impl Extender {
     /// Creates an extender; `client` reads the pods that are sent to it.
     pub fn new(settings: Settings, client: Client) -> Extender {
-        Extender { settings, http: HttpClient::builder(TokioExecutor::new()).build_http(), client }
+        Extender { settings, client }
     }
 
     fn is_interested(&self, pod: &Pod) -> bool {
@@ -104,27 +105,40 @@ impl Extender {
         managed.is_empty() || managed.iter().any(|name| pod.spec.requests.get(name) > 0)
     }
 
-    async fn call<T: DeserializeOwned>(&self, verb: &str, args: &Value) -> Result<T, ExtenderError> {
+    async fn call<T: DeserializeOwned + Default>(&self, verb: &str, args: &Value) -> Result<T, ExtenderError> {
         let url = format!("{}/{verb}", self.settings.url_prefix.trim_end_matches('/'));
         let error = |reason: String| ExtenderError { url: url.clone(), reason };
         let request = Request::builder()
             .method(Method::POST)
             .uri(&url)
             .header(header::CONTENT_TYPE, "application/json")
-            .body(Full::new(Bytes::from(args.to_string())))
+            .body(Bytes::from(args.to_string()))
             .map_err(|e| error(e.to_string()))?;
         let exchange = async {
-            let response = self.http.request(request).await.map_err(|e| e.to_string())?;
+            let response = self.settings.http.fetch(request, MAX_RESPONSE).await.map_err(|e| e.to_string())?;
             if !response.status().is_success() {
                 return Err(format!("answered {}", response.status()));
             }
-            let body = response.into_body().collect().await.map_err(|e| e.to_string())?;
-            serde_json::from_slice(&body.to_bytes()).map_err(|e| e.to_string())
+            let answer = serde_json::from_slice(response.body()).map(fold_fields);
+            answer.and_then(serde_json::from_value).map(Option::unwrap_or_default).map_err(|e| e.to_string())
         };
         match tokio::time::timeout(self.settings.http_timeout.unwrap_or(DEFAULT_TIMEOUT), exchange).await {
             Ok(result) => result.map_err(error),
             Err(_) => Err(error("no answer in time".to_owned())),
         }
+    }
+}
+
+/// Puts the fields of an answer in lower case and drops those that are null, since Go's decoder minds neither.
+/// Upstream's types have no JSON tags, so that an extender in Go answers with `NodeNames`.
+fn fold_fields(answer: Value) -> Value {
+    match answer {
+        Value::Array(items) => items.into_iter().map(fold_fields).collect(),
+        Value::Object(fields) => {
+            let set = fields.into_iter().filter(|(_, value)| !value.is_null());
+            set.map(|(name, value)| (name.to_lowercase(), value)).collect()
+        }
+        other => other,
     }
 }
 
@@ -187,7 +201,7 @@ async fn filter_and_prioritize(
     let name_of = |slot: &usize| cache.node_info(*slot).node.name.to_string();
     let args = |slots: &[usize]| {
         let names: Vec<String> = slots.iter().map(name_of).collect();
-        json!({"pod": pod, "nodes": null, "nodenames": names})
+        json!({"Pod": pod, "Nodes": null, "NodeNames": names})
     };
     let Settings { url_prefix, filter_verb, prioritize_verb, weight, .. } = &extender.settings;
     if !filter_verb.is_empty() {

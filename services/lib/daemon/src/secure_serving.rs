@@ -1,0 +1,103 @@
+//! The HTTPS port of a Kubernetes component. A certificate is one credential among others there, so an invalid one
+//! does not end the handshake: the request's token may count, or else it gets 401.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+
+use pki::{Purpose, Refusal, Roots};
+use rustls::server::ResolvesServerCert;
+use tokio::net::TcpListener;
+
+use crate::Shutdown;
+use crate::accept::{self, Connection};
+use crate::tls::{self, ServerOptions, TlsError};
+
+/// The verdict of one CA file on a client. It shows a certificate only if that is valid.
+#[derive(Clone, Debug)]
+pub enum ClientCertificate {
+    /// The client sent none, or there is no CA file.
+    Absent,
+    /// The client's own certificate in DER. The connection ends when it expires.
+    Verified(Arc<[u8]>),
+    Refused(Refusal),
+}
+
+impl ClientCertificate {
+    #[must_use]
+    pub fn verified(&self) -> Option<&[u8]> {
+        if let Self::Verified(der) = self { Some(der) } else { None }
+    }
+
+    /// Returns the subject of a valid certificate, if it names a user.
+    #[must_use]
+    pub fn identity(&self) -> Option<pki::PeerIdentity> {
+        pki::peer_identity(self.verified()?).ok().filter(|identity| !identity.common_name.is_empty())
+    }
+
+    #[must_use]
+    pub fn refusal(&self) -> Option<&Refusal> {
+        if let Self::Refused(reason) = self { Some(reason) } else { None }
+    }
+}
+
+/// A server for HTTP/2 and 1.1 that judges each client by `N` CA files.
+pub struct SecureServing<const N: usize> {
+    /// Takes any certificate, and so must never be used without [`judge`].
+    config: Arc<rustls::ServerConfig>,
+    client_cas: [Option<Roots>; N],
+}
+
+impl<const N: usize> SecureServing<N> {
+    /// Prepares a server without listening.
+    ///
+    /// # Errors
+    /// A CA file is unreadable or holds no certificate.
+    pub fn new(
+        certificate: Arc<dyn ResolvesServerCert>,
+        client_ca_files: [Option<&Path>; N],
+        options: &ServerOptions,
+    ) -> Result<Self, TlsError> {
+        let mut client_cas = [const { None }; N];
+        for (roots, file) in client_cas.iter_mut().zip(client_ca_files) {
+            *roots = file.map(tls::roots).transpose()?;
+        }
+        let verifier = pki::possession_verifier(client_cas.iter().flatten());
+        let mut config = options.builder()?.with_client_cert_verifier(verifier).with_cert_resolver(certificate);
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        Ok(Self { config: Arc::new(config), client_cas })
+    }
+
+    /// Accepts connections until `shutdown`, and runs `serve` in one task for each, with a verdict for each CA file.
+    pub async fn accept<S, F>(self, listener: TcpListener, shutdown: Shutdown, serve: S)
+    where
+        S: Fn(Connection, SocketAddr, [ClientCertificate; N]) -> F + Clone + Send + 'static,
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let Self { config, client_cas } = self;
+        accept::handshakes(listener, config, shutdown, move |mut stream, peer| {
+            let verdicts = client_cas.each_ref().map(|roots| judge(roots.as_ref(), &mut stream));
+            if verdicts.iter().all(|verdict| verdict.verified().is_none()) {
+                let reasons = verdicts.iter().filter_map(ClientCertificate::refusal);
+                if let Some(reason) = reasons.min_by_key(|reason| **reason == Refusal::UnknownAuthority) {
+                    tracing::warn!(%peer, %reason, "client certificate refused");
+                }
+            }
+            serve(stream, peer, verdicts)
+        })
+        .await;
+    }
+}
+
+/// Verifies the client's chain, also of a resumed session, and ends the connection when time changes the verdict.
+fn judge(roots: Option<&Roots>, stream: &mut Connection) -> ClientCertificate {
+    let (socket, session) = stream.get_mut();
+    let Some((roots, chain @ [leaf, ..])) = roots.zip(session.peer_certificates()) else {
+        return ClientCertificate::Absent;
+    };
+    let verdict = roots.verify(chain, Purpose::Client, pki::now());
+    if let Ok(change) | Err(Refusal::NotYetValid { from: change, .. }) = verdict {
+        socket.expire_at(change);
+    }
+    verdict.map_or_else(ClientCertificate::Refused, |_| ClientCertificate::Verified(Arc::from(&**leaf)))
+}

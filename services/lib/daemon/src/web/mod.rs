@@ -1,0 +1,67 @@
+//! The HTTP client for other people's servers. Those were tested with Go's client, so this one takes what that takes.
+//!
+//! [`Client`] is the whole. A caller that dials in its own way combines [`pool`] or [`http1()`], [`LenientEof`] and
+//! [`fetch`]. Nothing here has a time limit but connecting: the caller sets one.
+
+mod client;
+mod content;
+mod redirect;
+mod stream;
+
+use hyper::client::conn::http1;
+use hyper_util::client::legacy;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+
+pub use client::{Body, Client, body};
+pub use content::fetch;
+pub use stream::LenientEof;
+
+/// Go limits only the size of a response's head; hyper's default is 100 fields.
+const MAX_HEADERS: usize = 1000;
+
+/// A failed request. No message holds a URL, since that may have a password or a signature.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("tls: failed to verify certificate: {0}")]
+    Certificate(pki::Refusal),
+    #[error("{}", crate::chain(.0))]
+    Exchange(legacy::Error),
+    #[error("the URL or the Location of a redirect is invalid")]
+    Url,
+    #[error("stopped after {0} redirects")]
+    Redirects(usize),
+    #[error("refused a redirect from {0} to {1}")]
+    Scheme(String, String),
+    #[error("unexpected EOF")]
+    Truncated,
+    #[error("the response is larger than {0} bytes")]
+    TooLarge(usize),
+    #[error("gzip: {0}")]
+    Gzip(std::io::Error),
+}
+
+/// Prepares one HTTP/1 connection with Go's header casing and leniency, which some servers depend on.
+#[must_use]
+pub fn http1() -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    builder
+        .title_case_headers(true)
+        .allow_spaces_after_header_name_in_responses(true)
+        .allow_obsolete_multiline_headers_in_responses(true)
+        .max_headers(MAX_HEADERS);
+    builder
+}
+
+/// Prepares a pool of connections like those of [`http1()`].
+#[must_use]
+pub fn pool() -> legacy::Builder {
+    let mut builder = legacy::Client::builder(TokioExecutor::new());
+    builder
+        .timer(TokioTimer::new())
+        .pool_timer(TokioTimer::new())
+        .http1_title_case_headers(true)
+        .http1_allow_spaces_after_header_name_in_responses(true)
+        .http1_allow_obsolete_multiline_headers_in_responses(true)
+        .http1_max_headers(MAX_HEADERS);
+    builder
+}

@@ -1,0 +1,97 @@
+//! Redirects as Go's `http.Client` follows them, with two exceptions: HTTPS never leads to HTTP, and credentials do not
+//! reach subdomains or other ports.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, HOST, LOCATION};
+use http::uri::Authority;
+use http::{HeaderValue, Method, Request, Response, Uri};
+use hyper::body::Incoming;
+use url::Url;
+
+use super::Error;
+
+const MAX_REQUESTS: usize = 10;
+
+pub(super) async fn follow<F, E>(
+    mut request: Request<Bytes>,
+    send: impl Fn(Request<Bytes>) -> F,
+) -> Result<Response<Incoming>, E>
+where
+    F: Future<Output = Result<Response<Incoming>, E>>,
+    E: From<Error>,
+{
+    for _ in 0..MAX_REQUESTS {
+        move_password(&mut request).ok_or(Error::Url)?;
+        let response = send(request.clone()).await?;
+        match (response.status().as_u16(), response.headers().get(LOCATION)) {
+            (status @ (301..=303 | 307 | 308), Some(location)) if !location.is_empty() => {
+                redirect(&mut request, status, &String::from_utf8_lossy(location.as_bytes()))?;
+            }
+            _ => return Ok(response),
+        }
+    }
+    Err(Error::Redirects(MAX_REQUESTS).into())
+}
+
+/// Turns the URL's user and password into basic authentication.
+fn move_password(request: &mut Request<Bytes>) -> Option<()> {
+    let Some((user, host)) = request.uri().authority()?.as_str().rsplit_once('@') else { return Some(()) };
+    let colon = (!user.contains(':')).then_some(b':');
+    let pair: Vec<u8> = percent_encoding::percent_decode_str(user).chain(colon).collect();
+    let mut parts = request.uri().clone().into_parts();
+    parts.authority = Some(Authority::try_from(host).ok()?);
+    *request.uri_mut() = Uri::from_parts(parts).ok()?;
+    let value = HeaderValue::try_from(format!("Basic {}", STANDARD.encode(pair))).ok()?;
+    request.headers_mut().entry(AUTHORIZATION).or_insert(value);
+    Some(())
+}
+
+/// Changes a request into the one that a redirect asks for.
+fn redirect(request: &mut Request<Bytes>, status: u16, location: &str) -> Result<(), Error> {
+    let from = Url::parse(&request.uri().to_string()).map_err(|_| Error::Url)?;
+    let to = from.join(location).map_err(|_| Error::Url)?;
+    if to.scheme() != "https" && to.scheme() != from.scheme() {
+        return Err(Error::Scheme(from.scheme().to_owned(), to.scheme().to_owned()));
+    }
+    // A default port is `None`, so that credentials survive the usual step from HTTP to HTTPS.
+    if (from.host(), from.port()) != (to.host(), to.port()) {
+        for name in [AUTHORIZATION, COOKIE, HOST] {
+            request.headers_mut().remove(name);
+        }
+    }
+    if status <= 303 && request.method() != Method::HEAD {
+        *request.method_mut() = Method::GET;
+        request.body_mut().clear();
+        request.headers_mut().remove(CONTENT_LENGTH);
+        request.headers_mut().remove(CONTENT_TYPE);
+    }
+    *request.uri_mut() = to.as_str().parse().map_err(|_| Error::Url)?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_body_follows_the_status_and_the_password_stays_with_its_server() {
+        for (scheme, status, location, expected) in [
+            ("https", 307, "y z#part", "POST https://a.example/d/y%20z 4 Basic am86QA=="),
+            ("https", 302, "https://A.example:443/?q", "GET https://a.example/?q 0 Basic am86QA=="),
+            ("http", 308, "https://a.example", "POST https://a.example/ 4 Basic am86QA=="),
+            ("https", 308, "//b.a.example/", "POST https://b.a.example/ 4 -"),
+            ("https", 303, "https://a.example:444/", "GET https://a.example:444/ 0 -"),
+            ("https", 307, "http://a.example/", "refused a redirect from https to http"),
+            ("http", 301, "file:///x", "refused a redirect from http to file"),
+        ] {
+            let mut request = Request::post(format!("{scheme}://jo:%40@a.example/d/x")).body("body".into()).unwrap();
+            move_password(&mut request).unwrap();
+            let outcome = redirect(&mut request, status, location);
+            let password = request.headers().get(AUTHORIZATION).map_or("-", |value| value.to_str().unwrap());
+            let next = format!("{} {} {} {password}", request.method(), request.uri(), request.body().len());
+            assert_eq!(outcome.map_or_else(|error| error.to_string(), |()| next), expected);
+        }
+    }
+}

@@ -1,0 +1,28 @@
+//! PEM as people have it: with comments, curve parameters, or certificates and a key in one file.
+
+use pem::{EncodeConfig, LineEnding, Pem};
+use rustls_pki_types::PrivateKeyDer;
+use rustls_pki_types::pem::PemObject;
+
+use crate::Error;
+
+/// Returns the blocks of one type. As in Go, a damaged block does not hide those after it.
+pub fn sections<T: PemObject>(text: &[u8]) -> impl Iterator<Item = T> {
+    let is_start = |at: &usize| (*at == 0 || text[at - 1] == b'\n') && text[*at..].starts_with(b"-----BEGIN ");
+    let starts: Vec<usize> = (0..text.len()).filter(is_start).chain([text.len()]).collect();
+    (1..starts.len()).filter_map(move |next| T::from_pem_slice(&text[starts[next - 1]..starts[next]]).ok())
+}
+
+/// Returns the first private key. Its content tells the format, since labels are often wrong.
+pub fn private_key(text: &[u8]) -> Result<PrivateKeyDer<'static>, Error> {
+    let reason = match sections::<PrivateKeyDer<'static>>(text).next() {
+        Some(key) => return Ok(PrivateKeyDer::try_from(key.secret_der().to_vec()).unwrap_or(key)),
+        None if String::from_utf8_lossy(text).contains("ENCRYPTED") => "it has a passphrase; `openssl pkey` removes it",
+        None => "no PEM block holds one",
+    };
+    Err(Error::Key(reason.to_owned()))
+}
+
+pub fn encode(label: &str, der: &[u8]) -> String {
+    pem::encode_config(&Pem::new(label, der), EncodeConfig::new().set_line_ending(LineEnding::LF))
+}

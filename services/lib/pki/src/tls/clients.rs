@@ -1,0 +1,98 @@
+//! Verification of clients in a handshake.
+
+use std::sync::Arc;
+
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme};
+use rustls_pki_types::{CertificateDer, UnixTime};
+
+use super::possession;
+use crate::verify::signature::ALGORITHMS;
+use crate::{Purpose, Refusal, Roots};
+
+#[derive(Debug)]
+struct Clients {
+    /// `None` leaves the chain to be verified after the handshake.
+    roots: Option<Roots>,
+    is_mandatory: bool,
+    hints: Vec<DistinguishedName>,
+}
+
+impl Roots {
+    /// Builds a verifier that ends the handshake at an invalid certificate.
+    #[must_use]
+    pub fn client_verifier(&self, is_mandatory: bool) -> Arc<dyn ClientCertVerifier> {
+        Arc::new(Clients { roots: Some(self.clone()), is_mandatory, hints: hints([self]) })
+    }
+}
+
+/// Builds a verifier that asks for a certificate from the `wanted` roots, but takes any whose key the client holds, as
+/// Go's `RequestClientCert`. Nothing in that certificate is true until [`Roots::verify`] says so.
+pub fn possession_verifier<'a>(wanted: impl IntoIterator<Item = &'a Roots>) -> Arc<dyn ClientCertVerifier> {
+    Arc::new(Clients { roots: None, is_mandatory: false, hints: hints(wanted) })
+}
+
+fn hints<'a>(all: impl IntoIterator<Item = &'a Roots>) -> Vec<DistinguishedName> {
+    all.into_iter().flat_map(Roots::subjects).map(|subject| subject.to_vec().into()).collect()
+}
+
+/// Chooses the error by its alert, which is all that the client learns.
+fn with_alert(refusal: Refusal) -> CertificateError {
+    match refusal {
+        Refusal::UnknownAuthority => CertificateError::UnknownIssuer,
+        Refusal::Candidate { reason, .. } if *reason == Refusal::Signature => CertificateError::UnknownIssuer,
+        Refusal::Expired { .. } => CertificateError::Expired,
+        Refusal::NotYetValid { .. } => CertificateError::NotValidYet,
+        other => CertificateError::Other(OtherError(Arc::new(other))),
+    }
+}
+
+impl ClientCertVerifier for Clients {
+    fn offer_client_auth(&self) -> bool {
+        self.roots.is_some() || !self.hints.is_empty()
+    }
+
+    fn client_auth_mandatory(&self) -> bool {
+        self.is_mandatory
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &self.hints
+    }
+
+    fn verify_client_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        if let Some(roots) = &self.roots {
+            let presented = [std::slice::from_ref(leaf), others].concat();
+            roots.verify(&presented, Purpose::Client, now.as_secs().cast_signed()).map_err(with_alert)?;
+        }
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        possession::tls12(message, leaf, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        possession::tls13(message, leaf, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        ALGORITHMS.supported_schemes()
+    }
+}

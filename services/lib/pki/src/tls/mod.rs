@@ -1,0 +1,61 @@
+//! Our verifier and key loading for rustls, whose own refuse much that Go takes.
+
+mod clients;
+mod pinned;
+mod possession;
+mod servers;
+mod unverified;
+
+use std::sync::Arc;
+
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{CertificateError, ClientConfig, OtherError};
+use rustls_pki_types::CertificateDer;
+
+pub use clients::possession_verifier;
+pub use pinned::{pin, pinned_client};
+pub use unverified::unverified_client;
+
+use crate::{CertInfo, Error, Refusal, pem_text};
+
+/// Pairs a PEM chain, leaf first, with its PEM key, as Go's `tls.X509KeyPair`. Both may be the same text.
+///
+/// # Errors
+/// Either is missing or malformed, the key is of an unsupported type, or they do not match.
+pub fn certified_key(chain: &[u8], key: &[u8]) -> Result<CertifiedKey, Error> {
+    let chain: Vec<CertificateDer<'static>> = pem_text::sections(chain).collect();
+    let leaf = CertInfo::from_der(chain.first().ok_or_else(Error::no_certificate)?)?;
+    let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&pem_text::private_key(key)?);
+    let key = key.map_err(|_| Error::unsupported_key())?;
+    if key.public_key().is_none_or(|public| *public != *leaf.public_key_info) {
+        return Err(Error::Mismatch(leaf.common_name));
+    }
+    Ok(CertifiedKey::new(chain, key))
+}
+
+/// Makes a client present a certificate.
+pub fn present(client: &mut ClientConfig, identity: CertifiedKey) {
+    client.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));
+}
+
+impl Refusal {
+    /// Finds the refusal among the causes of a failed connection.
+    #[must_use]
+    pub fn behind<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Self> {
+        use rustls::Error::{InvalidCertificate, Other};
+        if let Some(Other(inner) | InvalidCertificate(CertificateError::Other(inner))) = error.downcast_ref() {
+            return inner.0.downcast_ref();
+        }
+        // The source of an I/O error skips the error that it wraps.
+        match error.downcast_ref::<std::io::Error>() {
+            Some(error) => Self::behind(error.get_ref()?),
+            None => Self::behind(error.source()?),
+        }
+    }
+}
+
+impl From<Refusal> for rustls::Error {
+    fn from(refusal: Refusal) -> Self {
+        Self::Other(OtherError(Arc::new(refusal)))
+    }
+}

@@ -1,0 +1,103 @@
+//! The search for a valid path from a leaf to a root, depth first and with a bounded cost.
+
+use super::{Certificate, Purpose, Refusal, Root};
+use crate::name;
+
+/// Go's limits, which here hold for the whole search.
+const MAX_SIGNATURE_CHECKS: usize = 100;
+const MAX_NAME_COMPARISONS: usize = 250_000;
+/// Bounds the recursion. Real paths have up to five certificates.
+const MAX_PATH_LENGTH: usize = 16;
+
+struct Search<'a> {
+    roots: &'a [Root],
+    intermediates: &'a [Certificate<'a>],
+    purpose: Purpose<'a>,
+    now: i64,
+    signature_checks: usize,
+    name_comparisons: usize,
+}
+
+/// Returns the expiry of the first valid path.
+pub(super) fn build(
+    leaf: &Certificate<'_>,
+    intermediates: &[Certificate<'_>],
+    roots: &[Root],
+    purpose: Purpose<'_>,
+    now: i64,
+) -> Result<i64, Refusal> {
+    let mut search = Search { roots, intermediates, purpose, now, signature_checks: 0, name_comparisons: 0 };
+    if roots.iter().any(|root| *root.der == *leaf.der) { search.finish(&[leaf]) } else { search.extend(&[leaf]) }
+}
+
+impl Search<'_> {
+    /// Tries every possible issuer of the last certificate in `path`, which starts with the leaf.
+    fn extend(&mut self, path: &[&Certificate<'_>]) -> Result<i64, Refusal> {
+        let child = path.last().filter(|_| path.len() < MAX_PATH_LENGTH).ok_or(Refusal::Limit("path length"))?;
+        let issuer = child.x509.issuer().as_raw();
+        let roots = self.roots.iter().filter(|root| root.subject == issuer);
+        let roots: Vec<_> = roots.filter_map(|root| Certificate::parse(&root.der).ok()).collect();
+        let intermediates = self.intermediates.iter().filter(|candidate| candidate.subject() == issuer);
+        let candidates = roots.iter().map(|root| (root, true)).chain(intermediates.map(|other| (other, false)));
+        let mut hint = None;
+        let mut refusal = None;
+        for (parent, is_root) in candidates.filter(|(parent, _)| !path.iter().any(|used| is_same(used, parent))) {
+            self.signature_checks += 1;
+            if self.signature_checks > MAX_SIGNATURE_CHECKS {
+                return Err(Refusal::Limit("signature check attempts"));
+            }
+            if let Err(reason) = child.check_signed_by(parent) {
+                let name = name::common_name(parent.x509.subject());
+                hint.get_or_insert(Refusal::Candidate { name, reason: Box::new(reason) });
+                continue;
+            }
+            match self.through(path, parent, is_root) {
+                Ok(expiry) => return Ok(expiry),
+                Err(reason) => refusal = refusal.or(Some(reason)),
+            }
+        }
+        Err(refusal.or(hint).unwrap_or(Refusal::UnknownAuthority))
+    }
+
+    /// Continues with a `parent` that has signed the last certificate in `path`.
+    fn through(&mut self, path: &[&Certificate<'_>], parent: &Certificate<'_>, is_root: bool) -> Result<i64, Refusal> {
+        parent.check_usable(self.now)?;
+        // Otherwise every user with a certificate of version 1 could issue others.
+        if !is_root && !parent.extensions.is_ca {
+            return Err(Refusal::NotAuthorizedToSign);
+        }
+        if parent.extensions.max_path_length.is_some_and(|most| path.len() - 1 > most as usize) {
+            return Err(Refusal::PathLength);
+        }
+        let longer = [path, &[parent]].concat();
+        if is_root { self.finish(&longer) } else { self.extend(&longer) }
+    }
+
+    /// Checks a path that ends in a root. Names are compared only now, so that a stranger cannot cause that work.
+    fn finish(&mut self, path: &[&Certificate<'_>]) -> Result<i64, Refusal> {
+        for (depth, authority) in path.iter().enumerate() {
+            let constraints = &authority.extensions.name_constraints;
+            for name in path[..depth].iter().flat_map(|below| below.extensions.names.iter().flatten()) {
+                self.name_comparisons += constraints.count();
+                if self.name_comparisons > MAX_NAME_COMPARISONS {
+                    return Err(Refusal::Limit("name comparisons"));
+                }
+                constraints.check(*name)?;
+            }
+        }
+        if path.iter().rev().skip(1).any(|certificate| certificate.extensions.requires_policy) {
+            return Err(Refusal::Policies);
+        }
+        if !path.iter().all(|certificate| certificate.allows(self.purpose)) {
+            return Err(Refusal::Usage);
+        }
+        Ok(path.iter().map(|certificate| certificate.not_after()).fold(i64::MAX, i64::min))
+    }
+}
+
+/// Recognizes a cross-signed copy too, which would make a loop.
+fn is_same(one: &Certificate<'_>, other: &Certificate<'_>) -> bool {
+    one.subject() == other.subject()
+        && one.x509.public_key().raw == other.x509.public_key().raw
+        && one.extensions.names == other.extensions.names
+}

@@ -1,0 +1,71 @@
+//! The one verifier of certificates. Its rules are those of Go's `x509.Certificate.Verify`, because people bring
+//! certificates that were made for Go programs: version 1, a leaf marked as a CA, or one that is its own trust anchor.
+//!
+//! Two things that Go takes are refused on purpose: RSA keys below 2048 bits, and CAs that require explicit policies.
+
+mod certificate;
+mod chain;
+mod constraints;
+mod hostname;
+mod refusal;
+pub(crate) mod signature;
+
+use std::sync::Arc;
+
+use rustls_pki_types::{CertificateDer, ServerName};
+
+pub(crate) use certificate::Certificate;
+pub use refusal::Refusal;
+
+use crate::{Error, pem_text};
+
+/// The role in which a peer presents its certificate.
+#[derive(Clone, Copy, Debug)]
+pub enum Purpose<'a> {
+    Client,
+    Server(&'a ServerName<'a>),
+}
+
+/// Trusted certificates, which clones share. The default trusts nobody.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Roots(Arc<[Root]>);
+
+#[derive(Debug, PartialEq, Eq)]
+struct Root {
+    subject: Vec<u8>,
+    der: CertificateDer<'static>,
+}
+
+impl Roots {
+    /// Reads a bundle. As Go's `AppendCertsFromPEM`, it skips whatever is not a well-formed certificate.
+    ///
+    /// # Errors
+    /// No certificate is left.
+    pub fn from_pem(bundle: &[u8]) -> Result<Self, Error> {
+        let root = |der: CertificateDer<'static>| {
+            let subject = Certificate::parse(&der).ok()?.subject().to_vec();
+            Some(Root { subject, der })
+        };
+        let roots: Arc<[Root]> = pem_text::sections(bundle).filter_map(root).collect();
+        if roots.is_empty() { Err(Error::no_certificate()) } else { Ok(Self(roots)) }
+    }
+
+    /// Verifies a peer's certificates, its own first and the others in any order, and returns the time at which the
+    /// path to the root expires. Times are seconds since 1970. The caller must know that the peer holds the key.
+    ///
+    /// # Errors
+    /// No path to a root is valid for the purpose.
+    pub fn verify(&self, presented: &[CertificateDer<'_>], purpose: Purpose<'_>, now: i64) -> Result<i64, Refusal> {
+        let parsed = presented.iter().map(|der| Certificate::parse(der)).collect::<Result<Vec<_>, _>>()?;
+        let (leaf, intermediates) = parsed.split_first().ok_or(Refusal::Malformed("certificate"))?;
+        leaf.check_usable(now)?;
+        if let Purpose::Server(name) = purpose {
+            hostname::check(leaf, name)?;
+        }
+        chain::build(leaf, intermediates, &self.0, purpose, now)
+    }
+
+    pub(crate) fn subjects(&self) -> impl Iterator<Item = &[u8]> {
+        self.0.iter().map(|root| root.subject.as_slice())
+    }
+}

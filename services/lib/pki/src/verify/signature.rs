@@ -1,0 +1,66 @@
+//! Signatures of certificates, requests and handshakes, checked with the algorithms of rustls's provider.
+
+use std::sync::LazyLock;
+
+use rustls::crypto::WebPkiSupportedAlgorithms;
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls_pki_types::SignatureVerificationAlgorithm;
+use x509_parser::asn1_rs::BitString;
+use x509_parser::public_key::PublicKey;
+use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo};
+
+use super::Refusal;
+use crate::der;
+
+pub static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
+    LazyLock::new(|| default_provider().signature_verification_algorithms);
+
+/// The provider has none of these. They are listed to give the reason.
+const INSECURE: [(&str, &str); 3] =
+    [("1.2.840.113549.1.1.4", "MD5-RSA"), ("1.2.840.113549.1.1.5", "SHA1-RSA"), ("1.2.840.10045.4.1", "ECDSA-SHA1")];
+
+/// Checks the signature of a certificate or request.
+pub fn check(
+    key: &SubjectPublicKeyInfo<'_>,
+    algorithm: &AlgorithmIdentifier<'_>,
+    message: &[u8],
+    signature: &BitString<'_>,
+) -> Result<(), Refusal> {
+    let dotted = algorithm.algorithm.to_id_string();
+    if let Some((_, name)) = INSECURE.iter().find(|(oid, _)| *oid == dotted) {
+        return Err(Refusal::InsecureAlgorithm(name));
+    }
+    if signature.unused_bits != 0 {
+        return Err(Refusal::Signature);
+    }
+    // Tools encode the parameters in several ways. Only PSS has any that matter, and its three hashes are all tried.
+    let oid = der::element(der::OID, &[algorithm.algorithm.as_bytes()]);
+    let named = ALGORITHMS.all.iter().copied().filter(|known| known.signature_alg_id().starts_with(&oid));
+    check_with(key, named, message, &signature.data)
+}
+
+/// Checks a signature with those of the `algorithms` that fit the key's type and curve.
+pub fn check_with(
+    key: &SubjectPublicKeyInfo<'_>,
+    algorithms: impl Iterator<Item = &'static dyn SignatureVerificationAlgorithm>,
+    message: &[u8],
+    signature: &[u8],
+) -> Result<(), Refusal> {
+    check_key_size(key)?;
+    let parts = der::sequence(key.raw).unwrap_or_default();
+    let [key_type, _] = parts.as_slice() else { return Err(Refusal::Malformed("public key")) };
+    let mut fitting = algorithms.filter(|known| *known.public_key_alg_id() == *key_type.content).peekable();
+    fitting.peek().ok_or(Refusal::UnknownAlgorithm)?;
+    let is_valid =
+        fitting.any(|known| known.verify_signature(&key.subject_public_key.data, message, signature).is_ok());
+    if is_valid { Ok(()) } else { Err(Refusal::Signature) }
+}
+
+/// Gives the reason for a key that the provider would refuse without one.
+pub fn check_key_size(key: &SubjectPublicKeyInfo<'_>) -> Result<(), Refusal> {
+    let Ok(PublicKey::RSA(rsa)) = key.parsed() else { return Ok(()) };
+    match 8 * rsa.modulus.iter().skip_while(|byte| **byte == 0).count() {
+        2048..=8192 => Ok(()),
+        bits => Err(Refusal::KeySize(bits)),
+    }
+}
