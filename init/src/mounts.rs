@@ -116,8 +116,9 @@ pub fn data_dirs() -> Outcome {
     let _ = std::os::unix::fs::symlink("/run/lock", "/var/lock");
     cni::restore_plugins(Path::new(cni::PLUGINS))?;
     cni::remove_torn_results(Path::new(cni::RESULTS));
-    host_paths::make_directories()?;
-    Ok(format!("{} directories", DATA_DIRS.len()))
+    // Pods can put a file in the place of these, or fill the disk, and the system runs without them.
+    let lacking = host_paths::make_directories().err().map(|error| format!("; host paths: {error}"));
+    Ok(format!("{} directories{}", DATA_DIRS.len(), lacking.unwrap_or_default()))
 }
 
 fn mount_all(table: &'static [Mount]) -> Outcome {
