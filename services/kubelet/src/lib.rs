@@ -94,7 +94,8 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let (wake, mut woken) = mpsc::unbounded_channel();
     let shared = Arc::new(build(&flags, config, network_ready, pressure_receiver, wake)?);
     let workers = PodWorkers::new(Arc::clone(&shared));
-    let (pki, serving) = (flags.certificate_dir(), Arc::default());
+    let pki = flags.certificate_dir();
+    let serving = Arc::new(certificates::ServingCertificate::new(&shared.config)?);
     let mut tasks = tokio::task::JoinSet::<Outcome>::new();
     tasks.spawn(server::healthz(Arc::clone(&shared), shutdown.clone()));
     tasks.spawn(server::run(Arc::clone(&shared), Arc::clone(&serving), shutdown.clone()));

@@ -38,13 +38,25 @@ const CSR_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Initial and maximum retry delay.
 const RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(300));
 
-/// The current serving certificate. Handshakes fail until one is issued.
-#[derive(Debug, Default)]
-pub struct ServingCertificate(RwLock<Option<Arc<CertifiedKey>>>);
+/// The serving certificate that the cluster has issued, else that of `tlsCertFile`. Without either, handshakes fail.
+#[derive(Debug)]
+pub struct ServingCertificate {
+    issued: RwLock<Option<Arc<CertifiedKey>>>,
+    file: Option<Arc<dyn ResolvesServerCert>>,
+}
+
+impl ServingCertificate {
+    pub fn new(config: &KubeletConfiguration) -> Result<Self, daemon::Failure> {
+        let has_file = !config.server_tls_bootstrap || !config.tls_cert_file.as_os_str().is_empty();
+        let file = has_file.then(|| daemon::tls::key_pair(&config.tls_cert_file, &config.tls_private_key_file));
+        Ok(ServingCertificate { issued: RwLock::new(None), file: file.transpose()? })
+    }
+}
 
 impl ResolvesServerCert for ServingCertificate {
-    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let current = self.0.read().clone();
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let issued = self.issued.read().clone();
+        let current = issued.or_else(|| self.file.as_ref()?.resolve(hello));
         if current.is_none() {
             tracing::warn!("no serving certificate available for the kubelet");
         }
@@ -115,7 +127,7 @@ pub async fn run(shared: Arc<Shared>, serving: Arc<ServingCertificate>, role: Ro
         Role::Client => shared.client.set_certificate(pem.as_bytes()).map_err(daemon::Failure::from),
         Role::Server => {
             let key = daemon::tls::certified_key(pem)?;
-            *serving.0.write() = Some(Arc::new(key));
+            *serving.issued.write() = Some(Arc::new(key));
             Ok(())
         }
     };

@@ -69,11 +69,7 @@ pub async fn run(shared: Arc<Shared>, serving: Arc<ServingCertificate>, shutdown
     let config = &shared.config;
     let ca = &config.authentication.x509.client_ca_file;
     let ca = Some(ca.as_path()).filter(|path| !path.as_os_str().is_empty());
-    let certificate: Arc<dyn rustls::server::ResolvesServerCert> = match config.server_tls_bootstrap {
-        true => serving,
-        false => daemon::tls::key_pair(&config.tls_cert_file, &config.tls_private_key_file)?,
-    };
-    let tls = SecureServing::new(certificate, [ca], &config.tls_options()?)?;
+    let tls = SecureServing::new(serving, [ca], &config.tls_options()?)?;
     let address = SocketAddr::new(config.address, config.port);
     let listener = TcpListener::bind(address).await.map_err(|e| format!("{address}: {e}"))?;
     let webhook_auth = auth::WebhookAuth::new(Arc::clone(&shared));
