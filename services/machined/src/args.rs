@@ -15,7 +15,7 @@ const ADDITIVE_FLAGS: [&str; 2] = ["enable-admission-plugins", "register-with-ta
 pub(crate) const STORE_DATA: &str = "/var/lib/store";
 /// Makes a store without data join the members that it lists.
 pub(crate) const STORE_JOIN_FILE: &str = "/var/lib/store/join";
-const PKI: &str = "/etc/kubernetes/pki";
+pub(crate) const PKI: &str = "/etc/kubernetes/pki";
 const AUDIT_POLICY: &str = "/etc/kubernetes/audit-policy.yaml";
 const ADMISSION: &str = "/etc/kubernetes/admission.yaml";
 const ENCRYPTION: &str = "/etc/kubernetes/encryption.yaml";

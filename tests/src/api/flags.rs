@@ -1,12 +1,15 @@
 //! The table of flags agrees with the `--help` of upstream's programs and of etcd, and with our own parsers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use component_flags::admission::PLUGINS;
-use component_flags::{API_SERVER, COMPONENTS, CONTROLLER_MANAGER, Component, Error, Kind, STORE, Support};
+use component_flags::{
+    API_SERVER, COMPONENTS, CONTROLLER_MANAGER, Component, Error, KUBELET, Kind, STORE, Support, Verdict,
+};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::session;
@@ -32,6 +35,7 @@ pub async fn run(stack: Stack) -> Result<()> {
         let without = names_after(&help_of(CONTROLLER_MANAGER)?, "All controllers: ")?.join(",-");
         let flags = ["--kubeconfig=k", "--check-config", &format!("--controllers=*,-{without}")];
         printed(ours(CONTROLLER_MANAGER)?.args(flags))?;
+        kubeadms_kubelet_configuration(&programs)?;
     }
     request_timeout(&stack).await
 }
@@ -73,6 +77,20 @@ fn upstream_flags(component: Component, text: &str) -> Result<()> {
         }
     }
     help(with_defaults).map(drop)
+}
+
+/// The file that kubeadm writes can be pasted into `extraConfig`.
+fn kubeadms_kubelet_configuration(programs: &Path) -> Result<()> {
+    let print = ["config", "print", "init-defaults", "--component-configs=KubeletConfiguration"];
+    let documents = String::from_utf8(Command::new(programs.join("kubeadm")).args(print).output()?.stdout)?;
+    let (_, text) = documents.rsplit_once("---\n").context("kubeadm printed no documents")?;
+    let document = apimachinery::yaml::document(text)?;
+    for (name, value) in document.tree.as_object().context("no mapping")? {
+        ensure!(!matches!(KUBELET.judge_field(name, value)?, Some(Verdict::Managed(_))), "{name} cannot be {value}");
+    }
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, text)?;
+    printed(ours(KUBELET)?.args(["--kubeconfig=k", "--check-config", "--config"]).arg(file.path())).map(drop)
 }
 
 /// A request whose body never comes ends long before the default of a minute.

@@ -82,6 +82,10 @@ async fn ask(paths: &Paths, (service, section, flag): Subject, inputs: &[Entry],
         files::replace(Path::new(&copy), file.content.as_bytes(), true, false).map_err(|error| failed(&error))?;
         arguments = arguments.replace(&file.path, &copy);
     }
+    if let Some((flag, path)) = foreign_files(&arguments).find(|(_, path)| !paths.at(path).exists()) {
+        let reason = format!("{flag}: the machine has no file {path}");
+        return Err(Status::invalid_argument(format!("{section}: {service} would not start: {reason}")));
+    }
     let mut command = tokio::process::Command::new(paths.at("/usr/bin").join(service));
     command.args(arguments.lines()).arg(flag).env("RUST_LOG", "off").stdin(Stdio::null()).kill_on_drop(true);
     let output = command.output().await.map_err(|error| failed(&error))?;
@@ -90,6 +94,16 @@ async fn ask(paths: &Paths, (service, section, flag): Subject, inputs: &[Entry],
     }
     let reason = in_terms_of_fields(&String::from_utf8_lossy(&output.stderr).replace(&prefix, ""), service);
     Err(Status::invalid_argument(format!("{section}: {service} would not start: {reason}")))
+}
+
+/// Lists the flags that name a certificate or key outside our directory, as those of other distributions do. A
+/// service's own check opens no certificates, since ours may not exist yet.
+fn foreign_files(arguments: &str) -> impl Iterator<Item = (&str, &str)> {
+    const ENDINGS: [&str; 7] = ["ca-file", "cafile", "cert-file", "certfile", "key-file", "keyfile", "-authority"];
+    let names_file =
+        |flag: &str| flag.starts_with("--kubelet-client-") || ENDINGS.iter().any(|end| flag.ends_with(end));
+    let flags = arguments.lines().filter_map(|line| line.split_once('='));
+    flags.filter(move |(flag, path)| names_file(flag) && !path.starts_with(args::PKI))
 }
 
 /// Rewrites a service's complaint for someone who has never seen the files that machined renders, or their lines.

@@ -107,10 +107,11 @@ fn reports(context: &Context) -> Result<()> {
         refused(with("machine: {kubelet: {extraArgs: {max-pod: 5}}}"), "unknown flag (did you mean max-pods?)")?;
         refused(with("cluster: {apiServer: {extraArgs: {authorization-config: /x}}}"), "is not supported: use RBAC")?;
     }
-    // Only the services know these limits.
+    // Only the machine can find these faults.
     for patch in [
         "machine: {kubelet: {extraArgs: {image-gc-high-threshold: 10}}}",
         "cluster: {apiServer: {extraArgs: {secure-port: 70000}}}",
+        "cluster: {apiServer: {extraArgs: {kubelet-certificate-authority: /var/lib/rancher/ca.crt}}}",
         "cluster: {controllerManager: {extraArgs: {leader-elect-renew-deadline: 1m}}}",
         "cluster: {scheduler: {extraArgs: {leader-elect-renew-deadline: 1m}}}",
         "cluster: {etcd: {extraArgs: {heartbeat-interval: 5000}}}",

@@ -119,9 +119,11 @@ pub(crate) const SETTINGS: &[Group] = &[
         Managed("pods run in the machine's own containerd and cgroups"),
         &[
             flag("cgroups-per-qos", Bool).sets("cgroupsPerQOS").unless(&["true"]),
-            flag("container-runtime-endpoint", Text)
-                .sets("containerRuntimeEndpoint")
-                .unless(&["unix:///run/containerd/containerd.sock", "unix:///var/run/containerd/containerd.sock"]),
+            flag("container-runtime-endpoint", Text).sets("containerRuntimeEndpoint").unless(&[
+                "",
+                "unix:///run/containerd/containerd.sock",
+                "unix:///var/run/containerd/containerd.sock",
+            ]),
         ],
     ),
     (
