@@ -12,7 +12,7 @@ apiVersion: v1
 kind: Pod
 metadata: {name: life}
 spec:
-  terminationGracePeriodSeconds: 2
+  terminationGracePeriodSeconds: 20
   volumes: [{name: vars, emptyDir: {}}]
   initContainers:
   - name: first
