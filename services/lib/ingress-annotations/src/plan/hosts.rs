@@ -42,6 +42,11 @@ impl<'a> Plan<'a> {
         let has_tls = members().any(|(_, ingress)| !tree::items(ingress.object, &["spec", "tls"]).is_empty());
         let mut host = Host { locations: Vec::from_iter(app_root), has_tls, ..Host::default() };
         for entry in entries {
+            // In another class, the same path can rank higher than its owner's.
+            let owner = owners[&(entry.path, entry.path_type)].ingress;
+            if self.ingresses[owner].is_guarded() && !self.ingresses[entry.ingress].is_guarded() {
+                continue;
+            }
             let canary = canaries.get(&(entry.path, entry.path_type));
             let action = self.action(name, entry, canary, restriction.as_deref());
             if entry.path_type.is_some() {

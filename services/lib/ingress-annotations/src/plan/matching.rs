@@ -50,13 +50,18 @@ impl<'a> Ingress<'a> {
         self.annotations.routing.use_regex || self.annotations.routing.rewrites(path)
     }
 
+    /// Tells whether it keeps some clients out, or all.
+    pub(super) fn is_guarded(&self) -> bool {
+        self.is_closed || self.annotations.access.is_restricted()
+    }
+
     /// Makes the locations of a path. `is_regex_host` is true if any path of the host asks for regular expressions.
     pub(super) fn locations(&mut self, entry: Entry<'a>, action: Action<'a>, is_regex_host: bool) -> Vec<Location<'a>> {
         let path = entry.path;
         let bare = path.trim_end_matches('/');
         let folder = format!("{bare}/");
         // In any class, a restriction must cover all that it covered before, or an open neighbour would get the rest.
-        let is_guarded = self.is_closed || self.annotations.access.is_restricted();
+        let is_guarded = self.is_guarded();
         let is_like_nginx = self.annotations.has_nginx_class || is_guarded;
         let is_guarded_pattern = is_guarded && path.contains(pattern::OPERATORS);
         if self.asks_for_regex(path) {
@@ -67,17 +72,22 @@ impl<'a> Ingress<'a> {
         }
         let is_regex = is_like_nginx && is_regex_host;
         let is_prefix = entry.path_type == Some("Prefix");
+        let is_exact = entry.path_type == Some("Exact");
         let mut locations = Vec::new();
+        // Outside the class nginx, a restriction only adds locations, so the path keeps its precedence.
+        if !self.annotations.has_nginx_class || (!is_regex && (is_exact || is_prefix)) {
+            locations.push(if is_exact {
+                entry.location(Matcher::Exact(path.to_owned()), Rank::Exact, action.clone())
+            } else {
+                entry.location(Matcher::Prefix(bare.to_owned()), Rank::of(&folder), action.clone())
+            });
+        }
         if is_regex || is_guarded_pattern {
             locations.push(self.regex_location(entry, path, action.clone()));
         }
         if is_regex {
             locations.extend((is_prefix && folder != path).then(|| self.regex_location(entry, &folder, action)));
-        } else if entry.path_type == Some("Exact") {
-            locations.push(entry.location(Matcher::Exact(path.to_owned()), Rank::Exact, action));
-        } else if is_prefix || !is_like_nginx {
-            locations.push(entry.location(Matcher::Prefix(bare.to_owned()), Rank::of(&folder), action));
-        } else {
+        } else if is_like_nginx && !is_exact && !is_prefix {
             if folder == path && !bare.is_empty() {
                 // nginx sends a client on to the folder, unless another location has the name without the slash.
                 let redirect = Redirect::new(StatusCode::MOVED_PERMANENTLY, "$scheme://$http_host$uri/$is_args$args");

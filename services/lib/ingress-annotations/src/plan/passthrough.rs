@@ -14,10 +14,10 @@ impl<'a> Plan<'a> {
         let locations = || host.locations.iter().chain(&host.default_backend);
         let members: BTreeSet<usize> = locations().map(|location| location.ingress).collect();
         let owner = meta::namespace(self.ingresses[*members.first()?].object);
-        let is_restricted = members.iter().map(|index| &self.ingresses[*index]).any(|ingress| {
-            meta::namespace(ingress.object) == owner
-                && (ingress.is_closed || ingress.annotations.access.is_restricted())
-        });
+        let is_restricted = members
+            .iter()
+            .map(|index| &self.ingresses[*index])
+            .any(|ingress| meta::namespace(ingress.object) == owner && ingress.is_guarded());
         let mut found = None;
         for index in members {
             let ingress = &mut self.ingresses[index];
