@@ -9,6 +9,9 @@ use ipnet::IpNet;
 use super::reader::{Reader, WITH_VARIABLES};
 use crate::template::Template;
 
+/// The names in `auth-response-headers`. Each is compared with every header of every request.
+const RESPONSE_HEADERS: usize = 64;
+
 #[derive(Debug)]
 pub struct Access {
     allowlist: Option<Vec<IpNet>>,
@@ -93,6 +96,9 @@ impl ExternalAuth {
         let (is_tls, host, port, target) = reader.parse("auth-url", expected, split_url)?;
         let parameter = reader.text("auth-signin-redirect-param").unwrap_or("rd");
         let headers = reader.list("auth-response-headers", "a list of header names", |name| name.parse().ok());
+        if headers.as_ref().map_or(0, Vec::len) > RESPONSE_HEADERS {
+            reader.reject("auth-response-headers", &format!("a list of up to {RESPONSE_HEADERS} names"));
+        }
         Some(ExternalAuth {
             is_tls,
             host,

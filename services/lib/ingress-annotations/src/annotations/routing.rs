@@ -5,8 +5,8 @@ use http::StatusCode;
 use super::reader::{Reader, WITH_VARIABLES};
 use crate::template::Template;
 
-/// The aliases of one Ingress. Each repeats all routes of a host.
-const ALIASES: usize = 100;
+/// The aliases of one host. Each repeats all its routes.
+pub(crate) const ALIASES: usize = 100;
 
 #[derive(Debug)]
 pub struct Routing {

@@ -8,7 +8,7 @@ use http::StatusCode;
 use super::matching::{Matcher, Rank};
 use super::{Action, CHALLENGES, Claims, Entry, Host, Location, Plan};
 use crate::Finding;
-use crate::annotations::routing::Redirect;
+use crate::annotations::routing::{ALIASES, Redirect};
 
 /// Entries by their path and its type.
 type ByPath<'a> = BTreeMap<(&'a str, Option<&'a str>), Entry<'a>>;
@@ -129,7 +129,10 @@ impl<'a> Plan<'a> {
             }
             let Some(host) = ingress.hosts().next().and_then(|name| self.hosts.get_mut(name)) else { continue };
             for alias in &routing.aliases {
-                if taken.insert(alias.clone()) {
+                if host.aliases.len() == ALIASES && !taken.contains(alias) {
+                    let fault = format!("some aliases are beyond the limit of {ALIASES} for a host");
+                    ingress.findings.insert(Finding::ignored("TooLarge", &fault));
+                } else if taken.insert(alias.clone()) {
                     host.aliases.push(alias.clone());
                 } else if !host.aliases.contains(alias) {
                     ingress.findings.insert(Finding::ignored("HostConflict", &format!("the alias {alias} is in use")));

@@ -3,6 +3,8 @@
 mod hosts;
 mod matching;
 mod passthrough;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
