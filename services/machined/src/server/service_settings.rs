@@ -48,11 +48,15 @@ fn subjects(config: &Config) -> Vec<Subject> {
     all.into_iter().filter_map(|(subject, has_settings)| has_settings.then_some(subject)).collect()
 }
 
-/// Returns the argument file of a service, followed by the files that it names; nothing if the service is off.
-fn inputs(config: &Config, service: &str) -> Vec<Entry> {
+fn render(config: &Config) -> Vec<Entry> {
     // The machine may have no address yet.
     let ip = Ipv4Addr::LOCALHOST.into();
-    let all = args::files(config, &Node { hostname: "node".into(), ip, secondary_ip: None, addresses: vec![ip] }, true);
+    args::files(config, &Node { hostname: "node".into(), ip, secondary_ip: None, addresses: vec![ip] }, true)
+}
+
+/// Returns the argument file of a service, followed by the files that it names; nothing if the service is off.
+fn inputs(config: &Config, service: &str) -> Vec<Entry> {
+    let all = render(config);
     let path = SERVICES.iter().find(|spec| spec.name == service).map(|spec| spec.args_file());
     let Some(arguments) = all.iter().find(|file| Some(&file.path) == path.as_ref()) else { return Vec::new() };
     let named = all.iter().filter(|file| arguments.content.contains(&file.path));
@@ -65,7 +69,7 @@ pub(super) async fn check(paths: &Paths, old: Option<&Config>, new: &Config) -> 
         let inputs = inputs(new, service);
         if old.is_none_or(|old| self::inputs(old, service) != inputs) {
             let scratch = paths.at(SCRATCH).join(format!("{:x}", rand::random::<u64>()));
-            let outcome = ask(paths, subject, &inputs, &scratch).await;
+            let outcome = ask(paths, subject, &inputs, &own_credentials(new), &scratch).await;
             let _ = std::fs::remove_dir_all(scratch);
             outcome?;
         }
@@ -73,7 +77,13 @@ pub(super) async fn check(paths: &Paths, old: Option<&Config>, new: &Config) -> 
     Ok(())
 }
 
-async fn ask(paths: &Paths, (service, section, flag): Subject, inputs: &[Entry], scratch: &Path) -> Result<(), Status> {
+async fn ask(
+    paths: &Paths,
+    (service, section, flag): Subject,
+    inputs: &[Entry],
+    own: &[String],
+    scratch: &Path,
+) -> Result<(), Status> {
     let [arguments, named @ ..] = inputs else { return Ok(()) };
     let (mut arguments, prefix) = (arguments.content.clone(), scratch.display().to_string());
     let failed = |error: &dyn std::error::Error| Status::internal(format!("{service}: {error}"));
@@ -82,7 +92,8 @@ async fn ask(paths: &Paths, (service, section, flag): Subject, inputs: &[Entry],
         files::replace(Path::new(&copy), file.content.as_bytes(), true, false).map_err(|error| failed(&error))?;
         arguments = arguments.replace(&file.path, &copy);
     }
-    if let Some((flag, path)) = foreign_files(&arguments).find(|(_, path)| !paths.at(path).exists()) {
+    let is_missing = |path: &str| !own.iter().any(|known| known == path) && !paths.at(path).exists();
+    if let Some((flag, path)) = credential_files(&arguments).find(|(_, path)| is_missing(path)) {
         let reason = format!("{flag}: the machine has no file {path}");
         return Err(Status::invalid_argument(format!("{section}: {service} would not start: {reason}")));
     }
@@ -96,14 +107,26 @@ async fn ask(paths: &Paths, (service, section, flag): Subject, inputs: &[Entry],
     Err(Status::invalid_argument(format!("{section}: {service} would not start: {reason}")))
 }
 
-/// Lists the flags that name a certificate or key outside our directory, as those of other distributions do. A
-/// service's own check opens no certificates, since ours may not exist yet.
-fn foreign_files(arguments: &str) -> impl Iterator<Item = (&str, &str)> {
+/// Lists the paths of the certificates and keys that machined makes for the services, which may not exist yet.
+fn own_credentials(config: &Config) -> Vec<String> {
+    let mut plain = config.clone();
+    if let Role::ControlPlane(own) = &mut plain.role {
+        own.api_server.extra_args.clear();
+        own.controller_manager_args.clear();
+        own.scheduler.extra_args.clear();
+    }
+    let files = render(&plain);
+    let words = files.iter().flat_map(|file| file.content.split(['=', '"', '\n']));
+    words.filter(|word| word.starts_with(args::PKI)).map(str::to_owned).collect()
+}
+
+/// Lists the flags that name a certificate or key. A service's own check opens none of these.
+fn credential_files(arguments: &str) -> impl Iterator<Item = (&str, &str)> {
     const ENDINGS: [&str; 7] = ["ca-file", "cafile", "cert-file", "certfile", "key-file", "keyfile", "-authority"];
     let names_file =
         |flag: &str| flag.starts_with("--kubelet-client-") || ENDINGS.iter().any(|end| flag.ends_with(end));
     let flags = arguments.lines().filter_map(|line| line.split_once('='));
-    flags.filter(move |(flag, path)| names_file(flag) && !path.starts_with(args::PKI))
+    flags.filter(move |(flag, _)| names_file(flag))
 }
 
 /// Rewrites a service's complaint for someone who has never seen the files that machined renders, or their lines.
@@ -120,6 +143,18 @@ fn in_terms_of_fields(complaint: &str, service: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn a_certificate_is_not_ours_for_being_in_our_directory() {
+        let mut config = crate::tests::configuration();
+        let machine_config::Role::ControlPlane(role) = &mut config.role else { panic!("a worker") };
+        role.api_server.extra_args.insert("client-ca-file".into(), vec!["/etc/kubernetes/pki/users.crt".into()]);
+        let own = super::own_credentials(&config);
+        let files = super::render(&config);
+        let named = files.iter().flat_map(|file| super::credential_files(&file.content));
+        let foreign: Vec<_> = named.filter(|(_, path)| !own.iter().any(|known| known == path)).collect();
+        assert_eq!(foreign, [("--client-ca-file", "/etc/kubernetes/pki/users.crt")]);
+    }
+
     #[test]
     fn complaints_name_fields_instead_of_files() {
         for (complaint, expected) in [
