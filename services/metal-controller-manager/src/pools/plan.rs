@@ -15,6 +15,8 @@ use super::sharing::{Allocations, Terms};
 pub const CLASS: &str = "corten.dev/l2";
 /// The most annotations that one Event names.
 const REPORTED: usize = 8;
+/// The most addresses that one Service can name. All its ports are recorded for each.
+const REQUESTED: usize = 64;
 
 /// The condition type that marks a Service's addresses as allocated from a pool.
 pub const ASSIGNED_CONDITION: &str = "corten.dev/Assigned";
@@ -148,6 +150,9 @@ fn request<'p>(service: &'p Value, pools: &'p [Pool], counts: fn(&str) -> bool) 
     let listed = tree::items(service, &["spec", "ipFamilies"]);
     let families: Vec<bool> = listed.iter().map(|family| family == "IPv4").collect();
     let families = if families.is_empty() { vec![true] } else { families };
+    if annotations::elements(text).count() > REQUESTED {
+        return Err(format!("{field}: a Service can have up to {REQUESTED} addresses"));
+    }
     let mut fixed: Vec<IpAddr> = Vec::new();
     for ip in annotations::elements(text) {
         let parsed: IpAddr = ip.parse().map_err(|_| format!("{field}: {ip:?} is not an IP address"))?;

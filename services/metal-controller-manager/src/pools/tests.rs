@@ -58,6 +58,14 @@ fn the_oldest_service_gets_the_first_free_address() {
 }
 
 #[test]
+fn a_service_cannot_name_any_number_of_addresses() {
+    let ips: Vec<String> = (1..=65).map(|host| format!("192.0.2.{host}")).collect();
+    let greedy = service("1", &json!({}), &json!({ADDRESSES: ips.join(",")}), &[]);
+    let refusal = format!("1: {ADDRESSES}: a Service can have up to 64 addresses");
+    assert_eq!(decide(&[greedy], &["a=192.0.2.0/24"]), [refusal]);
+}
+
+#[test]
 fn invalid_initial_state_is_repaired() {
     let plain = |name, has: &[&str]| service(name, &json!({}), &json!({}), has);
     let pool = ["a=192.0.2.0/30"];
