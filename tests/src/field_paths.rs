@@ -30,7 +30,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
         "audit events, Tables and RangeAllocations are not in the table",
         "columnDefinitions range responseStatus sourceIPs",
     ),
-    ("JWT claims, JWKs and OIDC discovery", "aud crv exp iat iss issuer jti jwks_uri kid nbf sub use warnafter"),
+    ("JWT claims, JWKs and OIDC discovery", "aud crv exp iat iss issuer jti jwks_uri keys kid nbf sub use warnafter"),
     (
         "OpenAPI documents",
         "components consumes content in info openapi operationId produces requestBody responses schemas schemes \

@@ -197,12 +197,8 @@ fn build(
     let client = Client::from_kubeconfig(&flags.kubeconfig)?;
     let node_ips = node_ip::resolve(flags.node_ip.as_ref());
     let api = cri_api::Runtime::connect(cri_api::socket_path(&config.container_runtime_endpoint));
-    let cri = runtime::Cri {
-        api,
-        calls: Arc::default(),
-        exec_exits: Arc::default(),
-        is_ipv6_first: node_ips.first().is_some_and(IpAddr::is_ipv6),
-    };
+    let is_ipv6_first = node_ips.first().is_some_and(IpAddr::is_ipv6);
+    let cri = runtime::Cri { api, calls: Arc::default(), exec_exits: Arc::default(), is_ipv6_first };
     let mine = InformerParams { field_selector: format!("spec.nodeName={node_name}"), ..InformerParams::default() };
     let own = InformerParams { field_selector: format!("metadata.name={node_name}"), ..InformerParams::default() };
     Ok(Shared {

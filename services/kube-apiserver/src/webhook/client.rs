@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 /// Limit for the response to a [`Client::post`]. It leaves room for the largest object in a patch, in Base64.
 const MAX_RESPONSE: usize = 4 * body::LIMIT;
-/// As in client-go.
+/// The number of retries that client-go makes.
 const MAX_RETRIES: usize = 10;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Time after which new requests get new connections, and so a renewed client certificate. Go servers verify it in

@@ -11,7 +11,7 @@ pub(super) struct Reference {
 }
 
 impl Reference {
-    /// Parses `[HOST/]PATH[:TAG][@DIGEST]`.
+    /// Parses a reference of the form `[HOST/]PATH[:TAG][@DIGEST]`.
     pub(super) fn parse(text: &str) -> Result<Self, ImportError> {
         let is_host =
             |first: &str| first.contains(['.', ':']) || first == "localhost" || first.contains(char::is_uppercase);

@@ -169,7 +169,7 @@ fn validate_resize(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
     }
 }
 
-/// Follows upstream's `validatePodResizeContainerOrdering`.
+/// Keeps the containers and their order, as upstream's `validatePodResizeContainerOrdering`.
 fn validate_resize_order(list: &str, new: &Value, old: &Value) -> Vec<FieldError> {
     let new = items(new, &["spec", list]);
     let old = items(old, &["spec", list]);
