@@ -53,7 +53,8 @@ const NGINX: [(Treatment, &str); 4] = [
         proxy-ssl-ciphers proxy-ssl-protocols proxy-ssl-verify-depth relative-redirects service-upstream
         session-cookie-* ssl-ciphers ssl-prefer-server-ciphers upstream-hash-by-subset* use-port-in-redirects
         enable-global-auth=false enable-modsecurity=false enable-owasp-core-rules=false auth-tls-verify-client=off
-        add-base-url base-url-scheme client-max-body-size grpc-backend hsts* secure-backends websocket-services",
+        add-base-url base-url-scheme client-max-body-size grpc-backend hsts* secure-backends
+        enable-websocket websocket-services",
     ),
     (Treatment::ClosesHost, "auth-tls-secret server-snippet"),
 ];
@@ -146,6 +147,7 @@ mod tests {
             ("nginx.ingress.kubernetes.io/auth-type", "basic", Some(Strict)),
             ("nginx.ingress.kubernetes.io/whitelist-source-ranges", "10.0.0.0/8", Some(Closes)),
             ("nginx.ingress.kubernetes.io/proxy-buffer-size", "8k", Some(Harmless)),
+            ("nginx.ingress.kubernetes.io/enable-websocket", "true", Some(Harmless)),
             ("nginx.ingress.kubernetes.io/enable-modsecurity", "true", Some(Closes)),
             ("nginx.ingress.kubernetes.io/enable-modsecurity", "false", Some(Harmless)),
             ("traefik.ingress.kubernetes.io/router.entrypoints", "web, websecure", Some(Harmless)),
