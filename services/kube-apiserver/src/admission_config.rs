@@ -141,6 +141,16 @@ mod tests {
     }
 
     #[test]
+    fn pod_security_takes_its_older_versions() {
+        for version in ["v1alpha1", "v1beta1"] {
+            let head = HEAD.replace("admission.config.k8s.io/v1", &format!("admission.config.k8s.io/{version}"));
+            let text = format!("{head}    defaults:\n      enforce: baseline\n");
+            let read = AdmissionConfiguration::parse(&text).expect(version).pod_security;
+            assert_eq!(read.enforce.to_string(), "baseline:latest");
+        }
+    }
+
+    #[test]
     fn invalid_configuration_is_reported() {
         let webhooks = |file: &str| {
             let kind = "apiVersion: apiserver.config.k8s.io/v1, kind: WebhookAdmissionConfiguration";

@@ -8,7 +8,12 @@ use crate::config_file;
 
 use super::policy::{Level, Policy, Version};
 
-const POD_SECURITY: &str = "pod-security.admission.config.k8s.io/v1";
+/// The versions that upstream reads, all with the same fields.
+const VERSIONS: [&str; 3] = [
+    "pod-security.admission.config.k8s.io/v1",
+    "pod-security.admission.config.k8s.io/v1beta1",
+    "pod-security.admission.config.k8s.io/v1alpha1",
+];
 
 /// Settings of the PodSecurity plugin.
 #[derive(Clone, Debug)]
@@ -58,7 +63,7 @@ struct Defaults {
 /// Reads the PodSecurityConfiguration at the path `at` of its file.
 pub fn parse(tree: Map<String, Value>, lines: &Lines, at: &str) -> Result<Configuration, String> {
     let PodSecurityFile { defaults, exemptions } =
-        config_file::parse_embedded(tree, &[POD_SECURITY], "PodSecurityConfiguration", lines, at)?;
+        config_file::parse_embedded(tree, &VERSIONS, "PodSecurityConfiguration", lines, at)?;
     let policy =
         |mode, level, version| policy(mode, level, version).map_err(|reason| lines.place(&format!("{at}.{reason}")));
     let enforce = policy("enforce", defaults.enforce, defaults.enforce_version)?;
