@@ -154,7 +154,11 @@ fn encryption_and_audit(context: &Context) -> Result<()> {
     context.cortenctl(&["store", "snapshot", &file.display().to_string()])?;
     let snapshot = std::fs::read(&file)?;
     std::fs::remove_file(&file)?;
-    let shows = |text: &str| snapshot.windows(text.len()).any(|bytes| bytes == text.as_bytes());
+    let shows = |text: &str| {
+        // LZ4 can take a marker's ends into a match with the JSON around it.
+        let middle = &text.as_bytes()[3..text.len() - 3];
+        snapshot.windows(middle.len()).any(|bytes| bytes == middle)
+    };
     ensure!(shows(PLAIN), "the snapshot lacks the unencrypted control value");
     ensure!(!shows(&secret) && !shows(HIDDEN), "the snapshot contains a Secret in plain text");
 
