@@ -55,7 +55,7 @@ impl<'a> Plan<'a> {
                 host.default_backend = Some(entry.location(Matcher::Prefix(String::new()), Rank::First, action));
             }
         }
-        host.locations.sort_by(|a, b| b.rank.cmp(&a.rank));
+        self.order(name, &mut host.locations);
         host
     }
 

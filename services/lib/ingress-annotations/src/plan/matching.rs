@@ -5,9 +5,9 @@ use std::sync::Arc;
 use http::StatusCode;
 use regex::bytes::Regex;
 
-use super::{Action, Entry, Ingress, Location};
+use super::{Action, Entry, Ingress, Location, Plan};
 use crate::annotations::routing::Redirect;
-use crate::{Finding, pattern};
+use crate::{Effect, Finding, pattern};
 
 /// The regular expressions in one Ingress.
 const PATTERNS: usize = 256;
@@ -114,6 +114,33 @@ impl<'a> Ingress<'a> {
         };
         self.findings.insert(Finding::closed("UnsupportedPath", &fault));
         close_start(entry, text)
+    }
+}
+
+impl Plan<'_> {
+    /// Sorts the locations of a host by precedence. An open pattern goes after the restricted paths that it would hide.
+    pub(super) fn order(&mut self, host: &str, locations: &mut [Location<'_>]) {
+        locations.sort_by(|a, b| b.rank.cmp(&a.rank));
+        let guarded = locations.iter().rev().filter(|location| self.ingresses[location.ingress].is_guarded());
+        let guarded: Vec<(&str, &str)> = guarded.map(|each| (each.path, pattern::literal_start(each.path))).collect();
+        for location in locations.iter_mut() {
+            let ingress = &mut self.ingresses[location.ingress];
+            let Matcher::Pattern(regex) = &location.matcher else { continue };
+            if ingress.is_guarded() {
+                continue;
+            }
+            let own_start = pattern::literal_start(location.path).len().max(1);
+            let mut shorter = guarded.iter().take_while(|(path, _)| path.len() <= location.path.len());
+            if let Some((path, _)) =
+                shorter.find(|(_, start)| start.len() > own_start && regex.is_match(start.as_bytes()))
+            {
+                location.rank = Rank::Length(path.len() - 1, char::MAX.into());
+                let message =
+                    format!("{host}{} goes after the restricted path {path}, despite its length", location.path);
+                ingress.findings.insert(Finding { effect: Effect::Ignored, reason: "PathConflict", message });
+            }
+        }
+        locations.sort_by(|a, b| b.rank.cmp(&a.rank));
     }
 }
 
