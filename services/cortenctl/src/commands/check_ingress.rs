@@ -19,6 +19,21 @@ const CONFIG_MAPS: [&str; 6] = [
     "udp-services",
 ];
 
+/// The keys of those ConfigMaps that keep clients out.
+const RESTRICTIONS: [&str; 7] = [
+    "allowlist-source-range",
+    "whitelist-source-range",
+    "denylist-source-range",
+    "block-cidrs",
+    "block-referers",
+    "block-user-agents",
+    "global-auth-url",
+];
+const LOST_RESTRICTION: &str = "LostRestriction";
+/// The kinds in which Traefik, Contour and NGINX's own controller keep routes.
+const FOREIGN_ROUTES: [&str; 6] =
+    ["IngressRoute", "IngressRouteTCP", "IngressRouteUDP", "HTTPProxy", "VirtualServer", "TransportServer"];
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct CheckIngress {
     /// Files of YAML or JSON, folders to search for them, or - for standard input
@@ -60,6 +75,10 @@ pub(crate) fn run(args: &CheckIngress) -> anyhow::Result<()> {
     ensure!(manifests.unreadable.is_empty(), "not checked: {}", manifests.unreadable.join("; "));
     ensure!(count > 0, "the manifests contain no Ingress");
     ensure!(findings.iter().all(|(_, finding)| finding.effect != Effect::Closed), "some paths would be closed");
+    ensure!(
+        findings.iter().all(|(_, finding)| finding.reason != LOST_RESTRICTION),
+        "a global restriction would be lost"
+    );
     Ok(())
 }
 
@@ -114,8 +133,12 @@ impl Manifests {
             let is_nginx = CONFIG_MAPS.iter().any(|name| meta::name(object).ends_with(name));
             for (key, _) in object["data"].as_object().filter(|_| is_nginx).into_iter().flatten() {
                 let fault = format!("{key} is a setting for all of ingress-nginx");
-                all.push((manifest, Finding::ignored("IgnoredSetting", &fault)));
+                let reason = if RESTRICTIONS.contains(&key.as_str()) { LOST_RESTRICTION } else { "IgnoredSetting" };
+                all.push((manifest, Finding::ignored(reason, &fault)));
             }
+        }
+        for manifest in FOREIGN_ROUTES.into_iter().flat_map(|kind| self.of_kind(kind)) {
+            all.push((manifest, Finding::ignored("InvalidKind", "the gateway does not read this kind")));
         }
         all
     }

@@ -178,6 +178,8 @@ fn differences_are_told(context: &Context) -> Result<()> {
     for part in ["inner/all.yaml", "Ingress/moved/i8", "proxy-buffer-size is not", "hsts is a", "differences: 2\n"] {
         contains(&format!("{report}\n"), part)?;
     }
+    std::fs::write(folder.path().join("global.yaml"), settings.replace("hsts", "global-auth-url"))?;
+    contains(&format!("{:#}", check().err().context("a global restriction has passed")?), "would be lost")?;
     context.kubectl("annotate ingress i1 -n moved konghq.com/plugins=key")?;
     contains(&format!("{:#}", check().err().context("a closed Ingress has passed")?), "would be closed")?;
     let told =
