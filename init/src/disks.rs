@@ -204,7 +204,10 @@ fn mount_volumes(volumes: Volumes) -> Result<(Storage, String), Error> {
         // Log files are still open on the tmpfs.
         mount::unmount(target, true)?;
     }
-    mount::mount_dir(&data, target, "ext4", MsFlags::MS_NOATIME | MsFlags::MS_NODEV, None)?;
+    // By default the reserved blocks are root's, and so any pod's. With a user that `runAsUser` cannot name, they are
+    // left to the store and the other holders of CAP_SYS_RESOURCE.
+    let options = Some("resuid=4294967294");
+    mount::mount_dir(&data, target, "ext4", MsFlags::MS_NOATIME | MsFlags::MS_NODEV, options)?;
     if let Some(state) = &state {
         let flags = NO_DEVICES | MsFlags::MS_NOATIME | MsFlags::MS_NOEXEC;
         if let Err(error) = mount::mount_dir(state, Path::new(STATE_TARGET), "ext4", flags, None) {

@@ -175,8 +175,9 @@ impl Context {
         serde_json::from_str(&text).with_context(|| format!("kubectl get {words}"))
     }
 
+    /// Runs cortenctl, and agrees to whatever it would ask.
     pub fn cortenctl(&self, args: &[&str]) -> Result<String> {
-        output(qemu::kubectl::cortenctl(&self.cluster, &self.artifacts.cortenctl()).args(args))
+        output(qemu::kubectl::cortenctl(&self.cluster, &self.artifacts.cortenctl()).arg("--yes").args(args))
     }
 
     /// Runs cortenctl against one machine.

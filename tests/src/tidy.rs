@@ -267,6 +267,50 @@ fn every_crate_root_is_documented() {
     assert!(undocumented.is_empty(), "crate roots without //! documentation:\n{}", undocumented.join("\n"));
 }
 
+/// Code that spawns without `daemon::task`: that module, tools, and a connection's relay in a crate without `daemon`.
+const UNSUPERVISED: [&str; 4] = [
+    "services/lib/daemon/src/task/",
+    "services/cortenctl/",
+    "services/store/src/bin/",
+    "services/lib/cri-api/src/authority.rs",
+];
+
+#[test]
+fn services_say_how_each_task_is_supervised() {
+    let sources = files(&["services/*/src/*.rs"]);
+    let test_modules = test_modules(&sources);
+    let mut violations = Vec::new();
+    for (name, text) in &sources {
+        let mut exempt = test_modules.iter().map(String::as_str).chain(UNSUPERVISED);
+        if !name.ends_with("tests.rs") && !exempt.any(|prefix| name.starts_with(prefix)) {
+            let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+            violations.extend(bare_spawns(text).map(|line| format!("{name}:{line}")));
+        }
+    }
+    assert!(violations.is_empty(), "spawned without a wrapper of daemon::task:\n{}", violations.join("\n"));
+    assert_eq!(Vec::from_iter(bare_spawns("a.spawn();\nb.spawn(c());\nd.spawn(task::finite(e))")), [2]);
+}
+
+/// The numbers of the lines that spawn a task or thread without a wrapper.
+fn bare_spawns(text: &str) -> impl Iterator<Item = usize> {
+    let calls =
+        ["::spawn(", ".spawn(", "spawn_local(", "spawn_on("].into_iter().flat_map(|call| text.match_indices(call));
+    calls.filter_map(|(at, call)| {
+        let mut depth = 1;
+        let is_end = |c: char| {
+            depth += i32::from(c == '(') - i32::from(c == ')');
+            depth == 0
+        };
+        let argument = text[at + call.len()..].split(is_end).next()?.trim().trim_start_matches("daemon::");
+        let is_wrapped = ["lasting", "finite", "thread", "isolated"].iter().any(|wrapper| {
+            argument.starts_with(&format!("task::{wrapper}("))
+                || argument.contains(&format!("block_on(task::{wrapper}("))
+        });
+        // Without an argument, it starts a child process.
+        (!is_wrapped && !argument.is_empty()).then(|| text[..at].matches('\n').count() + 1)
+    })
+}
+
 #[test]
 fn no_merge_conflict_markers() {
     let markers = ["<".repeat(7) + " ", ">".repeat(7) + " "];

@@ -9,6 +9,8 @@ pub fn write(built: &Built, uki: &Path) -> Result<()> {
         // The boot loader orders the slots by the IMAGE_VERSION in it.
         (".osrel", read(&built.root_folder.join("etc/os-release"))?),
         (pe::CMDLINE, built.command_line().into_bytes()),
+        // For the system that upgrades to this image, and does not look into its root file system.
+        (pe::LOADER, read(&built.root_folder.join(built.board.arch.efi.loader_source))?),
         (".initrd", read(&built.initramfs)?),
         (".linux", read(&built.kernel)?),
     ];

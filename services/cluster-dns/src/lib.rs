@@ -32,8 +32,7 @@ use std::sync::Arc;
 
 use clap::Parser;
 use client::Client;
-use daemon::{Outcome, Running, Shutdown};
-use tokio::task::JoinSet;
+use daemon::{Outcome, Running, Shutdown, task};
 use tracing::info;
 
 use forward::Forwarder;
@@ -84,22 +83,22 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let resolver = Resolver::new(zone, Forwarder::new(&config.resolv_conf, addresses.clone()));
     let mut configurator = sync::Configurator::new(Arc::clone(&resolver), server, config.checkpoint);
     configurator.restore();
-    tokio::spawn(configurator.follow(client.clone()));
-    tokio::spawn(sync::follow_zone(client, Arc::clone(&resolver)));
+    tokio::spawn(task::lasting("settings", configurator.follow(client.clone())));
+    tokio::spawn(task::lasting("zone", sync::follow_zone(client, Arc::clone(&resolver))));
     let observed = Arc::clone(&resolver);
-    tokio::spawn(daemon::http::serve_metrics(config.metrics_bind_address, move || observed.metrics()));
-    let mut servers = JoinSet::new();
+    tokio::spawn(task::lasting(
+        "metrics",
+        daemon::http::serve_metrics(config.metrics_bind_address, move || observed.metrics()),
+    ));
     for mut address in addresses {
         if !address.ip().is_loopback() {
             address::add_to_loopback(address).await?;
-            servers.spawn(address::translate_port(address));
+            tokio::spawn(task::lasting("port translation", address::translate_port(address)));
             address.set_port(address::SOCKET_PORT);
         }
-        servers.spawn(server::Sockets::bind(address).await?.serve(Arc::clone(&resolver)));
+        tokio::spawn(task::lasting("server", server::Sockets::bind(address).await?.serve(Arc::clone(&resolver))));
         info!(%address, zone = config.cluster_domain, "serving");
     }
-    tokio::select! {
-        () = shutdown.wait() => Ok(()),
-        Some(ended) = servers.join_next() => ended?,
-    }
+    shutdown.wait().await;
+    Ok(())
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use daemon::metrics::Page;
+use daemon::task;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -193,7 +194,7 @@ impl Resolver {
         let (sender, flight) = watch::channel(None);
         state.flights.insert(question.key().into(), flight.clone());
         let (resolver, forwarder, question) = (Arc::clone(self), Arc::clone(&state.forwarder), question.clone());
-        self.runtime.spawn(async move {
+        self.runtime.spawn(task::isolated(async move {
             let reply = Arc::new(forwarder.ask(&question).await);
             let mut state = resolver.state.lock();
             if Arc::ptr_eq(&state.forwarder, &forwarder) {
@@ -202,7 +203,7 @@ impl Resolver {
             }
             drop((state, permit));
             sender.send_replace(Some(reply));
-        });
+        }));
         Some(flight)
     }
 }

@@ -6,12 +6,13 @@
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use daemon::Failure;
 use daemon::backoff::Backoff;
+use daemon::{Failure, task};
 use futures_util::{StreamExt, stream};
 use nix::errno::Errno;
 use nix::sys::socket::{self, ControlMessage, MsgFlags, MultiHeaders, SockaddrStorage, sockopt};
@@ -60,19 +61,22 @@ impl Sockets {
     /// Serves until a fatal error. The thread for UDP ends only with the process.
     pub async fn serve(self, resolver: Arc<Resolver>) -> daemon::Outcome {
         let (udp, shared, (report, ended)) = (Arc::new(self.udp), Arc::clone(&resolver), oneshot::channel());
-        std::thread::Builder::new().name("udp".to_owned()).spawn(move || report.send(serve_udp(&udp, &shared)))?;
-        tokio::spawn(serve_tcp(self.tcp, resolver));
+        std::thread::Builder::new()
+            .name("udp".to_owned())
+            .spawn(task::thread("UDP", move |fault_point| report.send(serve_udp(&udp, &shared, fault_point))))?;
+        tokio::spawn(task::lasting("TCP", serve_tcp(self.tcp, resolver)));
         Err(format!("UDP: {}", ended.await?).into())
     }
 }
 
 /// Returns the error that ended it.
-fn serve_udp(udp: &Arc<UdpSocket>, resolver: &Arc<Resolver>) -> Errno {
+fn serve_udp(udp: &Arc<UdpSocket>, resolver: &Arc<Resolver>, fault_point: &dyn Fn()) -> Errno {
     let mut queries = [[0; QUERY_BYTES_MAX]; BATCH];
     let mut responses = [const { Vec::new() }; BATCH];
     let [mut incoming, mut outgoing] = [(); 2].map(|()| MultiHeaders::<SockaddrStorage>::preallocate(BATCH, None));
     let (mut received, mut recipients) = (Vec::with_capacity(BATCH), Vec::with_capacity(BATCH));
     loop {
+        fault_point();
         let mut slices = queries.each_mut().map(|query| [IoSliceMut::new(query)]);
         match socket::recvmmsg(udp.as_raw_fd(), &mut incoming, &mut slices, MsgFlags::MSG_WAITFORONE, None) {
             Ok(messages) => received.extend(messages.map(|message| (message.bytes, message.address))),
@@ -83,14 +87,16 @@ fn serve_udp(udp: &Arc<UdpSocket>, resolver: &Arc<Resolver>) -> Errno {
         for (query, (length, sender)) in queries.iter().zip(received.drain(..)) {
             let Some((sender, client)) = sender.and_then(|sender| Some((sender, ip(&sender)?))) else { continue };
             let arrival = Arrival { client, transport: Transport::Udp, time };
-            match resolver.respond(&query[..length], arrival, &mut responses[recipients.len()]) {
+            let respond = || resolver.respond(&query[..length], arrival, &mut responses[recipients.len()]);
+            // A query that hits a bug must not end the service for everybody.
+            match catch_unwind(AssertUnwindSafe(respond)).unwrap_or(Outcome::Dropped) {
                 Outcome::Ready => recipients.push(Some(sender)),
                 Outcome::Waiting(waiting) => {
                     let udp = Arc::clone(udp);
-                    resolver.runtime.spawn(async move {
+                    resolver.runtime.spawn(task::isolated(async move {
                         let response = waiting.finish().await;
                         let _ = socket::sendto(udp.as_raw_fd(), &response, &sender, MsgFlags::MSG_DONTWAIT);
-                    });
+                    }));
                 }
                 Outcome::Dropped => {}
             }
@@ -129,11 +135,11 @@ async fn serve_tcp(listener: TcpListener, resolver: Arc<Resolver>) {
                 backoff.reset();
                 let Some(permit) = connections.acquire(peer.ip()) else { continue };
                 let resolver = Arc::clone(&resolver);
-                tokio::spawn(async move {
+                tokio::spawn(task::isolated(async move {
                     // Client disconnects are not worth logging.
                     let _ = serve_connection(stream, peer.ip(), &resolver).await;
                     drop(permit);
-                });
+                }));
             }
             Err(error) => {
                 warn!(%error, "accept failed");

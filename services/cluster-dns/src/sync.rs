@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use client::follow::follow;
 use client::{Client, EventQueue, EventRecorder, Informer, InformerParams, resource};
+use daemon::task;
 use serde::Deserialize;
 use tokio::sync::mpsc;
 use tracing::{info, warn};
@@ -20,9 +21,18 @@ const QUEUE_CAPACITY: usize = 32;
 
 pub async fn follow_zone(client: Client, resolver: Arc<Resolver>) {
     let (sender, mut updates) = mpsc::channel(QUEUE_CAPACITY);
-    tokio::spawn(follow(client.clone(), resource::NAMESPACES, "", sender.clone(), Update::Namespace));
-    tokio::spawn(follow(client.clone(), resource::SERVICES, "", sender.clone(), Update::Service));
-    tokio::spawn(follow(client, resource::ENDPOINTSLICES, "", sender, Update::Slice));
+    tokio::spawn(task::lasting(
+        "watch: namespaces",
+        follow(client.clone(), resource::NAMESPACES, "", sender.clone(), Update::Namespace),
+    ));
+    tokio::spawn(task::lasting(
+        "watch: services",
+        follow(client.clone(), resource::SERVICES, "", sender.clone(), Update::Service),
+    ));
+    tokio::spawn(task::lasting(
+        "watch: endpointslices",
+        follow(client, resource::ENDPOINTSLICES, "", sender, Update::Slice),
+    ));
     while let Some(update) = updates.recv().await {
         resolver.update(update);
     }

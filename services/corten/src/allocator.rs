@@ -6,7 +6,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use daemon::{Outcome, Running};
+use daemon::{Outcome, Running, task};
 use tikv_jemalloc_ctl::{Access as _, AsName as _};
 use tikv_jemallocator::Jemalloc;
 
@@ -23,7 +23,7 @@ const FLUSH_PERIOD: Duration = Duration::from_secs(5);
 /// jemalloc shrinks a thread's cache only as that thread allocates. After a burst of work, the freed objects in it
 /// would hold on to their pages for good. Of several workers, each has its turn by chance.
 pub async fn trimming(process: Running) -> Outcome {
-    tokio::spawn(flush_periodically());
+    tokio::spawn(task::lasting("allocator", flush_periodically()));
     tokio::select! {
         outcome = process => outcome,
         never = flush_periodically() => match never {},

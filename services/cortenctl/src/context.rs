@@ -48,7 +48,14 @@ pub(crate) struct Context {
 /// Loads the context selected by `--config` and `--context`.
 pub(crate) fn load(global: &Global) -> anyhow::Result<Context> {
     let (path, text) = read(global)?;
-    parse(&text, global.context.as_deref()).with_context(|| path.display().to_string())
+    let mut context = parse(&text, global.context.as_deref()).with_context(|| path.display().to_string())?;
+    context.server_names.extend(global.server_names.clone());
+    Ok(context)
+}
+
+/// Returns the name of the selected context, which is that of its cluster unless the user has changed it.
+pub(crate) fn name(global: &Global) -> anyhow::Result<String> {
+    Ok(select(&read(global)?.1, global.context.as_deref())?.0)
 }
 
 /// Renders a file with the machines of the selected context and someone else's credentials.

@@ -6,13 +6,17 @@ use anyhow::Context as _;
 use machine_api::v1::ConfigPatch;
 use machine_config::Document;
 
+use crate::labels;
+
 pub(crate) fn read(file: &Path) -> anyhow::Result<String> {
     std::fs::read_to_string(file).with_context(|| file.display().to_string())
 }
 
-/// Reads, patches and validates a configuration file.
+/// Reads, patches and validates a configuration file, and says whose it is.
 pub(crate) fn load(file: &Path, patches: &[ConfigPatch]) -> anyhow::Result<Document> {
-    checked(Document::read(&file.display().to_string(), &read(file)?)?, patches)
+    let text = read(file)?;
+    labels::announce(file, &text);
+    checked(Document::read(&file.display().to_string(), &text)?, patches)
 }
 
 /// Applies patches in order and validates the result.

@@ -4,10 +4,10 @@ use anyhow::{anyhow, bail};
 use futures_util::future::join_all;
 use machine_api::v1::MachinesRequest;
 
-use crate::Global;
 use crate::connect::{self, Client, Credentials};
 use crate::context::{self, Context};
 use crate::output::one_line;
+use crate::{Global, confirm, names};
 
 #[derive(Debug)]
 pub(crate) struct Machines {
@@ -55,11 +55,11 @@ struct Machine {
     address: String,
     /// The Node name; empty if unknown.
     name: String,
-    /// The Node's address, if it was discovered.
-    node_address: Option<String>,
+    /// The endpoint through which discovery has reached it.
+    endpoint: Option<String>,
     credentials: Credentials,
-    /// The connection left open by discovery.
-    client: Option<Client>,
+    /// The connection left open by discovery or by a question, or the failure to open it.
+    client: Option<anyhow::Result<Client>>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -111,7 +111,7 @@ impl Machines {
         let machine = |address: &String| Machine {
             address: address.clone(),
             name: String::new(),
-            node_address: None,
+            endpoint: None,
             credentials: credentials.clone(),
             client: None,
         };
@@ -120,15 +120,17 @@ impl Machines {
 
     async fn of_cluster(endpoints: &[String], credentials: &Credentials) -> anyhow::Result<Self> {
         let (endpoint, mut client) = connect::first(endpoints, credentials).await?;
+        let endpoint = names::own_address(&endpoint, &mut client).await;
+        let tunnel = |name: &str| credentials.server_names.iter().find(|(_, it)| *it == name).map(|(at, _)| at.clone());
         let response = client.machines(MachinesRequest {}).await;
         let mut found = Self { list: Vec::new(), is_explicit: false, incomplete: None };
         match response {
             Ok(response) => {
                 found.list.extend(response.into_inner().machines.into_iter().map(|machine| Machine {
-                    // Keep the address that is known to work.
-                    address: if machine.answering { endpoint.clone() } else { machine.address.clone() },
-                    node_address: Some(machine.address),
-                    client: machine.answering.then(|| client.clone()),
+                    address:
+                        tunnel(&machine.name).filter(|_| names::is_forwarded(&endpoint)).unwrap_or(machine.address),
+                    endpoint: machine.answering.then(|| endpoint.clone()),
+                    client: machine.answering.then(|| Ok(client.clone())),
                     name: machine.name,
                     credentials: credentials.clone(),
                 }));
@@ -141,8 +143,8 @@ impl Machines {
         }
         // The endpoint's own Node may not be registered yet.
         if found.list.iter().all(|machine| machine.client.is_none()) {
-            let (address, credentials, client) = (endpoint, credentials.clone(), Some(client));
-            found.list.insert(0, Machine { address, name: String::new(), node_address: None, credentials, client });
+            let (address, credentials, client) = (endpoint, credentials.clone(), Some(Ok(client)));
+            found.list.insert(0, Machine { address, name: String::new(), endpoint: None, credentials, client });
         }
         Ok(found)
     }
@@ -164,10 +166,27 @@ impl Machines {
         }
     }
 
+    /// Asks before a step that cannot be undone; the machines' names follow `action`. One that does not tell its name
+    /// now is left out of the step, and counts as failed.
+    pub(crate) async fn confirm(mut self, global: &Global, action: &str) -> anyhow::Result<Self> {
+        let named: Vec<String> =
+            join_all(self.list.iter_mut().map(Machine::identify)).await.into_iter().flatten().collect();
+        if !named.is_empty() {
+            confirm::ask_in_cluster(global, &format!("{action} {}", named.join(", ")))?;
+        }
+        Ok(self)
+    }
+
+    /// Like [`Machines::one`], and also describes the machine for a question.
+    pub(crate) async fn identify_one(mut self) -> anyhow::Result<(String, Client)> {
+        let description = if let [machine] = &mut self.list[..] { machine.identify().await } else { None };
+        Ok((description.unwrap_or_default(), self.one().await?))
+    }
+
     /// Connects to the target, failing unless there is exactly one.
     pub(crate) async fn one(mut self) -> anyhow::Result<Client> {
         match (self.list.pop(), self.list.len()) {
-            (Some(machine), 0) => machine.connect().await,
+            (Some(mut machine), 0) => machine.connect().await,
             (Some(last), _) => {
                 self.list.push(last);
                 Err(self.refuse("takes one machine, which -n names"))
@@ -178,11 +197,11 @@ impl Machines {
 
     /// Returns the address and credentials of each machine, for a command that connects again after failures.
     ///
-    /// Among several machines, an endpoint such as the virtual IP may lead to another one next time, so it is not used.
+    /// Among several machines, an endpoint may lead to another one next time, so it is not used.
     pub(crate) fn targets(self) -> Vec<(String, Credentials)> {
         let are_several = self.list.len() > 1;
         let target = |machine: Machine| {
-            (machine.node_address.filter(|_| are_several).unwrap_or(machine.address), machine.credentials)
+            (machine.endpoint.filter(|_| !are_several).unwrap_or(machine.address), machine.credentials)
         };
         self.list.into_iter().map(target).collect()
     }
@@ -245,15 +264,33 @@ impl Machines {
 }
 
 impl Machine {
-    async fn run<T>(self, work: &impl AsyncFn(&str, Client) -> anyhow::Result<T>) -> (String, anyhow::Result<T>) {
-        let address = self.address.clone();
-        let result = async { work(&address, self.connect().await?).await }.await;
+    async fn run<T>(mut self, work: &impl AsyncFn(&str, Client) -> anyhow::Result<T>) -> (String, anyhow::Result<T>) {
+        let mut address = self.address.clone();
+        let result = async {
+            let mut client = self.connect().await?;
+            address = names::own_address(&address, &mut client).await;
+            work(&address, client).await
+        };
+        let result = result.await;
         (address, result)
     }
 
-    async fn connect(self) -> anyhow::Result<Client> {
-        match self.client {
-            Some(client) => Ok(client),
+    /// Keeps the connection, so that the step reaches the machine that was described.
+    async fn identify(&mut self) -> Option<String> {
+        let mut description = None;
+        let connected = async {
+            let mut client = self.connect().await?;
+            let address = names::own_address(&self.address, &mut client).await;
+            description = Some(confirm::identify(&address, &mut client).await?);
+            Ok(client)
+        };
+        self.client = Some(connected.await);
+        description
+    }
+
+    async fn connect(&mut self) -> anyhow::Result<Client> {
+        match self.client.take() {
+            Some(client) => client,
             None => Ok(self.credentials.open(&self.address).await?),
         }
     }
@@ -296,9 +333,11 @@ mod tests {
                 config: None,
                 context: None,
                 nodes: list(flags.0),
+                server_names: BTreeMap::new(),
                 endpoints: list(flags.1),
                 insecure: false,
                 fingerprint: None,
+                yes: false,
             };
             let context = Context {
                 nodes: list(context.0),
@@ -351,7 +390,7 @@ mod tests {
                 .map(|name| Machine {
                     address: format!("{name}.example"),
                     name: (*name).to_owned(),
-                    node_address: Some(format!("{name}.node")),
+                    endpoint: Some("shared.example".to_owned()),
                     credentials: Credentials { tls: pki::unverified_client(), server_names: BTreeMap::new() },
                     client: None,
                 })
@@ -359,8 +398,8 @@ mod tests {
             is_explicit,
             incomplete: None,
         };
-        assert_eq!(machines(&["a"], false).targets()[0].0, "a.example");
-        assert_eq!(machines(&["a", "b"], false).targets()[0].0, "a.node");
+        assert_eq!(machines(&["a"], false).targets()[0].0, "shared.example");
+        assert_eq!(machines(&["a", "b"], false).targets()[0].0, "a.example");
         let expected = "this command acts only on the machines that -n names; found 2: a.example (a), b.example (b)";
         assert_eq!(machines(&["a", "b"], false).require_explicit().unwrap_err().to_string(), expected);
         let expected = "this command takes one machine, which -n names; found 2: a.example (a), b.example (b)";

@@ -4,11 +4,14 @@
 //! only Linux. Start reading at [`Command`]; each subcommand has a file in `commands/`.
 
 mod commands;
+mod confirm;
 mod connect;
 mod context;
 mod documents;
+mod labels;
 mod listing;
 mod machines;
+mod names;
 mod output;
 
 use std::path::PathBuf;
@@ -35,10 +38,13 @@ struct Global {
     /// Context to use instead of the current one
     #[arg(long, global = true, value_name = "NAME")]
     context: Option<String>,
-    /// Target machines, as host or host:port [default: the context's nodes, else all machines]. Disruptive commands
-    /// never default to several
+    /// Target machines, by host name, address or address:port [default: the context's nodes, else all machines].
+    /// Disruptive commands never default to several
     #[arg(short, long, global = true, value_delimiter = ',', value_name = "ADDR")]
     nodes: Vec<String>,
+    /// The host names that were given in `nodes`, by the addresses that have replaced them.
+    #[arg(skip)]
+    server_names: std::collections::BTreeMap<String, String>,
     /// Control-plane machines to discover the cluster from; the first reachable one is used
     #[arg(short, long, global = true, value_delimiter = ',', value_name = "ADDR")]
     endpoints: Vec<String>,
@@ -48,6 +54,9 @@ struct Global {
     /// Like --insecure, but accept only the certificate whose fingerprint the machine's console shows
     #[arg(long, global = true, value_name = "HEX")]
     fingerprint: Option<String>,
+    /// Do not ask before a step that cannot be undone
+    #[arg(short, long, global = true)]
+    yes: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -74,6 +83,8 @@ enum Command {
     Shutdown(commands::power::Shutdown),
     /// Erase a machine's data and configuration, then reboot it
     Reset(commands::power::Reset),
+    /// Revoke the certificates of a worker that cannot be reset, and delete its Node
+    RemoveWorker { name: String },
     /// Download a kubeconfig for the administrator or another person
     Kubeconfig(commands::kubeconfig::Kubeconfig),
     /// Create, renew or revoke people's credentials for the machine API
@@ -132,12 +143,23 @@ enum Command {
     Time(commands::time::Time),
     /// Replace the certificate authorities and the key that signs tokens, on all machines
     RotateCa(commands::rotate_ca::RotateCa),
+    /// Give expired certificate authorities a new end date, with the same keys
+    RenewCa,
     /// Manage bootstrap tokens for joining machines
     #[command(subcommand)]
     Token(commands::token::Token),
     /// Manage the cluster's etcd-compatible store
     #[command(subcommand)]
     Store(commands::store::Store),
+}
+
+impl Command {
+    fn is_disruptive(&self) -> bool {
+        use Command::{ApplyConfig, Patch, Reboot, Reset, Rollback, Shutdown, Upgrade};
+        use commands::store::Store::{Restore, UndoRestore};
+        matches!(self, ApplyConfig(_) | Patch(_) | Reboot(_) | Reset(_) | Rollback(_) | Shutdown(_) | Upgrade(_))
+            || matches!(self, Self::Store(Restore { .. } | UndoRestore { .. }))
+    }
 }
 
 fn main() -> ExitCode {
@@ -173,12 +195,18 @@ fn run(mut cli: Cli) -> anyhow::Result<()> {
     cli.global.insecure |= cli.global.fingerprint.is_some();
     connect::install_provider();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(dispatch(cli.command, &cli.global))
+    runtime.block_on(async {
+        names::resolve(&mut cli.global).await?;
+        if cli.command.is_disruptive() {
+            names::refuse_virtual_ip(&cli.global).await?;
+        }
+        dispatch(cli.command, &cli.global).await
+    })
 }
 
 async fn dispatch(command: Command, global: &Global) -> anyhow::Result<()> {
     match command {
-        Command::Gen(gen_config) => commands::gen_config::run(gen_config),
+        Command::Gen(gen_config) => commands::gen_config::run(gen_config, global),
         Command::Version(args) => commands::version::run(args, global).await,
         Command::Dashboard => commands::dashboard::run(global).await,
         Command::Health(args) => commands::health::run(args, global).await,
@@ -187,6 +215,7 @@ async fn dispatch(command: Command, global: &Global) -> anyhow::Result<()> {
         Command::Dmesg(args) => commands::dmesg::run(args, global).await,
         Command::Reboot(_) => commands::power::reboot(global).await,
         Command::Shutdown(_) => commands::power::shutdown(global).await,
+        Command::RemoveWorker { name } => commands::power::remove_worker(name, global).await,
         Command::Reset(args) => commands::power::reset(&args, global).await,
         Command::Kubeconfig(args) => commands::kubeconfig::run(args, global).await,
         Command::Credentials(args) => commands::credentials::run(args, global).await,
@@ -214,6 +243,7 @@ async fn dispatch(command: Command, global: &Global) -> anyhow::Result<()> {
         Command::Support(args) => commands::support::run(args, global).await,
         Command::BootReport(args) => commands::boot_report::run(args, global).await,
         Command::Time(args) => commands::time::run(args, global).await,
+        Command::RenewCa => commands::renew_ca::run(global).await,
         Command::RotateCa(args) => commands::rotate_ca::run(args, global).await,
         Command::Token(args) => commands::token::run(args, global).await,
         Command::Store(args) => commands::store::run(args, global).await,

@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 use clap::Parser;
 use client::{Client, EventQueue, EventRecorder};
-use daemon::{Outcome, Running, Shutdown};
+use daemon::{Outcome, Running, Shutdown, task};
 use device_api::Settings;
 use ipnet::IpNet;
 use serde_json::Value;
@@ -118,16 +118,13 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     // Until the first scan, every allocated device would seem to be gone.
     let discovery = Discovery::start(Arc::clone(&context)).await?;
     let mut tasks = JoinSet::new();
-    tasks.spawn(discovery.follow());
-    tasks.spawn(plugin::serve(Arc::clone(&context)));
-    tasks.spawn(dra::serve(Arc::clone(&context)));
-    tasks.spawn(pods::follow(Arc::clone(&context)));
-    tasks.spawn(network::serve(Arc::clone(&context)));
-    tasks.spawn(report::serve(Arc::clone(&context)));
-    tokio::select! {
-        () = shutdown.wait() => {}
-        Some(ended) = tasks.join_next() => return ended?,
-    }
+    tasks.spawn(task::lasting("discovery", discovery.follow()));
+    tasks.spawn(task::lasting("device plugins", plugin::serve(Arc::clone(&context))));
+    tasks.spawn(task::lasting("DRA driver", dra::serve(Arc::clone(&context))));
+    tasks.spawn(task::lasting("pods", pods::follow(Arc::clone(&context))));
+    tasks.spawn(task::lasting("network cards", network::serve(Arc::clone(&context))));
+    tasks.spawn(task::lasting("reports", report::serve(Arc::clone(&context))));
+    shutdown.wait().await;
     tasks.shutdown().await;
     dra::withdraw(&context).await;
     Ok(())

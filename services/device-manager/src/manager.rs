@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::task;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -101,7 +102,7 @@ impl Manager {
             false
         });
         let (sender, file) = (self.view.clone(), self.ledger_file.clone());
-        tokio::spawn(async move {
+        tokio::spawn(task::finite("ledger announcement", async move {
             tokio::time::sleep(ANNOUNCEMENT_DELAY).await;
             sender.send_modify(|_| ());
             tokio::time::sleep(FLUSH_DELAY).await;
@@ -109,7 +110,7 @@ impl Manager {
                 file.flush();
                 drop(deleted);
             });
-        });
+        }));
     }
 
     fn write_specification(&self, view: &View) -> io::Result<()> {

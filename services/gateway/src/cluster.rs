@@ -19,11 +19,21 @@ pub type Reference = (gateway_class::Referent, Key);
 
 /// The objects of a cluster, by kind. A kind that is not installed has none.
 pub trait Cluster {
-    fn list(&self, kind: &str, namespace: Option<&str>) -> Vec<Arc<Value>>;
+    /// Decodes the objects one by one, in any order.
+    fn iter(&self, kind: &str, namespace: Option<&str>) -> Box<dyn Iterator<Item = Arc<Value>>>;
+
+    fn list(&self, kind: &str, namespace: Option<&str>) -> Vec<Arc<Value>> {
+        self.iter(kind, namespace).collect()
+    }
 
     fn get(&self, kind: &str, namespace: &str, name: &str) -> Option<Arc<Value>>;
 
     fn referent(&self, reference: &Reference) -> Option<Arc<Value>>;
+
+    /// Tells whether a Secret or a ConfigMap is not read, since its namespace has too many or too large ones.
+    fn is_set_aside(&self, _: &Reference) -> bool {
+        false
+    }
 
     /// Returns the content of a TLS Secret, unless it is missing or unusable.
     fn certificate(&self, key: &Key) -> Option<Arc<Certificate>>;
@@ -49,8 +59,26 @@ pub fn key(object: &Value) -> Key {
 
 /// Sorts objects in the order in which both APIs settle conflicts: by age, then by name.
 pub fn oldest_first(mut objects: Vec<Arc<Value>>) -> Vec<Arc<Value>> {
-    objects.sort_by_cached_key(|object| format!("{} {}", meta::creation_timestamp(object), meta::key(object)));
+    objects.sort_by_cached_key(|object| seniority(object));
     objects
+}
+
+/// Returns the key by which [`oldest_first`] sorts.
+pub fn seniority(object: &Value) -> String {
+    format!("{} {}", meta::creation_timestamp(object), meta::key(object))
+}
+
+/// Copies those of the named fields that a map has.
+pub fn select(map: &Value, fields: &[&str]) -> Value {
+    fields.iter().filter_map(|field| Some((*field, map.get(field)?.clone()))).collect()
+}
+
+/// Reduces an object to the fields that identify it and its version.
+pub fn identity(object: &Value) -> Value {
+    const METADATA: [&str; 6] = ["namespace", "name", "uid", "resourceVersion", "generation", "creationTimestamp"];
+    let mut identity = select(object, &["apiVersion", "kind"]);
+    identity["metadata"] = select(&object["metadata"], &METADATA);
+    identity
 }
 
 /// Reads a port number, which is never zero.

@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use client::Client;
-use daemon::{Outcome, Running, Shutdown};
+use daemon::{Outcome, Running, Shutdown, task};
 use tokio::sync::watch;
 
 use caches::Caches;
@@ -37,7 +37,9 @@ const HANDOVER: Duration = Duration::from_secs(2);
 /// Time that it then gives to requests in flight.
 const DRAIN: Duration = Duration::from_secs(10);
 /// Time for which new Secrets may hold a table back. One object that keeps naming others must not stop all changes.
-const HOLD_BACK: Duration = Duration::from_secs(3);
+const HOLD_BACK: Duration = Duration::from_secs(1);
+/// The same for the first table, before which this node gets no clients.
+const FIRST_HOLD_BACK: Duration = Duration::from_secs(10);
 
 /// Serves Ingresses and Gateway API on this node.
 #[derive(Debug, Parser)]
@@ -49,6 +51,9 @@ struct Config {
     /// Only forward traffic, and never write statuses or Services. Used on worker nodes.
     #[arg(long)]
     proxy_only: bool,
+    /// Give each host name of Ingresses to the namespace that has claimed it first.
+    #[arg(long)]
+    host_ownership: bool,
     /// Delete the Services that lead to the gateways, unless one still runs on the control plane, and exit.
     #[arg(long, conflicts_with = "proxy_only")]
     cleanup: bool,
@@ -71,7 +76,8 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let proxy = Proxy::start(Settings::new(Ipv6Addr::UNSPECIFIED.into()))?;
     let (publish, work) = watch::channel(None);
     let (resign, resigned) = Shutdown::pair();
-    let leading = (!config.proxy_only).then(|| tokio::spawn(leader::run(client.clone(), work, resigned)));
+    let leading = (!config.proxy_only)
+        .then(|| tokio::spawn(task::lasting("leader", leader::run(client.clone(), work, resigned))));
     let stopping = async {
         shutdown.wait().await;
         proxy.withdraw();
@@ -84,7 +90,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         biased;
         () = stopping => {}
         () = proxy.ended() => return Err("the proxy's thread has ended".into()),
-        () = follow(client, config.kubeconfig, &proxy, publish) => {}
+        () = follow(client, config, &proxy, publish) => {}
     }
     if let Some(leading) = leading {
         leading.await?;
@@ -93,20 +99,22 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
 }
 
 /// Compiles the cluster's objects after each change that matters.
-async fn follow(client: Client, kubeconfig: PathBuf, proxy: &Proxy, publish: watch::Sender<Option<Work>>) {
-    let mut caches = Caches::start(client, kubeconfig).await;
-    let mut held_since: Option<Instant> = None;
+async fn follow(client: Client, config: Config, proxy: &Proxy, publish: watch::Sender<Option<Work>>) {
+    let mut caches = Caches::start(client, config.kubeconfig).await;
+    let mut memos = compile::Memos::default();
+    let mut held_until = Some(Instant::now() + FIRST_HOLD_BACK);
     loop {
         let started = Instant::now();
         let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
-        let compiled = Arc::new(compile::compile(&caches, &now));
+        let compiled = Arc::new(compile::compile(&caches, config.host_ownership, &now, &mut memos));
         let spent = started.elapsed();
         // Certificates are loaded first, so that a listener that changes its Secret is never without one.
-        let held_for = started.duration_since(*held_since.get_or_insert(started));
-        if caches.watch_referents(&compiled.references).await && held_for < HOLD_BACK {
+        let deadline = *held_until.get_or_insert(Instant::now() + HOLD_BACK);
+        if caches.watch_referents(&compiled.references, &compiled.budgets, deadline.into()).await && started < deadline
+        {
             continue;
         }
-        held_since = None;
+        held_until = None;
         proxy.serve(Arc::clone(&compiled.table)).await;
         let missing_class = caches.class_version().filter(|_| caches.get("GatewayClass", "", cluster::CLASS).is_none());
         // The leader would take an object that is not listed yet for a deleted one.

@@ -132,6 +132,9 @@ pub struct Config {
     /// Let Corten's gateway read the TLS Secrets that its Ingresses and Gateways refer to. Upstream has no such flag.
     #[arg(long)]
     pub enable_gateway: bool,
+    /// Record in each Ingress since when it names its hosts, for Corten's gateway. Upstream has no such flag.
+    #[arg(long)]
+    pub record_host_claims: bool,
     /// Client certificate file for connections to aggregated API servers.
     #[arg(long, requires = "proxy_client_key_file")]
     pub proxy_client_cert_file: Option<PathBuf>,

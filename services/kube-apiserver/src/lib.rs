@@ -26,6 +26,7 @@ mod context;
 mod endpoints;
 mod flowcontrol;
 mod metrics;
+mod node_certificate;
 mod pod_security;
 mod proxy;
 mod request_info;

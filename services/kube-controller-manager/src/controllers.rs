@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::pin::Pin;
 
+use daemon::task;
 use feature_gates::{FeatureGates, STORAGE_VERSION_MIGRATOR, Switch};
 use tokio::task::JoinSet;
 use tracing::info;
@@ -110,9 +111,6 @@ pub const TABLE: &[Controller] = &[
 pub enum ControllersError {
     #[error("--controllers: {0:?} is not one of: {names}", names = TABLE.iter().map(|c| c.name).collect::<Vec<_>>().join(", "))]
     Unknown(String),
-    /// A task ended or panicked.
-    #[error("{0} exited unexpectedly")]
-    Ended(String),
 }
 
 /// Names from before Kubernetes 1.28, which upstream still accepts.
@@ -196,25 +194,20 @@ const ABSENT: &[&str] = &[
     "service-lb-controller",
 ];
 
-/// Runs the controllers. Returns only if one of them exits, which is an error.
-pub async fn run(enabled: Vec<&'static Controller>, context: Context) -> ControllersError {
+/// Runs the controllers until the future is dropped.
+pub async fn run(enabled: Vec<&'static Controller>, context: Context) -> std::convert::Infallible {
     let mut tasks = JoinSet::new();
     for controller in enabled {
         info!(controller = controller.name, "starting controller");
         let context = context.clone();
-        tasks.spawn(async move {
+        tasks.spawn(task::lasting(&format!("controller: {}", controller.name), async move {
             let context = credentials::for_controller(context, controller.account).await;
             (controller.start)(context).await;
-            controller.name
-        });
+        }));
         // Lets the task take its place in the queue for tokens.
         tokio::task::yield_now().await;
     }
-    match tasks.join_next().await {
-        Some(Ok(name)) => ControllersError::Ended(name.to_owned()),
-        Some(Err(error)) => ControllersError::Ended(error.to_string()),
-        None => ControllersError::Ended("every controller".to_owned()),
-    }
+    std::future::pending().await
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use apimachinery::tree;
 use client::resource::SERVICEACCOUNTS;
 use client::{Client, EventRecorder};
+use daemon::task;
 use jiff::Timestamp;
 use serde_json::json;
 use tokio::sync::Mutex;
@@ -48,7 +49,10 @@ pub async fn for_controller(context: Context, account: &'static str) -> Context 
             return context;
         }
     };
-    tokio::spawn(renew(manager, own.clone(), account, token.renew_in));
+    tokio::spawn(task::lasting(
+        &format!("token renewal: {account}"),
+        renew(manager, own.clone(), account, token.renew_in),
+    ));
     let events = Events::new(EventRecorder::new(own.clone(), account, None));
     Context { client: own, events, ..context }
 }

@@ -151,7 +151,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
     tokio::select! {
         () = shutdown.wait() => {}
         () = lost => return Err("leader election lost".into()),
-        failure = controllers::run(enabled, context) => return Err(failure.into()),
+        never = controllers::run(enabled, context) => match never {},
     }
     if let Some(held) = leadership {
         held.release().await;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use apimachinery::tree;
 use client::{Change, Client, Informer, Resource};
+use daemon::task;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::AbortHandle;
@@ -86,7 +87,7 @@ impl Resources {
     /// Retries discovery until it has succeeded once, and starts refreshing on changes.
     pub async fn start(self: &Arc<Self>) {
         if !std::mem::replace(&mut *self.following.lock(), true) {
-            tokio::spawn(Arc::clone(self).follow());
+            tokio::spawn(task::lasting("discovery", Arc::clone(self).follow()));
         }
         let mut backoff = daemon::backoff::Backoff::default();
         loop {
@@ -181,13 +182,13 @@ fn affects_discovery(change: &Change) -> bool {
 
 fn forward(informers: &Informers, resource: Resource<'static>, to: mpsc::Sender<ResourceChange>) -> AbortHandle {
     let mut changes = informers.get(resource).subscribe();
-    let task = tokio::spawn(async move {
+    let task = tokio::spawn(task::finite("resource events", async move {
         while let Some(change) = changes.recv().await {
             if to.send((resource, change)).await.is_err() {
                 return;
             }
         }
-    });
+    }));
     task.abort_handle()
 }
 

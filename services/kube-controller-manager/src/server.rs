@@ -6,8 +6,9 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use client::Client;
 use client::resource::{SUBJECTACCESSREVIEWS, TOKENREVIEWS};
-use daemon::Shutdown;
 use daemon::secure_serving::{ClientCertificate, SecureServing};
+use daemon::socket::Pass;
+use daemon::{Shutdown, task};
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::request::Parts;
 use http::{Request, Response, StatusCode};
@@ -44,19 +45,25 @@ pub async fn start(config: &Config, client: Client, shutdown: Shutdown) -> Resul
         _ => daemon::tls::self_signed(crate::NAME, config.bind_address)?,
     };
     let tls = SecureServing::new(certificate, [config.client_ca_file.as_deref()], &config.tls)?;
-    tokio::spawn(tls.accept(listener, shutdown, move |stream, _, [certificate]| {
-        let client = client.clone();
-        async move {
-            let service = service_fn(move |request: Request<Incoming>| {
-                let client = client.clone();
-                let (mut head, _) = request.into_parts();
-                head.extensions.insert(certificate.clone());
-                async move { Ok::<_, Infallible>(handle(&client, &head).await) }
-            });
-            // A client that disconnects early is not an error.
-            let _ = auto::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await;
-        }
-    }));
+    tokio::spawn(task::lasting(
+        "server",
+        tls.accept(listener, shutdown, move |stream, _, [certificate]| {
+            let client = client.clone();
+            async move {
+                let pass = stream.get_ref().0.pass();
+                let service = service_fn(move |request: Request<Incoming>| {
+                    let client = client.clone();
+                    let (mut head, _) = request.into_parts();
+                    head.extensions.insert(certificate.clone());
+                    head.extensions.insert(pass.clone());
+                    pass.count_request();
+                    async move { Ok::<_, Infallible>(handle(&client, &head).await) }
+                });
+                // A client that disconnects early is not an error.
+                let _ = auto::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await;
+            }
+        }),
+    ));
     Ok(())
 }
 
@@ -102,6 +109,9 @@ async fn authenticate(client: &Client, request: &Parts) -> Result<Value, Respons
 /// Authorizes the path with a SubjectAccessReview.
 async fn authorize(client: &Client, request: &Parts, path: &str) -> Result<(), Response<Full<Bytes>>> {
     let review = access_review(&authenticate(client, request).await?, path);
+    if let Some(pass) = request.extensions.get::<Pass>() {
+        pass.admit();
+    }
     let response = client.create(SUBJECTACCESSREVIEWS, None, &review).await.map_err(failed)?;
     if response["status"]["allowed"] == true {
         return Ok(());

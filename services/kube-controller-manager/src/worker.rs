@@ -8,6 +8,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use client::{Change, Informer, WorkQueue};
+use daemon::task;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
@@ -36,11 +37,11 @@ pub fn set_concurrency(by_queue: HashMap<&'static str, usize>) {
 /// Spawns a task that calls `handler` for all cached objects and for every later change.
 pub fn on_change(informer: &Informer, mut handler: impl FnMut(Change) + Send + 'static) {
     let mut changes = informer.subscribe();
-    tokio::spawn(async move {
+    tokio::spawn(task::finite("event handler", async move {
         while let Some(change) = changes.recv().await {
             handler(change);
         }
-    });
+    }));
 }
 
 /// One requeue timer per key. A new timer replaces the old one, so that frequent syncs do not accumulate timers.

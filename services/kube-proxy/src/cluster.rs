@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use client::follow::Delta;
 
+use crate::budget::{self, Budgets};
 use crate::objects::{Service, ServiceObject, Slice, SliceObject};
 
 /// The `namespace/name` of an object.
@@ -19,6 +20,12 @@ pub struct Entry {
 }
 
 impl Entry {
+    fn cost(&self) -> usize {
+        // Even an empty slice is searched for every port.
+        let endpoints = self.slices().map(|slice| slice.endpoints.len().max(1)).sum();
+        self.service.as_ref().map_or(0, |service| budget::cost(service, endpoints))
+    }
+
     pub fn slices(&self) -> impl Iterator<Item = &Slice> + Clone {
         self.slices.iter().map(|(_, slice)| slice)
     }
@@ -35,6 +42,7 @@ pub struct Cluster {
     /// The cluster IPs of the Services that are left to another proxy.
     foreign: HashMap<Name, Box<[IpAddr]>>,
     changed: BTreeSet<Name>,
+    pub budgets: Budgets,
     has_all_services: bool,
     has_all_slices: bool,
 }
@@ -51,6 +59,19 @@ impl Cluster {
 
     pub fn get(&self, service: &str) -> Option<&Entry> {
         self.entries.get(service).map(Box::as_ref)
+    }
+
+    /// Looks up a Service, unless it is set aside.
+    pub fn served(&self, service: &str) -> Option<&Entry> {
+        self.get(service).filter(|_| !self.budgets.is_set_aside(service))
+    }
+
+    /// Applies the budgets. Returns the Services that are newly set aside.
+    pub fn settle(&mut self) -> Vec<Name> {
+        let mut changed = self.budgets.settle();
+        self.changed.extend(changed.iter().cloned());
+        changed.retain(|service| self.budgets.is_set_aside(service));
+        changed
     }
 
     pub fn names(&self) -> impl Iterator<Item = &Name> {
@@ -130,7 +151,9 @@ impl Cluster {
     /// Changes an entry, and returns the one copy of its name that all tables share.
     fn change(&mut self, name: Name, change: impl FnOnce(&mut Entry)) -> Name {
         let (name, mut entry) = self.entries.remove_entry(&name).unwrap_or_else(|| (name, Box::default()));
+        let old_cost = entry.cost();
         change(&mut entry);
+        self.budgets.charge(&name, old_cost, entry.cost());
         if entry.service.is_some() || !entry.slices.is_empty() {
             self.entries.insert(Arc::clone(&name), entry);
         }

@@ -8,8 +8,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
-use daemon::Outcome;
 use daemon::backoff::Backoff;
+use daemon::{Outcome, task};
 use ipnet::IpNet;
 use netlink::nftables::Family;
 use netlink::{Conntrack, Flow, Protocol};
@@ -110,13 +110,9 @@ impl Cleaner {
 
     /// Works off the queue on a thread of its own, since reading a full table would keep the watches waiting.
     pub fn start(self: Arc<Self>, family: Family, status: Arc<Status>) -> std::io::Result<()> {
-        let work = move || -> Outcome {
-            tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(self.run(family, &status))
-        };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let thread = std::thread::Builder::new().name("conntrack".to_owned());
-        thread
-            .spawn(move || work().inspect_err(|error| tracing::error!(%error, "stale flows will not be deleted")))
-            .map(drop)
+        thread.spawn(move || runtime.block_on(task::lasting("conntrack", self.run(family, &status)))).map(drop)
     }
 
     async fn run(&self, family: Family, status: &Status) -> Outcome {

@@ -2,14 +2,18 @@
 
 use std::time::Duration;
 
+use apimachinery::meta;
 use client::follow::{Delta, follow};
 use client::{Client, Informer, InformerParams, Resource, resource};
 use daemon::backoff::Backoff;
+use daemon::task;
 use netlink::nftables::{Connection, Family, Interference, TableMonitor};
 use netlink::{AddressEntry, Handle, LinkMonitor};
+use node_services::budget;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio::task::JoinSet;
 
+use crate::budget::Factors;
 use crate::config::Config;
 use crate::network::{FAMILIES, Surroundings};
 use crate::node::{Node, networks};
@@ -21,8 +25,11 @@ const SERVICECIDRS: Resource<'static> = Resource::new("networking.k8s.io", "v1",
 pub const QUEUE: usize = 512;
 /// The least time between two repairs of a table, in case somebody keeps changing it.
 const REPAIR_PAUSE: Duration = Duration::from_secs(1);
+/// The wait for the Namespaces, which upstream's role for kube-proxy may not list.
+const NAMESPACES_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub enum Event {
+    Factors(Factors),
     Service(Box<Delta<ServiceObject>>),
     Slice(Box<Delta<SliceObject>>),
     /// First sent once the Node has been listed.
@@ -39,15 +46,39 @@ pub fn start(
     connection: &Connection,
 ) -> Result<Receiver<Event>, netlink::Error> {
     let (sender, receiver) = mpsc::channel(QUEUE);
-    tasks.spawn(follow(client.clone(), resource::SERVICES, "", sender.clone(), |d| Event::Service(Box::new(d))));
-    tasks.spawn(follow(client.clone(), resource::ENDPOINTSLICES, "", sender.clone(), |d| Event::Slice(Box::new(d))));
+    tasks.spawn(task::lasting(
+        "watch: services",
+        follow(client.clone(), resource::SERVICES, "", sender.clone(), |d| Event::Service(Box::new(d))),
+    ));
+    tasks.spawn(task::lasting(
+        "watch: endpointslices",
+        follow(client.clone(), resource::ENDPOINTSLICES, "", sender.clone(), |d| Event::Slice(Box::new(d))),
+    ));
+    tasks.spawn(task::lasting("budgets", watch_factors(client.clone(), sender.clone())));
     for (family, _) in FAMILIES {
         let monitor = TableMonitor::new(connection, family, TABLE)?;
-        tasks.spawn(watch_table(monitor, family, config.sync_period, sender.clone()));
+        tasks.spawn(task::lasting("table monitor", watch_table(monitor, family, config.sync_period, sender.clone())));
     }
     let links = if config.node_port_ranges.is_empty() { None } else { Some((LinkMonitor::new()?, Handle::new()?)) };
-    tasks.spawn(watch_surroundings(client.clone(), config.node_name.clone(), links, sender));
+    tasks.spawn(task::lasting("node", watch_surroundings(client.clone(), config.node_name.clone(), links, sender)));
     Ok(receiver)
+}
+
+async fn watch_factors(client: Client, sender: Sender<Event>) {
+    let labeled = InformerParams { label_selector: budget::LABEL.to_owned(), ..InformerParams::default() };
+    let namespaces = Informer::start(client, resource::NAMESPACES, labeled);
+    let mut changes = namespaces.subscribe();
+    let _ = tokio::time::timeout(NAMESPACES_TIMEOUT, namespaces.synced()).await;
+    loop {
+        let all = namespaces.list();
+        let factors: Factors = all
+            .iter()
+            .map(|one| (meta::name(one).to_owned(), budget::factor(meta::label(one, budget::LABEL))))
+            .collect();
+        if sender.send(Event::Factors(factors)).await.is_err() || changes.recv().await.is_none() {
+            return;
+        }
+    }
 }
 
 async fn watch_table(mut monitor: TableMonitor, family: Family, sync_period: Duration, sender: Sender<Event>) {
@@ -72,7 +103,7 @@ async fn watch_surroundings(
 ) {
     let own = InformerParams { field_selector: format!("metadata.name={name}"), ..InformerParams::default() };
     let node = Informer::start(client.clone(), resource::NODES, own);
-    // Not waited for: its ranges only add a rule that drops packets to unused addresses.
+    // Not waited for: its ranges matter only for unused addresses, and for cluster IPs with a machine's port.
     let cidrs = Informer::start(client, SERVICECIDRS, InformerParams::default());
     let (mut node_changes, mut cidr_changes, mut retry) = (node.subscribe(), cidrs.subscribe(), Backoff::default());
     node.synced().await;
@@ -83,9 +114,11 @@ async fn watch_surroundings(
         };
         match &addresses {
             Ok(addresses) => {
+                let configured = cidrs.get("", "kubernetes").unwrap_or_default();
                 let surroundings = Surroundings {
                     node: node.get("", &name).map(|object| Node::new(&object)).unwrap_or_default(),
                     service_cidrs: cidrs.list().iter().flat_map(|object| networks(&object["spec"]["cidrs"])).collect(),
+                    configured_service_cidrs: networks(&configured["spec"]["cidrs"]).collect(),
                     local_addresses: addresses.iter().filter(|a| is_reachable(a)).map(|a| a.address.addr()).collect(),
                 };
                 if sender.send(Event::Surroundings(surroundings)).await.is_err() {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use netlink::Protocol;
+use node_services::MachinePort;
 
 use crate::cluster::{Entry, Name};
 use crate::endpoints::{self, Endpoints};
@@ -114,6 +115,10 @@ fn external_frontends(service: &Service, port: &Port, network: &Network) -> impl
     let balanced = service.load_balancer_ips.iter().map(|ip| (Kind::LoadBalancerIp, *ip, port.number));
     let external = service.external_ips.iter().map(|ip| (Kind::ExternalIp, *ip, port.number));
     let all = node_ports.chain(balanced).chain(external).filter(|(_, address, _)| network.has(*address));
+    // A load balancer has an address of its own, and so may have any port. The fixed rules cover one that has not.
+    let all = all.filter(|(kind, _, number)| {
+        *kind == Kind::LoadBalancerIp || MachinePort::find(port.protocol.name(), *number).is_none()
+    });
     all.map(|(kind, address, number)| (kind, Frontend { address, protocol: port.protocol, port: number }))
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use http::{HeaderValue, StatusCode};
+use node_services::MachinePort;
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -14,6 +15,7 @@ use crate::cluster::{Entry, Name};
 use crate::network::Network;
 use crate::status::Status;
 use daemon::http::{HttpResponse, response, serve};
+use daemon::task;
 
 /// The health check of one Service in one family.
 #[derive(Debug, PartialEq, Eq)]
@@ -26,7 +28,7 @@ pub struct Check {
 /// Computes the listen addresses and the state to report on them. Pure.
 pub fn check(entry: &Entry, network: &Network) -> Option<Check> {
     let service = entry.service.as_ref().filter(|service| service.cluster_ips.iter().any(|ip| network.has(*ip)))?;
-    let port = service.health_check_port?;
+    let port = service.health_check_port.filter(|port| MachinePort::find("tcp", *port).is_none())?;
     let all = entry.slices().flat_map(|slice| &slice.endpoints);
     let ready = all.filter(|endpoint| endpoint.is_local && endpoint.is_ready && network.has(endpoint.address));
     Some(Check {
@@ -77,7 +79,10 @@ impl Servers {
         let endpoints = Arc::new(AtomicUsize::new(0));
         let (service, count, status) = (Arc::clone(service), Arc::clone(&endpoints), Arc::clone(&self.status));
         let handler = move |_: &str| respond(&service, count.load(Ordering::Relaxed), status.is_healthy());
-        let tasks = addresses.iter().map(|address| serve(*address, handler.clone())).collect();
+        let tasks = addresses
+            .iter()
+            .map(|address| task::lasting("health check port", serve(*address, handler.clone())))
+            .collect();
         Running { addresses, endpoints, _tasks: tasks }
     }
 }

@@ -8,6 +8,7 @@
 //! events ──▶ cluster ──changed Services──▶ frontends ──replaced routes──▶ table ──batch──▶ proxier
 //! ```
 
+mod budget;
 mod cluster;
 mod config;
 mod conntrack;
@@ -29,12 +30,14 @@ mod table;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::Client;
 use client::follow::Delta;
+use client::{Client, EventQueue, EventRecorder};
 use daemon::backoff::Backoff;
-use daemon::{Outcome, Running, Shutdown};
+use daemon::{Outcome, Running, Shutdown, pending, task};
 use jiff::Timestamp;
 use netlink::nftables::{Connection, Family};
+use node_services::budget::{REASON, exceeded};
+use serde_json::json;
 use tokio::sync::mpsc::Receiver;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
@@ -46,6 +49,7 @@ use network::{FAMILIES, Network, Surroundings};
 use proxier::Proxier;
 use status::Status;
 
+const NAME: &str = "kube-proxy";
 /// Back-off after a failed sync. The limit matches upstream's retry period.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 /// The most changes of one sync whose latency is measured.
@@ -75,11 +79,11 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let (status, mut tasks) = (Arc::new(Status::default()), JoinSet::new());
     if let Some(address) = config.healthz_address {
         let status = Arc::clone(&status);
-        tasks.spawn(daemon::http::serve(address, move |path| status.handle_health(path)));
+        tasks.spawn(task::lasting("healthz", daemon::http::serve(address, move |path| status.handle_health(path))));
     }
     if let Some(address) = config.metrics_address {
         let status = Arc::clone(&status);
-        tasks.spawn(daemon::http::serve(address, move |path| status.handle_metrics(path)));
+        tasks.spawn(task::lasting("metrics", daemon::http::serve(address, move |path| status.handle_metrics(path))));
     }
     let events = events::start(&mut tasks, &client, &config, &connection)?;
     let mut proxiers = Vec::new();
@@ -91,7 +95,19 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     }
     let cluster = Cluster::new(&config.node_name);
     let (started, triggers) = (Timestamp::now(), Vec::new());
-    let proxy = Proxy { config, cluster, proxiers, status, has_surroundings: false, started, triggers };
+    let recorder = EventRecorder::new(client, NAME, Some(&config.node_name));
+    let proxy = Proxy {
+        recorder,
+        reports: EventQueue::start(),
+        has_factors: false,
+        config,
+        cluster,
+        proxiers,
+        status,
+        has_surroundings: false,
+        started,
+        triggers,
+    };
     tokio::select! {
         () = proxy.run(events) => {}
         () = shutdown.wait() => {}
@@ -100,6 +116,9 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
 }
 
 struct Proxy {
+    recorder: EventRecorder,
+    reports: EventQueue,
+    has_factors: bool,
     config: Config,
     cluster: Cluster,
     proxiers: Vec<Proxier>,
@@ -123,7 +142,12 @@ impl Proxy {
             }
             is_due |= !burst.is_empty();
             burst.into_iter().for_each(|event| self.handle(event));
-            if !is_due || earliest.is_some() || !self.has_surroundings || !self.cluster.is_complete() {
+            if !is_due
+                || earliest.is_some()
+                || !self.has_surroundings
+                || !self.has_factors
+                || !self.cluster.is_complete()
+            {
                 continue;
             }
             is_due = !self.sync().await;
@@ -141,6 +165,10 @@ impl Proxy {
 
     fn handle(&mut self, event: Event) {
         match event {
+            Event::Factors(factors) => {
+                self.has_factors = true;
+                self.cluster.budgets.set_factors(factors);
+            }
             Event::Service(delta) => {
                 if self.cluster.on_service(*delta) {
                     self.status.changed(status::SERVICE);
@@ -168,14 +196,28 @@ impl Proxy {
         }
     }
 
+    fn report_set_aside(&self, service: &str) {
+        let (namespace, name) = service.split_once('/').unwrap_or_default();
+        let uid = self.cluster.get(service).and_then(|entry| entry.service.as_ref()).map(|found| &found.uid);
+        let metadata = json!({"namespace": namespace, "name": name, "uid": uid});
+        let object = json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata});
+        let message = format!("The Service is not served: {}", exceeded("Services"));
+        self.reports.note(&self.recorder, &object, "Warning", REASON, message);
+    }
+
     /// Returns true if the rules of all families are in force.
     async fn sync(&mut self) -> bool {
+        pending::begin(NAME);
+        for service in self.cluster.settle() {
+            self.report_set_aside(&service);
+        }
         let (changed, triggers) = (self.cluster.take_changed(), std::mem::take(&mut self.triggers));
         let mut is_done = true;
         for proxier in &mut self.proxiers {
             is_done &= proxier.sync(&self.cluster, &changed).await;
         }
         if is_done {
+            pending::end(NAME);
             self.status.changes_applied();
             for (family, time) in triggers {
                 self.status.record(family, |metrics| metrics.programmed(time));

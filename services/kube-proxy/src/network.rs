@@ -18,6 +18,8 @@ pub struct Surroundings {
     pub node: Node,
     /// The ranges of all ServiceCIDR objects.
     pub service_cidrs: Vec<IpNet>,
+    /// Those of the ServiceCIDR `kubernetes`, which the API server takes from the machine configuration.
+    pub configured_service_cidrs: Vec<IpNet>,
     /// The machine's addresses that others can dial. Only read if nodePortAddresses names ranges.
     pub local_addresses: Vec<IpAddr>,
 }
@@ -29,6 +31,8 @@ pub struct Network {
     /// The sources that count as pods; empty if they are unknown.
     pub pod_cidrs: Vec<IpNet>,
     pub service_cidrs: Vec<IpNet>,
+    /// The destinations that are certain to be no machine.
+    pub configured_service_cidrs: Vec<IpNet>,
     /// The node's primary address, once the kubelet has reported it.
     pub node_address: Option<IpAddr>,
     pub node_port_addresses: BTreeSet<IpAddr>,
@@ -40,17 +44,21 @@ pub struct Network {
 
 impl Network {
     pub fn new(family: Family, config: &Config, surroundings: &Surroundings) -> Self {
-        let Surroundings { node, service_cidrs, local_addresses } = surroundings;
+        let Surroundings { node, service_cidrs, configured_service_cidrs, local_addresses } = surroundings;
         let is_ours = |address: &IpAddr| Family::of(*address) == family && !address.is_loopback();
         let ranges = |all: &[IpNet]| {
             IpNet::aggregate(&all.iter().copied().filter(|range| Family::of(range.addr()) == family).collect())
         };
+        // Unused addresses of a Service range are dropped, which would cut the machine off from its own network.
+        let is_apart = |range: &IpNet| !node.addresses.iter().any(|address| range.contains(address));
+        let apart = |all: &[IpNet]| ranges(&all.iter().copied().filter(is_apart).collect::<Vec<_>>());
         let node_address = config.bind_address.iter().chain(&node.addresses).copied().find(is_ours);
         let is_selected = |address: &IpAddr| config.node_port_ranges.iter().any(|range| range.contains(address));
         Network {
             family,
             pod_cidrs: ranges(if config.detects_by_node_cidr { &node.pod_cidrs } else { &config.cluster_cidrs }),
-            service_cidrs: ranges(service_cidrs),
+            service_cidrs: apart(service_cidrs),
+            configured_service_cidrs: apart(configured_service_cidrs),
             node_address,
             node_port_addresses: if config.node_port_ranges.is_empty() {
                 node_address.into_iter().collect()

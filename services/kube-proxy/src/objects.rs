@@ -18,6 +18,7 @@ const AFFINITY_SECONDS_MAX: u32 = 86_400;
 /// A Service that has a cluster IP and has not opted out. Its lists hold addresses of both families.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Service {
+    pub uid: Box<str>,
     /// The creationTimestamp, in seconds since 1970.
     pub created: i64,
     pub ports: Box<[Port]>,
@@ -198,6 +199,7 @@ impl ServiceObject {
         let timeout = u32::try_from(spec.session_affinity_config.client_ip.timeout_seconds).ok().filter(|s| *s > 0);
         let is_external_policy_local = spec.external_traffic_policy == "Local";
         Some(Service {
+            uid: self.metadata.uid.clone(),
             created: self.metadata.creation_timestamp.parse().map_or(0, Timestamp::as_second),
             ports: spec.ports.iter().filter_map(PortObject::read).collect(),
             cluster_ips,

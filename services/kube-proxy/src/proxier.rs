@@ -97,7 +97,8 @@ impl Proxier {
 
     fn update(&mut self, cluster: &Cluster, services: &BTreeSet<Name>) -> Vec<Replacement> {
         for name in services {
-            self.health_checks.set(name, cluster.get(name).and_then(|entry| health::check(entry, &self.table.network)));
+            self.health_checks
+                .set(name, cluster.served(name).and_then(|entry| health::check(entry, &self.table.network)));
         }
         let replacements = self.table.update(cluster, services);
         for Replacement { frontend, old, new } in &replacements {

@@ -1,6 +1,7 @@
 //! The contents of the table `kube-proxy`: fixed chains and sets, and the objects that each route adds. Pure.
 //!
 //! ```text
+//! first of all        @machine-ports ──to this machine, or from it──▶ left alone
 //! before translation  firewall-check ──@firewall-ips, not @source-ranges──▶ drop
 //! translation         from outside   ──@outside-ips──▶ local-pick ──@local-endpoints──▶ dnat
 //!                     services       ──@service-ips──▶ pick       ──@endpoints────────▶ dnat
@@ -23,6 +24,7 @@ use netlink::nftables::Statement::{
     NotIn, OneIn, Reject, RememberSource, Reset, SetMark, VerdictMap,
 };
 use netlink::nftables::{BaseChain, Chain, Family, Hook, Key, Rule, Set, SetKind, Type, Value, Verdict};
+use node_services::MACHINE_PORTS;
 
 use crate::frontends::{Affinity, Frontend, Kind, Masquerade, Route};
 use crate::network::Network;
@@ -39,6 +41,8 @@ const CLUSTER_IPS: &str = "cluster-ips";
 const HAIRPINS: &str = "hairpins";
 const POD_CIDRS: &str = "pod-cidrs";
 const SERVICE_CIDRS: &str = "service-cidrs";
+const CONFIGURED_SERVICE_CIDRS: &str = "configured-service-cidrs";
+const RESERVED_PORTS: &str = "machine-ports";
 
 /// The most endpoints among which the chain `pick` chooses. Each more costs a new connection half a lookup.
 const FEW: u32 = 4;
@@ -230,8 +234,34 @@ pub fn fixed(network: &Network) -> Vec<Object> {
     let ranges = |set, ranges: &[IpNet]| -> Vec<Object> {
         ranges.iter().map(|range| Object::Element(set, Key::new().network(*range), None)).collect()
     };
-    let elements = [ranges(POD_CIDRS, &network.pod_cidrs), ranges(SERVICE_CIDRS, &network.service_cidrs)].concat();
+    let elements = [
+        ranges(POD_CIDRS, &network.pod_cidrs),
+        ranges(SERVICE_CIDRS, &network.service_cidrs),
+        ranges(CONFIGURED_SERVICE_CIDRS, &network.configured_service_cidrs),
+        reserved_ports(),
+    ]
+    .concat();
     [sets(network.family), nat_chains(network.masquerade_mark), filter_chains(network.drops_invalid), elements].concat()
+}
+
+fn reserved_ports() -> Vec<Object> {
+    let of = |protocol: Protocol| {
+        let ports = MACHINE_PORTS.iter().filter(move |port| port.protocol == protocol.name());
+        ports.map(move |port| Object::Element(RESERVED_PORTS, Key::new().protocol(protocol).port(port.number), None))
+    };
+    of(Protocol::Tcp).chain(of(Protocol::Udp)).collect()
+}
+
+/// Returns a rule that exempts new connections to a machine's ports from the rest of a base chain.
+fn spare_machine_ports(destination: Statement) -> Rule {
+    let is_reserved = is_in(&[Selector::Protocol, DestinationPort], RESERVED_PORTS);
+    vec![IsNew, is_reserved, destination, Statement::Verdict(Verdict::Return)]
+}
+
+/// Matches the destinations that may be a machine or the virtual IP. A list of these would have to come from the API,
+/// and would lack a member that is joining.
+fn may_be_machine() -> Statement {
+    NotIn(vec![Destination], CONFIGURED_SERVICE_CIDRS.to_owned())
 }
 
 fn sets(family: Family) -> Vec<Object> {
@@ -243,6 +273,8 @@ fn sets(family: Family) -> Vec<Object> {
         set(HAIRPINS, vec![address, address], SetKind::Plain),
         set(POD_CIDRS, vec![address], SetKind::Intervals),
         set(SERVICE_CIDRS, vec![address], SetKind::Intervals),
+        set(CONFIGURED_SERVICE_CIDRS, vec![address], SetKind::Intervals),
+        set(RESERVED_PORTS, vec![Type::Protocol, Type::Port], SetKind::Plain),
     ];
     for name in [FIREWALL_IPS, MASQUERADE_ALL, MASQUERADE_ALL_BUT_PODS, NO_ENDPOINTS] {
         sets.push(set(name, frontend(&[]), SetKind::Plain));
@@ -269,7 +301,9 @@ fn nat_chains(mark: u32) -> Vec<Object> {
     ];
     // The node's own connections start in the hook `output`, so here all but pods are outside.
     let from_outside = [vec![is_no_pod()], dispatch(Clients::Outside)].concat();
-    let prerouting = vec![vec![jump("firewall-check")], from_outside, vec![jump("services")]];
+    let prerouting =
+        vec![spare_machine_ports(IsToLocal), vec![jump("firewall-check")], from_outside, vec![jump("services")]];
+    let output = vec![spare_machine_ports(may_be_machine()), vec![jump("firewall-check")], vec![jump("services")]];
     let postrouting = vec![
         vec![HasMark(mark), ClearMark(mark), Statement::Masquerade],
         vec![IsTranslated, is_in(&[Source, Destination], HAIRPINS), Statement::Masquerade],
@@ -280,7 +314,7 @@ fn nat_chains(mark: u32) -> Vec<Object> {
         Clients::All.pick(),
         Clients::Outside.pick(),
         chain("nat-prerouting", base(Hook::Prerouting, DSTNAT), prerouting),
-        chain("nat-output", base(Hook::Output, DSTNAT), vec![vec![jump("firewall-check")], vec![jump("services")]]),
+        chain("nat-output", base(Hook::Output, DSTNAT), output),
         chain("nat-postrouting", base(Hook::Postrouting, SRCNAT), postrouting),
     ]
 }
@@ -298,8 +332,9 @@ fn filter_chains(drops_invalid: bool) -> Vec<Object> {
         vec![is_in(&[Destination], SERVICE_CIDRS), drop()],
     ];
     let is_down = vec![IsNew, is_in(&FRONTEND, NO_ENDPOINTS), goto("reject-chain")];
-    let output = vec![is_down.clone(), vec![IsNew, jump("cluster-ips-check")]];
-    let (mut forward, mut input) = (output.clone(), vec![is_down]);
+    let output = vec![spare_machine_ports(may_be_machine()), is_down.clone(), vec![IsNew, jump("cluster-ips-check")]];
+    let mut forward = output.clone();
+    let mut input = vec![spare_machine_ports(IsToLocal), is_down];
     if drops_invalid {
         // Such a packet is not translated, and the client would answer it with a reset of its connection.
         forward.push(vec![IsInvalid, drop()]);

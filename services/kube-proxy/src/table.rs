@@ -35,7 +35,7 @@ impl Table {
     /// Brings the routes of these Services up to date. Follow it with [`Table::changes`] or [`Table::everything`].
     pub fn update(&mut self, cluster: &Cluster, services: &BTreeSet<Name>) -> Vec<Replacement> {
         let one = |name: &Name| {
-            let routes = cluster.get(name).map(|entry| routes(name, entry, &self.network));
+            let routes = cluster.served(name).map(|entry| routes(name, entry, &self.network));
             self.claims.set(name, routes.unwrap_or_default())
         };
         services.iter().flat_map(one).collect()

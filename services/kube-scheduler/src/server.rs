@@ -6,14 +6,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use apimachinery::tree;
-use axum::extract::State;
+use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
+use axum::middleware::map_request;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
 use client::{Client, resource};
 use daemon::Shutdown;
 use daemon::secure_serving::{ClientCertificate, SecureServing};
+use daemon::socket::Pass;
 use daemon::tls::{self, ServerOptions};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::service::TowerToHyperService;
@@ -53,7 +55,11 @@ pub async fn run(settings: Settings, client: Client, metrics: Arc<Metrics>, shut
     let listener = TcpListener::bind(address).await.map_err(|e| format!("{address}: {e}"))?;
     let app = routes(Shared { client, metrics });
     tls.accept(listener, shutdown, move |stream, _peer, [certificate]| {
-        let app = app.clone().layer(Extension(certificate));
+        let app = app
+            .clone()
+            .layer(map_request(count))
+            .layer(Extension(certificate))
+            .layer(Extension(stream.get_ref().0.pass()));
         async move {
             let server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
             let service = TowerToHyperService::new(app);
@@ -64,6 +70,11 @@ pub async fn run(settings: Settings, client: Client, metrics: Arc<Metrics>, shut
     })
     .await;
     Ok(())
+}
+
+async fn count(Extension(pass): Extension<Pass>, request: Request) -> Request {
+    pass.count_request();
+    request
 }
 
 fn routes(shared: Shared) -> Router {
@@ -86,9 +97,10 @@ async fn ready(State(shared): State<Shared>) -> Response {
 async fn metrics(
     State(shared): State<Shared>,
     Extension(certificate): Extension<ClientCertificate>,
+    Extension(pass): Extension<Pass>,
     headers: HeaderMap,
 ) -> Response {
-    match user(&shared.client, &certificate, &headers).await {
+    match user(&shared.client, &certificate, &headers).await.inspect(|_| pass.admit()) {
         None => (StatusCode::UNAUTHORIZED, "Unauthorized\n").into_response(),
         Some(user) => match may_read(&shared.client, &user).await {
             Ok(true) => ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], shared.metrics.text()).into_response(),

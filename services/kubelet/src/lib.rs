@@ -10,6 +10,7 @@
 mod actions;
 mod admission;
 mod allocation;
+mod allowance;
 mod backoff;
 mod certificates;
 mod cgroups;
@@ -61,7 +62,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use client::{Client, EventQueue, EventRecorder, Informer, InformerParams, resource};
-use daemon::{Outcome, Running, Shutdown};
+use daemon::{Outcome, Running, Shutdown, task};
 use tokio::sync::{broadcast, mpsc, watch};
 
 use cgroups::Cgroups;
@@ -96,70 +97,57 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let workers = PodWorkers::new(Arc::clone(&shared));
     let pki = flags.certificate_dir();
     let serving = Arc::new(certificates::ServingCertificate::new(&shared.config)?);
-    let mut tasks = tokio::task::JoinSet::<Outcome>::new();
-    tasks.spawn(server::healthz(Arc::clone(&shared), shutdown.clone()));
-    tasks.spawn(server::run(Arc::clone(&shared), Arc::clone(&serving), shutdown.clone()));
-    tasks.spawn(allocation::devices::registration::serve(Arc::clone(&shared.allocation.devices), shutdown.clone()));
-    spawn(&mut tasks, reconcile_cpusets(Arc::clone(&shared), shutdown.clone()));
-    tasks.spawn(pod_resources::serve(Arc::clone(&shared), shutdown.clone()));
-    spawn(&mut tasks, node_status::run(Arc::clone(&shared), flags, network));
-    spawn(&mut tasks, node_shutdown::extend_stop_timeout(Arc::clone(&shared)));
-    spawn(&mut tasks, node_status::renew(Arc::clone(&shared)));
-    spawn(&mut tasks, pleg::Pleg::new(Arc::clone(&shared), workers.clone()).run(shutdown.clone()));
-    spawn(&mut tasks, eviction::run(Arc::clone(&shared), workers.clone(), pressure, shutdown.clone()));
+    spawn("healthz", server::healthz(Arc::clone(&shared), shutdown.clone()));
+    spawn("server", server::run(Arc::clone(&shared), Arc::clone(&serving), shutdown.clone()));
+    spawn(
+        "device plugins",
+        allocation::devices::registration::serve(Arc::clone(&shared.allocation.devices), shutdown.clone()),
+    );
+    spawn("cpusets", reconcile_cpusets(Arc::clone(&shared), shutdown.clone()));
+    spawn("pod resources", pod_resources::serve(Arc::clone(&shared), shutdown.clone()));
+    spawn("node status", node_status::run(Arc::clone(&shared), flags, network));
+    tokio::spawn(task::finite("stop timeout", node_shutdown::extend_stop_timeout(Arc::clone(&shared))));
+    spawn("node lease", node_status::renew(Arc::clone(&shared)));
+    spawn("PLEG", pleg::Pleg::new(Arc::clone(&shared), workers.clone()).run(shutdown.clone()));
+    spawn("eviction", eviction::run(Arc::clone(&shared), workers.clone(), pressure, shutdown.clone()));
     for role in certificates::roles(&shared.config) {
         let serving = Arc::clone(&serving);
-        spawn(&mut tasks, certificates::run(Arc::clone(&shared), serving, role, pki.clone(), shutdown.clone()));
+        spawn("certificates", certificates::run(Arc::clone(&shared), serving, role, pki.clone(), shutdown.clone()));
     }
-    spawn(&mut tasks, Arc::clone(&shared.cri.exec_exits).watch(shared.cri.api.channel.clone()));
-    spawn(&mut tasks, log_rotation::run(Arc::clone(&shared), shutdown.clone()));
+    tokio::spawn(task::finite("exec exits", Arc::clone(&shared.cri.exec_exits).watch(shared.cri.api.channel.clone())));
+    spawn("log rotation", log_rotation::run(Arc::clone(&shared), shutdown.clone()));
     let (csi, stop) = (Arc::clone(&shared.csi), shutdown.clone());
-    spawn(&mut tasks, async move { csi.refresh_limits(stop).await });
-    spawn(&mut tasks, allocation::claims::wipe::run(Arc::clone(&shared.claims), shared.node_name.clone()));
+    spawn("CSI limits", async move { csi.refresh_limits(stop).await });
+    spawn("slice wiping", allocation::claims::wipe::run(Arc::clone(&shared.claims), shared.node_name.clone()));
     let registry = shared.root.join("plugins_registry");
-    tasks.spawn(plugins::registry::run(registry, plugin_table(&shared), shutdown.clone()));
-    spawn(&mut tasks, static_pods::run(Arc::clone(&shared), workers.clone(), shutdown.clone()));
+    spawn("plugin registry", plugins::registry::run(registry, plugin_table(&shared), shutdown.clone()));
+    spawn("static pods", static_pods::run(Arc::clone(&shared), workers.clone(), shutdown.clone()));
     let (shutdown_shared, shutdown_workers) = (Arc::clone(&shared), workers.clone());
     let (pod_source, stop) = (workers.clone(), shutdown.clone());
-    spawn(&mut tasks, async move { pod_source.run(stop).await });
+    spawn("pod source", async move { pod_source.run(stop).await });
     let waker = workers.clone();
-    spawn(&mut tasks, async move {
+    spawn("pod wake-ups", async move {
         while let Some(uid) = woken.recv().await {
             waker.wake(&uid);
         }
     });
     let mut network_changes = shared.network_ready.clone();
-    spawn(&mut tasks, async move {
+    spawn("network readiness", async move {
         while network_changes.changed().await.is_ok() {
             workers.wake_all();
         }
     });
-    // Exit on the first task failure; init restarts the process.
-    loop {
-        tokio::select! {
-            () = shutdown.wait() => {
-                node_shutdown::run(&shutdown_shared, &shutdown_workers).await;
-                return Ok(());
-            }
-            finished = tasks.join_next() => match finished {
-                Some(Ok(Ok(()))) => {}
-                Some(Ok(Err(failure))) => return Err(failure),
-                Some(Err(error)) => return Err(error.into()),
-                None => return Ok(()),
-            },
-        }
-    }
+    shutdown.wait().await;
+    node_shutdown::run(&shutdown_shared, &shutdown_workers).await;
+    Ok(())
+}
+
+fn spawn<T: task::Output + Send + 'static>(name: &str, work: impl Future<Output = T> + Send + 'static) {
+    tokio::spawn(task::lasting(name, work));
 }
 
 async fn reconcile_cpusets(shared: Arc<Shared>, shutdown: Shutdown) {
     allocation::cpus::reconcile::run(&shared.allocation.cpus, &shared.cri, shutdown).await;
-}
-
-fn spawn(tasks: &mut tokio::task::JoinSet<Outcome>, work: impl Future<Output = ()> + Send + 'static) {
-    tasks.spawn(async move {
-        work.await;
-        Ok(())
-    });
 }
 
 /// Lists the registration handler for each plugin type.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use client::{Client, Informer, InformerParams};
+use daemon::task;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::mpsc;
@@ -75,14 +76,14 @@ impl ObjectCache {
         let mut changes = informer.subscribe();
         let (entries, wake, key) = (Arc::clone(&self.entries), self.wake.clone(), key.clone());
         // The task exits when the entry and its informer are dropped.
-        tokio::spawn(async move {
+        tokio::spawn(task::finite("object events", async move {
             while changes.recv().await.is_some() {
                 let users = entries.lock().get(&key).map(|e| e.users.clone()).unwrap_or_default();
                 for uid in users {
                     let _ = wake.send(uid);
                 }
             }
-        });
+        }));
         Entry { informer, users: BTreeSet::new() }
     }
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use cri_api::v1::runtime_service_client::RuntimeServiceClient;
 use cri_api::v1::{ContainerEventResponse, GetEventsRequest};
-use daemon::Shutdown;
 use daemon::backoff::Backoff;
+use daemon::{Shutdown, task};
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::transport::Channel;
@@ -157,7 +157,7 @@ impl Pleg {
         for uid in shared.claims.uids().into_iter().filter(is_orphan) {
             clean = false;
             let claims = Arc::clone(&shared.claims);
-            tokio::spawn(async move { log_cleanup_error(&uid, "claims", claims.release(&uid).await) });
+            tokio::spawn(task::isolated(async move { log_cleanup_error(&uid, "claims", claims.release(&uid).await) }));
         }
         for uid in volumes::pod_uids(&shared.root).into_iter().filter(is_orphan) {
             clean = false;

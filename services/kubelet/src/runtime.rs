@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cri_api::{Runtime, v1};
+use daemon::task;
 use tonic::{Code, Status, TimeoutExpired};
 
 use crate::exec_exits::ExecExits;
@@ -77,7 +78,7 @@ macro_rules! call {
 async fn run_detached<T: Send + 'static>(
     call: impl Future<Output = Result<T, Status>> + Send + 'static,
 ) -> CriResult<T> {
-    match tokio::spawn(call).await {
+    match tokio::spawn(task::isolated(call)).await {
         Ok(response) => Ok(response?),
         Err(ended) => Err(Error { code: Code::Aborted, message: ended.to_string() }),
     }

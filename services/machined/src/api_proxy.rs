@@ -14,11 +14,12 @@ use std::time::Duration;
 
 use client::Client;
 use daemon::backoff::Backoff;
+use daemon::task;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use machine_config::{Config, Role};
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::copy_bidirectional;
+use tokio::io::{AsyncWriteExt as _, copy};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -149,7 +150,7 @@ async fn accept(listener: TcpListener, servers: watch::Receiver<Servers>) -> Inf
     loop {
         match listener.accept().await {
             Ok((client, _)) => {
-                tokio::spawn(forward(client, servers.clone()));
+                tokio::spawn(task::isolated(forward(client, servers.clone())));
             }
             Err(error) => {
                 // Out of descriptors: wait for connections to end rather than spin.
@@ -196,8 +197,17 @@ async fn forward(mut client: TcpStream, mut servers: watch::Receiver<Servers>) {
     enable_keepalive(&server);
     let is_abandoned =
         |now: &Servers| !now.contains(&address) || (now.first() != order.first() && now.first() != Some(&address));
+    let (mut from_client, mut to_client) = client.split();
+    let (mut from_server, mut to_server) = server.split();
+    let requests = async {
+        copy(&mut from_client, &mut to_server).await?;
+        to_server.shutdown().await
+    };
     tokio::select! {
-        _ = copy_bidirectional(&mut client, &mut server) => {}
+        biased;
+        // The API server bounds strangers, so no client may outstay its connection there.
+        _ = copy(&mut from_server, &mut to_client) => {}
+        Err(_) = requests => {}
         _ = async { servers.wait_for(is_abandoned).await.map(drop) } => {}
     }
 }
@@ -211,7 +221,7 @@ fn enable_keepalive(stream: &TcpStream) {
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::io::AsyncReadExt as _;
 
     use super::*;
 
@@ -246,9 +256,10 @@ mod tests {
         client.write_u8(7).await.unwrap();
         let received = async { server.accept().await.unwrap().0.read_u8().await.unwrap() };
         tokio::select! {
-            () = forwarding => panic!("the connection was closed"),
+            () = &mut forwarding => panic!("the connection was closed"),
             byte = received => assert_eq!(byte, 7),
         }
+        timeout(DEAD_PEER_TIMEOUT, forwarding).await.expect("the client has outstayed the server");
     }
 
     #[tokio::test]

@@ -11,7 +11,7 @@ use crate::credentials::{FRONT_PROXY_CLIENT, GATEWAY_PROXY_FILE, Node};
 use crate::files::Entry;
 
 /// Flags whose values in `extraArgs` add to ours.
-const ADDITIVE_FLAGS: [&str; 2] = ["enable-admission-plugins", "register-with-taints"];
+const ADDITIVE_FLAGS: [&str; 3] = ["disable-admission-plugins", "enable-admission-plugins", "register-with-taints"];
 pub(crate) const STORE_DATA: &str = "/var/lib/store";
 /// Makes a store without data join the members that it lists.
 pub(crate) const STORE_JOIN_FILE: &str = "/var/lib/store/join";
@@ -134,6 +134,15 @@ fn proxy_configuration(config: &Config, node: &Node) -> Option<Entry> {
     Some(Entry::secret(PROXY, typed("kubeproxy.config.k8s.io/v1alpha1", "KubeProxyConfiguration", &fields)))
 }
 
+fn gateway(config: &Config) -> Vec<String> {
+    let mut args = match config.role {
+        Role::ControlPlane(_) => vec!["--kubeconfig=/etc/kubernetes/gateway.conf".to_owned()],
+        Role::Worker => vec![format!("--kubeconfig={GATEWAY_PROXY_FILE}"), "--proxy-only".to_owned()],
+    };
+    args.extend(config.cluster.gateway_host_ownership.then(|| "--host-ownership".to_owned()));
+    args
+}
+
 /// Builds the arguments of a service with [`Args::Computed`]. A test checks that none is missing here.
 fn computed(service: &str, config: &Config, node: &Node) -> Option<Vec<String>> {
     Some(match (service, &config.role) {
@@ -145,8 +154,7 @@ fn computed(service: &str, config: &Config, node: &Node) -> Option<Vec<String>> 
         }
         ("kube-scheduler", Role::ControlPlane(own)) => kube_scheduler(&own.scheduler),
         ("metal-controller-manager", _) => metal_controller_manager(config, node),
-        ("gateway", Role::ControlPlane(_)) => vec!["--kubeconfig=/etc/kubernetes/gateway.conf".to_owned()],
-        ("gateway", Role::Worker) => vec![format!("--kubeconfig={GATEWAY_PROXY_FILE}"), "--proxy-only".to_owned()],
+        ("gateway", _) => gateway(config),
         ("kubelet", _) => kubelet(config, node),
         ("device-manager", _) => with_extra(device_manager(config, node), &config.machine.devices.extra_args),
         _ => return None,
@@ -231,6 +239,14 @@ fn kube_apiserver(config: &Config, own: &ControlPlane, node: &Node) -> Vec<Strin
     ];
     if config.cluster.gateway_enabled {
         args.push("--enable-gateway".to_owned());
+        args.extend(config.cluster.gateway_host_ownership.then(|| "--record-host-claims".to_owned()));
+    }
+    if config.cluster.cni.is_none() {
+        // Another pod network may give out addresses without regard to the Nodes' ranges.
+        args.push("--disable-admission-plugins=NodePodAddresses".to_owned());
+    }
+    if own.api_server.denies_external_ips {
+        args.push("--enable-admission-plugins=DenyServiceExternalIPs".to_owned());
     }
     if !own.api_server.admission_control.is_empty() {
         args.push(format!("--admission-control-config-file={ADMISSION}"));
@@ -313,6 +329,7 @@ fn metal_controller_manager(config: &Config, node: &Node) -> Vec<String> {
     if config.cluster.load_balancer_pools.is_none() {
         args.push("--no-load-balancer".to_owned());
     }
+    args.extend(config.cluster.virtual_ip.map(|shared| format!("--virtual-ip={}", shared.address)));
     for pool in config.cluster.load_balancer_pools.iter().flatten() {
         args.push(format!("--load-balancer-pool={}={}", pool.name, pool.addresses.join(",")));
     }

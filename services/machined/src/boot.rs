@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::backoff::Backoff;
-use daemon::{Shutdown, ShutdownTrigger};
+use daemon::{Shutdown, ShutdownTrigger, task};
 use disk_layout::MAINTENANCE_ARGUMENT;
 use init_api::{Request, Target};
 use machine_config::{Config, Role};
@@ -62,8 +62,12 @@ pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Ou
     let kind = machine.role.get_or_init(|| if config.role == Role::Worker { "worker" } else { "control plane" });
     machine.stages.done("config", format!("{kind} of {}", config.cluster.name));
     let desired = watch::Sender::new(config.clone());
-    let watchdog = tokio::spawn(watchdog::run(machine.clone(), desired.subscribe(), shutdown.clone()));
-    let virtual_ip = tokio::spawn(virtual_ip::run(machine.clone(), desired.subscribe(), shutdown.clone()));
+    let watchdog =
+        tokio::spawn(task::lasting("watchdog", watchdog::run(machine.clone(), desired.subscribe(), shutdown.clone())));
+    let virtual_ip = tokio::spawn(task::lasting(
+        "virtual IP",
+        virtual_ip::run(machine.clone(), desired.subscribe(), shutdown.clone()),
+    ));
     let drained = async {
         shutdown.wait().await;
         tokio::time::sleep(DRAIN_TIMEOUT).await;
@@ -88,7 +92,11 @@ async fn find(machine: &Arc<Machine>, id: &str) -> Result<Checked, Cause> {
         // A URL may never answer, while the machine's own configuration is on a disk that appears late.
         never = disks::watch(machine) => match never {},
     };
-    locked::adopt(machine, id, found.clone()).await.map_err(|error| Cause { error, found: Some(found) })
+    let adopted = async {
+        crate::review::unattended(machine, &found).await?;
+        locked::adopt(machine, id, found.clone()).await
+    };
+    adopted.await.map_err(|error| Cause { error, found: Some(found) })
 }
 
 /// Waits for an administrator to correct a stored configuration that this version rejects. Maintenance mode would hand
@@ -108,7 +116,7 @@ async fn repair(machine: &Arc<Machine>, id: &str, error: &ConfigError, shutdown:
     let mut network = bring_up(machine, Desired::default(), id).await;
     let hostname = std::fs::read_to_string(machine.paths.stored_hostname()).unwrap_or_default();
     let api = Api::joining(machine.clone(), Unjoined::new(None, hostname));
-    let server = Interim::start(server::tls::joining(machine, &ca)?, api).await?;
+    let server = Interim::start(server::tls::joining(machine, &ca, &ca)?, api).await?;
     tokio::select! {
         () = shutdown.wait() => {}
         never = print_hint(machine, APPLY_HINT, Some(&mut network)) => match never {},
@@ -128,7 +136,10 @@ impl Interim {
     async fn start(tls: Arc<rustls::ServerConfig>, api: Api) -> std::io::Result<Self> {
         let listener = listen(machine_api::PORT).await?;
         let (trigger, stop) = Shutdown::pair();
-        Ok(Self { trigger, serving: tokio::spawn(server::serve(listener, tls, api, stop)) })
+        Ok(Self {
+            trigger,
+            serving: tokio::spawn(task::finite("interim machine API", server::serve(listener, tls, api, stop))),
+        })
     }
 
     /// Lets responses reach their callers, and releases the port for the next server.
@@ -160,32 +171,32 @@ async fn configured(
     let mut tasks = subsystems(&machine, &updates);
     layers::at_boot(&machine, &config).await;
     kernel::load_modules(&machine, &config).await;
-    tasks.spawn(disks::user_volumes::start(machine.clone(), updates.clone()).await);
+    tasks.spawn(task::lasting("user volumes", disks::user_volumes::start(machine.clone(), updates.clone()).await));
     // Before joining, which an argument of the previous configuration may prevent.
-    tasks.spawn(kernel_args::at_boot(machine.clone(), config.clone()));
+    tasks.spawn(task::finite("kernel arguments", kernel_args::at_boot(machine.clone(), config.clone())));
     sriov::start(&machine, updates.clone(), &mut tasks).await;
     let trial = config::interrupted_trial(&machine.paths);
     if trial.is_some() {
         machine.console_warn("machined restarted during a trial: reverting the configuration");
     }
     let mut network = bring_up(&machine, Desired::from_config(&config), id).await;
-    tasks.spawn(event_sources::network(machine.clone(), network.status()));
+    tasks.spawn(task::lasting("network events", event_sources::network(machine.clone(), network.status())));
     let node = network.wait_for_address().await;
     machine.stages.done("network", format!("{} {}", node.hostname, node.ip));
     kernel::set_sysctls(&machine, &config);
-    tasks.spawn(time::run(machine.clone(), updates.clone(), network.status()));
+    tasks.spawn(task::lasting("time", time::run(machine.clone(), updates.clone(), network.status())));
     if !is_clock_plausible {
         time::wait_for_sync(&machine, &config).await;
     }
-    tasks.spawn(layers::run(machine.clone(), updates.clone()));
+    tasks.spawn(task::lasting("layers", layers::run(machine.clone(), updates.clone())));
     let Some(running) = start(&machine, &checked, node, trial.as_deref(), &shutdown).await? else { return Ok(()) };
     store_hostname(&machine, &running.node.hostname);
     config::end_trial(&machine.paths)?;
     let (converged, running) = watch::channel(Arc::new(running));
-    tasks.spawn(crate::trial::judge(machine.clone(), running.clone()));
-    tasks.spawn(converge::condition::run(machine.clone(), running.clone()));
-    tasks.spawn(snapshots::run(machine.clone(), running.clone()));
-    tasks.spawn(converge::run(machine.clone(), network, updates.clone(), converged));
+    tasks.spawn(task::finite("upgrade verdict", crate::trial::judge(machine.clone(), running.clone())));
+    tasks.spawn(task::lasting("node condition", converge::condition::run(machine.clone(), running.clone())));
+    tasks.spawn(task::lasting("snapshots", snapshots::run(machine.clone(), running.clone())));
+    tasks.spawn(task::lasting("converge", converge::run(machine.clone(), network, updates.clone(), converged)));
     serve(machine.clone(), Applier::new(machine, checked, desired, running.clone()), running, shutdown).await
 }
 
@@ -211,7 +222,7 @@ async fn start(
         running = &mut starting => return running,
         _ = async { phase.wait_for(|phase| matches!(phase, Phase::Joining(_))).await.map(drop) } => {}
     }
-    let tls = server::tls::joining(machine, &checked.config.machine.trusted_cas())?;
+    let tls = server::tls::joining(machine, &checked.config.machine.trusted_cas(), &checked.config.machine.ca_cert)?;
     let server = Interim::start(tls, Api::joining(machine.clone(), unjoined)).await?;
     let running = starting.await;
     server.stop().await;
@@ -230,8 +241,9 @@ fn store_hostname(machine: &Machine, name: &str) {
 /// Starts the tasks that converge on each new configuration. They end when the result is dropped.
 fn subsystems(machine: &Arc<Machine>, config: &watch::Receiver<Arc<Config>>) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
-    tasks.spawn(kernel::run(machine.clone(), config.clone()));
-    tasks.spawn(log_shipping::run(machine.clone(), config.clone()));
+    tasks.spawn(task::lasting("kernel", kernel::run(machine.clone(), config.clone())));
+    tasks.spawn(task::lasting("fallback", crate::apply::fallback::run(machine.clone(), config.clone())));
+    tasks.spawn(task::lasting("log shipping", log_shipping::run(machine.clone(), config.clone())));
     tasks
 }
 
@@ -246,7 +258,7 @@ async fn serve(
     let is_control_plane = running.config.role != Role::Worker;
     let proxy = TcpListener::bind(api_proxy::ADDRESS).await?;
     let mut tasks = JoinSet::new();
-    tasks.spawn(api_proxy::run(proxy, machine.clone(), converged.clone()));
+    tasks.spawn(task::lasting("API proxy", api_proxy::run(proxy, machine.clone(), converged.clone())));
     let tls = server::tls::configured(applier.clone());
     let listener = listen(machine_api::PORT).await?;
     let first_token = running.config.machine.token.clone().filter(|_| is_control_plane);
@@ -257,17 +269,19 @@ async fn serve(
     // A bootstrap must come after the first target.
     let changes = machine.membership.changes.lock().await;
     let wanted = membership::first_target(&machine, &running);
-    let serving = tokio::spawn(server::serve(listener, tls, api, shutdown.clone()));
+    let serving = tokio::spawn(task::lasting("machine API", server::serve(listener, tls, api, shutdown.clone())));
     machine.stages.done("machine-api", format!("port {}", machine_api::PORT));
     target(&machine, wanted).await;
     machine.stages.done("target", format!("{wanted:?}"));
     drop(changes);
     if is_control_plane {
-        tasks.spawn(membership::run(machine.clone(), converged));
+        tasks.spawn(task::lasting("tenure", crate::tenure::run(machine.clone(), running.node.hostname.clone())));
+        tasks.spawn(task::lasting("membership", membership::run(machine.clone(), converged)));
     }
-    tasks.spawn(provide_images(machine.clone(), applier));
-    let gc = tokio::spawn(runtime_gc::run(machine.clone()));
-    let bootstrap = first_token.map(|token| tokio::spawn(tokens::bootstrap(machine, token)));
+    tasks.spawn(task::lasting("images", provide_images(machine.clone(), applier)));
+    let gc = tokio::spawn(task::lasting("runtime GC", runtime_gc::run(machine.clone())));
+    let bootstrap =
+        first_token.map(|token| tokio::spawn(task::finite("bootstrap token", tokens::bootstrap(machine, token))));
     shutdown.wait().await;
     if let Some(bootstrap) = bootstrap {
         bootstrap.abort();

@@ -44,6 +44,12 @@ pub(crate) fn issuers(config: &Config) -> Vec<(&'static str, &str)> {
     all
 }
 
+/// Lists the fields of the CAs that have a renewed certificate in `new`. That is no rotation, as the keys stay.
+pub(crate) fn renewed(old: &Config, new: &Config) -> Vec<String> {
+    let pairs = issuers(old).into_iter().zip(issuers(new));
+    pairs.filter(|(old, new)| pki::is_renewal(old.1, new.1)).map(|((field, _), _)| format!("{field}.crt")).collect()
+}
+
 pub(crate) fn authorities(config: &Config) -> Vec<Certificate> {
     let read = |(name, pem): (&str, &str)| {
         Some(Certificate { name: name.to_owned(), info: CertInfo::from_pem(pem).ok()?, is_of_current_ca: true })
@@ -77,7 +83,9 @@ pub(crate) fn judge_leaves(leaves: &[Certificate], now: i64) -> (Status, String)
 }
 
 pub(crate) fn judge_authorities(authorities: &[Certificate], now: i64) -> (Status, String) {
-    judge(authorities, now, AUTHORITY_WARNING, "replace it with `cortenctl rotate-ca`")
+    let has_expired = authorities.iter().any(|one| one.info.not_after <= now);
+    let advice = if has_expired { "run `cortenctl renew-ca`" } else { "replace it with `cortenctl rotate-ca`" };
+    judge(authorities, now, AUTHORITY_WARNING, advice)
 }
 
 fn judge(all: &[Certificate], now: i64, warning: i64, advice: &str) -> (Status, String) {
@@ -109,7 +117,7 @@ mod tests {
     #[test]
     fn renewal_begins_long_before_the_warning_and_that_long_before_the_end() {
         let config = configuration();
-        let files = own_files(&config, keys(&config), &node()).unwrap();
+        let files = own_files(&config, keys(&config), &node(), "").unwrap();
         let (own, authorities) = (leaves(&config, &files), authorities(&config));
         assert!(own.iter().any(|one| one.name.ends_with("kubelet.conf")) && authorities.len() == 3);
         for (day, is_due, of_leaves, of_authorities) in [

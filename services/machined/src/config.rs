@@ -32,6 +32,8 @@ pub(crate) enum ConfigError {
     Argument(String, &'static str),
     #[error(transparent)]
     Disk(#[from] disks::Error),
+    #[error("{0}")]
+    Refused(String),
 }
 
 /// A valid configuration with its text.
@@ -81,6 +83,11 @@ pub(crate) fn stored_ca(paths: &Paths) -> Option<String> {
 pub(crate) fn load(paths: &Paths) -> Result<Option<Checked>, ConfigError> {
     let exists = |path: &PathBuf| path.try_exists().unwrap_or(true);
     [paths.at(KEPT), paths.stored_config()].into_iter().find(exists).map(|path| Checked::read(&path)).transpose()
+}
+
+/// Returns the configuration that this boot uses outside of trials, once it has one.
+pub(crate) fn kept(paths: &Paths) -> Result<Document, ConfigError> {
+    read_document(&paths.at(KEPT))
 }
 
 /// Durably stores the configuration for the next boot.

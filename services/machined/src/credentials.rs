@@ -7,10 +7,12 @@
 //! reaches the API server there.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
 
 use machine_config::{Cluster, Config, ControlPlane};
 use node_services::{SERVICES, node_clients};
-use pki::{Ca, Error, IssueRequest, Issued, Usage};
+use pki::{Ca, Error, IssueRequest, Issued, Roots, Usage};
+use rustls::server::danger::ClientCertVerifier;
 
 use crate::files::Entry;
 use crate::kubeconfig;
@@ -36,7 +38,7 @@ pub(crate) const FRONT_PROXY_CLIENT: &str = "front-proxy-client";
 pub(crate) const LOCAL_API: &str = "https://127.0.0.1:7445";
 /// The machine's own API server. As with kubeadm, the controller manager and the scheduler use no other, since they
 /// must not be newer than the server.
-const OWN_API: &str = "https://127.0.0.1:6443";
+pub(crate) const OWN_API: &str = "https://127.0.0.1:6443";
 
 /// This machine's name and addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -157,6 +159,16 @@ impl Authorities {
     }
 }
 
+/// Verifies clients of the machine API by PEM bundles. Administrators outlast the `signer`, which they must renew.
+pub(crate) fn client_verifier(
+    trusted: &str,
+    signer: &str,
+    is_mandatory: bool,
+) -> Result<Arc<dyn ClientCertVerifier>, Error> {
+    let signer = Roots::from_pem(signer.as_bytes()).unwrap_or_default();
+    Ok(Roots::from_pem(trusted.as_bytes())?.client_verifier_with_recovery(is_mandatory, &signer, machine_api::ADMIN))
+}
+
 /// Renders the credential files that every node has.
 pub(crate) fn node_files(config: &Config, issued: &PerIdentity<Issued>) -> Vec<Entry> {
     let mut files = vec![
@@ -176,13 +188,14 @@ pub(crate) fn node_files(config: &Config, issued: &PerIdentity<Issued>) -> Vec<E
     files
 }
 
-/// Issues and renders all credentials of a control-plane machine.
-pub(crate) fn own_files(config: &Config, keys: &ControlPlane, node: &Node) -> Result<Vec<Entry>, Error> {
-    Ok([node_files(config, &issue_own(config, keys, node)?), control_plane_files(config, keys, node)?].concat())
+/// Issues and renders all credentials of the control-plane machine with the fingerprint `machine`.
+pub(crate) fn own_files(config: &Config, keys: &ControlPlane, node: &Node, machine: &str) -> Result<Vec<Entry>, Error> {
+    Ok([node_files(config, &issue_own(config, keys, node, machine)?), control_plane_files(config, keys, node)?]
+        .concat())
 }
 
 /// Issues a control-plane machine's own node certificates.
-fn issue_own(config: &Config, keys: &ControlPlane, node: &Node) -> Result<PerIdentity<Issued>, Error> {
+fn issue_own(config: &Config, keys: &ControlPlane, node: &Node, machine: &str) -> Result<PerIdentity<Issued>, Error> {
     let authorities = Authorities::new(config, keys)?;
     let mut names = config.machine.cert_sans.clone();
     names.extend(config.machine.network.fqdn());
@@ -191,6 +204,7 @@ fn issue_own(config: &Config, keys: &ControlPlane, node: &Node) -> Result<PerIde
     names.extend([Ipv4Addr::LOCALHOST.to_string(), Ipv6Addr::LOCALHOST.to_string()]);
     node_requests(&node.hostname, &node.addresses, &names)
         .into_iter()
+        .map(|(identity, request)| (identity, IssueRequest { unit: machine.to_owned(), ..request }))
         .map(|(identity, request)| Ok((identity, authorities.of(identity).issue(request)?)))
         .collect()
 }
@@ -279,6 +293,7 @@ fn server(common_name: &str, mut dns_names: Vec<String>, mut ips: Vec<IpAddr>) -
     IssueRequest {
         common_name: common_name.to_owned(),
         organizations: Vec::new(),
+        unit: String::new(),
         dns_names,
         ips,
         usage: Usage::Server,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::task;
 use init_api::SERVICE_EVENTS;
 use tokio::sync::{mpsc, watch};
 
@@ -14,7 +15,7 @@ use crate::{logs, network};
 /// Records the starts and exits of services since boot, including those of an earlier machined.
 pub(crate) async fn services(machine: Arc<Machine>) {
     let (out, mut chunks) = mpsc::channel(1);
-    tokio::spawn(logs::follow_from(machine.paths.at(SERVICE_EVENTS), 0, out));
+    tokio::spawn(task::lasting("service event log", logs::follow_from(machine.paths.at(SERVICE_EVENTS), 0, out)));
     let mut partial = Vec::new();
     while let Some(chunk) = chunks.recv().await {
         let Ok(chunk) = chunk.inspect_err(|error| tracing::warn!("{SERVICE_EVENTS}: {error}")) else { return };

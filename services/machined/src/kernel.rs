@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::Command;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -24,8 +24,6 @@ pub(crate) enum Error {
     Sysctl(#[from] linux::Error),
     #[error("modprobe: {0}")]
     Spawn(#[from] std::io::Error),
-    #[error("modprobe did not finish in time")]
-    Timeout(#[from] tokio::time::error::Elapsed),
     #[error("{0}")]
     Modprobe(String),
 }
@@ -99,9 +97,9 @@ fn lists(index: &str, module: &str) -> bool {
 }
 
 async fn run_loader(machine: &Machine, program: &str, name: &str, parameters: &[String]) -> Result<(), Error> {
-    let mut modprobe = tokio::process::Command::new(machine.paths.at(program));
-    modprobe.arg(name).args(parameters).stdin(Stdio::null()).kill_on_drop(true);
-    let output = tokio::time::timeout(MODPROBE_TIMEOUT, modprobe.output()).await??;
+    let mut modprobe = Command::new(machine.paths.at(program));
+    modprobe.arg(name).args(parameters);
+    let output = daemon::child::run(modprobe, Vec::new(), MODPROBE_TIMEOUT).await?;
     match String::from_utf8_lossy(&output.stderr).trim() {
         _ if output.status.success() => Ok(()),
         "" => Err(Error::Modprobe(format!("modprobe: {}", output.status))),

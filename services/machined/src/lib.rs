@@ -5,8 +5,8 @@
 //! Kubernetes API except for machines and administrators, or lose a working configuration: an invalid new one
 //! is refused and leaves the stored one intact.
 //!
-//! Start reading at `boot.rs`. `credentials.rs` and `args.rs` produce the files that other services read, `apply/`
-//! accepts changes, `converge/` carries them out, and `server/` has one file per RPC.
+//! Start reading at `boot.rs`. `credentials.rs` and `args.rs` produce the files that other services read, `review/`
+//! checks changes, `apply/` accepts them, `converge/` carries them out, and `server/` has one file per RPC.
 
 mod api_proxy;
 mod apply;
@@ -42,6 +42,8 @@ mod meminfo;
 mod network;
 mod power_button;
 mod reports;
+mod retry;
+mod review;
 mod revocations;
 mod runtime_gc;
 mod server;
@@ -50,6 +52,7 @@ mod sources;
 mod sriov;
 mod stages;
 mod summary;
+mod tenure;
 #[cfg(test)]
 mod tests;
 mod time;
@@ -65,6 +68,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Parser;
+use daemon::task;
 
 /// Applies the machine configuration and serves the machine API.
 #[derive(Debug, Parser)]
@@ -83,10 +87,10 @@ pub fn run(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::Running {
 async fn run_process(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::Outcome {
     let options = Options::try_parse_from(args)?;
     let machine = Arc::new(machine::Machine::new(options.root));
-    tokio::spawn(trial::guard(machine.clone()));
+    tokio::spawn(task::finite("upgrade trial", trial::guard(machine.clone())));
     power_button::watch(&machine);
-    tokio::spawn(event_sources::services(machine.clone()));
-    tokio::spawn(health::clock::watch(machine.clone()));
+    tokio::spawn(task::lasting("service events", event_sources::services(machine.clone())));
+    tokio::spawn(task::lasting("clock jumps", health::clock::watch(machine.clone())));
     tokio::select! {
         outcome = boot::run(machine.clone(), shutdown) => outcome,
         never = display::run(&machine) => match never {},

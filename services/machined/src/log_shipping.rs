@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use daemon::backoff::Backoff;
+use daemon::task;
 use jiff::Timestamp;
 use machine_config::{Config, LogDestination, Transport};
 use node_services::SERVICES;
@@ -53,16 +54,16 @@ fn start(machine: &Arc<Machine>, destination: &LogDestination) -> JoinSet<()> {
         let path = machine.paths.at(format!("/var/log/services/{}.log", service.name));
         let end = path.metadata().map_or(0, |metadata| metadata.len());
         let (out, chunks) = mpsc::channel(1);
-        tasks.spawn(logs::follow_from(path, end, out));
-        tasks.spawn(encode(service.name, chunks, records.clone()));
+        tasks.spawn(task::lasting("log reader", logs::follow_from(path, end, out)));
+        tasks.spawn(task::lasting("log encoder", encode(service.name, chunks, records.clone())));
     }
     // A shared kernel's log is that of the host.
     if machine.owns_kernel {
         let (out, chunks) = mpsc::channel(1);
-        tasks.spawn(logs::send_kernel(true, out));
-        tasks.spawn(encode("kernel", chunks, records));
+        tasks.spawn(task::finite("kernel log reader", logs::send_kernel(true, out)));
+        tasks.spawn(task::finite("kernel log encoder", encode("kernel", chunks, records)));
     }
-    tasks.spawn(deliver(machine.clone(), destination.clone(), queue));
+    tasks.spawn(task::lasting("log delivery", deliver(machine.clone(), destination.clone(), queue)));
     tasks
 }
 

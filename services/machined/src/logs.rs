@@ -42,17 +42,22 @@ async fn file(path: &Path, tail_lines: usize, follow: bool, out: &Out) -> io::Re
     send_rest(path, current, follow, out).await
 }
 
-/// Follows a log from this offset, first waiting for it to exist.
+/// Follows a log from this offset until `out` is closed, first waiting for it to exist. After an error it goes on
+/// from the log's end.
 pub(crate) async fn follow_from(path: PathBuf, offset: u64, out: Out) {
-    let following = async {
-        crate::inotify::wait_until_exists(&path).await?;
-        let mut file = File::open(&path)?;
-        file.seek(SeekFrom::Start(offset))?;
-        send_rest(&path, file, true, &out).await
+    let path = &path;
+    let out = &out;
+    let mut start = SeekFrom::Start(offset);
+    let follow = || {
+        let start = std::mem::replace(&mut start, SeekFrom::End(0));
+        async move {
+            crate::inotify::wait_until_exists(path).await?;
+            let mut file = File::open(path)?;
+            file.seek(start)?;
+            send_rest(path, file, true, out).await
+        }
     };
-    if let Err(error) = following.await {
-        let _ = out.send(Err(error)).await;
-    }
+    crate::retry::until_ok(&format!("following {}", path.display()), follow).await;
 }
 
 async fn send_rest(path: &Path, mut current: File, follow: bool, out: &Out) -> io::Result<()> {

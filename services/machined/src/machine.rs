@@ -1,11 +1,12 @@
 //! State shared by all of machined: file paths, the init client, the boot stages and the events.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use machine_api::v1::{ImageCatalogResponse, NetworkSummary, TimeResponse};
+use node_services::tenure::Tenure;
 use tokio::sync::{Mutex, Notify, RwLock, watch};
 
 use crate::events::{Events, Kind};
@@ -25,6 +26,8 @@ pub(crate) struct Machine {
     pub(crate) role: OnceLock<&'static str>,
     /// The names of the people whose credentials for the machine API are refused.
     pub(crate) revoked: watch::Sender<BTreeSet<String>>,
+    /// The holders of node names, as far as a control-plane machine has learned them.
+    pub(crate) tenures: watch::Sender<HashMap<String, Tenure>>,
     pub(crate) following: watch::Sender<Following>,
     pub(crate) network: watch::Sender<NetworkSummary>,
     pub(crate) membership: Membership,
@@ -171,6 +174,7 @@ impl Machine {
             phase,
             role: OnceLock::new(),
             revoked,
+            tenures: watch::Sender::default(),
             following,
             network,
             membership,

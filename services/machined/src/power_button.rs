@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
+use daemon::task;
 use init_api::Request;
 use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
@@ -22,7 +23,7 @@ const PRESS: [u8; 8] = [1, 0, 116, 0, 1, 0, 0, 0];
 pub(crate) fn watch(machine: &Arc<Machine>) {
     for device in buttons(&machine.paths) {
         let machine = machine.clone();
-        tokio::spawn(async move {
+        tokio::spawn(task::finite("power button", async move {
             if let Err(error) = pressed(&device).await {
                 return tracing::warn!("power button {}: {error}", device.display());
             }
@@ -30,7 +31,7 @@ pub(crate) fn watch(machine: &Arc<Machine>) {
             if let Err(error) = machine.init.call(Request::Shutdown).await {
                 tracing::error!("{error}");
             }
-        });
+        }));
     }
 }
 

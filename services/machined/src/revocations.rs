@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::backoff::Backoff;
-use daemon::{Failure, Shutdown};
+use daemon::{Failure, Shutdown, task};
 use futures_util::future::{join, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use machine_api::v1::{RevocationsRequest, RevocationsResponse};
@@ -55,13 +55,13 @@ pub(crate) fn add(machine: &Machine, more: impl IntoIterator<Item = String>) -> 
 /// Starts following the other control-plane machines.
 pub(crate) fn follow(machine: Arc<Machine>, applier: Arc<Applier>, shutdown: Shutdown) {
     machine.following.send_replace(Following::CatchingUp);
-    tokio::spawn(async move {
+    tokio::spawn(task::lasting("revocations", async move {
         tokio::select! {
             () = shutdown.wait() => {}
             () = follow_all(&machine, &applier) => {}
         }
         machine.following.send_replace(Following::Stopped);
-    });
+    }));
 }
 
 /// Lists the hosts that may be other control-plane machines.

@@ -68,7 +68,7 @@ pub(crate) fn keys(config: &Config) -> &machine_config::ControlPlane {
 }
 
 fn all_files(config: &Config) -> BTreeMap<String, String> {
-    let mut entries = credentials::own_files(config, keys(config), &node()).unwrap();
+    let mut entries = credentials::own_files(config, keys(config), &node(), "").unwrap();
     entries.extend(args::files(config, &node(), true));
     for entry in &entries {
         let is_public = [".crt", ".pub"].iter().any(|end| entry.path.ends_with(end));
@@ -543,7 +543,7 @@ async fn logs_and_configurations() {
     let bad = admin.apply_config(staged("version: v1\n")).await.unwrap_err();
     assert!(bad.message().contains("config:1: machine: is required"), "{}", bad.message());
     let foreign = admin.apply_config(staged(&document().0)).await.unwrap_err();
-    assert!(foreign.message().contains("machine.ca.key cannot change"), "{}", foreign.message());
+    assert!(foreign.message().contains("belongs to another cluster"), "{}", foreign.message());
     assert_eq!(admin.get_config(GetConfigRequest {}).await.unwrap().into_inner(), before);
     let stored = format!("{}---\nmachine: {{certSANs: []}}\n", before.running);
     assert_eq!(admin.apply_config(staged(&stored)).await.unwrap().into_inner().changes, ["machine.certSANs: changed"]);

@@ -101,7 +101,7 @@ pub(crate) async fn judge(machine: Arc<Machine>, running: watch::Receiver<Arc<Ru
             Some(Leftover::Ended) => {
                 // A power cut may have left two good slots.
                 let kept = slots::keep_running(&machine).await.map_err(Error::from);
-                let closed = close(&machine);
+                let closed = close(&machine, None);
                 report(&machine);
                 kept.and(closed)
             }
@@ -109,7 +109,7 @@ pub(crate) async fn judge(machine: Arc<Machine>, running: watch::Receiver<Arc<Ru
         return settled.unwrap_or_else(|error| machine.console_warn(&format!("upgrade: {error}")));
     }
     let (excused, mut healthy) = (attempt.map(|attempt| attempt.excused).unwrap_or_default(), 0);
-    loop {
+    let loader = loop {
         let current = running.borrow().clone();
         let obstacles = obstacles(&health::check(&machine, &current).await, &excused);
         healthy = if obstacles.is_empty() { healthy + 1 } else { 0 };
@@ -120,14 +120,14 @@ pub(crate) async fn judge(machine: Arc<Machine>, running: watch::Receiver<Arc<Ru
         match healthy {
             0 => note(&machine, &obstacles.join("; ")),
             1..ROUNDS => note(&machine, "it is healthy, but not yet for long enough"),
-            _ => match slots::keep_running(&machine).await {
-                Ok(()) => break,
+            _ => match slots::mark_good(&machine).await {
+                Ok(loader) => break loader,
                 Err(error) => note(&machine, &format!("it cannot be marked good: {error}")),
             },
         }
         tokio::time::sleep(INTERVAL).await;
-    }
-    if let Err(error) = close(&machine) {
+    };
+    if let Err(error) = close(&machine, loader) {
         machine.console_warn(&format!("upgrade: {error}"));
     }
     machine.trial.send_replace(Trial::Passed);
@@ -184,9 +184,14 @@ fn note(machine: &Machine, reason: &str) {
     }
 }
 
-fn close(machine: &Machine) -> Result<(), Error> {
+fn close(machine: &Machine, loader: Option<String>) -> Result<(), Error> {
     let (running, refused) = (slots::running(machine), slots::refused(machine));
-    Ok(Record::update(machine, |record| record.attempt.iter_mut().for_each(|it| it.close(running, refused)))?)
+    Ok(Record::update(machine, |record| {
+        if let Some(attempt) = &mut record.attempt {
+            attempt.close(running, refused);
+            attempt.loader = loader;
+        }
+    })?)
 }
 
 fn report(machine: &Machine) {
@@ -249,7 +254,15 @@ mod tests {
             (Outcome::Passed, "later", None),
         ] {
             let (version, excused, reason) = Default::default();
-            let attempt = Attempt { slot: slots::Slot::B, version, boot_id: "armed".into(), excused, reason, outcome };
+            let attempt = Attempt {
+                slot: slots::Slot::B,
+                version,
+                boot_id: "armed".into(),
+                excused,
+                reason,
+                outcome,
+                loader: None,
+            };
             assert_eq!(leftover(&attempt, boot_id), expected);
         }
     }

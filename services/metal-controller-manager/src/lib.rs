@@ -15,7 +15,7 @@ use std::path::PathBuf;
 
 use clap::Parser;
 use client::{Client, Informer, InformerParams, resource};
-use daemon::{Outcome, Running, Shutdown};
+use daemon::{Outcome, Running, Shutdown, task};
 
 use crate::pools::Pool;
 
@@ -34,6 +34,9 @@ struct Config {
     /// Address pool for LoadBalancer Services, as NAME=NETWORK|FIRST-LAST|ADDRESS[,...]; may be repeated
     #[arg(long = "load-balancer-pool", value_name = "POOL")]
     load_balancer_pools: Vec<Pool>,
+    /// The address that the control-plane machines share, which no Service may get
+    #[arg(long)]
+    virtual_ip: Option<std::net::IpAddr>,
     /// Only announce load balancer addresses and do not allocate them. Used on worker nodes
     #[arg(long, conflicts_with = "load_balancer_pools")]
     announce_only: bool,
@@ -51,7 +54,10 @@ pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
 }
 
 async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
-    let config = Config::try_parse_from(args)?;
+    let mut config = Config::try_parse_from(args)?;
+    for pool in &mut config.load_balancer_pools {
+        pool.excluded = config.virtual_ip;
+    }
     let client = Client::from_kubeconfig(&config.kubeconfig)?;
     // The allocator also needs Services that are no longer of type LoadBalancer, to release their addresses.
     let field_selector = if config.announce_only { "spec.type=LoadBalancer".to_owned() } else { String::new() };
@@ -64,14 +70,14 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let pools = (!config.no_load_balancer).then_some(config.load_balancer_pools.as_slice());
     let announcing = async {
         if pools.is_some() {
-            announce::run(&client, &config.node_name, &services, &shutdown).await;
+            task::lasting("announcer", announce::run(&client, &config.node_name, &services, &shutdown)).await;
         }
     };
     if config.announce_only {
         announcing.await;
         return Ok(());
     }
-    let leading = lead(&client, pools, &services, &shutdown);
+    let leading = task::lasting("leader", lead(&client, pools, &services, &shutdown));
     tokio::select! {
         // Completes on shutdown, after releasing this machine's addresses and the Lease.
         _ = async { tokio::join!(announcing, leading) } => {}

@@ -35,6 +35,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use component_flags::{CommandLine, STORE};
+use daemon::task;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
@@ -86,10 +87,12 @@ async fn run_member(args: Vec<String>, shutdown: daemon::Shutdown, faults: Fault
             consensus.hand_over().await;
         } => None,
         outcome = serving.as_mut() => {
+            task::begin_shutdown();
             close(closing).await;
             return outcome;
         }
     };
+    task::begin_shutdown();
     // Connections must end in both cases, since each of them keeps the database open.
     stop.trigger();
     let outcome = serving.await;
@@ -115,7 +118,7 @@ async fn serve(member: Arc<Member>, core: Handle, shutdown: daemon::Shutdown) ->
     let server = Server::for_peers(member.clone(), shutdown.clone());
     for url in member.config.peer_listeners() {
         // Most messages of other members are for consensus. On its thread they cause no context switch.
-        tasks.spawn_on(server.clone().serve(url), &core);
+        tasks.spawn_on(task::finite("peer server", server.clone().serve(url)), &core);
     }
     drop(server);
     tokio::select! {
@@ -131,18 +134,22 @@ async fn serve(member: Arc<Member>, core: Handle, shutdown: daemon::Shutdown) ->
     );
     let server = Server::for_clients(member.clone(), shutdown.clone());
     for url in &member.config.listen_client_urls {
-        tasks.spawn(server.clone().serve(url.clone()));
+        tasks.spawn(task::finite("client server", server.clone().serve(url.clone())));
     }
     drop(server);
     for url in &member.config.listen_metrics_urls {
-        tasks.spawn(Server::for_monitors(member.clone(), shutdown.clone()).serve(url.clone()));
+        tasks.spawn(task::finite(
+            "metrics server",
+            Server::for_monitors(member.clone(), shutdown.clone()).serve(url.clone()),
+        ));
     }
     let compact = compactor::run(member.clone(), retention, shutdown.clone());
-    let (lead, compare) = (member.clone().lead(shutdown.clone()), corruption::run(member, shutdown));
-    tasks.spawn(async move {
+    let (lead, compare) =
+        (task::lasting("leases", member.clone().lead(shutdown.clone())), corruption::run(member, shutdown));
+    tasks.spawn(task::finite("maintenance", async move {
         futures_util::future::join3(lead, compare, compact).await;
         Ok(())
-    });
+    }));
     finish(&mut tasks).await
 }
 

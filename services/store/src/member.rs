@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use daemon::task;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use store_api::etcdserverpb as pb;
@@ -91,8 +92,8 @@ impl Member {
         let housekeeping = writer.clone();
         let running = core.run(async move {
             let raft = openraft::Raft::new(identity.member, timing, network, log, machine).await?;
-            tokio::spawn(housekeeping.clone().compact());
-            tokio::spawn(raft::purge_by_size(raft.clone(), housekeeping));
+            tokio::spawn(task::lasting("compaction", housekeeping.clone().compact()));
+            tokio::spawn(task::lasting("log purge", raft::purge_by_size(raft.clone(), housekeeping)));
             Ok::<_, openraft::errors::Fatal<raft::Types>>(Consensus::new(raft, transport, identity.member, limit))
         });
         let consensus = running.await.map_err(no_thread)?.map_err(|e| Error::Consensus(e.to_string()))?;
@@ -165,7 +166,7 @@ impl Member {
         if !discovered.is_empty() {
             consensus.transport().set_members(discovered);
         }
-        tokio::spawn(async move {
+        tokio::spawn(task::lasting("membership", async move {
             let mut metrics = consensus.raft().metrics();
             let (mut seen, mut last_check) = (None, Instant::now());
             loop {
@@ -217,7 +218,7 @@ impl Member {
                     seen = None;
                 }
             }
-        });
+        }));
     }
 
     /// Rejects reads if members differ (CORRUPT alarm), and linearizable ones on a learner.
@@ -268,9 +269,15 @@ impl Member {
         outcome
     }
 
+    /// Returns true if the file system has no room for puts.
+    pub fn is_disk_full(&self) -> bool {
+        self.space.status(|| self.engine.size()) == SpaceStatus::DiskFull
+    }
+
     async fn check_space(&self) -> Result<(), Error> {
         match self.space.status(|| self.engine.size()) {
             SpaceStatus::Enough => return Ok(()),
+            SpaceStatus::DiskFull if self.space.is_draining() && self.consensus.voters().len() > 1 => return Ok(()),
             SpaceStatus::DiskFull => return Err(Rejection::NoSpace.into()),
             SpaceStatus::QuotaExceeded => {}
         }
@@ -325,7 +332,7 @@ impl Member {
     /// Finishes membership changes in the background.
     pub fn complete_membership_changes(self: &Arc<Self>) {
         let member = self.clone();
-        tokio::spawn(async move {
+        tokio::spawn(task::finite("membership change", async move {
             while let Err(error) = member.changes.complete_membership_changes(&member.consensus).await {
                 if matches!(error, Error::Rejected(Rejection::Stopped)) {
                     return;
@@ -333,7 +340,7 @@ impl Member {
                 tracing::warn!(%error, "failed to complete a membership change; retrying");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
-        });
+        }));
     }
 
     async fn revoke_expired_leases(&self) {

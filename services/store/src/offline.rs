@@ -66,7 +66,7 @@ enum OutputFormat {
 
 #[derive(Debug, Args)]
 struct Restore {
-    /// Path to the snapshot file
+    /// Path to the snapshot file, or to the data directory of a member that has stopped
     file: PathBuf,
     /// Path to the data directory of the new member; must be empty or not exist
     #[arg(long)]
@@ -153,6 +153,34 @@ fn unpack(file: &Path, dir: &Path, unchecked: bool) -> Result<[u8; 32], OfflineE
     Ok(digest)
 }
 
+/// Copies the database of a stopped member to `dir`, and returns a digest of its position in the log.
+fn copy(data_dir: &Path, dir: &Path) -> Result<[u8; 32], OfflineError> {
+    // Opening would create a database.
+    if !data_dir.join("member/CURRENT").exists() {
+        return Err(file_error(data_dir, "not the data directory of a member"));
+    }
+    let (engine, _) = Engine::open(&data_dir.join("member"))?;
+    if engine.get(schema::STATE, state::INSTALLING)?.is_some() {
+        return Err(file_error(data_dir, "the member was still receiving its data"));
+    }
+    let position = engine.get(schema::STATE, state::APPLIED)?.unwrap_or_default();
+    let applied = Applied::decode(&position).and_then(|applied| applied.log);
+    // A member that was killed has its last writes only in the log, which does not say if they were committed.
+    match crate::raft::log::open(&data_dir.join("wal"), applied.map(|(term, index)| log_id(term, index))) {
+        Ok((_, tail)) => {
+            let last = tail.last().map_or(0, |last| last.index);
+            if let missing @ 1.. = last.saturating_sub(applied.map_or(0, |(_, index)| index)) {
+                println!(
+                    "warning: the member had not stored the last {missing} entries of its log, which are left out"
+                );
+            }
+        }
+        Err(error) => println!("warning: the member's last writes may be missing: {error}"),
+    }
+    engine.checkpoint(dir)?;
+    Ok(Sha256::digest(position).into())
+}
+
 struct HashingReader<R> {
     source: R,
     digest: Sha256,
@@ -209,9 +237,10 @@ fn restore(args: &Restore) -> Result<(), OfflineError> {
         return Err(file_error(&args.data_dir, "data-dir not empty or could not be read"));
     }
     let member = args.data_dir.join("member");
-    fs::create_dir_all(&member).map_err(|e| file_error(&member, e))?;
-    let restored =
-        unpack(&args.file, &member, args.skip_hash_check).and_then(|digest| restore_state(args, &member, digest));
+    fs::create_dir_all(&args.data_dir).map_err(|e| file_error(&args.data_dir, e))?;
+    let digest =
+        if args.file.is_dir() { copy(&args.file, &member) } else { unpack(&args.file, &member, args.skip_hash_check) };
+    let restored = digest.and_then(|digest| restore_state(args, &member, digest));
     if restored.is_err() {
         // An incomplete data directory must not be used.
         drop(TemporaryDirectory(member));

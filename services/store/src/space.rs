@@ -17,6 +17,9 @@ const RESERVE: u64 = 64 << 20;
 const BALLAST: &str = "ballast";
 /// Enough for opening the database and for a new file of the log.
 const BALLAST_BYTES: u32 = 32 << 20;
+/// Time for which a member with peers still takes puts on a full disk, while its clients move to those. Refusing would
+/// save it nothing, since it gets their puts too; but if all disks are full, the reserve must last.
+const DRAIN_PERIOD: Duration = Duration::from_secs(15);
 /// Time for which the result of a check is reused.
 const CACHE_TTL: Duration = Duration::from_millis(20);
 
@@ -44,12 +47,14 @@ pub struct Space {
     dir: PathBuf,
     quota: u64,
     last: Mutex<Option<(Instant, SpaceStatus)>>,
+    /// The time at which the disk last became full.
+    filled: Mutex<Option<Instant>>,
 }
 
 impl Space {
     /// Creates a check for a database with a quota in bytes in this directory.
     pub fn new(dir: &Path, quota: u64) -> Self {
-        Space { dir: dir.to_owned(), quota, last: Mutex::new(None) }
+        Space { dir: dir.to_owned(), quota, last: Mutex::new(None), filled: Mutex::new(None) }
     }
 
     /// Checks the space; `used` returns the size of the database.
@@ -63,16 +68,24 @@ impl Space {
         }
         let status = classify(used(), self.quota, available(&self.dir));
         if status == SpaceStatus::DiskFull && last.is_none_or(|(_, before)| before != SpaceStatus::DiskFull) {
-            tracing::warn!(dir = %self.dir.display(), "the file system is nearly full: rejecting puts");
+            tracing::warn!(dir = %self.dir.display(), "the file system is nearly full: no room for puts");
+            *self.filled.lock() = Some(now);
         }
         *last = Some((now, status));
         status
+    }
+
+    /// Returns true if the disk became full less than [`DRAIN_PERIOD`] ago.
+    pub fn is_draining(&self) -> bool {
+        self.filled.lock().is_some_and(|at| at.elapsed() < DRAIN_PERIOD)
     }
 }
 
 /// Returns the free space of a directory's file system in bytes.
 fn available(dir: &Path) -> u64 {
     match nix::sys::statvfs::statvfs(dir) {
+        // It may use the reserved blocks, which a machine keeps from its pods.
+        Ok(found) if nix::unistd::geteuid().is_root() => found.blocks_free() * found.fragment_size(),
         Ok(found) => found.blocks_available() * found.fragment_size(),
         Err(error) => {
             tracing::warn!(%error, dir = %dir.display(), "cannot get the free space of the file system");

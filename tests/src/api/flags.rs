@@ -19,7 +19,7 @@ use crate::packages;
 pub const ARGUMENTS: &[&str] = &["--request-timeout=2s"];
 
 /// Flags of our programs that no machine configuration sets.
-const NO_SETTINGS: [&str; 3] = ["help", "check-config", "enable-gateway"];
+const NO_SETTINGS: [&str; 4] = ["help", "check-config", "enable-gateway", "record-host-claims"];
 
 pub async fn run(stack: Stack) -> Result<()> {
     COMPONENTS.into_iter().try_for_each(own_parser)?;

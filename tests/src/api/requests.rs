@@ -62,24 +62,28 @@ pub async fn run(stack: Stack) -> Result<()> {
         let response = anonymous.get(path).await?;
         ensure!(response.status == status, "{path} without credentials: {}", response.status);
     }
-    check_auth_reload(&stack, &mut anonymous).await
+    check_auth_reload(&stack).await
 }
 
 /// A changed authentication file is reloaded, and an invalid one is ignored.
-async fn check_auth_reload(stack: &Stack, anonymous: &mut Session) -> Result<()> {
+async fn check_auth_reload(stack: &Stack) -> Result<()> {
+    // The connection of an anonymous client does not last.
+    let tls = &stack.tls_anonymous()?;
+    let address = stack.api_address();
+    let get = |path: &'static str| async move { Session::open(address, tls).await?.get(path).await };
     for (file, path) in [(AUTHENTICATION.replace("/livez", "/version"), "/version"), ("kind: Pod".into(), "/version")] {
         stack.write("authentication.yaml", &file)?;
         let deadline = Instant::now() + RELOAD_TIMEOUT;
-        while anonymous.get(path).await?.status != 200 {
+        while get(path).await?.status != 200 {
             ensure!(Instant::now() < deadline, "the file was not reloaded");
         }
     }
     stack.write("authentication.yaml", AUTHENTICATION)?;
     let deadline = Instant::now() + RELOAD_TIMEOUT;
-    while anonymous.get("/livez").await?.status != 200 {
+    while get("/livez").await?.status != 200 {
         ensure!(Instant::now() < deadline, "the file was not reloaded after an invalid version");
     }
-    ensure!(anonymous.get("/version").await?.status == 401, "a path that was removed from the file");
+    ensure!(get("/version").await?.status == 401, "a path that was removed from the file");
     Ok(())
 }
 

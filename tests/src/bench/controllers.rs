@@ -24,7 +24,8 @@ pub async fn run(corten: &Path, nodes: usize, pods: usize, deployments: usize) -
     let mut stack = Stack::start_api(corten, &[], &[]).await?;
     let living = hollow::start_with_controllers(&mut stack, nodes, START).await?;
     let client = stack.client()?;
-    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}});
+    let metadata = json!({"name": NAMESPACE, "labels": {(node_services::budget::LABEL): "100"}});
+    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata});
     client.create(NAMESPACES, None, &namespace).await?;
     println!("{nodes} nodes, {pods} pods of {deployments} Deployments");
     report(&stack, "idle");

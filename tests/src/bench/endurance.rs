@@ -35,7 +35,8 @@ async fn start(corten: &Path, nodes: usize) -> Result<(Stack, Client)> {
     stack.start_component(Component::ControllerManager)?;
     let client = stack.client()?;
     hollow::register(std::slice::from_ref(&client), nodes).await?;
-    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}});
+    let metadata = json!({"name": NAMESPACE, "labels": {(node_services::budget::LABEL): "100"}});
+    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata});
     client.create(NAMESPACES, None, &namespace).await?;
     // Pods would be rejected until the controller has created the service account.
     let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});

@@ -117,8 +117,13 @@ impl Lab {
         Place(node.0.try_clone()?).run(|| {
             let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
             runtime.block_on(async { Handle::new()?.set_up(1).await })?;
-            let ranges = [format!("--service-cluster-ip-range=10.{CLUSTER_IPS}.0.0/16,fd00:0:0:{CLUSTER_IPS:x}::/112")];
-            let stack = runtime.block_on(Stack::start_api(&corten, &ranges, &[]))?;
+            let flags = [
+                format!("--service-cluster-ip-range=10.{CLUSTER_IPS}.0.0/16,fd00:0:0:{CLUSTER_IPS:x}::/112"),
+                // The rules must keep the machine's ports without the help of admission.
+                "--disable-admission-plugins=MachinePorts".to_owned(),
+                "--service-node-port-range=10250-32767".to_owned(),
+            ];
+            let stack = runtime.block_on(Stack::start_api(&corten, &flags, &[]))?;
             let (servers, client_pod, outside) = (Place::new()?, Place::new()?, Place::new()?);
             let lab = Lab { client: stack.client()?, stack, node, servers, client_pod, outside, runtime };
             lab.runtime.block_on(lab.furnish())?;
@@ -263,7 +268,7 @@ fn default_route(gateway: Host, family: Family) -> Result<Route> {
 
 /// Greets each TCP connection and answers each datagram with the line `OWN-ADDRESS CLIENT-ADDRESS`. A connection then
 /// echoes.
-fn serve(address: SocketAddr) -> Result<()> {
+pub fn serve(address: SocketAddr) -> Result<()> {
     let greeting = move |client: SocketAddr| format!("{} {}\n", address.ip(), client.ip());
     let (listener, socket) = (std::net::TcpListener::bind(address)?, std::net::UdpSocket::bind(address)?);
     listener.set_nonblocking(true)?;

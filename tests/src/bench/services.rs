@@ -37,6 +37,8 @@ pub fn run(counts: &[u32], changes: usize, peer: Option<&Path>) -> Result<()> {
     let corten = Stack::corten()?;
     let proxies = [Some(("corten", corten.as_path())), peer.map(|peer| ("upstream", peer))];
     Lab::run(|lab| {
+        let raised = client::Patch::Merge(json!({"metadata": {"labels": {(node_services::budget::LABEL): "100"}}}));
+        lab.runtime.block_on(lab.client.patch(client::resource::NAMESPACES, None, "default", None, &raised))?;
         let spec = json!({"clusterIP": PROBE.address(IPv4)});
         lab.runtime.block_on(lab.create_service("probe", spec, &["TCP"], &[(IPv4, Vec::new())]))?;
         println!(

@@ -25,9 +25,10 @@ pub fn run(context: &Context) -> Result<()> {
     let cluster = up::configure(CLUSTER, context.cluster.driver, 1, &context.artifacts)?;
     let cluster = Cluster { config_argument: Some(format!("http://{BRIDGE_ADDRESS}/machine.yaml")), ..cluster };
     let node = Context { cluster, artifacts: context.artifacts.clone() };
-    let outcome = [from_url, live, wrong_address, no_lease, interrupted, renumbered, staged]
-        .iter()
-        .try_for_each(|step| step(&node));
+    let outcome =
+        [no_card, from_url, live, wrong_address, no_lease, interrupted, moved, cut_off_at_boot, renumbered, staged]
+            .iter()
+            .try_for_each(|step| step(&node));
     let console = fs::read_to_string(node.cluster.console_log(node.node())).unwrap_or_default();
     down::down(CLUSTER)?;
     outcome.with_context(|| format!("the console says:\n{console}"))
@@ -47,9 +48,22 @@ pub fn on_worker(pair: &Context) -> Result<()> {
     Ok(())
 }
 
+/// A configuration from a source is checked too, before it is stored.
+fn no_card(node: &Context) -> Result<()> {
+    let file = node.cluster.machine_config(node.node());
+    let config = fs::read_to_string(&file)?;
+    fs::write(&file, config.replace("\"eth0\"", "\"eht0\""))?;
+    node.driver().prepare(&node.cluster, &node.artifacts)?;
+    node.driver().power_on(&Cluster { config_argument: None, ..node.cluster.clone() }, node.node(), &node.artifacts)?;
+    node.eventually("a refusal", || {
+        contains(&node.console(), "maintenance mode: machine.network.interfaces uses none")
+    })?;
+    node.driver().power_off(&node.cluster, node.node())?;
+    Ok(fs::write(&file, config)?)
+}
+
 /// The machine retries until the server has the file. Later boots must do without the server.
 fn from_url(node: &Context) -> Result<()> {
-    node.driver().prepare(&node.cluster, &node.artifacts)?;
     let listener = linux::netns::run_in(&segment(node), || TcpListener::bind((BRIDGE_ADDRESS, 80)))??;
     let config = fs::read_to_string(node.cluster.machine_config(node.node()))?;
     std::thread::spawn(move || {
@@ -138,6 +152,28 @@ fn interrupted(node: &Context) -> Result<()> {
     has_room_for(node, 77)
 }
 
+/// Without a mode, cortenctl confirms a change at the new address. A stored change stays once it has reached that.
+fn moved(node: &Context) -> Result<()> {
+    let own = node.node().address.to_string();
+    let answer = at(node, &own, &["patch", "-p", &move_to(OTHER_ADDRESS)])?;
+    contains(&answer, &format!("confirmed at {OTHER_ADDRESS}"))?;
+    contains(&at_other_address(node, &["get", "config", "--stored"])?, OTHER_ADDRESS)?;
+    at_other_address(node, &["patch", "-p", &move_to(&own), "--mode=no-reboot"])?;
+    contains(&node.cortenctl(&["events"])?, "keeps its configuration")
+}
+
+/// The machine boots without an address, and restores its network but keeps the rest of the change.
+fn cut_off_at_boot(node: &Context) -> Result<()> {
+    let more = "machine: {network: {nameservers: [192.0.2.66]}}";
+    contains(&patch(node, USE_DHCP, &["-p", more, "--mode=staged", "--timeout=2s"])?, "2s of its next boot")?;
+    node.driver().power_off(&node.cluster, node.node())?;
+    // With a URL, the driver would give the machine an address.
+    node.driver().power_on(&Cluster { config_argument: None, ..node.cluster.clone() }, node.node(), &node.artifacts)?;
+    has_room_for(node, 77)?;
+    contains(&node.cortenctl(&["get", "config"])?, "192.0.2.66")?;
+    super::health::expect(node, "fallback", "Warning", "restored machine.network.interfaces")
+}
+
 /// A confirmed change outlasts a reboot, and a staged one waits for it.
 fn staged(node: &Context) -> Result<()> {
     patch(node, "machine: {network: {nameservers: [192.0.2.53]}}", &["--mode=try"])?;
@@ -168,10 +204,14 @@ fn move_to(address: &str) -> String {
     format!("[{{op: replace, path: /machine/network/interfaces/0/addresses, value: [{address}/24]}}]")
 }
 
-/// Runs cortenctl on the node's network. It verifies that the machine's certificate has the new address.
 fn at_other_address(node: &Context, args: &[&str]) -> Result<String> {
+    at(node, OTHER_ADDRESS, args)
+}
+
+/// Runs cortenctl on the node's network. It verifies that the machine's certificate has the address.
+fn at(node: &Context, address: &str, args: &[&str]) -> Result<String> {
     let mut command = qemu::kubectl::cortenctl(&node.cluster, &node.artifacts.cortenctl());
-    linux::netns::run_in(&segment(node), || output(command.args(["-n", OTHER_ADDRESS]).args(args)))?
+    linux::netns::run_in(&segment(node), || output(command.args(["--yes", "-n", address]).args(args)))?
 }
 
 fn has_room_for(node: &Context, pods: u32) -> Result<()> {

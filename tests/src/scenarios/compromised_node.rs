@@ -37,7 +37,7 @@ pub fn run(context: &Context) -> Result<()> {
         ("pod-network", "get pods -A".to_owned(), "forbidden"),
         ("cluster-dns", "get pods -A".to_owned(), "forbidden"),
         ("kube-proxy", format!("get node {}", other.name), "only its own Node object"),
-        ("announcer", "get nodes".to_owned(), "only its own Node object"),
+        ("announcer", "get pods -A".to_owned(), "forbidden"),
     ];
     for (service, words, refusal) in &attempts {
         let file = taken.get(*service).with_context(|| format!("{service} has no credentials"))?;

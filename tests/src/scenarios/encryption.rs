@@ -22,6 +22,7 @@ use serde_json::{Value, json};
 use super::apply::{contains, refused};
 use super::flash::switch_off;
 use super::upgrade::images::Images;
+use super::upgrade::loader::{INSTALLED, with_newer_loader};
 use crate::context::Context;
 
 const SYSTEM: Disk = Disk { bytes: 4 << 30, ..Disk::new(Controller::Virtio) };
@@ -67,7 +68,7 @@ pub fn with_tpm(context: &Context) -> Result<()> {
     })
 }
 
-/// Under Secure Boot, the TPM opens the disk for the owner's next image too, and again for the previous one.
+/// Under Secure Boot, the TPM opens the disk for the owner's next image and loader, and again for the previous ones.
 pub fn across_an_upgrade(context: &Context) -> Result<()> {
     let hardware = Hardware { boot: Boot::Disk, secure_boot: true, tpm: true, ..Hardware::default() };
     context.on_machine("e2esealed", &hardware, |machine| {
@@ -76,9 +77,9 @@ pub fn across_an_upgrade(context: &Context) -> Result<()> {
         store_marker(machine)?;
         let images = Images::new(machine)?;
         images.trust()?;
-        let image = images.sign_for_secure_boot("newer", &images.of_version(9)?)?;
+        let image = images.sign_for_secure_boot("newer", &with_newer_loader(machine, images.of_version(9)?)?)?;
         for (command, slot) in [(&["upgrade", "--image", &image][..], "b"), (&["rollback"], "a")] {
-            contains(&machine.cortenctl(command)?, &format!("in slot {slot} is marked good"))?;
+            contains(&machine.cortenctl(command)?, &format!("in slot {slot} {INSTALLED}"))?;
             opened_by(machine, "the TPM's key")?;
         }
         Ok(())

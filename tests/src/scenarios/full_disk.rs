@@ -1,3 +1,5 @@
+//! A pod that takes all the space that it can leaves the store its room.
+//!
 //! With a full data disk, writes fail with a clear message, reads continue, also after a restart of the
 //! store, and no acknowledged write is lost.
 
@@ -14,9 +16,29 @@ const FULL_SECONDS: u32 = 45;
 /// etcd's error message for a rejected write.
 const REFUSAL: &str = "database space exceeded";
 
+/// Root without privileges. Its priority keeps the kubelet from making room by evicting it.
+const FILLER: &str = "
+apiVersion: v1
+kind: Pod
+metadata: {name: filler, namespace: kube-system}
+spec:
+  priorityClassName: system-node-critical
+  terminationGracePeriodSeconds: 0
+  containers:
+  - name: main
+    image: corten.local/test-web:v1
+    args: [sleep]
+    securityContext: {runAsUser: 0}
+    volumeMounts: [{name: data, mountPath: /data}]
+  volumes: [{name: data, emptyDir: {}}]
+";
+
 pub fn run(context: &Context) -> Result<()> {
     inspector::with_inspector(context, || {
         workload::bring_up(context)?;
+        context.apply(FILLER)?;
+        context.kubectl("wait --for=condition=Ready pod/filler -n kube-system --timeout=300s")?;
+        context.kubectl(&format!("exec filler -n kube-system -- /test-web node fill /data {}", FULL_SECONDS + 5))?;
         context.kubectl("create configmap before-full --from-literal=key=value")?;
         inspector::fill(context, FULL_SECONDS)?;
         let refused = context.kubectl_fails("create configmap while-full --from-literal=key=value")?;
@@ -32,6 +54,7 @@ pub fn run(context: &Context) -> Result<()> {
         let kept = context.get("configmap before-full")?;
         ensure!(kept["data"]["key"] == "value", "what was there before: {kept}");
         ensure!(context.kubectl("get configmap while-full").is_err(), "a rejected write was persisted");
+        context.kubectl("delete pod filler -n kube-system --timeout=120s")?;
         context.kubectl("delete configmap before-full after-full")?;
         context.kubectl(&format!("wait --for=condition=Ready node/{} --timeout=300s", context.node().name))?;
         workload::take_down(context)

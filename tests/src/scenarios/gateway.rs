@@ -124,6 +124,8 @@ fn steps(context: &Context) -> Result<()> {
     ingress(context)?;
     step("it follows annotations as ingress-nginx does");
     super::gateway_annotations::run(context)?;
+    step("namespaces keep their hosts, and stay within their budgets");
+    super::gateway_tenants::run(context)?;
     step("it serves Gateway API once that is installed");
     let address = gateway_api(context)?;
     step("gRPC and WebSocket pass");

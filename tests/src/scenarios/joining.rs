@@ -53,6 +53,12 @@ pub fn run(pair: &Context) -> Result<()> {
     pair.cortenctl(&["token", "delete", &good]).map(drop)
 }
 
+/// Asks for certificates as the worker would, without a token.
+pub fn renew(pair: &Context, worker: &Node) -> Result<()> {
+    let pki = pair.cluster.folder.join(format!("{}.var/lib/corten/pki", worker.name));
+    Compromised { pair, worker, pki }.renews()
+}
+
 /// Creates a join token as an administrator would.
 pub fn create(pair: &Context, options: &[&str]) -> Result<String> {
     let words: Vec<&str> = ["token", "create"].iter().chain(options).copied().collect();
@@ -93,6 +99,9 @@ impl Compromised<'_> {
             ),
         ] {
             self.refused(call, refusal)?;
+            // Without a valid token, the answer tells nothing about the cluster.
+            self.refused(Call { token: "", ..call }, "token is required")?;
+            self.refused(Call { token: "abcdef.0123456789abcdef", ..call }, "expired or deleted")?;
         }
         Ok(())
     }

@@ -11,6 +11,7 @@ use qemu::{DriverName, Node, Size, bootstrap, up};
 use serde_json::json;
 
 use super::apply::{contains, refused};
+use super::peers::revocation::Keys;
 use super::workload;
 use crate::context::{Context, TIMEOUT};
 
@@ -140,11 +141,14 @@ impl Trial<'_> {
 
     fn remove_and_reset(&self) -> Result<()> {
         let [a, b, c] = self.members;
+        let keys =
+            (self.context.cluster.driver == DriverName::Namespace).then(|| Keys::of(self.context, c)).transpose()?;
         self.power_off(c)?;
         self.wait("the removal", || self.context.cortenctl_on(a, &["store", "remove-member", &c.name]).map(drop))?;
         self.power_on(c)?;
         self.console_says(c, "was removed from the store's members")?;
         refused(self.context.cortenctl_on(c, &["bootstrap"]), "was removed")?;
+        keys.map_or(Ok(()), |keys| keys.expect_revoked(self.context))?;
         ensure!(self.healthy(b)?.len() == 2, "the members are {:?}", self.healthy(b));
         contains(&self.context.kubectl_fails(&format!("get node {}", c.name))?, "NotFound")?;
         self.reset_into_a_workers_name(c)?;
@@ -205,7 +209,23 @@ impl Trial<'_> {
         let all = [written, &["restored".to_owned()]].concat();
         self.has_all(b, &all)?;
         self.has_all(c, &all)?;
-        self.worker_runs("after-restore")
+        self.worker_runs("after-restore")?;
+        self.undo_restore(written)
+    }
+
+    /// The data from before the restore, which is that of one member of three, comes back on all of them.
+    fn undo_restore(&self, written: &[String]) -> Result<()> {
+        let [a, b, c] = self.members;
+        let undo = || self.context.cortenctl_on(a, &["store", "undo-restore"]);
+        refused(undo(), "would split the cluster")?;
+        self.context.cortenctl_on(b, &["services", "stop", "store"])?;
+        self.context.cortenctl_on(c, &["services", "stop", "store"])?;
+        self.wait("the restore to be undone", || undo().map(drop))?;
+        self.all_healthy()?;
+        self.has_all(c, written)?;
+        self.wait("the later write to go", || {
+            contains(&self.context.kubectl_fails("get configmap restored")?, "NotFound")
+        })
     }
 
     fn wait(&self, description: &str, check: impl FnMut() -> Result<()>) -> Result<()> {

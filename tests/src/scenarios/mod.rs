@@ -29,11 +29,13 @@ mod full_disk;
 mod gateway;
 mod gateway_annotations;
 mod gateway_parity;
+mod gateway_tenants;
 mod grace;
 mod hardening;
 mod hardware;
 mod health;
 mod host_paths;
+mod hostile_tenant;
 mod images;
 mod inspect;
 mod install;
@@ -49,6 +51,7 @@ mod load_balancer;
 mod machine;
 mod media;
 mod members;
+mod mistakes;
 mod modules;
 mod network_cards;
 mod network_churn;
@@ -59,6 +62,7 @@ mod no_cloud;
 mod node_faults;
 mod orderly;
 mod pair;
+mod peers;
 mod pod_environment;
 mod pod_failures;
 mod pod_network;
@@ -84,6 +88,7 @@ mod storage;
 mod stored_config;
 mod streams;
 mod switch;
+mod tasks;
 mod tools;
 mod unjoined;
 mod upgrade;
@@ -106,6 +111,7 @@ pub struct Scenario {
 
 const NO_DISKS: &str = "a node in namespaces has no disks";
 const MADE_DEVICES: &str = "its devices are files that this host changes";
+const SIGNALS: &str = "it signals the node's processes from this host";
 const NO_IPV6: &str = "this host reaches QEMU machines over IPv4 only";
 
 const fn everywhere(name: &'static str, run: Run) -> Scenario {
@@ -153,6 +159,8 @@ pub const SCENARIOS: &[Scenario] = &[
     namespace_only("stored_config", "it edits the node's disk from this host", stored_config::run),
     everywhere("restore", restore::run),
     everywhere("kills", kills::run),
+    Scenario { needs_cluster: false, ..namespace_only("tasks", SIGNALS, tasks::sample) },
+    Scenario { needs_cluster: false, ..namespace_only("all_tasks", SIGNALS, tasks::all) },
     everywhere("leftovers", leftovers::run),
     namespace_only("limits", "it looks at log files of the node from this host", limits::run),
     namespace_only("upstream_control_plane", "an image has one control plane", upstream_control_plane::run),
@@ -184,6 +192,10 @@ pub const SCENARIOS: &[Scenario] = &[
         needs_cluster: false,
         ..namespace_only("images", "ctr uses the socket of a node's runtime", images::run)
     },
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("peers", "it reads and edits the disks of its machines", peers::run)
+    },
     namespace_only("roles", "it reads a worker's disk and calls from its network namespace", roles::run),
     Scenario { needs_cluster: false, ..everywhere("members", members::run) },
     Scenario {
@@ -192,7 +204,10 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario { needs_cluster: false, ..everywhere("replacing", replacing::run) },
     Scenario { needs_cluster: false, ..everywhere("network_policy", network_policy::run) },
+    Scenario { needs_cluster: false, ..everywhere("hostile_tenant", hostile_tenant::short) },
+    Scenario { needs_cluster: false, ..everywhere("hostile_tenant_long", hostile_tenant::long) },
     namespace_only("rotation", "on emulated machines its restarts take minutes", rotation::run),
+    namespace_only("mistakes", "it watches the nodes' disks from this host", mistakes::run),
     own_machine("switch", "nodes in namespaces share a bridge of the kernel", switch::run),
     namespace_only("storage", "its storage driver is a process of this host", storage::run),
     namespace_only("devices", "its device plugin is a process of this host", devices::run),
@@ -242,6 +257,7 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("ipxe_install", NO_DISKS, install::from_ipxe),
     own_machine("upgrade", NO_DISKS, upgrade::run),
     own_machine("rollback", NO_DISKS, upgrade::rollback::run),
+    own_machine("upgrade_loader", NO_DISKS, upgrade::loader::run),
     own_machine("upgrade_cuts", NO_DISKS, upgrade::cuts::run),
     own_machine("upgrade_cluster", NO_DISKS, upgrade::cluster::run),
     own_machine("upgrade_worker", NO_DISKS, upgrade::worker::run),
@@ -268,7 +284,7 @@ pub const SCENARIOS: &[Scenario] = &[
 ];
 
 /// Scenarios that a run of all leaves out. Building NVIDIA's driver takes long, and means accepting its licence.
-pub const ONLY_BY_NAME: &[&str] = &["nvidia_layer"];
+pub const ONLY_BY_NAME: &[&str] = &["all_tasks", "hostile_tenant_long", "nvidia_layer"];
 
 /// Scenarios that `cargo verify` runs in QEMU. Those for both drivers take a tenth of the time in namespaces;
 /// `pressure` needs QEMU but is too slow. Before a release, `cargo e2e --driver qemu` runs them all.

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::joining;
 use super::load_balancer::{TIMEOUT, address, ask};
+use super::peers::revocation::Keys;
 use super::{apply, compromised_node, extension, images, unjoined, workload};
 use crate::context::{Context, condition};
 
@@ -166,7 +167,9 @@ fn reset(pair: &Context) -> Result<()> {
     let worker = pair.cluster.nodes.last().context("a second machine")?;
     let uid = || pair.kubectl(&format!("get node {} -o jsonpath={{.metadata.uid}}", worker.name));
     let (first, machine) = (uid()?, format!("127.0.0.1:{}", worker.machine_port));
+    let keys = Keys::of(pair, worker)?;
     pair.cortenctl(&["-n", &machine, "reset"])?;
+    keys.expect_revoked(pair)?;
     wait_until_off(pair, worker)?;
     // Unlike on the first boot, pass no configuration: the machine has only what it has stored.
     let alone = Cluster { config_argument: Some(String::new()), ..pair.cluster.clone() };

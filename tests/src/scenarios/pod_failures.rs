@@ -82,7 +82,7 @@ const CASES: &[Case] = &[
     (
         "port",
         "nodeName: NODE",
-        "ports: [{containerPort: 1, hostPort: 10250}, {containerPort: 2, hostPort: 7777}]",
+        "ports: [{containerPort: 1, hostPort: 7776}, {containerPort: 2, hostPort: 7777}]",
         Failed(
             "NodePorts",
             "Pod was rejected: Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports",

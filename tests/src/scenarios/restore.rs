@@ -73,7 +73,7 @@ fn damaged(context: &Context, snapshot: &[u8], reason: &str) -> Result<()> {
     let file = context.cluster.folder.join("damaged.snapshot");
     fs::write(&file, snapshot)?;
     let mut command = qemu::kubectl::cortenctl(&context.cluster, &context.artifacts.cortenctl());
-    let output = command.args(["store", "restore", &file.display().to_string()]).output()?;
+    let output = command.args(["--yes", "store", "restore", &file.display().to_string()]).output()?;
     fs::remove_file(&file)?;
     let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(!output.status.success() && stderr.contains(reason), "a damaged snapshot: {stderr}");

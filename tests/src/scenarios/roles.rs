@@ -27,13 +27,13 @@ const PROTO: &str = include_str!("../../../services/lib/machine-api/proto/machin
 const ANYONE: &str = "Version Join";
 const MACHINE: &str = "Revocations ImageCatalog ImageExport";
 const EVERY_ROLE: &str = "Machines CredentialsRenew StoreMembers StoreStatus";
-const BACKUP: &str = "StoreSnapshot";
+const BACKUP: &str = "StoreSnapshot StoreBackups StoreFetch";
 const READER: &str = "Summary ServiceList Logs Dmesg Events BootReport Time Disks Links Mounts Memory Netstat \
-                      Devices Layers Processes ImageList Revocations Health UpgradeStatus";
+                      Devices Layers Processes ImageList Revocations Health UpgradeStatus ConfigStatus";
 const OPERATOR: &str = "ServiceStart ServiceStop ServiceRestart Reboot Shutdown ImagePull StoreDefragment \
                         StoreAlarms StoreMoveLeader";
 /// Calls that a running machine refuses to everyone.
-const NOBODY: &str = "Install Unlock";
+const NOBODY: &str = "Install InstallTarget Unlock";
 
 /// The files of a certificate and its key.
 type Identity = (PathBuf, PathBuf);

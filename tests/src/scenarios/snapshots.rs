@@ -105,8 +105,14 @@ fn with_minio(context: &Context, minio: &Path) -> Result<()> {
     // MinIO keeps each object in a directory of its name.
     let objects = folder.join("data/backups/some/folder");
     appear_and_expire(context, &objects)?;
-    patch(context, &json!({"schedule": "@yearly"}))?;
-    context.within(LIMIT, "a download", || curl(own(&objects)?.last().context("no snapshot")?, ["-o", "newest"]))?;
+    patch(context, &json!({"schedule": "@yearly", "directory": null}))?;
+    let fetched = folder.join("fetched");
+    context.within(LIMIT, "a download", || {
+        let name = own(&objects)?.pop_last().context("no snapshot")?;
+        curl(&name, ["-o", "newest"])?;
+        context.cortenctl(&["store", "fetch", &name, "-o", &fetched.display().to_string()]).map(drop)
+    })?;
+    ensure!(fs::read(fetched)? == fs::read(folder.join("newest"))?, "cortenctl and curl fetch different bytes");
     restore(context, &folder.join("newest"))
 }
 

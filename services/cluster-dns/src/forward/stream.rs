@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use daemon::task;
 use futures_util::{SinkExt, StreamExt};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
@@ -79,7 +80,7 @@ impl Stream {
         self.metrics.lock().connections.entry((self.address, protocol)).or_default()[usize::from(is_reused)] += 1;
         let queue = open.unwrap_or_else(|| {
             let (queue, jobs) = mpsc::channel(QUEUE_CAPACITY);
-            tokio::spawn(run(self.address, self.tls.clone(), jobs));
+            tokio::spawn(task::isolated(run(self.address, self.tls.clone(), jobs)));
             connection.insert(queue).clone()
         });
         (queue, is_reused)

@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use daemon::backoff::Backoff;
+use daemon::task;
 use parking_lot::Mutex;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
@@ -42,7 +43,7 @@ impl Upstream {
     /// does so at once.
     pub fn suspect(self: &Arc<Self>) {
         if !self.is_suspect.swap(true, Ordering::Relaxed) {
-            tokio::spawn(check_health(Arc::downgrade(self)));
+            tokio::spawn(task::finite("upstream health check", check_health(Arc::downgrade(self))));
         }
     }
 

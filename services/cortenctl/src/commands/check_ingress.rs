@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use apimachinery::{meta, tree, yaml};
-use ingress_annotations::{Effect, Finding, NGINX_CLASS, Plan};
+use gateway_class::Owners;
+use gateway_class::budget::{self, Budgets, Meter};
+use ingress_annotations::{Effect, Finding, HOST_CLAIMED, NGINX_CLASS, Patterns, Plan};
 use serde_json::Value;
 
 use crate::output::{self, Output, Rows};
@@ -39,6 +41,9 @@ pub(crate) struct CheckIngress {
     /// Files of YAML or JSON, folders to search for them, or - for standard input
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
+    /// Judge for a cluster without cluster.gateway.hostOwnership, where any namespace can use any host
+    #[arg(long)]
+    no_host_ownership: bool,
     #[command(flatten)]
     output: Output,
 }
@@ -59,7 +64,7 @@ pub(crate) fn run(args: &CheckIngress) -> anyhow::Result<()> {
     manifests
         .objects
         .sort_by_cached_key(|(_, object)| (meta::creation_timestamp(object).to_owned(), meta::key(object)));
-    let findings = manifests.findings();
+    let findings = manifests.findings(!args.no_host_ownership);
     let row = |((file, object), finding): &(&(String, Value), Finding)| {
         let name = format!("{}/{}", meta::kind(object), meta::key(object));
         vec![file.clone(), name, format!("{:?}", finding.effect).to_lowercase(), output::printable(&finding.message)]
@@ -79,6 +84,7 @@ pub(crate) fn run(args: &CheckIngress) -> anyhow::Result<()> {
         findings.iter().all(|(_, finding)| finding.reason != LOST_RESTRICTION),
         "a global restriction would be lost"
     );
+    ensure!(findings.iter().all(|(_, finding)| finding.reason != HOST_CLAIMED), "some hosts must be shared first");
     Ok(())
 }
 
@@ -121,13 +127,25 @@ impl Manifests {
     }
 
     /// Judges all Ingresses as if their classes were ours, and `nginx` the default one.
-    fn findings(&self) -> Vec<(&(String, Value), Finding)> {
-        let objects = self.of_kind("Ingress").map(|(_, object)| object);
-        let plan = Plan::new(objects.map(|object| (object, gateway_class::named_class(object).unwrap_or(NGINX_CLASS))));
+    fn findings(&self, host_ownership: bool) -> Vec<(&(String, Value), Finding)> {
+        let objects = |kind| self.of_kind(kind).map(|(_, object)| object);
+        let owners =
+            if host_ownership { Owners::new(objects("Ingress"), objects("Namespace")) } else { Owners::default() };
+        let budgets = Budgets::new(objects("Namespace"));
+        let mut meter = Meter::new(&budgets);
+        let mut patterns = Patterns::default();
+        patterns.renew(&budgets);
+        let classed =
+            objects("Ingress").map(|object| (object, gateway_class::named_class(object).unwrap_or(NGINX_CLASS)));
+        let plan = Plan::new(classed, &owners, &patterns);
         let mut all = Vec::new();
         for (manifest, planned) in self.of_kind("Ingress").zip(plan.ingresses) {
             let findings = planned.findings.into_iter().chain(self.other_differences(planned.object));
             all.extend(findings.map(|finding| (manifest, finding)));
+            if !meter.charge(meta::namespace(planned.object), budget::weigh(planned.object)) {
+                let message = budget::exceeded("Ingresses");
+                all.push((manifest, Finding { effect: Effect::Closed, reason: budget::REASON, message }));
+            }
         }
         for manifest @ (_, object) in self.of_kind("ConfigMap") {
             let is_nginx = CONFIG_MAPS.iter().any(|name| meta::name(object).ends_with(name));

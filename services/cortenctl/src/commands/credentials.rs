@@ -128,7 +128,8 @@ async fn revoke(user: &str, global: &Global) -> anyhow::Result<()> {
         let request = CredentialsRevokeRequest { user: user.to_owned() };
         Ok(client.credentials_revoke(request).await?.into_inner().is_shared)
     };
-    let (told, outcome) = Machines::find(global).await?.together(work).await.split();
+    let action = format!("revoke the name {user} for good on all machines, beginning with");
+    let (told, outcome) = Machines::find(global).await?.confirm(global, &action).await?.together(work).await.split();
     for (address, _) in &told {
         output::text(&format!("{address}: {user} revoked\n"))?;
     }

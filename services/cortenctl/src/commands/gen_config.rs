@@ -1,13 +1,16 @@
 //! gen: a cluster's secrets, machine configurations and administrator's credentials, and the schema for editors.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
-use machine_config::{Authority, Document, NewCluster, Secrets};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use jiff::Timestamp;
+use machine_config::{Authority, ClusterIdentity, Document, Label, NewCluster, Purpose, Secrets};
 use pki::{Ca, IssueRequest};
 
 use super::{gen_addon, gen_manifest, write_secret};
-use crate::{context, documents, output};
+use crate::{Global, confirm, context, documents, labels, output};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Gen {
@@ -78,6 +81,9 @@ pub(crate) struct SecretsFile {
     /// Take the secrets of an existing cluster from this configuration instead of generating new ones
     #[arg(long, value_name = "FILE")]
     from_controlplane_config: Option<PathBuf>,
+    /// Name of the cluster that new secrets are for
+    #[arg(long, value_name = "NAME", conflicts_with = "from_controlplane_config")]
+    cluster: Option<String>,
     /// Overwrite the file if it already exists
     #[arg(long)]
     force: bool,
@@ -86,10 +92,10 @@ pub(crate) struct SecretsFile {
 /// Lifetime of the admin certificate, the same as upstream's.
 const ADMIN_DAYS: u32 = 365;
 
-pub(crate) fn run(command: Gen) -> anyhow::Result<()> {
+pub(crate) fn run(command: Gen, global: &Global) -> anyhow::Result<()> {
     match command {
-        Gen::Config(args) => config(&args),
-        Gen::Secrets(args) => secrets_file(&args),
+        Gen::Config(args) => config(&args, global),
+        Gen::Secrets(args) => secrets_file(&args, global),
         Gen::Addon(args) => gen_addon::run(&args),
         Gen::UpgradeKey(args) => gen_manifest::key(&args),
         Gen::Manifest(args) => gen_manifest::manifest(&args),
@@ -97,10 +103,10 @@ pub(crate) fn run(command: Gen) -> anyhow::Result<()> {
     }
 }
 
-fn config(args: &Config) -> anyhow::Result<()> {
-    let secrets = match &args.with_secrets {
-        Some(file) => Secrets::parse(&file.display().to_string(), &documents::read(file)?)?,
-        None => new_secrets()?,
+fn config(args: &Config, global: &Global) -> anyhow::Result<()> {
+    let (secrets, created) = match &args.with_secrets {
+        Some(file) => read_secrets(file, &args.name, global)?,
+        None => (new_secrets()?, Timestamp::now()),
     };
     let cluster = NewCluster {
         name: args.name.clone(),
@@ -116,10 +122,14 @@ fn config(args: &Config) -> anyhow::Result<()> {
     let controlplane = patched("controlplane.yaml", &generated.controlplane, &args.config_patch_control_plane)?;
     let worker = patched("worker.yaml", &generated.worker, &args.config_patch_worker)?;
     let credentials = credentials(&controlplane.check()?.cluster, &secrets.machine_ca, &args.user)?;
+    let labelled = |document: &Document| {
+        let cluster = document.cluster_identity().unwrap_or_default();
+        Label::new(Purpose::Configuration, cluster, created).prepend_to(document.text())
+    };
     let mut files = vec![
-        (OutputType::Controlplane, args.output.join("controlplane.yaml"), controlplane.text()),
-        (OutputType::Worker, args.output.join("worker.yaml"), worker.text()),
-        (OutputType::Cortenctl, args.output.join("cortenctl.yaml"), &credentials),
+        (OutputType::Controlplane, args.output.join("controlplane.yaml"), labelled(&controlplane)),
+        (OutputType::Worker, args.output.join("worker.yaml"), labelled(&worker)),
+        (OutputType::Cortenctl, args.output.join("cortenctl.yaml"), credentials),
     ];
     files.retain(|(kind, ..)| args.output_types.contains(kind));
     std::fs::create_dir_all(&args.output).with_context(|| args.output.display().to_string())?;
@@ -127,6 +137,7 @@ fn config(args: &Config) -> anyhow::Result<()> {
     if let Some((_, path, _)) = files.iter().find(|(_, path, _)| !args.force && path.exists()) {
         bail!("{} already exists (use --force to overwrite it)", path.display());
     }
+    confirm_overwriting(files.iter().map(|(_, path, _)| path.as_path()), &secrets, global)?;
     for (_, path, content) in files {
         write_secret(&path, content.as_bytes(), args.force)?;
         println!("{}", path.display());
@@ -145,13 +156,69 @@ fn credentials(cluster: &machine_config::Cluster, machine_ca: &Authority, user: 
     Ok(context::render(&cluster.name, &cluster.endpoint.host, &machine_ca.cert, &admin))
 }
 
-fn secrets_file(args: &SecretsFile) -> anyhow::Result<()> {
-    let secrets = match &args.from_controlplane_config {
-        Some(file) => Secrets::of(documents::load(file, &[])?.check()?)
-            .with_context(|| format!("{}: a worker's configuration holds no keys", file.display()))?,
-        None => new_secrets()?,
+/// Returns the secrets for the cluster of this name, with their time.
+fn read_secrets(file: &Path, cluster: &str, global: &Global) -> anyhow::Result<(Secrets, Timestamp)> {
+    let text = documents::read(file)?;
+    let label = labels::announce(file, &text);
+    let secrets = Secrets::parse(&file.display().to_string(), &text)?;
+    if let Some(owner) =
+        label.as_ref().map(|label| label.cluster.name.as_str()).filter(|name| !["", cluster].contains(name))
+    {
+        confirm::ask(global, &format!("give cluster {cluster} the authorities and keys of cluster {owner}"))?;
+    }
+    let created = time_of(&secrets, label)?;
+    Ok((secrets, created))
+}
+
+/// Dates secrets by the label of their file or, without one, by their CA.
+fn time_of(secrets: &Secrets, label: Option<Label>) -> anyhow::Result<Timestamp> {
+    match label.and_then(|label| label.created.parse().ok()) {
+        Some(time) => Ok(time),
+        None => Ok(Timestamp::from_second(pki::CertInfo::from_pem(&secrets.cluster_ca.cert)?.not_before)?),
+    }
+}
+
+/// Labels secrets that are new.
+pub(super) fn label(purpose: Purpose, cluster: &str, secrets: &Secrets) -> Label {
+    let identity = ClusterIdentity::new(cluster, &secrets.cluster_ca.cert, secrets.encryption.as_ref());
+    Label::new(purpose, identity, Timestamp::now())
+}
+
+/// Asks before files with another machine CA are overwritten, since they may be the only way into their cluster.
+fn confirm_overwriting<'a>(
+    files: impl IntoIterator<Item = &'a Path>,
+    secrets: &Secrets,
+    global: &Global,
+) -> anyhow::Result<()> {
+    let ca = STANDARD.encode(&secrets.machine_ca.cert);
+    let mut foreign = Vec::new();
+    for file in files.into_iter().filter(|file| file.is_file()) {
+        let text = documents::read(file)?;
+        if !text.is_empty() && !text.contains(&ca) {
+            labels::announce(file, &text);
+            foreign.push(file.display().to_string());
+        }
+    }
+    if foreign.is_empty() {
+        return Ok(());
+    }
+    confirm::ask(global, &format!("overwrite the other keys in {}", foreign.join(", ")))
+}
+
+fn secrets_file(args: &SecretsFile, global: &Global) -> anyhow::Result<()> {
+    let (label, secrets) = if let Some(file) = &args.from_controlplane_config {
+        let document = documents::load(file, &[])?;
+        let config = document.check()?;
+        let cluster = config.cluster_identity();
+        let secrets = Secrets::of(config)
+            .with_context(|| format!("{}: a worker's configuration holds no keys", file.display()))?;
+        (Label::new(Purpose::Secrets, cluster, time_of(&secrets, Label::find(document.text()))?), secrets)
+    } else {
+        let secrets = new_secrets()?;
+        (label(Purpose::Secrets, args.cluster.as_deref().unwrap_or_default(), &secrets), secrets)
     };
-    write_secret(&args.output, secrets.to_yaml().as_bytes(), args.force)?;
+    confirm_overwriting(args.force.then_some(args.output.as_path()), &secrets, global)?;
+    write_secret(&args.output, label.prepend_to(&secrets.to_yaml()).as_bytes(), args.force)?;
     println!("{}", args.output.display());
     Ok(())
 }
@@ -180,7 +247,7 @@ mod tests {
     fn generate(words: &str) -> anyhow::Result<()> {
         let cli = Cli::try_parse_from(["cortenctl", "gen"].into_iter().chain(words.split(' ')))?;
         let Command::Gen(command) = cli.command else { panic!("another command") };
-        run(command)
+        run(command, &cli.global)
     }
 
     #[test]
@@ -216,7 +283,7 @@ mod tests {
             assert_eq!(entry.metadata().unwrap().permissions().mode() & 0o777, 0o600, "{:?}", entry.path());
         }
         assert!(config("demo").unwrap_err().to_string().contains("already exists"));
-        config("--force demo").unwrap();
+        config("--force --yes demo").unwrap();
         assert_eq!(config("--force Demo").unwrap_err().to_string(), "name: \"Demo\" is not a DNS name");
     }
 }

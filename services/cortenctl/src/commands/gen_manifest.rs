@@ -3,12 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow};
+use machine_config::{ClusterIdentity, Label, Purpose};
 use release::{Layer, LayerManifest, MANIFEST_SUFFIX, OCI_LABEL, Release, SigningKey};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::write_secret;
-use crate::{documents, output};
+use crate::{documents, labels, output};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct UpgradeKey {
@@ -32,7 +33,8 @@ pub(crate) struct Manifest {
 /// Prints the patch with which machines trust the key.
 pub(crate) fn key(args: &UpgradeKey) -> anyhow::Result<()> {
     if !args.key.exists() {
-        write_secret(&args.key, SigningKey::generate()?.as_bytes(), false)?;
+        let label = Label::new(Purpose::UpgradeKey, ClusterIdentity::default(), jiff::Timestamp::now());
+        write_secret(&args.key, label.prepend_to(&SigningKey::generate()?).as_bytes(), false)?;
         eprintln!("wrote {}; whoever has it can choose the system that your machines run", args.key.display());
     }
     output::text(&format!("machine:\n  upgrade:\n    trustedKeys: [\"{}\"]\n", read_key(&args.key)?.public_base64()))
@@ -59,7 +61,9 @@ pub(crate) fn manifest(args: &Manifest) -> anyhow::Result<()> {
 }
 
 fn read_key(path: &Path) -> anyhow::Result<SigningKey> {
-    SigningKey::from_pem(&documents::read(path)?).map_err(|error| anyhow!("{} {error}", path.display()))
+    let text = documents::read(path)?;
+    labels::announce(path, &text);
+    SigningKey::from_pem(&text).map_err(|error| anyhow!("{} {error}", path.display()))
 }
 
 fn write(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {

@@ -3,8 +3,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use machine_api::v1::{HealthCheck, HealthRequest, HealthStatus};
+use machine_api::v1::{ConfigStatusRequest, ConfigStatusResponse, HealthCheck, HealthRequest, HealthStatus};
 
+use super::drift;
 use crate::connect::Client;
 use crate::machines::{Machines, Results};
 use crate::output::{self, Rows};
@@ -44,9 +45,26 @@ pub(crate) async fn run(args: Health, global: &Global) -> anyhow::Result<()> {
 async fn check_all(global: &Global) -> anyhow::Result<(Results<Rows>, anyhow::Result<()>)> {
     let machines = Machines::find(global).await?;
     let complete = machines.require_complete();
-    let results = machines.together(async |_, client| rows(client).await).await;
+    let ask = async |_: &str, mut client: Client| {
+        // A machine that has not joined, or runs an older version, has no settings to compare.
+        let status = client.config_status(ConfigStatusRequest {}).await.ok().map(tonic::Response::into_inner);
+        Ok((rows(client).await?, status))
+    };
+    let results = with_drift(machines.together(ask).await);
     let verdict = require_no_failure(&results).and(complete);
     Ok((results, verdict))
+}
+
+/// Adds a warning to each machine whose settings under `cluster` differ from those of the others.
+fn with_drift(Results(answers): Results<(Rows, Option<ConfigStatusResponse>)>) -> Results<Rows> {
+    let all: Vec<_> =
+        answers.iter().filter_map(|(node, it)| Some((node.clone(), it.as_ref().ok()?.1.clone()?))).collect();
+    let extend = |(mut rows, status): (Rows, Option<ConfigStatusResponse>)| {
+        let found = status.map(|own| drift::differences(&own, &all)).filter(|found| !found.is_empty());
+        rows.extend(found.map(|found| vec!["cluster-settings".to_owned(), "Warning".to_owned(), found.join("; ")]));
+        rows
+    };
+    Results(answers.into_iter().map(|(node, answer)| (node, answer.map(extend))).collect())
 }
 
 fn require_no_failure(results: &Results<Rows>) -> anyhow::Result<()> {

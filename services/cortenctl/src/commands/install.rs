@@ -4,9 +4,10 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use machine_api::v1::{InstallOptions, InstallRequest};
+use tonic::Code;
 
-use crate::Global;
 use crate::machines::Machines;
+use crate::{Global, confirm};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Install {
@@ -52,11 +53,19 @@ pub(crate) async fn run(args: Install, global: &Global) -> anyhow::Result<()> {
     let image_bytes = image.as_ref().map(|image| image.len() as u64);
     let options =
         InstallOptions { device, size, serial, model, wwid, wipe: args.wipe, reboot: !args.no_reboot, image_bytes };
+    let (machine, mut client) = Machines::find(global).await?.identify_one().await?;
+    // Without --wipe the disk must be blank, and nothing is lost.
+    if args.wipe {
+        let disk = match client.install_target(options.clone()).await {
+            Err(status) if status.code() == Code::Unimplemented => "the selected disk".to_owned(),
+            answer => answer?.into_inner().disk,
+        };
+        confirm::ask(global, &format!("erase {disk} of {machine}"))?;
+    }
     let mut requests = vec![InstallRequest { options: Some(options), image: Vec::new() }];
     let chunks = image.iter().flat_map(|image| image.chunks(machine_api::CHUNK));
     requests.extend(chunks.map(|chunk| InstallRequest { options: None, image: chunk.to_vec() }));
-    let mut progress =
-        Machines::find(global).await?.one().await?.install(tokio_stream::iter(requests)).await?.into_inner();
+    let mut progress = client.install(tokio_stream::iter(requests)).await?.into_inner();
     while let Some(step) = progress.message().await? {
         println!("{}", crate::output::printable(&step.message));
     }

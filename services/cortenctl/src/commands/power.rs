@@ -1,4 +1,4 @@
-//! reboot, shutdown and reset.
+//! reboot, shutdown, reset and remove-worker.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ pub(crate) async fn shutdown(global: &Global) -> anyhow::Result<()> {
         println!("{node}: shutting down");
         Ok(())
     };
-    Machines::find(global).await?.require_explicit()?.each(work).await.1
+    Machines::find(global).await?.require_explicit()?.confirm(global, "power off").await?.each(work).await.1
 }
 
 pub(crate) async fn reset(args: &Reset, global: &Global) -> anyhow::Result<()> {
@@ -58,9 +58,22 @@ pub(crate) async fn reset(args: &Reset, global: &Global) -> anyhow::Result<()> {
         if tokio::time::timeout(STOP_TIMEOUT, stopped(client)).await.is_err() {
             eprintln!("cortenctl: {node} is still shutting down, so its Node may come back");
         }
-        delete_node(request, global).await.context("reset, but its Node remains (remove it with kubectl delete node)")
+        delete_node(request, global).await.context("reset, but its Node and certificates remain: see remove-worker")
     };
-    Machines::find(global).await?.each(work).await.1
+    let action = if args.destroy_cluster {
+        "erase the cluster's store, and all other data and the configuration of"
+    } else {
+        "erase the data and the configuration of"
+    };
+    Machines::find(global).await?.confirm(global, action).await?.each(work).await.1
+}
+
+pub(crate) async fn remove_worker(name: String, global: &Global) -> anyhow::Result<()> {
+    let mut client = connect::control_plane(global).await?;
+    crate::confirm::ask_in_cluster(global, &format!("revoke the certificates of {name} and delete its Node"))?;
+    client.leave(LeaveRequest { hostname: name.clone(), machine_csr: String::new() }).await?;
+    println!("{name}: removed");
+    Ok(())
 }
 
 /// Waits for the end of machined, the last service to stop, which breaks off the stream of its log.

@@ -19,8 +19,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use client::{Informer, InformerParams, resource};
-use daemon::Outcome;
 use daemon::backoff::Backoff;
+use daemon::{Outcome, task};
 use device_api::{Device, Share};
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
@@ -74,7 +74,7 @@ pub async fn serve(context: Arc<Context>) -> Outcome {
     let accept = async {
         loop {
             let (stream, _) = listener.accept().await?;
-            tokio::spawn(Arc::clone(&server).answer(stream));
+            tokio::spawn(task::isolated(Arc::clone(&server).answer(stream)));
         }
     };
     tokio::select! {
@@ -163,11 +163,11 @@ impl Server {
             self.context.note(&pod.object(), "Normal", status::REASON, status::message(record));
         }
         if let Some(record) = moved.filter(|record| !record.addresses.is_empty()) {
-            tokio::spawn(async move {
+            tokio::spawn(task::isolated(async move {
                 if let Err(error) = cards::announce(namespace, &record).await {
                     debug!(%error, interface = record.interface, "cannot announce the addresses of a card");
                 }
-            });
+            }));
         }
         self.publisher.publish(pod, &all);
         Ok(())

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use client::{Patch, resource};
 use daemon::backoff::Backoff;
+use daemon::task;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tracing::debug;
@@ -37,11 +38,11 @@ pub struct Publisher(mpsc::Sender<(PodReference, Patch)>);
 impl Publisher {
     pub fn start(context: Arc<Context>) -> Self {
         let (sender, mut waiting) = mpsc::channel(QUEUE_CAPACITY);
-        tokio::spawn(async move {
+        tokio::spawn(task::lasting("card status", async move {
             while let Some((pod, patch)) = waiting.recv().await {
                 write(&context, &pod, &patch).await;
             }
-        });
+        }));
         Publisher(sender)
     }
 

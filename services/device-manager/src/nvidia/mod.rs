@@ -135,7 +135,8 @@ impl Nvidia {
         let loaded = self.uvm.run(now, || {
             let mut modprobe = Command::new(self.root.join("sbin/modprobe"));
             let failed = |error| problem(format!("CUDA needs nvidia-uvm, but {error}"), REBUILD);
-            program::run(modprobe.arg("nvidia-uvm"), MODPROBE_DEADLINE).map_err(failed)?;
+            modprobe.arg("nvidia-uvm");
+            program::run(modprobe, MODPROBE_DEADLINE).map_err(failed)?;
             read()?.has_uvm().then_some(()).ok_or_else(|| problem("nvidia-uvm is not in /proc/devices", REBUILD))
         });
         (read(), loaded)

@@ -2,12 +2,8 @@
 
 use std::io;
 use std::path::Path;
-use std::process::{Command, ExitStatus, Stdio};
-use std::sync::mpsc;
+use std::process::{Command, ExitStatus};
 use std::time::Duration;
-
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 
 /// A failure's message ends up in Events and in `cortenctl get devices`.
 const MESSAGE_CHARS: usize = 300;
@@ -37,23 +33,17 @@ impl Error {
 }
 
 /// Returns the standard output of a program that succeeds in time.
-pub fn run(command: &mut Command, deadline: Duration) -> Result<String, Error> {
-    output(command, deadline).map_err(|cause| {
-        let words = Path::new(command.get_program()).file_name().into_iter().chain(command.get_args());
-        Error { command: words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" "), cause }
-    })
+pub fn run(command: Command, deadline: Duration) -> Result<String, Error> {
+    let words = Path::new(command.get_program()).file_name().into_iter().chain(command.get_args());
+    let line = words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ");
+    output(command, deadline).map_err(|cause| Error { command: line, cause })
 }
 
-fn output(command: &mut Command, deadline: Duration) -> Result<String, Cause> {
-    let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    let (pid, (sender, receiver)) = (Pid::from_raw(child.id().cast_signed()), mpsc::channel());
-    // A process that is stuck in the driver ignores even SIGKILL, so this thread must not be the one that waits.
-    std::thread::Builder::new().spawn(move || drop(sender.send(child.wait_with_output())))?;
-    let Ok(output) = receiver.recv_timeout(deadline) else {
-        let _ = kill(pid, Signal::SIGKILL);
-        return Err(Cause::Timeout(deadline));
+fn output(command: Command, deadline: Duration) -> Result<String, Cause> {
+    let output = match daemon::child::run_blocking(command, deadline) {
+        Err(error) if error.kind() == io::ErrorKind::TimedOut => return Err(Cause::Timeout(deadline)),
+        outcome => outcome?,
     };
-    let output = output?;
     let [out, err] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     if output.status.success() {
         return Ok(out.into_owned());
@@ -77,7 +67,9 @@ mod tests {
             (&["sleep", "60"], Duration::from_millis(10), "`sleep 60` did not end within 10ms"),
             (&["/no/program"], patient, "`program` cannot be run: No such file or directory (os error 2)"),
         ] {
-            let outcome = run(Command::new(words[0]).args(&words[1..]), deadline).unwrap_or_else(|e| e.to_string());
+            let mut command = Command::new(words[0]);
+            command.args(&words[1..]);
+            let outcome = run(command, deadline).unwrap_or_else(|e| e.to_string());
             assert!(outcome.ends_with(expected), "{outcome}");
         }
     }

@@ -67,7 +67,7 @@ impl Smi<'_> {
     fn run(&self, arguments: &[&str], harmless: Option<i32>) -> Result<String, Error> {
         let mut command = Command::new(self.program);
         command.args(arguments).args(["-i", self.address]).env_clear().env("LD_LIBRARY_PATH", self.libraries);
-        match program::run(&mut command, DEADLINE) {
+        match program::run(command, DEADLINE) {
             Err(error) if harmless.is_some() && error.code() == harmless => Ok(String::new()),
             outcome => Ok(outcome?),
         }

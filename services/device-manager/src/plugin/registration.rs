@@ -13,7 +13,7 @@ use cri_api::device_plugin as api;
 use cri_api::device_plugin::device_plugin_server::DevicePluginServer;
 use cri_api::device_plugin::registration_client::RegistrationClient;
 use daemon::backoff::Backoff;
-use daemon::{Failure, Outcome};
+use daemon::{Failure, Outcome, task};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use parking_lot::Mutex;
 use tokio::io::Interest;
@@ -47,7 +47,7 @@ pub async fn serve(context: Arc<Context>) -> Outcome {
                 // The name of a resource can be too long for a socket.
                 let (directory, endpoint) = (directory.clone(), format!("corten-{}.sock", served.len()));
                 let server = Server { context: Arc::clone(&context), resource: resource.clone(), directory, endpoint };
-                tokio::spawn(server.stay_registered(kubelet_starts.subscribe()));
+                tokio::spawn(task::lasting("plugin registration", server.stay_registered(kubelet_starts.subscribe())));
             }
         }
         tokio::select! {

@@ -7,16 +7,19 @@ use apimachinery::meta;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use gateway_class::Referent;
+use gateway_class::budget::weigh;
 use http::HeaderName;
 use ingress_annotations::{Annotations, BasicAuth, ExternalAuth, ProxySsl, Template};
 use serde_json::Value;
 
 use super::filters::RESERVED;
-use super::{Compiler, Problem, problem};
-use crate::model::{AuthServer, BackendTls, Referents, Transport, Upstream, Users};
+use super::{Compiler, Problem, Reading, problem};
+use crate::cluster::key;
+use crate::model::{AuthServer, BackendTls, Credentials, Referents, Transport, Upstream, Users};
 
-/// The headers in one ConfigMap.
+/// The headers in one ConfigMap, and their bytes.
 const HEADERS: usize = 64;
+const HEADER_BYTES: usize = 64 << 10;
 
 fn invalid(fault: &str) -> Problem {
     problem("InvalidReference", format!("{fault}; answering 500"))
@@ -24,6 +27,26 @@ fn invalid(fault: &str) -> Problem {
 
 fn secret_text(secret: &Value, key: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&STANDARD.decode(secret["data"][key].as_str()?).ok()?).into_owned())
+}
+
+fn reading(secret: &Value, choice: bool) -> Reading {
+    (key(secret), meta::resource_version(secret).to_owned(), choice)
+}
+
+fn parse_users(secret: &Value, is_map: bool) -> Option<Arc<Users>> {
+    let text = if is_map {
+        let entries = secret["data"].as_object().into_iter().flatten();
+        entries.filter_map(|(user, _)| Some(format!("{user}:{}\n", secret_text(secret, user)?))).collect()
+    } else {
+        secret_text(secret, "auth")?
+    };
+    Some(Arc::new(Users::parse(&text)))
+}
+
+fn parse_credentials(secret: &Value, verifies: bool) -> Option<Arc<Credentials>> {
+    let ca = if verifies { Some(secret_text(secret, "ca.crt")?) } else { None };
+    let pair = secret_text(secret, "tls.crt").zip(secret_text(secret, "tls.key"));
+    Credentials::parse(ca.as_deref(), pair.map(|(chain, key)| format!("{chain}\n{key}")).as_deref()).map(Arc::new)
 }
 
 impl Compiler<'_> {
@@ -60,23 +83,23 @@ impl Compiler<'_> {
     fn referent(&mut self, referent: Referent, ingress: &Value, name: &str) -> Result<Arc<Value>, Problem> {
         let reference = (referent, (meta::namespace(ingress).to_owned(), name.to_owned()));
         let found = self.cluster.referent(&reference);
-        self.out.references.insert(reference);
+        self.refer(reference)?;
+        self.charge(ingress, 0)?;
         found.ok_or_else(|| match referent.secret_type() {
             Some(kind) => invalid(&format!("Secret {name} is missing or is not of type {kind}")),
             None => invalid(&format!("ConfigMap {name} is missing")),
         })
     }
 
-    fn users(&mut self, ingress: &Arc<Value>, basic: &BasicAuth) -> Result<Users, Problem> {
+    fn users(&mut self, ingress: &Arc<Value>, basic: &BasicAuth) -> Result<Arc<Users>, Problem> {
         let name = &basic.secret;
         let secret = self.referent(Referent::OpaqueSecret, ingress, name)?;
-        let text = if basic.is_map {
-            let entries = secret["data"].as_object().into_iter().flatten();
-            entries.filter_map(|(user, _)| Some(format!("{user}:{}\n", secret_text(&secret, user)?))).collect()
-        } else {
-            secret_text(&secret, "auth").ok_or_else(|| invalid(&format!("Secret {name} has no key auth")))?
-        };
-        let users = Users::parse(&text);
+        let reading = reading(&secret, basic.is_map);
+        if self.users.used(&reading).is_none() {
+            self.charge(ingress, weigh(&secret))?;
+        }
+        let users = self.users.get_or_make(reading, || parse_users(&secret, basic.is_map));
+        let users = users.ok_or_else(|| invalid(&format!("Secret {name} has no key auth")))?;
         if users.unusable > 0 {
             let message = format!("some users in Secret {name} cannot log in: their hashes are unknown or too costly");
             self.warn(ingress, problem("UnsupportedPasswordHash", message));
@@ -94,9 +117,12 @@ impl Compiler<'_> {
         let Some(name) = name else { return Ok(Vec::new()) };
         let map = self.referent(Referent::ConfigMap, ingress, name)?;
         let entries = || map["data"].as_object().into_iter().flatten();
-        if entries().count() > HEADERS {
-            return Err(invalid(&format!("ConfigMap {name} has more than {HEADERS} headers")));
+        let bytes: usize =
+            entries().take(HEADERS).map(|(key, text)| key.len() + text.as_str().map_or(0, str::len)).sum();
+        if entries().nth(HEADERS).is_some() || bytes > HEADER_BYTES {
+            return Err(invalid(&format!("ConfigMap {name} has more than {HEADERS} headers or {HEADER_BYTES} bytes")));
         }
+        self.charge(ingress, bytes * 4)?;
         let header = |(key, value): (&String, &Value)| {
             let header = key.parse().ok().filter(|header: &HeaderName| !RESERVED.contains(&header.as_str()));
             let header = header.zip(value.as_str().map(str::trim).and_then(parse));
@@ -110,28 +136,34 @@ impl Compiler<'_> {
         let Some(name) = &ssl.secret else { return Ok(tls) };
         let typed = self.referent(Referent::TlsSecret, ingress, name);
         let secret = typed.or(self.referent(Referent::OpaqueSecret, ingress, name))?;
-        let pair = secret_text(&secret, "tls.crt").zip(secret_text(&secret, "tls.key"));
-        tls.identity = pair.map(|(chain, key)| format!("{chain}\n{key}"));
-        if ssl.verifies {
-            let ca = secret_text(&secret, "ca.crt");
-            tls.ca = Some(ca.ok_or_else(|| invalid(&format!("Secret {name} has no key ca.crt")))?);
+        let reading = reading(&secret, ssl.verifies);
+        if self.credentials.used(&reading).is_none() {
+            self.charge(ingress, weigh(&secret))?;
         }
+        let parsed = self.credentials.get_or_make(reading, || parse_credentials(&secret, ssl.verifies));
+        let unusable = || invalid(&format!("Secret {name} has no valid ca.crt, or an unusable tls.crt or tls.key"));
+        tls.credentials = Some(parsed.ok_or_else(unusable)?);
         Ok(tls)
     }
 
     /// Finds the server of `auth-url`. A node does not ask the cluster's DNS, so Services are resolved here.
-    pub(super) fn auth_server(&mut self, auth: &ExternalAuth, rule_host: &str) -> Result<AuthServer, Problem> {
+    pub(super) fn auth_server(
+        &mut self,
+        ingress: &Value,
+        auth: &ExternalAuth,
+        rule_host: &str,
+    ) -> Result<AuthServer, Problem> {
         let host = auth.host.as_deref().unwrap_or(rule_host).trim_end_matches('.');
         let unusable = || invalid(&format!("auth-url must not lead to {host}"));
         let service = match host.split('.').collect::<Vec<_>>()[..] {
             [name, namespace, "svc"] | [name, namespace, "svc", "cluster", "local"] => Some((namespace, name)),
             [name, namespace] | [name, namespace, "svc", ..] => {
-                self.service(namespace, name).map(|_| (namespace, name))
+                self.backend_service(ingress, namespace, name)?.map(|_| (namespace, name))
             }
             _ => None,
         };
         let upstream = match (service, host.trim_matches(['[', ']']).parse::<IpAddr>()) {
-            (Some((namespace, name)), _) => Some(self.upstream("Ingress", namespace, name, &auth.port.into())?),
+            (Some((namespace, name)), _) => Some(self.upstream(ingress, namespace, name, &auth.port.into())?),
             (None, Ok(ip)) if self.cluster.may_dial(ip) => {
                 Some(Arc::new(Upstream { endpoints: vec![SocketAddr::new(ip, auth.port)], is_http2: false }))
             }

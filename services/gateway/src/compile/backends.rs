@@ -5,13 +5,56 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use apimachinery::{meta, tree};
+use gateway_class::budget::weigh;
 use serde_json::Value;
 
+use super::budget::COMPARISON;
 use super::{Compiler, Problem, problem, refers_to};
-use crate::cluster::{SERVICE_NAME, key, port_number};
+use crate::cluster::{Cluster, SERVICE_NAME, key, port_number};
 use crate::model::Upstream;
 
+/// The usable part of an EndpointSlice, which takes a hundredth of its tree.
+pub(super) struct Slice {
+    ports: Vec<(String, u16)>,
+    /// Each is true if it is ready, and false if it still serves while it terminates.
+    endpoints: Vec<(IpAddr, bool)>,
+}
+
+impl Slice {
+    fn read(slice: &Value, cluster: &dyn Cluster) -> Slice {
+        let port = |entry: &Value| Some((tree::str_at(entry, &["name"]).to_owned(), port_number(&entry["port"])?));
+        let endpoint = |entry: &Value| {
+            let ip = entry["addresses"][0].as_str()?.parse().ok().filter(|ip| cluster.may_dial(*ip))?;
+            let conditions = &entry["conditions"];
+            let is_ready = conditions["ready"] != false;
+            (is_ready || (conditions["serving"] != false && conditions["terminating"] == true))
+                .then_some((ip, is_ready))
+        };
+        Slice {
+            ports: tree::items(slice, &["ports"]).iter().filter_map(port).collect(),
+            endpoints: tree::items(slice, &["endpoints"]).iter().filter_map(endpoint).collect(),
+        }
+    }
+}
+
 impl Compiler<'_> {
+    /// Looks up a Service at the cost of the object that refers to it first.
+    pub(super) fn backend_service(
+        &mut self,
+        from: &Value,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Arc<Value>>, Problem> {
+        self.charge(from, 0)?;
+        let key = (namespace.to_owned(), name.to_owned());
+        if let Some(known) = self.services.get(&key) {
+            return Ok(Some(Arc::clone(known)));
+        }
+        let Some(service) = self.service(namespace, name) else { return Ok(None) };
+        self.charge(from, weigh(&service))?;
+        Ok(Some(Arc::clone(self.services.entry(key).or_insert(service))))
+    }
+
     /// Resolves a `backendRef` of a route.
     pub(super) fn backend(&mut self, route: &Value, reference: &Value) -> Result<Arc<Upstream>, Problem> {
         let name = tree::str_at(reference, &["name"]);
@@ -19,19 +62,21 @@ impl Compiler<'_> {
             return Err(problem("InvalidKind", format!("the backend {name} is not a Service")));
         }
         let namespace = self.permitted(route, "Service", reference)?;
-        self.upstream(meta::kind(route), namespace, name, &reference["port"])
+        self.upstream(route, namespace, name, &reference["port"])
     }
 
-    /// Resolves a port of a Service, given by number or by name, for an object of this kind.
+    /// Resolves a port of a Service, given by number or by name, for an Ingress or a route.
     pub(super) fn upstream(
         &mut self,
-        kind: &str,
+        from: &Value,
         namespace: &str,
         name: &str,
         port: &Value,
     ) -> Result<Arc<Upstream>, Problem> {
         let fault = |reason, text: &str| problem(reason, format!("Service {namespace}/{name} {text}"));
-        let service = self.service(namespace, name).ok_or_else(|| fault("BackendNotFound", "does not exist"))?;
+        let kind = meta::kind(from);
+        let service = self.backend_service(from, namespace, name)?;
+        let service = service.ok_or_else(|| fault("BackendNotFound", "does not exist"))?;
         // Such a name could stand for the node itself, or for a Service of any namespace.
         if service["spec"]["type"] == "ExternalName" {
             return Err(fault("InvalidKind", "is of type ExternalName, which is not supported"));
@@ -40,7 +85,9 @@ impl Compiler<'_> {
             let is_tcp = entry["protocol"].as_str().is_none_or(|protocol| protocol == "TCP");
             is_tcp && !port.is_null() && (entry["port"] == *port || entry["name"] == *port)
         };
-        let entry = tree::items(&service, &["spec", "ports"]).iter().find(is_meant);
+        let ports = tree::items(&service, &["spec", "ports"]);
+        self.charge(from, ports.len() * COMPARISON)?;
+        let entry = ports.iter().find(is_meant);
         let entry = entry.ok_or_else(|| fault("BackendNotFound", &format!("has no TCP port {port}")))?;
         let protocol = tree::str_at(entry, &["appProtocol"]);
         if !matches!(kind, "TLSRoute" | "Ingress") && matches!(protocol, "https" | "kubernetes.io/wss") {
@@ -51,35 +98,35 @@ impl Compiler<'_> {
         if let Some(known) = self.upstreams.get(&id) {
             return Ok(Arc::clone(known));
         }
+        let entries: usize =
+            self.slices(&service).iter().map(|slice| 1 + slice.ports.len() + slice.endpoints.len()).sum();
+        self.charge(from, entries * COMPARISON)?;
         let upstream = Arc::new(Upstream { endpoints: self.endpoints(&service, &id.1), is_http2 });
         Ok(Arc::clone(self.upstreams.entry(id).or_insert(upstream)))
+    }
+
+    fn slices(&mut self, service: &Value) -> &[Slice] {
+        let namespace = meta::namespace(service);
+        let by_service = self.slices.entry(namespace.to_owned()).or_insert_with(|| {
+            let mut by_service: BTreeMap<String, Vec<Slice>> = BTreeMap::new();
+            for slice in self.cluster.iter("EndpointSlice", Some(namespace)) {
+                let name = meta::label(&slice, SERVICE_NAME).unwrap_or_default();
+                by_service.entry(name.to_owned()).or_default().push(Slice::read(&slice, self.cluster));
+            }
+            by_service
+        });
+        by_service.get(meta::name(service)).map(Vec::as_slice).unwrap_or_default()
     }
 
     /// Lists the ready endpoints of a port, or else those that still serve while they terminate. A pod of a dual-stack
     /// Service counts once, in the Service's first family.
     pub(super) fn endpoints(&mut self, service: &Value, port_name: &str) -> Vec<SocketAddr> {
-        let (cluster, namespace) = (self.cluster, meta::namespace(service));
-        let by_service = self.slices.entry(namespace.to_owned()).or_insert_with(|| {
-            let mut by_service: BTreeMap<String, Vec<Arc<Value>>> = BTreeMap::new();
-            for slice in cluster.list("EndpointSlice", Some(namespace)) {
-                by_service.entry(meta::label(&slice, SERVICE_NAME).unwrap_or_default().into()).or_default().push(slice);
-            }
-            by_service
-        });
         let prefers_ipv6 = service["spec"]["ipFamilies"][0] == "IPv6";
         let mut found = BTreeSet::new();
-        for slice in by_service.get(meta::name(service)).into_iter().flatten() {
-            let entry = tree::items(slice, &["ports"]).iter().find(|port| tree::str_at(port, &["name"]) == port_name);
-            let Some(port) = entry.and_then(|entry| port_number(&entry["port"])) else { continue };
-            for endpoint in tree::items(slice, &["endpoints"]) {
-                let address = endpoint["addresses"][0].as_str().and_then(|text| text.parse::<IpAddr>().ok());
-                let conditions = &endpoint["conditions"];
-                let is_ready = conditions["ready"] != false;
-                if let Some(ip) = address.filter(|ip| cluster.may_dial(*ip))
-                    && (is_ready || (conditions["serving"] != false && conditions["terminating"] == true))
-                {
-                    found.insert(((!is_ready, ip.is_ipv6() != prefers_ipv6), SocketAddr::new(ip, port)));
-                }
+        for slice in self.slices(service) {
+            let Some((_, port)) = slice.ports.iter().find(|(name, _)| name == port_name) else { continue };
+            for (ip, is_ready) in &slice.endpoints {
+                found.insert(((!is_ready, ip.is_ipv6() != prefers_ipv6), SocketAddr::new(*ip, *port)));
             }
         }
         let best = found.first().map(|(class, _)| *class);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use apimachinery::{meta, tree};
 use serde_json::Value;
 
+use super::budget::COMPARISON;
 use super::{Compiler, problem};
 use crate::model::{Certificate, Listener};
 
@@ -17,23 +18,34 @@ impl Compiler<'_> {
         for entry in tree::items(ingress, &["spec", "tls"]) {
             let Some(name) = entry["secretName"].as_str().filter(|name| !name.is_empty()) else { continue };
             let found = self.certificate(meta::namespace(ingress), name);
-            let Ok(certificate) = found.map_err(|problem| self.out.warnings.push((Arc::clone(ingress), problem)))
-            else {
+            let Ok(certificate) = found.map_err(|problem| self.warn(ingress, problem)) else {
                 continue;
             };
             let hosts: Vec<&str> = tree::items(entry, &["hosts"]).iter().filter_map(Value::as_str).collect();
             for host in if hosts.is_empty() { vec![""] } else { hosts } {
                 listed.entry(host).or_insert((name, Arc::clone(&certificate)));
-                listener.spare_certificates.entry(host).push(Arc::clone(&certificate));
+                // A handshake goes through this list.
+                let spares = listener.spare_certificates.entry(host);
+                if !spares.iter().any(|spare| Arc::ptr_eq(spare, &certificate)) {
+                    spares.push(Arc::clone(&certificate));
+                }
             }
             all.push(certificate);
         }
         let hosts = tree::items(ingress, &["spec", "rules"]).iter().map(|rule| tree::str_at(rule, &["host"]));
-        for host in hosts.filter(|host| !host.is_empty()).collect::<BTreeSet<_>>() {
+        for host in hosts
+            .filter(|host| !host.is_empty() && listener.owners.admits(host, meta::namespace(ingress)))
+            .collect::<BTreeSet<_>>()
+        {
             let own = listed.get(host);
             if let Some((name, _)) = own.filter(|(_, certificate)| !certificate.is_for(host)) {
                 let message = format!("the certificate in Secret {name} is not valid for {host}");
-                self.out.warnings.push((Arc::clone(ingress), problem("InvalidCertificateRef", message)));
+                self.warn(ingress, problem("InvalidCertificateRef", message));
+            }
+            if own.is_none_or(|(_, certificate)| !certificate.is_for(host))
+                && let Err(problem) = self.charge(ingress, all.len() * COMPARISON)
+            {
+                return self.warn(ingress, problem);
             }
             let mut candidates = own.map(|(_, certificate)| certificate).into_iter().chain(&all);
             if let Some(certificate) = candidates.find(|certificate| certificate.is_for(host)) {

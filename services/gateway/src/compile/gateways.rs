@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::listeners::Draft;
 use super::routes::Parents;
 use super::status::{condition, unless};
-use super::{Compiler, Problem, problem};
+use super::{Compiler, NO_ADDRESS, Problem, budget, problem};
 use crate::cluster::{CONTROLLER, key, oldest_first};
 use crate::frontend::{self, Frontend};
 use crate::model::{Port, Route};
@@ -28,7 +28,8 @@ const FEATURES: &str = "GRPCRoute Gateway GatewayHTTPListenerIsolation GatewayPo
 impl Compiler<'_> {
     pub(super) fn gateway_api(&mut self) {
         let classes = self.classes();
-        let mut gateways = oldest_first(self.cluster.list("Gateway", None));
+        self.index_grants();
+        let mut gateways = self.within_budget("Gateway");
         let class_of = |gateway: &Value| classes.get(tree::str_at(gateway, &["spec", "gatewayClassName"]));
         // A Service has an address and perhaps source ranges, which must outlast a class that is made again.
         let lacks_class = |gateway: &&Arc<Value>| {
@@ -37,14 +38,15 @@ impl Compiler<'_> {
         self.out.dormant = gateways.iter().filter(lacks_class).map(|gateway| frontend::name_for(gateway)).collect();
         gateways.retain(|gateway| class_of(gateway).is_some());
         let mut parents: Parents<'_> = gateways.iter().map(|g| (key(g), (&**g, self.listeners(g)))).collect();
-        let routes = ["HTTPRoute", "GRPCRoute", "TLSRoute"].map(|kind| self.cluster.list(kind, None));
+        let routes = ["HTTPRoute", "GRPCRoute", "TLSRoute"].map(|kind| self.within_budget(kind));
         for route in oldest_first(routes.concat()) {
             self.route(&route, &mut parents);
         }
         for gateway in &gateways {
             if let Some((_, listeners)) = parents.remove(&key(gateway)) {
                 let refusal = class_of(gateway).cloned().flatten().or_else(|| refusal(gateway, &listeners));
-                self.gateway(gateway, listeners, refusal.as_ref());
+                let excess = budget::refusal(gateway).inspect(|problem| self.warn(gateway, problem.clone()));
+                self.gateway(gateway, listeners, excess.or(refusal).as_ref());
             }
         }
     }
@@ -120,7 +122,7 @@ impl Compiler<'_> {
             return Some(problem("AddressNotUsable", format!("{name} did not get {address}; see its Events")));
         }
         if given.is_empty() {
-            return Some(problem("AddressNotAssigned", format!("{name} has no address; see its Events")));
+            return Some(problem(NO_ADDRESS, format!("{name} has no address; see its Events")));
         }
         let is_served = wanted.ports.iter().all(|port| !self.endpoints(service, &format!("tcp-{port}")).is_empty());
         (!is_served).then(|| problem("Pending", "waiting for a Ready node on which the gateway runs"))

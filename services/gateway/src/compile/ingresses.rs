@@ -5,11 +5,12 @@
 use std::sync::Arc;
 
 use apimachinery::{meta, tree};
+use gateway_class::Owners;
 use ingress_annotations::{Action, Annotations, Host, Location, Plan};
 use serde_json::{Value, json};
 
-use super::{Compiler, Problem, problem};
-use crate::cluster::oldest_first;
+use super::budget::{self, UnservedHosts};
+use super::{Compiler, NO_ADDRESS, problem};
 use crate::frontend::{self, Frontend};
 use crate::model::{Hosts, Listener, Mode, PathMatch, Policy, Port, Referents, Route, Rule, Upstream};
 
@@ -26,8 +27,9 @@ struct Ingress<'a> {
     closed: Arc<Rule>,
 }
 
-fn listener() -> Listener {
+fn listener(owners: &Arc<Owners>) -> Listener {
     Listener {
+        owners: Arc::clone(owners),
         certificates: Hosts::single_label(),
         routes: Hosts::single_label(),
         fallbacks: Hosts::single_label(),
@@ -44,13 +46,13 @@ impl Compiler<'_> {
         let points: Vec<Value> = addresses.iter().map(|ip| json!({"ip": ip})).collect();
         let classes = self.cluster.list("IngressClass", None);
         let mut ours = Vec::new();
-        for ingress in oldest_first(self.cluster.list("Ingress", None)) {
+        for ingress in self.within_budget("Ingress") {
             let shown = tree::items(&ingress, &["status", "loadBalancer", "ingress"]);
             if let Some(class) = gateway_class::our_class(&ingress, classes.iter().map(|class| &**class)) {
                 if service.is_some() && points.is_empty() {
                     let (namespace, name) = (frontend::NAMESPACE, frontend::INGRESS);
                     let message = format!("Service {namespace}/{name} has no address yet; see its Events");
-                    self.warn(&ingress, problem("AddressNotAssigned", message));
+                    self.warn(&ingress, problem(NO_ADDRESS, message));
                 }
                 if shown != points {
                     self.report(&ingress, json!({"loadBalancer": {"ingress": points}}));
@@ -71,23 +73,38 @@ impl Compiler<'_> {
         }
     }
 
-    pub(super) fn warn(&mut self, ingress: &Arc<Value>, problem: Problem) {
-        self.out.warnings.push((Arc::clone(ingress), problem));
+    fn owners(&self, ours: &[(Arc<Value>, &str)]) -> Owners {
+        if !self.host_ownership {
+            return Owners::default();
+        }
+        let namespaces = self.cluster.list("Namespace", None);
+        Owners::new(ours.iter().map(|(object, _)| &**object), namespaces.iter().map(|object| &**object))
     }
 
     /// Makes the listeners for HTTP and for HTTPS out of Ingresses and the names of their classes.
     fn ingress_listeners(&mut self, ours: &[(Arc<Value>, &str)]) -> [Hosts<Listener>; 2] {
-        let plan = Plan::new(ours.iter().map(|(object, class)| (&**object, *class)));
-        let mut secure = listener();
+        let owners = Arc::new(self.owners(ours));
+        let plan = Plan::new(ours.iter().map(|(object, class)| (&**object, *class)), &owners, self.patterns);
+        let mut unserved = UnservedHosts::default();
+        ours.iter().for_each(|(object, _)| unserved.add(object));
+        let mut secure = listener(&owners);
         let mut ingresses = Vec::new();
         for ((object, _), planned) in ours.iter().zip(plan.ingresses) {
+            let is_exposed = unserved.fall_to(object);
+            if let Some(refusal) = budget::refusal(object) {
+                self.warn(object, refusal);
+            } else if is_exposed {
+                let message = "it would get the requests of an Ingress that is over budget; answering 500";
+                self.warn(object, problem(gateway_class::budget::REASON, message));
+            }
             for finding in planned.findings.into_iter().take(FINDINGS) {
                 self.warn(object, problem(finding.reason, finding.message));
             }
             if !planned.is_too_large {
                 self.ingress_certificates(object, &mut secure);
             }
-            let referents = if planned.is_closed { None } else { self.referents(object, &planned.annotations) };
+            let referents =
+                if planned.is_closed || is_exposed { None } else { self.referents(object, &planned.annotations) };
             let closed = Arc::new(Rule::to(self.source(object), None));
             ingresses.push(Ingress { object, annotations: planned.annotations, referents, closed });
         }
@@ -108,7 +125,7 @@ impl Compiler<'_> {
             }
         }
         *ports[0].entry("") =
-            Listener { routes: secure.routes.clone(), fallbacks: secure.fallbacks.clone(), ..listener() };
+            Listener { routes: secure.routes.clone(), fallbacks: secure.fallbacks.clone(), ..listener(&owners) };
         *ports[1].entry("") = secure;
         ports
     }
@@ -171,7 +188,7 @@ impl Compiler<'_> {
                     (!upstream.endpoints.is_empty()).then(|| (Arc::clone(&ingresses[index].annotations), upstream))
                 });
                 if let Some(auth) = &ingress.annotations.access.external {
-                    let server = self.auth_server(auth, name);
+                    let server = self.auth_server(ingress.object, auth, name);
                     policy.auth_server = server.map_err(|problem| self.warn(ingress.object, problem)).ok();
                 }
             }
@@ -185,14 +202,15 @@ impl Compiler<'_> {
         let namespace = meta::namespace(ingress.object);
         let port = &backend["service"]["port"];
         let mut upstream = match backend["service"]["name"].as_str() {
-            Some(name) => self.upstream("Ingress", namespace, name, port.get("name").unwrap_or(&port["number"])),
+            Some(name) => self.upstream(ingress.object, namespace, name, port.get("name").unwrap_or(&port["number"])),
             None => Err(problem("InvalidKind", "a backend is not a Service")),
         };
         if let Some(name) = &ingress.annotations.routing.default_backend
             && upstream.as_ref().is_ok_and(|upstream| upstream.endpoints.is_empty())
         {
-            let service = self.service(namespace, name).unwrap_or_default();
-            upstream = self.upstream("Ingress", namespace, name, &service["spec"]["ports"][0]["port"]);
+            upstream = self.backend_service(ingress.object, namespace, name).and_then(|service| {
+                self.upstream(ingress.object, namespace, name, &service.unwrap_or_default()["spec"]["ports"][0]["port"])
+            });
         }
         upstream.map_err(|problem| self.warn(ingress.object, problem)).ok()
     }

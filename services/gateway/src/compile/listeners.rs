@@ -1,5 +1,7 @@
 //! The listeners of a Gateway: their validity, their conflicts and the routes that they admit.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use apimachinery::selector::LabelSelector;
@@ -19,6 +21,8 @@ pub(super) struct Draft<'a> {
     pub(super) hostname: &'a str,
     pub(super) is_tls: bool,
     kinds: Vec<&'static str>,
+    /// The verdicts of its selector so far, by namespace.
+    selected: RefCell<BTreeMap<String, bool>>,
     /// The reason for which it is not accepted.
     pub(super) refusal: Option<Problem>,
     unresolved: Option<Problem>,
@@ -68,6 +72,7 @@ impl Compiler<'_> {
             hostname: tree::str_at(spec, &["hostname"]),
             is_tls: protocol != "HTTP",
             kinds: possible.iter().copied().filter(is_asked).collect(),
+            selected: RefCell::default(),
             refusal: None,
             unresolved: impossible.map(|message| problem("InvalidRouteKinds", message)),
             lacks_certificate: false,
@@ -115,7 +120,9 @@ impl Compiler<'_> {
             && match namespaces["from"].as_str().unwrap_or("Same") {
                 "All" => true,
                 "Same" => meta::namespace(gateway) == meta::namespace(route),
-                "Selector" => is_selected(),
+                "Selector" => {
+                    *listener.selected.borrow_mut().entry(meta::namespace(route).to_owned()).or_insert_with(is_selected)
+                }
                 _ => false,
             }
     }

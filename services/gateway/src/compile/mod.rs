@@ -5,9 +5,11 @@
 
 mod annotations;
 mod backends;
+mod budget;
 mod certificates;
 mod filters;
 mod gateways;
+mod grants;
 mod ingresses;
 mod listeners;
 mod routes;
@@ -17,13 +19,18 @@ mod status;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use apimachinery::{meta, tree};
+use apimachinery::meta;
 use gateway_class::Referent;
+use gateway_class::budget::{Budgets, Meter};
+use ingress_annotations::{Memo, Patterns};
 use serde_json::Value;
 
-use crate::cluster::{Cluster, GROUP, Key, Reference};
+use crate::cluster::{Cluster, Key, Reference};
 use crate::frontend::{self, Frontend};
-use crate::model::{Certificate, Port, Table, Upstream};
+use crate::model::{Certificate, Credentials, Port, Table, Upstream, Users};
+
+/// The reason for which an Ingress or a Gateway waits for the load balancer.
+pub const NO_ADDRESS: &str = "AddressNotAssigned";
 
 #[derive(Debug, Default)]
 pub struct Compiled {
@@ -33,12 +40,24 @@ pub struct Compiled {
     pub dormant: BTreeSet<String>,
     /// The objects whose status is out of date, each with the fields to replace.
     pub statuses: Vec<(Arc<Value>, Value)>,
-    /// The faults of Ingresses, which have no conditions.
+    /// The faults of Ingresses, which have no conditions, and of objects that are over budget.
     pub warnings: Vec<(Arc<Value>, Problem)>,
     /// The Services that were looked for. Changes of others, or of their endpoints, do not matter.
     pub services: BTreeSet<Key>,
     /// The Secrets and ConfigMaps that were looked for, all of which the gateway may read.
     pub references: BTreeSet<Reference>,
+    pub budgets: Budgets,
+}
+
+/// A Secret, its resourceVersion, and the one choice in reading it.
+type Reading = (Key, String, bool);
+
+/// The costly results that one table hands to the next. They never change its content.
+#[derive(Default)]
+pub struct Memos {
+    patterns: Patterns,
+    users: Memo<Reading, Option<Arc<Users>>>,
+    credentials: Memo<Reading, Option<Arc<Credentials>>>,
 }
 
 /// A fault, with the reason that the specification has for it.
@@ -53,22 +72,51 @@ fn problem(reason: &'static str, message: impl Into<String>) -> Problem {
 }
 
 /// Compiles a cluster. `now` becomes the time of the conditions that change.
-pub fn compile(cluster: &dyn Cluster, now: &str) -> Compiled {
-    let (table, slices, upstreams, out) = Default::default();
-    let mut compiler = Compiler { cluster, now, table, slices, upstreams, out };
+pub fn compile(cluster: &dyn Cluster, host_ownership: bool, now: &str, memos: &mut Memos) -> Compiled {
+    let budgets = Budgets::new(cluster.list("Namespace", None).iter().map(|namespace| &**namespace));
+    memos.patterns.renew(&budgets);
+    let mut compiler = Compiler {
+        cluster,
+        host_ownership,
+        now,
+        patterns: &memos.patterns,
+        users: &mut memos.users,
+        credentials: &mut memos.credentials,
+        meter: Meter::new(&budgets),
+        table: Table::default(),
+        services: BTreeMap::new(),
+        slices: BTreeMap::new(),
+        upstreams: BTreeMap::new(),
+        grants: BTreeMap::new(),
+        warned: BTreeMap::new(),
+        out: Compiled { budgets, ..Compiled::default() },
+    };
     compiler.ingresses();
     compiler.gateway_api();
+    compiler.users.end_round();
+    compiler.credentials.end_round();
     Compiled { table: Arc::new(compiler.table), ..compiler.out }
 }
 
 struct Compiler<'a> {
     cluster: &'a dyn Cluster,
+    host_ownership: bool,
     now: &'a str,
+    patterns: &'a Patterns,
+    users: &'a mut Memo<Reading, Option<Arc<Users>>>,
+    credentials: &'a mut Memo<Reading, Option<Arc<Credentials>>>,
+    /// Counts what the objects of a namespace refer to.
+    meter: Meter,
     table: Table,
+    /// The backends that have been decoded.
+    services: BTreeMap<Key, Arc<Value>>,
     /// The EndpointSlices of the namespaces seen so far, by the name of their Service.
-    slices: BTreeMap<String, BTreeMap<String, Vec<Arc<Value>>>>,
+    slices: BTreeMap<String, BTreeMap<String, Vec<backends::Slice>>>,
     /// By Service, name of the port and use of HTTP/2. Thousands of paths may share a long list of endpoints.
     upstreams: BTreeMap<(Key, String, bool), Arc<Upstream>>,
+    grants: grants::Grants,
+    /// By kind and key: the identity of an object, and the messages of its warnings.
+    warned: BTreeMap<(String, Key), (Arc<Value>, Vec<String>)>,
     out: Compiled,
 }
 
@@ -81,7 +129,7 @@ impl Compiler<'_> {
     fn certificate(&mut self, namespace: &str, name: &str) -> Result<Arc<Certificate>, Problem> {
         let key = (namespace.to_owned(), name.to_owned());
         let found = self.cluster.certificate(&key);
-        self.out.references.insert((Referent::TlsSecret, key));
+        self.refer((Referent::TlsSecret, key))?;
         found.ok_or_else(|| {
             let fault = "is missing, is not of type kubernetes.io/tls, or holds no certificate with its key, which must \
                          have no passphrase and be ECDSA, Ed25519 or RSA of at least 2048 bits";
@@ -89,20 +137,11 @@ impl Compiler<'_> {
         })
     }
 
-    /// Returns the namespace of a reference to a core object, provided that `from` may refer to it.
-    fn permitted<'r>(&self, from: &'r Value, kind: &str, reference: &'r Value) -> Result<&'r str, Problem> {
-        let own = meta::namespace(from);
-        let (namespace, name) = (reference["namespace"].as_str().unwrap_or(own), tree::str_at(reference, &["name"]));
-        let is_source = |f: &Value| f["group"] == GROUP && f["kind"] == meta::kind(from) && f["namespace"] == own;
-        let is_target = |t: &Value| t["group"] == "" && t["kind"] == kind && (t["name"].is_null() || t["name"] == name);
-        let grants = |grant: &Arc<Value>| {
-            tree::items(grant, &["spec", "from"]).iter().any(is_source)
-                && tree::items(grant, &["spec", "to"]).iter().any(is_target)
-        };
-        if namespace == own || self.cluster.list("ReferenceGrant", Some(namespace)).iter().any(grants) {
-            return Ok(namespace);
-        }
-        Err(problem("RefNotPermitted", format!("no ReferenceGrant permits the reference to {kind} {namespace}/{name}")))
+    /// Asks for a Secret or a ConfigMap to be watched.
+    fn refer(&mut self, reference: Reference) -> Result<(), Problem> {
+        let is_set_aside = self.cluster.is_set_aside(&reference);
+        self.out.references.insert(reference);
+        if is_set_aside { Err(budget::exceeded("Secrets and ConfigMaps")) } else { Ok(()) }
     }
 
     /// Names an object as the source of rules.

@@ -6,11 +6,16 @@ use std::sync::Arc;
 use apimachinery::{meta, tree};
 use serde_json::{Value, json};
 
+use super::budget::{self, COMPARISON};
 use super::listeners::Draft;
 use super::status::{condition, unless};
 use super::{Compiler, Problem, problem, refers_to};
 use crate::cluster::{CONTROLLER, GROUP, Key};
 use crate::model::covers;
+
+/// The bytes for a host name of a listener, and for each match under it.
+const HOST_COST: usize = 256;
+const MATCH_COST: usize = 32;
 
 /// Our Gateways with their listeners.
 pub(super) type Parents<'a> = BTreeMap<Key, (&'a Value, Vec<Draft<'a>>)>;
@@ -25,7 +30,12 @@ impl Compiler<'_> {
             let parent = parents.get_mut(&key).filter(|_| refers_to(reference, GROUP, "Gateway"));
             let Some((gateway, listeners)) = parent else { continue };
             let rules = compiled.get_or_insert_with(|| self.rules(route));
-            let places = self.places(route, reference, gateway, listeners);
+            let hosts = tree::items(route, &["spec", "hostnames"]).len().max(1);
+            let cost = hosts * (HOST_COST + rules.routes.len() * MATCH_COST);
+            let places = self
+                .afford(route, listeners.len() * COMPARISON)
+                .and_then(|()| self.places(route, reference, gateway, listeners))
+                .and_then(|places| self.afford(route, places.len() * cost).map(|()| places));
             let refusal = places.as_ref().err().or(rules.invalid.as_ref().filter(|_| !rules.has_valid));
             let mut conditions = vec![unless("Accepted", refusal), unless("ResolvedRefs", rules.unresolved.as_ref())];
             if let (Ok(places), None) = (&places, refusal) {
@@ -49,6 +59,12 @@ impl Compiler<'_> {
             let foreign = old.iter().filter(|entry| !is_ours(entry)).cloned();
             self.report(route, json!({"parents": foreign.chain(entries).collect::<Value>()}));
         }
+    }
+
+    /// Counts a cost of attaching a route, and warns if that is over budget.
+    fn afford(&mut self, route: &Value, bytes: usize) -> Result<(), Problem> {
+        let outcome = budget::refusal(route).map_or_else(|| self.charge(route, bytes), Err);
+        outcome.inspect_err(|problem| self.warn(route, problem.clone()))
     }
 
     /// Returns the positions of the listeners to which a `parentRef` attaches a route.

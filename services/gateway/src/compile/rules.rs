@@ -5,17 +5,18 @@ use std::time::Duration;
 
 use apimachinery::{duration, meta, tree};
 use http::{HeaderName, Method};
-use regex::bytes::RegexBuilder;
+use ingress_annotations::{PatternError, Patterns};
 use serde_json::Value;
 
 use super::filters::unsupported;
-use super::{Compiler, Problem};
+use super::{Compiler, Problem, budget};
 use crate::model::{Backend, PathMatch, Route, Rule, Text};
 
-/// The memory in bytes that one regular expression may take, compiled and again as its cache.
-const PATTERN_SIZE: usize = 32 << 10;
 /// The regular expressions of one route, beyond which its further matches are dropped.
 const PATTERNS: usize = 64;
+
+/// Compiles a regular expression at the cost of the route's namespace.
+type Compile<'a> = &'a dyn Fn(&str) -> Result<Text, Problem>;
 
 /// The rules of one route.
 #[derive(Default)]
@@ -47,7 +48,8 @@ impl Compiler<'_> {
                     fault = Some(unsupported(&format!("a route with more than {PATTERNS} regular expressions")));
                     break;
                 }
-                match matching(meta::kind(route), entry, Arc::clone(&rule)) {
+                let compile = |text: &str| pattern(self.patterns, meta::namespace(route), text);
+                match matching(meta::kind(route), entry, Arc::clone(&rule), &compile) {
                     Ok(route) => rules.routes.push(Arc::new(route)),
                     Err(problem) => fault = Some(problem),
                 }
@@ -102,38 +104,39 @@ fn count_patterns(entry: &Value) -> usize {
     listed.chain([&entry["path"], &entry["method"]]).filter(|part| part["type"] == "RegularExpression").count()
 }
 
-fn matching(kind: &str, entry: &Value, rule: Arc<Rule>) -> Result<Route, Problem> {
-    let mut route = if kind == "GRPCRoute" { grpc(&entry["method"], rule)? } else { http(entry, rule)? };
+fn matching(kind: &str, entry: &Value, rule: Arc<Rule>, pattern: Compile<'_>) -> Result<Route, Problem> {
+    let mut route =
+        if kind == "GRPCRoute" { grpc(&entry["method"], rule, pattern)? } else { http(entry, rule, pattern)? };
     // Of several entries with one name, only the first counts.
     for header in tree::items(entry, &["headers"]) {
         let name = tree::str_at(header, &["name"]);
         let name = HeaderName::try_from(name).map_err(|_| unsupported(&format!("the header name {name:?}")))?;
         if route.headers.iter().all(|(other, _)| *other != name) {
-            route.headers.push((name, text(header)?));
+            route.headers.push((name, text(header, pattern)?));
         }
     }
     for parameter in tree::items(entry, &["queryParams"]) {
         let name = tree::str_at(parameter, &["name"]);
         if route.query.iter().all(|(other, _)| other != name) {
-            route.query.push((name.to_owned(), text(parameter)?));
+            route.query.push((name.to_owned(), text(parameter, pattern)?));
         }
     }
     Ok(route)
 }
 
-fn http(entry: &Value, rule: Arc<Rule>) -> Result<Route, Problem> {
+fn http(entry: &Value, rule: Arc<Rule>, pattern: Compile<'_>) -> Result<Route, Problem> {
     let value = entry["path"]["value"].as_str().unwrap_or("/");
     let path = match entry["path"]["type"].as_str().unwrap_or("PathPrefix") {
         "PathPrefix" => PathMatch::prefix(value),
         "Exact" => PathMatch::exact(value),
-        _ => PathMatch::Whole(text(&entry["path"])?),
+        _ => PathMatch::Whole(text(&entry["path"], pattern)?),
     };
     let method = |name| Method::try_from(name).map_err(|_| unsupported(&format!("the method {name:?}")));
     Ok(Route { method: entry["method"].as_str().map(method).transpose()?, ..Route::new(path, rule) })
 }
 
 /// Turns a match of service and method into one of the path, which is `/SERVICE/METHOD`.
-fn grpc(wanted: &Value, rule: Arc<Rule>) -> Result<Route, Problem> {
+fn grpc(wanted: &Value, rule: Arc<Rule>, pattern: Compile<'_>) -> Result<Route, Problem> {
     let is_pattern = wanted["type"] == "RegularExpression";
     let part = |name: Option<&str>| match name {
         Some(name) if is_pattern => format!("(?:{name})"),
@@ -157,7 +160,7 @@ fn grpc(wanted: &Value, rule: Arc<Rule>) -> Result<Route, Problem> {
     })
 }
 
-fn text(entry: &Value) -> Result<Text, Problem> {
+fn text(entry: &Value, pattern: Compile<'_>) -> Result<Text, Problem> {
     let value = tree::str_at(entry, &["value"]);
     match entry["type"].as_str().unwrap_or("Exact") {
         "Exact" => Ok(Text::Exact(value.to_owned())),
@@ -166,8 +169,9 @@ fn text(entry: &Value) -> Result<Text, Problem> {
     }
 }
 
-fn pattern(text: &str) -> Result<Text, Problem> {
-    let mut builder = RegexBuilder::new(&format!("^(?:{text})$"));
-    let built = builder.unicode(false).size_limit(PATTERN_SIZE).dfa_size_limit(PATTERN_SIZE).build();
-    built.map(Text::Pattern).map_err(|_| unsupported(&format!("the regular expression {text:?}")))
+fn pattern(patterns: &Patterns, namespace: &str, text: &str) -> Result<Text, Problem> {
+    patterns.compile(namespace, &format!("^(?:{text})$")).map(Text::Pattern).map_err(|error| match error {
+        PatternError::Unsupported => unsupported(&format!("the regular expression {text:?}")),
+        PatternError::OverBudget => budget::exceeded("regular expressions"),
+    })
 }

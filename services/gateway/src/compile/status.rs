@@ -1,4 +1,4 @@
-//! Conditions as Gateway API has them.
+//! Conditions as Gateway API has them, and the warnings that become Events.
 
 use std::sync::Arc;
 
@@ -6,7 +6,12 @@ use apimachinery::{meta, tree};
 use serde_json::{Value, json};
 
 use super::{Compiler, Problem};
+use crate::cluster::{identity, key};
 
+/// The warnings about one object. The recorder of Events would drop any more.
+const WARNINGS: usize = 25;
+/// The characters in the message of an Event.
+const MESSAGE_LENGTH: usize = 1024;
 /// The types that we write. Conditions of other types belong to other controllers.
 const OURS: [&str; 5] = ["Accepted", "Conflicted", "PartiallyInvalid", "Programmed", "ResolvedRefs"];
 
@@ -33,6 +38,16 @@ impl Compiler<'_> {
         new
     }
 
+    pub(super) fn warn(&mut self, object: &Value, Problem { reason, message }: Problem) {
+        let entry = self.warned.entry((meta::kind(object).to_owned(), key(object)));
+        let (subject, messages) = entry.or_insert_with(|| (Arc::new(identity(object)), Vec::new()));
+        if messages.len() < WARNINGS && !messages.contains(&message) {
+            let short = message.chars().take(MESSAGE_LENGTH).collect();
+            self.out.warnings.push((Arc::clone(subject), Problem { reason, message: short }));
+            messages.push(message);
+        }
+    }
+
     /// Records the fields of a status, unless the object has them already.
     pub(super) fn report(&mut self, object: &Arc<Value>, status: Value) {
         let is_current = |(field, new): (&String, &Value)| {
@@ -40,7 +55,7 @@ impl Compiler<'_> {
             old == new || (old.is_null() && new.as_array().is_some_and(Vec::is_empty))
         };
         if !status.as_object().into_iter().flatten().all(is_current) {
-            self.out.statuses.push((Arc::clone(object), status));
+            self.out.statuses.push((Arc::new(identity(object)), status));
         }
     }
 }

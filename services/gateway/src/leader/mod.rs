@@ -4,10 +4,10 @@
 pub mod cleanup;
 pub mod plan;
 mod presence;
+mod reports;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use apimachinery::meta;
 use client::{Client, DeleteParams, EventRecorder, Informer, InformerParams, Patch, Resource, resource};
@@ -19,6 +19,7 @@ use tracing::warn;
 
 use self::plan::Write;
 use self::presence::Presence;
+use self::reports::{Report, Reports};
 use crate::caches::{GATEWAY_CLASSES, INGRESS_CLASSES, resource_of};
 use crate::cluster::{CLASS, CONTROLLER};
 use crate::compile::Compiled;
@@ -26,6 +27,8 @@ use crate::frontend::NAMESPACE;
 
 const NAME: &str = "gateway";
 const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
+/// The time after which statuses and Events yield to newer work.
+const ROUND: Duration = Duration::from_secs(1);
 
 /// The state of the cluster that the leader acts on.
 #[derive(Clone)]
@@ -68,11 +71,13 @@ async fn lead(client: &Client, work: &mut watch::Receiver<Option<Work>>) {
     }
     let [services, slices, classes, nodes] = &informers;
     let (mut presence, mut retry) = (Presence::default(), RETRY);
-    let mut writer = Writer { client, events: EventRecorder::new(client.clone(), NAME, None), warned: BTreeSet::new() };
+    let mut writer =
+        Writer { client, events: EventRecorder::new(client.clone(), NAME, None), reports: Reports::default() };
     loop {
         changes.iter_mut().for_each(|changes| while changes.try_recv().is_ok() {});
         let nodes = presence.follow(plan::ready_nodes(&nodes.list()));
         let mut succeeded = true;
+        let mut due = None;
         let current = work.borrow_and_update().clone();
         if let Some(Work { compiled, missing_class }) = current {
             let mut writes = plan::plan(&compiled, services.list(), &slices.list(), &nodes);
@@ -84,7 +89,8 @@ async fn lead(client: &Client, work: &mut watch::Receiver<Option<Work>>) {
             for write in writes {
                 succeeded &= writer.write(write).await;
             }
-            succeeded &= writer.report(&compiled).await;
+            succeeded &= writer.report(&compiled, work).await;
+            due = writer.reports.next_due;
         }
         let [services, slices, classes, nodes] = &mut changes;
         tokio::select! {
@@ -94,6 +100,7 @@ async fn lead(client: &Client, work: &mut watch::Receiver<Option<Work>>) {
             Some(_) = classes.recv() => {}
             Some(_) = nodes.recv() => {}
             () = presence.changed() => {}
+            () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now).into()), if due.is_some() => {}
             () = retry.wait_after(succeeded) => {}
         }
     }
@@ -106,8 +113,7 @@ fn class(resource: Resource<'static>, field: &str) -> Write {
 struct Writer<'a> {
     client: &'a Client,
     events: EventRecorder,
-    /// The current warnings that have had their Event, by UID and message.
-    warned: BTreeSet<(String, String)>,
+    reports: Reports,
 }
 
 impl Writer<'_> {
@@ -127,25 +133,32 @@ impl Writer<'_> {
         }
     }
 
-    async fn report(&mut self, compiled: &Compiled) -> bool {
+    async fn report(&mut self, compiled: &Compiled, work: &watch::Receiver<Option<Work>>) -> bool {
+        let started = Instant::now();
         let mut succeeded = true;
-        for (object, status) in &compiled.statuses {
-            let Some(resource) = resource_of(object) else { continue };
-            // The version protects the entries of other controllers.
-            let patch = json!({"metadata": {"resourceVersion": meta::resource_version(object)}, "status": status});
-            let (namespace, name, patch) = (Some(meta::namespace(object)), meta::name(object), Patch::Merge(patch));
-            let written = self.client.patch(resource, namespace, name, Some("status"), &patch).await;
-            succeeded &= is_settled(&meta::key(object), written);
-        }
-        let before = std::mem::take(&mut self.warned);
-        for (object, problem) in &compiled.warnings {
-            let key = (meta::uid(object).to_owned(), problem.message.clone());
-            if !before.contains(&key) && !self.warned.contains(&key) {
-                self.events.event(object, "Warning", problem.reason, &problem.message).await;
+        for (object, report) in self.reports.due(compiled, started) {
+            match report {
+                Report::Status(status) => succeeded &= self.write_status(object, status).await,
+                Report::Warning(problem) => {
+                    self.events.event(object, "Warning", problem.reason, &problem.message).await;
+                    self.reports.sent(object, problem);
+                }
             }
-            self.warned.insert(key);
+            if started.elapsed() > ROUND && work.has_changed().unwrap_or(false) {
+                break;
+            }
         }
         succeeded
+    }
+
+    async fn write_status(&self, object: &Value, status: &Value) -> bool {
+        let Some(resource) = resource_of(object) else { return true };
+        // The version protects the entries of other controllers.
+        let patch =
+            Patch::Merge(json!({"metadata": {"resourceVersion": meta::resource_version(object)}, "status": status}));
+        let namespace = Some(meta::namespace(object));
+        let written = self.client.patch(resource, namespace, meta::name(object), Some("status"), &patch).await;
+        is_settled(&meta::key(object), written)
     }
 }
 

@@ -1,13 +1,15 @@
 //! Finds the nodes on which a gateway serves, without any write by a worker.
 //!
 //! The leader keeps a connection to each node. A gateway sends one byte on it once it has its routes, and closes it
-//! when it is about to stop. If it crashes, the kernel closes it.
+//! when it is about to stop. If it crashes, the kernel closes it. It also closes it every few minutes, so only a
+//! failure to connect again counts.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use daemon::backoff::Backoff;
+use daemon::task;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
@@ -32,7 +34,9 @@ impl Presence {
     pub fn follow(&mut self, mut nodes: Vec<Node>) -> Vec<Node> {
         let mut before = std::mem::take(&mut self.tasks);
         for address in nodes.iter().filter_map(|node| node.addresses.first()) {
-            let start = || AbortOnDropHandle::new(tokio::spawn(follow(*address, self.serving.clone())));
+            let start = || {
+                AbortOnDropHandle::new(tokio::spawn(task::lasting("presence", follow(*address, self.serving.clone()))))
+            };
             self.tasks.entry(*address).or_insert_with(|| before.remove(address).unwrap_or_else(start));
         }
         self.serving.send_modify(|serving| serving.retain(|address, _| self.tasks.contains_key(address)));
@@ -58,9 +62,12 @@ async fn follow(address: IpAddr, serving: watch::Sender<BTreeMap<IpAddr, bool>>)
         if let Ok(Ok(mut stream)) = tokio::time::timeout(TIMEOUT, greet(address)).await {
             report(true);
             let since = tokio::time::Instant::now();
-            let _ = stream.read_u8().await;
+            let is_closed = matches!(stream.read(&mut [0]).await, Ok(0));
             if since.elapsed() > TIMEOUT {
                 retry.reset();
+                if is_closed {
+                    continue;
+                }
             }
         }
         report(false);

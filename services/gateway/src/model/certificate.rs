@@ -21,12 +21,14 @@ static DEFAULT: LazyLock<Option<Arc<Certificate>>> = LazyLock::new(|| {
         ..Default::default()
     };
     let issued = pki::self_signed(&request).ok()?;
-    Certificate::from_pem(&issued.cert_pem, &issued.key_pem).map(Arc::new)
+    Certificate::from_pem("", &issued.cert_pem, &issued.key_pem).map(Arc::new)
 });
 
 #[derive(Debug)]
 pub struct Certificate {
     pub key: Arc<CertifiedKey>,
+    /// The namespace of its Secret.
+    namespace: String,
     /// The DNS names that it is valid for, in lower case.
     names: BTreeSet<String>,
 }
@@ -35,15 +37,19 @@ impl Certificate {
     /// Reads a TLS Secret. Returns `None` unless it holds a certificate and the key that belongs to it.
     pub fn from_secret(secret: &Value) -> Option<Certificate> {
         let text = |field: &str| String::from_utf8(STANDARD.decode(secret["data"][field].as_str()?).ok()?).ok();
-        Certificate::from_pem(&text("tls.crt")?, &text("tls.key")?)
+        Certificate::from_pem(apimachinery::meta::namespace(secret), &text("tls.crt")?, &text("tls.key")?)
     }
 
-    fn from_pem(chain: &str, key: &str) -> Option<Certificate> {
+    fn from_pem(namespace: &str, chain: &str, key: &str) -> Option<Certificate> {
         let pair = pki::certified_key(chain.as_bytes(), key.as_bytes());
         let key = Arc::new(pair.inspect_err(|error| tracing::warn!(%error, "a TLS Secret is unusable")).ok()?);
         let info = pki::CertInfo::from_pem(chain).ok()?;
         let names = if info.dns_names.is_empty() { vec![info.common_name] } else { info.dns_names };
-        Some(Certificate { key, names: names.iter().map(|name| name.to_ascii_lowercase()).collect() })
+        Some(Certificate {
+            key,
+            namespace: namespace.to_owned(),
+            names: names.iter().map(|name| name.to_ascii_lowercase()).collect(),
+        })
     }
 
     pub fn is_for(&self, host: &str) -> bool {
@@ -60,7 +66,9 @@ impl Certificate {
 impl Listener {
     /// Chooses the certificate that fits a server name best, among those that the client can verify.
     pub fn certificate(&self, host: &str, schemes: &[SignatureScheme]) -> Option<&Arc<Certificate>> {
-        let is_usable = |certificate: &&Arc<Certificate>| certificate.key.key.choose_scheme(schemes).is_some();
+        let is_usable = |certificate: &&Arc<Certificate>| {
+            self.owners.admits(host, &certificate.namespace) && certificate.key.key.choose_scheme(schemes).is_some()
+        };
         let listed = self.certificates.matching(host).take(1).flatten().filter(is_usable);
         let spares = || self.spare_certificates.matching(host).flatten().filter(is_usable);
         listed

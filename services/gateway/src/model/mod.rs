@@ -11,15 +11,17 @@ mod path_match;
 mod policy;
 mod transport;
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use gateway_class::Owners;
 use http::request::Parts;
 use http::{HeaderName, Method};
+use ingress_annotations::{Overloaded, Pattern};
 use percent_encoding::percent_decode_str;
-use regex::bytes::Regex;
 
 pub use certificate::Certificate;
 pub use filter::{Filter, HeaderEdit, NewPath, Redirect};
@@ -27,7 +29,7 @@ pub use hosts::{Hosts, covers};
 pub use htpasswd::{PasswordHash, Users};
 pub use path_match::PathMatch;
 pub use policy::{AuthServer, Policy, Referents};
-pub use transport::{BackendTls, Transport};
+pub use transport::{BackendTls, Credentials, Transport};
 
 /// Everything that a node serves.
 #[derive(Debug, Default)]
@@ -62,6 +64,8 @@ pub struct Listener {
     pub routes: Hosts<Vec<Arc<Route>>>,
     /// The default backends of Ingresses.
     pub fallbacks: Hosts<Vec<Arc<Route>>>,
+    /// Keeps wildcards and rules without a host away from the hosts of other namespaces.
+    pub owners: Arc<Owners>,
 }
 
 /// The treatment of a listener's connections.
@@ -77,25 +81,35 @@ pub enum Mode {
 
 impl Listener {
     /// Finds the route of a request. `host` is in lower case.
-    pub fn route(&self, host: &str, request: &Parts) -> Option<&Route> {
+    ///
+    /// # Errors
+    /// A regular expression was not tried, so no later route may have the request.
+    pub fn route(&self, host: &str, request: &Parts) -> Result<Option<&Arc<Route>>, Overloaded> {
         if !self.decodes_paths {
             return self.first_match(host, &path::normalize(request.uri.path()), request);
         }
         let decoded = path::decode(request.uri.path());
         let decoded = String::from_utf8_lossy(&decoded);
-        let route = self.first_match(host, &decoded, request)?;
+        let Some(route) = self.first_match(host, &decoded, request)? else { return Ok(None) };
         // The backend must not take the path for one that another Ingress restricts.
-        match path::other_reading(&decoded).and_then(|path| self.first_match(host, &path, request)) {
+        let Some(path) = path::other_reading(&decoded) else { return Ok(Some(route)) };
+        Ok(match self.first_match(host, &path, request)? {
             Some(other) if other.rule.is_restricted() && other.rule.source != route.rule.source => {
                 (!route.rule.is_restricted()).then_some(other)
             }
             _ => Some(route),
-        }
+        })
     }
 
-    fn first_match(&self, host: &str, path: &str, request: &Parts) -> Option<&Route> {
-        let mut candidates = self.routes.matching(host).chain(self.fallbacks.matching(host)).flatten();
-        candidates.find(|route| route.matches(path, request)).map(AsRef::as_ref)
+    fn first_match(&self, host: &str, path: &str, request: &Parts) -> Result<Option<&Arc<Route>>, Overloaded> {
+        let query = OnceCell::new();
+        for route in self.routes.matching(host).chain(self.fallbacks.matching(host)).flatten() {
+            let outcome = route.matches(path, request, &query);
+            if outcome != Ok(false) && self.owners.admits(host, route.rule.namespace()) {
+                return outcome.map(|_| Some(route));
+            }
+        }
+        Ok(None)
     }
 }
 
@@ -127,38 +141,45 @@ impl Route {
         routes.sort_by_key(|r| std::cmp::Reverse((r.rank, r.method.is_some(), r.headers.len(), r.query.len())));
     }
 
-    fn matches(&self, path: &str, request: &Parts) -> bool {
-        let has_header = |(name, text): &(HeaderName, Text)| {
-            request.headers.get_all(name).iter().any(|value| text.matches(value.as_bytes()))
-        };
-        let has_parameter = |(name, text): &(String, Text)| {
-            parameter(request.uri.query().unwrap_or_default(), name).is_some_and(|value| text.matches(&value))
-        };
-        self.path.matches(path)
-            && self.method.as_ref().is_none_or(|method| *method == request.method)
-            && self.headers.iter().all(has_header)
-            && self.query.iter().all(has_parameter)
+    fn matches(&self, path: &str, request: &Parts, query: &OnceCell<Parameters>) -> Result<bool, Overloaded> {
+        if !self.path.matches(path)? || self.method.as_ref().is_some_and(|method| *method != request.method) {
+            return Ok(false);
+        }
+        let headers = self.headers.iter().map(|(name, text)| {
+            let mut outcomes = request.headers.get_all(name).into_iter().map(|value| text.matches(value.as_bytes()));
+            outcomes.find(|outcome| *outcome != Ok(false)).unwrap_or(Ok(false))
+        });
+        let parameters = self.query.iter().map(|(name, text)| {
+            let query = query.get_or_init(|| parse_query(request.uri.query().unwrap_or_default()));
+            query.get(name.as_bytes()).map_or(Ok(false), |value| text.matches(value))
+        });
+        headers.chain(parameters).find(|outcome| *outcome != Ok(true)).unwrap_or(Ok(true))
     }
 }
 
-/// Returns the first value of a query parameter, decoded.
-fn parameter(query: &str, name: &str) -> Option<Vec<u8>> {
-    let mut pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-    let (_, value) = pairs.find(|(key, _)| percent_decode_str(key).eq(name.bytes()))?;
-    Some(percent_decode_str(&value.replace('+', " ")).collect())
+/// The first value of each parameter of a query, decoded.
+type Parameters = BTreeMap<Vec<u8>, Vec<u8>>;
+
+fn parse_query(query: &str) -> Parameters {
+    let mut parameters = Parameters::new();
+    for (name, value) in query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, ""))) {
+        let decode = || percent_decode_str(&value.replace('+', " ")).collect();
+        parameters.entry(percent_decode_str(name).collect()).or_insert_with(decode);
+    }
+    parameters
 }
 
 #[derive(Debug)]
 pub enum Text {
     Exact(String),
     /// Anchored at both ends.
-    Pattern(Regex),
+    Pattern(Arc<Pattern>),
 }
 
 impl Text {
-    fn matches(&self, value: &[u8]) -> bool {
+    fn matches(&self, value: &[u8]) -> Result<bool, Overloaded> {
         match self {
-            Text::Exact(text) => text.as_bytes() == value,
+            Text::Exact(text) => Ok(text.as_bytes() == value),
             Text::Pattern(pattern) => pattern.is_match(value),
         }
     }
@@ -182,6 +203,10 @@ impl Rule {
     pub fn to(source: Arc<str>, upstream: Option<Arc<Upstream>>) -> Rule {
         let backends = vec![Backend { weight: 1, filters: Vec::new(), upstream }];
         Rule { source, filters: Vec::new(), backends, timeout: None, transport: Transport::default(), policy: None }
+    }
+
+    pub fn namespace(&self) -> &str {
+        self.source.split('/').nth(1).unwrap_or_default()
     }
 
     /// Tells whether the rule of an Ingress keeps some clients out, or all.

@@ -1,10 +1,10 @@
 //! The tests that a route makes of a path.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
-use ingress_annotations::Matcher;
-use regex::bytes::{Captures, Regex};
+use ingress_annotations::{Matcher, Overloaded, Pattern};
 
 use super::{Text, path};
 
@@ -17,7 +17,7 @@ pub enum PathMatch {
     Start(String),
     CaselessStart(String),
     /// A pattern that need not match the whole path.
-    Search(Arc<Regex>),
+    Search(Arc<Pattern>),
     AnyExact(BTreeSet<String>),
     /// Prefixes that all have this length.
     AnyPrefix(usize, BTreeSet<String>),
@@ -60,22 +60,23 @@ impl PathMatch {
     }
 
     /// Returns the groups of an Ingress's pattern in a decoded path.
-    pub fn captures<'p>(&self, path: &'p [u8]) -> Option<Captures<'p>> {
-        let PathMatch::Search(regex) = self else { return None };
-        regex.captures(without_line_feed(path))
+    pub fn groups(&self, path: &[u8]) -> Vec<Range<usize>> {
+        let PathMatch::Search(regex) = self else { return Vec::new() };
+        regex.groups(without_line_feed(path))
     }
 
-    pub(super) fn matches(&self, path: &str) -> bool {
+    pub(super) fn matches(&self, path: &str) -> Result<bool, Overloaded> {
         let ends_segment = |rest: &str| rest.is_empty() || rest.starts_with('/');
-        match self {
-            PathMatch::Whole(text) => text.matches(path.as_bytes()),
+        Ok(match self {
+            PathMatch::Whole(text) => text.matches(path.as_bytes())?,
             PathMatch::Prefix(prefix) => path.strip_prefix(prefix.as_str()).is_some_and(ends_segment),
             PathMatch::Start(start) => path.starts_with(start.as_str()),
             PathMatch::CaselessStart(start) => {
                 path.get(..start.len()).is_some_and(|own| own.eq_ignore_ascii_case(start))
             }
             PathMatch::Search(regex) => {
-                regex.is_match(path.as_bytes()) || (path.ends_with('\n') && self.captures(path.as_bytes()).is_some())
+                regex.is_match(path.as_bytes())?
+                    || (path.ends_with('\n') && regex.is_match(without_line_feed(path.as_bytes()))?)
             }
             PathMatch::AnyCaselessStart(length, starts) => {
                 path.get(..*length).is_some_and(|start| starts.contains(&start.to_ascii_lowercase()))
@@ -85,7 +86,7 @@ impl PathMatch {
                 let parts = path.split_at_checked(*length);
                 parts.is_some_and(|(start, rest)| ends_segment(rest) && prefixes.contains(start))
             }
-        }
+        })
     }
 }
 

@@ -28,7 +28,7 @@ pub struct Policy {
 /// The content of the Secrets and ConfigMaps that annotations name.
 #[derive(Debug, Default)]
 pub struct Referents {
-    pub users: Users,
+    pub users: Arc<Users>,
     pub custom_headers: HeaderMap,
     pub auth_headers: Vec<(HeaderName, Template)>,
     pub transport: Transport,

@@ -1,7 +1,11 @@
 //! The way in which a rule's requests travel to its backends.
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
+
+use rustls::ClientConfig;
+use sha2::{Digest, Sha256};
 
 /// The settings of ingress-nginx's `proxy-*` annotations and their like. The default is the gateway's own behaviour.
 #[derive(Clone, Debug, Default)]
@@ -30,11 +34,48 @@ pub struct BackendTls {
     pub name: Option<String>,
     /// True if the name is sent in the handshake (SNI).
     pub sends_name: bool,
-    /// The authorities to verify the certificate with, in PEM.
-    pub ca: Option<String>,
-    /// The gateway's own certificate and key, in PEM.
-    pub identity: Option<String>,
+    pub credentials: Option<Arc<Credentials>>,
 }
+
+/// The authorities to verify a backend with and the gateway's own certificate, parsed. They compare by their text.
+pub struct Credentials {
+    digest: [u8; 32],
+    pub config: ClientConfig,
+}
+
+impl Credentials {
+    /// Reads PEM, in which `identity` has a certificate and its key. Returns `None` if either is unusable.
+    pub fn parse(ca: Option<&str>, identity: Option<&str>) -> Option<Credentials> {
+        let mut config = match ca {
+            Some(ca) => pki::Roots::from_pem(ca.as_bytes()).ok()?.client(),
+            None => pki::unverified_client(),
+        };
+        if let Some(identity) = identity {
+            pki::present(&mut config, daemon::tls::certified_key(identity).ok()?);
+        }
+        Some(Credentials { digest: Sha256::digest(format!("{ca:?}{identity:?}")).into(), config })
+    }
+}
+
+impl Ord for Credentials {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.digest.cmp(&other.digest)
+    }
+}
+
+impl PartialOrd for Credentials {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Credentials {
+    fn eq(&self, other: &Self) -> bool {
+        self.digest == other.digest
+    }
+}
+
+impl Eq for Credentials {}
 
 impl std::fmt::Debug for BackendTls {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

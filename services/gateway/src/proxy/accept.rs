@@ -11,6 +11,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon::task;
 use http::HeaderValue;
 use rustls::server::{Accepted, Acceptor};
 use rustls::sign::SingleCertAndKey;
@@ -20,16 +21,19 @@ use tokio::net::TcpListener;
 use tokio_rustls::server::StartHandshake;
 
 use super::batch::Batched;
+use super::ledger::{self, Charge};
 use super::socket::{Socket, Stream};
-use super::state::{Client, Door, Purpose, Shared};
+use super::state::{Client, Door, Purpose, Shared, network};
 use super::watchdog::Phase;
 use super::{backend, forward, serve1, serve2};
-use crate::model::{Listener, Mode};
+use crate::model::{Mode, Route};
 
 /// The beginning of HTTP/2 without TLS.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0";
 /// The most bytes of a TLS client's greeting.
 const HELLO_SIZE: usize = 64 << 10;
+/// The unsent bytes that the kernel takes for a client. It would otherwise keep megabytes for one that does not read.
+const UNSENT_SIZE: u32 = 128 << 10;
 
 /// Opens a port. The unspecified IPv6 address stands for all addresses of the families that the kernel has.
 pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
@@ -44,7 +48,8 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     }
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
-    // Connections inherit these two.
+    // Connections inherit these three.
+    socket.set_tcp_notsent_lowat(UNSENT_SIZE)?;
     socket.set_tcp_nodelay(true)?;
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(Duration::from_secs(120)))?;
     socket.bind(&address.into())?;
@@ -69,23 +74,28 @@ pub async fn run(shared: Rc<Shared>, door: Rc<Door>, listener: TcpListener) {
             continue;
         };
         let (client, stream) = (client(&shared, &door, address), Batched::new(stream));
-        shared.connections.spawn_local(async move {
+        let account = Rc::clone(&client.account);
+        let task = shared.connections.spawn_local(task::isolated(async move {
+            let _charge = client.account.charge(ledger::CONNECTION);
             match client.door.purpose {
                 Purpose::Presence => show_presence(stream, &client).await,
                 _ if client.door.port().is_tls => drop(Box::pin(secure(stream, client)).await),
                 _ => drop(plain(stream, client).await),
             }
             drop(slot);
-        });
+        }));
+        let _ = account.task.set(task.abort_handle());
     }
 }
 
 fn client(shared: &Rc<Shared>, door: &Rc<Door>, address: IpAddr) -> Client {
     let header = HeaderValue::try_from(address.to_string()).unwrap_or(HeaderValue::from_static("unknown"));
+    let watchdog = shared.watchdogs.start();
     Client {
         shared: Rc::clone(shared),
         door: Rc::clone(door),
-        watchdog: shared.watchdogs.start(),
+        account: shared.ledger.open(network(address), Rc::clone(&watchdog)),
+        watchdog,
         address,
         forwarded: (header, door.port().number.into()),
         server_name: None,
@@ -93,9 +103,9 @@ fn client(shared: &Rc<Shared>, door: &Rc<Door>, address: IpAddr) -> Client {
     }
 }
 
-/// Greets the leader, and holds its connection for as long as this node serves.
+/// Greets the leader, and holds its connection while this node serves. Anybody can connect, so it must be renewed.
 async fn show_presence(mut stream: Batched, client: &Client) {
-    client.watchdog.enter(Phase::Patient(u32::MAX));
+    client.watchdog.enter(Phase::Busy);
     let mut holding = pin!(async {
         stream.write_u8(b'\n').await?;
         stream.read_u8().await
@@ -116,7 +126,8 @@ async fn plain(mut stream: Batched, client: Client) -> Option<()> {
 }
 
 async fn http(stream: Box<dyn Stream>, unread: Bytes, client: Client, is_http2: bool) {
-    let socket = Socket::new(stream, unread, (!is_http2).then(|| Rc::clone(&client.watchdog)));
+    let socket =
+        Socket::new(stream, unread, (!is_http2).then(|| Rc::clone(&client.watchdog)), client.account.charge(0));
     if is_http2 {
         Box::pin(serve2::serve(socket, Rc::new(client))).await;
     } else {
@@ -126,21 +137,27 @@ async fn http(stream: Box<dyn Stream>, unread: Bytes, client: Client, is_http2: 
 
 /// Serves TLS. A name that nothing serves ends the connection without an alert, as Gateway API's conformance asks.
 async fn secure(mut stream: Batched, mut client: Client) -> Option<()> {
-    let (accepted, greeting) = client.watchdog.guard(hello(&mut stream)).await??;
+    let mut charge = client.account.charge(0);
+    let (accepted, greeting) = client.watchdog.guard(hello(&mut stream, &mut charge)).await??;
     let name = accepted.client_hello().server_name().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();
     let port = client.door.port();
     let listener = port.listeners.matching(&name).next()?;
     let mode = listener.mode;
+    let route = listener.routes.matching(&name).flatten().next().filter(|_| mode != Mode::Http).cloned();
+    let key = listener.certificate(&name, accepted.client_hello().signature_schemes()).map(|own| Arc::clone(&own.key));
+    // A slow connection must not keep an old table alive.
+    drop(port);
     let backend = match mode {
         Mode::Http => None,
-        Mode::Terminate | Mode::Passthrough => Some(connect(listener, &name).await?),
+        Mode::Terminate | Mode::Passthrough => Some(connect(route?).await?),
     };
     let (stream, unread, is_http2): (Box<dyn Stream>, _, _) = if mode == Mode::Passthrough {
         (Box::new(stream), greeting.into(), false)
     } else {
-        let certificate = listener.certificate(&name, accepted.client_hello().signature_schemes())?;
+        let key = key?;
+        charge.add(key.cert.iter().map(|certificate| certificate.len()).sum());
         let mut config = client.shared.tls.clone();
-        config.cert_resolver = Arc::new(SingleCertAndKey::from(Arc::clone(&certificate.key)));
+        config.cert_resolver = Arc::new(SingleCertAndKey::from(key));
         if mode == Mode::Http {
             config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
         }
@@ -149,12 +166,12 @@ async fn secure(mut stream: Batched, mut client: Client) -> Option<()> {
         let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
         (Box::new(stream), Bytes::new(), is_http2)
     };
-    // A long connection must not keep an old table alive.
-    drop(port);
     client.server_name = Some(name).filter(|name| !name.is_empty());
     match backend {
         Some(backend) => {
-            Socket::new(stream, unread, Some(Rc::clone(&client.watchdog))).tunnel(backend, &client.watchdog).await;
+            Socket::new(stream, unread, Some(Rc::clone(&client.watchdog)), client.account.charge(0))
+                .tunnel(backend, &client.watchdog)
+                .await;
         }
         None => http(stream, unread, client, is_http2).await,
     }
@@ -162,11 +179,12 @@ async fn secure(mut stream: Batched, mut client: Client) -> Option<()> {
 }
 
 /// Reads a TLS client's greeting, and also returns its bytes.
-async fn hello(stream: &mut Batched) -> Option<(Accepted, Vec<u8>)> {
+async fn hello(stream: &mut Batched, charge: &mut Charge) -> Option<(Accepted, Vec<u8>)> {
     let (mut acceptor, mut bytes) = (Acceptor::default(), Vec::with_capacity(4096));
     while bytes.len() < HELLO_SIZE {
         let known = bytes.len();
         stream.read_buf(&mut bytes).await.ok().filter(|read| *read > 0)?;
+        charge.set(bytes.len() * 3);
         let mut new = &bytes[known..];
         while !new.is_empty() {
             acceptor.read_tls(&mut new).ok().filter(|read| *read > 0)?;
@@ -178,9 +196,8 @@ async fn hello(stream: &mut Batched) -> Option<(Accepted, Vec<u8>)> {
     None
 }
 
-/// Connects to a backend of the TLSRoute for a name.
-async fn connect(listener: &Listener, name: &str) -> Option<backend::Connection> {
-    let route = listener.routes.matching(name).flatten().next()?;
+/// Connects to a backend of a TLSRoute.
+async fn connect(route: Arc<Route>) -> Option<backend::Connection> {
     let upstream = route.rule.backend(forward::draw)?.upstream.as_ref()?;
     for address in backend::candidates(upstream, None) {
         if let Ok(connection) = backend::Connection::open(&address.into(), route.rule.transport.connect_timeout).await {

@@ -12,6 +12,7 @@ use std::rc::{Rc, Weak};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
+use daemon::task;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_util::task::AbortOnDropHandle;
@@ -73,7 +74,7 @@ impl Batched {
             });
             RefCell::new(State {
                 stream,
-                _task: AbortOnDropHandle::new(tokio::task::spawn_local(helping)),
+                _task: AbortOnDropHandle::new(tokio::task::spawn_local(task::isolated(helping))),
                 helper: Waker::noop().clone(),
                 reader: None,
                 ahead: None,
@@ -106,7 +107,7 @@ impl Batched {
     fn join_writers(&self) {
         WRITERS.with_borrow_mut(|writers| {
             if writers.is_empty() {
-                tokio::task::spawn_local(async { WRITERS.with_borrow_mut(send_all) });
+                tokio::task::spawn_local(task::isolated(async { WRITERS.with_borrow_mut(send_all) }));
             }
             writers.push(Rc::downgrade(&self.0));
         });

@@ -10,6 +10,7 @@ use hyper::body::{Body, Frame, Incoming};
 use tokio::sync::oneshot;
 
 use super::headers;
+use super::ledger::Charge;
 use super::policy::Permit;
 use super::state::Slots;
 use super::watchdog::{Phase, Watchdog};
@@ -67,6 +68,8 @@ pub enum Turn {
 pub struct Upload {
     source: Source,
     pub watchdog: Rc<Watchdog>,
+    /// The memory of the whole exchange.
+    pub charge: Charge,
     /// True once a part is gone, so that the request cannot be sent again.
     pub is_touched: bool,
     /// The bytes that may still come.
@@ -87,6 +90,7 @@ impl Upload {
         Upload {
             source,
             watchdog,
+            charge: Charge::default(),
             is_touched: false,
             allowance: u64::MAX,
             gathered: Vec::new(),
@@ -124,7 +128,9 @@ impl Upload {
                 self.source = Source::Whole(Bytes::new());
                 return Poll::Ready(Ok(Some(self.gathered.len())));
             };
-            self.gathered.extend_from_slice(&frame.into_data().unwrap_or_default());
+            let data = frame.into_data().unwrap_or_default();
+            self.charge.add(2 * data.len());
+            self.gathered.extend_from_slice(&data);
         }
         Poll::Ready(Ok(None))
     }
@@ -160,6 +166,7 @@ impl Upload {
         if !self.copy.1.is_empty() {
             let data = frame.as_ref().and_then(Frame::data_ref);
             self.copy.0.extend_from_slice(data.map_or(&[][..], |data| data));
+            self.charge.add(length);
             if self.copy.0.len() > MIRRORED_SIZE {
                 self.copy = Default::default();
             } else if data.is_none() || self.is_end_stream() {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use daemon::task;
 use http::header::{CONTENT_TYPE, EXPECT, HOST, LOCATION, UPGRADE};
 use http::request::Parts;
 use http::{HeaderValue, Method, Response, StatusCode, Uri};
@@ -14,7 +15,7 @@ use super::backend::{self, Answer, Inform, Reply};
 use super::body::{Failure, Source, Upload};
 use super::state::{Client, Purpose};
 use super::watchdog::Phase;
-use super::{headers, origin, policy};
+use super::{headers, ledger, origin, policy};
 use crate::model::{Filter, Mode, NewPath, Port, Route, Transport, Upstream, path};
 
 /// The copies of requests that may be in flight, and the time that each may take.
@@ -31,16 +32,19 @@ pub fn draw(below: u64) -> u64 {
 /// Answers a request in any version of HTTP.
 pub async fn answer(client: &Client, mut head: Parts, mut upload: Upload, inform: Inform<'_>) -> Response<Reply> {
     upload.watchdog.enter(Phase::Busy);
+    upload.charge = client.account.charge(ledger::REQUEST + headers::head_size(&head));
     if client.door.purpose == Purpose::Metrics {
         return metrics(client, &head).map(|answer| Reply::new(answer, upload, None));
     }
-    let (started, port) = (Instant::now(), client.door.port());
+    let started = Instant::now();
+    // A request keeps only its route. A few slow ones could otherwise keep as many whole tables alive.
+    let found = find(client, &client.door.port(), &mut head);
     let is_grpc = head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
     let (mut source, mut deadline) = ("", None);
     let mut added = None;
-    let outcome = match find(client, &port, &mut head) {
+    let outcome = match found {
         Err((status, text)) => Err((status, text.into())),
-        Ok(route) => {
+        Ok(ref route) => {
             source = &route.rule.source;
             if let Some(timeout) = route.rule.timeout {
                 upload.watchdog.enter(Phase::under(timeout));
@@ -56,7 +60,7 @@ pub async fn answer(client: &Client, mut head: Parts, mut upload: Upload, inform
                 Some(policy) => {
                     Box::pin(policy::follow(client, route, policy, call, added.insert(Default::default()))).await
                 }
-                None => follow(client, &port, route, call).await,
+                None => follow(client, route, call).await,
             }
         }
     };
@@ -70,6 +74,7 @@ pub async fn answer(client: &Client, mut head: Parts, mut upload: Upload, inform
     if let Some(added) = added {
         added.add_to(response.headers_mut());
     }
+    upload.charge.add(2 * headers::size(response.headers()));
     if head.method == Method::HEAD {
         *response.body_mut() = Answer::Whole(Bytes::new());
     }
@@ -77,8 +82,9 @@ pub async fn answer(client: &Client, mut head: Parts, mut upload: Upload, inform
 }
 
 /// Checks a request, prepares its headers and finds its route.
-fn find<'p>(client: &Client, port: &'p Port, head: &mut Parts) -> Result<&'p Route, (StatusCode, &'static str)> {
+fn find(client: &Client, port: &Port, head: &mut Parts) -> Result<Arc<Route>, (StatusCode, &'static str)> {
     const NO_ROUTE: (StatusCode, &str) = (StatusCode::NOT_FOUND, "no route matches the request");
+    const OVERLOADED: (StatusCode, &str) = (StatusCode::SERVICE_UNAVAILABLE, "the routes take too long to match");
     let authority = headers::authority(head)?;
     headers::prepare(head, &authority)?;
     let claims = origin::state(&mut head.headers, &authority, &client.forwarded, port.is_tls);
@@ -98,7 +104,7 @@ fn find<'p>(client: &Client, port: &'p Port, head: &mut Parts) -> Result<&'p Rou
             return Err((StatusCode::MISDIRECTED_REQUEST, "the host belongs to another listener"));
         }
     }
-    let route = listener.route(&host, head).ok_or(NO_ROUTE)?;
+    let route = listener.route(&host, head).map_err(|_| OVERLOADED)?.ok_or(NO_ROUTE)?;
     if route.rule.transport.has_nginx_headers {
         if head.method == Method::TRACE {
             return Err((StatusCode::METHOD_NOT_ALLOWED, "TRACE is not supported"));
@@ -106,20 +112,15 @@ fn find<'p>(client: &Client, port: &'p Port, head: &mut Parts) -> Result<&'p Rou
         origin::restore(&mut head.headers, &claims);
         headers::remove_invalid(&mut head.headers);
     }
-    Ok(route)
+    Ok(Arc::clone(route))
 }
 
-async fn follow(
-    client: &Client,
-    port: &Port,
-    route: &Route,
-    call: backend::Call<'_>,
-) -> Result<Response<Answer>, Refusal> {
+async fn follow(client: &Client, route: &Route, call: backend::Call<'_>) -> Result<Response<Answer>, Refusal> {
     let backend = route.rule.backend(draw);
     let filters = || route.rule.filters.iter().chain(backend.into_iter().flat_map(|backend| &backend.filters));
     let mut redirect = None;
     for filter in filters() {
-        redirect = redirect.or(apply(filter, port, route, call.head)?);
+        redirect = redirect.or(apply(filter, &client.door.port(), route, call.head)?);
     }
     let mut response = if let Some(redirect) = redirect {
         redirect
@@ -196,7 +197,7 @@ fn mirror(client: &Client, upstream: &Arc<Upstream>, head: &Parts, upload: &mut 
     let (pool, upstream, mut head, body) =
         (Rc::clone(&client.shared.pool), Arc::clone(upstream), head.clone(), upload.copy());
     head.headers.remove(EXPECT);
-    tokio::task::spawn_local(tokio::time::timeout(MIRRORS.1, async move {
+    tokio::task::spawn_local(task::isolated(tokio::time::timeout(MIRRORS.1, async move {
         let _slot = slot;
         let mut upload = Upload::new(Source::Whole(body.await.ok()?), Rc::default());
         let transport = &Transport::default();
@@ -205,7 +206,7 @@ fn mirror(client: &Client, upstream: &Arc<Upstream>, head: &Parts, upload: &mut 
         let answer = backend::send(&pool, &upstream, None, call).await.ok()?.into_body();
         Reply::new(answer, upload, None).discard().await;
         Some(())
-    }));
+    })));
 }
 
 fn failed(failure: Failure) -> Refusal {
@@ -247,7 +248,11 @@ fn metrics(client: &Client, head: &Parts) -> Response<Answer> {
     if head.uri.path() != "/metrics" {
         return refuse(&(StatusCode::NOT_FOUND, "only /metrics is served here".into()), false);
     }
-    plain(StatusCode::OK, daemon::metrics::CONTENT_TYPE, client.shared.metrics.page(client.shared.connections.len()))
+    plain(
+        StatusCode::OK,
+        daemon::metrics::CONTENT_TYPE,
+        client.shared.metrics.page(client.shared.connections.len(), client.shared.ledger.shed.get()),
+    )
 }
 
 fn plain(status: StatusCode, content_type: &'static str, text: String) -> Response<Answer> {

@@ -11,6 +11,16 @@ pub const HEAD_SIZE: usize = 64 << 10;
 /// The most header lines in it.
 pub const LINES: usize = 256;
 
+/// Estimates the bytes that headers take in memory.
+pub fn size(headers: &HeaderMap) -> usize {
+    headers.iter().map(|(name, value)| size_of::<(HeaderName, HeaderValue)>() + name.as_str().len() + value.len()).sum()
+}
+
+/// Estimates the same for the whole head of a request.
+pub fn head_size(head: &Parts) -> usize {
+    size(&head.headers) + head.uri.path_and_query().map_or(0, |target| target.as_str().len())
+}
+
 /// Checks a request's head, and returns its one Host.
 pub fn authority(head: &Parts) -> Result<HeaderValue, (StatusCode, &'static str)> {
     let bad = |text| (StatusCode::BAD_REQUEST, text);

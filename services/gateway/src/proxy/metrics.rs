@@ -38,7 +38,7 @@ impl Metrics {
         }
     }
 
-    pub fn page(&self, connections: usize) -> String {
+    pub fn page(&self, connections: usize, shed: u64) -> String {
         let (mut page, routes) = (Page::default(), self.routes.borrow());
         let name = "gateway_requests_total";
         page.family(name, Kind::Counter, "Requests, by route and class of status.");
@@ -55,6 +55,12 @@ impl Metrics {
         page.single("gateway_connections", Kind::Gauge, "Open connections of clients.", connections);
         let help = "Connections that were closed at once because of a limit.";
         page.single("gateway_connections_refused_total", Kind::Counter, help, self.refused.get());
+        page.single(
+            "gateway_connections_shed_total",
+            Kind::Counter,
+            "Connections that were closed to make room.",
+            shed,
+        );
         page.process();
         page.into_text()
     }

@@ -11,6 +11,7 @@ mod batch;
 mod body;
 mod forward;
 mod headers;
+mod ledger;
 mod metrics;
 mod origin;
 mod policy;
@@ -25,7 +26,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use daemon::Shutdown;
+use daemon::{Shutdown, task};
 use tokio::runtime::LocalOptions;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::MissedTickBehavior;
@@ -57,7 +58,7 @@ impl Proxy {
             // Looking for more events in the middle of a batch would mix its steps.
             let mut builder = tokio::runtime::Builder::new_current_thread();
             match builder.event_interval(256).enable_all().build_local(LocalOptions::default()) {
-                Ok(runtime) => runtime.block_on(run(Rc::new(Shared::new(settings)), receiver)),
+                Ok(runtime) => runtime.block_on(task::lasting("proxy", run(Rc::new(Shared::new(settings)), receiver))),
                 Err(error) => warn!(%error, "cannot start the proxy"),
             }
             drop(running);
@@ -169,8 +170,10 @@ impl Doors {
                 Ok(listener) => {
                     info!(port = number, ?purpose, service = port.frontend, "listening");
                     let door = Rc::new(Door::new(*purpose, Arc::clone(port)));
-                    let task =
-                        tokio::task::spawn_local(accept::run(Rc::clone(&self.shared), Rc::clone(&door), listener));
+                    let task = tokio::task::spawn_local(task::lasting(
+                        "listener",
+                        accept::run(Rc::clone(&self.shared), Rc::clone(&door), listener),
+                    ));
                     self.open.insert(*number, (door, AbortOnDropHandle::new(task)));
                 }
                 Err(error) => {

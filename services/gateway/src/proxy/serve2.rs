@@ -3,35 +3,43 @@
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::rc::Rc;
-use std::task::{Poll, ready};
+use std::rc::{Rc, Weak};
+use std::task::Poll;
 
 use bytes::Bytes;
-use h2::RecvStream;
+use daemon::task;
 use h2::server::SendResponse;
-use http::{Request, Response};
+use h2::{FlowControl, RecvStream};
+use http::header::DATE;
+use http::{HeaderValue, Request, Response};
 use hyper::body::Body;
 
 use super::body::{Pump, Source, Upload};
 use super::forward;
 use super::headers::HEAD_SIZE;
+use super::ledger::BACKLOG;
 use super::socket::Socket;
-use super::state::{Client, Slots};
+use super::state::Client;
 use super::watchdog::{Phase, Watchdog};
 
 const STREAMS_PER_CONNECTION: u32 = 100;
 /// The bytes that a client may send ahead, for one request and for all.
 const WINDOWS: (u32, u32) = (256 << 10, 1 << 20);
+/// The bytes of one response that wait for the connection.
+const SEND_BUFFER: usize = 64 << 10;
 
 pub async fn serve(socket: Socket, client: Rc<Client>) {
     let mut builder = h2::server::Builder::new();
-    builder.max_concurrent_streams(STREAMS_PER_CONNECTION).max_send_buffer_size(64 << 10);
+    builder.max_concurrent_streams(STREAMS_PER_CONNECTION).max_send_buffer_size(SEND_BUFFER);
     builder.initial_window_size(WINDOWS.0).initial_connection_window_size(WINDOWS.1);
     builder.max_header_list_size(u32::try_from(HEAD_SIZE).unwrap_or(u32::MAX));
     let watchdog = &client.watchdog;
     let Some(Ok(mut connection)) = watchdog.guard(builder.handshake::<_, Bytes>(socket)).await else { return };
     watchdog.enter(Phase::Idle);
-    let (streams, mut is_closing) = (Slots::default(), false);
+    let streams = &client.account.streams;
+    let mut is_closing = false;
+    let mut windows: Vec<Weak<FlowControl>> = Vec::new();
+    let mut uploads = client.account.charge(0);
     let serving = poll_fn(|cx| {
         // Streams have watchdogs of their own.
         if streams.used() > 0 {
@@ -41,20 +49,28 @@ pub async fn serve(socket: Socket, client: Rc<Client>) {
             watchdog.enter(Phase::Head);
             connection.graceful_shutdown();
         }
-        while let Some(Ok((request, mut respond))) = ready!(connection.poll_accept(cx)) {
+        while let Poll::Ready(accepted) = connection.poll_accept(cx) {
+            let Some(Ok((mut request, mut respond))) = accepted else { return Poll::Ready(()) };
             let Some(slot) = client.shared.admit_stream(client.address) else {
                 respond.send_reset(h2::Reason::REFUSED_STREAM);
                 continue;
             };
-            let (client, slots) = (Rc::clone(&client), (slot, streams.clone()));
-            tokio::task::spawn_local(async move {
+            let window = Rc::new(request.body_mut().flow_control().clone());
+            if !request.body().is_end_stream() {
+                windows.push(Rc::downgrade(&window));
+            }
+            let client = Rc::clone(&client);
+            let slots = (slot, streams.clone(), window);
+            tokio::task::spawn_local(task::isolated(async move {
                 let watchdog = client.shared.watchdogs.start();
                 watchdog.guard(answer(&client, &watchdog, request, respond)).await;
                 client.watchdog.enter(Phase::Idle);
                 drop(slots);
-            });
+            }));
         }
-        Poll::Ready(())
+        windows.retain(|window| window.strong_count() > 0);
+        uploads.set(windows.iter().filter_map(Weak::upgrade).map(|window| window.used_capacity()).sum());
+        Poll::Pending
     });
     watchdog.guard(serving).await;
 }
@@ -74,12 +90,24 @@ async fn answer(
         let is_cancelled = respond.borrow_mut().poll_reset(cx).is_ready();
         if is_cancelled { Poll::Ready(None) } else { answering.as_mut().poll(cx).map(Some) }
     });
-    let (head, mut reply) = response.await?.into_parts();
+    let (mut head, mut reply) = response.await?.into_parts();
+    // RFC 9110, section 6.6.1. For HTTP/1.1, hyper does this.
+    if !head.headers.contains_key(DATE) {
+        let now = jiff::Timestamp::now().strftime("%a, %d %b %Y %H:%M:%S GMT").to_string();
+        head.headers.insert(DATE, HeaderValue::try_from(now).ok()?);
+    }
     let is_empty = reply.is_end_stream();
     let stream = respond.borrow_mut().send_response(Response::from_parts(head, ()), is_empty).ok()?;
     if !is_empty {
         let mut pump = Pump::new(stream);
-        poll_fn(|cx| pump.poll(cx, &mut reply)).await.ok()?;
+        let buffered = reply.size_hint().upper().map_or(SEND_BUFFER, |length| SEND_BUFFER.min(length as usize));
+        let mut charge = client.account.charge(0);
+        let sending = poll_fn(|cx| {
+            let polled = pump.poll(cx, &mut reply);
+            charge.set(if pump.is_blocked() && buffered == SEND_BUFFER { BACKLOG } else { buffered });
+            polled
+        });
+        sending.await.ok()?;
     }
     Some(())
 }

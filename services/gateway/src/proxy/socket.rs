@@ -10,6 +10,8 @@ use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use super::backend::Connection;
+use super::headers::HEAD_SIZE;
+use super::ledger::{BACKLOG, Charge};
 use super::watchdog::{Phase, Watchdog};
 
 /// Any connection. One type for all keeps the protocols from being compiled several times.
@@ -26,11 +28,42 @@ pub struct Socket {
     pub interim: Rc<RefCell<Vec<u8>>>,
     /// The part of them that must go out before anything else.
     urgent: Bytes,
+    buffers: Buffers,
+}
+
+/// Estimates the buffers of the protocol above from its reads and writes. They grow by doubling, and never shrink.
+#[derive(Default)]
+struct Buffers {
+    charge: Charge,
+    /// The bytes that have been read and may not be parsed yet.
+    unparsed: usize,
+    input: usize,
+    output: usize,
+    is_blocked: bool,
+}
+
+impl Buffers {
+    fn read(&mut self, length: usize, continues_head: bool) {
+        self.unparsed = (length + if continues_head { self.unparsed } else { 0 }).min(HEAD_SIZE);
+        self.input = self.input.max(self.unparsed);
+        self.update();
+    }
+
+    fn written(&mut self, length: usize, is_blocked: bool) {
+        self.output = self.output.max(length);
+        self.is_blocked = is_blocked;
+        self.update();
+    }
+
+    fn update(&mut self) {
+        self.charge.set(2 * (self.input + self.output) + if self.is_blocked { BACKLOG } else { 0 });
+    }
 }
 
 impl Socket {
-    pub fn new(stream: Box<dyn Stream>, unread: Bytes, watchdog: Option<Rc<Watchdog>>) -> Socket {
-        Socket { stream, unread, watchdog, interim: Rc::default(), urgent: Bytes::new() }
+    pub fn new(stream: Box<dyn Stream>, unread: Bytes, watchdog: Option<Rc<Watchdog>>, charge: Charge) -> Socket {
+        let buffers = Buffers { charge, ..Buffers::default() };
+        Socket { stream, unread, watchdog, interim: Rc::default(), urgent: Bytes::new(), buffers }
     }
 
     /// Copies between client and backend until both have closed.
@@ -64,12 +97,15 @@ impl Socket {
 
 impl AsyncRead for Socket {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
         if self.unread.is_empty() {
             ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
         } else {
             let length = self.unread.len().min(buffer.remaining());
             buffer.put_slice(&self.unread.split_to(length));
         }
+        let continues_head = self.watchdog.as_ref().is_none_or(|watchdog| watchdog.phase() == Phase::Head);
+        self.buffers.read(buffer.filled().len() - before, continues_head);
         match &self.watchdog {
             Some(watchdog) if watchdog.phase() == Phase::Idle => watchdog.enter(Phase::Head),
             Some(watchdog) => watchdog.progress(),
@@ -82,7 +118,9 @@ impl AsyncRead for Socket {
 impl AsyncWrite for Socket {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.poll_urgent(cx))?;
-        let written = ready!(Pin::new(&mut self.stream).poll_write(cx, data));
+        let polled = Pin::new(&mut self.stream).poll_write(cx, data);
+        self.buffers.written(data.len(), polled.is_pending());
+        let written = ready!(polled);
         self.watchdog.iter().for_each(|watchdog| watchdog.progress());
         Poll::Ready(written)
     }

@@ -13,6 +13,7 @@ use rustls::server::ResolvesServerCertUsingSni;
 use tokio_util::task::TaskTracker;
 
 use super::backend::{Connection, Pool};
+use super::ledger::{Account, Ledger};
 use super::metrics::Metrics;
 use super::policy;
 use super::watchdog::{Watchdog, Watchdogs};
@@ -29,12 +30,30 @@ pub struct Settings {
     pub connections_per_client: usize,
     /// The HTTP/2 requests in flight, of all clients and of one.
     pub streams: (usize, usize),
+    /// The bytes for all connections and their requests.
+    pub memory: usize,
 }
 
 impl Settings {
     pub fn new(address: IpAddr) -> Settings {
         let tick = Duration::from_secs(1);
-        Settings { address, tick, connections: 16384, connections_per_client: 1024, streams: (16384, 2048) }
+        // The service may use a quarter of the machine, or 512 MiB, and its tables need room too.
+        let memory = (machine_memory().unwrap_or(0) / 10).max(192 << 20);
+        Settings { address, tick, connections: 16384, connections_per_client: 1024, streams: (16384, 2048), memory }
+    }
+}
+
+fn machine_memory() -> Option<usize> {
+    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+    let kibibytes: usize = text.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse().ok()?;
+    Some(kibibytes << 10)
+}
+
+/// Returns the address under which a client is counted.
+pub fn network(client: IpAddr) -> IpAddr {
+    match client {
+        IpAddr::V4(_) => client,
+        IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
     }
 }
 
@@ -63,6 +82,7 @@ pub struct Shared {
     pub settings: Settings,
     /// The tasks of the clients' connections.
     pub connections: TaskTracker,
+    pub ledger: Rc<Ledger>,
     clients: RefCell<BTreeMap<IpAddr, Usage>>,
     /// HTTP/2 requests in flight.
     streams: Slots,
@@ -82,6 +102,7 @@ impl Shared {
         Shared {
             settings,
             connections: TaskTracker::new(),
+            ledger: Ledger::new(settings),
             clients: RefCell::default(),
             streams: Slots::default(),
             mirrors: Slots::default(),
@@ -93,11 +114,8 @@ impl Shared {
         }
     }
 
-    /// Counts a new connection, unless there are too many.
+    /// Counts a new connection, unless its client has too many.
     pub fn admit(&self, client: IpAddr) -> Option<Slots> {
-        if self.connections.len() >= self.settings.connections {
-            return None;
-        }
         self.usage(client).connections.take(self.settings.connections_per_client)
     }
 
@@ -108,16 +126,13 @@ impl Shared {
     }
 
     fn usage(&self, client: IpAddr) -> RefMut<'_, Usage> {
-        let network = match client {
-            IpAddr::V4(_) => client,
-            IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
-        };
-        RefMut::map(self.clients.borrow_mut(), |clients| clients.entry(network).or_default())
+        RefMut::map(self.clients.borrow_mut(), |clients| clients.entry(network(client)).or_default())
     }
 
     pub fn tick(&self) {
         self.watchdogs.tick();
         self.pool.tick();
+        self.ledger.tick();
         self.clients.borrow_mut().retain(|_, usage| usage.connections.used() + usage.streams.used() > 0);
     }
 }
@@ -152,6 +167,7 @@ pub struct Client {
     pub shared: Rc<Shared>,
     pub door: Rc<Door>,
     pub watchdog: Rc<Watchdog>,
+    pub account: Rc<Account>,
     pub address: IpAddr,
     /// Its address and the port that it dialled, as headers.
     pub forwarded: (HeaderValue, HeaderValue),

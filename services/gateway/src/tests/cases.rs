@@ -103,8 +103,18 @@ fn a_closed_ingress_costs_a_request_few_comparisons() {
     assert_eq!(PathMatch::merge(prefixes.chain(exact).collect()).len(), 5);
 }
 
-async fn run(text: &str) {
+#[tokio::test]
+async fn a_host_belongs_to_the_namespace_that_claims_it_first() {
     let mut rig = Rig::new().await;
+    rig.world.host_ownership = true;
+    run_on(rig, include_str!("cases/ownership.txt")).await;
+}
+
+pub async fn run(text: &str) {
+    run_on(Rig::new().await, text).await;
+}
+
+async fn run_on(mut rig: Rig, text: &str) {
     let (start, mut case, mut failures, mut settled) = (rig.world.clone(), "", Vec::new(), None);
     let text = text.replace("\n  ", " ");
     let text = regex::Regex::new(r"@([a-z0-9]+)").unwrap().replace_all(&text, "backendRefs: [{name: $1, port: 80}]");

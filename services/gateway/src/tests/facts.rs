@@ -273,3 +273,32 @@ async fn a_mirror_gets_a_copy_and_delays_nobody() {
     assert_has(&head, &["PUT /hi ", "content-length: 2"]);
     assert_eq!(read_until(&mut mirror, "hi").await, "hi");
 }
+
+#[tokio::test]
+async fn a_backend_that_breaks_at_once_gives_502_with_a_date() {
+    let rig = rig("raw").await;
+    let chunked = ["", "x\n", "2\nhi\n", "2\nhi!!"].map(|body| format!("Transfer-Encoding: chunked\n\n{body}"));
+    for rest in chunked.iter().map(String::as_str).chain(["", "Content-Length: 9\n\n", "Content-Length: 9\n\nhalf"]) {
+        for request in ["edge/web GET http://a.test/", "edge/web GET h2c://a.test/"] {
+            let (words, ()) = tokio::join!(rig.ask(request), async {
+                let (mut backend, _) = rig.accept().await;
+                // The bytes leave together with the end of the connection.
+                socket2::SockRef::from(&backend).set_tcp_cork(true).unwrap();
+                write(&mut backend, &format!("HTTP/1.1 200 OK\n{rest}")).await;
+            });
+            assert_eq!(words[0], "502", "{request} {rest}");
+            assert_has(&words.join("\n"), &["<date=", " GMT\n"]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_backend_that_breaks_later_gives_all_that_it_has_sent() {
+    let rig = rig("raw").await;
+    let mut client = rig.send(GET).await;
+    let (mut backend, _) = rig.accept().await;
+    write(&mut backend, "HTTP/1.1 200 OK\nTransfer-Encoding: chunked\n\n").await;
+    assert_has(&read_head(&mut client).await, &["200 OK"]);
+    write(&mut backend, "2\nhi\nx\n").await;
+    assert_eq!(read_rest(&mut client).await, "2\nhi\n");
+}

@@ -7,10 +7,11 @@ use std::sync::{Arc, LazyLock};
 use apimachinery::{meta, tree};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use gateway_class::claims;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Key, Reference, SERVICE_NAME, is_remote};
-use crate::compile::{Compiled, compile};
+use crate::compile::{Compiled, Memos, compile};
 use crate::frontend::{self, NAMESPACE};
 use crate::leader::plan::{Node, Write, plan};
 use crate::model::Certificate;
@@ -31,12 +32,13 @@ pub struct World {
     ip: IpAddr,
     clock: u32,
     pub nodes: Vec<Node>,
+    pub host_ownership: bool,
 }
 
 impl Cluster for World {
-    fn list(&self, kind: &str, namespace: Option<&str>) -> Vec<Arc<Value>> {
+    fn iter(&self, kind: &str, namespace: Option<&str>) -> Box<dyn Iterator<Item = Arc<Value>>> {
         let is_wanted = |o: &&Arc<Value>| meta::kind(o) == kind && namespace.is_none_or(|n| n == meta::namespace(o));
-        self.objects.values().filter(is_wanted).cloned().collect()
+        Box::new(self.objects.values().filter(is_wanted).cloned().collect::<Vec<_>>().into_iter())
     }
 
     fn get(&self, kind: &str, namespace: &str, name: &str) -> Option<Arc<Value>> {
@@ -60,7 +62,7 @@ impl World {
     pub fn new(ip: IpAddr) -> World {
         let addresses = ["192.0.2.1", "2001:db8::1"].map(|text| text.parse().unwrap()).to_vec();
         let nodes = vec![Node { name: "n1".to_owned(), addresses, serves: Some(true) }];
-        World { objects: BTreeMap::new(), ip, clock: 0, nodes }
+        World { objects: BTreeMap::new(), ip, clock: 0, nodes, host_ownership: false }
     }
 
     pub fn find(&self, kind: &str, key: &str) -> Option<Arc<Value>> {
@@ -87,7 +89,8 @@ impl World {
     }
 
     /// Puts an Ingress into `edge`, with its class, from `NAME CLASS HOST PATH TYPE SERVICE KEY: VALUE, …`. The type
-    /// `Other` is ImplementationSpecific, and a key without a prefix gets that of ingress-nginx.
+    /// `Other` is ImplementationSpecific, and a key without a prefix gets that of ingress-nginx. The name may have
+    /// another namespace, and the host `-` is none.
     pub fn put_ingress(&mut self, line: &str) {
         let words: Vec<&str> = line.split(' ').collect();
         let [name, class, host, path, kind, service, rest @ ..] = &words[..] else { panic!("{line}") };
@@ -98,9 +101,11 @@ impl World {
         let backend = json!({"service": {"name": service, "port": {"number": 80}}});
         let path =
             json!({"path": path, "pathType": kind.replace("Other", "ImplementationSpecific"), "backend": backend});
-        let spec = json!({"ingressClassName": class, "rules": [{"host": host, "http": {"paths": [path]}}]});
+        let spec =
+            json!({"ingressClassName": class, "rules": [{"host": host.trim_matches('-'), "http": {"paths": [path]}}]});
         self.store("IngressClass", class, json!({"spec": {"controller": gateway_class::CONTROLLER}}));
-        self.store("Ingress", &format!("edge/{name}"), json!({"metadata": {"annotations": annotations}, "spec": spec}));
+        let key = if name.contains('/') { (*name).to_owned() } else { format!("edge/{name}") };
+        self.store("Ingress", &key, json!({"metadata": {"annotations": annotations}, "spec": spec}));
     }
 
     fn store(&mut self, kind: &str, key: &str, mut object: Value) {
@@ -113,6 +118,12 @@ impl World {
             &mut object,
             &json!({"kind": kind, "metadata": metadata, "status": old.get("status").unwrap_or(&json!({}))}),
         );
+        object["metadata"]["resourceVersion"] = self.clock.to_string().into();
+        if self.host_ownership && kind == "Ingress" {
+            let others = self.iter(kind, Some(namespace)).map(Arc::unwrap_or_clone);
+            let record = claims::record(&object, Some(&old), others, &format!("{:06}", self.clock));
+            meta::set_annotation(&mut object, claims::ANNOTATION, &record.unwrap_or_default());
+        }
         self.objects.insert((kind.to_owned(), key.to_owned()), Arc::new(object));
     }
 
@@ -132,9 +143,10 @@ impl World {
 
     /// Plays the leader, the API server and the load balancer until nothing changes any more.
     pub fn settle(&mut self) -> Compiled {
+        let mut memos = Memos::default();
         for _ in 0..6 {
             self.clock += 1;
-            let compiled = compile(self, &self.clock.to_string());
+            let compiled = compile(self, self.host_ownership, &self.clock.to_string(), &mut memos);
             let (services, slices) =
                 (self.list("Service", Some(NAMESPACE)), self.list("EndpointSlice", Some(NAMESPACE)));
             let writes = plan(&compiled, services, &slices, &self.nodes);

@@ -20,7 +20,8 @@ impl Plugin for DenyServiceExternalIPs {
 
     fn validate<'a>(&'a self, _: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> AdmissionFuture<'a> {
         let denied = request.is("", "services") && adds_addresses(request.object, request.old);
-        let reason = "Use of external IPs is denied by admission control.";
+        let reason = "Use of external IPs is denied by admission control. Use the type LoadBalancer, or have the \
+                      administrator set cluster.apiServer.denyExternalIPs to false.";
         Box::pin(std::future::ready(if denied { Err(request.forbidden(reason)) } else { Ok(()) }))
     }
 }

@@ -15,10 +15,15 @@ mod event_rate_limit;
 mod expression;
 mod extended_resource_toleration;
 mod external_ips;
+mod gateway_budget;
+mod host_claims;
 mod limit_ranger;
+mod machine_ports;
 mod matching;
 mod mountable_secrets;
+mod namespace_budget;
 mod namespace_lifecycle;
+mod node_pod_addresses;
 mod node_restriction;
 mod owner_references;
 mod pod_networks;
@@ -95,6 +100,7 @@ pub static PLUGINS: &[&dyn Plugin] = &[
     &limit_ranger::LimitRanger,
     &service_account::ServiceAccount,
     &node_restriction::NodeRestriction,
+    &node_pod_addresses::NodePodAddresses,
     &taint_nodes::TaintNodesByCondition,
     &always_pull_images::AlwaysPullImages,
     &pod_security::PodSecurity,
@@ -115,11 +121,15 @@ pub static PLUGINS: &[&dyn Plugin] = &[
     &default_class::DefaultIngressClass,
     &pod_topology::PodTopologyLabels,
     &external_ips::DenyServiceExternalIPs,
+    &machine_ports::MachinePorts,
     &device_admin::DeviceAdminAccess,
     &pod_networks::PodNetworks,
     &policy::mutating::MutatingAdmissionPolicy,
     &webhooks::MutatingAdmissionWebhook,
+    &host_claims::IngressHostClaims,
     &escalation::EscalationCheck,
+    &gateway_budget::GatewayBudget,
+    &namespace_budget::NamespaceBudget,
     &policy::validating::ValidatingAdmissionPolicy,
     &webhooks::ValidatingAdmissionWebhook,
     &quota::ResourceQuota,

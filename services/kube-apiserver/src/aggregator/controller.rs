@@ -12,6 +12,7 @@ use api_resources::resource::Resource;
 use apimachinery::meta;
 use apimachinery::tree::{int_at, str_at};
 use daemon::backoff::Backoff;
+use daemon::task;
 use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -88,7 +89,10 @@ impl Controller {
                     Arc::new(Server::new(object, &self.flags, previous.as_ref().map(|(server, _)| &**server))?);
                 let (aggregator, storage) = (self.aggregator.clone(), self.storage.clone());
                 let mut task = JoinSet::new();
-                task.spawn(Monitor { aggregator, storage, server: server.clone() }.run());
+                task.spawn(task::lasting(
+                    "APIService monitor",
+                    Monitor { aggregator, storage, server: server.clone() }.run(),
+                ));
                 (server, task)
             }
         };

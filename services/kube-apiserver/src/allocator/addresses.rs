@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::net::IpAddr;
 
 use apimachinery::time;
+use daemon::task;
 use serde_json::{Value, json};
 
 use super::range::Range;
@@ -130,13 +131,13 @@ pub fn release(cx: &Context<'_>, svc: &Value, ips: Vec<String>) {
     }
     let storage = cx.storage.clone();
     let owner = (str_at(svc, &["metadata", "namespace"]).to_owned(), str_at(svc, &["metadata", "name"]).to_owned());
-    tokio::spawn(async move {
+    tokio::spawn(task::isolated(async move {
         for ip in ips {
             if let Err(error) = drop_claim(&storage, &ip, &owner).await {
                 tracing::warn!(%ip, %error, "failed to release a cluster IP; it will be repaired at the next start");
             }
         }
-    });
+    }));
 }
 
 async fn drop_claim(storage: &Storage, ip: &str, owner: &(String, String)) -> Result<(), ApiError> {

@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use daemon::task;
+use node_services::MACHINE_PORTS;
 use serde_json::{Value, json};
 
 use super::{Context, invalid, node_ports};
@@ -73,7 +75,8 @@ impl Bitmap {
         let band = if size < 32 { 0 } else { (size / 32).clamp(16, 128) };
         let upper = size - band;
         let order = (0..upper).map(|i| band + (u32::from(random) + i) % upper).chain(0..band);
-        order.filter_map(|i| u16::try_from(u32::from(self.range.0) + i).ok()).find(|p| !self.taken.contains(p))
+        let is_free = |port: &u16| !self.taken.contains(port) && MACHINE_PORTS.iter().all(|own| own.number != *port);
+        order.filter_map(|i| u16::try_from(u32::from(self.range.0) + i).ok()).find(is_free)
     }
 }
 
@@ -237,11 +240,11 @@ pub fn release(cx: &Context<'_>, ports: Vec<u16>) {
     }
     cx.allocators.pending.lock().retain(|(p, _)| !ports.contains(p));
     let (storage, range) = (cx.storage.clone(), cx.allocators.ports);
-    tokio::spawn(async move {
+    tokio::spawn(task::isolated(async move {
         if let Err(error) = drop_claims(&storage, range, ports).await {
             tracing::warn!(%error, "failed to release node ports; they will be repaired at the next start");
         }
-    });
+    }));
 }
 
 async fn drop_claims(storage: &Storage, range: (u16, u16), mut ports: Vec<u16>) -> Result<(), ApiError> {

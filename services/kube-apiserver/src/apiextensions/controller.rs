@@ -4,6 +4,7 @@ use super::{Definitions, Entry, finalizer};
 use api_resources::custom::Outline;
 use api_resources::errors::ApiError;
 use daemon::backoff::Backoff;
+use daemon::task;
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -74,7 +75,7 @@ fn follow_deletions(definitions: &Arc<Definitions>, entries: &[Arc<Entry>], fina
         let running = previous.remove(&uid).unwrap_or_else(|| {
             let token = CancellationToken::new();
             let finalizer = finalizer::run(definitions.clone(), entry.stored.name.clone(), uid.clone());
-            tokio::spawn(token.clone().run_until_cancelled_owned(finalizer));
+            tokio::spawn(task::finite("CRD finalizer", token.clone().run_until_cancelled_owned(finalizer)));
             token.drop_guard()
         });
         finalizers.insert(uid, running);

@@ -13,11 +13,13 @@ pub mod x509;
 pub use external::ExternalAuthenticators;
 
 use crate::config::{Config, FrontProxy};
+use crate::node_certificate::NodeCertificate;
 use crate::storage::Storage;
 use crate::tokens::Tokens;
 use crate::user::UserInfo;
 use bearer::TokenError;
 use daemon::secure_serving::ClientCertificate;
+use daemon::socket::Pass;
 use http::HeaderMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -34,18 +36,22 @@ pub struct Authenticator<'a> {
 #[derive(Clone, Debug)]
 pub struct Peer {
     pub address: SocketAddr,
+    pub pass: Pass,
     /// User of the client certificate, if the client CA verifies it.
     pub user: Option<Arc<UserInfo>>,
+    /// That certificate, if the user belongs to a node.
+    pub node: Option<Arc<NodeCertificate>>,
     /// True if the client is trusted to pass users in request headers.
     pub is_front_proxy: bool,
     /// The client CA's objection to the certificate. Such a client may use a token, but is never anonymous.
-    refusal: Option<Arc<pki::Refusal>>,
+    pub refusal: Option<Arc<pki::Refusal>>,
 }
 
 impl Peer {
     /// Identifies a client by the verdicts of the client CA and of the front proxy's CA.
     pub fn new(
         address: SocketAddr,
+        pass: Pass,
         client: &ClientCertificate,
         proxy: &ClientCertificate,
         config: &FrontProxy,
@@ -53,7 +59,9 @@ impl Peer {
         let proxy = proxy.verified().and_then(|der| pki::peer_identity(der).ok());
         Self {
             address,
+            pass,
             user: client.verified().and_then(x509::user).map(Arc::new),
+            node: None,
             is_front_proxy: proxy.is_some_and(|proxy| front_proxy::is_allowed(config, &proxy.common_name)),
             refusal: client.refusal().cloned().map(Arc::new),
         }
@@ -91,5 +99,6 @@ pub async fn authenticate(
         return peer.refusal.as_ref().map_or(Ok(None), |reason| Err(reason.to_string().into()));
     };
     let (user, _) = bearer::verify(authn, &token, authn.config.audiences()).await?;
+    peer.pass.admit();
     Ok(Some(Caller { user, token: Some(token) }))
 }

@@ -10,8 +10,9 @@ use super::node_identity::NodeIdentity;
 use crate::request_info::Attributes;
 use crate::user::UserInfo;
 
-/// Lists the objects of a group and a resource, in one namespace or, if that is empty, in all.
-pub type List<'a> = &'a dyn Fn(&str, &str, &str) -> Vec<Value>;
+/// Lists the objects of a group and a resource, in one namespace or, if that is empty, in all. It may leave out those
+/// that do not contain the last argument.
+pub type List<'a> = &'a dyn Fn(&str, &str, &str, &str) -> Vec<Value>;
 
 /// Tells whether the user is the gateway of a control plane or of a worker.
 pub fn is_gateway(user: &UserInfo) -> bool {
@@ -33,14 +34,15 @@ pub fn allows(a: &Attributes, list: List<'_>) -> bool {
 }
 
 fn by_ingress(a: &Attributes, referent: Referent, list: List<'_>) -> bool {
-    let classes = list("networking.k8s.io", "ingressclasses", "");
-    let ingresses = list("networking.k8s.io", "ingresses", &a.namespace);
+    let classes = list("networking.k8s.io", "ingressclasses", "", "");
+    let ingresses = list("networking.k8s.io", "ingresses", &a.namespace, &a.name);
     ingresses.iter().any(|ingress| our_class(ingress, &classes).is_some() && referent.is_named_by(ingress, &a.name))
 }
 
 fn by_gateway(a: &Attributes, list: List<'_>) -> bool {
-    let (classes, grants) = (list(GROUP, "gatewayclasses", ""), list(GROUP, "referencegrants", &a.namespace));
-    list(GROUP, "gateways", "").iter().any(|gateway| {
+    let classes = list(GROUP, "gatewayclasses", "", "");
+    let grants = list(GROUP, "referencegrants", &a.namespace, "Secret");
+    list(GROUP, "gateways", "", &a.name).iter().any(|gateway| {
         let own = meta::namespace(gateway);
         let is_its_class = |class: &Value| gateway["spec"]["gatewayClassName"] == meta::name(class);
         let is_target = |target: &Value| {
@@ -69,7 +71,7 @@ mod tests {
 
     use super::*;
 
-    fn list(_: &str, plural: &str, namespace: &str) -> Vec<Value> {
+    fn list(_: &str, plural: &str, namespace: &str, _: &str) -> Vec<Value> {
         let object = |namespace, name, spec| json!({"metadata": {"namespace": namespace, "name": name}, "spec": spec});
         let ingress =
             |class, secret| object("a", "i", json!({"ingressClassName": class, "tls": [{"secretName": secret}]}));

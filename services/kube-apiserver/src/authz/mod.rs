@@ -114,12 +114,15 @@ impl Authorizer {
     }
 
     /// Lists the cached objects of a resource, in any version. A new cache is empty, which allows less.
-    fn list(&self, group: &str, plural: &str, namespace: &str) -> Vec<Value> {
+    /// Those whose JSON lacks the text `part` are left out, which saves decoding them.
+    fn list(&self, group: &str, plural: &str, namespace: &str, part: &str) -> Vec<Value> {
         let registry = self.storage.registry();
         let any_version = || registry.custom().iter().find(|res| res.group() == group && res.plural() == plural);
         let Some(res) = registry.lookup(group, "v1", plural).or_else(any_version) else { return Vec::new() };
         let prefix = if namespace.is_empty() { String::new() } else { format!("{namespace}/") };
-        self.storage.cache(res).snapshot(&prefix).0.iter().map(|stored| stored.object()).collect()
+        let (all, _) = self.storage.cache(res).snapshot(&prefix);
+        let found = all.iter().filter(|stored| str::from_utf8(&stored.json).is_ok_and(|json| json.contains(part)));
+        found.map(|stored| stored.object()).collect()
     }
 
     /// Allows the request if any authorizer does.
@@ -127,7 +130,10 @@ impl Authorizer {
         if user.in_group("system:masters") {
             return Decision::Allow(String::new());
         }
-        if self.gateway && gateway::is_gateway(user) && gateway::allows(attributes, &|g, p, n| self.list(g, p, n)) {
+        if self.gateway
+            && gateway::is_gateway(user)
+            && gateway::allows(attributes, &|g, p, n, part| self.list(g, p, n, part))
+        {
             return Decision::Allow(String::new());
         }
         let node_reason = match NodeIdentity::of(user).filter(|_| self.node) {

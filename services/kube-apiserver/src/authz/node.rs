@@ -436,7 +436,7 @@ mod tests {
             authorize(&own, &request(verb, "", resource, "", name), &World).is_ok()
         };
         assert!(
-            may("system:kube-proxy:n1", "get", "nodes", "n1") && may("system:announcer:n1", "watch", "nodes", "n1")
+            may("system:kube-proxy:n1", "get", "nodes", "n1") && may("system:kube-proxy:n1", "watch", "nodes", "n1")
         );
         assert!(may("system:pod-network:n1", "patch", "nodes", "n1"));
         for (user, verb, resource, name) in [

@@ -95,7 +95,7 @@ pub fn conditions(schemas: &[Value], levels: &[Value], now: &str) -> Vec<Action>
 }
 
 pub async fn run(state: Shared) {
-    let Some(control) = state.limiter.flow_control() else { return };
+    let Some(control) = state.limiter.flow_control() else { return state.shutdown.wait().await };
     let rows = [state.resource(GROUP, "v1", "prioritylevelconfigurations"), state.resource(GROUP, "v1", "flowschemas")];
     let [Some(levels), Some(schemas)] = rows else { return };
     let caches = [levels, schemas].map(|res| state.storage.cache(res));

@@ -18,7 +18,7 @@ const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Announces this server and follows the others until shutdown.
 pub async fn run(state: Shared) {
-    let Some(address) = kubernetes_service::address(&state.config) else { return };
+    let Some(address) = kubernetes_service::address(&state.config) else { return state.shutdown.wait().await };
     let mut lease = None;
     loop {
         let round = async {
@@ -37,6 +37,9 @@ pub async fn run(state: Shared) {
 
 async fn renew(state: &State, address: IpAddr, lease: &mut Option<i64>) -> Result<(), ApiError> {
     let store = state.storage.store();
+    if store.is_disk_full().await {
+        return remove(state, address).await;
+    }
     let id = match *lease {
         Some(id) if store.keep_alive(id).await? => id,
         _ => *lease.insert(store.grant(TTL).await?),
@@ -53,17 +56,19 @@ async fn renew(state: &State, address: IpAddr, lease: &mut Option<i64>) -> Resul
 pub async fn withdraw(state: Shared) {
     state.shutdown.wait().await;
     let Some(address) = kubernetes_service::address(&state.config).filter(|_| state.is_started()) else { return };
-    let (store, key) = (state.storage.store(), key(&state, address));
-    let withdrawn = async {
-        if let Some(entry) = store.get(&key).await? {
-            // After a conflict the key belongs to this server's successor.
-            let _ = store.remove(&key, entry.mod_revision).await?;
-        }
-        kubernetes_service::reconcile(&Writer::new(&state)).await
-    };
-    if !matches!(tokio::time::timeout(WITHDRAW_TIMEOUT, withdrawn).await, Ok(Ok(()))) {
+    if !matches!(tokio::time::timeout(WITHDRAW_TIMEOUT, remove(&state, address)).await, Ok(Ok(()))) {
         tracing::warn!("this server stays an endpoint of the kubernetes Service until its lease expires");
     }
+}
+
+async fn remove(state: &State, address: IpAddr) -> Result<(), ApiError> {
+    let store = state.storage.store();
+    let key = key(state, address);
+    if let Some(entry) = store.get(&key).await? {
+        // After a conflict the key belongs to this server's successor.
+        let _ = store.remove(&key, entry.mod_revision).await?;
+    }
+    kubernetes_service::reconcile(&Writer::new(state)).await
 }
 
 fn key(state: &State, address: IpAddr) -> Vec<u8> {
@@ -76,7 +81,8 @@ pub(super) async fn addresses(state: &State, own: IpAddr) -> Result<Vec<IpAddr>,
     let prefix = store.master_leases();
     let entries = store.page(&prefix, "", 0, 0).await?.entries;
     let address = |entry: &etcd::Entry| str::from_utf8(entry.key.get(prefix.len()..)?).ok()?.parse().ok();
-    Ok(select(entries.iter().filter_map(address).collect(), own, state.shutdown.triggered()))
+    let is_leaving = state.shutdown.triggered() || store.is_disk_full().await;
+    Ok(select(entries.iter().filter_map(address).collect(), own, is_leaving))
 }
 
 fn select(mut announced: Vec<IpAddr>, own: IpAddr, is_leaving: bool) -> Vec<IpAddr> {

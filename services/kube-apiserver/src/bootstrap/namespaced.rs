@@ -109,7 +109,7 @@ const ROLES: &[Role] = &[
             "system:machined",
             &[
                 r(&["create", "delete", "list"], CORE, &["secrets"]),
-                r(&["create", "get", "patch"], &["coordination.k8s.io"], &["leases"]),
+                r(&["create", "get", "list", "patch", "watch"], &["coordination.k8s.io"], &["leases"]),
             ],
         )
     },

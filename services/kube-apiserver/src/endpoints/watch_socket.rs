@@ -3,6 +3,7 @@
 use crate::transport::body::{Request, Response, full};
 use api_resources::errors::ApiError;
 use bytes::Bytes;
+use daemon::task;
 use futures_util::{SinkExt, Stream, StreamExt};
 use http::header::{CONNECTION, HeaderValue, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
 use http::{HeaderMap, StatusCode};
@@ -30,14 +31,14 @@ where
     let accept = derive_accept_key(key.as_bytes());
     let protocol = protocol(request.headers());
     let upgrade = hyper::upgrade::on(&mut request);
-    tokio::spawn(async move {
+    tokio::spawn(task::isolated(async move {
         match upgrade.await {
             Ok(io) => {
                 send(WebSocketStream::from_raw_socket(TokioIo::new(io), Role::Server, None).await, chunks, binary).await
             }
             Err(error) => tracing::debug!(%error, "connection upgrade failed"),
         }
-    });
+    }));
     let mut response = Response::new(full(Bytes::new()));
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     let headers = response.headers_mut();

@@ -28,6 +28,7 @@ use crate::user::UserInfo;
 use api_resources::strategy::flow_defaults;
 use arc_swap::ArcSwap;
 use classify::FlowSchema;
+use daemon::task;
 use http::{HeaderMap, HeaderValue};
 use metrics::Counts;
 use parking_lot::Mutex;
@@ -350,10 +351,10 @@ impl Drop for Ticket {
         let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| !additional_latency.is_zero()) else {
             return release();
         };
-        runtime.spawn(async move {
+        runtime.spawn(task::isolated(async move {
             tokio::time::sleep(additional_latency).await;
             release();
-        });
+        }));
     }
 }
 

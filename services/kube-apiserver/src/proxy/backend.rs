@@ -2,8 +2,11 @@
 //! connection, so that it can be upgraded.
 
 use crate::config::Config;
+use crate::node_certificate::NodeCertificate;
+use crate::storage::Storage;
 use crate::transport::body::{Body, full};
 use api_resources::errors::ApiError;
+use daemon::task;
 use daemon::web::{self, LenientEof};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
@@ -37,7 +40,8 @@ pub struct Endpoint {
 }
 
 pub struct Backends {
-    kubelet: Option<daemon::tls::ClientTls>,
+    /// The storage tells which kubelets are revoked.
+    kubelet: Option<(daemon::tls::ClientTls, Storage)>,
     unverified: TlsConnector,
 }
 
@@ -49,10 +53,10 @@ pub struct Connection {
 
 impl Backends {
     /// Loads the kubelet client certificate and CA bundle.
-    pub fn new(config: &Config) -> Result<Self, daemon::tls::TlsError> {
+    pub fn new(config: &Config, storage: &Storage) -> Result<Self, daemon::tls::TlsError> {
         let identity = config.kubelet_client_certificate.as_deref().zip(config.kubelet_client_key.as_deref());
         let kubelet = match &config.kubelet_certificate_authority {
-            Some(ca) => Some(daemon::tls::client_tls(ca, identity, &[b"http/1.1"])?),
+            Some(ca) => Some((daemon::tls::client_tls(ca, identity, &[b"http/1.1"])?, storage.clone())),
             None => None,
         };
         daemon::tls::install_provider();
@@ -72,15 +76,21 @@ impl Backends {
                 Scheme::Https => self.unverified.clone(),
                 Scheme::Kubelet(_) => {
                     let missing = "kubelets cannot be reached without --kubelet-certificate-authority";
-                    TlsConnector::from(self.kubelet.as_ref().ok_or(missing)?.current())
+                    TlsConnector::from(self.kubelet.as_ref().ok_or(missing)?.0.current())
                 }
             };
             let name = ServerName::IpAddress(endpoint.address.into());
             let stream = tls.connect(name, tcp).await.map_err(|e| format!("tls to {peer}: {e}"))?;
             if let Scheme::Kubelet(node) = &endpoint.scheme {
                 let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-                check_kubelet(chain.first().map_or(&[], AsRef::as_ref), node)
-                    .map_err(|e| format!("tls to {peer}: {e}"))?;
+                let leaf: &[u8] = chain.first().map_or(&[], AsRef::as_ref);
+                check_kubelet(leaf, node).map_err(|e| format!("tls to {peer}: {e}"))?;
+                if let Some((certificate, (_, storage))) = NodeCertificate::new(node, leaf).zip(self.kubelet.as_ref()) {
+                    certificate
+                        .check(storage)
+                        .await
+                        .map_err(|e| format!("tls to {peer}: checking for revocation: {e}"))?;
+                }
             }
             start_http(stream, peer).await
         };
@@ -118,11 +128,11 @@ where
 {
     let (sender, connection) =
         web::http1().handshake(TokioIo::new(LenientEof(stream))).await.map_err(|e| format!("http to {peer}: {e}"))?;
-    tokio::spawn(async move {
+    tokio::spawn(task::isolated(async move {
         if let Err(error) = connection.with_upgrades().await {
             tracing::debug!(%peer, %error, "backend connection failed");
         }
-    });
+    }));
     Ok(Connection { sender, host: peer.to_string() })
 }
 

@@ -7,6 +7,7 @@ use super::spdy::{Decoder, Encoder, Frame};
 use crate::transport::websocket;
 use api_resources::errors::ApiError;
 use bytes::Bytes;
+use daemon::task;
 use futures_util::{SinkExt, StreamExt};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
@@ -177,7 +178,7 @@ where
     let (accepted, may_send) = oneshot::channel();
     let names = Channels::new(streams);
     let pongs = sender.clone();
-    let writer = tokio::spawn(write_all(to_kubelet, queue));
+    let writer = tokio::spawn(task::isolated(write_all(to_kubelet, queue)));
     let reading = async {
         if may_send.await.is_ok() {
             forward(from_client, &names, sender).await;

@@ -4,6 +4,7 @@ use super::backend::{Backends, Connection, Endpoint};
 use crate::transport::body::{Request, Response, full};
 use crate::transport::{body, websocket};
 use api_resources::errors::ApiError;
+use daemon::task;
 use http::header::{CONNECTION, HeaderName, HeaderValue, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
 use http::{HeaderMap, Method, StatusCode};
 use http_body_util::BodyExt;
@@ -45,10 +46,10 @@ pub async fn exchange(
     let mut response = backend.send(outbound).await?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let server = hyper::upgrade::on(&mut response);
-        tokio::spawn(async move {
+        tokio::spawn(task::isolated(async move {
             join(client, server).await;
             drop(backend);
-        });
+        }));
     }
     let (parts, body) = response.into_parts();
     Ok(Response::from_parts(parts, body.map_err(|e| -> body::StreamError { Box::new(e) }).boxed_unsync()))

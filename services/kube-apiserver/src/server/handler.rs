@@ -179,7 +179,7 @@ async fn chain(
         return Ok(too_many_requests(request_state.class.as_ref()));
     };
     if needs_authorization {
-        authorize(&call, &request)?;
+        authorize(&call, &peer, &request)?;
     }
     let a = call.attributes();
     if let Some(server) = call.state.aggregator.route(a) {
@@ -286,6 +286,12 @@ fn too_many_requests(class: Option<&Arc<Classification>>) -> Response {
 }
 
 async fn authenticate(state: &Shared, peer: &Peer, headers: &HeaderMap, path: &str) -> Result<Caller, ApiError> {
+    // Health checks must not wait for the store.
+    if let Some(node) = peer.node.as_ref().filter(|_| !routes::is_public(path)) {
+        node.check(&state.storage)
+            .await
+            .inspect_err(|_| state.metrics.record_authentication(AuthenticationResult::Error))?;
+    }
     let (attempt, result) = match authn::authenticate(&state.authenticator(), peer, headers).await {
         Ok(Some(caller)) => (AuthenticationResult::Success, Ok(caller)),
         Ok(None) if state.authenticators.allows_anonymous(path, routes::is_public(path)) => {
@@ -351,7 +357,7 @@ async fn impersonate(call: &mut Call) -> Result<bool, ApiError> {
     Ok(true)
 }
 
-fn authorize(call: &Call, request: &Request) -> Result<(), ApiError> {
+fn authorize(call: &Call, peer: &Peer, request: &Request) -> Result<(), ApiError> {
     let attributes = call.attributes();
     let decision = call.state.authorizer.authorize(&call.user, attributes);
     if let Some(record) = &call.audit {
@@ -362,6 +368,10 @@ fn authorize(call: &Call, request: &Request) -> Result<(), ApiError> {
     }
     if let Decision::Deny(reason) = decision {
         return Err(authz::forbidden(&call.user, attributes, &reason));
+    }
+    if attributes.path.is_none() {
+        // An administrator may have opened resources to anonymous clients.
+        peer.pass.admit();
     }
     // A WebSocket handshake is a GET, but running a command must require more than read access.
     let upgrade = request.headers().contains_key(http::header::UPGRADE);

@@ -112,7 +112,9 @@ async fn checks(call: &Call, which: &str) -> Vec<Check> {
     let reached = |milestone: Milestone| if milestone.is_reached(state) { Ok(()) } else { Err("not finished".into()) };
     let mut checks: Vec<Check> = vec![("ping", Ok(())), ("log", Ok(())), ("etcd", store.clone())];
     if which == "readyz" {
-        checks.push(("etcd-readiness", store));
+        let is_disk_full = tokio::time::timeout(ETCD_TIMEOUT, state.storage.store().is_disk_full());
+        let is_disk_full = store.is_ok() && is_disk_full.await == Ok(true);
+        checks.push(("etcd-readiness", if is_disk_full { Err(store_api::DISK_FULL.into()) } else { store }));
     }
     if let Some(health) = state.storage.encryption().health().await {
         checks.push(("kms-providers", health.map_err(|e| e.to_string())));

@@ -5,11 +5,13 @@ use super::handler;
 use super::long_running::{Bearer, LongRunning};
 use super::timeouts::TimeoutStream;
 use crate::authn::Peer;
+use crate::authz::node_identity::NodeIdentity;
+use crate::node_certificate::NodeCertificate;
 use crate::state::Shared;
 use crate::transport::body::Request;
 use daemon::accept::Connection;
 use daemon::secure_serving::{ClientCertificate, SecureServing};
-use daemon::socket::AbortHandle;
+use daemon::socket::{AbortHandle, Listener};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
@@ -32,16 +34,16 @@ pub async fn serve(state: Shared, long_running: Arc<LongRunning>, listener: TcpL
     let closing = state.closing.clone();
     let tracker = tokio_util::task::TaskTracker::new();
     let connections = tracker.clone();
-    tls.accept(listener, closing, move |stream, address, verdicts| {
-        let (state, connections) = (state.clone(), connections.clone());
-        connections.track_future(connection(state, long_running.clone(), stream, address, verdicts))
+    tls.accept(Listener::busy(listener), closing, move |stream, address, verdicts| {
+        connections.track_future(until_revoked(state.clone(), long_running.clone(), stream, address, verdicts))
     })
     .await;
     tracker.close();
     let _ = tokio::time::timeout(DRAIN_TIMEOUT, tracker.wait()).await;
 }
 
-async fn connection(
+/// Identifies the client and serves it, unless it is a node whose certificate gets revoked.
+async fn until_revoked(
     state: Shared,
     long_running: Arc<LongRunning>,
     stream: Connection,
@@ -50,8 +52,20 @@ async fn connection(
 ) {
     // A socket that is bound to `::` shows IPv4 clients as mapped addresses.
     let address = SocketAddr::new(address.ip().to_canonical(), address.port());
-    let peer = Peer::new(address, &as_client, &as_proxy, &state.config.front_proxy);
-    let is_stranger = as_client.refusal().is_some() && !peer.is_front_proxy;
+    let mut peer = Peer::new(address, stream.get_ref().0.pass(), &as_client, &as_proxy, &state.config.front_proxy);
+    let node = peer.user.as_deref().and_then(NodeIdentity::of).zip(as_client.verified());
+    let node = node.and_then(|(identity, der)| NodeCertificate::new(identity.node, der)).map(Arc::new);
+    peer.node.clone_from(&node);
+    let revoked = async {
+        node?.revoked(&state.storage).await;
+        Some(())
+    };
+    tokio::select! { () = connection(state.clone(), long_running, stream, peer) => {}, Some(()) = revoked => {} }
+}
+
+async fn connection(state: Shared, long_running: Arc<LongRunning>, stream: Connection, peer: Peer) {
+    let address = peer.address;
+    let has_bad_certificate = peer.refusal.is_some() && !peer.is_front_proxy;
     let closing = state.closing.clone();
     let abort = stream.get_ref().0.abort_handle();
     let activity = Activity::opened();
@@ -64,13 +78,16 @@ async fn connection(
         let (long_running, refused) = (long_running.clone(), refused.clone());
         let running = activity.begin(request.version());
         async move {
+            let pass = peer.pass.clone();
+            pass.count_request();
             let mut response = handler::handle(state.clone(), peer, request).await;
             // Only with a new connection can the client's retry reach another server.
-            if matches!(response.status().as_u16(), 429 | 503) && state.storage.is_cut_off() {
+            let is_ill = || state.storage.is_cut_off() || state.storage.store().was_disk_full();
+            if matches!(response.status().as_u16(), 429 | 500 | 503) && is_ill() {
                 refused.notify_one();
             }
             // Likewise, only a new connection brings a renewed certificate.
-            if is_stranger && response.status() == http::StatusCode::UNAUTHORIZED {
+            if (has_bad_certificate && response.status() == http::StatusCode::UNAUTHORIZED) || pass.is_half_spent() {
                 refused.notify_one();
             }
             let upgraded = response.status() == http::StatusCode::SWITCHING_PROTOCOLS;

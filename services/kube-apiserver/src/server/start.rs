@@ -23,6 +23,7 @@ use crate::tokens::Tokens;
 use api_resources::registry::Registry;
 use daemon::backoff::Backoff;
 use daemon::secure_serving::SecureServing;
+use daemon::task;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,6 +39,7 @@ const REQUIRED_CACHES: &[(&str, &str, &str)] = &[
     ("", "v1", "pods"),
     ("", "v1", "nodes"),
     ("", "v1", "persistentvolumes"),
+    ("coordination.k8s.io", "v1", "leases"),
 ];
 
 /// Time for the nodes to learn that this server is no endpoint of the kubernetes Service any more.
@@ -60,15 +62,20 @@ async fn run_process(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::O
     let long_running = Arc::new(LongRunning::default());
     let state = build(config, shutdown)?;
     tracing::info!(address = %listener.local_addr()?, store = ?state.config.etcd_servers, "serving");
-    tokio::spawn(compactor::run(
-        state.storage.store().clone(),
-        state.config.etcd_compaction_interval,
-        state.shutdown.clone(),
+    tokio::spawn(task::lasting(
+        "compactor",
+        compactor::run(state.storage.store().clone(), state.config.etcd_compaction_interval, state.shutdown.clone()),
     ));
-    tokio::spawn(apiextensions::run(state.definitions.clone(), state.shutdown.clone()));
-    tokio::spawn(aggregator::controller::run(state.aggregator.clone(), state.storage.clone(), state.config.clone()));
-    tokio::spawn(become_ready(state.clone()));
-    tokio::spawn(long_running::run(state.clone(), long_running.clone()));
+    tokio::spawn(task::lasting(
+        "CRD controller",
+        apiextensions::run(state.definitions.clone(), state.shutdown.clone()),
+    ));
+    tokio::spawn(task::lasting(
+        "aggregator",
+        aggregator::controller::run(state.aggregator.clone(), state.storage.clone(), state.config.clone()),
+    ));
+    tokio::spawn(task::finite("bootstrap", become_ready(state.clone())));
+    tokio::spawn(task::lasting("token recheck", long_running::run(state.clone(), long_running.clone())));
     let withdrawn = bootstrap::master_leases::withdraw(state.clone());
     tokio::join!(listener::serve(state, long_running, listener, tls), withdrawn);
     tracing::info!("stopped");
@@ -90,10 +97,10 @@ fn build(config: Config, shutdown: daemon::Shutdown) -> Result<Shared, daemon::F
     let event_ttl = i64::try_from(config.event_ttl.as_secs()).unwrap_or(i64::MAX);
     let encryption = Encryption::new(&config)?;
     if config.encryption_provider_config_automatic_reload {
-        tokio::spawn(encryption.clone().watch(shutdown.clone()));
+        tokio::spawn(task::finite("encryption reload", encryption.clone().watch(shutdown.clone())));
     }
     let authenticators = ExternalAuthenticators::new(&config)?;
-    tokio::spawn(authenticators.clone().watch(shutdown.clone()));
+    tokio::spawn(task::finite("authentication reload", authenticators.clone().watch(shutdown.clone())));
     let builtin = Registry::with_beta(|res| {
         config.runtime_config.serves(&config.feature_gates, &res.api_version(), res.plural())
     });
@@ -106,7 +113,7 @@ fn build(config: Config, shutdown: daemon::Shutdown) -> Result<Shared, daemon::F
         )),
         tokens: Tokens::new(&config)?,
         authenticators,
-        backends: Backends::new(&config)?,
+        backends: Backends::new(&config, &storage)?,
         aggregator: Arc::default(),
         allocators: Allocators::new(&config)?,
         admission: AdmissionConfiguration::read(config.admission_control_config_file.as_deref())?,
@@ -127,7 +134,7 @@ fn delayed(shutdown: &daemon::Shutdown, config: &Config, storage: &Storage) -> d
     let (close, closing) = daemon::Shutdown::pair();
     let (shutdown, storage) = (shutdown.clone(), storage.clone());
     let (delay, own) = (config.shutdown_delay_duration, config.address().map(|address| address.ip().to_string()));
-    tokio::spawn(async move {
+    tokio::spawn(task::finite("shutdown delay", async move {
         shutdown.wait().await;
         let endpoints =
             storage.builtin("", "v1", "endpoints").and_then(|res| storage.peek(res, "default", "kubernetes"));
@@ -136,7 +143,7 @@ fn delayed(shutdown: &daemon::Shutdown, config: &Config, storage: &Storage) -> d
         let has_peers = addresses.any(|address| address["ip"].as_str() != own.as_deref());
         tokio::time::sleep(if has_peers { delay.max(WITHDRAWAL_DELAY) } else { delay }).await;
         close.trigger();
-    });
+    }));
     closing
 }
 
@@ -154,15 +161,15 @@ async fn become_ready(state: Shared) {
         tracing::warn!(%error, "failed to create bootstrap objects; retrying");
         tokio::time::sleep(backoff.next_delay()).await;
     }
-    tokio::spawn(bootstrap::api_services::run(state.clone()));
+    tokio::spawn(task::lasting("APIService registration", bootstrap::api_services::run(state.clone())));
     while let Err(error) = state.definitions.refresh().await {
         tracing::warn!(%error, "failed to load CustomResourceDefinitions; retrying");
         tokio::time::sleep(backoff.next_delay()).await;
     }
-    tokio::spawn(bootstrap::flowcontrol::run(state.clone()));
-    tokio::spawn(bootstrap::identity::run(state.clone()));
-    tokio::spawn(bootstrap::master_leases::run(state.clone()));
-    tokio::spawn(bootstrap::restore::run(state.clone()));
+    tokio::spawn(task::lasting("flow control", bootstrap::flowcontrol::run(state.clone())));
+    tokio::spawn(task::lasting("identity lease", bootstrap::identity::run(state.clone())));
+    tokio::spawn(task::lasting("endpoint reconciler", bootstrap::master_leases::run(state.clone())));
+    tokio::spawn(task::lasting("bootstrap objects", bootstrap::restore::run(state.clone())));
     state.ready.store(true, Ordering::Release);
     tracing::info!("ready");
 }

@@ -6,6 +6,7 @@
 
 use super::codec::Stored;
 use super::etcd::RangeSummary;
+use super::weight::Weights;
 use api_resources::protobuf;
 use api_resources::resource::Resource;
 use bytes::Bytes;
@@ -176,6 +177,7 @@ pub struct Cache {
     items: BTreeMap<String, Arc<Stored>>,
     /// Total size of the objects' JSON.
     bytes: u64,
+    weights: Weights,
     history: VecDeque<Arc<Event>>,
     /// Cursor of the oldest event in the history.
     first: u64,
@@ -192,6 +194,8 @@ impl Cache {
     pub fn reset(&mut self, items: impl IntoIterator<Item = (String, Arc<Stored>)>, revision: i64) {
         self.items = items.into_iter().collect();
         self.bytes = self.items.values().map(|object| object.json.len() as u64).sum();
+        self.weights = Weights::default();
+        self.items.values().for_each(|object| self.weights.add(object));
         self.revision = revision;
         self.clear_history();
     }
@@ -210,12 +214,17 @@ impl Cache {
         self.bytes += object.json.len() as u64;
         let previous = self.items.insert(key, object.clone());
         self.bytes -= previous.as_ref().map_or(0, |old| old.json.len() as u64);
+        self.weights.add(&object);
+        if let Some(old) = &previous {
+            self.weights.remove(old);
+        }
         self.push(Event::new(revision, Some(object), previous, now, self.held.clone()));
     }
 
     pub fn remove(&mut self, key: &str, revision: i64, now: Instant) {
         if let Some(previous) = self.items.remove(key) {
             self.bytes -= previous.json.len() as u64;
+            self.weights.remove(&previous);
             self.push(Event::new(revision, None, Some(previous), now, self.held.clone()));
         }
         self.advance(revision);
@@ -277,6 +286,10 @@ impl Cache {
     /// Returns the total size of the objects' JSON.
     pub fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    pub fn weight(&self, namespace: &str) -> usize {
+        self.weights.of(namespace)
     }
 
     /// The objects whose key starts with `prefix`, in key order.

@@ -9,6 +9,7 @@ use super::{Stats, keys};
 use api_resources::errors::ApiError;
 use api_resources::resource::Resource;
 use daemon::backoff::Backoff;
+use daemon::task;
 use futures_util::future::try_join_all;
 use parking_lot::RwLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -79,7 +80,8 @@ impl Cacher {
             progress: RwLock::default(),
         });
         let (weak, stopped) = (Arc::downgrade(&cacher), cacher.stopped.clone());
-        tokio::spawn(async move {
+        let name = format!("watch cache: {}", cacher.resource().plural());
+        tokio::spawn(task::finite(&name, async move {
             stopped.run_until_cancelled(list_and_watch(weak.clone())).await;
             // Done here rather than in `stop`, where it would race with a list that marks the cache ready.
             if let Some(cacher) = weak.upgrade() {
@@ -87,7 +89,7 @@ impl Cacher {
                 cacher.ended.store(true, Ordering::Release);
                 cacher.revision.send_modify(|_| {});
             }
-        });
+        }));
         cacher
     }
 
@@ -166,6 +168,11 @@ impl Cacher {
 
     pub fn len(&self) -> usize {
         self.cache.read().len()
+    }
+
+    /// Returns what a namespace's objects [weigh](super::weight::weigh) together.
+    pub fn weight(&self, namespace: &str) -> usize {
+        self.cache.read().weight(namespace)
     }
 
     pub fn stats(&self) -> Stats {

@@ -9,7 +9,7 @@ const KEY: &[u8] = b"compact_rev_key";
 
 pub async fn run(store: Store, interval: Duration, shutdown: daemon::Shutdown) {
     if interval.is_zero() {
-        return;
+        return shutdown.wait().await;
     }
     let (mut version, mut revision) = (0, 0);
     loop {

@@ -10,6 +10,7 @@ use api_resources::resource::Resource;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use store_api::etcdserverpb as pb;
 use store_api::etcdserverpb::kv_client::KvClient;
@@ -97,6 +98,7 @@ pub struct Store {
     root: Arc<str>,
     lease: Arc<Mutex<Option<(i64, Instant)>>>,
     metrics: Arc<EtcdMetrics>,
+    was_disk_full: Arc<AtomicBool>,
 }
 
 impl Store {
@@ -121,6 +123,7 @@ impl Store {
             root: config.etcd_prefix.trim_end_matches('/').into(),
             lease: Arc::default(),
             metrics: Arc::default(),
+            was_disk_full: Arc::default(),
         })
     }
 
@@ -201,6 +204,20 @@ impl Store {
         let mut member = self.maintenance.clone();
         let status = with_timeout(member.status(pb::StatusRequest {})).await?;
         Ok(progress_is_ordered(&status.version))
+    }
+
+    /// Returns true if the member reports a full disk. An alarm does not count: it holds for all members alike.
+    pub async fn is_disk_full(&self) -> bool {
+        let mut member = self.maintenance.clone();
+        let status = with_timeout(member.status(pb::StatusRequest {})).await;
+        let is_full = status.is_ok_and(|status| status.errors.iter().any(|error| error == store_api::DISK_FULL));
+        self.was_disk_full.store(is_full, Ordering::Relaxed);
+        is_full
+    }
+
+    /// Returns the last answer of [`Self::is_disk_full`], which the endpoint reconciler asks every few seconds.
+    pub fn was_disk_full(&self) -> bool {
+        self.was_disk_full.load(Ordering::Relaxed)
     }
 
     /// Up to `limit` entries (0: all) from `start` on, below `prefix`, as of `revision` (0: newest).

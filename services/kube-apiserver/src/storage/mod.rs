@@ -21,6 +21,7 @@ mod pending_writes;
 mod resources;
 mod revisions;
 pub mod selection;
+pub mod weight;
 
 use api_resources::custom::Custom;
 use api_resources::errors::ApiError;

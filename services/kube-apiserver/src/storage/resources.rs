@@ -5,6 +5,7 @@ use api_resources::errors::ApiError;
 use api_resources::registry::Registry;
 use api_resources::resource::Resource;
 use arc_swap::Guard;
+use daemon::task;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -45,7 +46,7 @@ impl Storage {
             let current = registry.lookup(res.group(), res.version(), res.plural());
             let kept = res.custom.is_none() || current.is_some_and(|current| Arc::ptr_eq(current, res));
             if !kept {
-                tokio::spawn(cacher.clone().retire());
+                tokio::spawn(task::isolated(cacher.clone().retire()));
             }
             kept
         });

@@ -6,6 +6,7 @@
 
 use super::channel::Channel;
 use super::etcd::{StoreError, require_leader, with_timeout};
+use daemon::task;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use store_api::etcdserverpb as pb;
@@ -55,7 +56,7 @@ impl RevisionReader {
         };
         if spawn_task {
             // A separate task, so that cancelling this caller does not strand the others.
-            tokio::spawn(drain_queue(self.kv.clone(), self.queue.clone()));
+            tokio::spawn(task::finite("revision reads", drain_queue(self.kv.clone(), self.queue.clone())));
         }
         receiver.await.unwrap_or_else(|_| Err(StoreError::Unavailable("the server is shutting down".into())))
     }

@@ -5,6 +5,7 @@ use api_resources::errors::ApiError;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use daemon::task;
 use futures_util::{SinkExt, StreamExt};
 use http::header::{
     CONNECTION, HeaderValue, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION,
@@ -97,7 +98,7 @@ where
         },
     };
     let (response, socket) = accept(request, protocol.as_deref())?;
-    tokio::spawn(async move {
+    tokio::spawn(task::isolated(async move {
         let Ok(mut socket) = socket.await else { return };
         while let Some(chunk) = chunks.next().await {
             let message = match chunk {
@@ -110,7 +111,7 @@ where
             }
         }
         let _ = socket.send(close_message()).await;
-    });
+    }));
     Ok(response)
 }
 

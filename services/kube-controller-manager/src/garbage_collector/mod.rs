@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use apimachinery::meta;
 use client::{Change, Client, DeleteParams, Patch, Resource, WorkQueue};
+use daemon::task;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tracing::{debug, info};
@@ -72,7 +73,7 @@ pub async fn run(context: Context) {
     // Build the graph while the informers list, but start the workers only afterwards. Otherwise every owner that is
     // not listed yet would cost a request.
     let feeder = Arc::clone(&collector);
-    tokio::spawn(async move {
+    tokio::spawn(task::lasting("ownership graph", async move {
         while let Some((_, change)) = changes.recv().await {
             let work = {
                 let mut graph = feeder.graph.lock();
@@ -83,7 +84,7 @@ pub async fn run(context: Context) {
             };
             feeder.enqueue(work);
         }
-    });
+    }));
     let deadline = tokio::time::Instant::now() + INITIAL_SYNC_TIMEOUT;
     for informer in collector.resources.watched() {
         if tokio::time::timeout_at(deadline, informer.synced()).await.is_err() {

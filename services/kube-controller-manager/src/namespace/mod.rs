@@ -9,6 +9,7 @@ use std::time::Duration;
 use apimachinery::{meta, tree};
 use client::resource::{NAMESPACES, PODS};
 use client::{Change, Client, DeleteParams, Informer, ListParams, Resource, WorkQueue};
+use daemon::task;
 use jiff::Timestamp;
 use serde_json::Value;
 
@@ -49,7 +50,7 @@ pub async fn run(context: Context) {
     // Any deleted object can be the last one in a terminating namespace.
     let (mut removals, namespaces, to) =
         (controller.resources.subscribe(), controller.namespaces.clone(), queue.clone());
-    tokio::spawn(async move {
+    tokio::spawn(task::lasting("namespace content", async move {
         while let Some((_, change)) = removals.recv().await {
             let Change::Deleted(object) = change else { continue };
             let name = meta::namespace(&object);
@@ -57,7 +58,7 @@ pub async fn run(context: Context) {
                 to.add(name.to_owned());
             }
         }
-    });
+    }));
     worker::run("namespace", queue, WORKERS, |name| sync(&controller, name)).await;
 }
 

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use apimachinery::meta;
 use client::{Change, Client, Informer, WorkQueue};
+use daemon::task;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -79,7 +80,7 @@ pub async fn run(context: Context) {
         Change::Applied { new, .. } => this.queue.add(meta::key(&new)),
     });
     let (mut changes, this) = (controller.resources.subscribe(), Arc::clone(&controller));
-    tokio::spawn(async move {
+    tokio::spawn(task::lasting("quota usage", async move {
         while let Some((resource, change)) = changes.recv().await {
             let namespace = meta::namespace(change.object()).to_owned();
             if !namespace.is_empty() && concerns_quotas(resource.group, resource.plural, &change) {
@@ -91,7 +92,7 @@ pub async fn run(context: Context) {
                 }
             }
         }
-    });
+    }));
     worker::run("resourcequota", controller.queue.clone(), 5, |key| sync(&controller, key)).await;
 }
 
@@ -128,11 +129,11 @@ impl Controller {
             return;
         }
         let this = Arc::clone(self);
-        tokio::spawn(async move {
+        tokio::spawn(task::isolated(async move {
             tokio::time::sleep(COALESCE_DELAY).await;
             this.coalescing.lock().remove(&key);
             this.queue.add(key);
-        });
+        }));
     }
 }
 

@@ -55,6 +55,7 @@ impl History {
         let surroundings = Surroundings {
             node: Node { addresses: local_addresses().into(), zone: world.zone.to_owned(), ..Node::default() },
             service_cidrs: ranges(true, CLUSTER_IPS),
+            configured_service_cidrs: ranges(true, CLUSTER_IPS),
             local_addresses: local_addresses().into(),
         };
         let tables = FAMILIES.map(|(family, _)| {

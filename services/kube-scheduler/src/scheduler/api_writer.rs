@@ -11,6 +11,7 @@ use std::time::Duration;
 use apimachinery::time;
 use client::resource::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS};
 use client::{Client, DeleteParams, Error, EventQueue, EventRecorder, Patch};
+use daemon::task;
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::AbortHandle;
@@ -135,7 +136,7 @@ impl ApiWriter {
     /// Binds a pod to the node that it names.
     pub fn bind(&self, pod: Arc<Pod>) {
         let this = self.clone();
-        tokio::spawn(async move {
+        tokio::spawn(task::finite("binding", async move {
             match with_permit(&this.requests, || this.run_bind(&pod)).await {
                 Ok(()) => {
                     this.complete(Completion::Bound { pod: Arc::clone(&pod) });
@@ -147,7 +148,7 @@ impl ApiWriter {
                     this.complete(Completion::BindingFailed { pod, reason: error.to_string(), is_pod_deleted });
                 }
             }
-        });
+        }));
     }
 
     async fn run_bind(&self, pod: &Pod) -> Result<(), BindError> {
@@ -196,7 +197,7 @@ impl ApiWriter {
             }
             with_permit(&this.requests, || this.patch_status(&pod, &patch)).await;
         };
-        tokio::spawn(write).abort_handle()
+        tokio::spawn(task::isolated(write)).abort_handle()
     }
 
     async fn patch_status(&self, pod: &Pod, patch: &Patch) {
@@ -216,7 +217,7 @@ impl ApiWriter {
         failure: SchedulingFailure,
     ) {
         let (this, pod) = (self.clone(), Arc::clone(pod));
-        tokio::spawn(async move {
+        tokio::spawn(task::finite("preemption", async move {
             let deleted = with_permit(&this.preemptions, || this.delete_victims(&pod, &candidate)).await;
             let uid = Arc::clone(&pod.uid);
             this.complete(Completion::VictimsDeleted { uid, unschedulable_plugins, failure });
@@ -224,7 +225,7 @@ impl ApiWriter {
                 let message = format!("Preempted by pod {} on node {}", pod.uid, victim.node_name);
                 this.record_event(&pod.spec.scheduler_name, victim, "Normal", "Preempted", message);
             }
-        });
+        }));
     }
 
     /// Clears displaced nominations, then deletes the victims. Returns for each victim whether this call deleted it.
@@ -263,7 +264,7 @@ impl ApiWriter {
     /// Writes the volumes that were selected for a pod's claims.
     pub fn write_volumes(&self, pod: &Arc<Pod>, pod_volumes: &PodVolumes) {
         let (this, pod, pod_volumes) = (self.clone(), Arc::clone(pod), pod_volumes.clone());
-        tokio::spawn(async move {
+        tokio::spawn(task::finite("volume binding", async move {
             match with_permit(&this.requests, || this.patch_volumes(&pod, &pod_volumes)).await {
                 Ok(()) => this.complete(Completion::VolumesWritten { uid: Arc::clone(&pod.uid) }),
                 Err(error) => {
@@ -271,7 +272,7 @@ impl ApiWriter {
                     this.complete(Completion::BindingFailed { pod, reason, is_pod_deleted: false });
                 }
             }
-        });
+        }));
     }
 
     async fn patch_volumes(&self, pod: &Pod, pod_volumes: &PodVolumes) -> Result<(), Error> {
@@ -296,7 +297,7 @@ impl ApiWriter {
     /// Writes the allocations of a pod's resource claims and reserves the claims for the pod.
     pub fn write_claims(&self, pod: &Arc<Pod>, reservations: &[Reservation]) {
         let (this, pod, reservations) = (self.clone(), Arc::clone(pod), reservations.to_vec());
-        tokio::spawn(async move {
+        tokio::spawn(task::finite("claim reservation", async move {
             for reservation in &reservations {
                 if let Err(error) = with_permit(&this.requests, || this.reserve(&pod, reservation)).await {
                     let reason = format!("reserving devices: {error}");
@@ -304,7 +305,7 @@ impl ApiWriter {
                 }
             }
             this.complete(Completion::ClaimsWritten { uid: Arc::clone(&pod.uid) });
-        });
+        }));
     }
 
     async fn reserve(&self, pod: &Pod, reservation: &Reservation) -> Result<(), ReservationError> {
@@ -326,7 +327,7 @@ impl ApiWriter {
     /// Deallocates claims that no other pod uses.
     pub fn deallocate_claims(&self, pod: &Arc<Pod>, claims: Vec<ClaimKey>) {
         let (this, pod) = (self.clone(), Arc::clone(pod));
-        tokio::spawn(async move {
+        tokio::spawn(task::isolated(async move {
             for (namespace, name) in &claims {
                 match with_permit(&this.requests, || this.deallocate(&pod, namespace, name)).await {
                     Ok(()) => {}
@@ -334,7 +335,7 @@ impl ApiWriter {
                     Err(error) => warn!(claim = format!("{namespace}/{name}"), %error, "cannot deallocate a claim"),
                 }
             }
-        });
+        }));
     }
 
     async fn deallocate(&self, pod: &Pod, namespace: &str, name: &str) -> Result<(), Error> {

@@ -5,6 +5,7 @@ use client::follow::{Delta, follow};
 use client::resource::{
     NAMESPACES, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, REPLICASETS, Resource, SERVICES,
 };
+use daemon::task;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -80,7 +81,7 @@ pub fn start(client: &Client) -> (mpsc::Receiver<Update>, JoinSet<()>, usize) {
     let mut tasks = JoinSet::new();
     macro_rules! watch {
         ($($resource:expr, $field_selector:expr, $update:expr;)*) => {
-            $(tasks.spawn(follow(client.clone(), $resource, $field_selector, sender.clone(), $update));)*
+            $(tasks.spawn(task::lasting(&format!("watch: {}", $resource.plural), follow(client.clone(), $resource, $field_selector, sender.clone(), $update)));)*
         };
     }
     watch! {

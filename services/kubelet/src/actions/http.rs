@@ -6,6 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::task;
 use daemon::web::{self, LenientEof};
 use http::header::{
     ACCEPT, AUTHORIZATION, CONNECTION, CONTENT_LENGTH, HOST, HeaderMap, HeaderName, HeaderValue, LOCATION, TRAILER,
@@ -196,7 +197,7 @@ async fn send(request_url: &RequestUrl, headers: &HeaderMap) -> Result<Response<
 
     let (mut sender, connection) =
         http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.map_err(HttpError::Protocol)?;
-    tokio::spawn(connection);
+    tokio::spawn(task::isolated(connection));
     sender.send_request(request(request_url, headers, true)?).await.map_err(HttpError::Protocol)
 }
 
@@ -298,7 +299,7 @@ where
     let stream = RecordingStream::new(LenientEof(stream), &response);
     let (mut sender, connection) = web::http1().handshake(TokioIo::new(stream)).await.map_err(explain)?;
     // The connection closes once the response is read or dropped.
-    tokio::spawn(connection);
+    tokio::spawn(task::isolated(connection));
     sender.send_request(request).await.map_err(explain)
 }
 

@@ -95,7 +95,8 @@ pub async fn run_probe(
     limit: Duration,
 ) -> HandlerResult {
     if let Some(exec) = &handler.exec {
-        let command = crate::expansion::expand_static(&exec.command, container);
+        let command = crate::expansion::expand_static(&exec.command, container)
+            .map_err(|e| HandlerFailure::Unknown(e.to_string()))?;
         return to_result(cri.exec(&target.id, &command, limit).await, &command, limit).map(|()| None);
     }
     if let Some(get) = &handler.http_get {

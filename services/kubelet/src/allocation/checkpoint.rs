@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use daemon::task;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -114,10 +115,10 @@ impl WriteBehind {
         made.map_err(|e| PathError::new(&self.path, e))?;
         *writes += 1;
         let file = self.clone();
-        tokio::spawn(async move {
+        tokio::spawn(task::isolated(async move {
             tokio::time::sleep(FLUSH_DELAY).await;
             tokio::task::spawn_blocking(move || file.flush());
-        });
+        }));
         Ok(())
     }
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use cri_api::registration::registration_client::RegistrationClient;
 use cri_api::registration::{InfoRequest, RegistrationStatus};
-use daemon::Shutdown;
 use daemon::backoff::Backoff;
+use daemon::{Shutdown, task};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use tokio::io::unix::AsyncFd;
 use tokio::sync::oneshot;
@@ -72,7 +72,10 @@ pub async fn run(dir: PathBuf, table: Handlers, shutdown: Shutdown) -> daemon::O
         for (path, identity) in found {
             tasks.entry(path).or_insert_with_key(|path| {
                 let (gone, ended) = oneshot::channel();
-                let task = tokio::spawn(manage_plugin(path.clone(), Arc::clone(&table), before.remove(path), ended));
+                let task = tokio::spawn(task::finite(
+                    "plugin",
+                    manage_plugin(path.clone(), Arc::clone(&table), before.remove(path), ended),
+                ));
                 SocketTask { identity, gone, task }
             });
         }

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::Change;
-use daemon::Shutdown;
 use daemon::backoff::Backoff;
+use daemon::{Shutdown, task};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::{Notify, mpsc};
@@ -197,10 +197,10 @@ impl PodWorkers {
             backoff: retry(),
         };
         let (workers, exits) = (Arc::clone(&self.workers), Arc::clone(&self.exits));
-        tokio::spawn(async move {
+        tokio::spawn(task::finite("pod worker", async move {
             worker.run(receiver, workers).await;
             exits.notify_one();
-        });
+        }));
     }
 }
 

@@ -15,6 +15,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::task;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
@@ -160,7 +161,7 @@ impl Probes {
             wake: Arc::clone(&self.wake),
             terminating: self.terminating.subscribe(),
         };
-        Task(Some(tokio::spawn(worker.run()).abort_handle()))
+        Task(Some(tokio::spawn(task::finite("probes", worker.run())).abort_handle()))
     }
 }
 

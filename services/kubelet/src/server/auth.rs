@@ -13,7 +13,8 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use client::resource;
 use daemon::secure_serving::ClientCertificate;
-use daemon::socket::{AbortHandle, WeakAbortHandle};
+use daemon::socket::{AbortHandle, Pass, WeakAbortHandle};
+use daemon::task;
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -38,6 +39,7 @@ pub struct Peer {
     pub certificate: ClientCertificate,
     /// Aborts the connection, including an upgraded one.
     pub connection: AbortHandle,
+    pub pass: Pass,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -127,14 +129,14 @@ impl WebhookAuth {
         let connection = connection.downgrade();
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             // An upgraded stream has the connection to itself.
-            tokio::spawn(self.recheck_token(token, connection, None));
+            tokio::spawn(task::isolated(self.recheck_token(token, connection, None)));
             return response;
         }
         if response.body().size_hint().exact().is_some() {
             return response;
         }
         let running = Arc::new(());
-        tokio::spawn(self.recheck_token(token, connection, Some(Arc::downgrade(&running))));
+        tokio::spawn(task::isolated(self.recheck_token(token, connection, Some(Arc::downgrade(&running)))));
         response.map(|body| {
             Body::new(body.map_frame(move |frame| {
                 let _running = &running;
@@ -222,6 +224,7 @@ pub async fn check(
     request: Request,
     next: Next,
 ) -> Response {
+    peer.pass.count_request();
     // A certificate takes precedence, and needs no checks: the connection is closed when it expires.
     let token = bearer(&request).filter(|_| peer.certificate.identity().is_none());
     let Some(user) = webhook_auth.authenticate(&peer.certificate, token.as_deref()).await else {
@@ -232,6 +235,7 @@ pub async fn check(
         format!("(user={}, verb={verb}, resource=nodes, subresource(s)=[{}])", user.name, subresources.join(" "));
     match webhook_auth.authorize(&user, verb, subresources).await {
         Ok(true) => {
+            peer.pass.admit();
             let response = next.run(request).await;
             match token {
                 Some(token) => webhook_auth.abort_on_revocation(response, token, &peer.connection),

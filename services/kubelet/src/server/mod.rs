@@ -75,7 +75,8 @@ pub async fn run(shared: Arc<Shared>, serving: Arc<ServingCertificate>, shutdown
     let webhook_auth = auth::WebhookAuth::new(Arc::clone(&shared));
     let app = routes(shared, webhook_auth);
     tls.accept(listener, shutdown, move |stream, _peer, [certificate]| {
-        let peer = auth::Peer { certificate, connection: stream.get_ref().0.abort_handle() };
+        let socket = stream.get_ref().0;
+        let peer = auth::Peer { certificate, connection: socket.abort_handle(), pass: socket.pass() };
         let app = app.clone().layer(axum::Extension(peer));
         async move {
             let service = TowerToHyperService::new(app);
@@ -96,7 +97,7 @@ fn routes(shared: Arc<Shared>, webhook_auth: auth::WebhookAuth) -> Router {
     let forward = get(streams::port_forward).post(streams::port_forward);
     Router::new()
         .route("/healthz", get(async || "ok"))
-        .route("/healthz/{check}", get(check))
+        .route("/healthz/{check}", get(async |Path(name): Path<String>| check(&name)))
         .route("/pods", get(pods::bound))
         .route("/pods/", get(pods::bound))
         .route("/runningpods", get(pods::running))
@@ -161,14 +162,18 @@ fn find_pod(shared: &Shared, namespace: &str, name: &str) -> Result<Pod, ErrorRe
 pub async fn healthz(shared: Arc<Shared>, shutdown: Shutdown) -> daemon::Outcome {
     let address = SocketAddr::new(shared.config.healthz_bind_address, shared.config.healthz_port);
     let listener = TcpListener::bind(address).await.map_err(|e| format!("{address}: {e}"))?;
-    let app: Router = Router::new().route("/healthz", get(async || "ok")).route("/healthz/{check}", get(check));
-    axum::serve(listener, app).with_graceful_shutdown(async move { shutdown.wait().await }).await?;
+    let handler = |path: &str| {
+        let name = if path == "/healthz" { "ping" } else { path.strip_prefix("/healthz/").unwrap_or_default() };
+        let (status, text) = check(name);
+        daemon::http::response(status, "text/plain; charset=utf-8", text.to_owned())
+    };
+    tokio::select! { () = daemon::http::serve_on(listener, handler) => {}, () = shutdown.wait() => {} }
     Ok(())
 }
 
 /// Serves an individual health check.
-async fn check(Path(check): Path<String>) -> (StatusCode, &'static str) {
-    match check.as_str() {
+fn check(name: &str) -> (StatusCode, &'static str) {
+    match name {
         "ping" | "syncloop" | "log" => (StatusCode::OK, "ok"),
         _ => (StatusCode::NOT_FOUND, "404 page not found"),
     }

@@ -14,8 +14,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use client::Changes;
-use daemon::Shutdown;
 use daemon::backoff::Backoff;
+use daemon::{Shutdown, task};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use serde_json::Value;
 use tokio::sync::mpsc;
@@ -147,7 +147,7 @@ impl StaticPods {
 fn watch(path: &Path) -> mpsc::Receiver<()> {
     let (sender, receiver) = mpsc::channel(1);
     let path = path.to_owned();
-    let follow = move || -> nix::Result<()> {
+    let follow = move |fault_point: &dyn Fn()| -> nix::Result<()> {
         let inotify = Inotify::init(InitFlags::IN_CLOEXEC)?;
         let flags = AddWatchFlags::IN_CLOSE_WRITE
             | AddWatchFlags::IN_MOVED_TO
@@ -157,16 +157,20 @@ fn watch(path: &Path) -> mpsc::Receiver<()> {
         inotify.add_watch(&path, flags)?;
         loop {
             inotify.read_events()?;
+            fault_point();
             if sender.blocking_send(()).is_err() {
                 return Ok(());
             }
         }
     };
-    let spawned = std::thread::Builder::new().name("static-pods".into()).stack_size(64 << 10).spawn(move || {
-        if let Err(error) = follow() {
-            tracing::error!(%error, "failed to watch the static pod path");
-        }
-    });
+    let spawned = std::thread::Builder::new().name("static-pods".into()).stack_size(64 << 10).spawn(task::thread(
+        "static pod files",
+        move |fault_point| {
+            if let Err(error) = follow(fault_point) {
+                tracing::error!(%error, "failed to watch the static pod path");
+            }
+        },
+    ));
     if let Err(error) = spawned {
         tracing::error!(%error, "failed to watch the static pod path");
     }

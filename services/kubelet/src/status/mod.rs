@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use client::{Client, DeleteParams, Patch, WorkQueue, resource};
 use daemon::backoff::jitter;
+use daemon::task;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::Notify;
@@ -96,12 +97,12 @@ impl StatusManager {
         let inner = Arc::new(Inner { client, entries: Mutex::default(), queue: WorkQueue::new(), sent: Notify::new() });
         for _ in 0..SENDERS {
             let inner = Arc::clone(&inner);
-            tokio::spawn(async move {
+            tokio::spawn(task::lasting("pod status", async move {
                 while let Some(uid) = inner.queue.next().await {
                     inner.send(&uid).await;
                     inner.queue.done(&uid);
                 }
-            });
+            }));
         }
         StatusManager(inner)
     }

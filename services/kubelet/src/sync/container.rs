@@ -8,6 +8,7 @@ use cri_api::v1;
 use super::error::ContainerConfigError;
 use super::images::LocalImage;
 use super::{plan, security};
+use crate::allowance::Allowance;
 use crate::expansion::expand;
 use crate::observed::labels;
 use crate::pod::{Container, Pod, VolumeMount};
@@ -40,8 +41,10 @@ pub fn config(
     container: &Container,
     parts: &ContainerInput<'_>,
 ) -> Result<v1::ContainerConfig, ContainerConfigError> {
-    let get = |name: &str| parts.env.iter().find(|(n, _)| n == name).map(|(_, v)| v.clone());
-    let expanded = |list: &[String]| -> Vec<String> { list.iter().map(|t| expand(t, &get)).collect() };
+    let values: HashMap<&str, &str> = parts.env.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+    let get = |name: &str| values.get(name).map(|value| (*value).to_owned());
+    let allowance = Allowance::for_process("the command");
+    let expanded = |list: &[String]| list.iter().map(|t| expand(t, &get, &allowance)).collect::<Result<Vec<_>, _>>();
     Ok(v1::ContainerConfig {
         metadata: Some(v1::ContainerMetadata { name: container.name.clone(), attempt: parts.attempt }),
         image: Some(v1::ImageSpec {
@@ -49,8 +52,8 @@ pub fn config(
             user_specified_image: container.image.clone(),
             ..Default::default()
         }),
-        command: expanded(&container.command),
-        args: expanded(&container.args),
+        command: expanded(&container.command)?,
+        args: expanded(&container.args)?,
         working_dir: container.working_dir.clone(),
         envs: parts.env.iter().map(|(key, value)| v1::KeyValue { key: key.clone(), value: value.clone() }).collect(),
         mounts: mounts(pod, container, parts, &get)?,
@@ -203,13 +206,14 @@ fn devices(
 /// Expands a `subPathExpr`, where an unknown or empty variable is an error: it could expose the whole volume.
 fn resolved(expression: &str, get: &dyn Fn(&str) -> Option<String>) -> Result<String, ContainerConfigError> {
     let missing = std::cell::RefCell::new(None);
-    let text = expand(expression, &|name| {
+    let required = |name: &str| {
         let value = get(name).filter(|value| !value.is_empty());
         if value.is_none() {
             missing.replace(Some(name.to_owned()));
         }
         value
-    });
+    };
+    let text = expand(expression, &required, &Allowance::for_process("subPathExpr"))?;
     match missing.into_inner() {
         Some(name) => Err(ContainerConfigError::UndefinedVariable { name }),
         None => Ok(text),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::task;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::PodSync;
@@ -48,7 +49,8 @@ impl PodSync {
         }
         // In a task of its own, since directories and volumes are made by calls that block.
         let (claims, own) = (Arc::clone(&self.shared.claims), Arc::clone(pod));
-        let claims = AbortOnDropHandle::new(tokio::spawn(async move { claims.prepare(&own, fetched).await }));
+        let claims =
+            AbortOnDropHandle::new(tokio::spawn(task::isolated(async move { claims.prepare(&own, fetched).await })));
         // The runtime would otherwise keep the new task for this thread, until after those calls.
         tokio::task::yield_now().await;
         let rest = self.prepare(pod).await;

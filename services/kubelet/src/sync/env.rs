@@ -6,10 +6,14 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::error::EnvError;
+use crate::allowance::Allowance;
 use crate::downward_api::{self, DownwardContext};
 use crate::expansion::expand;
 use crate::objects::{Kind, Lookup, data, keys};
 use crate::pod::{Container, EnvSource, FileKeyRef, KeyRef, Pod};
+
+/// More than fit in an environment, so that the rest need not be made.
+const SERVICE_VARIABLES_MAX: usize = 1 << 16;
 
 /// Reads a file by volume name and relative path; `None` if it does not exist.
 pub type Files<'a> = dyn Fn(&str, &str) -> Result<Option<String>, EnvError> + Sync + 'a;
@@ -29,14 +33,8 @@ pub fn environment(
     lookup: &Lookup<'_>,
     files: &Files<'_>,
 ) -> Result<Vec<(String, String)>, EnvError> {
-    let mut result: Vec<(String, String)> = Vec::new();
-    let set = |result: &mut Vec<(String, String)>, name: &str, value: String| match result
-        .iter_mut()
-        .find(|(n, _)| n == name)
-    {
-        Some(slot) => slot.1 = value,
-        None => result.push((name.to_owned(), value)),
-    };
+    let mut result = Variables::default();
+    let allowance = Allowance::for_process("the environment, with the variables of enableServiceLinks,");
     for source in &container.env_from {
         let (kind, reference) = match (&source.config_map_ref, &source.secret_ref) {
             (Some(r), _) => (Kind::ConfigMap, r),
@@ -50,8 +48,11 @@ pub fn environment(
             return Err(EnvError::ObjectNotFound { kind: kind.name(), name: reference.name.clone() });
         };
         for key in keys(kind, &object) {
-            if let Some(value) = text_of(kind, &object, &key) {
-                set(&mut result, &format!("{}{key}", source.prefix), value);
+            let name = format!("{}{key}", source.prefix);
+            let value = text_of(kind, &object, &key);
+            allowance.take(name.len() + value.as_ref().map_or(0, String::len))?;
+            if let Some(value) = value {
+                result.set(&name, value);
             }
         }
     }
@@ -61,21 +62,40 @@ pub fn environment(
                 Some(value) => value,
                 None => continue,
             },
-            (None, Some(value)) => expand(value, &|name| find(&result, services, name)),
+            (None, Some(value)) => expand(value, &|name| result.get(name).or(services.get(name)).cloned(), &allowance)?,
             (None, None) => String::new(),
         };
-        set(&mut result, &variable.name, value);
+        allowance.take(variable.name.len() + value.len())?;
+        result.set(&variable.name, value);
     }
     for (name, value) in services {
-        if !result.iter().any(|(n, _)| n == name) {
-            result.push((name.clone(), value.clone()));
+        allowance.take(name.len() + value.len())?;
+        if result.get(name).is_none() {
+            result.set(name, value.clone());
         }
     }
-    Ok(result)
+    Ok(result.list)
 }
 
-fn find(result: &[(String, String)], services: &BTreeMap<String, String>, name: &str) -> Option<String> {
-    result.iter().find(|(n, _)| n == name).map(|(_, v)| v.clone()).or_else(|| services.get(name).cloned())
+/// Variables in the order of their first definitions.
+#[derive(Default)]
+struct Variables {
+    list: Vec<(String, String)>,
+    positions: BTreeMap<String, usize>,
+}
+
+impl Variables {
+    fn get(&self, name: &str) -> Option<&String> {
+        self.positions.get(name).map(|position| &self.list[*position].1)
+    }
+
+    fn set(&mut self, name: &str, value: String) {
+        let position = *self.positions.entry(name.to_owned()).or_insert(self.list.len());
+        match self.list.get_mut(position) {
+            Some(variable) => variable.1 = value,
+            None => self.list.push((name.to_owned(), value)),
+        }
+    }
 }
 
 fn from_source(
@@ -144,6 +164,9 @@ fn key_of(kind: Kind, pod: &Pod, reference: &KeyRef, lookup: &Lookup<'_>) -> Res
 pub fn service_variables(services: &[Arc<Value>], namespace: &str, links: bool) -> BTreeMap<String, String> {
     let mut variables = BTreeMap::new();
     for service in services {
+        if variables.len() > SERVICE_VARIABLES_MAX {
+            break;
+        }
         let (name, own) = (text(service, "name"), text(service, "namespace") == namespace);
         let master = name == "kubernetes" && text(service, "namespace") == "default";
         if !(master || (links && own)) {
@@ -210,7 +233,7 @@ mod tests {
             ("$(A", "$(A"),
             ("plain", "plain"),
         ] {
-            assert_eq!(expand(text, &get), expected, "{text}");
+            assert_eq!(expand(text, &get, &Allowance::for_process("it")).unwrap(), expected, "{text}");
         }
     }
 

@@ -103,6 +103,8 @@ pub enum SandboxError {
 /// A failure to resolve a container's environment variables.
 #[derive(Debug, thiserror::Error)]
 pub enum EnvError {
+    #[error(transparent)]
+    TooLarge(#[from] crate::allowance::TooLarge),
     #[error("{kind} {name:?} not found")]
     ObjectNotFound { kind: &'static str, name: String },
     #[error("couldn't parse env file {path:?}: {source}")]
@@ -122,6 +124,8 @@ pub enum EnvError {
 /// The cause of a container's `CreateContainerConfigError` state.
 #[derive(Debug, thiserror::Error)]
 pub enum ContainerConfigError {
+    #[error(transparent)]
+    TooLarge(#[from] crate::allowance::TooLarge),
     #[error("unable to find target container {name:?}")]
     UnknownTarget { name: String },
     #[error("services have not yet been read at least once, cannot construct envvars")]

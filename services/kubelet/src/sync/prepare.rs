@@ -123,6 +123,7 @@ impl PodSync {
         let namespace = &pod.metadata.namespace;
         let lookup = |kind: Kind, name: &str| self.shared.objects.get(kind, namespace, name);
         let sources = payload::Sources {
+            allowance: crate::allowance::Allowance::for_volumes(),
             pod,
             context: &context,
             lookup: &lookup,

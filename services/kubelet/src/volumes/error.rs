@@ -48,6 +48,8 @@ pub enum ClaimError {
 /// A failure to set up one volume.
 #[derive(Debug, thiserror::Error)]
 pub enum VolumeError {
+    #[error(transparent)]
+    TooLarge(#[from] crate::allowance::TooLarge),
     #[error("volume type {volume_type}: not supported by this kubelet")]
     Unsupported { volume_type: String },
     #[error("volume type iscsi: this node has no iSCSI initiator")]

@@ -239,6 +239,7 @@ mod tests {
             let pod = Pod::from_value(&json!({"metadata": {"uid": "u"}, "spec": {"volumes": [volume]}})).unwrap();
             let none = (HashMap::new(), Mounted::new(), HashMap::new());
             let sources = Sources {
+                allowance: crate::allowance::Allowance::for_volumes(),
                 pod: &pod,
                 context: &Default::default(),
                 lookup: &|_, _| None,

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::mpsc;
 use std::time::Duration;
 
+use daemon::task;
 use linux::mount::{Mounted, is_mount_point, mounted};
 use linux::path_fd::PathFd;
 use nix::errno::Errno;
@@ -64,7 +65,7 @@ pub fn unmount_below(dir: &Path) -> io::Result<()> {
 fn unmount_share(target: &Path) -> io::Result<()> {
     let (done, outcome) = mpsc::channel();
     let unmounted = target.to_owned();
-    std::thread::spawn(move || done.send(umount2(&unmounted, MntFlags::UMOUNT_NOFOLLOW)));
+    std::thread::spawn(task::isolated(move || done.send(umount2(&unmounted, MntFlags::UMOUNT_NOFOLLOW))));
     let outcome = outcome.recv_timeout(NFS_UNMOUNT_TIMEOUT).unwrap_or_else(|_| {
         let forced = MntFlags::MNT_FORCE | MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW;
         match umount2(target, forced) {

@@ -8,6 +8,7 @@ use std::io;
 use std::net::{IpAddr, ToSocketAddrs, UdpSocket};
 use std::path::{Path, PathBuf};
 
+use daemon::task;
 use linux::mount::{self as mounts, MsFlags};
 use nix::errno::Errno;
 use serde_json::Value;
@@ -117,7 +118,7 @@ fn attempts(options: &[String], address: IpAddr, own: IpAddr) -> Result<Vec<Stri
 pub async fn mount(share: Share, target: PathBuf) -> Result<(), VolumeError> {
     let (done, result) = oneshot::channel();
     let work = move || done.send(mount_now(&share, &target));
-    std::thread::Builder::new().name("nfs-mount".into()).spawn(work)?;
+    std::thread::Builder::new().name("nfs-mount".into()).spawn(task::isolated(work))?;
     result.await?
 }
 

@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::Mounted;
 use super::atomic::{File, Payload, is_safe};
 use super::error::{TrustBundleError, VolumeError};
+use crate::allowance::Allowance;
 use crate::downward_api::{self, DownwardContext};
 use crate::objects::{Kind, Lookup, data, keys};
 use crate::pod::{
@@ -22,6 +23,7 @@ pub type Anchors<'a> = dyn Fn(&TrustProjection) -> Result<Vec<u8>, TrustBundleEr
 /// Inputs for setting up a pod's volumes.
 pub struct Sources<'a> {
     pub pod: &'a Pod,
+    pub allowance: Allowance,
     pub context: &'a DownwardContext,
     pub lookup: &'a Lookup<'a>,
     /// Bound PVs by pod volume name.
@@ -57,6 +59,12 @@ pub fn payload(volume: &Volume, sources: &Sources<'_>) -> Result<Option<Payload>
     }
 }
 
+fn add(files: &mut Payload, path: String, file: File, sources: &Sources<'_>) -> Result<(), VolumeError> {
+    sources.allowance.take(file.data.len())?;
+    files.insert(path, file);
+    Ok(())
+}
+
 fn object(
     files: &mut Payload,
     kind: Kind,
@@ -78,14 +86,19 @@ fn object(
     if items.is_empty() {
         for key in keys(kind, &object) {
             let content = data(kind, &object, &key).unwrap_or_default();
-            files.insert(key, File { data: content, mode, uid: None });
+            add(files, key, File { data: content, mode, uid: None }, sources)?;
         }
         return Ok(());
     }
     for item in items {
         match data(kind, &object, &item.key) {
             Some(content) => {
-                files.insert(item.path.clone(), File { data: content, mode: item.mode.unwrap_or(mode), uid: None });
+                add(
+                    files,
+                    item.path.clone(),
+                    File { data: content, mode: item.mode.unwrap_or(mode), uid: None },
+                    sources,
+                )?;
             }
             None if optional => {}
             None => {
@@ -112,7 +125,7 @@ fn downward(
             _ => String::new(),
         };
         let mode = item.mode.or(mode).unwrap_or(DEFAULT_MODE);
-        files.insert(item.path.clone(), File { data: text.into_bytes(), mode, uid: None });
+        add(files, item.path.clone(), File { data: text.into_bytes(), mode, uid: None }, sources)?;
     }
     Ok(())
 }
@@ -135,11 +148,11 @@ fn projected(files: &mut Payload, volume: &ProjectedVolume, sources: &Sources<'_
             let key = (token.audience.clone(), token_seconds(token));
             let text = sources.tokens.get(&key).ok_or(VolumeError::NoToken)?;
             let (mode, uid) = owner(sources.pod, volume.default_mode.unwrap_or(DEFAULT_MODE));
-            files.insert(token.path.clone(), File { data: text.clone().into_bytes(), mode, uid });
+            add(files, token.path.clone(), File { data: text.clone().into_bytes(), mode, uid }, sources)?;
         }
         if let Some(bundle) = &source.cluster_trust_bundle {
             let (mode, uid) = owner(sources.pod, volume.default_mode.unwrap_or(DEFAULT_MODE));
-            files.insert(bundle.path.clone(), File { data: (sources.anchors)(bundle)?, mode, uid });
+            add(files, bundle.path.clone(), File { data: (sources.anchors)(bundle)?, mode, uid }, sources)?;
         }
     }
     Ok(())
@@ -201,6 +214,7 @@ mod tests {
         let (context, volumes) = (DownwardContext::default(), HashMap::new());
         let prepared = Mounted::new();
         let sources = Sources {
+            allowance: Allowance::for_volumes(),
             pod: &pod,
             context: &context,
             lookup: &lookup,

@@ -11,6 +11,7 @@ use apimachinery::selector::LabelSelector;
 use base64::Engine as _;
 use client::resource::Resource;
 use client::{Client, Informer, InformerParams, ListParams};
+use daemon::task;
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -78,13 +79,13 @@ impl TrustBundles {
         let informer = Informer::start(self.client.clone(), BUNDLES, InformerParams::default());
         let mut changes = informer.subscribe();
         let (users, wake) = (Arc::clone(&self.users), self.wake.clone());
-        tokio::spawn(async move {
+        tokio::spawn(task::finite("trust bundle events", async move {
             while changes.recv().await.is_some() {
                 for uid in users.lock().iter() {
                     let _ = wake.send(uid.clone());
                 }
             }
-        });
+        }));
         Ok(kept.insert(informer).clone())
     }
 

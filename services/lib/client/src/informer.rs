@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use daemon::task;
 use parking_lot::RwLock;
 use serde_json::Value;
 use tokio::sync::{mpsc, watch};
@@ -122,7 +123,10 @@ impl Informer {
         let selection = Selection { namespace, label_selector, field_selector };
         let mut reflector =
             Reflector { resource, trim, compact, shared: Arc::clone(&shared), synced: sender, listed: Vec::new() };
-        let task = tokio::spawn(async move { list_watch::run(&client, resource, &selection, &mut reflector).await });
+        let name = format!("informer: {}", resource.plural);
+        let task = tokio::spawn(task::lasting(&name, async move {
+            list_watch::run(&client, resource, &selection, &mut reflector).await
+        }));
         Informer { shared, synced, _task: Arc::new(AbortOnDrop(task.abort_handle())) }
     }
 

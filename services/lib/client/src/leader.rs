@@ -5,6 +5,7 @@
 use std::time::{Duration, Instant};
 
 use daemon::backoff::{Backoff, jitter};
+use daemon::task;
 use serde_json::{Value, json};
 use tokio::sync::{oneshot, watch};
 use tracing::{info, warn};
@@ -127,7 +128,7 @@ pub async fn acquire_with(
     info!(lease = name, identity, "acquired lease");
     let (holding, held) = watch::channel(());
     let (resign, resigned) = oneshot::channel();
-    tokio::spawn(async move {
+    tokio::spawn(task::finite("leader lease", async move {
         tokio::select! {
             () = candidate.renew_until_lost() => {}
             _ = resigned => match tokio::time::timeout(RELEASE_TIMEOUT, candidate.release()).await {
@@ -137,7 +138,7 @@ pub async fn acquire_with(
             },
         }
         drop(holding);
-    });
+    }));
     Leadership { held, resign }
 }
 

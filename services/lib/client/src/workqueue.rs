@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use daemon::backoff::Backoff;
 use daemon::metrics::Histogram;
+use daemon::task;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
@@ -115,7 +116,7 @@ impl<K: Clone + Eq + Hash + Send + 'static> WorkQueue<K> {
             tokio::time::sleep(delay).await;
             queue.add(key);
         };
-        tokio::spawn(timer).abort_handle()
+        tokio::spawn(task::isolated(timer)).abort_handle()
     }
 
     /// Adds a key after a delay that doubles with each failure since the last [`WorkQueue::forget`]: 5 ms to 1000 s.

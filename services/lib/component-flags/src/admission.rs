@@ -34,15 +34,20 @@ pub const PLUGINS: &[(&str, State)] = &[
     ("EscalationCheck", Required),
     ("EventRateLimit", Off),
     ("ExtendedResourceToleration", Off),
+    ("GatewayBudget", On),
     ("ImagePolicyWebhook", Refused("is not supported; use a validating webhook or a ValidatingAdmissionPolicy")),
+    ("IngressHostClaims", Required),
     ("LimitPodHardAntiAffinityTopology", Off),
     ("LimitRanger", On),
+    ("MachinePorts", On),
     ("MutatingAdmissionPolicy", On),
     ("MutatingAdmissionWebhook", On),
     ("NamespaceAutoProvision", Refused("is not supported; create namespaces before their objects")),
+    ("NamespaceBudget", On),
     ("NamespaceExists", NoMeaning),
     ("NamespaceLifecycle", Required),
     ("NodeDeclaredFeatureValidator", NoMeaning),
+    ("NodePodAddresses", On),
     ("NodeRestriction", Required),
     ("OwnerReferencesPermissionEnforcement", Off),
     ("PersistentVolumeClaimResize", On),
@@ -63,6 +68,14 @@ pub const PLUGINS: &[(&str, State)] = &[
     ("ValidatingAdmissionPolicy", On),
     ("ValidatingAdmissionWebhook", On),
 ];
+
+/// Checks that a plugin of this name can run.
+///
+/// # Errors
+/// The name is unknown, or Corten lacks the plugin.
+pub fn check_name(name: &str) -> Result<(), Error> {
+    check(name, true)
+}
 
 /// Checks that a plugin exists, and can be enabled or disabled.
 pub(crate) fn check(name: &str, enable: bool) -> Result<(), Error> {

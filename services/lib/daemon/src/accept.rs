@@ -5,12 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustls_pki_types::CertificateDer;
-use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use crate::Shutdown;
-use crate::socket::Socket;
+use crate::socket::{Listener, Socket};
+use crate::{Shutdown, task};
 
 /// A client's connection. Reads and writes fail once the client's certificate has expired.
 pub type Connection = TlsStream<Socket>;
@@ -19,18 +18,19 @@ pub type Connection = TlsStream<Socket>;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Accepts connections until `shutdown`, and runs the handshake and `serve` in one task per connection. `config`
-/// must verify the client certificates that it asks for.
-pub async fn tls<S, F>(listener: TcpListener, config: Arc<rustls::ServerConfig>, shutdown: Shutdown, serve: S)
+/// must verify the client certificates that it asks for. A client without one is a stranger until `serve` admits it.
+pub async fn tls<S, F>(listener: impl Into<Listener>, config: Arc<rustls::ServerConfig>, shutdown: Shutdown, serve: S)
 where
     S: Fn(Connection, SocketAddr) -> F + Clone + Send + 'static,
     F: Future<Output = ()> + Send + 'static,
 {
-    handshakes(listener, config, shutdown, move |mut stream, peer| {
+    handshakes(listener.into(), config, shutdown, move |mut stream, peer| {
         let (socket, session) = stream.get_mut();
         socket.is_peer_verified = true;
         // rustls does not validate the certificate again when a session is resumed.
         if let Some(expiry) = chain_expiry(session.peer_certificates().unwrap_or_default()) {
             socket.expire_at(expiry);
+            socket.pass().admit();
         }
         serve(stream, peer)
     })
@@ -39,7 +39,7 @@ where
 
 /// Like [`tls`], without a belief in the client's certificate.
 pub(crate) async fn handshakes<S, F>(
-    listener: TcpListener,
+    listener: Listener,
     config: Arc<rustls::ServerConfig>,
     shutdown: Shutdown,
     serve: S,
@@ -50,29 +50,23 @@ pub(crate) async fn handshakes<S, F>(
     let acceptor = TlsAcceptor::from(config);
     loop {
         let (stream, peer) = tokio::select! {
-            () = shutdown.wait() => return,
-            accepted = listener.accept() => match accepted {
-                Ok(pair) => pair,
-                Err(error) => {
-                    // Out of descriptors: closing connections will free some; spinning would not.
-                    tracing::warn!(%error, "accept failed");
-                    tokio::time::sleep(Duration::from_millis(50)).await;
-                    continue;
-                }
-            },
+                    () = shutdown.wait() => return,
+                    accepted = listener.accept() => accepted,
         };
-        let _ = stream.set_nodelay(true);
         let (acceptor, serve) = (acceptor.clone(), serve.clone());
-        tokio::spawn(async move {
-            match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(Socket::new(stream))).await {
+        tokio::spawn(task::isolated(async move {
+            match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
                 Ok(Ok(stream)) => serve(stream, peer).await,
+                Ok(Err(error)) if error.kind() != std::io::ErrorKind::InvalidData => {
+                    tracing::debug!(%peer, %error, "TLS handshake broken off");
+                }
                 Ok(Err(error)) => {
                     let error = pki::Refusal::behind(&error).map_or_else(|| error.to_string(), ToString::to_string);
                     tracing::warn!(%peer, %error, "TLS handshake refused");
                 }
                 Err(_) => tracing::debug!(%peer, "TLS handshake timed out"),
             }
-        });
+        }));
     }
 }
 
@@ -101,7 +95,7 @@ mod tests {
     use pki::{Ca, Issued, Requested, Usage, Uses};
     use rustls::{ClientConfig, HandshakeKind};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    use tokio::net::TcpStream;
+    use tokio::net::{TcpListener, TcpStream};
     use tokio_rustls::client;
 
     use super::*;

@@ -10,17 +10,17 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use crate::backoff::Backoff;
 use crate::metrics::CONTENT_TYPE;
+use crate::socket::{Listener, Socket};
+use crate::task;
 
 /// Time allowed for a client to send its request headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Further clients of one port wait in the kernel's backlog.
-const CONNECTIONS_MAX: usize = 256;
 
 pub type HttpResponse = Response<Full<Bytes>>;
 
@@ -43,22 +43,17 @@ pub async fn serve(address: SocketAddr, handler: impl Fn(&str) -> HttpResponse +
         tokio::time::sleep(backoff.next_delay()).await;
     };
     info!(%address, "listening");
+    serve_on(listener, handler).await;
+}
+
+/// Like [`serve`], on a port that is bound already.
+pub async fn serve_on(listener: TcpListener, handler: impl Fn(&str) -> HttpResponse + Clone + Send + Sync + 'static) {
+    let listener = Listener::from(listener);
     let mut connections = JoinSet::new();
     loop {
+        let (stream, _) = listener.accept().await;
         while connections.try_join_next().is_some() {}
-        if connections.len() >= CONNECTIONS_MAX {
-            connections.join_next().await;
-        }
-        match listener.accept().await {
-            Ok((stream, _)) => {
-                backoff.reset();
-                connections.spawn(serve_connection(stream, handler.clone()));
-            }
-            Err(error) => {
-                warn!(%address, %error, "accept failed");
-                tokio::time::sleep(backoff.next_delay()).await;
-            }
-        }
+        connections.spawn(task::isolated(serve_connection(stream, handler.clone())));
     }
 }
 
@@ -71,9 +66,13 @@ pub async fn serve_metrics(address: SocketAddr, page: impl Fn() -> String + Clon
     serve(address, handler).await;
 }
 
-async fn serve_connection(stream: TcpStream, handler: impl Fn(&str) -> HttpResponse) {
+async fn serve_connection(stream: Socket, handler: impl Fn(&str) -> HttpResponse) {
+    let pass = stream.pass();
     let service = service_fn(|request: Request<Incoming>| {
-        let response = handler(request.uri().path());
+        let mut response = handler(request.uri().path());
+        if pass.is_half_spent() {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
         async move { Ok::<_, Infallible>(response) }
     });
     let mut server = hyper::server::conn::http1::Builder::new();

@@ -1,20 +1,23 @@
 //! Shared infrastructure of long-running processes: startup, logging, graceful shutdown, retries, metrics and TLS.
 //!
 //! Owns the process lifecycle from `main` to the exit code. Must never know about Kubernetes, the store or machines.
-//! Start reading at [`main`] and [`Shutdown`], then [`tls`], [`accept`], [`web`] and [`backoff`].
+//! Start reading at [`main`] and [`Shutdown`], then [`task`], [`tls`], [`accept`], [`web`] and [`backoff`].
 //!
 //! Every process drops the code and constant pages of its binary and libraries 30 seconds after it starts. Ten
 //! processes run the same binary, and most of the code they touch is only needed at startup.
 
 pub mod accept;
 pub mod backoff;
+pub mod child;
 pub mod http;
 pub mod metrics;
+pub mod pending;
 pub mod process;
 mod reloading;
 pub mod secure_serving;
 mod shutdown;
 pub mod socket;
+pub mod task;
 pub mod tls;
 pub mod web;
 
@@ -38,7 +41,8 @@ pub type Running = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 /// Runs `process` on a runtime with `threads` workers, at most one per core. SIGTERM and SIGINT trigger its
 /// [`Shutdown`].
 ///
-/// The exit code is 0 on success and for `--help`, 2 for invalid arguments, and 1 for other errors.
+/// The exit code is 0 on success and for `--help`, 2 for invalid arguments, [`task::EXIT_CODE`] if a supervised task
+/// fails, and 1 for other errors.
 pub fn main<F, P>(name: &'static str, threads: usize, process: P) -> ExitCode
 where
     P: FnOnce(Shutdown) -> F,
@@ -61,11 +65,13 @@ where
             return ExitCode::FAILURE;
         }
     };
-    runtime.spawn(release_startup_code());
+    runtime.spawn(task::isolated(release_startup_code()));
     let outcome = runtime.block_on(async {
+        task::supervise();
         let shutdown = Shutdown::on_signals()?;
-        process(shutdown).await
+        task::finite("main", process(shutdown)).await
     });
+    task::begin_shutdown();
     // Don't wait for remaining tasks: `process` has awaited everything that must finish.
     runtime.shutdown_background();
     match outcome {

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use pki::{Purpose, Refusal, Roots};
 use rustls::server::ResolvesServerCert;
-use tokio::net::TcpListener;
 
 use crate::Shutdown;
 use crate::accept::{self, Connection};
+use crate::socket::Listener;
 use crate::tls::{self, ServerOptions, TlsError};
 
 /// The verdict of one CA file on a client. It shows a certificate only if that is valid.
@@ -69,19 +69,22 @@ impl<const N: usize> SecureServing<N> {
     }
 
     /// Accepts connections until `shutdown`, and runs `serve` in one task for each, with a verdict for each CA file.
-    pub async fn accept<S, F>(self, listener: TcpListener, shutdown: Shutdown, serve: S)
+    /// A client without a valid certificate is a stranger until `serve` admits it.
+    pub async fn accept<S, F>(self, listener: impl Into<Listener>, shutdown: Shutdown, serve: S)
     where
         S: Fn(Connection, SocketAddr, [ClientCertificate; N]) -> F + Clone + Send + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
         let Self { config, client_cas } = self;
-        accept::handshakes(listener, config, shutdown, move |mut stream, peer| {
+        accept::handshakes(listener.into(), config, shutdown, move |mut stream, peer| {
             let verdicts = client_cas.each_ref().map(|roots| judge(roots.as_ref(), &mut stream));
             if verdicts.iter().all(|verdict| verdict.verified().is_none()) {
                 let reasons = verdicts.iter().filter_map(ClientCertificate::refusal);
                 if let Some(reason) = reasons.min_by_key(|reason| **reason == Refusal::UnknownAuthority) {
                     tracing::warn!(%peer, %reason, "client certificate refused");
                 }
+            } else {
+                stream.get_ref().0.pass().admit();
             }
             serve(stream, peer, verdicts)
         })

@@ -3,6 +3,8 @@
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
+use crate::task;
+
 /// A cloneable handle for awaiting shutdown.
 #[derive(Clone, Debug)]
 pub struct Shutdown(watch::Receiver<bool>);
@@ -32,15 +34,16 @@ impl Shutdown {
         let (trigger, shutdown) = Shutdown::pair();
         let mut terminate = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
-        tokio::spawn(async move {
+        tokio::spawn(task::lasting("signals", async move {
             tokio::select! {
                 _ = terminate.recv() => {}
                 _ = interrupt.recv() => {}
             }
+            task::begin_shutdown();
             trigger.trigger();
             // Keep the sender alive so that late clones still read `true`, not an error.
             std::future::pending::<()>().await;
-        });
+        }));
         Ok(shutdown)
     }
 

@@ -1,13 +1,17 @@
-//! The names of the gateway's classes, the rule by which an Ingress belongs to them, and the objects that it refers to.
+//! The rules on which `gateway` and `kube-apiserver` must agree: which Ingresses the gateway serves, the objects that
+//! they refer to, the namespace that a host name belongs to, and what one namespace may cost.
 //!
-//! `gateway` serves such an Ingress, and `kube-apiserver` lets it read the Secrets that one refers to, so the two must
-//! agree. Must never do I/O.
+//! Must never do I/O. Start reading at [`our_class`].
 
+pub mod budget;
+pub mod claims;
+mod owners;
 mod references;
 
 use apimachinery::meta;
 use serde_json::Value;
 
+pub use owners::Owners;
 pub use references::{NGINX_PREFIX, Referent, local_name};
 
 /// The API group of Gateway API.

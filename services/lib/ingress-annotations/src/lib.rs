@@ -5,6 +5,7 @@
 //! reading at `table.rs`.
 
 mod annotations;
+mod memo;
 mod pattern;
 mod plan;
 mod table;
@@ -16,7 +17,9 @@ pub use annotations::balancing::{Affinity, Canary, HeaderRule};
 pub use annotations::cors::Cors;
 pub use annotations::routing::{Redirect, Routing};
 pub use annotations::transport::{ProxySsl, Transport};
-pub use plan::{Action, Host, Ingress, Location, Matcher, Plan};
+pub use memo::Memo;
+pub use pattern::{Overloaded, Pattern, PatternError, Patterns};
+pub use plan::{Action, HOST_CLAIMED, Host, Ingress, Location, Matcher, Plan};
 pub use template::{Part, Template};
 
 /// The class whose Ingresses get ingress-nginx's defaults without asking for them.

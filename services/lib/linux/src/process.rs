@@ -145,6 +145,20 @@ fn prepare(
     Ok(())
 }
 
+/// Has the kernel kill the command's process when the thread that starts it ends (`PR_SET_PDEATHSIG`).
+pub fn end_with_thread(command: &mut Command) {
+    let parent = nix::unistd::getpid();
+    let ask = move || -> std::io::Result<()> {
+        nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
+        // A parent that has ended already sends no signal.
+        if nix::unistd::getppid() == parent { Ok(()) } else { Err(nix::errno::Errno::ESRCH.into()) }
+    };
+    // SAFETY: between fork and exec, the closure only makes two system calls.
+    unsafe {
+        command.pre_exec(ask);
+    }
+}
+
 /// Writes /proc/self/oom_score_adj without allocating.
 fn write_oom_score(value: i32) {
     let mut digits = [0u8; 8];
@@ -286,6 +300,12 @@ pub fn run_tool(argv: &[&str]) -> Result<(Exit, String)> {
     File::from(read).read_to_end(&mut output).map_err(|e| Error::new("read", subject, e))?;
     let exit = wait_one(libc::P_PIDFD, child.pidfd.0.as_raw_fd().cast_unsigned(), 0)?.unwrap_or(Exit::Code(-1));
     Ok((exit, String::from_utf8_lossy(&output).into_owned()))
+}
+
+/// Ends the process without its exit handlers, which may wait for other threads, as RocksDB's do.
+pub fn exit_immediately(code: i32) -> ! {
+    // SAFETY: _exit(2) has no preconditions.
+    unsafe { libc::_exit(code) }
 }
 
 #[cfg(test)]

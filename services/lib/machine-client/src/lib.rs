@@ -39,7 +39,10 @@ pub enum Error {
     #[error("cannot connect to {address}")]
     Refused { address: String, source: tonic::transport::Error },
     /// The machine's certificate has expired or is not yet valid.
-    #[error("the certificate of {address} is not valid at {now}: it has expired, or one of the two clocks is wrong")]
+    #[error(
+        "the certificate of {address} is not valid at {now}: it has expired, or one of the two clocks is wrong; \
+         for an expired CA, see cortenctl renew-ca"
+    )]
     Clock {
         address: String,
         /// The client's time in RFC 3339 format.
@@ -126,7 +129,11 @@ fn refused(address: String, source: tonic::transport::Error) -> Error {
     }
 }
 
-fn split(address: &str) -> Result<(String, u16), Error> {
+/// Returns the host and the port of an address as [`open`] takes it.
+///
+/// # Errors
+/// The port is no number.
+pub fn split(address: &str) -> Result<(String, u16), Error> {
     let bare = |host: &str| host.trim_matches(['[', ']']).to_owned();
     if address.parse::<std::net::Ipv6Addr>().is_ok() {
         return Ok((address.to_owned(), machine_api::PORT));

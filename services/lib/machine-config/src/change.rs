@@ -80,7 +80,7 @@ const SPENT: &[(&str, &str)] = &[
 ];
 
 /// Fields that workers ignore.
-const CONTROL_PLANE_ONLY: &[&str] = &[
+pub(crate) const CONTROL_PLANE_ONLY: &[&str] = &[
     "machine.certSANs",
     "cluster.allowSchedulingOnControlPlanes",
     "cluster.loadBalancerPools",
@@ -133,7 +133,7 @@ pub fn changes(old: &Document, new: &Document) -> Vec<Change> {
     changes
 }
 
-fn reason_to_ignore(path: &str, is_worker: bool) -> Option<&'static str> {
+pub(crate) fn reason_to_ignore(path: &str, is_worker: bool) -> Option<&'static str> {
     if is_worker && CONTROL_PLANE_ONLY.iter().any(|field| covers(field, path)) {
         return Some("only control-plane machines use it");
     }
@@ -141,7 +141,7 @@ fn reason_to_ignore(path: &str, is_worker: bool) -> Option<&'static str> {
 }
 
 /// Fills in the defaults of fields that cannot change at once, so that spelling one out is no change.
-fn with_defaults(document: &Document) -> Value {
+pub(crate) fn with_defaults(document: &Document) -> Value {
     let mut tree = document.tree().clone();
     let defaults = [
         ("podSubnets", json!([PODS])),
@@ -198,7 +198,7 @@ fn effect(path: &str) -> Effect {
     EFFECTS.iter().find(|(field, _)| covers(field, path)).map_or(Effect::Reboot, |(_, effect)| *effect)
 }
 
-fn covers(field: &str, path: &str) -> bool {
+pub(crate) fn covers(field: &str, path: &str) -> bool {
     path.strip_prefix(field).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
 }
 

@@ -75,6 +75,8 @@ pub struct Scheduler {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ApiServer {
     pub extra_args: ExtraArgs,
+    /// Enables DenyServiceExternalIPs. As a flag, it would be lost to any patch that enables another plugin.
+    pub denies_external_ips: bool,
     /// Plugins of an AdmissionConfiguration (`apiserver.config.k8s.io/v1`).
     pub admission_control: Vec<Value>,
     /// Fields of a Policy (`audit.k8s.io/v1`) that replaces the default one.
@@ -116,9 +118,7 @@ pub struct Machine {
 impl Machine {
     /// Lists the static addresses and the node IPs.
     pub(crate) fn fixed_addresses(&self) -> Vec<IpAddr> {
-        let interfaces = self.network.interfaces.iter();
-        let links = interfaces.flat_map(|link| link.vlans.iter().map(|vlan| &vlan.settings).chain([&link.settings]));
-        links.flat_map(|link| &link.addresses).map(IpNet::addr).chain(self.kubelet.node_ips.iter().copied()).collect()
+        self.network.static_addresses().chain(self.kubelet.node_ips.iter().copied()).collect()
     }
 }
 
@@ -154,6 +154,8 @@ pub struct Cluster {
     pub proxy: Option<Proxy>,
     pub dns_enabled: bool,
     pub gateway_enabled: bool,
+    /// Gives each host name of Ingresses to the namespace that claims it first.
+    pub gateway_host_ownership: bool,
     /// Allows ordinary pods on control-plane machines.
     pub schedule_on_control_planes: bool,
     /// Address pools on the machines' network for Services of type LoadBalancer; `None` if the built-in load

@@ -55,14 +55,16 @@ fn argument(what: &str, value: &str, check: impl Fn(&str) -> Result<(), Invalid>
 /// API server settings for new clusters. They are written into the document rather than defaulted, so that existing
 /// clusters are unaffected.
 const API_SERVER: &str = "  apiServer:
-    # Creating a pod that could take over its machine causes a warning. `enforce: baseline` rejects such pods,
-    # except in namespaces with the label pod-security.kubernetes.io/enforce=privileged.
+    # With externalIPs, whoever can write Services can intercept the traffic to any address.
+    denyExternalIPs: true
+    # Pods that could take over their machine are refused, except in kube-system
+    # and in namespaces with the label pod-security.kubernetes.io/enforce=privileged.
     admissionControl:
       - name: PodSecurity
         configuration:
           apiVersion: pod-security.admission.config.k8s.io/v1
           kind: PodSecurityConfiguration
-          defaults: {enforce: privileged, warn: baseline, audit: baseline}
+          defaults: {enforce: baseline, warn: baseline, audit: baseline}
           exemptions: {namespaces: [kube-system]}
 ";
 
@@ -116,6 +118,7 @@ fn document(cluster: &Cluster, secrets: &Secrets, control_plane: bool) -> String
         out,
         "  network:\n    podSubnets: [{PODS}]\n    serviceSubnets: [{SERVICES}]\n    dnsDomain: {DOMAIN}"
     );
+    out.push_str("  gateway:\n    # enabled: true\n    # A host name of Ingresses belongs to the namespace that claims it first.\n    hostOwnership: true\n");
     out.push_str("  # Needed for a single-machine cluster. It counts only when the Node registers.\n  allowSchedulingOnControlPlanes: true\n");
     out.push_str("  # Addresses of the machines' network for Services of type LoadBalancer.\n  # loadBalancerPools:\n  #  - name: lan\n  #    addresses: [192.0.2.240-192.0.2.250]\n");
     out

@@ -7,11 +7,13 @@
 //! Start reading at [`Config`], then `read.rs` (validation), [`Document`] (patches) and [`changes`].
 
 mod change;
+mod cluster_settings;
 mod config;
 mod document;
 mod encryption;
 mod generate;
 mod install;
+mod label;
 mod problem;
 mod read;
 mod reader;
@@ -28,6 +30,7 @@ mod virtual_ip;
 mod volumes;
 
 pub use change::{Change, Effect, changes};
+pub use cluster_settings::is_for_control_planes;
 pub use config::network;
 pub use config::{
     ApiServer, Authority, Cluster, Cni, Config, ControlPlane, Devices, ExtraArgs, Function, Kubelet, Machine, Pool,
@@ -37,6 +40,7 @@ pub use document::{Document, parse, split_yaml};
 pub use encryption::{ENCRYPTION_PATH, Encryption, KeyServer};
 pub use generate::{Cluster as NewCluster, Documents, generate};
 pub use install::{DiskSelector, Install, InvalidSize, SizeRange};
+pub use label::{ClusterIdentity, Label, Purpose};
 pub use problem::{Problem, Problems};
 pub use redact::{REDACTED, Redacted};
 pub use reference::{json_schema, reference};

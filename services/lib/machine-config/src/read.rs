@@ -130,8 +130,9 @@ fn api_server(map: Map<'_>, runs: bool) -> ApiServer {
     let extra_args = extra_args(&map, API_SERVER, runs);
     let plugins = map.items("admissionControl");
     let settings = ApiServer {
-        admission_control: plugins.iter().map(|field| components::admission_plugin(field, &extra_args)).collect(),
+        admission_control: plugins.iter().map(|field| components::admission_plugin(field, &extra_args, runs)).collect(),
         extra_args,
+        denies_external_ips: map.optional("denyExternalIPs").and_then(|field| field.boolean()).unwrap_or(false),
         audit_policy: document("auditPolicy"),
         encryption_configuration: document("encryptionConfiguration"),
         authentication_config: None,
@@ -197,14 +198,14 @@ fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<
     let proxy = cluster_network::proxy(&map);
     let dns_enabled = !cluster_network::switch(&map, "dns", "disabled");
     let has_load_balancer = !cluster_network::switch(&map, "loadBalancer", "disabled");
-    let gateway_enabled = cluster_network::switch(&map, "gateway", "enabled");
+    let [gateway_enabled, gateway_host_ownership] = cluster_network::gateway(&map);
     let schedule_on_control_planes =
         map.optional("allowSchedulingOnControlPlanes").and_then(|f| f.boolean()).unwrap_or(false);
     let load_balancer_pools = Some(pools(&map.items("loadBalancerPools"))).filter(|_| has_load_balancer);
     let own_addresses = machine.map(Machine::fixed_addresses).unwrap_or_default();
     let volumes = machine.filter(|_| needs_keys).map(|own| own.volumes.as_slice());
     let virtual_ip = map.optional("virtualIP").and_then(|f| virtual_ip::read(&f, &own_addresses));
-    let snapshots = map.optional("snapshots").and_then(|f| snapshots::read(&f, volumes));
+    let snapshots = map.optional("snapshots").map_or_else(snapshots::by_default, |f| snapshots::read(&f, volumes));
     map.finish();
     let (ca_cert, cluster_ca) = ca?;
     let cluster_network::Network { pod_subnets, service_subnets, dns_domain, cni } = network?;
@@ -220,6 +221,7 @@ fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<
         proxy,
         dns_enabled,
         gateway_enabled,
+        gateway_host_ownership,
         schedule_on_control_planes,
         load_balancer_pools,
         virtual_ip,

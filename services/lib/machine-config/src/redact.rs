@@ -30,7 +30,7 @@ impl Document {
     }
 }
 
-fn redact(value: &mut Value, is_secret: bool, secrets: &mut Vec<String>) {
+pub(crate) fn redact(value: &mut Value, is_secret: bool, secrets: &mut Vec<String>) {
     match value {
         Value::Object(fields) => {
             for (name, field) in fields {

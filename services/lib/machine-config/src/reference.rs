@@ -306,6 +306,13 @@ const CONTROL_PLANE: &[Row] = &[
         "{max-requests-inflight: '800'}",
     ),
     row(
+        "cluster.apiServer.denyExternalIPs",
+        "boolean",
+        Some("`false`"),
+        "Whether Services are refused new `externalIPs`. New clusters set it. See [security](security.md#defaults).",
+        "true",
+    ),
+    row(
         "cluster.apiServer.admissionControl",
         "list",
         Some("none"),

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use crate::config::{Cluster, ControlPlane, Machine};
 use crate::document::Document;
+use crate::label::digest;
 use crate::secrets::Secrets;
 use crate::values;
 
@@ -87,6 +88,14 @@ fn decoded(value: &Value) -> Option<Vec<u8>> {
     values::base64(value.as_str()?).ok()
 }
 
+impl Secrets {
+    /// Returns digests of the CAs of the machine API, Kubernetes and the store, and of the key that signs tokens.
+    #[must_use]
+    pub fn signers(&self) -> [String; 4] {
+        SIGNERS.map(|signer| digest((signer.of)(self).0.as_bytes()))
+    }
+}
+
 impl Document {
     /// Builds the merge patch that takes this machine through `phase` towards `new`; `None` if it is past that.
     #[must_use]
@@ -116,6 +125,16 @@ impl Document {
             }
         }
         (!patch.is_null()).then_some(patch)
+    }
+
+    /// Returns true if the machine signs with or accepts each of these [`Secrets::signers`] that its role has.
+    #[must_use]
+    pub fn trusts(&self, signers: &[String]) -> bool {
+        let tree = self.tree();
+        SIGNERS.iter().all(|signer| {
+            let Some(current) = signer.current(tree) else { return true };
+            signer.accepted(tree).iter().chain([&current]).any(|pem| signers.contains(&digest(pem)))
+        })
     }
 
     /// Returns true if the machine accepts more than its signers, as it does during a rotation.

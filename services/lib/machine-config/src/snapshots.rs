@@ -9,6 +9,8 @@ use crate::settings::HostPort;
 use crate::values::{self, Invalid};
 use crate::volumes::Volume;
 
+const SCHEDULE: &str = "@every 6h";
+const DIRECTORY: &str = "/var/backups/store";
 const RETENTION: u32 = 10;
 const REGION: &str = "us-east-1";
 
@@ -42,19 +44,24 @@ pub struct Bucket {
     pub path_style: bool,
 }
 
+/// Returns the settings of a configuration without the section.
+pub(crate) fn by_default() -> Option<Snapshots> {
+    let schedule = schedule(SCHEDULE).ok()?;
+    Some(Snapshots { schedule, retention: RETENTION, directory: Some(DIRECTORY.to_owned()), s3: None })
+}
+
 /// Checks the directory against the machine's `volumes`, if they are given.
 pub(crate) fn read(field: &Field<'_>, volumes: Option<&[Volume]>) -> Option<Snapshots> {
     let map = field.map();
-    let schedule = map.required("schedule").and_then(|f| f.parse(schedule));
-    let retention = map.optional("retention").and_then(|f| f.number(1, 10_000)).unwrap_or(RETENTION);
-    let (local, s3) = (map.optional("directory"), map.optional("s3"));
+    let default = by_default()?;
+    let is_disabled = map.optional("disabled").and_then(|f| f.boolean()).unwrap_or(false);
+    let schedule = map.optional("schedule").and_then(|f| f.parse(schedule)).unwrap_or(default.schedule);
+    let retention = map.optional("retention").and_then(|f| f.number(1, 10_000)).unwrap_or(default.retention);
+    let local = map.optional("directory").and_then(|f| f.parse(|text| directory(text, volumes)));
+    let s3 = map.optional("s3").and_then(|f| bucket(f.map()));
     map.finish();
-    if local.is_none() && s3.is_none() {
-        field.reject("needs a directory, s3 or both");
-    }
-    let directory = local.and_then(|f| f.parse(|text| directory(text, volumes)));
-    let s3 = s3.and_then(|f| bucket(f.map()));
-    Some(Snapshots { schedule: schedule?, retention, directory, s3 })
+    let directory = local.or(default.directory.filter(|_| s3.is_none()));
+    (!is_disabled).then_some(Snapshots { schedule, retention, directory, s3 })
 }
 
 fn schedule(text: &str) -> Result<Schedule, Invalid> {
@@ -130,9 +137,17 @@ mod tests {
     }
 
     #[test]
+    fn snapshots_are_taken_unless_they_are_disabled() {
+        let of = |text: &str| crate::parse("c", text).unwrap().cluster.snapshots;
+        let absent = of(&documents().controlplane).unwrap();
+        assert_eq!(absent.directory.as_deref(), Some("/var/backups/store"));
+        assert_eq!(of(with("retention: 10").text()), Some(absent));
+        assert_eq!(of(with("disabled: true").text()), None);
+    }
+
+    #[test]
     fn mistakes_are_named() {
         for (section, reason) in [
-            ("schedule: '@daily'", "needs a directory, s3 or both"),
             ("schedule: '0 0 30 2 *', directory: /var/backups", "never occurs"),
             ("schedule: daily, directory: /var/backups", "expected exactly 5 fields"),
             ("schedule: '@daily', directory: /var/backups, retention: 0", "from 1 to"),

@@ -176,6 +176,7 @@ fn settings_are_accepted_reported_or_refused() {
         ("cluster: {etcd: {extraArgs: {peer-crl-file: /x}}}", "p:1: cluster.etcd.extraArgs.peer-crl-file: is not sup"),
         ("cluster: {proxy: {extraArgs: {proxy-mode: ipvs}}}", "p:1: cluster.proxy.extraArgs.proxy-mode: ipvs is not"),
         ("cluster: {proxy: {disabled: true, extraArgs: {proxy-mode: ipvs}}}", "warning: cluster.proxy.extraArgs"),
+        ("cluster: {apiServer: {admissionControl: [{name: PodSecurty}]}}", "(did you mean PodSecurity?)"),
         ("cluster: {apiServer: {admissionControl: [{name: EventRateLimit}]}}", "[0]: has no effect until the flag"),
     ] {
         let outcome = base.clone().patch("p", patch).unwrap().validate(crate::read::document);

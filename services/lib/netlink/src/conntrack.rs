@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 
 use netlink_packet_core::{NLM_F_DUMP, NLM_F_REQUEST};
-use nix::libc::{AF_INET, AF_INET6, AF_UNSPEC, ENOENT, IPPROTO_SCTP, IPPROTO_TCP, IPPROTO_UDP};
+use nix::libc::{AF_INET, AF_INET6, AF_UNSPEC, ENOENT, IPPROTO_SCTP, IPPROTO_UDP};
 
 use crate::Error;
 use crate::nfnetlink::{FAMILY_HEADER, Writer, exchange, open, parts, value};
@@ -34,7 +34,7 @@ mod attribute {
     pub const DESTINATION_PORT: u16 = 3;
 }
 
-/// A UDP, SCTP or TCP flow of either family.
+/// A flow of either family. Its ports are 0 if its protocol has none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Flow {
     /// The protocol number of IP headers.
@@ -82,15 +82,15 @@ impl Conntrack {
     /// # Errors
     /// Flows cannot be listed, or one cannot be deleted; the others are deleted nevertheless.
     pub fn delete_flows(&mut self, mut stale: impl FnMut(&Flow) -> bool) -> Result<usize, Error> {
-        self.delete(|flow| i32::from(flow.protocol) != IPPROTO_TCP && stale(flow))
+        self.delete(|flow| [IPPROTO_UDP, IPPROTO_SCTP].contains(&i32::from(flow.protocol)) && stale(flow))
     }
 
-    /// Deletes all flows that these addresses have opened, TCP connections too, and returns their number.
+    /// Deletes the flows of every protocol that these addresses have opened or answer, and returns their number.
     ///
     /// # Errors
     /// The same as for [`Conntrack::delete_flows`].
-    pub fn delete_flows_from(&mut self, clients: &[IpAddr]) -> Result<usize, Error> {
-        self.delete(|flow| flow.source().is_some_and(|source| clients.contains(&source.ip())))
+    pub fn delete_flows_of(&mut self, hosts: &[IpAddr]) -> Result<usize, Error> {
+        self.delete(|flow| flow.source().into_iter().chain([flow.reply_source]).any(|end| hosts.contains(&end.ip())))
     }
 
     fn delete(&mut self, mut stale: impl FnMut(&Flow) -> bool) -> Result<usize, Error> {
@@ -123,12 +123,9 @@ fn request(kind: u16, flags: u16, family: i32, attributes: &[u8]) -> Vec<u8> {
     writer.0
 }
 
-/// Reads the attributes of an entry; `None` for one that is not of interest.
+/// Reads the attributes of an entry; `None` if they are incomplete.
 fn flow(attributes: &[u8]) -> Option<Flow> {
     let original = Direction::read(value(attributes, attribute::ORIGINAL)?)?;
-    if ![IPPROTO_UDP, IPPROTO_SCTP, IPPROTO_TCP].contains(&i32::from(original.protocol)) {
-        return None;
-    }
     let reply = Direction::read(value(attributes, attribute::REPLY)?)?;
     let named = [attribute::ORIGINAL, attribute::ID, attribute::ZONE];
     let key = parts(attributes).filter(|part| named.contains(&part.kind)).flat_map(|part| part.whole).copied();
@@ -156,7 +153,7 @@ impl Direction {
                 Some(octets) => IpAddr::from(<[u8; 4]>::try_from(octets).ok()?),
                 None => IpAddr::from(<[u8; 16]>::try_from(value(addresses, ipv6)?).ok()?),
             };
-            let port: [u8; 2] = value(protocol, port)?.try_into().ok()?;
+            let port: [u8; 2] = value(protocol, port).unwrap_or(&[0; 2]).try_into().ok()?;
             Some(SocketAddr::new(address, u16::from_be_bytes(port)))
         };
         Some(Direction {
@@ -192,7 +189,7 @@ mod tests {
         let (client, service, pod) = (([10, 244, 0, 9], 5353), ([10, 96, 0, 7], 53), ([10, 244, 1, 2], 8053));
         let status = attribute(3, &[0, 0, 1, 0x8a]);
         let id = attribute(12, &[1, 2, 3, 4]);
-        for (protocol, is_read) in [(17, true), (132, true), (6, true), (33, false)] {
+        for protocol in [17, 132, 6, 33] {
             let original = direction(1, protocol, client, service);
             let entry = [original.clone(), direction(2, protocol, pod, client), status.clone(), id.clone()].concat();
             let expected = Flow {
@@ -201,7 +198,7 @@ mod tests {
                 reply_source: "10.244.1.2:8053".parse().unwrap(),
                 key: [original, id.clone()].concat(),
             };
-            assert_eq!(flow(&entry), is_read.then_some(expected), "protocol {protocol}");
+            assert_eq!(flow(&entry), Some(expected), "protocol {protocol}");
         }
         assert_eq!(flow(&direction(1, 17, client, service)), None, "cut off");
     }

@@ -81,6 +81,33 @@ pub fn announcement(ip: IpAddr, mac: Mac) -> Vec<Vec<u8>> {
     }
 }
 
+/// Builds the question whether another host uses an address: an ARP probe (RFC 5227, 2.1.1) or a neighbor solicitation
+/// without a source (RFC 4862, 5.4.2). Neither changes the neighbours' caches.
+pub fn probe(ip: IpAddr, mac: Mac) -> Vec<u8> {
+    match ip {
+        IpAddr::V4(ip) => arp(BROADCAST, mac, REQUEST, Ipv4Addr::UNSPECIFIED, [0; 6], ip),
+        IpAddr::V6(ip) => {
+            let [.., a, b, c] = ip.octets();
+            let solicited_node = Ipv6Addr::from([0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0xff, a, b, c]);
+            let message = [&[135, 0, 0, 0, 0, 0, 0, 0][..], &ip.octets()].concat();
+            icmpv6([0x33, 0x33, 0xff, a, b, c], mac, Ipv6Addr::UNSPECIFIED, solicited_node, message)
+        }
+    }
+}
+
+/// Returns the address that an ARP frame or a neighbor advertisement claims, and the host that it claims it for.
+pub fn parse_claim(frame: &[u8]) -> Option<(IpAddr, Mac)> {
+    let mac = |at: usize| frame.get(at..)?.first_chunk().copied();
+    match frame.get(12..)? {
+        [0x08, 0x06, 0, 1, 8, 0, 6, 4, ..] => Some(((*frame.get(28..)?.first_chunk::<4>()?).into(), mac(22)?)),
+        [0x86, 0xdd, _, _, _, _, _, _, 58, 255, ..] if frame.get(54..56)? == [136, 0] => {
+            let has_target_mac = matches!(frame.get(78..80), Some([2, 1]));
+            Some(((*frame.get(62..)?.first_chunk::<16>()?).into(), mac(if has_target_mac { 80 } else { 6 })?))
+        }
+        _ => None,
+    }
+}
+
 fn arp(to: Mac, mac: Mac, operation: u16, ip: Ipv4Addr, target_mac: Mac, target: Ipv4Addr) -> Vec<u8> {
     let mut frame = Vec::with_capacity(42);
     frame.extend(to);
@@ -100,12 +127,17 @@ fn advertisement(to: Mac, mac: Mac, ip: Ipv6Addr, destination: Ipv6Addr, flags: 
     message.extend(ip.octets());
     message.extend([2, 1]);
     message.extend(mac);
+    icmpv6(to, mac, ip, destination, message)
+}
+
+/// Frames a message of less than 256 bytes, and fills in its checksum.
+fn icmpv6(to: Mac, mac: Mac, ip: Ipv6Addr, destination: Ipv6Addr, mut message: Vec<u8>) -> Vec<u8> {
     let checksum = checksum(ip, destination, &message);
     message[2..4].copy_from_slice(&checksum.to_be_bytes());
     let mut frame = Vec::with_capacity(54 + message.len());
     frame.extend(to);
     frame.extend(mac);
-    frame.extend([0x86, 0xdd, 0x60, 0, 0, 0, 0, 32, 58, 255]);
+    frame.extend([0x86, 0xdd, 0x60, 0, 0, 0, 0, message.len() as u8, 58, 255]);
     frame.extend(ip.octets());
     frame.extend(destination.octets());
     frame.extend(message);
@@ -114,7 +146,7 @@ fn advertisement(to: Mac, mac: Mac, ip: Ipv6Addr, destination: Ipv6Addr, flags: 
 
 /// Computes the ICMPv6 checksum over the pseudo-header and the message (RFC 4443).
 fn checksum(from: Ipv6Addr, to: Ipv6Addr, message: &[u8]) -> u16 {
-    internet_checksum(&[&from.octets()[..], &to.octets(), &[0, 32, 0, 58], message].concat())
+    internet_checksum(&[&from.octets()[..], &to.octets(), &[0, message.len() as u8, 0, 58], message].concat())
 }
 
 /// Computes the checksum of RFC 1071 over an even number of bytes. It is zero for a message that contains its own.

@@ -25,9 +25,12 @@ mod vxlan;
 pub mod wireguard;
 
 use std::io;
+use std::sync::Arc;
 
+use daemon::task;
 use netlink_packet_core::ErrorMessage;
 use netlink_packet_route::route::RouteProtocol;
+use tokio_util::task::AbortOnDropHandle;
 
 pub use address::AddressEntry;
 pub use conntrack::{Conntrack, Flow, delete_flows};
@@ -67,7 +70,7 @@ pub enum Error {
 
 /// A handle of an rtnetlink socket, which clones share. The socket's task ends with the last handle.
 #[derive(Clone, Debug)]
-pub struct Handle(rtnetlink::Handle, RouteProtocol);
+pub struct Handle(rtnetlink::Handle, RouteProtocol, Arc<AbortOnDropHandle<()>>);
 
 impl Handle {
     /// Opens a socket in the current thread's network namespace. Must be called in a tokio runtime.
@@ -76,8 +79,8 @@ impl Handle {
     /// The socket cannot be opened.
     pub fn new() -> Result<Handle, Error> {
         let (connection, handle, _) = rtnetlink::new_connection().map_err(Error::Socket)?;
-        tokio::spawn(connection);
-        Ok(Handle(handle, RouteProtocol::Static))
+        let task = tokio::spawn(task::lasting("netlink", connection));
+        Ok(Handle(handle, RouteProtocol::Static, Arc::new(AbortOnDropHandle::new(task))))
     }
 }
 

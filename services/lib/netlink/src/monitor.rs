@@ -1,11 +1,13 @@
 //! Notifications about links and addresses.
 
+use daemon::task;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use netlink_packet_core::{NetlinkMessage, NetlinkPayload};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::address::{AddressAttribute, AddressMessage, AddressScope};
 use rtnetlink::MulticastGroup;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::{Error, Link};
 
@@ -47,12 +49,12 @@ fn subscribe<T: Send + 'static>(
     select: fn(NetlinkMessage<RouteNetlinkMessage>) -> Option<T>,
 ) -> Result<BoxStream<'static, T>, Error> {
     let (connection, handle, messages) = rtnetlink::new_multicast_connection(groups).map_err(Error::Socket)?;
-    tokio::spawn(connection);
+    let task = AbortOnDropHandle::new(tokio::spawn(task::lasting("netlink monitor", connection)));
     let changes = messages.filter_map(move |(message, _)| {
-        // The connection ends with the last handle.
-        let _open = &handle;
+        // The connection lasts as long as the stream.
+        let _open = (&handle, &task);
         std::future::ready(select(message))
     });
-    // Only the end of the process closes the socket.
+    // If the connection ends, so does the process.
     Ok(changes.chain(futures_util::stream::pending()).boxed())
 }

@@ -55,7 +55,7 @@ impl From<RouteEntry> for Route {
 impl Handle {
     /// Returns a handle whose routes have this origin instead of RTPROT_STATIC, and which deletes only such routes.
     pub fn with_route_protocol(&self, protocol: u8) -> Handle {
-        Handle(self.0.clone(), protocol.into())
+        Handle(self.0.clone(), protocol.into(), self.2.clone())
     }
 
     /// Adds a route or replaces the one with the same destination and metric.

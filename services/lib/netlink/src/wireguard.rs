@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use daemon::task;
 use futures_util::StreamExt;
 use ipnet::IpNet;
 use netlink_packet_core::{
@@ -181,7 +182,7 @@ fn nested(kind: u16, parts: &[Vec<u8>]) -> Vec<u8> {
 fn connect() -> Result<ConnectionHandle<Message>, Error> {
     let (connection, handle, _) = new_connection::<Message>(NETLINK_GENERIC).map_err(Error::Socket)?;
     // The task ends when the handle is dropped.
-    tokio::spawn(connection);
+    tokio::spawn(task::isolated(connection));
     Ok(handle)
 }
 

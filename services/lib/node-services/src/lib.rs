@@ -4,11 +4,15 @@
 //! arguments, and the API server grants their permissions. Must never do I/O or depend on a serialization framework or
 //! an async runtime, because PID 1 links it. Start reading at `table.rs`.
 
+pub mod budget;
+mod ports;
 mod table;
+pub mod tenure;
 #[cfg(test)]
 mod tests;
 
 use init_api::Target;
+pub use ports::{MACHINE_PORTS, MachinePort};
 use table::NODE_ANNOTATIONS;
 pub use table::{GATEWAY_READS, POD_NETWORK_ANNOTATION, SERVICES};
 

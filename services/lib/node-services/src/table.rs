@@ -123,7 +123,13 @@ pub const SERVICES: &[Spec] = &[
         args: Args::Computed,
         ..Spec::new("containerd")
     },
-    Spec { threads: 4, args: Args::Computed, ..control_plane("store") },
+    Spec {
+        threads: 4,
+        // The reserved blocks of DATA.
+        privileges: Privileges::Only(&[Capability::SysResource]),
+        args: Args::Computed,
+        ..control_plane("store")
+    },
     Spec {
         threads: 4,
         after: &["store"],
@@ -151,8 +157,9 @@ pub const SERVICES: &[Spec] = &[
         // On workers it only announces load balancer addresses, with an identity that has fewer permissions.
         node_client: Some(NodeClient {
             group: "system:announcer",
-            rules: &[watch(CORE, &["services"]), WATCH_ENDPOINT_SLICES],
-            reads_node: true,
+            // It must not answer for the address of any Node.
+            rules: &[watch(CORE, &["nodes", "services"]), WATCH_ENDPOINT_SLICES],
+            reads_node: false,
         }),
         control_plane_client: true,
         args: Args::Computed,
@@ -203,9 +210,10 @@ pub const SERVICES: &[Spec] = &[
         node_client: Some(NodeClient {
             group: "system:kube-proxy",
             rules: &[
-                watch(CORE, &["services"]),
+                watch(CORE, &["namespaces", "services"]),
                 WATCH_ENDPOINT_SLICES,
                 watch(&["networking.k8s.io"], &["servicecidrs"]),
+                WRITE_EVENTS,
             ],
             reads_node: true,
         }),

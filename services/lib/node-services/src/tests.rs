@@ -45,3 +45,13 @@ fn memory_limits_grow_with_the_machine() {
     assert_eq!(limit("cluster-dns", 1 << 30), Some(512 << 20));
     assert_eq!(limit("containerd", 1 << 30), None);
 }
+
+#[test]
+fn the_guide_lists_the_reserved_ports() {
+    for protocol in ["tcp", "udp"] {
+        let ports = crate::MACHINE_PORTS.iter().filter(|port| port.protocol == protocol);
+        let numbers: Vec<String> = ports.map(|port| port.number.to_string()).collect();
+        let line = format!("- {}: {}\n", protocol.to_uppercase(), numbers.join(", "));
+        assert!(include_str!("../../../../docs/security.md").contains(&line), "{line}");
+    }
+}

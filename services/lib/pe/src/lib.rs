@@ -3,6 +3,11 @@
 //! Owns reading sections and appending them. Must never do I/O, or panic on a damaged file. Start reading at
 //! [`Program::parse`].
 
+use std::ops::Range;
+
+/// The section in which an image of Corten carries its boot loader. systemd-stub ignores it.
+pub const LOADER: &str = ".loader";
+
 /// The section from which systemd-stub takes kernel arguments, in a unified kernel image or an addon.
 pub const CMDLINE: &str = ".cmdline";
 
@@ -53,6 +58,29 @@ pub enum AddonError {
     Unsigned,
 }
 
+/// Returns the offsets of a section's contents in a file, of which `head` need only hold the headers.
+pub fn locate(head: &[u8], name: &str) -> Option<Range<usize>> {
+    let mut entries = head.get(headers(head).ok()?.1)?.chunks(ENTRY_BYTES).filter_map(read_entry);
+    entries.find(|(found, ..)| *found == name.as_bytes()).map(|(_, place, _)| place)
+}
+
+/// Returns the offsets of the signature and of the table of sections.
+fn headers(file: &[u8]) -> Result<(usize, Range<usize>), Error> {
+    let is_header = |at: &usize| file.starts_with(b"MZ") && file.get(*at..at + 4) == Some(b"PE\0\0");
+    let header = number::<4>(file, 0x3C).filter(is_header).ok_or(Error::NotAProgram)?;
+    let field = |offset| number::<2>(file, header + offset).ok_or(Error::Truncated);
+    let table = header + OPTIONAL_HEADER + field(OPTIONAL_HEADER_SIZE)?;
+    Ok((header, table..table + field(SECTION_COUNT)? * ENTRY_BYTES))
+}
+
+/// Returns a section's name, the offsets of its contents, and their size with padding.
+fn read_entry(entry: &[u8]) -> Option<(&[u8], Range<usize>, usize)> {
+    let size = number::<4>(entry, 8)?;
+    let padded = number::<4>(entry, 16)?;
+    let offset = number::<4>(entry, 20)?;
+    Some((entry[..8].split(|byte| *byte == 0).next()?, offset..offset + size.min(padded), padded))
+}
+
 /// A file whose sections all lie within it.
 #[derive(Debug)]
 pub struct Program<'a> {
@@ -66,17 +94,13 @@ pub struct Program<'a> {
 
 impl<'a> Program<'a> {
     pub fn parse(file: &'a [u8]) -> Result<Self, Error> {
-        let is_header = |at: &usize| file.starts_with(b"MZ") && file.get(*at..at + 4) == Some(b"PE\0\0");
-        let header = number::<4>(file, 0x3C).filter(is_header).ok_or(Error::NotAProgram)?;
-        let field = |offset| number::<2>(file, header + offset).ok_or(Error::Truncated);
-        let table = header + OPTIONAL_HEADER + field(OPTIONAL_HEADER_SIZE)?;
-        let table_end = table + field(SECTION_COUNT)? * ENTRY_BYTES;
+        let (header, table) = headers(file)?;
+        let table_end = table.end;
         let section = |entry: &'a [u8]| {
-            let (size, padded, offset) = (number::<4>(entry, 8)?, number::<4>(entry, 16)?, number::<4>(entry, 20)?);
-            let name = entry[..8].split(|byte| *byte == 0).next()?;
-            Some((name, &file.get(offset..)?.get(..padded)?[..size.min(padded)]))
+            let (name, place, padded) = read_entry(entry)?;
+            Some((name, &file.get(place.start..)?.get(..padded)?[..place.len()]))
         };
-        let sections = file.get(table..table_end).and_then(|table| table.chunks(ENTRY_BYTES).map(section).collect());
+        let sections = file.get(table).and_then(|table| table.chunks(ENTRY_BYTES).map(section).collect());
         Ok(Program { file, header, table_end, sections: sections.ok_or(Error::Truncated)? })
     }
 

@@ -40,6 +40,8 @@ pub struct IssueRequest {
     pub common_name: String,
     /// Subject O: the group in Kubernetes. At most one.
     pub organizations: Vec<String>,
+    /// Subject OU, which Kubernetes ignores. Left out if empty.
+    pub unit: String,
     /// DNS subject alternative names.
     pub dns_names: Vec<String>,
     /// IP subject alternative names.
@@ -151,15 +153,42 @@ impl Ca {
     /// as `DC=com, DC=example`. So its certificate is a draft, whose names are replaced.
     pub(crate) fn sign(&self, params: &CertificateParams, subject: Option<&[u8]>, key: &[u8]) -> Result<String, Error> {
         let draft = params.signed_by(&SubjectPublicKeyInfo::from_der(key)?, &self.issuer)?;
-        let fields = der::sequence(draft.der()).and_then(|parts| der::sequence(parts.first()?.raw));
-        let fields: Vec<&[u8]> = fields.iter().flatten().map(|field| field.raw).collect();
+        let fields = signed_fields(draft.der());
         let [version, serial, algorithm, _, validity, drafted, _, extensions] = fields[..] else {
             return Err(Error::Certificate("the draft has unexpected fields".to_owned()));
         };
         let subject = subject.unwrap_or(drafted);
         let unsigned = element(SEQUENCE, &[version, serial, algorithm, &self.name, validity, subject, key, extensions]);
-        let signature = element(BIT_STRING, &[&[0], &self.issuer.key().sign(&unsigned)?]);
-        Ok(pem_text::encode("CERTIFICATE", &element(SEQUENCE, &[&unsigned, algorithm, &signature])))
+        self.seal(&unsigned, algorithm)
+    }
+
+    fn seal(&self, unsigned: &[u8], algorithm: &[u8]) -> Result<String, Error> {
+        let signature = element(BIT_STRING, &[&[0], &self.issuer.key().sign(unsigned)?]);
+        Ok(pem_text::encode("CERTIFICATE", &element(SEQUENCE, &[unsigned, algorithm, &signature])))
+    }
+
+    /// Signs the CA's own certificate again, to end at `until` in Unix seconds. Name, key and extensions stay, so what
+    /// it has issued is valid under the new certificate too.
+    ///
+    /// # Errors
+    /// Another CA has issued the certificate.
+    pub fn renewed(&self, until: i64) -> Result<String, Error> {
+        let info = CertInfo::from_pem(&self.cert_pem)?;
+        let own = crate::certificates_from_pem(&self.cert_pem)?.swap_remove(0);
+        let mut params = CertificateParams::default();
+        params.serial_number = Some(serial());
+        set_validity(&mut params, info.not_before, until)?;
+        let draft = params.self_signed(self.issuer.key())?;
+        let mut fields = signed_fields(&own);
+        // Version 1 has no field for the version.
+        let start = fields.iter().position(|field| field.first() == Some(&der::INTEGER)).unwrap_or_default();
+        match (&fields[start..], &signed_fields(draft.der())[..]) {
+            (&[_, _, issuer, _, subject, ..], &[_, serial, algorithm, _, validity, ..]) if issuer == subject => {
+                fields[start..start + 4].copy_from_slice(&[serial, algorithm, issuer, validity]);
+                self.seal(&element(SEQUENCE, &fields), algorithm)
+            }
+            _ => Err(Error::NotSelfSigned(info.common_name)),
+        }
     }
 
     /// Generates a key and issues a certificate for it.
@@ -168,6 +197,12 @@ impl Ca {
         let cert_pem = self.sign(&leaf(&request)?, None, &key.subject_public_key_info())?;
         Ok(Issued { cert_pem, key_pem: key.serialize_pem() })
     }
+}
+
+/// Splits the TBSCertificate of a certificate in DER (RFC 5280, 4.1).
+fn signed_fields(certificate: &[u8]) -> Vec<&[u8]> {
+    let fields = der::sequence(certificate).and_then(|parts| der::sequence(parts.first()?.raw));
+    fields.iter().flatten().map(|field| field.raw).collect()
 }
 
 /// Generates a key and a self-signed certificate.
@@ -180,6 +215,9 @@ pub fn self_signed(request: &IssueRequest) -> Result<Issued, Error> {
 pub(crate) fn leaf(request: &IssueRequest) -> Result<CertificateParams, Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name = subject(&request.common_name, &request.organizations)?;
+    if !request.unit.is_empty() {
+        params.distinguished_name.push(DnType::OrganizationalUnitName, request.unit.as_str());
+    }
     for name in &request.dns_names {
         let name_ia5 = name.as_str().try_into().map_err(|_| Error::Name(name.clone()))?;
         params.subject_alt_names.push(SanType::DnsName(name_ia5));

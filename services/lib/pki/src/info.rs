@@ -25,6 +25,8 @@ pub struct CertInfo {
     /// Subject CN, empty if there is none.
     pub common_name: String,
     pub organizations: Vec<String>,
+    /// The first subject OU, empty if there is none.
+    pub unit: String,
     pub issuer_common_name: String,
     /// DNS subject alternative names.
     pub dns_names: Vec<String>,
@@ -54,6 +56,7 @@ impl CertInfo {
         Ok(Self {
             common_name: identity.common_name,
             organizations: identity.organizations,
+            unit: cert.subject().iter_organizational_unit().find_map(name::text).unwrap_or_default(),
             issuer_common_name: name::common_name(cert.issuer()),
             dns_names,
             ips,
@@ -68,6 +71,13 @@ impl CertInfo {
     #[must_use]
     pub fn public_pem(&self) -> String {
         pem_text::encode("PUBLIC KEY", &self.public_key_info)
+    }
+
+    /// Returns the Unix time at which a node's certificate was signed. Those from machined last a year from then. Those
+    /// for signing requests last no longer, and are backdated by five minutes.
+    #[must_use]
+    pub fn issued_at(&self) -> i64 {
+        (self.not_after - 365 * 24 * 3600).max(self.not_before + 300)
     }
 
     /// Returns true if less than a third of the lifetime remains, or the certificate is not yet valid.
@@ -101,6 +111,18 @@ pub fn is_issued_by(pem: &str, bundle: &str) -> bool {
     let Ok(certificate) = Certificate::parse(&der) else { return false };
     let has_signed = |ca: Certificate<'_>| certificate.check_signed_by(&ca).is_ok();
     pem_text::sections(bundle.as_bytes()).any(|ca: CertificateDer<'_>| Certificate::parse(&ca).is_ok_and(has_signed))
+}
+
+/// Returns true if the PEM certificate `new` is a CA with the name and key of `old` that has begun and ends later.
+#[must_use]
+pub fn is_renewal(old: &str, new: &str) -> bool {
+    let [Ok(old), Ok(new)] = [old, new].map(|pem| CertificateDer::from_pem_slice(pem.as_bytes())) else { return false };
+    let (Ok(old), Ok(new)) = (Certificate::parse(&old), Certificate::parse(&new)) else { return false };
+    new.can_sign()
+        && old.subject() == new.subject()
+        && old.x509.public_key().raw == new.x509.public_key().raw
+        && new.x509.validity().not_before.timestamp() <= crate::now()
+        && new.x509.validity().not_after > old.x509.validity().not_after
 }
 
 /// SHA-256 of the DER form, in hexadecimal.

@@ -19,7 +19,7 @@ mod token;
 mod verify;
 
 pub use authority::{Ca, IssueRequest, Issued, Usage, self_signed};
-pub use info::{CertInfo, PeerIdentity, certificates_from_pem, fingerprint, is_issued_by, peer_identity};
+pub use info::{CertInfo, PeerIdentity, certificates_from_pem, fingerprint, is_issued_by, is_renewal, peer_identity};
 pub use key::{KeyPair, csr, csr_for, service_account_key};
 pub use request::{Requested, Uses, csr_key_fingerprint};
 pub use tls::{certified_key, pin, pinned_client, possession_verifier, present, unverified_client};
@@ -39,6 +39,8 @@ pub enum Error {
     Mismatch(String),
     #[error("the certificate {0:?} is not a certificate authority")]
     NotAnAuthority(String),
+    #[error("the certificate {0:?} is from another authority, which alone can renew it")]
+    NotSelfSigned(String),
     #[error("{0:?} is not a valid name for a certificate")]
     Name(String),
     /// An [`IssueRequest`] supports at most one organization.

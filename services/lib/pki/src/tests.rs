@@ -1,6 +1,6 @@
 use crate::{
     Ca, CertInfo, Error, IssueRequest, KeyPair, Purpose, Refusal, Roots, Usage, certificates_from_pem, csr,
-    fingerprint, peer_identity, service_account_key,
+    fingerprint, is_renewal, now, peer_identity, service_account_key,
 };
 
 fn request() -> IssueRequest {
@@ -10,6 +10,7 @@ fn request() -> IssueRequest {
         dns_names: vec!["n1".into(), "localhost".into()],
         ips: vec!["10.0.2.15".parse().unwrap(), "fd00::1".parse().unwrap()],
         usage: Usage::Both,
+        unit: String::new(),
         valid_for_days: 30,
     }
 }
@@ -132,4 +133,27 @@ fn an_unusable_key_is_refused_with_the_reason() {
     assert!(refusal(&ca.key_pem().replace("PRIVATE", "ENCRYPTED PRIVATE")).contains("passphrase"));
     assert!(refusal(ed25519.key_pem()).contains("does not belong"));
     assert!(KeyPair::for_tokens(ed25519.key_pem()).is_err_and(|error| error.to_string().contains("for tokens")));
+}
+
+#[test]
+fn only_owners_outlast_the_signer_until_it_is_renewed() {
+    let [signer, other] = ["ca", "ca"].map(|name| Ca::generate(name).unwrap());
+    let [expired, accepted] = [&signer, &other].map(|ca| ca.renewed(now() - 1).unwrap());
+    let renewed = Ca::from_pem(&expired, signer.key_pem()).unwrap().renewed(now() + 3600).unwrap();
+    assert!(is_renewal(&expired, &renewed) && !is_renewal(&renewed, &expired) && !is_renewal(&accepted, &renewed));
+    let roots = |pem: &str| Roots::from_pem(pem.as_bytes()).unwrap();
+    for (current, ca, group, valid_for_days, is_good) in [
+        (&expired, &signer, "owners", 1, true),
+        (&expired, &signer, "owners", 0, false),
+        (&expired, &signer, "readers", 1, false),
+        (&expired, &other, "owners", 1, false),
+        (&renewed, &signer, "readers", 1, true),
+    ] {
+        let verifier =
+            roots(&format!("{current}{accepted}")).client_verifier_with_recovery(true, &roots(current), "owners");
+        let request = IssueRequest { organizations: vec![group.to_owned()], valid_for_days, ..IssueRequest::default() };
+        let leaf = certificates_from_pem(&ca.issue(request).unwrap().cert_pem).unwrap().remove(0);
+        let verdict = verifier.verify_client_cert(&leaf.into(), &[], rustls_pki_types::UnixTime::now());
+        assert_eq!(verdict.is_ok(), is_good, "{group} {valid_for_days}");
+    }
 }

@@ -38,3 +38,6 @@ pub const REQUIRE_LEADER: &str = "hasleader";
 
 /// Metadata of the response to Status, which etcd lacks: the recent duration of a sync of the log, in microseconds.
 pub const SYNC_MICROS: &str = "corten-wal-fsync-micros";
+
+/// Among the errors of Status while the member's disk has no room for writes. etcd lacks it.
+pub const DISK_FULL: &str = "the member's disk is full";

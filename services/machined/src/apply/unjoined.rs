@@ -1,49 +1,65 @@
 //! Accepts corrections to the configuration of a worker that cannot join, or to a stored one that is invalid.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use machine_config::Change;
+use machine_api::v1::ApplyMode;
 
-use super::{Error, Request, patched, plan};
+use super::plan::Refusal;
+use super::{Error, Proposal, Request, fallback, patched};
 use crate::config::{self, Checked};
 use crate::join;
-use crate::machine::Paths;
+use crate::machine::{Machine, Paths};
 
 #[derive(Debug)]
 pub(crate) struct Unjoined {
     /// `None` while the stored configuration is invalid.
     current: Mutex<Option<Checked>>,
+    is_corrected: AtomicBool,
     /// The name under which the worker tries to join.
     pub(crate) hostname: String,
 }
 
 impl Unjoined {
     pub(crate) fn new(current: Option<Checked>, hostname: String) -> Self {
-        Self { current: Mutex::new(current), hostname }
+        Self { current: Mutex::new(current), is_corrected: AtomicBool::new(false), hostname }
     }
 
     pub(crate) fn current(&self) -> Option<Checked> {
         self.lock().clone()
     }
 
-    /// Returns the configuration that a request asks for, without storing it.
-    pub(crate) fn requested(paths: &Paths, request: &Request<'_>) -> Result<Checked, Error> {
-        Ok(patched(request.document(paths)?, request.patches)?)
+    /// Works out what a request asks for, without changing anything.
+    pub(crate) fn propose(&self, paths: &Paths, request: &Request<'_>) -> Result<Proposal, Error> {
+        if !matches!(request.mode, ApplyMode::Auto | ApplyMode::NoReboot) {
+            return Err(Refusal::NotJoined.into());
+        }
+        let new = patched(request.document(paths)?, request.patches)?;
+        Ok(match self.current() {
+            Some(old) => Proposal { is_member: join::has_joined(paths), ..Proposal::new(Some(&old), new) },
+            None => {
+                let old_tree = config::read_document(&paths.stored_config())?.tree().clone();
+                Proposal { old_tree, is_member: true, ..Proposal::new(None, new) }
+            }
+        })
     }
 
-    /// Stores the configuration, which takes effect when machined starts again.
-    pub(crate) fn accept(&self, paths: &Paths, request: &Request<'_>) -> Result<Vec<Change>, Error> {
+    /// Stores a proposal, which takes effect when machined starts again.
+    pub(crate) fn commit(&self, paths: &Paths, proposal: &Proposal, request: &Request<'_>) -> Result<(), Error> {
         let mut current = self.lock();
-        let new = Self::requested(paths, request)?;
-        let changes =
-            current.as_ref().map_or_else(Vec::new, |old| machine_config::changes(&old.document, &new.document));
-        plan::check_correction(request.mode, &changes, join::has_joined(paths))?;
-        if !request.dry_run {
-            config::store(paths, &new)?;
-            config::keep(paths, &new)?;
-            *current = Some(new);
+        self.is_corrected.store(true, Ordering::Relaxed);
+        proposal.store(paths, request)?;
+        config::keep(paths, &proposal.new)?;
+        *current = Some(proposal.new.clone());
+        Ok(())
+    }
+
+    /// Notes a call from elsewhere. It says nothing about a correction that is not in effect yet.
+    pub(crate) fn reached(&self, machine: &Machine) {
+        let _current = self.lock();
+        if !self.is_corrected.load(Ordering::Relaxed) {
+            fallback::reached(machine);
         }
-        Ok(changes)
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Checked>> {

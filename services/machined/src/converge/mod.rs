@@ -27,6 +27,7 @@ use crate::credentials::{self, GATEWAY_PROXY_FILE, MACHINE_CRT, MACHINE_KEY, Nod
 use crate::files::{self, Entry};
 use crate::machine::Machine;
 use crate::network::{self, Desired, Network};
+use crate::tenure::own_fingerprint;
 use crate::{args, join};
 
 /// Exists only with the unified cgroup v2 hierarchy (cgroups(7)).
@@ -45,6 +46,8 @@ pub(crate) struct Running {
     pub(crate) certificate: Arc<CertifiedKey>,
     /// Verifies the clients of the machine API.
     pub(crate) verifier: Arc<dyn ClientCertVerifier>,
+    /// A time at which the network had been set up for this configuration.
+    pub(crate) since: std::time::Instant,
     credentials: Vec<Entry>,
 }
 
@@ -53,8 +56,8 @@ impl Running {
         let own = credentials.iter().filter(|entry| [MACHINE_CRT, MACHINE_KEY].contains(&entry.path.as_str()));
         let pem: Vec<&str> = own.map(|entry| entry.content.as_str()).collect();
         let certificate = Arc::new(daemon::tls::certified_key(&pem.join("\n"))?);
-        let verifier = pki::Roots::from_pem(config.machine.trusted_cas().as_bytes())?.client_verifier(false);
-        Ok(Self { config, node, certificate, verifier, credentials })
+        let verifier = credentials::client_verifier(&config.machine.trusted_cas(), &config.machine.ca_cert, false)?;
+        Ok(Self { config, node, certificate, verifier, since: std::time::Instant::now(), credentials })
     }
 
     pub(crate) fn leaves(&self) -> Vec<Certificate> {
@@ -82,7 +85,9 @@ impl Running {
     /// Lists the services that `config` would restart, provided that the machine keeps its addresses.
     pub(crate) fn restarts(&self, machine: &Machine, config: &Config) -> Result<Vec<&'static str>, pki::Error> {
         let credentials = match &config.role {
-            Role::ControlPlane(keys) => credentials::own_files(config, keys, &self.node)?,
+            Role::ControlPlane(keys) => {
+                credentials::own_files(config, keys, &self.node, &own_fingerprint(&machine.paths))?
+            }
             Role::Worker => join::load(&machine.paths, &self.config, &self.node)
                 .map_or_else(|| self.credentials.clone(), |stored| credentials::node_files(config, &stored)),
         };
@@ -255,7 +260,7 @@ async fn superseded(config: &watch::Receiver<Arc<Config>>) {
 
 async fn issue(machine: &Machine, config: &Config, node: &Node) -> Result<Vec<Entry>, pki::Error> {
     match &config.role {
-        Role::ControlPlane(keys) => credentials::own_files(config, keys, node),
+        Role::ControlPlane(keys) => credentials::own_files(config, keys, node, &own_fingerprint(&machine.paths)),
         Role::Worker => Ok(credentials::node_files(config, &join::certificates(machine, config, node).await)),
     }
 }

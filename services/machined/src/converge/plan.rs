@@ -93,7 +93,7 @@ mod tests {
         let base = Document::read("c", &document().0).unwrap();
         let render = |patch: &str, node: &Node| {
             let config = base.clone().patch("p", patch).unwrap().check().unwrap();
-            let mut files = read_at_start(&credentials::own_files(&config, keys(&config), node).unwrap());
+            let mut files = read_at_start(&credentials::own_files(&config, keys(&config), node, "").unwrap());
             files.extend(crate::args::files(&config, node, true));
             files
         };

@@ -43,11 +43,13 @@ pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
     Ok(())
 }
 
-/// Runs a service with its last arguments and `--cleanup`. It limits its own time.
+/// Runs a service with its last arguments and `--cleanup`.
 async fn clean_up(machine: &Machine, spec: &Spec) -> Outcome {
+    const DEADLINE: std::time::Duration = std::time::Duration::from_secs(120);
     let arguments = std::fs::read_to_string(machine.paths.at(spec.args_file()))?;
-    let mut command = tokio::process::Command::new(machine.paths.at("/usr/bin").join(spec.name));
-    let output = command.args(arguments.lines()).arg("--cleanup").kill_on_drop(true).output().await?;
+    let mut command = std::process::Command::new(machine.paths.at("/usr/bin").join(spec.name));
+    command.args(arguments.lines()).arg("--cleanup");
+    let output = daemon::child::run(command, Vec::new(), DEADLINE).await?;
     if output.status.success() {
         return Ok(());
     }

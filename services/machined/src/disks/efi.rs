@@ -9,6 +9,7 @@ use disk_layout::{Partition, variables};
 use linux::mount::{self, MsFlags};
 
 use super::Error;
+use crate::files;
 use crate::machine::{Machine, Paths};
 
 /// Vendor GUID of the variables that the specification defines.
@@ -17,6 +18,7 @@ const GLOBAL: &str = "8be4df61-93ca-11d2-aa0d-00e098032b8c";
 const ATTRIBUTES: [u8; 4] = [7, 0, 0, 0];
 const DESCRIPTION: &str = "Corten";
 const SECOND_WAY: &str = "Corten, good slot";
+const ONCE: &str = "Corten, loader on trial";
 
 /// The directory of efivarfs, in which a file holds a variable's attributes and then its value.
 pub(super) struct Variables(PathBuf);
@@ -73,6 +75,37 @@ impl Variables {
             self.boot_first(partition, sector_size)?;
         }
         self.enter(SECOND_WAY, &load_option(SECOND_WAY, partition, sector_size, image), self.find(DESCRIPTION))
+    }
+
+    /// Makes the firmware start `loader` at the next boot only, and follow the boot order if it cannot.
+    pub(super) fn boot_once(&self, partition: &Partition, sector_size: u64, loader: &str) -> Result<(), Error> {
+        self.cancel_once()?;
+        // It goes last, since firmware may delete an entry that is not in the boot order.
+        self.enter(ONCE, &load_option(ONCE, partition, sector_size, loader), self.order().last().copied())?;
+        let number = self.find(ONCE).ok_or(Error::Slots("its firmware does not keep a new boot entry"))?;
+        self.write("BootNext", &number.to_le_bytes())
+    }
+
+    /// Returns true if this boot is that of [`Variables::boot_once`]. The loader's own variables do not tell: they stay
+    /// when it fails and another one starts.
+    pub(super) fn has_booted_once(&self) -> bool {
+        self.find(ONCE).is_some_and(|number| self.names("BootCurrent", number))
+    }
+
+    /// Removes the entry of [`Variables::boot_once`], used or not.
+    pub(super) fn cancel_once(&self) -> Result<(), Error> {
+        let Some(number) = self.find(ONCE) else { return Ok(()) };
+        let remove = |name: &str| files::remove(&self.0.join(format!("{name}-{GLOBAL}")));
+        if self.names("BootNext", number) {
+            remove("BootNext")?;
+        }
+        remove(&entry_name(number))?;
+        let others = self.order().into_iter().filter(|other| *other != number);
+        self.write("BootOrder", &others.flat_map(u16::to_le_bytes).collect::<Vec<_>>())
+    }
+
+    fn names(&self, variable: &str, entry: u16) -> bool {
+        self.read(variable, GLOBAL).is_some_and(|value| value == entry.to_le_bytes())
     }
 
     /// Puts an entry into the boot order, first or after another. It replaces the one with the same description.
@@ -153,6 +186,23 @@ fn words(bytes: &[u8]) -> Vec<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_loader_on_trial_starts_once_and_displaces_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let variables = Variables(dir.path().to_owned());
+        let partition = &disk_layout::Table::image().partitions[0];
+        variables.boot_second(partition, 512, disk_layout::esp::SLOT_A).unwrap();
+        variables.boot_once(partition, 512, "trial.efi").unwrap();
+        assert_eq!(variables.order(), [0, 1, 2]);
+        assert!(variables.names("BootNext", 2));
+        for current in 0..3 {
+            variables.write("BootCurrent", &[current, 0]).unwrap();
+            assert_eq!(variables.has_booted_once(), current == 2);
+        }
+        variables.cancel_once().unwrap();
+        assert_eq!(["BootNext", "Boot0002"].map(|name| variables.read(name, GLOBAL)), [None, None]);
+    }
 
     #[test]
     fn one_entry_is_added_and_put_first() {

@@ -9,6 +9,7 @@ pub(crate) mod encryption;
 mod error;
 mod esp;
 mod inventory;
+mod loader;
 mod plan;
 mod signature;
 pub(crate) mod slots;
@@ -43,7 +44,7 @@ async fn exclusively<T: Send + 'static>(
     let machine = machine.clone();
     let locked = move || {
         let _guard = BUSY.lock().unwrap_or_else(PoisonError::into_inner);
-        work(&machine)
+        disk_keys::wiping_stack(|| work(&machine))
     };
     tokio::task::spawn_blocking(locked).await?
 }

@@ -22,10 +22,11 @@ use sha2::{Digest as _, Sha256};
 use super::efi::Variables;
 use super::esp::Mounted;
 use super::inventory::{self, Contents};
+use super::loader::{self, Loader, TRIAL_LOADER};
 use super::uki::Uki;
 use super::{Error, exclusively};
 use crate::files;
-use crate::machine::{Machine, Paths};
+use crate::machine::Machine;
 
 const DIRECTORY: &str = "EFI/Linux";
 /// Endings of the names of a slot's files.
@@ -89,6 +90,26 @@ pub(crate) async fn keep_running(machine: &Arc<Machine>) -> Result<(), Error> {
     exclusively(machine, |machine| Esp::find(machine)?.keep_running()).await
 }
 
+/// Like [`keep_running`] for a slot that has passed its trial, whose boot loader is installed if it has started this
+/// boot. Returns a phrase about that loader, unless the machine had it already.
+pub(crate) async fn mark_good(machine: &Arc<Machine>) -> Result<Option<String>, Error> {
+    exclusively(machine, |machine| {
+        let esp = Esp::find(machine)?;
+        let has_started = esp.variables.has_booted_once();
+        esp.keep_running()?;
+        let install = || -> Result<Option<String>, Error> {
+            let folder = esp.mount()?;
+            let Some(loader) = folder.new_loader(&esp.running.file(GOOD))? else { return Ok(None) };
+            if !has_started {
+                return Ok(Some("the previous boot loader stays, because the new one did not start this boot".into()));
+            }
+            loader.install(folder.esp()).map(|()| Some("its boot loader is installed".into()))
+        };
+        Ok(install().unwrap_or_else(|error| Some(format!("its boot loader could not be installed: {error}"))))
+    })
+    .await
+}
+
 /// Fills the spare slot with what `source` writes, which must have this size and SHA-256. If there is room, the slot
 /// keeps its old image until the new one has arrived intact; `replacing` is called before the old one goes.
 pub(crate) async fn write_spare(
@@ -143,16 +164,21 @@ pub(crate) async fn write_spare(
     .await
 }
 
-/// Makes the next boot, and only that, a trial of the spare slot.
+/// Makes the next boot, and only that, a trial of the spare slot and of its boot loader.
 pub(crate) async fn arm(machine: &Arc<Machine>, length: Duration) -> Result<(), Error> {
     exclusively(machine, move |machine| {
         let esp = Esp::find(machine)?;
         esp.keep_running()?;
         let spare = esp.running.other();
-        spare.image(&esp.mount()?.files()?).ok_or(Error::Slots("its spare slot is empty"))?;
+        let files = esp.mount()?.files()?;
+        let image = spare.image(&files).ok_or(Error::Slots("its spare slot is empty"))?;
         esp.variables.set_text(variables::TRIAL, Some(&length.as_secs().to_string()))?;
         // The loader's name for an entry leaves out the counter.
-        esp.variables.set_text(variables::ONE_SHOT, Some(&spare.file(GOOD)))
+        esp.variables.set_text(variables::ONE_SHOT, Some(&spare.file(GOOD)))?;
+        if let Err(error) = esp.arm_loader(image) {
+            machine.console_warn(&format!("upgrade: going on with the installed boot loader: {error}"));
+        }
+        Ok(())
     })
     .await
 }
@@ -180,7 +206,7 @@ fn hash(path: &Path) -> io::Result<(u64, String)> {
 
 /// The ESP from which the machine runs.
 struct Esp<'a> {
-    paths: &'a Paths,
+    machine: &'a Machine,
     variables: Variables,
     running: Slot,
     device: PathBuf,
@@ -203,11 +229,11 @@ impl<'a> Esp<'a> {
         let Contents::Corten(table) = &disk.contents else { return Err(no_slot()) };
         let partition = table.find(ESP).filter(|_| table.is_formatted(ESP)).ok_or_else(no_slot)?.clone();
         let device = paths.at(disk.block.partition(partition.number).ok_or_else(no_slot)?);
-        Ok(Self { paths, variables, running, device, partition, sector_size: table.sector_size })
+        Ok(Self { machine, variables, running, device, partition, sector_size: table.sector_size })
     }
 
     fn mount(&self) -> Result<Folder, Error> {
-        Mounted::new(self.paths, &self.device, "vfat", MsFlags::MS_NOATIME).map(Folder)
+        Mounted::new(&self.machine.paths, &self.device, "vfat", MsFlags::MS_NOATIME).map(Folder)
     }
 
     fn keep_running(&self) -> Result<(), Error> {
@@ -219,7 +245,21 @@ impl<'a> Esp<'a> {
         let good = format!("{DIRECTORY}/{}", self.running.file(GOOD));
         self.variables.boot_second(&self.partition, self.sector_size, &good)?;
         demotion.map_or(Ok(()), |(from, to)| folder.rename(&from, &to))?;
-        self.variables.set_text(variables::TRIAL, None)
+        self.variables.set_text(variables::TRIAL, None)?;
+        // The good slot starts even without a loader, so this fails no trial.
+        match self.variables.cancel_once().and_then(|()| loader::clean_up(folder.esp(), &folder.esp().join(good))) {
+            Ok(false) => {}
+            Ok(true) => self.machine.console_warn("upgrade: the boot loader was damaged, and is repaired"),
+            Err(error) => self.machine.console_warn(&format!("upgrade: the boot loader: {error}")),
+        }
+        Ok(())
+    }
+
+    fn arm_loader(&self, image: &str) -> Result<(), Error> {
+        let folder = self.mount()?;
+        let Some(loader) = folder.new_loader(image)? else { return Ok(()) };
+        loader.stage(folder.esp())?;
+        self.variables.boot_once(&self.partition, self.sector_size, TRIAL_LOADER)
     }
 }
 
@@ -227,6 +267,15 @@ impl<'a> Esp<'a> {
 struct Folder(Mounted);
 
 impl Folder {
+    fn esp(&self) -> &Path {
+        &self.0.0
+    }
+
+    /// Returns the boot loader of an image, unless that is installed.
+    fn new_loader(&self, image: &str) -> Result<Option<Loader>, Error> {
+        Ok(Loader::of(&self.path(image))?.filter(|loader| !loader.is_installed(self.esp())))
+    }
+
     fn path(&self, name: &str) -> PathBuf {
         self.0.0.join(DIRECTORY).join(name)
     }

@@ -2,10 +2,11 @@
 //! attempt repeats a step that a power cut has interrupted.
 
 use std::fs::File;
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Seek as _, SeekFrom};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use disk_layout::{DATA, ESP, Guid, MIB, STATE, Table, VOLUME, ext4, format_size};
 use linux::block;
@@ -15,6 +16,9 @@ use super::efi::Variables;
 use super::uki::Uki;
 use super::{Error, esp};
 use crate::machine::Paths;
+
+/// The check of a large file system on a rotating disk takes hours.
+const TOOL_DEADLINE: Duration = Duration::from_secs(12 * 3600);
 
 pub(super) struct Writer<'a> {
     pub(super) paths: &'a Paths,
@@ -136,6 +140,9 @@ impl Writer<'_> {
     }
 }
 
+/// The bytes of DATA to reserve for the store, within 1 to 5 percent: its default quota.
+const STORE_ROOM: u64 = 2 << 30;
+
 fn random_guid() -> Guid {
     Guid::from_random(rand::random())
 }
@@ -148,7 +155,9 @@ fn make_ext4(label: &str, device: &Path) -> Result<(), Error> {
 pub(super) fn make_ext4_from(label: &str, device: &Path, contents: Option<&Path>) -> Result<(), Error> {
     // Lazy initialization of the inode tables and the journal keeps the first boot fast.
     let lazy = "lazy_itable_init=1,lazy_journal_init=1";
-    let mut arguments = vec!["-q", "-F", "-t", "ext4", "-b", "4096", "-m", "1", "-L", label, "-E", lazy];
+    let size = File::open(device).and_then(|mut file| file.seek(SeekFrom::End(0))).map_err(Error::at(device))?;
+    let reserved = if label == "DATA" { (STORE_ROOM * 100 / size.max(1)).clamp(1, 5) } else { 1 }.to_string();
+    let mut arguments = vec!["-q", "-F", "-t", "ext4", "-b", "4096", "-m", &reserved, "-L", label, "-E", lazy];
     let contents = contents.map(Path::to_string_lossy);
     arguments.extend(contents.iter().flat_map(|directory| ["-d", directory.as_ref()]));
     run("/usr/sbin/mke2fs", &arguments, device)
@@ -174,7 +183,9 @@ pub(super) fn run(program: &'static str, arguments: &[&str], device: &Path) -> R
 
 /// Runs a program, taking exit codes up to `worst` for success.
 fn run_up_to(worst: i32, program: &'static str, arguments: &[&str], device: &Path) -> Result<(), Error> {
-    let output = Command::new(program).args(arguments).arg(device).output().map_err(Error::at(Path::new(program)))?;
+    let mut command = Command::new(program);
+    command.args(arguments).arg(device);
+    let output = daemon::child::run_blocking(command, TOOL_DEADLINE).map_err(Error::at(Path::new(program)))?;
     if output.status.code().is_some_and(|code| code <= worst) {
         return Ok(());
     }

@@ -44,9 +44,7 @@ fn describe(by: SignedDuration) -> String {
 
 /// Records each jump in [`Machine::clock_jump`] and on the console.
 pub(crate) async fn watch(machine: Arc<Machine>) {
-    if let Err(error) = record_jumps(&machine).await {
-        tracing::warn!("no longer watching for jumps of the clock: {error}");
-    }
+    crate::retry::until_ok("the watch for jumps of the clock", || record_jumps(&machine)).await;
 }
 
 async fn record_jumps(machine: &Machine) -> io::Result<()> {

@@ -6,9 +6,11 @@ mod certificates;
 pub(crate) mod clock;
 mod disk;
 mod encryption;
+mod fallback;
 mod kubernetes;
 mod layers;
 mod membership;
+mod rules;
 mod services;
 mod snapshots;
 mod store;
@@ -69,8 +71,10 @@ pub(crate) async fn check(machine: &Machine, running: &Running) -> Vec<Check> {
         ("store", whole(store::check(machine, running))),
         ("encryption", whole(encryption::check(machine, running))),
         ("kube-apiserver", whole(kubernetes::api_server(machine, running))),
+        ("fallback", whole(fallback::check(machine))),
         ("upgrade", whole(upgrade::check(machine))),
         ("node", Box::pin(kubernetes::node(machine, running))),
+        ("rules", whole(rules::check(machine))),
         (LAYERS, Box::pin(layers::check(machine, running))),
         ("virtual-ip", whole(virtual_ip::check(machine))),
         ("snapshots", whole(snapshots::check(machine))),

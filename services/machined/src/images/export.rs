@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use cri_api::containerd::services::content::v1::content_client::ContentClient;
 use cri_api::containerd::services::content::v1::{InfoRequest, ReadContentRequest};
 use cri_api::in_namespace;
+use daemon::task;
 use machine_api::v1::{CatalogEntry, Data};
 use serde_json::json;
 use tokio::sync::mpsc;
@@ -24,13 +25,13 @@ pub(crate) fn export(machine: &Machine, digest: &str) -> Result<ReceiverStream<R
     let entry = entry.ok_or_else(|| Status::not_found(format!("no imported image has the digest {digest:?}")))?;
     let content = ContentClient::new(cri_api::connect_unix(machine.paths.containerd()));
     let (sender, receiver) = mpsc::channel(2);
-    tokio::spawn(async move {
+    tokio::spawn(task::isolated(async move {
         let tar = Tar(sender);
         if let Err(status) = write(content, entry, &tar).await {
             // Fails only if the caller has left.
             let _ = tar.0.send(Err(status)).await;
         }
-    });
+    }));
     Ok(ReceiverStream::new(receiver))
 }
 

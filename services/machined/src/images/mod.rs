@@ -25,6 +25,7 @@ use std::fs::File;
 use std::io;
 use std::sync::Arc;
 
+use daemon::task;
 use futures_util::{Stream, TryStreamExt as _};
 use machine_api::v1::ImageImportResponse;
 use tokio::io::AsyncWriteExt as _;
@@ -161,9 +162,9 @@ async fn exclusively<T: Send + 'static>(
     change: impl Future<Output = Result<T, ImportError>> + Send + 'static,
 ) -> Result<T, ImportError> {
     let machine = machine.clone();
-    let task = tokio::spawn(async move {
+    let task = tokio::spawn(task::isolated(async move {
         let _turn = machine.images.changes.lock().await;
         change.await
-    });
+    }));
     task.await.map_err(io::Error::from)?
 }

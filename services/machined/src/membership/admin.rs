@@ -8,6 +8,7 @@ use client::resource::NODES;
 use client::{Client, DeleteParams};
 use futures_util::future::join_all;
 use machine_api::v1::{ResetRequest, StoreMember, VersionRequest};
+use node_services::tenure::Tenure;
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -17,6 +18,7 @@ use crate::api_proxy::API_PORT;
 use crate::converge::Running;
 use crate::discovery;
 use crate::machine::{Machine, Paths, Standing};
+use crate::tenure::Record;
 
 /// Limits on the last look for an existing cluster, which delays every first boot. The attempts to join, which have run
 /// since the machine started, wait longer.
@@ -174,16 +176,23 @@ pub(super) fn api_client(paths: &Paths, host: &str) -> Result<Client, Status> {
     Client::for_server(&paths.at("/etc/kubernetes/machined.conf"), &format!("https://{server}")).map_err(internal)
 }
 
-/// Deletes a Node through the API server on the machine `via`. A member that never started has no name and no Node.
+/// Revokes a node's certificates and deletes its Node, through the API server on the machine `via`. A member that never
+/// started has no name and no Node.
 async fn delete_node(machine: &Machine, via: &str, name: &str) -> Result<(), Status> {
     if name.is_empty() {
         return Ok(());
     }
     let client = api_client(&machine.paths, via)?;
     let (mut backoff, mut reason) = (RETRY, "no answer".to_owned());
+    // A successor may be waiting with its certificates, so time decides only if the holder is unknown.
+    let vacate = |tenure: &mut Tenure| tenure.vacate(if *tenure == Tenure::default() { pki::now() } else { 0 });
     let deleted = async {
         loop {
-            match client.delete(NODES, None, name, &DeleteParams::default()).await {
+            let attempt = async {
+                Record::get(&client, name).await?.change(&client, vacate).await?;
+                client.delete(NODES, None, name, &DeleteParams::default()).await
+            };
+            match attempt.await {
                 Err(error) if !error.is_not_found() => reason = error.to_string(),
                 _ => return,
             }

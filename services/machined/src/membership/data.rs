@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use super::attic;
 use crate::args::{STORE_DATA, STORE_JOIN_FILE};
 use crate::files::{self, FileError};
 use crate::machine::Paths;
@@ -73,14 +74,10 @@ pub(crate) fn inherit(paths: &Paths) -> Result<(), FileError> {
     create(&paths.at(STORE_DATA))
 }
 
-/// Returns a new path for data that is no longer used.
-pub(crate) fn attic(paths: &Paths) -> PathBuf {
-    paths.at(STORE_DATA).with_extension(format!("before-{}", jiff::Timestamp::now().as_millisecond()))
-}
-
 /// Moves the data of a store that does not run out of the way, and returns its new path.
 pub(super) fn set_aside(paths: &Paths) -> Result<PathBuf, FileError> {
-    let (data, old) = (paths.at(STORE_DATA), attic(paths));
+    let data = paths.at(STORE_DATA);
+    let old = attic::path(paths, &attic::new_name(attic::BEFORE));
     fs::rename(&data, &old).map_err(|error| FileError::new(&old, error))?;
     create(&data).map(|()| old)
 }

@@ -6,6 +6,7 @@
 //! (`data`), so it can be interrupted anywhere.
 
 pub(crate) mod admin;
+pub(crate) mod attic;
 pub(crate) mod data;
 pub(crate) mod peers;
 pub(crate) mod plan;
@@ -25,11 +26,13 @@ use peers::View;
 use plan::Step;
 use tokio::sync::watch;
 use tonic::Status;
+use tonic::transport::Channel;
 
 use crate::converge::Running;
 use crate::discovery;
 use crate::machine::{Machine, Paths, Standing};
 
+const CLIENT_PORT: u16 = 2379;
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 /// Time between two looks at the other members. A removal or a restore elsewhere causes no event here.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -88,13 +91,22 @@ pub(crate) fn has_store(machine: &Machine) -> bool {
         || (data::exists(&machine.paths) && !data::is_removed(&machine.paths))
 }
 
+/// Connects to the local store member. One that has not had a quorum since it started answers only its peers.
+pub(crate) async fn connect(machine: &Machine, running: &Running) -> Result<Channel, Status> {
+    if let Some(obstacle) = machine.membership.standing.borrow().obstacle() {
+        return Err(Status::failed_precondition(obstacle));
+    }
+    match peers::connect(&machine.paths, "127.0.0.1", CLIENT_PORT).await {
+        Ok(channel) => Ok(channel),
+        Err(_) => peers::connect(&machine.paths, &running.node.ip.to_string(), peers::PORT).await,
+    }
+}
+
 /// Tends the membership of a control-plane machine, and answers those who look for it.
 pub(crate) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Running>>) {
     let own = || has_store(&machine).then(|| running.borrow().node.ip);
-    let answering = async {
-        let Err(error) = discovery::answer(&machine, || running.borrow().config.clone(), own).await;
-        machine.console_warn(&format!("other machines cannot discover this one: {error}"));
-    };
+    let config = || running.borrow().config.clone();
+    let answering = crate::retry::until_ok("answering discovery", || discovery::answer(&machine, config, own));
     tokio::join!(answering, keep_tending(&machine, running.clone()));
 }
 

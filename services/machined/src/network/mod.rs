@@ -14,6 +14,7 @@ mod plan;
 mod problem;
 mod record;
 mod resolver;
+mod review;
 mod select;
 pub(crate) mod snapshot;
 mod task;
@@ -30,6 +31,7 @@ use crate::credentials::Node;
 use crate::machine::Machine;
 use identity::Family;
 use problem::Problem;
+pub(crate) use review::review;
 pub(crate) use task::Status;
 use task::{Reconfigure, Task};
 
@@ -67,25 +69,10 @@ pub(crate) enum Error {
     Incomplete(Vec<Problem>),
     #[error("machine.network.interfaces uses none of the machine's cards; see `cortenctl links`: {0}")]
     Unreachable(String),
+    #[error("machine.network.interfaces gives none of the machine's cards an address: set dhcp or addresses")]
+    NoAddress,
     #[error("the network task has stopped")]
     Stopped,
-}
-
-/// Returns notes on the links that a first configuration names in vain. Refuses it if that leaves no card in use,
-/// since nobody could reach the machine to correct it.
-pub(crate) async fn review(machine: &Machine, config: &machine_config::Config) -> Result<Vec<String>, Error> {
-    let interfaces = &config.machine.network.interfaces;
-    if interfaces.is_empty() {
-        return Ok(Vec::new());
-    }
-    let snapshot = snapshot::Snapshot::read(&netlink::Handle::new()?, &machine.paths).await?;
-    let plan::Plan { wanted, problems, .. } = plan::plan(interfaces, &snapshot, &record::Record::default());
-    let settings = &config.machine.settings;
-    let brings_drivers = !settings.layers.is_empty() || !settings.kernel.modules.is_empty();
-    if !brings_drivers && wanted.iter().all(|link| snapshot.named(&link.name).is_none()) {
-        return Err(Error::Unreachable(list(&problems)));
-    }
-    Ok(problems.iter().map(Problem::to_string).collect())
 }
 
 fn list(problems: &[Problem]) -> String {
@@ -113,7 +100,7 @@ impl Network {
         let fallback_name = format!("corten-{}", machine_id.get(..8).unwrap_or("node"));
         let (task, status) = Task::start(machine, desired, fallback_name).await?;
         let (requests, received) = mpsc::channel(1);
-        Ok(Self { requests, status, task: tokio::spawn(task.run(received)) })
+        Ok(Self { requests, status, task: tokio::spawn(daemon::task::lasting("network", task.run(received))) })
     }
 
     /// Converges on another configuration. Does not wait for carriers or leases.

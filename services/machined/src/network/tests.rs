@@ -265,3 +265,66 @@ fn a_lease_is_complete_however_the_server_packs_its_options() {
         });
     }
 }
+
+#[test]
+fn addresses_in_use_are_declined() {
+    let flags = "--except-interface=other --dhcp-host=*:*:*:*:*:*,10.7.0.60,[fd00:6::60]";
+    in_lab_with(flags.to_owned(), async |lab| {
+        lab.switch.add_veth("to-other", "other").await.unwrap();
+        let index = async |name| lab.switch.link_by_name(name).await.unwrap().unwrap().index;
+        lab.switch.set_master(index("to-other").await, Some(lab.lan)).await.unwrap();
+        for name in ["to-other", "other"] {
+            lab.switch.set_up(index(name).await).await.unwrap();
+        }
+        for address in ["10.7.0.60/32", "fd00:6::60/128"] {
+            lab.switch.add_address(index("other").await, address.parse().unwrap()).await.unwrap();
+        }
+        lab.plug("eth0", "0000:03:00.0").await;
+        let _network = lab.start("{interface: eth0, dhcp: true, dhcpOptions: {ipv6: true}}").await;
+        lab.wait_for("eth0", "10.7.0.50/24").await;
+        lab.wait_for("eth0", "fd00:6::50/128").await;
+        let mut log = vec![0; 1 << 16];
+        let length = nix::unistd::read(lab.dnsmasq.stderr.as_ref().unwrap(), &mut log).unwrap();
+        let log = String::from_utf8_lossy(&log[..length]);
+        for address in ["10.7.0.60", "fd00:6::60"] {
+            assert!(log.contains(&format!("disabling DHCP static address {address}")), "{log}");
+        }
+    });
+}
+
+/// dnsmasq never refuses its own offer, nor grants less than two minutes, so this server takes its port.
+#[test]
+fn a_server_that_refuses_or_grants_no_time_is_not_flooded() {
+    use dhcproto::v4::{Decodable as _, DhcpOption, Encodable as _, Message, MessageType, Opcode};
+    in_lab_with("--dhcp-alternate-port".to_owned(), async |lab| {
+        let switch = std::path::PathBuf::from(format!("/proc/{}/ns/net", lab.dnsmasq.id()));
+        let socket = linux::netns::run_in(&switch, || std::net::UdpSocket::bind("0.0.0.0:67")).unwrap().unwrap();
+        socket.set_nonblocking(true).unwrap();
+        let socket = tokio::net::UdpSocket::from_std(socket).unwrap();
+        socket.bind_device(Some(b"lan")).unwrap();
+        socket.set_broadcast(true).unwrap();
+        lab.plug("eth0", "0000:03:00.0").await;
+        let begun = std::time::Instant::now();
+        let mut network = lab.start("{interface: eth0, dhcp: true, slaac: false}").await;
+        let mut refusals = [MessageType::Nak, MessageType::Ack, MessageType::Nak].into_iter();
+        let mut answer = async || {
+            let mut packet = [0; 1500];
+            let length = socket.recv(&mut packet).await.unwrap();
+            let mut message = Message::from_bytes(&packet[..length]).unwrap();
+            let (kind, seconds) = match message.opts().msg_type() {
+                Some(MessageType::Discover) => (MessageType::Offer, 600),
+                _ => refusals.next().map_or((MessageType::Ack, 600), |kind| (kind, 0)),
+            };
+            message.set_opcode(Opcode::BootReply).set_yiaddr([10, 7, 0, 70]);
+            message.opts_mut().insert(DhcpOption::MessageType(kind));
+            message.opts_mut().insert(DhcpOption::ServerIdentifier([10, 7, 0, 1].into()));
+            message.opts_mut().insert(DhcpOption::AddressLeaseTime(seconds));
+            socket.send_to(&message.to_vec().unwrap(), "255.255.255.255:68").await.unwrap();
+        };
+        tokio::select! {
+            () = async { for _ in 0..50 { answer().await } } => panic!("too many messages"),
+            node = network.wait_for_address() => assert_eq!(node.ip.to_string(), "10.7.0.70"),
+        }
+        assert!(begun.elapsed() >= Duration::from_secs(3), "it waits one and then two seconds");
+    });
+}

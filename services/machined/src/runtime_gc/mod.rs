@@ -47,16 +47,8 @@ const MIN_SOCKET_AGE: Duration = Duration::from_secs(1);
 /// Collects garbage after each runtime start and after container changes.
 pub(crate) async fn run(machine: Arc<Machine>) {
     let (socket, bundles) = (machine.paths.containerd(), machine.paths.at(BUNDLES).join(cri_api::NAMESPACE));
-    let starts = async {
-        if let Err(error) = watch_restarts(&machine, &socket).await {
-            tracing::warn!("cleanup after runtime restarts has stopped: {}: {error}", socket.display());
-        }
-    };
-    let tasks = async {
-        if let Err(error) = watch_tasks(&machine, &bundles).await {
-            tracing::warn!("cleanup of orphaned shims has stopped: {}: {error}", bundles.display());
-        }
-    };
+    let starts = crate::retry::until_ok("the cleanup after runtime restarts", || watch_restarts(&machine, &socket));
+    let tasks = crate::retry::until_ok("the cleanup of orphaned shims", || watch_tasks(&machine, &bundles));
     tokio::join!(starts, tasks);
 }
 

@@ -5,27 +5,34 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use machine_api::v1::{ApplyConfigRequest, ApplyConfigResponse, ApplyMode, GetConfigResponse};
-use machine_config::{Config, Document, Effect};
-use tokio::sync::mpsc;
+use daemon::task;
+use machine_api::v1::{
+    ApplyConfigRequest, ApplyConfigResponse, ApplyMode, EndTrialRequest, GetConfigResponse, Transition,
+};
+use machine_config::{Document, Effect};
+use tokio::sync::{Mutex, mpsc};
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::connection::Peer;
-use super::{Api, State, power, service_settings};
+use super::{Api, State, power};
 use crate::apply::plan::{self, Action};
-use crate::apply::{self, Applier, Error, Outcome, Unjoined};
+use crate::apply::{self, Applier, Error, Proposal, Unjoined};
 use crate::config::{self, Checked, ConfigError};
+use crate::converge::Running;
 use crate::disks;
-use crate::disks::user_volumes::{self, Preview};
+use crate::disks::user_volumes;
 use crate::events::Kind;
 use crate::machine::Machine;
-use crate::{devices, kernel, kernel_args, layers, network, sriov};
+use crate::{health, kernel, kernel_args, layers, review};
 
 /// Time to wait for a change to take effect before answering anyway.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for a client to read its answer and hang up before the network changes.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Held from a proposal to its commit, so that it is reviewed against the configuration that it replaces.
+static CHANGING: Mutex<()> = Mutex::const_new(());
 
 pub(super) async fn call(
     api: &Api,
@@ -39,7 +46,8 @@ pub(super) async fn call(
         patches: &request.patches,
         mode: ApplyMode::try_from(request.mode).map_err(|_| Status::invalid_argument("unknown mode"))?,
         dry_run: request.dry_run,
-        timeout: Duration::from_secs(request.timeout_seconds.into()),
+        force: request.force,
+        timeout: Some(Duration::from_secs(request.timeout_seconds.into())).filter(|timeout| !timeout.is_zero()),
     };
     match &api.state {
         State::Locked(_) => Err(api.wrong_state()),
@@ -67,16 +75,9 @@ async fn first(
     }
     let document = Document::read("config", request.text.unwrap_or_default());
     let checked = document.and_then(|document| apply::patched(document, request.patches)).map_err(status)?;
-    let args = &checked.config.machine.settings.kernel.args;
-    disks::check_addon(machine, args)?;
-    disks::encryption::check_tpm(&machine.paths, checked.config.machine.encryption.as_ref())?;
-    service_settings::check(&machine.paths, None, &checked.config).await?;
-    let mut notes = user_volumes::preview(machine, None, &checked.config).await?.notes;
-    notes.extend_from_slice(&checked.config.warnings);
-    notes.extend(devices::review(machine, None, &checked.config).await?);
-    let links = network::review(machine, &checked.config).await;
-    notes.extend(links.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?);
+    let mut notes = review::run(machine, &Proposal::new(None, checked.clone()), request.force).await?;
     if request.dry_run {
+        let args = &checked.config.machine.settings.kernel.args;
         notes.extend((!args.list.is_empty()).then(|| "machine.kernel.args needs a reboot afterwards".to_owned()));
         let disk = disks::preview(machine, checked.config.machine.install.clone()).await?;
         let disk = disk.unwrap_or_else(|| "erase no disk".to_owned());
@@ -87,12 +88,12 @@ async fn first(
         apply.clone().try_reserve_owned().map_err(|_| Status::aborted("another configuration is being applied"))?;
     config::store_first(machine, &checked).await.map_err(|e| Status::failed_precondition(e.to_string()))?;
     let machine = machine.clone();
-    let finish = tokio::spawn(async move {
+    let finish = tokio::spawn(task::isolated(async move {
         // A failure stops nothing: the boot sequence tries again.
         let note = kernel_args::sync(&machine).await;
         permit.send(checked);
         note
-    });
+    }));
     let note = finish.await.map_err(disks::Error::from)?;
     notes.extend(note.map_or_else(|error| Some(error.to_string()), |note| note.map(str::to_owned)));
     Ok(answer("configuration stored; applying it now", &notes))
@@ -104,24 +105,22 @@ async fn correct(
     unjoined: &Unjoined,
     request: &apply::Request<'_>,
 ) -> Result<ApplyConfigResponse, Status> {
-    let new = Unjoined::requested(&machine.paths, request).map_err(status)?.config;
-    disks::check_addon(machine, &new.machine.settings.kernel.args)?;
-    let old = unjoined.current().map(|old| old.config);
-    service_settings::check(&machine.paths, old.as_deref(), &new).await?;
-    let mut notes = user_volumes::preview(machine, old.as_deref(), &new).await?.notes;
-    notes.extend_from_slice(&new.warnings);
-    notes.extend(devices::review(machine, old.as_deref(), &new).await?);
-    let changes = unjoined.accept(&machine.paths, request).map_err(status)?;
+    let _changing = CHANGING.lock().await;
+    let proposal = unjoined.propose(&machine.paths, request).map_err(status)?;
+    let mut notes = review::run(machine, &proposal, request.force).await?;
+    notes.extend(fallback_note(&proposal, request));
     let message = if request.dry_run {
         "dry run: the configuration would be stored and applied without a reboot"
     } else {
+        unjoined.commit(&machine.paths, &proposal, request).map_err(status)?;
         power::call(machine, init_api::Request::ServiceRestart("machined".to_owned())).await?;
         "configuration stored; applying it now"
     };
     Ok(ApplyConfigResponse {
         message: with_notes(message, &notes),
-        changes: changes.iter().map(ToString::to_string).collect(),
+        changes: proposal.changes.iter().map(ToString::to_string).collect(),
         restarts: vec!["machined".to_owned()],
+        transition: None,
     })
 }
 
@@ -131,81 +130,90 @@ async fn change(
     peer: Option<Peer>,
     request: &apply::Request<'_>,
 ) -> Result<ApplyConfigResponse, Status> {
-    if request.mode == ApplyMode::Try && request.timeout.is_zero() {
-        return Err(Status::invalid_argument("a trial needs a timeout"));
-    }
-    let mut outcome = applier.accept(&apply::Request { dry_run: true, ..*request }).map_err(status)?;
-    let mut notes = review(machine, &applier.current().config, &outcome).await?;
-    if matches!(outcome.action, Action::Stage | Action::Reboot) {
-        let fetched = layers::prefetch(machine, &applier.current().config, &outcome.config, request.dry_run).await;
+    let changing = CHANGING.lock().await;
+    let proposal = applier.propose(request).map_err(status)?;
+    let config = &proposal.new.config;
+    let mut notes = review::run(machine, &proposal, request.force).await?;
+    notes.extend(fallback_note(&proposal, request));
+    let mut response = ApplyConfigResponse {
+        message: message(&proposal, request),
+        changes: proposal.changes.iter().map(ToString::to_string).collect(),
+        ..ApplyConfigResponse::default()
+    };
+    if proposal.action.is_live() {
+        let restarts = applier.running().restarts(machine, config).map_err(status)?;
+        response.restarts = restarts.iter().map(ToString::to_string).collect();
+    } else {
+        let fetched = layers::prefetch(machine, &applier.current().config, config, request.dry_run).await;
         fetched.map_err(|missing| Status::failed_precondition(missing.to_string()))?;
     }
-    let mut addon = None;
     if !request.dry_run {
-        outcome = applier.accept(request).map_err(status)?;
-        let changes = outcome.changes.iter().map(|change| format!("; {change}"));
-        machine.events.record(Kind::Config, &(message(&outcome, request) + &changes.collect::<String>()));
-        addon = Some(tokio::spawn(write_addon(machine.clone(), outcome.action == Action::Reboot)));
+        let mut transition = transition(machine, &applier.running(), &proposal, request).await;
+        transition.revision = applier.commit(&proposal, request).map_err(status)?;
+        drop(changing);
+        response.transition = Some(transition);
+        let event = response.changes.iter().fold(response.message.clone(), |text, change| format!("{text}; {change}"));
+        machine.events.record(Kind::Config, &event);
+        notes.extend(take_effect(machine, applier, peer, &proposal).await?);
     }
-    match outcome.action {
-        _ if request.dry_run => {}
+    response.message = with_notes(&response.message, &notes);
+    Ok(response)
+}
+
+/// Describes a change for the client that follows it, except for its revision.
+async fn transition(
+    machine: &Machine,
+    running: &Running,
+    proposal: &Proposal,
+    request: &apply::Request<'_>,
+) -> Transition {
+    let mode = match proposal.action {
+        Action::Apply => ApplyMode::NoReboot,
+        Action::Try => ApplyMode::Try,
+        Action::Stage => ApplyMode::Staged,
+        Action::Reboot => ApplyMode::Reboot,
+    };
+    let is_automatic_trial = mode == ApplyMode::Try && request.mode == ApplyMode::Auto;
+    let checks = if is_automatic_trial { health::check(machine, running).await } else { Vec::new() };
+    let failed = checks.iter().filter(|check| check.status == health::Status::Failed);
+    let network = &proposal.new.config.machine.network;
+    Transition {
+        mode: mode.into(),
+        revision: 0,
+        timeout_seconds: proposal.timeout(request).unwrap_or_default().as_secs().try_into().unwrap_or(u32::MAX),
+        hostname: network.hostname.as_ref().unwrap_or(&running.node.hostname).clone(),
+        addresses: network.static_addresses().map(|address| address.to_string()).collect(),
+        failed_checks: failed.map(|check| check.name.to_owned()).collect(),
+    }
+}
+
+/// Carries out a committed proposal, and returns a note on each part that has failed.
+async fn take_effect(
+    machine: &Arc<Machine>,
+    applier: &Arc<Applier>,
+    peer: Option<Peer>,
+    proposal: &Proposal,
+) -> Result<Vec<String>, Status> {
+    let addon = tokio::spawn(task::isolated(write_addon(machine.clone(), proposal.action == Action::Reboot)));
+    let mut notes = Vec::new();
+    match proposal.action {
         Action::Stage | Action::Reboot => {}
-        Action::Apply | Action::Try if plan::fields(&outcome.changes, Effect::Network).is_some() => {
+        Action::Apply | Action::Try if plan::fields(&proposal.changes, Effect::Network).is_some() => {
             let applier = applier.clone();
-            tokio::spawn(async move {
+            tokio::spawn(task::finite("configuration change", async move {
                 answered(peer).await;
                 applier.publish();
-            });
+            }));
         }
         Action::Apply | Action::Try => {
             applier.publish();
             settled(applier).await?;
-            notes.extend(timeout(SETTLE_TIMEOUT, kernel::converge(machine, &outcome.config)).await.unwrap_or_default());
+            notes = timeout(SETTLE_TIMEOUT, kernel::converge(machine, &proposal.new.config)).await.unwrap_or_default();
             let volumes = timeout(SETTLE_TIMEOUT, user_volumes::converge(machine, applier.published())).await;
             notes.extend(volumes.map_or_else(|_| vec!["volumes are still being set up".to_owned()], |v| v.failures));
         }
     }
-    if let Some(addon) = addon {
-        addon.await.map_err(disks::Error::from)??;
-    }
-    Ok(ApplyConfigResponse {
-        message: with_notes(&message(&outcome, request), &notes),
-        changes: outcome.changes.iter().map(ToString::to_string).collect(),
-        restarts: outcome.restarts.iter().map(ToString::to_string).collect(),
-    })
-}
-
-/// Checks a valid configuration against the firmware, the services, the disks and the cards, and returns notes on it.
-async fn review(machine: &Arc<Machine>, old: &Config, outcome: &Outcome) -> Result<Vec<String>, Status> {
-    let args = &outcome.config.machine.settings.kernel.args;
-    disks::check_addon(machine, args)?;
-    service_settings::check(&machine.paths, Some(old), &outcome.config).await?;
-    let Preview { mut notes, formats, removes } = user_volumes::preview(machine, Some(old), &outcome.config).await?;
-    if formats && outcome.action == Action::Try {
-        return Err(Status::failed_precondition(with_notes("a trial cannot revert the formatting of a disk:", &notes)));
-    }
-    if removes && outcome.action == Action::Try {
-        // The revert would take the volume for a new one.
-        return Err(Status::failed_precondition("a trial cannot revert the removal of a volume"));
-    }
-    let (old_keys, new_keys) = (plan::encryption_keys(old), plan::encryption_keys(&outcome.config));
-    if plan::encryption(old) != plan::encryption(&outcome.config) && outcome.action == Action::Try {
-        let reason = "a trial cannot change encryptionConfiguration: its end would leave objects unreadable";
-        return Err(Status::failed_precondition(reason));
-    }
-    let lost = old_keys.iter().filter(|key| !new_keys.contains(key));
-    notes.extend(
-        lost.map(|(name, _)| format!("objects that are still encrypted with the key {name} become unreadable")),
-    );
-    if *args != old.machine.settings.kernel.args && !args.list.is_empty() && !disks::has_esp(machine).await? {
-        notes.push(kernel_args::NO_ESP.to_owned());
-    }
-    notes.extend_from_slice(&outcome.config.warnings);
-    notes.extend(devices::review(machine, Some(old), &outcome.config).await?);
-    if matches!(outcome.action, Action::Apply | Action::Try) {
-        let problems = sriov::review(machine, old, &outcome.config).await;
-        notes.extend(problems.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?);
-    }
+    addon.await.map_err(disks::Error::from)??;
     Ok(notes)
 }
 
@@ -216,35 +224,37 @@ async fn write_addon(machine: Arc<Machine>, reboot: bool) -> Result<(), Status> 
     if reboot { power::call(&machine, init_api::Request::Reboot).await } else { Ok(()) }
 }
 
-impl From<devices::Contested> for Status {
-    fn from(refusal: devices::Contested) -> Self {
-        Status::failed_precondition(refusal.to_string())
-    }
+fn fallback_note(proposal: &Proposal, request: &apply::Request<'_>) -> Option<String> {
+    let seconds = proposal.timeout(request).filter(|_| proposal.action != Action::Try)?.as_secs();
+    let start = if proposal.action.is_live() { "" } else { " of its next boot" };
+    Some(format!("the machine goes back unless cortenctl or another machine reaches it within {seconds}s{start}"))
 }
 
 fn with_notes(message: &str, notes: &[String]) -> String {
     notes.iter().fold(message.to_owned(), |text, note| format!("{text}\n  {note}"))
 }
 
-fn message(outcome: &Outcome, request: &apply::Request<'_>) -> String {
+fn message(proposal: &Proposal, request: &apply::Request<'_>) -> String {
     let subject = if request.dry_run { "dry run: the configuration would be" } else { "configuration" };
-    let seconds = request.timeout.as_secs();
-    let result = match outcome.action {
-        Action::Apply if outcome.changes.iter().all(|change| change.effect == Effect::None) => {
+    let seconds = proposal.timeout(request).unwrap_or_default().as_secs();
+    let result = match proposal.action {
+        Action::Apply if proposal.changes.iter().all(|change| change.effect == Effect::None) => {
             "stored, with no effect on the running machine".to_owned()
         }
-        Action::Apply => match plan::fields(&outcome.changes, Effect::None) {
+        Action::Apply => match plan::fields(&proposal.changes, Effect::None) {
             Some(fields) => format!("stored and, except for {fields}, applied without a reboot"),
             None => "stored and applied without a reboot".to_owned(),
         },
+        Action::Try if request.mode == ApplyMode::Auto => {
+            format!("on trial for {seconds}s, and kept if it is confirmed")
+        }
         Action::Try => format!("on trial for {seconds}s; keep it with apply-config --confirm"),
         Action::Stage => "stored for the next boot".to_owned(),
         Action::Reboot => "stored, and the machine rebooted".to_owned(),
     };
-    let is_live = matches!(outcome.action, Action::Apply | Action::Try);
-    let note = match plan::fields(&outcome.changes, Effect::Reboot) {
+    let note = match plan::fields(&proposal.changes, Effect::Reboot) {
         Some(fields) => format!("; a reboot is needed to change {fields}"),
-        None if is_live && plan::fields(&outcome.changes, Effect::Network).is_some() => {
+        None if proposal.action.is_live() && plan::fields(&proposal.changes, Effect::Network).is_some() => {
             "; if the machine's addresses change, the services that use them restart".to_owned()
         }
         None => String::new(),
@@ -256,25 +266,25 @@ pub(super) async fn end_trial(
     machine: &Arc<Machine>,
     applier: &Arc<Applier>,
     peer: Option<Peer>,
-    confirm: bool,
+    request: &EndTrialRequest,
 ) -> Result<(), Status> {
-    if !confirm {
+    if !request.confirm {
         applier.revert().map_err(status)?;
         let applier = applier.clone();
-        tokio::spawn(async move {
+        tokio::spawn(task::finite("configuration change", async move {
             answered(peer).await;
             applier.undo().await;
-        });
+        }));
         return Ok(());
     }
-    if !applier.is_settled() {
-        // A call that arrived before the change says nothing about the machine after it.
+    if !applier.is_settled() || peer.is_some_and(|peer| peer.since < applier.running().since) {
+        // A connection from before the change says nothing about the machine after it.
         settled(applier).await?;
         return Err(Status::aborted("the configuration has only just taken effect: confirm it again"));
     }
-    applier.confirm().map_err(status)?;
+    applier.confirm(request.revision).map_err(status)?;
     // The confirmed configuration has replaced any that was staged.
-    tokio::spawn(write_addon(machine.clone(), false)).await.map_err(disks::Error::from)?
+    tokio::spawn(task::isolated(write_addon(machine.clone(), false))).await.map_err(disks::Error::from)?
 }
 
 pub(super) fn get(api: &Api) -> Result<GetConfigResponse, Status> {

@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use daemon::socket::Pass;
 use pki::CertInfo;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -26,6 +27,9 @@ pub(super) struct Peer {
     pub(super) address: SocketAddr,
     /// The subject of the verified client certificate, if one was presented.
     pub(super) identity: Option<CertInfo>,
+    /// The end of the handshake.
+    pub(super) since: std::time::Instant,
+    pub(super) pass: Pass,
     connected: watch::Receiver<()>,
 }
 
@@ -47,8 +51,13 @@ impl Connection {
         // An IPv4 peer of a dual-stack socket.
         address.set_ip(address.ip().to_canonical());
         let identity = daemon::accept::peer_certificate(&stream).and_then(|der| CertInfo::from_der(&der).ok());
+        let pass = stream.get_ref().0.pass();
         let (sender, connected) = watch::channel(());
-        Self { stream, peer: Peer { address, identity, connected }, _connected: sender }
+        Self {
+            stream,
+            peer: Peer { address, identity, pass, since: std::time::Instant::now(), connected },
+            _connected: sender,
+        }
     }
 }
 

@@ -1,7 +1,8 @@
-//! Disks and Install: lists the disks, and installs the operating system on one.
+//! Disks, InstallTarget and Install: lists the disks, and installs the operating system on one.
 
 use std::sync::Arc;
 
+use daemon::task;
 use machine_api::v1::{Disk, DisksResponse, InstallOptions, InstallProgress, InstallRequest};
 use machine_config::{DiskSelector, Install};
 use tokio::sync::mpsc;
@@ -28,6 +29,10 @@ pub(super) async fn list(machine: &Arc<Machine>) -> Result<DisksResponse, Status
     Ok(DisksResponse { disks: disks::list(machine).await?.into_iter().map(message).collect() })
 }
 
+pub(super) async fn target(machine: &Arc<Machine>, options: InstallOptions) -> Result<String, Status> {
+    Ok(disks::target(machine, &request(options)?).await?)
+}
+
 /// Starts an installation. Once the image has arrived, it goes on even if the client disconnects.
 pub(super) fn install(machine: Arc<Machine>, requests: Streaming<InstallRequest>) -> Progress {
     let (sender, receiver) = mpsc::unbounded_channel();
@@ -36,12 +41,12 @@ pub(super) fn install(machine: Arc<Machine>, requests: Streaming<InstallRequest>
         console.console_info(message);
         let _ = progress.send(Ok(InstallProgress { message: message.to_owned() }));
     };
-    tokio::spawn(async move {
+    tokio::spawn(task::isolated(async move {
         if let Err(status) = run(&machine, requests, report).await {
             machine.console_warn(&format!("install: {}", status.message()));
             let _ = sender.send(Err(status));
         }
-    });
+    }));
     UnboundedReceiverStream::new(receiver)
 }
 

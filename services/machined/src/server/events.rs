@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use daemon::task;
 use jiff::Timestamp;
 use machine_api::v1::{Event, EventsRequest};
 use tokio::sync::mpsc;
@@ -17,7 +18,7 @@ pub(super) fn call(machine: &Machine, request: EventsRequest) -> Stream {
     let mut ring = machine.events.subscribe();
     let (mut batch, mut position) = ring.borrow_and_update().tail(request.tail.map_or(usize::MAX, |n| n as usize));
     let (sender, receiver) = mpsc::channel(16);
-    tokio::spawn(async move {
+    tokio::spawn(task::isolated(async move {
         loop {
             let now = (Timestamp::now(), linux::clock::since_boot());
             for event in batch {
@@ -34,7 +35,7 @@ pub(super) fn call(machine: &Machine, request: EventsRequest) -> Stream {
             (batch, position) = next;
         }
         let _ = sender.send(Err(Status::data_loss("events were overwritten before they were read"))).await;
-    });
+    }));
     ReceiverStream::new(receiver)
 }
 

@@ -2,6 +2,7 @@
 
 use std::convert::identity;
 
+use daemon::task;
 use machine_api::v1::{Data, DmesgRequest, LogsRequest};
 use machine_config::REDACTED;
 use tokio::sync::mpsc;
@@ -28,13 +29,13 @@ pub(super) fn service(machine: &Machine, is_admin: bool, request: LogsRequest) -
     }
     let tail = usize::try_from(request.tail_lines).unwrap_or(usize::MAX);
     let (sender, receiver) = mpsc::channel(4);
-    tokio::spawn(logs::send_file(path, tail, request.follow, sender));
+    tokio::spawn(task::isolated(logs::send_file(path, tail, request.follow, sender)));
     Ok(stream(receiver, identity))
 }
 
 pub(super) fn kernel(is_admin: bool, request: &DmesgRequest) -> DataStream {
     let (sender, receiver) = mpsc::channel(64);
-    tokio::spawn(logs::send_kernel(request.follow, sender));
+    tokio::spawn(task::isolated(logs::send_kernel(request.follow, sender)));
     stream(receiver, if is_admin { identity } else { without_urls })
 }
 
@@ -49,7 +50,7 @@ fn without_urls(line: Vec<u8>) -> Vec<u8> {
 
 fn stream(mut chunks: mpsc::Receiver<std::io::Result<Vec<u8>>>, edit: fn(Vec<u8>) -> Vec<u8>) -> DataStream {
     let (sender, receiver) = mpsc::channel(1);
-    tokio::spawn(async move {
+    tokio::spawn(task::isolated(async move {
         loop {
             let chunk = tokio::select! {
                 chunk = chunks.recv() => chunk,
@@ -62,7 +63,7 @@ fn stream(mut chunks: mpsc::Receiver<std::io::Result<Vec<u8>>>, edit: fn(Vec<u8>
                 return;
             }
         }
-    });
+    }));
     ReceiverStream::new(receiver)
 }
 

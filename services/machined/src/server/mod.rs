@@ -3,6 +3,7 @@
 mod access;
 mod apply_config;
 mod boot_report;
+mod config_status;
 mod connection;
 mod devices;
 mod disks;
@@ -21,9 +22,9 @@ mod people;
 mod power;
 mod processes;
 mod quorum;
-mod service_settings;
+mod restore;
 mod services;
-pub(crate) mod store;
+mod store;
 mod time;
 pub(crate) mod tls;
 mod tokens;
@@ -33,7 +34,7 @@ mod version;
 
 use std::sync::Arc;
 
-use daemon::Shutdown;
+use daemon::{Shutdown, task};
 use machine_api::v1::machine_service_server::MachineService;
 use machine_api::v1::*;
 use machine_config::Role;
@@ -103,6 +104,15 @@ impl Api {
         Ok(self.configured()?.running())
     }
 
+    /// Notes a call by a person or another machine, on a connection that was opened at `since`.
+    fn reached(&self, caller: &str, since: std::time::Instant) {
+        match &self.state {
+            State::Running(applier) if caller != applier.running().node.hostname => applier.reached(since),
+            State::Joining(unjoined) => unjoined.reached(&self.machine),
+            State::Locked(_) | State::Maintenance { .. } | State::Running(_) => {}
+        }
+    }
+
     /// Explains why a call is not served in the present state.
     fn wrong_state(&self) -> Status {
         Status::failed_precondition(match &self.state {
@@ -168,6 +178,13 @@ pub(crate) async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>,
 
 type DataStream = ReceiverStream<Result<Data, Status>>;
 
+/// Runs a change to its end even if the client hangs up, which cancels an ordinary call wherever it waits.
+async fn uninterrupted<T: Send + 'static>(
+    change: impl Future<Output = Result<T, Status>> + Send + 'static,
+) -> Result<Response<T>, Status> {
+    tokio::spawn(task::isolated(change)).await.map_err(|error| Status::internal(error.to_string()))?.map(Response::new)
+}
+
 #[tonic::async_trait]
 impl MachineService for Api {
     type LogsStream = DataStream;
@@ -178,7 +195,8 @@ impl MachineService for Api {
     type ImageCatalogStream = images::Catalogs;
     type ImageExportStream = DataStream;
     type InstallStream = disks::Progress;
-    type StoreSnapshotStream = DataStream;
+    type StoreSnapshotStream = store::SnapshotStream;
+    type StoreFetchStream = store::SnapshotStream;
 
     async fn version(&self, _: Request<VersionRequest>) -> Result<Response<VersionResponse>, Status> {
         Ok(Response::new(version::call(self)))
@@ -326,10 +344,18 @@ impl MachineService for Api {
     }
 
     async fn end_trial(&self, request: Request<EndTrialRequest>) -> Result<Response<EndTrialResponse>, Status> {
-        let (peer, confirm) = (request.extensions().get().cloned(), request.get_ref().confirm);
-        apply_config::end_trial(&self.machine, self.configured()?, peer, confirm)
-            .await
-            .map(|()| Response::new(EndTrialResponse {}))
+        apply_config::end_trial(
+            &self.machine,
+            self.configured()?,
+            request.extensions().get().cloned(),
+            request.get_ref(),
+        )
+        .await
+        .map(|()| Response::new(EndTrialResponse {}))
+    }
+
+    async fn config_status(&self, _: Request<ConfigStatusRequest>) -> Result<Response<ConfigStatusResponse>, Status> {
+        Ok(Response::new(config_status::call(&self.machine, self.configured()?)))
     }
 
     async fn get_config(&self, _: Request<GetConfigRequest>) -> Result<Response<GetConfigResponse>, Status> {
@@ -371,6 +397,14 @@ impl MachineService for Api {
         disks::list(&self.machine).await.map(Response::new)
     }
 
+    async fn install_target(
+        &self,
+        request: Request<InstallOptions>,
+    ) -> Result<Response<InstallTargetResponse>, Status> {
+        let disk = disks::target(&self.machine, request.into_inner()).await?;
+        Ok(Response::new(InstallTargetResponse { disk }))
+    }
+
     async fn install(&self, request: Request<Streaming<InstallRequest>>) -> Result<Response<disks::Progress>, Status> {
         Ok(Response::new(disks::install(self.machine.clone(), request.into_inner())))
     }
@@ -395,7 +429,8 @@ impl MachineService for Api {
     ) -> Result<Response<UpgradeStartResponse>, Status> {
         // In a task of its own, so that a client that hangs up cannot leave the trial armed without the reboot.
         let (machine, running) = (self.machine.clone(), self.member()?);
-        let starting = tokio::spawn(async move { upgrade::start(&machine, &running, request.get_ref()).await });
+        let starting =
+            tokio::spawn(task::isolated(async move { upgrade::start(&machine, &running, request.get_ref()).await }));
         starting.await.map_err(|error| Status::internal(error.to_string()))?.map(Response::new)
     }
 
@@ -448,19 +483,39 @@ impl MachineService for Api {
     ) -> Result<Response<StoreMember>, Status> {
         let running = self.member()?;
         store::require_control_plane(&running)?;
-        membership::remove(&self.machine, &running, &request.get_ref().member).await.map(Response::new)
+        let machine = self.machine.clone();
+        let member = request.into_inner().member;
+        uninterrupted(async move { membership::remove(&machine, &running, &member).await }).await
     }
 
     async fn store_status(&self, _: Request<StoreRequest>) -> Result<Response<StoreStatusResponse>, Status> {
         store::status(&self.machine, &*self.member()?).await.map(Response::new)
     }
 
-    async fn store_snapshot(&self, _: Request<StoreRequest>) -> Result<Response<DataStream>, Status> {
+    async fn store_snapshot(&self, _: Request<StoreRequest>) -> Result<Response<store::SnapshotStream>, Status> {
         store::snapshot(&self.machine, &*self.member()?).await.map(Response::new)
     }
 
     async fn store_restore(&self, request: Request<Streaming<Data>>) -> Result<Response<StoreRestoreResponse>, Status> {
-        store::restore(&self.machine, &*self.member()?, request.into_inner()).await.map(Response::new)
+        uninterrupted(restore::from_snapshot(self.machine.clone(), self.member()?, request.into_inner())).await
+    }
+
+    async fn store_undo_restore(
+        &self,
+        request: Request<StoreBackup>,
+    ) -> Result<Response<StoreRestoreResponse>, Status> {
+        uninterrupted(restore::undo(self.machine.clone(), self.member()?, request.into_inner().name)).await
+    }
+
+    async fn store_backups(
+        &self,
+        request: Request<StoreBackupsRequest>,
+    ) -> Result<Response<StoreBackupsResponse>, Status> {
+        store::backups(&self.machine, &*self.member()?, request.get_ref().set_aside_only).await.map(Response::new)
+    }
+
+    async fn store_fetch(&self, request: Request<StoreBackup>) -> Result<Response<store::SnapshotStream>, Status> {
+        store::fetch(&self.machine, &*self.member()?, request.get_ref()).await.map(Response::new)
     }
 
     async fn store_defragment(&self, _: Request<StoreRequest>) -> Result<Response<StoreDefragmentResponse>, Status> {

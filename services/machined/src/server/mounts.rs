@@ -7,6 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use daemon::task;
 use futures_util::future::join_all;
 use linux::mount::Mounted;
 use machine_api::v1::{Mount, MountUsage, MountsResponse};
@@ -26,7 +27,7 @@ static STUCK: Mutex<BTreeMap<PathBuf, Measurement>> = Mutex::const_new(BTreeMap:
 
 pub(super) async fn call(all: bool) -> Result<MountsResponse, Status> {
     let mounted = linux::mount::mounted().map_err(|error| Status::internal(error.to_string()))?;
-    let mounts = tokio::spawn(describe(select(mounted, all), usage, TIMEOUT)).await;
+    let mounts = tokio::spawn(task::isolated(describe(select(mounted, all), usage, TIMEOUT))).await;
     Ok(MountsResponse { mounts: mounts.map_err(|error| Status::internal(error.to_string()))? })
 }
 
@@ -66,7 +67,7 @@ async fn describe(mounted: Vec<Mounted>, usage: fn(&Path) -> io::Result<MountUsa
 fn measure(path: PathBuf, usage: fn(&Path) -> io::Result<MountUsage>) -> Measurement {
     let (sender, receiver) = oneshot::channel();
     // Not spawn_blocking: the runtime waits for those threads when it shuts down. A failure drops the sender.
-    let _ = std::thread::Builder::new().spawn(move || sender.send(usage(&path)));
+    let _ = std::thread::Builder::new().spawn(task::isolated(move || sender.send(usage(&path))));
     receiver
 }
 

@@ -12,6 +12,9 @@ pub(super) async fn list(machine: &Machine) -> Result<ServiceListResponse, Statu
 }
 
 pub(super) async fn change(machine: &Machine, request: Request) -> Result<Response<ServiceResponse>, Status> {
+    if matches!(&request, Request::ServiceStop(name) if name == "machined") {
+        return Err(Status::failed_precondition("machined serves this API, so nothing could start it again"));
+    }
     if let Request::ServiceStart(name) | Request::ServiceStop(name) | Request::ServiceRestart(name) = &request
         && node_services::SERVICES.iter().any(|spec| spec.name == name && machine.is_switched_off(spec))
     {

@@ -1,13 +1,11 @@
 //! TLS for the machine API: self-signed until the machine has a certificate from the machine CA.
 
-use std::path::Path;
 use std::sync::Arc;
 
-use daemon::tls::{ClientAuth, server_config};
 use pki::{IssueRequest, Usage};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
+use rustls::server::{ClientHello, NoClientAuth, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use rustls_pki_types::pem::PemObject as _;
@@ -15,7 +13,7 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 
 use crate::apply::Applier;
 use crate::converge::Running;
-use crate::credentials::MACHINE_CA;
+use crate::credentials::{self, MACHINE_CA};
 use crate::files::{self, Entry};
 use crate::machine::Machine;
 
@@ -26,8 +24,11 @@ const MAINTENANCE_KEY: &str = "/run/corten/pki/maintenance.key";
 /// Client certificates are optional, since a joining machine has none yet, but an invalid one fails the handshake. Each
 /// RPC is authorized separately.
 pub(crate) fn configured(applier: Arc<Applier>) -> Arc<rustls::ServerConfig> {
-    let builder = rustls::ServerConfig::builder().with_client_cert_verifier(applier.clone());
-    let mut config = builder.with_cert_resolver(applier);
+    server_config(applier.clone(), applier)
+}
+
+fn server_config(verifier: Arc<dyn ClientCertVerifier>, own: Arc<dyn ResolvesServerCert>) -> Arc<rustls::ServerConfig> {
+    let mut config = rustls::ServerConfig::builder().with_client_cert_verifier(verifier).with_cert_resolver(own);
     config.alpn_protocols = ALPN.iter().map(|protocol| protocol.to_vec()).collect();
     // A resumed session is not verified again, and would outlast the trust in its CA.
     config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -101,20 +102,19 @@ impl ResolvesServerCert for Applier {
 
 /// Accepts any client, with or without a certificate.
 pub(crate) fn maintenance(machine: &Machine) -> Result<Arc<rustls::ServerConfig>, daemon::Failure> {
-    self_signed(machine, None, ClientAuth::None)
+    self_signed(machine, Arc::new(NoClientAuth))
 }
 
-/// Accepts only clients with a certificate from the machine CA, which is given as PEM.
-pub(crate) fn joining(machine: &Machine, ca: &str) -> Result<Arc<rustls::ServerConfig>, daemon::Failure> {
+/// Accepts only clients with a certificate from the PEM bundle `ca`, of which `signer` is the machine CA.
+pub(crate) fn joining(machine: &Machine, ca: &str, signer: &str) -> Result<Arc<rustls::ServerConfig>, daemon::Failure> {
     files::write_all(&machine.paths, &[Entry::public(MACHINE_CA, ca)])?;
-    self_signed(machine, Some(&machine.paths.at(MACHINE_CA)), ClientAuth::Required)
+    self_signed(machine, credentials::client_verifier(ca, signer, true)?)
 }
 
 /// Uses a self-signed certificate, which clients can verify only by the fingerprint on the console.
 fn self_signed(
     machine: &Machine,
-    client_ca: Option<&Path>,
-    auth: ClientAuth,
+    verifier: Arc<dyn ClientCertVerifier>,
 ) -> Result<Arc<rustls::ServerConfig>, daemon::Failure> {
     let request = IssueRequest {
         common_name: "corten maintenance".to_owned(),
@@ -130,5 +130,5 @@ fn self_signed(
         paths,
         &[Entry::public(MAINTENANCE_CRT, issued.cert_pem), Entry::secret(MAINTENANCE_KEY, issued.key_pem)],
     )?;
-    Ok(server_config(&paths.at(MAINTENANCE_CRT), &paths.at(MAINTENANCE_KEY), client_ca, auth, ALPN)?)
+    Ok(server_config(verifier, daemon::tls::key_pair(&paths.at(MAINTENANCE_CRT), &paths.at(MAINTENANCE_KEY))?))
 }

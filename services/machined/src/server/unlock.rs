@@ -9,7 +9,7 @@ use crate::disks::encryption::{self, Means};
 pub(super) async fn call(api: &Api, request: UnlockRequest) -> Result<UnlockResponse, Status> {
     let State::Locked(opened) = &api.state else { return Err(api.wrong_state()) };
     let UnlockRequest { passphrase, reseal } = request;
-    encryption::unlock(&api.machine, Means::Passphrase { passphrase, reseal }).await?;
+    encryption::unlock(&api.machine, Means::Passphrase { passphrase: passphrase.into_bytes().into(), reseal }).await?;
     opened.notify_one();
     Ok(UnlockResponse {})
 }

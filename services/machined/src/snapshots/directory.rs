@@ -3,11 +3,12 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use nix::fcntl::OFlag;
 use tokio::fs::{self, File, OpenOptions};
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_stream::StreamExt as _;
 
-use super::Snapshot;
+use super::{Chunks, Snapshot};
 
 /// Always the same name, so that the next snapshot replaces what a power cut has left.
 const PARTIAL: &str = ".snapshot.partial";
@@ -35,6 +36,28 @@ pub(super) async fn put(directory: &Path, name: &str, snapshot: Snapshot) -> io:
     }
     fs::rename(&partial, directory.join(name)).await?;
     File::open(directory).await?.sync_all().await
+}
+
+/// Follows no link and waits for no pipe, either of which a pod may have left on a user volume.
+pub(super) async fn get(path: &Path) -> io::Result<Chunks> {
+    let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
+    let file = OpenOptions::new().read(true).custom_flags(flags.bits()).open(path).await?;
+    if !file.metadata().await?.is_file() {
+        return Err(io::Error::other("not a regular file"));
+    }
+    Ok(Box::pin(futures_util::stream::try_unfold(file, |mut file| async move {
+        let mut chunk = Vec::with_capacity(machine_api::CHUNK);
+        let count = file.read_buf(&mut chunk).await?;
+        Ok((count > 0).then_some((chunk.into(), file)))
+    })))
+}
+
+/// Accepts that the file has gone to make room.
+pub(super) async fn delete(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path).await {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
 }
 
 async fn write(path: &Path, mut snapshot: Snapshot) -> io::Result<()> {
@@ -67,5 +90,8 @@ mod tests {
         put(&directory, "whole", snapshot(Ok("cd".into()))).await.unwrap();
         assert_eq!(list(&directory).await.unwrap(), ["whole"]);
         assert_eq!(std::fs::read(directory.join("whole")).unwrap(), b"abcd");
+        assert_eq!(get(&directory.join("whole")).await.unwrap().next().await.unwrap().unwrap(), "abcd");
+        std::os::unix::fs::symlink("whole", directory.join("link")).unwrap();
+        assert!(get(&directory.join("link")).await.is_err());
     }
 }

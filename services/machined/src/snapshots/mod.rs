@@ -4,9 +4,12 @@
 //! That covers restarts, missed times and changes of the leader, who alone writes to the bucket.
 
 mod directory;
+pub(crate) mod fetch;
 mod plan;
+mod room;
 mod s3;
 mod signature;
+mod take;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,25 +22,25 @@ use client::{Client, ListParams};
 use daemon::Failure;
 use daemon::backoff::Backoff;
 use futures_util::future::join_all;
-use futures_util::stream::BoxStream;
-use hyper::body::Bytes;
 use jiff::Timestamp;
 use machine_config::{Bucket, Role, Snapshots};
 use store_api::etcdserverpb as pb;
 use store_api::etcdserverpb::cluster_client::ClusterClient;
 use store_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use tokio::sync::watch;
-use tokio_stream::StreamExt as _;
 use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::converge::Running;
-use crate::discovery;
 use crate::events::Kind;
 use crate::machine::{Machine, Paths};
 use crate::reports::Backup;
-use crate::server::store;
+use crate::{discovery, membership};
+use take::Snapshot;
+pub(crate) use take::{Chunks, take};
 
+/// Any other directory is on a user volume.
+const ON_STORE_DISK: &str = "/var/backups";
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(120));
 /// Time for the store to start or the leader to upload, before a missing snapshot counts as overdue.
 const PATIENCE: Duration = Duration::from_secs(300);
@@ -57,28 +60,21 @@ enum Error {
     Destination(Failure),
 }
 
-/// A snapshot that the store is sending.
-struct Snapshot {
-    bytes: u64,
-    chunks: BoxStream<'static, Result<Bytes, Status>>,
-}
-
 /// Follows the configuration. A change of the section abandons a snapshot that is being written.
 pub(crate) async fn run(machine: Arc<Machine>, mut running: watch::Receiver<Arc<Running>>) {
     let of = |running: &Running| {
         let (cluster, role) = (&running.config.cluster, &running.config.role);
-        Some((cluster.name.clone(), cluster.snapshots.clone().filter(|_| *role != Role::Worker)?))
+        Some((running.config.cluster_identity(), cluster.snapshots.clone().filter(|_| *role != Role::Worker)?))
     };
     loop {
         let current = running.borrow_and_update().clone();
         let wanted = of(&current);
         machine.reports.snapshots.send_replace(BTreeMap::new());
         let working = async {
-            if let Some((cluster, settings)) = &wanted {
-                let directory = settings.directory.as_deref().map(Destination::Directory);
-                let destinations = [directory, settings.s3.as_ref().map(Destination::Bucket)].into_iter().flatten();
+            if let Some((identity, settings)) = &wanted {
+                let cluster = &identity.name;
                 let job = |destination| Job { machine: &machine, running: &current, cluster, settings, destination };
-                let jobs: Vec<_> = destinations.map(job).map(Job::run).collect();
+                let jobs: Vec<_> = Destination::all(settings).into_iter().map(job).map(Job::run).collect();
                 join_all(jobs).await;
             }
             std::future::pending().await
@@ -103,11 +99,14 @@ impl Job<'_> {
         let mut backup = Backup::default();
         self.publish(&backup);
         loop {
-            let (mut backoff, since) = (RETRY, Instant::now());
+            let mut backoff = RETRY;
+            let mut since = Instant::now();
             let served = loop {
                 let period = plan::period(&self.settings.schedule, Timestamp::now());
                 match self.serve(&period, &mut backup.newest).await {
                     Ok(()) => break period,
+                    // Nothing is overdue on a machine that waits for its cluster.
+                    Err(Error::Store(_) | Error::Api) if !membership::has_store(self.machine) => since = Instant::now(),
                     Err(Error::Store(_) | Error::NotUploaded | Error::Api) if since.elapsed() < PATIENCE => {}
                     Err(error) => {
                         let failure = error.to_string();
@@ -152,7 +151,15 @@ impl Job<'_> {
         if plan.is_due {
             // Rounded down, as in the name. A step of the clock must not give it the name of an expired one.
             let time = Timestamp::from_second(Timestamp::now().as_second()).unwrap_or_default().max(period.start);
-            let (name, snapshot) = (plan::name(self.cluster, time), in_time(take(channel)).await?);
+            let name = plan::name(self.cluster, time);
+            let snapshot = in_time(take(channel, self.running.config.cluster_identity())).await?;
+            if let Destination::Directory(path) = destination
+                && path.starts_with(ON_STORE_DISK)
+            {
+                let past = own.iter().filter(|old| **old < time);
+                let old: Vec<String> = past.map(|old| plan::name(self.cluster, *old)).collect();
+                room::make(&paths.at(path), &old, snapshot.bytes).await.map_err(|e| Error::Destination(e.into()))?;
+            }
             let message = format!("saved snapshot {name} of {} bytes in {destination}", snapshot.bytes);
             destination.put(paths, &name, snapshot).await.map_err(Error::Destination)?;
             *newest = Some(time);
@@ -168,7 +175,7 @@ impl Job<'_> {
     /// Connects to the local member, and returns true with it if it leads. The linearizable read fails on a member that
     /// is cut off, whose old data would otherwise pass for a new snapshot.
     async fn current_member(&self) -> Result<(Channel, bool), Status> {
-        let channel = store::connect(self.machine, self.running).await?;
+        let channel = membership::connect(self.machine, self.running).await?;
         ClusterClient::new(channel.clone()).member_list(pb::MemberListRequest { linearizable: true }).await?;
         let status = MaintenanceClient::new(channel.clone()).status(pb::StatusRequest {}).await?.into_inner();
         Ok((channel, status.header.is_some_and(|header| header.member_id == status.leader)))
@@ -183,14 +190,6 @@ async fn founded(paths: &Paths) -> Option<Timestamp> {
     services.first()?["metadata"]["creationTimestamp"].as_str()?.parse().ok()
 }
 
-async fn take(channel: Channel) -> Result<Snapshot, Status> {
-    let mut rest = MaintenanceClient::new(channel).snapshot(pb::SnapshotRequest {}).await?.into_inner();
-    let first = rest.message().await?.ok_or_else(|| Status::data_loss("its snapshot is empty"))?;
-    let bytes = first.remaining_bytes + first.blob.len() as u64;
-    let chunks = tokio_stream::once(Ok(first)).chain(rest).map(|chunk| chunk.map(|chunk| chunk.blob));
-    Ok(Snapshot { bytes, chunks: Box::pin(chunks) })
-}
-
 async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
     tokio::time::timeout(STORE_TIMEOUT, call).await.map_err(|_| Status::deadline_exceeded("it does not answer"))?
 }
@@ -201,7 +200,19 @@ enum Destination<'a> {
     Bucket(&'a Bucket),
 }
 
-impl Destination<'_> {
+impl<'a> Destination<'a> {
+    fn all(settings: &'a Snapshots) -> Vec<Self> {
+        let directory = settings.directory.as_deref().map(Self::Directory);
+        directory.into_iter().chain(settings.s3.as_ref().map(Self::Bucket)).collect()
+    }
+
+    async fn get(self, paths: &Paths, name: &str) -> Result<Chunks, Failure> {
+        match self {
+            Self::Directory(path) => Ok(directory::get(&paths.at(path).join(name)).await?),
+            Self::Bucket(bucket) => s3::get(paths, bucket, name).await,
+        }
+    }
+
     /// Lists at least the names that begin with the cluster's.
     async fn list(self, paths: &Paths, cluster: &str) -> Result<Vec<String>, Failure> {
         match self {
@@ -219,7 +230,7 @@ impl Destination<'_> {
 
     async fn delete(self, paths: &Paths, name: &str) -> Result<(), Failure> {
         match self {
-            Self::Directory(path) => Ok(tokio::fs::remove_file(paths.at(path).join(name)).await?),
+            Self::Directory(path) => Ok(directory::delete(&paths.at(path).join(name)).await?),
             Self::Bucket(bucket) => s3::delete(paths, bucket, name).await,
         }
     }

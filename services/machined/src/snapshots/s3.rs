@@ -1,4 +1,4 @@
-//! The three calls of the S3 API that snapshots need: ListObjectsV2, PutObject and DeleteObject.
+//! The four calls of the S3 API that snapshots need: ListObjectsV2, PutObject, GetObject and DeleteObject.
 
 use std::time::Duration;
 
@@ -12,10 +12,11 @@ use jiff::Timestamp;
 use machine_config::Bucket;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio_stream::StreamExt as _;
+use tonic::Status;
 
-use super::Snapshot;
 use super::plan::TIME_FORMAT;
 use super::signature::{self, Parts};
+use super::{Chunks, Snapshot};
 use crate::machine::Paths;
 use crate::web;
 
@@ -54,6 +55,21 @@ pub(super) async fn put(paths: &Paths, bucket: &Bucket, name: &str, snapshot: Sn
     let request = signed(bucket, &Method::PUT, Some(name), "", Timestamp::now()).header(CONTENT_LENGTH, snapshot.bytes);
     let request = request.body(body)?;
     send(paths, bucket, request, UPLOAD_TIMEOUT).await.map(drop)
+}
+
+pub(super) async fn get(paths: &Paths, bucket: &Bucket, name: &str) -> Result<Chunks, Failure> {
+    let request = signed(bucket, &Method::GET, Some(name), "", Timestamp::now()).body(Body::default())?;
+    let client = web::client(paths, bucket.ca.as_deref())?;
+    let response = tokio::time::timeout(TIMEOUT, client.send(request)).await.map_err(|_| "GET timed out")??;
+    if !response.status().is_success() {
+        return Err(format!("the server answered GET with {}", response.status()).into());
+    }
+    Ok(Box::pin(futures_util::stream::try_unfold(response.into_body().into_data_stream(), |mut body| async move {
+        let next = tokio::time::timeout(TIMEOUT, body.next()).await;
+        let next = next.map_err(|_| Status::deadline_exceeded("the bucket has stopped sending"))?;
+        let chunk = next.transpose().map_err(|error| Status::unavailable(format!("the bucket: {error}")))?;
+        Ok::<_, Status>(chunk.map(|chunk| (chunk, body)))
+    })))
 }
 
 pub(super) async fn delete(paths: &Paths, bucket: &Bucket, name: &str) -> Result<(), Failure> {

@@ -16,7 +16,7 @@ use crate::config::{self, Checked, ConfigError};
 use crate::disks::encryption::Fault;
 use crate::machine::{Machine, in_namespace};
 use crate::network::{Desired, Network};
-use crate::{disks, time};
+use crate::{disks, review, time};
 
 const ARGUMENT: &str = "corten.config=";
 const SHA256_ARGUMENT: &str = "corten.config.sha256=";
@@ -94,9 +94,14 @@ pub(crate) async fn adopt_late(
     let (mut changes, mut last) = (disks::Changes::since(&machine.paths, Vec::new())?, String::new());
     let attempt = async || {
         let found = if let Some(found) = &found { found.clone() } else { first_of(machine, id, &VOLUMES).await? };
+        review::unattended(machine, &found).await?;
         config::adopt(machine, found).await
     };
-    let mut needs_change = true;
+    // A network card may appear late too.
+    let mut needs_change = match &found {
+        Some(found) => review::unattended(machine, found).await.is_ok(),
+        None => true,
+    };
     loop {
         if needs_change {
             changes.next().await?;
@@ -107,7 +112,10 @@ pub(crate) async fn adopt_late(
             Ok(checked) => return Ok(checked),
             Err(error) => error,
         };
-        needs_change = !matches!(error, ConfigError::Disk(disks::Error::Encryption(Fault::KeyServer(..))));
+        needs_change = !matches!(
+            error,
+            ConfigError::Refused(_) | ConfigError::Disk(disks::Error::Encryption(Fault::KeyServer(..)))
+        );
         if !matches!(error, ConfigError::None) {
             warn_once(machine, &mut last, error.to_string());
         }

@@ -45,7 +45,7 @@ pub(crate) enum Refusal {
 /// Starts the task, and waits for its first pass: a change of a card's count interrupts its link.
 pub(crate) async fn start(machine: &Arc<Machine>, config: watch::Receiver<Arc<Config>>, tasks: &mut JoinSet<()>) {
     let (passed, first_pass) = oneshot::channel();
-    tasks.spawn(task::run(machine.clone(), config, passed));
+    tasks.spawn(daemon::task::lasting("SR-IOV", task::run(machine.clone(), config, passed)));
     if tokio::time::timeout(BOOT_TIMEOUT, first_pass).await.is_err() {
         machine.console_warn("machine.devices.sriov: the functions are not ready yet; the boot goes on");
     }

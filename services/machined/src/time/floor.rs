@@ -1,5 +1,7 @@
 //! The clock at boot. A dead RTC battery leaves it years behind, where no certificate is valid.
 
+use std::ops::RangeInclusive;
+
 use jiff::{SignedDuration, Timestamp};
 use machine_api::v1::TimeState;
 use machine_config::Config;
@@ -10,16 +12,12 @@ use crate::files;
 use crate::machine::Machine;
 
 /// Holds the last synchronized time in Unix seconds. Any other time could be in the future and would then stick.
-const STORED: &str = "/var/lib/corten/time";
+pub(super) const STORED: &str = "/var/lib/corten/time";
 
 /// Moves the clock forward to the latest time that is known to have passed. Returns false if the clock was implausible.
 pub(crate) fn raise_to_floor(machine: &Machine, config: &Config) -> bool {
-    let authorities = [&config.machine.ca_cert, &config.cluster.ca_cert];
-    let valid = authorities.into_iter().filter_map(|pem| CertInfo::from_pem(pem).ok());
-    let valid = valid.fold(0..=i64::MAX, |all, ca| ca.not_before.max(*all.start())..=ca.not_after.min(*all.end()));
-    let stored = std::fs::read_to_string(machine.paths.at(STORED)).ok().and_then(|text| text.trim().parse().ok());
     let now = Timestamp::now();
-    let verdict = match plan::plausibility(now.as_second(), valid, stored) {
+    let verdict = match plan::plausibility(now.as_second(), authorities(config), read(machine, STORED)) {
         Plausibility::Plausible => return true,
         Plausibility::Ahead => "the certificate authorities have expired by then".to_owned(),
         Plausibility::Behind(_) if !machine.owns_kernel => "that is in the past".to_owned(),
@@ -52,10 +50,22 @@ pub(crate) async fn wait_for_sync(machine: &Machine, config: &Config) {
     }
 }
 
-/// Records the current time as the floor for later boots.
-pub(super) fn store(machine: &Machine) {
-    if let Err(error) = files::replace(&machine.paths.at(STORED), format!("{}\n", pki::now()).as_bytes(), false, false)
-    {
+/// Returns the period in which all CAs are valid, in Unix seconds.
+pub(super) fn authorities(config: &Config) -> RangeInclusive<i64> {
+    let authorities = [&config.machine.ca_cert, &config.cluster.ca_cert];
+    let valid = authorities.into_iter().filter_map(|pem| CertInfo::from_pem(pem).ok());
+    valid.fold(0..=i64::MAX, |all, ca| ca.not_before.max(*all.start())..=ca.not_after.min(*all.end()))
+}
+
+/// Reads a file that holds a time in Unix seconds.
+pub(super) fn read(machine: &Machine, file: &str) -> Option<i64> {
+    std::fs::read_to_string(machine.paths.at(file)).ok()?.trim().parse().ok()
+}
+
+/// Waits for the disk only the first time: after a power cut an older time will do, but none will not.
+pub(super) fn write(machine: &Machine, file: &str, time: i64) {
+    let path = machine.paths.at(file);
+    if let Err(error) = files::replace(&path, format!("{time}\n").as_bytes(), false, !path.exists()) {
         tracing::warn!("failed to store the time: {error}");
     }
 }

@@ -1,8 +1,10 @@
 //! The NTP client, which keeps the system clock right and publishes its state in [`Machine::time`].
 //!
-//! Start reading at [`synchronize`]. `plan.rs` has the decisions, `floor.rs` the clock at boot.
+//! Start reading at [`synchronize`]. `plan.rs` has the decisions, `floor.rs` the clock at boot, and `limit.rs` the
+//! bounds of a step.
 
 mod floor;
+mod limit;
 mod packet;
 mod plan;
 mod source;
@@ -22,6 +24,7 @@ use machine_config::{Config, HostPort, Time};
 use tokio::sync::watch;
 
 pub(crate) use floor::{raise_to_floor, wait_for_sync};
+use limit::{History, Limit};
 use packet::Sample;
 use plan::{Action, Discipline};
 use source::Source;
@@ -39,8 +42,22 @@ enum Error {
     NoSample(Vec<String>),
     #[error("no majority of the servers agrees on the time")]
     NoMajority,
+    #[error(
+        "refusing to set the clock to {}, as {server} says: if that is right, set machine.time.allowLargeSteps",
+        .time.strftime("%F")
+    )]
+    LargeStep { server: HostPort, time: Timestamp },
     #[error("{0}")]
     Kernel(#[from] linux::Error),
+}
+
+/// The best sample of a poll.
+#[derive(Debug)]
+struct Measurement {
+    server: HostPort,
+    sample: Sample,
+    /// The number of servers that agree on it.
+    votes: usize,
 }
 
 /// Follows the servers of the configuration, else those that DHCP offers.
@@ -49,13 +66,14 @@ pub(crate) async fn run(
     mut config: watch::Receiver<Arc<Config>>,
     mut network: watch::Receiver<network::Status>,
 ) {
+    let settings = |config: &Config, network: &network::Status| {
+        (servers(&config.machine.settings.time, &network.time_servers), Limit::of(config))
+    };
     loop {
-        let current =
-            servers(&config.borrow_and_update().machine.settings.time, &network.borrow_and_update().time_servers);
+        let current = settings(&config.borrow_and_update(), &network.borrow_and_update());
+        let (servers, limit) = &current;
         let changed = async {
-            while servers(&config.borrow_and_update().machine.settings.time, &network.borrow_and_update().time_servers)
-                == current
-            {
+            while settings(&config.borrow_and_update(), &network.borrow_and_update()) == current {
                 tokio::select! {
                     Ok(()) = config.changed() => {}
                     Ok(()) = network.changed() => {}
@@ -65,7 +83,7 @@ pub(crate) async fn run(
         };
         tokio::select! {
             () = changed => {}
-            never = synchronize(&machine, &current) => match never {},
+            never = synchronize(&machine, servers, limit.as_ref()) => match never {},
         }
     }
 }
@@ -74,8 +92,8 @@ pub(crate) async fn run(
 /// back, since NTP is not authenticated and an earlier time would revive expired certificates.
 pub(crate) async fn catch_up(machine: &Machine, offered: &[IpAddr]) -> bool {
     let mut sources: Vec<Source> = servers(&Time::default(), offered).into_iter().map(Source::new).collect();
-    let advance = |(server, sample): (HostPort, Sample)| {
-        if sample.offset.is_positive() { correct(machine, &mut Discipline::new(), &server, &sample) } else { Ok(()) }
+    let advance = |best: Measurement| {
+        if best.sample.offset.is_positive() { correct(machine, &mut Discipline::new(), None, &best) } else { Ok(()) }
     };
     measure(&mut sources).await.and_then(advance).map_err(|error| report(machine, error.to_string())).is_ok()
 }
@@ -91,7 +109,7 @@ fn servers(time: &Time, offered: &[IpAddr]) -> Vec<HostPort> {
     }
 }
 
-async fn synchronize(machine: &Machine, servers: &[HostPort]) -> Infallible {
+async fn synchronize(machine: &Machine, servers: &[HostPort], limit: Option<&Limit>) -> Infallible {
     let state = if servers.is_empty() { TimeState::Disabled } else { TimeState::Unsynchronized };
     machine.time.send_modify(|status| {
         *status = TimeResponse { state: state.into(), steps: status.steps, ..TimeResponse::default() };
@@ -103,7 +121,7 @@ async fn synchronize(machine: &Machine, servers: &[HostPort]) -> Infallible {
     let (mut discipline, mut retry) = (Discipline::new(), RETRY);
     loop {
         let best = measure(&mut sources).await;
-        let delay = match best.and_then(|(server, sample)| correct(machine, &mut discipline, &server, &sample)) {
+        let delay = match best.and_then(|best| correct(machine, &mut discipline, limit, &best)) {
             Ok(()) => {
                 retry.reset();
                 discipline.interval
@@ -117,8 +135,8 @@ async fn synchronize(machine: &Machine, servers: &[HostPort]) -> Infallible {
     }
 }
 
-/// Queries all sources at once and returns the best one with its sample.
-async fn measure(sources: &mut [Source]) -> Result<(HostPort, Sample), Error> {
+/// Queries all sources at once.
+async fn measure(sources: &mut [Source]) -> Result<Measurement, Error> {
     let outcomes = join_all(sources.iter_mut().map(Source::poll)).await;
     let (mut servers, mut samples, mut failures) = (Vec::new(), Vec::new(), Vec::new());
     for (source, outcome) in sources.iter().zip(outcomes) {
@@ -133,11 +151,25 @@ async fn measure(sources: &mut [Source]) -> Result<(HostPort, Sample), Error> {
     if samples.is_empty() {
         return Err(Error::NoSample(failures));
     }
-    let best = plan::select(&samples).ok_or(Error::NoMajority)?;
-    Ok((servers[best].clone(), samples[best]))
+    let (best, votes) = plan::select(&samples).ok_or(Error::NoMajority)?;
+    Ok(Measurement { server: servers[best].clone(), sample: samples[best], votes })
 }
 
-fn correct(machine: &Machine, discipline: &mut Discipline, server: &HostPort, sample: &Sample) -> Result<(), Error> {
+fn correct(
+    machine: &Machine,
+    discipline: &mut Discipline,
+    limit: Option<&Limit>,
+    best: &Measurement,
+) -> Result<(), Error> {
+    let Measurement { server, sample, votes } = best;
+    let history = History::read(machine);
+    let time = Timestamp::now() + sample.offset;
+    let credible = limit.and_then(|limit| limit.credible(history));
+    let is_large = sample.offset.abs() > plan::STEP_THRESHOLD
+        && credible.as_ref().is_some_and(|times| !times.contains(&time.as_second()));
+    if is_large && *votes < limit::QUORUM {
+        return Err(Error::LargeStep { server: server.clone(), time });
+    }
     let mut steps = machine.time.borrow().steps;
     let mut offset = sample.offset;
     let action = discipline.update(offset);
@@ -151,10 +183,15 @@ fn correct(machine: &Machine, discipline: &mut Discipline, server: &HostPort, sa
                 (steps, offset) = (steps + 1, SignedDuration::ZERO);
             }
             linux::clock::discipline(&discipline.correction(sample, offset, Timestamp::now()))?;
-            floor::store(machine);
             TimeState::Synchronized
         }
     };
+    if action != Action::Wait {
+        floor::write(machine, floor::STORED, pki::now());
+        if history.boot_time.is_none() || credible.is_none() || is_large {
+            history.anchor(machine, time.as_second());
+        }
+    }
     machine.time.send_replace(TimeResponse {
         state: state.into(),
         server: server.to_string(),

@@ -10,7 +10,7 @@ use linux::clock::{Correction, Leap};
 use super::packet::Sample;
 
 /// Larger offsets are stepped. The kernel slews at most half a second.
-const STEP_THRESHOLD: SignedDuration = SignedDuration::from_millis(400);
+pub(super) const STEP_THRESHOLD: SignedDuration = SignedDuration::from_millis(400);
 /// Below this offset the polling interval grows, above it shrinks.
 const STEADY: SignedDuration = SignedDuration::from_millis(25);
 pub(super) const MIN_POLL: Duration = Duration::from_secs(32);
@@ -40,8 +40,9 @@ pub(super) fn plausibility(now: i64, authorities: RangeInclusive<i64>, stored: O
     }
 }
 
-/// Returns the index of the most precise sample among a majority whose error intervals overlap (Marzullo's algorithm).
-pub(super) fn select(samples: &[Sample]) -> Option<usize> {
+/// Returns the index of the most precise sample among a majority whose error intervals overlap (Marzullo's algorithm),
+/// and the size of that majority.
+pub(super) fn select(samples: &[Sample]) -> Option<(usize, usize)> {
     let agreeing = |point: SignedDuration| -> Vec<usize> {
         (0..samples.len()).filter(|i| (samples[*i].offset - point).abs() <= samples[*i].distance).collect()
     };
@@ -50,7 +51,7 @@ pub(super) fn select(samples: &[Sample]) -> Option<usize> {
     if largest.len() * 2 <= samples.len() {
         return None;
     }
-    largest.into_iter().min_by_key(|i| samples[*i].distance)
+    largest.iter().min_by_key(|i| samples[**i].distance).map(|best| (*best, largest.len()))
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -76,7 +76,11 @@ fn falsetickers_are_outvoted() {
             stratum: 2,
             leap: None,
         };
-        assert_eq!(select(&intervals.iter().map(sample).collect::<Vec<_>>()), *expected, "{intervals:?}");
+        assert_eq!(
+            select(&intervals.iter().map(sample).collect::<Vec<_>>()).map(|(best, _)| best),
+            *expected,
+            "{intervals:?}"
+        );
     }
 }
 
@@ -147,7 +151,8 @@ async fn source(answer: fn(&[u8; LENGTH]) -> [u8; LENGTH]) -> Source {
 async fn the_majority_of_real_servers_is_believed() {
     let ahead = |asked: &[u8; LENGTH]| reply(asked, Timestamp::now() + millis(60_000));
     let wrong = |asked: &[u8; LENGTH]| reply(asked, Timestamp::now() - millis(60_000));
-    let (_, sample) = measure(&mut [source(wrong).await, source(ahead).await, source(ahead).await]).await.unwrap();
+    let Measurement { sample, .. } =
+        measure(&mut [source(wrong).await, source(ahead).await, source(ahead).await]).await.unwrap();
     assert!((sample.offset - millis(60_000)).abs() <= sample.distance, "{sample:?}");
 }
 
@@ -164,4 +169,51 @@ async fn a_server_that_sends_a_kiss_code_is_left_alone() {
     assert!(first.contains("denies access") && first.contains("fewer requests"), "{first}");
     // The servers are gone by now, so another request would fail in another way.
     assert_eq!(measure(&mut sources).await.unwrap_err().to_string(), first);
+}
+
+#[test]
+fn one_server_is_believed_only_near_what_the_machine_knows() {
+    let days = |count: i64| count * 24 * 3600;
+    let limit = Limit { authorities: days(1000)..=days(4650) };
+    for (case, clock, boot_time, last, told, expected) in [
+        ("never synchronized", 2000, None, None, 4000, true),
+        ("a paused machine", 2000, Some(2000), Some(2000), 2020, true),
+        ("years ahead", 2000, Some(2000), Some(2000), 3000, false),
+        ("a day back", 2000, Some(2000), Some(2000), 1999, false),
+        ("steps add up", 2020, Some(2000), Some(2020), 2040, false),
+        ("a wrong step is taken back", 2020, Some(2000), Some(2020), 2000, true),
+        ("years ahead after a reboot", 2001, None, Some(2000), 3000, false),
+        ("years back after a reboot", 2001, None, Some(2000), 1200, false),
+        ("years on the shelf", 3000, None, Some(2000), 3001, true),
+        ("an RTC that is years ahead", 3000, None, Some(2000), 2000, true),
+        ("months without a battery", 2000, None, Some(2000), 2300, true),
+        ("years without a battery", 2000, None, Some(2000), 3000, false),
+        ("a first server that was decades off", 9000, Some(9000), Some(9000), 2000, true),
+    ] {
+        let history = History {
+            clock: days(clock),
+            uptime: 9,
+            boot_time: boot_time.map(days),
+            last_synchronized: last.map(days),
+        };
+        assert_eq!(limit.credible(history).is_none_or(|times| times.contains(&days(told))), expected, "{case}");
+    }
+}
+
+#[tokio::test]
+async fn a_step_of_years_takes_three_servers() {
+    let root = tempfile::tempdir().unwrap();
+    let mut machine = Machine::new(root.path().to_owned());
+    machine.owns_kernel = false;
+    let limit = Limit { authorities: 0..=i64::MAX };
+    let right: fn(&[u8; LENGTH]) -> [u8; LENGTH] = |asked| reply(asked, Timestamp::now());
+    let ahead: fn(&[u8; LENGTH]) -> [u8; LENGTH] =
+        |asked| reply(asked, Timestamp::now() + SignedDuration::from_hours(20_000));
+    for (answer, servers, is_believed) in
+        [(right, 1, true), (ahead, 1, false), (ahead, 2, false), (ahead, 3, true), (ahead, 1, true)]
+    {
+        let best = measure(&mut join_all((0..servers).map(|_| source(answer))).await).await.unwrap();
+        let outcome = correct(&machine, &mut Discipline::new(), Some(&limit), &best);
+        assert_eq!(outcome.is_ok(), is_believed, "{servers} servers: {outcome:?}");
+    }
 }

@@ -138,7 +138,8 @@ impl<'a> Upgrade<'a> {
         let (slot, version) = (self.spare, image.release.version.clone());
         self.machine.console_info(&format!("upgrade: the next boot tries version {version} in slot {}", slot.name()));
         let boot_id = boot_id(self.machine);
-        let attempt = Attempt { slot, version, boot_id, excused, reason: String::new(), outcome: Outcome::Open };
+        let attempt =
+            Attempt { slot, version, boot_id, excused, reason: String::new(), outcome: Outcome::Open, loader: None };
         // Recorded first, so that no trial goes without its record.
         Record::update(self.machine, |record| {
             let installed = Image { release: self.release.clone(), sha256: String::new(), has_run: true };

@@ -41,6 +41,8 @@ pub(crate) struct Attempt {
     /// The last thing that kept the trial from passing.
     pub(crate) reason: String,
     pub(crate) outcome: Outcome,
+    /// A phrase about the image's boot loader, if the trial has passed and the machine had another.
+    pub(crate) loader: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,11 +93,12 @@ pub(super) fn state(attempt: Option<&Attempt>, boot_id: &str, is_on_trial: bool)
         return if is_on_trial { (UpgradeState::Trial, "on trial".to_owned()) } else { Default::default() };
     };
     let (image, reason) = (format!("version {} in slot {}", attempt.version, attempt.slot.name()), &attempt.reason);
+    let loader = attempt.loader.as_ref().map(|phrase| format!("; {phrase}")).unwrap_or_default();
     match attempt.outcome {
         _ if attempt.boot_id == boot_id => (UpgradeState::Rebooting, format!("rebooting into {image}")),
         _ if is_on_trial => (UpgradeState::Trial, format!("{image} is on trial: {reason}")),
         Outcome::Open => (UpgradeState::Trial, format!("the trial of {image} is ending")),
-        Outcome::Passed => (UpgradeState::Passed, format!("{image} is marked good")),
+        Outcome::Passed => (UpgradeState::Passed, format!("{image} is marked good{loader}")),
         Outcome::RolledBack => (UpgradeState::RolledBack, format!("rolled back from {image}: {reason}")),
     }
 }
@@ -106,7 +109,7 @@ mod tests {
 
     fn attempt(reason: &str) -> Attempt {
         let (version, boot_id, reason) = ("2".to_owned(), "first".to_owned(), reason.to_owned());
-        Attempt { slot: Slot::B, version, boot_id, excused: Vec::new(), reason, outcome: Outcome::Open }
+        Attempt { slot: Slot::B, version, boot_id, excused: Vec::new(), reason, outcome: Outcome::Open, loader: None }
     }
 
     #[test]
@@ -124,6 +127,12 @@ mod tests {
             let got = state(Some(&attempt), "third", false);
             assert!(got.0 == want && got.1.contains(text), "{got:?}");
         }
+    }
+
+    #[test]
+    fn an_attempt_may_lack_the_loader_and_have_unknown_fields() {
+        let text = r#"{"slot":"B","version":"2","boot_id":"first","excused":[],"reason":"","outcome":"Open","new":1}"#;
+        assert_eq!(serde_json::from_str::<Attempt>(text).unwrap(), attempt(""));
     }
 
     #[test]

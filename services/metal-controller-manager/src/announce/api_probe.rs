@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use client::Client;
 use daemon::backoff::jitter;
+use daemon::task;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
@@ -32,7 +33,7 @@ impl ApiProbe {
     pub fn start(client: Client) -> Self {
         let (announcing, busy) = watch::channel(false);
         let (sender, reachable) = watch::channel(true);
-        let task = tokio::spawn(probe(client, busy, sender));
+        let task = tokio::spawn(task::lasting("API probe", probe(client, busy, sender)));
         ApiProbe { announcing, reachable, task: task.abort_handle() }
     }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use daemon::task;
 use ipnet::IpNet;
 use linux::packet::{self, Hears};
 use netlink::frames::{self, Mac};
@@ -27,11 +28,16 @@ pub struct Interface {
     pub nets: Vec<IpNet>,
     /// The destinations of the default routes that use this interface, which tell their families.
     pub defaults: Vec<IpNet>,
+    /// The next hops of all its routes.
+    pub routers: Vec<IpAddr>,
 }
 
 /// Selects the interface with the narrowest subnet that contains `ip`, as routing does, or else one with a default
-/// route, if possible of its family.
+/// route, if possible of its family. A router's address has none: announcing it would cut the whole segment off.
 pub fn interface_for(ip: IpAddr, interfaces: &[Interface]) -> Option<&Interface> {
+    if interfaces.iter().any(|interface| interface.routers.contains(&ip)) {
+        return None;
+    }
     let nets = interfaces.iter().flat_map(|interface| interface.nets.iter().map(move |net| (net, interface)));
     let narrowest = nets.filter(|(net, _)| net.contains(&ip)).min_by_key(|(net, _)| Reverse(net.prefix_len()));
     let near = narrowest.map(|(_, interface)| interface);
@@ -52,8 +58,9 @@ pub async fn interfaces(handle: &netlink::Handle) -> Result<Vec<Interface>, netl
         let nets = handle.addresses(link.index).await?;
         let nets: Vec<IpNet> = nets.into_iter().filter(|net| net.prefix_len() < net.max_prefix_len()).collect();
         let leaving = routes.iter().filter(|route| route.interface == Some(link.index));
+        let routers = leaving.clone().filter_map(|route| route.gateway).collect();
         let defaults = leaving.map(|route| route.destination).filter(|net| net.prefix_len() == 0).collect();
-        interfaces.push(Interface { index: link.index, mac, nets, defaults });
+        interfaces.push(Interface { index: link.index, mac, nets, defaults, routers });
     }
     Ok(interfaces)
 }
@@ -195,7 +202,7 @@ fn start(
         .map_err(|e| linux::Error::new("epoll", format!("interface {index}"), e))?;
     let (socket, owned) = (Arc::new(socket), Owned::default());
     let (receiver, known) = (Arc::clone(&socket), Arc::clone(&owned));
-    let task = tokio::spawn(async move {
+    let task = tokio::spawn(task::finite("packet socket", async move {
         let ended = match protocol {
             Protocol::Arp | Protocol::Ndp => respond(&receiver, mac, &known).await,
             Protocol::Claims => listen(&receiver, &events).await,
@@ -205,7 +212,7 @@ fn start(
         }
         // This fails only during shutdown.
         let _ = events.send(SocketEvent::Closed).await;
-    });
+    }));
     Ok(PacketSocket { mac, owned, socket, groups: Groups::default(), task: task.abort_handle() })
 }
 
@@ -242,8 +249,14 @@ mod tests {
     #[test]
     fn address_is_announced_on_matching_subnet() {
         let nets = |text: &str| text.split_whitespace().map(|net| net.parse().unwrap()).collect();
-        let interface =
-            |index, own, defaults| Interface { index, mac: [0; 6], nets: nets(own), defaults: nets(defaults) };
+        let router = IpAddr::from([192, 0, 2, 1]);
+        let interface = |index, own, defaults| Interface {
+            index,
+            mac: [0; 6],
+            nets: nets(own),
+            defaults: nets(defaults),
+            routers: vec![router],
+        };
         let interfaces = [
             interface(1, "10.0.0.5/24 fd00::5/64", ""),
             interface(2, "192.0.2.5/24", "0.0.0.0/0"),
@@ -255,5 +268,6 @@ mod tests {
             assert_eq!(interface_for(ip.parse().unwrap(), &interfaces).map(|p| p.index), Some(expected), "{ip}");
         }
         assert_eq!(interface_for("203.0.113.1".parse().unwrap(), &interfaces[..1]), None);
+        assert_eq!(interface_for(router, &interfaces), None);
     }
 }

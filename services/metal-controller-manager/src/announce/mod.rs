@@ -67,8 +67,8 @@ struct Announcer<'a> {
     services: &'a Informer,
     /// All EndpointSlices, watched while a Service has externalTrafficPolicy Local.
     slices: Option<Subscription>,
-    /// This machine's Node, watched while any Service has an assigned address.
-    own_node: Option<Subscription>,
+    /// All Nodes, watched while any Service has an assigned address.
+    nodes: Option<Subscription>,
     api_probe: ApiProbe,
     servable: BTreeSet<IpAddr>,
     bindings: BTreeMap<IpAddr, Binding>,
@@ -93,7 +93,7 @@ pub async fn run(client: &Client, node: &str, services: &Informer, shutdown: &Sh
         node,
         services,
         slices: None,
-        own_node: None,
+        nodes: None,
         api_probe: ApiProbe::start(client.clone()),
         servable: BTreeSet::new(),
         bindings: BTreeMap::new(),
@@ -119,7 +119,10 @@ pub async fn run(client: &Client, node: &str, services: &Informer, shutdown: &Sh
                 while announcer.slices.as_mut().is_some_and(|subscription| subscription.changes.try_recv().is_ok()) {}
                 change
             }
-            change = next(&mut announcer.own_node) => change,
+            change = next(&mut announcer.nodes) => {
+                while announcer.nodes.as_mut().is_some_and(|subscription| subscription.changes.try_recv().is_ok()) {}
+                change
+            }
             () = announcer.api_probe.changed() => {
                 announcer.reconcile().await;
                 continue;
@@ -151,12 +154,10 @@ impl Announcer<'_> {
         let services = self.services.list();
         let announced = || services.iter().filter(|service| servable::is_announced(service));
         if announced().next().is_none() {
-            self.own_node = None;
-        } else if self.own_node.is_none() {
-            let field_selector = format!("metadata.name={}", self.node);
-            let params =
-                InformerParams { field_selector, trim: Some(servable::trim_node), ..InformerParams::default() };
-            self.own_node = Some(Subscription::start(self.client, resource::NODES, params));
+            self.nodes = None;
+        } else if self.nodes.is_none() {
+            let params = InformerParams { trim: Some(servable::trim_node), ..InformerParams::default() };
+            self.nodes = Some(Subscription::start(self.client, resource::NODES, params));
         }
         if !announced().any(|service| crate::pools::is_local(service)) {
             self.slices = None;
@@ -169,15 +170,21 @@ impl Announcer<'_> {
 
     /// Recomputes this machine's health and the addresses that it can serve.
     async fn reconcile(&mut self) {
-        let node = self.own_node.as_ref().and_then(|subscription| subscription.informer.get("", self.node));
+        let node = self.nodes.as_ref().and_then(|subscription| subscription.informer.get("", self.node));
         self.election.healthy =
             self.api_probe.is_reachable() && node.as_ref().is_some_and(|node| servable::is_ready(node));
         let slices = self.slices.as_ref().map(|subscription| &subscription.informer);
         let near = |namespace: &str| slices.map(|slices| slices.iter_namespace(namespace)).into_iter().flatten();
-        let servable = match node {
+        let mut servable = match node {
             Some(node) if !servable::is_excluded(&node) => servable::addresses(&self.services.list(), self.node, near),
             _ => BTreeSet::new(),
         };
+        // A machine answers for its own address. Another one that did would draw all its traffic away.
+        for node in self.nodes.iter().flat_map(|subscription| subscription.informer.iter()) {
+            for address in servable::node_addresses(&node) {
+                servable.remove(&address);
+            }
+        }
         if servable != self.servable {
             self.servable = servable;
             self.bind_addresses().await;
@@ -203,7 +210,7 @@ impl Announcer<'_> {
             Err(error) => warn!(%error, "failed to list interfaces"),
         }
         if let Some(ip) = self.servable.iter().find(|ip| !self.bindings.contains_key(ip)) {
-            warn!(%ip, "no interface on which to announce the address");
+            warn!(%ip, "the address is a router's, or there is no interface on which to announce it");
             self.retry_later();
         }
         let macs = self.bindings.iter().map(|(ip, binding)| (*ip, binding.mac)).collect();

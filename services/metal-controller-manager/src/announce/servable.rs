@@ -69,11 +69,21 @@ pub fn trim_slice(slice: &mut Value) {
     }
 }
 
-/// Reduces a Node to its metadata and conditions.
+/// Lists a Node's InternalIPs. An ExternalIP need not be on any of its interfaces.
+pub fn node_addresses(node: &Value) -> impl Iterator<Item = IpAddr> {
+    let internal = tree::items(node, &["status", "addresses"]).iter().filter(|entry| entry["type"] == "InternalIP");
+    internal.filter_map(|entry| entry["address"].as_str()?.parse().ok())
+}
+
+/// Reduces a Node to what the functions above read, since every machine keeps all Nodes.
 pub fn trim_node(node: &mut Value) {
-    let conditions = node["status"]["conditions"].take();
-    node["status"] = serde_json::json!({ "conditions": conditions });
+    let ready = serde_json::json!({"type": "Ready", "status": if is_ready(node) { "True" } else { "False" }});
+    node["status"] = serde_json::json!({"conditions": [ready], "addresses": node["status"]["addresses"]});
     node["spec"] = Value::Null;
+    node["metadata"]["annotations"] = Value::Null;
+    if let Some(labels) = node["metadata"]["labels"].as_object_mut() {
+        labels.retain(|name, _| name == EXCLUDED);
+    }
 }
 
 #[cfg(test)]

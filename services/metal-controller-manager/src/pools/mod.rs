@@ -40,12 +40,16 @@ pub async fn run(client: &Client, pools: Option<&[Pool]>, services: &Informer) {
         let known = std::mem::take(&mut reported);
         let all = services.list();
         for (service, action) in pools.map_or_else(|| plan::release_all(&all), |pools| plan::plan(&all, pools)) {
-            failed |= match &action {
-                Action::Assign(ips) => !assign(client, &events, &service, ips).await,
+            let written = match &action {
+                Action::Assign(ips) => assign(client, &events, &service, ips).await,
                 // Leave addresses that another controller assigned.
-                Action::Release | Action::Reject(_) => is_assigned(&service) && !write(client, &service, None).await,
-                Action::Warn(_) => false,
+                Action::Release | Action::Reject(_) if is_assigned(&service) => write(client, &service, None).await,
+                _ => Ok(()),
             };
+            failed |= written.is_err();
+            // The owner must learn of it if admission refuses the address.
+            let refusal = written.err().filter(|error| error.status().is_some());
+            let action = refusal.map_or(action, |error| Action::Reject(error.to_string()));
             let Some((reason, message)) = warning(&action) else { continue };
             let entry = (meta::uid(&service).to_owned(), message);
             if !known.contains(&entry) {
@@ -74,18 +78,21 @@ fn warning(action: &Action) -> Option<(&'static str, String)> {
     }
 }
 
-async fn assign(client: &Client, events: &EventRecorder, service: &Value, ips: &[std::net::IpAddr]) -> bool {
+async fn assign(
+    client: &Client,
+    events: &EventRecorder,
+    service: &Value,
+    ips: &[std::net::IpAddr],
+) -> Result<(), client::Error> {
     let ingress: Vec<Value> = ips.iter().map(|ip| json!({"ip": ip.to_string(), "ipMode": "VIP"})).collect();
-    if !write(client, service, Some(ingress)).await {
-        return false;
-    }
+    write(client, service, Some(ingress)).await?;
     info!(service = %meta::key(service), ?ips, "assigned load balancer addresses");
     events.event(service, "Normal", "EnsuredLoadBalancer", "Ensured load balancer").await;
-    true
+    Ok(())
 }
 
-/// Sets or clears the ingress addresses and the Assigned condition. Returns false if the write must be retried.
-async fn write(client: &Client, service: &Value, ingress: Option<Vec<Value>>) -> bool {
+/// Sets or clears the ingress addresses and the Assigned condition. Fails if the write must be retried.
+async fn write(client: &Client, service: &Value, ingress: Option<Vec<Value>>) -> Result<(), client::Error> {
     let (balancer, condition) = match ingress {
         Some(ingress) => {
             let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
@@ -101,11 +108,11 @@ async fn write(client: &Client, service: &Value, ingress: Option<Vec<Value>>) ->
     let patch = Patch::Strategic(patch);
     let (namespace, name) = (Some(meta::namespace(service)), meta::name(service));
     match client.patch(resource::SERVICES, namespace, name, Some("status"), &patch).await {
-        Ok(_) => true,
-        Err(error) if error.is_not_found() || error.is_conflict() => true,
+        Ok(_) => Ok(()),
+        Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
         Err(error) => {
             warn!(service = %meta::key(service), %error, "failed to update load balancer status");
-            false
+            Err(error)
         }
     }
 }

@@ -11,6 +11,8 @@ pub struct Pool {
     /// The name by which a Service's annotation selects the pool.
     pub name: String,
     ranges: Vec<(IpAddr, IpAddr)>,
+    /// An address that is never given out, even if a range has it.
+    pub excluded: Option<IpAddr>,
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -24,7 +26,8 @@ pub enum PoolError {
 
 impl Pool {
     pub fn contains(&self, ip: IpAddr) -> bool {
-        self.ranges.iter().any(|(first, last)| first.is_ipv4() == ip.is_ipv4() && *first <= ip && ip <= *last)
+        self.excluded != Some(ip)
+            && self.ranges.iter().any(|(first, last)| first.is_ipv4() == ip.is_ipv4() && *first <= ip && ip <= *last)
     }
 
     /// Iterates over the addresses of one family in allocation order.
@@ -33,6 +36,7 @@ impl Pool {
             .iter()
             .filter(move |(first, _)| first.is_ipv4() == v4)
             .flat_map(|(first, last)| between(*first, *last))
+            .filter(|ip| self.excluded != Some(*ip))
     }
 }
 
@@ -59,7 +63,11 @@ impl FromStr for Pool {
             return Err(PoolError::Form);
         }
         let parse = |text: &str| range(text).ok_or_else(|| PoolError::Range(text.to_owned()));
-        Ok(Pool { name: name.to_owned(), ranges: ranges.split(',').map(parse).collect::<Result<_, _>>()? })
+        Ok(Pool {
+            name: name.to_owned(),
+            excluded: None,
+            ranges: ranges.split(',').map(parse).collect::<Result<_, _>>()?,
+        })
     }
 }
 

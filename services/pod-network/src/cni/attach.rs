@@ -8,7 +8,7 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 use ipnet::IpNet;
-use netlink::{Handle, Link, Route};
+use netlink::{Conntrack, Handle, Link, Route};
 use nix::errno::Errno;
 use nix::net::if_::if_nametoindex;
 use serde_json::Value;
@@ -62,6 +62,9 @@ pub fn is_pod_link(name: &str) -> bool {
 pub async fn add(request: &Request) -> Result<Value, Error> {
     if request.network.subnets.is_empty() {
         return Err(Error::new(code::INVALID_CONFIG, "subnets is missing from the network configuration"));
+    }
+    if let Some(port) = host_ports::reserved(&request.network) {
+        return Err(Error::new(code::INVALID_CONFIG, format!("hostPort: {port}")));
     }
     let owner = owner(request);
     if if_nametoindex(host_interface(&owner).as_str()).is_ok() {
@@ -227,9 +230,14 @@ pub(super) async fn detach(owner: &str, config: &Network) -> Result<(), Error> {
             node.delete_link(link.index).await?;
         }
     }
-    for address in addresses.of(owner)? {
+    let held = addresses.of(owner)?;
+    for &address in &held {
         host_ports::unset(address, config).await.map_err(network)?;
         policy::dismiss(address).await?;
+    }
+    // The next pod would get the packets of these flows, past its policies and through this pod's Services.
+    if !held.is_empty() {
+        Conntrack::new()?.delete_flows_of(&held)?;
     }
     Ok(addresses.release(owner)?)
 }

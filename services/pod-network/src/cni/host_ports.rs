@@ -11,6 +11,7 @@ use std::time::SystemTime;
 use ipnet::IpNet;
 use netlink::nftables::{self, Connection, Contents};
 use netlink::{Flow, Protocol};
+use node_services::MachinePort;
 
 use super::config::{Network, PortMapping};
 use crate::family::Family;
@@ -18,6 +19,12 @@ use crate::family::Family;
 /// Holds one file of port mappings per pod, named after the pod IP.
 const MAPPINGS_DIR: &str = "/run/cni/corten-host-ports";
 pub const TABLE: &str = "corten-host-ports";
+
+/// Finds a port of the machine among those that a pod asks for.
+pub fn reserved(network: &Network) -> Option<&'static MachinePort> {
+    let mut mappings = network.runtime_config.port_mappings.iter();
+    mappings.find_map(|mapping| MachinePort::find(mapping.protocol.name(), mapping.host_port))
+}
 
 /// Replaces the host port mappings of a pod. `interface` is the host side of its veth pair.
 pub async fn set(pod: IpAddr, interface: &str, network: &Network) -> io::Result<()> {
@@ -56,12 +63,7 @@ pub async fn unset(pod: IpAddr, network: &Network) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         removed => removed?,
     }
-    apply(dir, Family::of(pod), &network.service_ranges).await?;
-    // Existing flows would keep going to the old address, or to the next pod that gets it. Best effort: a failure must
-    // not block pod deletion.
-    let is_translated = |flow: &Flow| flow.reply_source.ip() == pod && flow.destination.ip() != pod;
-    let _ = netlink::delete_flows(is_translated);
-    Ok(())
+    apply(dir, Family::of(pod), &network.service_ranges).await
 }
 
 /// Builds the tables again that somebody has deleted while pods have host ports.
@@ -125,7 +127,7 @@ struct Pod {
 ///
 /// A host port without a host IP applies to all local addresses except cluster IPs, since cluster DNS has one on every
 /// node. Services also take precedence when a load balancer IP or external IP is local, so these chains have a later
-/// priority than kube-proxy's.
+/// priority than kube-proxy's. A host IP counts only while it is local, or a pod could take the traffic to any host.
 fn rules(family: Family, pods: &[Pod], service_range: Option<IpNet>) -> String {
     let mut targets = BTreeMap::new();
     let pods = pods.iter().filter(|pod| Family::of(pod.address) == family);
@@ -168,7 +170,7 @@ fn rules(family: Family, pods: &[Pod], service_range: Option<IpNet>) -> String {
          \tmap one-address {{ type {address_type} . inet_proto . inet_service : verdict; {own} }}\n\
          \tmap any-address {{ type inet_proto . inet_service : verdict; {any} }}\n\
          \tchain ports {{\n\
-         \t\t{not_services}{ip} daddr . meta l4proto . th dport vmap @one-address\n\
+         \t\t{not_services}fib daddr type local {ip} daddr . meta l4proto . th dport vmap @one-address\n\
          \t\t{not_services}fib daddr type local meta l4proto . th dport vmap @any-address\n\
          \t}}\n\
          \tchain prerouting {{ type nat hook prerouting priority -99; jump ports; }}\n\
@@ -240,7 +242,7 @@ mod tests {
         assert!(text.contains("dnat to 10.244.0.3:80\n") && text.contains("dnat to 10.244.0.2:80\n"), "{text}");
         assert!(!text.contains("7070"), "{text}");
         for lookup in [
-            "ip daddr . meta l4proto . th dport vmap @one-address",
+            "fib daddr type local ip daddr . meta l4proto . th dport vmap @one-address",
             "fib daddr type local meta l4proto . th dport vmap @any-address",
         ] {
             let lookup = format!("\t\tip daddr != 10.96.0.0/12 {lookup}\n");

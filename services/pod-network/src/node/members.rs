@@ -114,6 +114,12 @@ impl Members {
         differs || rotates
     }
 
+    /// Finds a machine's address in a member's pod CIDRs. The route to a pod with it would cut that machine off.
+    pub fn machine_within(&self, member: &Member) -> Option<IpAddr> {
+        let mut addresses = self.by_name.values().flat_map(|other| &other.addresses).copied();
+        addresses.find(|address| member.subnets.iter().any(|subnet| subnet.contains(address)))
+    }
+
     /// Returns as much of a Node as an Event needs.
     pub fn reference(&self, name: &str) -> Value {
         let uid = self.by_name.get(name).map(|member| &member.uid);
@@ -157,6 +163,16 @@ pub mod tests {
 
     pub fn applied(node: &Value) -> Delta<Node> {
         Delta::Applied(serde_json::from_value(node.clone()).unwrap())
+    }
+
+    #[test]
+    fn a_pod_cidr_on_the_machines_network_is_noticed() {
+        let cluster = ["10.244.0.0/16".parse().unwrap()];
+        let mut members = Members::default();
+        members.apply(applied(&node("a", "10.244.1.0/24", "192.0.2.1", None)), "a", &cluster);
+        members.apply(applied(&node("b", "192.0.2.0/25", "10.244.1.7", None)), "a", &cluster);
+        assert_eq!(members.machine_within(&members.by_name["a"]), None, "no node can discredit another's range");
+        assert_eq!(members.machine_within(&members.by_name["b"]), Some([192, 0, 2, 1].into()));
     }
 
     #[test]

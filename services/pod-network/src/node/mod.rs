@@ -55,6 +55,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let client = Client::from_kubeconfig(&config.kubeconfig)?;
     if config.network_policy {
         policy::start(&client, &config.node_name, &config.service_cluster_ip_range)?;
+        policy::share_kubeconfig(&config.kubeconfig)?;
     } else {
         policy::switch_off().await?;
     }
@@ -173,7 +174,9 @@ impl Process {
         let announcement = &Announcement { encapsulation: *encapsulation, segments, public_key };
         self.unpublished.send_replace((published != Some(announcement)).then(|| announcement.clone()));
         let local = plan::Local { name, cluster, announcement, link_mtu: self.underlay.mtu, mtu: *mtu };
-        if let Some(plan) = plan::plan(&self.members, local) {
+        if let Some(address) = self.members.machine_within(own) {
+            failures.of_node(name, &format!("its pod CIDR contains {address}, the address of a machine"));
+        } else if let Some(plan) = plan::plan(&self.members, local) {
             plan.refused.iter().for_each(|(node, reason)| failures.of_node(node, reason));
             self.network.apply(&plan, &self.config, kernel, self.keys.private(), failures).await;
         }

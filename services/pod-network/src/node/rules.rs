@@ -5,6 +5,7 @@ use std::fmt::Display;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use node_services::MACHINE_PORTS;
 
 use super::plan::{Plan, Way};
 use super::tunnels::{VXLAN, VXLAN_PORT, WIREGUARD};
@@ -131,6 +132,10 @@ impl Table {
         // Two pods that dial at once would otherwise be given the same port, and one would lose its SYN. UDP keeps its
         // port, on which NAT traversal relies.
         rules.push(format!("{ip} daddr != {range} meta l4proto tcp masquerade fully-random"));
+        // If a pod kept a port of the machine, the packets of a tunnel's peer would count as replies to the pod.
+        let reserved = MACHINE_PORTS.iter().filter(|port| port.protocol == "udp").map(|port| port.number.to_string());
+        let reserved = reserved.collect::<Vec<_>>().join(", ");
+        rules.push(format!("{ip} daddr != {range} udp sport {{ {reserved} }} masquerade fully-random"));
         rules.push(format!("{ip} daddr != {range} {ip} daddr != {multicast} masquerade"));
         self.chain("postrouting", "nat hook postrouting priority srcnat", rules);
     }
@@ -179,6 +184,7 @@ mod tests {
         for (cluster, nodes, exempt, part, expected) in [
             (IPV4, 2, "", "table ip6", false),
             (IPV4, 2, "", "dport 4789", false),
+            (IPV4, 2, "", "51873 } masquerade fully-random", true),
             (IPV4, 3, "", "set vxlan-peers { type ipv4_addr; elements = { 198.51.100.3 } }", true),
             (IPV4, 3, "", "encrypted", false),
             (IPV4, 4, "", "set vxlan-peers { type ipv4_addr; elements = { 198.51.100.3 } }", true),

@@ -17,7 +17,7 @@ pub type Versions = BTreeMap<String, String>;
 
 #[derive(Debug, Default)]
 pub struct Cluster {
-    node: String,
+    pub node: String,
     /// The addresses of cluster DNS, which every node serves itself.
     pub dns: Vec<IpAddr>,
     pub policies: Namespaced<Policy>,

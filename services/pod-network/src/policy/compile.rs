@@ -6,7 +6,7 @@
 //! Chains and sets are named after a hash of their definition. Equal ones are therefore shared, and a chain never
 //! changes: a new one takes its place. Pods' addresses appear in sets only.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -15,6 +15,7 @@ use std::sync::Arc;
 use netlink::Protocol;
 
 use super::attachments::PodName;
+use super::budget::{Account, Meter, RANGE, RULE, SET};
 use super::cluster::Cluster;
 use super::objects::{Direction, Peers, Pod, Pods, Port, Rule, Scope};
 use super::ruleset::{FAMILIES, Member, Ruleset, SetName};
@@ -30,12 +31,6 @@ const DNS_PORT_NAMES: [(Protocol, &str); 2] = [(Protocol::Udp, "dns"), (Protocol
 /// The longest comment that nftables takes.
 const COMMENT_LENGTH: usize = 128;
 
-/// The size of the rules and set members of one namespace on one node. Peers times ports, and selectors times pods,
-/// let a small object ask for gigabytes.
-const NAMESPACE_BYTES: usize = 16 << 20;
-/// The share of a rule or a member besides its text.
-const ITEM_BYTES: usize = 32;
-
 /// Rules read the connection instead of the packet, so that one rule serves requests and replies. The source of the
 /// replies is the server after any translation of a Service.
 const CLIENT: &str = "ct original";
@@ -45,8 +40,9 @@ const SERVER_PORT: &str = "ct reply proto-src";
 /// Compiles the cluster's state. Sets that `cluster.changes` cannot have affected are taken from `previous`. The key
 /// `names` is secret, so that nobody can write a policy whose hash is that of another.
 pub fn compile(cluster: &Cluster, previous: &Ruleset, names: &RandomState) -> Ruleset {
-    let (policies, spent, ruleset) = Default::default();
-    let mut compiler = Compiler { cluster, previous, names, policies, spent, namespace: "", ruleset };
+    let (policies, paid_jumps, ruleset) = Default::default();
+    let mut compiler =
+        Compiler { cluster, previous, names, policies, paid_jumps, meter: Meter::new(cluster), namespace: "", ruleset };
     let interfaces: BTreeMap<_, _> = cluster.attachments.values().map(|one| (&one.interface, &one.pod)).collect();
     for (interface, pod) in interfaces {
         for direction in [Direction::Ingress, Direction::Egress] {
@@ -64,8 +60,9 @@ struct Compiler<'a> {
     names: &'a RandomState,
     /// The rule that jumps to each policy compiled so far, by namespace and name. `None` if it allows nothing.
     policies: BTreeMap<(&'a str, &'a str, Direction), Option<String>>,
-    /// The part of [`NAMESPACE_BYTES`] that each namespace has used.
-    spent: BTreeMap<&'a str, usize>,
+    /// The lists of jumps that were charged. Pods with the same list share a chain.
+    paid_jumps: BTreeSet<Vec<String>>,
+    meter: Meter<'a>,
     /// The namespace of the policy that is being compiled.
     namespace: &'a str,
     ruleset: Ruleset,
@@ -83,17 +80,43 @@ impl<'a> Compiler<'a> {
     /// every policy of its namespace isolates it and none allows it anything.
     fn pod_chain(&mut self, name: &'a PodName, direction: Direction) -> Option<String> {
         let pod = self.cluster.pod(name);
-        let (mut is_isolated, mut jumps) = (false, Vec::new());
+        self.namespace = &name.namespace;
+        let mut is_isolated = false;
+        let mut jumps = Vec::new();
+        let mut allowing = Vec::new();
         for (policy_name, policy) in self.cluster.policies_in(&name.namespace) {
             let Some(rules) = policy.rules(direction) else { continue };
-            is_isolated |= pod.is_none();
-            if pod.is_some_and(|pod| policy.pods.matches(&pod.labels)) {
+            let Some(pod) = pod else {
                 is_isolated = true;
-                jumps.extend(self.jump((&name.namespace, policy_name, direction), rules));
+                break;
+            };
+            if self.spend(Account::Subjects, policy.pods.cost() * pod.labels.cost()).is_none() {
+                // It might select the pod.
+                is_isolated = true;
+                self.set_aside(policy_name);
+                break;
             }
+            if policy.pods.matches(&pod.labels) {
+                is_isolated = true;
+                if let Some(jump) = self.jump((&name.namespace, policy_name, direction), rules) {
+                    jumps.push(jump);
+                    allowing.push(policy_name);
+                }
+            }
+        }
+        let is_shared = self.paid_jumps.contains(&jumps);
+        if is_shared || self.spend(Account::Jumps, jumps.len()).is_some() {
+            self.paid_jumps.insert(jumps.clone());
+        } else {
+            jumps.clear();
+            allowing.into_iter().for_each(|policy| self.set_aside(policy));
         }
         jumps.push("counter drop".to_owned());
         is_isolated.then(|| self.chain("pod", jumps))
+    }
+
+    fn set_aside(&mut self, policy: &str) {
+        self.ruleset.oversized.insert(format!("{}/{policy}", self.namespace));
     }
 
     fn jump(&mut self, key: (&'a str, &'a str, Direction), rules: &[Rule]) -> Option<String> {
@@ -101,10 +124,9 @@ impl<'a> Compiler<'a> {
             return jump.clone();
         }
         let (namespace, name, direction) = key;
-        self.namespace = namespace;
         let matches: Option<Vec<_>> = rules.iter().map(|rule| self.matches(rule, direction)).collect();
         if matches.is_none() {
-            self.ruleset.oversized.insert(format!("{namespace}/{name}"));
+            self.set_aside(name);
         }
         let matches = matches.into_iter().flatten().flatten();
         let rules: Vec<String> = matches.map(|conditions| format!("{conditions}accept")).collect();
@@ -115,10 +137,8 @@ impl<'a> Compiler<'a> {
     }
 
     /// Charges the namespace, and returns `None` if it has used too much.
-    fn spend(&mut self, bytes: usize) -> Option<()> {
-        let spent = self.spent.entry(self.namespace).or_default();
-        *spent = spent.saturating_add(bytes);
-        (*spent <= NAMESPACE_BYTES).then_some(())
+    fn spend(&mut self, account: Account, amount: usize) -> Option<()> {
+        self.meter.charge(self.namespace, account, amount)
     }
 
     fn chain(&mut self, kind: &str, rules: Vec<String>) -> String {
@@ -129,13 +149,17 @@ impl<'a> Compiler<'a> {
 
     /// Lists the alternatives of a rule. Each is a row of conditions, and every condition ends with a space.
     fn matches(&mut self, rule: &Rule, direction: Direction) -> Option<Vec<String>> {
+        self.spend(Account::Rules, 0)?;
         let side = if direction == Direction::Ingress { CLIENT } else { SERVER };
         let peers = rule.peers.as_ref().map_or_else(|| Some(Condition::always()), |peers| self.peers(peers, side))?;
         let ports =
             rule.ports.as_ref().map_or_else(|| Some(Condition::always()), |ports| self.ports(ports, direction))?;
         let pairs = peers.iter().flat_map(|peer| ports.iter().filter_map(move |port| peer.and(port)));
         let dns = (direction == Direction::Egress).then(|| self.dns(rule));
-        pairs.chain(dns.into_iter().flatten()).map(|row| self.spend(row.len() + ITEM_BYTES).map(|()| row)).collect()
+        pairs
+            .chain(dns.into_iter().flatten())
+            .map(|row| self.spend(Account::Rules, price(&row)).map(|()| row))
+            .collect()
     }
 
     fn peers(&mut self, peers: &Peers, side: &str) -> Option<Vec<Condition>> {
@@ -205,10 +229,12 @@ impl<'a> Compiler<'a> {
     fn set(&mut self, group: &Group<'_>) -> Option<SetName> {
         let name = SetName { hash: self.names.hash_one(group), has_ports: group.port.is_some() };
         if !self.ruleset.sets.contains_key(&name) {
-            self.spend(ITEM_BYTES)?;
+            self.spend(Account::Rules, SET)?;
+            self.spend(Account::Members, 0)?;
+            group.pods.iter().try_for_each(|pods| self.meter.charge_search(self.namespace, pods))?;
             let kept = self.previous.sets.get(&name).filter(|_| !group.is_affected(self.cluster));
             let members = kept.map_or_else(|| group.members(self.cluster), Arc::clone);
-            self.spend(members.len() * ITEM_BYTES)?;
+            self.spend(Account::Members, members.len())?;
             self.ruleset.sets.insert(name, members);
         }
         Some(name)
@@ -230,7 +256,7 @@ impl Group<'_> {
     fn members(&self, cluster: &Cluster) -> Arc<[Member]> {
         let mut members = Vec::new();
         let mut offer = |selectors: &[&Selector], pod: &Pod, addresses: &[IpAddr]| {
-            if !selectors.iter().any(|selector| selector.matches(&pod.labels)) {
+            if addresses.is_empty() || !selectors.iter().any(|selector| selector.matches(&pod.labels)) {
                 return;
             }
             for &address in addresses {
@@ -271,6 +297,11 @@ impl Condition {
     fn and(&self, other: &Condition) -> Option<String> {
         self.0.zip(other.0).is_none_or(|(one, other)| one == other).then(|| format!("{}{}", self.1, other.1))
     }
+}
+
+/// Prices a rule. A list of ranges is a set of its own in every rule that has it.
+fn price(rule: &str) -> usize {
+    if rule.contains('{') { RULE + SET + rule.split(',').count() * RANGE } else { RULE }
 }
 
 fn port_is(protocol: Protocol, numbers: &RangeInclusive<u16>) -> String {

@@ -1,14 +1,17 @@
 //! The loop that keeps the table equal to the compiled policies, and lets pods start once theirs are in it.
 
+use std::collections::BTreeSet;
 use std::hash::RandomState;
 use std::path::Path;
 use std::time::Duration;
 
-use client::Client;
 use client::follow::{Delta, follow};
-use daemon::Outcome;
+use client::{Client, EventQueue, EventRecorder};
 use daemon::backoff::Backoff;
+use daemon::{Outcome, pending, task};
 use netlink::nftables::{Connection, Contents, Family, TableMonitor};
+use node_services::budget;
+use serde_json::json;
 use tokio::sync::mpsc;
 use tracing::warn;
 
@@ -20,6 +23,7 @@ use super::objects::PolicyObject;
 use super::ruleset::{Ruleset, TABLE, Update};
 use super::sources::{POLICIES, PeerDelta, PeerWatches, QUEUE};
 
+pub const SERVICE: &str = "pod-network";
 const RETRY: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(10));
 
 pub struct Enforcer {
@@ -34,11 +38,18 @@ pub struct Enforcer {
     /// The table's content; `None` if it is unknown, as after a restart or a failure.
     installed: Option<Ruleset>,
     waiters: Vec<Waiter>,
+    events: EventQueue,
+    recorder: EventRecorder,
+    /// The policies whose owners were told that they are set aside.
+    reported: BTreeSet<String>,
 }
 
 impl Enforcer {
     pub fn new(client: Client, kernel: Connection, cluster: Cluster) -> Enforcer {
         Enforcer {
+            events: EventQueue::start(),
+            recorder: EventRecorder::new(client.clone(), SERVICE, Some(&cluster.node)),
+            reported: BTreeSet::new(),
             client,
             kernel,
             cluster,
@@ -54,7 +65,10 @@ impl Enforcer {
     /// Runs until the process ends. The table stays as it is then, and also until all lists have arrived.
     pub async fn run(mut self, mut plugins: mpsc::Receiver<Option<Waiter>>, mut table: TableMonitor) {
         let (sender, mut policies) = mpsc::channel(QUEUE);
-        tokio::spawn(follow::<PolicyObject, _>(self.client.clone(), POLICIES, "", sender, |delta| delta));
+        tokio::spawn(task::lasting(
+            "watch: networkpolicies",
+            follow::<PolicyObject, _>(self.client.clone(), POLICIES, "", sender, |delta| delta),
+        ));
         // A node that never sees a policy never runs nft for it.
         self.notice_absence().await;
         let (mut retry, mut has_succeeded) = (RETRY, true);
@@ -78,11 +92,17 @@ impl Enforcer {
                 _ = table.changed() => self.notice_absence().await,
                 () = retry.wait_after(has_succeeded) => {}
             }
+            if self.has_policy_list {
+                pending::begin(SERVICE);
+            }
             let enforced = if self.missing_list().is_none() { self.enforce().await } else { Ok(()) };
             has_succeeded = enforced
                 .inspect_err(|error| warn!(error = %daemon::chain(error.as_ref()), "failed to enforce NetworkPolicies"))
                 .is_ok();
             let common = self.missing_list().or((!has_succeeded).then_some(Obstacle::Rules));
+            if common.is_none() {
+                pending::end(SERVICE);
+            }
             self.waiters.retain(|waiter| {
                 let obstacle = common.or_else(|| obstacle(&self.cluster, waiter));
                 waiter.obstacle.send(obstacle).is_ok() && obstacle.is_some()
@@ -114,6 +134,17 @@ impl Enforcer {
         self.peers.as_ref().is_some_and(|peers| !peers.is_synced()).then_some(Obstacle::Peers)
     }
 
+    fn report(&mut self, ruleset: &Ruleset) {
+        for (namespace, name) in ruleset.oversized.difference(&self.reported).filter_map(|key| key.split_once('/')) {
+            let uid = self.cluster.policies.get(namespace).and_then(|all| all.get(name)).map(|policy| &policy.uid);
+            let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+                "metadata": {"namespace": namespace, "name": name, "uid": uid}});
+            let message = format!("The policy allows nothing on this node: {}", budget::exceeded("NetworkPolicies"));
+            self.events.note(&self.recorder, &policy, "Warning", budget::REASON, message);
+        }
+        self.reported.clone_from(&ruleset.oversized);
+    }
+
     async fn enforce(&mut self) -> Outcome {
         if !self.has_attachments && self.peers.is_some() {
             self.cluster.set_attachments(attachments::read(Path::new(ATTACHMENTS))?);
@@ -125,11 +156,7 @@ impl Enforcer {
         let old = self.installed.take();
         let new = compile(&self.cluster, old.as_ref().unwrap_or(&Ruleset::default()), &self.names);
         self.cluster.changes = Changes::default();
-        for policy in
-            new.oversized.iter().filter(|policy| old.as_ref().is_none_or(|old| !old.oversized.contains(*policy)))
-        {
-            warn!(policy, "the NetworkPolicy allows nothing, because the rules of its namespace are too large");
-        }
+        self.report(&new);
         let update = Update::between(old.as_ref(), &new);
         if !update.commands.is_empty() {
             netlink::nft(&update.commands).await?;

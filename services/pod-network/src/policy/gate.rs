@@ -1,27 +1,27 @@
 //! Holds a new pod back until its policies are in force: the plugin's side and the daemon's side of one Unix socket.
 //!
 //! The plugin records the pod's addresses, sends its name and reads the answer: [`OPEN`], or a reason to ask again. The
-//! socket's file outlasts the daemon, so a refused connection means "wait", and a missing file "policies are off".
+//! socket's file outlasts the daemon, so a missing file means "policies are off". If it is silent, [`bypass`] decides.
 
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use client::{Client, ListParams};
 use daemon::backoff::Backoff;
-use netlink::Conntrack;
+use daemon::task;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::{Mutex, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::attachments::{self, Attachment, PodName, unless_missing};
+use super::bypass;
 use super::cluster::Versions;
 use super::sources::POLICIES;
 
@@ -36,6 +36,8 @@ const PLUGIN_PATIENCE: Duration = Duration::from_secs(30);
 /// The time after which the daemon answers with the obstacle. The next request compares with a newer list.
 const DAEMON_PATIENCE: Duration = Duration::from_secs(1);
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time after which the daemon counts as down. It covers [`LIST_TIMEOUT`] and [`DAEMON_PATIENCE`].
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
 
 /// A reason why a pod cannot start yet.
@@ -54,7 +56,6 @@ pub enum Obstacle {
 #[derive(Debug, Serialize, Deserialize)]
 struct Request {
     pod: PodName,
-    addresses: Vec<IpAddr>,
 }
 
 /// A pod that waits for its rules.
@@ -74,15 +75,24 @@ pub async fn admit(interface: &str, addresses: &[IpAddr]) -> io::Result<()> {
     let pod = PodName::from_cni_args(&std::env::var("CNI_ARGS").unwrap_or_default());
     let attachment = Attachment { interface: interface.to_owned(), pod };
     addresses.iter().try_for_each(|address| attachments::write(Path::new(ATTACHMENTS), *address, &attachment))?;
-    let request = Request { pod: attachment.pod, addresses: addresses.to_vec() };
+    let request = Request { pod: attachment.pod };
     let (deadline, mut retry) = (Instant::now() + PLUGIN_PATIENCE, RETRY);
+    let mut concern = None;
     loop {
-        let obstacle = match timeout(PLUGIN_PATIENCE, ask(&request)).await {
+        let obstacle = match timeout(ANSWER_TIMEOUT, ask(&request)).await {
             Ok(Ok(answer)) if answer == OPEN => return Ok(()),
             Ok(Err(error)) if error.kind() == ErrorKind::NotFound => return Ok(()),
             Ok(Ok(answer)) if !answer.is_empty() => answer,
-            Ok(Err(error)) => format!("pod-network is not running: {error}"),
-            _ => "pod-network does not answer".to_owned(),
+            _ => {
+                // Asked once: the kubelet's next attempt asks again, with another address.
+                if concern.is_none() {
+                    let found = timeout(LIST_TIMEOUT, bypass::concern(&request.pod, addresses)).await;
+                    let found = found.unwrap_or_else(|late| Err(late.into()));
+                    concern = found.unwrap_or_else(|error| Some(format!("the policies cannot be read: {error}")));
+                }
+                let Some(concern) = &concern else { return Ok(()) };
+                format!("pod-network does not answer, and {concern}")
+            }
         };
         if Instant::now() >= deadline {
             return Err(io::Error::other(format!("the pod's NetworkPolicies are not in force: {obstacle}")));
@@ -128,12 +138,11 @@ pub fn remove() -> io::Result<()> {
 }
 
 /// Serves the plugins. Each connection becomes a message: a waiter, or `None` if only the records have changed.
-pub async fn serve(listener: UnixListener, client: Client, flows: Conntrack, waiters: mpsc::Sender<Option<Waiter>>) {
-    // A socket runs only one listing at a time.
-    let (flows, mut retry) = (Arc::new(Mutex::new(flows)), RETRY);
+pub async fn serve(listener: UnixListener, client: Client, waiters: mpsc::Sender<Option<Waiter>>) {
+    let mut retry = RETRY;
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => drop(tokio::spawn(answer(stream, client.clone(), flows.clone(), waiters.clone()))),
+            Ok((stream, _)) => drop(tokio::spawn(task::isolated(answer(stream, client.clone(), waiters.clone())))),
             Err(error) => {
                 warn!(%error, "failed to accept a connection of the plugin");
                 sleep(retry.next_delay()).await;
@@ -142,29 +151,14 @@ pub async fn serve(listener: UnixListener, client: Client, flows: Conntrack, wai
     }
 }
 
-async fn answer(
-    mut stream: UnixStream,
-    client: Client,
-    flows: Arc<Mutex<Conntrack>>,
-    waiters: mpsc::Sender<Option<Waiter>>,
-) {
+async fn answer(mut stream: UnixStream, client: Client, waiters: mpsc::Sender<Option<Waiter>>) {
     let mut request = Vec::new();
     let _ = timeout(PLUGIN_PATIENCE, (&mut stream).take(LONGEST_REQUEST).read_to_end(&mut request)).await;
-    let Ok(Request { pod, addresses }) = serde_json::from_slice(&request) else {
+    let Ok(Request { pod }) = serde_json::from_slice(&request) else {
         let _ = waiters.send(None).await;
         return;
     };
     let listed = list_policies(&client, &pod.namespace).await;
-    // Packets to the previous holder of an address would count as replies to the new one, and pass as egress.
-    if listed.as_ref().is_none_or(|policies| !policies.is_empty()) {
-        let mut flows = flows.lock_owned().await;
-        let deleting = tokio::task::spawn_blocking(move || {
-            if let Err(error) = flows.delete_flows_from(&addresses) {
-                warn!(%error, ?addresses, "failed to delete the flows of a previous pod");
-            }
-        });
-        let _ = deleting.await;
-    }
     let (obstacle, mut latest) = watch::channel(Some(Obstacle::Rules));
     let _ = waiters.send(Some(Waiter { pod, listed, obstacle })).await;
     let _ = timeout(DAEMON_PATIENCE, latest.wait_for(Option::is_none)).await;

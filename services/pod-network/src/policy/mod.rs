@@ -5,6 +5,8 @@
 
 mod attachments;
 mod blocks;
+mod budget;
+mod bypass;
 mod cluster;
 mod compile;
 mod enforcer;
@@ -16,11 +18,11 @@ mod sources;
 #[cfg(test)]
 mod tests;
 
+pub use bypass::share_kubeconfig;
 use client::Client;
-use daemon::Outcome;
+use daemon::{Outcome, task};
 pub use gate::{admit, dismiss};
 use ipnet::IpNet;
-use netlink::Conntrack;
 use netlink::nftables::{Batch, Connection, Family, TableMonitor};
 use tokio::sync::mpsc;
 
@@ -34,12 +36,15 @@ const DNS_OFFSET: i8 = 10;
 /// A socket cannot be opened.
 pub fn start(client: &Client, node: &str, service_ranges: &[IpNet]) -> Outcome {
     let (waiters, plugins) = mpsc::channel(sources::QUEUE);
-    tokio::spawn(gate::serve(gate::bind()?, client.clone(), Conntrack::new()?, waiters));
+    tokio::spawn(task::lasting("policy gate", gate::serve(gate::bind()?, client.clone(), waiters)));
     let dns = service_ranges.iter().filter_map(|range| blocks::step(range.network(), DNS_OFFSET)).collect();
     let cluster = cluster::Cluster::new(node.to_owned(), dns);
     let kernel = Connection::new()?;
     let table = TableMonitor::new(&kernel, Family::Inet, ruleset::TABLE)?;
-    tokio::spawn(enforcer::Enforcer::new(client.clone(), kernel, cluster).run(plugins, table));
+    tokio::spawn(task::lasting(
+        "policy enforcer",
+        enforcer::Enforcer::new(client.clone(), kernel, cluster).run(plugins, table),
+    ));
     Ok(())
 }
 
@@ -49,6 +54,7 @@ pub fn start(client: &Client, node: &str, service_ranges: &[IpNet]) -> Outcome {
 /// The socket's file or the table cannot be deleted.
 pub async fn switch_off() -> Outcome {
     gate::remove()?;
+    daemon::pending::end(enforcer::SERVICE);
     let mut batch = Batch::new(Family::Inet, ruleset::TABLE);
     batch.delete_table();
     Ok(Connection::new()?.commit(batch).await?)

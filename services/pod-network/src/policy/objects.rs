@@ -166,6 +166,7 @@ pub enum Direction {
 
 #[derive(Debug)]
 pub struct Policy {
+    pub uid: Box<str>,
     pub version: Box<str>,
     pub pods: Selector,
     ingress: Option<Vec<Rule>>,
@@ -214,7 +215,7 @@ impl Policy {
             isolates.then(|| rules.into_iter().map(|rule| Rule::of(rule, &metadata)).collect())
         };
         let (ingress, egress) = (rules("Ingress", spec.ingress), rules("Egress", spec.egress));
-        Policy { version: metadata.resource_version, pods: spec.pod_selector, ingress, egress }
+        Policy { uid: metadata.uid, version: metadata.resource_version, pods: spec.pod_selector, ingress, egress }
     }
 
     /// Returns `None` if the policy does not isolate its pods in this direction.

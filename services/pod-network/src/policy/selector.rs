@@ -20,7 +20,12 @@ impl Labels {
         Labels(format!("{key}={value}").into())
     }
 
-    fn get(&self, key: &str) -> Option<&str> {
+    /// Estimates the comparisons of one [`Labels::get`].
+    pub fn cost(&self) -> usize {
+        1 + self.0.len() / 32
+    }
+
+    pub fn get(&self, key: &str) -> Option<&str> {
         self.0.split(',').find_map(|label| label.strip_prefix(key)?.strip_prefix('='))
     }
 }
@@ -42,6 +47,12 @@ struct Requirement {
 }
 
 impl Selector {
+    /// Counts the keys and values that one match may have to compare.
+    pub fn cost(&self) -> usize {
+        let expressions: usize = self.match_expressions.iter().map(|one| 1 + one.values.len()).sum();
+        (self.match_labels.len() + expressions).max(1)
+    }
+
     pub fn matches(&self, labels: &Labels) -> bool {
         self.match_labels.iter().all(|(key, value)| labels.get(key) == Some(value))
             && self.match_expressions.iter().all(|requirement| requirement.matches(labels))

@@ -5,6 +5,7 @@ use std::time::Duration;
 use client::follow::{Delta, follow};
 use client::{Client, ListParams, Resource, resource};
 use daemon::backoff::Backoff;
+use daemon::task;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tracing::warn;
@@ -14,7 +15,7 @@ use super::objects::{NamespaceObject, PodObject};
 
 pub const POLICIES: Resource = Resource::new("networking.k8s.io", "v1", "networkpolicies", "NetworkPolicy", true);
 /// Our API server's view of all pods, without anything that a worker should not learn about those of others.
-const POD_VIEW: Resource = Resource::new("network.corten.dev", "v1", "pods", "Pod", true);
+pub const POD_VIEW: Resource = Resource::new("network.corten.dev", "v1", "pods", "Pod", true);
 
 /// The capacity of the channels from the watches.
 pub const QUEUE: usize = 64;
@@ -39,12 +40,15 @@ impl PeerWatches {
     pub fn start(client: &Client) -> PeerWatches {
         let (sender, deltas) = mpsc::channel(QUEUE);
         let mut tasks = JoinSet::new();
-        tasks.spawn(follow(client.clone(), resource::NAMESPACES, "", sender.clone(), PeerDelta::Namespace));
+        tasks.spawn(task::lasting(
+            "watch: namespaces",
+            follow(client.clone(), resource::NAMESPACES, "", sender.clone(), PeerDelta::Namespace),
+        ));
         let client = client.clone();
-        tasks.spawn(async move {
+        tasks.spawn(task::lasting("watch: pods", async move {
             let pods = pod_resource(&client).await;
             follow(client, pods, "", sender, |delta| PeerDelta::Pod(Box::new(delta))).await;
-        });
+        }));
         PeerWatches { deltas, has_pods: false, has_namespaces: false, _tasks: tasks }
     }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::time::Duration;
 
+use daemon::task;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, InitializeError, LinearizableReadError, RaftError};
 use openraft::impls::ProgressResponder;
@@ -67,11 +68,11 @@ impl Consensus {
         let (proposer, proposed) = batch::queue();
         let metrics = raft.metrics();
         let consensus = Consensus { raft, transport, id, limit, reads, proposer, leaderless, metrics };
-        tokio::spawn(consensus.clone().coalesce_reads(waiters));
+        tokio::spawn(task::lasting("reads", consensus.clone().coalesce_reads(waiters)));
         let proposing = consensus.clone();
         let submit = move |command, committed| proposing.clone().submit(command, committed);
         let transport = consensus.transport.clone();
-        tokio::spawn(proposed.collect(move || transport.is_single_member(), submit));
+        tokio::spawn(task::lasting("proposals", proposed.collect(move || transport.is_single_member(), submit)));
         consensus
     }
 

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use daemon::task;
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
@@ -29,8 +30,8 @@ pub fn lease(election_timeout: Duration) -> Duration {
 /// Spawns the tasks, which end with `raft`. The result is true while this member has no contact with a leader.
 pub fn start(raft: &Raft, id: u64, election_timeout: Duration) -> watch::Receiver<bool> {
     let (sender, leaderless) = watch::channel(false);
-    tokio::spawn(campaign(raft.clone(), id, election_timeout));
-    tokio::spawn(watch_contact(raft.clone(), id, election_timeout / CHECKS, sender));
+    tokio::spawn(task::lasting("campaign", campaign(raft.clone(), id, election_timeout)));
+    tokio::spawn(task::lasting("leader contact", watch_contact(raft.clone(), id, election_timeout / CHECKS, sender)));
     leaderless
 }
 

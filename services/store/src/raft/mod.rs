@@ -18,6 +18,8 @@ pub mod log;
 pub mod membership;
 pub mod network;
 mod pipeline;
+#[cfg(not(test))]
+mod runtime;
 #[cfg(test)]
 mod sim;
 pub mod state_machine;

@@ -11,13 +11,13 @@ use std::future::Future;
 use std::io;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
+use daemon::task;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 #[cfg(not(test))]
-pub use openraft::impls::TokioRuntime as Runtime;
-
+pub use super::runtime::Runtime;
 #[cfg(test)]
 pub use super::sim::Runtime;
 #[cfg(test)]
@@ -34,8 +34,8 @@ pub struct RaftThread {
 pub struct Thread(Option<std::thread::JoinHandle<()>>);
 
 impl Thread {
-    fn start(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<Self> {
-        Ok(Thread(Some(std::thread::Builder::new().name(name.into()).spawn(work)?)))
+    fn start(name: &str, work: impl FnOnce(&dyn Fn()) + Send + 'static) -> io::Result<Self> {
+        Ok(Thread(Some(std::thread::Builder::new().name(name.into()).spawn(task::thread(name, work))?)))
     }
 
     /// Blocks until the thread has ended.
@@ -59,9 +59,9 @@ impl RaftThread {
         }
         let runtime = Builder::new_current_thread().max_blocking_threads(4).enable_all().build()?;
         let handle = runtime.handle().clone();
-        let thread = Thread::start("store-raft", move || {
+        let thread = Thread::start("store-raft", move |_| {
             // A dropped sender also stops the thread.
-            let _ = runtime.block_on(stopped);
+            let _ = runtime.block_on(task::finite("store-raft", stopped));
             runtime.shutdown_background();
         })?;
         Ok(RaftThread { handle, stop, thread })
@@ -76,7 +76,7 @@ impl RaftThread {
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
-        self.handle.spawn(work).await.map_err(io::Error::other)
+        self.handle.spawn(task::isolated(work)).await.map_err(io::Error::other)
     }
 
     /// Returns the runtime of the thread, to spawn tasks on it.
@@ -95,10 +95,10 @@ impl RaftThread {
 pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     #[cfg(test)]
     if sim::active() {
-        return tokio::spawn(async move {
+        return tokio::spawn(task::isolated(async move {
             sim::pause(Delay::Disk).await;
             work()
-        });
+        }));
     }
     tokio::task::spawn_blocking(work)
 }
@@ -107,13 +107,13 @@ pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) ->
 ///
 /// # Errors
 /// The operating system cannot start a thread.
-pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+pub fn background(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     #[cfg(test)]
     if sim::active() {
         drop(blocking(work));
         return Ok(());
     }
-    Thread::start(name, work).map(drop)
+    Thread::start(name, |_| work()).map(drop)
 }
 
 /// Runs blocking work that produces a stream of items. Its callback returns false once the receiver is gone.
@@ -125,13 +125,13 @@ pub fn produce<T: Send + 'static>(out: mpsc::Sender<T>, work: impl FnOnce(&mut d
             items.push(item);
             true
         });
-        tokio::spawn(async move {
+        tokio::spawn(task::isolated(async move {
             for item in items {
                 if out.send(item).await.is_err() {
                     return;
                 }
             }
-        });
+        }));
         return;
     }
     tokio::task::spawn_blocking(move || work(&mut |item| out.blocking_send(item).is_ok()));
@@ -144,14 +144,14 @@ pub fn consume<T: Send + 'static, R: Send + 'static>(
 ) -> JoinHandle<R> {
     #[cfg(test)]
     if sim::active() {
-        return tokio::spawn(async move {
+        return tokio::spawn(task::isolated(async move {
             let mut items = Vec::new();
             while let Some(item) = arrived.recv().await {
                 items.push(item);
             }
             sim::pause(Delay::Disk).await;
             work(&mut items.into_iter())
-        });
+        }));
     }
     tokio::task::spawn_blocking(move || work(&mut std::iter::from_fn(|| arrived.blocking_recv())))
 }
@@ -210,11 +210,12 @@ pub fn worker<T: Send + 'static>(
     let queue = Queue { items };
     #[cfg(test)]
     if sim::active() {
-        tokio::spawn(sim::worker(queue.wake.clone(), waiting, round));
+        tokio::spawn(task::isolated(sim::worker(queue.wake.clone(), waiting, round)));
         return Ok((queue, Thread(None)));
     }
-    let thread = Thread::start(name, move || {
+    let thread = Thread::start(name, move |fault_point| {
         while let Ok(first) = waiting.recv() {
+            fault_point();
             if !round(first, &waiting) {
                 return;
             }

@@ -358,7 +358,7 @@ impl Work {
         self.grown += bytes;
         if let Some(spare) = self.wal.start_preallocation() {
             // Without a spare file the next one is created when it is needed.
-            if let Err(error) = thread::spawn("store-spare", move || spare.make()) {
+            if let Err(error) = thread::background("store-spare", move || spare.make()) {
                 tracing::debug!(%error, "cannot start a thread to preallocate a WAL file");
             }
         }
@@ -412,7 +412,7 @@ impl Work {
             // The caller may have been cancelled.
             let _ = done.send(result);
         };
-        if let Err(error) = thread::spawn("store-flush", flush) {
+        if let Err(error) = thread::background("store-flush", flush) {
             self.fatal.raise(&format!("cannot start a thread to flush the database: {error}"));
         }
     }

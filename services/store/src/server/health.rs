@@ -19,6 +19,9 @@ async fn unhealthy_reason(member: &Member) -> Option<String> {
     if let Some(alarm) = member.state.alarms.lock().alarms.first() {
         return Some(format!("ALARM {}", AlarmType::as_str_name(&alarm.alarm())));
     }
+    if member.is_disk_full() {
+        return Some(store_api::DISK_FULL.to_owned());
+    }
     member.consensus.read_barrier().await.err().map(|error| error.to_string())
 }
 

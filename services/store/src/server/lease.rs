@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use daemon::task;
 use store_api::etcdserverpb as pb;
 use store_api::etcdserverpb::lease_client::LeaseClient;
 use store_api::etcdserverpb::lease_server;
@@ -91,7 +92,7 @@ impl lease_server::Lease for Lease {
         let (out, responses) = mpsc::channel(4);
         let forwarded = super::is_forwarded(&request);
         let (member, mut requests) = (self.0.clone(), request.into_inner());
-        tokio::spawn(async move {
+        tokio::spawn(task::isolated(async move {
             while let Ok(Some(request)) = requests.message().await {
                 let id = request.id;
                 let response = if forwarded {
@@ -104,7 +105,7 @@ impl lease_server::Lease for Lease {
                     return;
                 }
             }
-        });
+        }));
         Ok(Response::new(ReceiverStream::new(responses)))
     }
 

@@ -51,6 +51,7 @@ impl maintenance_server::Maintenance for Maintenance {
         let size = i64::try_from(self.blocking(|member| Ok(member.engine.size())).await?).unwrap_or(i64::MAX);
         let alarms = self.0.state.alarms.lock().alarms.clone();
         let describe = |a: &pb::AlarmMember| format!("memberID:{} alarm:{}", a.member_id, a.alarm().as_str_name());
+        let full = self.0.is_disk_full().then(|| store_api::DISK_FULL.to_owned());
         let mut response = Response::new(pb::StatusResponse {
             header: self.0.complete_header(None),
             version: VERSION.to_owned(),
@@ -59,7 +60,7 @@ impl maintenance_server::Maintenance for Maintenance {
             raft_index,
             raft_term,
             raft_applied_index,
-            errors: alarms.iter().map(describe).collect(),
+            errors: alarms.iter().map(describe).chain(full).collect(),
             db_size_in_use: size,
             is_learner: self.0.consensus.is_learner(),
             storage_version: VERSION.to_owned(),

@@ -14,9 +14,10 @@ mod watch;
 use std::sync::Arc;
 use std::time::Duration;
 
-use daemon::Shutdown;
 use daemon::accept::Connection;
+use daemon::socket::Listener;
 use daemon::tls::{ClientAuth, ServerOptions};
+use daemon::{Shutdown, task};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -129,6 +130,9 @@ impl Server {
     /// The address cannot be listened on, or the certificates are invalid.
     pub async fn serve(self, url: Url) -> daemon::Outcome {
         let listener = TcpListener::bind(url.address()?).await.map_err(|e| format!("cannot listen on {url}: {e}"))?;
+        let listener = Listener::busy(listener);
+        // If the flags ask for no certificate, whoever connects is a client.
+        let admits_all = !matches!(self.audience, Audience::Monitors);
         let config = &self.member.config;
         let (cert, key, ca, required) = match self.audience {
             Audience::Clients | Audience::Monitors => {
@@ -157,6 +161,9 @@ impl Server {
             let tls = options.server_config(daemon::tls::key_pair(cert, key)?, ca, auth, &[b"h2", b"http/1.1"])?;
             let shutdown = self.shutdown.clone();
             let serve = move |stream: Connection, _| {
+                if admits_all {
+                    stream.get_ref().0.pass().admit();
+                }
                 let name = if required { common_name(&stream) } else { None };
                 self.clone().connection(stream, name)
             };
@@ -165,20 +172,13 @@ impl Server {
         }
         loop {
             let (stream, _) = tokio::select! {
-                () = self.shutdown.wait() => return Ok(()),
-                accepted = listener.accept() => match accepted {
-                    Ok(pair) => pair,
-                    Err(error) => {
-                        tracing::warn!(%error, "accept failed");
-                        tokio::time::sleep(Duration::from_millis(50)).await;
-                        continue;
-                    }
-                },
+                            () = self.shutdown.wait() => return Ok(()),
+                            accepted = listener.accept() => accepted,
             };
-            if let Err(error) = stream.set_nodelay(true) {
-                tracing::debug!(%error, "cannot set TCP_NODELAY");
+            if admits_all {
+                stream.pass().admit();
             }
-            tokio::spawn(self.clone().connection(stream, None));
+            tokio::spawn(task::isolated(self.clone().connection(stream, None)));
         }
     }
 

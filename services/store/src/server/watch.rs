@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use daemon::Shutdown;
+use daemon::{Shutdown, task};
 use store_api::etcdserverpb as pb;
 use store_api::etcdserverpb::watch_server;
 use tokio::sync::mpsc;
@@ -44,7 +44,7 @@ impl watch_server::Watch for Watch {
         let progress = self.member.config.progress_interval();
         let serving = session.run(request.into_inner(), progress, self.shutdown.clone());
         let metrics = state.metrics.clone();
-        tokio::spawn(async move {
+        tokio::spawn(task::isolated(async move {
             metrics.streams[0].increment();
             tokio::select! {
                 biased;
@@ -55,7 +55,7 @@ impl watch_server::Watch for Watch {
                 }
             }
             metrics.streams[1].increment();
-        });
+        }));
         Ok(Response::new(ReceiverStream::new(responses)))
     }
 }

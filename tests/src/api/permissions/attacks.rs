@@ -108,7 +108,7 @@ fn service_attempts() -> Vec<Attempt> {
         ("system:kube-proxy", get.clone(), "/api/v1/nodes?fieldSelector=metadata.name%3Dn1", none(), ""),
         ("system:kube-proxy", get.clone(), OTHER_NODE, none(), "only its own Node object"),
         ("system:announcer", get.clone(), "/api/v1/nodes?fieldSelector=metadata.name%3Dn1", none(), ""),
-        ("system:announcer", get, "/api/v1/nodes", none(), "only its own Node object"),
+        ("system:announcer", get, "/api/v1/pods", none(), refused),
     ]
 }
 

@@ -134,7 +134,7 @@ fn compare(context: &Context, [nginx, gateway]: [SocketAddr; 2]) -> Result<()> {
 }
 
 /// Returns the status, the headers that annotations decide, and the backend's text.
-fn ask(context: &Context, proxy: SocketAddr, host: &str, target: &str, headers: &str) -> Result<String> {
+pub(super) fn ask(context: &Context, proxy: SocketAddr, host: &str, target: &str, headers: &str) -> Result<String> {
     let mut stream = super::gateway::connect(context, proxy)?;
     let request = format!("GET {target} HTTP/1.1\r\nHost: {host}.example\r\nConnection: close\r\n{headers}\r\n");
     stream.write_all(request.as_bytes())?;

@@ -7,9 +7,8 @@ use super::Exposure;
 use crate::context::Context;
 
 const TABLE: &str = include_str!("benchmark.txt");
-/// A namespace that enforces Pod Security's baseline level during the checks.
+/// A namespace without labels for Pod Security.
 const BASELINE_NAMESPACE: &str = "kube-public";
-const LEVEL: &str = "pod-security.kubernetes.io/enforce";
 
 /// One recommendation of the CIS benchmark.
 struct Control<'a> {
@@ -37,12 +36,10 @@ pub fn check(context: &Context, exposure: &Exposure) -> Result<()> {
     let cluster = Examined { context, exposure, kubelet: &configz["kubeletconfig"] };
     let controls = controls(TABLE);
     let mut wrong = Vec::new();
-    context.kubectl(&format!("label namespace {BASELINE_NAMESPACE} {LEVEL}=baseline"))?;
     for control in &controls {
         let failures = control.checks.iter().filter_map(|check| cluster.meets(check).err());
         wrong.extend(failures.map(|why| format!("{}: {why:#}", control.title)));
     }
-    context.kubectl(&format!("label namespace {BASELINE_NAMESPACE} {LEVEL}-"))?;
     ensure!(wrong.is_empty(), "not followed:\n{}", wrong.join("\n"));
     let exceptions = controls.iter().filter(|c| c.checks.iter().all(|check| check.starts_with("exception "))).count();
     println!(

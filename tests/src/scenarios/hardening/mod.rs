@@ -3,6 +3,7 @@
 
 mod benchmark;
 mod confinement;
+mod tenant;
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -32,6 +33,7 @@ pub fn run(context: &Context) -> Result<()> {
         confinement::services(context)?;
         ports(context, &exposure)
     })?;
+    tenant::run(context)?;
     encryption_and_audit(context)
 }
 

@@ -19,7 +19,7 @@ const TOOLS: &[Tool] =
 
 /// The commands of the scripts below.
 const PRELUDE: &str = r#"set -eo pipefail
-images() { "$CORTENCTL" --config "$CREDENTIALS" -n "$MACHINE" images "$@"; }
+images() { "$CORTENCTL" --yes --config "$CREDENTIALS" -n "$MACHINE" images "$@"; }
 copy() { skopeo --insecure-policy copy --quiet "$@"; }
 "#;
 

@@ -1,23 +1,25 @@
 //! Policies are in force before a pod's first packet, in its init containers, at an address that another pod has just
-//! had, and while pod-network is down.
+//! had, and while pod-network is down. A pod that they do not concern starts even then.
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use qemu::DriverName;
+use qemu::drivers::namespace::node_namespace;
 use serde_json::json;
 
 use super::grid::{self, Grid, container, target};
 use super::specification::addresses;
 use crate::context::Context;
 
-/// The worker's IPv4 range has room for one more pod, so both new pods get the same address.
+/// The worker's IPv4 range has room for one more pod, so all new pods get the same address.
 pub fn run(grid: &mut Grid<'_>) -> Result<()> {
     let (context, worker) = (grid.context, &grid.context.cluster.nodes[1]);
     let (guarded, open) = (grid.address("x/b")?, grid.address("y/a")?);
     let targets = [target("tcp", guarded, 80), target("tcp", open, 80), target("tcp", open, 81)];
-    let is_new = json!({"matchExpressions": [{"key": "extra", "operator": "Exists"}]});
+    let is_new = json!({"matchExpressions": [{"key": "extra", "operator": "In", "values": ["trusted", "stranger"]}]});
     let trusted = json!({"podSelector": {"matchLabels": {"extra": "trusted"}}});
     // The cluster has no policy so far, and the pod follows these at once.
     grid.set_policies(&json!({"x": [
@@ -31,11 +33,7 @@ pub fn run(grid: &mut Grid<'_>) -> Result<()> {
     grid.expect("x/a", &[(targets[0].clone(), "timeout"), (targets[1].clone(), "ok")])?;
     context.kubectl("delete pod trusted -n x --timeout=120s")?;
     create(context, "stranger", &targets)?;
-    context.eventually("a plugin that waits for the daemon", || {
-        let processes = context.cortenctl_on(worker, &["processes"])?;
-        ensure!(processes.contains("corten-cni"), "{processes}");
-        Ok(())
-    })?;
+    plugin_waits(context)?;
     let (prober, is_done) = (grid.prober("y/a")?, AtomicBool::new(false));
     let reused = std::thread::scope(|scope| {
         let flood = scope.spawn(|| -> Result<()> {
@@ -50,7 +48,46 @@ pub fn run(grid: &mut Grid<'_>) -> Result<()> {
         flood.join().map_err(|_| anyhow!("panicked"))?.and(reused)
     })?;
     ensure!(reused == address, "the second pod has {reused}, not {address}");
-    context.kubectl("delete pod stranger -n x --timeout=120s").map(drop)
+    context.kubectl("delete pod stranger -n x --timeout=120s")?;
+    unselected(grid, &targets)
+}
+
+/// A pod that no policy selects starts without the daemon, and inherits neither flows nor rights with its address.
+fn unselected(grid: &mut Grid<'_>, targets: &[String; 3]) -> Result<()> {
+    let context = grid.context;
+    let daemon = |verb: &str| context.cortenctl_on(&context.cluster.nodes[1], &["services", verb, "pod-network"]);
+    daemon("stop")?;
+    create(context, "bystander", targets)?;
+    let address = judge(context, "bystander", ["timeout", "ok", "ok"])?;
+    daemon("start")?;
+    grid.prober("y/a")?.probe(&[target("udp", address, 80)], Duration::from_millis(50))?;
+    context.kubectl("label pod bystander -n x --overwrite extra=trusted")?;
+    context.eventually("the rights of a peer", || {
+        let line = context.kubectl(&format!("exec bystander -n x -c main -- /test-web probe {}", targets[0]))?;
+        ensure!(line.split_whitespace().nth(1) == Some("ok"), "{line}");
+        Ok(())
+    })?;
+    daemon("stop")?;
+    context.kubectl("delete pod bystander -n x --timeout=120s")?;
+    create(context, "heir", targets)?;
+    plugin_waits(context)?;
+    if context.cluster.driver == DriverName::Namespace {
+        let node = node_namespace(&context.cluster, &context.cluster.nodes[1]);
+        let left = linux::netns::run_in(&node, || netlink::Conntrack::new()?.delete_flows_of(&[address]))??;
+        ensure!(left == 0, "{address} has inherited {left} flows");
+    }
+    daemon("start")?;
+    judge(context, "heir", ["timeout", "ok", "ok"])?;
+    context.kubectl("delete pod heir -n x --timeout=120s").map(drop)
+}
+
+fn plugin_waits(context: &Context) -> Result<()> {
+    let is_running = || {
+        let processes = context.cortenctl_on(&context.cluster.nodes[1], &["processes"])?;
+        ensure!(processes.contains("corten-cni"), "{processes}");
+        Ok(())
+    };
+    context.eventually("a plugin that waits for the daemon", is_running).map(drop)
 }
 
 /// Creates a pod whose init containers count the packets that it has received, and then probe the targets.

@@ -51,6 +51,7 @@ pub fn run(pods: &Pods) -> Result<()> {
     ensure!(added["cniVersion"] == "1.1.0" && added["ips"].as_array().map(Vec::len) == Some(2), "ADD: {added}");
     keeps_first_interface(pods)?;
     let added = json!({"prevResult": added});
+    let machine_api = json!({"hostPort": 50000, "containerPort": 80, "protocol": "tcp"});
     let valid = |attachments: Value| json!({"cni.dev/valid-attachments": attachments});
     for (command, more, code) in [
         ("STATUS", &nothing, None),
@@ -62,6 +63,7 @@ pub fn run(pods: &Pods) -> Result<()> {
         ("CHECK", &added, None),
         ("GC", &valid(json!([])), None),
         ("CHECK", &added, Some(100)),
+        ("ADD", &json!({"runtimeConfig": {"portMappings": [machine_api]}}), Some(7)),
         ("DEL", &nothing, None),
         ("DEL", &nothing, None),
     ] {

@@ -3,6 +3,7 @@
 
 mod client;
 mod late_packet;
+mod machine_ports;
 
 use std::net::{IpAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -42,6 +43,7 @@ pub fn run(_: &Context) -> Result<()> {
         refusals(&web)?;
         source_ranges(&web)?;
         policy_local(lab)?;
+        machine_ports::check(lab)?;
         datagrams_among_many(lab, &proxy)?;
         repairs(&web)?;
         restarts(&web, proxy)?;

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::{Ipv4Addr, UdpSocket};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
@@ -11,6 +12,7 @@ use tokio::runtime::Runtime;
 
 use super::{configure, ntp};
 use crate::context::Context;
+use crate::scenarios::apply::contains;
 use crate::scenarios::health;
 
 const CLUSTER: &str = "e2eclock";
@@ -54,6 +56,17 @@ fn on_it(context: &Context) -> Result<()> {
     expect_ready_in_time(context)?;
     health::expect(context, "clock", "Warning", "the clock jumped back by ")?;
     watchdog_resets(context)
+}
+
+/// The server of a synchronized node in namespaces jumps by years. Even a new machined refuses, until the owner agrees.
+pub(super) fn refuses_years(context: &Context, seconds_ahead: &AtomicU64) -> Result<()> {
+    seconds_ahead.store(3 * SECONDS_PER_YEAR.unsigned_abs(), Ordering::SeqCst);
+    context.cortenctl(&["services", "restart", "machined"])?;
+    health::expect(context, "clock", "Warning", "set machine.time.allowLargeSteps")?;
+    context.eventually("the refusal", || contains(&context.cortenctl(&["time"])?, "refusing to set the clock"))?;
+    expect_console(context, "refusing to set the clock")?;
+    context.cortenctl(&["patch", "--patch", "machine: {time: {allowLargeSteps: true}}"])?;
+    context.eventually("the server's time", || contains(&context.cortenctl(&["time"])?, "observing")).map(drop)
 }
 
 /// The machine boots again once machined stands still.

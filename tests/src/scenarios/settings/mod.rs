@@ -78,7 +78,8 @@ fn on_it(context: &Context) -> Result<()> {
     let overheard = watch::Sender::new(Vec::new());
     runtime.spawn(registry.serve(mirror, acceptor));
     runtime.spawn(registry::serve_stranger(stranger, overheard.clone()));
-    runtime.spawn(ntp::serve(time));
+    let seconds_ahead = std::sync::Arc::default();
+    runtime.spawn(ntp::serve_ahead(time, std::sync::Arc::clone(&seconds_ahead)));
     configure(context, &settings(&tls))?;
     configure(context, &flags::settings()?)?;
     configure(context, &brought::settings(context)?)?;
@@ -106,7 +107,8 @@ fn on_it(context: &Context) -> Result<()> {
     feature_gates(context)?;
     kernel_arguments_need_an_esp(context, &report)?;
     sysctls_of_new_links(context)?;
-    removed_settings_leave_no_trace(context)
+    removed_settings_leave_no_trace(context)?;
+    clock::refuses_years(context, &seconds_ahead)
 }
 
 /// All four components have started with their gates, or the pod would not have run.
@@ -153,7 +155,8 @@ fn encryption_keys(context: &Context) -> Result<()> {
         context.cortenctl(&["patch", "--patch", &patch, "--mode=try"]),
         "a trial cannot change encryptionConfiguration",
     )?;
-    contains(&context.cortenctl(&["patch", "--patch", &patch, "--dry-run"])?, "with the key old become unreadable")
+    refused(context.cortenctl(&["patch", "--patch", &patch]), "with the key old and would be lost")?;
+    contains(&context.cortenctl(&["patch", "--patch", &patch, "--dry-run", "--force"])?, "would be lost")
 }
 
 /// The sysctl of a link can only be set after the link that comes with it.

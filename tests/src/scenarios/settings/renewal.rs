@@ -161,7 +161,8 @@ impl Trial<'_> {
     async fn advance_to(&self, day: u64) -> Result<()> {
         self.clock.0.store(day * DAY, Ordering::SeqCst);
         let port = self.time_ports[usize::try_from(day)? / STEP_DAYS % 2];
-        let time = json!({"machine": {"time": {"disabled": false, "servers": [format!("{HOST}:{port}")]}}});
+        let time = json!({"disabled": false, "servers": [format!("{HOST}:{port}")], "allowLargeSteps": true});
+        let time = json!({"machine": {"time": time}});
         for node in self.context.cluster.nodes.iter().rev() {
             let mut machine = self.machine(node).await?;
             machine.apply_config(patch(&time)).await?;

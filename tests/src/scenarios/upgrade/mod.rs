@@ -3,6 +3,7 @@
 pub mod cluster;
 pub mod cuts;
 pub mod images;
+pub mod loader;
 pub mod rollback;
 pub mod server;
 pub mod worker;

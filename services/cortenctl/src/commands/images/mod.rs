@@ -48,7 +48,8 @@ pub(crate) async fn run(args: Images, global: &Global) -> anyhow::Result<()> {
         }
         Some(Action::Remove { image }) => {
             let work = async |_: &str, mut c: Client| Ok(rows_of(c.image_remove(request(&image)).await?.into_inner()));
-            listing::show(args.output, HEADING, targets(global).await?.together(work).await.where_found())
+            let machines = targets(global).await?.confirm(global, &format!("remove the image {image} from")).await?;
+            listing::show(args.output, HEADING, machines.together(work).await.where_found())
         }
         Some(Action::Import(import)) => listing::show(args.output, &["IMAGE"], import.run(global).await?),
     }

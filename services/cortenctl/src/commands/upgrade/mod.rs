@@ -14,8 +14,8 @@ use machine_api::v1::upgrade_options::Source;
 use machine_api::v1::{UpgradeOptions, UpgradeStageRequest};
 use release::MANIFEST_SUFFIX;
 
-use crate::Global;
 use crate::machines::Machines;
+use crate::{Global, confirm};
 use plan::Outage;
 use step::Step;
 
@@ -120,6 +120,10 @@ async fn run(image: Option<&Image>, options: &Options, global: &Global) -> anyho
     steps.sort_by_key(|(_, plan)| plan::rank(&plan.status, plan.version.as_deref()));
     for (_, plan) in &steps {
         plan.print();
+    }
+    if image.is_some_and(|image| image.options.no_way_back) && !options.dry_run {
+        let names: Vec<&str> = steps.iter().map(|(_, plan)| plan.status.hostname.as_str()).collect();
+        confirm::ask_in_cluster(global, &format!("upgrade {} with no way back", names.join(", ")))?;
     }
     for (step, plan) in steps.iter().filter(|_| !options.dry_run) {
         step.perform(plan).await.with_context(|| plan.status.hostname.clone())?;

@@ -22,6 +22,9 @@ use crate::proxy::headers;
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The largest body that the backend's kernel takes even if the backend does not read.
 const SMALL_BODY: u64 = 16 << 10;
+/// The bytes and the time for which a response is held back, so that one that breaks at once becomes status 502.
+const PROBATION_SIZE: usize = 16 << 10;
+const PROBATION_TIME: Duration = Duration::from_millis(20);
 
 /// The part of a request's body that has not been written to the buffer yet.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -76,6 +79,8 @@ pub async fn send(
         exchange.connection.iter_mut().for_each(|connection| connection.upgrade(call.transport.read_timeout));
         Answer::Upgraded(exchange.connection.take())
     } else {
+        let mut end = None;
+        call.wait(|cx, call| exchange.poll_probation(cx, call.upload, &mut end)).await?;
         Answer::Http1(exchange)
     };
     let mut response = Response::new(answer);
@@ -226,6 +231,33 @@ impl Exchange {
                 self.expecting = None;
             }
         }
+    }
+
+    /// Reads the beginning of the body into the buffer, and fails if it is malformed or cut short.
+    fn poll_probation(
+        &mut self,
+        cx: &mut Context<'_>,
+        upload: &mut Upload,
+        end: &mut Deadline,
+    ) -> Poll<Result<(), Failure>> {
+        while let Some(Connection(connection)) = &mut self.connection
+            && !self.decoder.may_end_within(&connection.input)?
+            && connection.input.len() < PROBATION_SIZE
+        {
+            match poll_fill(connection, cx) {
+                Poll::Ready(Ok(1..)) => {}
+                Poll::Ready(_) => return Poll::Ready(Err(Failure::Backend)),
+                Poll::Pending => {
+                    self.send(cx, upload)?;
+                    return end
+                        .get_or_insert_with(|| Box::pin(tokio::time::sleep(PROBATION_TIME)))
+                        .as_mut()
+                        .poll(cx)
+                        .map(Ok);
+                }
+            }
+        }
+        Poll::Ready(Ok(()))
     }
 
     pub fn poll_frame(&mut self, cx: &mut Context<'_>, upload: &mut Upload) -> Next {

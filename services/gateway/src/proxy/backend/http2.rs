@@ -6,10 +6,11 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use daemon::task;
 use h2::{Reason, RecvStream};
 use http::header::HOST;
 use http::{Request, Response, StatusCode, Uri, Version};
-use hyper::body::Body;
+use hyper::body::{Body, Frame};
 
 use super::pool::{Multiplexed, Pool, STREAMS};
 use super::{Answer, Call, INTERIM, Peer};
@@ -23,6 +24,8 @@ const WINDOW: u32 = 128 << 10;
 
 pub struct Exchange {
     response: RecvStream,
+    /// The part of the body that came with the head.
+    first: Option<Frame<Bytes>>,
     request: Option<Pump>,
     _connection: Rc<Multiplexed>,
 }
@@ -53,9 +56,18 @@ pub async fn send(
         }
         Pin::new(&mut answer).poll(cx).map_err(|error| failure(&error))
     });
-    let (mut head, response) = response.await?.into_parts();
+    let (mut head, mut response) = response.await?.into_parts();
+    // A stream that is broken already can still become status 502.
+    let first = std::future::poll_fn(|cx| match (!response.is_end_stream()).then(|| poll_stream(&mut response, cx)) {
+        Some(Poll::Ready(first)) => Poll::Ready(first.map_err(|_| Failure::Backend)),
+        _ => Poll::Ready(Ok(None)),
+    });
+    let first = first.await?;
     head.version = Version::HTTP_11;
-    Ok(Response::from_parts(head, Answer::Http2(Box::new(Exchange { response, request, _connection: connection }))))
+    Ok(Response::from_parts(
+        head,
+        Answer::Http2(Box::new(Exchange { response, first, request, _connection: connection })),
+    ))
 }
 
 fn request(call: &Call<'_>) -> Option<Request<()>> {
@@ -85,14 +97,15 @@ async fn open(pool: &Pool, peer: &Peer, call: &mut Call<'_>) -> Result<Rc<Multip
     builder.enable_push(false).max_send_buffer_size(64 << 10).initial_max_send_streams(STREAMS as usize);
     builder.initial_window_size(WINDOW).initial_connection_window_size(WINDOW * STREAMS);
     builder.max_header_list_size(u32::try_from(HEAD_SIZE).unwrap_or(u32::MAX));
-    let handshake = builder.handshake::<_, Bytes>(Socket::new(Box::new(stream), Bytes::new(), None));
+    let handshake =
+        builder.handshake::<_, Bytes>(Socket::new(Box::new(stream), Bytes::new(), None, Default::default()));
     let (sender, driver) = handshake.await.map_err(|_| Failure::Unreachable)?;
     let connection = Rc::new(Multiplexed { sender, is_usable: Cell::new(true), idle: Cell::new(0) });
     let pooled = Rc::downgrade(&connection);
-    tokio::task::spawn_local(async move {
+    tokio::task::spawn_local(task::isolated(async move {
         let _ = driver.await;
         pooled.upgrade().inspect(|connection| connection.is_usable.set(false));
-    });
+    }));
     pool.add(peer.clone(), Rc::clone(&connection));
     Ok(connection)
 }
@@ -108,11 +121,14 @@ fn pump(request: &mut Option<Pump>, cx: &mut Context<'_>, upload: &mut Upload) -
 
 impl Exchange {
     pub fn is_complete(&self) -> bool {
-        self.response.is_end_stream()
+        self.first.is_none() && self.response.is_end_stream()
     }
 
     pub fn poll_frame(&mut self, cx: &mut Context<'_>, upload: &mut Upload) -> Next {
         pump(&mut self.request, cx, upload)?;
+        if let Some(first) = self.first.take() {
+            return Poll::Ready(Some(Ok(first)));
+        }
         poll_stream(&mut self.response, cx).map(|next| next.map_err(|_| Failure::Backend).transpose())
     }
 }

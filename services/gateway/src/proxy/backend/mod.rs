@@ -109,6 +109,7 @@ pub async fn send(
     mut call: Call<'_>,
 ) -> Result<Response<Answer>, Failure> {
     let is_http2 = (upstream.is_http2 || call.transport.is_http2) && !call.head.headers.contains_key(UPGRADE);
+    call.upload.charge.add(2 * headers::head_size(call.head));
     call.prepare(pool, is_http2).await?;
     let mut last = Failure::Unreachable;
     for address in candidates(upstream, first) {
@@ -156,6 +157,8 @@ pub enum Answer {
     Http2(Box<http2::Exchange>),
     /// No body follows, but another protocol.
     Upgraded(Option<Connection>),
+    /// The rest of the body is lost.
+    Broken(Failure),
 }
 
 /// The body of a response. Reading it also sends the rest of the request, since a backend may answer before that.
@@ -196,7 +199,14 @@ impl Body for Reply {
             Answer::Http1(exchange) => ready!(exchange.poll_frame(cx, upload)),
             Answer::Http2(exchange) => ready!(exchange.poll_frame(cx, upload)),
             Answer::Upgraded(_) => None,
+            Answer::Broken(failure) => return Poll::Ready(Some(Err(*failure))),
         };
+        if let Some(Err(failure)) = next {
+            // The server gets a turn to send what it has. On an error it would drop that, perhaps with the head.
+            *answer = Answer::Broken(failure);
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         upload.begin(Turn::Client);
         upload.watchdog.progress();
         Poll::Ready(next)
@@ -208,6 +218,7 @@ impl Body for Reply {
             Answer::Http1(exchange) => exchange.is_complete(),
             Answer::Http2(exchange) => exchange.is_complete(),
             Answer::Upgraded(_) => true,
+            Answer::Broken(_) => false,
         }
     }
 

@@ -121,6 +121,19 @@ pub enum Decoder {
 }
 
 impl Decoder {
+    /// Tells whether the body would be complete if nothing followed this input.
+    pub fn may_end_within(mut self, input: &[u8]) -> Result<bool, Failure> {
+        match self {
+            Decoder::Length(rest) => Ok(rest <= input.len() as u64),
+            Decoder::UntilClose => Ok(true),
+            _ => {
+                let mut copy = BytesMut::from(input);
+                while self.next(&mut copy)?.is_some() {}
+                Ok(self == Decoder::Length(0))
+            }
+        }
+    }
+
     /// Takes the next part of the body off the input. Returns `None` at the end, or if more input is needed.
     pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<Frame<Bytes>>, Failure> {
         while !input.is_empty() {

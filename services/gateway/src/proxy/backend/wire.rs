@@ -43,7 +43,7 @@ impl Wire {
             Some(name) => ServerName::try_from(name.clone()).ok()?,
             None => peer.address.ip().into(),
         };
-        let mut config = config(tls)?;
+        let mut config = config(tls);
         config.alpn_protocols.extend(peer.is_http2.then(|| b"h2".to_vec()));
         let handshake = Box::pin(TlsConnector::from(Arc::new(config)).connect(name, stream));
         Some(Wire::Tls(Box::new(handshake.await.ok()?)))
@@ -69,17 +69,11 @@ impl Wire {
     }
 }
 
-fn config(tls: &BackendTls) -> Option<ClientConfig> {
-    let mut config = match &tls.ca {
-        Some(ca) => pki::Roots::from_pem(ca.as_bytes()).ok()?.client(),
-        None => pki::unverified_client(),
-    };
-    if let Some(identity) = &tls.identity {
-        pki::present(&mut config, daemon::tls::certified_key(identity).ok()?);
-    }
+fn config(tls: &BackendTls) -> ClientConfig {
+    let mut config = tls.credentials.as_ref().map_or_else(pki::unverified_client, |parsed| parsed.config.clone());
     config.enable_sni = tls.sends_name;
     config.resumption = rustls::client::Resumption::disabled();
-    Some(config)
+    config
 }
 
 impl AsyncRead for Wire {

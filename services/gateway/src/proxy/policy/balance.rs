@@ -55,7 +55,7 @@ fn takes(canary: &Canary, request: &Request<'_>) -> bool {
         match rule {
             HeaderRule::AlwaysOrNever => wish(value),
             HeaderRule::Value(wanted) => (value == wanted.as_bytes()).then_some(true),
-            HeaderRule::Pattern(pattern) => pattern.is_match(value).then_some(true),
+            HeaderRule::Pattern(pattern) => (pattern.is_match(value) == Ok(true)).then_some(true),
         }
     });
     let by_cookie = || wish(request.cookie(canary.cookie.as_ref()?)?.as_bytes());

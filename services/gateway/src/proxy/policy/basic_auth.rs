@@ -35,7 +35,7 @@ impl Verifier {
     /// Tells whether a request has the password of one of the users.
     pub async fn check(&self, request: &Request<'_>, users: &Users) -> Result<bool, Refusal> {
         let Some((hash, password)) = credentials(&request.header("authorization"), users) else { return Ok(false) };
-        let namespace = request.route.rule.source.split('/').nth(1).unwrap_or_default();
+        let namespace = request.route.rule.namespace();
         let outcome = tokio::time::timeout(PATIENCE, self.verify(namespace, hash, password)).await;
         outcome.map_err(|_| (StatusCode::SERVICE_UNAVAILABLE, "too many passwords wait for their check".into()))
     }

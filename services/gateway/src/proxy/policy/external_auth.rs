@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use daemon::task;
 use http::header::{CONTENT_LENGTH, EXPECT, HOST};
 use http::request::Parts;
 use http::{HeaderMap, StatusCode, Uri};
@@ -47,6 +48,7 @@ pub async fn ask(
         return Err(failure("the server for authentication is itself behind auth-url"));
     }
     let mut head = question(request, policy, auth, server)?;
+    let _charge = client.account.charge(2 * headers::head_size(&head));
     let exchange = async {
         let upstream = match &server.upstream {
             Some(upstream) => Arc::clone(upstream),
@@ -98,6 +100,9 @@ fn question(
     }
     for (name, template) in policy.referents.auth_headers.iter().filter(|(name, _)| name != SENT_FROM.0) {
         head.headers.insert(name, header_value(request.render(template))?);
+        if headers::size(&head.headers) > 4 * headers::HEAD_SIZE {
+            return Err(failure("the headers for authentication are too large"));
+        }
     }
     Ok(head)
 }
@@ -118,7 +123,7 @@ impl Resolver {
             return Some(Arc::clone(upstream));
         }
         // A lookup cannot be cancelled, so it keeps the lock even if the client leaves.
-        let lookup = tokio::spawn(async move {
+        let lookup = tokio::spawn(task::isolated(async move {
             let found = tokio::net::lookup_host(name).await.into_iter().flatten();
             let mut endpoints: Vec<_> = found.filter(|address| is_remote(address.ip())).collect();
             // The resolver lists first the family that this node can reach.
@@ -126,7 +131,7 @@ impl Resolver {
             endpoints.retain(|address| Some(address.is_ipv4()) == family);
             let until = Instant::now() + if endpoints.is_empty() { FAILURE_LIFETIME } else { ADDRESS_LIFETIME };
             Arc::clone(&known.insert((until, Arc::new(Upstream { endpoints, is_http2: false }))).1)
-        });
+        }));
         lookup.await.ok()
     }
 }

@@ -61,7 +61,13 @@ pub async fn follow(
     ResponseHeaders(added): &mut ResponseHeaders,
 ) -> Result<Response<Answer>, Refusal> {
     let annotations = &policy.annotations;
-    let request = Request { head: call.head, client: client.address, is_tls: client.door.port().is_tls, route };
+    let request = Request {
+        head: call.head,
+        client: client.address,
+        is_tls: client.door.port().is_tls,
+        route,
+        groups: Default::default(),
+    };
     if request.is_tls && annotations.has_nginx_class {
         added.insert(STRICT_TRANSPORT_SECURITY, HeaderValue::from_static(HSTS));
     }
@@ -82,6 +88,7 @@ pub async fn follow(
     let choice = upstream.map(|main| balance::choose(&request, policy, main, added));
     let relocation =
         annotations.routing.proxy_redirect.as_ref().map(|(from, to)| [from, to].map(|t| request.render(t)));
+    call.upload.charge.add(relocation.iter().flatten().map(String::len).sum::<usize>() + super::headers::size(added));
     rewrite::Changes::of(&request, policy)?.apply(call.head);
     access::identify(&mut call.head.headers, policy, identity);
     let (upstream, first) = choice.ok_or(forward::NO_BACKEND)?;

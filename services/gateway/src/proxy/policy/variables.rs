@@ -1,7 +1,9 @@
 //! The values of nginx's variables for a request. Pure.
 
 use std::borrow::Cow;
+use std::cell::OnceCell;
 use std::net::IpAddr;
+use std::ops::Range;
 
 use http::header::{COOKIE, HOST};
 use http::request::Parts;
@@ -31,6 +33,8 @@ pub struct Request<'a> {
     pub client: IpAddr,
     pub is_tls: bool,
     pub route: &'a Route,
+    /// The groups of the route's pattern in the decoded path.
+    pub groups: OnceCell<Vec<Range<usize>>>,
 }
 
 impl Request<'_> {
@@ -61,16 +65,14 @@ impl Request<'_> {
     pub fn render(&self, template: &Template) -> String {
         let path = path::decode(self.head.uri.path());
         let query = self.head.uri.query().unwrap_or_default();
-        let mut captures = None;
         let mut text = String::new();
         for part in &template.0 {
             let escapes = if text.contains('?') { IN_QUERY } else { IN_PATH };
             let value: Cow<'_, str> = match part {
                 Part::Text(text) => text.into(),
                 Part::Capture(number) => {
-                    let captures = captures.get_or_insert_with(|| self.route.path.captures(&path));
-                    let group = captures.as_ref().and_then(|captures| captures.get(*number));
-                    percent_encode(group.map_or(&[][..], |group| group.as_bytes()), escapes).into()
+                    let group = self.groups.get_or_init(|| self.route.path.groups(&path)).get(*number);
+                    percent_encode(&path[group.cloned().unwrap_or_default()], escapes).into()
                 }
                 Part::Scheme => self.scheme().into(),
                 Part::Host => self.host().into(),
@@ -86,6 +88,10 @@ impl Request<'_> {
                 Part::Arg(name) => value_of(name, query.split('&')).unwrap_or_default().into(),
             };
             text.push_str(&value);
+            // No header and no target can be this long, so the rest would only take memory.
+            if text.len() > headers::HEAD_SIZE {
+                break;
+            }
         }
         text
     }

@@ -61,12 +61,14 @@ fn is_exempt(cx: &Context<'_>, request: &AdmissionRequest<'_>, spec: &Value) -> 
 struct Policies {
     enforce: Policy,
     warn: Policy,
+    /// True if no label names the level to enforce.
+    is_default: bool,
 }
 
 impl Policies {
     /// Returns the policies for namespaces without labels.
     fn defaults(configuration: &Configuration) -> Self {
-        Self { enforce: configuration.enforce, warn: configuration.warn }
+        Self { enforce: configuration.enforce, warn: configuration.warn, is_default: true }
     }
 
     /// Parses the namespace's labels.
@@ -102,7 +104,8 @@ impl Policies {
         } else {
             warn
         };
-        if errors.is_empty() { Ok(Self { enforce, warn }) } else { Err(errors) }
+        let is_default = label(namespace, &format!("{LABEL}enforce")).is_none();
+        if errors.is_empty() { Ok(Self { enforce, warn, is_default }) } else { Err(errors) }
     }
 }
 
@@ -153,16 +156,30 @@ fn evaluate_pod(
     spec: &Value,
     is_pod: bool,
 ) -> Result<(), ApiError> {
+    // The text is upstream's where somebody has set the label, and so knows it.
+    let remedy = || {
+        if !policies.is_default || evaluate(policies.enforce, metadata, spec).is_empty() {
+            return String::new();
+        }
+        let is_baseline = evaluate(Policy { level: Level::Baseline, ..policies.enforce }, metadata, spec).is_empty();
+        let level = if is_baseline { "baseline" } else { "privileged" };
+        format!("; to admit such pods: kubectl label namespace {} {LABEL}enforce={level}", request.namespace)
+    };
     if is_pod {
         let violations = evaluate(policies.enforce, metadata, spec);
         if !violations.is_empty() {
             let reason = format!("violates PodSecurity \"{}\": {}", policies.enforce, join_violations(&violations));
-            return Err(request.forbidden(&reason));
+            return Err(request.forbidden(&(reason + &remedy())));
         }
     }
     let violations = evaluate(policies.warn, metadata, spec);
     if !violations.is_empty() {
-        cx.warn(format!("would violate PodSecurity \"{}\": {}", policies.warn, join_violations(&violations)));
+        cx.warn(format!(
+            "would violate PodSecurity \"{}\": {}{}",
+            policies.warn,
+            join_violations(&violations),
+            remedy()
+        ));
     }
     Ok(())
 }

@@ -13,6 +13,7 @@ use crate::transport::{body, respond, websocket};
 use api_resources::errors::ApiError;
 use apimachinery::meta;
 use apimachinery::tree::{bool_at, str_at};
+use daemon::task;
 use futures_util::TryStreamExt;
 use http_body_util::BodyExt;
 use serde_json::Value;
@@ -94,13 +95,13 @@ fn translated(
         StreamOptions { stdin: flag("stdin"), stdout: flag("stdout"), stderr: flag("stderr"), tty: flag("tty") };
     let (response, socket) = websocket::accept(&mut request, Some(translate::PROTOCOL))?;
     let state = call.state.clone();
-    tokio::spawn(async move {
+    tokio::spawn(task::isolated(async move {
         let Ok(client) = socket.await else { return };
         match upgrade::spdy(&state.backends, &kubelet, &path, translate::KUBELET_PROTOCOL).await {
             Ok(kubelet) => translate::run(client, kubelet, streams).await,
             Err(error) => translate::reject(client, &error).await,
         }
-    });
+    }));
     Ok(response)
 }
 
@@ -108,11 +109,11 @@ fn translated(
 async fn tunnelled(call: &Call, kubelet: Endpoint, path: &str, mut request: Request) -> Result<Response, ApiError> {
     let (response, socket) = websocket::accept(&mut request, Some(tunnel::PROTOCOL))?;
     let kubelet = upgrade::spdy(&call.state.backends, &kubelet, path, tunnel::INNER_PROTOCOL).await?;
-    tokio::spawn(async move {
+    tokio::spawn(task::isolated(async move {
         if let Ok(client) = socket.await {
             tunnel::run(client, kubelet).await;
         }
-    });
+    }));
     Ok(response)
 }
 

@@ -10,6 +10,7 @@ use super::local::{gcm_key, gcm_open, gcm_seal, random};
 use super::{Decrypted, EncryptionError};
 use aws_lc_rs::hkdf::{HKDF_SHA256, KeyType, Prk};
 use bytes::Bytes;
+use daemon::task;
 use http::uri::PathAndQuery;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -86,7 +87,7 @@ impl Kms {
             key_id: Mutex::default(),
             health: tokio::sync::Mutex::default(),
         });
-        tokio::spawn(poll(Arc::downgrade(&kms)));
+        tokio::spawn(task::finite("KMS status", poll(Arc::downgrade(&kms))));
         kms
     }
 

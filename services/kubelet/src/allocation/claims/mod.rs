@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use client::resource::Resource;
 use cri_api::v1;
+use daemon::task;
 use futures_util::future::{BoxFuture, join};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -292,14 +293,14 @@ impl DraManager {
             let _ = self.wake.send(uid);
         }
         let (this, name) = (Arc::clone(self), plugin.name.clone());
-        tokio::spawn(async move {
+        tokio::spawn(task::finite("DRA driver", async move {
             let changed = |devices: &[DeviceName]| this.wake_holders(&name, devices);
             let connected = || this.schedule_wipe(&name);
             let watches = join(driver.watch_health(&changed), driver.watch_connection(&connected));
             driver.gone.run_until_cancelled(watches).await;
             let forgotten = driver.reports.lock().clear();
             changed(&forgotten);
-        });
+        }));
         Ok(())
     }
 }

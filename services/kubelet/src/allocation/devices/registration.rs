@@ -9,7 +9,7 @@ use std::sync::Arc;
 use cri_api::device_plugin as api;
 use cri_api::device_plugin::device_plugin_client::DevicePluginClient;
 use cri_api::device_plugin::registration_server::{Registration, RegistrationServer};
-use daemon::Shutdown;
+use daemon::{Shutdown, task};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use tokio::net::UnixListener;
 use tokio_stream::wrappers::UnixListenerStream;
@@ -102,11 +102,11 @@ async fn connect(devices: &Arc<DeviceManager>, call: &api::RegisterRequest) -> R
     };
     tracing::info!(resource = name, "device plugin registered");
     let devices = Arc::clone(devices);
-    tokio::spawn(async move {
+    tokio::spawn(task::finite("device plugin", async move {
         let end = list_and_watch(&devices, plugin, &name, registration).await;
         devices.update(|pool| pool.mark_disconnected(&name, registration, uptime()));
         tracing::info!(resource = name, %end, "device plugin disconnected");
-    });
+    }));
     Ok(())
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::response::{IntoResponse, Response};
+use daemon::task;
 use serde::Deserialize;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -73,7 +74,7 @@ pub async fn serve(
     let reader = follow::Reader::open(&instance.log_path, filter, &options)
         .map_err(|e| ErrorResponse::internal(format!("failed to open log file {:?}: {e}", instance.log_path)))?;
     let follow = flag(options.follow.as_ref()) && instance.state == ContainerState::Running;
-    tokio::spawn(reader.run(shared, instance.id, follow, sender));
+    tokio::spawn(task::isolated(reader.run(shared, instance.id, follow, sender)));
     let body = Body::from_stream(ReceiverStream::new(receiver));
     Ok(([("content-type", "text/plain"), ("transfer-encoding", "chunked")], body).into_response())
 }

@@ -4,6 +4,7 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{StatusCode, Uri, header};
 use axum::response::Response;
+use daemon::task;
 use http_body_util::Empty;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
@@ -24,7 +25,7 @@ pub async fn proxy(mut request: Request, url: &str) -> Result<Response, ErrorRes
     tcp.set_nodelay(true).map_err(|e| failed(&e))?;
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(tcp)).await.map_err(|e| failed(&e))?;
-    tokio::spawn(connection.with_upgrades());
+    tokio::spawn(task::isolated(connection.with_upgrades()));
 
     let path = url.path_and_query().map_or("/", |p| p.as_str());
     let mut onward = http::Request::builder()
@@ -39,7 +40,7 @@ pub async fn proxy(mut request: Request, url: &str) -> Result<Response, ErrorRes
     let mut response = sender.send_request(onward).await.map_err(|e| failed(&e))?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let server = hyper::upgrade::on(&mut response);
-        tokio::spawn(async move {
+        tokio::spawn(task::isolated(async move {
             match tokio::try_join!(client, server) {
                 Ok((client, server)) => {
                     let (mut client, mut server) = (TokioIo::new(client), TokioIo::new(server));
@@ -49,7 +50,7 @@ pub async fn proxy(mut request: Request, url: &str) -> Result<Response, ErrorRes
                 }
                 Err(error) => tracing::debug!(%error, "connection upgrade failed"),
             }
-        });
+        }));
     }
     let (parts, body) = response.into_parts();
     Ok(Response::from_parts(parts, Body::new(body)))

@@ -3,6 +3,7 @@
 use client::{Informer, InformerParams, Patch, resource};
 use cri_api::csi::node_service_capability::rpc::Type as NodeCapability;
 use cri_api::csi::{CapacityRange, NodeExpandVolumeRequest};
+use daemon::task;
 use serde_json::{Value, json};
 
 use super::driver::path;
@@ -67,13 +68,13 @@ impl CsiManager {
         let mut changes = informer.subscribe();
         let (wake, uid) = (self.wake.clone(), uid.to_owned());
         // The task exits when the informer is dropped with the pod's volumes.
-        tokio::spawn(async move {
+        tokio::spawn(task::finite("claim events", async move {
             while let Some(change) = changes.recv().await {
                 if is_resize_pending(change.object()) {
                     let _ = wake.send(uid.clone());
                 }
             }
-        });
+        }));
         informer
     }
 }

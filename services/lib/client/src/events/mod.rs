@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::backoff::Backoff;
+use daemon::task;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -55,11 +56,11 @@ impl EventQueue {
     pub fn start() -> Self {
         let queue = |_| {
             let (sender, mut waiting) = mpsc::channel::<QueuedEvent>(QUEUE_CAPACITY / WORKERS);
-            tokio::spawn(async move {
+            tokio::spawn(task::finite("events", async move {
                 while let Some(QueuedEvent { recorder, event }) = waiting.recv().await {
                     recorder.record(&event, ATTEMPTS).await;
                 }
-            });
+            }));
             sender
         };
         EventQueue((0..WORKERS).map(queue).collect())

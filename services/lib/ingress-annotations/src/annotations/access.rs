@@ -6,7 +6,7 @@ use http::uri::Authority;
 use http::{HeaderName, HeaderValue, Method};
 use ipnet::IpNet;
 
-use super::reader::{Reader, WITH_VARIABLES};
+use super::reader::{NAME_SIZE, Reader, WITH_VARIABLES};
 use crate::template::Template;
 
 /// The names in `auth-response-headers`. Each is compared with every header of every request.
@@ -123,6 +123,7 @@ fn split_url(url: &str) -> Option<(bool, Option<String>, u16, Template)> {
     let host = match authority.host() {
         "$host" | "$http_host" | "$best_http_host" => None,
         _ if authority.as_str().contains(['$', '@']) => return None,
+        name if name.len() > NAME_SIZE => return None,
         name => Some(name.to_ascii_lowercase()),
     };
     let is_tls = scheme == "https";

@@ -1,9 +1,11 @@
 //! The annotations that choose among backends and endpoints: canaries and session affinity.
 
+use std::sync::Arc;
+
 use http::HeaderName;
-use regex::bytes::Regex;
 
 use super::reader::Reader;
+use crate::pattern::Pattern;
 
 #[derive(Debug)]
 pub struct Canary {
@@ -21,7 +23,7 @@ pub struct Canary {
 pub enum HeaderRule {
     AlwaysOrNever,
     Value(String),
-    Pattern(Regex),
+    Pattern(Arc<Pattern>),
 }
 
 impl Canary {
@@ -46,9 +48,7 @@ impl HeaderRule {
         if let Some(value) = reader.text("canary-by-header-value") {
             return HeaderRule::Value(value.to_owned());
         }
-        let pattern =
-            reader.parse("canary-by-header-pattern", "a supported regular expression", crate::pattern::compile);
-        pattern.map_or(HeaderRule::AlwaysOrNever, HeaderRule::Pattern)
+        reader.pattern("canary-by-header-pattern").map_or(HeaderRule::AlwaysOrNever, HeaderRule::Pattern)
     }
 }
 

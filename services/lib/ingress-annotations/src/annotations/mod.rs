@@ -18,6 +18,7 @@ use self::reader::Reader;
 use self::routing::Routing;
 use self::transport::Transport;
 use crate::Finding;
+use crate::pattern::Patterns;
 use crate::template::Template;
 
 #[derive(Debug)]
@@ -41,8 +42,12 @@ pub struct Annotations {
 }
 
 impl Annotations {
-    pub(crate) fn read(ingress: &Value, has_nginx_class: bool) -> (Annotations, BTreeSet<Finding>) {
-        let mut reader = Reader::new(ingress);
+    pub(crate) fn read(
+        ingress: &Value,
+        has_nginx_class: bool,
+        patterns: &Patterns,
+    ) -> (Annotations, BTreeSet<Finding>) {
+        let mut reader = Reader::new(ingress, patterns);
         let annotations = Annotations {
             has_nginx_class,
             is_plain: !has_nginx_class && reader.is_empty(),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use gateway_class::NGINX_PREFIX;
 use http::HeaderValue;
@@ -9,13 +10,17 @@ use ipnet::IpNet;
 use serde_json::Value;
 
 use crate::Finding;
+use crate::pattern::{Pattern, Patterns};
 use crate::table::{Treatment, treatment};
 use crate::template::Template;
 
 pub const WITH_VARIABLES: &str = "a valid text with only the variables of nginx that are supported";
+/// The bytes in the name of an object or a host, which every path of the Ingress repeats.
+pub const NAME_SIZE: usize = 253;
 
 pub struct Reader<'a> {
     ingress: &'a Value,
+    patterns: &'a Patterns,
     /// The annotations that we follow and have not taken yet, without their prefix.
     unread: BTreeMap<&'a str, &'a str>,
     findings: BTreeSet<Finding>,
@@ -23,8 +28,9 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    pub fn new(ingress: &'a Value) -> Reader<'a> {
-        let mut reader = Reader { ingress, unread: BTreeMap::new(), findings: BTreeSet::new(), closes_host: None };
+    pub fn new(ingress: &'a Value, patterns: &'a Patterns) -> Reader<'a> {
+        let mut reader =
+            Reader { ingress, patterns, unread: BTreeMap::new(), findings: BTreeSet::new(), closes_host: None };
         for (key, value) in ingress["metadata"]["annotations"].as_object().into_iter().flatten() {
             let value = value.as_str().unwrap_or_default().trim();
             // Charts leave unused annotations empty. An empty list of those who may enter is another matter.
@@ -101,6 +107,12 @@ impl<'a> Reader<'a> {
         self.parse(name, WITH_VARIABLES, Template::parse)
     }
 
+    pub fn pattern(&mut self, name: &str) -> Option<Arc<Pattern>> {
+        let Reader { ingress, patterns, .. } = *self;
+        let compile = |text| patterns.compile(apimachinery::meta::namespace(ingress), text).ok();
+        self.parse(name, "a supported regular expression within the namespace's budget", compile)
+    }
+
     pub fn header_value(&mut self, name: &str) -> Option<HeaderValue> {
         self.parse(name, "a valid value for a header", |text| text.replace('\n', " ").parse().ok())
     }
@@ -121,7 +133,8 @@ impl<'a> Reader<'a> {
     /// Takes the name of a Secret, a ConfigMap or a Service.
     pub fn reference(&mut self, name: &str) -> Option<String> {
         let ingress = self.ingress;
-        let local = |text| gateway_class::local_name(ingress, text).map(str::to_owned);
+        let local =
+            |text| gateway_class::local_name(ingress, text).filter(|name| name.len() <= NAME_SIZE).map(str::to_owned);
         self.parse(name, "a name in the namespace of the Ingress", local)
     }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use apimachinery::{meta, tree};
+use gateway_class::claims::www_twin;
 use http::StatusCode;
 
 use super::matching::{Matcher, Rank};
@@ -127,8 +128,11 @@ impl<'a> Plan<'a> {
             if ingress.is_too_large || ingress.annotations.canary.is_some() {
                 continue;
             }
-            let Some(host) = ingress.hosts().next().and_then(|name| self.hosts.get_mut(name)) else { continue };
-            for alias in &routing.aliases {
+            let namespace = meta::namespace(ingress.object);
+            let is_admitted = |name: &str| self.owners.admits(name, namespace);
+            let first = ingress.hosts().next().filter(|name| is_admitted(name));
+            for alias in routing.aliases.iter().filter(|alias| is_admitted(alias)) {
+                let Some(host) = first.and_then(|name| self.hosts.get_mut(name)) else { break };
                 if host.aliases.len() == ALIASES && !taken.contains(alias) {
                     let fault = format!("some aliases are beyond the limit of {ALIASES} for a host");
                     ingress.findings.insert(Finding::ignored("TooLarge", &fault));
@@ -138,9 +142,8 @@ impl<'a> Plan<'a> {
                     ingress.findings.insert(Finding::ignored("HostConflict", &format!("the alias {alias} is in use")));
                 }
             }
-            let is_name = |name: &&str| !name.is_empty() && !name.starts_with('*');
-            for name in ingress.hosts().filter(|name| routing.from_to_www_redirect && is_name(name)) {
-                let other = name.strip_prefix("www.").map_or_else(|| format!("www.{name}"), str::to_owned);
+            for name in ingress.hosts().filter(|name| routing.from_to_www_redirect && is_admitted(name)) {
+                let Some(other) = www_twin(name).filter(|other| is_admitted(other)) else { continue };
                 let redirect = Redirect::new(StatusCode::PERMANENT_REDIRECT, &format!("$scheme://{name}$request_uri"));
                 if let Some(action) = redirect.filter(|_| taken.insert(other.clone())).map(Action::Redirect) {
                     let matcher = Matcher::Prefix(String::new());

@@ -2,15 +2,19 @@
 
 use std::sync::Arc;
 
+use apimachinery::meta;
+use gateway_class::budget;
 use http::StatusCode;
-use regex::bytes::Regex;
 
 use super::{Action, Entry, Ingress, Location, Plan};
 use crate::annotations::routing::Redirect;
-use crate::{Effect, Finding, pattern};
+use crate::pattern::{self, Pattern, PatternError};
+use crate::{Effect, Finding};
 
 /// The regular expressions in one Ingress.
 const PATTERNS: usize = 256;
+/// The steps for comparing the open patterns of one namespace with restricted paths.
+const ORDER_STEPS: usize = 10_000_000;
 
 /// A test of a request's decoded path.
 #[derive(Clone, Debug)]
@@ -21,7 +25,7 @@ pub enum Matcher {
     /// Matches a part of a name too.
     Start(String),
     CaselessStart(String),
-    Pattern(Arc<Regex>),
+    Pattern(Arc<Pattern>),
 }
 
 /// The precedence of a location; the greater wins.
@@ -104,21 +108,29 @@ impl<'a> Ingress<'a> {
         if !text.contains(pattern::OPERATORS) && !text.contains('.') {
             return entry.location(Matcher::CaselessStart(text.to_owned()), Rank::of(text), action);
         }
-        self.patterns += 1;
-        let fault = if self.is_too_large || self.patterns > PATTERNS {
-            format!("some paths are beyond the limit of {PATTERNS} regular expressions")
-        } else if let Some(regex) = pattern::compile(&format!("(?is)^{text}")) {
-            return entry.location(Matcher::Pattern(Arc::new(regex)), Rank::of(text), action);
-        } else {
-            format!("the regular expression {} is invalid, too large, looks around or refers back", entry.path)
+        self.pattern_count += 1;
+        let unsupported = |fault: String| Finding::closed("UnsupportedPath", &fault);
+        let is_allowed = !self.is_too_large && self.pattern_count <= PATTERNS;
+        let compile = || self.patterns.compile(meta::namespace(self.object), &format!("(?is)^{text}"));
+        let finding = match is_allowed.then(compile) {
+            Some(Ok(regex)) => return entry.location(Matcher::Pattern(regex), Rank::of(text), action),
+            Some(Err(PatternError::OverBudget)) => {
+                Finding::closed(budget::REASON, &budget::exceeded("regular expressions"))
+            }
+            Some(Err(PatternError::Unsupported)) => unsupported(format!(
+                "the regular expression {} is invalid, too large, looks around or refers back",
+                entry.path
+            )),
+            None => unsupported(format!("some paths are beyond the limit of {PATTERNS} regular expressions")),
         };
-        self.findings.insert(Finding::closed("UnsupportedPath", &fault));
+        self.findings.insert(finding);
         close_start(entry, text)
     }
 }
 
 impl Plan<'_> {
     /// Sorts the locations of a host by precedence. An open pattern goes after the restricted paths that it would hide.
+    /// Once its namespace has used up [`ORDER_STEPS`], it goes after all of them.
     pub(super) fn order(&mut self, host: &str, locations: &mut [Location<'_>]) {
         locations.sort_by(|a, b| b.rank.cmp(&a.rank));
         let guarded = locations.iter().rev().filter(|location| self.ingresses[location.ingress].is_guarded());
@@ -129,16 +141,24 @@ impl Plan<'_> {
             if ingress.is_guarded() {
                 continue;
             }
-            let own_start = pattern::literal_start(location.path).len().max(1);
+            let own_start = pattern::literal_start(location.path);
+            let steps = self.steps.entry(meta::namespace(ingress.object)).or_default();
             let mut shorter = guarded.iter().take_while(|(path, _)| path.len() <= location.path.len());
-            if let Some((path, _)) =
-                shorter.find(|(_, start)| start.len() > own_start && regex.is_match(start.as_bytes()))
-            {
-                location.rank = Rank::Length(path.len() - 1, char::MAX.into());
-                let message =
-                    format!("{host}{} goes after the restricted path {path}, despite its length", location.path);
-                ingress.findings.insert(Finding { effect: Effect::Ignored, reason: "PathConflict", message });
-            }
+            let hidden = shorter.find(|(_, start)| {
+                let is_below = start.len() > own_start.len().max(1)
+                    && start.get(..own_start.len()).is_some_and(|common| common.eq_ignore_ascii_case(own_start));
+                *steps += if is_below { regex.steps(start.as_bytes()) } else { 1 + own_start.len() / 16 };
+                *steps > ORDER_STEPS || (is_below && regex.covers(start.as_bytes()))
+            });
+            let Some((path, _)) = hidden else { continue };
+            location.rank = Rank::Length(path.len() - 1, char::MAX.into());
+            let (reason, message) = if *steps > ORDER_STEPS {
+                (budget::REASON, format!("{host:?} has too many patterns to compare; some go after restricted paths"))
+            } else {
+                let own = location.path;
+                ("PathConflict", format!("{host}{own} goes after the restricted path {path}, despite its length"))
+            };
+            ingress.findings.insert(Finding { effect: Effect::Ignored, reason, message });
         }
         locations.sort_by(|a, b| b.rank.cmp(&a.rank));
     }

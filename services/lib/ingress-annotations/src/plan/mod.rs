@@ -9,15 +9,19 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use apimachinery::tree;
+use apimachinery::{meta, tree};
+use gateway_class::{Owners, claims};
 use serde_json::Value;
 
 pub use self::matching::Matcher;
 use self::matching::Rank;
 use crate::annotations::Annotations;
 use crate::annotations::routing::Redirect;
+use crate::pattern::Patterns;
 use crate::{Effect, Finding, NGINX_CLASS};
 
+/// The reason of a finding about a host that belongs to another namespace.
+pub const HOST_CLAIMED: &str = "HostAlreadyClaimed";
 /// The paths and the TLS hosts that count in one Ingress.
 const ENTRIES: usize = 1000;
 /// A certificate authority asks here over HTTP and without a password.
@@ -29,6 +33,9 @@ pub struct Plan<'a> {
     pub ingresses: Vec<Ingress<'a>>,
     /// By name or wildcard; the empty name stands for any host.
     pub hosts: BTreeMap<String, Host<'a>>,
+    owners: &'a Owners,
+    /// The steps that [`Plan::order`] has taken for each namespace.
+    steps: BTreeMap<&'a str, usize>,
 }
 
 #[derive(Debug)]
@@ -41,7 +48,8 @@ pub struct Ingress<'a> {
     /// True if it is closed for its size, so that nothing should be spent on it.
     pub is_too_large: bool,
     /// The number of regular expressions that were compiled for it.
-    patterns: usize,
+    pattern_count: usize,
+    patterns: &'a Patterns,
 }
 
 #[derive(Debug, Default)]
@@ -116,9 +124,14 @@ struct Claims<'a> {
 
 impl<'a> Plan<'a> {
     /// Plans Ingresses, each given with the name of its class. In a conflict, the earlier one wins.
-    pub fn new(ingresses: impl IntoIterator<Item = (&'a Value, &'a str)>) -> Plan<'a> {
-        let ingresses = ingresses.into_iter().map(|(object, class)| Ingress::new(object, class)).collect();
-        let mut plan = Plan { ingresses, hosts: BTreeMap::new() };
+    pub fn new(
+        ingresses: impl IntoIterator<Item = (&'a Value, &'a str)>,
+        owners: &'a Owners,
+        patterns: &'a Patterns,
+    ) -> Plan<'a> {
+        let ingresses = ingresses.into_iter().map(|(object, class)| Ingress::new(object, class, patterns)).collect();
+        let mut plan = Plan { ingresses, hosts: BTreeMap::new(), owners, steps: BTreeMap::new() };
+        plan.ingresses.iter_mut().for_each(|ingress| ingress.report_lost_hosts(owners));
         for (name, claims) in plan.claims() {
             let mut host = plan.host(name, claims);
             host.passthrough = plan.passthrough(name, &host);
@@ -131,21 +144,23 @@ impl<'a> Plan<'a> {
     fn claims(&self) -> BTreeMap<&'a str, Claims<'a>> {
         let mut hosts: BTreeMap<&str, Claims<'_>> = BTreeMap::new();
         for (ingress, each) in self.ingresses.iter().enumerate() {
-            for rule in tree::items(each.object, &["spec", "rules"]) {
+            let is_admitted = |host: &&str| self.owners.admits(host, meta::namespace(each.object));
+            let rules = tree::items(each.object, &["spec", "rules"]).iter().zip(each.hosts());
+            for (rule, host) in rules.filter(|(_, host)| is_admitted(host)) {
                 let entries = tree::items(rule, &["http", "paths"]).iter().map(|item| Entry {
                     ingress,
                     path: item["path"].as_str().filter(|path| !path.is_empty()).unwrap_or("/"),
                     path_type: Some(tree::str_at(item, &["pathType"])),
                     backend: &item["backend"],
                 });
-                let claims = hosts.entry(tree::str_at(rule, &["host"])).or_default();
+                let claims = hosts.entry(host).or_default();
                 claims.ingresses.insert(ingress);
                 claims.entries.extend(entries);
             }
             if let Some(backend) = each.object["spec"].get("defaultBackend") {
                 // In ingress-nginx, only an Ingress without rules takes the hosts that nobody has.
                 let takes_all = !each.annotations.has_nginx_class || each.hosts().next().is_none();
-                for host in each.hosts().chain(takes_all.then_some("")).collect::<BTreeSet<_>>() {
+                for host in each.hosts().filter(is_admitted).chain(takes_all.then_some("")).collect::<BTreeSet<_>>() {
                     let claims = hosts.entry(host).or_default();
                     claims.ingresses.insert(ingress);
                     claims.entries.push(Entry { ingress, path: "", path_type: None, backend });
@@ -157,8 +172,8 @@ impl<'a> Plan<'a> {
 }
 
 impl<'a> Ingress<'a> {
-    fn new(object: &'a Value, class: &str) -> Ingress<'a> {
-        let (annotations, mut findings) = Annotations::read(object, class == NGINX_CLASS);
+    fn new(object: &'a Value, class: &str, patterns: &'a Patterns) -> Ingress<'a> {
+        let (annotations, mut findings) = Annotations::read(object, class == NGINX_CLASS, patterns);
         let count = |list, field: &[&str]| -> usize {
             tree::items(object, &["spec", list]).iter().map(|item| tree::items(item, field).len().max(1)).sum()
         };
@@ -171,7 +186,25 @@ impl<'a> Ingress<'a> {
             findings.insert(Finding::closed("UnsupportedAnnotation", "ssl-passthrough would bypass its restrictions"));
         }
         let is_closed = findings.iter().any(|finding| finding.effect == Effect::Closed);
-        Ingress { object, annotations: Arc::new(annotations), findings, is_closed, is_too_large, patterns: 0 }
+        Ingress {
+            object,
+            annotations: Arc::new(annotations),
+            findings,
+            is_closed,
+            is_too_large,
+            pattern_count: 0,
+            patterns,
+        }
+    }
+
+    fn report_lost_hosts(&mut self, owners: &Owners) {
+        let listed = tree::items(self.object, &["spec", "tls"]).iter().flat_map(|tls| tree::items(tls, &["hosts"]));
+        // A wildcard's certificate still serves the names of its own namespace.
+        let listed = listed.filter_map(Value::as_str).filter(|host| !host.starts_with('*')).take(ENTRIES);
+        for host in claims::names(self.object).iter().map(String::as_str).chain(listed) {
+            let fault = owners.refusal(host, meta::namespace(self.object));
+            self.findings.extend(fault.map(|fault| Finding::ignored(HOST_CLAIMED, &fault)));
+        }
     }
 
     fn hosts(&self) -> impl Iterator<Item = &'a str> + use<'a> {

@@ -5,6 +5,10 @@ use serde_json::{Value, json};
 
 use super::Plan;
 
+fn plan(ingresses: &[Value]) -> Plan<'_> {
+    Plan::new(ingresses.iter().map(|object| (object, "nginx")), Box::leak(Box::default()), Box::leak(Box::default()))
+}
+
 fn ingress(annotations: &[(&str, &str)]) -> Value {
     let annotations: Value = annotations.iter().map(|(name, text)| (format!("{NGINX_PREFIX}{name}"), *text)).collect();
     json!({"metadata": {"annotations": annotations}, "spec": {"rules": [{"host": "a.test"}]}})
@@ -17,7 +21,7 @@ fn names(start: &str, count: usize) -> String {
 #[test]
 fn the_ingresses_of_a_host_share_its_limit_of_aliases() {
     let ingresses = ["a", "b", "a"].map(|start| ingress(&[("server-alias", names(start, 60).as_str())]));
-    let plan = Plan::new(ingresses.iter().map(|object| (object, "nginx")));
+    let plan = plan(&ingresses);
     assert_eq!(plan.hosts["a.test"].aliases.len(), 100);
     assert_eq!(plan.ingresses.iter().map(|each| each.findings.len()).collect::<Vec<_>>(), [0, 1, 0]);
 }
@@ -26,6 +30,20 @@ fn the_ingresses_of_a_host_share_its_limit_of_aliases() {
 fn too_many_headers_of_an_identity_close_the_ingress() {
     for (count, is_closed) in [(64, false), (65, true)] {
         let object = ingress(&[("auth-url", "http://b.test"), ("auth-response-headers", names("x", count).as_str())]);
-        assert_eq!(Plan::new([(&object, "nginx")]).ingresses[0].is_closed, is_closed);
+        assert_eq!(plan(&[object]).ingresses[0].is_closed, is_closed);
+    }
+}
+
+#[test]
+fn patterns_that_are_too_many_to_compare_go_after_the_restricted_paths() {
+    for (start, is_over_budget) in [("/open", false), ("/", true)] {
+        let mut ingresses = [ingress(&[("use-regex", "true")]), ingress(&[("denylist-source-range", "192.0.2.1")])];
+        let paths = [names(&format!("{start}(first|second)/[a-z]+/page"), 200), names("/restricted/area", 1000)];
+        for (ingress, paths) in ingresses.iter_mut().zip(paths) {
+            ingress["spec"]["rules"][0]["http"]["paths"] = paths.split(',').map(|path| json!({"path": path})).collect();
+        }
+        let plan = plan(&ingresses);
+        assert_eq!(plan.ingresses[0].findings.iter().any(|finding| finding.reason == "OverBudget"), is_over_budget);
+        assert_eq!(plan.hosts["a.test"].locations.last().unwrap().ingress == 0, is_over_budget);
     }
 }

@@ -20,6 +20,13 @@ pub struct Network {
 }
 
 impl Network {
+    /// Lists the static addresses of all interfaces and VLANs.
+    pub fn static_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let interfaces = self.interfaces.iter();
+        let links = interfaces.flat_map(|link| link.vlans.iter().map(|vlan| &vlan.settings).chain([&link.settings]));
+        links.flat_map(|link| &link.addresses).map(IpNet::addr)
+    }
+
     /// Returns the configured host name with its domain, if it has one.
     #[must_use]
     pub fn fqdn(&self) -> Option<String> {

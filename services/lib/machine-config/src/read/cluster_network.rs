@@ -145,6 +145,15 @@ pub(super) fn switch(cluster: &Map<'_>, section: &'static str, name: &'static st
     })
 }
 
+/// Reads `enabled` and `hostOwnership` of the gateway.
+pub(super) fn gateway(cluster: &Map<'_>) -> [bool; 2] {
+    let Some(field) = cluster.optional("gateway") else { return [false; 2] };
+    let map = field.map();
+    let values = ["enabled", "hostOwnership"].map(|name| map.optional(name).and_then(|f| f.boolean()) == Some(true));
+    map.finish();
+    values
+}
+
 /// Parses the form of the kubelet's `--node-ip`.
 pub(super) fn node_ips(text: &str) -> Result<Vec<IpAddr>, Invalid> {
     let addresses: Vec<IpAddr> = text.split(',').map(|part| values::address(part.trim())).collect::<Result<_, _>>()?;
@@ -193,7 +202,7 @@ mod tests {
              loadBalancer: {disabled: true}\n  gateway: {enabled: true}\n",
         );
         assert_eq!((off.cni, off.proxy, off.load_balancer_pools), (None, None, None));
-        assert!(!off.dns_enabled && off.gateway_enabled);
+        assert!(!off.dns_enabled && off.gateway_enabled && !off.gateway_host_ownership);
     }
 
     #[test]

@@ -98,9 +98,12 @@ fn report(field: &Field<'_>, outcome: Result<Verdict, Error>) {
 }
 
 /// Reads an item of `admissionControl`. As upstream, a configuration does not enable its plugin.
-pub(super) fn admission_plugin(field: &Field<'_>, flags: &ExtraArgs) -> Value {
+pub(super) fn admission_plugin(field: &Field<'_>, flags: &ExtraArgs, runs: bool) -> Value {
     let plugin = field.json();
     let name = plugin["name"].as_str().unwrap_or_default();
+    if let Err(error) = component_flags::admission::check_name(name) {
+        if runs { field.reject(error.to_string()) } else { field.warn(error.to_string()) }
+    }
     let mut enabled = flags.get("enable-admission-plugins").into_iter().flat_map(|values| items(values));
     if PLUGINS.contains(&(name, State::Off)) && !enabled.any(|other| other == name) {
         field.warn(format!("has no effect until the flag enable-admission-plugins names {name}"));

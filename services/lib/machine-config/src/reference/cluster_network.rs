@@ -93,4 +93,11 @@ pub(super) const ROWS: &[Row] = &[
         "false",
     ),
     row("cluster.gateway.enabled", "boolean", Some("`false`"), "Serves Ingress and Gateway API objects.", "true"),
+    row(
+        "cluster.gateway.hostOwnership",
+        "boolean",
+        Some("`false`"),
+        "Gives each host name of Ingresses to the namespace that claims it first. New configurations have it.",
+        "true",
+    ),
 ];

@@ -19,6 +19,13 @@ pub(super) const TIME: &[Row] = &[
          plausible clock it does not wait.",
         "5m",
     ),
+    row(
+        "machine.time.allowLargeSteps",
+        "boolean",
+        Some("`false`"),
+        "Lifts the [limits](operations.md#time) on how far one server may move a clock that was synchronized before.",
+        "false",
+    ),
 ];
 
 pub(super) const REGISTRIES: &[Row] = &[

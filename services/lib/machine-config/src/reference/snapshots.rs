@@ -3,13 +3,14 @@
 use super::{PEM, Row, row};
 
 pub(super) const ABOUT: &str =
-    "Only control-plane machines use this section. It needs `directory`, `s3` or both. See [Backups](backups.md).";
+    "Only control-plane machines use this section. Its defaults also hold without it. See [Backups](backups.md).";
 
 pub(super) const ROWS: &[Row] = &[
+    row("cluster.snapshots.disabled", "boolean", Some("`false`"), "Whether to take no snapshots.", "false"),
     row(
         "cluster.snapshots.schedule",
         "cron schedule",
-        None,
+        Some("`@every 6h`"),
         "Five fields as for a CronJob, `@daily` or `@every 6h`. In UTC, unless it begins like `TZ=Europe/Berlin`.",
         "'0 */6 * * *'",
     ),
@@ -17,7 +18,7 @@ pub(super) const ROWS: &[Row] = &[
     row(
         "cluster.snapshots.directory",
         "path",
-        Some("none"),
+        Some("`/var/backups/store`, or none with `s3`"),
         "A directory on each control-plane machine: on a user volume, or in `/var/backups` on the store's own disk.",
         "/var/mnt/data/snapshots",
     ),

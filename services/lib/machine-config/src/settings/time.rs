@@ -12,6 +12,8 @@ pub struct Time {
     pub servers: Vec<HostPort>,
     /// The longest wait for a server at boot, when the clock is known to be wrong.
     pub boot_timeout: Duration,
+    /// Lets a single server step a synchronized clock by any amount.
+    pub allow_large_steps: bool,
 }
 
 impl Time {
@@ -20,7 +22,7 @@ impl Time {
 
 impl Default for Time {
     fn default() -> Self {
-        Self { disabled: false, servers: Vec::new(), boot_timeout: Duration::from_secs(60) }
+        Self { disabled: false, servers: Vec::new(), boot_timeout: Duration::from_secs(60), allow_large_steps: false }
     }
 }
 
@@ -30,6 +32,7 @@ pub(super) fn read(map: Map<'_>) -> Time {
         servers: distinct(&map.items("servers"), server),
         boot_timeout: (map.optional("bootTimeout").and_then(|f| duration(&f, 0..=3600)))
             .unwrap_or(Time::default().boot_timeout),
+        allow_large_steps: map.optional("allowLargeSteps").and_then(|f| f.boolean()).unwrap_or(false),
     };
     map.finish();
     time

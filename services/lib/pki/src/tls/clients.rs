@@ -16,6 +16,8 @@ struct Clients {
     /// `None` leaves the chain to be verified after the handshake.
     roots: Option<Roots>,
     is_mandatory: bool,
+    /// Further roots, for the clients of one organization.
+    recovery: Option<(Roots, &'static str)>,
     hints: Vec<DistinguishedName>,
 }
 
@@ -23,14 +25,27 @@ impl Roots {
     /// Builds a verifier that ends the handshake at an invalid certificate.
     #[must_use]
     pub fn client_verifier(&self, is_mandatory: bool) -> Arc<dyn ClientCertVerifier> {
-        Arc::new(Clients { roots: Some(self.clone()), is_mandatory, hints: hints([self]) })
+        Arc::new(Clients { roots: Some(self.clone()), is_mandatory, recovery: None, hints: hints([self]) })
+    }
+
+    /// Like [`Self::client_verifier`], but the end of `signer` does not lock out the organization `owners`, who have to
+    /// replace it. Their own certificates must be valid.
+    #[must_use]
+    pub fn client_verifier_with_recovery(
+        &self,
+        is_mandatory: bool,
+        signer: &Roots,
+        owners: &'static str,
+    ) -> Arc<dyn ClientCertVerifier> {
+        let recovery = Some((signer.even_if_expired(), owners));
+        Arc::new(Clients { roots: Some(self.clone()), is_mandatory, recovery, hints: hints([self]) })
     }
 }
 
 /// Builds a verifier that asks for a certificate from the `wanted` roots, but takes any whose key the client holds, as
 /// Go's `RequestClientCert`. Nothing in that certificate is true until [`Roots::verify`] says so.
 pub fn possession_verifier<'a>(wanted: impl IntoIterator<Item = &'a Roots>) -> Arc<dyn ClientCertVerifier> {
-    Arc::new(Clients { roots: None, is_mandatory: false, hints: hints(wanted) })
+    Arc::new(Clients { roots: None, is_mandatory: false, recovery: None, hints: hints(wanted) })
 }
 
 fn hints<'a>(all: impl IntoIterator<Item = &'a Roots>) -> Vec<DistinguishedName> {
@@ -69,7 +84,17 @@ impl ClientCertVerifier for Clients {
     ) -> Result<ClientCertVerified, Error> {
         if let Some(roots) = &self.roots {
             let presented = [std::slice::from_ref(leaf), others].concat();
-            roots.verify(&presented, Purpose::Client, now.as_secs().cast_signed()).map_err(with_alert)?;
+            let verify = |roots: &Roots| roots.verify(&presented, Purpose::Client, now.as_secs().cast_signed());
+            let is_in = |group: &str| {
+                crate::peer_identity(leaf).is_ok_and(|peer| peer.organizations.iter().any(|one| one == group))
+            };
+            let verdict = verify(roots).or_else(|refusal| match (&refusal, &self.recovery) {
+                (Refusal::Expired { .. }, Some((signer, owners))) if is_in(owners) => {
+                    verify(signer).map_err(|_| refusal)
+                }
+                _ => Err(refusal),
+            });
+            verdict.map_err(with_alert)?;
         }
         Ok(ClientCertVerified::assertion())
     }

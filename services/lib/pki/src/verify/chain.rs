@@ -61,7 +61,8 @@ impl Search<'_> {
 
     /// Continues with a `parent` that has signed the last certificate in `path`.
     fn through(&mut self, path: &[&Certificate<'_>], parent: &Certificate<'_>, is_root: bool) -> Result<i64, Refusal> {
-        parent.check_usable(self.now)?;
+        let is_lasting = is_root && self.roots.iter().any(|root| !root.expires && *root.der == *parent.der);
+        parent.check_usable(if is_lasting { self.now.min(parent.not_after() - 1) } else { self.now })?;
         // Otherwise every user with a certificate of version 1 could issue others.
         if !is_root && !parent.extensions.is_ca {
             return Err(Refusal::NotAuthorizedToSign);

@@ -30,8 +30,9 @@ pub enum Purpose<'a> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roots(Arc<[Root]>);
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 struct Root {
+    expires: bool,
     subject: Vec<u8>,
     der: CertificateDer<'static>,
 }
@@ -44,10 +45,16 @@ impl Roots {
     pub fn from_pem(bundle: &[u8]) -> Result<Self, Error> {
         let root = |der: CertificateDer<'static>| {
             let subject = Certificate::parse(&der).ok()?.subject().to_vec();
-            Some(Root { subject, der })
+            Some(Root { expires: true, subject, der })
         };
         let roots: Arc<[Root]> = pem_text::sections(bundle).filter_map(root).collect();
         if roots.is_empty() { Err(Error::no_certificate()) } else { Ok(Self(roots)) }
+    }
+
+    /// Trusts the roots beyond their end, as RFC 5280 does but Go does not. Only for replacing an expired CA.
+    #[must_use]
+    pub fn even_if_expired(&self) -> Self {
+        Self(self.0.iter().map(|root| Root { expires: false, ..root.clone() }).collect())
     }
 
     /// Verifies a peer's certificates, its own first and the others in any order, and returns the time at which the

@@ -2,10 +2,9 @@
 //!
 //! Each partition is a LUKS2 volume with a key of its own, and both have the same slots: for the TPM, for a key server
 //! and for a passphrase. One secret must open both, so that nobody can pair the owner's DATA with a STATE of his own.
+//! Crate `disk-keys` has the cryptography.
 
-mod luks;
-mod tang;
-mod tpm;
+mod key_server;
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -14,22 +13,20 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use disk_keys::luks::{self, Header, Slot, VolumeKey};
+use disk_keys::tpm::{self, Tpm};
+use disk_keys::{Secret, tang};
 use disk_layout::{DATA, DATA_MAPPING, Guid, STATE, STATE_MAPPING, Table};
 use linux::{block, dm};
 use machine_config::{Encryption, KeyServer};
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
-use tokio::runtime::Handle;
 
 use super::write::{Writer, make_ext4_from, run};
 use super::{Error, efi, exclusively, inventory};
 use crate::files;
 use crate::machine::{Machine, Paths};
-use luks::{Header, Slot, VolumeKey};
-use tpm::Tpm;
 
 const TPM_DEVICE: &str = "/dev/tpmrm0";
-const TPM_TOKEN: &str = "corten-tpm2";
 /// The reason why the TPM did not give its key at this boot.
 const TPM_FAULT: &str = "/run/corten/tpm-fault";
 /// The identities of the first volumes that this boot has seen.
@@ -45,9 +42,11 @@ pub(crate) enum Fault {
     #[error("machine.systemDiskEncryption.tpm is set, but the machine has no TPM 2.0")]
     NoTpm,
     #[error(transparent)]
+    Random(std::io::Error),
+    #[error(transparent)]
     Tpm(#[from] tpm::Error),
     #[error("the key server {0}: {1}")]
-    KeyServer(String, tang::Error),
+    KeyServer(String, key_server::Error),
     #[error("{0} does not open STATE and DATA")]
     WrongKey(&'static str),
     #[error("{}", if .0.is_empty() { "the disk has no key but its passphrase".to_owned() } else { .0.join("; ") })]
@@ -83,12 +82,13 @@ pub(super) struct Prepared {
 impl Prepared {
     /// Makes the keys, and proves that the TPM and the key server give them back.
     pub(super) fn new(paths: &Paths, request: Request) -> Result<Prepared, Error> {
-        let keys: [VolumeKey; 2] = rand::random();
+        let new_key = || luks::new_key().map_err(Fault::Random);
+        let keys = [new_key()?, new_key()?];
         let Encryption { tpm, key_server, recovery_passphrase } = request.keys;
         let slots = [
             tpm.then(|| seal(paths, &keys[0])).transpose()?,
             key_server.as_ref().map(bind).transpose()?,
-            recovery_passphrase.map(|passphrase| Slot { secret: passphrase.into_bytes(), token: None }),
+            recovery_passphrase.map(|passphrase| Slot { secret: passphrase.into_bytes().into(), token: None }),
         ];
         Ok(Prepared { keys, slots: slots.into_iter().flatten().collect(), config: request.config })
     }
@@ -121,7 +121,7 @@ pub(crate) enum Means {
     /// The TPM, and then the key server if the machine has an address.
     Tokens { is_online: bool },
     /// With `reseal`, the TPM's key is sealed again, to the present TPM and state of Secure Boot.
-    Passphrase { passphrase: String, reseal: bool },
+    Passphrase { passphrase: Secret, reseal: bool },
 }
 
 /// Opens STATE and DATA and has PID 1 mount them. A passphrase is checked even if they are open already.
@@ -135,7 +135,7 @@ pub(crate) async fn unlock(machine: &Arc<Machine>, means: Means) -> Result<(), E
         let (keys, opener) = match means {
             Means::Tokens { is_online } => volumes.open_with_tokens(paths, is_online)?,
             Means::Passphrase { passphrase, reseal } => {
-                let keys = volumes.open(None, &[passphrase.into_bytes()], "the passphrase")?;
+                let keys = volumes.open(None, &passphrase, "the passphrase")?;
                 if reseal {
                     volumes.reseal(paths, &keys.0[0])?;
                 }
@@ -172,19 +172,19 @@ impl Volumes {
         Ok(Volumes { partitions, headers })
     }
 
-    fn open(&self, kind: Option<&str>, candidates: &[Vec<u8>], opener: &'static str) -> Result<Opened, Fault> {
-        let both = |secret: &Vec<u8>| Some([self.headers[0].open(kind, secret)?, self.headers[1].open(kind, secret)?]);
-        Ok((candidates.iter().find_map(both).ok_or(Fault::WrongKey(opener))?, opener))
+    fn open(&self, kind: Option<&str>, secret: &Secret, opener: &'static str) -> Result<Opened, Fault> {
+        let both = || Some([self.headers[0].open(kind, secret)?, self.headers[1].open(kind, secret)?]);
+        Ok((both().ok_or(Fault::WrongKey(opener))?, opener))
     }
 
     fn open_with_tokens(&self, paths: &Paths, is_online: bool) -> Result<Opened, Error> {
         let mut faults = Vec::new();
-        if let Some(token) = self.headers[0].token(TPM_TOKEN) {
+        if let Some(token) = self.headers[0].token(tpm::TOKEN) {
             let wrong = Fault::WrongKey("the TPM's key");
             let is_known_wrong = tpm_fault(paths) == Some(wrong.to_string());
             let secret = if is_known_wrong { Err(wrong) } else { unseal(paths, token) };
             let is_unsealed = secret.is_ok();
-            match secret.and_then(|secret| self.open(Some(TPM_TOKEN), &[secret], "the TPM's key")) {
+            match secret.and_then(|secret| self.open(Some(tpm::TOKEN), &secret, "the TPM's key")) {
                 Ok(opened) => return Ok(files::remove(&paths.at(TPM_FAULT)).map(|()| opened)?),
                 Err(fault) => faults.push(fault.to_string()),
             }
@@ -196,8 +196,8 @@ impl Volumes {
             }
         }
         if let Some(token) = self.headers[0].token(tang::TOKEN) {
-            let secrets = recover(token, is_online);
-            match secrets.and_then(|secrets| self.open(Some(tang::TOKEN), &secrets, "the key server's key")) {
+            let secret = recover(token, is_online);
+            match secret.and_then(|secret| self.open(Some(tang::TOKEN), &secret, "the key server's key")) {
                 Ok(opened) => return Ok(opened),
                 Err(fault) => faults.push(fault.to_string()),
             }
@@ -206,7 +206,7 @@ impl Volumes {
     }
 
     fn reseal(&self, paths: &Paths, state_key: &VolumeKey) -> Result<(), Error> {
-        self.headers[0].token(TPM_TOKEN).ok_or(Fault::NotSealed)?;
+        self.headers[0].token(tpm::TOKEN).ok_or(Fault::NotSealed)?;
         let token = seal(paths, state_key)?.token.unwrap_or_default();
         for partition in &self.partitions {
             let path = paths.at(&partition.device);
@@ -220,7 +220,7 @@ impl Volumes {
         let header = &self.headers[0];
         let text = |token: &Value, field: &str| token[field].as_str().unwrap_or_default().to_owned();
         let server = |token: &Value| KeyServer { url: text(token, "url"), thumbprint: text(token, "thumbprint") };
-        header.token(TPM_TOKEN).is_some() == wanted.tpm
+        header.token(tpm::TOKEN).is_some() == wanted.tpm
             && header.token(tang::TOKEN).map(server) == wanted.key_server
             && wanted.recovery_passphrase.iter().all(|passphrase| header.open(None, passphrase.as_bytes()).is_some())
     }
@@ -363,33 +363,32 @@ fn connect(paths: &Paths) -> Result<Tpm<File>, Fault> {
     }
 }
 
-/// The secret follows from the key of STATE, so that sealing it again changes no slot.
 fn seal(paths: &Paths, state_key: &VolumeKey) -> Result<Slot, Fault> {
-    let secret = Sha256::new().chain_update(TPM_TOKEN).chain_update(state_key).finalize().to_vec();
-    let token = json!({"type": TPM_TOKEN, "blob": STANDARD.encode(connect(paths)?.seal(&secret)?)});
+    let secret = tpm::secret_for(state_key);
+    let token = json!({"type": tpm::TOKEN, "blob": STANDARD.encode(connect(paths)?.seal(&secret)?)});
     if unseal(paths, &token)? != secret {
         return Err(Fault::WrongKey("the TPM's key"));
     }
     Ok(Slot { secret, token: Some(token) })
 }
 
-fn unseal(paths: &Paths, token: &Value) -> Result<Vec<u8>, Fault> {
+fn unseal(paths: &Paths, token: &Value) -> Result<Secret, Fault> {
     let blob = token["blob"].as_str().and_then(|text| STANDARD.decode(text).ok());
     Ok(connect(paths)?.unseal(&blob.ok_or(Fault::WrongKey("the TPM's key"))?)?)
 }
 
 fn bind(server: &KeyServer) -> Result<Slot, Fault> {
-    let bound = Handle::current().block_on(tang::bind(server));
+    let bound = key_server::bind(server);
     let (secret, token) = bound.map_err(|error| Fault::KeyServer(server.url.clone(), error))?;
-    if !recover(&token, true)?.contains(&secret) {
+    if recover(&token, true)? != secret {
         return Err(Fault::WrongKey("the key server's key"));
     }
     Ok(Slot { secret, token: Some(token) })
 }
 
-fn recover(token: &Value, is_online: bool) -> Result<[Vec<u8>; 2], Fault> {
-    let secrets = if is_online { Handle::current().block_on(tang::recover(token)) } else { Err(tang::Error::Offline) };
-    secrets.map_err(|error| Fault::KeyServer(token["url"].as_str().unwrap_or_default().to_owned(), error))
+fn recover(token: &Value, is_online: bool) -> Result<Secret, Fault> {
+    let secret = if is_online { key_server::recover(token) } else { Err(key_server::Error::Offline) };
+    secret.map_err(|error| Fault::KeyServer(token["url"].as_str().unwrap_or_default().to_owned(), error))
 }
 
 #[cfg(test)]

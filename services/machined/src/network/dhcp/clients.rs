@@ -1,5 +1,6 @@
 //! The set of running DHCP clients.
 
+use daemon::task;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
@@ -22,13 +23,15 @@ impl Clients {
     /// Starts and stops clients. A new one resumes its port's lease from `bindings`.
     pub(crate) fn run_only(&mut self, ports: &[Port], bindings: &[Binding]) {
         while self.tasks.try_join_next().is_some() {}
-        for (_, task) in self.running.extract_if(.., |(port, task)| !ports.contains(port) || task.is_finished()) {
+        for (_, task) in self.running.extract_if(.., |(port, _)| !ports.contains(port)) {
             task.abort();
         }
         for port in ports {
             if self.running.iter().all(|(running, _)| running != port) {
                 let held = bindings.iter().find(|binding| binding.port == *port).cloned();
-                let task = self.tasks.spawn(socket::run(port.clone(), held, self.sender.clone()));
+                let task = self
+                    .tasks
+                    .spawn(task::lasting("DHCP client", socket::run(port.clone(), held, self.sender.clone())));
                 self.running.push((port.clone(), task));
             }
         }

@@ -1,6 +1,6 @@
 //! A DHCP client as a pure state machine, with the names of DHCPv4 (RFC 2131). DHCPv6 (RFC 8415) has the same states.
 //!
-//! `v4.rs` and `v6.rs` encode its messages, and `socket.rs` drives it.
+//! `v4.rs` and `v6.rs` encode its messages, `socket.rs` drives it, and `probe.rs` checks new addresses.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -8,6 +8,7 @@ use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 
 pub(super) mod clients;
+mod probe;
 mod socket;
 #[cfg(test)]
 mod tests;
@@ -19,6 +20,10 @@ pub(crate) type Millis = u64;
 
 /// Upper bound for lease times in seconds, including infinite ones.
 const YEAR: u32 = 365 * 24 * 3600;
+/// Lower bound for the time until a renewal, in seconds. A shorter lease is kept for twice as long.
+const MIN_RENEWAL: u32 = 2;
+/// The least wait after declining an address (RFC 2131, 3.1).
+const DECLINE_DELAY: Millis = 10_000;
 
 /// The place where a client runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,6 +109,11 @@ pub(crate) enum Outgoing {
         address: IpAddr,
         server: Option<Vec<u8>>,
     },
+    /// Gives back an address that another host uses.
+    Decline {
+        address: IpAddr,
+        server: Vec<u8>,
+    },
 }
 
 /// A reply to this client. The decoder drops all other messages.
@@ -119,11 +129,17 @@ pub(crate) enum Event {
     Received(Incoming),
     /// The deadline has passed.
     Timer,
+    /// The result of [`Action::Probe`].
+    Probed {
+        is_in_use: bool,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Action {
     Send(Outgoing),
+    /// Find out whether another host uses the address. The result is the next event.
+    Probe(IpAddr),
     Configure(Box<Lease>),
     /// Remove the lease's address from the interface.
     Deconfigure(Box<Lease>),
@@ -131,12 +147,17 @@ pub(crate) enum Action {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum State {
+    /// Waiting before the next discovery.
+    Init,
     Selecting {
         tries: u32,
     },
     Requesting {
         offer: Lease,
         tries: u32,
+    },
+    Probing {
+        lease: Lease,
     },
     Rebooting {
         lease: Lease,
@@ -159,6 +180,8 @@ enum State {
 pub(crate) struct Client {
     state: State,
     deadline: Millis,
+    /// The addresses that were refused, lost or declined since the last renewal.
+    failures: u32,
 }
 
 /// Transmissions of a request for an offered or earlier address before the client stops waiting for an answer.
@@ -167,14 +190,14 @@ const REQUEST_TRIES: u32 = 4;
 impl Client {
     /// Starts looking for a server.
     pub(crate) fn start(now: Millis) -> (Self, Vec<Action>) {
-        let mut client = Self { state: State::Selecting { tries: 0 }, deadline: now };
+        let mut client = Self { state: State::Selecting { tries: 0 }, deadline: now, failures: 0 };
         let actions = client.discover(0, now);
         (client, actions)
     }
 
     /// Continues with a lease acquired at `since`. It stays in use unless a server objects (RFC 2131, 3.2).
     pub(crate) fn resume(lease: Lease, since: Millis, now: Millis) -> (Self, Vec<Action>) {
-        let mut client = Self { state: State::Rebooting { lease, since, tries: 0 }, deadline: now };
+        let mut client = Self { state: State::Rebooting { lease, since, tries: 0 }, deadline: now, failures: 0 };
         let actions = client.step(Event::Timer, now);
         (client, actions)
     }
@@ -187,30 +210,33 @@ impl Client {
     pub(crate) fn step(&mut self, event: Event, now: Millis) -> Vec<Action> {
         let state = std::mem::replace(&mut self.state, State::Selecting { tries: 0 });
         match (state, event) {
+            (State::Init, Event::Timer) => self.discover(0, now),
             (State::Selecting { .. }, Event::Received(Incoming::Offer(offer))) => self.request(offer, 0, now),
             (State::Selecting { tries }, Event::Timer) => self.discover(tries, now),
             (State::Requesting { offer, .. }, Event::Received(Incoming::Ack(lease)))
                 if lease.address.addr() == offer.address.addr() =>
             {
-                self.bind(lease, None, now)
+                self.probe(lease)
             }
-            (State::Requesting { .. }, Event::Received(Incoming::Nak)) => self.discover(0, now),
+            (State::Requesting { .. }, Event::Received(Incoming::Nak)) => self.start_over(0, now),
             (State::Requesting { offer, tries }, Event::Timer) if tries < REQUEST_TRIES => {
                 self.request(offer, tries, now)
             }
             (State::Requesting { .. }, Event::Timer) => self.discover(0, now),
+            (State::Probing { lease }, Event::Probed { is_in_use: false }) => self.bind(lease, now),
+            (State::Probing { lease }, Event::Probed { is_in_use: true }) => self.decline(lease, now),
             (State::Rebooting { lease, since, tries }, Event::Timer) => self.confirm(lease, since, tries, now),
             (State::Bound { lease, since } | State::Extending { lease, since }, Event::Timer) => {
                 self.extend(lease, since, now)
             }
             (State::Extending { lease, .. } | State::Rebooting { lease, .. }, Event::Received(Incoming::Ack(new))) => {
-                self.bind(new, Some(lease), now)
+                self.renewed(lease, new, now)
             }
             (State::Extending { lease, .. } | State::Rebooting { lease, .. }, Event::Received(Incoming::Nak)) => {
                 self.lost(lease, now)
             }
             // Ignore late and unexpected messages.
-            (state, Event::Received(_)) => {
+            (state, _) => {
                 self.state = state;
                 Vec::new()
             }
@@ -245,12 +271,30 @@ impl Client {
         vec![Action::Send(send)]
     }
 
-    fn bind(&mut self, lease: Lease, old: Option<Lease>, now: Millis) -> Vec<Action> {
-        let mut actions = Vec::new();
-        if let Some(old) = old.filter(|old| old.address != lease.address) {
-            actions.push(Action::Deconfigure(Box::new(old)));
+    fn probe(&mut self, lease: Lease) -> Vec<Action> {
+        let address = lease.address.addr();
+        self.state = State::Probing { lease };
+        vec![Action::Probe(address)]
+    }
+
+    fn decline(&mut self, lease: Lease, now: Millis) -> Vec<Action> {
+        let mut actions = vec![Action::Send(Outgoing::Decline { address: lease.address.addr(), server: lease.server })];
+        actions.extend(self.start_over(DECLINE_DELAY, now));
+        actions
+    }
+
+    fn renewed(&mut self, old: Lease, new: Lease, now: Millis) -> Vec<Action> {
+        self.failures = 0;
+        if old.address == new.address {
+            return self.bind(new, now);
         }
-        actions.push(Action::Configure(Box::new(lease.clone())));
+        let mut actions = vec![Action::Deconfigure(Box::new(old))];
+        actions.extend(self.probe(new));
+        actions
+    }
+
+    fn bind(&mut self, lease: Lease, now: Millis) -> Vec<Action> {
+        let actions = vec![Action::Configure(Box::new(lease.clone()))];
         self.deadline = now + seconds(lease.t1);
         self.state = State::Bound { lease, since: now };
         actions
@@ -272,8 +316,21 @@ impl Client {
 
     fn lost(&mut self, lease: Lease, now: Millis) -> Vec<Action> {
         let mut actions = vec![Action::Deconfigure(Box::new(lease))];
-        actions.extend(self.discover(0, now));
+        actions.extend(self.start_over(0, now));
         actions
+    }
+
+    /// Looks for a server again: at once after the first failure, which is usual on a new network, and then after 1 to
+    /// 64 seconds.
+    fn start_over(&mut self, least_delay: Millis, now: Millis) -> Vec<Action> {
+        let delay = self.failures.checked_sub(1).map_or(0, |repeats| 1000 << repeats.min(6)).max(least_delay);
+        self.failures = self.failures.saturating_add(1);
+        if delay == 0 {
+            return self.discover(0, now);
+        }
+        self.state = State::Init;
+        self.deadline = now + delay;
+        Vec::new()
     }
 }
 
@@ -284,9 +341,9 @@ fn retransmit_delay(tries: u32) -> Millis {
 
 /// Completes the server's renewal and rebinding times with the defaults of RFC 2131, and returns all three times.
 fn timers(t1: Option<u32>, t2: Option<u32>, lifetime: u32) -> (u32, u32, u32) {
-    let lifetime = lifetime.min(YEAR);
-    let t2 = t2.filter(|t| (1..lifetime).contains(t)).unwrap_or(lifetime - lifetime / 8);
-    let t1 = t1.filter(|t| (1..t2).contains(t)).unwrap_or(lifetime / 2).min(t2);
+    let lifetime = lifetime.clamp(2 * MIN_RENEWAL, YEAR);
+    let t2 = t2.filter(|t| (MIN_RENEWAL..lifetime).contains(t)).unwrap_or(lifetime - lifetime / 8);
+    let t1 = t1.filter(|t| (MIN_RENEWAL..t2).contains(t)).unwrap_or(lifetime / 2).min(t2);
     (t1, t2, lifetime)
 }
 

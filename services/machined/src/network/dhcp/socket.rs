@@ -12,19 +12,24 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::{Action, Binding, Change, Client, Event, Identity, Millis, Outgoing, Port, Version, v4, v6};
+use super::{
+    Action, Binding, Change, Client, Event, Identity, Incoming, Millis, Outgoing, Port, Version, probe, v4, v6,
+};
 
 /// Runs a client until `changes` closes.
-pub(super) async fn run(port: Port, held: Option<Binding>, changes: UnboundedSender<Change>) {
-    if let Err(error) = serve(&port, held, &changes).await {
+pub(super) async fn run(port: Port, mut held: Option<Binding>, changes: UnboundedSender<Change>) {
+    let mut backoff = crate::retry::RETRY;
+    while let Err(error) = serve(&port, &mut held, &changes).await {
         tracing::error!("DHCP on {}: {error}", port.name);
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 
-async fn serve(port: &Port, held: Option<Binding>, changes: &UnboundedSender<Change>) -> io::Result<()> {
+/// Keeps `held` up to date, for the next attempt.
+async fn serve(port: &Port, held: &mut Option<Binding>, changes: &UnboundedSender<Change>) -> io::Result<()> {
     let socket = open(port)?;
     let mut exchange = Exchange { identity: Identity { mac: port.mac, xid: 0 }, last: None, since: 0 };
-    let (mut client, mut actions) = match held {
+    let (mut client, mut actions) = match held.clone() {
         Some(held) => Client::resume(held.lease, held.since, now()?),
         None => Client::start(now()?),
     };
@@ -34,18 +39,25 @@ async fn serve(port: &Port, held: Option<Binding>, changes: &UnboundedSender<Cha
     };
     let mut buffer = [0u8; 2048];
     loop {
-        for action in actions.drain(..) {
+        for action in std::mem::take(&mut actions) {
             let change = match action {
                 Action::Send(message) => {
                     exchange.send(&socket, port, message, now()?).await;
                     continue;
                 }
+                Action::Probe(address) => {
+                    let is_in_use = probe::is_in_use(port, address).await;
+                    actions = client.step(Event::Probed { is_in_use }, now()?);
+                    continue;
+                }
                 Action::Configure(lease) => {
                     tracing::info!("{}: DHCP lease of {} for {} s", port.name, lease.address, lease.lifetime);
-                    Change::Bound(Box::new(Binding { port: port.clone(), lease: *lease, since: now()? }))
+                    let binding = held.insert(Binding { port: port.clone(), lease: *lease, since: now()? });
+                    Change::Bound(Box::new(binding.clone()))
                 }
                 Action::Deconfigure(lease) => {
                     tracing::warn!("{}: lost the DHCP lease of {}", port.name, lease.address);
+                    *held = None;
                     Change::Lost(port.clone())
                 }
             };
@@ -53,6 +65,9 @@ async fn serve(port: &Port, held: Option<Binding>, changes: &UnboundedSender<Cha
             if changes.send(change).is_err() {
                 return Ok(());
             }
+        }
+        if !actions.is_empty() {
+            continue;
         }
         let remaining = Duration::from_millis(client.deadline().saturating_sub(now()?));
         let event = tokio::select! {
@@ -62,6 +77,10 @@ async fn serve(port: &Port, held: Option<Binding>, changes: &UnboundedSender<Cha
             },
             () = tokio::time::sleep(remaining) => Event::Timer,
         };
+        let is_refusal = event == Event::Received(Incoming::Nak);
+        if is_refusal && exchange.last.take().is_some_and(|last| !matches!(last, Outgoing::Decline { .. })) {
+            tracing::warn!("{}: the DHCP server refuses the address, or grants it for no time", port.name);
+        }
         actions = client.step(event, now()?);
     }
 }

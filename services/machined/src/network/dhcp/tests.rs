@@ -14,7 +14,8 @@ fn lease(address: &str) -> Lease {
 fn bound() -> Client {
     let (mut client, _) = Client::start(0);
     client.step(Event::Received(Incoming::Offer(lease("10.0.2.15/24"))), 10);
-    let actions = client.step(Event::Received(Incoming::Ack(lease("10.0.2.15/24"))), 20);
+    client.step(Event::Received(Incoming::Ack(lease("10.0.2.15/24"))), 15);
+    let actions = client.step(Event::Probed { is_in_use: false }, 20);
     assert_eq!(actions, [Action::Configure(Box::new(lease("10.0.2.15/24")))]);
     assert_eq!(client.deadline(), 20 + 500_000);
     client
@@ -43,13 +44,6 @@ fn request_retries_are_bounded() {
         assert_eq!(client.step(Event::Timer, client.deadline()), vec![select.clone()]);
     }
     assert_eq!(client.step(Event::Timer, client.deadline()), [Action::Send(Outgoing::Discover)]);
-}
-
-#[test]
-fn nak_restarts_discovery() {
-    let (mut client, _) = Client::start(0);
-    client.step(Event::Received(Incoming::Offer(lease("10.0.2.15/24"))), 5);
-    assert_eq!(client.step(Event::Received(Incoming::Nak), 6), [Action::Send(Outgoing::Discover)]);
 }
 
 #[test]
@@ -90,8 +84,9 @@ fn renewal_keeps_or_changes_address() {
     let new = lease("10.0.2.99/24");
     assert_eq!(
         client.step(Event::Received(Incoming::Ack(new.clone())), at + 5),
-        [Action::Deconfigure(Box::new(lease("10.0.2.15/24"))), Action::Configure(Box::new(new.clone()))]
+        [Action::Deconfigure(Box::new(lease("10.0.2.15/24"))), Action::Probe(new.address.addr())]
     );
+    assert_eq!(client.step(Event::Probed { is_in_use: false }, at + 9), [Action::Configure(Box::new(new.clone()))]);
     let at = client.deadline();
     client.step(Event::Timer, at);
     assert_eq!(
@@ -118,5 +113,43 @@ fn a_resumed_lease_stays_unless_it_has_expired_or_a_server_objects() {
         }
         assert_eq!(unanswered.step(Event::Timer, unanswered.deadline()), []);
         assert_eq!(unanswered.deadline(), 500_000, "the renewal is due as before");
+    }
+}
+
+/// Takes a client that has sent a discovery to the server's `answer` to its request.
+fn answered(client: &mut Client, answer: Incoming, now: u64) -> Vec<Action> {
+    client.step(Event::Received(Incoming::Offer(lease("10.0.2.15/24"))), now);
+    client.step(Event::Received(answer), now)
+}
+
+#[test]
+fn refusals_back_off() {
+    let (mut client, discover) = Client::start(0);
+    assert_eq!(answered(&mut client, Incoming::Nak, 0), discover);
+    let mut now = 0;
+    for seconds in [1, 2, 4, 8, 16, 32, 64, 64] {
+        assert_eq!(answered(&mut client, Incoming::Nak, now), []);
+        assert_eq!(client.step(Event::Received(Incoming::Offer(lease("10.0.2.15/24"))), now), [], "while it waits");
+        now += seconds * 1000;
+        assert_eq!(client.deadline(), now);
+        assert_eq!(client.step(Event::Timer, now), discover);
+    }
+}
+
+#[test]
+fn an_address_in_use_is_declined() {
+    let (mut client, discover) = Client::start(0);
+    let address = "10.0.2.15".parse().unwrap();
+    assert_eq!(answered(&mut client, Incoming::Ack(lease("10.0.2.15/24")), 0), [Action::Probe(address)]);
+    let decline = Action::Send(Outgoing::Decline { address, server: vec![10, 0, 2, 2] });
+    assert_eq!(client.step(Event::Probed { is_in_use: true }, 0), [decline]);
+    assert_eq!(client.deadline(), 10_000);
+    assert_eq!(client.step(Event::Timer, 10_000), discover);
+}
+
+#[test]
+fn no_timers_make_the_client_spin() {
+    for (t1, t2, lifetime, expected) in [(0, 0, 1, (2, 4, 4)), (1, 1, 800, (400, 700, 800)), (1, 2, 3, (2, 2, 4))] {
+        assert_eq!(super::timers(Some(t1), Some(t2), lifetime), expected);
     }
 }

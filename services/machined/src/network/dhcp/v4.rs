@@ -47,7 +47,11 @@ pub(super) fn encode(message: &Outgoing, identity: Identity) -> Option<Vec<u8>> 
         Ipv4Addr::UNSPECIFIED,
         &identity.mac,
     );
-    let kind = if *message == Outgoing::Discover { MessageType::Discover } else { MessageType::Request };
+    let kind = match message {
+        Outgoing::Discover => MessageType::Discover,
+        Outgoing::Decline { .. } => MessageType::Decline,
+        _ => MessageType::Request,
+    };
     packet.opts_mut().insert(DhcpOption::MessageType(kind));
     packet.opts_mut().insert(DhcpOption::MaxMessageSize(MAX_REPLY_BYTES));
     // Type 1 is Ethernet.
@@ -77,6 +81,13 @@ pub(super) fn encode(message: &Outgoing, identity: Identity) -> Option<Vec<u8>> 
             packet.opts_mut().insert(DhcpOption::RequestedIpAddress(ipv4(*address)?));
             packet.opts_mut().insert(DhcpOption::ServerIdentifier(server_address(server)?));
         }
+        Outgoing::Decline { address, server } => {
+            // It has no reply, and must not ask for one (RFC 2131, table 5).
+            packet.opts_mut().remove(OptionCode::MaxMessageSize);
+            packet.opts_mut().remove(OptionCode::ParameterRequestList);
+            packet.opts_mut().insert(DhcpOption::RequestedIpAddress(ipv4(*address)?));
+            packet.opts_mut().insert(DhcpOption::ServerIdentifier(server_address(server)?));
+        }
         Outgoing::Confirm { address } => {
             packet.set_flags(Flags::default().set_broadcast());
             packet.opts_mut().insert(DhcpOption::RequestedIpAddress(ipv4(*address)?));
@@ -94,8 +105,10 @@ pub(super) fn decode(packet: &[u8], identity: Identity) -> Option<Incoming> {
         return None;
     }
     message.set_opts(options(packet).collect());
+    let has_no_time = message.opts().get(OptionCode::AddressLeaseTime) == Some(&DhcpOption::AddressLeaseTime(0));
     match message.opts().msg_type()? {
         MessageType::Offer => lease(&message).map(Incoming::Offer),
+        MessageType::Ack if has_no_time => Some(Incoming::Nak),
         MessageType::Ack => lease(&message).map(Incoming::Ack),
         MessageType::Nak => Some(Incoming::Nak),
         _ => None,

@@ -24,6 +24,7 @@ pub(super) fn encode(message: &Outgoing, identity: Identity, elapsed: Millis) ->
         Outgoing::Discover => (MessageType::Solicit, None, None),
         Outgoing::Select { address, server } => (MessageType::Request, Some(*address), Some(server)),
         Outgoing::Extend { address, server: Some(server) } => (MessageType::Renew, Some(*address), Some(server)),
+        Outgoing::Decline { address, server } => (MessageType::Decline, Some(*address), Some(server)),
         // Unlike the answer to a Confirm, that to a Rebind has the lifetimes.
         Outgoing::Extend { address, server: None } | Outgoing::Confirm { address } => {
             (MessageType::Rebind, Some(*address), None)
@@ -44,6 +45,9 @@ pub(super) fn encode(message: &Outgoing, identity: Identity, elapsed: Millis) ->
     ];
     let mut packet = Message::new_with_id(kind, xid(identity));
     packet.set_opts(options.into_iter().chain(server.cloned().map(DhcpOption::ServerId)).collect());
+    if kind == MessageType::Decline {
+        packet.opts_mut().remove(OptionCode::ORO);
+    }
     packet.to_vec().ok()
 }
 

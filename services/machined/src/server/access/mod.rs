@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use machine_api::v1::machine_service_server::{MachineServiceServer, SERVICE_NAME};
+use machine_config::Role;
 use pki::CertInfo;
 use tonic::Status;
 use tonic::body::Body;
@@ -19,7 +20,11 @@ use tower::Service;
 use super::connection::Peer;
 use super::{Api, State, not_locked, require_locked, require_maintenance};
 use crate::machine::Following;
+use crate::tenure;
 use table::{RULES, Rule, Stage, Who};
+
+/// The decoder reserves what a message announces. A request to join has about 5 KiB.
+const MAX_MESSAGE_OF_STRANGER: usize = 32 << 10;
 
 /// The machine API behind its authorization.
 #[derive(Clone)]
@@ -37,6 +42,10 @@ impl Guard {
 
     async fn serve(mut self, request: http::Request<Body>) -> Result<http::Response<Body>, Status> {
         let path = request.uri().path();
+        let pass = request.extensions().get::<Peer>().map(|peer| peer.pass.clone());
+        if let Some(pass) = &pass {
+            pass.count_request();
+        }
         let rule = rule(path).ok_or_else(|| Status::unimplemented(format!("this machine does not serve {path}")))?;
         let call = Arc::new(Call { api: self.api, rule, peer: request.extensions().get::<Peer>().cloned() });
         if call.person().is_some() {
@@ -47,6 +56,20 @@ impl Guard {
         let verdict = call.authorize();
         call.log(&verdict);
         verdict?;
+        if let Some(pass) = pass {
+            match call.api.state {
+                // Whoever installs or configures such a machine becomes its owner.
+                State::Maintenance { .. } if rule.is_logged => pass.admit(),
+                State::Locked(_) if rule.is_logged => pass.prolong(),
+                _ => {}
+            }
+            if pass.is_stranger() {
+                self.handlers = self.handlers.max_decoding_message_size(MAX_MESSAGE_OF_STRANGER);
+            }
+        }
+        if let Some(Peer { identity: Some(identity), since, .. }) = &call.peer {
+            call.api.reached(&identity.common_name, *since);
+        }
         let Ok(response) = self.handlers.call(request.map(|body| call.clone().guard_request(body))).await;
         // A response that has its status in the headers must not get a body.
         let is_complete = response.headers().contains_key(Status::GRPC_STATUS);
@@ -94,7 +117,23 @@ impl Call {
         is_in(identity, machine_api::ROLES).then_some(identity.common_name.as_str())
     }
 
+    /// Returns the caller's certificate if the call relies on its being a machine.
+    fn machine(&self) -> Option<&CertInfo> {
+        self.identity().filter(|identity| self.rule.who != Who::Anyone && is_in(identity, &[machine_api::MACHINE]))
+    }
+
+    /// Keeps machines from calling workers, which cannot know whether they are revoked.
+    fn require_informed(&self) -> Result<(), Status> {
+        if self.machine().is_some() && !self.api.member().is_ok_and(|running| running.config.role != Role::Worker) {
+            return Err(Status::permission_denied("only control-plane machines serve other machines"));
+        }
+        Ok(())
+    }
+
     fn require_unrevoked(&self) -> Result<(), Status> {
+        if self.machine().is_some_and(|machine| tenure::is_revoked(&self.api.machine.tenures.borrow(), machine)) {
+            return Err(Status::unauthenticated("the certificates of this machine are revoked"));
+        }
         match self.person().filter(|name| self.api.machine.revoked.borrow().contains(*name)) {
             Some(name) => Err(Status::unauthenticated(format!("the credentials of {name:?} are revoked"))),
             None => Ok(()),
@@ -130,6 +169,7 @@ impl Call {
             Who::Groups(groups) => {
                 self.require_unrevoked()?;
                 require_group(self.identity(), groups)?;
+                self.require_informed()?;
                 self.require_caught_up()
             }
         }
@@ -161,9 +201,17 @@ impl Call {
 
     /// Ends a response with an error as soon as the caller is revoked.
     fn guard_response(self: Arc<Self>, body: Body) -> Body {
-        let Some(name) = self.person().map(str::to_owned) else { return body };
-        let mut changes = self.api.machine.revoked.subscribe();
-        let revoked = async move { changes.wait_for(|names| names.contains(&name)).await.map(drop) };
+        if self.person().is_none() && self.machine().is_none() {
+            return body;
+        }
+        let mut people = self.api.machine.revoked.subscribe();
+        let mut machines = self.api.machine.tenures.subscribe();
+        let call = self.clone();
+        let revoked = async move {
+            while call.require_unrevoked().is_ok() {
+                tokio::select! { _ = people.changed() => {}, _ = machines.changed() => {} }
+            }
+        };
         let refusal = async move {
             let mut trailers = http::HeaderMap::new();
             Some(self.require_unrevoked().err()?.add_header(&mut trailers).map(|()| trailers))

@@ -85,10 +85,12 @@ pub(super) const RULES: &[Rule] = &[
     logged("Shutdown", OPERATORS, CONFIGURED),
     logged("Reset", ADMINS, CONFIGURED),
     // Installation and configuration.
+    quiet("InstallTarget", ADMINS, MAINTENANCE),
     logged("Install", ADMINS, MAINTENANCE),
     logged("Unlock", ADMINS, LOCKED),
     logged("ApplyConfig", ADMINS, ALWAYS),
     logged("EndTrial", ADMINS, RUNNING),
+    quiet("ConfigStatus", READERS, RUNNING),
     logged("GetConfig", ADMINS, CONFIGURED),
     // Upgrades.
     quiet("UpgradeStatus", READERS, RUNNING),
@@ -120,6 +122,9 @@ pub(super) const RULES: &[Rule] = &[
     quiet("StoreMembers", EVERY_ROLE, RUNNING),
     quiet("StoreStatus", EVERY_ROLE, RUNNING),
     logged("StoreSnapshot", BACKUPS, RUNNING),
+    quiet("StoreBackups", BACKUPS, RUNNING),
+    logged("StoreFetch", BACKUPS, RUNNING),
+    logged("StoreUndoRestore", ADMINS, RUNNING),
     logged("StoreRestore", ADMINS, RUNNING),
     logged("StoreRemoveMember", ADMINS, RUNNING),
     logged("Bootstrap", ADMINS, RUNNING),

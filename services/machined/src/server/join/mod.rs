@@ -4,8 +4,9 @@
 //!
 //! The Lease `kube-system/machine-NAME` records which machine key holds a name. The Node owns the Lease once it
 //! registers, so deleting the Node frees the name. Only an administrator may do that: the Node carries the taints
-//! and the cordon that confine its machine.
+//! and the cordon that confine its machine. The machine's certificates hold until [`tenure`] revokes them.
 
+mod leave;
 mod plan;
 
 use std::collections::HashMap;
@@ -13,10 +14,12 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use client::resource::{LEASES, NODES};
-use client::{Change, Client, DeleteParams, Informer, InformerParams, ListParams, Patch, Resource};
+use client::{Change, Client, Informer, InformerParams, ListParams, Patch, Resource};
+use daemon::task;
 use jiff::Timestamp;
-use machine_api::v1::{JoinRequest, JoinResponse, LeaveRequest, LeaveResponse};
+use machine_api::v1::{JoinRequest, JoinResponse};
 use machine_config::{Config, ControlPlane, Role};
+use pki::IssueRequest;
 use serde_json::{Value, json};
 use tonic::Status;
 
@@ -25,8 +28,10 @@ use super::{Running, api_client, api_status};
 use crate::credentials::{self, Authorities, node_requests};
 use crate::join::lease_name;
 use crate::machine::Machine;
+use crate::tenure::{self, Record};
 use crate::{inotify, tokens};
-use plan::{Applicant, Grant, Holder, InUse, Node, REGISTRATION_TIMEOUT, Token};
+pub(super) use leave::leave;
+use plan::{Applicant, Certificate, Grant, Holder, InUse, Node, REGISTRATION_TIMEOUT, Token};
 
 const NAMESPACE: &str = "kube-system";
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
@@ -47,9 +52,12 @@ pub(super) async fn call(
         ));
     };
     let peer = peer.ok_or_else(|| Status::internal("the request has no peer address"))?;
-    plan::check_host_name(&request.hostname)?;
-    if let Some(obstacle) = machine.membership.standing.borrow().obstacle() {
-        return Err(Status::unavailable(format!("{} runs no control plane ({obstacle})", running.node.hostname)));
+    let certificate = certificate(peer, &request);
+    if certificate.is_none() && !machine_config::is_token(&request.token) {
+        (if request.token.is_empty() { Token::Missing } else { Token::Rejected }).require()?;
+    }
+    if machine.membership.standing.borrow().obstacle().is_some() {
+        return Err(Status::unavailable("this machine runs no control plane: see cortenctl health"));
     }
     if running.config.machine.token.is_some() {
         let made = machine.paths.at(tokens::INITIAL_TOKEN_MARKER);
@@ -59,54 +67,46 @@ pub(super) async fn call(
     }
     let api = api_client(machine, running)?;
     let name = &request.hostname;
-    let lease = lease(&api, name).await.map_err(api_status)?;
-    let token = token(&api, &request.token).await.map_err(api_status)?;
-    let applicant = applicant(peer, &request, token)?;
+    let token = token(&api, &request.token).await.map_err(|error| {
+        tracing::debug!("checking a bootstrap token: {error}");
+        Status::unavailable("the API server cannot check the token")
+    })?;
+    if certificate.is_none() {
+        token.require()?;
+    }
+    peer.pass.admit();
+    plan::check_host_name(name)?;
+    let lease = tenure::lease(&api, &lease_name(name)).await.map_err(api_status)?;
+    let recorded = Record::get(&api, name).await.map_err(api_status)?;
+    let applicant = applicant(peer, &request, certificate, token)?;
     let in_use = InUse {
         nodes: nodes(&api).await.map_err(api_status)?,
         holder: lease.as_ref().and_then(holder),
+        tenure: recorded.tenure.clone(),
         ..reserved(running)
     };
     let grant = plan::decide(&applicant, &in_use, Timestamp::now()).inspect_err(|rejection| {
         tracing::warn!(name, peer = %applicant.peer, "join request rejected: {rejection}");
     })?;
     let certificates = sign(&running.config, keys, name, &applicant.addresses, &request.csrs)?;
-    if grant == Grant::Joining {
+    if grant != Grant::Renewal {
         let lease = record(&api, name, &applicant.key, lease).await.map_err(api_status)?;
-        tokio::spawn(bind(api, name.clone(), lease));
+        tokio::spawn(task::isolated(bind(api.clone(), name.clone(), lease)));
     }
+    let cutoff = plan::cutoff(grant, &in_use, Timestamp::now());
+    recorded.change(&api, |tenure| tenure.hand_to(&applicant.key, cutoff)).await.map_err(api_status)?;
     tracing::info!(name, peer = %applicant.peer, ?grant, "certificates issued");
     Ok(JoinResponse { certificates })
 }
 
-/// Deletes the Node of a machine that was reset, which also frees its name.
-pub(super) async fn leave(
-    machine: &Machine,
-    running: &Running,
-    request: &LeaveRequest,
-) -> Result<LeaveResponse, Status> {
-    if running.config.role == Role::Worker {
-        return Err(Status::failed_precondition("a worker cannot remove Nodes: ask a control-plane machine"));
-    }
-    let name = &request.hostname;
-    plan::check_host_name(name)?;
-    let key = pki::csr_key_fingerprint(&request.machine_csr);
-    let key = key.map_err(|error| Status::invalid_argument(format!("machine_csr: {error}")))?;
-    let api = api_client(machine, running)?;
-    if nodes(&api).await.map_err(api_status)?.iter().all(|node| node.name != *name) {
-        // The administrator deleted it before the reset.
-        return Ok(LeaveResponse {});
-    }
-    let holder = lease(&api, name).await.map_err(api_status)?.as_ref().and_then(holder);
-    let Some(uid) = holder.filter(|holder| holder.key == key).and_then(|holder| holder.node) else {
-        return Err(Status::permission_denied(format!("Node {name} does not belong to this machine")));
-    };
-    let this_one = DeleteParams { uid: Some(uid), ..DeleteParams::default() };
-    match api.delete(NODES, None, name, &this_one).await {
-        Err(error) if !error.is_not_found() && !error.is_conflict() => return Err(api_status(error)),
-        _ => tracing::info!(name, "the machine has left the cluster"),
-    }
-    Ok(LeaveResponse {})
+/// Describes the caller's machine certificate, if that has the name and the key of the request.
+fn certificate(peer: &Peer, request: &JoinRequest) -> Option<Certificate> {
+    let identity = peer.identity.as_ref()?;
+    let key = pki::csr_key_fingerprint(request.csrs.get(credentials::MACHINE)?).ok()?;
+    let fits = identity.common_name == request.hostname
+        && identity.organizations.iter().any(|group| group == machine_api::MACHINE)
+        && pki::fingerprint(&identity.public_key_info) == key;
+    fits.then(|| Certificate { issued_at: identity.issued_at(), names_machine: identity.unit == key })
 }
 
 /// Returns the names, addresses and networks that no joining machine may claim.
@@ -120,7 +120,12 @@ fn reserved(running: &Running) -> InUse {
     }
 }
 
-fn applicant(peer: &Peer, request: &JoinRequest, token: Token) -> Result<Applicant, Status> {
+fn applicant(
+    peer: &Peer,
+    request: &JoinRequest,
+    certificate: Option<Certificate>,
+    token: Token,
+) -> Result<Applicant, Status> {
     let address = |text: &String| {
         // Canonicalize, or an IPv4-mapped IPv6 address would bypass the checks.
         let parsed = text.parse::<IpAddr>().map(|ip| ip.to_canonical());
@@ -133,9 +138,7 @@ fn applicant(peer: &Peer, request: &JoinRequest, token: Token) -> Result<Applica
         addresses: request.addresses.iter().map(address).collect::<Result<_, _>>()?,
         peer: peer.address.ip(),
         key: key.map_err(|error| Status::invalid_argument(format!("{}: {error}", credentials::MACHINE)))?,
-        has_certificate: peer.identity.as_ref().is_some_and(|identity| {
-            identity.common_name == request.hostname && identity.organizations.iter().any(|o| o == machine_api::MACHINE)
-        }),
+        certificate,
         certified_addresses: peer.identity.as_ref().map(|identity| identity.ips.clone()).unwrap_or_default(),
         token,
     })
@@ -153,8 +156,11 @@ pub(crate) fn sign(
     let mut requests = node_requests(name, addresses, &[]);
     // An older worker lacks the services that were added since, and must be able to join until it is upgraded.
     requests.retain(|(identity, _)| identity.name == credentials::MACHINE || csrs.contains_key(identity.name));
+    // A request that is missing or invalid is reported below.
+    let unit = csrs.get(credentials::MACHINE).and_then(|csr| pki::csr_key_fingerprint(csr).ok()).unwrap_or_default();
     let signed = requests.into_iter().map(|(identity, wanted)| {
         let name = identity.name;
+        let wanted = IssueRequest { unit: unit.clone(), ..wanted };
         let missing = || Status::invalid_argument(format!("missing certificate signing request for {name}"));
         let signed = authorities.of(identity).sign_csr(csrs.get(name).ok_or_else(missing)?, &wanted);
         Ok((name.to_owned(), signed.map_err(|error| Status::invalid_argument(format!("{name}: {error}")))?))
@@ -192,14 +198,6 @@ async fn nodes(api: &Client) -> Result<Vec<Node>, client::Error> {
         addresses: node["status"]["addresses"].as_array().into_iter().flatten().map(|a| text(&a["address"])).collect(),
     };
     Ok(api.list(NODES, None, &ListParams::default()).await?.items.iter().map(node).collect())
-}
-
-async fn lease(api: &Client, name: &str) -> Result<Option<Value>, client::Error> {
-    match api.get(LEASES, Some(NAMESPACE), &lease_name(name)).await {
-        Ok(lease) => Ok(Some(lease)),
-        Err(error) if error.is_not_found() => Ok(None),
-        Err(error) => Err(error),
-    }
 }
 
 fn holder(lease: &Value) -> Option<Holder> {

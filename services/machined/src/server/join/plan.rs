@@ -5,10 +5,13 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use jiff::Timestamp;
+use node_services::tenure::Tenure;
 use tonic::{Code, Status};
 
 /// Time for which a name stays reserved between issuing certificates and Node registration.
 pub(super) const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The seconds by which a machine's first certificates may seem older than its Lease.
+const SIGNING_SLACK: i64 = 60;
 
 /// A machine that asks for certificates.
 #[derive(Debug, Clone)]
@@ -20,11 +23,19 @@ pub(super) struct Applicant {
     pub(super) peer: IpAddr,
     /// Fingerprint of the machine's key, which it has proven to hold.
     pub(super) key: String,
-    /// True if it presented a machine certificate for this name.
-    pub(super) has_certificate: bool,
+    /// The machine certificate that it presented, if that is for this name and key.
+    pub(super) certificate: Option<Certificate>,
     /// The addresses in that certificate.
     pub(super) certified_addresses: Vec<IpAddr>,
     pub(super) token: Token,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Certificate {
+    /// The time of signing, in Unix seconds.
+    pub(super) issued_at: i64,
+    /// False if it is from a version in which deleting the Node was the way to remove a machine.
+    pub(super) names_machine: bool,
 }
 
 /// The result of validating the bootstrap token.
@@ -34,6 +45,16 @@ pub(super) enum Token {
     Valid,
     /// Unknown, expired or deleted.
     Rejected,
+}
+
+impl Token {
+    pub(super) fn require(self) -> Result<(), Rejection> {
+        match self {
+            Self::Missing => Err(Rejection::TokenMissing),
+            Self::Rejected => Err(Rejection::TokenRefused),
+            Self::Valid => Ok(()),
+        }
+    }
 }
 
 /// Names and addresses that are already in use.
@@ -46,6 +67,7 @@ pub(super) struct InUse {
     pub(super) nodes: Vec<Node>,
     /// The latest holder of the requested name.
     pub(super) holder: Option<Holder>,
+    pub(super) tenure: Tenure,
 }
 
 /// A Node of the cluster.
@@ -88,6 +110,8 @@ pub(super) enum Rejection {
     TokenMissing,
     #[error("machine.token is unknown, expired or deleted: create a new one with `cortenctl token create`")]
     TokenRefused,
+    #[error("this machine was removed from the cluster, or another has taken its name: reset it to let it join again")]
+    Revoked,
     #[error("node {0} already exists with another machine key; if that machine is gone: kubectl delete node {0}")]
     NodeExists(String),
     #[error(
@@ -111,35 +135,52 @@ pub(super) enum Grant {
     Renewal,
     /// The machine acquires the name.
     Joining,
+    /// The machine has lost its Lease, with its Node or to a restored snapshot, and has no successor.
+    Return,
 }
 
 /// Decides whether the applicant may have certificates for its name and addresses.
 pub(super) fn decide(applicant: &Applicant, in_use: &InUse, now: Timestamp) -> Result<Grant, Rejection> {
+    let tenure = &in_use.tenure;
+    if tenure.has_revoked(&applicant.key) {
+        return Err(Rejection::Revoked);
+    }
+    let certificate = applicant.certificate.filter(|own| !tenure.revokes(&applicant.key, own.issued_at));
+    let node = in_use.nodes.iter().find(|node| node.name == applicant.name);
+    let holder = in_use.holder.as_ref().filter(|holder| holder.holds(node, now) && !tenure.has_revoked(&holder.key));
+    let is_holder = holder.is_some_and(|holder| holder.key == applicant.key);
+    let latest = certificate.filter(|own| holder.is_none_or(|holder| holder.since.as_second() < own.issued_at));
+    let renews = if is_holder { certificate.is_some() } else { latest.is_some_and(|own| own.names_machine) };
+    // Every later rejection tells something about the cluster.
+    if !renews {
+        applicant.token.require()?;
+    }
     check_name(&applicant.name, in_use)?;
     check_addresses(applicant, in_use)?;
-    let node = in_use.nodes.iter().find(|node| node.name == applicant.name);
-    let holder = in_use.holder.as_ref().filter(|holder| holder.holds(node, now));
-    let is_holder = holder.is_some_and(|holder| holder.key == applicant.key);
-    let renews = is_holder && applicant.has_certificate;
     // Nodes report their own addresses, so their claims must not take away what a machine was already granted.
     for ip in applicant.addresses.iter().filter(|ip| !(renews && applicant.certified_addresses.contains(ip))) {
         check_unused(&ip.to_string(), &applicant.name, in_use)?;
     }
     if renews {
-        return Ok(Grant::Renewal);
+        return Ok(if is_holder { Grant::Renewal } else { Grant::Return });
     }
     check_unused(&applicant.name, &applicant.name, in_use)?;
-    match applicant.token {
-        Token::Missing => return Err(Rejection::TokenMissing),
-        Token::Rejected => return Err(Rejection::TokenRefused),
-        Token::Valid => {}
-    }
     match (is_holder, node, holder) {
         // The first response was lost, or the certificates have expired.
         (true, ..) => Ok(Grant::Renewal),
+        (false, _, None) if latest.is_some() || tenure.is_held_by(&applicant.key) => Ok(Grant::Return),
         (false, Some(_), _) => Err(Rejection::NodeExists(applicant.name.clone())),
         (false, None, Some(_)) => Err(Rejection::NameReserved(applicant.name.clone())),
         (false, None, None) => Ok(Grant::Joining),
+    }
+}
+
+/// Returns the Unix time until which certificates for the name were those of predecessors, as far as that is known.
+pub(super) fn cutoff(grant: Grant, in_use: &InUse, now: Timestamp) -> i64 {
+    match (grant, &in_use.holder) {
+        (Grant::Joining, _) => now.as_second() - 1,
+        (Grant::Renewal, Some(holder)) => holder.since.as_second() - SIGNING_SLACK,
+        _ => 0,
     }
 }
 
@@ -207,6 +248,8 @@ fn check_unused(address: &str, own: &str, in_use: &InUse) -> Result<(), Rejectio
 mod tests {
     use super::*;
 
+    const EARLIER: Certificate = Certificate { issued_at: 1, names_machine: false };
+
     fn now() -> Timestamp {
         "2026-01-02T00:00:00Z".parse().unwrap()
     }
@@ -228,6 +271,7 @@ mod tests {
             networks: vec!["10.96.0.0/12".parse().unwrap(), "10.244.0.0/16".parse().unwrap()],
             nodes: vec![node("c2", "10.0.0.2"), node("w1", "10.0.0.11"), node("w2", "10.0.0.12")],
             holder: Some(Holder { key: "old".into(), since: now(), node: Some("w1-uid".into()) }),
+            tenure: Tenure::default(),
         }
     }
 
@@ -239,7 +283,7 @@ mod tests {
             addresses: vec![own],
             peer: own,
             key: "new".into(),
-            has_certificate: false,
+            certificate: None,
             certified_addresses: vec![own],
             token: Token::Valid,
         }
@@ -261,7 +305,7 @@ mod tests {
         ] {
             assert_eq!(decide(&applicant(name), &nobody, now()), Err(rejection), "{name}");
             // Rejected even with a certificate for that name.
-            let certified = Applicant { has_certificate: true, key: "old".into(), ..applicant(name) };
+            let certified = Applicant { certificate: Some(EARLIER), key: "old".into(), ..applicant(name) };
             assert!(decide(&certified, &in_use(), now()).is_err(), "{name}");
         }
     }
@@ -293,7 +337,7 @@ mod tests {
     fn another_nodes_claims_do_not_block_a_renewal() {
         let mut in_use = in_use();
         in_use.nodes[2].addresses.extend(["w1".to_owned(), "10.0.0.11".to_owned()]);
-        let mut holder = Applicant { key: "old".into(), has_certificate: true, ..applicant("w1") };
+        let mut holder = Applicant { key: "old".into(), certificate: Some(EARLIER), ..applicant("w1") };
         assert_eq!(decide(&holder, &in_use, now()), Ok(Grant::Renewal));
         holder.addresses.push(ip("10.0.0.12"));
         let taken = Rejection::AddressInUse { address: "10.0.0.12".into(), node: "w2".into() };
@@ -303,8 +347,17 @@ mod tests {
     #[test]
     fn name_is_reserved_for_its_holder() {
         let in_use = in_use();
-        let ask = |key: &str, has_certificate, token, in_use: &InUse| {
-            decide(&Applicant { key: key.into(), has_certificate, token, ..applicant("w1") }, in_use, now())
+        let ask = |key: &str, has_certificate: bool, token, in_use: &InUse| {
+            decide(
+                &Applicant {
+                    key: key.into(),
+                    certificate: has_certificate.then_some(EARLIER),
+                    token,
+                    ..applicant("w1")
+                },
+                in_use,
+                now(),
+            )
         };
         let exists = Err(Rejection::NodeExists("w1".into()));
         for (key, has_certificate, token, response) in [
@@ -327,11 +380,27 @@ mod tests {
         deleted.nodes.retain(|node| node.name != "w1");
         assert_eq!(ask("new", false, Token::Valid, &deleted), Ok(Grant::Joining));
         assert_eq!(ask("old", true, Token::Rejected, &deleted), Err(Rejection::TokenRefused));
-        // Recreating the Node does not restore the claim.
+        // Recreating the Node restores the claim of a machine from an earlier version only with a token.
         let mut made_again = in_use;
         made_again.nodes[1].uid = "another".into();
         assert_eq!(ask("old", true, Token::Rejected, &made_again), Err(Rejection::TokenRefused));
-        assert_eq!(ask("old", true, Token::Valid, &made_again), exists);
+        assert_eq!(ask("old", true, Token::Valid, &made_again), Ok(Grant::Return));
+    }
+
+    #[test]
+    fn a_machine_returns_unless_it_is_revoked() {
+        let ask = |key: &str, later: i64, in_use: &InUse| {
+            let certificate = Some(Certificate { issued_at: now().as_second() + later, names_machine: true });
+            decide(&Applicant { key: key.into(), certificate, token: Token::Missing, ..applicant("w1") }, in_use, now())
+        };
+        let mut in_use = in_use();
+        in_use.tenure.hand_to("old", now().as_second());
+        assert_eq!(ask("later", 9, &in_use), Ok(Grant::Return), "unknown to a restored snapshot");
+        in_use.holder = None;
+        assert_eq!(ask("old", 0, &in_use), Ok(Grant::Return), "its Node was deleted");
+        assert_eq!(ask("earlier", -9, &in_use), Err(Rejection::TokenMissing));
+        in_use.tenure.vacate(0);
+        assert_eq!(ask("old", 9, &in_use), Err(Rejection::Revoked));
     }
 
     #[test]

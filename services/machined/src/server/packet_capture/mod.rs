@@ -10,6 +10,7 @@ use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use daemon::task;
 use linux::packet::Hears;
 use machine_api::v1::{PacketCaptureRequest, PacketCaptureResponse};
 use nix::libc;
@@ -96,7 +97,7 @@ pub(super) async fn call(client: SocketAddr, request: &PacketCaptureRequest) -> 
     let duration = request.duration_ms.map_or(Duration::MAX, Duration::from_millis);
     let count = request.count.unwrap_or(u64::MAX);
     let (sender, receiver) = mpsc::channel(16);
-    tokio::spawn(async move {
+    tokio::spawn(task::isolated(async move {
         let result = tokio::select! {
             biased;
             () = sender.closed() => Ok(()),
@@ -107,7 +108,7 @@ pub(super) async fn call(client: SocketAddr, request: &PacketCaptureRequest) -> 
         if let Err(status) = result {
             let _ = sender.send(Err(status)).await;
         }
-    });
+    }));
     Ok(ReceiverStream::new(receiver))
 }
 

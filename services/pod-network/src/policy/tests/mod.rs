@@ -311,8 +311,8 @@ fn a_peer_or_port_that_is_not_understood_allows_nothing() {
 #[test]
 fn a_policy_that_is_too_large_allows_nothing_and_harms_no_other_namespace() {
     let blocks: Value =
-        (0..2000).map(|n| json!({"ipBlock": {"cidr": format!("192.0.{}.{}/32", n / 100, n % 100 * 2 + 1)}})).collect();
-    let ports: Value = (1..2000).map(|port| json!({"port": port})).collect();
+        (0..2).map(|n| json!({"ipBlock": {"cidr": format!("192.0.{}.{}/32", n / 100, n % 100 * 2 + 1)}})).collect();
+    let ports: Value = (1..420).map(|port| json!({"port": port})).collect();
     let spec = |rule| json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": [rule]});
     let (mut node, mut world) = guarded(&spec(json!({"to": blocks, "ports": ports})));
     assert_eq!(Vec::from_iter(&node.installed.oversized), ["x/only"]);
@@ -322,4 +322,17 @@ fn a_policy_that_is_too_large_allows_nothing_and_harms_no_other_namespace() {
     node.follow(&world);
     let from_c = Connection { client: pod_addresses(0, 3)[0], ..from_a(OUTSIDE[0], "TCP", 80) };
     assert!(node.passes(from_c, State::Original));
+}
+
+#[test]
+fn rules_and_sets_fit_up_to_the_budget() {
+    let port: fn(usize) -> Value = |n| json!({"ports": [{"port": 1000 + n}]});
+    let set: fn(usize) -> Value = |n| json!({"to": [{"podSelector": {"matchLabels": {"n": n.to_string()}}}]});
+    for (rule, most) in [(port, 5000), (set, 416)] {
+        for count in [most, most + 1] {
+            let rules: Value = (0..count).map(rule).collect();
+            let (node, _) = guarded(&json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": rules}));
+            assert_eq!(node.installed.oversized.len(), count - most);
+        }
+    }
 }

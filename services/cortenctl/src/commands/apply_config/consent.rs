@@ -1,0 +1,70 @@
+//! Asks before a configuration that may erase a disk, or that overrules a machine's refusal.
+
+use anyhow::Context as _;
+use machine_api::v1::ApplyConfigRequest;
+use machine_config::Document;
+use serde_json::Value;
+
+use crate::connect::Credentials;
+use crate::{Global, confirm};
+
+/// Shows each machine's dry run, which names the disk or the objection.
+pub(super) async fn ask(
+    global: &Global,
+    request: &ApplyConfigRequest,
+    targets: &[(String, Credentials)],
+) -> anyhow::Result<()> {
+    let config = String::from_utf8_lossy(&request.config);
+    let may_wipe = mentions_wipe(&config) || request.patches.iter().any(|patch| mentions_wipe(&patch.text));
+    if request.dry_run || !(request.force || may_wipe) {
+        return Ok(());
+    }
+    let mut machines = Vec::new();
+    for (address, credentials) in targets {
+        let mut client = credentials.open(address).await?;
+        let preview = client.apply_config(ApplyConfigRequest { dry_run: true, ..request.clone() }).await;
+        let preview = preview.with_context(|| format!("no machine was changed: {address}"))?.into_inner();
+        if request.force || global.insecure || preview.changes.iter().any(|one| one.starts_with("machine.volumes")) {
+            eprintln!("{address}: {}", crate::output::printable(&preview.message));
+            machines.push(confirm::identify(address, &mut client).await?);
+        }
+    }
+    if machines.is_empty() {
+        return Ok(());
+    }
+    let effects =
+        [may_wipe.then_some("erase the disks that have `wipe`"), request.force.then_some("overrule the checks")];
+    let effects: Vec<&str> = effects.into_iter().flatten().collect();
+    confirm::ask_in_cluster(global, &format!("{} on {}", effects.join(" and "), machines.join(", ")))
+}
+
+/// Looks for `wipe: true` in a configuration or a patch. In doubt, it is there.
+fn mentions_wipe(text: &str) -> bool {
+    text.contains("wipe") && Document::read("", text).ok().is_none_or(|document| sets_wipe(document.tree()))
+}
+
+fn sets_wipe(value: &Value) -> bool {
+    let is_operation = value["path"].as_str().is_some_and(|path| path.ends_with("/wipe"));
+    match value {
+        Value::Object(fields) => {
+            value[if is_operation { "value" } else { "wipe" }] == true || fields.values().any(sets_wipe)
+        }
+        Value::Array(items) => items.iter().any(sets_wipe),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn wipe_is_found_in_both_kinds_of_patch() {
+        for (text, expected) in [
+            ("machine: {install: {wipe: false}} # wipe: true", false),
+            ("machine: {volumes: [{wipe: true}]}", true),
+            ("[{op: add, path: /machine/volumes/0/wipe, value: true}]", true),
+            ("[{op: add, path: /machine/volumes/-, value: {wipe: true}}]", true),
+        ] {
+            assert_eq!(super::mentions_wipe(text), expected, "{text}");
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! apply-config and patch. A file is validated locally first, so that errors are reported even if no machine is
+//! reachable.
+
+mod consent;
+mod follow;
+mod rollout;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use machine_api::v1::{ApplyConfigRequest, ApplyMode, ConfigPatch, EndTrialRequest};
+use serde_json::json;
+use tonic::Code;
+
+use crate::connect::Client;
+use crate::machines::Machines;
+use crate::{Global, documents};
+use rollout::Rollout;
+
+/// Covers a connection that goes silent because the machine's address has changed.
+const END_TRIAL_TIMEOUT: Duration = Duration::from_secs(40);
+const DEFAULT_TRIAL_SECONDS: u32 = 120;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ApplyConfig {
+    /// Path to the machine configuration file
+    #[arg(short, long, required_unless_present = "end")]
+    file: Option<PathBuf>,
+    /// Patch to apply to the file, inline or as @FILE; can be repeated
+    #[arg(short = 'p', long, value_name = "PATCH")]
+    config_patch: Vec<String>,
+    /// Bootstrap token to join with, overriding machine.token in the file
+    #[arg(long)]
+    token: Option<String>,
+    #[command(flatten)]
+    options: Options,
+    /// Keep and store the configuration that was applied with --mode try
+    #[arg(long, group = "end", conflicts_with_all = APPLYING)]
+    confirm: bool,
+    /// End a trial early and return to the previous configuration
+    #[arg(long, group = "end", conflicts_with_all = APPLYING)]
+    revert: bool,
+}
+
+const APPLYING: [&str; 7] = ["file", "config_patch", "token", "mode", "timeout", "dry_run", "force"];
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Patch {
+    /// Merge patch or JSON patch, inline or as @FILE; can be repeated
+    #[arg(short, long, required = true)]
+    patch: Vec<String>,
+    /// Time for each of several machines to become healthy before the next one is changed
+    #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = apimachinery::duration::parse)]
+    health_timeout: Duration,
+    #[command(flatten)]
+    options: Options,
+}
+
+#[derive(Debug, clap::Args)]
+struct Options {
+    /// Time at which the change takes effect
+    #[arg(short, long, value_enum, default_value_t)]
+    mode: Mode,
+    /// Time after which a machine that was not confirmed or reached goes back [default: 2m for a trial, else 5m]
+    #[arg(long, value_parser = seconds, value_name = "DURATION")]
+    timeout: Option<u32>,
+    /// Show what would change and restart, without changing anything
+    #[arg(long)]
+    dry_run: bool,
+    /// Apply the configuration although it may cut the machine off, stop a service or leave objects unreadable
+    #[arg(long)]
+    force: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
+enum Mode {
+    /// At once if possible, else at the next boot; never reboots. Tries a change of the network, and confirms it
+    #[default]
+    Auto,
+    /// At once; fails if a reboot is needed
+    NoReboot,
+    /// After a reboot, which starts now
+    Reboot,
+    /// At the next boot
+    Staged,
+    /// At once, but reverted after --timeout unless confirmed
+    Try,
+}
+
+fn seconds(text: &str) -> anyhow::Result<u32> {
+    let duration = apimachinery::duration::parse(text)?;
+    u32::try_from(duration.as_secs()).ok().filter(|seconds| *seconds > 0).context("must be at least 1s")
+}
+
+impl Options {
+    fn request(&self, config: &str, patches: Vec<ConfigPatch>) -> ApplyConfigRequest {
+        let mode = match self.mode {
+            Mode::Auto => ApplyMode::Auto,
+            Mode::NoReboot => ApplyMode::NoReboot,
+            Mode::Reboot => ApplyMode::Reboot,
+            Mode::Staged => ApplyMode::Staged,
+            Mode::Try => ApplyMode::Try,
+        };
+        // Older machines have no default for a trial.
+        let timeout_seconds = self.timeout.unwrap_or(if self.mode == Mode::Try { DEFAULT_TRIAL_SECONDS } else { 0 });
+        ApplyConfigRequest {
+            config: config.into(),
+            patches,
+            mode: mode.into(),
+            dry_run: self.dry_run,
+            timeout_seconds,
+            force: self.force,
+        }
+    }
+}
+
+pub(crate) async fn run(args: ApplyConfig, global: &Global) -> anyhow::Result<()> {
+    let Some(file) = &args.file else { return end_trial(args.confirm, global).await };
+    let mut patches = documents::patches(&args.config_patch)?;
+    let token = args.token.map(|token| json!({"machine": {"token": token}}).to_string());
+    patches.extend(token.map(|text| ConfigPatch { name: "--token".to_owned(), text }));
+    let request = args.options.request(documents::load(file, &patches)?.text(), Vec::new());
+    let targets = Machines::find(global).await?.require_explicit()?.targets();
+    anyhow::ensure!(targets.len() == 1, "this command takes one machine, which -n names; `patch` changes several");
+    Rollout { global, request, targets, health_timeout: Duration::ZERO }.run().await
+}
+
+/// Has each machine patch its own configuration, so that no secret leaves it and no concurrent change is lost.
+pub(crate) async fn patch(args: Patch, global: &Global) -> anyhow::Result<()> {
+    let request = args.options.request("", documents::patches(&args.patch)?);
+    let targets = Machines::find(global).await?.require_explicit()?.targets();
+    Rollout { global, request, targets, health_timeout: args.health_timeout }.run().await
+}
+
+async fn end_trial(confirm: bool, global: &Global) -> anyhow::Result<()> {
+    let call =
+        async || anyhow::Ok(connect_to_one(global).await?.end_trial(EndTrialRequest { confirm, revision: None }).await);
+    let calls = async {
+        match call().await? {
+            // The change took effect during the call. Only a new connection shows that the machine is still reachable.
+            Err(status) if status.code() == Code::Aborted => call().await,
+            result => Ok(result),
+        }
+    };
+    tokio::time::timeout(END_TRIAL_TIMEOUT, calls).await.context("the machine does not answer")???;
+    println!(
+        "{}",
+        if confirm { "configuration confirmed and stored" } else { "reverting to the previous configuration" }
+    );
+    Ok(())
+}
+
+async fn connect_to_one(global: &Global) -> anyhow::Result<Client> {
+    Machines::find(global).await?.require_explicit()?.one().await
+}

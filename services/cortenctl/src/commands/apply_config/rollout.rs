@@ -1,0 +1,86 @@
+//! Sends a change to machines one by one, so that a mistake stops at the first.
+
+use std::time::Duration;
+
+use anyhow::Context as _;
+use machine_api::v1::{ApplyConfigRequest, ApplyConfigResponse, ApplyMode};
+
+use super::follow::{Follower, Goal};
+use crate::Global;
+use crate::connect::Credentials;
+use crate::output::printable;
+
+pub(super) struct Rollout<'a> {
+    pub(super) global: &'a Global,
+    pub(super) request: ApplyConfigRequest,
+    pub(super) targets: Vec<(String, Credentials)>,
+    pub(super) health_timeout: Duration,
+}
+
+impl Rollout<'_> {
+    pub(super) async fn run(&self) -> anyhow::Result<()> {
+        super::consent::ask(self.global, &self.request, &self.targets).await?;
+        if self.targets.len() > 1 && !self.request.dry_run {
+            for (address, credentials) in &self.targets {
+                let checked = send(address, credentials, ApplyConfigRequest { dry_run: true, ..self.request.clone() });
+                checked.await.with_context(|| format!("no machine was changed: {address}"))?;
+            }
+        }
+        let mut concerns_cluster = false;
+        for (index, (address, credentials)) in self.targets.iter().enumerate() {
+            let rest: Vec<&str> = self.targets[index + 1..].iter().map(|(address, _)| address.as_str()).collect();
+            let left = if rest.is_empty() { String::new() } else { format!("stopped before {}: ", rest.join(", ")) };
+            let changes = self.change(address, credentials).await.with_context(|| format!("{left}{address}"))?;
+            concerns_cluster |= changes.iter().any(|change| change.starts_with("cluster."));
+        }
+        if concerns_cluster {
+            eprintln!("cortenctl: each machine has its own settings under cluster; `cortenctl health` compares them");
+        }
+        Ok(())
+    }
+
+    /// Sees one machine through the change, and returns the fields that differ.
+    async fn change(&self, address: &str, credentials: &Credentials) -> anyhow::Result<Vec<String>> {
+        let response = send(address, credentials, self.request.clone()).await?;
+        print(address, &response);
+        let transition = response.transition.unwrap_or_default();
+        let mode = transition.mode();
+        let limit = Duration::from_secs(transition.timeout_seconds.into());
+        if self.request.dry_run || mode == ApplyMode::Staged {
+            return Ok(response.changes);
+        }
+        let follower = Follower { global: self.global, address, credentials, transition };
+        if mode == ApplyMode::Try && self.request.mode() == ApplyMode::Auto {
+            let confirmed = follower.wait(Goal::Confirmed, limit).await;
+            let at = confirmed.context("not confirmed, so the machine returns to its previous configuration")?;
+            println!("{address}: configuration confirmed at {} and stored", printable(&at));
+        } else if mode != ApplyMode::Try && !limit.is_zero() {
+            follower.wait(Goal::Reached, limit).await.context("not reached after the change")?;
+        }
+        if self.targets.len() > 1 {
+            follower.wait(Goal::Healthy, self.health_timeout).await.context("not healthy after the change")?;
+            println!("{address}: healthy");
+        }
+        Ok(response.changes)
+    }
+}
+
+/// Hangs up afterwards, which a machine waits for before it changes its network.
+async fn send(
+    address: &str,
+    credentials: &Credentials,
+    request: ApplyConfigRequest,
+) -> anyhow::Result<ApplyConfigResponse> {
+    Ok(credentials.open(address).await?.apply_config(request).await?.into_inner())
+}
+
+fn print(address: &str, response: &ApplyConfigResponse) {
+    let print = |line: &str| println!("{}", printable(line));
+    print(&format!("{address}: {}", response.message));
+    for change in &response.changes {
+        print(&format!("  {change}"));
+    }
+    if !response.restarts.is_empty() {
+        print(&format!("  restarts: {}", response.restarts.join(", ")));
+    }
+}

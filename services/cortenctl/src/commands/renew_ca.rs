@@ -1,0 +1,111 @@
+//! renew-ca: revives a cluster whose CAs have expired, which is too ill for a rotation.
+//!
+//! Names and keys stay, so all certificates hold again and the machines can be changed in any order. A later run hands
+//! out the certificates of the first.
+
+use std::sync::Arc;
+
+use anyhow::{Context as _, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use machine_api::v1::{ApplyConfigRequest, ApplyMode, ConfigPatch, GetConfigRequest, VersionRequest};
+use machine_config::{Config, Document, Role};
+use pki::{Ca, CertInfo, Issued, Roots};
+use serde_json::{Value, json};
+
+use crate::connect::{self, Credentials};
+use crate::{Global, confirm, context};
+
+/// As long as a new CA lasts.
+const LIFETIME_SECONDS: i64 = 3650 * 24 * 3600;
+
+struct Member<'a> {
+    address: &'a str,
+    description: String,
+    config: Config,
+}
+
+pub(crate) async fn run(global: &Global) -> anyhow::Result<()> {
+    ensure!(!global.insecure, "a renewal reads keys, so it cannot be used with --insecure");
+    ensure!(!global.nodes.is_empty(), "an expired cluster cannot list its machines: give their addresses with -n");
+    let context = context::load(global)?;
+    let mut credentials = connect::credentials(&context)?;
+    let roots = Roots::from_pem(context.ca.as_bytes())?.even_if_expired();
+    credentials.tls.dangerous().set_certificate_verifier(Arc::new(roots));
+    let mut members = Vec::new();
+    for address in &global.nodes {
+        members.push(read(address, &credentials).await.with_context(|| address.clone())?);
+    }
+    members.sort_by_key(|member| member.config.role == Role::Worker);
+    ensure!(members[0].config.role != Role::Worker, "only a control plane has the keys: add one to -n");
+    let valid = valid_certificates(&members)?;
+    let patches = members.iter().filter_map(|member| Some((member, patch(&member.config, &valid)?)));
+    let patches: Vec<_> = patches.collect();
+    let trusted = valid.iter().find(|new| pki::is_renewal(&context.ca, new));
+    ensure!(!patches.is_empty() || trusted.is_some(), "no CA of these machines has expired: see rotate-ca");
+    if !patches.is_empty() {
+        let names: Vec<&str> = patches.iter().map(|(member, _)| member.description.as_str()).collect();
+        confirm::ask_in_cluster(global, &format!("renew the expired CAs of {}", names.join(", ")))?;
+    }
+    for (member, patch) in patches {
+        apply(member, &credentials, &patch).await.with_context(|| member.address.to_owned())?;
+        println!("{}: renewed", member.address);
+    }
+    if trusted.is_some() {
+        let bundle = read(members[0].address, &credentials).await?.config.machine.trusted_cas();
+        let (path, text) = context::renewed(global, &bundle, &Issued { cert_pem: context.crt, key_pem: context.key })?;
+        super::credentials::replace(&path, &text).with_context(|| path.display().to_string())?;
+        println!("updated {}", path.display());
+    }
+    println!("Next: download kubeconfigs again, and replace the old keys with rotate-ca.");
+    Ok(())
+}
+
+async fn read<'a>(address: &'a str, credentials: &Credentials) -> anyhow::Result<Member<'a>> {
+    let mut client = credentials.open(address).await?;
+    let text = client.get_config(GetConfigRequest {}).await?.into_inner().running;
+    let config = Document::read("config", &text)?.check()?;
+    Ok(Member { address, description: confirm::identify(address, &mut client).await?, config })
+}
+
+/// Lists a machine's CAs as the JSON pointer of the certificate, the certificate and, on a control plane, the key.
+fn authorities(config: &Config) -> Vec<(&'static str, &String, Option<&String>)> {
+    let keys = if let Role::ControlPlane(keys) = &config.role { Some(keys) } else { None };
+    let mut all = vec![
+        ("/machine/ca/crt", &config.machine.ca_cert, keys.map(|keys| &keys.machine_ca_key)),
+        ("/cluster/ca/crt", &config.cluster.ca_cert, keys.map(|keys| &keys.cluster_ca_key)),
+    ];
+    all.extend(keys.map(|keys| ("/cluster/etcd/ca/crt", &keys.etcd_ca.cert, Some(&keys.etcd_ca.key))));
+    all
+}
+
+/// Returns a valid certificate for each CA: the one that a control plane has, or else a new one.
+fn valid_certificates(members: &[Member<'_>]) -> Result<Vec<String>, pki::Error> {
+    let all = members.iter().flat_map(|member| authorities(&member.config));
+    let signers: Vec<_> = all.filter_map(|(_, certificate, key)| Some((certificate, key?))).collect();
+    let is_valid = |pem: &String| CertInfo::from_pem(pem).is_ok_and(|info| info.not_after > pki::now());
+    let mut valid: Vec<String> = signers.iter().map(|signer| signer.0.clone()).filter(is_valid).collect();
+    for (certificate, key) in signers {
+        if !valid.iter().any(|new| new == certificate || pki::is_renewal(certificate, new)) {
+            valid.push(Ca::from_pem(certificate, key)?.renewed(pki::now() + LIFETIME_SECONDS)?);
+        }
+    }
+    Ok(valid)
+}
+
+fn patch(config: &Config, valid: &[String]) -> Option<Value> {
+    let steps = authorities(config).into_iter().filter_map(|(path, old, _)| {
+        let new = valid.iter().find(|new| pki::is_renewal(old, new))?;
+        Some(json!({"op": "replace", "path": path, "value": STANDARD.encode(new)}))
+    });
+    Some(steps.collect::<Vec<_>>()).filter(|steps| !steps.is_empty()).map(Value::Array)
+}
+
+async fn apply(member: &Member<'_>, credentials: &Credentials, patch: &Value) -> anyhow::Result<()> {
+    let patches = vec![ConfigPatch { name: "renew-ca".to_owned(), text: patch.to_string() }];
+    let request = ApplyConfigRequest { patches, mode: ApplyMode::NoReboot.into(), ..ApplyConfigRequest::default() };
+    credentials.open(member.address).await?.apply_config(request).await?;
+    // A new connection shows that the machine still admits its owner.
+    credentials.open(member.address).await?.version(VersionRequest {}).await?;
+    Ok(())
+}

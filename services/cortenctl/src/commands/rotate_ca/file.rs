@@ -1,0 +1,83 @@
+//! Decides whether a file that exists holds the secrets of this cluster's present rotation. Pure.
+
+use machine_config::{Document, Label, Purpose, RotationPhase, Secrets};
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error("it belongs to another cluster; name a new file with --secrets")]
+    OtherCluster,
+    #[error("it does not start from this cluster's present authorities; name a new file with --secrets")]
+    OtherStart,
+    #[error("the cluster is in another rotation; name that one's file with --secrets")]
+    OtherRotation,
+    #[error("it was not made for a rotation of this cluster; name a new file with --secrets, or use it with --force")]
+    Unknown,
+    #[error("its rotation is over and nothing was replaced now; for another one, name a new file with --secrets")]
+    Spent,
+}
+
+/// `force` admits secrets of the user's own making, but never those of another cluster or rotation.
+pub(super) fn check(new: &Secrets, label: Option<&Label>, machines: &[&Document], force: bool) -> Result<(), Refusal> {
+    let is_own = |name: &str| machines.iter().any(|machine| machine.tree()["cluster"]["name"] == name);
+    let is_foreign = label.is_some_and(|label| !label.cluster.name.is_empty() && !is_own(&label.cluster.name));
+    let trusts_new = |machine: &Document| machine.rotation_patch(new, RotationPhase::Trust).is_none();
+    let start = label.filter(|label| label.purpose == Purpose::Rotation).map(|label| &label.replaces);
+    // A worker lacks two of the signers, so all machines that have begun must agree.
+    let rotating: Vec<&Document> = machines.iter().copied().filter(|machine| machine.is_rotating()).collect();
+    if !rotating.is_empty() {
+        let fits = |machine: &&Document| trusts_new(machine) && start.is_none_or(|start| machine.trusts(start));
+        // An earlier version has begun the rotation of a file without a label.
+        return match (rotating.iter().all(fits), start.is_some() || label.is_none() || force) {
+            (false, _) if is_foreign => Err(Refusal::OtherCluster),
+            (false, _) => Err(Refusal::OtherRotation),
+            (true, false) => Err(Refusal::Unknown),
+            (true, true) => Ok(()),
+        };
+    }
+    match start {
+        _ if is_foreign => Err(Refusal::OtherCluster),
+        _ if machines.iter().all(|machine| trusts_new(machine)) => Err(Refusal::Spent),
+        Some(start) if !machines.iter().all(|machine| machine.trusts(start)) => Err(Refusal::OtherStart),
+        None if !force => Err(Refusal::Unknown),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use machine_config::NewCluster;
+    use machine_config::RotationPhase::{Drop, Issue, Trust};
+
+    use super::*;
+    use crate::commands::gen_config::{label, new_secrets};
+
+    #[test]
+    fn only_the_present_rotation_goes_on() {
+        let [old, new, other] = [(); 3].map(|()| new_secrets().unwrap());
+        let endpoint = "https://h:6443".to_owned();
+        let cluster = NewCluster { name: "demo".into(), endpoint, cert_sans: Vec::new(), install_disk: None };
+        let texts = machine_config::generate(&cluster, &old).unwrap();
+        let mut machines = [texts.controlplane, texts.worker].map(|text| Document::read("c", &text).unwrap());
+        let from = |start: &Secrets, name| {
+            Some(Label { replaces: start.signers().into(), ..label(Purpose::Rotation, name, &new) })
+        };
+        let judge = |machines: &[Document; 2], secrets, label: Option<Label>, force| {
+            check(secrets, label.as_ref(), &machines.each_ref(), force).err()
+        };
+        assert_eq!(judge(&machines, &new, from(&other, "demo"), true), Some(Refusal::OtherStart));
+        assert_eq!(judge(&machines, &new, from(&old, "other"), true), Some(Refusal::OtherCluster));
+        assert_eq!(judge(&machines, &new, None, false), Some(Refusal::Unknown));
+        assert_eq!(judge(&machines, &new, None, true), None);
+        for (phase, index) in [Trust, Issue, Drop].into_iter().flat_map(|phase| [(phase, 0), (phase, 1)]) {
+            assert_eq!(judge(&machines, &new, from(&old, "demo"), false), None, "{phase:?} {index}");
+            if (phase, index) != (Trust, 0) {
+                assert_eq!(judge(&machines, &new, None, false), None);
+                assert_eq!(judge(&machines, &other, None, true), Some(Refusal::OtherRotation));
+                assert_eq!(judge(&machines, &old, from(&other, "demo"), false), Some(Refusal::OtherRotation));
+            }
+            let patch = machines[index].rotation_patch(&new, phase).unwrap().to_string();
+            machines[index] = machines[index].clone().patch("p", &patch).unwrap();
+        }
+        assert_eq!(judge(&machines, &new, from(&old, "demo"), true), Some(Refusal::Spent));
+    }
+}

@@ -1,0 +1,327 @@
+//! rotate-ca: takes all machines through the phases of a rotation, one machine at a time.
+//!
+//! The only state is the file with the new secrets and the machines' configurations, so running the command again
+//! continues an interrupted rotation.
+
+mod file;
+
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail, ensure};
+use clap::ValueEnum as _;
+use machine_api::v1::{
+    ApplyConfigRequest, ApplyMode, ConfigPatch, GetConfigRequest, HealthCheck, HealthRequest, HealthStatus,
+    MachinesRequest, StoreMember, StoreRequest, VersionRequest,
+};
+use machine_config::{Authority, Document, Label, Purpose, RotationPhase, Secrets};
+use pki::{Ca, CertInfo, Issued, KeyPair, Requested, Uses};
+
+use super::{create_new_secret, gen_config};
+use crate::connect::{self, Credentials};
+use crate::machines::Machines;
+use crate::{Global, confirm, context, documents, labels, output};
+
+const RETRY_AFTER: Duration = Duration::from_millis(500);
+/// The health checks that a rotation can break.
+const CHECKS: [&str; 5] = ["services", "certificates", "membership", "kube-apiserver", "node"];
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RotateCa {
+    /// Last phase to run; earlier ones are completed first
+    #[arg(long, value_enum, value_name = "PHASE")]
+    until: Phase,
+    /// File with the new secrets; it is generated unless it exists
+    #[arg(long, default_value = "new-secrets.yaml", value_name = "FILE")]
+    secrets: PathBuf,
+    /// Generate only these anew, separated by commas [default: all]
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "NAME")]
+    only: Vec<Signer>,
+    /// Take the new secrets from a file that rotate-ca has not made, such as one from `gen secrets`
+    #[arg(long)]
+    force: bool,
+    /// Time for each machine to become healthy
+    #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = apimachinery::duration::parse)]
+    timeout: Duration,
+    /// Show what would change, without changing anything
+    #[arg(long)]
+    dry_run: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+enum Phase {
+    /// Accept the new authorities too
+    Trust,
+    /// Issue all certificates and tokens from the new ones
+    Issue,
+    /// Refuse the old ones
+    Drop,
+}
+
+/// In the order of [`Secrets::signers`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum Signer {
+    Machine,
+    Kubernetes,
+    Store,
+    ServiceAccount,
+}
+
+/// Each phase with its name and what the user has to do after it.
+const PHASES: [(Phase, RotationPhase, &str, &str); 3] = [
+    (
+        Phase::Trust,
+        RotationPhase::Trust,
+        "trust",
+        "Next: have everyone renew their credentials and kubeconfigs, restart pods that read ca.crt only once, and \
+         run --until issue.",
+    ),
+    (
+        Phase::Issue,
+        RotationPhase::Issue,
+        "issue",
+        "Next: have everyone renew their credentials and kubeconfigs, replace long-lived tokens, give pods an hour \
+         to refresh theirs, and run --until drop.",
+    ),
+    (
+        Phase::Drop,
+        RotationPhase::Drop,
+        "drop",
+        "The rotation is complete. Generate the machines' configuration files again from the new secrets.",
+    ),
+];
+
+struct Member {
+    address: String,
+    name: String,
+    document: Document,
+    /// `None` on a worker.
+    secrets: Option<Secrets>,
+}
+
+pub(crate) async fn run(args: RotateCa, global: &Global) -> anyhow::Result<()> {
+    ensure!(!global.insecure, "a rotation sends keys, so it cannot be used with --insecure");
+    let mut members = members(global).await?;
+    let mut credentials = connect::credentials(&context::load(global)?)?;
+    let exists = args.secrets.try_exists().with_context(|| args.secrets.display().to_string())?;
+    let (new, label) = if exists { read_secrets(&args, &members, global)? } else { new_secrets(&args, &members)? };
+    for member in &members {
+        wait_until_healthy(member, &credentials, Phase::Trust, args.timeout).await?;
+    }
+    if !args.dry_run {
+        confirm::ask_in_cluster(global, &action(args.until, replaced(&new, label.as_ref()), &members))?;
+        if let Some(label) = label.filter(|_| !exists) {
+            save(&args.secrets, &label.prepend_to(&new.to_yaml()))?;
+        }
+    }
+    for (phase, step, name, advice) in PHASES.into_iter().filter(|(phase, ..)| *phase <= args.until) {
+        println!("phase {name}{}", if args.dry_run { " (dry run)" } else { "" });
+        for member in &mut members {
+            let patch = member.document.rotation_patch(&new, step).map(|patch| patch.to_string());
+            let next = member.document.clone().patch("rotate-ca", patch.as_deref().unwrap_or("{}"))?;
+            let changes = machine_config::changes(&member.document, &next);
+            let changes: Vec<String> = changes.iter().map(ToString::to_string).collect();
+            let summary = if changes.is_empty() { "nothing to change".to_owned() } else { changes.join(", ") };
+            println!("  {}: {summary}", output::printable(&member.name));
+            member.document = next;
+            if !args.dry_run {
+                // Another member of the store may have failed meanwhile.
+                wait_until_healthy(member, &credentials, Phase::Trust, args.timeout).await?;
+                apply(member, &credentials, patch).await.with_context(|| member.address.clone())?;
+                wait_until_healthy(member, &credentials, phase, args.timeout).await?;
+            }
+        }
+        if !args.dry_run {
+            update_context(global, &new.machine_ca, phase)?;
+            credentials = connect::credentials(&context::load(global)?)?;
+            if phase == args.until {
+                println!("{advice}");
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Reads the configuration of every machine. Control planes come first, as workers get their certificates from them.
+async fn members(global: &Global) -> anyhow::Result<Vec<Member>> {
+    let (mut members, mut nodes) = (Vec::new(), None);
+    for (address, credentials) in Machines::find(global).await?.targets() {
+        let read = async {
+            let mut client = credentials.open(&address).await?;
+            let name = client.version(VersionRequest {}).await?.into_inner().hostname;
+            let text = client.get_config(GetConfigRequest {}).await?.into_inner().running;
+            let document = Document::read("config", &text)?;
+            let secrets = Secrets::of(document.check()?);
+            if secrets.is_some() && nodes.is_none() {
+                nodes = Some(client.machines(MachinesRequest {}).await?.into_inner().machines);
+            }
+            anyhow::Ok(Member { address: address.clone(), name, document, secrets })
+        };
+        members.push(read.await.with_context(|| format!("a rotation needs every machine: {address}"))?);
+    }
+    let nodes = nodes.context("a rotation needs every machine, but no control plane is among those given")?;
+    if let Some(node) = nodes.iter().find(|node| members.iter().all(|member| member.name != node.name)) {
+        bail!("a rotation would lock out {}: add {} to -n, or delete its Node if it is gone", node.name, node.address);
+    }
+    members.sort_by_key(|member| member.secrets.is_none());
+    Ok(members)
+}
+
+/// Reads the file of a rotation that is to go on, and refuses any other.
+fn read_secrets(args: &RotateCa, members: &[Member], global: &Global) -> anyhow::Result<(Secrets, Option<Label>)> {
+    let name = args.secrets.display().to_string();
+    let text = documents::read(&args.secrets)?;
+    let label = Label::find(&text);
+    eprintln!("{}", labels::describe(&args.secrets, label.as_ref()));
+    let new = Secrets::parse(&name, &text)?;
+    let machines: Vec<&Document> = members.iter().map(|member| &member.document).collect();
+    let verdict = file::check(&new, label.as_ref(), &machines, args.force);
+    if verdict == Err(file::Refusal::Spent) && !args.dry_run {
+        // The last run may have been interrupted just before this step.
+        update_context(global, &new.machine_ca, Phase::Drop)?;
+    }
+    verdict.with_context(|| name.clone())?;
+    let is_chosen =
+        |all: Vec<Signer>| Signer::value_variants().iter().all(|one| all.contains(one) == args.only.contains(one));
+    let agrees = args.only.is_empty() || replaced(&new, label.as_ref()).map_or(!args.force, is_chosen);
+    ensure!(agrees, "{name} was not made for these signers: leave out --only, or name a new file with --secrets");
+    Ok((new, label))
+}
+
+/// Lists the signers that a rotation replaces; `None` if its file does not say.
+fn replaced(new: &Secrets, label: Option<&Label>) -> Option<Vec<Signer>> {
+    let old = &label.filter(|label| label.purpose == Purpose::Rotation)?.replaces;
+    let all = Signer::value_variants().iter().zip(new.signers());
+    Some(all.filter(|(_, digest)| !old.contains(digest)).map(|(signer, _)| *signer).collect())
+}
+
+fn action(until: Phase, signers: Option<Vec<Signer>>, members: &[Member]) -> String {
+    let name = |signer: &Signer| Some(signer.to_possible_value()?.get_name().to_owned());
+    let list = |all: Vec<Signer>| format!(" ({})", all.iter().filter_map(name).collect::<Vec<_>>().join(", "));
+    let signers = signers.map(list).unwrap_or_default();
+    let machines = members.iter().map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
+    match until {
+        Phase::Trust => format!("make {machines} trust new authorities{signers}"),
+        Phase::Issue => format!("make {machines} sign with new authorities{signers}"),
+        Phase::Drop => format!("make {machines} refuse all credentials from the old authorities{signers}"),
+    }
+}
+
+fn save(file: &Path, text: &str) -> anyhow::Result<()> {
+    let write = |mut out: std::fs::File| out.write_all(text.as_bytes()).and_then(|()| out.sync_all());
+    create_new_secret(file).and_then(write).with_context(|| file.display().to_string())?;
+    println!("saved the new secrets in {}", file.display());
+    Ok(())
+}
+
+/// Generates the secrets of a rotation that begins.
+fn new_secrets(args: &RotateCa, members: &[Member]) -> anyhow::Result<(Secrets, Option<Label>)> {
+    let file = args.secrets.display();
+    if let Some(member) = members.iter().find(|member| member.document.is_rotating()) {
+        bail!("{} is in a rotation, but {file} does not exist: name that rotation's file with --secrets", member.name);
+    }
+    let mut new = members.iter().find_map(|member| member.secrets.clone()).context("there is no control plane")?;
+    let replaces = new.signers().into();
+    let fresh = gen_config::new_secrets()?;
+    let is_chosen = |signer| args.only.is_empty() || args.only.contains(&signer);
+    for (signer, old, fresh) in [
+        (Signer::Machine, &mut new.machine_ca, fresh.machine_ca),
+        (Signer::Kubernetes, &mut new.cluster_ca, fresh.cluster_ca),
+        (Signer::Store, &mut new.etcd_ca, fresh.etcd_ca),
+    ] {
+        if is_chosen(signer) {
+            *old = fresh;
+        }
+    }
+    if is_chosen(Signer::ServiceAccount) {
+        new.service_account_key = fresh.service_account_key;
+    }
+    let cluster = members.iter().find_map(|member| member.document.cluster_identity()).unwrap_or_default();
+    let label = Label { replaces, ..gen_config::label(Purpose::Rotation, &cluster.name, &new) };
+    Ok((new, Some(label)))
+}
+
+/// Sends even an empty patch, because the answer shows that what an interrupted run has sent is in effect.
+async fn apply(member: &Member, credentials: &Credentials, patch: Option<String>) -> anyhow::Result<()> {
+    let patches = vec![ConfigPatch { name: "rotate-ca".to_owned(), text: patch.unwrap_or_else(|| "{}".to_owned()) }];
+    let request = ApplyConfigRequest { patches, mode: ApplyMode::NoReboot.into(), ..ApplyConfigRequest::default() };
+    credentials.open(&member.address).await?.apply_config(request).await?;
+    Ok(())
+}
+
+async fn wait_until_healthy(
+    member: &Member,
+    credentials: &Credentials,
+    phase: Phase,
+    timeout: Duration,
+) -> anyhow::Result<()> {
+    let look = async || {
+        let mut client = credentials.open(&member.address).await?;
+        if member.secrets.is_some() {
+            require_all_up(&client.store_members(StoreRequest {}).await?.into_inner().members)?;
+        }
+        let checks = client.health(HealthRequest {}).await?.into_inner().checks;
+        match checks.iter().find(|check| is_in_the_way(check, phase)) {
+            Some(check) => bail!("{}: {}", check.name, check.reason),
+            None => anyhow::Ok(()),
+        }
+    };
+    let end = Instant::now() + timeout;
+    while let Err(error) = look().await {
+        if Instant::now() >= end {
+            return Err(error.context(format!("{} is not ready (repair the cause and run this again)", member.address)));
+        }
+        tokio::time::sleep(RETRY_AFTER).await;
+    }
+    Ok(())
+}
+
+fn require_all_up(store: &[StoreMember]) -> anyhow::Result<()> {
+    match store.iter().find(|member| !member.healthy) {
+        Some(StoreMember { id, name, .. }) => {
+            bail!("the store's member {id:x} on {name} is down, and a rotation restarts the others: start or remove it")
+        }
+        None => Ok(()),
+    }
+}
+
+fn is_in_the_way(check: &HealthCheck, phase: Phase) -> bool {
+    match check.status() {
+        HealthStatus::Ok => false,
+        // Certificates from the previous CA are a warning.
+        HealthStatus::Warning => check.name == "certificates" && phase >= Phase::Issue,
+        HealthStatus::Failed | HealthStatus::Unspecified => CHECKS.contains(&check.name.as_str()),
+    }
+}
+
+/// Gives the context what the phase after `completed` needs. All machines trust the new CA by now.
+fn update_context(global: &Global, new: &Authority, completed: Phase) -> anyhow::Result<()> {
+    let old = context::load(global)?;
+    let trusted = match completed {
+        Phase::Drop => new.cert.clone(),
+        _ if old.ca.contains(&new.cert) => old.ca.clone(),
+        _ => machine_config::pem_bundle(&new.cert, std::slice::from_ref(&old.ca)),
+    };
+    let identity = if pki::is_issued_by(&old.crt, &new.cert) {
+        Issued { cert_pem: old.crt.clone(), key_pem: old.key }
+    } else {
+        reissue(&old.crt, new)?
+    };
+    if trusted != old.ca || identity.cert_pem != old.crt {
+        let (path, text) = context::renewed(global, &trusted, &identity)?;
+        super::credentials::replace(&path, &text).with_context(|| path.display().to_string())?;
+        println!("  updated {}", path.display());
+    }
+    Ok(())
+}
+
+/// Repeats the name, the roles and the end of a certificate, for a new key and from another CA.
+fn reissue(certificate: &str, ca: &Authority) -> Result<Issued, pki::Error> {
+    let (CertInfo { common_name, organizations, not_after, .. }, key) =
+        (CertInfo::from_pem(certificate)?, KeyPair::generate()?);
+    let requested = Requested { common_name, organizations, ..Requested::from_pem(&pki::csr(&key, "")?)? };
+    let uses = Uses { digital_signature: true, client_auth: true, ..Uses::default() };
+    let cert_pem = Ca::from_pem(&ca.cert, &ca.key)?.grant(&requested, uses, not_after)?;
+    Ok(Issued { cert_pem, key_pem: key.private_pem().to_owned() })
+}

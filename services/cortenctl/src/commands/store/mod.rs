@@ -1,0 +1,190 @@
+//! store: the cluster store's members, their state, and its snapshots.
+
+mod restore;
+mod snapshots;
+
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+use machine_api::v1::{
+    StoreAlarmsRequest, StoreMember, StoreMoveLeaderRequest, StoreRemoveMemberRequest, StoreRequest,
+};
+
+use crate::connect::{self, Client};
+use crate::machines::Machines;
+use crate::output::{self, Output};
+use crate::{Global, confirm};
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Store {
+    /// List the members of the store
+    Members {
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Remove a member whose machine is gone, and delete its Node
+    RemoveMember {
+        /// Name or ID of the member, as shown by `members`
+        member: String,
+    },
+    /// Show the status of each member
+    Status {
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Save a snapshot of the store to a file
+    Snapshot {
+        /// Path to write to; must not exist
+        file: PathBuf,
+    },
+    /// List the scheduled snapshots, and the data that restores have set aside
+    Backups {
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Download a scheduled snapshot, even while the store is down
+    Fetch {
+        /// Name of the snapshot, as shown by `backups` [default: the newest]
+        name: Option<String>,
+        /// Path to write to; must not exist [default: the snapshot's name]
+        #[arg(short, long, value_name = "FILE")]
+        output: Option<PathBuf>,
+    },
+    /// Restore the store from a snapshot, with this machine as its only member
+    Restore {
+        /// Path to the snapshot file
+        file: PathBuf,
+        /// Accept a snapshot of another cluster, or one whose encryption keys the machine lacks
+        #[arg(long)]
+        force: bool,
+    },
+    /// Bring back the data that a restore has replaced, with this machine as the only member
+    UndoRestore {
+        /// Name of the data, as shown by `backups` [default: that from before the last restore]
+        name: Option<String>,
+    },
+    /// Defragment the store to reclaim disk space
+    Defrag,
+    /// List or disarm active alarms
+    Alarm {
+        #[arg(value_enum, default_value = "list")]
+        action: Alarm,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Transfer leadership to another member; must be sent to the current leader
+    MoveLeader {
+        /// ID of the new leader, as shown by `members`
+        #[arg(value_parser = id)]
+        to: u64,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Alarm {
+    List,
+    Disarm,
+}
+
+fn id(text: &str) -> Result<u64, String> {
+    u64::from_str_radix(text, 16).map_err(|_| format!("{text:?} is not a hexadecimal member ID"))
+}
+
+pub(crate) async fn run(args: Store, global: &Global) -> anyhow::Result<()> {
+    match args {
+        Store::Members { output } => members(output, global).await,
+        Store::RemoveMember { member } => remove_member(&member, global).await,
+        Store::Status { output } => status(output, global).await,
+        Store::Snapshot { file } => snapshots::take(&file, global).await,
+        Store::Backups { output } => snapshots::list(output, global).await,
+        Store::Fetch { name, output } => snapshots::fetch(name.as_deref(), output, global).await,
+        Store::Restore { file, force } => restore::from_snapshot(&file, force, global).await,
+        Store::UndoRestore { name } => restore::undo(name.as_deref(), global).await,
+        Store::Defrag => {
+            let work = async |node: &str, mut client: Client| {
+                client.store_defragment(StoreRequest {}).await?;
+                println!("{node}: defragmented");
+                Ok(())
+            };
+            Machines::of_control_plane(global)?.each(work).await.1
+        }
+        Store::Alarm { action, output } => {
+            let mut client = connect::control_plane(global).await?;
+            let request = StoreAlarmsRequest { clear: action == Alarm::Disarm };
+            let alarms = client.store_alarms(request).await?.into_inner().alarms;
+            let rows: Vec<_> = alarms.iter().map(|alarm| alarm.splitn(2, ' ').map(str::to_owned).collect()).collect();
+            output::print(output, &["ID", "ALARM"], &rows)
+        }
+        Store::MoveLeader { to } => {
+            connect::control_plane(global).await?.store_move_leader(StoreMoveLeaderRequest { to }).await?;
+            println!("leadership transferred to {to:x}");
+            Ok(())
+        }
+    }
+}
+
+fn member_row(member: StoreMember) -> Vec<String> {
+    let name = if member.name.is_empty() { "(not started)".to_owned() } else { member.name };
+    let votes = if member.learner { "no" } else { "yes" };
+    let healthy = if member.healthy { "yes" } else { "no" };
+    let (peer_urls, client_urls) = (member.peer_urls.join(","), member.client_urls.join(","));
+    vec![format!("{:x}", member.id), name, votes.into(), healthy.into(), peer_urls, client_urls]
+}
+
+async fn members(output: Output, global: &Global) -> anyhow::Result<()> {
+    let list = connect::control_plane(global).await?.store_members(StoreRequest {}).await?.into_inner().members;
+    let rows: Vec<_> = list.into_iter().map(member_row).collect();
+    output::print(output, &["ID", "NAME", "VOTES", "HEALTHY", "PEER URLS", "CLIENT URLS"], &rows)
+}
+
+async fn status(output: Output, global: &Global) -> anyhow::Result<()> {
+    let mut rows = Vec::new();
+    let work = async |_: &str, mut client: Client| Ok(client.store_status(StoreRequest {}).await?.into_inner());
+    let (members, outcome) = Machines::of_control_plane(global)?.each(work).await;
+    for (node, s) in members {
+        let role = if s.learner {
+            "learner"
+        } else if s.leader == s.id {
+            "leader"
+        } else {
+            "follower"
+        };
+        let numbers = [s.term, s.applied_index].map(|number| number.to_string());
+        let [term, index] = numbers;
+        let (revision, size) = (s.revision.to_string(), s.size_bytes.to_string());
+        rows.push(vec![node, format!("{:x}", s.id), role.into(), term, index, revision, size, s.errors.join("; ")]);
+    }
+    let heading = ["NODE", "ID", "ROLE", "TERM", "APPLIED INDEX", "REVISION", "SIZE BYTES", "ERRORS"];
+    output::print(output, &heading, &rows)?;
+    outcome
+}
+
+/// Removes by its ID the member that the user has agreed to.
+async fn remove_member(text: &str, global: &Global) -> anyhow::Result<()> {
+    let mut client = connect::control_plane(global).await?;
+    let members = client.store_members(StoreRequest {}).await?.into_inner().members;
+    let by_id = members.iter().find(|member| format!("{:x}", member.id) == text);
+    let member = by_id.or_else(|| members.iter().find(|member| !text.is_empty() && member.name == text));
+    let member = member.with_context(|| format!("the store has no member {text:?}: see cortenctl store members"))?;
+    let id = format!("{:x}", member.id);
+    let state = if member.healthy { "is running and healthy" } else { "is not healthy" };
+    let action =
+        format!("shut out {} (member {id}, which {state}) until it is reset, and delete its Node", member.name);
+    confirm::ask_in_cluster(global, &action)?;
+    let removed = client.store_remove_member(StoreRemoveMemberRequest { member: id }).await?.into_inner();
+    println!("removed member {:x} at {}", removed.id, removed.peer_urls.join(","));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_are_named_by_their_ids_in_hexadecimal() {
+        let row = member_row(StoreMember { id: 0xbeef, learner: true, ..StoreMember::default() });
+        assert_eq!(row[..3], ["beef", "(not started)", "no"]);
+        assert_eq!(id(&row[0]), Ok(0xbeef));
+        assert!(id("m0").is_err());
+    }
+}

@@ -1,0 +1,124 @@
+//! store restore and store undo-restore.
+
+use std::path::Path;
+
+use anyhow::{Context as _, bail, ensure};
+use machine_api::v1::{Data, GetConfigRequest, StoreBackup, StoreBackupsRequest};
+use machine_config::{ClusterIdentity, Document, Label};
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use crate::connect::Client;
+use crate::machines::Machines;
+use crate::{Global, confirm, labels};
+
+/// The beginning of a snapshot, in which its label is looked for.
+const HEAD_BYTES: u64 = 64 << 10;
+
+pub(super) async fn from_snapshot(file: &Path, force: bool, global: &Global) -> anyhow::Result<()> {
+    let name = || file.display().to_string();
+    // It is read only once, since it may be a pipe.
+    let mut source = tokio::fs::File::open(file).await.with_context(name)?;
+    let mut head = Vec::new();
+    (&mut source).take(HEAD_BYTES).read_to_end(&mut head).await.with_context(name)?;
+    let label = label_of(&head);
+    eprintln!("{}", labels::describe(file, label.as_ref()));
+
+    let (machine, mut client) = Machines::of_control_plane(global)?.identify_one().await?;
+    let config = Document::read("config", &client.get_config(GetConfigRequest {}).await?.into_inner().running)?;
+    ensure!(config.tree()["machine"]["type"] != "worker", "{machine} has no store: name a control-plane machine");
+    let own = config.cluster_identity().context("the machine's configuration names no cluster")?;
+    if let Some(objection) = label.and_then(|label| objection(&label.cluster, &own)) {
+        ensure!(force, "{}: {objection} (--force restores it anyway)", name());
+        eprintln!("cortenctl: {}: {objection}", name());
+    }
+    confirm::ask_in_cluster(global, &action(&machine, &format!("those in {}", name())))?;
+    println!("{}", send(client, head.as_slice().chain(source)).await?);
+    Ok(())
+}
+
+pub(super) async fn undo(name: Option<&str>, global: &Global) -> anyhow::Result<()> {
+    let (machine, mut client) = Machines::of_control_plane(global)?.identify_one().await?;
+    let kept = client.store_backups(StoreBackupsRequest { set_aside_only: true }).await?.into_inner().set_aside;
+    let backup = choose(&kept, name).with_context(|| machine.clone())?;
+    confirm::ask_in_cluster(global, &action(&machine, &format!("those of {}", labels::dated(&backup.time))))?;
+    println!("{}", client.store_undo_restore(backup.clone()).await?.into_inner().message);
+    Ok(())
+}
+
+fn action(machine: &str, objects: &str) -> String {
+    format!(
+        "replace all objects by {objects}, stop the pods that are not among them, and found a new store on {machine}"
+    )
+}
+
+fn label_of(head: &[u8]) -> Option<Label> {
+    let mut archive = tar::Archive::new(head);
+    let first = archive.entries().ok()?.next()?.ok().filter(|first| *first.path_bytes() == *Label::ENTRY.as_bytes())?;
+    Label::find(&std::io::read_to_string(first).ok()?)
+}
+
+fn objection(snapshot: &ClusterIdentity, own: &ClusterIdentity) -> Option<String> {
+    if !snapshot.is_same(own) {
+        return Some(format!("it belongs to another cluster than {} (CA {})", own.name, own.authority));
+    }
+    let is_unreadable = !snapshot.keys.is_empty() && !snapshot.shares_a_key_with(own);
+    is_unreadable.then(|| "the machine has none of its encryption keys, so its Secrets would be unreadable".to_owned())
+}
+
+/// Without a name, a second run must neither bring the mistake back nor go further into the past.
+fn choose<'a>(kept: &'a [StoreBackup], name: Option<&str>) -> anyhow::Result<&'a StoreBackup> {
+    const HINT: &str = "`cortenctl store backups` lists the data that can be named";
+    match (name, kept.last()) {
+        (Some(name), _) => {
+            kept.iter().find(|one| one.name == name).with_context(|| format!("no data was set aside as {name}; {HINT}"))
+        }
+        (None, None) => bail!("no restore has set any data aside"),
+        (None, Some(last)) if last.name.starts_with("undone-") => bail!("the last restore is undone already; {HINT}"),
+        (None, Some(last)) => Ok(last),
+    }
+}
+
+async fn send(mut client: Client, mut source: impl AsyncRead + Unpin) -> anyhow::Result<String> {
+    let (sender, receiver) = mpsc::channel(4);
+    let feeding = async move {
+        loop {
+            let mut bytes = vec![0; machine_api::CHUNK];
+            let n = source.read(&mut bytes).await?;
+            bytes.truncate(n);
+            // A closed channel means that the RPC has failed; its error has the reason.
+            if n == 0 || sender.send(Data { bytes }).await.is_err() {
+                return Ok::<(), std::io::Error>(());
+            }
+        }
+    };
+    let (fed, response) = tokio::join!(feeding, client.store_restore(ReceiverStream::new(receiver)));
+    let message = response?.into_inner().message;
+    fed?;
+    Ok(message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_needs_its_cluster_and_one_of_its_keys() {
+        let identity = |authority: &str, keys: &str| ClusterIdentity {
+            name: "demo".to_owned(),
+            authority: authority.to_owned(),
+            keys: keys.chars().map(String::from).collect(),
+        };
+        for (authority, keys, part) in [
+            ("own", "", None),
+            ("rotated", "ab", None),
+            ("own", "a", Some("unreadable")),
+            ("other", "a", Some("another")),
+        ] {
+            let found = objection(&identity(authority, keys), &identity("own", "bc"));
+            assert_eq!(found.is_some(), part.is_some(), "{authority} {keys}");
+            assert!(found.unwrap_or_default().contains(part.unwrap_or_default()), "{authority} {keys}");
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Tells people what a file is, by its label.
+
+use std::path::Path;
+
+use jiff::Timestamp;
+use machine_config::{Label, Purpose};
+
+use crate::output::printable;
+
+/// Returns a sentence with the purpose, cluster and age of a file.
+pub(crate) fn describe(file: &Path, label: Option<&Label>) -> String {
+    let Some(label) = label else { return format!("{} does not name its cluster or its age", file.display()) };
+    let (content, verb) = match label.purpose {
+        Purpose::Configuration => ("a machine configuration", "with secrets from"),
+        Purpose::Secrets => ("the secrets", "from"),
+        Purpose::Rotation => ("the new secrets for a rotation", "from"),
+        Purpose::Snapshot => ("a snapshot", "from"),
+        Purpose::UpgradeKey => ("a key that signs upgrades", "from"),
+    };
+    let cluster = match (label.cluster.name.as_str(), label.cluster.authority.as_str()) {
+        ("", "") => String::new(),
+        ("", authority) => format!(" of the cluster with CA {authority}"),
+        (name, authority) => format!(" of cluster {name} (CA {authority})"),
+    };
+    printable(&format!("{} holds {content}{cluster}, {verb} {}", file.display(), dated(&label.created)))
+}
+
+/// Prints the label of a file's text, if it has one, and returns it.
+pub(crate) fn announce(file: &Path, text: &str) -> Option<Label> {
+    Label::find(text).inspect(|label| eprintln!("{}", describe(file, Some(label))))
+}
+
+/// Adds its age to a time in RFC 3339 format.
+pub(crate) fn dated(time: &str) -> String {
+    match time.parse::<Timestamp>() {
+        Ok(then) => format!("{time} ({})", age(Timestamp::now().duration_since(then).as_mins())),
+        Err(_) => time.to_owned(),
+    }
+}
+
+fn age(minutes: i64) -> String {
+    match minutes {
+        ..0 => "in the future".to_owned(),
+        0..2 => "just now".to_owned(),
+        2..120 => format!("{minutes} minutes ago"),
+        120..2880 => format!("{} hours ago", minutes / 60),
+        _ => format!("{} days ago", minutes / 1440),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_age_has_a_fitting_unit() {
+        let expected = ["in the future", "just now", "119 minutes ago", "47 hours ago", "2 days ago"];
+        assert_eq!([-1, 1, 119, 2879, 2880].map(super::age), expected);
+    }
+}

@@ -1,0 +1,174 @@
+//! The Secrets and ConfigMaps that are watched by name. Their size is known only once they are read, so a namespace
+//! gets a few at a time until it has used up its budget.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use apimachinery::meta;
+use client::{Client, Informer, InformerParams, resource};
+use gateway_class::budget::Budgets;
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::{Caches, Watched, trim, wait_for_lists};
+use crate::cluster::Reference;
+use crate::model::Certificate;
+
+/// The watches on one connection, which the API server limits to 1000 requests.
+const PER_CONNECTION: usize = 500;
+const PER_NAMESPACE: usize = 2000;
+const TOTAL: usize = 10_000;
+/// The objects of one namespace that are fetched side by side.
+const BATCH: usize = 16;
+
+pub struct Referents {
+    kubeconfig: PathBuf,
+    clients: Vec<Arc<Client>>,
+    pub watched: BTreeMap<Reference, WatchedReferent>,
+    /// Those that are wanted, but beyond a limit.
+    pub set_aside: BTreeSet<Reference>,
+}
+
+pub struct WatchedReferent {
+    watched: Watched,
+    /// Counts as a user of its connection.
+    _client: Arc<Client>,
+    /// The last version that was parsed, and its content.
+    parsed: Mutex<(String, Option<Arc<Certificate>>)>,
+}
+
+impl WatchedReferent {
+    pub fn object(&self) -> Option<Arc<Value>> {
+        self.watched.informer.iter().next()
+    }
+
+    pub fn certificate(&self) -> Option<Arc<Certificate>> {
+        let secret = self.object()?;
+        let mut parsed = self.parsed.lock();
+        if parsed.0 != meta::resource_version(&secret) {
+            *parsed = (meta::resource_version(&secret).to_owned(), Certificate::from_secret(&secret).map(Arc::new));
+        }
+        parsed.1.clone()
+    }
+
+    /// Estimates its bytes, as text and parsed.
+    fn size(&self) -> usize {
+        let object = self.object().unwrap_or_default();
+        let entries = object["data"].as_object().into_iter().flatten();
+        entries.map(|(key, text)| 128 + 2 * (key.len() + text.as_str().map_or(0, str::len))).sum()
+    }
+}
+
+/// The watches of one namespace.
+#[derive(Default)]
+struct Usage {
+    count: usize,
+    loading: usize,
+    bytes: usize,
+}
+
+impl Referents {
+    pub fn new(kubeconfig: PathBuf) -> Referents {
+        Referents { kubeconfig, clients: Vec::new(), watched: BTreeMap::new(), set_aside: BTreeSet::new() }
+    }
+
+    /// Drops the largest objects of the namespaces that are over budget. The one that crosses the limit stays, or
+    /// there would seem to be room to fetch it again.
+    fn shed(&mut self, budgets: &Budgets) -> BTreeMap<String, Usage> {
+        let mut all = Vec::from_iter(std::mem::take(&mut self.watched));
+        all.sort_by_cached_key(|(_, referent)| referent.size());
+        let mut usages: BTreeMap<String, Usage> = BTreeMap::new();
+        for (reference, referent) in all {
+            let (_, (namespace, _)) = &reference;
+            let usage = usages.entry(namespace.clone()).or_default();
+            if usage.bytes < budgets.of(namespace) {
+                usage.count += 1;
+                usage.loading += usize::from(!referent.watched.informer.is_synced());
+                usage.bytes += referent.size();
+                self.watched.insert(reference, referent);
+            }
+        }
+        usages
+    }
+
+    /// Finds a connection with room for another watch.
+    fn client(&mut self) -> Option<Arc<Client>> {
+        let has_room = |client: &Arc<Client>| Arc::strong_count(client) <= PER_CONNECTION;
+        if !self.clients.iter().any(has_room) {
+            let client = Client::from_kubeconfig(&self.kubeconfig);
+            self.clients.push(Arc::new(client.inspect_err(|error| warn!(%error, "cannot watch Secrets")).ok()?));
+        }
+        self.clients.iter().find(|client| has_room(client)).cloned()
+    }
+}
+
+impl Caches {
+    /// Watches these objects and no others, and waits for them until `deadline`. Returns true if some are new or set
+    /// aside, in which case [`Caches::changed`] returns too.
+    pub async fn watch_referents(
+        &mut self,
+        wanted: &BTreeSet<Reference>,
+        budgets: &Budgets,
+        deadline: Instant,
+    ) -> bool {
+        self.referents.watched.retain(|reference, _| wanted.contains(reference));
+        let set_aside = std::mem::take(&mut self.referents.set_aside);
+        let mut has_changed = false;
+        loop {
+            let started = self.start_batch(wanted, budgets);
+            has_changed |= !started.is_empty();
+            wait_for_lists(&started, deadline).await;
+            if started.is_empty() || Instant::now() >= deadline {
+                break;
+            }
+        }
+        if set_aside != self.referents.set_aside {
+            has_changed = true;
+            let _ = self.sender.send(super::Event::Other);
+        }
+        has_changed
+    }
+
+    fn start_batch(&mut self, wanted: &BTreeSet<Reference>, budgets: &Budgets) -> Vec<Informer> {
+        let mut usages = self.referents.shed(budgets);
+        let mut started = Vec::new();
+        self.referents.set_aside.clear();
+        for reference @ (_, (namespace, name)) in wanted {
+            // An Ingress can name anything, including text that would change the selector's meaning.
+            let is_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
+            if !is_name || name.is_empty() || self.referents.watched.contains_key(reference) {
+                continue;
+            }
+            let usage = usages.entry(namespace.clone()).or_default();
+            if usage.bytes >= budgets.of(namespace)
+                || usage.count >= PER_NAMESPACE
+                || self.referents.watched.len() >= TOTAL
+            {
+                self.referents.set_aside.insert(reference.clone());
+            } else if usage.loading < BATCH {
+                started.extend(self.start_referent(reference));
+                usage.count += 1;
+                usage.loading += 1;
+            }
+        }
+        started
+    }
+
+    fn start_referent(&mut self, reference @ (referent, (namespace, name)): &Reference) -> Option<Informer> {
+        let client = self.referents.client()?;
+        // The API server demands the type, so that a reference cannot expose a Secret of another sort.
+        let (resource, field_selector) = match referent.secret_type() {
+            Some(kind) => (resource::SECRETS, format!("metadata.name={name},type={kind}")),
+            None => (resource::CONFIGMAPS, format!("metadata.name={name}")),
+        };
+        let params = InformerParams { namespace: Some(namespace.clone()), field_selector, ..trim::params(resource) };
+        let watched = self.watch(&client, resource, params);
+        let informer = watched.informer.clone();
+        let referent = WatchedReferent { watched, _client: client, parsed: Mutex::default() };
+        self.referents.watched.insert(reference.clone(), referent);
+        Some(informer)
+    }
+}

@@ -1,0 +1,110 @@
+//! Holds each namespace to its budget: for its objects of each kind, and for all that they refer to.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use apimachinery::{meta, tree};
+use gateway_class::{budget, claims};
+use serde_json::Value;
+
+use super::{Compiler, Problem, problem};
+use crate::cluster::{identity, oldest_first, select, seniority};
+
+/// The price in bytes of work that takes about as long as decoding that many.
+pub(super) const COMPARISON: usize = 64;
+/// The field that marks an object as set aside. It lists the hosts of an Ingress.
+const SET_ASIDE: &str = "setAside";
+
+/// The oldest objects of one kind and namespace that fit in the budget.
+#[derive(Default)]
+struct Oldest {
+    /// By seniority, with their weights.
+    kept: BTreeMap<String, (Arc<Value>, usize)>,
+    weight: usize,
+    /// The oldest that did not fit. No younger one is kept, so the order of arrival does not matter.
+    cutoff: Option<String>,
+}
+
+impl Oldest {
+    fn pop_excess(&mut self, limit: usize) -> Option<Arc<Value>> {
+        let youngest = self.kept.last_entry()?;
+        if self.cutoff.as_ref().is_none_or(|cutoff| youngest.key() < cutoff) {
+            if self.weight <= limit {
+                return None;
+            }
+            self.cutoff = Some(youngest.key().clone());
+        }
+        let (object, weight) = youngest.remove();
+        self.weight -= weight;
+        Some(object)
+    }
+}
+
+impl Compiler<'_> {
+    /// Lists the objects of a kind, the oldest first. Those beyond the budget keep only what their [`refusal`] needs.
+    pub(super) fn within_budget(&self, kind: &str) -> Vec<Arc<Value>> {
+        let mut namespaces: BTreeMap<String, Oldest> = BTreeMap::new();
+        let mut objects = Vec::new();
+        for object in self.cluster.iter(kind, None) {
+            let namespace = meta::namespace(&object);
+            // The API server refuses what is over budget. The margin is for writes that it has judged side by side.
+            let limit = self.out.budgets.of_kind(namespace, kind).map_or(usize::MAX, |limit| limit + limit / 2);
+            let oldest = namespaces.entry(namespace.to_owned()).or_default();
+            let weight = budget::weigh(&object);
+            oldest.weight += weight;
+            oldest.kept.insert(seniority(&object), (object, weight));
+            objects.extend(std::iter::from_fn(|| oldest.pop_excess(limit)).map(|excess| set_aside(&excess)));
+        }
+        objects.extend(namespaces.into_values().flat_map(|oldest| oldest.kept.into_values()).map(|(object, _)| object));
+        oldest_first(objects)
+    }
+
+    /// Counts the cost of a reference. A cost of zero asks whether any budget is left.
+    pub(super) fn charge(&mut self, from: &Value, bytes: usize) -> Result<(), Problem> {
+        if self.meter.charge(meta::namespace(from), bytes) {
+            Ok(())
+        } else {
+            Err(exceeded("backends and other references"))
+        }
+    }
+}
+
+fn set_aside(object: &Value) -> Arc<Value> {
+    let mut rest = identity(object);
+    rest["status"] = object["status"].clone();
+    rest["spec"] = select(&object["spec"], &["gatewayClassName", "parentRefs"]);
+    rest["spec"]["ingressClassName"] = gateway_class::named_class(object).into();
+    rest[SET_ASIDE] = Vec::from_iter(claims::names(object)).join(" ").into();
+    Arc::new(rest)
+}
+
+pub(super) fn exceeded(things: &str) -> Problem {
+    problem(budget::REASON, budget::exceeded(things))
+}
+
+/// Returns the problem of an object that is set aside.
+pub(super) fn refusal(object: &Value) -> Option<Problem> {
+    object.get(SET_ASIDE).map(|_| exceeded(&format!("{} objects", meta::kind(object))))
+}
+
+/// The hosts of the Ingresses that are set aside, and their wildcards without the star, by namespace.
+#[derive(Default)]
+pub(super) struct UnservedHosts<'a>(BTreeMap<&'a str, BTreeSet<&'a str>>);
+
+impl<'a> UnservedHosts<'a> {
+    pub(super) fn add(&mut self, ingress: &'a Value) {
+        for host in ingress[SET_ASIDE].as_str().into_iter().flat_map(|hosts| hosts.split(' ')) {
+            let wildcard = host.find('.').map_or("", |dot| &host[dot..]);
+            self.0.entry(meta::namespace(ingress)).or_default().extend([host, wildcard]);
+        }
+    }
+
+    /// Tells whether an Ingress would get requests that one of its namespace's unserved ones may restrict.
+    pub(super) fn fall_to(&self, ingress: &Value) -> bool {
+        self.0.get(meta::namespace(ingress)).is_some_and(|hosts| {
+            tree::has(&ingress["spec"], "defaultBackend")
+                || tree::items(ingress, &["spec", "rules"]).iter().any(|rule| tree::str_at(rule, &["host"]).is_empty())
+                || claims::names(ingress).iter().any(|name| hosts.contains(name.trim_start_matches('*')))
+        })
+    }
+}

@@ -1,0 +1,54 @@
+//! The ReferenceGrants, by which a namespace lets the objects of another refer to its own.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use apimachinery::{meta, tree};
+use serde_json::Value;
+
+use super::budget::{COMPARISON, refusal};
+use super::{Compiler, Problem, problem};
+use crate::cluster::GROUP;
+
+/// By their namespace, and the kind and the namespace that they permit.
+pub(super) type Grants = BTreeMap<[String; 3], Vec<Arc<Value>>>;
+
+impl Compiler<'_> {
+    pub(super) fn index_grants(&mut self) {
+        for grant in self.within_budget("ReferenceGrant") {
+            if let Some(problem) = refusal(&grant) {
+                self.warn(&grant, problem);
+            }
+            for from in tree::items(&grant, &["spec", "from"]).iter().filter(|from| from["group"] == GROUP) {
+                let key = [meta::namespace(&grant), tree::str_at(from, &["kind"]), tree::str_at(from, &["namespace"])];
+                self.grants.entry(key.map(str::to_owned)).or_default().push(Arc::clone(&grant));
+            }
+        }
+    }
+
+    /// Returns the namespace of a reference to a core object, provided that `from` may refer to it.
+    pub(super) fn permitted<'r>(
+        &mut self,
+        from: &'r Value,
+        kind: &str,
+        reference: &'r Value,
+    ) -> Result<&'r str, Problem> {
+        let own = meta::namespace(from);
+        let namespace = reference["namespace"].as_str().unwrap_or(own);
+        if namespace == own {
+            return Ok(own);
+        }
+        self.charge(from, 0)?;
+        let name = tree::str_at(reference, &["name"]);
+        let grants = self.grants.get(&[namespace, meta::kind(from), own].map(str::to_owned));
+        let mut targets = grants.into_iter().flatten().flat_map(|grant| tree::items(grant, &["spec", "to"]));
+        let cost = targets.clone().count() * COMPARISON;
+        let is_granted =
+            targets.any(|to| to["group"] == "" && to["kind"] == kind && (to["name"].is_null() || to["name"] == name));
+        self.charge(from, cost)?;
+        if is_granted {
+            return Ok(namespace);
+        }
+        Err(problem("RefNotPermitted", format!("no ReferenceGrant permits the reference to {kind} {namespace}/{name}")))
+    }
+}

@@ -1,0 +1,61 @@
+//! A namespace that is over its budget loses its own routes, and no others.
+
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
+use super::cases::run;
+use super::rig::Rig;
+use super::world::CA;
+use crate::compile::{Memos, compile};
+
+fn many(count: usize, one: &str) -> String {
+    (0..count).map(|number| one.replace('#', &number.to_string())).collect::<Vec<_>>().join(", ")
+}
+
+#[tokio::test]
+async fn only_the_namespace_that_is_over_budget_fails() {
+    let backend = "backend: {service: {name: b, port: {number: 80}}}";
+    let text = include_str!("cases/budgets.txt")
+        .replace("PATHS", &many(600, &format!("{{pathType: Prefix, path: /p#, {backend}}}")))
+        .replace("PATTERNS", &many(100, &format!("{{pathType: Prefix, path: '/p#/(.*)', {backend}}}")))
+        .replace("MATCHES", &many(1200, "{path: {value: /m#}}"))
+        .replace("LISTENERS", &many(30, "{name: l#, port: 1#, protocol: HTTP}"))
+        .replace("PORTS", &many(2000, "{port: 1#}"))
+        .replace("LONG", &"a".repeat(20_000));
+    run(&text).await;
+}
+
+#[tokio::test]
+async fn a_secret_is_parsed_once_for_each_version_and_no_request_keeps_a_table() {
+    let mut rig = Rig::new().await;
+    let data = format!("ca.crt: '{}', auth: ''", STANDARD.encode(CA.cert_pem()));
+    let secret = format!("Secret edge/s {{metadata: {{}}, data: {{{data}}}}}");
+    rig.world.put(&secret);
+    rig.world.put_ingress(
+        "i corten a.test / Prefix a backend-protocol: HTTPS, proxy-ssl-secret: s, proxy-ssl-verify: 'on', \
+         auth-type: basic, auth-secret: s",
+    );
+    rig.route_to("raw").await;
+    let table = rig.settle().await.table;
+    let ports: Vec<_> = table.ports.values().map(Arc::downgrade).collect();
+    drop(table);
+    let _waiting = (rig.send("GET / HTTP/1.1\nHost: a.test\n\n").await, rig.accept().await);
+    rig.settle().await;
+    assert!(ports.iter().all(|port| port.upgrade().is_none()));
+
+    let mut memos = Memos::default();
+    let [first, same, changed] = [false, false, true].map(|changes| {
+        if changes {
+            rig.world.put(&secret);
+        }
+        let table = compile(&rig.world, false, "", &mut memos).table;
+        let port = table.ports.values().find(|port| port.is_tls).unwrap();
+        let rule = &port.listeners.matching("").next().unwrap().routes.matching("a.test").next().unwrap()[0].rule;
+        let credentials = rule.transport.tls.as_ref().unwrap().credentials.clone().unwrap();
+        (credentials, Arc::clone(&rule.policy.as_ref().unwrap().referents.users))
+    });
+    assert!(Arc::ptr_eq(&first.0, &same.0) && Arc::ptr_eq(&first.1, &same.1));
+    assert!(!Arc::ptr_eq(&first.0, &changed.0) && !Arc::ptr_eq(&first.1, &changed.1));
+}

@@ -1,0 +1,100 @@
+//! A client that takes too much loses its own connections, and keeps nobody out.
+
+use std::time::Duration;
+
+use http::Request;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::task::JoinSet;
+
+use super::rig::{Rig, assert_has, read_head, read_rest, soon, write};
+use crate::frontend::PRESENCE_PORT;
+
+const GET: &str = "GET / HTTP/1.1\nHost: a.test\n\n";
+
+/// Starts a proxy with 512 KiB and eight connections, whose time limits never end one.
+async fn rig() -> Rig {
+    let mut rig = Rig::with(|settings| {
+        settings.tick = Duration::from_secs(3600);
+        settings.memory = 512 << 10;
+        settings.connections = 8;
+    })
+    .await;
+    rig.route_to("raw").await;
+    rig
+}
+
+/// Has a client of another address wait for its answer during a flood, and another come afterwards.
+async fn others_outlast<T>(rig: &Rig, flood: impl Future<Output = T>) {
+    let connect = async |request| {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind((rig.ip, 0).into()).unwrap();
+        let mut stream = socket.connect(rig.address("edge/web", 80).unwrap()).await.unwrap();
+        write(&mut stream, request).await;
+        stream
+    };
+    let mut waiting = connect(GET).await;
+    let (mut backend, _) = rig.accept().await;
+    let _held = soon(flood).await;
+    assert_has(&read_head(&mut connect("GET / HTTP/1.1\n\n").await).await, &["400"]);
+    write(&mut backend, "HTTP/1.1 204 No Content\n\n").await;
+    assert_has(&read_head(&mut waiting).await, &["204"]);
+}
+
+#[tokio::test]
+async fn too_many_connections_or_unfinished_heads_are_closed() {
+    for (count, start) in [(8, String::new()), (5, format!("GET / HTTP/1.1\r\nA: {}", "a".repeat(60_000)))] {
+        let rig = rig().await;
+        others_outlast(&rig, async {
+            let mut flood = JoinSet::new();
+            for _ in 0..count {
+                let mut stream = rig.send("").await;
+                let _ = stream.write_all(start.as_bytes()).await;
+                flood.spawn(async move { stream.read_u8().await });
+            }
+            flood.join_next().await.unwrap().unwrap().unwrap_err();
+            flood
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn the_requests_of_an_http2_connection_count_together() {
+    let rig = rig().await;
+    others_outlast(&rig, async {
+        let (mut sender, connection) = h2::client::handshake(rig.send("").await).await.unwrap();
+        let request = Request::get("http://a.test/").body(()).unwrap();
+        let _answers: Vec<_> = (0..30).map(|_| sender.clone().send_request(request.clone(), true).unwrap()).collect();
+        let _ = connection.await;
+        assert!(sender.send_request(request, true).is_err());
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn clients_that_do_not_read_are_closed() {
+    let rig = rig().await;
+    others_outlast(&rig, async {
+        let mut flood = JoinSet::new();
+        for (client, (mut backend, _)) in
+            [(rig.send(GET).await, rig.accept().await), (rig.send(GET).await, rig.accept().await)]
+        {
+            flood.spawn(async move {
+                let _client = client;
+                write(&mut backend, "HTTP/1.1 200 OK\n\n").await;
+                tokio::io::copy(&mut tokio::io::repeat(0).take(1 << 28), &mut backend).await
+            });
+        }
+        flood.join_next().await.unwrap().unwrap().unwrap_err();
+        flood
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn nobody_stays_on_the_port_for_the_leader() {
+    let mut rig = Rig::with(|settings| settings.tick = Duration::from_millis(2)).await;
+    rig.settle().await;
+    assert_eq!(read_rest(&mut TcpStream::connect((rig.ip, PRESENCE_PORT)).await.unwrap()).await, "\n");
+}

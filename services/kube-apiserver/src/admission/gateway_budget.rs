@@ -1,0 +1,46 @@
+//! Refuses the Ingresses and the objects of Gateway API that exceed their namespace's budget. Not in upstream.
+//!
+//! Those of other controllers count too, since every gateway has to cache them. Concurrent writes can overshoot, so
+//! the gateway checks again.
+
+use gateway_class::budget::{self, Budgets};
+
+use super::{AdmissionFuture, AdmissionRequest, Plugin, current_cache, get_object};
+use crate::context::Context;
+
+pub struct GatewayBudget;
+
+impl Plugin for GatewayBudget {
+    fn name(&self) -> &'static str {
+        "GatewayBudget"
+    }
+
+    fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> AdmissionFuture<'a> {
+        Box::pin(async move {
+            let resource = request.resource;
+            let is_read = request.writes("networking.k8s.io", "ingresses")
+                || request.writes(gateway_class::GROUP, resource.plural());
+            if !cx.state.config.enable_gateway || !is_read || request.namespace.is_empty() {
+                return Ok(());
+            }
+            let weight = budget::weigh(request.object);
+            // A namespace that is over its budget must be able to shrink, and to lose finalizers.
+            if request.old.is_some_and(|old| weight <= budget::weigh(old)) {
+                return Ok(());
+            }
+            let namespace = get_object(cx, "", "namespaces", "", request.namespace).await?.map(|found| found.object());
+            let Some(limit) = Budgets::new(&namespace).of_kind(request.namespace, resource.kind()) else {
+                return Ok(());
+            };
+            let (stored, _) = current_cache(cx, resource).await.snapshot(&format!("{}/", request.namespace));
+            let others = stored.iter().filter(|other| other.name != request.name);
+            let used: usize =
+                others.map(|other| other.gateway_weight.get_or_init(|| budget::weigh(&other.object()))).sum();
+            if used + weight <= limit {
+                return Ok(());
+            }
+            let figures = format!("requested {} KiB, used {} KiB of {} KiB", weight >> 10, used >> 10, limit >> 10);
+            Err(request.forbidden(&format!("{}: {figures}", budget::exceeded(resource.plural()))))
+        })
+    }
+}

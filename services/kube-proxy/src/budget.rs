@@ -1,0 +1,114 @@
+//! What the Services of one namespace may cost a node, and which of them are set aside. Pure.
+//!
+//! Addresses times ports times endpoints let small objects ask for millions of elements. The cheapest Services are
+//! served first, so the outcome does not depend on the order of events.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use crate::objects::Service;
+
+/// The budget, in elements of a plain set.
+const LIMIT: usize = 100_000;
+const FRONTEND: usize = 4;
+/// With session affinity an endpoint has a set, and the kernel searches the list of all sets for each rule.
+const AFFINITY_ENDPOINT: usize = 50;
+/// The kernel rebuilds a set of intervals for each element.
+const SOURCE_RANGE: usize = 20;
+
+/// The factors of the namespaces that have one.
+pub type Factors = BTreeMap<String, usize>;
+
+pub fn cost(service: &Service, endpoints: usize) -> usize {
+    let node_port = usize::from(service.ports.iter().any(|port| port.node_port.is_some()));
+    let external = node_port + service.external_ips.len() + service.load_balancer_ips.len();
+    let endpoint = if service.affinity_seconds.is_some() { AFFINITY_ENDPOINT } else { 1 };
+    let firewall = service.load_balancer_ips.len() * service.source_ranges.len() * SOURCE_RANGE;
+    service.ports.len() * ((1 + external) * (FRONTEND + endpoints * endpoint) + firewall)
+}
+
+#[derive(Debug, Default)]
+struct Account {
+    total: usize,
+    /// Each Service after its cost.
+    services: BTreeSet<(usize, Arc<str>)>,
+    set_aside: BTreeSet<Arc<str>>,
+}
+
+/// The accounts of all namespaces. A Service is named `namespace/name`.
+#[derive(Debug, Default)]
+pub struct Budgets {
+    factors: Factors,
+    accounts: HashMap<String, Account>,
+    unsettled: BTreeSet<String>,
+}
+
+fn namespace(service: &str) -> &str {
+    service.split_once('/').unwrap_or_default().0
+}
+
+impl Budgets {
+    pub fn set_factors(&mut self, factors: Factors) {
+        self.unsettled.extend(self.factors.keys().chain(factors.keys()).cloned());
+        self.factors = factors;
+    }
+
+    /// Replaces the cost of a Service. One that does not exist costs nothing.
+    pub fn charge(&mut self, service: &Arc<str>, old: usize, new: usize) {
+        let account = self.accounts.entry(namespace(service).to_owned()).or_default();
+        account.total = account.total - old + new;
+        account.services.remove(&(old, Arc::clone(service)));
+        account.services.extend((new > 0).then(|| (new, Arc::clone(service))));
+        self.unsettled.insert(namespace(service).to_owned());
+    }
+
+    /// Decides anew after changes. Returns the Services that were set aside or are no longer.
+    pub fn settle(&mut self) -> Vec<Arc<str>> {
+        let mut changed = Vec::new();
+        for namespace in std::mem::take(&mut self.unsettled) {
+            let Some(account) = self.accounts.get_mut(&namespace) else { continue };
+            let limit = LIMIT * self.factors.get(&namespace).copied().unwrap_or(1);
+            let mut total = account.total;
+            let mut set_aside = BTreeSet::new();
+            for (cost, service) in account.services.iter().rev() {
+                if total <= limit {
+                    break;
+                }
+                total -= cost;
+                set_aside.insert(Arc::clone(service));
+            }
+            changed.extend(set_aside.symmetric_difference(&account.set_aside).cloned());
+            account.set_aside = set_aside;
+            if account.services.is_empty() {
+                self.accounts.remove(&namespace);
+            }
+        }
+        changed
+    }
+
+    pub fn is_set_aside(&self, service: &str) -> bool {
+        self.accounts.get(namespace(service)).is_some_and(|account| account.set_aside.contains(service))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_dearest_services_wait_until_there_is_room() {
+        let mut budgets = Budgets::default();
+        let large = [Arc::<str>::from("a/large")];
+        for (name, cost) in [("a/large", LIMIT), ("a/small", 1), ("b/large", LIMIT)] {
+            budgets.charge(&name.into(), 0, cost);
+        }
+        for (factor, is_set_aside) in [(1, true), (2, false), (1, true)] {
+            budgets.set_factors([("a".to_owned(), factor)].into());
+            assert_eq!(budgets.settle(), large);
+            assert_eq!(budgets.is_set_aside("a/large"), is_set_aside);
+        }
+        budgets.charge(&"a/small".into(), 1, 0);
+        assert_eq!(budgets.settle(), large);
+        assert!(!budgets.is_set_aside("a/large"));
+    }
+}

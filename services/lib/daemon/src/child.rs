@@ -1,0 +1,119 @@
+//! Runs the child processes of all services. Each has a deadline, and ends with the service.
+//!
+//! The kernel ties a child's life to the thread that started it, and the threads of a pool come and go. So each child
+//! has a thread of its own, which inherits the caller's namespaces. Only that thread waits, because a process that is
+//! stuck in the kernel ignores even SIGKILL.
+
+use std::io::{self, ErrorKind, Write as _};
+use std::process::{Child, Command, Output, Stdio};
+use std::sync::mpsc;
+use std::time::Duration;
+
+use linux::process::{PidFd, end_with_thread};
+use nix::sys::signal::Signal;
+
+use crate::task;
+
+/// Runs a program that reads `input`, and collects its output. Dropping the future kills it.
+///
+/// # Errors
+/// It cannot be started, or was killed at the deadline ([`ErrorKind::TimedOut`]). No exit code is an error.
+pub async fn run(command: Command, input: Vec<u8>, deadline: Duration) -> io::Result<Output> {
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    let _child = start(command, input, move |output| drop(sender.send(output)))?;
+    tokio::time::timeout(deadline, receiver).await.map_err(|_| timed_out(deadline))?.map_err(io::Error::other)?
+}
+
+/// Like [`run`], without input and for threads that may block.
+///
+/// # Errors
+/// As for [`run`].
+pub fn run_blocking(command: Command, deadline: Duration) -> io::Result<Output> {
+    let (sender, receiver) = mpsc::channel();
+    let _child = start(command, Vec::new(), move |output| drop(sender.send(output)))?;
+    receiver.recv_timeout(deadline).map_err(|_| timed_out(deadline))?
+}
+
+fn timed_out(deadline: Duration) -> io::Error {
+    io::Error::new(ErrorKind::TimedOut, format!("did not end within {deadline:?}"))
+}
+
+struct KillOnDrop(PidFd);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        let _ = self.0.signal(Signal::SIGKILL);
+    }
+}
+
+fn start(
+    mut command: Command,
+    input: Vec<u8>,
+    report: impl FnOnce(io::Result<Output>) + Send + 'static,
+) -> io::Result<KillOnDrop> {
+    end_with_thread(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()));
+    let (sender, started) = mpsc::channel();
+    let parent = move || match command.spawn() {
+        Ok(mut child) => {
+            let handle = PidFd::open(child.id().cast_signed()).map(KillOnDrop).map_err(io::Error::other);
+            if handle.is_err() {
+                let _ = child.kill();
+            }
+            drop(sender.send(handle));
+            report(communicate(child, &input));
+        }
+        Err(error) => drop(sender.send(Err(error))),
+    };
+    std::thread::Builder::new().spawn(task::isolated(parent))?;
+    started.recv().map_err(io::Error::other)?
+}
+
+fn communicate(mut child: Child, input: &[u8]) -> io::Result<Output> {
+    if let Some(mut stdin) = child.stdin.take() {
+        // A program that stops reading says why in its output.
+        let _ = stdin.write_all(input);
+    }
+    child.wait_with_output()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::ExitStatusExt as _;
+
+    use super::*;
+
+    const LONG: Duration = Duration::from_secs(60);
+
+    fn sleep(seconds: &str) -> Command {
+        let mut command = Command::new("sleep");
+        command.arg(seconds);
+        command
+    }
+
+    #[tokio::test]
+    async fn a_child_has_input_output_and_a_deadline() {
+        assert_eq!(run(Command::new("cat"), b"a".to_vec(), LONG).await.unwrap().stdout, b"a");
+        let late = run(sleep("60"), vec![0; 1 << 20], Duration::from_millis(10)).await;
+        assert_eq!(late.unwrap_err().kind(), ErrorKind::TimedOut);
+        assert_eq!(run_blocking(Command::new("/no/program"), LONG).unwrap_err().kind(), ErrorKind::NotFound);
+    }
+
+    #[test]
+    fn a_child_ends_with_its_handle_and_not_with_the_calling_thread() {
+        for (seconds, is_kept, signal) in [("60", false, Some(9)), ("0.1", true, None)] {
+            let (sender, receiver) = mpsc::channel();
+            let call = move || start(sleep(seconds), Vec::new(), move |output| drop(sender.send(output))).unwrap();
+            let handle = std::thread::spawn(call).join().unwrap();
+            let _kept = is_kept.then_some(handle);
+            assert_eq!(receiver.recv().unwrap().unwrap().status.signal(), signal);
+        }
+    }
+
+    #[test]
+    fn a_child_ends_with_its_parent() {
+        let mut command = sleep("60");
+        end_with_thread(&mut command);
+        let mut child = std::thread::spawn(move || command.spawn()).join().unwrap().unwrap();
+        assert_eq!(child.wait().unwrap().signal(), Some(9));
+    }
+}

@@ -1,0 +1,174 @@
+//! The limits of one connection until its client has authenticated.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::time::{Instant, Sleep, sleep};
+
+use super::listener::Port;
+use super::{AbortHandle, aborted};
+
+/// The time that upstream's API server gives the headers of a request.
+const LIFETIME: Duration = Duration::from_secs(32);
+const PROLONGED_LIFETIME: Duration = Duration::from_secs(600);
+/// The bytes after which reading pauses. It does not fail, since a large body may follow a token that is being checked.
+const ALLOWANCE: usize = 128 << 10;
+/// In HTTP/2, a dozen bytes make the server keep about this many.
+const REQUEST_BYTES: usize = 4 << 10;
+
+/// The handle by which a server lifts the limits of a connection.
+#[derive(Clone, Debug)]
+pub struct Pass(Arc<State>);
+
+#[derive(Debug)]
+struct State {
+    port: Arc<Port>,
+    number: u64,
+    since: Instant,
+    evicted: AbortHandle,
+    received: AtomicUsize,
+    is_admitted: AtomicBool,
+    is_prolonged: AtomicBool,
+}
+
+impl Pass {
+    /// Lifts all limits for good, because the client has shown valid credentials.
+    pub fn admit(&self) {
+        if !self.0.is_admitted.swap(true, Ordering::AcqRel) {
+            self.0.port.leave(self.0.number);
+            self.0.evicted.0.waker.wake();
+        }
+    }
+
+    /// Gives a stranger ten minutes in all, for a credential that is slow to check.
+    pub fn prolong(&self) {
+        self.0.is_prolonged.store(true, Ordering::Relaxed);
+    }
+
+    /// Counts a request against the bytes of the port's strangers.
+    pub fn count_request(&self) {
+        if self.is_stranger() {
+            self.0.port.lobby().charge(self.0.number, REQUEST_BYTES);
+        }
+    }
+
+    /// Tells whether the server should close the connection in good order, before a limit cuts a request off.
+    #[must_use]
+    pub fn is_half_spent(&self) -> bool {
+        self.is_stranger() && (self.0.since.elapsed() > LIFETIME / 2 || self.received() > ALLOWANCE / 2)
+    }
+
+    #[must_use]
+    pub fn is_stranger(&self) -> bool {
+        !self.0.is_admitted.load(Ordering::Acquire)
+    }
+
+    fn received(&self) -> usize {
+        self.0.received.load(Ordering::Relaxed)
+    }
+}
+
+/// The socket's side of a [`Pass`]. Dropping it frees the place.
+#[derive(Debug)]
+pub(super) struct Visit {
+    pub(super) pass: Pass,
+    timer: Pin<Box<Sleep>>,
+}
+
+impl Visit {
+    pub(super) fn new(port: Arc<Port>, number: u64, evicted: AbortHandle) -> Self {
+        let state = State {
+            port,
+            number,
+            since: Instant::now(),
+            evicted,
+            received: AtomicUsize::new(0),
+            is_admitted: AtomicBool::new(false),
+            is_prolonged: AtomicBool::new(false),
+        };
+        Self { pass: Pass(Arc::new(state)), timer: Box::pin(sleep(LIFETIME)) }
+    }
+
+    /// Fails if a stranger has to go. Otherwise the task is woken when it has to, or is admitted.
+    pub(super) fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        if !self.pass.is_stranger() {
+            return Ok(());
+        }
+        let state = &self.pass.0;
+        if state.is_prolonged.load(Ordering::Relaxed) {
+            self.timer.as_mut().reset(state.since + PROLONGED_LIFETIME);
+        }
+        match (state.evicted.poll_aborted(cx), self.timer.as_mut().poll(cx)) {
+            (Poll::Ready(()), _) => Err(aborted("too many clients have not authenticated")),
+            (_, Poll::Ready(())) => Err(aborted("the client has not authenticated in time")),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn may_read(&self) -> bool {
+        !self.pass.is_stranger() || self.pass.received() < ALLOWANCE
+    }
+
+    pub(super) fn count(&self, bytes: usize) {
+        if bytes > 0 && self.pass.is_stranger() {
+            self.pass.0.received.fetch_add(bytes, Ordering::Relaxed);
+            self.pass.0.port.lobby().charge(self.pass.0.number, bytes);
+        }
+    }
+}
+
+impl Drop for Visit {
+    fn drop(&mut self) {
+        self.pass.0.port.leave(self.pass.0.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+    use crate::socket::{Listener, Socket};
+
+    async fn connection() -> (TcpStream, Socket) {
+        let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = TcpStream::connect(tcp.local_addr().unwrap()).await.unwrap();
+        (client, Listener::from(tcp).accept().await.0)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_admitted_clients_stay() {
+        let cases = [(Pass::count_request as fn(&Pass), 32), (Pass::prolong, 600), (Pass::admit, 3600)];
+        for (treat, seconds) in cases {
+            let (_client, mut socket) = connection().await;
+            let begun = Instant::now();
+            treat(&socket.pass());
+            let _ = tokio::time::timeout(Duration::from_secs(3600), socket.read_u8()).await;
+            assert_eq!(begun.elapsed().as_secs(), seconds);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stranger_cannot_stay_by_not_reading() {
+        let (_client, mut socket) = connection().await;
+        let error = socket.write_all(&vec![0; 64 << 20]).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::ConnectionAborted);
+    }
+
+    #[tokio::test]
+    async fn bytes_beyond_the_allowance_wait_for_admission() {
+        let (mut client, mut socket) = connection().await;
+        tokio::spawn(async move { client.write_all(&vec![7; 2 * ALLOWANCE]).await });
+        socket.read_exact(&mut vec![0; ALLOWANCE]).await.unwrap();
+        let pass = socket.pass();
+        assert!(socket.read_u8().now_or_never().is_none() && pass.is_half_spent());
+        tokio::spawn(async move { pass.admit() });
+        assert_eq!(socket.read_to_end(&mut Vec::new()).await.unwrap(), ALLOWANCE);
+    }
+}

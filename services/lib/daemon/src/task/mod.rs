@@ -1,0 +1,128 @@
+//! Supervision of tasks: one that fails ends its process, which PID 1 then restarts.
+//!
+//! Tokio catches a task's panic, so the process would look well while a part of it is dead. Whatever a service spawns
+//! is therefore wrapped, as in `tokio::spawn(task::lasting("zone", follow_zone()))`:
+//!
+//! | wrapper | for | if it panics | if it returns |
+//! |---|---|---|---|
+//! | [`lasting`] | loops: informers, controllers, listeners | the process ends | the process ends |
+//! | [`finite`] | work with an end, on which the service relies | the process ends | nothing happens |
+//! | [`isolated`] | one request or connection, or work that its caller awaits | only it ends | nothing happens |
+//!
+//! A task may always be aborted or dropped. Nothing counts once a shutdown has begun, or outside [`crate::main`].
+
+mod registry;
+#[cfg(test)]
+mod tests;
+
+use std::convert::Infallible;
+use std::panic::{AssertUnwindSafe, resume_unwind};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::Abortable;
+
+use self::registry::Entry;
+pub use self::registry::{FAULT_FILE, LIST_PREFIX};
+
+/// The exit code after the failure of a task: `EX_SOFTWARE` of sysexits(3).
+pub const EXIT_CODE: i32 = 70;
+
+/// Time from the return of a lasting task to the exit. A task mostly returns because one of its channels was closed:
+/// by an owner that is about to abort it, or by a failure elsewhere, which is the one to report.
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
+
+static IS_SUPERVISING: AtomicBool = AtomicBool::new(false);
+
+/// The output of a lasting task.
+pub trait Output {
+    /// Describes the error, if it is one.
+    fn error(&self) -> Option<String> {
+        None
+    }
+}
+
+impl Output for () {}
+
+impl Output for Infallible {}
+
+impl Output for crate::Outcome {
+    fn error(&self) -> Option<String> {
+        self.as_ref().err().map(|error| crate::chain(error.as_ref()))
+    }
+}
+
+/// Ends the process if `work` panics or returns. Tasks of one kind share their `name`.
+pub fn lasting<F: Future<Output: Output>>(name: &str, work: F) -> impl Future<Output = F::Output> + use<F> {
+    let work = finite(name, work);
+    let name = name.to_owned();
+    async move {
+        let output = work.await;
+        if let Some(error) = output.error() {
+            fail(&name, &format!("failed: {error}"));
+        } else if IS_SUPERVISING.load(Ordering::SeqCst) {
+            Box::pin(tokio::time::sleep(GRACE_PERIOD)).await;
+            fail(&name, "ended unexpectedly");
+        }
+        output
+    }
+}
+
+/// Ends the process if `work` panics. Tasks of one kind share their `name`.
+pub fn finite<F: Future>(name: &str, work: F) -> impl Future<Output = F::Output> + use<F> {
+    let (entry, fault) = Entry::new(name);
+    // Without the box, each enclosing future would reserve room for it again.
+    let mut work = Box::pin(work);
+    async move {
+        let work = Abortable::new(&mut work, fault).map(|output| output.unwrap_or_else(|_| registry::inject_fault()));
+        AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|panic| {
+            fail(entry.name(), "panicked");
+            resume_unwind(panic)
+        })
+    }
+}
+
+/// Marks a future, or a thread's closure, as unsupervised on purpose: no client may be able to end the service.
+pub fn isolated<W>(work: W) -> W {
+    work
+}
+
+/// Like [`finite`], for the closure of a thread. Its owner must notice if it returns.
+///
+/// A blocked thread cannot be interrupted, so a loop calls the function that `work` is given once in each round: tests
+/// inject their fault there. A thread with a runtime wraps its main future instead.
+pub fn thread<T, W: FnOnce(&dyn Fn()) -> T>(name: &str, work: W) -> impl FnOnce() -> T + use<T, W> {
+    let (entry, fault) = Entry::new(name);
+    let fault = fault.handle();
+    move || {
+        let fault_point = || {
+            if fault.is_aborted() {
+                registry::inject_fault();
+            }
+        };
+        std::panic::catch_unwind(AssertUnwindSafe(|| work(&fault_point))).unwrap_or_else(|panic| {
+            fail(entry.name(), "panicked");
+            resume_unwind(panic)
+        })
+    }
+}
+
+/// Starts supervising. Must be called in a runtime.
+pub(crate) fn supervise() {
+    IS_SUPERVISING.store(true, Ordering::SeqCst);
+    tokio::spawn(lasting("task list", registry::answer_signals()));
+}
+
+/// Lets tasks end from now on, because the process is about to exit. SIGTERM and SIGINT do so by themselves.
+pub fn begin_shutdown() {
+    IS_SUPERVISING.store(false, Ordering::SeqCst);
+}
+
+fn fail(name: &str, what: &str) {
+    if IS_SUPERVISING.load(Ordering::SeqCst) {
+        tracing::error!("task {name:?} {what}; exiting");
+        // An orderly shutdown might wait for the dead task, and every service tolerates being killed.
+        linux::process::exit_immediately(EXIT_CODE);
+    }
+}

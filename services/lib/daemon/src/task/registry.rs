@@ -1,0 +1,71 @@
+//! The supervised tasks of this process, for tests to list and to end.
+//!
+//! On SIGURG a service has the tasks panic that [`FAULT_FILE`] names; without that file, it logs all names. Both take
+//! root on the machine itself, who could as well kill the process; no API leads here. SIGURG is ignored by default, so
+//! it does no harm to a process that is still starting.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use futures_util::future::{AbortHandle, AbortRegistration};
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Holds the name of the task to end at the next SIGURG. Only tests write it.
+pub const FAULT_FILE: &str = "/run/corten/task-fault";
+/// Precedes the names in the log, which are separated by a comma and a space.
+pub const LIST_PREFIX: &str = "supervised tasks: ";
+
+/// Names, and the triggers of injected faults, by the ID of their entry.
+type Tasks = BTreeMap<u64, (Arc<str>, AbortHandle)>;
+
+fn tasks() -> MutexGuard<'static, Tasks> {
+    static TASKS: Mutex<Tasks> = Mutex::new(BTreeMap::new());
+    TASKS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Keeps a task listed until it is dropped.
+pub(super) struct Entry {
+    id: u64,
+    name: Arc<str>,
+}
+
+impl Entry {
+    /// Lists a task. The registration is aborted when the task is to panic.
+    pub fn new(name: &str) -> (Entry, AbortRegistration) {
+        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+        let entry = Entry { id: NEXT_ID.fetch_add(1, Ordering::Relaxed), name: name.into() };
+        let (trigger, fault) = AbortHandle::new_pair();
+        tasks().insert(entry.id, (Arc::clone(&entry.name), trigger));
+        (entry, fault)
+    }
+
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        // The trigger holds a waker, which is not to be dropped under the lock.
+        let _removed = tasks().remove(&self.id);
+    }
+}
+
+pub(super) fn inject_fault() -> ! {
+    panic!("fault injected through {FAULT_FILE}");
+}
+
+pub(super) async fn answer_signals() -> crate::Outcome {
+    let mut signals = signal(SignalKind::from_raw(nix::sys::signal::Signal::SIGURG as i32))?;
+    while signals.recv().await.is_some() {
+        let tasks: Vec<_> = tasks().values().cloned().collect();
+        if let Ok(victim) = std::fs::read_to_string(FAULT_FILE) {
+            tasks.iter().filter(|(name, _)| **name == *victim).for_each(|(_, trigger)| trigger.abort());
+        } else {
+            let names: BTreeSet<&str> = tasks.iter().map(|(name, _)| &**name).collect();
+            tracing::info!("{LIST_PREFIX}{}", Vec::from_iter(names).join(", "));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,73 @@
+use std::future::pending;
+use std::process::{Command, ExitCode, Stdio};
+
+use nix::sys::signal::Signal;
+
+use super::*;
+use crate::{Outcome, Shutdown};
+
+/// Each case, with the line that must end its process; `None` if it must live on.
+const CASES: [(&str, Option<&str>); 10] = [
+    ("lasting panics", Some(r#"task "a" panicked"#)),
+    ("lasting returns", Some(r#"task "a" ended unexpectedly"#)),
+    ("lasting fails", Some(r#"task "a" failed: no socket"#)),
+    ("finite panics", Some(r#"task "a" panicked"#)),
+    ("thread panics", Some(r#"task "a" panicked"#)),
+    ("panic closes a channel", Some(r#"task "cause" panicked"#)),
+    ("finite returns", None),
+    ("isolated panics", None),
+    ("lasting is aborted", None),
+    ("lasting returns at shutdown", None),
+];
+
+async fn bug() {
+    panic!("a bug");
+}
+
+async fn service(case: &str, shutdown: Shutdown) -> Outcome {
+    match case {
+        "lasting panics" => drop(tokio::spawn(lasting("a", bug())).await),
+        "lasting returns" => tokio::spawn(lasting("a", async {})).await?,
+        "lasting fails" => drop(tokio::spawn(lasting("a", async { Outcome::Err("no socket".into()) })).await),
+        "finite panics" => drop(tokio::spawn(finite("a", bug())).await),
+        "thread panics" => drop(std::thread::spawn(thread("a", |_| bug().now_or_never())).join()),
+        "panic closes a channel" => {
+            let (open, closed) = Shutdown::pair();
+            tokio::spawn(lasting("cause", async move {
+                drop(open);
+                tokio::task::yield_now().await;
+                bug().await;
+            }));
+            lasting("effect", closed.wait()).await;
+        }
+        "finite returns" => tokio::spawn(finite("a", async {})).await?,
+        "isolated panics" => assert!(tokio::spawn(isolated(bug())).await.is_err()),
+        "lasting is aborted" => {
+            let task = tokio::spawn(lasting("a", pending::<()>()));
+            task.abort();
+            assert!(task.await.is_err());
+        }
+        "lasting returns at shutdown" => {
+            nix::sys::signal::raise(Signal::SIGTERM)?;
+            lasting("a", shutdown.wait()).await;
+        }
+        _ => panic!("unknown case"),
+    }
+    Ok(())
+}
+
+/// Runs itself in a process for each case, which it passes as a further filter.
+#[test]
+fn only_failures_end_the_process() {
+    if let Some(case) = std::env::args().find(|argument| CASES.iter().any(|(case, _)| case == argument)) {
+        return assert_eq!(crate::main("test", 1, |shutdown| service(&case, shutdown)), ExitCode::SUCCESS);
+    }
+    for (case, line) in CASES {
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        command.args(["only_failures_end_the_process", case]).env_remove("RUST_LOG").env_remove("RUST_BACKTRACE");
+        let output = command.stdin(Stdio::null()).output().unwrap();
+        let log = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(line.map_or(0, |_| EXIT_CODE)), "{case}: {log}");
+        assert!(log.contains(line.unwrap_or_default()), "{case}: {log}");
+    }
+}

@@ -1,0 +1,80 @@
+//! Headers in files, checked with cryptsetup.
+
+use super::*;
+use crate::testing::{Trace, shell};
+
+fn key() -> VolumeKey {
+    vec![0x1E; KEY_BYTES].into()
+}
+
+fn formatted() -> File {
+    let device = tempfile::tempfile().unwrap();
+    let random = Slot { secret: b"random".to_vec().into(), token: Some(json!({"type": "test", "blob": "old"})) };
+    let slots = [random, Slot { secret: b"passphrase".to_vec().into(), token: None }];
+    format(device.try_clone().unwrap(), "STATE", &key(), &slots).unwrap();
+    device
+}
+
+fn read(device: &File) -> io::Result<Header> {
+    Header::read(device.try_clone().unwrap())
+}
+
+#[test]
+fn each_secret_opens_only_its_own_slot() {
+    let header = read(&formatted()).unwrap();
+    for (kind, secret, opens) in [
+        (Some("test"), "random", true),
+        (None, "passphrase", true),
+        (None, "random", false),
+        (Some("test"), "passphrase", false),
+        (Some("other"), "random", false),
+    ] {
+        assert_eq!(header.open(kind, secret.as_bytes()), opens.then(key), "{kind:?} {secret}");
+    }
+}
+
+#[test]
+fn a_replaced_token_survives_the_loss_of_one_copy() {
+    let device = formatted();
+    read(&device).unwrap().replace_token(json!({"type": "test", "blob": "new"})).unwrap();
+    device.write_all_at(b"torn", LABEL as u64).unwrap();
+    let header = read(&device).unwrap();
+    assert_eq!(header.token("test").unwrap()["blob"], "new");
+    assert_eq!(header.open(Some("test"), b"random"), Some(key()));
+    device.write_all_at(b"torn", (COPY_BYTES + LABEL) as u64).unwrap();
+    assert!(read(&device).is_err());
+}
+
+#[test]
+fn cryptsetup_opens_our_slot_and_adds_one_that_we_open() {
+    let folder = tempfile::tempdir().unwrap();
+    let device = File::create_new(folder.path().join("disk")).unwrap();
+    device.set_len(2 * LUKS_HEADER_BYTES).unwrap();
+    let slot = Slot { secret: b"ours".to_vec().into(), token: Some(json!({"type": "test"})) };
+    format(device.try_clone().unwrap(), "STATE", &key(), &[slot]).unwrap();
+    let script = "printf ours > old && printf theirs > new && cryptsetup luksAddKey --disable-locks \
+        --pbkdf pbkdf2 --pbkdf-force-iterations 1000 --key-file old disk new";
+    shell(folder.path(), script);
+    let header = read(&device).unwrap();
+    assert_eq!([header.open(None, b"theirs"), header.open(Some("test"), b"ours")], [Some(key()), Some(key())]);
+}
+
+#[test]
+fn the_mapping_has_the_key_in_hexadecimal() {
+    let (sectors, parameters) = mapping("/dev/vda2", LUKS_HEADER_BYTES + 4096, &key());
+    assert_eq!(sectors, 8);
+    let offset = LUKS_HEADER_BYTES / 512;
+    assert_eq!(*parameters, format!("aes-xts-plain64 {} 0 /dev/vda2 {offset} 1 sector_size:4096", "1e".repeat(64)));
+}
+
+#[test]
+fn no_key_stays_in_memory() {
+    let traces = crate::wiping_stack(|| {
+        let device = tempfile::tempfile().unwrap();
+        let slots = [Slot { secret: Secret::random(32).unwrap(), token: Some(json!({"type": "test"})) }];
+        format(device.try_clone().unwrap(), "STATE", &new_key().unwrap(), &slots).unwrap();
+        let key = read(&device).unwrap().open(Some("test"), &slots[0].secret).unwrap();
+        [&key[..], &key[32..], &slots[0].secret[..], &mapping("/dev/vda2", 0, &key).1.as_bytes()[32..]].map(Trace::of)
+    });
+    assert_eq!(traces.map(|trace| trace.is_in_memory()), [false; 4]);
+}

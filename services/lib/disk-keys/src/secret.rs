@@ -1,0 +1,81 @@
+//! Wipes key material from the heap and the stack.
+
+use std::ops::{Deref, DerefMut};
+use std::{fmt, io};
+
+use zeroize::Zeroizing;
+
+/// More than the deepest call of this crate needs, even unoptimized.
+const STACK_BYTES: usize = 256 << 10;
+
+/// Bytes that are wiped on drop, compared in constant time and never printed. They cannot grow, and so never move.
+#[derive(Clone)]
+pub struct Secret(Zeroizing<Vec<u8>>);
+
+impl Secret {
+    pub(crate) fn zeroed(length: usize) -> Secret {
+        vec![0; length].into()
+    }
+
+    /// Draws from AWS-LC. The generator of `rand` keeps a state from which its earlier output follows.
+    pub(crate) fn random(length: usize) -> io::Result<Secret> {
+        let mut secret = Secret::zeroed(length);
+        aws_lc_rs::rand::fill(&mut secret).map_err(|_| io::Error::other("there are no random numbers"))?;
+        Ok(secret)
+    }
+}
+
+impl From<Vec<u8>> for Secret {
+    fn from(bytes: Vec<u8>) -> Secret {
+        Secret(Zeroizing::new(bytes))
+    }
+}
+
+impl Deref for Secret {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl DerefMut for Secret {
+    fn deref_mut(&mut self) -> &mut [u8] {
+        &mut self.0
+    }
+}
+
+impl PartialEq for Secret {
+    fn eq(&self, other: &Secret) -> bool {
+        aws_lc_rs::constant_time::verify_slices_are_equal(self, other).is_ok()
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "a secret of {} bytes", self.len())
+    }
+}
+
+/// Runs `work`, then wipes the stack that it has used, where hashes, points and system calls leave copies of keys.
+pub fn wiping_stack<T>(work: impl FnOnce() -> T) -> T {
+    #[inline(never)]
+    fn in_own_frame<T>(work: impl FnOnce() -> T) -> T {
+        work()
+    }
+    let outcome = in_own_frame(work);
+    zeroize::zeroize_stack::<STACK_BYTES>();
+    outcome
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Trace;
+
+    #[test]
+    fn the_search_of_memory_finds_a_secret_that_is_alive() {
+        let secret = Secret::random(32).unwrap();
+        assert!(Trace::of(&secret).is_in_memory());
+    }
+}

@@ -1,0 +1,88 @@
+//! The exchange with tangd, checked with jose.
+
+use std::fs;
+
+use super::*;
+use crate::testing::{Trace, shell};
+
+struct Tangd(tempfile::TempDir);
+
+impl Tangd {
+    fn new() -> Tangd {
+        let folder = tempfile::tempdir().unwrap();
+        shell(folder.path(), "mkdir keys; tangd-keygen keys signing exchange");
+        Tangd(folder)
+    }
+
+    fn run(&self, input: &str, script: &str) -> String {
+        fs::write(self.0.path().join("input"), input).unwrap();
+        String::from_utf8(shell(self.0.path(), script)).unwrap()
+    }
+
+    fn ask(&self, method: &str, path: &str, body: &str) -> Value {
+        let request = format!("{method} {path} HTTP/1.1\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        let response = self.run(&request, "tangd keys < input");
+        serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).expect(&response)
+    }
+
+    fn thumbprint(&self, key: &str) -> String {
+        self.run("", &format!("jose jwk thp -a S256 -i keys/{key}.jwk")).trim().to_owned()
+    }
+
+    fn bind(&self) -> (Secret, Value) {
+        bind(&self.ask("GET", "/adv", ""), "", &self.thumbprint("signing")).unwrap()
+    }
+
+    fn recover(&self, token: &Value) -> Secret {
+        let recovery = Recovery::new(token).unwrap();
+        let answer = self.ask("POST", &recovery.url, &recovery.request.to_string());
+        recovery.finish(&answer).unwrap()
+    }
+}
+
+#[test]
+fn an_advertisement_needs_the_signature_of_the_pinned_key() {
+    let server = Tangd::new();
+    let [signing, exchange] = ["signing", "exchange"].map(|key| server.thumbprint(key));
+    let mut advertisement = server.ask("GET", "/adv", "");
+    assert_eq!(jwk::thumbprint(&exchange_key(&advertisement, &signing).unwrap()), exchange);
+    assert_eq!(exchange_key(&advertisement, &exchange), None);
+    advertisement["protected"] = "e30".into();
+    assert_eq!(exchange_key(&advertisement, &signing), None);
+}
+
+/// Disks depend on this definition, whichever version has bound them.
+#[test]
+fn the_secret_is_the_x_of_ecdh_between_the_keys_of_the_token() {
+    let server = Tangd::new();
+    let json = |input: &Value, script| serde_json::from_str::<Value>(&server.run(&input.to_string(), script)).unwrap();
+    let ecdh = |token: &Value| {
+        let shared = json(&token["client"], "jose jwk exc -l keys/exchange.jwk -r input");
+        Secret::from(jwk::decode(&shared["x"]).unwrap())
+    };
+    let (secret, mut token) = server.bind();
+    assert_eq!(secret, ecdh(&token));
+    token["client"] = json(&json!({"alg": "ECMR", "crv": "P-521"}), "jose jwk gen -i input | jose jwk pub -i -");
+    assert_eq!(server.recover(&token), ecdh(&token));
+}
+
+#[test]
+fn requests_are_blinded_and_answers_must_lie_on_the_curve() {
+    let (_, token) = Tangd::new().bind();
+    let [first, second] = [(); 2].map(|()| Recovery::new(&token).unwrap());
+    assert_ne!(first.request, second.request);
+    let mut answer = second.request;
+    answer["y"] = token["client"]["y"].clone();
+    assert!(matches!(first.finish(&answer), Err(Error::Key)));
+}
+
+#[test]
+fn a_recovered_secret_does_not_stay_in_memory() {
+    let server = Tangd::new();
+    let trace = crate::wiping_stack(|| {
+        let (secret, token) = server.bind();
+        assert_eq!(server.recover(&token), secret);
+        Trace::of(&secret)
+    });
+    assert!(!trace.is_in_memory());
+}

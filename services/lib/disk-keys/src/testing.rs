@@ -1,0 +1,47 @@
+//! Runs outside tools, and searches this process for keys.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use crate::Secret;
+
+const PAGE: usize = 4096;
+
+/// Runs a script in `folder`, and returns its output.
+pub(crate) fn shell(folder: &Path, script: &str) -> Vec<u8> {
+    let script = format!("PATH=$PATH:/usr/sbin:/usr/libexec; {script}");
+    let output = Command::new("sh").args(["-ec", &script]).current_dir(folder).output().unwrap();
+    assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
+    output.stdout
+}
+
+/// A part of a secret, inverted so that it does not find itself.
+pub(crate) struct Trace(Vec<u8>);
+
+impl Trace {
+    /// Leaves out the start, which the allocator overwrites in a freed block anyway.
+    pub(crate) fn of(secret: &[u8]) -> Trace {
+        Trace(secret[16..32].iter().map(|byte| !byte).collect())
+    }
+
+    pub(crate) fn is_in(&self, bytes: &[u8]) -> bool {
+        let first = !self.0[0];
+        bytes.windows(self.0.len()).any(|at| at[0] == first && at.iter().zip(&self.0).all(|(a, b)| *a == !b))
+    }
+
+    /// Searches the heap and all stacks.
+    pub(crate) fn is_in_memory(&self) -> bool {
+        // Another search may hold a copy of the page that had the secret.
+        static SEARCHING: std::sync::Mutex<()> = std::sync::Mutex::new(());
+        let _guard = SEARCHING.lock().unwrap();
+        let memory = File::open("/proc/self/mem").unwrap();
+        let mut page = Secret::zeroed(PAGE);
+        let maps = fs::read_to_string("/proc/self/maps").unwrap();
+        let ranges = maps.lines().filter_map(|line| line.split_once(" rw-p")?.0.split_once('-'));
+        let number = |hex| u64::from_str_radix(hex, 16).unwrap();
+        let mut addresses = ranges.flat_map(|(start, end)| (number(start)..number(end)).step_by(PAGE));
+        addresses.any(|at| memory.read_exact_at(&mut page, at).is_ok() && *page != [0; PAGE] && self.is_in(&page))
+    }
+}

@@ -1,0 +1,173 @@
+//! Seals a secret in a TPM 2.0 (TPM 2.0 Library, parts 2 and 3). Nothing is stored in the TPM.
+//!
+//! The policy names two PCRs. PCR 7 records the state of Secure Boot and the key that signed the image, so it survives
+//! upgrades. PCR 15 must be untouched, and [`Tpm::lock`] extends it before a machine acts on any configuration.
+//! Otherwise a thief could boot the owner's image with a disk of his own, and have a pod unseal the secret.
+
+mod session;
+#[cfg(test)]
+mod tests;
+mod wire;
+
+use std::io::{self, Read, Write};
+
+use sha2::{Digest as _, Sha256};
+
+use crate::Secret;
+use session::{Kind, Session};
+use wire::{
+    AES_128_CFB, CREATE, CREATE_PRIMARY, EMPTY, FLUSH_CONTEXT, Handle, LOAD, NO_ALGORITHM, OWNER, PASSWORD, PCR_EXTEND,
+    PCR_READ, POLICY_GET_DIGEST, POLICY_PCR, Reader, SHA256, UNSEAL, sized,
+};
+
+/// The type of the LUKS2 token.
+pub const TOKEN: &str = "corten-tpm2";
+
+const LOCK_PCR: Handle = [0, 0, 0, 15];
+/// TPM_RC_HASH, without the bits that name the parameter.
+const UNKNOWN_HASH: u32 = 0x83;
+/// A list with one selection: the SHA-256 bank, and three bytes with the bits of PCRs 7 and 15.
+const PCRS: &[u8] = &[0, 0, 0, 1, 0, 0x0B, 3, 0x80, 0x80, 0];
+/// The last parameters of both creating commands: no outside information, and no PCRs to record.
+const NO_CREATION_DATA: &[u8] = &[0; 6];
+
+/// The usual template of a storage primary key, from which a TPM derives the same key until it is cleared. It lacks
+/// its last field, the public point.
+const STORAGE_KEY: &[&[u8]] = &[
+    &[0, 0x23], // ECC
+    SHA256,
+    &[0, 0x03, 0x04, 0x72], // fixedTPM, fixedParent, sensitiveDataOrigin, userWithAuth, noDA, restricted, decrypt
+    EMPTY,
+    AES_128_CFB,
+    NO_ALGORITHM,
+    &[0, 0x03], // P-256
+    NO_ALGORITHM,
+];
+const KEYED_HASH: &[u8] = &[0, 0x08];
+/// fixedTPM, fixedParent, adminWithPolicy and noDA. Without userWithAuth, only the policy gives access.
+const SEALED_ATTRIBUTES: &[u8] = &[0, 0, 0x04, 0x92];
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("the TPM refuses {0} with code {1:#x}{hint}", hint = hint(*.1))]
+    Refused(&'static str, u32),
+    #[error("the TPM's response is too short")]
+    Truncated,
+    #[error("the TPM has no SHA-256 bank of PCRs; enable it in the firmware")]
+    NoBank,
+    #[error("PCR 15 of the TPM has been extended already; reboot the machine")]
+    Locked,
+    #[error("the TPM's response was altered on its way")]
+    Altered,
+    #[error("the TPM's storage key is unfit for an encrypted session")]
+    Session(#[from] aws_lc_rs::error::Unspecified),
+    #[error("the TPM: {0}")]
+    Io(#[from] io::Error),
+}
+
+/// Explains the response codes that an owner can expect to see.
+fn hint(code: u32) -> &'static str {
+    // The other bits say which handle, session or parameter is at fault.
+    match code & 0xBF {
+        0x9D => ": the state or the keys of Secure Boot have changed",
+        0x9F => ": it has been cleared or replaced",
+        0x8E | 0xA2 => ": it has an owner password; clear it in the firmware",
+        _ => "",
+    }
+}
+
+/// Returns the secret to seal for a volume. It follows from the key, so that sealing it again changes no slot.
+pub fn secret_for(volume_key: &Secret) -> Secret {
+    Sha256::new().chain_update(TOKEN).chain_update(&**volume_key).finalize().to_vec().into()
+}
+
+/// A key or a sealed secret that the TPM has loaded.
+struct Object {
+    handle: Handle,
+    /// The hash of its public area, which stands for the handle in an HMAC.
+    name: Vec<u8>,
+}
+
+/// The storage primary key, with its public point.
+struct StorageKey {
+    object: Object,
+    x: Vec<u8>,
+    y: Vec<u8>,
+}
+
+/// A connection through the kernel's resource manager, which forgets its objects and sessions when it is closed.
+pub struct Tpm<T>(pub T);
+
+impl<T: Read + Write> Tpm<T> {
+    /// Returns a blob from which only this TPM, with the present PCRs, recovers `secret`: a TPM2B_PRIVATE and a
+    /// TPM2B_PUBLIC.
+    ///
+    /// # Errors
+    /// The TPM is locked, lacks a SHA-256 bank or has an owner password.
+    pub fn seal(mut self, secret: &[u8]) -> Result<Vec<u8>, Error> {
+        // A policy silently leaves out the PCRs of a missing bank.
+        let read = self.call(PCR_READ, &[], None, &[PCRS])?;
+        if read.get(4..4 + PCRS.len()) != Some(PCRS) {
+            return Err(Error::NoBank);
+        }
+        if !read.ends_with(&[0; 32]) {
+            return Err(Error::Locked);
+        }
+        let parent = self.storage_key()?;
+        let session = self.policy_session(&parent)?.handle;
+        let policy = self.call(POLICY_GET_DIGEST, &[session], None, &[])?;
+        self.call(FLUSH_CONTEXT, &[session], None, &[])?;
+        let sensitive = Secret::from([EMPTY, &(secret.len() as u16).to_be_bytes(), secret].concat());
+        let public = sized(&[KEYED_HASH, SHA256, SEALED_ATTRIBUTES, &policy, NO_ALGORITHM, EMPTY]);
+        let session = self.start_session(Kind::Hmac, &parent)?;
+        let rest = [&public, NO_CREATION_DATA].concat();
+        let created = self.send_secret(CREATE, &parent.object, session, sensitive, &rest)?;
+        let mut created = Reader(&created);
+        Ok([sized(&[created.sized()?]), sized(&[created.sized()?])].concat())
+    }
+
+    /// Recovers the secret from the result of [`Tpm::seal`].
+    ///
+    /// # Errors
+    /// It is another TPM, the PCRs have changed, or the response is not authentic.
+    pub fn unseal(mut self, blob: &[u8]) -> Result<Secret, Error> {
+        let parent = self.storage_key()?;
+        let session = self.policy_session(&parent)?;
+        let loaded = self.call(LOAD, &[parent.object.handle], Some(PASSWORD), &[blob])?;
+        let mut loaded = Reader(&loaded);
+        let object = Object { handle: loaded.array()?, name: loaded.parameters()?.sized()?.to_vec() };
+        self.receive_secret(UNSEAL, &object, session)
+    }
+
+    /// Makes the TPM refuse to unseal until the next boot.
+    ///
+    /// # Errors
+    /// The TPM may still unseal.
+    pub fn lock(mut self) -> Result<(), Error> {
+        let one_digest = [&1u32.to_be_bytes(), SHA256, &[0xFF; 32]];
+        match self.call(PCR_EXTEND, &[LOCK_PCR], Some(PASSWORD), &one_digest) {
+            // A TPM without SHA-256 has sealed nothing.
+            Err(Error::Refused(_, code)) if code & 0xBF == UNKNOWN_HASH => Ok(()),
+            outcome => outcome.map(drop),
+        }
+    }
+
+    fn storage_key(&mut self) -> Result<StorageKey, Error> {
+        let template = STORAGE_KEY.concat();
+        let parameters: [&[u8]; 3] = [&sized(&[EMPTY, EMPTY]), &sized(&[&template, EMPTY, EMPTY]), NO_CREATION_DATA];
+        let created = self.call(CREATE_PRIMARY, &[OWNER], Some(PASSWORD), &parameters)?;
+        let mut created = Reader(&created);
+        let handle = created.array()?;
+        let mut public = Reader(created.parameters()?.sized()?);
+        let name = [SHA256, &Sha256::digest(public.0)[..]].concat();
+        public.take(template.len())?;
+        Ok(StorageKey { object: Object { handle, name }, x: public.sized()?.to_vec(), y: public.sized()?.to_vec() })
+    }
+
+    /// Starts a session whose policy is that the PCRs have their present values.
+    fn policy_session(&mut self, parent: &StorageKey) -> Result<Session, Error> {
+        let session = self.start_session(Kind::Policy, parent)?;
+        self.call(POLICY_PCR, &[session.handle], None, &[EMPTY, PCRS])?;
+        Ok(session)
+    }
+}

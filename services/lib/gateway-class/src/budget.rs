@@ -1,0 +1,96 @@
+//! The memory that one namespace may take in the gateway of each node. The time of a rebuild grows with it.
+//!
+//! All figures are estimates in bytes that depend on the objects alone, so that all nodes decide alike.
+
+use std::collections::BTreeMap;
+
+use apimachinery::{meta, tree};
+use serde_json::Value;
+
+/// The annotation of a Namespace with its budget in MiB.
+const ANNOTATION: &str = "corten.dev/gateway-budget-mib";
+const DEFAULT: usize = 32 << 20;
+/// The reason of Events and conditions.
+pub const REASON: &str = "OverBudget";
+/// The kinds that have a budget, each with the divisor that yields its size.
+const KINDS: [(&str, usize); 6] =
+    [("Ingress", 1), ("Gateway", 1), ("HTTPRoute", 1), ("GRPCRoute", 4), ("TLSRoute", 4), ("ReferenceGrant", 4)];
+/// The price of a listener, which also takes one of the 4,000 ports of the nodes.
+const LISTENER: usize = 64 << 10;
+/// The price of a host name or an annotation, beyond its text.
+const ENTRY: usize = 1 << 10;
+
+/// The budgets of all namespaces.
+#[derive(Clone, Debug, Default)]
+pub struct Budgets(BTreeMap<String, usize>);
+
+impl Budgets {
+    pub fn new<'a>(namespaces: impl IntoIterator<Item = &'a Value>) -> Budgets {
+        let read = |namespace| {
+            let mebibytes: u16 = meta::annotation(namespace, ANNOTATION)?.parse().ok()?;
+            Some((meta::name(namespace).to_owned(), usize::from(mebibytes) << 20))
+        };
+        Budgets(namespaces.into_iter().filter_map(read).collect())
+    }
+
+    pub fn of(&self, namespace: &str) -> usize {
+        self.0.get(namespace).copied().unwrap_or(DEFAULT)
+    }
+
+    /// Returns the most that the objects of a kind may [`weigh`] together. Other kinds have no limit.
+    pub fn of_kind(&self, namespace: &str, kind: &str) -> Option<usize> {
+        KINDS.iter().find(|(name, _)| *name == kind).map(|(_, divisor)| self.of(namespace) / divisor)
+    }
+}
+
+/// Counts one sort of cost against the budgets.
+#[derive(Debug, Default)]
+pub struct Meter {
+    budgets: Budgets,
+    spent: BTreeMap<String, usize>,
+}
+
+impl Meter {
+    pub fn new(budgets: &Budgets) -> Meter {
+        Meter { budgets: budgets.clone(), spent: BTreeMap::new() }
+    }
+
+    /// Adds a cost. Returns false from the one that exceeds the budget on.
+    pub fn charge(&mut self, namespace: &str, bytes: usize) -> bool {
+        let spent = self.spent.entry(namespace.to_owned()).or_default();
+        *spent = spent.saturating_add(bytes);
+        *spent <= self.budgets.of(namespace)
+    }
+}
+
+/// Says that some things, named in the plural, are too much.
+pub fn exceeded(things: &str) -> String {
+    format!(
+        "the {things} of this namespace exceed its budget in the gateway, which an administrator can set to a whole \
+         number with the annotation {ANNOTATION} of the Namespace (default {})",
+        DEFAULT >> 20
+    )
+}
+
+/// Estimates the memory for an object, decoded and compiled.
+pub fn weigh(object: &Value) -> usize {
+    let entries = crate::claims::names(object).len() + meta::annotations(object).map_or(0, |all| all.len());
+    let listeners = tree::items(object, &["spec", "listeners"]).len();
+    let parts: usize = ["metadata", "spec", "data"].iter().map(|field| size(&object[field])).sum();
+    // These are decoded but not kept.
+    let discount = size(&object["metadata"]["managedFields"]) / 4 * 3;
+    parts - discount + entries * ENTRY + listeners * LISTENER
+}
+
+fn size(value: &Value) -> usize {
+    // The smallest map takes a whole node of a B-tree, and a text is parsed and copied several times.
+    const NODE: usize = 640;
+    const COPIES: usize = 8;
+    let content = match value {
+        Value::Object(fields) => NODE + fields.iter().map(|(key, value)| key.len() * 2 + size(value)).sum::<usize>(),
+        Value::Array(items) => items.iter().map(size).sum(),
+        Value::String(text) => text.len() * COPIES,
+        _ => 0,
+    };
+    size_of::<Value>() + content
+}

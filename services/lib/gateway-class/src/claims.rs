@@ -1,0 +1,109 @@
+//! The host names that an Ingress claims, and since when.
+//!
+//! The age of an Ingress does not tell, since an old one can be edited. So the API server keeps an annotation of the
+//! form `TIME NAME=TIME…`, whose first time holds for the names that are not listed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use apimachinery::{meta, tree};
+use serde_json::Value;
+
+use crate::NGINX_PREFIX;
+
+/// The annotation of an Ingress that only the API server can write.
+pub const ANNOTATION: &str = "corten.dev/hosts-claimed";
+/// Sorts after all times. A manifest that was never stored claims last.
+const NEVER: &str = "never";
+
+/// Lists the hosts of rules, their aliases, and the names that redirect to them. A wildcard keeps its star.
+///
+/// A host under `tls` is no claim, since many namespaces may list the same wildcard certificate.
+pub fn names(ingress: &Value) -> BTreeSet<String> {
+    let annotation = |name| meta::annotation(ingress, &format!("{NGINX_PREFIX}{name}")).unwrap_or_default().trim();
+    let rules = tree::items(ingress, &["spec", "rules"]).iter().map(|rule| tree::str_at(rule, &["host"]));
+    let redirects = matches!(annotation("from-to-www-redirect"), "1" | "t" | "T" | "true" | "True" | "TRUE");
+    let twins = rules.clone().filter(|_| redirects).filter_map(www_twin);
+    let named = rules.chain(words(annotation("server-alias"))).map(str::to_ascii_lowercase);
+    named.chain(twins).filter(|name| is_name(name)).collect()
+}
+
+/// Keeps out the aliases that would pass for a wildcard, for any host, or for a time in the annotation.
+fn is_name(name: &str) -> bool {
+    let rest = name.strip_prefix("*.").unwrap_or(name);
+    !rest.is_empty() && !rest.starts_with('.') && !rest.contains(['*', '='])
+}
+
+/// Adds `www` to a host name, or takes it away.
+pub fn www_twin(host: &str) -> Option<String> {
+    let twin = || host.strip_prefix("www.").map_or_else(|| format!("www.{host}"), str::to_owned);
+    (!host.is_empty() && !host.starts_with('*')).then(twin)
+}
+
+/// Splits a list at commas and spaces.
+pub(crate) fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split(',').flat_map(str::split_whitespace)
+}
+
+/// Returns the time of each claim. It lacks the final `Z`, so that times of any precision compare as text.
+pub(crate) fn times(ingress: &Value) -> BTreeMap<String, &str> {
+    let mut words = words(meta::annotation(ingress, ANNOTATION).unwrap_or(meta::creation_timestamp(ingress)));
+    let usual = words.next().unwrap_or(NEVER);
+    let listed: BTreeMap<&str, &str> = words.filter_map(|word| word.split_once('=')).collect();
+    let timed = |name: String| {
+        let time = listed.get(name.as_str()).copied().unwrap_or(usual);
+        (name, time.trim_end_matches('Z'))
+    };
+    names(ingress).into_iter().map(timed).collect()
+}
+
+/// Makes the annotation for an Ingress that is written at `now`, a time of RFC 3339 in UTC.
+///
+/// A name keeps its time from the `old` version. A new one takes the earliest among the namespace's other Ingresses,
+/// so that one can succeed another.
+pub fn record(new: &Value, old: Option<&Value>, others: impl Iterator<Item = Value>, now: &str) -> Option<String> {
+    let now = now.trim_end_matches('Z');
+    let kept = old.map(times).unwrap_or_default();
+    let timed = |name: String| {
+        let time = kept.get(&name).copied().unwrap_or(now);
+        (name, time.to_owned())
+    };
+    let mut claims: BTreeMap<String, String> = names(new).into_iter().map(timed).collect();
+    if claims.keys().any(|name| !kept.contains_key(name)) {
+        for other in others {
+            for (name, time) in times(&other) {
+                if let Some(own) = claims.get_mut(&name).filter(|own| time < own.as_str()) {
+                    time.clone_into(own);
+                }
+            }
+        }
+    }
+    let usual = claims.values().min()?;
+    let listed = claims.iter().filter(|(_, time)| *time != usual).map(|(name, time)| format!(" {name}={time}Z"));
+    Some([format!("{usual}Z")].into_iter().chain(listed).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn ingress(hosts: &str, recorded: Option<&str>) -> Value {
+        let rules: Value = words(hosts).map(|host| json!({"host": host})).collect();
+        json!({"metadata": {"creationTimestamp": "1Z", "annotations": {ANNOTATION: recorded}}, "spec": {"rules": rules}})
+    }
+
+    #[test]
+    fn a_claim_is_as_old_as_the_namespaces_use_of_the_name() {
+        for (hosts, old, other, expected) in [
+            ("", None, None, None),
+            ("a b", None, None, Some("9Z")),
+            ("a b", Some(ingress("a", None)), None, Some("1Z b=9Z")),
+            ("b", Some(ingress("a b", Some("2Z b=3Z"))), None, Some("3Z")),
+            ("a b", None, Some(ingress("b c", Some("4Z"))), Some("4Z a=9Z")),
+        ] {
+            let forged = ingress(hosts, Some("0Z"));
+            assert_eq!(record(&forged, old.as_ref(), other.into_iter(), "9Z").as_deref(), expected, "{hosts}");
+        }
+    }
+}

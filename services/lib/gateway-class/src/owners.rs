@@ -1,0 +1,100 @@
+//! The namespace that each host name belongs to, and the others that may use it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use apimachinery::meta;
+use serde_json::Value;
+
+use crate::claims::{self, words};
+
+/// On an Ingress of the owner: the namespaces that may use its names too, or `*`.
+const SHARE: &str = "corten.dev/share-hosts-with";
+/// On a Namespace: the names that belong to it, whoever came first.
+const OWNED: &str = "corten.dev/owned-hosts";
+/// On a Namespace: the names of others that it may use, or `*`.
+const ALLOWED: &str = "corten.dev/allowed-hosts";
+
+type Names = BTreeSet<String>;
+
+/// By default no name has an owner. Wildcards are stored without their star, so a suffix of a name finds them.
+#[derive(Debug, Default)]
+pub struct Owners {
+    first: BTreeMap<String, Claim>,
+    /// The lists of [`SHARE`], by the namespace that has written them and by host name.
+    shared: BTreeMap<String, BTreeMap<String, Vec<Arc<Names>>>>,
+    /// The lists of [`ALLOWED`], by namespace.
+    allowed: BTreeMap<String, Names>,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Claim {
+    /// Empty, and so the earliest, for the administrator's word.
+    since: String,
+    namespace: String,
+}
+
+impl Owners {
+    pub fn new<'a>(
+        ingresses: impl IntoIterator<Item = &'a Value>,
+        namespaces: impl IntoIterator<Item = &'a Value>,
+    ) -> Owners {
+        let list = |object: &'a Value, key| words(meta::annotation(object, key).unwrap_or_default());
+        let mut owners = Owners::default();
+        for namespace in namespaces {
+            list(namespace, OWNED).for_each(|name| owners.claim(name, "", meta::name(namespace)));
+            owners.allowed.insert(meta::name(namespace).to_owned(), list(namespace, ALLOWED).map(stored).collect());
+        }
+        for ingress in ingresses {
+            let namespace = meta::namespace(ingress);
+            let guests: Arc<Names> = Arc::new(list(ingress, SHARE).map(str::to_owned).collect());
+            for (name, since) in claims::times(ingress) {
+                owners.claim(&name, since, namespace);
+                if !guests.is_empty() {
+                    let shared = owners.shared.entry(namespace.to_owned()).or_default();
+                    shared.entry(stored(&name)).or_default().push(Arc::clone(&guests));
+                }
+            }
+        }
+        owners
+    }
+
+    fn claim(&mut self, name: &str, since: &str, namespace: &str) {
+        let claim = Claim { since: since.to_owned(), namespace: namespace.to_owned() };
+        let name = stored(name);
+        if self.first.get(&name).is_none_or(|first| claim < *first) {
+            self.first.insert(name, claim);
+        }
+    }
+
+    fn owner(&self, host: &str) -> Option<&str> {
+        let claims = keys(host).filter_map(|key| self.first.get(key));
+        claims.min_by_key(|claim| claim.since.as_str()).map(|claim| claim.namespace.as_str())
+    }
+
+    /// Tells whether a namespace may serve a name or a wildcard, given in lower case.
+    pub fn admits(&self, host: &str, namespace: &str) -> bool {
+        let Some(owner) = self.owner(host).filter(|owner| *owner != namespace) else { return true };
+        let mut lists = keys(host).filter_map(|key| self.shared.get(owner)?.get(key)).flatten();
+        lists.any(|guests| guests.contains(namespace) || guests.contains("*"))
+            || self.allowed.get(namespace).is_some_and(|names| keys(host).chain([""]).any(|key| names.contains(key)))
+    }
+
+    /// Explains why a namespace may not serve a name, if that is so.
+    pub fn refusal(&self, host: &str, namespace: &str) -> Option<String> {
+        let owner = self.owner(host).filter(|_| !self.admits(host, namespace))?;
+        Some(format!(
+            "the host {host} belongs to the namespace {owner:?}, which can share it with the annotation {SHARE} of its \
+             Ingress, as can an administrator with {ALLOWED} of this Namespace"
+        ))
+    }
+}
+
+fn stored(name: &str) -> String {
+    name.trim_start_matches('*').to_ascii_lowercase()
+}
+
+/// Yields the keys of a name and of its wildcard.
+fn keys(host: &str) -> impl Iterator<Item = &str> {
+    std::iter::once(host).chain(host.find('.').map(|dot| &host[dot..]))
+}

@@ -1,0 +1,161 @@
+//! Compiles each regular expression once, and holds its namespace to a budget of memory and of time.
+
+use std::cell::RefCell;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use gateway_class::budget::{Budgets, Meter};
+use regex_automata::meta::Regex;
+use regex_automata::nfa::thompson::NFA;
+use regex_automata::util::syntax;
+
+use super::throttle::{Overloaded, Throttle};
+use crate::memo::Memo;
+
+/// The bytes of an expression's text, of its automaton, and of each structure that speeds it up.
+const TEXT_SIZE: usize = 4 << 10;
+const NFA_SIZE: usize = 64 << 10;
+const DFA_SIZE: usize = 16 << 10;
+/// The groups in an expression. A search keeps their positions for every state.
+const GROUPS: usize = 64;
+/// The steps that one search may need at worst, and the longest time for one.
+const STEPS: usize = 4 << 20;
+const STEP_NANOS: u64 = 50;
+
+#[derive(Debug)]
+pub struct Pattern {
+    regex: Regex,
+    states: usize,
+    throttle: Arc<Throttle>,
+}
+
+impl Pattern {
+    fn new(text: &str, throttle: Arc<Throttle>) -> Option<Pattern> {
+        let tree = syntax::parse_with(text, &syntax::Config::new().unicode(false).utf8(false)).ok()?;
+        let config = NFA::config().utf8(false).nfa_size_limit(Some(NFA_SIZE));
+        let states = NFA::compiler().configure(config).build_from_hir(&tree).ok()?.states().len();
+        // The crate `regex` has no setting for some of these, whose defaults allow a megabyte for one expression.
+        let config = Regex::config().utf8_empty(false).auto_prefilter(false).backtrack(false);
+        let config = config.onepass_size_limit(Some(DFA_SIZE)).hybrid_cache_capacity(DFA_SIZE);
+        let regex = Regex::builder().configure(config).build_from_hir(&tree).ok()?;
+        (regex.captures_len() <= GROUPS).then_some(Pattern { regex, states, throttle })
+    }
+
+    /// Estimates its bytes, with those that searches leave behind.
+    fn size(&self) -> usize {
+        self.regex.memory_usage() + DFA_SIZE + self.states * (self.regex.captures_len() + 1) * 32
+    }
+
+    pub(crate) fn steps(&self, text: &[u8]) -> usize {
+        self.states * (text.len() + 1)
+    }
+
+    /// Searches without regard to the clock, for decisions on which all nodes must agree.
+    pub(crate) fn covers(&self, text: &[u8]) -> bool {
+        self.regex.is_match(text)
+    }
+
+    /// Searches a part of a request.
+    ///
+    /// # Errors
+    /// The text is too long for this expression, or the namespace has used up its time.
+    pub fn is_match(&self, text: &[u8]) -> Result<bool, Overloaded> {
+        let started = Instant::now();
+        if self.steps(text) > STEPS || !self.throttle.has_room(started) {
+            return Err(Overloaded);
+        }
+        let found = self.covers(text);
+        self.charge(started, text);
+        Ok(found)
+    }
+
+    /// Finds the groups in a text that [`Pattern::is_match`] has accepted. One that took no part is empty.
+    pub fn groups(&self, text: &[u8]) -> Vec<Range<usize>> {
+        let started = Instant::now();
+        let mut captures = self.regex.create_captures();
+        self.regex.captures(text, &mut captures);
+        self.charge(started, text);
+        captures.iter().map(|span| span.map(|span| span.range()).unwrap_or_default()).collect()
+    }
+
+    fn charge(&self, started: Instant, text: &[u8]) {
+        // Any more has gone to another thread.
+        let most = Duration::from_nanos(self.steps(text) as u64 * STEP_NANOS);
+        self.throttle.charge(started, started.elapsed().min(most));
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PatternError {
+    Unsupported,
+    OverBudget,
+}
+
+/// The expressions of all namespaces, kept from one routing table to the next.
+#[derive(Debug, Default)]
+pub struct Patterns(RefCell<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// By namespace and text.
+    compiled: Memo<(String, String), Option<Arc<Pattern>>>,
+    throttles: Memo<String, Arc<Throttle>>,
+    meter: Meter,
+}
+
+impl Patterns {
+    /// Begins a table, and forgets the expressions that the last one did not use.
+    pub fn renew(&mut self, budgets: &Budgets) {
+        let state = self.0.get_mut();
+        state.compiled.end_round();
+        state.throttles.end_round();
+        state.meter = Meter::new(budgets);
+    }
+
+    /// Returns an expression on bytes. Each text counts once against its namespace, be it valid or not.
+    ///
+    /// # Errors
+    /// The text is invalid or too large, or the budget is used up.
+    pub fn compile(&self, namespace: &str, text: &str) -> Result<Arc<Pattern>, PatternError> {
+        if text.len() > TEXT_SIZE {
+            return Err(PatternError::Unsupported);
+        }
+        let State { compiled, throttles, meter } = &mut *self.0.borrow_mut();
+        let key = (namespace.to_owned(), text.to_owned());
+        if let Some(known) = compiled.used(&key) {
+            return known.ok_or(PatternError::Unsupported);
+        }
+        if !meter.charge(namespace, text.len()) {
+            return Err(PatternError::OverBudget);
+        }
+        let throttle = throttles.get_or_make(namespace.to_owned(), Arc::default);
+        let pattern = compiled.get_or_make(key, || Pattern::new(text, throttle).map(Arc::new));
+        meter.charge(namespace, pattern.as_deref().map_or(NFA_SIZE, Pattern::size));
+        pattern.ok_or(PatternError::Unsupported)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_expression_is_kept_for_as_long_as_tables_use_it() {
+        let mut patterns = Patterns::default();
+        let first = Arc::downgrade(&patterns.compile("a", "x+").unwrap());
+        patterns.renew(&Budgets::default());
+        assert!(Arc::ptr_eq(&patterns.compile("a", "x+").unwrap(), &first.upgrade().unwrap()));
+        (0..2).for_each(|_| patterns.renew(&Budgets::default()));
+        assert!(first.upgrade().is_none());
+    }
+
+    #[test]
+    fn a_namespace_has_room_for_about_a_thousand_usual_expressions() {
+        let patterns = Patterns::default();
+        let compile = |namespace, number| patterns.compile(namespace, &format!("(?is)^/app{number}(/|$)(.*)"));
+        let count = (0..3000).take_while(|number| compile("a", *number).is_ok()).count();
+        assert!((900..2000).contains(&count), "{count}");
+        assert!(compile("a", 0).is_ok() && compile("b", count).is_ok());
+    }
+}

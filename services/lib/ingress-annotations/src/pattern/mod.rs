@@ -1,0 +1,59 @@
+//! Regular expressions that were written for PCRE. Ours match in linear time, so they lack look-around and
+//! backreferences.
+
+mod compiled;
+mod throttle;
+
+pub use compiled::{Pattern, PatternError, Patterns};
+pub use throttle::Overloaded;
+
+/// The characters that make a path a pattern. A dot has a meaning too, but is common in plain paths.
+pub const OPERATORS: [char; 11] = ['(', ')', '[', '{', '*', '+', '?', '^', '$', '|', '\\'];
+
+/// Returns a text with which every match begins, be the pattern a regular expression or a glob.
+pub fn literal_start(pattern: &str) -> &str {
+    // Kong marks a regular expression with a tilde.
+    let pattern = pattern.strip_prefix("/~").unwrap_or(pattern);
+    let end = pattern.find(|c| c == '.' || OPERATORS.contains(&c)).unwrap_or(pattern.len());
+    match pattern.split_at(end) {
+        _ if has_outer_alternative(pattern) => "",
+        (start, rest) if rest.starts_with(['*', '?', '{']) => start.strip_suffix(|_| true).unwrap_or_default(),
+        (start, _) => start,
+    }
+}
+
+/// Looks for a `|` outside of all groups.
+fn has_outer_alternative(pattern: &str) -> bool {
+    let mut depth = 0;
+    let mut is_in_class = false;
+    let mut bytes = pattern.bytes();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' => _ = bytes.next(),
+            b'[' | b']' => is_in_class = byte == b'[',
+            b'(' if !is_in_class => depth += 1,
+            b')' if !is_in_class => depth -= 1,
+            b'|' if depth <= 0 => return true,
+            _ => {}
+        }
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_literal_start_covers_every_match() {
+        for (pattern, start) in [
+            ("/wp-(admin|login)", "/wp-"),
+            ("/metrics.*", "/metrics"),
+            ("/users?/x", "/user"),
+            ("/admin/*", "/admin"),
+            ("/~/admin/\\d+", "/admin/"),
+            ("/a|/b", ""),
+            ("/a[(]\\(|/b", ""),
+        ] {
+            assert_eq!(super::literal_start(pattern), start, "{pattern}");
+        }
+    }
+}

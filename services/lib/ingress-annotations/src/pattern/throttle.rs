@@ -1,0 +1,42 @@
+//! A leaky bucket for the time that one namespace's regular expressions take from the proxy.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+/// A namespace gets one part in this many of the time.
+const SHARE: u32 = 4;
+/// The time that it may take in one go.
+const BURST: Duration = Duration::from_millis(50);
+
+/// A search was not made, since it would be too long or its namespace has used up its time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Overloaded;
+
+/// Holds the time at which the bucket will be empty.
+#[derive(Debug, Default)]
+pub(super) struct Throttle(Mutex<Option<Instant>>);
+
+impl Throttle {
+    pub(super) fn has_room(&self, now: Instant) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).is_none_or(|drained| drained <= now + BURST * SHARE)
+    }
+
+    pub(super) fn charge(&self, started: Instant, spent: Duration) {
+        let mut drained = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        *drained = Some(drained.unwrap_or(started).max(started) + spent * SHARE);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_namespace_gets_its_burst_and_a_quarter_of_the_time() {
+        let throttle = Throttle::default();
+        let start = Instant::now();
+        let search = Duration::from_millis(1);
+        let admitted = (0..1000).map(|step| start + search * step).filter(|now| throttle.has_room(*now));
+        assert_eq!(admitted.inspect(|now| throttle.charge(*now, search)).count(), 300);
+    }
+}

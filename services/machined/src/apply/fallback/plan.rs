@@ -1,0 +1,55 @@
+//! Selects the fields that can cut a machine off, and makes the patch that restores them. Pure.
+
+use serde_json::{Map, Value, json};
+
+/// Fields of `machine` that decide which cards the machine has. Only a reboot undoes a change for certain.
+const DRIVERS: [&str; 3] = ["kernel", "layers", "devices"];
+
+/// Returns the part of the section `machine` that decides whether the machine can be reached.
+pub(super) fn fields(config: &Value) -> Value {
+    let machine = &config["machine"];
+    let mut sysctls = machine["sysctls"].as_object().cloned().unwrap_or_default();
+    sysctls.retain(|name, _| name.starts_with("net"));
+    let mut fields = json!({
+        "network": {"interfaces": machine["network"]["interfaces"]},
+        "kubelet": {"nodeIP": machine["kubelet"]["nodeIP"]},
+        "sysctls": sysctls,
+    });
+    for name in DRIVERS {
+        fields[name] = machine[name].clone();
+    }
+    fields
+}
+
+/// Returns the merge patch (RFC 7386) that turns one mapping into another.
+pub(super) fn difference(from: &Value, to: &Value) -> Map<String, Value> {
+    let names = [from, to].into_iter().filter_map(Value::as_object).flat_map(Map::keys);
+    let patch = |from: &Value, to: &Value| match (from, to) {
+        (Value::Object(_), Value::Object(_)) => difference(from, to).into(),
+        _ => to.clone(),
+    };
+    names.filter(|name| from[name] != to[name]).map(|name| (name.clone(), patch(&from[name], &to[name]))).collect()
+}
+
+pub(super) fn concerns_drivers(field: &str) -> bool {
+    DRIVERS.contains(&field)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_fields_that_can_cut_a_machine_off_are_restored() {
+        let old = json!({"machine": {"sysctls": {"net.a": 1}, "kernel": {"args": ["a"]}}});
+        for (change, expected) in [
+            (json!({"token": "t", "sysctls": {"vm.b": 1}, "network": {"hostname": "h"}}), json!({})),
+            (json!({"network": {"interfaces": [1]}}), json!({"network": {"interfaces": null}})),
+            (json!({"sysctls": {"net.a": null, "net.b": 2}}), json!({"sysctls": {"net.a": 1, "net.b": null}})),
+            (json!({"kernel": null, "volumes": [1]}), json!({"kernel": {"args": ["a"]}})),
+        ] {
+            let new = apimachinery::patch::merge(old.clone(), &json!({"machine": change})).unwrap();
+            assert_eq!(Value::from(difference(&fields(&new), &fields(&old))), expected, "{change}");
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Carries the exchange with a Tang server over HTTP. The calls block, like all work on disks.
+
+use std::time::Duration;
+
+use daemon::Failure;
+use daemon::web::Client;
+use disk_keys::{Secret, tang};
+use http::{Method, Request, StatusCode};
+use machine_config::KeyServer;
+use serde_json::Value;
+use tokio::runtime::Handle;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_BYTES: usize = 1 << 16;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("{}", daemon::chain(&**.0))]
+    Request(Failure),
+    #[error("it answers {0}")]
+    Status(StatusCode),
+    #[error(transparent)]
+    Exchange(#[from] tang::Error),
+    #[error("the machine has no address")]
+    Offline,
+}
+
+/// Makes a new secret, and the token from which the server helps to recover it.
+pub(super) fn bind(server: &KeyServer) -> Result<(Secret, Value), Error> {
+    let advertisement = Handle::current().block_on(ask(Method::GET, format!("{}/adv", server.url), String::new()))?;
+    Ok(tang::bind(&advertisement, &server.url, &server.thumbprint)?)
+}
+
+pub(super) fn recover(token: &Value) -> Result<Secret, Error> {
+    let recovery = tang::Recovery::new(token)?;
+    let answer = Handle::current().block_on(ask(Method::POST, recovery.url.clone(), recovery.request.to_string()))?;
+    Ok(recovery.finish(&answer)?)
+}
+
+async fn ask(method: Method, url: String, body: String) -> Result<Value, Error> {
+    let call = async {
+        let request = Request::builder().method(method).uri(url).header("content-type", "application/jwk+json");
+        let client = Client::new(pki::unverified_client());
+        let response = client.fetch(request.body(body.into())?, MAX_BYTES).await?;
+        Ok::<_, Failure>((response.status(), response.into_body()))
+    };
+    let answer = tokio::time::timeout(TIMEOUT, call).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    match answer.map_err(Error::Request)? {
+        (StatusCode::OK, bytes) => serde_json::from_slice(&bytes).map_err(|error| Error::Request(error.into())),
+        (status, _) => Err(Error::Status(status)),
+    }
+}

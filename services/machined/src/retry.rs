@@ -1,0 +1,20 @@
+//! Retries for the parts of machined that its surroundings can make fail, such as by using up the inotify instances.
+//! Ending the process would not help, and would close the machine API.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use daemon::backoff::Backoff;
+
+pub(crate) const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
+
+/// Runs `attempt` until it returns without an error.
+pub(crate) async fn until_ok<T, E: Display, F>(what: &str, mut attempt: impl FnMut() -> F)
+where
+    F: Future<Output = Result<T, E>>,
+{
+    let mut backoff = RETRY;
+    while attempt().await.inspect_err(|error| tracing::warn!("{what} has failed; retrying: {error}")).is_err() {
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}

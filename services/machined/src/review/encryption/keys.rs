@@ -1,0 +1,100 @@
+//! The keys of an EncryptionConfiguration, as they apply to each resource. Pure.
+
+use apimachinery::tree::items;
+use serde_json::Value;
+
+const ENCRYPTED: &str = "k8s:enc:";
+
+/// A way to read and write stored values.
+#[derive(Clone, PartialEq)]
+pub(super) enum Key<'a> {
+    Identity,
+    /// A KMS plugin has no secret.
+    Named {
+        provider: &'a str,
+        name: &'a str,
+        secret: &'a Value,
+    },
+}
+
+impl Key<'_> {
+    /// Recognizes a stored value by the prefix that upstream's transformers give it.
+    pub(super) fn has_written(&self, value: &[u8]) -> bool {
+        let Self::Named { provider, name, .. } = self else { return !value.starts_with(ENCRYPTED.as_bytes()) };
+        let version = if *provider == "kms" { "v2" } else { "v1" };
+        value.starts_with(format!("{ENCRYPTED}{provider}:{version}:{name}:").as_bytes())
+    }
+}
+
+impl std::fmt::Display for Key<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Identity => f.write_str("the provider identity"),
+            Self::Named { name, .. } => write!(f, "the key {name}"),
+        }
+    }
+}
+
+/// Lists the resources that a configuration names, such as `secrets` or `*.apps`.
+pub(super) fn resources(config: &Value) -> Vec<&str> {
+    items(config, &["resources"])
+        .iter()
+        .flat_map(|rule| items(rule, &["resources"]))
+        .filter_map(Value::as_str)
+        .collect()
+}
+
+fn covers(pattern: &str, resource: &str) -> bool {
+    let [pattern, resource] = [pattern, resource].map(|text| text.split_once('.').unwrap_or((text, "")));
+    ["*", resource.0].contains(&pattern.0) && ["*", resource.1].contains(&pattern.1)
+}
+
+/// Lists the keys that read a resource. The first one writes it.
+pub(super) fn of<'a>(config: &'a Value, resource: &str) -> Vec<Key<'a>> {
+    let applies =
+        |rule: &&Value| items(rule, &["resources"]).iter().filter_map(Value::as_str).any(|it| covers(it, resource));
+    let Some(rule) = items(config, &["resources"]).iter().find(applies) else { return vec![Key::Identity] };
+    let mut keys = Vec::new();
+    for (provider, settings) in items(rule, &["providers"]).iter().filter_map(Value::as_object).flatten() {
+        keys.extend((provider == "identity").then_some(Key::Identity));
+        for key in items(settings, &["keys"]).iter().chain([settings]) {
+            keys.extend(key["name"].as_str().map(|name| Key::Named { provider, name, secret: &key["secret"] }));
+        }
+    }
+    keys
+}
+
+/// Lists the keys that read a resource only in the `old` configuration.
+pub(super) fn lost<'a>(old: &'a Value, new: &'a Value, resource: &str) -> Vec<Key<'a>> {
+    let kept = of(new, resource);
+    of(old, resource).into_iter().filter(|key| !kept.contains(key)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_key_is_lost_with_its_name_secret_provider_or_resource() {
+        let config = |resource: &str, provider: &str, name: &str, secret: &str| {
+            let providers = json!([{provider: {"keys": [{"name": name, "secret": secret}]}}]);
+            json!({"resources": [{"resources": [resource], "providers": providers}]})
+        };
+        let old = config("secrets", "aesgcm", "a", "1");
+        for (new, is_lost) in [
+            (config("*.", "aesgcm", "a", "1"), false),
+            (config("*.apps", "aesgcm", "a", "1"), true),
+            (config("secret", "aesgcm", "a", "1"), true),
+            (config("secrets", "aescbc", "a", "1"), true),
+            (config("secrets", "aesgcm", "b", "1"), true),
+            (config("secrets", "aesgcm", "a", "2"), true),
+            (Value::Null, true),
+        ] {
+            let lost = lost(&old, &new, "secrets.");
+            assert_eq!(lost.iter().any(|key| key.has_written(b"k8s:enc:aesgcm:v1:a:x")), is_lost, "{new}");
+        }
+        assert!(lost(&Value::Null, &old, "secrets")[0].has_written(b"k8s\0"));
+    }
+}

@@ -1,0 +1,37 @@
+//! Lists and reads scheduled snapshots. Neither needs the store or the API server.
+
+use machine_api::v1::{StoreBackup, StoreBackupsResponse};
+use machine_config::Cluster;
+use tonic::Status;
+
+use super::{Chunks, Destination, plan};
+use crate::machine::Paths;
+
+/// Includes the snapshots of an earlier cluster of the same name, which its successor may want to restore.
+pub(crate) async fn list(paths: &Paths, cluster: &Cluster) -> StoreBackupsResponse {
+    let mut found = StoreBackupsResponse::default();
+    for destination in cluster.snapshots.as_ref().map(Destination::all).unwrap_or_default() {
+        let backup = |time| StoreBackup {
+            name: plan::name(&cluster.name, time),
+            time: apimachinery::time::rfc3339(time),
+            place: destination.to_string(),
+        };
+        match destination.list(paths, &cluster.name).await {
+            Ok(names) => found.snapshots.extend(plan::own(&cluster.name, &names).into_iter().map(backup)),
+            Err(error) => found.failures.push(format!("{destination}: {}", daemon::chain(&*error))),
+        }
+    }
+    found.snapshots.sort_by(|one, other| one.time.cmp(&other.time));
+    found
+}
+
+/// Reads a snapshot that [`list`] has named. No other file can be reached.
+pub(crate) async fn read(paths: &Paths, cluster: &Cluster, backup: &StoreBackup) -> Result<Chunks, Status> {
+    let StoreBackup { name, place, .. } = backup;
+    let is_snapshot = !plan::own(&cluster.name, std::slice::from_ref(name)).is_empty();
+    let destination = cluster.snapshots.iter().flat_map(Destination::all).find(|one| one.to_string() == *place);
+    let destination = destination.filter(|_| is_snapshot);
+    let destination = destination.ok_or_else(|| Status::not_found(format!("{place} has no snapshot {name}")))?;
+    let chunks = destination.get(paths, name).await;
+    chunks.map_err(|error| Status::unavailable(format!("{name} in {place}: {}", daemon::chain(&*error))))
+}

@@ -1,0 +1,72 @@
+//! Bounds the snapshots on the store's own disk.
+
+use std::io;
+use std::path::Path;
+
+use disk_layout::format_size;
+
+/// The share of the disk beyond which old snapshots give way to a new one, as a divisor.
+const SHARE: u64 = 10;
+/// The space that a snapshot leaves free, or a fifth of a small disk. A compaction needs the store's size besides.
+const HEADROOM_BYTES: u64 = 1 << 30;
+
+/// Deletes as many of the `old` snapshots, which are in ascending order, as a new one of this size requires.
+pub(super) async fn make(directory: &Path, old: &[String], bytes: u64) -> io::Result<()> {
+    tokio::fs::create_dir_all(directory).await?;
+    let mut sizes = Vec::new();
+    for name in old {
+        sizes.push(tokio::fs::symlink_metadata(directory.join(name)).await?.len());
+    }
+    let disk = nix::sys::statvfs::statvfs(directory)?;
+    let total = disk.blocks() * disk.fragment_size();
+    // Without the reserved blocks, which are the store's.
+    let available = disk.blocks_available() * disk.fragment_size();
+    let count = surplus(total, available, &sizes, bytes).ok_or_else(|| {
+        io::Error::other(format!("a snapshot of {} would leave the store too little room", format_size(bytes)))
+    })?;
+    for name in &old[..count] {
+        tracing::info!("deleting snapshot {name} to make room for the next");
+        tokio::fs::remove_file(directory.join(name)).await?;
+    }
+    Ok(())
+}
+
+/// Returns the number of old snapshots to delete, never including the newest; `None` if that would not help.
+fn surplus(total: u64, available: u64, old: &[u64], new: u64) -> Option<usize> {
+    let most = old.len().saturating_sub(1);
+    (0..=most).find(|&count| {
+        let freed: u64 = old[..count].iter().sum();
+        let kept: u64 = old[count..].iter().sum();
+        available + freed >= 2 * new + HEADROOM_BYTES.min(total / 5) && (kept + new <= total / SHARE || count == most)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_snapshots_give_way_but_the_newest_and_the_headroom_stay() {
+        let table: &[(u64, &[u64], u64, Option<usize>)] = &[
+            (220, &[], 10, Some(0)),
+            (219, &[], 10, None),
+            (900, &[30, 30], 30, Some(0)),
+            (900, &[30, 30, 30], 30, Some(1)),
+            (700, &[150, 150], 150, Some(1)),
+            (200, &[10, 10, 10], 10, Some(2)),
+            (199, &[10, 10, 10], 10, None),
+        ];
+        for &(available, old, new, expected) in table {
+            assert_eq!(surplus(1000, available, old, new), expected, "{available} {old:?} {new}");
+        }
+    }
+
+    #[tokio::test]
+    async fn nothing_is_deleted_in_vain() {
+        let directory = tempfile::tempdir().unwrap();
+        let old = ["a", "b"].map(str::to_owned);
+        old.iter().for_each(|name| std::fs::write(directory.path().join(name), "x").unwrap());
+        assert!(make(directory.path(), &old, 1 << 60).await.unwrap_err().to_string().contains("too little room"));
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 2);
+    }
+}
