@@ -108,6 +108,14 @@ impl WebhookAuth {
         }
     }
 
+    /// Sends a review, and once more if its connection breaks, as when the node's proxy moves to another API server.
+    async fn ask(&self, kind: client::Resource<'_>, review: &Value) -> Result<Value, client::Error> {
+        match self.shared.client.create(kind, None, review).await {
+            Err(client::Error::Connection { .. }) => self.shared.client.create(kind, None, review).await,
+            outcome => outcome,
+        }
+    }
+
     /// Returns the user that a token authenticates, `None` if it is invalid.
     async fn review_token(&self, token: &str) -> Result<Option<User>, client::Error> {
         let digest: [u8; 32] = Sha256::digest(token).into();
@@ -116,7 +124,7 @@ impl WebhookAuth {
             return Ok(known);
         }
         let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}});
-        let status = self.shared.client.create(resource::TOKENREVIEWS, None, &review).await?["status"].take();
+        let status = self.ask(resource::TOKENREVIEWS, &review).await?["status"].take();
         let user = (status["authenticated"] == true).then(|| user_of(&status["user"]));
         let ttl = duration(&self.shared.config.authentication.webhook.cache_ttl).unwrap_or(AUTHENTICATED_TTL);
         let time = if user.is_some() { ttl } else { UNAUTHENTICATED_TTL.min(ttl) };
@@ -194,7 +202,7 @@ impl WebhookAuth {
                 },
             },
         });
-        let response = self.shared.client.create(resource::SUBJECTACCESSREVIEWS, None, &review).await?;
+        let response = self.ask(resource::SUBJECTACCESSREVIEWS, &review).await?;
         let allowed = response["status"]["allowed"] == true;
         let webhook = &self.shared.config.authorization.webhook;
         let (field, default) =
