@@ -46,6 +46,11 @@ fn main() -> std::process::ExitCode {
     if let Some(code) = modules::applet() {
         return code;
     }
+    // Anywhere else, the boot would mount over the host's folders and set its kernel parameters.
+    if std::process::id() != 1 {
+        eprintln!("init: must run as process 1");
+        return std::process::ExitCode::FAILURE;
+    }
     if root::in_initramfs() {
         boot::from_initramfs();
     }
