@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+use node_services::budget::Factor;
+
 use crate::objects::Service;
 
 /// The budget, in elements of a plain set.
@@ -17,7 +19,7 @@ const AFFINITY_ENDPOINT: usize = 50;
 const SOURCE_RANGE: usize = 20;
 
 /// The factors of the namespaces that have one.
-pub type Factors = BTreeMap<String, usize>;
+pub type Factors = BTreeMap<String, Factor>;
 
 pub fn cost(service: &Service, endpoints: usize) -> usize {
     let node_port = usize::from(service.ports.iter().any(|port| port.node_port.is_some()));
@@ -67,7 +69,7 @@ impl Budgets {
         let mut changed = Vec::new();
         for namespace in std::mem::take(&mut self.unsettled) {
             let Some(account) = self.accounts.get_mut(&namespace) else { continue };
-            let limit = LIMIT * self.factors.get(&namespace).copied().unwrap_or(1);
+            let limit = self.factors.get(&namespace).map_or(LIMIT, |factor| factor.times(LIMIT));
             let mut total = account.total;
             let mut set_aside = BTreeSet::new();
             for (cost, service) in account.services.iter().rev() {
@@ -102,8 +104,8 @@ mod tests {
         for (name, cost) in [("a/large", LIMIT), ("a/small", 1), ("b/large", LIMIT)] {
             budgets.charge(&name.into(), 0, cost);
         }
-        for (factor, is_set_aside) in [(1, true), (2, false), (1, true)] {
-            budgets.set_factors([("a".to_owned(), factor)].into());
+        for (factor, is_set_aside) in [("1", true), ("2", false), ("0.9", true)] {
+            budgets.set_factors([("a".to_owned(), Factor::of(Some(factor)))].into());
             assert_eq!(budgets.settle(), large);
             assert_eq!(budgets.is_set_aside("a/large"), is_set_aside);
         }

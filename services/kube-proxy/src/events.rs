@@ -73,7 +73,7 @@ async fn watch_factors(client: Client, sender: Sender<Event>) {
         let all = namespaces.list();
         let factors: Factors = all
             .iter()
-            .map(|one| (meta::name(one).to_owned(), budget::factor(meta::label(one, budget::LABEL))))
+            .map(|one| (meta::name(one).to_owned(), budget::Factor::of(meta::label(one, budget::LABEL))))
             .collect();
         if sender.send(Event::Factors(factors)).await.is_err() || changes.recv().await.is_none() {
             return;

@@ -88,10 +88,10 @@ fn budget(context: &Context) -> Result<()> {
     }
     context.apply(&secured.to_string())?;
     large("large", 700)?;
-    context.kubectl("annotate namespace guest corten.dev/gateway-budget-mib=1")?;
+    context.kubectl("label namespace guest corten.dev/budget-factor=0.03")?;
     told(context, "large", "Ingress objects of this namespace exceed its budget")?;
     told(context, "certified", "Secrets and ConfigMaps of this namespace exceed its budget")?;
     let refusal = large("more", 1).err().context("an Ingress beyond the budget was admitted")?;
-    contains(&format!("{refusal:#}"), "corten.dev/gateway-budget-mib")?;
+    contains(&format!("{refusal:#}"), "corten.dev/budget-factor")?;
     large("large", 600).context("shrinking an Ingress").map(drop)
 }

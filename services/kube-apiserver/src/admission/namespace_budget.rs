@@ -3,7 +3,7 @@
 //! Nothing is reserved, so the writes that are in flight together can overshoot.
 
 use apimachinery::meta;
-use node_services::budget;
+use node_services::budget::{self, Factor};
 use serde_json::Value;
 
 use super::{AdmissionFuture, AdmissionRequest, Plugin, current_cache, get_object};
@@ -34,9 +34,9 @@ impl Plugin for NamespaceBudget {
     fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> AdmissionFuture<'a> {
         Box::pin(async move {
             if request.writes("", "namespaces")
-                && meta::label(request.object, budget::LABEL).is_some_and(|value| budget::parse(value).is_none())
+                && meta::label(request.object, budget::LABEL).is_some_and(|value| Factor::parse(value).is_none())
             {
-                return Err(request.forbidden(&format!("the label {} must be from 1 to 65535", budget::LABEL)));
+                return Err(request.forbidden(&format!("the label {} must be {}", budget::LABEL, Factor::SYNTAX)));
             }
             let row = BUDGETS.iter().find(|(group, plural, ..)| request.writes(group, plural));
             let Some(&(_, plural, one, all)) = row.filter(|_| !cx.user.in_group("system:masters")) else {
@@ -44,24 +44,26 @@ impl Plugin for NamespaceBudget {
             };
             let new = weigh(request.object);
             let labels = if plural == "pods" { count_labels(request.object) } else { 0 };
+            let namespace = get_object(cx, "", "namespaces", "", request.namespace).await?;
+            let factor =
+                Factor::of(namespace.as_ref().and_then(|found| found.labels.as_ref()?.get(budget::LABEL)?.as_str()));
+            let [one, all, most_labels] = [one << 20, all << 20, POD_LABELS].map(|limit| factor.times(limit));
             // Far from the limits, a cache that lags is good enough.
             let roughly = cx.state.storage.cache(request.resource).weight(request.namespace);
-            if new <= one << 20 && labels <= POD_LABELS && roughly + new <= (all << 20) / 2 {
+            if new <= one && labels <= most_labels && roughly + new <= all / 2 {
                 return Ok(());
             }
-            let namespace = get_object(cx, "", "namespaces", "", request.namespace).await?.map(|found| found.object());
-            let factor = budget::factor(namespace.as_ref().and_then(|found| meta::label(found, budget::LABEL)));
             let old = request.old.map_or(0, weigh);
             let others = current_cache(cx, request.resource).await.weight(request.namespace).saturating_sub(old);
-            let figures = if labels > (POD_LABELS * factor).max(request.old.map_or(0, count_labels)) {
-                format!("it has {labels} labels of {}", POD_LABELS * factor)
+            let figures = if labels > most_labels.max(request.old.map_or(0, count_labels)) {
+                format!("it has {labels} labels of {most_labels}")
             } else if new <= old {
                 // A namespace that is over its budget must be able to shrink, and to lose finalizers.
                 return Ok(());
-            } else if new > (one * factor) << 20 {
-                format!("it weighs {} KiB, and one object may weigh {} MiB", new >> 10, one * factor)
-            } else if others + new > (all * factor) << 20 {
-                format!("requested {} KiB, used {} KiB of {} MiB", new >> 10, others >> 10, all * factor)
+            } else if new > one {
+                format!("it weighs {} KiB, and one object may weigh {} KiB", new >> 10, one >> 10)
+            } else if others + new > all {
+                format!("requested {} KiB, used {} KiB of {} KiB", new >> 10, others >> 10, all >> 10)
             } else {
                 return Ok(());
             };

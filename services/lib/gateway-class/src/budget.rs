@@ -5,13 +5,11 @@
 use std::collections::BTreeMap;
 
 use apimachinery::{meta, tree};
+use node_services::budget::{Factor, LABEL};
+pub use node_services::budget::{REASON, exceeded};
 use serde_json::Value;
 
-/// The annotation of a Namespace with its budget in MiB.
-const ANNOTATION: &str = "corten.dev/gateway-budget-mib";
 const DEFAULT: usize = 32 << 20;
-/// The reason of Events and conditions.
-pub const REASON: &str = "OverBudget";
 /// The kinds that have a budget, each with the divisor that yields its size.
 const KINDS: [(&str, usize); 6] =
     [("Ingress", 1), ("Gateway", 1), ("HTTPRoute", 1), ("GRPCRoute", 4), ("TLSRoute", 4), ("ReferenceGrant", 4)];
@@ -27,8 +25,8 @@ pub struct Budgets(BTreeMap<String, usize>);
 impl Budgets {
     pub fn new<'a>(namespaces: impl IntoIterator<Item = &'a Value>) -> Budgets {
         let read = |namespace| {
-            let mebibytes: u16 = meta::annotation(namespace, ANNOTATION)?.parse().ok()?;
-            Some((meta::name(namespace).to_owned(), usize::from(mebibytes) << 20))
+            let factor = Factor::parse(meta::label(namespace, LABEL)?)?;
+            Some((meta::name(namespace).to_owned(), factor.times(DEFAULT)))
         };
         Budgets(namespaces.into_iter().filter_map(read).collect())
     }
@@ -61,15 +59,6 @@ impl Meter {
         *spent = spent.saturating_add(bytes);
         *spent <= self.budgets.of(namespace)
     }
-}
-
-/// Says that some things, named in the plural, are too much.
-pub fn exceeded(things: &str) -> String {
-    format!(
-        "the {things} of this namespace exceed its budget in the gateway, which an administrator can set to a whole \
-         number with the annotation {ANNOTATION} of the Namespace (default {})",
-        DEFAULT >> 20
-    )
 }
 
 /// Estimates the memory for an object, decoded and compiled.

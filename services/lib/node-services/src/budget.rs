@@ -1,18 +1,30 @@
-//! The administrator's way to raise what one namespace may cost each node. `docs/budgets.md` lists the budgets.
+//! The administrator's way to change what one namespace may cost each node. `docs/budgets.md` lists the budgets.
 
 /// The label of a Namespace whose value multiplies its budgets.
 pub const LABEL: &str = "corten.dev/budget-factor";
 /// The reason of the Events about objects that are set aside.
 pub const REASON: &str = "OverBudget";
 
-/// Reads the value of [`LABEL`]: a whole number from 1 to 65535.
-pub fn parse(label: &str) -> Option<usize> {
-    label.parse::<u16>().ok().filter(|factor| *factor > 0).map(usize::from)
-}
+/// The value of [`LABEL`].
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Factor(f64);
 
-/// Returns the factor of a namespace with this value of [`LABEL`].
-pub fn factor(label: Option<&str>) -> usize {
-    label.and_then(parse).unwrap_or(1)
+impl Factor {
+    /// What [`Factor::parse`] accepts, in words.
+    pub const SYNTAX: &str = "a number from 0.01 to 10000";
+
+    pub fn parse(label: &str) -> Option<Factor> {
+        label.parse().ok().filter(|factor| (0.01..=10_000.0).contains(factor)).map(Factor)
+    }
+
+    /// Without a valid label, the factor is 1.
+    pub fn of(label: Option<&str>) -> Factor {
+        label.and_then(Factor::parse).unwrap_or(Factor(1.0))
+    }
+
+    pub fn times(self, limit: usize) -> usize {
+        (self.0 * limit as f64) as usize
+    }
 }
 
 /// Says that some things, named in the plural, are too much.

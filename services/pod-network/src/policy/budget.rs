@@ -68,8 +68,8 @@ impl<'a> Meter<'a> {
     /// Returns `None` from the charge on that overdraws the account.
     pub fn charge(&mut self, namespace: &'a str, account: Account, amount: usize) -> Option<()> {
         let cluster = self.cluster;
-        let factor = || budget::factor(cluster.namespaces.get(namespace).and_then(|all| all.get(budget::LABEL)));
-        let left = self.left.entry((namespace, account)).or_insert_with(|| Some(account.limit() * factor()));
+        let factor = || budget::Factor::of(cluster.namespaces.get(namespace).and_then(|all| all.get(budget::LABEL)));
+        let left = self.left.entry((namespace, account)).or_insert_with(|| Some(factor().times(account.limit())));
         *left = left.and_then(|left| left.checked_sub(amount));
         left.map(drop)
     }

@@ -130,7 +130,7 @@ fn budget_and_late_rules(context: &Context, hostile: &Tenant) -> Result<()> {
     ensure!(admitted == [true, true, true, true, false], "{admitted:?}");
     hostile.delete(POLICIES, "filler-0")?;
     ensure!(add(4)?, "a deletion makes no room");
-    contains(&context.kubectl_fails(&format!("label namespace hostile {LABEL}=twice"))?, "must be from 1")?;
+    contains(&context.kubectl_fails(&format!("label namespace hostile {LABEL}=twice"))?, "must be a number")?;
     context.kubectl(&format!("label namespace hostile {LABEL}=2"))?;
     ensure!(add(5)?, "the label makes no room");
     context.kubectl(&format!("label namespace hostile {LABEL}-"))?;
