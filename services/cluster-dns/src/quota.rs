@@ -6,6 +6,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+/// A client with less than this part of its own limit may go beyond the total, which a few pods can use up.
+const MODEST: usize = 16;
+/// The multiple of the total at which that ends. It has room for the modest share of every pod of a full node.
+const HEADROOM: usize = 5;
+
 #[derive(Debug)]
 pub struct Quota {
     total: usize,
@@ -30,7 +35,9 @@ impl Quota {
 
     pub fn acquire(self: &Arc<Self>, client: IpAddr) -> Option<Permit> {
         let mut held = self.held.lock();
-        if held.total >= self.total || held.by_client.get(&client).is_some_and(|count| *count >= self.each) {
+        let own = held.by_client.get(&client).copied().unwrap_or(0);
+        let total = if own < self.each / MODEST { self.total * HEADROOM } else { self.total };
+        if held.total >= total || own >= self.each {
             return None;
         }
         held.total += 1;
@@ -52,6 +59,14 @@ impl Drop for Permit {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn all_other_pods_of_a_node_leave_a_share() {
+        let quota = Quota::new(256, 64);
+        let take = |client| (0..64).filter_map(|_| quota.acquire(IpAddr::from([10, 0, 0, client]))).collect();
+        let held: Vec<Vec<Permit>> = (0..250).map(take).collect();
+        assert_eq!([held[0].len(), held[249].len()], [64, 4]);
+    }
 
     #[test]
     fn one_client_cannot_take_everything() {
