@@ -60,8 +60,14 @@ fn start(machine: &Arc<Machine>, destination: &LogDestination) -> JoinSet<()> {
     // A shared kernel's log is that of the host.
     if machine.owns_kernel {
         let (out, chunks) = mpsc::channel(1);
-        tasks.spawn(task::finite("kernel log reader", logs::send_kernel(true, out)));
-        tasks.spawn(task::finite("kernel log encoder", encode("kernel", chunks, records)));
+        tasks.spawn(task::lasting("kernel log reader", async move {
+            let mut backoff = Backoff::default();
+            loop {
+                logs::send_kernel(true, out.clone()).await;
+                tokio::time::sleep(backoff.next_delay()).await;
+            }
+        }));
+        tasks.spawn(task::lasting("kernel log encoder", encode("kernel", chunks, records)));
     }
     tasks.spawn(task::lasting("log delivery", deliver(machine.clone(), destination.clone(), queue)));
     tasks
@@ -71,7 +77,7 @@ async fn encode(service: &str, mut chunks: mpsc::Receiver<io::Result<Vec<u8>>>, 
     let mut partial = Vec::new();
     while let Some(chunk) = chunks.recv().await {
         let Ok(chunk) = chunk.inspect_err(|error| tracing::warn!("logging: the log of {service}: {error}")) else {
-            return;
+            continue;
         };
         let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
         for line in complete_lines(&mut partial, &chunk) {

@@ -24,8 +24,10 @@ pub(crate) fn watch(machine: &Arc<Machine>) {
     for device in buttons(&machine.paths) {
         let machine = machine.clone();
         tokio::spawn(task::finite("power button", async move {
-            if let Err(error) = pressed(&device).await {
-                return tracing::warn!("power button {}: {error}", device.display());
+            let mut backoff = daemon::backoff::Backoff::default();
+            while let Err(error) = pressed(&device).await {
+                tracing::warn!("power button {}: {error}", device.display());
+                tokio::time::sleep(backoff.next_delay()).await;
             }
             machine.console_info("the power button was pressed; shutting down");
             if let Err(error) = machine.init.call(Request::Shutdown).await {

@@ -155,19 +155,20 @@ fn watch(path: &Path) -> mpsc::Receiver<()> {
             | AddWatchFlags::IN_DELETE;
         std::fs::create_dir_all(&path).or_else(|e| if path.is_file() { Ok(()) } else { Err(e) }).ok();
         inotify.add_watch(&path, flags)?;
-        loop {
+        // The first signal covers what has changed before the watch.
+        while sender.blocking_send(()).is_ok() {
             inotify.read_events()?;
             fault_point();
-            if sender.blocking_send(()).is_err() {
-                return Ok(());
-            }
         }
+        Ok(())
     };
     let spawned = std::thread::Builder::new().name("static-pods".into()).stack_size(64 << 10).spawn(task::thread(
         "static pod files",
         move |fault_point| {
-            if let Err(error) = follow(fault_point) {
+            let mut retry = Backoff::new(RETRY_FIRST, RETRY_LIMIT);
+            while let Err(error) = follow(fault_point) {
                 tracing::error!(%error, "failed to watch the static pod path");
+                std::thread::sleep(retry.next_delay());
             }
         },
     ));
