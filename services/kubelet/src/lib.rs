@@ -228,6 +228,7 @@ fn build(
         network_ready,
         machine,
         cgroups,
+        ledger: allowance::Ledger::default(),
         probe_metrics: probe_metrics::ProbeMetrics::default(),
     })
 }

@@ -44,6 +44,7 @@ pub struct Shared {
     /// Watches this node's object only.
     pub node: Informer,
     pub pod_allocations: PodAllocations,
+    pub ledger: crate::allowance::Ledger,
     pub allocation: ResourceManagers,
     pub claims: Arc<DraManager>,
     pub cri: Cri,

@@ -123,7 +123,7 @@ impl PodSync {
         let namespace = &pod.metadata.namespace;
         let lookup = |kind: Kind, name: &str| self.shared.objects.get(kind, namespace, name);
         let sources = payload::Sources {
-            allowance: crate::allowance::Allowance::for_volumes(),
+            allowance: self.shared.ledger.volume_allowance(pod, &self.shared.pod_allocations.pods()),
             pod,
             context: &context,
             lookup: &lookup,
@@ -132,7 +132,10 @@ impl PodSync {
             anchors: &|projection| self.shared.trust_bundles.anchors(projection),
             tokens: &tokens,
         };
-        Ok(volumes::setup(&self.shared.root, pod, &sources)?)
+        let mounted = volumes::setup(&self.shared.root, pod, &sources);
+        // A failure leaves the volumes before it written.
+        self.shared.ledger.charge_volumes(pod, &sources.allowance);
+        Ok(mounted?)
     }
 
     async fn mount_csi_volumes(&self, pod: &Arc<Pod>) -> Result<volumes::Mounted, SyncError> {

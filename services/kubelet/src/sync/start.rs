@@ -57,6 +57,9 @@ const RUNTIME_CLASSES: Resource = Resource::new("node.k8s.io", "v1", "runtimecla
 /// Default retry delay in nanoseconds after a failed start.
 const RETRY: i64 = 10_000_000_000;
 
+/// containerd holds a container's environment in its cache, twice in its database, and in the bundle on a tmpfs.
+const RUNTIME_COPIES: usize = 4;
+
 impl PodSync {
     /// Returns the time until the runtime may be asked for a sandbox again. The worker's own back-off does not hold
     /// here, because the removal of what an attempt has left behind causes events that wake it.
@@ -247,6 +250,8 @@ impl PodSync {
         };
         // Resolving a subPath can hang on a network volume, which must not stall other pods.
         let mut config = tokio::task::block_in_place(|| container::config(pod, container, &parts))?;
+        let bytes = RUNTIME_COPIES * prost::Message::encoded_len(&config);
+        self.shared.ledger.charge_container(pod, &container.name, bytes, &self.shared.pod_allocations.pods())?;
         self.shared.allocation.configure_container(pod, &container.name, &mut config).await?;
         self.shared.claims.configure_container(pod, &container.name, &mut config)?;
         if let Some(users) = UserNamespace::of(&self.shared.root, pod)? {
