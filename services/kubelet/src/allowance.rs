@@ -8,8 +8,10 @@ use parking_lot::Mutex;
 
 use crate::pod::Pod;
 
-const NAMESPACE: TooLarge =
-    TooLarge { what: "the generated volumes and the environments of the namespace's pods on this node", mebibytes: 256 };
+const NAMESPACE: TooLarge = TooLarge {
+    what: "the generated volumes and the environments of the namespace's pods on this node",
+    mebibytes: 256,
+};
 /// The bytes that a pod's volumes get even in a full namespace, so that its token is still renewed.
 const VOLUMES_MIN: usize = 256 << 10;
 

@@ -2,8 +2,10 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fs, io};
 
+use daemon::backoff::Backoff;
 use daemon::task;
 use init_api::Request;
 use nix::fcntl::{OFlag, open};
@@ -24,7 +26,7 @@ pub(crate) fn watch(machine: &Arc<Machine>) {
     for device in buttons(&machine.paths) {
         let machine = machine.clone();
         tokio::spawn(task::finite("power button", async move {
-            let mut backoff = daemon::backoff::Backoff::default();
+            let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(600));
             while let Err(error) = pressed(&device).await {
                 tracing::warn!("power button {}: {error}", device.display());
                 tokio::time::sleep(backoff.next_delay()).await;

@@ -25,6 +25,7 @@ mod extension;
 mod families;
 mod five_members;
 mod flash;
+mod full_conntrack;
 mod full_disk;
 mod gateway;
 mod gateway_annotations;
@@ -275,6 +276,7 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("device_hardware", "it needs emulated devices", device_hardware::run),
     own_machine("arm64", "it needs an emulated processor", arm64::run),
     qemu_only("slow_disk", "the node's disk is this host's", slow_disk::run),
+    qemu_only("full_conntrack", "the limit of the table is this host's", full_conntrack::run),
     everywhere("grace", grace::run),
     everywhere("power", power::run),
     // Last: for five minutes afterwards the node takes no pods, as with upstream's kubelet (disk pressure).
@@ -288,4 +290,4 @@ pub const ONLY_BY_NAME: &[&str] = &["all_tasks", "hostile_tenant_long", "nvidia_
 
 /// Scenarios that `cargo verify` runs in QEMU. Those for both drivers take a tenth of the time in namespaces;
 /// `pressure` needs QEMU but is too slow. Before a release, `cargo e2e --driver qemu` runs them all.
-pub const PROVED_IN_QEMU: &[&str] = &["flash", "machine", "resize", "power", "full_disk", "reset"];
+pub const PROVED_IN_QEMU: &[&str] = &["flash", "machine", "resize", "full_conntrack", "power", "full_disk", "reset"];

@@ -24,6 +24,7 @@ pub fn rules(plan: &Plan, cluster: &[IpNet], non_masquerade: &[IpNet]) -> String
             continue;
         }
         table.reverse_path();
+        table.untrack_machine_ports(range);
         table.unused_addresses(plan);
         table.guard_vxlan(plan);
         table.guard_wireguard(plan);
@@ -34,6 +35,12 @@ pub fn rules(plan: &Plan, cluster: &[IpNet], non_masquerade: &[IpNet]) -> String
         text += &format!("{name}\ndelete {name}\n{name} {{\n{}}}\n", table.body);
     }
     text
+}
+
+/// Renders the reserved ports of a protocol as a set.
+fn machine_ports(protocol: &str) -> String {
+    let ports = MACHINE_PORTS.iter().filter(|port| port.protocol == protocol).map(|port| port.number.to_string());
+    format!("{{ {} }}", ports.collect::<Vec<_>>().join(", "))
 }
 
 struct Table {
@@ -53,6 +60,36 @@ impl Table {
         }
         let rules = matches.iter().map(|packets| format!("iifname \"{INTERFACE_PREFIX}*\" {packets} counter drop"));
         self.chain("reverse-path", "filter hook prerouting priority raw", rules);
+    }
+
+    /// Keeps the machine's own TCP ports open while pods have filled the table of connection tracking, in which case
+    /// the kernel drops every packet that needs a new entry.
+    ///
+    /// The port alone does not tell such a connection from one that a Service or masquerading has translated, so a set
+    /// remembers the clients that came directly. Whoever finds no place in it, or stays silent, is tracked as usual.
+    fn untrack_machine_ports(&mut self, pods: Option<IpNet>) {
+        let (ip, kind, ports) = (self.family.keyword(), self.family.address_type(), machine_ports("tcp"));
+        for (name, key) in [("direct-clients", format!("{kind} . inet_service")), ("direct-rates", kind.to_owned())] {
+            self.body += &format!("\tset {name} {{ type {key}; size 65535; flags dynamic, timeout; timeout 2m; }}\n");
+        }
+        let (sender, receiver) = (format!("{ip} saddr . tcp sport"), format!("{ip} daddr . tcp dport"));
+        let no_pod = pods.map_or_else(String::new, |pods| format!("{ip} saddr != {}", pods.trunc()));
+        let arriving = format!("tcp dport {ports} iifname != \"lo\" {no_pod} fib daddr type local");
+        // The pods of another node arrive from its address, and must not fill the set.
+        let rate = format!("update @direct-rates {{ {ip} saddr limit rate 10/second burst 100 packets }}");
+        let inbound = [
+            format!("{arriving} tcp flags & (syn | ack) == syn {rate} update @direct-clients {{ {sender} }}"),
+            format!("{arriving} {sender} @direct-clients notrack"),
+        ];
+        self.chain("machine-ports-prerouting", "filter hook prerouting priority raw + 1", inbound);
+        let loopback = if self.family == Family::Ipv4 { "127.0.0.1" } else { "::1" };
+        let renew = format!("tcp flags & rst == 0 update @direct-clients {{ {receiver} }}");
+        let outbound = [
+            format!("tcp sport {ports} {receiver} @direct-clients notrack {renew}"),
+            format!("{ip} daddr {loopback} tcp dport {ports} notrack"),
+            format!("{ip} saddr {loopback} tcp sport {ports} notrack"),
+        ];
+        self.chain("machine-ports-output", "filter hook output priority raw", outbound);
     }
 
     /// Refuses packets for addresses of this node's range that no pod has. They would follow the default route, and
@@ -133,9 +170,7 @@ impl Table {
         // port, on which NAT traversal relies.
         rules.push(format!("{ip} daddr != {range} meta l4proto tcp masquerade fully-random"));
         // If a pod kept a port of the machine, the packets of a tunnel's peer would count as replies to the pod.
-        let reserved = MACHINE_PORTS.iter().filter(|port| port.protocol == "udp").map(|port| port.number.to_string());
-        let reserved = reserved.collect::<Vec<_>>().join(", ");
-        rules.push(format!("{ip} daddr != {range} udp sport {{ {reserved} }} masquerade fully-random"));
+        rules.push(format!("{ip} daddr != {range} udp sport {} masquerade fully-random", machine_ports("udp")));
         rules.push(format!("{ip} daddr != {range} {ip} daddr != {multicast} masquerade"));
         self.chain("postrouting", "nat hook postrouting priority srcnat", rules);
     }

@@ -2,7 +2,7 @@
 
 use client::Resource;
 use client::resource::{
-    CONFIGMAPS, DEPLOYMENTS, LEASES, PERSISTENTVOLUMECLAIMS, PODS, SECRETS, SERVICEACCOUNTS, SERVICES,
+    CONFIGMAPS, DEPLOYMENTS, EVENTS, LEASES, PERSISTENTVOLUMECLAIMS, PODS, SECRETS, SERVICEACCOUNTS, SERVICES,
 };
 use serde_json::{Value, json};
 
@@ -14,6 +14,11 @@ pub const INGRESSES: Resource = Resource::new(NETWORKING, "v1", "ingresses", "In
 const JOBS: Resource = Resource::new("batch", "v1", "jobs", "Job", true);
 const CRON_JOBS: Resource = Resource::new("batch", "v1", "cronjobs", "CronJob", true);
 const DISRUPTIONS: Resource = Resource::new("policy", "v1", "poddisruptionbudgets", "PodDisruptionBudget", true);
+const REPLICATION: Resource = Resource::new("", "v1", "replicationcontrollers", "ReplicationController", true);
+const SCALERS: Resource =
+    Resource::new("autoscaling", "v2", "horizontalpodautoscalers", "HorizontalPodAutoscaler", true);
+const CLAIM_TEMPLATES: Resource =
+    Resource::new("resource.k8s.io", "v1", "resourceclaimtemplates", "ResourceClaimTemplate", true);
 const CLAIMS: Resource = Resource::new("resource.k8s.io", "v1", "resourceclaims", "ResourceClaim", true);
 
 const fn apps(plural: &'static str, kind: &'static str) -> Resource<'static> {
@@ -65,6 +70,17 @@ pub const OBJECTS: &[Row] = &[
     ("deployment", DEPLOYMENTS, workload, 500, Admitted),
     ("stateful", apps("statefulsets", "StatefulSet"), workload, 500, Admitted),
     ("daemon", apps("daemonsets", "DaemonSet"), workload, 500, Admitted),
+    ("replicas", apps("replicasets", "ReplicaSet"), workload, 500, Admitted),
+    ("replication", REPLICATION, |n| json!({"spec": {"template": padded_pod(n)}}), 500, Admitted),
+    ("scaler", SCALERS, scaler, 2000, Admitted),
+    (
+        "event",
+        EVENTS,
+        |n| json!({"involvedObject": {"namespace": "hostile"}, "message": "x".repeat(n)}),
+        500_000,
+        Admitted,
+    ),
+    ("template", CLAIM_TEMPLATES, |n| json!({"spec": {"metadata": {"labels": keys(n)}, "spec": {}}}), 5000, Admitted),
     ("job", JOBS, |n| with(job(n), "suspend", json!(true)), 500, Admitted),
     ("cron", CRON_JOBS, |n| json!({"spec": {"schedule": "0 0 30 2 *", "jobTemplate": job(n)}}), 500, Admitted),
 ];
@@ -119,6 +135,13 @@ fn files(copies: usize) -> Value {
 
 fn workload(size: usize) -> Value {
     json!({"spec": {"selector": {"matchLabels": {"app": "padded"}}, "template": padded_pod(size)}})
+}
+
+fn scaler(metrics: usize) -> Value {
+    let target = json!({"type": "AverageValue", "averageValue": "1"});
+    let metric = |n: usize| json!({"type": "Pods", "pods": {"metric": {"name": format!("m{n}")}, "target": target}});
+    json!({"spec": {"scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "deployment"},
+        "maxReplicas": i32::MAX, "metrics": list(metrics, metric)}})
 }
 
 fn job(size: usize) -> Value {
