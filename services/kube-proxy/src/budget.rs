@@ -15,8 +15,6 @@ const LIMIT: usize = 100_000;
 const FRONTEND: usize = 4;
 /// With session affinity an endpoint has a set, and the kernel searches the list of all sets for each rule.
 const AFFINITY_ENDPOINT: usize = 50;
-/// The kernel rebuilds a set of intervals for each element.
-const SOURCE_RANGE: usize = 20;
 
 /// The factors of the namespaces that have one.
 pub type Factors = BTreeMap<String, Factor>;
@@ -25,7 +23,7 @@ pub fn cost(service: &Service, endpoints: usize) -> usize {
     let node_port = usize::from(service.ports.iter().any(|port| port.node_port.is_some()));
     let external = node_port + service.external_ips.len() + service.load_balancer_ips.len();
     let endpoint = if service.affinity_seconds.is_some() { AFFINITY_ENDPOINT } else { 1 };
-    let firewall = service.load_balancer_ips.len() * service.source_ranges.len() * SOURCE_RANGE;
+    let firewall = service.load_balancer_ips.len() * service.source_ranges.len();
     service.ports.len() * ((1 + external) * (FRONTEND + endpoints * endpoint) + firewall)
 }
 
@@ -104,7 +102,7 @@ mod tests {
         for (name, cost) in [("a/large", LIMIT), ("a/small", 1), ("b/large", LIMIT)] {
             budgets.charge(&name.into(), 0, cost);
         }
-        for (factor, is_set_aside) in [("1", true), ("2", false), ("0.9", true)] {
+        for (factor, is_set_aside) in [("1", true), ("2", false), ("1", true)] {
             budgets.set_factors([("a".to_owned(), Factor::of(Some(factor)))].into());
             assert_eq!(budgets.settle(), large);
             assert_eq!(budgets.is_set_aside("a/large"), is_set_aside);

@@ -18,7 +18,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use netlink::Protocol;
-use netlink::nftables::Selector::{self, Destination, DestinationPort, Random, Source};
+use netlink::nftables::Selector::{self, Destination, DestinationPort, Random, Source, SourceBroadcast, SourceNetwork};
 use netlink::nftables::Statement::{
     self, ClearMark, Dnat, DnatMap, HasMark, HasProtocol, In, IsInvalid, IsNew, IsNotLoopback, IsToLocal, IsTranslated,
     NotIn, OneIn, Reject, RememberSource, Reset, SetMark, VerdictMap,
@@ -158,7 +158,13 @@ impl Needs {
         }
         if let Some(sources) = &route.sources {
             needs.element(FIREWALL_IPS, key(route.frontend), None);
-            sources.iter().for_each(|range| needs.element(SOURCE_RANGES, key(route.frontend).network(*range), None));
+            for range in sources {
+                needs.element(
+                    SOURCE_RANGES,
+                    key(route.frontend).address(range.network()).address(range.broadcast()),
+                    None,
+                );
+            }
         }
         if !route.is_up {
             needs.element(NO_ENDPOINTS, key(route.frontend), None);
@@ -241,7 +247,14 @@ pub fn fixed(network: &Network) -> Vec<Object> {
         reserved_ports(),
     ]
     .concat();
-    [sets(network.family), nat_chains(network.masquerade_mark), filter_chains(network.drops_invalid), elements].concat()
+    [
+        sets(network.family),
+        firewall_chains(network.family),
+        nat_chains(network.masquerade_mark),
+        filter_chains(network.drops_invalid),
+        elements,
+    ]
+    .concat()
 }
 
 fn reserved_ports() -> Vec<Object> {
@@ -268,7 +281,7 @@ fn sets(family: Family) -> Vec<Object> {
     let address = Type::Address(family);
     let frontend = |more: &[Type]| [&[address, Type::Protocol, Type::Port], more].concat();
     let mut sets = vec![
-        set(SOURCE_RANGES, frontend(&[address]), SetKind::Intervals),
+        set(SOURCE_RANGES, frontend(&[address, address]), SetKind::Plain),
         set(CLUSTER_IPS, vec![address], SetKind::Plain),
         set(HAIRPINS, vec![address, address], SetKind::Plain),
         set(POD_CIDRS, vec![address], SetKind::Intervals),
@@ -287,13 +300,26 @@ fn sets(family: Family) -> Vec<Object> {
     sets
 }
 
+/// Looks the source up once for each length of a prefix. A set of intervals would need one lookup, but the kernel
+/// rebuilds it for every element that comes or goes: a few thousand hold up all other changes for seconds.
+fn firewall_chains(family: Family) -> Vec<Object> {
+    let admit = |length| {
+        let key = [frontend_and(SourceNetwork(length)), vec![SourceBroadcast(length)]].concat();
+        vec![is_in(&key, SOURCE_RANGES), Statement::Verdict(Verdict::Return)]
+    };
+    let lengths = 0..=if family == Family::Ip6 { 128 } else { 32 };
+    let rules = lengths.rev().map(admit).chain([vec![Statement::Verdict(Verdict::Drop)]]);
+    vec![
+        chain("firewall-check", None, vec![vec![is_in(&FRONTEND, FIREWALL_IPS), goto("source-check")]]),
+        chain("source-check", None, rules.collect()),
+    ]
+}
+
 /// Lists the chains that see only the first packet of a connection.
 fn nat_chains(mark: u32) -> Vec<Object> {
     let base = |hook, priority| Some(BaseChain { hook, priority, is_nat: true });
     let is_no_pod = || NotIn(vec![Source], POD_CIDRS.to_owned());
     let dispatch = |clients: Clients| vec![is_in(&FRONTEND, clients.frontends()), goto(&clients.chain("pick"))];
-    let is_not_admitted = NotIn(frontend_and(Source), SOURCE_RANGES.to_owned());
-    let firewall = vec![vec![is_in(&FRONTEND, FIREWALL_IPS), is_not_admitted, Statement::Verdict(Verdict::Drop)]];
     let services = vec![
         vec![is_in(&FRONTEND, MASQUERADE_ALL), SetMark(mark)],
         vec![is_no_pod(), is_in(&FRONTEND, MASQUERADE_ALL_BUT_PODS), SetMark(mark)],
@@ -309,7 +335,6 @@ fn nat_chains(mark: u32) -> Vec<Object> {
         vec![IsTranslated, is_in(&[Source, Destination], HAIRPINS), Statement::Masquerade],
     ];
     vec![
-        chain("firewall-check", None, firewall),
         chain("services", None, services),
         Clients::All.pick(),
         Clients::Outside.pick(),

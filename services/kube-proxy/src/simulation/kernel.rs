@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
 
+use ipnet::IpNet;
 use netlink::nftables::{Chain, Field, Hook, Key, Selector, Statement, Value, Verdict};
 
 use super::world::{Fate, Packet, is_local};
@@ -179,6 +180,10 @@ impl<'a> Kernel<'a> {
     fn lookup(&self, key: &[Selector], set: &str, trip: &mut Trip) -> Option<(&'a Key, Option<&'a Value>)> {
         let load = |selector: &Selector| match selector {
             Selector::Source => Field::Address(trip.packet.source),
+            Selector::SourceNetwork(length) => Field::Address(IpNet::new_assert(trip.packet.source, *length).network()),
+            Selector::SourceBroadcast(length) => {
+                Field::Address(IpNet::new_assert(trip.packet.source, *length).broadcast())
+            }
             Selector::Destination => Field::Address(trip.packet.destination.ip()),
             Selector::Protocol => Field::Protocol(trip.packet.protocol),
             Selector::SourcePort => panic!("the model has no source ports"),

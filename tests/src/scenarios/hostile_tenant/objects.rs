@@ -47,10 +47,10 @@ pub const OBJECTS: &[Row] = &[
     ("wide", SERVICES, service, 1000, Admitted),
     ("sticky", SERVICES, |n| with(service(n), "sessionAffinity", json!("ClientIP")), 100, Admitted),
     ("headless", SERVICES, |n| with(service(n), "clusterIP", json!("None")), 100, Admitted),
-    ("firewall", SERVICES, firewall, 101, Told("is not served")),
+    ("firewall", SERVICES, firewall, 201, Told("is not served")),
     ("heavy-service", SERVICES, service, 3500, Refused),
     ("paths", INGRESSES, |n| ingress("hostile.example", "wide", n), 1000, Admitted),
-    ("heavy-ingress", INGRESSES, |n| ingress("hostile.example", "wide", n), 10_000, Refused),
+    ("heavy-ingress", INGRESSES, |n| ingress("hostile.example", "wide", n), 12_000, Refused),
     (
         "environment",
         PODS,
@@ -178,7 +178,7 @@ fn service(ports: usize) -> Value {
 
 fn firewall(ranges: usize) -> Value {
     let balanced =
-        with(with(service(50), "type", json!("LoadBalancer")), "allocateLoadBalancerNodePorts", json!(false));
+        with(with(service(500), "type", json!("LoadBalancer")), "allocateLoadBalancerNodePorts", json!(false));
     with(balanced, "loadBalancerSourceRanges", list(ranges, |n| json!(format!("198.18.{n}.1/32"))))
 }
 

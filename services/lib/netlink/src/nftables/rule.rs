@@ -63,6 +63,10 @@ pub type Rule = Vec<Statement>;
 pub enum Selector {
     /// In nft: `ip saddr`
     Source,
+    /// In nft: `ip saddr & NETMASK`, for a prefix of this length.
+    SourceNetwork(u8),
+    /// In nft: `ip saddr | HOSTMASK`, for a prefix of this length.
+    SourceBroadcast(u8),
     /// In nft: `ip daddr`
     Destination,
     /// In nft: `meta l4proto`
@@ -237,6 +241,14 @@ impl Expressions<'_> {
         for selector in selectors {
             register += match selector {
                 Selector::Source => self.payload(register, NETWORK_HEADER, source, address),
+                Selector::SourceNetwork(length) | Selector::SourceBroadcast(length) => {
+                    let registers = self.payload(register, NETWORK_HEADER, source, address);
+                    let hosts = u128::MAX.checked_shr((*length).into()).unwrap_or(0);
+                    let fill = if matches!(selector, Selector::SourceBroadcast(_)) { hosts } else { 0 };
+                    let bytes = ..address as usize;
+                    self.bitwise(register, &(!hosts).to_be_bytes()[bytes], &fill.to_be_bytes()[bytes]);
+                    registers
+                }
                 Selector::Destination => self.payload(register, NETWORK_HEADER, source + address, address),
                 Selector::SourcePort => self.payload(register, TRANSPORT_HEADER, 0, 2),
                 Selector::DestinationPort => self.payload(register, TRANSPORT_HEADER, 2, 2),
@@ -287,22 +299,21 @@ impl Expressions<'_> {
     }
 
     /// Replaces the register's value by `value & mask ^ xor`.
-    fn bitwise(&mut self, mask: u32, xor: u32) {
-        let (mask, xor) = (mask.to_ne_bytes(), xor.to_ne_bytes());
+    fn bitwise(&mut self, register: u32, mask: &[u8], xor: &[u8]) {
         // Source and destination register; length.
-        let registers = [(1, Number(REGISTER)), (2, Number(REGISTER)), (3, Number(4))];
-        self.expression("bitwise", registers.into_iter().chain([(4, Data(&mask)), (5, Data(&xor))]));
+        let registers = [(1, Number(register)), (2, Number(register)), (3, Number(mask.len() as u32))];
+        self.expression("bitwise", registers.into_iter().chain([(4, Data(mask)), (5, Data(xor))]));
     }
 
     fn has_bits(&mut self, expression: &str, key: u32, bits: u32) {
         self.load(expression, key, REGISTER);
-        self.bitwise(bits, 0);
+        self.bitwise(REGISTER, &bits.to_ne_bytes(), &[0; 4]);
         self.compare(false, &[0; 4]);
     }
 
     fn change_mark(&mut self, mask: u32, xor: u32) {
         self.load("meta", META_MARK, REGISTER);
-        self.bitwise(mask, xor);
+        self.bitwise(REGISTER, &mask.to_ne_bytes(), &xor.to_ne_bytes());
         // Key; source register.
         self.expression("meta", [(2, Number(META_MARK)), (3, Number(REGISTER))]);
     }
