@@ -112,6 +112,8 @@ pub(crate) async fn leave(machine: &Machine, running: &Running, request: &ResetR
     }
     let cluster = cluster(machine, running).await;
     let is_last = match &cluster {
+        // It has just been removed, and has not stopped yet.
+        Ok(cluster) if cluster.members.iter().all(|member| member.id != cluster.own) => return retire(machine).await,
         Ok(cluster) => quorum::voters(&cluster.members).all(|member| member.id == cluster.own),
         Err(_) => data::record(&machine.paths).is_none_or(|record| record.peers.is_empty()),
     };
