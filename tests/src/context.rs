@@ -185,6 +185,13 @@ impl Context {
         self.cortenctl(&[&["-n", node.machine_endpoint().as_str()], args].concat())
     }
 
+    /// Lists the processes of a machine, with the first 15 bytes of their names and their RSS in bytes.
+    pub fn resident_memory(&self, node: &Node) -> Result<Vec<(String, u64)>> {
+        let rows: Vec<Value> = serde_json::from_str(&self.cortenctl_on(node, &["processes", "-o", "json"])?)?;
+        let read = |row: &Value| Some((row["name"].as_str()?.to_owned(), row["rssBytes"].as_u64()?));
+        rows.iter().map(|row| read(row).with_context(|| format!("the process {row}"))).collect()
+    }
+
     /// Retries `look` until it succeeds. The timeout error includes its last failure.
     pub fn eventually(&self, description: &str, check: impl FnMut() -> Result<()>) -> Result<Duration> {
         self.within(TIMEOUT, description, check)

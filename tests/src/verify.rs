@@ -23,6 +23,7 @@ const TOOLS: &[Tool] = &[
     Tool::new("pip3", "python3-pip"),
     // The other side of the seams that unit tests cover.
     Tool::new("dnsmasq", "dnsmasq-base"),
+    Tool::new("nft", "nftables"),
     Tool::new("fdisk", "fdisk"),
     Tool::new("cryptsetup", "cryptsetup-bin"),
     Tool::new("swtpm", "swtpm"),

@@ -10,7 +10,7 @@ pub const REASON: &str = "OverBudget";
 pub struct Factor(f64);
 
 impl Factor {
-    /// What [`Factor::parse`] accepts, in words.
+    /// The valid values, in words.
     pub const SYNTAX: &str = "a number from 0.01 to 10000";
 
     pub fn parse(label: &str) -> Option<Factor> {

@@ -108,7 +108,7 @@ mod tests {
             ("machine: {kubelet: {extraArgs: {v: '2'}}}", &["kubelet"]),
             ("machine: {kubelet: {extraConfig: {maxPods: 50}}}", &["kubelet"]),
             ("machine: {certSANs: [other.example]}", &["kube-apiserver"]),
-            ("cluster: {virtualIP: {address: 192.0.2.100}}", &["kube-apiserver"]),
+            ("cluster: {virtualIP: {address: 192.0.2.100}}", &["kube-apiserver", "metal-controller-manager"]),
             ("cluster: {snapshots: {schedule: '@daily', directory: /var/backups}}", &[]),
             ("cluster: {apiServer: {auditPolicy: {rules: []}}}", &["kube-apiserver"]),
             ("cluster: {loadBalancerPools: [{name: a, addresses: [192.0.2.1]}]}", &["metal-controller-manager"]),

@@ -1,10 +1,8 @@
 //! The fields that tie a machine to its cluster and to its disk. Pure.
 
 use apimachinery::tree::items;
-use machine_config::{Config, ENCRYPTION_PATH, Effect, Role};
-use pki::{Ca, KeyPair, Roots};
+use machine_config::{ENCRYPTION_PATH, Effect};
 use serde_json::Value;
-use tonic::Status;
 
 use super::{Verdict, refuse};
 use crate::apply::{Proposal, plan};
@@ -39,25 +37,6 @@ fn is_foreign(old: &Value, new: &Value) -> bool {
     })
 }
 
-/// Refuses authorities with which machined could not start, such as a certificate with another one's key.
-pub(super) fn usable(config: &Config) -> Verdict {
-    let fault = |field: &str, error: &dyn std::fmt::Display| Status::invalid_argument(format!("{field}: {error}"));
-    let trusted = Roots::from_pem(config.machine.trusted_cas().as_bytes());
-    trusted.map_err(|error| fault("machine.ca or machine.acceptedCAs", &error))?;
-    let Role::ControlPlane(keys) = &config.role else { return Ok(Vec::new()) };
-    for (field, certificate, key) in [
-        ("machine.ca", &config.machine.ca_cert, &keys.machine_ca_key),
-        ("cluster.ca", &config.cluster.ca_cert, &keys.cluster_ca_key),
-        ("cluster.etcd.ca", &keys.etcd_ca.cert, &keys.etcd_ca.key),
-    ] {
-        Ca::from_pem(certificate, key).map_err(|error| fault(field, &error))?;
-    }
-    for key in keys.accepted_service_account_keys.iter().chain([&keys.service_account_key]) {
-        KeyPair::from_pem(key).map_err(|error| fault("cluster.serviceAccount", &error))?;
-    }
-    Ok(Vec::new())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -75,12 +54,5 @@ mod tests {
         ] {
             assert_verdict(unchanged(&Proposal { is_member, ..patched("{}", patch) }), expected);
         }
-    }
-
-    #[test]
-    fn an_authority_needs_its_own_key() {
-        let mixed = patched("{}", "[{op: copy, from: /machine/ca/key, path: /cluster/etcd/ca/key}]");
-        assert_verdict(usable(&mixed.old.unwrap()), "");
-        assert_verdict(usable(&mixed.new.config), "cluster.etcd.ca: ");
     }
 }

@@ -42,7 +42,6 @@ const fn forcible(run: Run) -> Check {
 
 const CHECKS: &[Check] = &[
     strict(|_, proposal| Box::pin(async { identity::unchanged(proposal) })),
-    Check { locks_out: true, ..strict(|_, proposal| Box::pin(async { identity::usable(&proposal.new.config) })) },
     Check { locks_out: true, ..forcible(|machine, proposal| Box::pin(hardware::cards(machine, proposal))) },
     forcible(|machine, proposal| Box::pin(addresses::check(machine, proposal))),
     strict(|machine, proposal| Box::pin(hardware::firmware(machine, proposal))),

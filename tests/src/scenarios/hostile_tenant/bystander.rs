@@ -79,17 +79,12 @@ pub fn machines(context: &Context) -> Result<Vec<String>> {
     let mut processes = Vec::new();
     for node in &context.cluster.nodes {
         context.kubectl(&format!("get --raw /api/v1/nodes/{}/proxy/healthz", node.name))?;
-        let rows = |command: &str| -> Result<Vec<Value>> {
-            Ok(serde_json::from_str(&context.cortenctl_on(node, &[command, "-o", "json"])?)?)
-        };
-        processes.extend(rows("services")?.iter().map(|row| format!("{} {}", row["service"], row["pid"])));
-        for row in rows("processes")? {
-            let spec =
-                node_services::SERVICES.iter().find(|spec| row["name"] == spec.name || row["service"] == spec.name);
+        let services: Vec<Value> = serde_json::from_str(&context.cortenctl_on(node, &["services", "-o", "json"])?)?;
+        processes.extend(services.iter().map(|row| format!("{} {}", row["service"], row["pid"])));
+        for (name, bytes) in context.resident_memory(node)? {
+            let spec = node_services::SERVICES.iter().find(|spec| spec.name.get(..15).unwrap_or(spec.name) == name);
             let Some(limit) = spec.and_then(|spec| spec.memory_limit(MACHINE_MEMORY)) else { continue };
-            let field = row.as_object().and_then(|row| row.iter().find(|(key, _)| key.starts_with("rss")));
-            let bytes: u64 = field.context("no RSS")?.1.to_string().trim_matches('"').parse()?;
-            ensure!(bytes < limit, "a machine with 2 GB would have killed {row}");
+            ensure!(bytes < limit, "a machine with 2 GB would have killed {name} at {} MiB", bytes >> 20);
         }
     }
     Ok(processes)

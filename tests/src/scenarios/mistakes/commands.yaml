@@ -148,7 +148,7 @@ mutating:
     meant: -n $FIRST --insecure --passphrase-file cluster.json
     call: Unlock
     misspelt: [-n $FIRST --insecure --passphrase-file absent, No such file]
-    again: accepts this call
+    again: is not locked
 
   - command: upgrade
     meant: -n $WORKER --image http://127.0.0.1:1/corten.efi

@@ -95,8 +95,6 @@ async fn unfinished_calls(address: SocketAddr, count: usize) -> Result<()> {
 }
 
 fn memory_mib(context: &Context) -> Result<u64> {
-    let table = context.cortenctl_on(context.node(), &["processes"])?;
-    let rows = table.lines().filter(|line| line.contains(" machined "));
-    let resident = rows.filter_map(|line| line.split_whitespace().nth_back(2)?.parse::<u64>().ok()).max();
-    Ok(resident.with_context(|| format!("no machined in {table}"))? >> 20)
+    let processes = context.resident_memory(context.node())?;
+    Ok(processes.iter().find(|(name, _)| name == "machined").context("machined does not run")?.1 >> 20)
 }
