@@ -41,7 +41,10 @@ type Source = Box<dyn Fn() -> Metrics + Send + Sync>;
 static QUEUES: Mutex<BTreeMap<&'static str, Source>> = Mutex::new(BTreeMap::new());
 
 /// Registers a controller's queue for the `workqueue_*` metrics.
-pub fn watch<K: Clone + Eq + Hash + Send + 'static>(controller: &'static str, queue: &WorkQueue<K>) {
+pub fn watch<K: Clone + Eq + Hash + std::fmt::Display + Send + 'static>(
+    controller: &'static str,
+    queue: &WorkQueue<K>,
+) {
     let name = UPSTREAM.iter().find(|(here, _)| *here == controller).map_or(controller, |(_, name)| name);
     let queue = queue.clone();
     QUEUES.lock().insert(name, Box::new(move || queue.metrics()));

@@ -50,7 +50,7 @@ struct Deadlines<K> {
     timers: Mutex<HashMap<K, AbortHandle>>,
 }
 
-impl<K: Clone + Eq + Hash + Send + 'static> Deadlines<K> {
+impl<K: Clone + Eq + Hash + Display + Send + 'static> Deadlines<K> {
     fn set(&self, key: &K, next: Next) {
         let mut timers = self.timers.lock();
         if let Some(timer) = timers.remove(key) {

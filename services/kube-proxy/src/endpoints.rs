@@ -30,7 +30,8 @@ type Candidate<'a> = (&'a Endpoint, u16);
 pub fn select(entry: &Entry, port: &Port, network: &Network) -> Selection {
     let mut all: Vec<Candidate<'_>> = Vec::new();
     for slice in entry.slices() {
-        if let Some(target) = slice.ports.iter().find(|own| own.name == port.name && own.protocol == port.protocol) {
+        let named = slice.ports.binary_search_by(|own| own.name.cmp(&port.name)).map(|index| &slice.ports[index]);
+        if let Some(target) = named.ok().filter(|own| own.protocol == port.protocol) {
             let of_family = slice.endpoints.iter().filter(|endpoint| network.has(endpoint.address));
             all.extend(of_family.map(|endpoint| (endpoint, target.number)));
         }

@@ -45,6 +45,7 @@ pub struct Port {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Slice {
+    /// Sorted by their names, which are unique.
     pub ports: Box<[Port]>,
     pub endpoints: Box<[Endpoint]>,
 }
@@ -285,10 +286,9 @@ impl SliceObject {
                 for_zones: hints.for_zones.iter().map(|hint| hint.name.clone()).collect(),
             })
         };
-        let slice = Slice {
-            ports: self.ports.iter().filter_map(PortObject::read).collect(),
-            endpoints: self.endpoints.iter().filter_map(endpoint).collect(),
-        };
+        let mut ports: Box<[Port]> = self.ports.iter().filter_map(PortObject::read).collect();
+        ports.sort_by(|a, b| a.name.cmp(&b.name));
+        let slice = Slice { ports, endpoints: self.endpoints.iter().filter_map(endpoint).collect() };
         Some((self.metadata.labels.service_name.as_deref()?, slice))
     }
 

@@ -1,5 +1,5 @@
 //! A rate-limited work queue like client-go's: it deduplicates keys, gives a key to one worker at a time, and backs off
-//! per key.
+//! per key. Unlike there, namespaces take turns, so that the backlog of one does not delay the others.
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
@@ -27,7 +27,7 @@ struct Inner<K> {
 }
 
 struct State<K> {
-    ready: VecDeque<K>,
+    ready: RoundRobin<K>,
     /// Keys in `ready`, plus keys that must run again once their worker is done, and when they were added.
     dirty: HashMap<K, Instant>,
     /// Keys that are being processed, with their start times.
@@ -38,6 +38,36 @@ struct State<K> {
     retries: u64,
     waited: Histogram,
     worked: Histogram,
+}
+
+/// One queue for each namespace, which is the part of a key before its first slash.
+struct RoundRobin<K> {
+    lanes: HashMap<String, VecDeque<K>>,
+    /// The namespaces that have keys.
+    turns: VecDeque<String>,
+}
+
+impl<K: fmt::Display> RoundRobin<K> {
+    fn push_back(&mut self, key: K) {
+        let mut namespace = key.to_string();
+        namespace.truncate(namespace.find('/').unwrap_or(0));
+        if !self.lanes.contains_key(&namespace) {
+            self.turns.push_back(namespace.clone());
+        }
+        self.lanes.entry(namespace).or_default().push_back(key);
+    }
+
+    fn pop_front(&mut self) -> Option<K> {
+        let namespace = self.turns.pop_front()?;
+        let lane = self.lanes.get_mut(&namespace)?;
+        let key = lane.pop_front();
+        if lane.is_empty() {
+            self.lanes.remove(&namespace);
+        } else {
+            self.turns.push_back(namespace);
+        }
+        key
+    }
 }
 
 /// The values of client-go's `workqueue_*` metrics.
@@ -71,16 +101,16 @@ impl<K> fmt::Debug for WorkQueue<K> {
     }
 }
 
-impl<K: Clone + Eq + Hash + Send + 'static> Default for WorkQueue<K> {
+impl<K: Clone + Eq + Hash + fmt::Display + Send + 'static> Default for WorkQueue<K> {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl<K: Clone + Eq + Hash + Send + 'static> WorkQueue<K> {
+impl<K: Clone + Eq + Hash + fmt::Display + Send + 'static> WorkQueue<K> {
     pub fn new() -> Self {
         let state = State {
-            ready: VecDeque::new(),
+            ready: RoundRobin { lanes: HashMap::new(), turns: VecDeque::new() },
             dirty: HashMap::new(),
             running: HashMap::new(),
             failures: HashMap::new(),
@@ -147,7 +177,7 @@ impl<K: Clone + Eq + Hash + Send + 'static> WorkQueue<K> {
                         state.waited.observe((now - added).as_secs_f64());
                     }
                     state.running.insert(key.clone(), now);
-                    if !state.ready.is_empty() {
+                    if !state.ready.turns.is_empty() {
                         self.0.wake.notify_one();
                     }
                     return Some(key);
@@ -213,6 +243,15 @@ mod tests {
         queue.done(&"a");
         queue.close();
         assert_eq!(queue.next().await, None);
+    }
+
+    #[tokio::test]
+    async fn namespaces_take_turns() {
+        let queue = WorkQueue::new();
+        ["a/1", "a/2", "a/3", "b/1", "node", "b/2"].into_iter().for_each(|key| queue.add(key));
+        for expected in ["a/1", "b/1", "node", "a/2", "b/2", "a/3"] {
+            assert_eq!(queue.next().await, Some(expected));
+        }
     }
 
     #[tokio::test(start_paused = true)]
