@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,6 +24,8 @@ use crate::kubeconfig::{self, Access};
 /// Interval and timeout of the HTTP/2 pings that detect a dead connection under open requests or watches.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The requests and watches on one connection. Beyond the server's limit of 1,000, hyper would make further ones wait.
+const STREAMS_MAX: usize = 500;
 
 static REQUESTS: Mutex<BTreeMap<RequestLabels, u64>> = Mutex::new(BTreeMap::new());
 
@@ -49,18 +51,41 @@ pub(crate) struct Connection {
     server: String,
     authorization: RwLock<Option<HeaderValue>>,
     user_agent: HeaderValue,
-    http: RwLock<Http>,
+    http: RwLock<Arc<Pool>>,
     /// The pool shared by all token clients derived from this one. They differ only in a request header.
-    token_pool: OnceLock<Http>,
+    token_pool: OnceLock<Arc<Pool>>,
     /// The kubeconfig, with the generation that `http` was last made from.
     file: Option<(Reloading<Access>, AtomicU64)>,
 }
 
 type Http = HttpClient<HttpsConnector<HttpConnector>, Full<Bytes>>;
 
+/// The connections with one set of TLS credentials. Each reference to one stands for an open stream.
+#[derive(Debug)]
+struct Pool {
+    access: Access,
+    connections: Mutex<Vec<Arc<Http>>>,
+}
+
+impl Pool {
+    fn new(access: &Access) -> Result<Arc<Pool>, Error> {
+        Ok(Arc::new(Pool { access: access.clone(), connections: Mutex::new(vec![Arc::new(http(access)?)]) }))
+    }
+
+    fn reserve_stream(&self) -> Result<Arc<Http>, Error> {
+        let mut connections = self.connections.lock();
+        if let Some(free) = connections.iter().find(|one| Arc::strong_count(one) <= STREAMS_MAX) {
+            return Ok(Arc::clone(free));
+        }
+        let fresh = Arc::new(http(&self.access)?);
+        connections.push(Arc::clone(&fresh));
+        Ok(fresh)
+    }
+}
+
 impl Connection {
     pub fn new(access: &Access) -> Result<Self, Error> {
-        let http = RwLock::new(http(access)?);
+        let http = RwLock::new(Pool::new(access)?);
         let authorization = RwLock::new(access.token.as_deref().map(bearer).transpose()?);
         let server = access.server.trim_end_matches('/').to_owned();
         let token_pool = OnceLock::new();
@@ -78,11 +103,11 @@ impl Connection {
 
     /// Returns the pool for a new request. A renewed certificate gets a new one, since the server ends the old
     /// connections when their certificate expires.
-    fn pool(&self) -> Http {
+    fn pool(&self) -> Arc<Pool> {
         if let Some((file, used)) = &self.file {
             let generation = file.generation();
             if used.fetch_max(generation, Ordering::Relaxed) < generation {
-                match http(&file.current()) {
+                match Pool::new(&file.current()) {
                     Ok(fresh) => *self.http.write() = fresh,
                     Err(error) => tracing::warn!(%error, "keeping the previous client certificate"),
                 }
@@ -94,7 +119,7 @@ impl Connection {
     /// Switches new connections to the certificate and key in `pem`. Open connections are unaffected.
     pub fn set_certificate(&self, pem: &[u8]) -> Result<(), Error> {
         let certificate = Some((pem.to_vec(), pem.to_vec()));
-        let fresh = http(&Access { certificate, ..self.access.clone() })?;
+        let fresh = Pool::new(&Access { certificate, ..self.access.clone() })?;
         *self.http.write() = fresh;
         Ok(())
     }
@@ -105,7 +130,7 @@ impl Connection {
         let shared = match self.token_pool.get() {
             Some(shared) => shared.clone(),
             None => {
-                let fresh = http(&access)?;
+                let fresh = Pool::new(&access)?;
                 self.token_pool.get_or_init(|| fresh).clone()
             }
         };
@@ -126,7 +151,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Sends a request and waits for the response headers.
+    /// Sends a request and waits for the response headers. Its stream counts as open until their extensions are dropped.
     pub async fn send(
         &self,
         method: Method,
@@ -147,7 +172,11 @@ impl Connection {
         }
         let bytes = body.map(|(_, bytes)| bytes).unwrap_or_default();
         let request = builder.body(Full::new(bytes)).map_err(|e| Error::Request(e.to_string()))?;
-        let response = self.pool().request(request).await;
+        let stream = self.pool().reserve_stream()?;
+        let response = stream.request(request).await.map(|mut response| {
+            response.extensions_mut().insert(stream);
+            response
+        });
         let labels = RequestLabels {
             code: response
                 .as_ref()
@@ -160,7 +189,7 @@ impl Connection {
     }
 }
 
-/// Creates a connection pool with the TLS credentials of `access`.
+/// Creates a client with the TLS credentials of `access`.
 fn http(access: &Access) -> Result<Http, Error> {
     // Another part of the process may have chosen the provider already.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();

@@ -231,7 +231,7 @@ impl Client {
         ]);
         let path = resource.path(namespace, None, None) + &query;
         let response = self.send(Method::GET, &path, JSON, None).await?;
-        Ok(watch::events(path, response.into_body()))
+        Ok(watch::events(path, response))
     }
 
     /// Reads any path as JSON, such as discovery documents.

@@ -2,6 +2,7 @@
 
 use bytes::{Buf, BytesMut};
 use futures_util::{Stream, stream};
+use http::Response;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use serde::Deserialize;
@@ -25,7 +26,8 @@ struct Line<'a> {
 
 struct State {
     path: String,
-    body: Incoming,
+    /// Kept whole, since its extensions reserve the stream.
+    response: Response<Incoming>,
     buffer: BytesMut,
     ended: bool,
 }
@@ -33,9 +35,9 @@ struct State {
 /// Turns a watch body into events; ends after the first error.
 pub(crate) fn events<T: DeserializeOwned + Send>(
     path: String,
-    body: Incoming,
+    response: Response<Incoming>,
 ) -> impl Stream<Item = Result<WatchEvent<T>, Error>> + Send + Unpin {
-    let state = State { path, body, buffer: BytesMut::new(), ended: false };
+    let state = State { path, response, buffer: BytesMut::new(), ended: false };
     Box::pin(stream::unfold(state, |mut state| async move {
         if state.ended {
             return None;
@@ -63,7 +65,7 @@ impl State {
             if scanned > LINE_LIMIT_BYTES {
                 return Some(Err(self.error("an event is larger than 16 MiB")));
             }
-            match self.body.frame().await {
+            match self.response.frame().await {
                 None if self.buffer.is_empty() => return None,
                 None => {
                     let line = self.buffer.split();
