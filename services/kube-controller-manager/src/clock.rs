@@ -9,9 +9,10 @@ pub fn parse(text: &str) -> Option<Timestamp> {
     apimachinery::time::parse_rfc3339(text).ok()
 }
 
-/// Adds seconds to a timestamp. Returns the maximum timestamp on overflow.
+/// Adds seconds to a timestamp. Saturates on overflow.
 pub fn plus(time: Timestamp, seconds: i64) -> Timestamp {
-    time.checked_add(jiff::SignedDuration::from_secs(seconds)).unwrap_or(Timestamp::MAX)
+    let limit = if seconds < 0 { Timestamp::MIN } else { Timestamp::MAX };
+    time.checked_add(jiff::SignedDuration::from_secs(seconds)).unwrap_or(limit)
 }
 
 /// Returns the time from `now` until `then`, or zero if it has passed.
@@ -22,4 +23,15 @@ pub fn until(now: Timestamp, then: Timestamp) -> Duration {
 /// Converts a duration to whole seconds, the unit of API fields.
 pub fn seconds(duration: Duration) -> i64 {
     i64::try_from(duration.as_secs()).unwrap_or(i64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn huge_offsets_saturate_in_their_direction() {
+        let now = parse("2026-01-02T00:00:00.5Z").unwrap();
+        assert_eq!([plus(now, -i64::MAX), plus(now, i64::MAX)], [Timestamp::MIN, Timestamp::MAX]);
+    }
 }

@@ -17,6 +17,11 @@ use crate::events::Events;
 use crate::expectations::Expectations;
 use crate::worker;
 
+/// Maximum number of pods that one sync creates or deletes.
+pub const BURST: usize = 500;
+/// Memory for the pods that one sync creates. Their arrival causes the next sync.
+const BURST_BYTES: usize = 8 << 20;
+
 /// Pod operations and expectations for one kind of owner.
 pub struct PodControl {
     client: Client,
@@ -215,6 +220,22 @@ impl EventVerb {
     }
 }
 
+/// Returns how many pods of the size of `sample` one sync may create.
+pub fn burst(sample: &Value) -> usize {
+    (BURST_BYTES / footprint(sample)).clamp(1, BURST)
+}
+
+/// Estimates bytes of memory. The smallest map takes a whole node of a B-tree.
+fn footprint(value: &Value) -> usize {
+    size_of::<Value>()
+        + match value {
+            Value::String(text) => text.len(),
+            Value::Array(items) => items.iter().map(footprint).sum(),
+            Value::Object(map) => map.iter().fold(640, |sum, (key, value)| sum + key.len() + footprint(value)),
+            _ => 0,
+        }
+}
+
 /// Builds a pod from a template, with a generateName and a controller reference.
 pub fn from_template(owner: &Value, template: &Value) -> Value {
     let mut metadata = json!({
@@ -249,6 +270,13 @@ mod tests {
         ];
         for (message, expected) in cases {
             assert_eq!(message, expected);
+        }
+    }
+
+    #[test]
+    fn large_pods_come_in_small_bursts() {
+        for (variables, expected) in [(1, BURST), (1000, 11), (20_000, 1)] {
+            assert_eq!(burst(&json!({"env": vec![json!({"name": "a"}); variables]})), expected);
         }
     }
 }

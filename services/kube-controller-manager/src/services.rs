@@ -11,6 +11,8 @@ use crate::{pods, worker};
 
 /// The label on the Endpoints and EndpointSlices of a headless Service.
 pub const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
+/// Limit of a Service's resolved ports, since every pod can resolve every named target port differently.
+pub const RESOLVED_PORTS_MAX: usize = 20_000;
 
 /// Tells whether the controllers manage a Service's endpoints, which requires a selector.
 pub fn is_managed(service: &Value) -> bool {

@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use apimachinery::selector::LabelSelector;
 use apimachinery::tree;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::Value;
+use sha2::{Digest, Sha256};
 
 use crate::objects::Labels;
 use crate::selectors::{self, RequiredNodeAffinity, Taint, Toleration, selector_id, tolerates_taints};
@@ -20,7 +22,7 @@ pub type NamespaceLabels<'a> = &'a dyn Fn(&str) -> Option<Arc<Labels>>;
 #[derive(Clone, Debug)]
 pub enum PodMatcher {
     /// Pods that match every one of the terms.
-    AffinityTerms(Vec<PodAffinityTerm>),
+    AffinityTerms(Arc<[PodAffinityTerm]>),
     /// Pods of one namespace that match all selectors and are not terminating.
     Selectors { namespace: String, selectors: Vec<LabelSelector> },
 }
@@ -58,7 +60,7 @@ impl PodMatcher {
 #[derive(Clone, Debug, Default)]
 pub struct NodeMatcher {
     /// Label keys that the node must have.
-    pub topology_keys: Vec<String>,
+    pub topology_keys: Arc<[String]>,
     /// The pod's node affinity, if nodeAffinityPolicy is Honor.
     pub node_affinity: Option<Arc<RequiredNodeAffinity>>,
     /// The pod's tolerations, if nodeTaintsPolicy is Honor.
@@ -89,13 +91,18 @@ impl CountQuery {
         let affinity = nodes.node_affinity.as_ref().map_or("", |affinity| &affinity.id);
         let tolerations = nodes.tolerations.as_ref().map(|t| format!("{t:?}")).unwrap_or_default();
         let id = format!("{topology_key}|{}|{:?}|{affinity}|{tolerations}", pods.id(), nodes.topology_keys);
-        CountQuery { id: id.into(), topology_key, pods, nodes }
+        CountQuery { id: digest(&id), topology_key, pods, nodes }
     }
 
     /// Counts the pods that match all of the terms.
-    pub fn for_terms(terms: &[PodAffinityTerm], topology_key: &str) -> CountQuery {
-        CountQuery::new(topology_key.to_owned(), PodMatcher::AffinityTerms(terms.to_vec()), NodeMatcher::default())
+    pub fn for_terms(terms: Arc<[PodAffinityTerm]>, topology_key: &str) -> CountQuery {
+        CountQuery::new(topology_key.to_owned(), PodMatcher::AffinityTerms(terms), NodeMatcher::default())
     }
+}
+
+/// Shortens an identifier, which would otherwise repeat large parts of a pod for each of its terms.
+fn digest(id: &str) -> Arc<str> {
+    BASE64_STANDARD.encode(Sha256::digest(id)).into()
 }
 
 /// A parsed TopologySpreadConstraint of a pod, or a default one.
@@ -132,13 +139,14 @@ pub fn read_spread_constraints(
     tolerations: &Arc<[Toleration]>,
 ) -> Vec<TopologySpreadConstraint> {
     let is_hard = |c: &Value| tree::str_at(c, &["whenUnsatisfiable"]) != "ScheduleAnyway";
-    let topology_keys = |hard: bool| -> Vec<String> {
+    let topology_keys = |hard: bool| -> Arc<[String]> {
         constraints
             .iter()
             .filter(|c| is_hard(c) == hard)
             .map(|c| tree::str_at(c, &["topologyKey"]).to_owned())
             .collect()
     };
+    let (hard_keys, soft_keys) = (topology_keys(true), topology_keys(false));
     let read = |constraint: &Value| {
         let match_label_keys = tree::items(constraint, &["matchLabelKeys"]);
         let selector = selectors::selector_with(&constraint["labelSelector"], match_label_keys, &[], labels);
@@ -147,7 +155,7 @@ pub fn read_spread_constraints(
         let honor_affinity = tree::str_at(constraint, &["nodeAffinityPolicy"]) != "Ignore";
         let honor_taints = tree::str_at(constraint, &["nodeTaintsPolicy"]) == "Honor";
         let nodes = NodeMatcher {
-            topology_keys: topology_keys(is_hard),
+            topology_keys: Arc::clone(if is_hard { &hard_keys } else { &soft_keys }),
             node_affinity: (honor_affinity && !node_affinity.is_empty()).then(|| Arc::clone(node_affinity)),
             tolerations: honor_taints.then(|| Arc::clone(tolerations)),
         };
@@ -199,9 +207,9 @@ impl PodAffinityTerm {
             // Writing to a String cannot fail.
             let _ = write!(id, "|{}", selector_id(selector));
         }
-        let id = id.as_str().into();
+        let id = digest(&id);
         let mut term = PodAffinityTerm { topology_key, selector, namespaces, namespace_selector, id, count: None };
-        term.count = Some(Arc::new(CountQuery::for_terms(std::slice::from_ref(&term), &term.topology_key)));
+        term.count = Some(Arc::new(CountQuery::for_terms(Arc::new([term.clone()]), &term.topology_key)));
         term
     }
 
@@ -237,8 +245,9 @@ impl PodAffinity {
         let preferred = tree::items(affinity, &["preferredDuringSchedulingIgnoredDuringExecution"]).iter();
         let required: Vec<Arc<PodAffinityTerm>> =
             required.map(|term| Arc::new(PodAffinityTerm::read(term, namespace, labels))).collect();
-        let all: Vec<PodAffinityTerm> = required.iter().map(|term| PodAffinityTerm::clone(term)).collect();
-        let count_all = |term: &Arc<PodAffinityTerm>| Arc::new(CountQuery::for_terms(&all, &term.topology_key));
+        let all: Arc<[PodAffinityTerm]> = required.iter().map(|term| PodAffinityTerm::clone(term)).collect();
+        let count_all =
+            |term: &Arc<PodAffinityTerm>| Arc::new(CountQuery::for_terms(Arc::clone(&all), &term.topology_key));
         let all_required = required.iter().map(count_all).collect();
         let read = |weighted: &Value| {
             let term = PodAffinityTerm::read(&weighted["podAffinityTerm"], namespace, labels);
@@ -249,5 +258,19 @@ impl PodAffinity {
 
     pub fn is_empty(&self) -> bool {
         self.required.is_empty() && self.preferred.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_queries_of_a_pod_share_its_terms() {
+        let terms: Value = (0..200).map(|n| serde_json::json!({"topologyKey": format!("k{n}")})).collect();
+        let affinity = serde_json::json!({"requiredDuringSchedulingIgnoredDuringExecution": terms});
+        let queries = PodAffinity::read(&affinity, "n", &Labels::default()).all_required;
+        assert!(matches!(&queries[0].pods, PodMatcher::AffinityTerms(terms) if Arc::strong_count(terms) == 200));
+        assert!(queries[0].id.len() < 64 && queries[0].id != queries[1].id);
     }
 }

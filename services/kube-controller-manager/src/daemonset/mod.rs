@@ -22,7 +22,7 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::events::Events;
 use crate::owners;
-use crate::pod_control::PodControl;
+use crate::pod_control::{PodControl, burst};
 use crate::resource::{CONTROLLERREVISIONS, DAEMONSETS};
 use crate::revisions::{self, HASH_LABEL, History};
 use crate::worker::{self, Next};
@@ -117,7 +117,8 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
 
     let mut victims = plan.delete;
     let wait = controller.take_replaceable(&set, plan.replace, &mut victims);
-    let new: Vec<Value> = plan.create.iter().map(|node| pod::build(&set, node, hash)).collect();
+    let burst = burst(&set["spec"]["template"]);
+    let new: Vec<Value> = plan.create.iter().take(burst).map(|node| pod::build(&set, node, hash)).collect();
     let created = controller.pods.create(&set, &new).await;
     let deleted = controller.pods.delete(&set, &victims).await;
     if let Some(status) = plan.status {

@@ -28,7 +28,8 @@ pub fn is_lock(endpoints: &Value) -> bool {
 
 /// Returns the desired Endpoints, or `None` if `found` is up to date.
 pub fn endpoints(service: &Value, pods: &[Arc<Value>], found: Option<&Value>, now: &str) -> Option<Value> {
-    let mut groups = groups(service, pods);
+    let members = members(service, pods);
+    let mut groups = groups(service, &members);
     let truncated = truncate(&mut groups, ADDRESSES_MAX).then_some("truncated");
     let (subsets, labels) = (groups.into_iter().map(subset).collect::<Vec<_>>(), labels(service));
     let is_new = found.is_none();
@@ -63,20 +64,38 @@ fn labels(service: &Value) -> Map<String, Value> {
 
 /// Addresses with the same ports.
 #[derive(Default)]
-struct Group {
+struct Group<'a> {
     ports: Vec<Value>,
-    ready: Vec<Value>,
-    unready: Vec<Value>,
+    ready: Vec<&'a Value>,
+    unready: Vec<&'a Value>,
 }
 
-/// Addresses by IP and uid of their pods, and whether each is ready. IPs are sorted as text.
-type Addresses = BTreeMap<(String, String), (bool, Value)>;
+struct Member<'a> {
+    pod: &'a Value,
+    is_ready: bool,
+    address: Value,
+}
+
+/// Ascending indexes of members.
+type Addresses = Vec<usize>;
+
+/// Returns the pods to publish, in the order of their IPs, as text, and UIDs.
+fn members<'a>(service: &Value, pods: &'a [Arc<Value>]) -> Vec<Member<'a>> {
+    let unready_too = services::publishes_unready(service);
+    let mut members = BTreeMap::new();
+    for pod in pods.iter().filter(|pod| unready_too || !pods::is_terminating(pod)) {
+        let Some(ip) = primary_address(service, pod) else { continue };
+        let is_ready = unready_too || pods::is_ready(pod);
+        members.insert((ip, meta::uid(pod)), Member { pod, is_ready, address: address(service, pod, ip) });
+    }
+    members.into_values().collect()
+}
 
 /// Packs subsets as upstream's RepackSubsets does: ports with the same set of addresses share a subset, and addresses
 /// are sorted. Unlike upstream, which sorts ports and subsets by hash, this sorts them by port name.
-fn groups(service: &Value, pods: &[Arc<Value>]) -> Vec<Group> {
+fn groups<'a>(service: &Value, members: &'a [Member<'_>]) -> Vec<Group<'a>> {
     let mut groups: Vec<(Addresses, Vec<Value>)> = Vec::new();
-    for (port, addresses) in addresses_by_port(service, pods) {
+    for (port, addresses) in addresses_by_port(service, members) {
         match groups.iter_mut().find(|(same, _)| *same == addresses) {
             Some((_, ports)) => ports.extend(port),
             None => groups.push((addresses, port.into_iter().collect())),
@@ -84,8 +103,8 @@ fn groups(service: &Value, pods: &[Arc<Value>]) -> Vec<Group> {
     }
     let group = |(addresses, ports): (Addresses, Vec<Value>)| {
         let mut group = Group { ports, ..Group::default() };
-        for (is_ready, address) in addresses.into_values() {
-            if is_ready { group.ready.push(address) } else { group.unready.push(address) }
+        for Member { is_ready, address, .. } in addresses.into_iter().map(|index| &members[index]) {
+            if *is_ready { group.ready.push(address) } else { group.unready.push(address) }
         }
         group
     };
@@ -93,19 +112,18 @@ fn groups(service: &Value, pods: &[Arc<Value>]) -> Vec<Group> {
 }
 
 /// Collects the addresses of each port, or under `None` those of a headless Service without ports.
-fn addresses_by_port(service: &Value, pods: &[Arc<Value>]) -> Vec<(Option<Value>, Addresses)> {
-    let unready_too = services::publishes_unready(service);
+fn addresses_by_port(service: &Value, members: &[Member<'_>]) -> Vec<(Option<Value>, Addresses)> {
     let is_portless = services::is_headless(service) && tree::items(service, &["spec", "ports"]).is_empty();
     let mut found: BTreeMap<String, (Option<Value>, Addresses)> = BTreeMap::new();
-    for pod in pods.iter().filter(|pod| unready_too || !pods::is_terminating(pod)) {
-        let Some(ip) = primary_address(service, pod) else { continue };
-        let key = (ip.to_owned(), meta::uid(pod).to_owned());
-        let value = (unready_too || pods::is_ready(pod), address(service, pod, ip));
+    for (index, Member { pod, .. }) in members.iter().enumerate() {
         let ports = services::resolve_ports(service, pod).into_iter().map(Some).chain(is_portless.then_some(None));
         for port in ports {
             let name = port.as_ref().map(Value::to_string).unwrap_or_default();
             let (_, addresses) = found.entry(name).or_insert_with(|| (port, Addresses::new()));
-            addresses.insert(key.clone(), value.clone());
+            addresses.push(index);
+            if found.len() > services::RESOLVED_PORTS_MAX {
+                found.pop_last();
+            }
         }
     }
     found.into_values().collect()
@@ -120,7 +138,7 @@ fn primary_address<'a>(service: &Value, pod: &'a Value) -> Option<&'a str> {
 }
 
 /// Truncates the groups proportionally to `limit` addresses, preferring ready ones. Returns whether any were dropped.
-fn truncate(groups: &mut [Group], limit: usize) -> bool {
+fn truncate(groups: &mut [Group<'_>], limit: usize) -> bool {
     let ready: usize = groups.iter().map(|group| group.ready.len()).sum();
     let unready: usize = groups.iter().map(|group| group.unready.len()).sum();
     if ready + unready <= limit {
@@ -141,9 +159,10 @@ fn truncate(groups: &mut [Group], limit: usize) -> bool {
     true
 }
 
-fn subset(group: Group) -> Value {
+fn subset(group: Group<'_>) -> Value {
     let mut subset = json!({});
-    for (name, list) in [("addresses", group.ready), ("notReadyAddresses", group.unready), ("ports", group.ports)] {
+    let [ready, unready] = [group.ready, group.unready].map(|list| list.into_iter().cloned().collect::<Vec<_>>());
+    for (name, list) in [("addresses", ready), ("notReadyAddresses", unready), ("ports", group.ports)] {
         if !list.is_empty() {
             subset[name] = list.into();
         }
@@ -235,8 +254,8 @@ mod tests {
     fn truncation_prefers_ready_addresses() {
         let group = |ready: usize, unready: usize| Group {
             ports: Vec::new(),
-            ready: vec![json!({}); ready],
-            unready: vec![json!({}); unready],
+            ready: vec![&Value::Null; ready],
+            unready: vec![&Value::Null; unready],
         };
         type Sizes = &'static [(usize, usize)];
         let cases: &[(Sizes, bool, Sizes)] = &[
@@ -264,5 +283,13 @@ mod tests {
         assert!(endpoints(&service, &pods, Some(&large), "now").is_none(), "settled");
         let small = endpoints(&service, &pods[1..], Some(&large), "now").unwrap();
         assert_eq!(meta::annotation(&small, OVER_CAPACITY), None);
+    }
+
+    #[test]
+    fn resolved_ports_are_bounded() {
+        let ports: Value = (0..1000).map(|n| json!({"name": format!("p{n}"), "targetPort": "http"})).collect();
+        let service = json!({"spec": {"ports": ports}});
+        let pods: Vec<_> = (1..30).map(|n| pod(&n.to_string(), true, n)).collect();
+        assert_eq!(addresses_by_port(&service, &members(&service, &pods)).len(), services::RESOLVED_PORTS_MAX);
     }
 }

@@ -61,12 +61,16 @@ fn families(service: &Value) -> Vec<String> {
 
 fn groups(service: &Value, pods: &[Arc<Value>], family: &str, zones: &BTreeMap<String, String>) -> Groups {
     let mut groups = Groups::new();
+    let most = services::RESOLVED_PORTS_MAX.div_ceil(tree::items(service, &["spec", "ports"]).len().max(1));
     for pod in pods {
         let Some(address) = services::address_of(pod, family) else { continue };
         let ports = services::resolve_ports(service, pod);
         let key = Value::from(ports.clone()).to_string();
         let endpoint = endpoint(service, pod, address, zones);
         groups.entry(key).or_insert_with(|| (ports, BTreeMap::new())).1.insert(identity(&endpoint), endpoint);
+        if groups.len() > most {
+            groups.pop_last();
+        }
     }
     // A Service without pods gets a placeholder slice, which distinguishes it from one that is not synced yet.
     if groups.is_empty() {

@@ -143,3 +143,14 @@ fn hints_follow_traffic_distribution() {
     let changes = decide(&service, &[pod(1, true)], &[]);
     assert!(matches!(&changes[..], [Change::Create(slice)] if slice["endpoints"][0]["hints"].is_null()));
 }
+
+#[test]
+fn resolved_ports_are_bounded() {
+    let ports: Value = (0..1000).map(|n| json!({"name": format!("p{n}"), "targetPort": "http"})).collect();
+    let pod = |n: i32| {
+        let spec = json!({"containers": [{"ports": [{"name": "http", "containerPort": n}]}]});
+        Arc::new(json!({"spec": spec, "status": {"podIP": "10.0.0.1", "podIPs": [{"ip": "10.0.0.1"}]}}))
+    };
+    let (service, pods) = (json!({"spec": {"ports": ports}}), (1..30).map(pod).collect::<Vec<_>>());
+    assert_eq!(super::plan::plan(&service, &pods, &[], &Default::default(), "now").len(), 20);
+}

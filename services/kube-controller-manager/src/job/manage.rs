@@ -11,10 +11,9 @@ use serde_json::Value;
 
 use super::plan::{Plan, SyncState, is_indexed};
 use super::pod::{self, Outcome};
+use crate::pod_control::{BURST, burst};
 use crate::{clock, pods};
 
-/// Maximum number of pods that one sync creates or deletes.
-const BURST: usize = 500;
 /// Seconds before a failed pod is replaced. The delay doubles with each further failure.
 const BACKOFF_FIRST: i64 = 10;
 const BACKOFF_LIMIT: i64 = 600;
@@ -48,7 +47,8 @@ fn by_number(count: &SyncState<'_>, parallelism: i64, plan: &mut Plan) {
     }
     let wait = backoff(count.all, count.job, count.now);
     if wait.is_zero() {
-        plan.create = vec![pod::build(count.job, None, None); room.min(BURST)];
+        let pod = pod::build(count.job, None, None);
+        plan.create.resize(room.min(burst(&pod)), pod);
     } else {
         plan.next = Some(plan.next.map_or(wait, |next| next.min(wait)));
     }
@@ -77,8 +77,8 @@ fn by_index(count: &SyncState<'_>, parallelism: i64, plan: &mut Plan) {
             _ => plan.delete.push(Arc::clone(pod)),
         }
     }
-    let open = (0..completions).filter(|index| !done(index));
-    let desired = open.clone().count().min(usize::try_from(parallelism).unwrap_or(0));
+    let open = count.completed.union(&count.failed_indexes).complement(completions);
+    let desired = open.len().min(usize::try_from(parallelism).unwrap_or(0));
     if running.len() > desired {
         let active: Vec<Arc<Value>> = running.values().cloned().collect();
         plan.delete.extend(pods_to_delete(&active, running.len() - desired));
@@ -90,11 +90,12 @@ fn by_index(count: &SyncState<'_>, parallelism: i64, plan: &mut Plan) {
     } else {
         BTreeSet::new()
     };
-    let room = (desired - running.len()).saturating_sub(terminating.len()).min(BURST);
+    let burst = burst(&pod::build(count.job, Some(0), None));
+    let room = (desired - running.len()).saturating_sub(terminating.len()).min(burst);
     let per_index = tree::has(&count.job["spec"], "backoffLimitPerIndex");
     let common = if per_index { Duration::ZERO } else { backoff(count.all, count.job, count.now) };
     let mut wait = common;
-    for index in open.filter(|index| !running.contains_key(index) && !terminating.contains(index)) {
+    for index in open.iter().filter(|index| !running.contains_key(index) && !terminating.contains(index)) {
         if plan.create.len() == room || !common.is_zero() {
             break;
         }

@@ -68,7 +68,7 @@ pub(super) fn success(job: &Value, succeeded: &Indexes, completions: i64) -> Opt
     let satisfied = |rule: &Value| {
         let among = rule["succeededIndexes"].as_str().map(|text| indexes::parse(text, completions));
         let count = match &among {
-            Some(among) => succeeded.intersection(among).count(),
+            Some(among) => succeeded.len() + among.len() - succeeded.union(among).len(),
             None => succeeded.len(),
         };
         let required = tree::int_at(rule, &["succeededCount"]).and_then(|n| usize::try_from(n).ok());

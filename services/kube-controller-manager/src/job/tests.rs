@@ -313,3 +313,20 @@ fn a_finished_job_removes_all_finalizers() {
     assert_eq!(names(&plan.release), "a c");
     assert!(plan.status.is_none() && plan.create.is_empty() && plan.delete.is_empty());
 }
+
+#[test]
+fn completions_are_not_enumerated() {
+    let policy = json!({"rules": [{"succeededIndexes": "0-2147483646"}]});
+    let mut job = indexed(json!({"completions": i32::MAX, "successPolicy": policy}));
+    job["status"]["completedIndexes"] = "1-1999999999".into();
+    assert_eq!(indexes(&decide(&job, "")), "0 2000000000");
+}
+
+#[test]
+fn a_huge_template_is_not_copied_for_every_completion() {
+    for build in [job, indexed] {
+        let mut job = build(json!({"completions": i32::MAX, "parallelism": i32::MAX}));
+        job["spec"]["template"]["spec"]["volumes"] = vec![json!({}); 20_000].into();
+        assert_eq!(decide(&job, "").create.len(), 1);
+    }
+}

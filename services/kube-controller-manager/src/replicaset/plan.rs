@@ -9,11 +9,9 @@ use apimachinery::{meta, tree};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
+use crate::pod_control::{BURST, burst};
 use crate::pods::{self, Availability};
 use crate::{clock, object};
-
-/// Maximum number of pods that one sync creates or deletes.
-const BURST: usize = 500;
 
 /// The number of pods to create or delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +27,7 @@ pub(super) fn manage(set: &Value, owned: &[Arc<Value>]) -> Action {
     let active = owned.iter().filter(|pod| pods::is_active(pod)).count();
     match desired.checked_sub(active) {
         Some(0) => Action::Nothing,
-        Some(missing) => Action::Create(missing.min(BURST)),
+        Some(missing) => Action::Create(missing.min(burst(&set["spec"]["template"]))),
         None => Action::Delete((active - desired).min(BURST)),
     }
 }

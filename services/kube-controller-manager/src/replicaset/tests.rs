@@ -123,3 +123,9 @@ fn expectations_are_exact() {
     expected.expect_creation("set", "missed", start);
     assert!(expected.pending("set", start + Duration::from_secs(61)).is_none());
 }
+
+#[test]
+fn a_huge_template_is_not_copied_for_every_replica() {
+    let set = json!({"spec": {"replicas": i32::MAX, "template": vec![json!({}); 20_000]}});
+    assert_eq!(super::plan::manage(&set, &[]), Action::Create(1));
+}

@@ -118,7 +118,8 @@ impl Controller {
 
     async fn create_claims(&self, set: &Value, pod: &Value) -> Result<(), Error> {
         let namespace = meta::namespace(set);
-        for mut claim in pod::claims(set, meta::name(pod)) {
+        for template in tree::items(set, &["spec", "volumeClaimTemplates"]) {
+            let mut claim = pod::claim(set, template, meta::name(pod));
             if let Some(owners) = pod::claim_owners(set, &claim, pod, false) {
                 claim["metadata"]["ownerReferences"] = owners.into();
             }
@@ -156,8 +157,9 @@ impl Controller {
         let terminating = meta::deletion_timestamp(set).is_some();
         for pod in pods {
             let Some(ordinal) = pod::ordinal(meta::name(set), meta::name(pod)) else { continue };
-            for desired in pod::claims(set, meta::name(pod)) {
-                let Some(claim) = self.claims.get(meta::namespace(set), meta::name(&desired)) else { continue };
+            for template in tree::items(set, &["spec", "volumeClaimTemplates"]) {
+                let name = pod::claim_name(template, meta::name(pod));
+                let Some(claim) = self.claims.get(meta::namespace(set), &name) else { continue };
                 let scaled_down = !terminating && !spec.wants(ordinal);
                 let Some(owners) = pod::claim_owners(set, &claim, pod, scaled_down) else { continue };
                 let mut new = Value::clone(&claim);

@@ -3,7 +3,7 @@
 //! With `OrderedReady`, each pod waits for those with lower ordinals, or higher ones when scaling down. With
 //! `Parallel`, only rolling updates are ordered.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::pod;
 use crate::clock;
+use crate::pod_control::burst;
 use crate::pods::{self, Availability};
 use crate::revisions::HASH_LABEL;
 
@@ -113,9 +114,17 @@ impl Planner<'_> {
         self.is_available(pod) && !pods::is_terminating(pod)
     }
 
+    /// Returns the wanted ordinals that have a pod, and one burst of those that have none.
+    fn ordinals(&self) -> BTreeSet<i64> {
+        let wanted = self.spec.start..self.spec.start + self.spec.replicas;
+        let missing = wanted.filter(|ordinal| !self.by_ordinal.contains_key(ordinal));
+        let burst = burst(&self.observed.set["spec"]).min(burst(&self.observed.current["data"]));
+        self.by_ordinal.keys().copied().filter(|ordinal| self.spec.wants(*ordinal)).chain(missing.take(burst)).collect()
+    }
+
     /// Creates missing pods in ascending order. Returns false if the sync must wait for a pod.
     fn scale_up(&mut self) -> bool {
-        for ordinal in self.spec.start..self.spec.start + self.spec.replicas {
+        for ordinal in self.ordinals() {
             let found = self.by_ordinal.get(&ordinal).cloned();
             let Some(pod) = found else {
                 let revision = self.revision_for(ordinal);

@@ -1,5 +1,7 @@
 //! Builds the pods and PVCs of a StatefulSet. Pure.
 
+use std::collections::HashSet;
+
 use apimachinery::{meta, tree};
 use serde_json::{Value, json};
 
@@ -34,8 +36,9 @@ pub(super) fn build(set: &Value, ordinal: i64, revision: &Value) -> Value {
     let claims = tree::items(set, &["spec", "volumeClaimTemplates"]);
     if !claims.is_empty() {
         // A volume claim template overrides a template volume of the same name.
+        let names: HashSet<&str> = claims.iter().map(meta::name).collect();
         let kept = tree::items(&pod, &["spec", "volumes"]).iter();
-        let kept = kept.filter(|v| !claims.iter().any(|claim| v["name"] == meta::name(claim))).cloned();
+        let kept = kept.filter(|v| !names.contains(tree::str_at(v, &["name"]))).cloned();
         let built = claims.iter().map(|claim| {
             json!({"name": meta::name(claim), "persistentVolumeClaim": {"claimName": claim_name(claim, &name)}})
         });
@@ -45,23 +48,20 @@ pub(super) fn build(set: &Value, ordinal: i64, revision: &Value) -> Value {
     pod
 }
 
-/// Builds a pod's PVCs from `spec.volumeClaimTemplates`.
-pub(super) fn claims(set: &Value, pod: &str) -> Vec<Value> {
-    let claim = |template: &Value| {
-        let mut claim = template.clone();
-        claim["apiVersion"] = "v1".into();
-        claim["kind"] = "PersistentVolumeClaim".into();
-        claim["metadata"]["name"] = claim_name(template, pod).into();
-        claim["metadata"]["namespace"] = meta::namespace(set).into();
-        for (key, value) in tree::map_at(set, &["spec", "selector", "matchLabels"]).into_iter().flatten() {
-            meta::set_label(&mut claim, key, value.as_str().unwrap_or_default());
-        }
-        if let Some(fields) = claim.as_object_mut() {
-            fields.remove("status");
-        }
-        claim
-    };
-    tree::items(set, &["spec", "volumeClaimTemplates"]).iter().map(claim).collect()
+/// Builds a pod's PVC from one of `spec.volumeClaimTemplates`.
+pub(super) fn claim(set: &Value, template: &Value, pod: &str) -> Value {
+    let mut claim = template.clone();
+    claim["apiVersion"] = "v1".into();
+    claim["kind"] = "PersistentVolumeClaim".into();
+    claim["metadata"]["name"] = claim_name(template, pod).into();
+    claim["metadata"]["namespace"] = meta::namespace(set).into();
+    for (key, value) in tree::map_at(set, &["spec", "selector", "matchLabels"]).into_iter().flatten() {
+        meta::set_label(&mut claim, key, value.as_str().unwrap_or_default());
+    }
+    if let Some(fields) = claim.as_object_mut() {
+        fields.remove("status");
+    }
+    claim
 }
 
 /// Returns a PVC's owner references under the retention policy, or `None` if they are unchanged. The set owns it for

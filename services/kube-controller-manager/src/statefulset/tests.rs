@@ -187,9 +187,10 @@ fn pods_have_stable_identity_and_storage() {
     assert_eq!((&built["spec"]["hostname"], &built["spec"]["subdomain"]), (&json!("web-3"), &json!("svc")));
     let volumes = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data-web-3"}}]);
     assert_eq!(built["spec"]["volumes"], volumes);
-    let claims = pod::claims(&set(1, |_| {}), "web-3");
+    let owner = set(1, |_| {});
+    let claim = pod::claim(&owner, &owner["spec"]["volumeClaimTemplates"][0], "web-3");
     assert_eq!(
-        (&claims[0]["metadata"]["name"], &claims[0]["metadata"]["labels"]["app"]),
+        (&claim["metadata"]["name"], &claim["metadata"]["labels"]["app"]),
         (&json!("data-web-3"), &json!("web"))
     );
     for (name, expected) in
@@ -223,4 +224,12 @@ fn claim_owners_follow_the_retention_policy() {
         claim["metadata"]["ownerReferences"] = owners.into();
         assert_eq!(pod::claim_owners(&set, &claim, &pod, *scaled_down), None, "settled");
     }
+}
+
+#[test]
+fn a_huge_parallel_set_grows_in_bursts_and_tends_all_its_pods() {
+    let set = set(i32::MAX.into(), |set| set["spec"]["podManagementPolicy"] = "Parallel".into());
+    let actions = text(&decide(&set, &[(0, "new+"), (2_000_000_000, "newx")]));
+    assert!(actions.len() <= 501);
+    assert_eq!([&actions[0], actions.last().unwrap()], ["+1new", "!2000000000"]);
 }
