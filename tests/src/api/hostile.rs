@@ -38,6 +38,7 @@ pub async fn run(stack: Stack) -> Result<()> {
     session.create(PATH, &object).await?;
     let before = resident_mib(&stack);
     handwritten_cases(&server).await?;
+    long_lists(&mut session).await?;
     ssrf(&mut session).await?;
     let (refused, slowest) = fuzz(&server).await?;
     let after = resident_mib(&stack);
@@ -116,6 +117,22 @@ async fn handwritten_cases(server: &Server) -> Result<()> {
         let refused = (400..500).contains(&response.status) || is_upstream_500(&response);
         ensure!(refused, "{description}: {} {}", response.status, shortened(&response.body));
         ensure!(response.json()["kind"] == "Status", "{description}: no Status but {}", shortened(&response.body));
+    }
+    Ok(())
+}
+
+/// Every way to write refuses lists that would be dear to default and to validate.
+async fn long_lists(session: &mut Session) -> Result<()> {
+    let metadata = json!({"name": "seed", "ownerReferences": vec![json!({}); 26_000]});
+    let body = Bytes::from(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}).to_string());
+    for (method, path, media) in [
+        (Method::POST, PATH, "application/json"),
+        (Method::PUT, SEED_PATH, "application/json"),
+        (Method::PATCH, SEED_PATH, "application/merge-patch+json"),
+        (Method::PATCH, SEED_PATH, "application/apply-patch+yaml"),
+    ] {
+        let response = session.request(method.clone(), &format!("{path}?fieldManager=m"), media, body.clone()).await?;
+        ensure!(response.status == 413, "{method} {media}: {} {}", response.status, shortened(&response.body));
     }
     Ok(())
 }

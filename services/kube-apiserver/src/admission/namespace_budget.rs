@@ -2,7 +2,7 @@
 //!
 //! Nothing is reserved, so the writes that are in flight together can overshoot.
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use node_services::budget::{self, Factor};
 use serde_json::Value;
 
@@ -21,8 +21,14 @@ const BUDGETS: [(&str, &str, usize, usize); 8] = [
     ("networking.k8s.io", "networkpolicies", 4, 16),
     ("resource.k8s.io", "resourceclaims", 4, 128),
 ];
-/// The NetworkPolicies of other namespaces search a pod's labels, and cannot be charged for that.
-const POD_LABELS: usize = 256;
+type Count = fn(&Value) -> usize;
+/// The parts of a pod that cost more than they weigh, and how many it may have.
+const POD_PARTS: [(&str, Count, usize); 2] = [
+    // The NetworkPolicies of other namespaces search a pod's labels, and cannot be charged for that.
+    ("labels", count_labels, 256),
+    // The scheduler's time is quadratic in these.
+    ("pod affinity terms and topology spread constraints", count_terms, 100),
+];
 
 pub struct NamespaceBudget;
 
@@ -43,21 +49,24 @@ impl Plugin for NamespaceBudget {
                 return Ok(());
             };
             let new = weigh(request.object);
-            let labels = if plural == "pods" { count_labels(request.object) } else { 0 };
             let namespace = get_object(cx, "", "namespaces", "", request.namespace).await?;
             let factor =
                 Factor::of(namespace.as_ref().and_then(|found| found.labels.as_ref()?.get(budget::LABEL)?.as_str()));
-            let [one, all, most_labels] = [one << 20, all << 20, POD_LABELS].map(|limit| factor.times(limit));
+            let refuse = |figures: String| Err(request.forbidden(&format!("{}: {figures}", budget::exceeded(plural))));
+            if plural == "pods"
+                && let Some(figures) = excess_parts(request.object, request.old, factor)
+            {
+                return refuse(figures);
+            }
+            let [one, all] = [one << 20, all << 20].map(|limit| factor.times(limit));
             // Far from the limits, a cache that lags is good enough.
             let roughly = cx.state.storage.cache(request.resource).weight(request.namespace);
-            if new <= one && labels <= most_labels && roughly + new <= all / 2 {
+            if new <= one && roughly + new <= all / 2 {
                 return Ok(());
             }
             let old = request.old.map_or(0, weigh);
             let others = current_cache(cx, request.resource).await.weight(request.namespace).saturating_sub(old);
-            let figures = if labels > most_labels.max(request.old.map_or(0, count_labels)) {
-                format!("it has {labels} labels of {most_labels}")
-            } else if new <= old {
+            let figures = if new <= old {
                 // A namespace that is over its budget must be able to shrink, and to lose finalizers.
                 return Ok(());
             } else if new > one {
@@ -67,7 +76,7 @@ impl Plugin for NamespaceBudget {
             } else {
                 return Ok(());
             };
-            Err(request.forbidden(&format!("{}: {figures}", budget::exceeded(plural))))
+            refuse(figures)
         })
     }
 }
@@ -76,6 +85,36 @@ fn weigh(object: &Value) -> usize {
     weight::weigh(&serde_json::to_vec(object).unwrap_or_default())
 }
 
+fn excess_parts(pod: &Value, old: Option<&Value>, factor: Factor) -> Option<String> {
+    POD_PARTS.into_iter().find_map(|(name, count, limit)| {
+        let (found, most) = (count(pod), factor.times(limit));
+        (found > most.max(old.map_or(0, count))).then(|| format!("it has {found} {name} of {most}"))
+    })
+}
+
+fn count_terms(pod: &Value) -> usize {
+    let kinds = ["podAffinity", "podAntiAffinity"].map(|kind| tree::map_at(pod, &["spec", "affinity", kind]));
+    let lists = kinds.into_iter().flatten().flat_map(|lists| lists.values());
+    lists.chain([&pod["spec"]["topologySpreadConstraints"]]).filter_map(Value::as_array).map(Vec::len).sum()
+}
+
 fn count_labels(object: &Value) -> usize {
     meta::labels(object).map_or(0, |labels| labels.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn terms_count_together_and_only_when_they_grow() {
+        for (each, refused) in [(50, false), (51, true)] {
+            let terms = vec![Value::Null; each];
+            let affinity = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}});
+            let pod = json!({"spec": {"affinity": affinity, "topologySpreadConstraints": terms}});
+            assert_eq!(excess_parts(&pod, None, Factor::of(None)).is_some(), refused);
+            assert_eq!(excess_parts(&pod, Some(&pod), Factor::of(None)), None);
+        }
+    }
 }

@@ -78,6 +78,7 @@ pub fn configuration(call: &Call, of: Expected<'_>, text: &[u8]) -> Result<Confi
     let Expected { group, version, kind, custom } = of;
     let (tree, strict_errors) =
         parse(text).map_err(|reason| ApiError::bad_request(format!("error decoding YAML: {reason}")))?;
+    of.check_items(&tree, None)?;
     let warnings = match decode::validation(call)? {
         FieldValidation::Strict if !strict_errors.is_empty() => {
             let reason =

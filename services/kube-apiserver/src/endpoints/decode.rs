@@ -14,6 +14,9 @@ use apimachinery::strict::{self, DecodeError, FieldValidation};
 use apimachinery::{meta, yaml};
 use serde_json::{Value, json};
 
+/// Limit of [`count_items`]. An item of three bytes can take kilobytes in defaults, managed fields and errors.
+const MAX_ITEMS: usize = 100_000;
+
 #[derive(Debug)]
 pub struct Decoded {
     /// The object, with apiVersion and kind filled in.
@@ -47,11 +50,35 @@ impl<'a> Expected<'a> {
         }
     }
 
+    /// Refuses an object of a built-in kind whose lists are too long, unless those of `old` were as long.
+    pub fn check_items(self, object: &Value, old: Option<&Value>) -> Result<(), ApiError> {
+        let is_exempt = self.custom.is_some() || self.kind == "CustomResourceDefinition";
+        let items = if is_exempt { 0 } else { count_items("", object) };
+        if items <= MAX_ITEMS || old.is_some_and(|old| items <= count_items("", old)) {
+            return Ok(());
+        }
+        Err(ApiError::too_large(format!("the lists of the {} count as {items} items, limit is {MAX_ITEMS}", self.kind)))
+    }
+
     /// Drops the nulls that a custom resource's schema does not allow, and sets its defaults.
     fn coerce(self, mut decoded: Decoded) -> Result<Decoded, FieldError> {
         let Some(custom) = self.custom else { return Ok(decoded) };
         custom.schema().coerce(&mut decoded.object);
         custom.schema().decoding_error(&decoded.object).map_or(Ok(decoded), Err)
+    }
+}
+
+/// Counts the items of all lists in the value of a field, weighted by the work that they cause.
+fn count_items(field: &str, value: &Value) -> usize {
+    let price = |item: &Value| match field {
+        "containers" | "initContainers" | "ephemeralContainers" => 40,
+        _ if item.is_object() => 4,
+        _ => 1,
+    };
+    match value {
+        Value::Array(items) => items.iter().map(|item| price(item) + count_items("", item)).sum(),
+        Value::Object(fields) => fields.iter().map(|(field, value)| count_items(field, value)).sum(),
+        _ => 0,
     }
 }
 
@@ -101,6 +128,7 @@ async fn read(
         Err(DecodeError::Syntax(reason)) if content == Content::Json => return Err(unrecognized(kind, &text, &reason)),
         Err(error) => return Err(cannot_be_handled(version, kind, &error.to_string())),
     };
+    expected.check_items(&decoded.object, None)?;
     if let Some(record) = &call.audit {
         record.set_request_object(&decoded.object);
     }
@@ -124,6 +152,7 @@ pub fn patched(
     let Expected { group, version, kind, .. } = expected;
     let validation = validation(call)?;
     let tree = patch.apply(object)?;
+    expected.check_items(&tree, Some(object))?;
     let Some(ty) = expected.ty() else { return Ok((tree, patch.strict_errors.clone())) };
     let decoded = strict::decode_value(tree, ty).map_err(|e| patch.refused(object, &e.to_string()))?;
     let strict_errors = patch.strict_errors.iter().chain(&decoded.strict_errors).cloned().collect();
@@ -295,5 +324,21 @@ mod tests {
         assert!(check(b"kind: Pod\napiVersion: v1").is_err());
         assert!(check(b"kind: ReplicaSet\napiVersion: apps/v1").is_err());
         assert!(check(b"[1]").is_err());
+    }
+
+    #[test]
+    fn long_lists_are_refused_unless_they_were_stored() {
+        let cases = [
+            ("Pod", "containers", 2500, None),
+            ("Pod", "containers", 2501, Some(413)),
+            ("Pod", "volumes", 40_000, Some(413)),
+            ("Ingress", "paths", 12_000, None),
+            ("CustomResourceDefinition", "anyOf", 40_000, None),
+        ];
+        for (kind, field, count, code) in cases {
+            let (expected, object) = (Expected::builtin("", "v1", kind), json!({field: vec![json!({}); count]}));
+            assert_eq!(expected.check_items(&object, None).err().map(|error| error.code()), code, "{field}");
+            assert!(expected.check_items(&object, Some(&object)).is_ok());
+        }
     }
 }

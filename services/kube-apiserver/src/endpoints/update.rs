@@ -14,9 +14,12 @@ use api_resources::errors::{ApiError, FieldError};
 use api_resources::resource::Resource;
 use api_resources::strategy::validation;
 use api_resources::{generic, patch, warnings};
-use apimachinery::{managed, meta};
+use apimachinery::{managed, meta, strict};
 use serde_json::Value;
 use std::sync::Arc;
+
+/// Bytes up to which a patch is not worth parsing twice.
+const SMALL_PATCH: usize = 16 << 10;
 
 /// A change to one object.
 pub struct Change<'a> {
@@ -105,6 +108,13 @@ pub async fn patch(call: &Call, target: &Target, request: Request) -> Result<Res
         return apply::apply(call, target, &text).await;
     }
     let field_manager = patch_field_manager(call)?;
+    // Merging lists takes quadratic time, so the check of the result would come too late.
+    if kind == patch::Kind::Strategic
+        && text.len() > SMALL_PATCH
+        && let Ok(body) = strict::parse(&text)
+    {
+        Expected::of(res).check_items(&body.object, None)?;
+    }
     let patch = patch::Patch::parse(kind, &text, res.group(), res.version(), res.kind())?;
     let mut warnings = Vec::new();
     let change = Change { field_manager, ..Change::new(call, target, dry_run) };
@@ -210,6 +220,7 @@ impl<'a> Change<'a> {
         let mut desired = compute(&old)?;
         if let FieldManager::Apply(manager) = &self.field_manager {
             desired = field_manager::apply(self.call, self.res, self.sub, manager, &old, &desired).await?;
+            Expected::of(self.res).check_items(&desired, Some(&old))?;
         }
         let pinned = self.check_version(&desired, &old)?;
         let new = self.prepare(desired, &old).await?;

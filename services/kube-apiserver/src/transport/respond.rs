@@ -8,6 +8,7 @@ use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WARNING, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderMap, StatusCode};
 use serde_json::Value;
+use std::borrow::Cow;
 
 /// Responds with JSON that is already serialized.
 pub fn bytes(status: u16, json: impl Into<Bytes>) -> Response {
@@ -59,13 +60,27 @@ pub fn error(accept: Option<&HeaderValue>, pretty: bool, error: &ApiError) -> Re
         response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         return response;
     }
-    let mut response = status(accept, pretty, error.code(), &error.to_value());
+    let mut response = status(accept, pretty, error.code(), &abridged(error).to_value());
     if let Some(details) = &error.0.details
         && details.retry_after_seconds > 0
     {
         response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(details.retry_after_seconds));
     }
     response
+}
+
+/// Drops the causes that nobody would read, and cuts the message that lists them.
+fn abridged(error: &ApiError) -> Cow<'_, ApiError> {
+    const CAUSES: usize = 500;
+    const CHARACTERS: usize = 32 << 10;
+    let causes = error.0.details.as_ref().map_or(0, |details| details.causes.len());
+    if causes <= CAUSES {
+        return Cow::Borrowed(error);
+    }
+    let mut short = error.clone();
+    short.0.details.iter_mut().for_each(|details| details.causes.truncate(CAUSES));
+    short.0.message = format!("{:.CHARACTERS$} ... ({causes} errors in all)", error.0.message);
+    Cow::Owned(short)
 }
 
 /// Applies upstream's limits: if the warnings exceed 4096 characters, each is cut to 256. Those that come after both
@@ -140,5 +155,13 @@ mod tests {
         let ty = apimachinery::schema::builtin().of("v1", "Status").expect("in the schema");
         let read = protobuf::decode(&message, ty).expect("readable");
         assert_eq!((read["code"].as_i64(), read["details"]["name"].as_str()), (Some(404), Some("x")));
+    }
+
+    #[test]
+    fn causes_are_capped() {
+        let errors: Vec<_> = (0..5000).map(|n| api_resources::errors::FieldError::duplicate("a", n)).collect();
+        let status = abridged(&ApiError::invalid("", "Pod", "p", &errors)).to_value();
+        assert_eq!(status["details"]["causes"].as_array().map(Vec::len), Some(500));
+        assert!(status["message"].to_string().len() < 40_000);
     }
 }
