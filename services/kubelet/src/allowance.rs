@@ -1,6 +1,7 @@
 //! Bounds what the kubelet makes of a pod. References let a small pod repeat a large value without end. Pure.
 
 use std::collections::HashMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -45,6 +46,11 @@ impl Allowance {
     pub fn for_volumes() -> Self {
         let what = "the pod's ConfigMap, Secret, downward API and projected volumes";
         Allowance::new(TooLarge { what, mebibytes: 16 }, 4096)
+    }
+
+    /// Counts a file of this size, and the directories that lead to it.
+    pub fn take_file(&self, path: &Path, bytes: usize) -> Result<(), TooLarge> {
+        self.take(bytes + path.iter().skip(1).count() * self.overhead)
     }
 
     /// Counts an item of this size.

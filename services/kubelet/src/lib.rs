@@ -21,6 +21,7 @@ mod durable;
 mod eviction;
 mod exec_exits;
 mod expansion;
+mod file_tree;
 mod image_reference;
 mod images;
 mod log_format;

@@ -17,11 +17,16 @@ use crate::pod::Pod;
 /// Time a pod sync waits for a new watch to sync before retrying later.
 const CACHE_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A ConfigMap or Secret whose watch has not delivered its initial state.
+/// The most objects of one namespace that a node watches.
+const WATCHES_MAX: usize = 1000;
+
+/// A failure to read the ConfigMaps and Secrets of a pod.
 #[derive(Debug, thiserror::Error)]
 pub enum CacheError {
     #[error("failed to sync {kind:?} {namespace}/{name}: timed out waiting for the API server")]
     Timeout { kind: Kind, namespace: String, name: String },
+    #[error("the namespace's pods on this node would refer to more than {WATCHES_MAX} ConfigMaps and Secrets")]
+    TooMany,
 }
 
 /// Kind, namespace and name.
@@ -47,19 +52,27 @@ impl ObjectCache {
         ObjectCache { client, entries: Arc::default(), wake }
     }
 
-    /// Replaces the pod's references and stops watches that are no longer needed.
-    pub fn set_references(&self, uid: &str, referenced: &BTreeSet<Key>) {
-        let mut entries = self.entries.lock();
-        entries.retain(|key, entry| {
-            if !referenced.contains(key) {
-                entry.users.remove(uid);
-            }
-            !entry.users.is_empty() || referenced.contains(key)
+    /// Stops the watches that only this pod needs.
+    pub fn release(&self, uid: &str) {
+        self.entries.lock().retain(|_, entry| {
+            entry.users.remove(uid);
+            !entry.users.is_empty()
         });
+    }
+
+    /// Watches the objects that a pod references. They never become fewer while it lives.
+    pub fn watch(&self, uid: &str, referenced: &BTreeSet<Key>) -> Result<(), CacheError> {
+        let mut entries = self.entries.lock();
+        let Some((_, namespace, _)) = referenced.first() else { return Ok(()) };
+        let others = entries.keys().filter(|key| key.1 == *namespace && !referenced.contains(key)).count();
+        if others + referenced.len() > WATCHES_MAX {
+            return Err(CacheError::TooMany);
+        }
         for key in referenced {
             let entry = entries.entry(key.clone()).or_insert_with(|| self.start(key));
             entry.users.insert(uid.to_owned());
         }
+        Ok(())
     }
 
     fn start(&self, key: &Key) -> Entry {

@@ -272,7 +272,11 @@ impl Pod {
 
     /// Returns the termination grace period in seconds.
     pub fn grace_period(&self) -> i64 {
-        self.metadata.deletion_grace_period_seconds.or(self.spec.termination_grace_period_seconds).unwrap_or(30).max(0)
+        self.metadata
+            .deletion_grace_period_seconds
+            .or(self.spec.termination_grace_period_seconds)
+            .unwrap_or(30)
+            .clamp(0, i32::MAX.into())
     }
 
     pub fn phase(&self) -> &str {

@@ -62,7 +62,8 @@ fn name(code: Code) -> String {
 
 fn request<T>(message: T, limit: Duration) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
-    request.set_timeout(limit);
+    // Some limits come from a pod.
+    request.set_timeout(limit.min(Duration::from_secs(u32::MAX.into())));
     request
 }
 
@@ -380,6 +381,12 @@ fn ignore_not_found<T>(response: Result<T, Status>) -> CriResult<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn timeouts_are_capped() {
+        let header = |seconds| request((), Duration::from_secs(seconds)).metadata().get("grpc-timeout").cloned();
+        assert_eq!(header(1 << 33), header(u32::MAX.into()));
+    }
 
     #[tokio::test]
     async fn a_client_timeout_is_deadline_exceeded() {

@@ -1,8 +1,6 @@
 //! Measures the eviction signals and the disk usage of pods.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::os::unix::fs::MetadataExt;
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use nix::sys::statvfs::statvfs;
@@ -69,28 +67,15 @@ pub fn disk(root: &Path, pod: &Pod, layers: &BTreeMap<String, i128>) -> DiskUsag
     disk
 }
 
-/// Returns bytes and inodes under `path` without crossing mounts. Hard links count once.
 fn usage(path: &Path) -> (i128, i128) {
-    let Ok(top) = fs::symlink_metadata(path) else { return (0, 0) };
-    let (mut bytes, mut files) = (0, 0);
-    let mut seen = BTreeSet::new();
-    let mut open = vec![path.to_owned()];
-    while let Some(next) = open.pop() {
-        let Ok(meta) = fs::symlink_metadata(&next) else { continue };
-        if meta.dev() != top.dev() || (meta.nlink() > 1 && !meta.is_dir() && !seen.insert(meta.ino())) {
-            continue;
-        }
-        bytes += i128::from(meta.blocks()) * 512;
-        files += 1;
-        if meta.is_dir() {
-            open.extend(fs::read_dir(&next).into_iter().flatten().flatten().map(|e| e.path()));
-        }
-    }
-    (bytes, files)
+    let (bytes, inodes) = crate::file_tree::usage(path);
+    (bytes.into(), inodes.into())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -92,6 +92,9 @@ impl Reporter {
             if std::mem::replace(&mut self.cordoned, cordoned) != cordoned {
                 self.record_event(if cordoned { "NodeNotSchedulable" } else { "NodeSchedulable" });
             }
+        } else {
+            // The Node was deleted, or a restored snapshot lacks it.
+            self.sent = None;
         }
         // Resend an unchanged status periodically to refresh its heartbeat times.
         let heartbeat = self.shared.config.node_status_report_frequency.0;

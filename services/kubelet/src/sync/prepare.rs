@@ -33,8 +33,11 @@ impl PodSync {
             result.map_err(|e| self.failed(pod, "FailedCreatePodContainer", SyncError::CreateCgroup(e)))?;
         }
         let referenced = objects::references(pod);
-        self.shared.objects.set_references(&pod.metadata.uid, &referenced);
-        let result = match self.cancel.or_cancelled(self.shared.objects.ready(&referenced)).await? {
+        let watched = async {
+            self.shared.objects.watch(&pod.metadata.uid, &referenced)?;
+            self.shared.objects.ready(&referenced).await
+        };
+        let result = match self.cancel.or_cancelled(watched).await? {
             Ok(()) => self.setup_volumes(pod).await,
             Err(error) => Err(error.into()),
         };
@@ -132,7 +135,8 @@ impl PodSync {
             anchors: &|projection| self.shared.trust_bundles.anchors(projection),
             tokens: &tokens,
         };
-        let mounted = volumes::setup(&self.shared.root, pod, &sources);
+        // Thousands of files, or the ownership of a large volume, must not stall other pods.
+        let mounted = tokio::task::block_in_place(|| volumes::setup(&self.shared.root, pod, &sources));
         // A failure leaves the volumes before it written.
         self.shared.ledger.charge_volumes(pod, &sources.allowance);
         Ok(mounted?)

@@ -162,7 +162,7 @@ impl PodSync {
         self.read_messages(&observed);
         self.publish(pod, &observed, true);
         let uid = &pod.metadata.uid;
-        self.shared.objects.set_references(uid, &std::collections::BTreeSet::new());
+        self.shared.objects.release(uid);
         self.shared.tokens.forget(uid);
         self.shared.trust_bundles.forget(uid);
         self.shared.allocation.forget(uid);
@@ -216,6 +216,8 @@ impl ContainerStopper {
     /// Runs the preStop hook if due, waits for the container's turn and stops it. Safe to drop and call again with a
     /// shorter grace period.
     async fn stop(&self, id: &str, name: &str, grace: i64, hook_due: bool) -> Result<(), SyncError> {
+        // The API allows periods that no clock can reach.
+        let grace = grace.min(i32::MAX.into());
         let (pod, clock) = (&self.pod, Instant::now());
         let hook = pod.container(name).and_then(|c| c.lifecycle.as_ref()?.pre_stop.as_ref().map(|h| (c, h)));
         if let Some((container, hook)) = hook.filter(|_| hook_due && grace > 0) {

@@ -150,6 +150,7 @@ fn setup_volume(
     let backing = EmptyDir { medium: medium.to_owned(), size_limit: None };
     empty_dir::setup(&path, sources.pod, &backing, group, memory)?;
     for mount_point in nested::mount_points(sources.pod, &volume.name) {
+        sources.allowance.take_file(&mount_point, 0)?;
         std::fs::create_dir_all(path.join(mount_point))?;
     }
     atomic::write(&path, &files, group, &atomic::stamp())?;
@@ -173,7 +174,7 @@ pub fn teardown(root: &Path, uid: &str) -> std::io::Result<()> {
     for mount_point in std::fs::read_dir(dir.join("volumes/kubernetes.io~nfs")).into_iter().flatten().flatten() {
         std::fs::remove_dir(mount_point.path())?;
     }
-    match std::fs::remove_dir_all(&dir) {
+    match crate::file_tree::remove(&dir) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }

@@ -10,16 +10,17 @@ use crate::pod::Pod;
 pub fn mount_points(pod: &Pod, volume: &str) -> BTreeSet<PathBuf> {
     let mut mount_points = BTreeSet::new();
     for container in pod.init_and_main_containers() {
-        let mounts: Vec<(&str, Vec<&str>)> =
-            container.volume_mounts.iter().map(|m| (m.name.as_str(), components(&m.mount_path))).collect();
-        for (_, own) in mounts.iter().filter(|(name, _)| *name == volume) {
-            let inside = mounts.iter().filter_map(|(_, other)| other.strip_prefix(&own[..]));
-            let inside: Vec<&[&str]> = inside.filter(|mount_point| !mount_point.is_empty()).collect();
-            // Deeper mount points belong to the intermediate volume.
-            let outermost = inside.iter().filter(|mount_point| {
-                !inside.iter().any(|other| other != *mount_point && mount_point.starts_with(other))
-            });
-            mount_points.extend(outermost.map(|mount_point| mount_point.iter().collect::<PathBuf>()));
+        let own = container.volume_mounts.iter().filter(|mount| mount.name == volume);
+        let own: BTreeSet<Vec<&str>> = own.map(|mount| components(&mount.mount_path)).collect();
+        let mounts: BTreeSet<Vec<&str>> = container.volume_mounts.iter().map(|m| components(&m.mount_path)).collect();
+        // In this order, each path follows those that contain it. It belongs to the innermost of them.
+        let mut enclosing: Vec<&Vec<&str>> = Vec::new();
+        for path in &mounts {
+            while enclosing.pop_if(|outer| !path.starts_with(outer)).is_some() {}
+            if let Some(outer) = enclosing.last().filter(|outer| own.contains(**outer)) {
+                mount_points.insert(path[outer.len()..].iter().collect());
+            }
+            enclosing.push(path);
         }
     }
     mount_points

@@ -60,7 +60,7 @@ pub fn payload(volume: &Volume, sources: &Sources<'_>) -> Result<Option<Payload>
 }
 
 fn add(files: &mut Payload, path: String, file: File, sources: &Sources<'_>) -> Result<(), VolumeError> {
-    sources.allowance.take(file.data.len())?;
+    sources.allowance.take_file(path.as_ref(), file.data.len())?;
     files.insert(path, file);
     Ok(())
 }

@@ -48,7 +48,7 @@ pub async fn serve(address: SocketAddr, handler: impl Fn(&str) -> HttpResponse +
 
 /// Like [`serve`], on a port that is bound already.
 pub async fn serve_on(listener: TcpListener, handler: impl Fn(&str) -> HttpResponse + Clone + Send + Sync + 'static) {
-    let listener = Listener::from(listener);
+    let listener = Listener::pooled(listener);
     let mut connections = JoinSet::new();
     loop {
         let (stream, _) = listener.accept().await;

@@ -117,10 +117,15 @@ impl Pod {
         Some(Pod { uid: metadata.uid, labels: metadata.labels, addresses, ports })
     }
 
-    /// Lists the numbers that the pod's containers give this name.
+    /// Lists the numbers that the pod's containers give this name. Other namespaces' policies pay for each, so only
+    /// the first few count.
     pub fn ports_named(&self, protocol: Protocol, name: &str) -> impl Iterator<Item = u16> {
+        const MOST: usize = 4;
         let named = self.ports.iter().filter(move |port| *port.name == *name);
-        named.filter(move |port| port.protocol.unwrap_or(Protocol::Tcp) == protocol).map(|port| port.container_port)
+        named
+            .filter(move |port| port.protocol.unwrap_or(Protocol::Tcp) == protocol)
+            .take(MOST)
+            .map(|port| port.container_port)
     }
 }
 

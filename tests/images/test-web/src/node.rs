@@ -52,7 +52,10 @@ pub fn content() -> Result<BTreeSet<String>, String> {
     }
     all.extend(names("/sys/class/net")?.into_iter().map(|name| format!("interface {name}")));
     groups(&Path::new(ROOT).join("sys/fs/cgroup"), &mut all);
-    all.extend(rules()?.lines().map(|line| format!("nftables {}", line.trim())));
+    // Elements with a timeout go by themselves.
+    all.extend(
+        rules()?.lines().filter(|line| !line.contains(" expires ")).map(|line| format!("nftables {}", line.trim())),
+    );
     Ok(all)
 }
 

@@ -60,6 +60,10 @@ pub const OBJECTS: &[Row] = &[
     ),
     ("command", PODS, |n| repeating("args", json!(vec!["$(A)"; n])), 5, TOO_LARGE),
     ("files", PODS, files, 17, TOO_LARGE),
+    ("watches", PODS, |n| with(pod(""), "imagePullSecrets", names(n)), 995, Told("Started")),
+    ("references", PODS, |n| with(pod(""), "imagePullSecrets", names(n)), 1001, Told("would refer to more")),
+    ("mounts", PODS, nested_mounts, 400, TOO_LARGE),
+    ("grace", PODS, unhealthy, 1 << 33, Told("Killing")),
     ("labels", PODS, |n| json!({"metadata": {"labels": keys(n)}, "spec": pod("")["spec"]}), 257, Refused),
     ("heavy-pod", PODS, padded_pod, 6000, Refused),
     ("volume", PERSISTENTVOLUMECLAIMS, volume_claim, 5000, Admitted),
@@ -130,6 +134,22 @@ fn files(copies: usize) -> Value {
     let items = list(copies, |n| json!({"key": "k", "path": n.to_string()}));
     let mut pod = with(pod("files"), "volumes", json!([{"name": "v", "configMap": {"name": "text", "items": items}}]));
     pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+    pod
+}
+
+fn nested_mounts(count: usize) -> Value {
+    let mut pod = files(1);
+    let path = |n: usize| if n > count { format!("/{n}/../v") } else { format!("/v/{n}{}", "/d".repeat(24)) };
+    pod["spec"]["containers"][0]["volumeMounts"] = list(2 * count, |n| json!({"name": "v", "mountPath": path(n)}));
+    pod
+}
+
+fn unhealthy(grace_seconds: usize) -> Value {
+    let mut pod = with(pod("unhealthy"), "terminationGracePeriodSeconds", grace_seconds.into());
+    let closed = json!({"port": 9});
+    pod["spec"]["containers"][0]["livenessProbe"] =
+        json!({"tcpSocket": closed, "failureThreshold": 1, "periodSeconds": 1});
+    pod["spec"]["containers"][0]["lifecycle"] = json!({"preStop": {"httpGet": closed}});
     pod
 }
 

@@ -1,7 +1,6 @@
 //! Node-level resource usage, read from the kernel.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use nix::sys::statvfs::statvfs;
@@ -107,27 +106,6 @@ fn interface(line: &str) -> Option<Interface> {
     Some(Interface { name: name.to_owned(), received: (numbers[0], numbers[2]), sent: (numbers[8], numbers[10]) })
 }
 
-/// Returns bytes and inodes under `path` without crossing mounts or following symlinks.
-pub fn disk_usage(path: &Path) -> (u64, u64) {
-    let Ok(top) = fs::symlink_metadata(path) else { return (0, 0) };
-    let (mut bytes, mut inodes) = (top.blocks() * 512, 1);
-    let mut waiting = vec![path.to_owned()];
-    while let Some(dir) = waiting.pop() {
-        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-            let Ok(meta) = entry.metadata() else { continue };
-            if meta.dev() != top.dev() {
-                continue;
-            }
-            bytes += meta.blocks() * 512;
-            inodes += 1;
-            if meta.is_dir() {
-                waiting.push(entry.path());
-            }
-        }
-    }
-    (bytes, inodes)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -143,17 +121,5 @@ mod tests {
         let found = interfaces(devices, routes);
         assert_eq!(found.iter().map(|i| i.name.as_str()).collect::<Vec<_>>(), ["eth0", "eth1"]);
         assert_eq!((found[1].received, found[1].sent), ((5, 1), (6, 2)));
-    }
-
-    #[test]
-    fn disk_usage_is_recursive() {
-        let top = std::env::temp_dir().join(format!("kubelet-folder-{}", std::process::id()));
-        fs::create_dir_all(top.join("a/b")).unwrap();
-        fs::write(top.join("a/b/c"), vec![1; 100_000]).unwrap();
-        let (bytes, inodes) = disk_usage(&top);
-        fs::remove_dir_all(&top).unwrap();
-        assert!(bytes >= 100_000, "{bytes}");
-        assert_eq!(inodes, 4);
-        assert_eq!(disk_usage(&top), (0, 0));
     }
 }

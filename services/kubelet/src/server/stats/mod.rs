@@ -238,7 +238,7 @@ fn measure(pod: &mut PodStats, shared: &Shared, csi_stats: &HashMap<String, csi:
     {
         let logs = typed.log_directory();
         for container in &mut pod.containers {
-            container.logs = host::disk_usage(&Path::new(&logs).join(&container.name));
+            container.logs = crate::file_tree::usage(&Path::new(&logs).join(&container.name));
         }
         if let Some(cgroups) = &shared.cgroups {
             pod.group = cgroups.usage(&typed, None);
@@ -261,7 +261,7 @@ fn measure(pod: &mut PodStats, shared: &Shared, csi_stats: &HashMap<String, csi:
         let Some(path) = plugin_dirs.iter().map(|dir| dir.join(&volume.name)).find(|p| p.exists()) else {
             return false;
         };
-        volume.used = host::disk_usage(&path);
+        volume.used = crate::file_tree::usage(&path);
         volume.disk = FsStats::of(&path).unwrap_or_default();
         true
     });

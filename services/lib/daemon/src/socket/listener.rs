@@ -1,7 +1,7 @@
 //! A TCP listener whose clients are strangers until their server admits them.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use nix::sys::socket::{Backlog, listen};
@@ -12,6 +12,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::lobby::Lobby;
 use super::pass::Visit;
 use super::{AbortHandle, Socket};
+
+const PLACES: usize = 256;
 
 /// Bounds the number, the bytes and the time of connections whose [`Pass`](super::Pass) is not admitted.
 #[derive(Debug)]
@@ -27,6 +29,10 @@ pub(super) struct Port {
 }
 
 impl Port {
+    fn new(places: usize) -> Arc<Port> {
+        Arc::new(Port { lobby: Mutex::new(Lobby::new(places)), vacancy: Notify::new() })
+    }
+
     pub(super) fn lobby(&self) -> MutexGuard<'_, Lobby> {
         self.lobby.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -39,7 +45,7 @@ impl Port {
 
 impl From<TcpListener> for Listener {
     fn from(tcp: TcpListener) -> Self {
-        Self::new(tcp, 256)
+        Self::new(tcp, Port::new(PLACES))
     }
 }
 
@@ -47,15 +53,21 @@ impl Listener {
     /// Allows more strangers, for a port whose clients come in bursts from one address, such as a load balancer's.
     #[must_use]
     pub fn busy(tcp: TcpListener) -> Self {
-        Self::new(tcp, 1024)
+        Self::new(tcp, Port::new(4 * PLACES))
     }
 
-    fn new(tcp: TcpListener, places: usize) -> Self {
+    /// Shares its places with all such listeners of the process, for ports that tenants can multiply.
+    pub(crate) fn pooled(tcp: TcpListener) -> Self {
+        static PORT: LazyLock<Arc<Port>> = LazyLock::new(|| Port::new(PLACES));
+        Self::new(tcp, Arc::clone(&PORT))
+    }
+
+    fn new(tcp: TcpListener, port: Arc<Port>) -> Self {
         // A crowd waits in the kernel for its turn.
         if let Err(error) = listen(&tcp, Backlog::MAXCONN) {
             tracing::warn!(%error, "failed to lengthen the backlog");
         }
-        Self { tcp, port: Arc::new(Port { lobby: Mutex::new(Lobby::new(places)), vacancy: Notify::new() }) }
+        Self { tcp, port }
     }
 
     /// Waits for a client and for its place. If cancelled, it may drop that client.
