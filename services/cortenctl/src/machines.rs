@@ -2,7 +2,7 @@
 
 use anyhow::{anyhow, bail};
 use futures_util::future::join_all;
-use machine_api::v1::MachinesRequest;
+use machine_api::v1::VersionRequest;
 
 use crate::connect::{self, Client, Credentials};
 use crate::context::{self, Context};
@@ -119,14 +119,13 @@ impl Machines {
     }
 
     async fn of_cluster(endpoints: &[String], credentials: &Credentials) -> anyhow::Result<Self> {
-        let (endpoint, mut client) = connect::first(endpoints, credentials).await?;
+        let (endpoint, mut client, response) = names::discover(endpoints, credentials).await?;
         let endpoint = names::own_address(&endpoint, &mut client).await;
         let tunnel = |name: &str| credentials.server_names.iter().find(|(_, it)| *it == name).map(|(at, _)| at.clone());
-        let response = client.machines(MachinesRequest {}).await;
         let mut found = Self { list: Vec::new(), is_explicit: false, incomplete: None };
         match response {
             Ok(response) => {
-                found.list.extend(response.into_inner().machines.into_iter().map(|machine| Machine {
+                found.list.extend(response.into_iter().map(|machine| Machine {
                     address:
                         tunnel(&machine.name).filter(|_| names::is_forwarded(&endpoint)).unwrap_or(machine.address),
                     endpoint: machine.answering.then(|| endpoint.clone()),
@@ -289,10 +288,15 @@ impl Machine {
     }
 
     async fn connect(&mut self) -> anyhow::Result<Client> {
-        match self.client.take() {
-            Some(client) => client,
-            None => Ok(self.credentials.open(&self.address).await?),
+        if let Some(client) = self.client.take() {
+            return client;
         }
+        let mut client = self.credentials.open(&self.address).await?;
+        if !self.name.is_empty() {
+            let found = client.version(VersionRequest {}).await?.into_inner().hostname;
+            anyhow::ensure!(found == self.name, "{found} answers at the address of Node {}", self.name);
+        }
+        Ok(client)
     }
 }
 

@@ -4,16 +4,19 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::bail;
-use machine_api::v1::{MachinesRequest, StoreRequest, VersionRequest, VersionResponse};
+use futures_util::future::select_ok;
+use machine_api::v1::{ClusterMachine, MachinesRequest, StoreRequest, VersionRequest, VersionResponse};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
-use crate::connect::{self, Client};
+use crate::connect::{self, Client, Credentials};
 use crate::output::one_line;
 use crate::{Global, context};
 
 /// Keeps a machine that is down from delaying a command twice as long.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for the other endpoints to list the machines, if the first cannot.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Replaces the host names in `-n` by addresses, at which the machines must then prove those names. A name that the
 /// cluster does not know is left to DNS.
@@ -38,9 +41,10 @@ pub(crate) async fn resolve(global: &mut Global) -> anyhow::Result<()> {
     for node in global.nodes.iter_mut().filter(|node| is_name(node)) {
         if let Some(address) = known.get(node.as_str()) {
             let name = std::mem::replace(node, address.clone());
-            if let Some(other) = global.server_names.insert(address.clone(), name.clone()).filter(|it| *it != name) {
-                bail!("both {other} and {name} claim the address {address}");
+            if let Some(other) = known.keys().find(|other| **other != name && known[*other] == *address) {
+                bail!("both {other} and {name} claim the address {address}: use an address, or delete the stale Node");
             }
+            global.server_names.insert(address.clone(), name);
         } else if lookup_host((node.as_str(), 0)).await.is_err() {
             bail!("no machine is known as {node}{hint}");
         }
@@ -48,14 +52,36 @@ pub(crate) async fn resolve(global: &mut Global) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Connects to an endpoint that can list the machines, or else to the first that is reachable.
+pub(crate) async fn discover(
+    endpoints: &[String],
+    credentials: &Credentials,
+) -> anyhow::Result<(String, Client, tonic::Result<Vec<ClusterMachine>>)> {
+    let list = async |mut client: Client| client.machines(MachinesRequest {}).await.map(|it| it.into_inner().machines);
+    let (first, client) = connect::first(endpoints, credentials).await?;
+    let listed = list(client.clone()).await;
+    let ask = async |endpoint: &String| {
+        let client = credentials.open(endpoint).await?;
+        anyhow::Ok((endpoint.clone(), client.clone(), Ok(list(client).await?)))
+    };
+    let others: Vec<_> = endpoints.iter().filter(|it| **it != first).map(|it| Box::pin(ask(it))).collect();
+    if listed.is_err()
+        && !others.is_empty()
+        && let Ok(Ok((found, _))) = timeout(FAILOVER_TIMEOUT, select_ok(others)).await
+    {
+        return Ok(found);
+    }
+    Ok((first, client, listed))
+}
+
 /// Asks the control plane for the machines' addresses by host name. Without an API server it knows only its own.
 pub(crate) async fn directory(global: &Global) -> anyhow::Result<BTreeMap<String, String>> {
     let context = context::load(global)?;
     let endpoints = if global.endpoints.is_empty() { &context.endpoints } else { &global.endpoints };
-    let (endpoint, mut client) = connect::first(endpoints, &connect::credentials(&context)?).await?;
+    let (endpoint, mut client, listed) = discover(endpoints, &connect::credentials(&context)?).await?;
     let mut found = BTreeMap::new();
-    if let Ok(listed) = client.machines(MachinesRequest {}).await {
-        found.extend(listed.into_inner().machines.into_iter().map(|machine| (machine.name, machine.address)));
+    if let Ok(listed) = listed {
+        found.extend(listed.into_iter().map(|machine| (machine.name, machine.address)));
     } else if let Ok(listed) = client.store_members(StoreRequest {}).await {
         for member in listed.into_inner().members {
             let url = member.peer_urls.first().and_then(|url| url.strip_prefix("https://")?.rsplit_once(':'));

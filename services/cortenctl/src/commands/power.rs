@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use machine_api::v1::{LeaveRequest, LogsRequest, RebootRequest, ResetRequest, ShutdownRequest};
+use machine_api::v1::{
+    LeaveRequest, LogsRequest, MachinesRequest, RebootRequest, ResetRequest, ShutdownRequest, StoreRequest,
+};
 
 use crate::Global;
 use crate::connect::{self, Client};
@@ -70,7 +72,13 @@ pub(crate) async fn reset(args: &Reset, global: &Global) -> anyhow::Result<()> {
 
 pub(crate) async fn remove_worker(name: String, global: &Global) -> anyhow::Result<()> {
     let mut client = connect::control_plane(global).await?;
-    crate::confirm::ask_in_cluster(global, &format!("revoke the certificates of {name} and delete its Node"))?;
+    if client.store_members(StoreRequest {}).await?.get_ref().members.iter().any(|member| member.name == name) {
+        bail!("{name} is no worker: see cortenctl store remove-member");
+    }
+    // A worker whose Node was deleted still has its certificates.
+    let is_known = client.machines(MachinesRequest {}).await?.get_ref().machines.iter().any(|it| it.name == name);
+    let rest = if is_known { " and delete its Node" } else { ", although no machine is known by that name" };
+    crate::confirm::ask_in_cluster(global, &format!("revoke the certificates of {name}{rest}"))?;
     client.leave(LeaveRequest { hostname: name.clone(), machine_csr: String::new() }).await?;
     println!("{name}: removed");
     Ok(())

@@ -23,10 +23,16 @@ pub(super) async fn api_server(machine: &Machine, running: &Running) -> Option<V
     })
 }
 
-/// Reduces the output of /readyz to its failures. Any other text stays as it is.
+/// Reduces the output of /readyz to its first failures. Any other text stays as it is.
 fn failed_checks(text: &str) -> String {
+    const SHOWN: usize = 3;
     let failed: Vec<&str> = text.lines().filter_map(|line| Some(line.split_once("[-]")?.1)).collect();
-    if failed.is_empty() { text.to_owned() } else { failed.join("; ") }
+    let failed: Vec<&str> = failed.iter().map(|check| check.trim_end_matches(": reason withheld")).collect();
+    match failed.len() {
+        0 => text.to_owned(),
+        1..=SHOWN => failed.join("; "),
+        all => format!("{}; and {} more", failed[..SHOWN].join("; "), all - SHOWN),
+    }
 }
 
 pub(super) async fn node(machine: &Machine, running: &Running) -> Findings {
@@ -39,6 +45,10 @@ pub(super) async fn node(machine: &Machine, running: &Running) -> Findings {
     let boot_id = std::fs::read_to_string(machine.paths.at(BOOT_ID)).unwrap_or_default();
     let verdict = match node.await {
         Ok(node) => judge_node(&node, boot_id.trim()),
+        Err(error) if daemon::chain(&error).contains("Unauthorized") => {
+            let hint = "if this machine was removed from the cluster, reset it to let it join again";
+            return failed(format!("cannot read Node {name}: {}; {hint}", daemon::chain(&error)));
+        }
         Err(error) => return failed(format!("cannot read Node {name}: {}", daemon::chain(&error))),
     };
     if running.config.cluster.cni.is_none() && lacks_only_a_network(&verdict.1) {
@@ -107,6 +117,8 @@ mod tests {
     #[test]
     fn only_failed_checks_of_readyz_are_shown() {
         assert_eq!(failed_checks("[+]ping ok\n[-]etcd failed: x\nreadyz check failed"), "etcd failed: x");
+        let many = "[-]a failed: reason withheld\n".repeat(30);
+        assert_eq!(failed_checks(&many), "a failed; a failed; a failed; and 27 more");
         assert_eq!(failed_checks("connection refused"), "connection refused");
     }
 }

@@ -43,7 +43,7 @@ pub(super) fn mark_removed(paths: &Paths) -> Result<(), FileError> {
 }
 
 /// Returns `None` until the store has answered for the first time.
-pub(super) fn record(paths: &Paths) -> Option<Record> {
+pub(crate) fn record(paths: &Paths) -> Option<Record> {
     serde_json::from_slice(&fs::read(paths.at(RECORD)).ok()?).ok().filter(|_| exists(paths))
 }
 

@@ -42,7 +42,7 @@ pub(crate) fn url(ip: IpAddr) -> String {
 }
 
 /// Returns the host of a member's peer URL.
-pub(super) fn host(member: &StoreMember) -> Option<String> {
+pub(crate) fn host(member: &StoreMember) -> Option<String> {
     let (host, _) = member.peer_urls.first()?.split_once("://")?.1.rsplit_once(':')?;
     Some(host.trim_matches(['[', ']']).to_owned())
 }
@@ -92,6 +92,12 @@ async fn view(paths: &Paths, host: &str) -> Option<View> {
         has_quorum: confirmed.is_some(),
         members: confirmed.unwrap_or(members),
     })
+}
+
+/// Lists the members that the one at `own` knows, with or without a quorum; none if it does not answer.
+pub(crate) async fn known(paths: &Paths, own: IpAddr) -> Vec<StoreMember> {
+    let listed = async { list(connect(paths, &own.to_string(), PORT).await?, false).await };
+    timeout(ANSWER_TIMEOUT, listed).await.ok().and_then(Result::ok).unwrap_or_default()
 }
 
 async fn list(channel: Channel, linearizable: bool) -> Result<Vec<StoreMember>, Status> {

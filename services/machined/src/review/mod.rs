@@ -4,9 +4,11 @@
 //! with one fault could not have another repaired.
 
 mod addresses;
+mod cluster;
 mod encryption;
 mod hardware;
 mod identity;
+mod links;
 mod listeners;
 mod service_settings;
 mod writable;
@@ -44,6 +46,9 @@ const CHECKS: &[Check] = &[
     strict(|_, proposal| Box::pin(async { identity::unchanged(proposal) })),
     Check { locks_out: true, ..forcible(|machine, proposal| Box::pin(hardware::cards(machine, proposal))) },
     forcible(|machine, proposal| Box::pin(addresses::check(machine, proposal))),
+    forcible(|machine, proposal| Box::pin(async { links::node_ips(&machine.network.borrow().addresses, proposal) })),
+    forcible(|_, proposal| Box::pin(async { links::gateways(proposal) })),
+    forcible(|machine, proposal| Box::pin(cluster::check(machine, proposal))),
     strict(|machine, proposal| Box::pin(hardware::firmware(machine, proposal))),
     strict(|machine, proposal| Box::pin(hardware::volumes(machine, proposal))),
     strict(|machine, proposal| Box::pin(hardware::devices(machine, proposal))),

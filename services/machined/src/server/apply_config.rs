@@ -9,7 +9,7 @@ use daemon::task;
 use machine_api::v1::{
     ApplyConfigRequest, ApplyConfigResponse, ApplyMode, EndTrialRequest, GetConfigResponse, Transition,
 };
-use machine_config::{Document, Effect};
+use machine_config::{Config, Document, Effect};
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::timeout;
 use tonic::Status;
@@ -121,6 +121,7 @@ async fn correct(
         changes: proposal.changes.iter().map(ToString::to_string).collect(),
         restarts: vec!["machined".to_owned()],
         transition: None,
+        claims: claims(&proposal),
     })
 }
 
@@ -137,6 +138,7 @@ async fn change(
     notes.extend(fallback_note(&proposal, request));
     let mut response = ApplyConfigResponse {
         message: message(&proposal, request),
+        claims: claims(&proposal),
         changes: proposal.changes.iter().map(ToString::to_string).collect(),
         ..ApplyConfigResponse::default()
     };
@@ -158,6 +160,15 @@ async fn change(
     }
     response.message = with_notes(&response.message, &notes);
     Ok(response)
+}
+
+fn claims(proposal: &Proposal) -> Vec<String> {
+    let of = |config: &Config| -> Vec<String> {
+        let network = &config.machine.network;
+        network.static_addresses().map(|ip| ip.to_string()).chain(network.hostname.clone()).collect()
+    };
+    let before = proposal.old.as_deref().map(of).unwrap_or_default();
+    of(&proposal.new.config).into_iter().filter(|claim| !before.contains(claim)).collect()
 }
 
 /// Describes a change for the client that follows it, except for its revision.
@@ -250,7 +261,8 @@ fn message(proposal: &Proposal, request: &apply::Request<'_>) -> String {
         }
         Action::Try => format!("on trial for {seconds}s; keep it with apply-config --confirm"),
         Action::Stage => "stored for the next boot".to_owned(),
-        Action::Reboot => "stored, and the machine rebooted".to_owned(),
+        Action::Reboot if request.dry_run => "stored, and the machine rebooted".to_owned(),
+        Action::Reboot => "stored; the machine is rebooting".to_owned(),
     };
     let note = match plan::fields(&proposal.changes, Effect::Reboot) {
         Some(fields) => format!("; a reboot is needed to change {fields}"),

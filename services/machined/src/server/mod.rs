@@ -14,7 +14,7 @@ pub(crate) mod join;
 mod kubeconfig;
 mod links;
 mod logs;
-mod machines;
+pub(crate) mod machines;
 mod mounts;
 mod netstat;
 mod packet_capture;

@@ -180,7 +180,7 @@ mutating:
     meant: gone
     call: Leave
     misspelt: [--yes $WORKER0, no worker is named]
-    mistakes: [[--yes $FIRST, is no worker], [--yes -n $WORKER $WORKER, ask a control-plane machine]]
+    mistakes: [[$FIRST, is no worker], [--yes -n $WORKER $WORKER, ask a control-plane machine]]
     asks: revoke the certificates of gone
 
   # Scenario peers has CAs that have expired.
@@ -206,7 +206,7 @@ mutating:
     mistakes:
       - [--yes -n $WORKER own.snapshot, has no store]
       - [--yes -n $FIRST other.snapshot, belongs to another cluster]
-      - [--yes -n $FIRST $ARCHIVE, not a snapshot]
+      - [-n $FIRST $ARCHIVE, not a snapshot]
     asks: found a new store on $FIRST
 
   - command: store undo-restore

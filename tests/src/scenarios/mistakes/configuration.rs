@@ -24,7 +24,7 @@ fn stored(context: &Context, node: &Node) -> Result<Value> {
 }
 
 fn move_to(address: impl std::fmt::Display) -> String {
-    format!("[{{op: replace, path: /machine/network/interfaces/0/addresses, value: [{address}/24]}}]")
+    format!("machine: {{network: {{interfaces: [{{interface: eth0, addresses: [{address}/24]}}]}}}}")
 }
 
 pub(super) fn misspelt_values(context: &Context) -> Result<()> {
@@ -36,6 +36,10 @@ pub(super) fn misspelt_values(context: &Context) -> Result<()> {
         (&move_to(worker(context)?.address), "another host has the address"),
         ("machine: {kubelet: {extraConfig: {port: 6443}}}", "port 6443 is taken by cluster.apiServer"),
         ("cluster: {virtualIP: {address: 10.5.0.1}}", "is the machine's gateway"),
+        (&format!("cluster: {{virtualIP: {{address: {}}}}}", worker(context)?.address), "is the own address of"),
+        (&format!("machine: {{network: {{hostname: {}}}}}", worker(context)?.name), "is the machine at"),
+        ("machine: {kubelet: {nodeIP: 192.0.2.1}}", "would not have the address"),
+        ("[{op: add, path: /machine/network/interfaces/0/routes/0/gateway, value: 192.0.2.1}]", "its link's subnets"),
         ("cluster: {apiServer: {extraArgs: {bind-address: 192.0.2.1}}}", "no address of this machine"),
         ("cluster: {apiServer: {extraArgs: {audit-log-path: /usr/log/audit}}}", "cannot write /usr/log/audit"),
         ("cluster: {apiServer: {extraArgs: {etcd-prefix: /regsitry}}}", "would hide the stored objects"),
@@ -49,6 +53,19 @@ pub(super) fn misspelt_values(context: &Context) -> Result<()> {
     patch(context, node, "cluster: {apiServer: {extraArgs: {audit-log-path: /var/log/new/audit}}}", &["--dry-run"])?;
     ensure!(stored(context, node)? == before, "a refused patch was stored");
     Ok(())
+}
+
+pub(super) fn shared_address(context: &Context) -> Result<()> {
+    let (node, worker, moved) = (context.node(), worker(context)?, move_to("10.50.0.3"));
+    contains(&patch(context, node, &moved, &["--dry-run"])?, "add a third member first")?;
+    let both = format!("{},{}", node.name, worker.name);
+    refused(context.cortenctl(&["-n", &both, "patch", "-p", &moved, "--dry-run"]), "would both get 10.50.0.3")?;
+    let status = json!({"addresses": [{"type": "InternalIP", "address": worker.address}]});
+    let stale = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "stale"}, "status": status});
+    context.apply(&stale.to_string())?;
+    refused(context.cortenctl(&["health"]), "answers at the address of Node stale")?;
+    refused(context.cortenctl(&["-n", "stale", "version"]), "claim the address")?;
+    context.kubectl("delete node stale").map(drop)
 }
 
 pub(super) fn wrong_files(context: &Context) -> Result<()> {

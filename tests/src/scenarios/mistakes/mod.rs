@@ -22,6 +22,7 @@ type Step = fn(&Lab<'_>) -> Result<()>;
 /// The table removes the second control plane, so the later steps have one control plane and the worker.
 const STEPS: &[(&str, Step)] = &[
     ("misspelt values in patches", |lab| configuration::misspelt_values(lab.context)),
+    ("one address for two machines", |lab| configuration::shared_address(lab.context)),
     ("the wrong configuration file", |lab| configuration::wrong_files(lab.context)),
     ("an address that nobody reaches", |lab| configuration::wrong_address(lab.context)),
     ("a staged change that is forgotten", |lab| configuration::forgotten_change(lab.context)),

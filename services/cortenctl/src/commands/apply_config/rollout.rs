@@ -1,8 +1,9 @@
 //! Sends a change to machines one by one, so that a mistake stops at the first.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use machine_api::v1::{ApplyConfigRequest, ApplyConfigResponse, ApplyMode};
 
 use super::follow::{Follower, Goal};
@@ -20,10 +21,17 @@ pub(super) struct Rollout<'a> {
 impl Rollout<'_> {
     pub(super) async fn run(&self) -> anyhow::Result<()> {
         super::consent::ask(self.global, &self.request, &self.targets).await?;
-        if self.targets.len() > 1 && !self.request.dry_run {
+        if self.targets.len() > 1 {
+            let mut owners = BTreeMap::new();
             for (address, credentials) in &self.targets {
                 let checked = send(address, credentials, ApplyConfigRequest { dry_run: true, ..self.request.clone() });
-                checked.await.with_context(|| format!("no machine was changed: {address}"))?;
+                for claim in checked.await.with_context(|| format!("no machine was changed: {address}"))?.claims {
+                    let owner = *owners.entry(claim.clone()).or_insert(address);
+                    ensure!(
+                        owner == address || self.request.force,
+                        "no machine was changed: {owner} and {address} would both get {claim} (--force overrides this)"
+                    );
+                }
             }
         }
         let mut concerns_cluster = false;

@@ -162,7 +162,7 @@ async fn members(global: &Global) -> anyhow::Result<Vec<Member>> {
     }
     let nodes = nodes.context("a rotation needs every machine, but no control plane is among those given")?;
     if let Some(node) = nodes.iter().find(|node| members.iter().all(|member| member.name != node.name)) {
-        bail!("a rotation would lock out {}: add {} to -n, or delete its Node if it is gone", node.name, node.address);
+        bail!("a rotation would lock out {}: add {} to -n, or remove it if it is gone", node.name, node.address);
     }
     members.sort_by_key(|member| member.secrets.is_none());
     Ok(members)

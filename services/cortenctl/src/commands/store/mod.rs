@@ -44,7 +44,7 @@ pub(crate) enum Store {
     },
     /// Download a scheduled snapshot, even while the store is down
     Fetch {
-        /// Name of the snapshot, as shown by `backups` [default: the newest]
+        /// Name of the snapshot, as shown by `backups` [default: the machine's newest]
         name: Option<String>,
         /// Path to write to; must not exist [default: the snapshot's name]
         #[arg(short, long, value_name = "FILE")]

@@ -22,6 +22,11 @@ pub(super) async fn from_snapshot(file: &Path, force: bool, global: &Global) -> 
     let mut source = tokio::fs::File::open(file).await.with_context(name)?;
     let mut head = Vec::new();
     (&mut source).take(HEAD_BYTES).read_to_end(&mut head).await.with_context(name)?;
+    let is_archive = tar::Archive::new(head.as_slice()).entries()?.next().is_some_and(|first| first.is_ok());
+    ensure!(is_archive, "{} is not a snapshot, or is a snapshot of etcd, whose format differs", name());
+    // A snapshot is an archive of whole blocks, followed by its SHA-256.
+    let lacks_checksum = source.metadata().await.is_ok_and(|it| it.is_file() && it.len() % 512 != 32);
+    ensure!(!lacks_checksum, "{} ends without a checksum: it is truncated, or not a snapshot", name());
     let label = label_of(&head);
     eprintln!("{}", labels::describe(file, label.as_ref()));
 

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use machine_api::v1::{Data, StoreBackup, StoreBackupsRequest, StoreBackupsResponse, StoreRequest};
+use machine_api::v1::{Data, StoreBackup, StoreBackupsRequest, StoreBackupsResponse, StoreRequest, VersionRequest};
 use sha2::{Digest as _, Sha256};
 use tonic::Streaming;
 
@@ -30,17 +30,18 @@ pub(super) async fn list(output: Output, global: &Global) -> anyhow::Result<()> 
 
 pub(super) async fn fetch(name: Option<&str>, file: Option<PathBuf>, global: &Global) -> anyhow::Result<()> {
     let mut client = connect::control_plane(global).await?;
+    let host = client.version(VersionRequest {}).await?.into_inner().hostname;
     let snapshots = backups(&mut client).await?.snapshots;
     let name = name.or(snapshots.last().map(|newest| newest.name.as_str()));
-    let name = name.context("this machine has no scheduled snapshot: see cortenctl health")?;
+    let name = name.with_context(|| format!("{host} has no scheduled snapshot: see cortenctl health"))?;
     let backup = snapshots.iter().find(|backup| backup.name == name);
-    let backup = backup.with_context(|| format!("this machine has no snapshot {name}: see cortenctl store backups"))?;
+    let backup = backup.with_context(|| format!("{host} has no snapshot {name}: see cortenctl store backups"))?;
     // A machine must not choose just any path on this computer.
     let own_name = Path::new(name).file_name().filter(|_| name.ends_with(".snapshot")).map(PathBuf::from);
     let file = file.or(own_name).context("name a file with --output")?;
     eprintln!(
         "{}",
-        printable(&format!("fetching the snapshot of {} from {}", labels::dated(&backup.time), backup.place))
+        printable(&format!("fetching the snapshot of {} from {host}: {}", labels::dated(&backup.time), backup.place))
     );
     save(client.store_fetch(backup.clone()).await?.into_inner(), &file).await
 }

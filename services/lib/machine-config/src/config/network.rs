@@ -20,11 +20,14 @@ pub struct Network {
 }
 
 impl Network {
+    /// Lists the settings of all interfaces and VLANs.
+    pub fn links(&self) -> impl Iterator<Item = &Settings> {
+        self.interfaces.iter().flat_map(|link| link.vlans.iter().map(|vlan| &vlan.settings).chain([&link.settings]))
+    }
+
     /// Lists the static addresses of all interfaces and VLANs.
     pub fn static_addresses(&self) -> impl Iterator<Item = IpAddr> {
-        let interfaces = self.interfaces.iter();
-        let links = interfaces.flat_map(|link| link.vlans.iter().map(|vlan| &vlan.settings).chain([&link.settings]));
-        links.flat_map(|link| &link.addresses).map(IpNet::addr)
+        self.links().flat_map(|link| &link.addresses).map(IpNet::addr)
     }
 
     /// Returns the configured host name with its domain, if it has one.
