@@ -40,9 +40,9 @@ pub struct ObjectCache {
     wake: mpsc::UnboundedSender<String>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Entry {
-    informer: Informer,
+    informer: Option<Informer>,
     users: BTreeSet<String>,
 }
 
@@ -60,8 +60,8 @@ impl ObjectCache {
         });
     }
 
-    /// Watches the objects that a pod references. They never become fewer while it lives.
-    pub fn watch(&self, uid: &str, referenced: &BTreeSet<Key>) -> Result<(), CacheError> {
+    /// Notes the objects that a pod references. They never become fewer while it lives.
+    fn reserve(&self, uid: &str, referenced: &BTreeSet<Key>) -> Result<(), CacheError> {
         let mut entries = self.entries.lock();
         let Some((_, namespace, _)) = referenced.first() else { return Ok(()) };
         let others = entries.keys().filter(|key| key.1 == *namespace && !referenced.contains(key)).count();
@@ -69,13 +69,12 @@ impl ObjectCache {
             return Err(CacheError::TooMany);
         }
         for key in referenced {
-            let entry = entries.entry(key.clone()).or_insert_with(|| self.start(key));
-            entry.users.insert(uid.to_owned());
+            entries.entry(key.clone()).or_default().users.insert(uid.to_owned());
         }
         Ok(())
     }
 
-    fn start(&self, key: &Key) -> Entry {
+    fn start(&self, key: &Key) -> Informer {
         let resource = match key.0 {
             Kind::ConfigMap => client::resource::CONFIGMAPS,
             Kind::Secret => client::resource::SECRETS,
@@ -97,13 +96,16 @@ impl ObjectCache {
                 }
             }
         }));
-        Entry { informer, users: BTreeSet::new() }
+        informer
     }
 
-    /// Waits for the initial sync of each object's watch.
-    pub async fn ready(&self, referenced: &BTreeSet<Key>) -> Result<(), CacheError> {
+    /// Watches a pod's objects, and waits for their initial state. They start one by one, since the API server would
+    /// answer a burst by throttling the whole node.
+    pub async fn watch(&self, uid: &str, referenced: &BTreeSet<Key>) -> Result<(), CacheError> {
+        self.reserve(uid, referenced)?;
         for key in referenced {
-            let informer = self.entries.lock().get(key).map(|e| e.informer.clone());
+            let started = |entry: &mut Entry| entry.informer.get_or_insert_with(|| self.start(key)).clone();
+            let informer = self.entries.lock().get_mut(key).map(started);
             let Some(informer) = informer else { continue };
             if tokio::time::timeout(CACHE_SYNC_TIMEOUT, informer.synced()).await.is_err() {
                 return Err(CacheError::Timeout { kind: key.0, namespace: key.1.clone(), name: key.2.clone() });
@@ -114,7 +116,7 @@ impl ObjectCache {
 
     pub fn get(&self, kind: Kind, namespace: &str, name: &str) -> Option<Arc<Value>> {
         let key = (kind, namespace.to_owned(), name.to_owned());
-        self.entries.lock().get(&key).and_then(|e| e.informer.get(namespace, name))
+        self.entries.lock().get(&key).and_then(|e| e.informer.as_ref()?.get(namespace, name))
     }
 }
 

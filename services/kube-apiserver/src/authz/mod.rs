@@ -158,11 +158,13 @@ impl Authorizer {
 }
 
 impl node::Cluster for Authorizer {
-    fn pods_of(&self, node: &str, namespace: &str) -> Vec<Value> {
-        let Some(pods) = self.storage.builtin("", "v1", "pods") else { return Vec::new() };
+    fn is_used_on(&self, node: &str, plural: &str, namespace: &str, name: &str) -> bool {
+        let Some(pods) = self.storage.builtin("", "v1", "pods") else { return false };
         let on_node = |(field, value): &(&str, String)| *field == "spec.nodeName" && value == node;
         let (items, _) = self.storage.cache(pods).snapshot(&format!("{namespace}/"));
-        items.iter().filter(|p| p.fields.iter().any(on_node)).map(|p| p.object()).collect()
+        let edge = format!("{plural}/{name}");
+        let mut pods = items.iter().filter(|pod| pod.fields.iter().any(on_node));
+        pods.any(|pod| pod.edges.get_or_init(|| node::edges(&pod.object())).binary_search(&edge).is_ok())
     }
 
     fn volumes_with_secret(&self, namespace: &str, name: &str) -> Vec<String> {

@@ -3,7 +3,10 @@
 
 use super::node_identity::NodeIdentity;
 use crate::request_info::Attributes;
+use apimachinery::meta;
+use apimachinery::tree::{items, str_at};
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 const READ: &[&str] = &["get", "list", "watch"];
 const OWN: &[&str] = &["get", "create", "update", "patch", "delete"];
@@ -25,8 +28,8 @@ const ANY: &[(&str, &str, &[&str])] = &[
 
 /// Cluster state that the rules query lazily.
 pub trait Cluster {
-    /// Returns the pods in a namespace that are bound to the node.
-    fn pods_of(&self, node: &str, namespace: &str) -> Vec<Value>;
+    /// Tells whether the object is among the [`edges`] of a pod that is bound to the node.
+    fn is_used_on(&self, node: &str, plural: &str, namespace: &str, name: &str) -> bool;
     /// Returns the names of the PersistentVolumes that reference the secret.
     fn volumes_with_secret(&self, namespace: &str, name: &str) -> Vec<String>;
     fn object(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Value>;
@@ -163,7 +166,7 @@ fn authorize_pods(node: &str, a: &Attributes, cluster: &impl Cluster) -> Result<
 /// Requires the object to belong to the node or to be used by a pod bound to it.
 fn require_related(node: &str, a: &Attributes, cluster: &impl Cluster) -> Result<(), String> {
     require(!a.name.is_empty(), "No Object name found")?;
-    let users = || non_mirror_pods(node, &a.namespace, cluster);
+    let is_used = || cluster.is_used_on(node, &a.resource, &a.namespace, &a.name);
     let known = || cluster.object(&a.group, &a.resource, &a.namespace, &a.name);
     let found = match a.resource.as_str() {
         // Allow a get of a missing pod, so that it returns 404. A list or watch would also expose future pods of that
@@ -171,22 +174,30 @@ fn require_related(node: &str, a: &Attributes, cluster: &impl Cluster) -> Result
         "pods" => known().map_or(a.verb == "get", |pod| pod["spec"]["nodeName"] == node),
         "volumeattachments" | "resourceslices" => known().is_some_and(|object| object["spec"]["nodeName"] == node),
         "persistentvolumes" => mounts(node, &a.name, cluster),
-        "persistentvolumeclaims" => users().any(|pod| uses_claim(&pod, &a.name)),
-        "resourceclaims" => users().any(|pod| uses_resource_claim(&pod, &a.name)),
-        "secrets" => {
-            users().any(|pod| refers_to(&pod, "secrets", &a.name))
-                || (a.verb == "get" && is_volume_secret(node, a, cluster))
-        }
-        kind => users().any(|pod| refers_to(&pod, kind, &a.name)),
+        "secrets" => is_used() || (a.verb == "get" && is_volume_secret(node, a, cluster)),
+        _ => is_used(),
     };
     if found { Ok(()) } else { Err(format!("no relationship found between node '{node}' and this object")) }
 }
 
-/// Returns the node's pods in a namespace, except mirror pods: the kubelet creates those, so they must grant it no
-/// access.
-fn non_mirror_pods<C: Cluster>(node: &str, namespace: &str, cluster: &C) -> impl Iterator<Item = Value> + use<C> {
-    let pods = cluster.pods_of(node, namespace).into_iter();
-    pods.filter(|pod| pod["metadata"]["annotations"].get(MIRROR).is_none())
+/// Lists the objects that a pod lets its node read, as sorted `plural/name`: its edges in upstream's graph. A mirror
+/// pod has none, since the kubelet creates it.
+pub fn edges(pod: &Value) -> Box<[String]> {
+    if pod["metadata"]["annotations"].get(MIRROR).is_some() {
+        return Box::default();
+    }
+    let mut edges = BTreeSet::new();
+    for plural in ["configmaps", "persistentvolumeclaims", "secrets", "serviceaccounts"] {
+        edges.extend(references(&pod["spec"], plural).iter().map(|name| format!("{plural}/{name}")));
+    }
+    for volume in items(pod, &["spec", "volumes"]).iter().filter(|volume| volume.get("ephemeral").is_some()) {
+        edges.insert(format!("persistentvolumeclaims/{}-{}", meta::name(pod), str_at(volume, &["name"])));
+    }
+    for claim in items(pod, &["spec", "resourceClaims"]).iter().chain(items(pod, &["status", "resourceClaimStatuses"]))
+    {
+        edges.extend(claim["resourceClaimName"].as_str().map(|name| format!("resourceclaims/{name}")));
+    }
+    edges.into_iter().collect()
 }
 
 /// Returns true if a pod of the node uses the claim that the volume is bound to.
@@ -194,18 +205,7 @@ fn mounts(node: &str, volume: &str, cluster: &impl Cluster) -> bool {
     let Some(volume) = cluster.object("", "persistentvolumes", "", volume) else { return false };
     let claim = |field: &str| volume["spec"]["claimRef"][field].as_str().unwrap_or_default().to_owned();
     let (namespace, name) = (claim("namespace"), claim("name"));
-    !name.is_empty() && non_mirror_pods(node, &namespace, cluster).any(|pod| uses_claim(&pod, &name))
-}
-
-/// Returns true if the pod references the claim directly or through an ephemeral volume.
-fn uses_claim(pod: &Value, claim: &str) -> bool {
-    let volume = pod["metadata"]["name"].as_str().and_then(|p| claim.strip_prefix(p)?.strip_prefix('-'));
-    refers_to(pod, "persistentvolumeclaims", claim) || volume.is_some_and(|volume| has_ephemeral_volume(pod, volume))
-}
-
-fn has_ephemeral_volume(pod: &Value, volume: &str) -> bool {
-    let volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
-    volumes.into_iter().any(|v| v["name"] == volume && v.get("ephemeral").is_some())
+    !name.is_empty() && cluster.is_used_on(node, "persistentvolumeclaims", &namespace, &name)
 }
 
 /// Returns true if a volume used by a pod of the node references the secret.
@@ -218,16 +218,6 @@ pub fn needs_secret(volume: &Value, namespace: &str, name: &str) -> bool {
     let csi = &volume["spec"]["csi"];
     let fields = ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
     fields.iter().any(|f| csi[*f]["name"] == name && csi[*f]["namespace"] == namespace)
-}
-
-/// Returns true if the pod references the ResourceClaim, or it was generated for the pod.
-fn uses_resource_claim(pod: &Value, claim: &str) -> bool {
-    let lists = [&pod["spec"]["resourceClaims"], &pod["status"]["resourceClaimStatuses"]];
-    lists.into_iter().filter_map(Value::as_array).flatten().any(|c| c["resourceClaimName"] == claim)
-}
-
-fn refers_to(pod: &Value, kind: &str, name: &str) -> bool {
-    references(&pod["spec"], kind).contains(&name)
 }
 
 /// Returns the names that a pod spec references. `kind` is secrets, configmaps, persistentvolumeclaims or
@@ -278,17 +268,15 @@ mod tests {
     struct World;
 
     impl Cluster for World {
-        fn pods_of(&self, node: &str, namespace: &str) -> Vec<Value> {
-            if node != "n1" || namespace != "d" {
-                return Vec::new();
-            }
-            vec![
+        fn is_used_on(&self, node: &str, plural: &str, namespace: &str, name: &str) -> bool {
+            let pods = [
                 json!({"metadata": {"name": "p"}, "spec": {"serviceAccountName": "sa", "imagePullSecrets": [{"name": "pull"}],
                 "containers": [{"env": [{"valueFrom": {"secretKeyRef": {"name": "key", "key": "k"}}}], "envFrom": [{"configMapRef": {"name": "env"}}]}],
                 "volumes": [{"secret": {"secretName": "vol"}}, {"projected": {"sources": [{"configMap": {"name": "kube-root-ca.crt"}}]}},
                     {"persistentVolumeClaim": {"claimName": "data"}}, {"name": "scratch", "ephemeral": {}}]}}),
                 json!({"metadata": {"name": "static", "annotations": {MIRROR: "h"}}, "spec": {"serviceAccountName": "made-up"}}),
-            ]
+            ];
+            (node, namespace) == ("n1", "d") && pods.iter().any(|pod| edges(pod).contains(&format!("{plural}/{name}")))
         }
 
         fn volumes_with_secret(&self, namespace: &str, name: &str) -> Vec<String> {

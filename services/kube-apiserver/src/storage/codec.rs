@@ -38,6 +38,8 @@ pub struct Stored {
     pub message: OnceLock<Option<Bytes>>,
     /// Lazily encoded fields of a pod that nodes read for NetworkPolicies.
     pub network_view: OnceLock<Box<str>>,
+    /// Lazily listed objects that a pod lets its node read.
+    pub edges: OnceLock<Box<[String]>>,
     /// Lazily computed share of its namespace's budget in the gateway.
     pub gateway_weight: OnceLock<usize>,
 }
@@ -217,6 +219,7 @@ pub fn draft(res: &Resource, object: &mut Value) -> Stored {
         stale: false,
         message: OnceLock::new(),
         network_view: OnceLock::new(),
+        edges: OnceLock::new(),
         gateway_weight: OnceLock::new(),
     }
 }

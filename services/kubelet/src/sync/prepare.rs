@@ -33,10 +33,7 @@ impl PodSync {
             result.map_err(|e| self.failed(pod, "FailedCreatePodContainer", SyncError::CreateCgroup(e)))?;
         }
         let referenced = objects::references(pod);
-        let watched = async {
-            self.shared.objects.watch(&pod.metadata.uid, &referenced)?;
-            self.shared.objects.ready(&referenced).await
-        };
+        let watched = self.shared.objects.watch(&pod.metadata.uid, &referenced);
         let result = match self.cancel.or_cancelled(watched).await? {
             Ok(()) => self.setup_volumes(pod).await,
             Err(error) => Err(error.into()),

@@ -95,7 +95,7 @@ fn beside(context: &Context, other: &Tenant, attack: impl FnOnce() -> Result<()>
         ensure!(now == processes, "the services were {processes:?}, and are {now:?}");
         Ok(())
     };
-    let mut longest = [Duration::ZERO; 2];
+    let mut samples = Vec::new();
     std::thread::scope(|scope| {
         let attack = scope.spawn(attack);
         let visitor = scope.spawn(move || {
@@ -106,14 +106,19 @@ fn beside(context: &Context, other: &Tenant, attack: impl FnOnce() -> Result<()>
             attack.join().map_err(|_| anyhow!("the attack panicked"))?
         });
         while !visitor.is_finished() {
-            let [pod, policy] = bystander::pod_and_policy(context, other)?;
-            longest = [longest[0].max(pod), longest[1].max(policy)];
+            samples.push(bystander::pod_and_policy(context, other)?);
             none_was_killed()?;
         }
         visitor.join().map_err(|_| anyhow!("the visitor panicked"))?
     })?;
-    println!("  a new pod took at most {:.2?}, a new deny-all {:.2?}", longest[0], longest[1]);
-    Ok(longest)
+    ensure!(!samples.is_empty(), "the attack ended before the first measurement");
+    Ok([(0, "pod"), (1, "deny-all")].map(|(column, name)| {
+        let mut times: Vec<Duration> = samples.iter().map(|sample| sample[column]).collect();
+        times.sort();
+        let [median, p90, longest] = [50, 90, 100].map(|percent| times[(times.len() - 1) * percent / 100]);
+        println!("  a new {name}, {} times: median {median:.2?}, p90 {p90:.2?}, at most {longest:.2?}", times.len());
+        longest
+    }))
 }
 
 /// Fills a budget at admission, while pod-network may not list the pods that it needs for these first policies.
