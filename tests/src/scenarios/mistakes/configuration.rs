@@ -63,8 +63,13 @@ pub(super) fn shared_address(context: &Context) -> Result<()> {
     let status = json!({"addresses": [{"type": "InternalIP", "address": worker.address}]});
     let stale = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "stale"}, "status": status});
     context.apply(&stale.to_string())?;
-    refused(context.cortenctl(&["health"]), "answers at the address of Node stale")?;
-    refused(context.cortenctl(&["-n", "stale", "version"]), "claim the address")?;
+    // Only inside their network are machines reached at the addresses of their Nodes.
+    let endpoint = node.address.to_string();
+    let segment = qemu::drivers::namespace::segment(&context.cluster);
+    let inside =
+        |args: &[&str]| linux::netns::run_in(&segment, || context.cortenctl(&[&["-e", &endpoint], args].concat()));
+    refused(inside(&["health"])?, "answers at the address of Node stale")?;
+    refused(inside(&["-n", "stale", "version"])?, "not stale")?;
     context.kubectl("delete node stale").map(drop)
 }
 
