@@ -2,6 +2,7 @@
 
 mod event_limits;
 mod placement;
+mod write_rates;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -40,6 +41,7 @@ pub struct AdmissionConfiguration {
     pub node_selectors: HashMap<String, Labels>,
     pub tolerations: placement::Tolerations,
     pub event_limits: event_limits::EventLimits,
+    pub write_rates: write_rates::WriteRates,
 }
 
 #[derive(Deserialize)]

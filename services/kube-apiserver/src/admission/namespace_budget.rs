@@ -1,7 +1,11 @@
-//! Bounds the objects of one namespace that node services keep in memory. Not in upstream.
+//! Bounds the objects of one namespace that node services keep in memory, and how fast they change.
+//! Not in upstream.
 //!
 //! Nothing is reserved, so the writes that are in flight together can overshoot.
 
+use std::time::{Duration, Instant};
+
+use api_resources::errors::ApiError;
 use apimachinery::{meta, tree};
 use node_services::budget::{self, Factor};
 use serde_json::Value;
@@ -21,6 +25,10 @@ const BUDGETS: [(&str, &str, usize, usize); 8] = [
     ("networking.k8s.io", "networkpolicies", 4, 16),
     ("resource.k8s.io", "resourceclaims", 4, 128),
 ];
+/// The weight that may be written to a namespace in a second.
+const RATE: usize = 4 << 20;
+/// The API groups that count toward [`RATE`] besides [`BUDGETS`]: workloads, and what the gateway reads.
+const PACED_GROUPS: [&str; 4] = ["apps", "batch", "networking.k8s.io", gateway_class::GROUP];
 type Count = fn(&Value) -> usize;
 /// The parts of a pod that cost more than they weigh, and how many it may have.
 const POD_PARTS: [(&str, Count, usize); 2] = [
@@ -45,13 +53,18 @@ impl Plugin for NamespaceBudget {
                 return Err(request.forbidden(&format!("the label {} must be {}", budget::LABEL, Factor::SYNTAX)));
             }
             let row = BUDGETS.iter().find(|(group, plural, ..)| request.writes(group, plural));
-            let Some(&(_, plural, one, all)) = row.filter(|_| !cx.user.in_group("system:masters")) else {
+            let is_counted = row.is_some()
+                || request.writes("", "replicationcontrollers")
+                || PACED_GROUPS.iter().any(|group| request.writes(group, request.resource.plural()));
+            if !is_counted || request.namespace.is_empty() || cx.user.in_group("system:masters") {
                 return Ok(());
-            };
+            }
             let new = weigh(request.object);
             let namespace = get_object(cx, "", "namespaces", "", request.namespace).await?;
             let factor =
                 Factor::of(namespace.as_ref().and_then(|found| found.labels.as_ref()?.get(budget::LABEL)?.as_str()));
+            pace(cx, request.namespace, new, factor)?;
+            let Some(&(_, plural, one, all)) = row else { return Ok(()) };
             let refuse = |figures: String| Err(request.forbidden(&format!("{}: {figures}", budget::exceeded(plural))));
             if plural == "pods"
                 && let Some(figures) = excess_parts(request.object, request.old, factor)
@@ -79,6 +92,20 @@ impl Plugin for NamespaceBudget {
             refuse(figures)
         })
     }
+}
+
+/// Counts a write toward the rate. The cluster's own components are exempt, since they work for all namespaces.
+fn pace(cx: &Context<'_>, namespace: &str, weight: usize, factor: Factor) -> Result<(), ApiError> {
+    let is_component = match cx.user.name.strip_prefix("system:serviceaccount:") {
+        Some(account) => account.starts_with("kube-system:"),
+        None => cx.user.name.starts_with("system:"),
+    };
+    if is_component || cx.dry_run {
+        return Ok(());
+    }
+    let cost = Duration::from_secs_f64(weight as f64 / factor.times(RATE) as f64);
+    let acquired = cx.state.admission.write_rates.try_acquire(namespace, cost, Instant::now());
+    acquired.map_err(|wait| ApiError::too_many_requests(budget::exceeded("writes"), wait.as_secs() as u32 + 1))
 }
 
 fn weigh(object: &Value) -> usize {

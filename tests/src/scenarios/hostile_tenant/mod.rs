@@ -5,6 +5,7 @@ mod bystander;
 mod objects;
 mod tenant;
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
@@ -32,8 +33,10 @@ pub fn short(context: &Context) -> Result<()> {
         beside(context, other, || {
             each_kind(context, hostile)?;
             at_random(hostile, 0..SHORT_ROUNDS)
-        })
-        .map(drop)
+        })?;
+        rate(context, hostile)?;
+        ensure!(!other.was_throttled.load(Ordering::Relaxed), "the other tenant was throttled");
+        Ok(())
     })
 }
 
@@ -143,6 +146,18 @@ fn budget_and_late_rules(context: &Context, hostile: &Tenant) -> Result<()> {
     (1..=5).try_for_each(|n| hostile.delete(POLICIES, &format!("filler-{n}")))?;
     bind("system:pod-network")?;
     health::expect(context, "rules", "OK", "none are late")
+}
+
+/// Lowers the rate, which a busy host might never reach.
+fn rate(context: &Context, hostile: &Tenant) -> Result<()> {
+    context.kubectl(&format!("label namespace hostile {LABEL}=0.1"))?;
+    context
+        .eventually("a throttled write", || {
+            hostile.create(POLICIES, "again", objects::policy_ports(1000))?;
+            ensure!(hostile.was_throttled.load(Ordering::Relaxed), "none was");
+            Ok(())
+        })
+        .map(drop)
 }
 
 fn each_kind(context: &Context, hostile: &Tenant) -> Result<()> {

@@ -1,7 +1,11 @@
 //! A user with the role `edit` in the namespace of the same name.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
 use anyhow::{Context as _, Result};
 use client::{Client, DeleteParams, Resource, resource};
+use qemu::wait::Deadline;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
@@ -12,6 +16,7 @@ pub struct Tenant {
     name: &'static str,
     client: Client,
     runtime: Runtime,
+    pub was_throttled: AtomicBool,
 }
 
 impl Tenant {
@@ -30,13 +35,21 @@ impl Tenant {
         let client = runtime.block_on(async { Client::from_kubeconfig(&file) })?;
         let account = || runtime.block_on(client.get(resource::SERVICEACCOUNTS, Some(name), "default"));
         context.eventually("the tenant's role and ServiceAccount", || Ok(account().map(drop)?))?;
-        Ok(Tenant { name, client, runtime })
+        Ok(Tenant { name, client, runtime, was_throttled: AtomicBool::new(false) })
     }
 
     /// Returns false if a budget refuses the object. A predecessor that has not gone yet stands in for it.
+    ///
+    /// If it is throttled, it asks again without the pause that the server demands.
     pub fn create(&self, resource: Resource<'_>, name: &str, mut object: Value) -> Result<bool> {
         object["metadata"]["name"] = name.into();
-        match self.runtime.block_on(self.client.create(resource, Some(self.name), &object)) {
+        let answer = Deadline::after(Duration::from_secs(60)).until("a turn to write", || {
+            let answer = self.runtime.block_on(self.client.create(resource, Some(self.name), &object));
+            let is_throttled = matches!(&answer, Err(error) if error.status().is_some_and(|status| status.code == 429));
+            self.was_throttled.fetch_or(is_throttled, Ordering::Relaxed);
+            Ok((!is_throttled).then_some(answer))
+        })?;
+        match answer {
             Err(error) if error.status().is_some_and(|status| status.message.contains("exceed its budget")) => {
                 Ok(false)
             }
