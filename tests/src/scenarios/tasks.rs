@@ -23,6 +23,7 @@ use crate::plugin;
 
 /// Time for a new process to start a task again, which may take the expiry of its predecessor's Lease.
 const TASK_TIMEOUT: Duration = Duration::from_secs(30);
+const EXITING: &str = "; exiting";
 const CLUSTER_DNS: &str = "10.96.0.10:53";
 
 /// Ends one task of each service.
@@ -134,13 +135,18 @@ impl Service<'_> {
     /// Has a task panic, and waits until PID 1 has seen the exit. Returns false if the task has finished before.
     fn end(&self, task: &str) -> Result<bool> {
         let before = self.status()?;
+        let earlier = self.last_logged(EXITING);
+        let process = self.process()?;
         fs::write(self.on_node(FAULT_FILE), task)?;
-        kill(self.process()?, Signal::SIGURG)?;
+        // An earlier signal that is answered late may have ended it already.
+        let _ = kill(process, Signal::SIGURG);
         let exited = self.context.within(TASK_TIMEOUT, &format!("the exit of {} after {task:?}", self.name), || {
             self.wake_dns()?;
             let status = self.status()?;
             ensure!(status.state != before.state && has_lost_a_task(&status), "{status:?}");
-            self.last_logged(&format!("task {task:?} panicked; exiting")).map(drop).context("its log names no task")
+            // The owner of a thread may notice its end first, and is then the one that is named.
+            ensure!(self.last_logged(EXITING) != earlier, "its log names no task");
+            Ok(())
         });
         fs::remove_file(self.on_node(FAULT_FILE))?;
         if exited.is_err() && self.status()? == before && !self.tasks()?.contains(task) {
