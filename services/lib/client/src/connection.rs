@@ -151,7 +151,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Sends a request and waits for the response headers. Its stream counts as open until their extensions are dropped.
+    /// Sends a request and waits for the response headers. The response's extensions reserve its stream.
     pub async fn send(
         &self,
         method: Method,

@@ -11,6 +11,7 @@ pub(crate) mod data;
 pub(crate) mod peers;
 pub(crate) mod plan;
 pub(crate) mod quorum;
+pub(crate) mod roster;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

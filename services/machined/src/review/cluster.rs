@@ -7,8 +7,7 @@ use machine_config::{Config, Role};
 use super::{Verdict, refuse};
 use crate::apply::Proposal;
 use crate::machine::Machine;
-use crate::membership::data;
-use crate::server::machines;
+use crate::membership::{data, roster};
 
 const TWO_MEMBERS: &str = "warning: if one of only two members changes its address, the store has no quorum until it \
                            has the old one back: add a third member first";
@@ -21,7 +20,7 @@ pub(super) async fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
     let shared = virtual_ip(new).filter(|_| virtual_ip(new) != virtual_ip(old));
     let name = new.machine.network.hostname.as_ref().filter(|it| old.machine.network.hostname.as_ref() != Some(it));
     // A probe would not do: the control planes that were patched before answer at the virtual IP.
-    let known = if shared.is_some() || name.is_some() { machines::known(machine, own).await } else { Vec::new() };
+    let known = if shared.is_some() || name.is_some() { roster::known(machine, own).await } else { Vec::new() };
     if let Some(it) = known.iter().find(|it| Some(&it.address) == shared.as_ref()) {
         return Err(refuse(format!("cluster.virtualIP.address: {} is the own address of {}", it.address, it.name)));
     }

@@ -14,7 +14,7 @@ pub(crate) mod join;
 mod kubeconfig;
 mod links;
 mod logs;
-pub(crate) mod machines;
+mod machines;
 mod mounts;
 mod netstat;
 mod packet_capture;

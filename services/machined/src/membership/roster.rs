@@ -1,0 +1,70 @@
+//! The cluster's machines, from its Nodes and the store's members.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use client::{Client, ListParams, resource};
+use machine_api::v1::{ClusterMachine, StoreMember};
+use serde_json::Value;
+
+use super::peers;
+use crate::machine::Machine;
+
+/// Short, since a change of the configuration may be the repair of the API server.
+const REVIEW_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Lists the machines as far as the API server and the store's member at `own` answer.
+pub(crate) async fn known(machine: &Machine, own: IpAddr) -> Vec<ClusterMachine> {
+    let nodes = tokio::time::timeout(REVIEW_TIMEOUT, async {
+        let client = Client::from_kubeconfig(&machine.paths.at("/etc/kubernetes/machined.conf")).ok()?;
+        Some(client.list(resource::NODES, None, &ListParams::default()).await.ok()?.items)
+    });
+    let (nodes, members) = tokio::join!(nodes, peers::known(&machine.paths, own));
+    machines(&nodes.ok().flatten().unwrap_or_default(), &members, "")
+}
+
+/// Converts the Nodes that have an address, and the members without such a Node. `own` is this machine's name.
+pub(crate) fn machines(nodes: &[Value], members: &[StoreMember], own: &str) -> Vec<ClusterMachine> {
+    let machine = |node: &Value| {
+        let name = node["metadata"]["name"].as_str()?;
+        let addresses = node["status"]["addresses"].as_array()?;
+        let of_type = |wanted: &str| addresses.iter().find(|a| a["type"] == wanted)?["address"].as_str();
+        let address = of_type("InternalIP").or_else(|| of_type("ExternalIP"))?;
+        Some(ClusterMachine { name: name.to_owned(), address: address.to_owned(), answering: name == own })
+    };
+    let mut all: Vec<ClusterMachine> = nodes.iter().filter_map(machine).collect();
+    for (name, address) in members.iter().filter_map(|member| Some((member.name.clone(), peers::host(member)?))) {
+        if !name.is_empty() && all.iter().all(|known| known.name != name && known.address != address) {
+            all.push(ClusterMachine { answering: name == own, name, address });
+        }
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn nodes_are_reached_by_their_internal_addresses() {
+        let node = |name: &str, addresses: &[(&str, &str)]| {
+            let addresses: Vec<Value> =
+                addresses.iter().map(|(kind, at)| json!({"type": kind, "address": at})).collect();
+            json!({"metadata": {"name": name}, "status": {"addresses": addresses}})
+        };
+        let nodes = [
+            node("a", &[("Hostname", "a"), ("ExternalIP", "192.0.2.1"), ("InternalIP", "10.0.0.1")]),
+            node("b", &[("ExternalIP", "192.0.2.2")]),
+            node("hollow", &[]),
+        ];
+        let found: Vec<_> = machines(&nodes, &[], "b").into_iter().map(|m| (m.name, m.address, m.answering)).collect();
+        assert_eq!(found, [("a".into(), "10.0.0.1".into(), false), ("b".into(), "192.0.2.2".into(), true)]);
+        for (name, last, is_added) in [("c", 3, true), ("a", 3, false), ("renamed", 1, false), ("", 3, false)] {
+            let peer_urls = vec![peers::url([10, 0, 0, last].into())];
+            let member = StoreMember { name: name.to_owned(), peer_urls, ..StoreMember::default() };
+            assert_eq!(machines(&nodes, &[member], "b").len() == 3, is_added, "{name}");
+        }
+    }
+}
