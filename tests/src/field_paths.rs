@@ -13,7 +13,7 @@ const CRATES: [&str; 5] = [
     "services/kube-apiserver",
     "services/kube-controller-manager",
     "services/kube-scheduler",
-    "services/lib/api-resources",
+    "lib/kube/api-resources",
     "services/metal-controller-manager",
 ];
 

@@ -14,7 +14,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 const LONG_FUNCTIONS: [&str; 0] = [];
 
 /// Crates that may contain `unsafe`, with their folders.
-const UNSAFE_ALLOWED: [&str; 2] = ["services/lib/linux/", "services/pause/"];
+const UNSAFE_ALLOWED: [&str; 2] = ["lib/os/linux/", "services/pause/"];
 
 /// Remaining `Result<_, String>` signatures per crate. These numbers may only shrink; no other fault is allowed at all.
 const UNTYPED_ERRORS: &[(&str, usize)] = &[
@@ -268,16 +268,12 @@ fn every_crate_root_is_documented() {
 }
 
 /// Code that spawns without `daemon::task`: that module, tools, and a connection's relay in a crate without `daemon`.
-const UNSUPERVISED: [&str; 4] = [
-    "services/lib/daemon/src/task/",
-    "services/cortenctl/",
-    "services/store/src/bin/",
-    "services/lib/cri-api/src/authority.rs",
-];
+const UNSUPERVISED: [&str; 4] =
+    ["lib/os/daemon/src/task/", "services/cortenctl/", "services/store/src/bin/", "lib/kube/cri-api/src/authority.rs"];
 
 #[test]
 fn services_say_how_each_task_is_supervised() {
-    let sources = files(&["services/*/src/*.rs"]);
+    let sources = files(&["services/*/src/*.rs", "lib/*/src/*.rs"]);
     let test_modules = test_modules(&sources);
     let mut violations = Vec::new();
     for (name, text) in &sources {
@@ -352,7 +348,8 @@ fn documents_name_only_paths_that_exist() {
     for page in ["ARCHITECTURE.md", "CONTRIBUTING.md"] {
         let text = std::fs::read_to_string(root().join(page)).expect(page);
         let quoted = text.split('`').skip(1).step_by(2);
-        let paths = quoted.filter(|text| ["services/", "tests/src/", "init/"].iter().any(|top| text.starts_with(top)));
+        let paths =
+            quoted.filter(|text| ["services/", "lib/", "tests/src/", "init/"].iter().any(|top| text.starts_with(top)));
         missing.extend(paths.filter(|path| !root().join(path).exists()).map(|path| format!("{page}: {path}")));
     }
     assert!(missing.is_empty(), "{}", missing.join("\n"));

@@ -11,7 +11,7 @@ use super::session::Session;
 use crate::bench::stack::Stack;
 
 /// Resources enabled by default; the file's header describes the columns.
-const TABLE: &str = include_str!("../../../services/lib/api-resources/tests/surface.tsv");
+const TABLE: &str = include_str!("../../../lib/kube/api-resources/tests/surface.tsv");
 const COLUMNS: [&str; 7] = ["kind", "scope", "verbs", "short names", "categories", "subresources", "singular name"];
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 

@@ -21,7 +21,7 @@ use tonic::{Code, Status};
 use crate::context::Context;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const PROTO: &str = include_str!("../../../services/lib/machine-api/proto/machine.proto");
+const PROTO: &str = include_str!("../../../lib/machine/machine-api/proto/machine.proto");
 
 /// The expectation, written apart from machined's table. Only administrators may make a call that is not named here.
 const ANYONE: &str = "Version Join";

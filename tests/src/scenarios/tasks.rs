@@ -1,5 +1,5 @@
 //! Has supervised tasks panic, and sees their services come back. The running services list the tasks themselves; see
-//! `services/lib/daemon/src/task/registry.rs`.
+//! `lib/os/daemon/src/task/registry.rs`.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn every_rpc_has_exactly_one_row() {
-        let proto = include_str!("../../../../lib/machine-api/proto/machine.proto");
+        let proto = include_str!("../../../../../lib/machine/machine-api/proto/machine.proto");
         let mut declared: Vec<_> =
             proto.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split('(').next()).collect();
         let mut rows: Vec<_> = RULES.iter().map(|rule| rule.rpc).collect();
