@@ -236,4 +236,16 @@ mod tests {
         assert_eq!(changed(FILE_ALIGNMENT, 0), Err(Error::NotAProgram));
         assert_eq!(changed(OPTIONAL_HEADER, 0x10B), Err(Error::NotAProgram));
     }
+
+    #[test]
+    fn fuzz_pe() {
+        fuzzing::check(20_000, &[stub(), addon(&stub(), "quiet").unwrap()], |file| {
+            let located = locate(file, CMDLINE);
+            let Ok(program) = Program::parse(file) else { return false };
+            assert_eq!(program.section(CMDLINE), located.map(|range| &file[range]));
+            assert_eq!(program.machine().len(), 2);
+            assert!(signed_addon(file, "quiet").is_err() || program.is_signed());
+            true
+        });
+    }
 }

@@ -1,0 +1,26 @@
+//! Hands a target to libFuzzer. `.cargo/fuzzer.toml` has the compiler's flags and the fuzzer's.
+
+use std::panic::AssertUnwindSafe;
+use std::path::Path;
+use std::{env, fs, io, thread};
+
+/// Fuzzes in `.corten/fuzz/TEST/`, where the corpus and failing inputs stay for the next run, and ends the process.
+pub fn run(seeds: &[&[u8]], target: &mut dyn FnMut(&[u8]) -> bool) -> io::Result<()> {
+    // The test harness names each thread after its test.
+    let thread = thread::current();
+    let test = thread.name().and_then(|path| path.rsplit("::").next()).unwrap_or_default();
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../.corten/fuzz").join(test);
+    fs::create_dir_all(directory.join("corpus"))?;
+    env::set_current_dir(directory)?;
+    for (index, seed) in seeds.iter().enumerate() {
+        fs::write(format!("corpus/seed-{index}"), seed)?;
+    }
+    start(AssertUnwindSafe(target));
+    Ok(())
+}
+
+fn start(mut target: AssertUnwindSafe<&mut dyn FnMut(&[u8]) -> bool>) {
+    bolero::check!().for_each(move |input: &[u8]| {
+        (*target)(input);
+    });
+}
