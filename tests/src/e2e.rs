@@ -5,8 +5,8 @@ use std::time::Instant;
 use anyhow::{Context as _, Result, bail};
 use qemu::{Artifacts, DriverName, Hardware, down, up};
 
-use crate::bench;
 use crate::context::Context;
+use crate::report;
 use crate::scenarios::{ONLY_BY_NAME, SCENARIOS, Scenario};
 
 /// Runs the named scenarios, or all, on a fresh cluster.
@@ -40,7 +40,7 @@ pub fn run_with(artifacts: &Artifacts, driver: DriverName, keep: bool, names: &[
     up::boot(&context.cluster, artifacts, started)?;
     let ready = started.elapsed();
     let outcome = context.prepare().and_then(|()| run_all(&context, &chosen, driver));
-    let reported = outcome.and_then(|()| bench::report(&context, ready));
+    let reported = outcome.and_then(|()| report::report(&context, ready));
     match reported {
         Err(error) if keep => {
             println!("the cluster is left running: export KUBECONFIG={}", context.cluster.kubeconfig().display());

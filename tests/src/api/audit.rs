@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::session::Session;
-use crate::bench::stack::Stack;
+use crate::support::stack::Stack;
 
 /// Logs writes to one namespace, including request bodies.
 pub const POLICY: &str = "apiVersion: audit.k8s.io/v1

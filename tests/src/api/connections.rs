@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 use tokio_rustls::client::TlsStream;
 
 use super::session::{Session, connect};
-use crate::bench::stack::Stack;
+use crate::support::stack::Stack;
 
 /// Number of connections, if the open file limit permits.
 const CONNECTIONS: usize = 10_000;

@@ -9,7 +9,7 @@ use http::Method;
 use serde_json::json;
 
 use super::session::Session;
-use crate::bench::stack::Stack;
+use crate::support::stack::Stack;
 
 /// Encrypts Secrets with the first key. Each key is one letter repeated 32 times.
 pub const FIRST: &str = "apiVersion: apiserver.config.k8s.io/v1

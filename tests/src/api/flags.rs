@@ -13,8 +13,8 @@ use component_flags::{
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::session;
-use crate::bench::stack::Stack;
-use crate::packages;
+use crate::support::packages;
+use crate::support::stack::Stack;
 
 pub const ARGUMENTS: &[&str] = &["--request-timeout=2s"];
 

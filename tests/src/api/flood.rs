@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio_rustls::rustls;
 
 use super::session::Session;
-use crate::bench::stack::Stack;
+use crate::support::stack::Stack;
 
 /// Flood requests in flight.
 const CONNECTIONS: usize = 400;

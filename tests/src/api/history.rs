@@ -25,7 +25,7 @@ use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 
 use super::session::{Events, Server, Session};
-use crate::bench::stack::{Stack, Store};
+use crate::support::stack::{Stack, Store};
 
 const CONFIGMAPS_PATH: &str = "/api/v1/namespaces/default/configmaps";
 /// Object size in bytes, close to the store's limit.

@@ -9,8 +9,8 @@ use http::Method;
 use serde_json::json;
 
 use super::session::{Reply, Server, Session};
-use crate::bench::stack::Stack;
-use crate::random::Random;
+use crate::support::random::Random;
+use crate::support::stack::Stack;
 
 /// Number of mutated requests.
 const MUTANTS: u64 = 500;

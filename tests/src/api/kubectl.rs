@@ -3,7 +3,7 @@
 use anyhow::Result;
 
 use super::shell;
-use crate::bench::stack::Stack;
+use crate::support::stack::Stack;
 
 pub async fn run(stack: Stack) -> Result<()> {
     shell::run(&stack, include_str!("kubectl.txt"), None)

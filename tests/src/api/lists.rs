@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncReadExt;
 
 use super::session::{Reply, Server, Session};
-use crate::bench::stack::Stack;
+use crate::support::stack::Stack;
 
 /// Makes continue tokens expire quickly.
 pub const ARGUMENTS: &[&str] = &["--etcd-compaction-interval=1s"];

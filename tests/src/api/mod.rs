@@ -39,7 +39,7 @@ use futures_util::future::BoxFuture;
 pub use aggregator::server::Sample;
 pub use extension::webhook::Webhook;
 
-use crate::bench::stack::{Stack, Store};
+use crate::support::stack::{Stack, Store};
 
 /// One check, with the arguments its server needs.
 struct Check {

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio_rustls::rustls;
 
 use super::session::{Reply, Session};
-use crate::bench::stack::Stack;
+use crate::support::stack::Stack;
 
 /// Allows anonymous access to /livez only.
 pub const AUTHENTICATION: &str = "apiVersion: apiserver.config.k8s.io/v1

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::Method;
 
 use super::session::Session;
-use crate::bench::stack::Stack;
+use crate::support::stack::Stack;
 
 const TABLE: &str = include_str!("responses.txt");
 

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::bench::stack::Stack;
+use crate::support::stack::Stack;
 
 /// A command of the session.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use http::Method;
 use serde_json::Value;
 
 use super::session::Session;
-use crate::bench::stack::Stack;
+use crate::support::stack::Stack;
 
 /// Resources enabled by default; the file's header describes the columns.
 const TABLE: &str = include_str!("../../../lib/kube/api-resources/tests/surface.tsv");

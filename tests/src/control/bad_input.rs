@@ -7,7 +7,7 @@ use client::{Client, ListParams, Resource, resource};
 use serde_json::{Value, json};
 
 use super::proxy::Proxy;
-use crate::bench::stack::{Component, Stack};
+use crate::support::stack::{Component, Stack};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for retries to back off.

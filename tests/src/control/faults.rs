@@ -13,8 +13,8 @@ use tokio::time::MissedTickBehavior;
 use super::proxy::Proxy;
 use super::script::{self, NAMESPACES, PHASES};
 use super::snapshot::{self, Detail, Snapshot};
-use crate::bench::hollow;
-use crate::bench::stack::{Component, Stack, Store};
+use crate::support::hollow;
+use crate::support::stack::{Component, Stack, Store};
 
 /// Default numbers of writes between kills, one per round.
 pub const KILL_INTERVALS: &[usize] = &[3];

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use super::proxy::Proxy;
-use crate::bench::stack::{Component, Stack, anonymous_mib, resident_mib};
+use crate::support::stack::{Component, Stack, anonymous_mib, resident_mib};
 
 /// Maximum idle requests per process and minute. A Lease is renewed every two seconds, as upstream.
 const PER_MINUTE_MAX: usize = 60;

@@ -17,8 +17,8 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use super::bad_input::eventually;
-use crate::bench::hollow;
-use crate::bench::stack::{Component, Stack};
+use crate::support::hollow;
+use crate::support::stack::{Component, Stack};
 
 const NAMESPACE: &str = "placed";
 const HOLLOW_NODES: usize = 3;

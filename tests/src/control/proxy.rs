@@ -23,7 +23,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::bench::stack::Stack;
+use crate::support::stack::Stack;
 
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 

@@ -1,7 +1,7 @@
 //! Readers for nested fields of objects, like upstream's `unstructured.Nested*`.
 //!
 //! A path is a list of field names or map keys; it cannot index into a list. Readers never fail: a field that is null
-//! or has another type counts as absent. Write paths as literals, because `tests/src/field_paths.rs` checks those
+//! or has another type counts as absent. Write paths as literals, because `xtask/src/field_paths.rs` checks those
 //! against the schema table.
 
 use serde_json::{Map, Value};

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use api_resources::protobuf;
 
 /// The mutator that `cargo verify` also uses against a running server.
-#[path = "../../../../tests/src/random.rs"]
+#[path = "../../../../tests/src/support/random.rs"]
 mod random;
 use random::Random;
 

@@ -21,7 +21,7 @@ use tokio::net::TcpListener;
 use self::server::{FLUNDER, Health, METRICS, Sample, WARDLE};
 use super::session::{Reply, Server, Session};
 use super::shell;
-use crate::bench::stack::{Component, Stack};
+use crate::support::stack::{Component, Stack};
 
 const API_SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const SERVICES: &str = "/api/v1/namespaces/default/services";

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Result, bail};
 
-use crate::openssl;
+use crate::support::openssl;
 
 pub struct Chain {
     pub name: &'static str,

@@ -10,7 +10,7 @@ use tokio_rustls::rustls::{ClientConfig, SupportedProtocolVersion};
 
 use super::{Chain, Deadline};
 use crate::api::session::Session;
-use crate::bench::stack::Stack;
+use crate::support::stack::Stack;
 
 /// Returns the cases with an unexpected outcome.
 pub async fn judge(stack: &Stack, chains: &[Chain]) -> Result<Vec<String>> {

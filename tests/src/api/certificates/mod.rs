@@ -13,8 +13,8 @@ use anyhow::{Context as _, Result, ensure};
 use image::Tool;
 
 use super::shell;
-use crate::bench::stack::{Component, Stack, Store};
-use crate::packages;
+use crate::support::packages;
+use crate::support::stack::{Component, Stack, Store};
 use chains::Chain;
 
 const SUITES: &str = "--tls-cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,TLS_RSA_WITH_AES_128_GCM_SHA256,\

@@ -13,7 +13,7 @@ use tokio::process::Command;
 
 use super::{Chain, Deadline};
 use crate::api::session::Session;
-use crate::bench::stack::Stack;
+use crate::support::stack::Stack;
 
 /// The manners of `servers.py`, each with "ok" or the reason for its refusal.
 const MANNERS: [(&str, &str); 14] = [

@@ -26,8 +26,8 @@ use serde_json::{Value, json};
 
 use self::fixture::Fixture;
 use super::session::Server;
-use crate::bench::hollow;
-use crate::bench::stack::Stack;
+use crate::support::hollow;
+use crate::support::stack::Stack;
 
 /// One test asks for two nodes.
 const NODES: usize = 2;

@@ -61,13 +61,12 @@
 //!
 //! Texts are sought in the body, in its strings without JSON's escapes, and in the headers, which read `name: value`.
 
-pub mod benchmark;
 pub mod corpus;
 mod expect;
 mod parse;
 pub mod replicas;
-mod steps;
-mod templates;
+pub mod steps;
+pub mod templates;
 pub mod webhook;
 
 use std::fs;
@@ -78,7 +77,7 @@ use anyhow::{Context as _, Result, ensure};
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::Mutex;
 
-use crate::bench::stack::{Component, Stack, Store};
+use crate::support::stack::{Component, Stack, Store};
 use parse::File;
 use steps::Runner;
 

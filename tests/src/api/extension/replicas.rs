@@ -12,7 +12,7 @@ use serde_json::json;
 use super::steps::CRDS;
 use super::templates;
 use crate::api::session::{Server, Session};
-use crate::bench::stack::Stack;
+use crate::support::stack::Stack;
 
 const ROUNDS: usize = 20;
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -16,7 +16,7 @@ use super::parse::{Case, Step, word};
 use super::templates::{self, overlay, yaml};
 use super::webhook::Webhook;
 use crate::api::session::{Events, Server, Session};
-use crate::bench::stack::Stack;
+use crate::support::stack::Stack;
 
 pub const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 /// The deadline of `until` and of an event.

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::session::{Reply, Server, Session};
-use crate::bench::stack::Stack;
+use crate::support::stack::Stack;
 
 const JSON: &str = "application/json";
 const FILES: &[&str] = &[

@@ -8,7 +8,7 @@ use qemu::wait::Deadline;
 use serde_json::Value;
 
 use crate::api::session::Session;
-use crate::bench::stack::Stack;
+use crate::support::stack::Stack;
 
 pub const POLICY: &str = "apiVersion: audit.k8s.io/v1
 kind: Policy

@@ -11,8 +11,8 @@ use serde_json::json;
 
 use super::kms::service::Service;
 use super::shell;
-use crate::bench::stack::Stack;
-use crate::packages;
+use crate::support::packages;
+use crate::support::stack::Stack;
 
 /// An OpenID provider for tests, on Authlib. Later releases need a newer Python than that of Debian 12.
 const PROVIDER: &str = "oidc-provider-mock==0.3.4 authlib==1.6.9 joserfc==1.8.0";

@@ -7,9 +7,9 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::shell;
-use crate::bench::hollow;
-use crate::bench::stack::Stack;
-use crate::packages;
+use crate::support::hollow;
+use crate::support::packages;
+use crate::support::stack::Stack;
 
 const HELM: &str = "kubernetes-helm=4.2.0";
 const NODES: usize = 2;

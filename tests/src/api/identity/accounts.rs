@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::super::session::Reply;
 use super::{BOOTSTRAP, Client, TOKEN, expect_user, jwt};
-use crate::bench::stack::Stack;
+use crate::support::stack::Stack;
 
 const DEFAULT: &str = "/api/v1/namespaces/default";
 const GROUPS: [&str; 2] = ["system:serviceaccounts", "system:serviceaccounts:default"];

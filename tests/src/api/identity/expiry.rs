@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::super::session::{Events, Session};
 use super::Client;
-use crate::bench::stack::Stack;
+use crate::support::stack::Stack;
 
 const DEFAULT: &str = "/api/v1/namespaces/default";
 const WATCH: &str = "/api/v1/namespaces/default/configmaps?watch=1";

@@ -18,7 +18,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::super::requests::AUTHENTICATION;
 use super::{Client, expect_user, jwt};
-use crate::bench::stack::Stack;
+use crate::support::stack::Stack;
 
 /// A running provider, stopped on drop.
 pub struct Issuer {

@@ -15,7 +15,7 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::session::{Reply, Session};
-use crate::bench::stack::Stack;
+use crate::support::stack::Stack;
 use issuer::Issuer;
 
 /// API server flags; `{folder}` expands to the stack's directory.

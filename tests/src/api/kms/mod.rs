@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::encryption::files_contain;
 use super::session::Session;
-use crate::bench::stack::Stack;
+use crate::support::stack::Stack;
 use service::Service;
 
 /// No encryption; used until the plugin is running.

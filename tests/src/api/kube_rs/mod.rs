@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::bench::stack::Stack;
+use crate::support::stack::Stack;
 
 pub async fn run(stack: Stack) -> Result<()> {
     tokio::task::block_in_place(|| drive(&stack, &build()?))

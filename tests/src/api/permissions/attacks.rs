@@ -5,7 +5,7 @@ use http::Method;
 use serde_json::json;
 
 use super::super::session::Session;
-use crate::bench::stack::Stack;
+use crate::support::stack::Stack;
 
 const MERGE: &str = "application/merge-patch+json";
 /// User's group, method, path, patch, and the suffix of the expected error (empty if allowed).

@@ -10,7 +10,7 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::session::Session;
-use crate::bench::stack::Stack;
+use crate::support::stack::Stack;
 
 /// Users and their groups, for a node named n1. The first user's permissions are subtracted from all others.
 const USERS: &[(&str, &[&str])] = &[

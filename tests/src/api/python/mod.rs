@@ -8,8 +8,8 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 
 use super::shell;
-use crate::bench::stack::Stack;
-use crate::packages;
+use crate::support::packages;
+use crate::support::stack::Stack;
 
 /// The client's release for Kubernetes 1.35.
 const CLIENT: &str = "kubernetes==35.0.0";

@@ -6,9 +6,9 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::shell;
-use crate::bench::hollow;
-use crate::bench::stack::Stack;
-use crate::packages;
+use crate::support::hollow;
+use crate::support::packages;
+use crate::support::stack::Stack;
 
 /// Packages of Terraform and its Kubernetes provider.
 const TERRAFORM: &[&str] = &["terraform=1.15.5", "terraform-provider-kubernetes=3.1.0"];

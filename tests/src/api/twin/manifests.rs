@@ -10,7 +10,7 @@ use super::cases::{self, Case};
 use super::{Differences, ServerPair};
 use crate::api::golden;
 use crate::api::session::Session;
-use crate::random::Random;
+use crate::support::random::Random;
 
 const SEED: u64 = 20;
 /// One in this many cases runs, unless `TWIN=all` is set.

@@ -17,8 +17,8 @@ use serde_json::{Value, json};
 
 use super::golden;
 use super::session::{Server, Session};
-use crate::bench::stack::{Stack, Store};
-use crate::packages;
+use crate::support::packages;
+use crate::support::stack::{Stack, Store};
 use cases::Case;
 
 /// Feature gates that are on in Corten, or whose fields it keeps, but that are off in the release compared with.

@@ -21,8 +21,8 @@ use serde_json::{Value, json};
 
 use super::bad_input::within;
 use super::rollouts;
-use crate::bench::hollow;
-use crate::bench::stack::{Component, Stack};
+use crate::support::hollow;
+use crate::support::stack::{Component, Stack};
 
 /// Nodes reserved for pods that name them: the first stops responding, the second is tainted.
 const RESERVED_NODES: usize = 2;

@@ -15,9 +15,9 @@ use super::faults::{NODES, POD_START_DELAY, wait_until_stable};
 use super::script::{self, NAMESPACES, PHASES};
 use super::snapshot::{self, Detail, Snapshot};
 use super::{faults, rollouts};
-use crate::bench::hollow;
-use crate::bench::stack::{Component, Stack, Store};
-use crate::packages;
+use crate::support::hollow;
+use crate::support::packages;
+use crate::support::stack::{Component, Stack, Store};
 
 /// Additional API server flags that kubeadm sets.
 const KUBEADM: [&str; 3] = [

@@ -8,7 +8,7 @@ mod patches;
 mod selectors;
 
 /// The random numbers of the fuzzers.
-#[path = "../../../../../tests/src/random.rs"]
+#[path = "../../../../../tests/src/support/random.rs"]
 mod random;
 
 use random::Random;

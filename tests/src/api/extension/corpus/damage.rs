@@ -3,7 +3,7 @@
 use apimachinery::tree::{items, str_at};
 use serde_json::{Value, json};
 
-use crate::random::Random;
+use crate::support::random::Random;
 
 /// Changes one value at random. Returns a description, which starts with its JSON pointer, and the changed object.
 pub fn variant(object: &Value, random: &mut Random) -> (String, Value) {

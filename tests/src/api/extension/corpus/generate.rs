@@ -4,7 +4,7 @@ use apimachinery::tree::{int_at, items, str_at};
 use regex_syntax::hir::{Class, Hir, HirKind};
 use serde_json::{Map, Value, json};
 
-use crate::random::Random;
+use crate::support::random::Random;
 
 /// Below this depth, objects get their required fields and at most one other.
 const BROAD_LEVELS: usize = 4;

@@ -19,9 +19,9 @@ use tokio::process::Command;
 
 use super::steps::CRDS;
 use super::templates::yaml;
-use crate::bench::stack::{Stack, Store};
-use crate::packages;
-use crate::random::Random;
+use crate::support::packages;
+use crate::support::random::Random;
+use crate::support::stack::{Stack, Store};
 use servers::Servers;
 
 const AT_ONCE: usize = 4;

@@ -13,7 +13,7 @@ use tokio::time::{Duration, timeout};
 use crate::api::extension::steps::CRDS;
 use crate::api::session::{Reply, Server, Session};
 use crate::api::twin::difference;
-use crate::bench::stack::Stack;
+use crate::support::stack::Stack;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

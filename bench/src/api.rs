@@ -1,0 +1,99 @@
+//! Runs `apibench` against a local API server with a service account token, as most clients authenticate.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use ::tests::support::stack::{Stack, Store};
+use anyhow::{Context as _, Result, ensure};
+use client::Resource;
+use serde_json::json;
+
+const ACCOUNTS: Resource = Resource::new("", "v1", "serviceaccounts", "ServiceAccount", true);
+const BINDINGS: Resource =
+    Resource::new("rbac.authorization.k8s.io", "v1", "clusterrolebindings", "ClusterRoleBinding", false);
+
+/// Runs `apibench` with `arguments` for `rounds` rounds, alternating with upstream's API server on etcd if `peer` names
+/// its directory.
+pub async fn run(peer: Option<&Path>, rounds: usize, arguments: &[String]) -> Result<()> {
+    let corten = Stack::corten()?;
+    let apibench = corten.with_file_name("apibench");
+    let mut ratios: Vec<(String, Vec<[f64; 2]>)> = Vec::new();
+    for _ in 0..rounds {
+        let ours = measured(&apibench, Stack::start_api(&corten, &[], &[]).await?, arguments).await?;
+        let Some(peer) = peer else { return Ok(()) };
+        let theirs = measured(&apibench, Stack::start_api_on(Store::Etcd, peer, &[], &[]).await?, arguments).await?;
+        for (name, [rate, cost]) in ours {
+            let Some((_, [their_rate, their_cost])) = theirs.iter().find(|(other, _)| *other == name) else { continue };
+            let ratio = [rate / their_rate, cost / their_cost];
+            match ratios.iter_mut().find(|(other, _)| *other == name) {
+                Some((_, seen)) => seen.push(ratio),
+                None => ratios.push((name, vec![ratio])),
+            }
+        }
+    }
+    println!("{:<28}{:>12}{:>12}", "ours to theirs", "rate", "cpu");
+    for (name, seen) in ratios {
+        println!("{name:<28}{:>12.2}{:>12.2}", median(&seen, 0), median(&seen, 1));
+    }
+    Ok(())
+}
+
+/// Returns the lower median of a column.
+pub fn median(rows: &[[f64; 2]], column: usize) -> f64 {
+    let mut values: Vec<f64> = rows.iter().map(|row| row[column]).collect();
+    values.sort_by(f64::total_cmp);
+    values.get(values.len().saturating_sub(1) / 2).copied().unwrap_or(f64::NAN)
+}
+
+/// Prints the output of `apibench` and returns each row's rate and CPU cost.
+async fn measured(apibench: &Path, stack: Stack, arguments: &[String]) -> Result<Vec<(String, [f64; 2])>> {
+    let client = stack.client()?;
+    let account = json!({"metadata": {"name": "bench", "namespace": "default"}});
+    client.create(ACCOUNTS, Some("default"), &account).await?;
+    let binding = json!({
+        "metadata": {"name": "bench"},
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
+        "subjects": [{"kind": "ServiceAccount", "name": "bench", "namespace": "default"}],
+    });
+    client.create(BINDINGS, None, &binding).await?;
+    let token_request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
+    let reply = client.create_sub(ACCOUNTS, Some("default"), "bench", "token", &token_request).await?;
+    let token = reply["status"]["token"].as_str().context("the server gave no token")?;
+    let mut apibench = Command::new(apibench);
+    apibench.arg(format!("--server=https://{}", stack.api_address())).arg("--ca").arg(stack.path("ca.crt"));
+    apibench.args(["--token", token, "--pid", &stack.pid("kube-apiserver")?.to_string()]).args(arguments);
+    apibench.stderr(Stdio::inherit());
+    let output = tokio::task::spawn_blocking(move || apibench.output()).await??;
+    let text = String::from_utf8_lossy(&output.stdout);
+    println!("{text}");
+    ensure!(output.status.success(), "apibench: {}", output.status);
+    Ok(text.lines().filter_map(row).collect())
+}
+
+/// Parses a row: a name of up to 28 characters, rate, two latencies, megabytes and CPU cost.
+fn row(line: &str) -> Option<(String, [f64; 2])> {
+    let (name, figures) = line.split_at_checked(28)?;
+    let figures: Vec<f64> = figures.split_whitespace().map(str::parse).collect::<Result<_, _>>().ok()?;
+    let [rate, _, _, _, cost] = figures.try_into().ok()?;
+    Some((name.trim().to_owned(), [rate, cost]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{median, row};
+
+    #[test]
+    fn medians() {
+        let rows = [[3.0, 1.0], [1.0, 1.0], [2.0, 0.5], [9.0, 0.1]];
+        assert_eq!((median(&rows, 0), median(&rows, 1), median(&rows[..1], 0)), (2.0, 0.5, 3.0));
+    }
+
+    #[test]
+    fn rows() {
+        let line = format!("{:<28}{:>12}{:>12}{:>12}{:>12}{:>12}", "GET by name", 100, 0.5, 1.0, 2.5, 57);
+        assert_eq!(row(&line), Some(("GET by name".to_owned(), [100.0, 57.0])));
+        for other in ["resident at the end: 100 kB", "", "                              rate/s"] {
+            assert_eq!(row(other), None, "{other}");
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Time from power-on to a Ready node on a blank disk, in QEMU without KVM.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::thread;
+use std::time::Instant;
+
+use anyhow::{Context as _, Result};
+use qemu::hardware::Boot;
+use qemu::kubectl::output;
+use qemu::wait::Deadline;
+use qemu::{Artifacts, DriverName, Hardware, down, up};
+use tests::context::TIMEOUT;
+
+use crate::api::median;
+
+const CLUSTER: &str = "bootbench";
+
+/// Boots directly, through UEFI and with the `qemu` program of another checkout, in turn.
+pub fn run(peer: Option<&Path>, rounds: usize) -> Result<()> {
+    let uefi = Hardware { boot: Boot::Disk, ..Hardware::default() };
+    let artifacts = Artifacts::build(&uefi)?;
+    let mut seen = Vec::new();
+    for round in 1..=rounds {
+        let direct = boot(&artifacts, &Hardware::default())?.from_power_on;
+        let Times { from_power_on, from_kernel } = boot(&artifacts, &uefi)?;
+        let theirs = peer.map(boot_peer).transpose()?;
+        println!("round {round}: direct {direct:.1} s, UEFI {from_power_on:.1} s ({from_kernel:.1} s from the kernel)");
+        theirs.inspect(|seconds| println!("round {round}: peer {seconds:.1} s"));
+        seen.push([direct, from_kernel].map(|seconds| seconds / theirs.unwrap_or(1.0)));
+    }
+    let unit = if peer.is_some() { "of the peer's time (target 0.50)" } else { "s" };
+    println!("direct, from power-on:          {:6.2} {unit}", median(&seen, 0));
+    println!("UEFI, from the kernel's start:  {:6.2} {unit}", median(&seen, 1));
+    Ok(())
+}
+
+/// Seconds until the node is Ready.
+struct Times {
+    from_power_on: f64,
+    from_kernel: f64,
+}
+
+fn boot(artifacts: &Artifacts, hardware: &Hardware) -> Result<Times> {
+    down::down(CLUSTER)?;
+    let cluster = up::configure_with(CLUSTER, DriverName::Qemu, 1, hardware, artifacts)?;
+    let (console, start) = (cluster.console_log(cluster.control_plane()), Instant::now());
+    let (booted, kernel_start) = thread::scope(|scope| {
+        let booting = scope.spawn(|| up::boot(&cluster, artifacts, start).map(|()| start.elapsed().as_secs_f64()));
+        let kernel_start = Deadline::after(TIMEOUT).until("init's first line", || {
+            let uptime = first_uptime(&String::from_utf8_lossy(&fs::read(&console).unwrap_or_default()));
+            Ok(uptime.map(|uptime| start.elapsed().as_secs_f64() - uptime))
+        });
+        (booting.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), kernel_start)
+    });
+    down::down(CLUSTER)?;
+    let from_power_on = booted?;
+    Ok(Times { from_power_on, from_kernel: from_power_on - kernel_start? })
+}
+
+/// Reads the kernel's uptime in seconds from init's first console line, such as `[  3555 ms] init: ...`.
+fn first_uptime(console: &str) -> Option<f64> {
+    let milliseconds: f64 = console.split_once(" ms] init: ")?.0.rsplit('[').next()?.trim().parse().ok()?;
+    Some(milliseconds / 1000.0)
+}
+
+/// Returns the seconds on the last progress line of the peer's `up`.
+fn boot_peer(program: &Path) -> Result<f64> {
+    let progress = output(Command::new(program).args(["up", "--name", CLUSTER]));
+    output(Command::new(program).args(["down", "--name", CLUSTER]))?;
+    let seconds = |line: &str| line.split_once(" s  ")?.0.trim().parse().ok();
+    progress?.lines().rev().find_map(seconds).context("the peer printed no time")
+}

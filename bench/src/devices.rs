@@ -1,0 +1,226 @@
+//! The inventory of a large machine, and device-manager on a made one: its memory, its delay after a hot plug, and its
+//! share of a pod's start.
+
+use std::cell::OnceCell;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use client::resource::{NODES, PODS};
+use client::{Informer, InformerParams, Resource};
+use cri_api::device_plugin as api;
+use cri_api::device_plugin::device_plugin_client::DevicePluginClient;
+use device_inventory::fixture::{Gpu, Tree};
+use qemu::{Artifacts, Hardware};
+use serde_json::Value;
+use tests::context::Context;
+use tests::report::{line, report_memory};
+use tests::support::device_lab::{Lab, PATIENCE, Request, name_of, pod, with_lab};
+
+use crate::pods::{STARTING, operations};
+
+const TARGET_INVENTORY_MS: f64 = 20.0;
+const TARGET_MEMORY_MB: f64 = 6.0;
+const TARGET_HOT_PLUG_MS: f64 = 100.0;
+const TARGET_ALLOCATION_MS: f64 = 5.0;
+/// With their virtual functions, these cards are 1,000 PCI functions.
+const CARDS: u32 = 8;
+const FUNCTIONS_PER_CARD: usize = 124;
+const SCANS: usize = 21;
+/// Longer than a daemon keeps the code mapped that it needed for its start.
+const SETTLING_TIME: Duration = Duration::from_secs(35);
+const GPUS: u32 = 8;
+const CLASS: &str = "amd-gpu";
+const RESOURCE: &str = "amd.com/gpu";
+
+pub fn run(rounds: usize) -> Result<()> {
+    inventory()?;
+    let equip = |_: &Context, tree: &Tree| Ok((0..GPUS).try_for_each(|number| add_gpu(tree, number))?);
+    with_lab("devicebench", Artifacts::build(&Hardware::default())?, equip, |lab| {
+        lab.expect_offer(CLASS, RESOURCE, GPUS as usize)?;
+        println!("a machine with {GPUS} GPUs; medians of {rounds} rounds");
+        report_memory(lab.context, "device-manager", "after the boot", TARGET_MEMORY_MB)?;
+        std::thread::sleep(SETTLING_TIME);
+        report_memory(lab.context, "device-manager", "idle", TARGET_MEMORY_MB)?;
+        hot_plug(lab, rounds)?;
+        pod_starts(lab, rounds)?;
+        plugin_calls(lab, rounds)?;
+        report_memory(lab.context, "device-manager", "under load", TARGET_MEMORY_MB)?;
+        std::thread::sleep(SETTLING_TIME);
+        report_memory(lab.context, "device-manager", "idle again", TARGET_MEMORY_MB)
+    })
+}
+
+fn address(number: u32) -> String {
+    format!("0000:{:02x}:00.0", number + 1)
+}
+
+fn add_gpu(tree: &Tree, number: u32) -> std::io::Result<()> {
+    tree.add_gpu(&address(number), Gpu::Amd, number)
+}
+
+fn milliseconds(start: Instant) -> f64 {
+    start.elapsed().as_secs_f64() * 1e3
+}
+
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
+}
+
+fn inventory() -> Result<()> {
+    let folder = tempfile::tempdir_in("/dev/shm")?;
+    let tree = Tree::new(folder.path())?;
+    for card in 0..CARDS {
+        let names: Vec<String> = (0..FUNCTIONS_PER_CARD).map(|number| format!("ens{card}v{number}")).collect();
+        tree.add_card(&address(card), &format!("ens{card}"), &names.iter().map(String::as_str).collect::<Vec<_>>())?;
+    }
+    let (count, time) = scan(tree.root());
+    println!("inventory; medians of {SCANS} scans");
+    line(&format!("{count} made functions in tmpfs, ms"), time, TARGET_INVENTORY_MS);
+    // The kernel computes the files of a real sysfs when they are read. With few devices, fixed costs dominate.
+    let (count, time) = scan(Path::new("/"));
+    let each = time * 1e3 / f64::from(u32::try_from(count)?.max(1));
+    println!("    this host's {count} devices: {time:.2} ms, or {each:.0} µs for each");
+    Ok(())
+}
+
+/// Returns the number of devices, and the milliseconds that it takes to list them.
+fn scan(root: &Path) -> (usize, f64) {
+    let once = |_| {
+        let start = Instant::now();
+        let _devices = device_inventory::scan(root);
+        milliseconds(start)
+    };
+    (device_inventory::scan(root).len(), median((0..SCANS).map(once).collect()))
+}
+
+fn watch(lab: &Lab<'_>, resource: Resource<'static>) -> Informer {
+    lab.runtime.block_on(async {
+        let informer = Informer::start(lab.client.clone(), resource, InformerParams::default());
+        informer.synced().await;
+        informer
+    })
+}
+
+/// Returns the milliseconds from the start of `cause` until the watch shows an object with the effect.
+fn time_until(
+    lab: &Lab<'_>,
+    watched: &Informer,
+    cause: impl FnOnce() -> Result<()>,
+    has_effect: impl Fn(&Value) -> bool,
+) -> Result<f64> {
+    let mut changes = watched.subscribe();
+    while changes.try_recv().is_ok() {}
+    let start = Instant::now();
+    cause()?;
+    let effect = async {
+        while !has_effect(changes.recv().await.context("the watch ended")?.object()) {}
+        Ok(milliseconds(start))
+    };
+    lab.runtime.block_on(async { tokio::time::timeout(PATIENCE, effect).await })?
+}
+
+fn hot_plug(lab: &Lab<'_>, rounds: usize) -> Result<()> {
+    let (nodes, mut times) = (watch(lab, NODES), Vec::new());
+    let more = (GPUS + 1).to_string();
+    for _ in 0..rounds {
+        add_gpu(&lab.tree, GPUS)?;
+        let is_allocatable = |node: &Value| node["status"]["allocatable"][RESOURCE] == *more;
+        times.push(time_until(lab, &nodes, || lab.machine.send_uevent(), is_allocatable)?);
+        lab.change(|tree| tree.remove(&address(GPUS)))?;
+        lab.expect_offer(CLASS, RESOURCE, GPUS as usize)?;
+    }
+    let slowest = times.iter().copied().fold(0.0, f64::max);
+    line("from uevent to allocatable, ms", median(times), TARGET_HOT_PLUG_MS);
+    println!("    at most {slowest:.1}");
+    Ok(())
+}
+
+/// Starts pods of each kind in turn, so that a host whose speed drifts treats all alike.
+fn pod_starts(lab: &Lab<'_>, rounds: usize) -> Result<()> {
+    lab.add_claim("measured", CLASS)?;
+    let requests = [Request::Nothing, Request::Resource(RESOURCE, 1), Request::Claim("measured")];
+    let (pods, mut times) = (watch(lab, PODS), requests.map(|_| Vec::new()));
+    // The first round pays for lazy initialization.
+    for round in 0..=rounds {
+        for (request, times) in requests.iter().zip(&mut times) {
+            let (bound, before) = (OnceCell::new(), time_in_runtime(lab)?);
+            let is_running = |pod: &Value| {
+                if pod["spec"]["nodeName"].is_string() {
+                    bound.get_or_init(Instant::now);
+                }
+                pod["status"]["phase"] == "Running"
+            };
+            let whole = time_until(lab, &pods, || lab.create(&pod("measured", *request)), is_running)?;
+            let on_node = milliseconds(*bound.get().context("the pod runs on no node")?);
+            let after = time_in_runtime(lab)?;
+            let [sandbox, create, start] = [0, 1, 2].map(|operation| after[operation] - before[operation]);
+            let own = on_node - sandbox - create - start;
+            times.extend((round > 0).then_some([on_node, whole - on_node, own, sandbox, create, start]));
+            lab.delete_pods()?;
+            lab.expect_offer(CLASS, RESOURCE, GPUS as usize)?;
+        }
+    }
+    let [plain, by_resource, by_claim] = times;
+    for (what, times) in [("an extended resource", by_resource), ("a claim", by_claim)] {
+        let added = |part: usize| middle_mean(times.iter().zip(&plain).map(|(a, b)| a[part] - b[part]).collect());
+        let [(on_node, error), (scheduling, _), (own, own_error)] = [0, 1, 2].map(added);
+        line(&format!("{what} adds to a start, ms"), on_node, TARGET_ALLOCATION_MS);
+        println!("    give or take {error:.1}; before that, its scheduling takes {scheduling:.1} longer");
+        println!("    {own:.1} of it, give or take {own_error:.1}, is outside the runtime's calls");
+        for (operation, (time, error)) in STARTING.iter().zip([3, 4, 5].map(added)) {
+            println!("    {time:.1}, give or take {error:.1}, is in {operation}");
+        }
+    }
+    let usual = median(plain.iter().map(|[on_node, ..]| *on_node).collect());
+    println!("    without a device, a start takes {usual:.1} from the binding to Running");
+    Ok(())
+}
+
+/// Returns the milliseconds that the runtime has spent on each of [`STARTING`] so far.
+fn time_in_runtime(lab: &Lab<'_>) -> Result<[f64; 3]> {
+    let path = format!("/api/v1/nodes/{}/proxy/metrics", lab.context.node().name);
+    let seconds = operations(&lab.runtime.block_on(lab.client.get_text(&path))?);
+    Ok(STARTING.map(|operation| seconds.get(operation).map_or(0.0, |seconds| seconds * 1e3)))
+}
+
+/// Returns the mean of the middle four fifths, and its standard error. The runtime's time varies by far more than an
+/// allocation takes, so a figure means little without its error.
+fn middle_mean(mut values: Vec<f64>) -> (f64, f64) {
+    values.sort_by(f64::total_cmp);
+    let cut = values.len() / 10;
+    let middle = &values[cut..values.len() - cut];
+    let (kept, mean) = (middle.len() as f64, middle.iter().sum::<f64>() / middle.len() as f64);
+    // The values that were cut off count as the nearest that was kept (Tukey and McLaughlin).
+    let squares = values.iter().map(|value| (value.clamp(middle[0], middle[middle.len() - 1]) - mean).powi(2));
+    (mean, squares.sum::<f64>().sqrt() / kept)
+}
+
+/// Makes the kubelet's three calls for a container, without the noise of the runtime.
+fn plugin_calls(lab: &Lab<'_>, rounds: usize) -> Result<()> {
+    let socket = lab.on_node("/var/lib/kubelet/device-plugins/corten-1.sock")?;
+    let preference = api::ContainerPreferredAllocationRequest {
+        available_device_i_ds: (0..GPUS).map(|number| name_of(&address(number))).collect(),
+        must_include_device_i_ds: Vec::new(),
+        allocation_size: 1,
+    };
+    let times = lab.runtime.block_on(async {
+        let (mut plugin, mut times) = (DevicePluginClient::new(cri_api::connect_unix(socket)), Vec::new());
+        plugin.get_device_plugin_options(api::Empty {}).await?;
+        for _ in 0..rounds {
+            let start = Instant::now();
+            let asked = api::PreferredAllocationRequest { container_requests: vec![preference.clone()] };
+            let preferred = plugin.get_preferred_allocation(asked).await?.into_inner().container_responses.pop();
+            let devices_ids = preferred.unwrap_or_default().device_i_ds;
+            ensure!(devices_ids.len() == 1, "the plugin prefers {devices_ids:?}");
+            let container_requests = vec![api::ContainerAllocateRequest { devices_ids: devices_ids.clone() }];
+            plugin.allocate(api::AllocateRequest { container_requests }).await?;
+            plugin.pre_start_container(api::PreStartContainerRequest { devices_ids }).await?;
+            times.push(milliseconds(start));
+        }
+        Ok(times)
+    })?;
+    line("the plugin's three calls alone, ms", median(times), TARGET_ALLOCATION_MS);
+    Ok(())
+}

@@ -1,0 +1,219 @@
+//! Endurance benchmarks: sustained pod churn and mass node failure.
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use ::tests::support::hollow::{self, Bound};
+use ::tests::support::stack::{Component, Stack};
+use anyhow::{Result, ensure};
+use client::follow::{Delta, follow};
+use client::resource::{DEPLOYMENTS, NAMESPACES, NODES, PODS, SERVICEACCOUNTS};
+use client::{Client, DeleteParams, ListParams};
+use serde_json::{Value, json};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
+
+use crate::controllers::{NAMESPACE, START, deployment, report, until_available};
+
+/// Interval between progress lines.
+const LINE: Duration = Duration::from_secs(10);
+/// Maximum memory growth after warm-up, in MiB per minute.
+const SLOPE_MAX: f64 = 5.0;
+/// Seconds that a pod tolerates an unreachable node.
+const TOLERATED: u64 = 5;
+const LOSS_PATIENCE: Duration = Duration::from_secs(1800);
+
+/// Resident and anonymous memory per process, in MiB.
+type Memory = Vec<(&'static str, [u64; 2])>;
+
+async fn start(corten: &Path, nodes: usize) -> Result<(Stack, Client)> {
+    let mut stack = Stack::start_api(corten, &[], &[]).await?;
+    stack.start_component(Component::Scheduler)?;
+    stack.start_component(Component::ControllerManager)?;
+    let client = stack.client()?;
+    hollow::register(std::slice::from_ref(&client), nodes).await?;
+    let metadata = json!({"name": NAMESPACE, "labels": {(node_services::budget::LABEL): "100"}});
+    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata});
+    client.create(NAMESPACES, None, &namespace).await?;
+    // Pods would be rejected until the controller has created the service account.
+    let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
+    match client.create(SERVICEACCOUNTS, Some(NAMESPACE), &account).await {
+        Err(error) if !error.is_already_exists() => Err(error.into()),
+        _ => Ok((stack, client)),
+    }
+}
+
+/// Creates `rate` pods per second for `length` and deletes each after `lifetime`.
+pub async fn churn(corten: &Path, nodes: usize, rate: u32, length: Duration, lifetime: Duration) -> Result<()> {
+    let (stack, client) = start(corten, nodes).await?;
+    let mut tasks = JoinSet::new();
+    tasks.spawn(hollow::live(stack.client()?, nodes, START));
+    let (sender, mut deltas) = mpsc::channel(256);
+    tasks.spawn(follow(stack.client()?, PODS, "spec.nodeName!=", sender, |delta: Delta<Bound>| delta));
+    println!("{nodes} nodes, {rate} pods in a second for {} s, each lives {} s", length.as_secs(), lifetime.as_secs());
+    println!(
+        "  from creation until a pod is seen Running, which includes {} ms of a hollow kubelet",
+        START.as_millis()
+    );
+    let failed = Arc::new(AtomicUsize::new(0));
+    let (mut created, mut ran, mut number) = (HashMap::new(), Vec::new(), 0_usize);
+    let mut turns = tokio::time::interval(Duration::from_secs(1) / rate.max(1));
+    let mut lines = tokio::time::interval(LINE);
+    lines.tick().await;
+    let begun = Instant::now();
+    let mut samples: Vec<(f64, Memory)> = Vec::new();
+    while begun.elapsed() < length {
+        tokio::select! {
+            _ = turns.tick() => {
+                let name = format!("churn-{number}");
+                number += 1;
+                created.insert(name.clone(), Instant::now());
+                tasks.spawn(one(client.clone(), name, lifetime, Arc::clone(&failed)));
+                while tasks.try_join_next().is_some() {}
+            }
+            delta = deltas.recv() => if let Some(Delta::Applied(pod)) = delta
+                && &*pod.status.phase == "Running"
+                && let Some(since) = created.remove(&*pod.metadata.name)
+            {
+                ran.push(since.elapsed());
+            },
+            _ = lines.tick() => {
+                let memory = stack.memory_in_detail();
+                line(begun.elapsed(), number, created.len(), &mut ran, &memory);
+                samples.push((begun.elapsed().as_secs_f64() / 60.0, memory));
+            }
+        }
+    }
+    report(&stack, "at the end");
+    let failed = failed.load(Ordering::Relaxed);
+    ensure!(failed == 0, "{failed} requests failed");
+    flat(&samples)
+}
+
+async fn one(client: Client, name: String, lifetime: Duration, failed: Arc<AtomicUsize>) {
+    let container =
+        json!({"name": "c", "image": "example.com/c:1", "resources": {"requests": {"cpu": "1m", "memory": "1Mi"}}});
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": "churn"}},
+                     "spec": {"containers": [container]}});
+    let created = client.create(PODS, Some(NAMESPACE), &pod).await;
+    tokio::time::sleep(lifetime).await;
+    let gone = client.delete(PODS, Some(NAMESPACE), &name, &DeleteParams::default()).await;
+    for error in [created.err(), gone.err()].into_iter().flatten() {
+        eprintln!("{name}: {error}");
+        failed.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+fn line(at: Duration, created: usize, waiting: usize, ran: &mut Vec<Duration>, memory: &[(&'static str, [u64; 2])]) {
+    ran.sort();
+    let part = |percent: usize| ran.get(ran.len() * percent / 100).map_or(0, Duration::as_millis);
+    let memory: Vec<String> = memory.iter().map(|(name, [resident, own])| format!("{name} {resident}/{own}")).collect();
+    println!(
+        "  {:>4} s: {created} made, {waiting} not yet Running; {} ran: p50 {} ms, p99 {} ms; MiB resident/own: {}",
+        at.as_secs(),
+        ran.len(),
+        part(50),
+        part(99),
+        memory.join(", ")
+    );
+    ran.clear();
+}
+
+/// Checks that no process grows in the second half of the run.
+fn flat(samples: &[(f64, Memory)]) -> Result<()> {
+    let half = &samples[samples.len() / 2..];
+    let Some((_, processes)) = half.first() else { return Ok(()) };
+    let mut failures = Vec::new();
+    for (i, (name, _)) in processes.iter().enumerate() {
+        let points: Vec<(f64, f64)> = half.iter().map(|(at, all)| (*at, all[i].1[1] as f64)).collect();
+        let slope = slope(&points);
+        println!("  {name}: {slope:+.1} MiB of anonymous memory per minute");
+        if slope > SLOPE_MAX {
+            failures.push(format!("{name} grows by {slope:.1} MiB in a minute"));
+        }
+    }
+    ensure!(failures.is_empty(), "{}", failures.join("; "));
+    Ok(())
+}
+
+/// Returns the slope of a least-squares fit.
+fn slope(points: &[(f64, f64)]) -> f64 {
+    let count = points.len() as f64;
+    let sum = |of: fn(&(f64, f64)) -> f64| points.iter().map(of).sum::<f64>();
+    let (x, y, xy, xx) = (sum(|p| p.0), sum(|p| p.1), sum(|p| p.0 * p.1), sum(|p| p.0 * p.0));
+    let divisor = count * xx - x * x;
+    if divisor == 0.0 { 0.0 } else { (count * xy - x * y) / divisor }
+}
+
+/// Fails a percentage of the nodes and waits until a Deployment has recovered on the rest.
+pub async fn loss(corten: &Path, nodes: usize, pods: usize, percent: usize) -> Result<()> {
+    let (stack, client) = start(corten, nodes).await?;
+    let lost = Arc::new(AtomicUsize::new(0));
+    let living = tokio::spawn(hollow::simulate_with_failures(stack.client()?, nodes, START, Arc::clone(&lost)));
+    let mut desired = deployment(0, pods);
+    let tolerations = ["not-ready", "unreachable"].map(|condition| {
+        json!({"key": format!("node.kubernetes.io/{condition}"), "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": TOLERATED})
+    });
+    desired["spec"]["template"]["spec"]["tolerations"] = json!(tolerations);
+    client.create(DEPLOYMENTS, Some(NAMESPACE), &desired).await?;
+    let begun = Instant::now();
+    until_available(&client, pods, begun).await?;
+    println!("{nodes} nodes, {pods} pods available after {:.1} s", begun.elapsed().as_secs_f64());
+    report(&stack, "before the loss");
+    let dead = nodes * percent / 100;
+    lost.store(dead, Ordering::Relaxed);
+    let begun = Instant::now();
+    println!("{dead} nodes die");
+    let (done, ended) = oneshot::channel();
+    let watching = tokio::spawn(watch(stack.client()?, dead, pods, begun, done));
+    let outcome = tokio::time::timeout(LOSS_PATIENCE, ended).await;
+    watching.abort();
+    living.abort();
+    report(&stack, "after the loss");
+    ensure!(outcome.is_ok(), "the pods were not all available elsewhere after {} s", LOSS_PATIENCE.as_secs());
+    println!("  all pods run on living nodes after {:.1} s", begun.elapsed().as_secs_f64());
+    Ok(())
+}
+
+/// Prints progress, and signals `done` once all failed nodes are tainted and the Deployment has recovered.
+async fn watch(client: Client, dead: usize, pods: usize, begun: Instant, done: oneshot::Sender<()>) {
+    let mut ticks = tokio::time::interval(LINE);
+    loop {
+        ticks.tick().await;
+        let Ok(all) = client.list(NODES, None, &ListParams::default()).await else { continue };
+        let tainted = |effect: &str| {
+            let has = |node: &&Value| {
+                let taints = node["spec"]["taints"].as_array().into_iter().flatten();
+                taints.clone().any(|t| t["key"] == "node.kubernetes.io/unreachable" && t["effect"] == effect)
+            };
+            all.items.iter().filter(has).count()
+        };
+        let Ok(found) = client.get(DEPLOYMENTS, Some(NAMESPACE), "web-0").await else { continue };
+        let available = found["status"]["availableReplicas"].as_u64().unwrap_or(0);
+        let (no_schedule, no_execute) = (tainted("NoSchedule"), tainted("NoExecute"));
+        println!(
+            "  {:>4} s: {no_schedule} nodes NoSchedule, {no_execute} NoExecute, {available} pods available",
+            begun.elapsed().as_secs()
+        );
+        if no_execute >= dead && available >= pods as u64 {
+            let _ = done.send(());
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slopes() {
+        assert!((slope(&[(0.0, 1.0), (1.0, 3.0), (2.0, 5.0)]) - 2.0).abs() < 1e-9);
+        assert!(slope(&[(0.0, 4.0), (1.0, 4.0)]).abs() < 1e-9);
+        assert!(slope(&[(1.0, 4.0)]).abs() < 1e-9);
+        assert!(flat(&[(0.0, vec![("p", [9, 1])]), (1.0, vec![("p", [9, 1])]), (2.0, vec![("p", [9, 21])])]).is_err());
+    }
+}

@@ -1,0 +1,224 @@
+//! Measures what custom resources, policies and webhooks cost, and compares that with upstream and with the targets.
+
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use anyhow::{Result, ensure};
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use http::Method;
+use serde_json::{Value, json};
+use tests::api::extension::corpus::servers::Servers;
+use tests::api::extension::corpus::{self, Version};
+use tests::api::extension::steps::CRDS;
+use tests::api::extension::templates;
+use tests::api::extension::webhook::Webhook;
+use tests::api::session::{Server, Session};
+use tests::support::random::Random;
+use tests::support::stack::{Stack, Store, resident_mib};
+
+const CONNECTIONS: usize = 16;
+/// Custom resources and ConfigMaps are measured in turn this often, and the medians count.
+const ROUNDS: usize = 5;
+/// The length of the lists that are measured.
+const LISTED: usize = 1000;
+/// Upstream delays every create until a definition is five seconds old.
+const SETTLING: std::time::Duration = std::time::Duration::from_secs(6);
+const GROUP: &str = "example.com";
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const WIDGETS: &str = "/apis/example.com/v1/namespaces/default/widgets";
+const ADMISSION: &str = "/apis/admissionregistration.k8s.io/v1";
+
+#[derive(clap::Args)]
+pub struct Options {
+    /// Directory with upstream's kube-apiserver to compare with; it runs on etcd.
+    #[arg(long)]
+    peer: PathBuf,
+    /// Number of requests per measurement.
+    #[arg(long, default_value_t = 5000)]
+    requests: usize,
+    /// Number of instances for the memory figure, spread over the definitions in the directory `CORPUS`.
+    #[arg(long, default_value_t = 1000)]
+    instances: usize,
+}
+
+/// The results for one server.
+struct Figures {
+    /// Creates, gets and lists per second.
+    custom: [f64; 3],
+    built_in: [f64; 3],
+    memory_mib: f64,
+    first_instance_ms: f64,
+    policy_us: f64,
+    webhook_us: f64,
+}
+
+pub fn run(options: &Options) -> Result<()> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let ours = runtime.block_on(measure(&Stack::corten()?, options))?;
+    let theirs = runtime.block_on(measure(&options.peer, options))?;
+    let row = |name: &str, ours: f64, other: f64, target: &str| {
+        println!("{name:<40}{ours:>10.1}{other:>10.1}{:>8.2}   {target}", ours / other);
+    };
+    println!("{:<40}{:>10}{:>10}{:>8}   target", "", "ours", "upstream", "ratio");
+    for (at, (verb, factor)) in [("creates", 4), ("gets", 6), ("lists", 10)].into_iter().enumerate() {
+        row(&format!("{verb} per second"), ours.custom[at], theirs.custom[at], &format!("at least {factor}"));
+        row("  beside our own ConfigMaps", ours.custom[at], ours.built_in[at], "at least 0.9");
+    }
+    row("memory with the corpus, MiB", ours.memory_mib, theirs.memory_mib, "at most 0.1");
+    row("definition to first instance, ms", ours.first_instance_ms, theirs.first_instance_ms, "at most 0.2");
+    row("latency of a policy, µs", ours.policy_us, theirs.policy_us, "ours at most 20");
+    row("latency of a webhook, with its own, µs", ours.webhook_us, theirs.webhook_us, "ours at most 500");
+    Ok(())
+}
+
+async fn measure(programs: &Path, options: &Options) -> Result<Figures> {
+    let memory_mib = memory(programs, options.instances).await?;
+    let (_stack, server) = start(programs).await?;
+    let first_instance_ms = first_instance(&server).await?;
+    let (policy_us, webhook_us) = admission_latencies(programs, &server, options.requests).await?;
+    let config_map = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"value": "x".repeat(200)}});
+    let (mut built_in, mut custom) = (Vec::new(), Vec::new());
+    for round in 0..ROUNDS {
+        built_in.push(rates(&server, CONFIG_MAPS, &config_map, round, options.requests).await?);
+        custom.push(rates(&server, WIDGETS, &widget(GROUP), round, options.requests).await?);
+    }
+    let medians = |rounds: Vec<[f64; 3]>| [0, 1, 2].map(|at| median(rounds.iter().map(|rates| rates[at]).collect()));
+    let (custom, built_in) = (medians(custom), medians(built_in));
+    Ok(Figures { custom, built_in, memory_mib, first_instance_ms, policy_us, webhook_us })
+}
+
+async fn start(programs: &Path) -> Result<(Stack, Server)> {
+    let stack = Stack::start_api_on(Store::of(programs), programs, &[], &[]).await?;
+    let server = Server { address: stack.api_address(), tls: stack.tls_of("root", &["system:masters"])? };
+    Ok((stack, server))
+}
+
+fn widget(group: &str) -> Value {
+    json!({"apiVersion": format!("{group}/v1"), "kind": "Widget", "spec": {"value": "x".repeat(200)}})
+}
+
+fn policy() -> [(&'static str, Value); 2] {
+    let rule = json!({"operations": ["*"], "apiGroups": [GROUP], "apiVersions": ["*"], "resources": ["widgets"]});
+    let validation = json!({"expression": "size(object.spec.value) < 300"});
+    let policy = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [validation]});
+    let binding = json!({"policyName": "size", "validationActions": ["Deny"]});
+    [("validatingadmissionpolicies", policy), ("validatingadmissionpolicybindings", binding)]
+        .map(|(resource, spec)| (resource, json!({"metadata": {"name": "size"}, "spec": spec})))
+}
+
+fn named(object: &Value, number: usize) -> Value {
+    templates::overlay(object.clone(), &json!({"metadata": {"name": format!("o{number}")}}))
+}
+
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
+}
+
+/// Returns the resident memory of an API server that holds the corpus and its instances.
+async fn memory(programs: &Path, instances: usize) -> Result<f64> {
+    let stack = Stack::start_api_on(Store::of(programs), programs, &[], &[]).await?;
+    let (mut server, definitions) = (Servers::of(&[&stack])?, corpus::definitions()?);
+    for definition in &definitions {
+        server.install(definition).await?;
+    }
+    tokio::time::sleep(SETTLING).await;
+    for (first, definition) in definitions.iter().enumerate() {
+        let Some(version) = Version::served(definition).pop() else { continue };
+        let instance = version.valid_instance(&mut server, &mut Random(25)).await?;
+        for number in (first..instances).step_by(definitions.len()) {
+            server.expect(Method::POST, &version.collection(), "application/json", &named(&instance, number)).await?;
+        }
+    }
+    Ok(resident_mib(stack.pid("kube-apiserver")?) as f64)
+}
+
+/// Defines widgets in several groups, and returns the median time until the first of them is accepted.
+async fn first_instance(server: &Server) -> Result<f64> {
+    let (mut session, mut times) = (server.open().await?, Vec::new());
+    for group in ["a.example.com", "b.example.com", GROUP] {
+        let definition = templates::definition(group, json!({"spec": {"properties": {"value": "string"}}}));
+        let (path, body) = (WIDGETS.replace(GROUP, group) + "?dryRun=All", named(&widget(group), 0));
+        let start = Instant::now();
+        session.create(CRDS, &definition).await?;
+        while let Err(error) = session.create(&path, &body).await {
+            ensure!(start.elapsed().as_secs() < 60, error);
+        }
+        times.push(start.elapsed().as_secs_f64() * 1e3);
+    }
+    Ok(median(times))
+}
+
+/// Returns the rates of creates, gets and lists. Each round has a namespace for the objects that it lists, and one for
+/// the others.
+async fn rates(server: &Server, path: &str, object: &Value, round: usize, requests: usize) -> Result<[f64; 3]> {
+    let collection = async |purpose: &str| {
+        let name = format!("{}-{purpose}-{round}", object["kind"].as_str().unwrap_or_default().to_lowercase());
+        server.open().await?.create("/api/v1/namespaces", &json!({"metadata": {"name": name}})).await?;
+        anyhow::Ok(path.replace("default", &name))
+    };
+    let (listed, created) = (collection("listed").await?, collection("created").await?);
+    let bodies = |count: usize| (0..count).map(|number| Some(named(object, number).to_string().into())).collect();
+    rate(server, &listed, bodies(LISTED.min(requests))).await?;
+    let lists = rate(server, &format!("{listed}?resourceVersion=0"), vec![None; requests.div_ceil(100)]).await?;
+    let creates = rate(server, &created, bodies(requests)).await?;
+    Ok([creates, rate(server, &format!("{created}/o0"), vec![None; requests]).await?, lists])
+}
+
+/// Sends requests over several connections: a POST where there is a body, else a GET.
+async fn rate(server: &Server, path: &str, bodies: Vec<Option<Bytes>>) -> Result<f64> {
+    let sessions = try_join_all((0..CONNECTIONS).map(|_| server.open())).await?;
+    let share = async |(first, mut session): (usize, Session)| {
+        for body in bodies.iter().skip(first).step_by(CONNECTIONS) {
+            let reply = match body {
+                Some(body) => session.request(Method::POST, path, "application/json", body.clone()).await?,
+                None => session.get(path).await?,
+            };
+            ensure!(reply.status < 300, "{path}: {}", String::from_utf8_lossy(&reply.body));
+        }
+        Ok(())
+    };
+    let start = Instant::now();
+    try_join_all(sessions.into_iter().enumerate().map(share)).await?;
+    Ok(bodies.len() as f64 / start.elapsed().as_secs_f64())
+}
+
+/// Returns the microseconds that a policy and a webhook add to a request. The host's speed drifts by more than a policy
+/// costs, so every request is compared with the same one to a second server, which has neither.
+async fn admission_latencies(programs: &Path, server: &Server, requests: usize) -> Result<(f64, f64)> {
+    let (_stack, control) = start(programs).await?;
+    first_instance(&control).await?;
+    let webhook = Webhook::start().await?;
+    let hook = templates::configuration("hook", json!({}), GROUP, &webhook.url(), &webhook.ca);
+    let plain = delay_with([server, &control], &[], requests).await?;
+    let policy = delay_with([server, &control], &policy(), requests).await?;
+    let webhook = delay_with([server, &control], &[("validatingwebhookconfigurations", hook)], requests).await?;
+    Ok((policy - plain, webhook - plain))
+}
+
+/// Returns the median microseconds by which a create takes longer on the first server, while that has these admission
+/// objects. It is a dry run, since the store's latency would drown the result.
+async fn delay_with([server, control]: [&Server; 2], objects: &[(&str, Value)], requests: usize) -> Result<f64> {
+    let mut sessions = [server.open().await?, control.open().await?];
+    for (resource, object) in objects {
+        sessions[0].create(&format!("{ADMISSION}/{resource}"), object).await?;
+    }
+    tokio::time::sleep(SETTLING).await;
+    let (path, body) = (format!("{WIDGETS}?dryRun=All"), named(&widget(GROUP), usize::MAX));
+    let mut delays = Vec::new();
+    for _ in 0..requests {
+        let mut times = [0.0; 2];
+        for (session, time) in sessions.iter_mut().zip(&mut times) {
+            let start = Instant::now();
+            session.create(&path, &body).await?;
+            *time = start.elapsed().as_secs_f64() * 1e6;
+        }
+        delays.push(times[0] - times[1]);
+    }
+    for (resource, _) in objects {
+        let path = format!("{ADMISSION}/{resource}");
+        sessions[0].request(Method::DELETE, &path, "application/json", Bytes::new()).await?;
+    }
+    Ok(median(delays))
+}

@@ -1,0 +1,133 @@
+//! HTTP through the gateway beside Debian's nginx, in requests per second of the proxy's processor time.
+//!
+//! Both have one thread, keep their connections to the backend, set the same headers and write no log.
+//! Clients and backend are in this process.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use futures_util::future::try_join_all;
+use tests::support::nginx::Nginx;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+
+const TARGET: f64 = 1.3;
+const CONNECTIONS: usize = 64;
+const BODY_SIZE: usize = 1024;
+const REQUEST: &[u8] = b"GET /shop/items?page=2 HTTP/1.1\r\nHost: shop.example\r\nUser-Agent: benchmark/1.0\r\n\
+    Accept: */*\r\nAccept-Encoding: gzip\r\n\r\n";
+
+pub async fn run(rounds: usize, requests: usize) -> Result<()> {
+    // An address of its own, since the gateway opens fixed ports too.
+    let ip = Ipv4Addr::new(127, 61, 0, 1);
+    let listener = TcpListener::bind((ip, 0)).await?;
+    let (backend, ours, theirs) =
+        (listener.local_addr()?, SocketAddr::from((ip, 61080)), SocketAddr::from((ip, 61081)));
+    tokio::spawn(serve(listener));
+    let _proxy = gateway::forward_host(ours, "shop.example", backend).await?;
+    let nginx = nginx(theirs, backend)?;
+    let proxies = [
+        ("gateway", ours, thread("gateway-proxy")?),
+        ("nginx", theirs, format!("/proc/{}", nginx.process.id()).into()),
+    ];
+    let mut ratios = Vec::new();
+    for round in 1..=rounds {
+        let mut rates = Vec::new();
+        for (name, address, task) in &proxies {
+            let rate = measure(*address, task, requests).await.context(*name)?;
+            println!("round {round}  {name:<8} {rate:8.0} requests per second of processor time");
+            rates.push(rate);
+        }
+        ratios.extend(rates.get(1).map(|peer| rates[0] / peer));
+    }
+    ratios.sort_by(f64::total_cmp);
+    if let Some(ratio) = ratios.get(ratios.len() / 2) {
+        println!("gateway / nginx: {ratio:.2}   target {TARGET}");
+    }
+    Ok(())
+}
+
+/// Finds the folder in /proc of one of our threads.
+fn thread(name: &str) -> Result<PathBuf> {
+    let mut tasks = std::fs::read_dir("/proc/self/task")?.flatten().map(|entry| entry.path());
+    let is_named = |task: &PathBuf| std::fs::read_to_string(task.join("comm")).is_ok_and(|comm| comm.trim() == name);
+    tasks.find(is_named).with_context(|| format!("no thread {name}"))
+}
+
+fn nginx(listen: SocketAddr, backend: SocketAddr) -> Result<Nginx> {
+    let config = format!(
+        "keepalive_requests 100000000;
+        upstream shop {{ server {backend}; keepalive 256; keepalive_requests 100000000; }}
+        server {{
+            listen {listen}; server_name shop.example;
+            location / {{
+                proxy_pass http://shop; proxy_http_version 1.1; proxy_set_header Connection '';
+                proxy_set_header Host $http_host; proxy_set_header X-Forwarded-Host $http_host;
+                proxy_set_header X-Forwarded-For $remote_addr; proxy_set_header X-Forwarded-Port 80;
+                proxy_set_header X-Forwarded-Proto $scheme; proxy_set_header X-Forwarded-Scheme $scheme;
+                proxy_set_header X-Scheme $scheme; proxy_set_header X-Real-IP $remote_addr;
+                proxy_set_header X-Request-ID $request_id;
+            }}
+        }}"
+    );
+    Nginx::start(None, &config)
+}
+
+/// Returns the requests per second of the processor time of `task`, on connections that are warm.
+async fn measure(address: SocketAddr, task: &Path, requests: usize) -> Result<f64> {
+    let seconds = || -> Result<f64> {
+        let text = std::fs::read_to_string(task.join("schedstat"))?;
+        Ok(text.split(' ').next().unwrap_or_default().parse::<f64>()? / 1e9)
+    };
+    let warm = |_| async { ask(connect(address).await?, 5).await };
+    let streams = try_join_all((0..CONNECTIONS).map(warm)).await?;
+    let (each, before) = (requests.div_ceil(CONNECTIONS), seconds()?);
+    for outcome in try_join_all(streams.into_iter().map(|stream| tokio::spawn(ask(stream, each)))).await? {
+        outcome?;
+    }
+    Ok(f64::from(u32::try_from(each * CONNECTIONS)?) / (seconds()? - before))
+}
+
+/// Connects, waiting for a proxy that is still starting.
+async fn connect(address: SocketAddr) -> Result<TcpStream> {
+    let deadline = Instant::now() + Duration::from_secs(10);
+    loop {
+        match TcpStream::connect(address).await {
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(Duration::from_millis(20)).await,
+            outcome => return Ok(outcome?),
+        }
+    }
+}
+
+async fn ask(mut stream: TcpStream, requests: usize) -> Result<TcpStream> {
+    let mut response = Vec::with_capacity(4096);
+    for _ in 0..requests {
+        stream.write_all(REQUEST).await?;
+        response.clear();
+        while !response.ends_with(b"END") {
+            let is_good = stream.read_buf(&mut response).await? > 0 && response.starts_with(b"HTTP/1.1 200");
+            ensure!(is_good, "unexpected response: {}", String::from_utf8_lossy(&response));
+        }
+    }
+    Ok(stream)
+}
+
+async fn serve(listener: TcpListener) {
+    while let Ok((mut stream, _)) = listener.accept().await {
+        let response = format!(
+            "HTTP/1.1 200 OK\r\nServer: backend\r\nDate: Thu, 01 Jan 2026 00:00:00 GMT\r\nContent-Type: text/plain\r\n\
+            Cache-Control: no-store\r\nContent-Length: {BODY_SIZE}\r\n\r\n{:>BODY_SIZE$}",
+            "END"
+        );
+        tokio::spawn(async move {
+            let mut request = Vec::with_capacity(4096);
+            while stream.read_buf(&mut request).await.is_ok_and(|read| read > 0) {
+                if request.ends_with(b"\r\n\r\n") && stream.write_all(response.as_bytes()).await.is_ok() {
+                    request.clear();
+                }
+            }
+        });
+    }
+}

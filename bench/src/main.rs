@@ -1,0 +1,258 @@
+//! `cargo benchmark`: measurements beside upstream's programs and against targets, one module each.
+
+mod api;
+mod boot;
+mod controllers;
+mod decisions;
+mod devices;
+mod dns;
+mod endurance;
+mod extension;
+mod gateway;
+mod pods;
+mod policy;
+mod rejoin;
+mod scheduling;
+mod services;
+mod sizes;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use clap::Parser;
+use client::Client;
+use tests::support::hollow;
+use tests::support::shapes::{SHAPES, Shape};
+use tests::support::stack::Stack;
+
+use crate::sizes::Sizes;
+
+/// Run a performance benchmark.
+#[derive(Parser)]
+#[command(name = "benchmark", bin_name = "cargo benchmark", disable_help_subcommand = true)]
+enum Bench {
+    /// Measure request throughput and latency of a local API server.
+    Api {
+        /// Directory with upstream's kube-apiserver to compare with; it runs on etcd.
+        #[arg(long)]
+        peer: Option<PathBuf>,
+        /// Number of alternating rounds. Ratios are medians, since host noise can skew one round by a third.
+        #[arg(long, default_value_t = 1, requires = "peer")]
+        rounds: usize,
+        /// Arguments for apibench; see `apibench --help`.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
+    /// Measure the time from power-on to a Ready node in QEMU, booted directly and through UEFI.
+    Boot {
+        /// The program `qemu` of another checkout to compare with.
+        #[arg(long)]
+        peer: Option<PathBuf>,
+        /// Number of alternating rounds. The results are medians.
+        #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
+        rounds: u8,
+    },
+    /// Measure the scheduling algorithm without an API server.
+    Core {
+        #[command(flatten)]
+        sizes: Sizes,
+        /// Workload shapes to run; all by default.
+        shape: Vec<String>,
+    },
+    /// Measure scheduling throughput including API server and store.
+    Scheduling {
+        #[command(flatten)]
+        sizes: Sizes,
+        /// Kubeconfig of an existing cluster; by default a local control plane is started.
+        #[arg(long)]
+        kubeconfig: Option<PathBuf>,
+        /// Directory with upstream's kube-apiserver and kube-scheduler to compare with; they run on etcd.
+        #[arg(long, conflicts_with = "kubeconfig")]
+        peer: Option<PathBuf>,
+        /// Workload shapes to run; all by default.
+        shape: Vec<String>,
+    },
+    /// Measure pod startup latency and idle kubelet usage on the first node of a cluster.
+    Pods {
+        /// Kubeconfig of the cluster; its node must have the test-web image.
+        #[arg(long)]
+        kubeconfig: PathBuf,
+        /// Number of pods to start sequentially.
+        #[arg(long, default_value_t = 20)]
+        sequential: usize,
+        /// Number of pods to start concurrently.
+        #[arg(long, default_value_t = 30)]
+        parallel: usize,
+        /// Pod counts at which to measure the idle kubelet.
+        #[arg(long, value_delimiter = ',', default_value = "10,100")]
+        counts: Vec<usize>,
+    },
+    /// Measure the inventory of devices, and device-manager on a made machine in namespaces; needs root.
+    Devices {
+        /// Number of hot plugs, and of pods of each kind. The results are medians.
+        #[arg(long, default_value_t = 40, value_parser = clap::value_parser!(u16).range(1..))]
+        rounds: u16,
+    },
+    /// Measure the time in which a member and a worker return after a power cut, beside the boot of a lone machine.
+    Rejoin {
+        /// Backend that runs the nodes. In QEMU, a host with fewer than five processors measures its own crowding.
+        #[arg(long, value_enum, default_value = "namespace")]
+        driver: qemu::DriverName,
+        /// Number of power cuts.
+        #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
+        rounds: u8,
+    },
+    /// Measure cluster DNS beside CoreDNS.
+    Dns(dns::Options),
+    /// Measure custom resources, policies and webhooks beside upstream's.
+    Extension(extension::Options),
+    /// Measure the time until a changed NetworkPolicy is in force, on a cluster in namespaces; needs root.
+    Policy {
+        /// Number of pods on other nodes, all of which each change selects.
+        #[arg(long, default_value_t = 1000)]
+        pods: usize,
+        /// Number of further policies that select the measured pod.
+        #[arg(long, default_value_t = 50)]
+        policies: usize,
+        /// Number of changes to measure.
+        #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..))]
+        changes: u16,
+    },
+    /// Measure kube-proxy in network namespaces: first packets, endpoint changes and memory. Needs root.
+    Services {
+        /// Numbers of Services at which to measure, ascending. Each has three endpoints.
+        #[arg(long, value_delimiter = ',', default_value = "10,5000,20000")]
+        counts: Vec<u32>,
+        /// Number of endpoint changes at each count.
+        #[arg(long, default_value_t = 300)]
+        changes: usize,
+        /// Directory with upstream's kube-proxy to compare with; it needs nft.
+        #[arg(long)]
+        peer: Option<PathBuf>,
+    },
+    /// Measure scaling Deployments up and down on hollow nodes.
+    Controllers {
+        /// Number of hollow nodes.
+        #[arg(long, default_value_t = 1000)]
+        nodes: usize,
+        /// Total number of pods across all Deployments.
+        #[arg(long, default_value_t = 20_000)]
+        pods: usize,
+        /// Number of Deployments to create.
+        #[arg(long, default_value_t = 20)]
+        deployments: usize,
+    },
+    /// Measure pod startup latency and memory growth under steady pod churn.
+    Churn {
+        /// Number of hollow nodes.
+        #[arg(long, default_value_t = 1000)]
+        nodes: usize,
+        /// Pods created and deleted per second.
+        #[arg(long, default_value_t = 50)]
+        rate: u32,
+        /// Duration of the run in seconds.
+        #[arg(long, default_value_t = 600)]
+        seconds: u64,
+        /// Lifetime of each pod in seconds.
+        #[arg(long, default_value_t = 30)]
+        life_seconds: u64,
+    },
+    /// Measure the time to reschedule pods after many nodes fail at once.
+    Loss {
+        /// Number of hollow nodes.
+        #[arg(long, default_value_t = 1000)]
+        nodes: usize,
+        /// Number of replicas of the Deployment.
+        #[arg(long, default_value_t = 5000)]
+        pods: usize,
+        /// Percentage of nodes that fail.
+        #[arg(long, default_value_t = 10)]
+        percent: usize,
+    },
+    /// Measure HTTP requests per second of processor time through the gateway, and through nginx if it is installed.
+    Gateway {
+        /// Number of alternating rounds. The ratio is their median.
+        #[arg(long, default_value_t = 25, value_parser = clap::value_parser!(u8).range(1..))]
+        rounds: u8,
+        /// Requests for each proxy in each round.
+        #[arg(long, default_value_t = 20_000)]
+        requests: usize,
+    },
+    /// Run hollow (simulated) nodes until interrupted.
+    Hollow {
+        /// Kubeconfig of the cluster.
+        #[arg(long)]
+        kubeconfig: PathBuf,
+        /// Number of hollow nodes.
+        #[arg(long, default_value_t = 1000)]
+        nodes: usize,
+        /// Milliseconds from binding to Running.
+        #[arg(long, default_value_t = 500)]
+        delay_ms: u64,
+    },
+}
+
+fn main() -> Result<()> {
+    let bench = Bench::parse();
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    match bench {
+        Bench::Api { peer, rounds, arguments } => runtime.block_on(api::run(peer.as_deref(), rounds, &arguments)),
+        Bench::Boot { peer, rounds } => boot::run(peer.as_deref(), rounds.into()),
+        Bench::Core { sizes, shape } => {
+            println!(
+                "{:<38} {:>6} {:>6} {:>7} {:>10} {:>8} {:>8} {:>8} {:>9} {:>6}",
+                "shape", "nodes", "before", "pods", "pods/s", "p50 us", "p99 us", "refused", "floor", "MiB"
+            );
+            named(&shape)?.into_iter().try_for_each(|shape| decisions::run(shape, &sizes))
+        }
+        Bench::Scheduling { sizes, kubeconfig, peer, shape } => {
+            let corten = Stack::corten()?;
+            for shape in named(&shape)? {
+                for programs in [Some(&corten), peer.as_ref()].into_iter().flatten() {
+                    runtime.block_on(scheduling::run(shape, &sizes, kubeconfig.as_deref(), programs))?;
+                }
+            }
+            Ok(())
+        }
+        Bench::Pods { kubeconfig, sequential, parallel, counts } => {
+            runtime.block_on(pods::run(&kubeconfig, sequential, parallel, &counts))
+        }
+        Bench::Devices { rounds } => devices::run(rounds.into()),
+        Bench::Rejoin { driver, rounds } => rejoin::run(driver, rounds),
+        Bench::Dns(options) => dns::run(&runtime, &options),
+        Bench::Extension(options) => extension::run(&options),
+        Bench::Policy { pods, policies, changes } => policy::run(&runtime, pods, policies, changes),
+        Bench::Services { counts, changes, peer } => services::run(&counts, changes, peer.as_deref()),
+        Bench::Controllers { nodes, pods, deployments } => {
+            runtime.block_on(controllers::run(&Stack::corten()?, nodes, pods, deployments))
+        }
+        Bench::Churn { nodes, rate, seconds, life_seconds } => {
+            let [seconds, lifetime] = [seconds, life_seconds].map(Duration::from_secs);
+            runtime.block_on(endurance::churn(&Stack::corten()?, nodes, rate, seconds, lifetime))
+        }
+        Bench::Loss { nodes, pods, percent } => {
+            runtime.block_on(endurance::loss(&Stack::corten()?, nodes, pods, percent))
+        }
+        Bench::Gateway { rounds, requests } => runtime.block_on(gateway::run(rounds.into(), requests)),
+        Bench::Hollow { kubeconfig, nodes, delay_ms } => runtime.block_on(async {
+            let client = Client::from_kubeconfig(&kubeconfig).with_context(|| kubeconfig.display().to_string())?;
+            hollow::register(std::slice::from_ref(&client), nodes).await?;
+            println!("{nodes} nodes are registered");
+            hollow::live(client, nodes, Duration::from_millis(delay_ms)).await;
+            Ok(())
+        }),
+    }
+}
+
+fn named(names: &[String]) -> Result<Vec<&'static Shape>> {
+    if names.is_empty() {
+        return Ok(SHAPES.iter().collect());
+    }
+    let known = || SHAPES.iter().map(|shape| shape.name).collect::<Vec<_>>().join(", ");
+    let find = |name: &String| match SHAPES.iter().find(|shape| shape.name == *name) {
+        Some(shape) => Ok(shape),
+        None => bail!("unknown shape {name:?}; available: {}", known()),
+    };
+    names.iter().map(find).collect()
+}

@@ -1,0 +1,227 @@
+//! Measures pod startup latency on a real node with the image present, sequentially and concurrently, broken down into
+//! API server, scheduler, kubelet and runtime. Also measures the idle kubelet.
+//!
+//! The first two parts come from responses and watch events, the runtime's from
+//! `kubelet_runtime_operations_duration_seconds`.
+
+use std::collections::{HashMap, HashSet};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+use client::resource::{NODES, PODS};
+use client::{Change, Changes, Client, DeleteParams, Informer, InformerParams, ListParams};
+use futures_util::future::try_join_all;
+use serde_json::{Value, json};
+
+const TIMEOUT: Duration = Duration::from_secs(300);
+/// CRI operations that start a pod, as opposed to status queries.
+pub const STARTING: [&str; 3] = ["run_podsandbox", "create_container", "start_container"];
+/// Duration of the idle measurement.
+const REST: Duration = Duration::from_secs(20);
+const OWN_SHARE_MS: f64 = 50.0;
+
+/// Timestamps of a pod's startup stages.
+#[derive(Clone, Copy, Debug)]
+struct Times {
+    requested: Instant,
+    answered: Instant,
+    bound: Option<Instant>,
+    running: Option<Instant>,
+}
+
+/// A node, and the pods of this benchmark on it.
+struct Stage {
+    client: Client,
+    node: String,
+    changes: Changes,
+    _informer: Informer,
+    created: usize,
+    /// UIDs of the existing pods.
+    alive: HashSet<String>,
+}
+
+/// Measures on the cluster of a kubeconfig.
+pub async fn run(kubeconfig: &Path, sequential: usize, parallel: usize, counts: &[usize]) -> Result<()> {
+    let client = Client::from_kubeconfig(kubeconfig).with_context(|| kubeconfig.display().to_string())?;
+    let nodes = client.list(NODES, None, &ListParams::default()).await?;
+    let node = nodes.items.first().and_then(|n| n["metadata"]["name"].as_str()).context("a cluster without nodes")?;
+    let params = InformerParams { label_selector: "bench=pods".into(), ..InformerParams::default() };
+    let informer = Informer::start(client.clone(), PODS, params);
+    informer.synced().await;
+    let changes = informer.subscribe();
+    let mut stage =
+        Stage { node: node.to_owned(), changes, _informer: informer, client, created: 0, alive: HashSet::new() };
+    stage.rest(0).await?;
+    println!(
+        "{:<20} {:>8} {:>8} {:>8} {:>8} {:>10} {:>8} {:>8} {:>8}   own share: target {OWN_SHARE_MS}",
+        "milliseconds per pod", "total", "p99", "runtime", "API", "scheduler", "kubelet", "of it", "own"
+    );
+    // Warm up: the first pod pays for lazy initialization.
+    stage.wave("", 1).await?;
+    let (mut rows, before) = (Vec::new(), operations(&stage.metrics().await?));
+    for _ in 0..sequential {
+        rows.extend(stage.start(1).await?);
+        stage.clear().await?;
+    }
+    report("one after the other", &rows, &before, &operations(&stage.metrics().await?));
+    stage.wave(&format!("{parallel} at once"), parallel).await?;
+    for count in counts {
+        stage.start(*count).await?;
+        stage.rest(*count).await?;
+        stage.clear().await?;
+    }
+    Ok(())
+}
+
+fn pod(number: usize) -> Value {
+    let name = format!("bench-pods-{number}");
+    // This command exits promptly on SIGTERM.
+    let container = json!({"name": "main", "image": "corten.local/test-web:v1", "args": ["caught"]});
+    let spec = json!({"terminationGracePeriodSeconds": 5, "containers": [container]});
+    json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"bench": "pods"}}, "spec": spec})
+}
+
+impl Stage {
+    /// Starts pods and waits until they run.
+    async fn start(&mut self, count: usize) -> Result<Vec<Times>> {
+        let numbers: Vec<usize> = (self.created..self.created + count).collect();
+        self.created += count;
+        let one = |number: usize| {
+            let client = self.client.clone();
+            async move {
+                let requested = Instant::now();
+                let object = client.create(PODS, Some("default"), &pod(number)).await?;
+                let uid = object["metadata"]["uid"].as_str().unwrap_or_default().to_owned();
+                anyhow::Ok((uid, Times { requested, answered: Instant::now(), bound: None, running: None }))
+            }
+        };
+        // Read events while requests are in flight, because their arrival time is measured.
+        let creations = try_join_all(numbers.into_iter().map(one));
+        let mut seen: HashMap<String, (Option<Instant>, Option<Instant>)> = HashMap::new();
+        tokio::pin!(creations);
+        let mut times: Option<HashMap<String, Times>> = None;
+        let deadline = tokio::time::Instant::now() + TIMEOUT;
+        loop {
+            if let Some(times) = &times
+                && times.keys().all(|uid| seen.get(uid).is_some_and(|s| s.1.is_some()))
+            {
+                break;
+            }
+            tokio::select! {
+                response = &mut creations, if times.is_none() => times = Some(response?.into_iter().collect()),
+                change = self.changes.recv() => note(&mut seen, change.context("the watch ended")?.object()),
+                () = tokio::time::sleep_until(deadline) => anyhow::bail!("not every pod runs after {TIMEOUT:?}"),
+            }
+        }
+        self.alive.extend(times.iter().flat_map(HashMap::keys).cloned());
+        let done = |(uid, t): (String, Times)| {
+            let (bound, running) = seen.get(&uid).copied().unwrap_or_default();
+            Times { bound, running, ..t }
+        };
+        Ok(times.unwrap_or_default().into_iter().map(done).collect())
+    }
+
+    /// Removes every pod of the benchmark.
+    async fn clear(&mut self) -> Result<()> {
+        self.client.delete_collection(PODS, Some("default"), "bench=pods", &DeleteParams::default()).await?;
+        let deadline = tokio::time::Instant::now() + TIMEOUT;
+        // Wait until the node has torn down the pods, or that work would distort the next measurement.
+        while !self.alive.is_empty() {
+            tokio::select! {
+                change = self.changes.recv() => {
+                    if let Change::Deleted(pod) = change.context("the watch ended")? {
+                        self.alive.remove(pod["metadata"]["uid"].as_str().unwrap_or_default());
+                    }
+                }
+                () = tokio::time::sleep_until(deadline) => anyhow::bail!("pods of the benchmark are left on the node"),
+            }
+        }
+        Ok(())
+    }
+
+    async fn wave(&mut self, title: &str, count: usize) -> Result<()> {
+        let before = operations(&self.metrics().await?);
+        let rows = self.start(count).await?;
+        if !title.is_empty() {
+            report(title, &rows, &before, &operations(&self.metrics().await?));
+        }
+        self.clear().await
+    }
+
+    async fn metrics(&self) -> Result<String> {
+        Ok(self.client.get_text(&format!("/api/v1/nodes/{}/proxy/metrics", self.node)).await?)
+    }
+
+    /// Measures the kubelet's idle resource usage.
+    async fn rest(&self, pods: usize) -> Result<()> {
+        tokio::time::sleep(REST).await;
+        let figure = |text: &str, name: &str| -> f64 {
+            let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+            line.and_then(|value| value.parse().ok()).unwrap_or(f64::NAN)
+        };
+        let before = self.metrics().await?;
+        tokio::time::sleep(REST).await;
+        let after = self.metrics().await?;
+        let cpu = |text: &str| figure(text, "process_cpu_seconds_total");
+        let percent = (cpu(&after) - cpu(&before)) / REST.as_secs_f64() * 100.0;
+        let resident = figure(&after, "process_resident_memory_bytes") / 1e6;
+        let target = if pods >= 100 { 45.0 } else { 20.0 };
+        println!(
+            "kubelet at {pods:>3} pods: {resident:.1} MB resident (target {target}), {percent:.2} % of a core (target 1)"
+        );
+        Ok(())
+    }
+}
+
+fn note(seen: &mut HashMap<String, (Option<Instant>, Option<Instant>)>, pod: &Value) {
+    let uid = pod["metadata"]["uid"].as_str().unwrap_or_default();
+    let entry = seen.entry(uid.to_owned()).or_default();
+    if pod["spec"]["nodeName"].is_string() {
+        entry.0.get_or_insert_with(Instant::now);
+    }
+    if pod["status"]["phase"] == "Running" {
+        entry.1.get_or_insert_with(Instant::now);
+    }
+}
+
+/// Prints one row. The kubelet's share is the time on the node minus the runtime's work, and includes waiting for
+/// status queries. Calls overlap when pods start concurrently.
+fn report(title: &str, rows: &[Times], before: &HashMap<String, f64>, after: &HashMap<String, f64>) {
+    #[expect(clippy::cast_precision_loss, reason = "some hundreds of pods")]
+    let pods = rows.len().max(1) as f64;
+    let mean = |part: &dyn Fn(&Times) -> Option<Duration>| {
+        rows.iter().filter_map(part).map(|d| d.as_secs_f64() * 1000.0).sum::<f64>() / pods
+    };
+    let starting: HashSet<&str> = STARTING.into();
+    let spent = |wanted: bool| {
+        let mine = after.iter().filter(|(operation, _)| starting.contains(operation.as_str()) == wanted);
+        // Teardown calls are not part of startup.
+        let mine = mine.filter(|(operation, _)| !operation.starts_with("stop_") && !operation.starts_with("remove_"));
+        mine.map(|(operation, sum)| sum - before.get(operation).unwrap_or(&0.0)).sum::<f64>() * 1000.0 / pods
+    };
+    let mut totals: Vec<f64> =
+        rows.iter().filter_map(|t| Some((t.running? - t.requested).as_secs_f64() * 1000.0)).collect();
+    totals.sort_by(f64::total_cmp);
+    let p99 = totals.get((totals.len() * 99).div_ceil(100).saturating_sub(1)).copied().unwrap_or(f64::NAN);
+    let api = mean(&|t| Some(t.answered - t.requested));
+    let scheduler = mean(&|t| Some(t.bound?.saturating_duration_since(t.answered)));
+    let node = mean(&|t| Some(t.running? - t.bound?));
+    let (runtime, looks) = (spent(true), spent(false));
+    let kubelet = node - runtime;
+    println!(
+        "{title:<20} {:>8.1} {p99:>8.1} {runtime:>8.1} {api:>8.1} {scheduler:>10.1} {kubelet:>8.1} {looks:>8.1} {:>8.1}",
+        mean(&|t| Some(t.running? - t.requested)),
+        api + scheduler + kubelet
+    );
+}
+
+/// Reads the cumulative seconds spent in CRI calls, by operation, from the kubelet's metrics.
+pub fn operations(metrics: &str) -> HashMap<String, f64> {
+    let sums = metrics.lines().filter_map(|line| {
+        let rest = line.strip_prefix("kubelet_runtime_operations_duration_seconds_sum{operation_type=\"")?;
+        let (operation, value) = rest.split_once("\"} ")?;
+        Some((operation.to_owned(), value.parse().ok()?))
+    });
+    sums.collect()
+}

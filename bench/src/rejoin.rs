@@ -1,0 +1,80 @@
+//! The time in which a machine that was off for long is back in its cluster, beside the boot of a lone machine.
+//!
+//! "Long" is until its Node is no longer Ready. By then every peer retries at its slowest.
+
+use std::time::Instant;
+
+use anyhow::{Result, anyhow, ensure};
+use qemu::{Artifacts, DriverName, Hardware, Node, Size, down, up};
+use tests::context::{Context, condition};
+use tests::report::line;
+
+const CLUSTER: &str = "rejoinbench";
+const TARGET_LATER_SECONDS: f64 = 5.0;
+
+pub fn run(driver: DriverName, rounds: u8) -> Result<()> {
+    let artifacts = Artifacts::build(&Hardware::default())?;
+    let on_cluster = |control_planes, measure: &mut dyn FnMut(&Context) -> Result<()>| {
+        down::down(CLUSTER)?;
+        let cluster = up::configure(CLUSTER, driver, Size { control_planes, workers: 1 }, &artifacts)?;
+        Context { cluster, artifacts: artifacts.clone() }.run_and_remove(|context| {
+            up::boot(&context.cluster, &context.artifacts, Instant::now())?;
+            (0..rounds).try_for_each(|_| measure(context))
+        })
+    };
+    let mut boots = Vec::new();
+    // The worker stays off. On a small host, it makes the control plane get as few processors as one of four machines.
+    on_cluster(1, &mut |context| {
+        context.cluster.nodes.iter().try_for_each(|node| context.driver().power_off(&context.cluster, node))?;
+        time_to_return(context, context.node()).map(|time| boots.push(time))
+    })?;
+    boots.sort_by(f64::total_cmp);
+    let alone = boots[boots.len() / 2];
+    println!("a lone control plane is Ready after {alone:.1} s, the median of {boots:.1?}");
+    on_cluster(3, &mut |context| {
+        let [member, worker] = cut_and_return(context)?;
+        line("a member is later by, seconds", member - alone, TARGET_LATER_SECONDS);
+        line("a worker is later by, seconds", worker - alone, TARGET_LATER_SECONDS);
+        Ok(())
+    })
+}
+
+/// Takes the endpoint's member and the worker off together, and brings them back in turn.
+fn cut_and_return(context: &Context) -> Result<[f64; 2]> {
+    let [member, other, _, worker] = &context.cluster.nodes[..] else { return Err(anyhow!("not four nodes")) };
+    context.cortenctl(&["health", "--wait", "3m"])?;
+    context.use_api_server_of(other)?;
+    [member, worker].iter().try_for_each(|node| context.driver().power_off(&context.cluster, node))?;
+    for node in [member, worker] {
+        context.eventually("a lost Node", || {
+            ensure!(reported_ready(context, node)?.is_none(), "{} is Ready", node.name);
+            Ok(())
+        })?;
+    }
+    context.use_api_server_of(member)?;
+    let of_member = time_to_return(context, member)?;
+    // A machine that is still starting would take this host's processors from the worker.
+    context.cortenctl_on(member, &["health", "--wait", "3m"])?;
+    Ok([of_member, time_to_return(context, worker)?])
+}
+
+/// Returns the seconds from power-on until the kubelet has reported its Node Ready. Reads are linearizable, so a member
+/// that answers them has caught up with the store's leader.
+fn time_to_return(context: &Context, node: &Node) -> Result<f64> {
+    let (start, since) = (Instant::now(), pki::now());
+    context.driver().power_on(&context.cluster, node, &context.artifacts)?;
+    context.eventually(&format!("the return of {}", node.name), || {
+        // A lone machine's Node is still Ready from before.
+        ensure!(reported_ready(context, node)? >= Some(since), "it has not reported Ready");
+        Ok(())
+    })?;
+    Ok(start.elapsed().as_secs_f64())
+}
+
+/// Returns the time of the last report, if that was Ready.
+fn reported_ready(context: &Context, node: &Node) -> Result<Option<i64>> {
+    let node = context.get(&format!("node {} --request-timeout=2s", node.name))?;
+    let ready = condition(&node, "Ready").filter(|ready| ready["status"] == "True");
+    let heartbeat = ready.and_then(|ready| ready["lastHeartbeatTime"].as_str()?.parse::<jiff::Timestamp>().ok());
+    Ok(heartbeat.map(|time| time.as_second()))
+}

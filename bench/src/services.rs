@@ -1,0 +1,173 @@
+//! kube-proxy at growing numbers of Services: the first packet of a connection, a change of endpoints, and memory.
+
+use std::io::{BufRead as _, BufReader};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4, TcpStream};
+use std::os::fd::AsRawFd as _;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, anyhow, ensure};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use netlink::nftables::{self, Batch, Connection, Key, Set, SetKind, Type};
+use nix::errno::Errno;
+use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, connect, socket};
+use serde_json::json;
+use tests::support::proxy_lab::Family::IPv4;
+use tests::support::proxy_lab::{CLIENT_POD, CLUSTER_IPS, Host, LOCAL_ENDPOINTS, Lab, REMOTE_ENDPOINT, endpoints};
+use tests::support::stack::{Stack, memory_mb};
+
+const TARGET_CHANGE_MS: f64 = 20.0;
+const TARGET_MEMORY_MB: u64 = 15;
+/// The number of Services up to which those targets hold.
+const TARGET_SERVICES: u32 = 5000;
+const PACKETS: u32 = 5000;
+/// Addresses in the interval set of another tool.
+const FOREIGN_ADDRESSES: u32 = 100_000;
+/// The age at which a Corten process has dropped its startup code, and its allocator the pages of the first sync.
+const SETTLED: Duration = Duration::from_secs(33);
+const TIMEOUT: Duration = Duration::from_secs(600);
+/// The wait for a connection, which nobody answers before the first rules are there.
+const PATIENCE: Duration = Duration::from_millis(20);
+/// The Service whose endpoints change.
+const PROBE: Host = Host(CLUSTER_IPS, 2);
+
+pub fn run(counts: &[u32], changes: usize, peer: Option<&Path>) -> Result<()> {
+    ensure!(changes > 0 && counts.is_sorted() && counts.first() > Some(&0), "counts must ascend from at least one");
+    let corten = Stack::corten()?;
+    let proxies = [Some(("corten", corten.as_path())), peer.map(|peer| ("upstream", peer))];
+    Lab::run(|lab| {
+        let raised = client::Patch::Merge(json!({"metadata": {"labels": {(node_services::budget::LABEL): "100"}}}));
+        lab.runtime.block_on(lab.client.patch(client::resource::NAMESPACES, None, "default", None, &raised))?;
+        let spec = json!({"clusterIP": PROBE.address(IPv4)});
+        lab.runtime.block_on(lab.create_service("probe", spec, &["TCP"], &[(IPv4, Vec::new())]))?;
+        println!(
+            "{:<9} {:>8} {:>8} {:>15} {:>21} {:>21} {:>24}",
+            "",
+            "Services",
+            "start s",
+            "first packet us",
+            "change ms: p50, p99",
+            "beside a large set",
+            "MB: PSS, anonymous, RSS"
+        );
+        let mut created = 0;
+        for &count in counts {
+            let services = stream::iter(created..count).map(|number| create(lab, number));
+            lab.runtime.block_on(services.buffer_unordered(16).try_collect::<()>())?;
+            created = count;
+            for (name, programs) in proxies.into_iter().flatten() {
+                print!("{name:<9} ");
+                measure(lab, programs, count, changes)?;
+            }
+        }
+        println!("targets: the same first packet at every count; up to {TARGET_SERVICES} Services, a change within");
+        println!(
+            "         {TARGET_CHANGE_MS} ms at p99, from the request to the API server on, and {TARGET_MEMORY_MB} MB"
+        );
+        Ok(())
+    })
+}
+
+fn cluster_ip(number: u32) -> Ipv4Addr {
+    Ipv4Addr::from_bits(Ipv4Addr::new(10, CLUSTER_IPS, 1, 0).to_bits() + number)
+}
+
+/// Creates a Service whose endpoints are routed to the outside, where their packets end.
+async fn create(lab: &Lab, number: u32) -> Result<()> {
+    let address = |index| Ipv4Addr::from_bits(Ipv4Addr::new(10, 248, 0, 1).to_bits() + 3 * number + index);
+    let endpoints = (0..3).map(|index| json!({"addresses": [address(index)], "nodeName": "there"})).collect();
+    let spec = json!({"clusterIP": cluster_ip(number)});
+    lab.create_service(&format!("service-{number}"), spec, &["TCP"], &[(IPv4, endpoints)]).await.map(drop)
+}
+
+/// Starts a proxy on an empty table and prints its row.
+fn measure(lab: &Lab, programs: &Path, count: u32, changes: usize) -> Result<()> {
+    lab.start_proxy(&Stack::corten()?, json!({}), &["--cleanup"])?.0.wait()?;
+    lab.runtime.block_on(lab.set_endpoints("probe", IPv4, endpoints(&LOCAL_ENDPOINTS[..1], IPv4)))?;
+    // Upstream would otherwise wait a second between changes, and each of them takes it long enough.
+    let (config, changes) = if programs.is_dir() {
+        (json!({"nftables": {"minSyncPeriod": "1ms"}}), changes.min(20))
+    } else {
+        (json!({}), changes)
+    };
+    let start = Instant::now();
+    let proxy = lab.start_proxy(programs, config, &[])?;
+    let started = lab.at(CLIENT_POD, || answer_of_any(&LOCAL_ENDPOINTS[..1]))? - start;
+    let first_packet = lab.at(CLIENT_POD, || first_packet(count))?;
+    let alone = change_times(lab, changes)?;
+    foreign_set(lab, FOREIGN_ADDRESSES)?;
+    let beside = change_times(lab, changes)?;
+    foreign_set(lab, 0)?;
+    std::thread::sleep(SETTLED.saturating_sub(start.elapsed()));
+    let [pss, anonymous, rss] = memory_mb(proxy.0.id())?;
+    let memory = format!("{pss:.1} {anonymous:>6.1} {rss:>6.1}");
+    let (started, first_packet) = (started.as_secs_f64(), first_packet.as_secs_f64() * 1e6);
+    println!("{count:>8} {started:>8.2} {first_packet:>15.1} {alone:>21} {beside:>21} {memory:>24}");
+    Ok(())
+}
+
+/// Returns the median time of a connect() that does not wait. Within it, the packet crosses the node.
+fn first_packet(count: u32) -> Result<Duration> {
+    let mut times = Vec::new();
+    for packet in 0..PACKETS {
+        let socket = socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_NONBLOCK, None)?;
+        // A prime stride reaches all parts of the maps.
+        let target = SockaddrIn::from(SocketAddrV4::new(cluster_ip(packet * 7919 % count), 80));
+        let start = Instant::now();
+        let result = connect(socket.as_raw_fd(), &target);
+        times.push(start.elapsed());
+        ensure!(result == Err(Errno::EINPROGRESS), "{target}: {result:?}");
+    }
+    times.sort();
+    Ok(times[times.len() / 2])
+}
+
+/// Moves the probe between one endpoint and two others, and formats the median and the 99th percentile of the time
+/// until a connection arrives at the new one.
+fn change_times(lab: &Lab, changes: usize) -> Result<String> {
+    let [first, second] = LOCAL_ENDPOINTS;
+    let mut times = Vec::new();
+    for hosts in [&[second, REMOTE_ENDPOINT][..], &[first]].repeat(changes.div_ceil(2)) {
+        let time = std::thread::scope(|scope| {
+            let answer = scope.spawn(|| lab.at(CLIENT_POD, || answer_of_any(hosts)));
+            let start = Instant::now();
+            lab.runtime.block_on(lab.set_endpoints("probe", IPv4, endpoints(hosts, IPv4)))?;
+            anyhow::Ok(answer.join().map_err(|_| anyhow!("panicked"))?? - start)
+        })?;
+        times.push(time.as_secs_f64() * 1e3);
+    }
+    times.sort_by(f64::total_cmp);
+    Ok(format!("{:.1} {:>8.1}", times[times.len() / 2], times[times.len() * 99 / 100]))
+}
+
+/// Connects to the probe until one of these endpoints answers, and returns the time of that.
+fn answer_of_any(hosts: &[Host]) -> Result<Instant> {
+    let start = Instant::now();
+    while start.elapsed() < TIMEOUT {
+        if let Ok(stream) = TcpStream::connect_timeout(&SocketAddr::new(PROBE.address(IPv4), 80), PATIENCE) {
+            let (connected, mut greeting) = (Instant::now(), String::new());
+            stream.set_read_timeout(Some(TIMEOUT))?;
+            BufReader::new(stream).read_line(&mut greeting)?;
+            if hosts.iter().any(|host| greeting.starts_with(&format!("{} ", host.address(IPv4)))) {
+                return Ok(connected);
+            }
+        }
+        // Leaves the processors to those that are measured.
+        std::thread::sleep(Duration::from_micros(250));
+    }
+    Err(anyhow!("no answer from {hosts:?}"))
+}
+
+/// Replaces another tool's table by one with an interval set of this size.
+fn foreign_set(lab: &Lab, size: u32) -> Result<()> {
+    let family = nftables::Family::Ip;
+    let mut batch = Batch::new(family, "foreign");
+    batch.delete_table();
+    batch.add_table();
+    batch.add_set(&Set { name: "blocked".to_owned(), key: vec![Type::Address(family)], kind: SetKind::Intervals });
+    for number in 0..size {
+        let address = IpAddr::from(Ipv4Addr::from_bits(Ipv4Addr::new(100, 64, 0, 0).to_bits() + 2 * number));
+        batch.add_element("blocked", &Key::new().network(address.into()), None);
+    }
+    Ok(lab.runtime.block_on(Connection::new()?.commit(batch))?)
+}

@@ -1,0 +1,12 @@
+//! End-to-end scenarios and integration checks, and the [`support`] that they share with the benchmarks.
+//!
+//! A scenario must access a cluster only as users do: through kubectl, cortenctl, the console and the power switch. It
+//! never sleeps, but waits for a condition with a deadline. Start reading at `scenarios/mod.rs`.
+
+pub mod api;
+pub mod context;
+pub mod control;
+pub mod e2e;
+pub mod report;
+mod scenarios;
+pub mod support;

@@ -1,0 +1,11 @@
+//! Boot media, installation, upgrades, and the kernel with its drivers.
+
+pub mod arm64;
+pub mod flash;
+pub mod hardware;
+pub mod install;
+pub mod install_guide;
+pub mod layers;
+pub mod media;
+pub mod modules;
+pub mod upgrade;

@@ -1,0 +1,13 @@
+//! Several machines and their control plane: joining, membership, snapshots and API extensions.
+
+pub mod controllers;
+pub mod extension;
+pub mod five_members;
+pub mod joining;
+pub mod members;
+pub mod pair;
+pub mod restore;
+pub mod snapshots;
+pub mod unjoined;
+pub mod upstream_control_plane;
+pub mod virtual_ip;

@@ -1,0 +1,6 @@
+//! A machine's disks: volumes, encryption, and disks that are full or slow.
+
+pub mod encryption;
+pub mod full_disk;
+pub mod slow_disk;
+pub mod volumes;

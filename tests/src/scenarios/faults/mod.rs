@@ -1,0 +1,9 @@
+//! Recovery from killed processes, restarts and power cuts.
+
+pub mod control_plane_faults;
+pub mod kills;
+pub mod node_faults;
+pub mod orderly;
+pub mod power;
+pub mod restarts;
+pub mod tasks;

@@ -1,0 +1,10 @@
+//! Pods on several nodes reach each other over direct routes, VXLAN and WireGuard. [`segments`] runs in namespaces, and
+//! [`tunnels`] on virtual machines, whose kernel has WireGuard and SCTP.
+
+mod forgery;
+mod plugin;
+pub mod pods;
+mod router;
+pub mod segments;
+mod topology;
+pub mod tunnels;

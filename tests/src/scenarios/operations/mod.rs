@@ -1,0 +1,13 @@
+//! Looking at machines and operating them, with our tools and those of a site.
+
+pub mod commands;
+pub mod dashboard;
+pub mod documents;
+pub mod health;
+pub mod inspect;
+pub mod machine;
+pub mod mistakes;
+pub mod refusals;
+pub mod reset;
+pub mod site;
+pub mod tools;

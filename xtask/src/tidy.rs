@@ -1,0 +1,506 @@
+//! The rules of the code base that a machine can check. Every list of exceptions here may only shrink: an entry that
+//! is no longer needed fails the test.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::Value;
+
+const FILE_LINES_MAX: usize = 800;
+const FUNCTION_LINES_MAX: usize = 70;
+
+/// Functions that are longer than allowed, as `file: function`. Entries may only be removed.
+const LONG_FUNCTIONS: [&str; 0] = [];
+
+/// Crates that may contain `unsafe`, with their folders.
+const UNSAFE_ALLOWED: [&str; 2] = ["lib/os/linux/", "services/pause/"];
+
+/// Remaining `Result<_, String>` signatures per crate. These numbers may only shrink; no other fault is allowed at all.
+const UNTYPED_ERRORS: &[(&str, usize)] = &[
+    ("api-resources", 2),
+    ("apimachinery", 30),
+    ("cortenctl", 2),
+    ("kube-apiserver", 57),
+    ("kube-controller-manager", 19),
+    ("metal-controller-manager", 2),
+    ("qemu", 1),
+    ("store", 11),
+    ("test-web", 32),
+];
+
+const FAULTS: [&str; 5] = [
+    "doc comments that begin with a question word",
+    "doc comments of at most three words",
+    "comment lines over 120 columns",
+    "functions with an untyped error: `Result<_, String>`",
+    "top modules in an import cycle",
+];
+
+const QUESTION_WORDS: [&str; 10] = ["how", "what", "when", "where", "whether", "which", "who", "whom", "whose", "why"];
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask/ is inside the workspace").to_owned()
+}
+
+fn metadata() -> Value {
+    let output = Command::new(env!("CARGO"))
+        .args(["metadata", "--format-version=1", "--no-deps", "--offline"])
+        .current_dir(root())
+        .output()
+        .expect("cargo metadata runs");
+    assert!(output.status.success(), "cargo metadata: {}", String::from_utf8_lossy(&output.stderr));
+    serde_json::from_slice(&output.stdout).expect("cargo metadata prints JSON")
+}
+
+/// Every Rust file of the repository with its text; paths are relative to the root.
+fn sources() -> Vec<(String, String)> {
+    files(&["*.rs"])
+}
+
+/// The files that these patterns match, with their texts.
+fn files(patterns: &[&str]) -> Vec<(String, String)> {
+    let root = root();
+    let output = Command::new("git")
+        .args(["ls-files", "--cached", "--others", "--exclude-standard"])
+        .args(patterns)
+        .current_dir(&root)
+        .output()
+        .expect("git lists the files");
+    let names = String::from_utf8(output.stdout).expect("file names are UTF-8");
+    let mut files: Vec<(String, String)> = names
+        .lines()
+        .filter_map(|name| std::fs::read_to_string(root.join(name)).ok().map(|text| (name.to_owned(), text)))
+        .collect();
+    files.sort();
+    assert!(files.len() > 100, "the list of sources looks wrong: {} files", files.len());
+    files
+}
+
+/// The lines for which `hit` is true, as `file:number`.
+fn lines_where(files: &[(String, String)], hit: impl Fn(&str) -> bool) -> Vec<String> {
+    let of = |(name, text): &(String, String)| {
+        let hits = text.lines().enumerate().filter(|(_, line)| hit(line));
+        hits.map(|(number, _)| format!("{name}:{}", number + 1)).collect::<Vec<_>>()
+    };
+    files.iter().flat_map(of).collect()
+}
+
+fn names(value: &Value) -> BTreeSet<&str> {
+    value.as_array().into_iter().flatten().filter_map(Value::as_str).collect()
+}
+
+#[test]
+fn crates_depend_only_downwards() {
+    let metadata = metadata();
+    let layers = metadata["metadata"]["layers"].as_object().expect("[workspace.metadata.layers]");
+    let mut layer_of = BTreeMap::new();
+    for (layer, members) in layers {
+        for member in names(members) {
+            layer_of.insert(member, layer.as_str());
+        }
+    }
+    let mut violations = Vec::new();
+    for package in metadata["packages"].as_array().into_iter().flatten() {
+        let name = package["name"].as_str().unwrap_or_default();
+        let Some(layer) = layer_of.get(name) else {
+            violations.push(format!("{name} is missing from [workspace.metadata.layers]"));
+            continue;
+        };
+        for dependency in package["dependencies"].as_array().into_iter().flatten() {
+            let dependency = dependency["name"].as_str().unwrap_or_default();
+            let Some(below) = layer_of.get(dependency) else { continue };
+            let same_allowed = *layer != "L3";
+            if below > layer || (below == layer && !same_allowed) {
+                violations.push(format!("{name} ({layer}) uses {dependency} ({below})"));
+            }
+        }
+    }
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
+}
+
+#[test]
+fn unit_tests_of_every_crate_have_the_checks_of_a_debug_build() {
+    let manifest = std::fs::read_to_string(root().join("Cargo.toml")).expect("the root manifest");
+    let (_, listed) = manifest.split_once("[profile.test.package]").expect("[profile.test.package]");
+    let metadata = metadata();
+    let names = metadata["packages"].as_array().into_iter().flatten().filter_map(|package| package["name"].as_str());
+    let missing: Vec<&str> = names.filter(|name| !listed.contains(&format!("\n{name} = {{"))).collect();
+    assert!(missing.is_empty(), "not in [profile.test.package]: {missing:?}");
+}
+
+#[test]
+fn restricted_dependencies_are_used_only_where_allowed() {
+    let metadata = metadata();
+    let restricted = metadata["metadata"]["restricted-dependencies"]
+        .as_object()
+        .expect("[workspace.metadata.restricted-dependencies]");
+    let mut violations = Vec::new();
+    for package in metadata["packages"].as_array().into_iter().flatten() {
+        let name = package["name"].as_str().unwrap_or_default();
+        for dependency in package["dependencies"].as_array().into_iter().flatten() {
+            let dependency = dependency["name"].as_str().unwrap_or_default();
+            if restricted.get(dependency).is_some_and(|owners| !names(owners).contains(name)) {
+                violations.push(format!("{name} must not use {dependency}"));
+            }
+        }
+    }
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
+}
+
+#[test]
+fn init_stays_small() {
+    let output = Command::new(env!("CARGO"))
+        .args(["tree", "--offline", "-p", "init", "-e", "normal", "--prefix", "none", "--format", "{p}"])
+        .current_dir(root())
+        .output()
+        .expect("cargo tree runs");
+    let tree = String::from_utf8_lossy(&output.stdout).into_owned();
+    for banned in ["tokio", "rustls", "serde", "librocksdb-sys", "hyper"] {
+        let found = tree.lines().any(|line| line.split(' ').next() == Some(banned));
+        assert!(!found, "PID 1 must not link {banned}");
+    }
+}
+
+#[test]
+fn unsafe_is_confined_to_allowed_crates() {
+    // Split so that this file does not find itself.
+    let needles = [
+        concat!("unsafe", " {"),
+        concat!("unsafe", " fn"),
+        concat!("unsafe", " impl"),
+        concat!("allow(unsafe", "_code)"),
+    ];
+    let violations: Vec<String> = sources()
+        .iter()
+        .filter(|(name, _)| !UNSAFE_ALLOWED.iter().any(|folder| name.starts_with(folder)))
+        .filter(|(_, text)| {
+            text.lines().any(|l| !l.trim_start().starts_with("//") && needles.iter().any(|n| l.contains(n)))
+        })
+        .map(|(name, _)| name.clone())
+        .collect();
+    assert!(violations.is_empty(), "unsafe outside its crates:\n{}", violations.join("\n"));
+}
+
+#[test]
+fn files_are_short() {
+    let long: Vec<String> = sources()
+        .iter()
+        .map(|(name, text)| (name, text.lines().count()))
+        .filter(|(_, lines)| *lines > FILE_LINES_MAX)
+        .map(|(name, lines)| format!("{name}: {lines} lines, {FILE_LINES_MAX} allowed"))
+        .collect();
+    assert!(long.is_empty(), "{}", long.join("\n"));
+}
+
+#[test]
+fn functions_are_short() {
+    let mut found = BTreeSet::new();
+    let mut violations = Vec::new();
+    for (name, text) in sources() {
+        for (function, lines) in long_functions(&text) {
+            let entry = format!("{name}: {function}");
+            if !LONG_FUNCTIONS.contains(&entry.as_str()) {
+                violations.push(format!("{entry} has {lines} lines, {FUNCTION_LINES_MAX} allowed"));
+            }
+            found.insert(entry);
+        }
+    }
+    for exception in LONG_FUNCTIONS {
+        if !found.contains(exception) {
+            violations.push(format!("{exception} is short now: remove its exception"));
+        }
+    }
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
+}
+
+/// Functions over the limit. Relies on rustfmt: a function ends at the first `}` in the column where it began.
+fn long_functions(text: &str) -> Vec<(String, usize)> {
+    let lines: Vec<&str> = text.lines().collect();
+    let mut long = Vec::new();
+    for (start, line) in lines.iter().enumerate() {
+        let trimmed = line.trim_start();
+        let indent = line.len() - trimmed.len();
+        let is_function = [
+            "fn ",
+            "pub fn ",
+            "async fn ",
+            "pub async fn ",
+            "pub(crate) fn ",
+            "pub(super) fn ",
+            "const fn ",
+            "pub const fn ",
+        ]
+        .iter()
+        .any(|prefix| trimmed.starts_with(prefix));
+        if !is_function || trimmed.ends_with(';') {
+            continue;
+        }
+        let closing = format!("{}}}", " ".repeat(indent));
+        let Some(length) = lines[start..].iter().position(|l| *l == closing) else { continue };
+        if length + 1 > FUNCTION_LINES_MAX {
+            let name = trimmed.split("fn ").nth(1).unwrap_or_default();
+            let name: String = name.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
+            long.push((name, length + 1));
+        }
+    }
+    long
+}
+
+#[test]
+fn every_crate_root_is_documented() {
+    let metadata = metadata();
+    let mut undocumented = Vec::new();
+    for package in metadata["packages"].as_array().into_iter().flatten() {
+        for target in package["targets"].as_array().into_iter().flatten() {
+            let kinds = names(&target["kind"]);
+            if !(kinds.contains("lib") || kinds.contains("bin")) {
+                continue;
+            }
+            let path = target["src_path"].as_str().unwrap_or_default();
+            let text = std::fs::read_to_string(path).unwrap_or_default();
+            if !text.starts_with("//!") {
+                undocumented.push(path.to_owned());
+            }
+        }
+    }
+    assert!(undocumented.is_empty(), "crate roots without //! documentation:\n{}", undocumented.join("\n"));
+}
+
+/// Code that spawns without `daemon::task`: that module, tools, and a connection's relay in a crate without `daemon`.
+const UNSUPERVISED: [&str; 3] = ["lib/os/daemon/src/task/", "services/cortenctl/", "lib/kube/cri-api/src/authority.rs"];
+
+#[test]
+fn services_say_how_each_task_is_supervised() {
+    let sources = files(&["services/*/src/*.rs", "lib/*/src/*.rs"]);
+    let test_modules = test_modules(&sources);
+    let mut violations = Vec::new();
+    for (name, text) in &sources {
+        let mut exempt = test_modules.iter().map(String::as_str).chain(UNSUPERVISED);
+        if !name.ends_with("tests.rs") && !exempt.any(|prefix| name.starts_with(prefix)) {
+            let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+            violations.extend(bare_spawns(text).map(|line| format!("{name}:{line}")));
+        }
+    }
+    assert!(violations.is_empty(), "spawned without a wrapper of daemon::task:\n{}", violations.join("\n"));
+    assert_eq!(Vec::from_iter(bare_spawns("a.spawn();\nb.spawn(c());\nd.spawn(task::finite(e))")), [2]);
+}
+
+/// The numbers of the lines that spawn a task or thread without a wrapper.
+fn bare_spawns(text: &str) -> impl Iterator<Item = usize> {
+    let calls =
+        ["::spawn(", ".spawn(", "spawn_local(", "spawn_on("].into_iter().flat_map(|call| text.match_indices(call));
+    calls.filter_map(|(at, call)| {
+        let mut depth = 1;
+        let is_end = |c: char| {
+            depth += i32::from(c == '(') - i32::from(c == ')');
+            depth == 0
+        };
+        let argument = text[at + call.len()..].split(is_end).next()?.trim().trim_start_matches("daemon::");
+        let is_wrapped = ["lasting", "finite", "thread", "isolated"].iter().any(|wrapper| {
+            argument.starts_with(&format!("task::{wrapper}("))
+                || argument.contains(&format!("block_on(task::{wrapper}("))
+        });
+        // Without an argument, it starts a child process.
+        (!is_wrapped && !argument.is_empty()).then(|| text[..at].matches('\n').count() + 1)
+    })
+}
+
+#[test]
+fn no_merge_conflict_markers() {
+    let markers = ["<".repeat(7) + " ", ">".repeat(7) + " "];
+    let all = files(&["*.rs", "*.md", "*.toml", "*.json", "*.yaml", "*.proto", "*.txt"]);
+    let violations = lines_where(&all, |line| markers.iter().any(|marker| line.starts_with(marker)));
+    assert!(violations.is_empty(), "merge conflict markers:\n{}", violations.join("\n"));
+}
+
+#[test]
+fn no_todo_or_debug_macros() {
+    // Split so that this file does not find itself.
+    let needles = [concat!("todo", "!("), concat!("unimplemented", "!("), concat!("dbg", "!(")];
+    let violations = lines_where(&sources(), |line| needles.iter().any(|needle| line.contains(needle)));
+    assert!(violations.is_empty(), "todo, unimplemented or dbg macros:\n{}", violations.join("\n"));
+}
+
+#[test]
+fn binaries_with_tests_disabled_contain_no_tests() {
+    let metadata = metadata();
+    let packages = metadata["packages"].as_array().expect("packages");
+    let targets = packages.iter().flat_map(|package| package["targets"].as_array().expect("targets"));
+    let programs: Vec<&Path> = targets
+        .filter(|target| names(&target["kind"]).contains("bin") && target["test"] == false)
+        .map(|target| Path::new(target["src_path"].as_str().expect("src_path")))
+        // A program in src/ shares its folder with a library.
+        .map(|main| main.parent().filter(|folder| !folder.ends_with("src")).unwrap_or(main))
+        .collect();
+    assert!(!programs.is_empty(), "no manifest says `test = false`: remove this test");
+    let root = root();
+    let tested = |name: &str| programs.iter().any(|program| root.join(name).starts_with(program));
+    let files: Vec<_> = sources().into_iter().filter(|(name, _)| tested(name)).collect();
+    let violations = lines_where(&files, |line| line.trim() == concat!("#[", "test]"));
+    assert!(violations.is_empty(), "their manifest says `test = false`:\n{}", violations.join("\n"));
+}
+
+#[test]
+fn documents_name_only_paths_that_exist() {
+    let mut missing = Vec::new();
+    for page in ["ARCHITECTURE.md", "CONTRIBUTING.md"] {
+        let text = std::fs::read_to_string(root().join(page)).expect(page);
+        let quoted = text.split('`').skip(1).step_by(2);
+        let paths = quoted.filter(|text| {
+            ["services/", "lib/", "tests/src/", "bench/", "xtask/", "init/"].iter().any(|top| text.starts_with(top))
+        });
+        missing.extend(paths.filter(|path| !root().join(path).exists()).map(|path| format!("{page}: {path}")));
+    }
+    assert!(missing.is_empty(), "{}", missing.join("\n"));
+}
+
+/// Name and text of a source file.
+type File<'a> = (&'a str, &'a str);
+
+#[test]
+fn wording_and_structure_only_improve() {
+    let metadata = metadata();
+    let sources = sources();
+    let test_modules = test_modules(&sources);
+    let mut crates: BTreeMap<String, (&str, Vec<File<'_>>)> = BTreeMap::new();
+    for package in metadata["packages"].as_array().into_iter().flatten() {
+        let folder = Path::new(package["manifest_path"].as_str().unwrap_or_default()).parent();
+        let folder = folder.and_then(|folder| folder.strip_prefix(root()).ok()).expect("a folder of the workspace");
+        crates.insert(format!("{}/", folder.display()), (package["name"].as_str().unwrap_or_default(), Vec::new()));
+    }
+    for (name, text) in &sources {
+        // A crate's directory can be nested in another's.
+        let owner = crates.iter_mut().filter(|(folder, _)| name.starts_with(*folder)).max_by_key(|(f, _)| f.len());
+        if let Some((_, (_, files))) = owner {
+            files.push((name, text));
+        }
+    }
+    let mut violations = Vec::new();
+    for (name, files) in crates.values() {
+        let untyped = UNTYPED_ERRORS.iter().find(|(listed, _)| listed == name).map_or(0, |(_, count)| *count);
+        let found = faults(files, &test_modules);
+        let allowed = [0, 0, 0, untyped, 0];
+        for ((fault, places), allowed) in FAULTS.iter().zip(&found).zip(allowed) {
+            if places.len() > allowed {
+                let first = places.iter().take(20).map(String::as_str).collect::<Vec<_>>().join("\n  ");
+                violations.push(format!("{name}: {} {fault}, {allowed} allowed:\n  {first}", places.len()));
+            } else if places.len() < allowed {
+                violations.push(format!("{name}: only {} {fault} are left: lower its allowance", places.len()));
+            }
+        }
+    }
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
+}
+
+/// Finds the places of each of the [`FAULTS`] in the files of a crate. The last two do not count in tests.
+fn faults(files: &[File<'_>], test_modules: &[String]) -> [Vec<String>; 5] {
+    let mut found: [Vec<String>; 5] = Default::default();
+    let mut production = Vec::new();
+    for &(name, text) in files {
+        for (number, words) in doc_comments(text) {
+            let first = words.first().map(|word| word.trim_end_matches(',').to_lowercase()).unwrap_or_default();
+            if QUESTION_WORDS.contains(&first.as_str()) {
+                found[0].push(format!("{name}:{number}"));
+            }
+            if words.len() <= 3 {
+                found[1].push(format!("{name}:{number}"));
+            }
+        }
+        let long = |line: &str| line.trim_start().starts_with("//") && line.chars().count() > 120;
+        found[2].extend((1..).zip(text.lines()).filter(|(_, l)| long(l)).map(|(number, _)| format!("{name}:{number}")));
+        if !name.ends_with("tests.rs") && !test_modules.iter().any(|module| name.starts_with(module)) {
+            let text = text.split_once("#[cfg(test)]\nmod tests {").map_or(text, |(before, _)| before);
+            production.push((name, text));
+            let untyped = (1..).zip(text.lines()).filter(|(_, line)| returns_text_as_error(line));
+            found[3].extend(untyped.map(|(number, _)| format!("{name}:{number}")));
+        }
+    }
+    found[4] = import_cycles(&production);
+    found
+}
+
+/// Modules that are compiled for tests only, as the beginnings of their files' names.
+fn test_modules(sources: &[(String, String)]) -> Vec<String> {
+    let mut modules = Vec::new();
+    for (name, text) in sources {
+        let (folder, file) = name.rsplit_once('/').unwrap_or(("", name));
+        let folder = match file {
+            "lib.rs" | "main.rs" | "mod.rs" => folder.to_owned(),
+            _ => name.trim_end_matches(".rs").to_owned(),
+        };
+        for rest in text.split("#[cfg(test)]\n").skip(1) {
+            let item = rest.lines().next().unwrap_or_default().trim_start_matches("pub ");
+            if let Some(module) = item.strip_prefix("mod ").and_then(|item| item.strip_suffix(';')) {
+                modules.extend([format!("{folder}/{module}.rs"), format!("{folder}/{module}/")]);
+            }
+        }
+    }
+    modules
+}
+
+/// The words of each doc comment, with the number of its first line.
+fn doc_comments(text: &str) -> Vec<(usize, Vec<&str>)> {
+    let mut comments: Vec<(usize, Vec<&str>)> = Vec::new();
+    let mut continues = false;
+    for (number, line) in (1..).zip(text.lines()) {
+        let comment = line.trim_start().strip_prefix("///").filter(|rest| rest.is_empty() || rest.starts_with(' '));
+        if comment.is_some() && !continues {
+            comments.push((number, Vec::new()));
+        }
+        if let (Some(comment), Some((_, words))) = (comment, comments.last_mut()) {
+            words.extend(comment.split_whitespace());
+        }
+        continues = comment.is_some();
+    }
+    comments
+}
+
+fn returns_text_as_error(line: &str) -> bool {
+    let Some((_, returned)) = line.rsplit_once("-> ") else { return false };
+    let returned = returned.trim_end_matches([' ', '{', '}', ';', ',']);
+    returned.starts_with("Result<") && returned.ends_with(", String>")
+}
+
+/// Top modules of a crate that import each other in a circle.
+fn import_cycles(files: &[File<'_>]) -> Vec<String> {
+    let mut texts: BTreeMap<&str, String> = BTreeMap::new();
+    for (name, text) in files {
+        let inner = name.split_once("/src/").map_or("", |(_, inner)| inner);
+        let module = inner.split('/').next().unwrap_or_default().trim_end_matches(".rs");
+        if !matches!(module, "" | "lib" | "main" | "bin") {
+            let code = text.split_inclusive('\n').filter(|line| !line.trim_start().starts_with("//"));
+            texts.entry(module).or_default().extend(code);
+        }
+    }
+    let imports = |module: &str| -> BTreeSet<&str> {
+        let names: BTreeSet<&str> = imported(&texts[module]).into_iter().collect();
+        texts.keys().copied().filter(|other| *other != module && names.contains(other)).collect()
+    };
+    let graph: BTreeMap<&str, BTreeSet<&str>> = texts.keys().map(|module| (*module, imports(module))).collect();
+    let in_cycle = |module: &&&str| {
+        let mut reached = BTreeSet::new();
+        let mut next: Vec<&str> = graph[**module].iter().copied().collect();
+        while let Some(name) = next.pop() {
+            if reached.insert(name) {
+                next.extend(&graph[name]);
+            }
+        }
+        reached.contains(**module)
+    };
+    let describe = |module: &&str| format!("{module} imports {:?}", graph[module]);
+    graph.keys().filter(in_cycle).map(describe).collect()
+}
+
+/// The modules of its own crate that a file names, in imports or in paths.
+fn imported(text: &str) -> Vec<&str> {
+    let first = |path: &'_ str| path.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(path.len());
+    let mut names = Vec::new();
+    for path in text.split("crate::").skip(1) {
+        match path.strip_prefix('{').and_then(|group| group.split_once("};")) {
+            Some((group, _)) => names.extend(group.split(',').map(str::trim_start).map(|path| &path[..first(path)])),
+            None => names.push(&path[..first(path)]),
+        }
+    }
+    names
+}
