@@ -9,6 +9,7 @@
 pub mod accept;
 pub mod backoff;
 pub mod child;
+pub mod fs;
 pub mod http;
 pub mod metrics;
 pub mod pending;

@@ -1,0 +1,33 @@
+//! Files that other processes or later boots read: atomic replacement, and waiting for changes.
+
+mod atomic;
+mod watch;
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+
+pub use atomic::{WriteOptions, sync_parent, write_atomic};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+pub use watch::{Events, Watcher, wait_until_exists};
+
+/// Removes a file if it exists.
+///
+/// # Errors
+/// Those of unlink(2), except that the file is missing.
+pub fn remove_if_exists(path: &Path) -> io::Result<()> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Registers a descriptor with the async runtime.
+///
+/// # Errors
+/// epoll(7) does not support the descriptor, or has reached its limit.
+#[expect(deprecated, reason = "the successor is unsafe for descriptors that may change or close; an OwnedFd cannot")]
+pub fn register(descriptor: OwnedFd, interest: Interest) -> io::Result<AsyncFd<OwnedFd>> {
+    AsyncFd::with_interest(descriptor, interest)
+}
