@@ -149,7 +149,11 @@ pub fn root(parts: &Parts) -> Result<Tree> {
     let names = crate::read(&parts.packages.file(pci_ids::PATH)?)?;
     tree.bytes(pci_ids::PATH, 0o644, pci_ids::trim(&String::from_utf8_lossy(&names), parts.is_virtual));
     tree.bytes("usr/share/corten/images/pause.tar", 0o644, parts.pause);
-    let release = release::Release { kernel: parts.kernel.to_owned(), ..release::Release::of_source(parts.board) };
+    let release = release::Release {
+        version: crate::workspace::version()?,
+        kernel: parts.kernel.to_owned(),
+        ..release::Release::of_source(parts.board)
+    };
     tree.bytes("etc/os-release", 0o644, release.to_os_release());
     Ok(tree)
 }

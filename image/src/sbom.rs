@@ -4,7 +4,7 @@
 use crate::kernel::Kernel;
 use crate::packages::{Package, Packages, RELEASE};
 use crate::tree::{Node, Source, Tree};
-use crate::workspace::{metadata, source_date_epoch};
+use crate::workspace::{metadata, source_date_epoch, version};
 use anyhow::{Context, Result};
 use boards::Board;
 use serde_json::{Value, json};
@@ -20,12 +20,13 @@ pub fn document(board: &Board, packages: &Packages, root: &Tree, kernel: &Kernel
         debian(board, packages, root, kernel).into_iter().map(|p| debian_package(board, p)).collect::<Result<_>>()?;
     parts.extend(crates(&metadata(false)?)?);
     let describes: Vec<Value> = parts.iter().map(|part| relationship("SPDXRef-DOCUMENT", part)).collect();
+    let version = version()?;
     let document = json!({
         "spdxVersion": "SPDX-2.3",
         "dataLicense": "CC0-1.0",
         "SPDXID": "SPDXRef-DOCUMENT",
-        "name": format!("corten-{}-{}", board.name, env!("CARGO_PKG_VERSION")),
-        "documentNamespace": format!("urn:corten:{}:{}", board.name, env!("CARGO_PKG_VERSION")),
+        "name": format!("corten-{}-{version}", board.name),
+        "documentNamespace": format!("urn:corten:{}:{version}", board.name),
         "creationInfo": { "created": created, "creators": ["Tool: corten-image"] },
         "packages": parts,
         "relationships": describes,

@@ -10,6 +10,11 @@ pub fn root() -> Result<PathBuf> {
     here.parent().map(PathBuf::from).context("the image crate lies in the workspace's root")
 }
 
+/// Returns the version and commit of an image that is built now, such as `0.2.0+1a2b3c4d`.
+pub fn version() -> Result<String> {
+    Ok(build_version::of_checkout(&root()?))
+}
+
 /// Returns a command for the cargo that started this program, or else the one in `PATH`.
 pub fn cargo() -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));

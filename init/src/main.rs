@@ -37,6 +37,8 @@ use std::collections::BTreeMap;
 use std::os::fd::AsFd;
 use supervisor::{Action, Event, Supervisor};
 
+const VERSION: &str = concat!("init ", env!("CORTEN_VERSION"));
+
 /// Milliseconds since the kernel started.
 fn now_ms() -> u64 {
     u64::try_from(linux::clock::since_boot().as_millis()).unwrap_or(u64::MAX)
@@ -134,6 +136,7 @@ impl Init {
     }
 
     fn run(&mut self) {
+        self.state.console.line(VERSION);
         self.state.console.line("boot done, supervising");
         if !self.state.cmdline.in_namespace {
             // Ctrl-alt-delete becomes SIGINT to us instead of an immediate reset.

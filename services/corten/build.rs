@@ -1,4 +1,4 @@
-//! Sets the linker options of the multi-call binary and lists its applets.
+//! Sets the version and the linker options of the multi-call binary and lists its applets.
 
 use std::error::Error;
 use std::path::Path;
@@ -7,7 +7,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     // About 100,000 relative relocations are applied at each start. Packed (DT_RELR, glibc 2.36 and later) they take 60
     // KB per process instead of 3 MB.
     println!("cargo::rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
-    println!("cargo::rerun-if-changed=build.rs");
+    build_version::emit();
     Ok(std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("applets.rs"), applets())?)
 }
 

@@ -18,6 +18,8 @@ const SERVICES: &[(&str, Service)] = &include!(concat!(env!("OUT_DIR"), "/applet
 /// Short-lived applets, which follow the CNI conventions for input, output and exit codes.
 const CNI_PLUGINS: [&str; 2] = ["corten-cni", "loopback"];
 
+const VERSION: &str = concat!("corten ", env!("CORTEN_VERSION"));
+
 fn main() -> ExitCode {
     let mut args: Vec<String> = std::env::args().collect();
     if file_name(args.first()) == "corten" {
@@ -30,6 +32,10 @@ fn main() -> ExitCode {
         }
         None if CNI_PLUGINS.contains(&name.as_str()) => pod_network::cni::main(&name),
         None if name == device_manager::CARD_HOOK => device_manager::card_hook(&args),
+        None if name == "--version" => {
+            println!("{VERSION}");
+            ExitCode::SUCCESS
+        }
         None => {
             let services = SERVICES.iter().map(|(name, _)| *name);
             let names: Vec<&str> = services.chain(CNI_PLUGINS).chain([device_manager::CARD_HOOK]).collect();

@@ -21,7 +21,7 @@ use clap::{Args, Parser, Subcommand};
 
 /// Manages machines that run Corten.
 #[derive(Debug, Parser)]
-#[command(name = "cortenctl", version, disable_help_subcommand = true)]
+#[command(name = "cortenctl", version = env!("CORTEN_VERSION"), disable_help_subcommand = true)]
 struct Cli {
     #[command(flatten)]
     global: Global,

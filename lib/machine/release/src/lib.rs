@@ -51,6 +51,7 @@ pub enum Error {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Release {
+    /// A semantic version. From 0.2.0 on, its build metadata is the commit: `0.2.0+1a2b3c4d`.
     pub version: String,
     /// The board's name, which also fixes the processor architecture.
     pub board: String,
@@ -63,7 +64,7 @@ pub struct Release {
 }
 
 impl Release {
-    /// Describes the system that is built from this source, except for its kernel.
+    /// Describes the system that is built from this source, except for its commit and its kernel.
     pub fn of_source(board: &str) -> Self {
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let (board, kernel) = (board.to_owned(), String::new());
@@ -73,8 +74,10 @@ impl Release {
     /// Renders the text of os-release(5).
     pub fn to_os_release(&self) -> String {
         let Self { version, board, kernel, data_format, oldest_reader } = self;
+        // VERSION_ID becomes a node's label, which cannot hold a plus sign, and the loader sorts by IMAGE_VERSION.
+        let (number, commit) = version.split_once('+').unwrap_or((version, ""));
         format!(
-            "NAME=\"Corten\"\nID=corten\nVERSION_ID={version}\nIMAGE_VERSION={version}\n\
+            "NAME=\"Corten\"\nID=corten\nVERSION_ID={number}\nIMAGE_VERSION={number}\nBUILD_ID={commit}\n\
              PRETTY_NAME=\"Corten {version}\"\nCORTEN_BOARD={board}\nCORTEN_DATA_FORMAT={data_format}\n\
              CORTEN_OLDEST_READER={oldest_reader}\nCORTEN_KERNEL={kernel}\n"
         )
@@ -86,7 +89,10 @@ impl Release {
         };
         let number = |name| field(name)?.parse().map_err(|_| Error::Field(name));
         Ok(Self {
-            version: field("IMAGE_VERSION")?.to_owned(),
+            version: match field("BUILD_ID").unwrap_or_default() {
+                "" => field("IMAGE_VERSION")?.to_owned(),
+                commit => format!("{}+{commit}", field("IMAGE_VERSION")?),
+            },
             board: field("CORTEN_BOARD")?.to_owned(),
             kernel: field("CORTEN_KERNEL").unwrap_or_default().to_owned(),
             data_format: number("CORTEN_DATA_FORMAT")?,
@@ -117,6 +123,16 @@ mod tests {
         let release = Release { kernel: "6.12".to_owned(), ..Release::of_source("metal-arm64") };
         assert_eq!(Release::from_os_release(&release.to_os_release()), Ok(release));
         assert_eq!(Release::from_os_release("IMAGE_VERSION=13\n"), Err(Error::Field("CORTEN_BOARD")));
+    }
+
+    #[test]
+    fn the_commit_has_a_field_that_older_systems_lack() {
+        let release = Release { version: "0.2.0+1a2b3c4d.dirty".to_owned(), ..Release::of_source("board") };
+        let text = release.to_os_release();
+        assert!(text.contains("\nVERSION_ID=0.2.0\nIMAGE_VERSION=0.2.0\n"), "{text}");
+        assert_eq!(Release::from_os_release(&text), Ok(release));
+        let older = text.replace("BUILD_ID=1a2b3c4d.dirty\n", "");
+        assert_eq!(Release::from_os_release(&older).unwrap().version, "0.2.0");
     }
 
     #[test]

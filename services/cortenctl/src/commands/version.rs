@@ -19,7 +19,7 @@ pub(super) const HEADING: &[&str] =
     &["HOSTNAME", "CORTEN", "KUBERNETES", "KERNEL", "ARCH", "SECUREBOOT", "MODE", "REASON"];
 
 pub(crate) async fn run(args: Version, global: &Global) -> anyhow::Result<()> {
-    let client = format!("v{}", env!("CARGO_PKG_VERSION"));
+    let client = format!("v{}", env!("CORTEN_VERSION"));
     if args.output.is_table() {
         output::text(&format!("client: {client}\n"))?;
     } else if args.client {

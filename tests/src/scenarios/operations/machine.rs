@@ -13,7 +13,8 @@ pub fn service_names() -> impl Iterator<Item = &'static str> {
 
 pub fn run(context: &Context) -> Result<()> {
     let version = context.cortenctl(&["version"])?;
-    ensure!(version.contains(env!("CARGO_PKG_VERSION")), "version: {version}");
+    let with_commit = concat!(env!("CARGO_PKG_VERSION"), "+");
+    ensure!(version.matches(with_commit).count() >= 2, "client and machine should name their commits:\n{version}");
     let services = context.cortenctl(&["services"])?;
     for service in service_names() {
         let line = services.lines().find(|line| line.split_whitespace().any(|word| word == service));

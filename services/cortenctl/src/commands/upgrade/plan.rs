@@ -18,7 +18,9 @@ pub(super) enum Outage {
 /// lower version. The leader is the last control plane, so that leadership moves once.
 pub(super) fn rank(machine: &UpgradeStatusResponse, next: Option<&str>) -> (Ordering, bool) {
     let parse = |version| semver::Version::parse(version).ok();
-    let goes_back = next.and_then(parse).zip(parse(&machine.version)).is_some_and(|(next, now)| next < now);
+    let versions = next.and_then(parse).zip(parse(&machine.version));
+    // Unlike `<`, this ignores the commits, which have no order.
+    let goes_back = versions.is_some_and(|(next, now)| next.cmp_precedence(&now).is_lt());
     let turn = match (machine.is_control_plane, goes_back) {
         (true, _) => Ordering::Equal,
         (false, true) => Ordering::Less,
@@ -55,11 +57,12 @@ mod tests {
 
     #[test]
     fn followers_come_before_the_leader_and_no_worker_is_ever_newer() {
-        let worker = UpgradeStatusResponse { version: "0.9.0".to_owned(), ..UpgradeStatusResponse::default() };
+        let worker = UpgradeStatusResponse { version: "0.9.0+b".to_owned(), ..UpgradeStatusResponse::default() };
         let (follower, leader) = (voter(3, 0, false), voter(3, 0, true));
         for (next, order) in [
             ("0.10.0", [&follower, &leader, &worker]),
             ("0.9.0", [&follower, &leader, &worker]),
+            ("0.9.0+a", [&follower, &leader, &worker]),
             ("0.9.0-rc.1", [&worker, &follower, &leader]),
             ("0.8.1", [&worker, &follower, &leader]),
         ] {

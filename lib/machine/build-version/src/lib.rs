@@ -1,0 +1,82 @@
+//! The version of a build: the workspace's version, with the commit as SemVer's build metadata (`0.2.0+1a2b3c4d`).
+//!
+//! Owns the questions to git. Must never be used by a library's build script: each commit would then recompile all that
+//! depends on the library. Start reading at [`emit`].
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// Git's own abbreviation grows with the clone, so the same commit would not always give the same bytes.
+const COMMIT_DIGITS: usize = 8;
+
+/// Sets `CORTEN_VERSION` for the program whose build script calls this.
+///
+/// It does not tell of uncommitted changes, because every edit would have to rebuild every program.
+pub fn emit() {
+    let checkout = Path::new(".");
+    println!("cargo::rustc-env=CORTEN_VERSION={}", of_commit(checkout));
+    println!("cargo::rerun-if-changed=build.rs");
+    for path in head_files(checkout) {
+        println!("cargo::rerun-if-changed={}", path.display());
+    }
+}
+
+/// Returns the version of a checkout. It ends in `.dirty` if tracked files are changed, and in `+unknown` without git.
+pub fn of_checkout(checkout: &Path) -> String {
+    let changes = git(checkout, &["status", "--porcelain", "--untracked-files=no"]).unwrap_or_default();
+    of_commit(checkout) + if changes.is_empty() { "" } else { ".dirty" }
+}
+
+fn of_commit(checkout: &Path) -> String {
+    let commit = git(checkout, &["rev-parse", "HEAD"]).unwrap_or_default();
+    format!("{}+{}", env!("CARGO_PKG_VERSION"), commit.get(..COMMIT_DIGITS).unwrap_or("unknown"))
+}
+
+/// Lists files of which one changes whenever HEAD moves. A packed branch has no file, but its commits reach the reflog.
+fn head_files(checkout: &Path) -> Vec<PathBuf> {
+    let branch = git(checkout, &["symbolic-ref", "HEAD"]);
+    let names = ["HEAD", "logs/HEAD", "reftable"].into_iter().chain(branch.as_deref());
+    let paths = names.filter_map(|name| git(checkout, &["rev-parse", "--git-path", name]));
+    // Cargo takes a missing file for a changed one.
+    paths.map(|path| checkout.join(path)).filter(|path| path.exists()).collect()
+}
+
+fn git(checkout: &Path, arguments: &[&str]) -> Option<String> {
+    let output = Command::new("git").arg("--no-optional-locks").args(arguments).current_dir(checkout).output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn the_version_follows_the_checkout() {
+        let folder = tempfile::tempdir().unwrap();
+        let checkout = folder.path();
+        let run = |line: &str| {
+            let line = format!("-c user.name=test -c user.email=test@example.com -c commit.gpgsign=false {line}");
+            git(checkout, &Vec::from_iter(line.split(' '))).unwrap()
+        };
+        let metadata = || of_checkout(checkout).split_once('+').unwrap().1.to_owned();
+        run("-c init.defaultRefFormat=files init");
+        assert_eq!(metadata(), "unknown");
+        fs::write(checkout.join("file"), "").unwrap();
+        run("add file");
+        run("commit -m first");
+
+        for preparation in ["status", "pack-refs --all", "checkout --detach"] {
+            run(preparation);
+            let watched = head_files(checkout);
+            let contents = || Vec::from_iter(watched.iter().map(|path| fs::read(path).unwrap()));
+            let before = contents();
+            fs::write(checkout.join("file"), preparation).unwrap();
+            assert!(metadata().ends_with(".dirty"));
+            run("commit --all -m next");
+            assert_eq!(metadata(), run("rev-parse --short=8 HEAD"));
+            assert_ne!(contents(), before, "cargo would miss a commit after git {preparation}");
+        }
+    }
+}
