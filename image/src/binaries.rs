@@ -52,6 +52,15 @@ fn cross_corten(arch: &Arch) -> Result<PathBuf> {
 }
 
 impl Binaries {
+    /// Writes `corten.debug` and `init.debug` into `folder`, with which `addr2line` reads a backtrace.
+    pub fn keep_symbols(&self, arch: &Arch, folder: &Path) -> Result<()> {
+        std::fs::create_dir_all(folder)?;
+        for (program, name) in [(&self.corten, "corten.debug"), (&self.init, "init.debug")] {
+            run(cross::tool(arch, "objcopy").arg("--only-keep-debug").arg(program).arg(folder.join(name)))?;
+        }
+        Ok(())
+    }
+
     /// Writes copies without symbols into `work`.
     pub fn stripped(&self, arch: &Arch, work: &Path) -> Result<Binaries> {
         let strip = |from: &Path, name: &str| -> Result<PathBuf> {

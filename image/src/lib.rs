@@ -35,6 +35,8 @@ pub use workspace::{cargo, host_binaries, root as workspace_root, target_dir};
 use anyhow::{Context, Result};
 use std::path::{Path, PathBuf};
 
+const SYMBOLS: &str = "symbols";
+
 #[derive(Debug, Clone)]
 pub struct Request {
     pub board: String,
@@ -78,6 +80,11 @@ impl Built {
         format!("{}={} {arguments}{lockdown}", disk_layout::verity::ARGUMENT, self.verity)
     }
 
+    /// Returns the directory with the symbols of our programs, as `PROGRAM.debug`.
+    pub fn symbols(&self) -> PathBuf {
+        self.sbom.with_file_name(SYMBOLS)
+    }
+
     pub fn files(&self) -> Vec<PathBuf> {
         [&self.kernel, &self.initramfs, &self.root_image, &self.test_web, &self.sbom].map(PathBuf::clone).into()
     }
@@ -118,6 +125,7 @@ fn build_in(request: &Request, out: &Path, programs: &[(&str, Vec<u8>)]) -> Resu
     let work = out.join("work");
     tree::remove(&work)?;
     std::fs::create_dir_all(&work)?;
+    ours.keep_symbols(arch, &out.join(SYMBOLS))?;
     let ours = ours.stripped(arch, &work)?;
 
     let kernel = kernel::find(&packages)?;

@@ -45,6 +45,7 @@ fn now_ms() -> u64 {
 }
 
 fn main() -> std::process::ExitCode {
+    linux::backtrace::log_on_panic(VERSION);
     if let Some(code) = modules::applet() {
         return code;
     }

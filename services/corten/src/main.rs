@@ -21,6 +21,7 @@ const CNI_PLUGINS: [&str; 2] = ["corten-cni", "loopback"];
 const VERSION: &str = concat!("corten ", env!("CORTEN_VERSION"));
 
 fn main() -> ExitCode {
+    linux::backtrace::log_on_panic(VERSION);
     let mut args: Vec<String> = std::env::args().collect();
     if file_name(args.first()) == "corten" {
         args.remove(0);

@@ -10,6 +10,7 @@ mod error;
 mod seccomp;
 
 pub mod attributes;
+pub mod backtrace;
 pub mod block;
 pub mod cgroup;
 pub mod clock;

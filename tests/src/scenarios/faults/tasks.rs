@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -38,6 +39,7 @@ pub fn sample(context: &Context) -> Result<()> {
                 ensure!(service.end(task)?, "{task} has finished by itself");
                 Ok(())
             })?;
+            service.has_logged_a_backtrace()?;
         }
         health::expect(context, "services", "Warning", &format!("after exit code {EXIT_CODE}"))?;
         context.cortenctl(&["health", "--wait", "2m"])?;
@@ -157,6 +159,18 @@ impl Service<'_> {
         exited?;
         println!("  {}: ended {task}", self.name);
         Ok(true)
+    }
+
+    /// Reads the last backtrace as `docs/operations.md` says.
+    fn has_logged_a_backtrace(&self) -> Result<()> {
+        let line =
+            self.last_logged(linux::backtrace::PREFIX).with_context(|| format!("{}: no backtrace", self.name))?;
+        let (_, addresses) = line.rsplit_once(':').context("no addresses")?;
+        let mut addr2line = Command::new("addr2line");
+        addr2line.arg("-Cfipe").arg(self.context.artifacts.image.symbols().join("corten.debug"));
+        let functions = qemu::kubectl::output(addr2line.args(addresses.split_whitespace()))?;
+        ensure!(functions.contains("inject_fault"), "{line}{functions}");
+        Ok(())
     }
 
     /// A thread meets its fault only when it has work. Those of the store always have some.

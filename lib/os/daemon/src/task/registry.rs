@@ -52,6 +52,7 @@ impl Drop for Entry {
     }
 }
 
+#[inline(never)] // Tests look for it in the backtrace.
 pub(super) fn inject_fault() -> ! {
     panic!("fault injected through {FAULT_FILE}");
 }

@@ -1,0 +1,118 @@
+//! Backtraces of panics in programs without symbols.
+//!
+//! Symbols would make a program a third larger, and without them the standard library prints only `<unknown>` and
+//! addresses that differ in each process. These backtraces have the addresses of the ELF file, which `addr2line` takes.
+#![allow(unsafe_code)]
+
+use std::collections::BTreeMap;
+use std::ffi::{c_int, c_void};
+use std::io::Write as _;
+use std::ops::Range;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+/// The beginning of a line such as `backtrace of corten 0.2.0+1a2b3c4d: 0x1f3a 0x2b07`, innermost call first.
+pub const PREFIX: &str = "backtrace of ";
+
+const MAX_FRAMES: usize = 100;
+/// Least time between two backtraces from one place in the source. A client can repeat a request that panics.
+const INTERVAL: Duration = Duration::from_secs(60);
+
+/// Adds a backtrace to the message of a panic, on standard error. `program` is a name and version, without a colon.
+pub fn log_on_panic(program: &'static str) {
+    let print_message = std::panic::take_hook();
+    let limiter = Mutex::new(RateLimiter::default());
+    std::panic::set_hook(Box::new(move |panic| {
+        // Also keeps the panics of two threads apart.
+        let mut limiter = limiter.lock().unwrap_or_else(PoisonError::into_inner);
+        print_message(panic);
+        if limiter.allows(panic.location().map(ToString::to_string).unwrap_or_default(), Instant::now()) {
+            let calls: Vec<String> = calls().iter().map(|address| format!("{address:#x}")).collect();
+            // `eprintln!` panics if it cannot write, which here would abort the process.
+            let _ = std::io::stderr().write_all(format!("{PREFIX}{program}: {}\n", calls.join(" ")).as_bytes());
+        }
+    }));
+}
+
+/// The time of the last backtrace by source location, of which a program has a fixed number.
+#[derive(Default)]
+struct RateLimiter(BTreeMap<String, Instant>);
+
+impl RateLimiter {
+    fn allows(&mut self, location: String, now: Instant) -> bool {
+        let is_due = self.0.get(&location).is_none_or(|last| now - *last >= INTERVAL);
+        if is_due {
+            self.0.insert(location, now);
+        }
+        is_due
+    }
+}
+
+/// Returns the call instructions on this thread's stack, except those in shared libraries.
+fn calls() -> Vec<usize> {
+    let mut frames = [std::ptr::null_mut(); MAX_FRAMES];
+    // SAFETY: the array has room for that many addresses.
+    let count = unsafe { libc::backtrace(frames.as_mut_ptr(), MAX_FRAMES as c_int) };
+    let program = program_range();
+    // A return address lies after its call, so it may belong to the next line or even the next function.
+    let calls = frames.iter().take(count as usize).map(|frame| frame.addr().wrapping_sub(1));
+    calls.filter(|call| program.contains(call)).map(|call| call - program.start).collect()
+}
+
+/// Returns the memory from address 0 of the program's ELF file to the end of its last segment.
+fn program_range() -> Range<usize> {
+    unsafe extern "C" fn first(object: *mut libc::dl_phdr_info, _: usize, range: *mut c_void) -> c_int {
+        // SAFETY: the C library passes a valid object with that many segments, and the pointer that it was given below.
+        unsafe {
+            let segments = std::slice::from_raw_parts((*object).dlpi_phdr, (*object).dlpi_phnum.into());
+            let size = segments.iter().map(|segment| segment.p_vaddr + segment.p_memsz).max().unwrap_or(0);
+            let base = (*object).dlpi_addr as usize;
+            *range.cast::<Range<usize>>() = base..base + size as usize;
+        }
+        // Stop: the program comes before its libraries (dl_iterate_phdr(3)).
+        1
+    }
+    let mut range: Range<usize> = Range::default();
+    // SAFETY: `range` outlives the call and has the type that `first` writes.
+    unsafe { libc::dl_iterate_phdr(Some(first), (&raw mut range).cast()) };
+    range
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[inline(never)]
+    fn faulty_function() {
+        panic!("a bug");
+    }
+
+    /// Runs itself in another process, with a further filter, because the hook is global.
+    #[test]
+    fn addr2line_names_the_function_that_panicked() {
+        const CHILD: &str = "as the child";
+        if std::env::args().any(|argument| argument == CHILD) {
+            log_on_panic("test 1");
+            return (0..3).for_each(|_| assert!(std::thread::spawn(faulty_function).join().is_err()));
+        }
+        let program = std::env::current_exe().unwrap();
+        let child = Command::new(&program).args(["--nocapture", "addr2line_names", CHILD]).output().unwrap();
+        let log = String::from_utf8(child.stderr).unwrap();
+        let traces: Vec<&str> = log.lines().filter_map(|line| line.strip_prefix("backtrace of test 1: ")).collect();
+        assert_eq!((log.matches("a bug").count(), traces.len()), (3, 1), "{log}");
+        let names = Command::new("addr2line").arg("-Cfe").arg(program).args(traces[0].split(' ')).output().unwrap();
+        let names = String::from_utf8(names.stdout).unwrap();
+        assert!(names.contains("tests::faulty_function"), "{names}");
+    }
+
+    #[test]
+    fn each_location_gets_one_backtrace_a_minute() {
+        let mut limiter = RateLimiter::default();
+        let start = Instant::now();
+        for (location, second, want) in [("a", 0, true), ("b", 1, true), ("a", 59, false), ("a", 60, true)] {
+            assert_eq!(limiter.allows(location.to_owned(), start + Duration::from_secs(second)), want, "{second}");
+        }
+    }
+}
