@@ -5,64 +5,32 @@
 //! Kubernetes API except for machines and administrators, or lose a working configuration: an invalid new one
 //! is refused and leaves the stored one intact.
 //!
-//! Start reading at `boot.rs`. `credentials.rs` and `args.rs` produce the files that other services read, `review/`
-//! checks changes, `apply/` accepts them, `converge/` carries them out, and `server/` has one file per RPC.
+//! Start reading at `boot/mod.rs`. Each folder uses only those below it:
+//!
+//! | folder | contents |
+//! |---|---|
+//! | `boot/` | the order of the start; unlocking, maintenance mode, sources of a first configuration |
+//! | `api/` | the machine API: authorization, and one file per RPC |
+//! | `status/` | health checks and the dashboard |
+//! | `subsystems/` | network, time, services and whatever else follows the configuration |
+//! | `upgrade/`, `images/` | system images and their trial boot; container images |
+//! | `config/` | the stored configuration and its changes: try mode, staging, fallback |
+//! | `identity/`, `disks/` | certificates and joining; partitions, encryption and the ESP |
+//! | `host/`, `machine/` | files, logs and sockets; the state that all share |
 
-mod api_proxy;
-mod apply;
-mod args;
+mod api;
 mod boot;
-mod certificates;
 mod config;
-mod containerd;
-mod converge;
-mod credentials;
-mod devices;
-mod discovery;
 mod disks;
-mod display;
-mod event_sources;
-mod events;
-mod files;
-mod glob;
-mod health;
+mod host;
+mod identity;
 mod images;
-mod init;
-mod inotify;
-mod join;
-mod kernel;
-mod kernel_args;
-mod kubeconfig;
-mod layers;
-mod log_shipping;
-mod logs;
 mod machine;
-mod membership;
-mod meminfo;
-mod network;
-mod power_button;
-mod reports;
-mod retry;
-mod review;
-mod revocations;
-mod runtime_gc;
-mod server;
-mod snapshots;
-mod sources;
-mod sriov;
-mod stages;
-mod summary;
-mod tenure;
+mod status;
+mod subsystems;
 #[cfg(test)]
 mod tests;
-mod time;
-mod tokens;
-mod trial;
-mod udp;
 mod upgrade;
-mod virtual_ip;
-mod watchdog;
-mod web;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -87,12 +55,12 @@ pub fn run(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::Running {
 async fn run_process(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::Outcome {
     let options = Options::try_parse_from(args)?;
     let machine = Arc::new(machine::Machine::new(options.root));
-    tokio::spawn(task::finite("upgrade trial", trial::guard(machine.clone())));
-    power_button::watch(&machine);
-    tokio::spawn(task::lasting("service events", event_sources::services(machine.clone())));
-    tokio::spawn(task::lasting("clock jumps", health::clock::watch(machine.clone())));
+    tokio::spawn(task::finite("upgrade trial", upgrade::trial::guard(machine.clone())));
+    boot::power_button::watch(&machine);
+    tokio::spawn(task::lasting("service events", status::service_events::run(machine.clone())));
+    tokio::spawn(task::lasting("clock jumps", status::health::clock::watch(machine.clone())));
     tokio::select! {
         outcome = boot::run(machine.clone(), shutdown) => outcome,
-        never = display::run(&machine) => match never {},
+        never = status::display::run(&machine) => match never {},
     }
 }

@@ -24,12 +24,13 @@ use tokio_rustls::TlsConnector;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::apply::{Applier, Unjoined};
-use crate::config::Checked;
-use crate::credentials::{self, MACHINE_CA, Node};
+use crate::api::{self, Api, Guard};
+use crate::config::apply::{Applier, Unjoined};
+use crate::config::{self, Checked};
+use crate::host::files;
+use crate::identity::credentials::{self, MACHINE_CA, Node};
 use crate::machine::Machine;
-use crate::server::{self, Api, Guard};
-use crate::{args, config, converge, files};
+use crate::subsystems::services::{self, args};
 
 pub(crate) fn document() -> (String, Ca) {
     let (machine, cluster, etcd) =
@@ -163,7 +164,7 @@ fn arguments_follow_the_configuration() {
     }
     assert!(args("kube-scheduler").ends_with('\n'));
     let worker = Config { role: machine_config::Role::Worker, ..config };
-    let files = crate::args::files(&worker, &node(), true);
+    let files = crate::subsystems::services::args::files(&worker, &node(), true);
     let announcer = files.iter().find(|entry| entry.path.ends_with("args/metal-controller-manager")).unwrap();
     let expected = "--kubeconfig=/etc/kubernetes/announcer.conf\n--node-name=n1\n--announce-only\n";
     assert_eq!(announcer.content, expected, "a worker needs no pools");
@@ -365,15 +366,15 @@ async fn serve() -> Served {
     let (text, ca) = document();
     let checked = Checked::parse("c", &text).unwrap();
     config::store(&machine.paths, &checked).unwrap();
-    let running = converge::start(&machine, checked.config.clone(), node(), None).await.unwrap();
+    let running = services::start(&machine, checked.config.clone(), node(), None).await.unwrap();
     let (desired, running) = (watch::Sender::new(checked.config.clone()), watch::channel(Arc::new(running)).1);
     let applier = Applier::new(machine.clone(), checked, desired, running);
-    let tls = server::tls::configured(applier.clone());
+    let tls = api::tls::configured(applier.clone());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (stop, shutdown) = Shutdown::pair();
     let api = Api::running(machine.clone(), applier);
-    tokio::spawn(server::serve(listener, tls, api, shutdown));
+    tokio::spawn(api::serve(listener, tls, api, shutdown));
     Served { address, dir, machine, ca, _stop: stop }
 }
 
@@ -461,7 +462,7 @@ async fn revocation_ends_open_streams_and_spares_a_machine_of_the_same_name() {
     let mut worker = served.connect(Some(served.client(machine_api::MACHINE))).await;
     let mut stream = reader.revocations(RevocationsRequest {}).await.unwrap().into_inner();
     assert_eq!(stream.message().await.unwrap(), Some(RevocationsResponse::default()));
-    crate::revocations::add(&served.machine, ["someone".to_owned()]).unwrap();
+    crate::identity::revocations::add(&served.machine, ["someone".to_owned()]).unwrap();
     for refused in [stream.message().await.unwrap_err(), reader.memory(MemoryRequest {}).await.unwrap_err()] {
         assert_eq!(refused.message(), "the credentials of \"someone\" are revoked");
     }
@@ -473,19 +474,19 @@ async fn revocation_ends_open_streams_and_spares_a_machine_of_the_same_name() {
 async fn a_control_plane_without_data_waits_for_one_bootstrap() {
     let served = serve().await;
     let mut admin = served.connect(Some(served.client("os:admin"))).await;
-    let running = converge::start(&served.machine, Arc::new(configuration()), node(), None).await.unwrap();
-    assert_eq!(crate::membership::first_target(&served.machine, &running), Target::Worker);
+    let running = services::start(&served.machine, Arc::new(configuration()), node(), None).await.unwrap();
+    assert_eq!(crate::subsystems::membership::first_target(&served.machine, &running), Target::Worker);
     let waits = admin.store_members(StoreRequest {}).await.unwrap_err();
     assert!(waits.message().contains("cortenctl bootstrap -n 10.0.2.15"), "{waits}");
     std::fs::create_dir_all(served.machine.paths.at("/var/lib/store/member")).unwrap();
-    assert_eq!(crate::membership::first_target(&served.machine, &running), Target::ControlPlane);
+    assert_eq!(crate::subsystems::membership::first_target(&served.machine, &running), Target::ControlPlane);
     let refused = admin.bootstrap(BootstrapRequest {}).await.unwrap_err();
     assert_eq!(refused.message(), "this machine is already a member of a cluster");
 }
 
 #[tokio::test]
 async fn a_bootstrap_is_seen_from_its_beginning() {
-    use crate::membership::{admin::glance_at, plan::Refusal};
+    use crate::subsystems::membership::{admin::glance_at, plan::Refusal};
     let served = serve().await;
     let (paths, host, other) = (&served.machine.paths, served.address.to_string(), IpAddr::from([10, 0, 2, 16]));
     assert_eq!(glance_at(paths, &host, other).await, Ok(()));
@@ -562,7 +563,7 @@ fn worker_certificates_carry_own_name_and_addresses() {
         .map(|(identity, _)| (identity.name.to_owned(), csr.clone()))
         .collect();
     let own: IpAddr = "10.0.2.16".parse().unwrap();
-    let granted = server::join::sign(&config, keys(&config), "w1", &[own], &csrs).unwrap();
+    let granted = api::join::sign(&config, keys(&config), "w1", &[own], &csrs).unwrap();
     for (name, user, group, authority) in [
         ("machine", "w1", "os:machine", "corten"),
         ("kubelet", "system:node:w1", "system:nodes", "kubernetes"),
@@ -576,10 +577,10 @@ fn worker_certificates_carry_own_name_and_addresses() {
         assert!(serves, "{name}: {:?} {:?}", info.dns_names, info.ips);
     }
     csrs.remove("pod-network");
-    let older = server::join::sign(&config, keys(&config), "w1", &[own], &csrs).unwrap();
+    let older = api::join::sign(&config, keys(&config), "w1", &[own], &csrs).unwrap();
     assert!(older.len() == csrs.len() && !older.contains_key("pod-network"), "{:?}", older.keys());
     csrs.remove("machine");
-    let refused = server::join::sign(&config, keys(&config), "w1", &[own], &csrs).unwrap_err();
+    let refused = api::join::sign(&config, keys(&config), "w1", &[own], &csrs).unwrap_err();
     assert_eq!(refused.message(), "missing certificate signing request for machine");
 }
 

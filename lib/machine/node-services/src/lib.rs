@@ -187,7 +187,7 @@ pub struct PolicyRule {
 pub enum Args {
     None,
     List(&'static [Arg]),
-    /// Built by a function in `machined/src/args.rs`, for arguments that [`Arg`] cannot express.
+    /// Built by a function in `machined/src/subsystems/services/args.rs`, for arguments that [`Arg`] cannot express.
     Computed,
 }
 

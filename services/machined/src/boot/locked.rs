@@ -8,12 +8,12 @@ use daemon::backoff::Backoff;
 use tokio::sync::Notify;
 
 use super::{Interim, bring_up, machine_id};
+use crate::api::{self, Api};
 use crate::config::{self, Checked, ConfigError};
 use crate::disks;
 use crate::disks::encryption::{self, Fault, Means};
 use crate::machine::{Machine, Phase};
-use crate::network::{Desired, Network};
-use crate::server::{self, Api};
+use crate::subsystems::network::{Desired, Network};
 
 const RETRIES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15));
 
@@ -35,7 +35,7 @@ pub(super) async fn unlock(machine: &Arc<Machine>) -> daemon::Outcome {
     }
     let network = bring_up(machine, Desired::default(), &machine_id(machine)?).await;
     let opened = Arc::new(Notify::new());
-    let tls = server::tls::maintenance(machine)?;
+    let tls = api::tls::maintenance(machine)?;
     machine.phase.send_replace(Phase::Locked("trying the disk's keys".to_owned()));
     let server = Interim::start(tls, Api::locked(machine.clone(), opened.clone())).await?;
     tokio::select! {

@@ -6,11 +6,12 @@ use daemon::{Failure, Shutdown};
 use init_api::Target;
 
 use super::{APPLY_HINT, Interim, print_hint, target};
+use crate::api::{self, Api};
+use crate::boot::sources;
 use crate::config::{Checked, ConfigError};
+use crate::disks;
 use crate::machine::{Machine, Phase};
-use crate::network::{Desired, Network};
-use crate::server::{self, Api};
-use crate::{disks, sources};
+use crate::subsystems::network::{Desired, Network};
 
 const INSTALL_HINT: &str = "install --insecure -n ADDRESS --disk DISK --wipe";
 
@@ -40,7 +41,7 @@ pub(super) async fn run(
     let network = Network::bring_up(machine, Desired::default(), id).await;
     let mut network = network.inspect_err(|error| machine.console_warn(&format!("network: {error}"))).ok();
     target(machine, Target::Maintenance).await;
-    let tls = server::tls::maintenance(machine)?;
+    let tls = api::tls::maintenance(machine)?;
     let uses_disks = !matches!(error, ConfigError::Unused);
     let lacks_disk = found.is_some() || matches!(error, ConfigError::None);
     let late = async { sources::adopt_late(machine, id, found).await.inspect_err(|e| tracing::error!("{e}")) };

@@ -9,7 +9,7 @@ use disk_layout::{Partition, variables};
 use linux::mount::{self, MsFlags};
 
 use super::Error;
-use crate::files;
+use crate::host::files;
 use crate::machine::{Machine, Paths};
 
 /// Vendor GUID of the variables that the specification defines.

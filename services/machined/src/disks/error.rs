@@ -5,7 +5,7 @@ use std::path::Path;
 
 use disk_layout::{MIN_DISK_BYTES, format_size};
 
-use crate::files::FileError;
+use crate::host::files::FileError;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {

@@ -11,7 +11,7 @@ use linux::mount::{self, MsFlags};
 use super::inventory::{Contents, Disk};
 use super::uki::Uki;
 use super::{Error, efi};
-use crate::files;
+use crate::host::files;
 use crate::machine::Paths;
 
 /// A mount point whose file system is unmounted on drop.

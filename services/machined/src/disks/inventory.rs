@@ -12,7 +12,7 @@ use linux::block;
 
 use super::signature::Ends;
 use super::{Error, efi};
-use crate::inotify::Watcher;
+use crate::host::inotify::Watcher;
 use crate::machine::{Paths, in_namespace};
 
 #[derive(Debug, Clone)]

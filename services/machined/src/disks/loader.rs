@@ -11,7 +11,7 @@ use std::path::Path;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
 use super::Error;
-use crate::files;
+use crate::host::files;
 
 const INSTALLED: &str = arch::NATIVE.efi.loader;
 /// The copy on the ESP that the firmware starts for a trial.

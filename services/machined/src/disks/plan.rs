@@ -5,7 +5,7 @@ use machine_config::{DiskSelector, Install};
 
 use super::Error;
 use super::inventory::{Contents, Disk};
-use crate::glob;
+use crate::host::glob;
 
 /// The way to give a disk STATE and DATA.
 #[derive(Debug, PartialEq, Eq)]

@@ -25,7 +25,7 @@ use super::inventory::{self, Contents};
 use super::loader::{self, Loader, TRIAL_LOADER};
 use super::uki::Uki;
 use super::{Error, exclusively};
-use crate::files;
+use crate::host::files;
 use crate::machine::Machine;
 
 const DIRECTORY: &str = "EFI/Linux";

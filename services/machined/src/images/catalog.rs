@@ -10,7 +10,7 @@ use prost::Message as _;
 
 use super::plan::Image;
 use super::platform;
-use crate::files::{self, FileError};
+use crate::host::files::{self, FileError};
 use crate::machine::Machine;
 
 /// Holds an encoded [`ImageCatalogResponse`].

@@ -16,9 +16,9 @@ use tokio::time::sleep;
 
 use super::catalog::{self, Step};
 use super::{ImportError, Origin, SPOOL, exclusively, remove};
-use crate::discovery;
-use crate::events::Kind;
+use crate::identity::discovery;
 use crate::machine::Machine;
+use crate::machine::events::Kind;
 
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 /// Slow in the end, since each attempt may transfer gigabytes.

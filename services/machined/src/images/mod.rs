@@ -31,7 +31,7 @@ use machine_api::v1::ImageImportResponse;
 use tokio::io::AsyncWriteExt as _;
 use tonic::{Code, Status};
 
-use crate::files::FileError;
+use crate::host::files::FileError;
 use crate::machine::Machine;
 use archive::Archive;
 pub(crate) use catalog::load;

@@ -1,10 +1,11 @@
-//! Upgrades and rollbacks up to the reboot, and the report of their outcome. Module `trial` has the boot between.
+//! Upgrades and rollbacks up to the reboot, and the report of their outcome. [`trial`] has the boot between.
 //!
 //! [`source`] fetches an image, [`slots`] stores it, and [`record`] remembers it across boots.
 
 pub(crate) mod drain;
 pub(crate) mod record;
 pub(crate) mod source;
+pub(crate) mod trial;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use crate::disks::slots::{self, Slot};
 use crate::disks::{self, MAX_IMAGE_BYTES};
-use crate::files::FileError;
+use crate::host::files::FileError;
 use crate::machine::{Machine, Trial};
 use record::{Attempt, Image, Outcome, Record};
 use source::Download;

@@ -10,7 +10,7 @@ use release::Release;
 use serde::{Deserialize, Serialize};
 
 use crate::disks::slots::Slot;
-use crate::files::{self, FileError};
+use crate::host::files::{self, FileError};
 use crate::machine::Machine;
 
 const PATH: &str = "/var/lib/corten/upgrade.json";

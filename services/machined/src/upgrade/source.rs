@@ -17,8 +17,8 @@ use tokio::runtime::Handle;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
+use crate::host::web::{self, Chunks, collect};
 use crate::machine::Machine;
-use crate::sources::http::{self, Chunks, collect};
 
 /// The longest silence of a source. All other work on the disks waits meanwhile.
 const STALL: Duration = Duration::from_secs(30);
@@ -75,12 +75,12 @@ impl Read for Download {
 pub(crate) async fn from_url(machine: &Machine, url: &str) -> Result<(String, Download), Failure> {
     let manifest = async {
         let url = format!("{url}{MANIFEST_SUFFIX}").parse()?;
-        let body = http::get(&machine.paths, &url, true).await?;
+        let body = web::get(&machine.paths, &url, true).await?;
         Ok::<_, Failure>(String::from_utf8(collect(body, MAX_MANIFEST_BYTES).await?)?)
     };
     let manifest = timeout(STALL, manifest).await?.map_err(|e| format!("its manifest: {}", daemon::chain(&*e)))?;
     let url = url.parse()?;
-    Ok((manifest, Download::new(timeout(STALL, http::get(&machine.paths, &url, true)).await??)))
+    Ok((manifest, Download::new(timeout(STALL, web::get(&machine.paths, &url, true)).await??)))
 }
 
 /// Has the container runtime pull an image, with the machine's registry settings.

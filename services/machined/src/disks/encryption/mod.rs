@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 
 use super::write::{Writer, make_ext4_from, run};
 use super::{Error, efi, exclusively, inventory};
-use crate::files;
+use crate::host::files;
 use crate::machine::{Machine, Paths};
 
 const TPM_DEVICE: &str = "/dev/tpmrm0";

@@ -24,7 +24,7 @@ use tokio::sync::watch;
 
 use super::write::{self, Writer};
 use super::{Disk, Error, exclusively, inventory};
-use crate::files;
+use crate::host::files;
 use crate::machine::{Machine, Paths};
 use plan::{Observed, Step};
 
@@ -114,12 +114,12 @@ pub(crate) async fn converge(machine: &Arc<Machine>, config: watch::Receiver<Arc
 ///
 /// At boot no pod runs yet, and `device-manager` starts none with a disk that the machine has taken meanwhile.
 async fn allocations(paths: &Paths, running: Option<&Config>) -> Option<Vec<DeviceStatus>> {
-    if crate::devices::is_switched_off(paths) {
+    if crate::host::devices::is_switched_off(paths) {
         return Some(Vec::new());
     }
     // No default class offers disks.
     let may_offer_disks = running.is_some_and(|config| !config.machine.devices.settings.classes.is_empty());
-    crate::devices::status(paths).await.ok().or_else(|| (!may_offer_disks).then(Vec::new))
+    crate::host::devices::status(paths).await.ok().or_else(|| (!may_offer_disks).then(Vec::new))
 }
 
 /// Plans the volumes with what `device-manager` says now, so that no caller can format a disk without asking it.

@@ -1,0 +1,246 @@
+//! Authorization of the machine API. Every call passes the [`Guard`], which applies [`table`].
+
+mod table;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use http_body_util::{BodyExt as _, BodyStream, StreamBody};
+use machine_api::v1::machine_service_server::{MachineServiceServer, SERVICE_NAME};
+use machine_config::Role;
+use pki::CertInfo;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::server::NamedService;
+use tower::Service;
+
+use super::connection::Peer;
+use super::{Api, State, not_locked, require_locked, require_maintenance};
+use crate::identity::tenure;
+use crate::machine::Following;
+use table::{RULES, Rule, Stage, Who};
+
+/// The decoder reserves what a message announces. A request to join has about 5 KiB.
+const MAX_MESSAGE_OF_STRANGER: usize = 32 << 10;
+
+/// The machine API behind its authorization.
+#[derive(Clone)]
+pub(crate) struct Guard {
+    api: Arc<Api>,
+    handlers: MachineServiceServer<Api>,
+}
+
+impl Guard {
+    pub(crate) fn new(api: Api) -> Self {
+        let api = Arc::new(api);
+        let handlers = MachineServiceServer::from_arc(api.clone()).max_decoding_message_size(machine_api::MAX_MESSAGE);
+        Self { api, handlers }
+    }
+
+    async fn serve(mut self, request: http::Request<Body>) -> Result<http::Response<Body>, Status> {
+        let path = request.uri().path();
+        let pass = request.extensions().get::<Peer>().map(|peer| peer.pass.clone());
+        if let Some(pass) = &pass {
+            pass.count_request();
+        }
+        let rule = rule(path).ok_or_else(|| Status::unimplemented(format!("this machine does not serve {path}")))?;
+        let call = Arc::new(Call { api: self.api, rule, peer: request.extensions().get::<Peer>().cloned() });
+        if call.person().is_some() {
+            // The person may have been revoked while this machine was off.
+            let mut following = call.api.machine.following.subscribe();
+            let _ = following.wait_for(|state| *state != Following::CatchingUp).await;
+        }
+        let verdict = call.authorize();
+        call.log(&verdict);
+        verdict?;
+        if let Some(pass) = pass {
+            match call.api.state {
+                // Whoever installs or configures such a machine becomes its owner.
+                State::Maintenance { .. } if rule.is_logged => pass.admit(),
+                State::Locked(_) if rule.is_logged => pass.prolong(),
+                _ => {}
+            }
+            if pass.is_stranger() {
+                self.handlers = self.handlers.max_decoding_message_size(MAX_MESSAGE_OF_STRANGER);
+            }
+        }
+        if let Some(Peer { identity: Some(identity), since, .. }) = &call.peer {
+            call.api.reached(&identity.common_name, *since);
+        }
+        let Ok(response) = self.handlers.call(request.map(|body| call.clone().guard_request(body))).await;
+        // A response that has its status in the headers must not get a body.
+        let is_complete = response.headers().contains_key(Status::GRPC_STATUS);
+        Ok(if is_complete { response } else { response.map(|body| call.guard_response(body)) })
+    }
+}
+
+impl NamedService for Guard {
+    const NAME: &'static str = SERVICE_NAME;
+}
+
+impl Service<http::Request<Body>> for Guard {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        Box::pin(self.clone().serve(request).map(|served| Ok(served.unwrap_or_else(Status::into_http))))
+    }
+}
+
+fn rule(path: &str) -> Option<&'static Rule> {
+    let rpc = path.strip_prefix('/')?.strip_prefix(SERVICE_NAME)?.strip_prefix('/')?;
+    RULES.iter().find(|rule| rule.rpc == rpc)
+}
+
+struct Call {
+    api: Arc<Api>,
+    rule: &'static Rule,
+    peer: Option<Peer>,
+}
+
+impl Call {
+    fn identity(&self) -> Option<&CertInfo> {
+        self.peer.as_ref()?.identity.as_ref()
+    }
+
+    /// Returns the caller's name if revocations apply to the call. A machine may have the same name as a person.
+    fn person(&self) -> Option<&str> {
+        let identity = self.identity().filter(|_| self.rule.who != Who::Anyone)?;
+        is_in(identity, machine_api::ROLES).then_some(identity.common_name.as_str())
+    }
+
+    /// Returns the caller's certificate if the call relies on its being a machine.
+    fn machine(&self) -> Option<&CertInfo> {
+        self.identity().filter(|identity| self.rule.who != Who::Anyone && is_in(identity, &[machine_api::MACHINE]))
+    }
+
+    /// Keeps machines from calling workers, which cannot know whether they are revoked.
+    fn require_informed(&self) -> Result<(), Status> {
+        if self.machine().is_some() && !self.api.member().is_ok_and(|running| running.config.role != Role::Worker) {
+            return Err(Status::permission_denied("only control-plane machines serve other machines"));
+        }
+        Ok(())
+    }
+
+    fn require_unrevoked(&self) -> Result<(), Status> {
+        if self.machine().is_some_and(|machine| tenure::is_revoked(&self.api.machine.tenures.borrow(), machine)) {
+            return Err(Status::unauthenticated("the certificates of this machine are revoked"));
+        }
+        match self.person().filter(|name| self.api.machine.revoked.borrow().contains(*name)) {
+            Some(name) => Err(Status::unauthenticated(format!("the credentials of {name:?} are revoked"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Refuses people who may be revoked, except the administrators, who have to repair the control plane.
+    fn require_caught_up(&self) -> Result<(), Status> {
+        let is_admin = self.identity().is_some_and(|identity| is_in(identity, &[machine_api::ADMIN]));
+        if self.person().is_some() && !is_admin && self.api.machine.following.borrow().is_stale() {
+            return Err(Status::unavailable(
+                "this machine admits only administrators until it has learned the revocations from the control plane",
+            ));
+        }
+        Ok(())
+    }
+
+    fn authorize(&self) -> Result<(), Status> {
+        let stage = match self.api.state {
+            State::Locked(_) => Stage::Locked,
+            State::Maintenance { .. } => Stage::Maintenance,
+            State::Joining(_) => Stage::Joining,
+            State::Running(_) => Stage::Running,
+        };
+        if !self.rule.when.contains(&stage) {
+            let needs_lock = self.rule.when == [Stage::Locked];
+            return Err(if needs_lock { not_locked() } else { self.api.wrong_state() });
+        }
+        match self.rule.who {
+            Who::Anyone => Ok(()),
+            Who::Groups(_) if stage == Stage::Locked => require_locked(&self.api.machine),
+            Who::Groups(_) if stage == Stage::Maintenance => require_maintenance(&self.api.machine),
+            Who::Groups(groups) => {
+                self.require_unrevoked()?;
+                require_group(self.identity(), groups)?;
+                self.require_informed()?;
+                self.require_caught_up()
+            }
+        }
+    }
+
+    /// Logs the calls that the table marks, and the refusals of callers who have a certificate.
+    fn log(&self, verdict: &Result<(), Status>) {
+        let Some(peer) = &self.peer else { return };
+        let (rpc, from) = (self.rule.rpc, peer.address.ip());
+        let caller = || match &peer.identity {
+            Some(identity) => format!("{:?} ({})", identity.common_name, identity.organizations.join(", ")),
+            None => "an anonymous client".to_owned(),
+        };
+        match verdict {
+            Ok(()) if self.rule.is_logged => tracing::info!("{rpc} called by {} from {from}", caller()),
+            Err(_) if peer.identity.is_some() => tracing::info!("{rpc} refused to {} from {from}", caller()),
+            _ => {}
+        }
+    }
+
+    /// Authorizes again at each part of the request and at its end, which the client can delay at will.
+    fn guard_request(self: Arc<Self>, body: Body) -> Body {
+        let mut frames = BodyStream::new(body);
+        Body::new(StreamBody::new(stream::poll_fn(move |context| {
+            let frame = ready!(frames.poll_next_unpin(context));
+            Poll::Ready(self.authorize().map_or_else(|refusal| Some(Err(refusal)), |()| frame))
+        })))
+    }
+
+    /// Ends a response with an error as soon as the caller is revoked.
+    fn guard_response(self: Arc<Self>, body: Body) -> Body {
+        if self.person().is_none() && self.machine().is_none() {
+            return body;
+        }
+        let mut people = self.api.machine.revoked.subscribe();
+        let mut machines = self.api.machine.tenures.subscribe();
+        let call = self.clone();
+        let revoked = async move {
+            while call.require_unrevoked().is_ok() {
+                tokio::select! { _ = people.changed() => {}, _ = machines.changed() => {} }
+            }
+        };
+        let refusal = async move {
+            let mut trailers = http::HeaderMap::new();
+            Some(self.require_unrevoked().err()?.add_header(&mut trailers).map(|()| trailers))
+        };
+        Body::new(StreamBody::new(BodyStream::new(body).take_until(revoked)).with_trailers(refusal))
+    }
+}
+
+/// Returns the certificate of a handler's caller.
+pub(super) fn caller<T>(request: &tonic::Request<T>) -> Result<&CertInfo, Status> {
+    request.extensions().get::<Peer>().and_then(|peer| peer.identity.as_ref()).ok_or_else(anonymous)
+}
+
+pub(super) fn is_admin<T>(request: &tonic::Request<T>) -> bool {
+    caller(request).is_ok_and(|identity| is_in(identity, &[machine_api::ADMIN]))
+}
+
+fn is_in(identity: &CertInfo, groups: &[&str]) -> bool {
+    identity.organizations.iter().any(|group| groups.contains(&group.as_str()))
+}
+
+fn anonymous() -> Status {
+    Status::unauthenticated("a client certificate signed by the machine CA is required")
+}
+
+fn require_group(identity: Option<&CertInfo>, groups: &[&str]) -> Result<(), Status> {
+    let identity = identity.ok_or_else(anonymous)?;
+    if is_in(identity, groups) {
+        return Ok(());
+    }
+    Err(Status::permission_denied(format!("{:?} is not in the group {}", identity.common_name, groups.join(" or "))))
+}

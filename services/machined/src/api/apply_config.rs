@@ -1,0 +1,332 @@
+//! ApplyConfig, EndTrial and GetConfig.
+//!
+//! Whatever must follow an accepted change runs in a task of its own, so that a client that hangs up cannot cancel it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::task;
+use machine_api::v1::{
+    ApplyConfigRequest, ApplyConfigResponse, ApplyMode, EndTrialRequest, GetConfigResponse, Transition,
+};
+use machine_config::{Config, Document, Effect};
+use tokio::sync::{Mutex, mpsc};
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::connection::Peer;
+use super::{Api, State, power};
+use crate::config::apply::plan::{self, Action};
+use crate::config::apply::{self, Applier, Error, Proposal, Unjoined};
+use crate::config::{self, Checked, ConfigError, Running, kernel_args};
+use crate::disks::{self, user_volumes};
+use crate::machine::Machine;
+use crate::machine::events::Kind;
+use crate::status::health;
+use crate::subsystems::{kernel, layers, review};
+
+/// Time to wait for a change to take effect before answering anyway.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for a client to read its answer and hang up before the network changes.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Held from a proposal to its commit, so that it is reviewed against the configuration that it replaces.
+static CHANGING: Mutex<()> = Mutex::const_new(());
+
+pub(super) async fn call(
+    api: &Api,
+    peer: Option<Peer>,
+    request: &ApplyConfigRequest,
+) -> Result<ApplyConfigResponse, Status> {
+    let text =
+        str::from_utf8(&request.config).map_err(|_| Status::invalid_argument("the configuration is not UTF-8"))?;
+    let request = apply::Request {
+        text: Some(text).filter(|text| !text.is_empty() || request.patches.is_empty()),
+        patches: &request.patches,
+        mode: ApplyMode::try_from(request.mode).map_err(|_| Status::invalid_argument("unknown mode"))?,
+        dry_run: request.dry_run,
+        force: request.force,
+        timeout: Some(Duration::from_secs(request.timeout_seconds.into())).filter(|timeout| !timeout.is_zero()),
+    };
+    match &api.state {
+        State::Locked(_) => Err(api.wrong_state()),
+        State::Maintenance { reason: reason @ ConfigError::Unused, .. } => {
+            Err(Status::failed_precondition(reason.to_string()))
+        }
+        State::Maintenance { apply, .. } => first(&api.machine, apply, &request).await,
+        State::Joining(unjoined) => correct(&api.machine, unjoined, &request).await,
+        State::Running(applier) => change(&api.machine, applier, peer, &request).await,
+    }
+}
+
+/// Accepts the configuration that ends maintenance mode.
+async fn first(
+    machine: &Arc<Machine>,
+    apply: &mpsc::Sender<Checked>,
+    request: &apply::Request<'_>,
+) -> Result<ApplyConfigResponse, Status> {
+    let answer = |message: &str, notes: &[String]| ApplyConfigResponse {
+        message: with_notes(message, notes),
+        ..ApplyConfigResponse::default()
+    };
+    if !matches!(request.mode, ApplyMode::Auto | ApplyMode::NoReboot) {
+        return Err(Status::failed_precondition("a first configuration takes effect at once: omit --mode"));
+    }
+    let document = Document::read("config", request.text.unwrap_or_default());
+    let checked = document.and_then(|document| apply::patched(document, request.patches)).map_err(status)?;
+    let mut notes = review::run(machine, &Proposal::new(None, checked.clone()), request.force).await?;
+    if request.dry_run {
+        let args = &checked.config.machine.settings.kernel.args;
+        notes.extend((!args.list.is_empty()).then(|| "machine.kernel.args needs a reboot afterwards".to_owned()));
+        let disk = disks::preview(machine, checked.config.machine.install.clone()).await?;
+        let disk = disk.unwrap_or_else(|| "erase no disk".to_owned());
+        return Ok(answer(&format!("dry run: the configuration is valid; applying it would {disk}"), &notes));
+    }
+    // The channel is full if a concurrent request won the race.
+    let permit =
+        apply.clone().try_reserve_owned().map_err(|_| Status::aborted("another configuration is being applied"))?;
+    config::store_first(machine, &checked).await.map_err(|e| Status::failed_precondition(e.to_string()))?;
+    let machine = machine.clone();
+    let finish = tokio::spawn(task::isolated(async move {
+        // A failure stops nothing: the boot sequence tries again.
+        let note = kernel_args::sync(&machine).await;
+        permit.send(checked);
+        note
+    }));
+    let note = finish.await.map_err(disks::Error::from)?;
+    notes.extend(note.map_or_else(|error| Some(error.to_string()), |note| note.map(str::to_owned)));
+    Ok(answer("configuration stored; applying it now", &notes))
+}
+
+/// Accepts another configuration for a worker that cannot join. Any field may differ, so machined starts over.
+async fn correct(
+    machine: &Arc<Machine>,
+    unjoined: &Unjoined,
+    request: &apply::Request<'_>,
+) -> Result<ApplyConfigResponse, Status> {
+    let _changing = CHANGING.lock().await;
+    let proposal = unjoined.propose(&machine.paths, request).map_err(status)?;
+    let mut notes = review::run(machine, &proposal, request.force).await?;
+    notes.extend(fallback_note(&proposal, request));
+    let message = if request.dry_run {
+        "dry run: the configuration would be stored and applied without a reboot"
+    } else {
+        unjoined.commit(&machine.paths, &proposal, request).map_err(status)?;
+        power::call(machine, init_api::Request::ServiceRestart("machined".to_owned())).await?;
+        "configuration stored; applying it now"
+    };
+    Ok(ApplyConfigResponse {
+        message: with_notes(message, &notes),
+        changes: proposal.changes.iter().map(ToString::to_string).collect(),
+        restarts: vec!["machined".to_owned()],
+        transition: None,
+        claims: claims(&proposal),
+    })
+}
+
+async fn change(
+    machine: &Arc<Machine>,
+    applier: &Arc<Applier>,
+    peer: Option<Peer>,
+    request: &apply::Request<'_>,
+) -> Result<ApplyConfigResponse, Status> {
+    let changing = CHANGING.lock().await;
+    let proposal = applier.propose(request).map_err(status)?;
+    let config = &proposal.new.config;
+    let mut notes = review::run(machine, &proposal, request.force).await?;
+    notes.extend(fallback_note(&proposal, request));
+    let mut response = ApplyConfigResponse {
+        message: message(&proposal, request),
+        claims: claims(&proposal),
+        changes: proposal.changes.iter().map(ToString::to_string).collect(),
+        ..ApplyConfigResponse::default()
+    };
+    if proposal.action.is_live() {
+        let restarts = applier.running().restarts(machine, config).map_err(status)?;
+        response.restarts = restarts.iter().map(ToString::to_string).collect();
+    } else {
+        let fetched = layers::prefetch(machine, &applier.current().config, config, request.dry_run).await;
+        fetched.map_err(|missing| Status::failed_precondition(missing.to_string()))?;
+    }
+    if !request.dry_run {
+        let mut transition = transition(machine, &applier.running(), &proposal, request).await;
+        transition.revision = applier.commit(&proposal, request).map_err(status)?;
+        drop(changing);
+        response.transition = Some(transition);
+        let event = response.changes.iter().fold(response.message.clone(), |text, change| format!("{text}; {change}"));
+        machine.events.record(Kind::Config, &event);
+        notes.extend(take_effect(machine, applier, peer, &proposal).await?);
+    }
+    response.message = with_notes(&response.message, &notes);
+    Ok(response)
+}
+
+fn claims(proposal: &Proposal) -> Vec<String> {
+    let of = |config: &Config| -> Vec<String> {
+        let network = &config.machine.network;
+        network.static_addresses().map(|ip| ip.to_string()).chain(network.hostname.clone()).collect()
+    };
+    let before = proposal.old.as_deref().map(of).unwrap_or_default();
+    of(&proposal.new.config).into_iter().filter(|claim| !before.contains(claim)).collect()
+}
+
+/// Describes a change for the client that follows it, except for its revision.
+async fn transition(
+    machine: &Machine,
+    running: &Running,
+    proposal: &Proposal,
+    request: &apply::Request<'_>,
+) -> Transition {
+    let mode = match proposal.action {
+        Action::Apply => ApplyMode::NoReboot,
+        Action::Try => ApplyMode::Try,
+        Action::Stage => ApplyMode::Staged,
+        Action::Reboot => ApplyMode::Reboot,
+    };
+    let is_automatic_trial = mode == ApplyMode::Try && request.mode == ApplyMode::Auto;
+    let checks = if is_automatic_trial { health::check(machine, running).await } else { Vec::new() };
+    let failed = checks.iter().filter(|check| check.status == health::Status::Failed);
+    let network = &proposal.new.config.machine.network;
+    Transition {
+        mode: mode.into(),
+        revision: 0,
+        timeout_seconds: proposal.timeout(request).unwrap_or_default().as_secs().try_into().unwrap_or(u32::MAX),
+        hostname: network.hostname.as_ref().unwrap_or(&running.node.hostname).clone(),
+        addresses: network.static_addresses().map(|address| address.to_string()).collect(),
+        failed_checks: failed.map(|check| check.name.to_owned()).collect(),
+    }
+}
+
+/// Carries out a committed proposal, and returns a note on each part that has failed.
+async fn take_effect(
+    machine: &Arc<Machine>,
+    applier: &Arc<Applier>,
+    peer: Option<Peer>,
+    proposal: &Proposal,
+) -> Result<Vec<String>, Status> {
+    let addon = tokio::spawn(task::isolated(write_addon(machine.clone(), proposal.action == Action::Reboot)));
+    let mut notes = Vec::new();
+    match proposal.action {
+        Action::Stage | Action::Reboot => {}
+        Action::Apply | Action::Try if plan::fields(&proposal.changes, Effect::Network).is_some() => {
+            let applier = applier.clone();
+            tokio::spawn(task::finite("configuration change", async move {
+                answered(peer).await;
+                applier.publish();
+            }));
+        }
+        Action::Apply | Action::Try => {
+            applier.publish();
+            settled(applier).await?;
+            notes = timeout(SETTLE_TIMEOUT, kernel::converge(machine, &proposal.new.config)).await.unwrap_or_default();
+            let volumes = timeout(SETTLE_TIMEOUT, user_volumes::converge(machine, applier.published())).await;
+            notes.extend(volumes.map_or_else(|_| vec!["volumes are still being set up".to_owned()], |v| v.failures));
+        }
+    }
+    addon.await.map_err(disks::Error::from)??;
+    Ok(notes)
+}
+
+/// Gives the next boot the stored kernel arguments, and only then reboots.
+async fn write_addon(machine: Arc<Machine>, reboot: bool) -> Result<(), Status> {
+    let failed = |error| format!("the configuration was accepted, but its kernel arguments were not written: {error}");
+    kernel_args::sync(&machine).await.map_err(|error| Status::internal(failed(error)))?;
+    if reboot { power::call(&machine, init_api::Request::Reboot).await } else { Ok(()) }
+}
+
+fn fallback_note(proposal: &Proposal, request: &apply::Request<'_>) -> Option<String> {
+    let seconds = proposal.timeout(request).filter(|_| proposal.action != Action::Try)?.as_secs();
+    let start = if proposal.action.is_live() { "" } else { " of its next boot" };
+    Some(format!("the machine goes back unless cortenctl or another machine reaches it within {seconds}s{start}"))
+}
+
+fn with_notes(message: &str, notes: &[String]) -> String {
+    notes.iter().fold(message.to_owned(), |text, note| format!("{text}\n  {note}"))
+}
+
+fn message(proposal: &Proposal, request: &apply::Request<'_>) -> String {
+    let subject = if request.dry_run { "dry run: the configuration would be" } else { "configuration" };
+    let seconds = proposal.timeout(request).unwrap_or_default().as_secs();
+    let result = match proposal.action {
+        Action::Apply if proposal.changes.iter().all(|change| change.effect == Effect::None) => {
+            "stored, with no effect on the running machine".to_owned()
+        }
+        Action::Apply => match plan::fields(&proposal.changes, Effect::None) {
+            Some(fields) => format!("stored and, except for {fields}, applied without a reboot"),
+            None => "stored and applied without a reboot".to_owned(),
+        },
+        Action::Try if request.mode == ApplyMode::Auto => {
+            format!("on trial for {seconds}s, and kept if it is confirmed")
+        }
+        Action::Try => format!("on trial for {seconds}s; keep it with apply-config --confirm"),
+        Action::Stage => "stored for the next boot".to_owned(),
+        Action::Reboot if request.dry_run => "stored, and the machine rebooted".to_owned(),
+        Action::Reboot => "stored; the machine is rebooting".to_owned(),
+    };
+    let note = match plan::fields(&proposal.changes, Effect::Reboot) {
+        Some(fields) => format!("; a reboot is needed to change {fields}"),
+        None if proposal.action.is_live() && plan::fields(&proposal.changes, Effect::Network).is_some() => {
+            "; if the machine's addresses change, the services that use them restart".to_owned()
+        }
+        None => String::new(),
+    };
+    format!("{subject} {result}{note}")
+}
+
+pub(super) async fn end_trial(
+    machine: &Arc<Machine>,
+    applier: &Arc<Applier>,
+    peer: Option<Peer>,
+    request: &EndTrialRequest,
+) -> Result<(), Status> {
+    if !request.confirm {
+        applier.revert().map_err(status)?;
+        let applier = applier.clone();
+        tokio::spawn(task::finite("configuration change", async move {
+            answered(peer).await;
+            applier.undo().await;
+        }));
+        return Ok(());
+    }
+    if !applier.is_settled() || peer.is_some_and(|peer| peer.since < applier.running().since) {
+        // A connection from before the change says nothing about the machine after it.
+        settled(applier).await?;
+        return Err(Status::aborted("the configuration has only just taken effect: confirm it again"));
+    }
+    applier.confirm(request.revision).map_err(status)?;
+    // The confirmed configuration has replaced any that was staged.
+    tokio::spawn(task::isolated(write_addon(machine.clone(), false))).await.map_err(disks::Error::from)?
+}
+
+pub(super) fn get(api: &Api) -> Result<GetConfigResponse, Status> {
+    let current = match &api.state {
+        State::Joining(unjoined) => unjoined.current(),
+        State::Locked(_) | State::Maintenance { .. } | State::Running(_) => Some(api.configured()?.current()),
+    };
+    let stored = config::read_document(&api.machine.paths.stored_config()).map_err(status)?.text().to_owned();
+    let running = current.map_or_else(|| stored.clone(), |current| current.document.text().to_owned());
+    Ok(GetConfigResponse { running, stored })
+}
+
+async fn settled(applier: &Applier) -> Result<(), Status> {
+    timeout(SETTLE_TIMEOUT, applier.settled()).await.map_err(|_| {
+        Status::deadline_exceeded("the configuration was accepted, but has not taken effect yet: see logs machined")
+    })
+}
+
+async fn answered(peer: Option<Peer>) {
+    if let Some(peer) = peer {
+        let _ = timeout(ANSWER_TIMEOUT, peer.disconnected()).await;
+    }
+}
+
+fn status(error: impl Into<Error>) -> Status {
+    let error = error.into();
+    match error {
+        Error::Invalid(_) => Status::invalid_argument(error.to_string()),
+        Error::Refused(_) | Error::OnTrial(_) | Error::NoTrial | Error::Staged => {
+            Status::failed_precondition(error.to_string())
+        }
+        Error::Read(_) | Error::Write(_) | Error::Pki(_) => Status::internal(error.to_string()),
+    }
+}

@@ -1,0 +1,29 @@
+//! Devices: lists the PCI and USB devices, with what pods have of them.
+
+use machine_api::v1::DevicesResponse;
+use machine_config::Devices;
+use tonic::Status;
+
+use crate::host::devices;
+use crate::machine::Machine;
+
+/// Lists the devices. `config` is missing until the machine is a member of a cluster.
+pub(super) async fn call(machine: &Machine, config: Option<&Devices>) -> Result<DevicesResponse, Status> {
+    let reported = match config {
+        None => Err("device-manager starts once the machine is in a cluster".to_owned()),
+        Some(config) if !config.enabled => Err("device-manager is switched off".to_owned()),
+        Some(_) => {
+            devices::status(&machine.paths).await.map_err(|error| format!("device-manager does not answer: {error}"))
+        }
+    };
+    let (devices, unmanaged) = match reported {
+        Ok(devices) => (devices, String::new()),
+        Err(reason) => {
+            let root = devices::host_root(&machine.paths, config);
+            let scanned = tokio::task::spawn_blocking(move || devices::scan(&root)).await;
+            (scanned.map_err(|error| Status::internal(error.to_string()))?, reason)
+        }
+    };
+    let devices = serde_json::to_vec(&devices).map_err(|error| Status::internal(error.to_string()))?;
+    Ok(DevicesResponse { devices, unmanaged })
+}

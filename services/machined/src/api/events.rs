@@ -1,0 +1,45 @@
+//! Events: streams the ring of recent events, and optionally those that follow.
+
+use std::time::Duration;
+
+use daemon::task;
+use jiff::Timestamp;
+use machine_api::v1::{Event, EventsRequest};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use crate::machine::{Machine, events};
+
+pub(super) type Stream = ReceiverStream<Result<Event, Status>>;
+
+pub(super) fn call(machine: &Machine, request: EventsRequest) -> Stream {
+    let mut ring = machine.events.subscribe();
+    let (mut batch, mut position) = ring.borrow_and_update().tail(request.tail.map_or(usize::MAX, |n| n as usize));
+    let (sender, receiver) = mpsc::channel(16);
+    tokio::spawn(task::isolated(async move {
+        loop {
+            let now = (Timestamp::now(), linux::clock::since_boot());
+            for event in batch {
+                if sender.send(Ok(message(event, now))).await.is_err() {
+                    return;
+                }
+            }
+            tokio::select! {
+                Ok(()) = ring.changed(), if request.follow => {}
+                () = sender.closed(), if request.follow => return,
+                else => return,
+            }
+            let Some(next) = ring.borrow_and_update().since(position) else { break };
+            (batch, position) = next;
+        }
+        let _ = sender.send(Err(Status::data_loss("events were overwritten before they were read"))).await;
+    }));
+    ReceiverStream::new(receiver)
+}
+
+/// Dates an event by its age. `now` is the clock and the time since boot.
+fn message(event: events::Event, now: (Timestamp, Duration)) -> Event {
+    let time = now.0 - now.1.saturating_sub(event.since_boot);
+    Event { time: format!("{time:.3}"), kind: format!("{:?}", event.kind).to_lowercase(), message: event.message }
+}

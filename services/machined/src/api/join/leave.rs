@@ -1,0 +1,56 @@
+//! Leave: revokes the certificates of a worker that was reset or is gone, and deletes its Node.
+
+use client::DeleteParams;
+use client::resource::NODES;
+use machine_api::v1::{LeaveRequest, LeaveResponse};
+use node_services::tenure::Tenure;
+use tonic::Status;
+
+use super::{Running, api_client, api_status, holder, nodes, plan};
+use crate::identity::join::lease_name;
+use crate::identity::tenure::{self, Record};
+use crate::machine::Machine;
+
+pub(in crate::api) async fn leave(
+    machine: &Machine,
+    running: &Running,
+    request: &LeaveRequest,
+) -> Result<LeaveResponse, Status> {
+    let api = api_client(machine, running)?;
+    let name = &request.hostname;
+    plan::check_host_name(name)?;
+    let key = (!request.machine_csr.is_empty()).then(|| pki::csr_key_fingerprint(&request.machine_csr)).transpose();
+    let key = key.map_err(|error| Status::invalid_argument(format!("machine_csr: {error}")))?;
+    let node = nodes(&api).await.map_err(api_status)?.into_iter().find(|node| node.name == *name);
+    let holder = tenure::lease(&api, &lease_name(name)).await.map_err(api_status)?.as_ref().and_then(holder);
+    if *name == running.node.hostname || (holder.is_none() && node.as_ref().is_some_and(|node| node.is_control_plane)) {
+        return Err(Status::failed_precondition(format!("{name} is no worker: see cortenctl store remove-member")));
+    }
+    let record = Record::get(&api, name).await.map_err(api_status)?;
+    let is_unknown = node.is_none() && holder.is_none() && record.tenure == Tenure::default();
+    let holds = |key: &str| record.tenure.is_held_by(key) || holder.as_ref().is_some_and(|holder| holder.key == key);
+    // A worker reports its name itself, and must not get another one removed.
+    let owns_name = is_unknown || key.as_deref().is_none_or(holds);
+    let revoke = |tenure: &mut Tenure| {
+        if owns_name {
+            tenure.vacate(pki::now());
+        }
+        tenure.revoke(key.as_deref().unwrap_or_default());
+    };
+    record.change(&api, revoke).await.map_err(api_status)?;
+    if is_unknown && key.is_none() {
+        return Err(Status::not_found(format!(
+            "no worker is named {name}; any certificates for that name are revoked"
+        )));
+    }
+    // The administrator may have deleted it before.
+    let Some(node) = node else { return Ok(LeaveResponse {}) };
+    if !owns_name {
+        return Err(Status::permission_denied(format!("Node {name} does not belong to this machine")));
+    }
+    match api.delete(NODES, None, name, &DeleteParams { uid: Some(node.uid), ..DeleteParams::default() }).await {
+        Err(error) if !error.is_not_found() && !error.is_conflict() => return Err(api_status(error)),
+        _ => tracing::info!(name, "the machine has left the cluster"),
+    }
+    Ok(LeaveResponse {})
+}

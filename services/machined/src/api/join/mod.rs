@@ -1,0 +1,256 @@
+//! Join and Leave. A machine obtains certificates for its own name and addresses, authenticating with a bootstrap token
+//! or, for renewal, its machine certificate. `plan` authorizes the request. Certificate contents derive only from the
+//! name and addresses, using the same templates as on control-plane machines.
+//!
+//! The Lease `kube-system/machine-NAME` records which machine key holds a name. The Node owns the Lease once it
+//! registers, so deleting the Node frees the name. Only an administrator may do that: the Node carries the taints
+//! and the cordon that confine its machine. The machine's certificates hold until [`tenure`] revokes them.
+
+mod leave;
+mod plan;
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use client::resource::{LEASES, NODES};
+use client::{Change, Client, Informer, InformerParams, ListParams, Patch, Resource};
+use daemon::task;
+use jiff::Timestamp;
+use machine_api::v1::{JoinRequest, JoinResponse};
+use machine_config::{Config, ControlPlane, Role};
+use pki::IssueRequest;
+use serde_json::{Value, json};
+use tonic::Status;
+
+use super::connection::Peer;
+use super::{Running, api_client, api_status};
+use crate::host::inotify;
+use crate::identity::credentials::{self, Authorities, node_requests};
+use crate::identity::join::lease_name;
+use crate::identity::tenure::{self, Record};
+use crate::identity::tokens;
+use crate::machine::Machine;
+pub(super) use leave::leave;
+use plan::{Applicant, Certificate, Grant, Holder, InUse, Node, REGISTRATION_TIMEOUT, Token};
+
+const NAMESPACE: &str = "kube-system";
+const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
+const SELF_REVIEWS: Resource =
+    Resource::new("authentication.k8s.io", "v1", "selfsubjectreviews", "SelfSubjectReview", false);
+/// Time to wait for a new cluster's API server. Shorter than the joining machine's RPC timeout.
+const API_SERVER_TIMEOUT: Duration = Duration::from_secs(8);
+
+pub(super) async fn call(
+    machine: &Machine,
+    running: &Running,
+    peer: Option<&Peer>,
+    request: JoinRequest,
+) -> Result<JoinResponse, Status> {
+    let Role::ControlPlane(keys) = &running.config.role else {
+        return Err(Status::failed_precondition(
+            "a worker cannot sign certificates: join through a control-plane machine",
+        ));
+    };
+    let peer = peer.ok_or_else(|| Status::internal("the request has no peer address"))?;
+    let certificate = certificate(peer, &request);
+    if certificate.is_none() && !machine_config::is_token(&request.token) {
+        (if request.token.is_empty() { Token::Missing } else { Token::Rejected }).require()?;
+    }
+    if machine.membership.standing.borrow().obstacle().is_some() {
+        return Err(Status::unavailable("this machine runs no control plane: see cortenctl health"));
+    }
+    if running.config.machine.token.is_some() {
+        let made = machine.paths.at(tokens::INITIAL_TOKEN_MARKER);
+        let made = tokio::time::timeout(API_SERVER_TIMEOUT, inotify::wait_until_exists(&made)).await;
+        made.map_err(|_| Status::unavailable("the API server is not up yet"))?
+            .map_err(|error| Status::internal(format!("{}: {error}", tokens::INITIAL_TOKEN_MARKER)))?;
+    }
+    let api = api_client(machine, running)?;
+    let name = &request.hostname;
+    let token = token(&api, &request.token).await.map_err(|error| {
+        tracing::debug!("checking a bootstrap token: {error}");
+        Status::unavailable("the API server cannot check the token")
+    })?;
+    if certificate.is_none() {
+        token.require()?;
+    }
+    peer.pass.admit();
+    plan::check_host_name(name)?;
+    let lease = tenure::lease(&api, &lease_name(name)).await.map_err(api_status)?;
+    let recorded = Record::get(&api, name).await.map_err(api_status)?;
+    let applicant = applicant(peer, &request, certificate, token)?;
+    let in_use = InUse {
+        nodes: nodes(&api).await.map_err(api_status)?,
+        holder: lease.as_ref().and_then(holder),
+        tenure: recorded.tenure.clone(),
+        ..reserved(running)
+    };
+    let grant = plan::decide(&applicant, &in_use, Timestamp::now()).inspect_err(|rejection| {
+        tracing::warn!(name, peer = %applicant.peer, "join request rejected: {rejection}");
+    })?;
+    let certificates = sign(&running.config, keys, name, &applicant.addresses, &request.csrs)?;
+    if grant != Grant::Renewal {
+        let lease = record(&api, name, &applicant.key, lease).await.map_err(api_status)?;
+        tokio::spawn(task::isolated(bind(api.clone(), name.clone(), lease)));
+    }
+    let cutoff = plan::cutoff(grant, &in_use, Timestamp::now());
+    recorded.change(&api, |tenure| tenure.hand_to(&applicant.key, cutoff)).await.map_err(api_status)?;
+    tracing::info!(name, peer = %applicant.peer, ?grant, "certificates issued");
+    Ok(JoinResponse { certificates })
+}
+
+/// Describes the caller's machine certificate, if that has the name and the key of the request.
+fn certificate(peer: &Peer, request: &JoinRequest) -> Option<Certificate> {
+    let identity = peer.identity.as_ref()?;
+    let key = pki::csr_key_fingerprint(request.csrs.get(credentials::MACHINE)?).ok()?;
+    let fits = identity.common_name == request.hostname
+        && identity.organizations.iter().any(|group| group == machine_api::MACHINE)
+        && pki::fingerprint(&identity.public_key_info) == key;
+    fits.then(|| Certificate { issued_at: identity.issued_at(), names_machine: identity.unit == key })
+}
+
+/// Returns the names, addresses and networks that no joining machine may claim.
+fn reserved(running: &Running) -> InUse {
+    let api_server = credentials::api_server(&running.config, &running.node);
+    let cluster = &running.config.cluster;
+    InUse {
+        control_plane: (api_server.dns_names, api_server.ips),
+        networks: [cluster.service_subnets.as_slice(), &cluster.pod_subnets].concat(),
+        ..InUse::default()
+    }
+}
+
+fn applicant(
+    peer: &Peer,
+    request: &JoinRequest,
+    certificate: Option<Certificate>,
+    token: Token,
+) -> Result<Applicant, Status> {
+    let address = |text: &String| {
+        // Canonicalize, or an IPv4-mapped IPv6 address would bypass the checks.
+        let parsed = text.parse::<IpAddr>().map(|ip| ip.to_canonical());
+        parsed.map_err(|_| Status::invalid_argument(format!("{text:?} is not an IP address")))
+    };
+    let csr = request.csrs.get(credentials::MACHINE).map(String::as_str).unwrap_or_default();
+    let key = pki::csr_key_fingerprint(csr);
+    Ok(Applicant {
+        name: request.hostname.clone(),
+        addresses: request.addresses.iter().map(address).collect::<Result<_, _>>()?,
+        peer: peer.address.ip(),
+        key: key.map_err(|error| Status::invalid_argument(format!("{}: {error}", credentials::MACHINE)))?,
+        certificate,
+        certified_addresses: peer.identity.as_ref().map(|identity| identity.ips.clone()).unwrap_or_default(),
+        token,
+    })
+}
+
+/// Signs a machine's CSRs. The caller must have authorized the name and addresses.
+pub(crate) fn sign(
+    config: &Config,
+    keys: &ControlPlane,
+    name: &str,
+    addresses: &[IpAddr],
+    csrs: &HashMap<String, String>,
+) -> Result<HashMap<String, String>, Status> {
+    let authorities = Authorities::new(config, keys).map_err(|error| Status::internal(error.to_string()))?;
+    let mut requests = node_requests(name, addresses, &[]);
+    // An older worker lacks the services that were added since, and must be able to join until it is upgraded.
+    requests.retain(|(identity, _)| identity.name == credentials::MACHINE || csrs.contains_key(identity.name));
+    // A request that is missing or invalid is reported below.
+    let unit = csrs.get(credentials::MACHINE).and_then(|csr| pki::csr_key_fingerprint(csr).ok()).unwrap_or_default();
+    let signed = requests.into_iter().map(|(identity, wanted)| {
+        let name = identity.name;
+        let wanted = IssueRequest { unit: unit.clone(), ..wanted };
+        let missing = || Status::invalid_argument(format!("missing certificate signing request for {name}"));
+        let signed = authorities.of(identity).sign_csr(csrs.get(name).ok_or_else(missing)?, &wanted);
+        Ok((name.to_owned(), signed.map_err(|error| Status::invalid_argument(format!("{name}: {error}")))?))
+    });
+    signed.collect()
+}
+
+/// Validates a bootstrap token with a SelfSubjectReview.
+async fn token(api: &Client, token: &str) -> Result<Token, client::Error> {
+    if token.is_empty() {
+        return Ok(Token::Missing);
+    }
+    // Other kinds of bearer tokens do not permit joining.
+    if !machine_config::is_token(token) {
+        return Ok(Token::Rejected);
+    }
+    let question = json!({"apiVersion": SELF_REVIEWS.api_version(), "kind": SELF_REVIEWS.kind});
+    match api.with_token(token)?.create(SELF_REVIEWS, None, &question).await {
+        Ok(response) => {
+            let groups = response["status"]["userInfo"]["groups"].as_array();
+            let may_join = groups.is_some_and(|groups| groups.iter().any(|group| group == "system:bootstrappers"));
+            Ok(if may_join { Token::Valid } else { Token::Rejected })
+        }
+        Err(error) if error.status().is_some_and(|status| status.code == 401) => Ok(Token::Rejected),
+        Err(error) => Err(error),
+    }
+}
+
+async fn nodes(api: &Client) -> Result<Vec<Node>, client::Error> {
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let node = |node: &Value| Node {
+        name: text(&node["metadata"]["name"]),
+        uid: text(&node["metadata"]["uid"]),
+        is_control_plane: node["metadata"]["labels"].get(CONTROL_PLANE).is_some(),
+        addresses: node["status"]["addresses"].as_array().into_iter().flatten().map(|a| text(&a["address"])).collect(),
+    };
+    Ok(api.list(NODES, None, &ListParams::default()).await?.items.iter().map(node).collect())
+}
+
+fn holder(lease: &Value) -> Option<Holder> {
+    let since = lease["spec"]["acquireTime"].as_str().and_then(|time| time.parse().ok());
+    Some(Holder {
+        key: lease["spec"]["holderIdentity"].as_str()?.to_owned(),
+        since: since.unwrap_or(Timestamp::UNIX_EPOCH),
+        node: lease["metadata"]["ownerReferences"][0]["uid"].as_str().map(str::to_owned),
+    })
+}
+
+/// Records the name's holder in its Lease. If two machines race for a name, one gets a conflict.
+async fn record(api: &Client, name: &str, key: &str, old: Option<Value>) -> Result<Value, client::Error> {
+    let spec = json!({
+        "holderIdentity": key,
+        "acquireTime": apimachinery::time::now_rfc3339_micro(),
+        "leaseDurationSeconds": REGISTRATION_TIMEOUT.as_secs(),
+    });
+    let metadata = json!({"name": lease_name(name), "namespace": NAMESPACE});
+    match old {
+        None => {
+            let lease =
+                json!({"apiVersion": LEASES.api_version(), "kind": LEASES.kind, "metadata": metadata, "spec": spec});
+            api.create(LEASES, Some(NAMESPACE), &lease).await
+        }
+        Some(old) => {
+            let version = &old["metadata"]["resourceVersion"];
+            let patch = json!({"metadata": {"resourceVersion": version, "ownerReferences": null}, "spec": spec});
+            api.patch(LEASES, Some(NAMESPACE), &lease_name(name), None, &Patch::Merge(patch)).await
+        }
+    }
+}
+
+/// Waits for the Node to register and makes it the owner of the Lease.
+async fn bind(api: Client, name: String, lease: Value) {
+    let this_one = InformerParams { field_selector: format!("metadata.name={name}"), ..InformerParams::default() };
+    let nodes = Informer::start(api.clone(), NODES, this_one);
+    let mut changes = nodes.subscribe();
+    let registered = async {
+        loop {
+            match changes.recv().await? {
+                Change::Applied { new, .. } => return Some(new),
+                Change::Deleted(_) => {}
+            }
+        }
+    };
+    let Ok(Some(node)) = tokio::time::timeout(REGISTRATION_TIMEOUT, registered).await else { return };
+    let owner =
+        json!({"apiVersion": NODES.api_version(), "kind": NODES.kind, "name": name, "uid": node["metadata"]["uid"]});
+    let metadata = json!({"resourceVersion": lease["metadata"]["resourceVersion"], "ownerReferences": [owner]});
+    let patch = Patch::Merge(json!({"metadata": metadata}));
+    if let Err(error) = api.patch(LEASES, Some(NAMESPACE), &lease_name(&name), None, &patch).await {
+        tracing::warn!(name, "failed to make the Node the owner of the machine's Lease: {error}");
+    }
+}

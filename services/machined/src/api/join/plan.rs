@@ -1,0 +1,421 @@
+//! Authorizes join requests. Pure.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use ipnet::IpNet;
+use jiff::Timestamp;
+use node_services::tenure::Tenure;
+use tonic::{Code, Status};
+
+/// Time for which a name stays reserved between issuing certificates and Node registration.
+pub(super) const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The seconds by which a machine's first certificates may seem older than its Lease.
+const SIGNING_SLACK: i64 = 60;
+
+/// A machine that asks for certificates.
+#[derive(Debug, Clone)]
+pub(super) struct Applicant {
+    pub(super) name: String,
+    /// The addresses that the machine claims.
+    pub(super) addresses: Vec<IpAddr>,
+    /// Source address of the request.
+    pub(super) peer: IpAddr,
+    /// Fingerprint of the machine's key, which it has proven to hold.
+    pub(super) key: String,
+    /// The machine certificate that it presented, if that is for this name and key.
+    pub(super) certificate: Option<Certificate>,
+    /// The addresses in that certificate.
+    pub(super) certified_addresses: Vec<IpAddr>,
+    pub(super) token: Token,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Certificate {
+    /// The time of signing, in Unix seconds.
+    pub(super) issued_at: i64,
+    /// False if it is from a version in which deleting the Node was the way to remove a machine.
+    pub(super) names_machine: bool,
+}
+
+/// The result of validating the bootstrap token.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Token {
+    Missing,
+    Valid,
+    /// Unknown, expired or deleted.
+    Rejected,
+}
+
+impl Token {
+    pub(super) fn require(self) -> Result<(), Rejection> {
+        match self {
+            Self::Missing => Err(Rejection::TokenMissing),
+            Self::Rejected => Err(Rejection::TokenRefused),
+            Self::Valid => Ok(()),
+        }
+    }
+}
+
+/// Names and addresses that are already in use.
+#[derive(Debug, Clone, Default)]
+pub(super) struct InUse {
+    /// The SANs of the API server's certificate.
+    pub(super) control_plane: (Vec<String>, Vec<IpAddr>),
+    /// The networks of pods and services.
+    pub(super) networks: Vec<IpNet>,
+    pub(super) nodes: Vec<Node>,
+    /// The latest holder of the requested name.
+    pub(super) holder: Option<Holder>,
+    pub(super) tenure: Tenure,
+}
+
+/// A Node of the cluster.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Node {
+    pub(super) name: String,
+    pub(super) uid: String,
+    /// True if it has the label `node-role.kubernetes.io/control-plane`.
+    pub(super) is_control_plane: bool,
+    /// The values of `status.addresses`, including host names.
+    pub(super) addresses: Vec<String>,
+}
+
+/// The machine that was given certificates for a name.
+#[derive(Debug, Clone)]
+pub(super) struct Holder {
+    pub(super) key: String,
+    pub(super) since: Timestamp,
+    /// The UID of its Node, once registered.
+    pub(super) node: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Rejection {
+    #[error("{0:?} is not a host name (lower-case letters, digits and dashes, at most 63)")]
+    HostName(String),
+    #[error("{0:?} is reserved for the control plane: choose another host name (machine.network.hostname)")]
+    ControlPlaneName(String),
+    #[error("the request's source address {0} is not one of the machine's addresses")]
+    Peer(IpAddr),
+    #[error("{0} is not a valid machine address")]
+    ReservedAddress(IpAddr),
+    #[error("{0} is an address of the control plane")]
+    ControlPlaneAddress(IpAddr),
+    #[error("{0} is inside {1}, the pod or service subnet")]
+    ClusterNetwork(IpAddr, IpNet),
+    #[error("{address} belongs to node {node}; if its machine is gone: kubectl delete node {node}")]
+    AddressInUse { address: String, node: String },
+    #[error("a bootstrap token is required: run `cortenctl token create` and set machine.token")]
+    TokenMissing,
+    #[error("machine.token is unknown, expired or deleted: create a new one with `cortenctl token create`")]
+    TokenRefused,
+    #[error("this machine was removed from the cluster, or another has taken its name: reset it to let it join again")]
+    Revoked,
+    #[error("node {0} already exists with another machine key; if that machine is gone: kubectl delete node {0}")]
+    NodeExists(String),
+    #[error(
+        "the name {0} was recently assigned to another machine; if that machine is gone: \
+         kubectl delete lease -n kube-system {lease}", lease = crate::identity::join::lease_name(.0)
+    )]
+    NameReserved(String),
+}
+
+impl From<Rejection> for Status {
+    fn from(rejection: Rejection) -> Status {
+        let code =
+            if matches!(rejection, Rejection::HostName(_)) { Code::InvalidArgument } else { Code::PermissionDenied };
+        Status::new(code, rejection.to_string())
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Grant {
+    /// The machine already holds the name.
+    Renewal,
+    /// The machine acquires the name.
+    Joining,
+    /// The machine has lost its Lease, with its Node or to a restored snapshot, and has no successor.
+    Return,
+}
+
+/// Decides whether the applicant may have certificates for its name and addresses.
+pub(super) fn decide(applicant: &Applicant, in_use: &InUse, now: Timestamp) -> Result<Grant, Rejection> {
+    let tenure = &in_use.tenure;
+    if tenure.has_revoked(&applicant.key) {
+        return Err(Rejection::Revoked);
+    }
+    let certificate = applicant.certificate.filter(|own| !tenure.revokes(&applicant.key, own.issued_at));
+    let node = in_use.nodes.iter().find(|node| node.name == applicant.name);
+    let holder = in_use.holder.as_ref().filter(|holder| holder.holds(node, now) && !tenure.has_revoked(&holder.key));
+    let is_holder = holder.is_some_and(|holder| holder.key == applicant.key);
+    let latest = certificate.filter(|own| holder.is_none_or(|holder| holder.since.as_second() < own.issued_at));
+    let renews = if is_holder { certificate.is_some() } else { latest.is_some_and(|own| own.names_machine) };
+    // Every later rejection tells something about the cluster.
+    if !renews {
+        applicant.token.require()?;
+    }
+    check_name(&applicant.name, in_use)?;
+    check_addresses(applicant, in_use)?;
+    // Nodes report their own addresses, so their claims must not take away what a machine was already granted.
+    for ip in applicant.addresses.iter().filter(|ip| !(renews && applicant.certified_addresses.contains(ip))) {
+        check_unused(&ip.to_string(), &applicant.name, in_use)?;
+    }
+    if renews {
+        return Ok(if is_holder { Grant::Renewal } else { Grant::Return });
+    }
+    check_unused(&applicant.name, &applicant.name, in_use)?;
+    match (is_holder, node, holder) {
+        // The first response was lost, or the certificates have expired.
+        (true, ..) => Ok(Grant::Renewal),
+        (false, _, None) if latest.is_some() || tenure.is_held_by(&applicant.key) => Ok(Grant::Return),
+        (false, Some(_), _) => Err(Rejection::NodeExists(applicant.name.clone())),
+        (false, None, Some(_)) => Err(Rejection::NameReserved(applicant.name.clone())),
+        (false, None, None) => Ok(Grant::Joining),
+    }
+}
+
+/// Returns the Unix time until which certificates for the name were those of predecessors, as far as that is known.
+pub(super) fn cutoff(grant: Grant, in_use: &InUse, now: Timestamp) -> i64 {
+    match (grant, &in_use.holder) {
+        (Grant::Joining, _) => now.as_second() - 1,
+        (Grant::Renewal, Some(holder)) => holder.since.as_second() - SIGNING_SLACK,
+        _ => 0,
+    }
+}
+
+impl Holder {
+    /// Checks that the claim is still valid. Deleting the Node revokes it, even if the Node is recreated.
+    fn holds(&self, node: Option<&Node>, now: Timestamp) -> bool {
+        match (&self.node, node) {
+            (Some(uid), node) => node.is_some_and(|node| node.uid == *uid),
+            (None, Some(_)) => true,
+            (None, None) => now.duration_since(self.since).unsigned_abs() < REGISTRATION_TIMEOUT,
+        }
+    }
+}
+
+/// Validates a host name. Must be called before the name is used in a path.
+pub(super) fn check_host_name(name: &str) -> Result<(), Rejection> {
+    let is_host_name = (1..=63).contains(&name.len())
+        && !name.starts_with('-')
+        && !name.ends_with('-')
+        && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');
+    if is_host_name { Ok(()) } else { Err(Rejection::HostName(name.to_owned())) }
+}
+
+fn check_name(name: &str, in_use: &InUse) -> Result<(), Rejection> {
+    check_host_name(name)?;
+    let is_control_plane = |node: &Node| node.is_control_plane && node.name == name;
+    if in_use.control_plane.0.iter().any(|other| other == name) || in_use.nodes.iter().any(is_control_plane) {
+        return Err(Rejection::ControlPlaneName(name.to_owned()));
+    }
+    Ok(())
+}
+
+fn check_addresses(applicant: &Applicant, in_use: &InUse) -> Result<(), Rejection> {
+    if !applicant.addresses.contains(&applicant.peer) {
+        return Err(Rejection::Peer(applicant.peer));
+    }
+    for &ip in &applicant.addresses {
+        let is_link_local = match ip {
+            IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),
+            IpAddr::V6(ip) => ip.is_unicast_link_local(),
+        };
+        if ip.is_loopback() || ip.is_unspecified() || ip.is_multicast() || is_link_local {
+            return Err(Rejection::ReservedAddress(ip));
+        }
+        if in_use.control_plane.1.contains(&ip) {
+            return Err(Rejection::ControlPlaneAddress(ip));
+        }
+        if let Some(network) = in_use.networks.iter().find(|network| network.contains(&ip)) {
+            return Err(Rejection::ClusterNetwork(ip, *network));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that no Node other than `own` lists the name or address.
+fn check_unused(address: &str, own: &str, in_use: &InUse) -> Result<(), Rejection> {
+    let has_it = |node: &&Node| node.name != own && node.addresses.iter().any(|one| one == address);
+    match in_use.nodes.iter().find(has_it) {
+        Some(node) => Err(Rejection::AddressInUse { address: address.to_owned(), node: node.name.clone() }),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const EARLIER: Certificate = Certificate { issued_at: 1, names_machine: false };
+
+    fn now() -> Timestamp {
+        "2026-01-02T00:00:00Z".parse().unwrap()
+    }
+
+    fn ip(text: &str) -> IpAddr {
+        text.parse().unwrap()
+    }
+
+    /// A cluster of a control plane and two workers, of which `w1` holds the key `old`.
+    fn in_use() -> InUse {
+        let node = |name: &str, address: &str| Node {
+            name: name.into(),
+            uid: format!("{name}-uid"),
+            is_control_plane: name == "c2",
+            addresses: vec![address.into(), format!("{name}-alias")],
+        };
+        InUse {
+            control_plane: (vec!["c1".into(), "kubernetes".into(), "localhost".into()], vec![ip("10.0.0.1")]),
+            networks: vec!["10.96.0.0/12".parse().unwrap(), "10.244.0.0/16".parse().unwrap()],
+            nodes: vec![node("c2", "10.0.0.2"), node("w1", "10.0.0.11"), node("w2", "10.0.0.12")],
+            holder: Some(Holder { key: "old".into(), since: now(), node: Some("w1-uid".into()) }),
+            tenure: Tenure::default(),
+        }
+    }
+
+    /// An applicant with a valid token and a new key.
+    fn applicant(name: &str) -> Applicant {
+        let own = if name == "w1" { ip("10.0.0.11") } else { ip("10.0.0.13") };
+        Applicant {
+            name: name.into(),
+            addresses: vec![own],
+            peer: own,
+            key: "new".into(),
+            certificate: None,
+            certified_addresses: vec![own],
+            token: Token::Valid,
+        }
+    }
+
+    #[test]
+    fn foreign_names_are_rejected() {
+        let nobody = InUse { holder: None, ..in_use() };
+        assert_eq!(decide(&applicant("w3"), &nobody, now()), Ok(Grant::Joining));
+        for (name, rejection) in [
+            ("", Rejection::HostName(String::new())),
+            ("w_3", Rejection::HostName("w_3".into())),
+            ("kubernetes.default", Rejection::HostName("kubernetes.default".into())),
+            ("c1", Rejection::ControlPlaneName("c1".into())),
+            ("c2", Rejection::ControlPlaneName("c2".into())),
+            ("kubernetes", Rejection::ControlPlaneName("kubernetes".into())),
+            ("localhost", Rejection::ControlPlaneName("localhost".into())),
+            ("w2-alias", Rejection::AddressInUse { address: "w2-alias".into(), node: "w2".into() }),
+        ] {
+            assert_eq!(decide(&applicant(name), &nobody, now()), Err(rejection), "{name}");
+            // Rejected even with a certificate for that name.
+            let certified = Applicant { certificate: Some(EARLIER), key: "old".into(), ..applicant(name) };
+            assert!(decide(&certified, &in_use(), now()).is_err(), "{name}");
+        }
+    }
+
+    #[test]
+    fn foreign_addresses_are_rejected() {
+        let network = |text: &str| text.parse().unwrap();
+        for (address, rejection) in [
+            ("127.0.0.1", Rejection::ReservedAddress(ip("127.0.0.1"))),
+            ("::1", Rejection::ReservedAddress(ip("::1"))),
+            ("0.0.0.0", Rejection::ReservedAddress(ip("0.0.0.0"))),
+            ("169.254.1.1", Rejection::ReservedAddress(ip("169.254.1.1"))),
+            ("224.0.0.1", Rejection::ReservedAddress(ip("224.0.0.1"))),
+            ("10.0.0.1", Rejection::ControlPlaneAddress(ip("10.0.0.1"))),
+            ("10.96.0.1", Rejection::ClusterNetwork(ip("10.96.0.1"), network("10.96.0.0/12"))),
+            ("10.244.1.7", Rejection::ClusterNetwork(ip("10.244.1.7"), network("10.244.0.0/16"))),
+            ("10.0.0.2", Rejection::AddressInUse { address: "10.0.0.2".into(), node: "c2".into() }),
+            ("10.0.0.12", Rejection::AddressInUse { address: "10.0.0.12".into(), node: "w2".into() }),
+        ] {
+            let mut greedy = applicant("w3");
+            greedy.addresses.push(ip(address));
+            assert_eq!(decide(&greedy, &in_use(), now()), Err(rejection), "{address}");
+        }
+        let elsewhere = Applicant { peer: ip("10.0.0.14"), ..applicant("w3") };
+        assert_eq!(decide(&elsewhere, &in_use(), now()), Err(Rejection::Peer(ip("10.0.0.14"))));
+    }
+
+    #[test]
+    fn another_nodes_claims_do_not_block_a_renewal() {
+        let mut in_use = in_use();
+        in_use.nodes[2].addresses.extend(["w1".to_owned(), "10.0.0.11".to_owned()]);
+        let mut holder = Applicant { key: "old".into(), certificate: Some(EARLIER), ..applicant("w1") };
+        assert_eq!(decide(&holder, &in_use, now()), Ok(Grant::Renewal));
+        holder.addresses.push(ip("10.0.0.12"));
+        let taken = Rejection::AddressInUse { address: "10.0.0.12".into(), node: "w2".into() };
+        assert_eq!(decide(&holder, &in_use, now()), Err(taken));
+    }
+
+    #[test]
+    fn name_is_reserved_for_its_holder() {
+        let in_use = in_use();
+        let ask = |key: &str, has_certificate: bool, token, in_use: &InUse| {
+            decide(
+                &Applicant {
+                    key: key.into(),
+                    certificate: has_certificate.then_some(EARLIER),
+                    token,
+                    ..applicant("w1")
+                },
+                in_use,
+                now(),
+            )
+        };
+        let exists = Err(Rejection::NodeExists("w1".into()));
+        for (key, has_certificate, token, response) in [
+            // With both key and certificate, no token is needed.
+            ("old", true, Token::Missing, Ok(Grant::Renewal)),
+            ("old", true, Token::Rejected, Ok(Grant::Renewal)),
+            // Key and token suffice after the certificate has expired.
+            ("old", false, Token::Valid, Ok(Grant::Renewal)),
+            ("old", false, Token::Rejected, Err(Rejection::TokenRefused)),
+            ("old", false, Token::Missing, Err(Rejection::TokenMissing)),
+            // The certificate of a previous machine with this name does not count.
+            ("new", true, Token::Missing, Err(Rejection::TokenMissing)),
+            ("new", true, Token::Valid, exists.clone()),
+            ("new", false, Token::Valid, exists.clone()),
+        ] {
+            assert_eq!(ask(key, has_certificate, token, &in_use), response, "{key} {has_certificate} {token:?}");
+        }
+        // The administrator has deleted the Node: the name is free, and the old machine has no claim to it.
+        let mut deleted = in_use.clone();
+        deleted.nodes.retain(|node| node.name != "w1");
+        assert_eq!(ask("new", false, Token::Valid, &deleted), Ok(Grant::Joining));
+        assert_eq!(ask("old", true, Token::Rejected, &deleted), Err(Rejection::TokenRefused));
+        // Recreating the Node restores the claim of a machine from an earlier version only with a token.
+        let mut made_again = in_use;
+        made_again.nodes[1].uid = "another".into();
+        assert_eq!(ask("old", true, Token::Rejected, &made_again), Err(Rejection::TokenRefused));
+        assert_eq!(ask("old", true, Token::Valid, &made_again), Ok(Grant::Return));
+    }
+
+    #[test]
+    fn a_machine_returns_unless_it_is_revoked() {
+        let ask = |key: &str, later: i64, in_use: &InUse| {
+            let certificate = Some(Certificate { issued_at: now().as_second() + later, names_machine: true });
+            decide(&Applicant { key: key.into(), certificate, token: Token::Missing, ..applicant("w1") }, in_use, now())
+        };
+        let mut in_use = in_use();
+        in_use.tenure.hand_to("old", now().as_second());
+        assert_eq!(ask("later", 9, &in_use), Ok(Grant::Return), "unknown to a restored snapshot");
+        in_use.holder = None;
+        assert_eq!(ask("old", 0, &in_use), Ok(Grant::Return), "its Node was deleted");
+        assert_eq!(ask("earlier", -9, &in_use), Err(Rejection::TokenMissing));
+        in_use.tenure.vacate(0);
+        assert_eq!(ask("old", 9, &in_use), Err(Rejection::Revoked));
+    }
+
+    #[test]
+    fn a_name_is_kept_until_its_machine_registers() {
+        let since = |ago: i64| InUse {
+            holder: Some(Holder {
+                key: "first".into(),
+                since: now() - jiff::SignedDuration::from_secs(ago),
+                node: None,
+            }),
+            ..in_use()
+        };
+        assert_eq!(decide(&applicant("w3"), &since(60), now()), Err(Rejection::NameReserved("w3".into())));
+        assert_eq!(decide(&applicant("w3"), &since(3601), now()), Ok(Grant::Joining));
+        let again = Applicant { key: "first".into(), ..applicant("w3") };
+        assert_eq!(decide(&again, &since(60), now()), Ok(Grant::Renewal), "its first answer was lost");
+    }
+}

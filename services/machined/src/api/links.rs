@@ -1,0 +1,39 @@
+//! Links: lists the network links with their cards and addresses.
+
+use machine_api::v1::{Link, LinksResponse};
+use tonic::Status;
+
+use crate::machine::{Machine, Paths};
+use crate::subsystems::network::snapshot::{self, Snapshot};
+
+pub(super) async fn call(machine: &Machine) -> Result<LinksResponse, Status> {
+    let read = async { Snapshot::read(&netlink::Handle::new()?, &machine.paths).await };
+    let snapshot = read.await.map_err(|error| Status::internal(error.to_string()))?;
+    let is_of_pod =
+        |link: &netlink::Link| link.kind.as_deref() == Some("veth") && !snapshot.cards.contains_key(&link.index);
+    let links = snapshot.links.iter().filter(|link| !is_of_pod(link));
+    Ok(LinksResponse { links: links.map(|link| describe(link, &snapshot, &machine.paths)).collect() })
+}
+
+fn describe(link: &netlink::Link, snapshot: &Snapshot, paths: &Paths) -> Link {
+    let card = snapshot.cards.get(&link.index);
+    let kind = match (card, &link.kind) {
+        (Some(_), _) => "ethernet",
+        (None, Some(kind)) => kind,
+        (None, None) if link.loopback => "loopback",
+        (None, None) => "other",
+    };
+    let master = link.master.and_then(|index| snapshot.link(index));
+    Link {
+        name: link.name.clone(),
+        kind: kind.to_owned(),
+        state: snapshot::state(link).to_owned(),
+        hardware_address: card.map_or_else(|| snapshot::mac_text(&link.address), |card| card.hardware_address.clone()),
+        driver: card.map(|card| card.driver.clone()).unwrap_or_default(),
+        bus_path: card.map(|card| card.bus_path.clone()).unwrap_or_default(),
+        speed_mbps: snapshot::speed(link, paths),
+        mtu: link.mtu,
+        master: master.map(|master| master.name.clone()).unwrap_or_default(),
+        addresses: snapshot.global_addresses(link.index).map(|address| address.to_string()).collect(),
+    }
+}

@@ -1,0 +1,23 @@
+//! Machines: lists the cluster's machines from its Nodes and the store's members.
+
+use std::time::Duration;
+
+use client::{ListParams, resource};
+use machine_api::v1::MachinesResponse;
+use tonic::Status;
+
+use super::{Running, api_client, api_status};
+use crate::machine::Machine;
+use crate::subsystems::membership::{peers, roster};
+
+/// Kept short, because a user is waiting at a terminal.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) async fn call(machine: &Machine, running: &Running) -> Result<MachinesResponse, Status> {
+    let client = api_client(machine, running)?;
+    let every = ListParams::default();
+    let nodes = tokio::time::timeout(TIMEOUT, client.list(resource::NODES, None, &every)).await;
+    let nodes = nodes.map_err(|_| Status::unavailable("timed out waiting for the API server"))?.map_err(api_status)?;
+    let members = peers::known(&machine.paths, running.node.ip).await;
+    Ok(MachinesResponse { machines: roster::machines(&nodes.items, &members, &running.node.hostname) })
+}

@@ -1,0 +1,564 @@
+//! The machine API server. This file dispatches RPCs to one module each, after `access` has authorized them.
+
+mod access;
+mod apply_config;
+mod boot_report;
+mod config_status;
+mod connection;
+mod devices;
+mod disks;
+mod events;
+mod health;
+mod images;
+pub(crate) mod join;
+mod kubeconfig;
+mod links;
+mod logs;
+mod machines;
+mod mounts;
+mod netstat;
+mod packet_capture;
+mod people;
+mod power;
+mod processes;
+mod quorum;
+mod restore;
+mod services;
+mod store;
+mod time;
+pub(crate) mod tls;
+mod tokens;
+mod unlock;
+mod upgrade;
+mod version;
+
+use std::sync::Arc;
+
+use daemon::{Shutdown, task};
+use machine_api::v1::machine_service_server::MachineService;
+use machine_api::v1::*;
+use machine_config::Role;
+use tokio::net::TcpListener;
+use tokio::sync::{Notify, mpsc};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Server;
+use tonic::transport::server::Connected as _;
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::config::apply::{Applier, Unjoined};
+use crate::config::{Checked, ConfigError, Running};
+use crate::machine::{Machine, Phase};
+use crate::status::summary::{self, Log};
+use crate::subsystems::membership;
+pub(crate) use access::Guard;
+use connection::{Connection, Peer};
+
+pub(crate) struct Api {
+    machine: Arc<Machine>,
+    state: State,
+}
+
+enum State {
+    /// Waiting for a key of the encrypted disk. The passphrase is announced here.
+    Locked(Arc<Notify>),
+    /// Waiting for a configuration, which needs no authentication.
+    Maintenance {
+        reason: ConfigError,
+        apply: mpsc::Sender<Checked>,
+    },
+    /// A configured worker that has no certificates yet.
+    Joining(Box<Unjoined>),
+    Running(Arc<Applier>),
+}
+
+impl Api {
+    /// Creates the API for maintenance mode, and a receiver for the applied configuration.
+    pub(crate) fn maintenance(machine: Arc<Machine>, reason: ConfigError) -> (Self, mpsc::Receiver<Checked>) {
+        let (apply, applied) = mpsc::channel(1);
+        (Self { machine, state: State::Maintenance { reason, apply } }, applied)
+    }
+
+    pub(crate) fn locked(machine: Arc<Machine>, opened: Arc<Notify>) -> Self {
+        Self { machine, state: State::Locked(opened) }
+    }
+
+    pub(crate) fn joining(machine: Arc<Machine>, unjoined: Unjoined) -> Self {
+        Self { machine, state: State::Joining(Box::new(unjoined)) }
+    }
+
+    pub(crate) fn running(machine: Arc<Machine>, applier: Arc<Applier>) -> Self {
+        Self { machine, state: State::Running(applier) }
+    }
+
+    /// Requires that the machine is a member of a cluster.
+    fn configured(&self) -> Result<&Arc<Applier>, Status> {
+        match &self.state {
+            State::Running(applier) => Ok(applier),
+            State::Locked(_) | State::Joining(_) | State::Maintenance { .. } => Err(self.wrong_state()),
+        }
+    }
+
+    /// Returns what the machine runs as a member of its cluster.
+    fn member(&self) -> Result<Arc<Running>, Status> {
+        Ok(self.configured()?.running())
+    }
+
+    /// Notes a call by a person or another machine, on a connection that was opened at `since`.
+    fn reached(&self, caller: &str, since: std::time::Instant) {
+        match &self.state {
+            State::Running(applier) if caller != applier.running().node.hostname => applier.reached(since),
+            State::Joining(unjoined) => unjoined.reached(&self.machine),
+            State::Locked(_) | State::Maintenance { .. } | State::Running(_) => {}
+        }
+    }
+
+    /// Explains why a call is not served in the present state.
+    fn wrong_state(&self) -> Status {
+        Status::failed_precondition(match &self.state {
+            State::Running(_) => "only a machine in maintenance mode accepts this call".to_owned(),
+            State::Locked(_) => {
+                format!("the machine is locked ({}): see cortenctl unlock", self.machine.phase.borrow().reason())
+            }
+            State::Joining(_) => {
+                format!("the machine has not joined its cluster ({})", self.machine.phase.borrow().reason())
+            }
+            State::Maintenance { reason, .. } => format!(
+                "the machine is in maintenance mode ({reason}): it only accepts apply-config, dashboard, describe device, disks, get devices, install, links and version, with --insecure"
+            ),
+        })
+    }
+}
+
+/// Fails once maintenance mode has ended. A client can keep its unauthenticated connection open beyond that.
+fn require_maintenance(machine: &Machine) -> Result<(), Status> {
+    match *machine.phase.borrow() {
+        Phase::Maintenance(_) => Ok(()),
+        _ => Err(Status::failed_precondition("the machine is not in maintenance mode")),
+    }
+}
+
+/// Like [`require_maintenance`], for the calls that a locked machine serves without authentication.
+fn require_locked(machine: &Machine) -> Result<(), Status> {
+    match *machine.phase.borrow() {
+        Phase::Locked(_) => Ok(()),
+        _ => Err(not_locked()),
+    }
+}
+
+fn not_locked() -> Status {
+    Status::failed_precondition("the machine is not locked")
+}
+
+pub(crate) async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>, api: Api, shutdown: Shutdown) {
+    connection::keep_alive(&listener);
+    let (sender, receiver) = mpsc::channel(16);
+    let applier = api.configured().ok().cloned();
+    let accepting = daemon::accept::tls(listener, tls, shutdown.clone(), move |stream, peer| {
+        let sender = sender.clone();
+        let distrusted = applier.as_ref().map(|applier| tls::end_when_distrusted(applier, &stream));
+        async move {
+            let connection = Connection::new(stream, peer);
+            let closed = connection.connect_info().disconnected();
+            let _ = sender.send(Ok::<_, std::io::Error>(connection)).await;
+            drop(sender);
+            if let Some(distrusted) = distrusted {
+                tokio::select! { () = closed => {}, () = distrusted => {} }
+            }
+        }
+    });
+    let serving = Server::builder()
+        .add_service(Guard::new(api))
+        .serve_with_incoming_shutdown(ReceiverStream::new(receiver), shutdown.wait());
+    let (result, ()) = tokio::join!(serving, accepting);
+    if let Err(error) = result {
+        tracing::error!("machine API: {error}");
+    }
+}
+
+type DataStream = ReceiverStream<Result<Data, Status>>;
+
+/// Runs a change to its end even if the client hangs up, which cancels an ordinary call wherever it waits.
+async fn uninterrupted<T: Send + 'static>(
+    change: impl Future<Output = Result<T, Status>> + Send + 'static,
+) -> Result<Response<T>, Status> {
+    tokio::spawn(task::isolated(change)).await.map_err(|error| Status::internal(error.to_string()))?.map(Response::new)
+}
+
+#[tonic::async_trait]
+impl MachineService for Api {
+    type LogsStream = DataStream;
+    type DmesgStream = DataStream;
+    type EventsStream = events::Stream;
+    type PacketCaptureStream = packet_capture::Stream;
+    type RevocationsStream = people::Stream;
+    type ImageCatalogStream = images::Catalogs;
+    type ImageExportStream = DataStream;
+    type InstallStream = disks::Progress;
+    type StoreSnapshotStream = store::SnapshotStream;
+    type StoreFetchStream = store::SnapshotStream;
+
+    async fn version(&self, _: Request<VersionRequest>) -> Result<Response<VersionResponse>, Status> {
+        Ok(Response::new(version::call(self)))
+    }
+
+    async fn summary(&self, _: Request<SummaryRequest>) -> Result<Response<SummaryResponse>, Status> {
+        let log = if matches!(self.state, State::Locked(_) | State::Maintenance { .. }) {
+            Log::Nothing
+        } else {
+            Log::Everything
+        };
+        summary::collect(&self.machine, log).await.map(Response::new).map_err(init_status)
+    }
+
+    async fn health(&self, _: Request<HealthRequest>) -> Result<Response<HealthResponse>, Status> {
+        Ok(Response::new(health::call(self).await))
+    }
+
+    async fn service_list(&self, _: Request<ServiceListRequest>) -> Result<Response<ServiceListResponse>, Status> {
+        services::list(&self.machine).await.map(Response::new)
+    }
+
+    async fn service_start(&self, request: Request<ServiceRequest>) -> Result<Response<ServiceResponse>, Status> {
+        services::change(&self.machine, init_api::Request::ServiceStart(request.into_inner().name)).await
+    }
+
+    async fn service_stop(&self, request: Request<ServiceRequest>) -> Result<Response<ServiceResponse>, Status> {
+        services::change(&self.machine, init_api::Request::ServiceStop(request.into_inner().name)).await
+    }
+
+    async fn service_restart(&self, request: Request<ServiceRequest>) -> Result<Response<ServiceResponse>, Status> {
+        services::change(&self.machine, init_api::Request::ServiceRestart(request.into_inner().name)).await
+    }
+
+    async fn logs(&self, request: Request<LogsRequest>) -> Result<Response<DataStream>, Status> {
+        logs::service(&self.machine, access::is_admin(&request), request.into_inner()).map(Response::new)
+    }
+
+    async fn dmesg(&self, request: Request<DmesgRequest>) -> Result<Response<DataStream>, Status> {
+        Ok(Response::new(logs::kernel(access::is_admin(&request), request.get_ref())))
+    }
+
+    async fn reboot(&self, _: Request<RebootRequest>) -> Result<Response<RebootResponse>, Status> {
+        power::call(&self.machine, init_api::Request::Reboot).await.map(|()| Response::new(RebootResponse {}))
+    }
+
+    async fn shutdown(&self, _: Request<ShutdownRequest>) -> Result<Response<ShutdownResponse>, Status> {
+        power::call(&self.machine, init_api::Request::Shutdown).await.map(|()| Response::new(ShutdownResponse {}))
+    }
+
+    async fn reset(&self, request: Request<ResetRequest>) -> Result<Response<ResetResponse>, Status> {
+        power::reset(self, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn kubeconfig(&self, request: Request<KubeconfigRequest>) -> Result<Response<KubeconfigResponse>, Status> {
+        kubeconfig::call(&*self.member()?, request.get_ref()).map(Response::new)
+    }
+
+    async fn credentials_create(
+        &self,
+        request: Request<CredentialsCreateRequest>,
+    ) -> Result<Response<CredentialsResponse>, Status> {
+        people::create(&self.machine, &*self.member()?, request.get_ref()).map(Response::new)
+    }
+
+    async fn credentials_renew(
+        &self,
+        request: Request<CredentialsRenewRequest>,
+    ) -> Result<Response<CredentialsResponse>, Status> {
+        people::renew(&self.machine, &*self.member()?, access::caller(&request)?, &request.get_ref().csr)
+            .map(Response::new)
+    }
+
+    async fn credentials_revoke(
+        &self,
+        request: Request<CredentialsRevokeRequest>,
+    ) -> Result<Response<CredentialsRevokeResponse>, Status> {
+        people::revoke(self, access::caller(&request)?, &request.get_ref().user).map(Response::new)
+    }
+
+    async fn revocations(&self, _: Request<RevocationsRequest>) -> Result<Response<people::Stream>, Status> {
+        Ok(Response::new(people::revoked(&self.machine)))
+    }
+
+    async fn image_import(
+        &self,
+        request: Request<Streaming<ImageImportRequest>>,
+    ) -> Result<Response<ImageImportResponse>, Status> {
+        images::import(&self.machine, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn image_catalog(&self, _: Request<ImageCatalogRequest>) -> Result<Response<images::Catalogs>, Status> {
+        Ok(Response::new(images::catalog(&self.machine)))
+    }
+
+    async fn image_export(&self, request: Request<ImageExportRequest>) -> Result<Response<DataStream>, Status> {
+        crate::images::export(&self.machine, &request.get_ref().digest).map(Response::new)
+    }
+
+    async fn image_list(&self, _: Request<ImageListRequest>) -> Result<Response<ImageListResponse>, Status> {
+        images::list(&self.machine).await.map(Response::new)
+    }
+
+    async fn image_pull(&self, request: Request<ImageRequest>) -> Result<Response<Image>, Status> {
+        images::pull(&self.machine, &request.get_ref().reference).await.map(Response::new)
+    }
+
+    async fn image_remove(&self, request: Request<ImageRequest>) -> Result<Response<Image>, Status> {
+        images::remove(&self.machine, &request.get_ref().reference).await.map(Response::new)
+    }
+
+    async fn mounts(&self, request: Request<MountsRequest>) -> Result<Response<MountsResponse>, Status> {
+        mounts::call(request.get_ref().all).await.map(Response::new)
+    }
+
+    async fn layers(&self, _: Request<LayersRequest>) -> Result<Response<LayersResponse>, Status> {
+        Ok(Response::new(LayersResponse {
+            layers: crate::subsystems::layers::list(&self.machine, &self.member()?.config),
+        }))
+    }
+
+    async fn memory(&self, _: Request<MemoryRequest>) -> Result<Response<MemoryResponse>, Status> {
+        crate::host::meminfo::read().map(Response::new).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    async fn netstat(&self, request: Request<NetstatRequest>) -> Result<Response<NetstatResponse>, Status> {
+        netstat::call(request.get_ref().listening).await.map(Response::new)
+    }
+
+    async fn events(&self, request: Request<EventsRequest>) -> Result<Response<events::Stream>, Status> {
+        Ok(Response::new(events::call(&self.machine, request.into_inner())))
+    }
+
+    async fn packet_capture(
+        &self,
+        request: Request<PacketCaptureRequest>,
+    ) -> Result<Response<packet_capture::Stream>, Status> {
+        let peer = request.extensions().get::<Peer>().ok_or_else(|| Status::internal("the caller has no address"))?;
+        packet_capture::call(peer.address, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn apply_config(
+        &self,
+        request: Request<ApplyConfigRequest>,
+    ) -> Result<Response<ApplyConfigResponse>, Status> {
+        apply_config::call(self, request.extensions().get().cloned(), request.get_ref()).await.map(Response::new)
+    }
+
+    async fn end_trial(&self, request: Request<EndTrialRequest>) -> Result<Response<EndTrialResponse>, Status> {
+        apply_config::end_trial(
+            &self.machine,
+            self.configured()?,
+            request.extensions().get().cloned(),
+            request.get_ref(),
+        )
+        .await
+        .map(|()| Response::new(EndTrialResponse {}))
+    }
+
+    async fn config_status(&self, _: Request<ConfigStatusRequest>) -> Result<Response<ConfigStatusResponse>, Status> {
+        Ok(Response::new(config_status::call(&self.machine, self.configured()?)))
+    }
+
+    async fn get_config(&self, _: Request<GetConfigRequest>) -> Result<Response<GetConfigResponse>, Status> {
+        apply_config::get(self).map(Response::new)
+    }
+
+    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
+        let peer = request.extensions().get::<Peer>().cloned();
+        join::call(&self.machine, &*self.member()?, peer.as_ref(), request.into_inner()).await.map(Response::new)
+    }
+
+    async fn leave(&self, request: Request<LeaveRequest>) -> Result<Response<LeaveResponse>, Status> {
+        join::leave(&self.machine, &*self.member()?, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn token_create(
+        &self,
+        request: Request<TokenCreateRequest>,
+    ) -> Result<Response<TokenCreateResponse>, Status> {
+        tokens::create(&self.machine, &*self.member()?, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn token_list(&self, _: Request<TokenListRequest>) -> Result<Response<TokenListResponse>, Status> {
+        tokens::list(&self.machine, &*self.member()?).await.map(Response::new)
+    }
+
+    async fn token_delete(
+        &self,
+        request: Request<TokenDeleteRequest>,
+    ) -> Result<Response<TokenDeleteResponse>, Status> {
+        tokens::delete(&self.machine, &*self.member()?, &request.get_ref().id).await.map(Response::new)
+    }
+
+    async fn machines(&self, _: Request<MachinesRequest>) -> Result<Response<MachinesResponse>, Status> {
+        machines::call(&self.machine, &*self.member()?).await.map(Response::new)
+    }
+
+    async fn disks(&self, _: Request<DisksRequest>) -> Result<Response<DisksResponse>, Status> {
+        disks::list(&self.machine).await.map(Response::new)
+    }
+
+    async fn install_target(
+        &self,
+        request: Request<InstallOptions>,
+    ) -> Result<Response<InstallTargetResponse>, Status> {
+        let disk = disks::target(&self.machine, request.into_inner()).await?;
+        Ok(Response::new(InstallTargetResponse { disk }))
+    }
+
+    async fn install(&self, request: Request<Streaming<InstallRequest>>) -> Result<Response<disks::Progress>, Status> {
+        Ok(Response::new(disks::install(self.machine.clone(), request.into_inner())))
+    }
+
+    async fn upgrade_status(
+        &self,
+        request: Request<UpgradeStatusRequest>,
+    ) -> Result<Response<UpgradeStatusResponse>, Status> {
+        upgrade::status(&self.machine, &*self.member()?, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn upgrade_stage(
+        &self,
+        request: Request<Streaming<UpgradeStageRequest>>,
+    ) -> Result<Response<UpgradeStageResponse>, Status> {
+        upgrade::stage(&self.machine, &*self.member()?, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn upgrade_start(
+        &self,
+        request: Request<UpgradeStartRequest>,
+    ) -> Result<Response<UpgradeStartResponse>, Status> {
+        // In a task of its own, so that a client that hangs up cannot leave the trial armed without the reboot.
+        let (machine, running) = (self.machine.clone(), self.member()?);
+        let starting =
+            tokio::spawn(task::isolated(async move { upgrade::start(&machine, &running, request.get_ref()).await }));
+        starting.await.map_err(|error| Status::internal(error.to_string()))?.map(Response::new)
+    }
+
+    async fn drain(&self, request: Request<DrainRequest>) -> Result<Response<DrainResponse>, Status> {
+        upgrade::drain(&self.machine, &*self.member()?, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn uncordon(&self, request: Request<UncordonRequest>) -> Result<Response<UncordonResponse>, Status> {
+        upgrade::uncordon(&self.machine, &*self.member()?, &request.get_ref().node).await.map(Response::new)
+    }
+
+    async fn unlock(&self, request: Request<UnlockRequest>) -> Result<Response<UnlockResponse>, Status> {
+        unlock::call(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn processes(&self, _: Request<ProcessesRequest>) -> Result<Response<ProcessesResponse>, Status> {
+        Ok(Response::new(processes::call()))
+    }
+
+    async fn links(&self, _: Request<LinksRequest>) -> Result<Response<LinksResponse>, Status> {
+        links::call(&self.machine).await.map(Response::new)
+    }
+
+    async fn devices(&self, _: Request<DevicesRequest>) -> Result<Response<DevicesResponse>, Status> {
+        let config = self.member().ok().map(|running| running.config.clone());
+        devices::call(&self.machine, config.as_ref().map(|config| &config.machine.devices)).await.map(Response::new)
+    }
+
+    async fn boot_report(&self, _: Request<BootReportRequest>) -> Result<Response<BootReportResponse>, Status> {
+        boot_report::call(&self.machine).await.map(Response::new)
+    }
+
+    async fn time(&self, _: Request<TimeRequest>) -> Result<Response<TimeResponse>, Status> {
+        Ok(Response::new(time::call(&self.machine)))
+    }
+
+    async fn store_members(&self, _: Request<StoreRequest>) -> Result<Response<StoreMembersResponse>, Status> {
+        store::members(&self.machine, &*self.member()?).await.map(Response::new)
+    }
+
+    async fn bootstrap(&self, _: Request<BootstrapRequest>) -> Result<Response<BootstrapResponse>, Status> {
+        let running = self.member()?;
+        store::require_control_plane(&running)?;
+        membership::bootstrap(&self.machine, &running).await.map(|()| Response::new(BootstrapResponse {}))
+    }
+
+    async fn store_remove_member(
+        &self,
+        request: Request<StoreRemoveMemberRequest>,
+    ) -> Result<Response<StoreMember>, Status> {
+        let running = self.member()?;
+        store::require_control_plane(&running)?;
+        let machine = self.machine.clone();
+        let member = request.into_inner().member;
+        uninterrupted(async move { membership::remove(&machine, &running, &member).await }).await
+    }
+
+    async fn store_status(&self, _: Request<StoreRequest>) -> Result<Response<StoreStatusResponse>, Status> {
+        store::status(&self.machine, &*self.member()?).await.map(Response::new)
+    }
+
+    async fn store_snapshot(&self, _: Request<StoreRequest>) -> Result<Response<store::SnapshotStream>, Status> {
+        store::snapshot(&self.machine, &*self.member()?).await.map(Response::new)
+    }
+
+    async fn store_restore(&self, request: Request<Streaming<Data>>) -> Result<Response<StoreRestoreResponse>, Status> {
+        uninterrupted(restore::from_snapshot(self.machine.clone(), self.member()?, request.into_inner())).await
+    }
+
+    async fn store_undo_restore(
+        &self,
+        request: Request<StoreBackup>,
+    ) -> Result<Response<StoreRestoreResponse>, Status> {
+        uninterrupted(restore::undo(self.machine.clone(), self.member()?, request.into_inner().name)).await
+    }
+
+    async fn store_backups(
+        &self,
+        request: Request<StoreBackupsRequest>,
+    ) -> Result<Response<StoreBackupsResponse>, Status> {
+        store::backups(&self.machine, &*self.member()?, request.get_ref().set_aside_only).await.map(Response::new)
+    }
+
+    async fn store_fetch(&self, request: Request<StoreBackup>) -> Result<Response<store::SnapshotStream>, Status> {
+        store::fetch(&self.machine, &*self.member()?, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn store_defragment(&self, _: Request<StoreRequest>) -> Result<Response<StoreDefragmentResponse>, Status> {
+        store::defragment(&self.machine, &*self.member()?).await.map(Response::new)
+    }
+
+    async fn store_alarms(
+        &self,
+        request: Request<StoreAlarmsRequest>,
+    ) -> Result<Response<StoreAlarmsResponse>, Status> {
+        store::alarms(&self.machine, &*self.member()?, request.get_ref().clear).await.map(Response::new)
+    }
+
+    async fn store_move_leader(
+        &self,
+        request: Request<StoreMoveLeaderRequest>,
+    ) -> Result<Response<StoreMoveLeaderResponse>, Status> {
+        store::move_leader(&self.machine, &*self.member()?, request.get_ref().to).await.map(Response::new)
+    }
+}
+
+/// Creates a Kubernetes client with machined's identity. Fails on workers, and on machines that are no members.
+fn api_client(machine: &Machine, running: &Running) -> Result<client::Client, Status> {
+    if matches!(running.config.role, Role::Worker) {
+        return Err(Status::failed_precondition(
+            "a worker cannot serve cluster-wide requests: ask a control-plane machine",
+        ));
+    }
+    if let Some(obstacle) = machine.membership.standing.borrow().obstacle() {
+        return Err(Status::unavailable(obstacle));
+    }
+    client::Client::from_kubeconfig(&machine.paths.at("/etc/kubernetes/machined.conf")).map_err(api_status)
+}
+
+fn api_status(error: client::Error) -> Status {
+    Status::unavailable(format!("the API server: {}", daemon::chain(&error)))
+}
+
+/// Maps a rejection by PID 1 to a client error, and anything else to Unavailable.
+fn init_status(error: init_api::Error) -> Status {
+    match error {
+        init_api::Error::Rejected(reason) => Status::failed_precondition(reason),
+        other => Status::unavailable(other.to_string()),
+    }
+}

@@ -1,0 +1,55 @@
+//! The effect of this machine's reboot on the store: the voters that remain, and the transfer of leadership.
+
+use std::time::Duration;
+
+use machine_api::v1::{Quorum, StoreMember};
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::{Running, store};
+use crate::machine::Machine;
+use crate::subsystems::membership::{self, quorum::voters};
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns `None` for a member that does not vote.
+pub(super) async fn observe(machine: &Machine, running: &Running) -> Result<Option<Quorum>, Status> {
+    Ok(survey(machine, running).await?.map(|(quorum, _)| quorum))
+}
+
+/// Makes another voter the leader if this one is, which spares the clients an election.
+pub(super) async fn hand_over(machine: &Machine, running: &Running) {
+    let transfer = async {
+        match survey(machine, running).await? {
+            Some((quorum, others)) if quorum.is_leader && !others.is_empty() => {
+                let moved = timeout(TIMEOUT, store::move_leader(machine, running, others[0])).await;
+                moved.map_err(|_| Status::deadline_exceeded("timed out"))?.map(drop)
+            }
+            _ => Ok(()),
+        }
+    };
+    if let Err(status) = transfer.await {
+        machine.console_warn(&format!("upgrade: the store's leadership was not handed over: {}", status.message()));
+    }
+}
+
+/// Also returns the IDs of the other voters that are up.
+async fn survey(machine: &Machine, running: &Running) -> Result<Option<(Quorum, Vec<u64>)>, Status> {
+    let local = async { tokio::try_join!(store::status(machine, running), membership::cluster(machine, running)) };
+    let (own, cluster) =
+        timeout(TIMEOUT, local).await.map_err(|_| Status::unavailable("the store has no quorum"))??;
+    if !cluster.has_quorum {
+        return Err(Status::unavailable("the store has no quorum"));
+    }
+    if own.learner {
+        return Ok(None);
+    }
+    let (up, down): (Vec<&StoreMember>, Vec<_>) =
+        voters(&cluster.members).filter(|member| member.id != own.id).partition(|member| member.healthy);
+    let quorum = Quorum {
+        voters: voters(&cluster.members).count() as u32,
+        down: down.iter().map(|member| member.name.clone()).collect(),
+        is_leader: own.leader == own.id,
+    };
+    Ok(Some((quorum, up.iter().map(|member| member.id).collect())))
+}

@@ -1,0 +1,176 @@
+//! StoreRestore and StoreUndoRestore: found a new store from a snapshot, or from data that was set aside.
+
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use init_api::Request as InitRequest;
+use machine_api::v1::{Data, StoreRestoreResponse};
+use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+use tokio::io::AsyncWriteExt as _;
+use tonic::{Status, Streaming};
+
+use super::store::require_control_plane;
+use super::{Running, init_status};
+use crate::machine::Machine;
+use crate::subsystems::membership::plan::REVISION_BUMP;
+use crate::subsystems::membership::{self, attic};
+use crate::subsystems::services::args::STORE_DATA;
+
+/// Enough for the largest snapshot on a slow disk.
+const UNPACK_DEADLINE: Duration = Duration::from_secs(3600);
+
+const SERVICE: &str = "store";
+
+fn failed(path: &Path, error: std::io::Error) -> Status {
+    Status::internal(format!("{}: {error}", path.display()))
+}
+
+/// Extracts the store's flags that are needed to restore it as a single-member cluster.
+fn restore_arguments(store: &str) -> Vec<String> {
+    const NEEDED: [&str; 2] = ["--name=", "--initial-advertise-peer-urls="];
+    let needed = |line: &&str| NEEDED.iter().any(|flag| line.starts_with(flag));
+    store.lines().filter(needed).map(str::to_owned).collect()
+}
+
+pub(super) async fn from_snapshot(
+    machine: Arc<Machine>,
+    running: Arc<Running>,
+    chunks: Streaming<Data>,
+) -> Result<StoreRestoreResponse, Status> {
+    require_control_plane(&running)?;
+    let mut changes = machine.membership.changes.lock().await;
+    *changes += 1;
+    let file = machine.paths.at(STORE_DATA).with_extension("snapshot");
+    let restored = match receive(chunks, &file).await {
+        Ok(()) => replace_data(&machine, &running, &file, attic::BEFORE).await,
+        Err(status) => Err(status),
+    };
+    let _ = tokio::fs::remove_file(&file).await;
+    restored
+}
+
+/// The data does not simply move back: it needs a new identity and a later revision for clients and members to follow.
+pub(super) async fn undo(
+    machine: Arc<Machine>,
+    running: Arc<Running>,
+    name: String,
+) -> Result<StoreRestoreResponse, Status> {
+    require_control_plane(&running)?;
+    let mut changes = machine.membership.changes.lock().await;
+    *changes += 1;
+    if attic::list(&machine.paths)?.iter().all(|kept| kept.name != name) {
+        return Err(Status::not_found(format!("no data was set aside as {name}")));
+    }
+    replace_data(&machine, &running, &attic::path(&machine.paths, &name), attic::UNDONE).await
+}
+
+async fn receive(mut chunks: Streaming<Data>, file: &Path) -> Result<(), Status> {
+    let mut out = tokio::fs::File::create(file).await.map_err(|e| failed(file, e))?;
+    while let Some(chunk) = chunks.message().await? {
+        out.write_all(&chunk.bytes).await.map_err(|e| failed(file, e))?;
+    }
+    out.flush().await.map_err(|e| failed(file, e))
+}
+
+/// Builds new data from `source`, and sets the present data aside under `prefix`. The caller holds the lock.
+async fn replace_data(
+    machine: &Machine,
+    running: &Running,
+    source: &Path,
+    prefix: &str,
+) -> Result<StoreRestoreResponse, Status> {
+    let data = machine.paths.at(STORE_DATA);
+    // Next to the data directory, because rename cannot cross file systems.
+    let fresh = data.with_extension("restored");
+    let report = run_restore(machine, running, source, &fresh).await?;
+    let had_data = membership::data::exists(&machine.paths);
+    membership::data::inherit(&machine.paths).map_err(|e| Status::internal(e.to_string()))?;
+    // Stop the store first, or it would write into the restored directory.
+    machine.init.stop(SERVICE).await.map_err(init_status)?;
+    let name = attic::new_name(prefix);
+    let old = attic::path(&machine.paths, &name);
+    // In this order, no power cut leaves the previous data where the next restore would delete it.
+    let exchanged = std::fs::rename(&fresh, &old).and_then(|()| exchange(&old, &data));
+    // Always restart it, with the old data if the exchange failed.
+    machine.init.call(InitRequest::ServiceStart(SERVICE.to_owned())).await.map_err(init_status)?;
+    exchanged.map_err(|e| failed(&data, e))?;
+    membership::start(machine, running).await?;
+    let mut message = "restored".to_owned();
+    if had_data {
+        message += &format!("; `cortenctl store undo-restore {name}` brings the previous data back");
+    }
+    message.extend(report.lines().filter(|line| line.starts_with("warning: ")).flat_map(|line| ["\n", line]));
+    Ok(StoreRestoreResponse { message })
+}
+
+/// Swaps two sibling directories atomically and durably. With a missing directory the store would bootstrap an empty
+/// cluster, and without the sync a power loss could undo an acknowledged restore.
+fn exchange(one: &Path, other: &Path) -> std::io::Result<()> {
+    renameat2(AT_FDCWD, one, AT_FDCWD, other, RenameFlags::RENAME_EXCHANGE)?;
+    other.parent().map_or(Ok(()), |dir| std::fs::File::open(dir)?.sync_all())
+}
+
+/// Runs `store snapshot restore` to verify the snapshot and build a data directory, while the store keeps running.
+/// Returns its output.
+async fn run_restore(machine: &Machine, running: &Running, file: &Path, fresh: &Path) -> Result<String, Status> {
+    // The members of an earlier restore may all be off. The clock tells them later that this one is newer.
+    let reached = membership::check_restore(machine, running).await?.max(jiff::Timestamp::now().as_microsecond());
+    // May be left over from an interrupted restore.
+    let _ = tokio::fs::remove_dir_all(fresh).await;
+    membership::data::create(fresh).map_err(|e| Status::internal(e.to_string()))?;
+    let arguments = machine.paths.at("/run/corten/args/store");
+    let text = tokio::fs::read_to_string(&arguments)
+        .await
+        .map_err(|e| Status::internal(format!("{}: {e}", arguments.display())))?;
+    let mut command = Command::new(machine.paths.at("/usr/bin/store"));
+    command
+        .args(["snapshot", "restore"])
+        .arg(file)
+        .arg(format!("--data-dir={}", fresh.display()))
+        .args(restore_arguments(&text))
+        .args([format!("--bump-from={reached}"), format!("--bump-revision={REVISION_BUMP}")])
+        .arg("--mark-compacted")
+        // Members of an earlier restore of the same snapshot must see that this is another cluster.
+        .arg(format!("--initial-cluster-token={:016x}", rand::random::<u64>()));
+    let output = daemon::child::run(command, Vec::new(), UNPACK_DEADLINE)
+        .await
+        .map_err(|error| Status::unavailable(format!("the store: {error}")))?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    let message = String::from_utf8_lossy(&output.stderr);
+    // The store's text is etcd's, which suggests a flag that cortenctl does not have.
+    if message.contains("--skip-hash-check") {
+        return Err(Status::invalid_argument("the file ends without a checksum: it is truncated, or not a snapshot"));
+    }
+    Err(Status::invalid_argument(message.trim()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directory_swap_is_all_or_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let (one, other) = (dir.path().join("one"), dir.path().join("other"));
+        for path in [&one, &other] {
+            std::fs::create_dir(path).unwrap();
+            std::fs::write(path.join("name"), path.file_name().unwrap().as_encoded_bytes()).unwrap();
+        }
+        exchange(&one, &other).unwrap();
+        let name = |path: &Path| std::fs::read_to_string(path.join("name")).unwrap();
+        assert_eq!((name(&one), name(&other)), ("other".to_owned(), "one".to_owned()));
+        assert!(exchange(&dir.path().join("nothing"), &other).is_err());
+        assert_eq!(name(&other), "one");
+    }
+
+    #[test]
+    fn a_restored_member_keeps_its_name_and_address() {
+        let store = "--name=n1\n--data-dir=/var/lib/store\n--initial-advertise-peer-urls=https://10.0.0.1:2380\n\
+                     --initial-cluster=n1=https://10.0.0.1:2380\n";
+        assert_eq!(restore_arguments(store), ["--name=n1", "--initial-advertise-peer-urls=https://10.0.0.1:2380"]);
+    }
+}

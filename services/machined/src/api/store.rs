@@ -1,0 +1,107 @@
+//! The Store* RPCs, forwarded to the local store member with the API server's client certificate.
+
+use machine_api::v1::*;
+use machine_config::Role;
+use store_api::etcdserverpb as pb;
+use store_api::etcdserverpb::alarm_request::AlarmAction;
+use store_api::etcdserverpb::maintenance_client::MaintenanceClient;
+use tokio_stream::StreamExt as _;
+use tonic::Status;
+use tonic::transport::Channel;
+
+use super::Running;
+use crate::machine::Machine;
+use crate::subsystems::{membership, snapshots};
+
+pub(super) type SnapshotStream = futures_util::stream::BoxStream<'static, Result<Data, Status>>;
+
+pub(super) fn require_control_plane(running: &Running) -> Result<(), Status> {
+    match running.config.role {
+        Role::ControlPlane(_) => Ok(()),
+        Role::Worker => Err(Status::failed_precondition("a worker has no store: ask a control-plane machine")),
+    }
+}
+
+async fn connect(machine: &Machine, running: &Running) -> Result<Channel, Status> {
+    require_control_plane(running)?;
+    membership::connect(machine, running).await
+}
+
+pub(super) async fn members(machine: &Machine, running: &Running) -> Result<StoreMembersResponse, Status> {
+    require_control_plane(running)?;
+    Ok(StoreMembersResponse { members: membership::cluster(machine, running).await?.members })
+}
+
+pub(super) async fn status(machine: &Machine, running: &Running) -> Result<StoreStatusResponse, Status> {
+    let mut client = MaintenanceClient::new(connect(machine, running).await?);
+    let status = client.status(pb::StatusRequest {}).await?.into_inner();
+    let header = status.header.unwrap_or_default();
+    Ok(StoreStatusResponse {
+        id: header.member_id,
+        cluster_id: header.cluster_id,
+        leader: status.leader,
+        term: status.raft_term,
+        applied_index: status.raft_applied_index,
+        revision: header.revision,
+        size_bytes: status.db_size,
+        learner: status.is_learner,
+        version: status.version,
+        errors: status.errors,
+    })
+}
+
+pub(super) async fn snapshot(machine: &Machine, running: &Running) -> Result<SnapshotStream, Status> {
+    let channel = connect(machine, running).await?;
+    Ok(stream(snapshots::take(channel, running.config.cluster_identity()).await?.chunks))
+}
+
+pub(super) async fn backups(
+    machine: &Machine,
+    running: &Running,
+    set_aside_only: bool,
+) -> Result<StoreBackupsResponse, Status> {
+    require_control_plane(running)?;
+    let set_aside = membership::attic::list(&machine.paths)?;
+    if set_aside_only {
+        return Ok(StoreBackupsResponse { set_aside, ..StoreBackupsResponse::default() });
+    }
+    Ok(StoreBackupsResponse { set_aside, ..snapshots::fetch::list(&machine.paths, &running.config.cluster).await })
+}
+
+pub(super) async fn fetch(
+    machine: &Machine,
+    running: &Running,
+    backup: &StoreBackup,
+) -> Result<SnapshotStream, Status> {
+    require_control_plane(running)?;
+    snapshots::fetch::read(&machine.paths, &running.config.cluster, backup).await.map(stream)
+}
+
+fn stream(chunks: snapshots::Chunks) -> SnapshotStream {
+    Box::pin(chunks.map(|chunk| chunk.map(|bytes| Data { bytes: bytes.into() })))
+}
+
+pub(super) async fn defragment(machine: &Machine, running: &Running) -> Result<StoreDefragmentResponse, Status> {
+    let mut client = MaintenanceClient::new(connect(machine, running).await?);
+    client.defragment(pb::DefragmentRequest {}).await?;
+    Ok(StoreDefragmentResponse {})
+}
+
+pub(super) async fn alarms(machine: &Machine, running: &Running, clear: bool) -> Result<StoreAlarmsResponse, Status> {
+    let mut client = MaintenanceClient::new(connect(machine, running).await?);
+    // Leaving member and alarm type unset selects all alarms.
+    let action = if clear { AlarmAction::Deactivate } else { AlarmAction::Get };
+    let response = client.alarm(pb::AlarmRequest { action: action.into(), ..Default::default() }).await?.into_inner();
+    let line = |a: &pb::AlarmMember| format!("{:x} {}", a.member_id, a.alarm().as_str_name());
+    Ok(StoreAlarmsResponse { alarms: response.alarms.iter().map(line).collect() })
+}
+
+pub(super) async fn move_leader(
+    machine: &Machine,
+    running: &Running,
+    to: u64,
+) -> Result<StoreMoveLeaderResponse, Status> {
+    let mut client = MaintenanceClient::new(connect(machine, running).await?);
+    client.move_leader(pb::MoveLeaderRequest { target_id: to }).await?;
+    Ok(StoreMoveLeaderResponse {})
+}

@@ -1,0 +1,131 @@
+//! UpgradeStatus, UpgradeStage, UpgradeStart, Drain and Uncordon: the steps through which cortenctl leads an upgrade.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::TryStreamExt as _;
+use machine_api::v1::upgrade_options::Source;
+use machine_api::v1::*;
+use machine_config::Role;
+use release::Manifest;
+use tonic::{Status, Streaming};
+
+use super::{Running, api_client, power, quorum};
+use crate::disks::slots::{self, Slot};
+use crate::machine::Machine;
+use crate::status::health;
+use crate::subsystems::layers;
+use crate::upgrade::source::{self, Download};
+use crate::upgrade::{self, Error, Upgrade, drain};
+
+const SKIP_HINT: &str = "--skip-missing-layers upgrades without them";
+
+pub(super) async fn status(
+    machine: &Machine,
+    running: &Running,
+    request: &UpgradeStatusRequest,
+) -> Result<UpgradeStatusResponse, Status> {
+    let (state, message) = upgrade::state(machine);
+    let is_control_plane = running.config.role != Role::Worker;
+    let wanted = is_control_plane && request.with_quorum;
+    Ok(UpgradeStatusResponse {
+        hostname: running.node.hostname.clone(),
+        version: upgrade::release(machine)?.version,
+        slot: slots::running(machine).map(Slot::name).unwrap_or_default().to_owned(),
+        state: state.into(),
+        message,
+        is_control_plane,
+        quorum: if wanted { quorum::observe(machine, running).await? } else { None },
+    })
+}
+
+pub(super) async fn stage(
+    machine: &Arc<Machine>,
+    running: &Running,
+    mut requests: Streaming<UpgradeStageRequest>,
+) -> Result<UpgradeStageResponse, Status> {
+    let options = requests.message().await?.and_then(|first| first.options).unwrap_or_default();
+    let source = options.source.clone().ok_or_else(|| Status::invalid_argument("the first message names no image"))?;
+    let upgrade = Upgrade::begin(machine).await?;
+    let failed =
+        |name: &str, error: daemon::Failure| Status::unavailable(format!("{name}: {}", daemon::chain(&*error)));
+    let (manifest, download) = match source {
+        Source::Manifest(text) => {
+            (text, Download::new(requests.map_ok(|request| request.image).map_err(std::io::Error::other)))
+        }
+        Source::Url(url) => source::from_url(machine, &url).await.map_err(|error| failed(&url, error))?,
+        Source::Reference(name) => source::from_registry(machine, &name).await.map_err(|error| failed(&name, error))?,
+    };
+    let manifest = Manifest::verify(&manifest, &running.config.machine.settings.upgrade_keys).map_err(Error::from)?;
+    let is_running = upgrade.check(&manifest, !options.no_way_back)?;
+    let (version, sha256) = (manifest.release.version.clone(), manifest.sha256.clone());
+    let next = manifest.release.clone();
+    if !is_running {
+        with_layers(machine, &options, layers::prepare(machine, &running.config, &next, true).await)?;
+    }
+    if !options.dry_run && !is_running {
+        upgrade.stage(manifest, download).await.inspect_err(|e| machine.console_warn(&format!("upgrade: {e}")))?;
+        // After the image, whose sender would not wait this long.
+        layers::collect(machine, &running.config);
+        with_layers(machine, &options, layers::prepare(machine, &running.config, &next, false).await)?;
+    }
+    Ok(UpgradeStageResponse { version, sha256, is_running })
+}
+
+/// Refuses an upgrade that would lose a layer, unless the caller accepts that.
+fn with_layers(machine: &Machine, options: &UpgradeOptions, found: Result<(), layers::Missing>) -> Result<(), Status> {
+    match found {
+        Err(missing) if options.skip_missing_layers => machine.console_warn(&format!("upgrade: {missing}")),
+        Err(missing) => return Err(Status::failed_precondition(format!("{missing}; {SKIP_HINT}"))),
+        Ok(()) => {}
+    }
+    Ok(())
+}
+
+pub(super) async fn start(
+    machine: &Arc<Machine>,
+    running: &Running,
+    request: &UpgradeStartRequest,
+) -> Result<UpgradeStartResponse, Status> {
+    if !machine_api::TRIAL_SECONDS.contains(&request.trial_seconds) {
+        return Err(Status::invalid_argument("the health timeout must be from 10s to 12h"));
+    }
+    let upgrade = Upgrade::begin(machine).await?;
+    let image = upgrade.staged(request.sha256.as_deref())?;
+    if !request.dry_run {
+        let mut excused = health::trial::lasting_failures(|| health::check(machine, running)).await;
+        // Either the caller has accepted their loss, or this is a rollback, which must stay possible.
+        let absent = layers::absent(machine, &running.config, &image.release);
+        excused.extend(absent.iter().map(|layer| format!("{}/{}", health::LAYERS, layer.name)));
+        if running.config.role != Role::Worker {
+            quorum::hand_over(machine, running).await;
+        }
+        upgrade.arm(&image, Duration::from_secs(request.trial_seconds), excused).await?;
+        if let Err(status) = power::call(machine, init_api::Request::Reboot).await {
+            upgrade::disarm(machine).await?;
+            return Err(status);
+        }
+    }
+    Ok(UpgradeStartResponse { version: image.release.version })
+}
+
+pub(super) async fn drain(
+    machine: &Machine,
+    running: &Running,
+    request: &DrainRequest,
+) -> Result<DrainResponse, Status> {
+    let (api, timeout) = (api_client(machine, running)?, Duration::from_secs(request.timeout_seconds.into()));
+    let message = drain::drain(&api, node_name(&request.node)?, timeout).await;
+    Ok(DrainResponse { message: message.map_err(|error| Status::unavailable(error.to_string()))? })
+}
+
+pub(super) async fn uncordon(machine: &Machine, running: &Running, node: &str) -> Result<UncordonResponse, Status> {
+    let lifted = drain::uncordon(&api_client(machine, running)?, node_name(node)?).await;
+    Ok(UncordonResponse { lifted: lifted.map_err(|error| Status::unavailable(error.to_string()))? })
+}
+
+/// Refuses a name that would change the meaning of a path or a selector.
+fn node_name(name: &str) -> Result<&str, Status> {
+    let is_valid = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
+    is_valid.then_some(name).ok_or_else(|| Status::invalid_argument(format!("{name:?} is not the name of a Node")))
+}

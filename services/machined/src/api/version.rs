@@ -1,0 +1,36 @@
+//! Version: needs no authentication, since the response holds no secrets.
+
+use machine_api::v1::{Mode, VersionResponse};
+use machine_config::Role;
+
+use super::{Api, State};
+use crate::subsystems::membership;
+
+/// The Kubernetes version that this system implements.
+const KUBERNETES: &str = "v1.35.0";
+
+pub(super) fn call(api: &Api) -> VersionResponse {
+    let (mode, reason) = match &api.state {
+        State::Maintenance { reason, .. } => (Mode::Maintenance, Some(reason.to_string())),
+        State::Locked(_) => (Mode::Locked, Some(api.machine.phase.borrow().reason().to_owned())),
+        State::Joining(_) => (Mode::Joining, Some(api.machine.phase.borrow().reason().to_owned())),
+        State::Running(applier) if applier.running().config.role == Role::Worker => (Mode::Worker, None),
+        State::Running(_) => (Mode::ControlPlane, None),
+    };
+    let running = api.member().ok().filter(|_| membership::has_store(&api.machine));
+    let shared = api.member().ok().and_then(|running| Some((running.config.cluster.virtual_ip?, running.node.ip)));
+    let version = crate::upgrade::release(&api.machine).map(|release| release.version);
+    VersionResponse {
+        virtual_ip: shared.map(|(shared, _)| shared.address.to_string()).unwrap_or_default(),
+        own_address: shared.map(|(_, own)| own.to_string()).unwrap_or_default(),
+        version: format!("v{}", version.as_deref().unwrap_or(env!("CARGO_PKG_VERSION"))),
+        kubernetes: KUBERNETES.to_owned(),
+        kernel: std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default().trim().to_owned(),
+        arch: std::env::consts::ARCH.to_owned(),
+        mode: mode.into(),
+        hostname: nix::unistd::gethostname().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default(),
+        reason: reason.unwrap_or_default(),
+        secure_boot: crate::disks::is_secure_boot(&api.machine).ok(),
+        store_address: running.map(|running| running.node.ip.to_string()).unwrap_or_default(),
+    }
+}

@@ -1,0 +1,206 @@
+//! The places where a machine without a stored configuration looks for its first one, in order of precedence.
+//!
+//! The first source that is present decides. If its configuration is missing or invalid there is no fallback to a later
+//! one, since the administrator provided it on purpose.
+
+mod http;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ::http::Uri;
+use daemon::backoff::Backoff;
+
+use crate::config::{self, Checked, ConfigError};
+use crate::disks;
+use crate::disks::encryption::Fault;
+use crate::machine::{Machine, in_namespace};
+use crate::subsystems::network::{Desired, Network};
+use crate::subsystems::{review, time};
+
+const ARGUMENT: &str = "corten.config=";
+const SHA256_ARGUMENT: &str = "corten.config.sha256=";
+/// The time without a new disk after which one that has appeared late is used.
+const QUIET_PERIOD: Duration = Duration::from_secs(10);
+
+#[derive(Debug, PartialEq, Eq)]
+enum Source {
+    File(PathBuf),
+    Url {
+        url: Uri,
+        sha256: Option<String>,
+    },
+    /// A file on the volume with this label, in upper or lower case.
+    Volume {
+        label: &'static str,
+        file: &'static str,
+    },
+}
+
+const VOLUMES: [Source; 2] = [
+    Source::Volume { label: "corten-config", file: "config.yaml" },
+    // cloud-init's NoCloud.
+    Source::Volume { label: "cidata", file: "user-data" },
+];
+
+/// Lists the sources for a kernel command line, in order of precedence.
+fn sources(command_line: &str) -> Result<Vec<Source>, ConfigError> {
+    // The last occurrence wins, as usual for kernel arguments.
+    let argument = |name: &str| {
+        command_line.split_ascii_whitespace().rev().find_map(|word| word.strip_prefix(name)).filter(|v| !v.is_empty())
+    };
+    let wrong = |value: &str, expected| ConfigError::Argument(value.to_owned(), expected);
+    let sha256 = argument(SHA256_ARGUMENT);
+    if let Some(hash) = sha256.filter(|hash| hash.len() != 64 || !hash.bytes().all(|b| b.is_ascii_hexdigit())) {
+        return Err(wrong(hash, "a SHA-256 of 64 hexadecimal digits"));
+    }
+    let url = |text: &str| {
+        let url = text.parse().ok().filter(|url: &Uri| matches!(url.scheme_str(), Some("http" | "https")));
+        let url = url.ok_or_else(|| wrong(text, "an http or https URL"))?;
+        Ok::<_, ConfigError>(Source::Url { url, sha256: sha256.map(str::to_owned) })
+    };
+    let explicit = match argument(ARGUMENT) {
+        Some(path) if path.starts_with('/') && sha256.is_none() => Some(Source::File(path.into())),
+        other => other.map(url).transpose()?,
+    };
+    let seed = argument("ds=").and_then(seed).map(|seed| url(&format!("{seed}user-data"))).transpose()?;
+    Ok(explicit.into_iter().chain(VOLUMES).chain(seed).collect())
+}
+
+/// Extracts the URL from `nocloud;s=URL`, in each of cloud-init's spellings.
+fn seed(datasource: &str) -> Option<&str> {
+    let mut parts = datasource.split(';');
+    parts.next().filter(|name| ["nocloud", "nocloud-net"].contains(name))?;
+    parts.find_map(|part| part.strip_prefix("s=").or_else(|| part.strip_prefix("seedfrom=")))
+}
+
+/// Reads the configuration from the first source that is present. A URL is retried until it yields a valid one.
+pub(crate) async fn find(machine: &Arc<Machine>, id: &str) -> Result<Checked, ConfigError> {
+    let command_line = if in_namespace() {
+        std::env::var("CORTEN_CMDLINE").unwrap_or_default()
+    } else {
+        machine.paths.kernel_command_line()
+    };
+    first_of(machine, id, &sources(&command_line)?).await
+}
+
+/// Adopts a configuration as soon as the disks allow it: the one that was `found` already, or else one from a volume.
+/// Slow controllers and USB sticks appear after machined has started.
+pub(crate) async fn adopt_late(
+    machine: &Arc<Machine>,
+    id: &str,
+    found: Option<Checked>,
+) -> Result<Checked, disks::Error> {
+    let (mut changes, mut last) = (disks::Changes::since(&machine.paths, Vec::new())?, String::new());
+    let attempt = async || {
+        let found = if let Some(found) = &found { found.clone() } else { first_of(machine, id, &VOLUMES).await? };
+        review::unattended(machine, &found).await?;
+        config::adopt(machine, found).await
+    };
+    // A network card may appear late too.
+    let mut needs_change = match &found {
+        Some(found) => review::unattended(machine, found).await.is_ok(),
+        None => true,
+    };
+    loop {
+        if needs_change {
+            changes.next().await?;
+        }
+        // A disk that holds the machine's data may be about to follow a blank one.
+        while tokio::time::timeout(QUIET_PERIOD, changes.next()).await.ok().transpose()?.is_some() {}
+        let error = match attempt().await {
+            Ok(checked) => return Ok(checked),
+            Err(error) => error,
+        };
+        needs_change = !matches!(
+            error,
+            ConfigError::Refused(_) | ConfigError::Disk(disks::Error::Encryption(Fault::KeyServer(..)))
+        );
+        if !matches!(error, ConfigError::None) {
+            warn_once(machine, &mut last, error.to_string());
+        }
+    }
+}
+
+async fn first_of(machine: &Arc<Machine>, id: &str, sources: &[Source]) -> Result<Checked, ConfigError> {
+    for source in sources {
+        let found = match source {
+            Source::File(path) => Some(Checked::read(path)?),
+            Source::Url { url, sha256 } => Some(download(machine, id, url, sha256.as_deref()).await),
+            Source::Volume { label, file } => {
+                let found = disks::read_labelled(machine, label, file).await?;
+                found.map(|(name, text)| Checked::parse(&name, &text)).transpose()?
+            }
+        };
+        if let Some(checked) = found {
+            return Ok(checked);
+        }
+    }
+    Err(ConfigError::None)
+}
+
+/// Uses DHCP for as long as the download takes.
+async fn download(machine: &Machine, id: &str, url: &Uri, sha256: Option<&str>) -> Checked {
+    let network = Network::bring_up(machine, Desired::default(), id).await;
+    let network = network.inspect_err(|error| machine.console_warn(&format!("network: {error}")));
+    let (mut backoff, mut last) = (Backoff::default(), String::new());
+    let mut knows_time = false;
+    // The path and the query may be all that protects the configuration's secrets.
+    let host = url.host().unwrap_or_default();
+    let waiting = |error: &str| format!("waiting for the configuration from {host}: {error}");
+    let checked = loop {
+        let error = match http::fetch(&machine.paths, url, sha256).await {
+            Ok(checked) => break checked,
+            Err(error) => daemon::chain(&*error),
+        };
+        // The machine's clock may be the one that is wrong.
+        if let (true, Ok(network)) = (!knows_time && error.contains("certificate"), &network) {
+            let offered = network.status().borrow().time_servers.clone();
+            knows_time = time::catch_up(machine, &offered).await;
+        }
+        warn_once(machine, &mut last, waiting(&error));
+        tokio::time::sleep(backoff.next_delay()).await;
+    };
+    if let Ok(network) = network {
+        network.take_down().await;
+    }
+    checked
+}
+
+fn warn_once(machine: &Machine, last: &mut String, text: String) {
+    if text != *last {
+        machine.console_warn(&text);
+        *last = text;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_kernel_argument_precedes_volumes_and_the_seed_follows_them() {
+        let hash = "a".repeat(64);
+        let url =
+            |url: &str, sha256: Option<&String>| Source::Url { url: url.parse().unwrap(), sha256: sha256.cloned() };
+        let pinned = format!("corten.config=https://h/c?a=b corten.config.sha256={hash}");
+        for (line, before, after) in [
+            ("quiet corten.config= ds=ec2;s=http://h/ ds=nocloud", None, None),
+            ("corten.config=/a corten.config=/b", Some(Source::File("/b".into())), None),
+            (&pinned, Some(url("https://h/c?a=b", Some(&hash))), None),
+            ("ds=nocloud;h=name;s=http://h/m1/", None, Some(url("http://h/m1/user-data", None))),
+            ("ds=nocloud-net;seedfrom=http://h/m1-", None, Some(url("http://h/m1-user-data", None))),
+        ] {
+            assert_eq!(
+                sources(line).unwrap(),
+                Vec::from_iter(before.into_iter().chain(VOLUMES).chain(after)),
+                "{line}"
+            );
+        }
+        let unchecked = format!("corten.config=/a corten.config.sha256={hash}");
+        for line in ["corten.config=ftp://h/c", "corten.config=c.yaml", "corten.config.sha256=abc", &unchecked] {
+            assert!(matches!(sources(line), Err(ConfigError::Argument(..))), "{line}");
+        }
+    }
+}

@@ -1,0 +1,310 @@
+//! Accepts new configurations on a running machine: checks each against the current one, stores it or puts it on trial,
+//! and publishes it to the tasks that act on it.
+
+pub(crate) mod fallback;
+pub(crate) mod plan;
+mod unjoined;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use daemon::task;
+use machine_api::v1::{ApplyMode, ConfigPatch};
+use machine_config::{Change, Config, Document, Problems};
+use serde_json::Value;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::config::{self, Checked, ConfigError, Running};
+use crate::host::files::FileError;
+use crate::machine::events::Kind;
+use crate::machine::{Machine, Paths};
+use plan::{Action, Refusal};
+pub(crate) use unjoined::Unjoined;
+
+/// Leaves time for a switch to open its port, and for the services to restart at a new address.
+const TRIAL_TIMEOUT: Duration = Duration::from_secs(120);
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    Invalid(#[from] Problems),
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    #[error("a configuration is on trial for another {0}s: end the trial with apply-config --confirm or --revert")]
+    OnTrial(u64),
+    #[error("changes are staged, and a patch would put them into effect too: reboot first, or use --mode staged")]
+    Staged,
+    #[error("no configuration is on trial: it may have been reverted already")]
+    NoTrial,
+    #[error("failed to read the stored configuration: {0}")]
+    Read(#[from] ConfigError),
+    #[error("failed to store the configuration: {0}")]
+    Write(#[from] FileError),
+    #[error(transparent)]
+    Pki(#[from] pki::Error),
+}
+
+pub(crate) struct Request<'a> {
+    /// The text to patch; `None` selects the stored configuration.
+    pub(crate) text: Option<&'a str>,
+    pub(crate) patches: &'a [ConfigPatch],
+    pub(crate) mode: ApplyMode,
+    pub(crate) dry_run: bool,
+    pub(crate) force: bool,
+    /// Overrides the default of [`Proposal::timeout`].
+    pub(crate) timeout: Option<Duration>,
+}
+
+impl Request<'_> {
+    /// Reads the document that the patches apply to.
+    fn document(&self, paths: &Paths) -> Result<Document, Error> {
+        Ok(match self.text {
+            Some(text) => Document::read("config", text)?,
+            None => config::read_document(&paths.stored_config())?,
+        })
+    }
+}
+
+/// A valid configuration that a machine is asked to take. `review/` checks it, and this very value is committed.
+pub(crate) struct Proposal {
+    /// The configuration in effect; `None` if there is none, or only an invalid one.
+    pub(crate) old: Option<Arc<Config>>,
+    /// Its fields, even if they are invalid; null if there is none.
+    pub(crate) old_tree: Value,
+    pub(crate) new: Checked,
+    /// The differences from `old`; empty without that.
+    pub(crate) changes: Vec<Change>,
+    pub(crate) action: Action,
+    /// True if the machine has data that ties it to its cluster.
+    pub(crate) is_member: bool,
+}
+
+impl Proposal {
+    /// Proposes to apply `new` at once, on a machine that is no member.
+    pub(crate) fn new(old: Option<&Checked>, new: Checked) -> Self {
+        let mut changes = old.map(|old| machine_config::changes(&old.document, &new.document)).unwrap_or_default();
+        let renewed =
+            old.map(|old| crate::identity::certificates::renewed(&old.config, &new.config)).unwrap_or_default();
+        for change in changes.iter_mut().filter(|change| renewed.contains(&change.path)) {
+            change.effect = machine_config::Effect::Live;
+        }
+        Self {
+            old: old.map(|old| old.config.clone()),
+            old_tree: old.map(|old| old.document.tree().clone()).unwrap_or_default(),
+            changes,
+            new,
+            action: Action::Apply,
+            is_member: false,
+        }
+    }
+
+    /// Returns the time after which the machine would go back unless it is confirmed or reached.
+    pub(crate) fn timeout(&self, request: &Request<'_>) -> Option<Duration> {
+        if self.action == Action::Try {
+            return Some(request.timeout.unwrap_or(TRIAL_TIMEOUT));
+        }
+        let may_cut_off = fallback::may_cut_off(&self.old_tree, self.new.document.tree());
+        may_cut_off.then(|| request.timeout.unwrap_or(fallback::TIMEOUT))
+    }
+
+    /// Stores the configuration for the next boot, after the way back.
+    fn store(&self, paths: &Paths, request: &Request<'_>) -> Result<(), FileError> {
+        let timeout = self.timeout(request);
+        timeout.map_or(Ok(()), |timeout| fallback::arm(paths, &self.old_tree, timeout))?;
+        config::store(paths, &self.new)?;
+        if timeout.is_none() { fallback::clear(paths) } else { Ok(()) }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Applier {
+    machine: Arc<Machine>,
+    state: Mutex<State>,
+    desired: watch::Sender<Arc<Config>>,
+    running: watch::Receiver<Arc<Running>>,
+}
+
+#[derive(Debug)]
+struct State {
+    current: Checked,
+    revision: u64,
+    trial: Option<Trial>,
+}
+
+impl State {
+    fn replace(&mut self, new: Checked) -> Checked {
+        self.revision = new_revision();
+        std::mem::replace(&mut self.current, new)
+    }
+}
+
+fn new_revision() -> u64 {
+    rand::random::<u64>().max(1)
+}
+
+#[derive(Debug)]
+struct Trial {
+    previous: Checked,
+    deadline: Instant,
+}
+
+/// Validates a text with its patches.
+pub(crate) fn patched(document: Document, patches: &[ConfigPatch]) -> Result<Checked, Problems> {
+    Checked::new(patches.iter().try_fold(document, |document, patch| document.patch(&patch.name, &patch.text))?)
+}
+
+impl Applier {
+    pub(crate) fn new(
+        machine: Arc<Machine>,
+        current: Checked,
+        desired: watch::Sender<Arc<Config>>,
+        running: watch::Receiver<Arc<Running>>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            machine,
+            state: Mutex::new(State { current, revision: new_revision(), trial: None }),
+            desired,
+            running,
+        })
+    }
+
+    pub(crate) fn running(&self) -> Arc<Running> {
+        self.running.borrow().clone()
+    }
+
+    /// Returns the channel on which configurations appear once they have taken effect.
+    pub(crate) fn taken_effect(&self) -> watch::Receiver<Arc<Running>> {
+        self.running.clone()
+    }
+
+    /// Returns the channel on which configurations are published.
+    pub(crate) fn published(&self) -> watch::Receiver<Arc<Config>> {
+        self.desired.subscribe()
+    }
+
+    pub(crate) fn current(&self) -> Checked {
+        self.lock().current.clone()
+    }
+
+    /// Identifies the current configuration; never 0.
+    pub(crate) fn revision(&self) -> u64 {
+        self.lock().revision
+    }
+
+    /// Works out what a request asks for, without changing anything.
+    pub(crate) fn propose(&self, request: &Request<'_>) -> Result<Proposal, Error> {
+        let state = self.lock();
+        if let Some(trial) = &state.trial {
+            return Err(Error::OnTrial(trial.deadline.saturating_duration_since(Instant::now()).as_secs()));
+        }
+        let document = request.document(&self.machine.paths)?;
+        let patches_staged =
+            request.text.is_none() && !machine_config::changes(&state.current.document, &document).is_empty();
+        let proposal = Proposal::new(Some(&state.current), patched(document, request.patches)?);
+        let action = plan::decide(request.mode, &proposal.changes)?;
+        if action.is_live() && patches_staged {
+            return Err(Error::Staged);
+        }
+        Ok(Proposal { action, is_member: true, ..proposal })
+    }
+
+    /// Stores a proposal or puts it on trial, and returns the revision. No other may have been committed since it was
+    /// made. A live change takes effect only with [`Applier::publish`].
+    pub(crate) fn commit(self: &Arc<Self>, proposal: &Proposal, request: &Request<'_>) -> Result<u64, Error> {
+        let mut state = self.lock();
+        let paths = &self.machine.paths;
+        match proposal.action {
+            Action::Stage | Action::Reboot => proposal.store(paths, request)?,
+            Action::Apply => {
+                proposal.store(paths, request)?;
+                config::keep(paths, &proposal.new)?;
+                state.replace(proposal.new.clone());
+            }
+            Action::Try => {
+                config::begin_trial(paths, &proposal.new)?;
+                let deadline = Instant::now() + proposal.timeout(request).unwrap_or_default();
+                state.trial = Some(Trial { previous: state.replace(proposal.new.clone()), deadline });
+                tokio::spawn(task::finite("configuration trial", self.clone().expire(deadline)));
+            }
+        }
+        Ok(state.revision)
+    }
+
+    /// Notes a connection from elsewhere. It vouches for the configuration that was in effect when it was opened.
+    pub(crate) fn reached(&self, opened: std::time::Instant) {
+        let state = self.lock();
+        let running = self.running();
+        if running.config == state.current.config && running.since <= opened {
+            fallback::reached(&self.machine);
+        }
+    }
+
+    /// Hands the current configuration to the tasks that act on it.
+    pub(crate) fn publish(&self) {
+        let state = self.lock();
+        self.desired.send_if_modified(|old| std::mem::replace(old, state.current.config.clone()) != *old);
+    }
+
+    /// Returns true if the current configuration has taken effect.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.running().config == self.lock().current.config
+    }
+
+    pub(crate) async fn settled(&self) {
+        let mut running = self.running.clone();
+        while !self.is_settled() && running.changed().await.is_ok() {}
+    }
+
+    /// Ends the trial and stores its configuration. With a `revision`, it confirms no other, and can be repeated.
+    pub(crate) fn confirm(&self, revision: Option<u64>) -> Result<(), Error> {
+        let (mut state, paths) = (self.lock(), &self.machine.paths);
+        match (revision.map(|revision| revision == state.revision), &state.trial) {
+            (Some(false), _) | (None, None) => return Err(Error::NoTrial),
+            (Some(true), None) => return Ok(()),
+            (_, Some(_)) => {}
+        }
+        config::store(paths, &state.current)?;
+        fallback::clear(paths)?;
+        config::keep(paths, &state.current)?;
+        state.trial = None;
+        self.machine.events.record(Kind::Config, "configuration confirmed and stored");
+        Ok(config::end_trial(paths)?)
+    }
+
+    /// Ends the trial and makes the previous configuration the current one, for [`Applier::undo`].
+    pub(crate) fn revert(&self) -> Result<(), Error> {
+        let mut state = self.lock();
+        let trial = state.trial.take().ok_or(Error::NoTrial)?;
+        state.replace(trial.previous);
+        Ok(())
+    }
+
+    /// Undoes the effects of a reverted trial, and only then forgets it.
+    pub(crate) async fn undo(&self) {
+        self.publish();
+        self.settled().await;
+        self.machine.events.record(Kind::Config, "configuration on trial reverted");
+        let state = self.lock();
+        if state.trial.is_none()
+            && let Err(error) = config::end_trial(&self.machine.paths)
+        {
+            tracing::error!("{error}");
+        }
+    }
+
+    async fn expire(self: Arc<Self>, deadline: Instant) {
+        tokio::time::sleep_until(deadline).await;
+        {
+            let mut state = self.lock();
+            let Some(trial) = state.trial.take_if(|trial| trial.deadline == deadline) else { return };
+            state.replace(trial.previous);
+        }
+        self.machine.console_warn("the configuration on trial was not confirmed: reverting it");
+        self.undo().await;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

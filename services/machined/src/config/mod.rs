@@ -1,0 +1,154 @@
+//! The files that hold the machine configuration: the stored one, and two that let machined restart within a boot.
+
+pub(crate) mod apply;
+pub(crate) mod kernel_args;
+mod running;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use disk_layout::MAINTENANCE_ARGUMENT;
+use machine_config::{Config, Document, Problems};
+
+pub(crate) use self::running::Running;
+use crate::disks::{self, encryption};
+use crate::host::files::{self, FileError};
+use crate::machine::{Machine, Paths};
+
+/// The configuration in effect, unless one is on trial. It differs from the stored one while a change is staged.
+const KEPT: &str = "/run/corten/config.yaml";
+/// The configuration on trial, until it is confirmed or its effects are undone.
+const TRIAL: &str = "/run/corten/trial.yaml";
+
+/// Held while a first configuration is stored. A source and an administrator may offer one at the same time.
+static STORING_FIRST: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConfigError {
+    #[error("no machine configuration yet")]
+    None,
+    #[error("this boot uses no configuration: run `cortenctl install`, or reboot without {MAINTENANCE_ARGUMENT}")]
+    Unused,
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(transparent)]
+    Invalid(#[from] Problems),
+    #[error("{0:?} is not a valid kernel argument: expected {1}")]
+    Argument(String, &'static str),
+    #[error(transparent)]
+    Disk(#[from] disks::Error),
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// A valid configuration with its text.
+#[derive(Debug, Clone)]
+pub(crate) struct Checked {
+    pub(crate) document: Document,
+    pub(crate) config: Arc<Config>,
+}
+
+impl Checked {
+    pub(crate) fn new(document: Document) -> Result<Self, Problems> {
+        Ok(Self { config: Arc::new(document.check()?), document })
+    }
+
+    /// Validates a text. `file` is only used in error messages.
+    pub(crate) fn parse(file: &str, text: &str) -> Result<Self, Problems> {
+        Self::new(Document::read(file, text)?)
+    }
+
+    fn encryption(&self) -> Option<encryption::Request> {
+        let keys = self.config.machine.encryption.clone()?;
+        Some(encryption::Request { keys, config: self.document.text().to_owned() })
+    }
+
+    pub(crate) fn read(path: &Path) -> Result<Self, ConfigError> {
+        Ok(Self::new(read_document(path)?)?)
+    }
+}
+
+/// Reads a file without validating its fields.
+pub(crate) fn read_document(path: &Path) -> Result<Document, ConfigError> {
+    let text = std::fs::read_to_string(path).map_err(|source| FileError::new(path, source))?;
+    Ok(Document::read(&path.display().to_string(), &text)?)
+}
+
+/// Returns true if the machine has an owner, whether or not this version accepts the owner's configuration.
+pub(crate) fn is_stored(paths: &Paths) -> bool {
+    paths.stored_config().try_exists().unwrap_or(true)
+}
+
+/// Returns the CAs of the machine API in the stored configuration, whatever else is wrong with it.
+pub(crate) fn stored_ca(paths: &Paths) -> Option<String> {
+    read_document(&paths.stored_config()).ok()?.machine_ca()
+}
+
+/// Loads the configuration that this boot has used so far, else the stored one.
+pub(crate) fn load(paths: &Paths) -> Result<Option<Checked>, ConfigError> {
+    let exists = |path: &PathBuf| path.try_exists().unwrap_or(true);
+    [paths.at(KEPT), paths.stored_config()].into_iter().find(exists).map(|path| Checked::read(&path)).transpose()
+}
+
+/// Returns the configuration that this boot uses outside of trials, once it has one.
+pub(crate) fn kept(paths: &Paths) -> Result<Document, ConfigError> {
+    read_document(&paths.at(KEPT))
+}
+
+/// Durably stores the configuration for the next boot.
+pub(crate) fn store(paths: &Paths, checked: &Checked) -> Result<(), FileError> {
+    files::replace(&paths.stored_config(), checked.document.text().as_bytes(), true, true)
+}
+
+/// Stores the first configuration of a machine, on a data disk that it sets up if necessary.
+pub(crate) async fn store_first(machine: &Arc<Machine>, checked: &Checked) -> Result<(), ConfigError> {
+    let _guard = STORING_FIRST.lock().await;
+    if disks::ensure(machine, checked.config.machine.install.clone(), checked.encryption()).await? {
+        return Ok(keep(&machine.paths, checked)?);
+    }
+    // The caller is not authenticated, and must not take over a machine whose disk has been mounted in the meantime.
+    if is_stored(&machine.paths) {
+        return Err(disks::resume(&machine.paths).into());
+    }
+    encryption::check_unchanged(machine, checked.config.machine.encryption.clone()).await?;
+    store(&machine.paths, checked)?;
+    Ok(keep(&machine.paths, checked)?)
+}
+
+/// Like [`store_first`], but a stored configuration wins: its disk may have appeared since the boot.
+pub(crate) async fn adopt(machine: &Arc<Machine>, found: Checked) -> Result<Checked, ConfigError> {
+    let _guard = STORING_FIRST.lock().await;
+    disks::check_addon(machine, &found.config.machine.settings.kernel.args)?;
+    disks::ensure(machine, found.config.machine.install.clone().map(disks::unattended), found.encryption()).await?;
+    let stored = load(&machine.paths)?;
+    if stored.is_none() {
+        encryption::check_unchanged(machine, found.config.machine.encryption.clone()).await?;
+        store(&machine.paths, &found)?;
+    }
+    let checked = stored.unwrap_or(found);
+    keep(&machine.paths, &checked)?;
+    Ok(checked)
+}
+
+/// Keeps the configuration for the rest of this boot.
+pub(crate) fn keep(paths: &Paths, checked: &Checked) -> Result<(), FileError> {
+    files::replace(&paths.at(KEPT), checked.document.text().as_bytes(), true, false)
+}
+
+pub(crate) fn begin_trial(paths: &Paths, checked: &Checked) -> Result<(), FileError> {
+    files::replace(&paths.at(TRIAL), checked.document.text().as_bytes(), true, false)
+}
+
+pub(crate) fn end_trial(paths: &Paths) -> Result<(), FileError> {
+    files::remove(&paths.at(TRIAL))
+}
+
+/// Returns the configuration that was on trial when machined last stopped.
+pub(crate) fn interrupted_trial(paths: &Paths) -> Option<Arc<Config>> {
+    Some(Checked::read(&paths.at(TRIAL)).ok()?.config)
+}
+
+#[cfg(test)]
+pub(crate) fn check(file: &str, text: &str) -> Result<Config, Problems> {
+    Document::read(file, text)?.check()
+}

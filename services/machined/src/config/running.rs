@@ -1,0 +1,52 @@
+//! The configuration in effect, with the addresses and certificates that the machine has under it.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use daemon::Failure;
+use machine_config::Config;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::sign::CertifiedKey;
+
+use crate::host::files::Entry;
+use crate::identity::certificates::{self, Certificate};
+use crate::identity::credentials::{self, MACHINE_CRT, MACHINE_KEY, Node};
+use crate::identity::discovery;
+use crate::machine::Machine;
+
+/// A configuration that has taken effect.
+#[derive(Debug)]
+pub(crate) struct Running {
+    pub(crate) config: Arc<Config>,
+    pub(crate) node: Node,
+    /// The serving certificate of the machine API.
+    pub(crate) certificate: Arc<CertifiedKey>,
+    /// Verifies the clients of the machine API.
+    pub(crate) verifier: Arc<dyn ClientCertVerifier>,
+    /// A time at which the network had been set up for this configuration.
+    pub(crate) since: std::time::Instant,
+    pub(crate) credentials: Vec<Entry>,
+}
+
+impl Running {
+    pub(crate) fn new(config: Arc<Config>, node: Node, credentials: Vec<Entry>) -> Result<Self, Failure> {
+        let own = credentials.iter().filter(|entry| [MACHINE_CRT, MACHINE_KEY].contains(&entry.path.as_str()));
+        let pem: Vec<&str> = own.map(|entry| entry.content.as_str()).collect();
+        let certificate = Arc::new(daemon::tls::certified_key(&pem.join("\n"))?);
+        let verifier = credentials::client_verifier(&config.machine.trusted_cas(), &config.machine.ca_cert, false)?;
+        Ok(Self { config, node, certificate, verifier, since: std::time::Instant::now(), credentials })
+    }
+
+    pub(crate) fn leaves(&self) -> Vec<Certificate> {
+        certificates::leaves(&self.config, &self.credentials)
+    }
+
+    /// Lists the hosts that may be other control-plane machines.
+    pub(crate) fn peers(&self, machine: &Machine) -> BTreeSet<String> {
+        let is_own = |ip: IpAddr| ip.is_loopback() || self.node.addresses.contains(&ip);
+        let remembered = discovery::remembered(&machine.paths).into_iter().map(|ip| ip.to_string());
+        let hosts = remembered.chain([self.config.cluster.endpoint.host.clone()]);
+        hosts.filter(|host| !host.parse().is_ok_and(is_own)).collect()
+    }
+}

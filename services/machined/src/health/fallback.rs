@@ -1,8 +1,0 @@
-//! A stored change that the machine has undone by itself.
-
-use super::{Status, Verdict};
-use crate::machine::Machine;
-
-pub(super) async fn check(machine: &Machine) -> Option<Verdict> {
-    Some((Status::Warning, crate::apply::fallback::last(&machine.paths)?))
-}

@@ -1,0 +1,263 @@
+//! Streams service logs, across rotation, and the kernel ring buffer.
+
+use std::fs::File;
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use tokio::sync::mpsc::Sender;
+
+use crate::host::inotify::Watcher;
+
+const CHUNK: usize = 64 * 1024;
+
+/// A sink for log chunks. An error ends the stream.
+pub(crate) type Out = Sender<io::Result<Vec<u8>>>;
+
+/// Sends the last `tail_lines` of a log, or all of it including rotated files if that is 0. With `follow`, keeps
+/// sending new output across rotation, like `tail -F`.
+pub(crate) async fn send_file(path: PathBuf, tail_lines: usize, follow: bool, out: Out) {
+    if let Err(error) = file(&path, tail_lines, follow, &out).await {
+        let _ = out.send(Err(error)).await;
+    }
+}
+
+async fn file(path: &Path, tail_lines: usize, follow: bool, out: &Out) -> io::Result<()> {
+    if tail_lines == 0 {
+        for old in rotated(path)? {
+            // Rotation may delete the oldest file at any time.
+            if let Ok(mut old) = File::open(old)
+                && !drain(&mut old, out).await?
+            {
+                return Ok(());
+            }
+        }
+    }
+    let mut current = File::open(path)?;
+    if tail_lines > 0 {
+        let start = tail_start(&mut current, tail_lines)?;
+        current.seek(SeekFrom::Start(start))?;
+    }
+    send_rest(path, current, follow, out).await
+}
+
+/// Follows a log from this offset until `out` is closed, first waiting for it to exist. After an error it goes on
+/// from the log's end.
+pub(crate) async fn follow_from(path: PathBuf, offset: u64, out: Out) {
+    let path = &path;
+    let out = &out;
+    let mut start = SeekFrom::Start(offset);
+    let follow = || {
+        let start = std::mem::replace(&mut start, SeekFrom::End(0));
+        async move {
+            crate::host::inotify::wait_until_exists(path).await?;
+            let mut file = File::open(path)?;
+            file.seek(start)?;
+            send_rest(path, file, true, out).await
+        }
+    };
+    crate::host::retry::until_ok(&format!("following {}", path.display()), follow).await;
+}
+
+async fn send_rest(path: &Path, mut current: File, follow: bool, out: &Out) -> io::Result<()> {
+    loop {
+        // Watch before reading, so that no write is missed.
+        let watcher = if follow { Some(Watcher::on(path)?) } else { None };
+        if !drain(&mut current, out).await? {
+            return Ok(());
+        }
+        let Some(watcher) = watcher else { return Ok(()) };
+        let next = File::open(path)?;
+        if !same(&current, &next)? {
+            // The file was rotated and has been drained above. Continue with the new one.
+            current = next;
+            continue;
+        }
+        tokio::select! {
+            woken = watcher.wait() => woken?,
+            () = out.closed() => return Ok(()),
+        }
+        // The path is briefly missing during rotation.
+        crate::host::inotify::wait_until_exists(path).await?;
+    }
+}
+
+/// Lists rotated files, oldest first: `x.log.1` for services, `x-2026-01-02T03-04-05.006.log` for the audit log.
+fn rotated(path: &Path) -> io::Result<Vec<PathBuf>> {
+    let stem = path.file_stem().unwrap_or_default().to_string_lossy();
+    let is_older = |name: &str| {
+        let rest = name.strip_prefix(stem.as_ref());
+        rest == Some(".log.1")
+            || rest
+                .and_then(|rest| rest.strip_prefix('-'))
+                .is_some_and(|time| time.starts_with(|first: char| first.is_ascii_digit()) && time.ends_with(".log"))
+    };
+    let mut names = Vec::new();
+    for entry in path.parent().unwrap_or(Path::new("/")).read_dir()? {
+        names.push(entry?.file_name().to_string_lossy().into_owned());
+    }
+    names.retain(|name| is_older(name));
+    names.sort();
+    Ok(names.into_iter().map(|name| path.with_file_name(name)).collect())
+}
+
+fn same(a: &File, b: &File) -> io::Result<bool> {
+    let (a, b) = (a.metadata()?, b.metadata()?);
+    Ok(a.ino() == b.ino() && a.dev() == b.dev())
+}
+
+/// Sends the rest of a file. Returns false if the receiver is gone.
+async fn drain(file: &mut File, out: &Out) -> io::Result<bool> {
+    loop {
+        let mut chunk = vec![0; CHUNK];
+        let n = file.read(&mut chunk)?;
+        if n == 0 {
+            return Ok(true);
+        }
+        chunk.truncate(n);
+        if out.send(Ok(chunk)).await.is_err() {
+            return Ok(false);
+        }
+    }
+}
+
+/// Scans backwards for the offset of the last `lines` lines.
+fn tail_start(file: &mut File, lines: usize) -> io::Result<u64> {
+    let mut end = file.metadata()?.len();
+    // A line break at the very end closes the last line rather than opening another.
+    let mut wanted = lines + 1;
+    let mut last = true;
+    while end > 0 {
+        let start = end.saturating_sub(CHUNK as u64);
+        let mut chunk = vec![0; usize::try_from(end - start).unwrap_or(CHUNK)];
+        file.seek(SeekFrom::Start(start))?;
+        file.read_exact(&mut chunk)?;
+        if last && chunk.last() != Some(&b'\n') {
+            wanted -= 1;
+        }
+        last = false;
+        for (i, _) in chunk.iter().enumerate().rev().filter(|(_, b)| **b == b'\n') {
+            wanted -= 1;
+            if wanted == 0 {
+                return Ok(start + i as u64 + 1);
+            }
+        }
+        end = start;
+    }
+    Ok(0)
+}
+
+/// Sends the kernel's log from its beginning.
+pub(crate) async fn send_kernel(follow: bool, out: Out) {
+    if let Err(error) = kernel(follow, &out).await {
+        let _ = out.send(Err(error)).await;
+    }
+}
+
+async fn kernel(follow: bool, out: &Out) -> io::Result<()> {
+    let device = std::fs::OpenOptions::new().read(true).custom_flags(nix::libc::O_NONBLOCK).open("/dev/kmsg")?;
+    let device = crate::host::inotify::readable(OwnedFd::from(device))?;
+    // Each read returns one record of at most this size.
+    let mut record = [0u8; 8192];
+    loop {
+        match nix::unistd::read(device.get_ref(), &mut record) {
+            Ok(0) => return Ok(()),
+            Ok(n) => {
+                let line = kernel_line(&String::from_utf8_lossy(&record[..n]));
+                if out.send(Ok(line.into_bytes())).await.is_err() {
+                    return Ok(());
+                }
+            }
+            // Unread records were overwritten. Continue with the oldest remaining one.
+            Err(nix::errno::Errno::EPIPE) => {}
+            Err(nix::errno::Errno::EAGAIN) if follow => {
+                tokio::select! {
+                    ready = device.readable() => ready?.clear_ready(),
+                    () = out.closed() => return Ok(()),
+                }
+            }
+            Err(nix::errno::Errno::EAGAIN) => return Ok(()),
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+/// `6,339,5140900,-;text\n SUBSYSTEM=..` becomes `[    5.140900] text`.
+fn kernel_line(record: &str) -> String {
+    let (head, text) = record.split_once(';').unwrap_or(("", record));
+    let micros: u64 = head.split(',').nth(2).and_then(|t| t.parse().ok()).unwrap_or(0);
+    let text = text.lines().next().unwrap_or_default();
+    format!("[{:>5}.{:06}] {text}\n", micros / 1_000_000, micros % 1_000_000)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+
+    #[test]
+    fn kernel_records_read_like_dmesg() {
+        assert_eq!(kernel_line("6,339,5140900,-;NET: Registered\n SUBSYSTEM=x\n"), "[    5.140900] NET: Registered\n");
+        assert_eq!(kernel_line("no header"), "[    0.000000] no header\n");
+    }
+
+    #[test]
+    fn the_tail_is_found_from_the_end() {
+        let long = "x".repeat(CHUNK);
+        let long_case = format!("a\n{long}\nb\n");
+        for (text, lines, expected) in [
+            ("a\nb\nc\n", 2, "b\nc\n"),
+            ("a\nb\nc", 2, "b\nc"),
+            ("a\n", 5, "a\n"),
+            ("", 3, ""),
+            (long_case.as_str(), 1, "b\n"),
+        ] {
+            let mut file = tempfile::tempfile().unwrap();
+            file.write_all(text.as_bytes()).unwrap();
+            let start = tail_start(&mut file, lines).unwrap();
+            assert_eq!(&text[usize::try_from(start).unwrap()..], expected, "{lines} of {text:.20?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn older_files_come_first() {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, text) in [
+            ("audit.log", "4"),
+            ("audit-2026-01-02T03-04-05.006.log", "3"),
+            ("audit-2025-12-31T03-04-05.006.log", "2"),
+            ("audit-notes.log", "x"),
+            ("auditor.log", "x"),
+        ] {
+            std::fs::write(dir.path().join(name), text).unwrap();
+        }
+        for (tail_lines, expected) in [(0, "234"), (1, "4")] {
+            let (sender, mut receiver) = tokio::sync::mpsc::channel(4);
+            send_file(dir.path().join("audit.log"), tail_lines, false, sender).await;
+            let mut text = Vec::new();
+            while let Some(chunk) = receiver.recv().await {
+                text.extend(chunk.unwrap());
+            }
+            assert_eq!(String::from_utf8(text).unwrap(), expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn follow_continues_after_rotation() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("x.log");
+        std::fs::write(&path, "one\n").unwrap();
+        let (sender, mut receiver) = tokio::sync::mpsc::channel(4);
+        tokio::spawn(send_file(path.clone(), 0, true, sender));
+        let mut next = async || String::from_utf8(receiver.recv().await.unwrap().unwrap()).unwrap();
+        assert_eq!(next().await, "one\n");
+        File::options().append(true).open(&path).unwrap().write_all(b"two\n").unwrap();
+        assert_eq!(next().await, "two\n");
+        std::fs::rename(&path, dir.path().join("x.log.1")).unwrap();
+        std::fs::write(dir.path().join("new"), "three\n").unwrap();
+        std::fs::rename(dir.path().join("new"), &path).unwrap();
+        assert_eq!(next().await, "three\n");
+    }
+}

@@ -1,0 +1,192 @@
+//! Finds the control-plane machines, even if the one that the cluster's endpoint names is dead or is this one.
+//!
+//! There are three sources: the API servers that the machine has seen, those that the endpoint knows, and a broadcast
+//! on the segment. All give only hints: whoever uses an address verifies its certificate.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::time::Duration;
+
+use client::resource::ENDPOINTSLICES;
+use client::{Client, ListParams, WatchParams};
+use daemon::backoff::Backoff;
+use machine_config::Config;
+use serde_json::Value;
+use sha2::{Digest as _, Sha256};
+use tokio::net::UdpSocket;
+use tokio::time::{Instant, timeout, timeout_at};
+use tokio_stream::StreamExt as _;
+
+use crate::host::files;
+use crate::identity::credentials::{MACHINE_CA, MACHINE_CRT, MACHINE_KEY, Node};
+use crate::machine::{Machine, Paths};
+
+/// A name in the serving certificates of every control-plane machine, and of no worker.
+pub(crate) const CONTROL_PLANE_NAME: &str = "127.0.0.1";
+/// The identity for following Services that every node has.
+pub(crate) const KUBECONFIG: &str = "/etc/kubernetes/kube-proxy.conf";
+/// Time to collect the answers to a broadcast.
+pub(crate) const BROADCAST_WINDOW: Duration = Duration::from_millis(300);
+
+const PORT: u16 = 7446;
+const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
+const REMEMBERED: &str = "/var/lib/corten/control-planes";
+/// Limits every list of addresses. Nobody runs more control-plane machines.
+const MAX: usize = 9;
+const SLICE: &str = "metadata.name=kubernetes";
+
+/// Lists the API servers that the machine has seen. Those that are gone stay, because the last ones to run before an
+/// outage need not be the first to return.
+pub(crate) fn remembered(paths: &Paths) -> Vec<IpAddr> {
+    // Without the file the machine has seen none.
+    let text = std::fs::read_to_string(paths.at(REMEMBERED)).unwrap_or_default();
+    text.lines().filter_map(|line| line.parse().ok()).collect()
+}
+
+pub(crate) fn remember(paths: &Paths, current: &[IpAddr]) {
+    if let Some(all) = merged(&remembered(paths), current) {
+        let text: String = all.iter().map(|ip| format!("{ip}\n")).collect();
+        if let Err(error) = files::replace(&paths.at(REMEMBERED), text.as_bytes(), false, true) {
+            tracing::warn!("failed to store the addresses of the control plane: {error}");
+        }
+    }
+}
+
+/// Returns the new list, if `current` has anything to add.
+fn merged(old: &[IpAddr], current: &[IpAddr]) -> Option<Vec<IpAddr>> {
+    let gone = old.iter().filter(|ip| !current.contains(ip));
+    current.iter().any(|ip| !old.contains(ip)).then(|| current.iter().chain(gone).copied().take(MAX).collect())
+}
+
+/// Remembers the endpoints of the Service `kubernetes` as they change. An informer would fill the console with warnings
+/// while the API server starts.
+pub(crate) async fn follow(machine: &Machine) -> std::convert::Infallible {
+    let mut backoff = Backoff::default();
+    loop {
+        let watched = async {
+            let client = Client::from_kubeconfig(&machine.paths.at(KUBECONFIG))?;
+            let params = WatchParams { field_selector: SLICE.to_owned(), ..WatchParams::default() };
+            let mut events = client.watch(ENDPOINTSLICES, Some("default"), &params).await?;
+            while let Some(event) = events.next().await {
+                remember(&machine.paths, &addresses(&event?.object));
+                machine.membership.api_servers.send_replace(());
+                backoff.reset();
+            }
+            Ok::<(), client::Error>(())
+        };
+        if let Err(error) = watched.await {
+            tracing::debug!("watching the API servers: {error}");
+        }
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}
+
+fn addresses(slice: &Value) -> Vec<IpAddr> {
+    let endpoints = slice["endpoints"].as_array().into_iter().flatten();
+    endpoints.filter_map(|endpoint| endpoint["addresses"][0].as_str()?.parse().ok()).take(MAX).collect()
+}
+
+/// Asks the endpoint for the API servers. Returns `None` unless it answers in time, with a certificate of this cluster.
+pub(crate) async fn through_endpoint(paths: &Paths, config: &Config, limit: Duration) -> Option<Vec<IpAddr>> {
+    let listed = async {
+        let client = Client::for_server(&paths.at(KUBECONFIG), &config.cluster.endpoint.to_string())?;
+        let params = ListParams { field_selector: SLICE.to_owned(), ..ListParams::default() };
+        client.list(ENDPOINTSLICES, Some("default"), &params).await
+    };
+    match timeout(limit, listed).await.ok()? {
+        Ok(slices) => Some(slices.items.iter().flat_map(addresses).collect()),
+        Err(error) => error.status().map(|_| Vec::new()),
+    }
+}
+
+/// Connects to the machine API of `host`, which must prove to be a control plane of this cluster.
+pub(crate) async fn connect(paths: &Paths, host: &str) -> Result<machine_client::Client, daemon::Failure> {
+    let [ca, cert, key] = [MACHINE_CA, MACHINE_CRT, MACHINE_KEY].map(|path| paths.at(path));
+    let tls = daemon::tls::client_config(&ca, Some((&cert, &key)))?;
+    Ok(machine_client::open_as(host, Some(CONTROL_PLANE_NAME), (*tls).clone()).await?)
+}
+
+/// Returns the datagram that asks for the members of a cluster. No answer is longer.
+fn question(config: &Config) -> Vec<u8> {
+    let cluster = format!("{} {}", config.cluster.name, config.cluster.endpoint);
+    format!("corten {:x}", Sha256::digest(cluster)).into_bytes()
+}
+
+/// Returns the destination that reaches all machines on the link with the address `own`.
+async fn everyone(own: IpAddr) -> std::io::Result<SocketAddr> {
+    if own.is_ipv4() {
+        // The source address selects the link, so this needs no route.
+        return Ok((Ipv4Addr::BROADCAST, PORT).into());
+    }
+    let entries = async { netlink::Handle::new()?.address_entries().await };
+    let entries = entries.await.map_err(std::io::Error::other)?;
+    let entry = entries.iter().find(|entry| entry.address.addr() == own).ok_or(std::io::ErrorKind::AddrNotAvailable)?;
+    Ok(SocketAddrV6::new(ALL_NODES, PORT, 0, entry.interface).into())
+}
+
+/// Asks the segment for the other control-plane machines, in the family of the node IP.
+pub(crate) async fn broadcast(config: &Config, node: &Node, window: Duration) -> Vec<IpAddr> {
+    let (deadline, mut found) = (Instant::now() + window, Vec::new());
+    let asked = async {
+        let socket = UdpSocket::bind((node.ip, 0)).await?;
+        socket.set_broadcast(true)?;
+        socket.send_to(&question(config), everyone(node.ip).await?).await?;
+        let mut answer = [0; 64];
+        while let Ok(length) = timeout_at(deadline, socket.recv(&mut answer)).await {
+            let address = String::from_utf8_lossy(&answer[..length?]).parse::<IpAddr>().ok();
+            found.extend(address.filter(|ip| *ip != node.ip && !found.contains(ip) && found.len() < MAX));
+        }
+        Ok::<(), std::io::Error>(())
+    };
+    if let Err(error) = asked.await {
+        tracing::debug!("asking the segment for the control plane: {error}");
+    }
+    found
+}
+
+/// Answers the broadcasts for the cluster of `config` with the address that `own` returns, if any, and notes their
+/// senders. Ends only with an error.
+pub(crate) async fn answer(
+    machine: &Machine,
+    config: impl Fn() -> std::sync::Arc<Config>,
+    own: impl Fn() -> Option<IpAddr>,
+) -> std::io::Result<std::convert::Infallible> {
+    // `::` takes IPv4 too, for a machine that has no address of the cluster's family.
+    let has_ipv6 = config().cluster.pod_subnets.iter().any(|net| net.addr().is_ipv6());
+    let any: IpAddr = if has_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, PORT)).await?;
+    let mut asked = [0; 128];
+    loop {
+        let (length, peer) = socket.recv_from(&mut asked).await?;
+        if question(&config()) != asked[..length] {
+            continue;
+        }
+        let seekers = &machine.membership.seekers;
+        seekers.send_if_modified(|old| merged(old, &[peer.ip().to_canonical()]).map(|all| *old = all).is_some());
+        if let Some(address) = own() {
+            // A peer that gets no answer asks again.
+            let _ = socket.send_to(address.to_string().as_bytes(), peer).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn servers_are_remembered_after_they_are_gone() {
+        let ips = |last: &[u8]| last.iter().map(|n| IpAddr::from([10, 0, 0, *n])).collect::<Vec<_>>();
+        let dir = tempfile::tempdir().unwrap();
+        let machine = Machine::new(dir.path().to_owned());
+        let steps: [(&[u8], &[u8]); 4] = [
+            (&[1, 2], &[1, 2]),
+            (&[2], &[1, 2]),
+            (&[2, 3], &[2, 3, 1]),
+            (&[4, 5, 6, 7, 8, 9, 10], &[4, 5, 6, 7, 8, 9, 10, 2, 3]),
+        ];
+        for (current, expected) in steps {
+            remember(&machine.paths, &ips(current));
+            assert_eq!(remembered(&machine.paths), ips(expected));
+        }
+    }
+}

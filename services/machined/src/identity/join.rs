@@ -1,0 +1,305 @@
+//! The worker's side of joining. It sends CSRs to a control-plane machine, which it verifies against the machine CA. It
+//! authenticates with the bootstrap token at first, and with its machine certificate later. Private keys never leave
+//! the worker.
+//!
+//! Certificates are stored in /var/lib/corten/pki, so a worker can reboot without the control plane while they are
+//! valid. The machine key is kept until a reset, because the control plane ties the node name to it: with another key
+//! it is another machine.
+
+use std::collections::{HashMap, HashSet};
+use std::future::ready;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use daemon::backoff::Backoff;
+use futures_util::{StreamExt as _, stream};
+use machine_api::v1::{JoinRequest, JoinResponse, LeaveRequest};
+use machine_config::Config;
+use pki::{CertInfo, IssueRequest, Issued, KeyPair};
+use tonic::Code;
+
+use crate::host::files::{self, Entry};
+use crate::identity::certificates::time;
+use crate::identity::credentials::{Identity, MACHINE, MACHINE_CA, Node, PerIdentity, node_requests};
+use crate::identity::discovery;
+use crate::machine::{Machine, Paths, Phase};
+
+const PKI_DIR: &str = "/var/lib/corten/pki";
+
+/// Time to wait for renewal before continuing with the old, still valid certificates.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
+const RPC_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum JoinError {
+    #[error("{0}")]
+    File(#[from] files::FileError),
+    #[error("{0}")]
+    Pki(#[from] pki::Error),
+    #[error("{0}")]
+    Tls(#[from] daemon::tls::TlsError),
+    #[error("{}", daemon::chain(.0))]
+    Connect(#[from] machine_client::Error),
+    #[error("control plane error: {0}")]
+    Rejected(String),
+    #[error("the control plane returned no certificate for {0}")]
+    Missing(&'static str),
+    #[error("the control plane signed the certificate for {0} with a CA that this configuration does not trust")]
+    Untrusted(&'static str),
+    #[error("clock skew: the local time is {now}, but the new certificates are not valid until {from}")]
+    Clock { now: String, from: String },
+}
+
+/// Returns the stored certificates if they are valid, or requests new ones, retrying indefinitely.
+pub(crate) async fn certificates(machine: &Machine, config: &Config, node: &Node) -> PerIdentity<Issued> {
+    let stored = load(&machine.paths, config, node);
+    let now = pki::now();
+    let valid = stored.filter(|all| every(all, |info| info.not_after > now));
+    if let Some(all) = valid {
+        let is_of_current_ca = |(identity, one): &(Identity, Issued)| {
+            let (current, trusted) = identity.authorities(config);
+            current == trusted || pki::is_issued_by(&one.cert_pem, current)
+        };
+        let is_enough = !config.cluster.gateway_enabled || all.iter().any(|(identity, _)| identity.is_optional());
+        if is_enough && every(&all, |info| !info.needs_renewal(now)) && all.iter().all(is_of_current_ca) {
+            return all;
+        }
+        return match tokio::time::timeout(RENEWAL_TIMEOUT, request_with_retry(machine, config, node)).await {
+            Ok(new) => new,
+            Err(_) => all,
+        };
+    }
+    request_with_retry(machine, config, node).await
+}
+
+async fn request_with_retry(machine: &Machine, config: &Config, node: &Node) -> PerIdentity<Issued> {
+    let mut backoff = Backoff::default();
+    let mut last = String::new();
+    loop {
+        match request_certificates(&machine.paths, config, node).await {
+            Ok(issued) => return issued,
+            Err(error) => {
+                let advice = expiry_advice(&machine.paths, node, &error).unwrap_or_default();
+                let text = format!("joining {}: {error}{advice}", config.cluster.endpoint);
+                // Don't repeat the same message on every retry.
+                if text != last {
+                    machine.console_warn(&text);
+                    // A running worker that needs certificates for a new address keeps its old ones meanwhile.
+                    if *machine.phase.borrow() != Phase::Running {
+                        machine.phase.send_replace(Phase::Joining(text.clone()));
+                    }
+                    last = text;
+                }
+            }
+        }
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}
+
+/// Explains a rejection to a worker that was off or cut off until its machine certificate expired.
+fn expiry_advice(paths: &Paths, node: &Node, error: &JoinError) -> Option<String> {
+    let end = CertInfo::from_pem(&std::fs::read_to_string(file(paths, MACHINE, "crt")).ok()?).ok()?.not_after;
+    (matches!(error, JoinError::Rejected(_)) && end <= pki::now()).then(|| {
+        let command = format!("cortenctl patch --insecure -n {} -p 'machine: {{token: TOKEN}}'", node.ip);
+        format!("; the machine's certificates expired at {}, so it needs a token again: {command}", time(end))
+    })
+}
+
+async fn request_certificates(paths: &Paths, config: &Config, node: &Node) -> Result<PerIdentity<Issued>, JoinError> {
+    let mut keys = PerIdentity::new();
+    let mut csrs = HashMap::new();
+    for (identity, wanted) in node_requests(&node.hostname, &node.addresses, &[]) {
+        let key = if identity.name == MACHINE { machine_key(paths)? } else { KeyPair::generate()? };
+        csrs.insert(identity.name.to_owned(), pki::csr(&key, &wanted.common_name)?);
+        keys.push((identity, key));
+    }
+    let request = JoinRequest {
+        token: config.machine.token.clone().unwrap_or_default(),
+        hostname: node.hostname.clone(),
+        addresses: node.addresses.iter().map(ToString::to_string).collect(),
+        csrs,
+    };
+    let mut granted = ask(paths, config, node, request).await?.certificates;
+    let mut issued = PerIdentity::new();
+    for (identity, key) in keys {
+        let cert_pem = match granted.remove(identity.name) {
+            None if identity.is_optional() => continue,
+            granted => granted.ok_or(JoinError::Missing(identity.name))?,
+        };
+        let one = Issued { cert_pem, key_pem: key.private_pem().to_owned() };
+        let (info, now) = (one.checked()?, pki::now());
+        if now < info.not_before {
+            return Err(JoinError::Clock { now: time(now), from: time(info.not_before) });
+        }
+        if !pki::is_issued_by(&one.cert_pem, &identity.authorities(config).1) {
+            return Err(JoinError::Untrusted(identity.name));
+        }
+        issued.push((identity, one));
+    }
+    save(paths, config, &issued)?;
+    Ok(issued)
+}
+
+/// Names the Lease in `kube-system` with which the control plane reserves a worker's name.
+pub(crate) fn lease_name(machine: &str) -> String {
+    format!("machine-{machine}")
+}
+
+/// Returns true if a cluster has ever issued certificates to this machine, even if they are of no use now.
+pub(crate) fn has_joined(paths: &Paths) -> bool {
+    file(paths, "ca", "crt").try_exists().unwrap_or(true)
+}
+
+/// Builds the request with which an administrator deletes this machine's Node after a reset.
+pub(crate) fn leave_request(paths: &Paths, hostname: &str) -> Result<LeaveRequest, JoinError> {
+    Ok(LeaveRequest { machine_csr: pki::csr(&machine_key(paths)?, "")?, hostname: hostname.to_owned() })
+}
+
+/// Sends the request to the control-plane machines in the order in which they accept a connection, until one decides.
+/// If none does, the error is the endpoint's.
+async fn ask(paths: &Paths, config: &Config, node: &Node, request: JoinRequest) -> Result<JoinResponse, JoinError> {
+    let endpoint = &config.cluster.endpoint.host;
+    let nearby = stream::once(discovery::broadcast(config, node, discovery::BROADCAST_WINDOW)).flat_map(stream::iter);
+    let mut seen = HashSet::from([endpoint.clone()]);
+    let others = stream::iter(discovery::remembered(paths)).chain(nearby).map(|ip: IpAddr| ip.to_string());
+    let hosts = stream::iter([endpoint.clone()]).chain(others.filter(move |host| ready(seen.insert(host.clone()))));
+    let connecting = hosts.map(|host: String| async move { (connect(paths, config, node, &host).await, host) });
+    let mut connections = connecting.buffer_unordered(usize::from(u8::MAX)).boxed();
+    let mut failure = JoinError::Rejected("no machine answers".to_owned());
+    while let Some((connected, host)) = connections.next().await {
+        let mut request = tonic::Request::new(request.clone());
+        request.set_timeout(RPC_TIMEOUT);
+        let error = match connected {
+            Err(error) => error,
+            Ok(mut client) => match client.join(request).await {
+                Ok(response) => {
+                    // The API proxy needs a start if the endpoint is dead.
+                    discovery::remember(paths, host.parse().ok().filter(|_| host != *endpoint).as_slice());
+                    return Ok(response.into_inner());
+                }
+                Err(status) if matches!(status.code(), Code::PermissionDenied | Code::InvalidArgument) => {
+                    return Err(JoinError::Rejected(status.message().to_owned()));
+                }
+                Err(status) => JoinError::Rejected(status.message().to_owned()),
+            },
+        };
+        if host == *endpoint {
+            failure = error;
+        }
+    }
+    Err(failure)
+}
+
+/// Connects with the machine certificate, falling back to none if it is missing or rejected.
+async fn connect(paths: &Paths, config: &Config, node: &Node, host: &str) -> Result<machine_client::Client, JoinError> {
+    files::write_all(paths, &[Entry::public(MACHINE_CA, config.machine.trusted_cas())])?;
+    let authority = paths.at(MACHINE_CA);
+    // A worker has a certificate for its own address too, and must not be given the token.
+    let name = Some(discovery::CONTROL_PLANE_NAME);
+    // The request must come from one of the Node's addresses, and the kernel may prefer another one from SLAAC.
+    let source = node.ips().find(IpAddr::is_ipv6);
+    let (cert, key) = (file(paths, MACHINE, "crt"), file(paths, MACHINE, "key"));
+    if let Ok(tls) = daemon::tls::client_config(&authority, Some((&cert, &key)))
+        && let Ok(client) = machine_client::open_from(source, host, name, (*tls).clone()).await
+    {
+        return Ok(client);
+    }
+    let tls = daemon::tls::client_config(&authority, None)?;
+    Ok(machine_client::open_from(source, host, name, (*tls).clone()).await?)
+}
+
+/// Loads or creates the machine key. It is stored before the first request, so that a retry after a lost response has
+/// the same identity.
+fn machine_key(paths: &Paths) -> Result<KeyPair, JoinError> {
+    let path = file(paths, MACHINE, "key");
+    if let Some(key) = std::fs::read_to_string(&path).ok().and_then(|pem| KeyPair::from_pem(&pem).ok()) {
+        return Ok(key);
+    }
+    let key = KeyPair::generate()?;
+    files::replace(&path, key.private_pem().as_bytes(), true, true)?;
+    Ok(key)
+}
+
+fn every(all: &PerIdentity<Issued>, test: impl Fn(&CertInfo) -> bool) -> bool {
+    all.iter().all(|(_, one)| CertInfo::from_pem(&one.cert_pem).is_ok_and(|info| test(&info)))
+}
+
+fn save(paths: &Paths, config: &Config, issued: &PerIdentity<Issued>) -> Result<(), files::FileError> {
+    for (identity, one) in issued {
+        files::replace(&file(paths, identity.name, "key"), one.key_pem.as_bytes(), true, true)?;
+        files::replace(&file(paths, identity.name, "crt"), one.cert_pem.as_bytes(), false, true)?;
+    }
+    let authorities = format!("{}{}", config.machine.ca_cert, config.cluster.ca_cert);
+    files::replace(&file(paths, "ca", "crt"), authorities.as_bytes(), false, true)
+}
+
+/// Loads the stored certificates if they are complete, from trusted CAs, and match the host name and addresses.
+pub(crate) fn load(paths: &Paths, config: &Config, node: &Node) -> Option<PerIdentity<Issued>> {
+    let stored = |identity: Identity, wanted: &IssueRequest| {
+        let read = |kind: &str| std::fs::read_to_string(file(paths, identity.name, kind)).ok();
+        let one = Issued { cert_pem: read("crt")?, key_pem: read("key")? };
+        let info = one.checked().ok()?;
+        let fits = info.common_name == wanted.common_name && wanted.ips.iter().all(|ip| info.ips.contains(ip));
+        (fits && pki::is_issued_by(&one.cert_pem, &identity.authorities(config).1)).then_some(one)
+    };
+    let wanted = node_requests(&node.hostname, &node.addresses, &[]);
+    let found = wanted.into_iter().map(|(identity, wanted)| (identity, stored(identity, &wanted)));
+    let found = found.filter(|(identity, one)| !identity.is_optional() || one.as_ref().is_some_and(is_unexpired));
+    found.map(|(identity, one)| Some((identity, one?))).collect()
+}
+
+/// Tells whether a certificate still holds. An optional one that renewals have left out must not spoil the others.
+fn is_unexpired(one: &Issued) -> bool {
+    CertInfo::from_pem(&one.cert_pem).is_ok_and(|info| info.not_after > pki::now())
+}
+
+fn file(paths: &Paths, name: &str, kind: &str) -> PathBuf {
+    paths.at(format!("{PKI_DIR}/{name}.{kind}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::join::sign;
+
+    #[test]
+    fn certificates_are_stored_for_one_cluster_and_one_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let machine = Machine::new(dir.path().to_owned());
+        let (paths, config, node) = (&machine.paths, crate::tests::configuration(), crate::tests::node());
+        let key = machine_key(paths).unwrap();
+        assert_eq!(machine_key(paths).unwrap().private_pem(), key.private_pem(), "it is kept");
+        let keys = node_requests("", &[], &[]).into_iter().map(|(identity, _)| {
+            let key = if identity.name == MACHINE { machine_key(paths).unwrap() } else { KeyPair::generate().unwrap() };
+            (identity, key)
+        });
+        let keys: PerIdentity<KeyPair> = keys.collect();
+        let csrs = keys.iter().map(|(i, key)| (i.name.to_owned(), pki::csr(key, "").unwrap())).collect();
+        let signed = sign(&config, crate::tests::keys(&config), &node.hostname, &node.addresses, &csrs).unwrap();
+        let issued = keys.iter().map(|(identity, key)| {
+            (*identity, Issued { cert_pem: signed[identity.name].clone(), key_pem: key.private_pem().to_owned() })
+        });
+        let issued: PerIdentity<Issued> = issued.collect();
+        assert!(load(paths, &config, &node).is_none());
+        save(paths, &config, &issued).unwrap();
+        assert_eq!(load(paths, &config, &node).as_ref(), Some(&issued));
+        std::fs::remove_file(file(paths, "gateway-proxy", "crt")).unwrap();
+        assert_eq!(load(paths, &config, &node).unwrap().len(), issued.len() - 1, "after an upgrade");
+        assert!(load(paths, &crate::tests::configuration(), &node).is_none(), "another cluster");
+        let mut rotated = crate::tests::configuration();
+        rotated.machine.accepted_cas.push(config.machine.ca_cert.clone());
+        rotated.cluster.accepted_cas.push(config.cluster.ca_cert.clone());
+        assert!(load(paths, &rotated, &node).is_some(), "the previous CAs are still accepted");
+        let rejected = JoinError::Rejected(String::new());
+        assert_eq!(expiry_advice(paths, &node, &rejected), None);
+        let csr = pki::Requested::from_pem(&pki::csr(&key, "n1").unwrap()).unwrap();
+        let expired = pki::Ca::generate("ca").unwrap().grant(&csr, pki::Uses::default(), pki::now() - 1).unwrap();
+        std::fs::write(file(paths, MACHINE, "crt"), expired).unwrap();
+        assert!(expiry_advice(paths, &node, &rejected).unwrap().contains("patch --insecure -n 10.0.2.15"));
+        save(paths, &config, &issued).unwrap();
+        assert!(load(paths, &config, &Node { hostname: "other".into(), ..node.clone() }).is_none());
+        files::replace(&file(paths, "kubelet", "key"), key.private_pem().as_bytes(), true, false).unwrap();
+        assert!(load(paths, &config, &node).is_none(), "a power cut between key and certificate");
+    }
+}

@@ -1,0 +1,10 @@
+//! The machine's identity in its cluster: certificates, joining, revocation, and discovery of the control plane.
+
+pub(crate) mod certificates;
+pub(crate) mod credentials;
+pub(crate) mod discovery;
+pub(crate) mod join;
+pub(crate) mod kubeconfig;
+pub(crate) mod revocations;
+pub(crate) mod tenure;
+pub(crate) mod tokens;

@@ -1,0 +1,179 @@
+//! The people whose credentials for the machine API are revoked.
+//!
+//! The set of names only grows, so copies merge without clocks or a quorum. Each machine keeps one on STATE and adds
+//! what the control-plane machines stream to it. It never listens to a worker, which could lock everyone out.
+//! After a start, it admits only administrators until it has caught up.
+
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::backoff::Backoff;
+use daemon::{Failure, Shutdown, task};
+use futures_util::future::{join, join_all};
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use machine_api::v1::{RevocationsRequest, RevocationsResponse};
+use tokio::time::{sleep, timeout};
+use tonic::Streaming;
+
+use crate::host::files::{self, FileError};
+use crate::identity::discovery;
+use crate::machine::{Following, Machine, Standing};
+
+/// One name per line.
+const FILE: &str = "/var/lib/corten/revoked";
+/// The longest time for which people's calls wait at a start, while the machine asks what it has missed.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time after which the streams are opened anew, which replaces those to machines that have vanished or left.
+const STREAM_LIFETIME: Duration = Duration::from_secs(60);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
+
+pub(crate) fn load(machine: &Machine) {
+    match std::fs::read_to_string(machine.paths.at(FILE)) {
+        Ok(text) => machine.revoked.send_modify(|names| names.extend(text.lines().map(str::to_owned))),
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        Err(error) => machine.console_warn(&format!("revoked credentials may be accepted: {FILE}: {error}")),
+    }
+}
+
+/// Revokes names. If they cannot be stored, they stay revoked until machined stops.
+pub(crate) fn add(machine: &Machine, more: impl IntoIterator<Item = String>) -> Result<(), FileError> {
+    let mut stored = Ok(());
+    // Written under the channel's lock, so that an older set cannot replace a newer one.
+    machine.revoked.send_modify(|names| {
+        names.extend(more);
+        let text: String = names.iter().flat_map(|name| [name.as_str(), "\n"]).collect();
+        stored = files::replace(&machine.paths.at(FILE), text.as_bytes(), true, true);
+    });
+    stored
+}
+
+/// Starts following the other control-plane machines.
+pub(crate) fn follow(
+    machine: Arc<Machine>,
+    peers: impl Fn() -> BTreeSet<String> + Send + Sync + 'static,
+    shutdown: Shutdown,
+) {
+    machine.following.send_replace(Following::CatchingUp);
+    tokio::spawn(task::lasting("revocations", async move {
+        tokio::select! {
+            () = shutdown.wait() => {}
+            () = follow_all(&machine, peers) => {}
+        }
+        machine.following.send_replace(Following::Stopped);
+    }));
+}
+
+async fn follow_all(machine: &Machine, peers: impl Fn() -> BTreeSet<String>) {
+    let mut backoff = RETRY;
+    while !catch_up(machine, &peers()).await {
+        if machine.following.send_replace(Following::Stale) != Following::Stale {
+            tracing::info!("only administrators are admitted until the control plane has sent its revocations");
+        }
+        sleep(backoff.next_delay()).await;
+    }
+    machine.following.send_replace(Following::Current);
+    let mut api_servers = machine.membership.api_servers.subscribe();
+    loop {
+        let hosts = peers();
+        let streams = join_all(hosts.iter().map(|host| timeout(STREAM_LIFETIME, follow_one(machine, host))));
+        let discovered = async { while api_servers.changed().await.is_ok() && peers() == hosts {} };
+        tokio::select! {
+            _ = join(streams, sleep(STREAM_LIFETIME)) => {}
+            () = discovered => {}
+        }
+    }
+}
+
+/// Asks all hosts for their revocations, and returns true if this machine cannot have missed any now.
+///
+/// That takes the answer of one that has missed none itself, or else of all. A quorum of the store stands in for
+/// those that are gone for good.
+async fn catch_up(machine: &Machine, hosts: &BTreeSet<String>) -> bool {
+    let has_quorum = *machine.membership.standing.borrow() == Standing::Member;
+    let ask = |host| timeout(CATCH_UP_TIMEOUT, subscribe(machine, host));
+    let (mut answers, mut has_all) = (hosts.iter().map(String::as_str).map(ask).collect::<FuturesUnordered<_>>(), true);
+    while let Some(answer) = answers.next().await {
+        match answer {
+            Ok(Ok(Subscription { is_stale: false, .. })) => return true,
+            Ok(Ok(_)) => {}
+            _ => has_all = false,
+        }
+    }
+    has_all || has_quorum
+}
+
+async fn follow_one(machine: &Machine, host: &str) {
+    let mut backoff = RETRY;
+    loop {
+        match subscribe(machine, host).await {
+            Ok(Subscription { mut stream, .. }) => {
+                while let Ok(Some(update)) = stream.message().await {
+                    learn(machine, update);
+                }
+            }
+            Err(error) => tracing::debug!("revocations of {host}: {}", daemon::chain(&*error)),
+        }
+        sleep(backoff.next_delay()).await;
+    }
+}
+
+struct Subscription {
+    stream: Streaming<RevocationsResponse>,
+    /// True if the other machine may have missed revocations itself.
+    is_stale: bool,
+}
+
+/// Opens a machine's stream and applies its first message.
+async fn subscribe(machine: &Machine, host: &str) -> Result<Subscription, Failure> {
+    let mut client = discovery::connect(&machine.paths, host).await?;
+    let mut stream = client.revocations(RevocationsRequest {}).await?.into_inner();
+    let first = stream.message().await?.ok_or("its stream has ended")?;
+    let is_stale = first.is_stale;
+    learn(machine, first);
+    Ok(Subscription { stream, is_stale })
+}
+
+fn learn(machine: &Machine, update: RevocationsResponse) {
+    let names = BTreeSet::from_iter(update.users);
+    let new: Vec<String> = names.difference(&machine.revoked.borrow()).cloned().collect();
+    // Machines follow each other, so announcing a set that has not grown would never end.
+    if new.is_empty() {
+        return;
+    }
+    tracing::info!("the credentials of {new:?} are revoked");
+    if let Err(error) = add(machine, new) {
+        machine.console_warn(&format!("failed to store a revocation: {error}"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn revocations_are_merged_and_outlast_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let machine = Machine::new(dir.path().to_owned());
+        add(&machine, ["jane".to_owned()]).unwrap();
+        let update = || RevocationsResponse { users: vec!["Joe Doe".to_owned()], is_stale: false };
+        learn(&machine, update());
+        let changes = machine.revoked.subscribe();
+        learn(&machine, update());
+        assert!(!changes.has_changed().unwrap());
+        let restarted = Machine::new(dir.path().to_owned());
+        load(&restarted);
+        assert_eq!(*restarted.revoked.borrow(), BTreeSet::from(["Joe Doe", "jane"].map(str::to_owned)));
+    }
+
+    #[tokio::test]
+    async fn only_a_quorum_makes_up_for_a_silent_control_plane() {
+        let dir = tempfile::tempdir().unwrap();
+        let (machine, silent) = (Machine::new(dir.path().to_owned()), BTreeSet::from(["127.0.0.1:1".to_owned()]));
+        assert!(catch_up(&machine, &BTreeSet::new()).await);
+        assert!(!catch_up(&machine, &silent).await);
+        machine.membership.standing.send_replace(Standing::Member);
+        assert!(catch_up(&machine, &silent).await);
+    }
+}

@@ -1,0 +1,130 @@
+//! Writes and follows the [`Tenure`] of node names, by which the certificates of former machines are revoked.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use apimachinery::meta;
+use client::resource::LEASES;
+use client::{Client, ListParams, Patch, WatchKind, WatchParams};
+use daemon::backoff::Backoff;
+use node_services::tenure::{NAMESPACE, PREFIX, Tenure};
+use pki::CertInfo;
+use serde_json::{Value, json};
+use tokio_stream::StreamExt as _;
+
+use crate::identity::credentials::OWN_API;
+use crate::identity::join;
+use crate::machine::{Machine, Paths};
+
+const LABEL: &str = "corten.dev/node-certificates";
+const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(2));
+
+/// A name's tenure as it was read.
+pub(crate) struct Record {
+    pub(crate) tenure: Tenure,
+    name: String,
+    lease: Option<Value>,
+}
+
+impl Record {
+    pub(crate) async fn get(api: &Client, node: &str) -> Result<Self, client::Error> {
+        let name = format!("{PREFIX}{node}");
+        let lease = lease(api, &name).await?;
+        Ok(Self { tenure: lease.as_ref().map(read).unwrap_or_default(), name, lease })
+    }
+
+    /// Stores a change, if it is one. Fails with a conflict if somebody else has made one meanwhile.
+    pub(crate) async fn change(self, api: &Client, change: impl FnOnce(&mut Tenure)) -> Result<(), client::Error> {
+        let mut tenure = self.tenure.clone();
+        change(&mut tenure);
+        let annotations = Value::from_iter(tenure.annotations());
+        let metadata = json!({"name": self.name, "labels": {LABEL: ""}, "annotations": annotations});
+        let mut new = json!({"apiVersion": LEASES.api_version(), "kind": LEASES.kind, "metadata": metadata});
+        match self.lease {
+            _ if tenure == self.tenure => Ok(()),
+            None => api.create(LEASES, Some(NAMESPACE), &new).await.map(drop),
+            Some(old) => {
+                new["metadata"]["resourceVersion"] = old["metadata"]["resourceVersion"].clone();
+                api.patch(LEASES, Some(NAMESPACE), &self.name, None, &Patch::Merge(new)).await.map(drop)
+            }
+        }
+    }
+}
+
+/// Reads a Lease of `kube-system`.
+pub(crate) async fn lease(api: &Client, name: &str) -> Result<Option<Value>, client::Error> {
+    match api.get(LEASES, Some(NAMESPACE), name).await {
+        Err(error) if error.is_not_found() => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+fn read(lease: &Value) -> Tenure {
+    Tenure::read(|name| lease["metadata"]["annotations"][name].as_str())
+}
+
+/// Names the machine of a machine certificate. That of an earlier version has no OU, but has the machine's key.
+pub(crate) fn machine_of(certificate: &CertInfo) -> String {
+    if certificate.unit.is_empty() { pki::fingerprint(&certificate.public_key_info) } else { certificate.unit.clone() }
+}
+
+pub(crate) fn is_revoked(tenures: &HashMap<String, Tenure>, certificate: &CertInfo) -> bool {
+    let revokes = |tenure: &Tenure| tenure.revokes(&machine_of(certificate), certificate.issued_at());
+    tenures.get(&certificate.common_name).is_some_and(revokes)
+}
+
+/// Names this control-plane machine. It has new keys at each boot, but keeps its ID until a reset.
+pub(crate) fn own_fingerprint(paths: &Paths) -> String {
+    pki::fingerprint(&std::fs::read(paths.at("/run/machine-id")).unwrap_or_default())
+}
+
+/// Returns the Unix time at which this machine got its ID. Its kubelet may have requested certificates since.
+fn own_beginning(paths: &Paths) -> Option<i64> {
+    let modified = |path| std::fs::metadata(paths.at(path)).ok()?.modified().ok();
+    let time = modified("/var/lib/corten/machine-id").or_else(|| modified("/run/machine-id"))?;
+    Some(time.duration_since(UNIX_EPOCH).ok()?.as_secs().cast_signed().min(pki::now()) - 1)
+}
+
+/// Keeps a control-plane machine the holder of its name, and [`Machine::tenures`] current.
+pub(crate) async fn run(machine: Arc<Machine>, name: String) {
+    let mut backoff = RETRY;
+    loop {
+        let _ = machine.membership.standing.subscribe().wait_for(|standing| standing.obstacle().is_none()).await;
+        if let Err(error) = follow(&machine, &name).await {
+            tracing::debug!("following the holders of node names: {error}");
+        }
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}
+
+/// Returns when the watch ends or the machine loses its name.
+async fn follow(machine: &Machine, name: &str) -> Result<(), client::Error> {
+    // A removed member cannot write through its own API server, and so cannot take its name back.
+    let api = Client::for_server(&machine.paths.at("/etc/kubernetes/machined.conf"), OWN_API)?;
+    let entry = |lease: &Value| Some((meta::name(lease).strip_prefix(PREFIX)?.to_owned(), read(lease)));
+    let labelled = ListParams { label_selector: LABEL.to_owned(), ..ListParams::default() };
+    let all = api.list(LEASES, Some(NAMESPACE), &labelled).await?;
+    machine.tenures.send_replace(all.items.iter().filter_map(entry).collect());
+    let own = own_fingerprint(&machine.paths);
+    // A host name that was mistyped must not revoke a worker.
+    if lease(&api, &join::lease_name(name)).await?.is_some() {
+        return Ok(());
+    }
+    let since = own_beginning(&machine.paths).unwrap_or_default();
+    Record::get(&api, name).await?.change(&api, |tenure| tenure.hand_to(&own, since)).await?;
+    let params = WatchParams {
+        label_selector: LABEL.to_owned(),
+        resource_version: all.resource_version,
+        ..WatchParams::default()
+    };
+    let mut events = api.watch(LEASES, Some(NAMESPACE), &params).await?;
+    while let Some(event) = events.next().await.transpose()? {
+        let Some((node, tenure)) = entry(&event.object) else { continue };
+        if event.kind == WatchKind::Deleted || (node == name && !tenure.is_held_by(&own)) {
+            break;
+        }
+        machine.tenures.send_modify(|all| _ = all.insert(node, tenure));
+    }
+    Ok(())
+}

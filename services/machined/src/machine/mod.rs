@@ -1,0 +1,247 @@
+//! State shared by all of machined: file paths, the init client, the boot stages and the events.
+
+pub(crate) mod events;
+pub(crate) mod init;
+pub(crate) mod reports;
+mod stages;
+
+use std::collections::{BTreeSet, HashMap};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use machine_api::v1::{ImageCatalogResponse, NetworkSummary, TimeResponse};
+use node_services::tenure::Tenure;
+use tokio::sync::{Mutex, Notify, RwLock, watch};
+
+use self::events::{Events, Kind};
+use self::init::Init;
+use self::reports::Reports;
+use self::stages::Stages;
+
+#[derive(Debug)]
+pub(crate) struct Machine {
+    pub(crate) paths: Paths,
+    pub(crate) init: Init,
+    pub(crate) stages: Stages,
+    pub(crate) events: Events,
+    pub(crate) reports: Reports,
+    pub(crate) phase: watch::Sender<Phase>,
+    /// The machine's role in words, once it has a configuration.
+    pub(crate) role: OnceLock<&'static str>,
+    /// The names of the people whose credentials for the machine API are refused.
+    pub(crate) revoked: watch::Sender<BTreeSet<String>>,
+    /// The holders of node names, as far as a control-plane machine has learned them.
+    pub(crate) tenures: watch::Sender<HashMap<String, Tenure>>,
+    pub(crate) following: watch::Sender<Following>,
+    pub(crate) network: watch::Sender<NetworkSummary>,
+    pub(crate) membership: Membership,
+    pub(crate) images: Images,
+    /// The state of the NTP client.
+    pub(crate) time: watch::Sender<TimeResponse>,
+    pub(crate) clock_jump: watch::Sender<Option<ClockJump>>,
+    pub(crate) trial: watch::Sender<Trial>,
+    /// False under the namespace driver and in tests, where the kernel and its clock are those of the host.
+    pub(crate) owns_kernel: bool,
+}
+
+/// The latest step of the system clock.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ClockJump {
+    pub(crate) by: jiff::SignedDuration,
+    /// The time since boot at which it happened.
+    pub(crate) at: std::time::Duration,
+}
+
+/// The state of this boot's trial, which follows an upgrade.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Trial {
+    /// The boot is no trial, or no longer.
+    None,
+    Running,
+    /// The slot is marked good, but the watchdogs are still armed.
+    Passed,
+}
+
+/// The state of the task that learns revocations from the control plane.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Following {
+    #[default]
+    NotStarted,
+    CatchingUp,
+    /// The machines that could know of more revocations do not answer.
+    Stale,
+    Current,
+    Stopped,
+}
+
+impl Following {
+    /// Tells whether revocations may be missing. A machine that has not joined has nobody to ask.
+    pub(crate) fn is_stale(self) -> bool {
+        !matches!(self, Self::NotStarted | Self::Current)
+    }
+}
+
+/// The machine's progress towards being a member of a cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Phase {
+    Booting,
+    /// Waiting for a key of the encrypted disk, for this reason.
+    Locked(String),
+    /// Waiting for a configuration, for this reason.
+    Maintenance(String),
+    /// A worker that keeps trying to get its certificates, with the last error.
+    Joining(String),
+    Running,
+}
+
+impl Phase {
+    /// Returns the reason why the machine is stuck; empty if it is not.
+    pub(crate) fn reason(&self) -> &str {
+        match self {
+            Self::Locked(reason) | Self::Maintenance(reason) | Self::Joining(reason) => reason,
+            Self::Booting | Self::Running => "",
+        }
+    }
+}
+
+/// The state of the imported images.
+#[derive(Debug, Default)]
+pub(crate) struct Images {
+    pub(crate) catalog: watch::Sender<ImageCatalogResponse>,
+    /// Held while an image and its entry in the catalog change.
+    pub(crate) changes: Mutex<()>,
+    /// Held while another machine's catalog is taken over, so that only one of them sends an image.
+    pub(crate) following: Mutex<()>,
+    /// Has a receiver for each import by an administrator that is under way.
+    pub(crate) uploads: watch::Sender<()>,
+}
+
+/// The machine's part in the control plane.
+#[derive(Debug, Default)]
+pub(crate) struct Membership {
+    pub(crate) standing: watch::Sender<Standing>,
+    /// Held while the store's data or membership changes. Counts the changes by administrators, so that a decision
+    /// from before one of them can be discarded.
+    pub(crate) changes: Mutex<u64>,
+    /// Held for writing during a bootstrap, so that one on another machine can see it.
+    pub(crate) founding: RwLock<()>,
+    /// The last machines that have asked the segment for this cluster.
+    pub(crate) seekers: watch::Sender<Vec<IpAddr>>,
+    /// Wakes the task that tends the membership.
+    pub(crate) wake: Notify,
+    /// Changes with the endpoints of the Service `kubernetes`.
+    pub(crate) api_servers: watch::Sender<()>,
+}
+
+/// The relation of a control-plane machine to the cluster's store.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) enum Standing {
+    /// It has data, but no quorum has confirmed its membership yet. Workers stay here.
+    #[default]
+    Unconfirmed,
+    Member,
+    /// It has no data and has found no cluster. The text says what it waits for.
+    Waiting(String),
+    /// It has no data and has found its cluster. The text says what keeps it from joining.
+    Joining(String),
+    Removed,
+}
+
+impl Standing {
+    /// Returns the reason why the machine runs no control plane; `None` if it does.
+    pub(crate) fn obstacle(&self) -> Option<&str> {
+        match self {
+            Self::Unconfirmed | Self::Member => None,
+            Self::Waiting(reason) | Self::Joining(reason) => Some(reason),
+            Self::Removed => Some("this machine was removed from the store's members: reset it to let it join again"),
+        }
+    }
+}
+
+impl Machine {
+    pub(crate) fn new(root: PathBuf) -> Self {
+        let owns_kernel = root == Path::new("/") && !in_namespace();
+        let paths = Paths { root };
+        let init = Init::new(paths.at(init_api::SOCKET));
+        let (events, phase) = (Events::default(), watch::Sender::new(Phase::Booting));
+        let (revoked, following) = Default::default();
+        let stages = Stages::new(events.clone());
+        let (network, membership, time, clock_jump) = Default::default();
+        let is_trial = paths.at(init_api::trial::MARKER).exists();
+        let trial = watch::Sender::new(if is_trial { Trial::Running } else { Trial::None });
+        Self {
+            paths,
+            init,
+            stages,
+            events,
+            reports: Reports::default(),
+            phase,
+            role: OnceLock::new(),
+            revoked,
+            tenures: watch::Sender::default(),
+            following,
+            network,
+            membership,
+            images: Images::default(),
+            time,
+            clock_jump,
+            trial,
+            owns_kernel,
+        }
+    }
+
+    /// Logs each line as a warning, which PID 1 copies to the console, and records an event.
+    pub(crate) fn console_warn(&self, text: &str) {
+        for line in text.lines() {
+            tracing::warn!("{line}");
+        }
+        self.events.record(Kind::Warning, text);
+    }
+
+    /// Logs a message with the tag that makes PID 1 copy it to the console, and records an event.
+    pub(crate) fn console_info(&self, text: &str) {
+        tracing::info!("console: {text}");
+        self.events.record(Kind::Notice, text);
+    }
+
+    /// Returns true if PID 1 does not run the service, because it has a switch and no arguments.
+    pub(crate) fn is_switched_off(&self, spec: &node_services::Spec) -> bool {
+        spec.switch.is_some() && !self.paths.at(spec.args_file()).exists()
+    }
+}
+
+/// Returns true under the namespace driver, where the kernel, its command line and the disks are those of the host.
+pub(crate) fn in_namespace() -> bool {
+    std::env::var("CORTEN_DRIVER").is_ok_and(|driver| driver == "namespace")
+}
+
+/// Resolves paths against a root directory, which tests override.
+#[derive(Debug, Clone)]
+pub(crate) struct Paths {
+    root: PathBuf,
+}
+
+impl Paths {
+    pub(crate) fn at(&self, absolute: impl AsRef<Path>) -> PathBuf {
+        let path = absolute.as_ref();
+        self.root.join(path.strip_prefix("/").unwrap_or(path))
+    }
+
+    pub(crate) fn stored_config(&self) -> PathBuf {
+        self.at("/var/lib/corten/config.yaml")
+    }
+
+    /// Path of the name under which the machine has last run as a member.
+    pub(crate) fn stored_hostname(&self) -> PathBuf {
+        self.at("/var/lib/corten/hostname")
+    }
+
+    pub(crate) fn kernel_command_line(&self) -> String {
+        std::fs::read_to_string(self.at("/proc/cmdline")).unwrap_or_default()
+    }
+
+    pub(crate) fn containerd(&self) -> PathBuf {
+        self.at("/run/containerd/containerd.sock")
+    }
+}

@@ -1,0 +1,100 @@
+//! Draws the dashboard on the machine's display, on the second virtual terminal. The first keeps PID 1's messages.
+//!
+//! The kernel prints at the cursor of the terminal in front. The cursor therefore rests in a scrolling region below the
+//! picture, where kernel messages do no harm and a panic is still visible. The sequences are in console_codes(4).
+
+use std::convert::Infallible;
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::time::Duration;
+
+use machine_api::dashboard::{self, Size};
+use machine_api::v1::SummaryResponse;
+use nix::fcntl::OFlag;
+use nix::sys::termios::{SetArg, cfmakeraw, tcgetattr, tcsetattr};
+
+use crate::machine::Machine;
+use crate::status::summary::{self, Log};
+
+const TERMINAL: &str = "/dev/tty2";
+/// The terminal's content, which starts with its numbers of rows and columns (vcs(4)).
+const CONTENT: &str = "/dev/vcsa2";
+const SHOW_DASHBOARD: &str = "\x1b[12;2]";
+const SHOW_MESSAGES: &str = "\x1b[12;1]";
+const KERNEL_ROWS: usize = 4;
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// Keeps the picture current. Does nothing on a machine without virtual terminals.
+pub(crate) async fn run(machine: &Machine) -> Infallible {
+    if machine.owns_kernel
+        && machine.paths.at(TERMINAL).exists()
+        && let Err(error) = refresh(machine).await
+    {
+        tracing::warn!("no dashboard on {TERMINAL}: {error}");
+    }
+    std::future::pending().await
+}
+
+async fn refresh(machine: &Machine) -> io::Result<Infallible> {
+    // The first seconds belong to the boot.
+    tokio::time::sleep(INTERVAL).await;
+    let mut screen = Screen::open()?;
+    loop {
+        match summary::collect(machine, Log::Warnings).await {
+            Ok(summary) => screen.draw(&summary)?,
+            Err(error) => tracing::info!("the dashboard is out of date: {error}"),
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+struct Screen {
+    terminal: File,
+    /// The size and lines of the picture; `None` if the screen's state is unknown.
+    shown: Option<(Size, Vec<String>)>,
+}
+
+impl Screen {
+    fn open() -> io::Result<Self> {
+        // Scroll Lock stops the terminal, and must not stop machined with it.
+        let flags = OFlag::O_NOCTTY | OFlag::O_NONBLOCK;
+        let mut terminal = File::options().write(true).custom_flags(flags.bits()).open(TERMINAL)?;
+        // Keys are not echoed in raw mode.
+        let mut settings = tcgetattr(&terminal)?;
+        cfmakeraw(&mut settings);
+        tcsetattr(&terminal, SetArg::TCSANOW, &settings)?;
+        terminal.write_all(SHOW_DASHBOARD.as_bytes())?;
+        Ok(Self { terminal, shown: None })
+    }
+
+    fn draw(&mut self, summary: &SummaryResponse) -> io::Result<()> {
+        let mut header = [0; 2];
+        File::open(CONTENT)?.read_exact(&mut header)?;
+        let [rows, columns] = header.map(usize::from);
+        let size = Size { columns, rows: rows.saturating_sub(KERNEL_ROWS) };
+        let lines = dashboard::machine(summary, size);
+        let sequences = match self.shown.take() {
+            Some((old_size, old)) if old_size == size => dashboard::update(&old, &lines),
+            _ => {
+                // Hides the cursor, clears the screen, sets the scrolling region and moves there.
+                let prepare = format!("\x1b[?25l\x1b[2J\x1b[{0};{rows}r\x1b[{0};1H", size.rows + 1);
+                [vec![prepare], dashboard::update(&[], &lines)].concat()
+            }
+        };
+        // The kernel does not print in the middle of a short write.
+        match sequences.iter().try_for_each(|sequence| self.terminal.write_all(sequence.as_bytes())) {
+            Ok(()) => self.shown = Some((size, lines)),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+}
+
+/// Gives the display back to PID 1, which reports on the shutdown.
+impl Drop for Screen {
+    fn drop(&mut self) {
+        let _ = self.terminal.write_all(SHOW_MESSAGES.as_bytes());
+    }
+}

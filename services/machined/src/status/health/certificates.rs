@@ -1,0 +1,13 @@
+//! The ends of the machine's certificates and of their authorities.
+
+use super::Verdict;
+use crate::config::Running;
+use crate::identity::certificates::{self, judge_authorities, judge_leaves};
+
+pub(super) async fn own(running: &Running) -> Option<Verdict> {
+    Some(judge_leaves(&running.leaves(), pki::now()))
+}
+
+pub(super) async fn authorities(running: &Running) -> Option<Verdict> {
+    Some(judge_authorities(&certificates::authorities(&running.config), pki::now()))
+}

@@ -1,0 +1,90 @@
+//! The system clock: its synchronization, and jumps by whomever they are caused.
+
+use std::io;
+use std::os::fd::AsFd as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+use machine_api::v1::{TimeResponse, TimeState};
+use nix::sys::time::TimeSpec;
+use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
+
+use super::{Status, Verdict, worst};
+use crate::machine::{ClockJump, Machine};
+
+/// Smaller steps disturb neither leases nor certificates.
+const SMALLEST_JUMP: SignedDuration = SignedDuration::from_secs(1);
+const JUMP_SHOWN_FOR: Duration = Duration::from_secs(3600);
+/// The year 2200, in seconds since 1970.
+const NEVER: i64 = 7_258_118_400;
+
+pub(super) async fn check(machine: &Machine) -> Option<Verdict> {
+    Some(judge(&machine.time.borrow(), *machine.clock_jump.borrow(), linux::clock::since_boot()))
+}
+
+fn judge(time: &TimeResponse, jump: Option<ClockJump>, now: Duration) -> Verdict {
+    let jumped = jump.map(|jump| (jump.by, now.saturating_sub(jump.at))).filter(|(_, age)| *age < JUMP_SHOWN_FOR);
+    let jumped = jumped.map(|(by, age)| format!("{} {} s ago", describe(by), age.as_secs()));
+    let (unsynchronized, fine) = match time.state() {
+        TimeState::Disabled => (None, "synchronization is disabled".to_owned()),
+        TimeState::Synchronized => (None, format!("synchronized with {}", time.server)),
+        TimeState::Observing => (None, "set by the host".to_owned()),
+        _ if time.error.is_empty() => (Some("not synchronized yet".to_owned()), String::new()),
+        _ => (Some(format!("not synchronized: {}", time.error)), String::new()),
+    };
+    worst(jumped.into_iter().chain(unsynchronized).map(|reason| (Status::Warning, reason)), fine)
+}
+
+fn describe(by: SignedDuration) -> String {
+    let direction = if by.is_negative() { "back" } else { "forward" };
+    let seconds = (by.abs() + SignedDuration::from_millis(500)).as_secs();
+    format!("the clock jumped {direction} by {:#}", SignedDuration::from_secs(seconds))
+}
+
+/// Records each jump in [`Machine::clock_jump`] and on the console.
+pub(crate) async fn watch(machine: Arc<Machine>) {
+    crate::host::retry::until_ok("the watch for jumps of the clock", || record_jumps(&machine)).await;
+}
+
+async fn record_jumps(machine: &Machine) -> io::Result<()> {
+    // The kernel cancels this timer whenever the clock is set (timerfd_create(2)).
+    let timer = TimerFd::new(ClockId::CLOCK_REALTIME, TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC)?;
+    let flags = TimerSetTimeFlags::TFD_TIMER_ABSTIME | TimerSetTimeFlags::TFD_TIMER_CANCEL_ON_SET;
+    timer.set(Expiration::OneShot(TimeSpec::new(NEVER, 0)), flags)?;
+    let cancelled = crate::host::inotify::readable(timer.as_fd().try_clone_to_owned()?)?;
+    // Slewing changes both clocks alike, so only a jump moves their difference.
+    let boot_time = || Timestamp::now() - linux::clock::since_boot();
+    let mut before = boot_time();
+    loop {
+        cancelled.readable().await?.clear_ready();
+        // Fails with ECANCELED, and so acknowledges the cancellation.
+        let _ = nix::unistd::read(&timer, &mut [0; 8]);
+        let by = boot_time().duration_since(before);
+        before += by;
+        if by.abs() >= SMALLEST_JUMP {
+            machine.clock_jump.send_replace(Some(ClockJump { by, at: linux::clock::since_boot() }));
+            machine.console_warn(&describe(by));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_jump_is_named_for_an_hour() {
+        let jump = |by, at| Some(ClockJump { by: SignedDuration::from_secs(by), at: Duration::from_secs(at) });
+        for (state, error, jump, status, reason) in [
+            (TimeState::Disabled, "", None, Status::Ok, "synchronization is disabled"),
+            (TimeState::Disabled, "", jump(-90, 3990), Status::Warning, "the clock jumped back by 1m 30s 10 s ago"),
+            (TimeState::Disabled, "", jump(7200, 100), Status::Ok, "synchronization is disabled"),
+            (TimeState::Unsynchronized, "", None, Status::Warning, "not synchronized yet"),
+            (TimeState::Unsynchronized, "a: timed out", None, Status::Warning, "not synchronized: a: timed out"),
+        ] {
+            let time = TimeResponse { state: state.into(), error: error.to_owned(), ..TimeResponse::default() };
+            assert_eq!(judge(&time, jump, Duration::from_secs(4000)), (status, reason.to_owned()));
+        }
+    }
+}

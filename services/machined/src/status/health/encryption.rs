@@ -1,0 +1,44 @@
+//! The worth of the keys of an encrypted disk.
+
+use machine_config::Encryption;
+
+use super::{Status, Verdict, worst};
+use crate::config::Running;
+use crate::disks::{self, encryption};
+use crate::machine::Machine;
+
+pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdict> {
+    let (keys, paths) = (running.config.machine.encryption.as_ref()?, &machine.paths);
+    if !encryption::is_used(paths) {
+        return Some((Status::Failed, "the disk was formatted without encryption: reset the machine".to_owned()));
+    }
+    Some(judge(keys, matches!(disks::is_secure_boot(machine), Ok(true)), encryption::tpm_fault(paths)))
+}
+
+fn judge(keys: &Encryption, is_secure_boot: bool, tpm_fault: Option<String>) -> Verdict {
+    let exposed = "Secure Boot is off, so the TPM gives the disk's key to any system that is booted on this machine";
+    let warnings = [
+        (keys.tpm && !is_secure_boot).then(|| exposed.to_owned()),
+        tpm_fault.map(|fault| format!("the TPM did not unlock the disk at this boot ({fault})")),
+    ];
+    worst(warnings.into_iter().flatten().map(|reason| (Status::Warning, reason)), "STATE and DATA are encrypted")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tpm_needs_secure_boot_and_must_work() {
+        for (tpm, is_secure_boot, fault, status, reason) in [
+            (true, true, None, Status::Ok, "are encrypted"),
+            (false, false, None, Status::Ok, "are encrypted"),
+            (true, false, None, Status::Warning, "Secure Boot is off"),
+            (true, true, Some("cleared"), Status::Warning, "(cleared)"),
+        ] {
+            let keys = Encryption { tpm, key_server: None, recovery_passphrase: None };
+            let verdict = judge(&keys, is_secure_boot, fault.map(str::to_owned));
+            assert!(verdict.0 == status && verdict.1.contains(reason), "{verdict:?}");
+        }
+    }
+}

@@ -1,0 +1,20 @@
+//! The driver layers, each a subject of its own, so that one that failed before an upgrade excuses no other.
+
+use machine_api::v1::LayerState;
+
+use super::{Findings, Status};
+use crate::config::Running;
+use crate::machine::Machine;
+use crate::subsystems::layers;
+
+pub(super) async fn check(machine: &Machine, running: &Running) -> Findings {
+    let judge = |layer: machine_api::v1::Layer| {
+        let status = match layer.state() {
+            LayerState::Mounted => Status::Ok,
+            LayerState::Failed => Status::Failed,
+            _ => Status::Warning,
+        };
+        (Some(layer.name.clone()), (status, layers::sentence(&layer)))
+    };
+    layers::list(machine, &running.config).into_iter().map(judge).collect()
+}

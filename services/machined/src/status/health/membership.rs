@@ -1,0 +1,82 @@
+//! The machine's membership in the store, and the state of the other members.
+
+use machine_api::v1::StoreMember;
+use machine_config::Role;
+
+use super::{Status, Verdict, worst};
+use crate::config::Running;
+use crate::machine::Machine;
+use crate::subsystems::membership::{self, plan::Cluster, quorum};
+
+pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdict> {
+    if running.config.role == Role::Worker {
+        return None;
+    }
+    Some(match membership::cluster(machine, running).await {
+        Ok(cluster) => judge(&cluster, &membership::peers::url(running.node.ip)),
+        Err(status) => (Status::Failed, status.message().to_owned()),
+    })
+}
+
+/// `url` is the peer URL that this machine should have.
+fn judge(cluster: &Cluster, url: &str) -> Verdict {
+    let name = |one: &StoreMember| if one.name.is_empty() { format!("{:x}", one.id) } else { one.name.clone() };
+    let voters = quorum::voters(&cluster.members).count();
+    let mut problems = Vec::new();
+    if !cluster.has_quorum {
+        let all = quorum::voters(&cluster.members).map(name).collect::<Vec<_>>().join(", ");
+        problems
+            .push((Status::Failed, format!("no quorum: {} of {all} must run and reach each other", voters / 2 + 1)));
+    }
+    for member in &cluster.members {
+        let is_own = member.id == cluster.own;
+        let status = if is_own { Status::Failed } else { Status::Warning };
+        if is_own && member.peer_urls != [url] {
+            let old = member.peer_urls.join(",");
+            problems
+                .push((status, format!("the others look for this member at {old}, and only a quorum can change that")));
+        } else if member.learner {
+            problems.push((status, format!("{} is a learner and does not vote yet", name(member))));
+        } else if cluster.has_quorum && !member.healthy {
+            problems.push((status, format!("{} is down or cut off", name(member))));
+        }
+    }
+    if voters.is_multiple_of(2) {
+        problems.push((
+            Status::Warning,
+            format!("{voters} voters survive no more failures than {}", voters.saturating_sub(1)),
+        ));
+    }
+    worst(problems, format!("{voters} of {voters} voters are healthy"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_weakness_is_named() {
+        // Healthy voters, dead voters and learners; the first is this machine.
+        for (kinds, has_quorum, url, status, reason) in [
+            ("vvv", true, "u", Status::Ok, "3 of 3 voters are healthy"),
+            ("vvd", true, "u", Status::Warning, "m2 is down or cut off"),
+            ("dvv", true, "u", Status::Failed, "m0 is down or cut off"),
+            ("vl", true, "u", Status::Warning, "m1 is a learner"),
+            ("vv", true, "u", Status::Warning, "2 voters survive no more failures than 1"),
+            ("ddd", false, "u", Status::Failed, "no quorum: 2 of m0, m1, m2 must run"),
+            ("dd", false, "new", Status::Failed, "look for this member at u"),
+        ] {
+            let member = |(id, kind): (u64, char)| StoreMember {
+                id,
+                name: format!("m{id}"),
+                peer_urls: vec!["u".into()],
+                learner: kind == 'l',
+                healthy: kind != 'd',
+                ..StoreMember::default()
+            };
+            let members = (0..).zip(kinds.chars()).map(member).collect();
+            let verdict = judge(&Cluster { own: 0, has_quorum, members }, url);
+            assert!(verdict.0 == status && verdict.1.contains(reason), "{kinds}: {verdict:?}");
+        }
+    }
+}

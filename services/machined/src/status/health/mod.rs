@@ -1,0 +1,122 @@
+//! The machine's health: one file per subject, whose checks each give a verdict with its reason.
+//!
+//! A check only observes, and must work while the things that it looks at are down.
+
+mod certificates;
+pub(crate) mod clock;
+mod disk;
+mod encryption;
+mod fallback;
+mod kubernetes;
+mod layers;
+mod membership;
+mod rules;
+mod services;
+mod snapshots;
+mod store;
+pub(crate) mod trial;
+mod trust;
+mod upgrade;
+mod virtual_ip;
+
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, join_all};
+use machine_api::v1::HealthCheck;
+pub(crate) use machine_api::v1::HealthStatus as Status;
+
+use crate::config::Running;
+use crate::machine::Machine;
+
+/// Kept short, because a user is waiting at a terminal.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(crate) const SERVICES: &str = "services";
+pub(crate) const LAYERS: &str = "layers";
+/// The subject of the check `node` while the Node lacks only a pod network that the administrator has to install.
+pub(crate) const CNI: &str = "cni";
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Check {
+    pub(crate) name: &'static str,
+    /// The service that the verdict is about; `None` if it is about all that the check covers.
+    pub(crate) subject: Option<String>,
+    pub(crate) status: Status,
+    pub(crate) reason: String,
+}
+
+impl Check {
+    /// Identifies the check and its subject across boots and versions.
+    pub(crate) fn key(&self) -> String {
+        self.subject.as_ref().map_or_else(|| self.name.to_owned(), |subject| format!("{}/{subject}", self.name))
+    }
+}
+
+/// A status with its reason.
+type Verdict = (Status, String);
+/// The verdicts of one check, each with its subject.
+type Findings = Vec<(Option<String>, Verdict)>;
+
+/// Runs all checks that apply to the machine, at once.
+pub(crate) async fn check(machine: &Machine, running: &Running) -> Vec<Check> {
+    let checks: Vec<(&'static str, BoxFuture<Findings>)> = vec![
+        (SERVICES, Box::pin(services::check(machine, running))),
+        ("trust", whole(trust::check(machine))),
+        ("clock", whole(clock::check(machine))),
+        ("certificates", whole(certificates::own(running))),
+        ("authorities", whole(certificates::authorities(running))),
+        ("disk-space", whole(disk::space(machine))),
+        ("disk-latency", whole(disk::latency(machine))),
+        ("membership", whole(membership::check(machine, running))),
+        ("store", whole(store::check(machine, running))),
+        ("encryption", whole(encryption::check(machine, running))),
+        ("kube-apiserver", whole(kubernetes::api_server(machine, running))),
+        ("fallback", whole(fallback::check(machine))),
+        ("upgrade", whole(upgrade::check(machine))),
+        ("node", Box::pin(kubernetes::node(machine, running))),
+        ("rules", whole(rules::check(machine))),
+        (LAYERS, Box::pin(layers::check(machine, running))),
+        ("virtual-ip", whole(virtual_ip::check(machine))),
+        ("snapshots", whole(snapshots::check(machine))),
+    ];
+    let in_time = checks.into_iter().map(|(name, check)| async move {
+        let late = |_| vec![(None, (Status::Failed, format!("no answer within {} s", TIMEOUT.as_secs())))];
+        let findings = tokio::time::timeout(TIMEOUT, check).await.unwrap_or_else(late);
+        findings.into_iter().map(move |(subject, (status, reason))| Check { name, subject, status, reason })
+    });
+    join_all(in_time).await.into_iter().flatten().collect()
+}
+
+/// Adapts a check that has no subjects.
+fn whole<'a>(check: impl Future<Output = Option<Verdict>> + Send + 'a) -> BoxFuture<'a, Findings> {
+    Box::pin(check.map(|verdict| verdict.into_iter().map(|verdict| (None, verdict)).collect()))
+}
+
+/// Gives each check one line, whatever the number of its subjects.
+pub(crate) fn report(checks: &[Check]) -> Vec<HealthCheck> {
+    let line = |same: &[Check]| {
+        let (status, reason) = worst(same.iter().map(|check| (check.status, check.reason.clone())), "");
+        HealthCheck { name: same[0].name.to_owned(), status: status.into(), reason }
+    };
+    checks.chunk_by(|one, next| one.name == next.name).map(line).collect()
+}
+
+/// Combines problems into the worst status with all reasons. Without any, the verdict is OK for the reason `fine`.
+fn worst(problems: impl IntoIterator<Item = Verdict>, fine: impl Into<String>) -> Verdict {
+    let (statuses, reasons): (Vec<Status>, Vec<String>) = problems.into_iter().unzip();
+    statuses.into_iter().max().map_or_else(|| (Status::Ok, fine.into()), |status| (status, reasons.join("; ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_subjects_of_a_check_share_a_line() {
+        let checks = [(SERVICES, Status::Failed, "a"), (SERVICES, Status::Warning, "b"), ("node", Status::Ok, "c")];
+        let checks = checks.map(|(name, status, text)| Check { name, subject: None, status, reason: text.into() });
+        let lines: Vec<_> = report(&checks).into_iter().map(|line| (line.status(), line.reason)).collect();
+        assert_eq!(lines, [(Status::Failed, "a; b".to_owned()), (Status::Ok, "c".to_owned())]);
+    }
+}

@@ -1,0 +1,70 @@
+//! The services that PID 1 should be running.
+
+use std::time::Duration;
+
+use init_api::{Reply, Request, Service, State};
+use node_services::SERVICES;
+
+use super::{Findings, Status, Verdict};
+use crate::config::Running;
+use crate::machine::Machine;
+use crate::subsystems::services::args;
+
+/// A service that has run for less than this since it crashed may be about to crash again.
+const STABLE_AFTER: Duration = Duration::from_secs(60);
+
+pub(super) async fn check(machine: &Machine, running: &Running) -> Findings {
+    let mut services = match machine.init.call(Request::ServiceList).await {
+        Ok(Reply::Services(services)) => services,
+        Ok(other) => return vec![(None, (Status::Failed, format!("unexpected reply from init: {other:?}")))],
+        Err(error) => return vec![(None, (Status::Failed, error.to_string()))],
+    };
+    let target = args::target(&running.config);
+    services.retain(|service| SERVICES.iter().any(|spec| spec.name == service.name && spec.target <= target));
+    let finding = |service: &Service| Some((Some(service.name.clone()), problem(service, linux::clock::since_boot())?));
+    let problems: Findings = services.iter().filter_map(finding).collect();
+    if problems.is_empty() { vec![(None, (Status::Ok, format!("{} running", services.len())))] } else { problems }
+}
+
+fn problem(service: &Service, now: Duration) -> Option<Verdict> {
+    let Service { name, restarts, last_exit, .. } = service;
+    let logs = format!("see `cortenctl logs {name}`");
+    Some(match &service.state {
+        State::Running { since_ms, .. } => {
+            let age = now.saturating_sub(Duration::from_millis(*since_ms));
+            if *restarts == 0 || age >= STABLE_AFTER {
+                return None;
+            }
+            (Status::Warning, format!("{name} restarted {} s ago after {last_exit}: {logs}", age.as_secs()))
+        }
+        State::Backoff { .. } => (Status::Failed, format!("{name} keeps ending with {last_exit}: {logs}")),
+        State::Failed(reason) => (Status::Failed, format!("{name} cannot start: {reason}")),
+        State::Stopped => (Status::Failed, format!("{name} was stopped by an administrator")),
+        State::Stopping { .. } => (Status::Failed, format!("{name} is stopping")),
+        State::Waiting | State::Starting => (Status::Failed, format!("{name} has not started yet")),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::status::health::worst;
+
+    #[test]
+    fn every_state_has_a_reason() {
+        let running = |since_ms| State::Running { pid: 9, since_ms };
+        for (state, restarts, status, reason) in [
+            (running(99_000), 0, Status::Ok, "fine"),
+            (running(10_000), 3, Status::Ok, "fine"),
+            (running(95_000), 3, Status::Warning, "kubelet restarted 5 s ago after SIGKILL"),
+            (State::Backoff { until_ms: 0 }, 3, Status::Failed, "kubelet keeps ending with SIGKILL"),
+            (State::Failed("no such file".into()), 0, Status::Failed, "kubelet cannot start: no such file"),
+            (State::Stopped, 0, Status::Failed, "kubelet was stopped by an administrator"),
+            (State::Waiting, 0, Status::Failed, "kubelet has not started yet"),
+        ] {
+            let service = Service { name: "kubelet".into(), state, restarts, last_exit: "SIGKILL".into() };
+            let verdict = worst(problem(&service, Duration::from_secs(100)), "fine");
+            assert!(verdict.0 == status && verdict.1.starts_with(reason), "{service:?}: {verdict:?}");
+        }
+    }
+}

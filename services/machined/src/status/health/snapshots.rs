@@ -1,0 +1,19 @@
+//! The age of the newest scheduled snapshot in each destination. A failure is a warning, since the cluster works.
+
+use super::{Status, Verdict};
+use crate::machine::Machine;
+use crate::machine::reports::Backup;
+
+pub(super) async fn check(machine: &Machine) -> Option<Verdict> {
+    let backups = machine.reports.snapshots.borrow();
+    let (statuses, reasons): (Vec<Status>, Vec<String>) = backups.iter().map(judge).unzip();
+    Some((statuses.into_iter().max()?, reasons.join("; ")))
+}
+
+fn judge((destination, backup): (&String, &Backup)) -> Verdict {
+    let newest = backup.newest.map_or("none seen yet".to_owned(), |time| format!("newest from {time}"));
+    match &backup.failure {
+        None => (Status::Ok, format!("{destination}: {newest}")),
+        Some(failure) => (Status::Warning, format!("{destination}: {failure} ({newest})")),
+    }
+}

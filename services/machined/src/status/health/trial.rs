@@ -1,0 +1,96 @@
+//! Selects the health checks that keep a trial boot from being marked good.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use super::{CNI, Check, SERVICES, Status};
+use crate::config::Running;
+use crate::machine::Machine;
+use crate::upgrade::trial::{self, INTERVAL, ROUNDS};
+
+/// Runs [`trial::judge`] with the machine's health checks.
+pub(crate) async fn judge(machine: Arc<Machine>, running: watch::Receiver<Arc<Running>>) {
+    trial::judge(machine.clone(), move |excused| {
+        let machine = machine.clone();
+        let running = running.borrow().clone();
+        async move { obstacles(&super::check(&machine, &running).await, &excused) }
+    })
+    .await;
+}
+
+/// Lists what speaks against the new system. Warnings do not, except that a service has just crashed.
+fn obstacles(checks: &[Check], excused: &[String]) -> Vec<String> {
+    let is_bad = |check: &&Check| is_failure(check) || (check.status == Status::Warning && check.name == SERVICES);
+    let new = checks.iter().filter(is_bad).filter(|check| !excused.contains(&check.key()));
+    new.map(|check| format!("{}: {}", check.name, check.reason)).collect()
+}
+
+/// Lists the checks that keep failing before an upgrade, which the new system need not mend. A check that fails once is
+/// not excused, or a lost request would let a broken system pass.
+pub(crate) async fn lasting_failures<F: Future<Output = Vec<Check>>>(mut check: impl FnMut() -> F) -> Vec<String> {
+    let mut lasting = excuses(&check().await);
+    for _ in 1..ROUNDS {
+        if lasting.is_empty() {
+            break;
+        }
+        tokio::time::sleep(INTERVAL).await;
+        let now = excuses(&check().await);
+        lasting.retain(|key| now.contains(key));
+    }
+    lasting
+}
+
+fn excuses(checks: &[Check]) -> Vec<String> {
+    checks.iter().filter(|check| is_failure(check)).map(Check::key).collect()
+}
+
+/// Counts a missing CNI plugin too: the new system must keep the administrator's pod network working.
+fn is_failure(check: &Check) -> bool {
+    check.status == Status::Failed || check.subject.as_deref() == Some(CNI)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_new_failures_and_crashes_hold_up_a_trial() {
+        let checks = [
+            ("services", Status::Warning),
+            ("clock", Status::Warning),
+            ("disk-space", Status::Failed),
+            ("store", Status::Ok),
+            ("node", Status::Failed),
+        ];
+        let checks = checks.map(|(name, status)| Check { name, subject: None, status, reason: "why".to_owned() });
+        assert_eq!(obstacles(&checks, &["disk-space".to_owned()]), ["services: why", "node: why"]);
+    }
+
+    #[test]
+    fn a_cni_plugin_must_return_if_there_was_one() {
+        let waits = [Check { name: "node", subject: Some(CNI.into()), status: Status::Warning, reason: "why".into() }];
+        assert_eq!(obstacles(&waits, &[]), ["node: why"]);
+        assert!(obstacles(&waits, &excuses(&waits)).is_empty());
+    }
+
+    #[test]
+    fn a_failing_service_excuses_no_other() {
+        let failing = |service: &str| {
+            let (subject, reason) = (Some(service.to_owned()), format!("{service} keeps ending"));
+            Check { name: SERVICES, subject, status: Status::Failed, reason }
+        };
+        let excused = excuses(&[failing("kube-proxy")]);
+        assert_eq!(excused, ["services/kube-proxy"], "other versions read this");
+        let after = ["kube-proxy", "cluster-dns"].map(failing);
+        assert_eq!(obstacles(&after, &excused), ["services: cluster-dns keeps ending"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_single_failure_is_no_excuse() {
+        let failing = |name| Check { name, subject: None, status: Status::Failed, reason: String::new() };
+        let mut rounds = [&["node", "disk-space"][..], &["disk-space"], &["node", "disk-space"]].into_iter();
+        let check = || std::future::ready(rounds.next().unwrap().iter().copied().map(failing).collect());
+        assert_eq!(lasting_failures(check).await, ["disk-space"]);
+    }
+}

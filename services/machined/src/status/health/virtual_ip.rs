@@ -1,0 +1,15 @@
+//! The holder of the virtual IP.
+
+use super::{Status, Verdict};
+use crate::machine::Machine;
+use crate::machine::reports::Holder;
+
+pub(super) async fn check(machine: &Machine) -> Option<Verdict> {
+    let (address, holder) = machine.reports.virtual_ip.borrow().clone()?;
+    let status = match holder {
+        Holder::ThisMachine | Holder::Other(_) => Status::Ok,
+        Holder::Undecided => Status::Warning,
+        Holder::Unknown(_) => Status::Failed,
+    };
+    Some((status, format!("{address} {holder}")))
+}

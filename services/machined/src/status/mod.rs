@@ -1,0 +1,6 @@
+//! Read-only views of the machine: health checks, the dashboard and events.
+
+pub(crate) mod display;
+pub(crate) mod health;
+pub(crate) mod service_events;
+pub(crate) mod summary;

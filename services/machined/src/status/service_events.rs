@@ -1,0 +1,31 @@
+//! Turns PID 1's log of the services into events.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::task;
+use init_api::SERVICE_EVENTS;
+use tokio::sync::mpsc;
+
+use crate::host::logs;
+use crate::machine::Machine;
+use crate::machine::events::Kind;
+use crate::subsystems::log_shipping::complete_lines;
+
+/// Records the starts and exits of services since boot, including those of an earlier machined.
+pub(crate) async fn run(machine: Arc<Machine>) {
+    let (out, mut chunks) = mpsc::channel(1);
+    tokio::spawn(task::lasting("service event log", logs::follow_from(machine.paths.at(SERVICE_EVENTS), 0, out)));
+    let mut partial = Vec::new();
+    while let Some(chunk) = chunks.recv().await {
+        let Ok(chunk) = chunk.inspect_err(|error| tracing::warn!("{SERVICE_EVENTS}: {error}")) else { return };
+        for (since_boot, text) in complete_lines(&mut partial, &chunk).iter().filter_map(|line| parse(line)) {
+            machine.events.record_at(since_boot, Kind::Service, text);
+        }
+    }
+}
+
+fn parse(line: &str) -> Option<(Duration, &str)> {
+    let (millis, text) = line.split_once(' ')?;
+    Some((Duration::from_millis(millis.parse().ok()?), text))
+}

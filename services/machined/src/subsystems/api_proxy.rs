@@ -1,0 +1,281 @@
+//! The node-local API server load balancer: forwards TCP from 127.0.0.1:7445 to an API server, without terminating TLS.
+//!
+//! All connections go to one server. If the machine knows several, it probes that one's readiness, and moves to another
+//! as soon as that is ready and this one is not. It then closes the old connections, since their watches would
+//! otherwise wait for a server that has lost its power or its store. While none is ready, nothing changes.
+//!
+//! A machine that waits to be bootstrapped has no server. It holds connections instead of closing them, or the kubelet
+//! and the other clients would be backing off when the API server starts.
+
+use std::convert::Infallible;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::Client;
+use daemon::backoff::Backoff;
+use daemon::task;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use machine_config::{Config, Role};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncWriteExt as _, copy};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::config::Running;
+use crate::identity::discovery;
+use crate::machine::{Machine, Paths, Standing};
+
+pub(crate) const ADDRESS: (IpAddr, u16) = (IpAddr::V4(Ipv4Addr::LOCALHOST), 7445);
+pub(crate) const API_PORT: u16 = 6443;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// Generous, because all clients of a server that is merely busy would move to another and list everything again.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest time for which a connection waits for the first server.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delays while that server starts. It sends no event when it listens.
+const STARTING: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(50));
+
+/// Timeout for an unresponsive peer. Clients with open watches would never notice one themselves.
+const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// API servers as `host:port`, beginning with the one in use.
+type Servers = Vec<String>;
+
+/// Forwards connections, and follows the cluster's API servers.
+pub(crate) async fn run(listener: TcpListener, machine: Arc<Machine>, running: watch::Receiver<Arc<Running>>) {
+    let (order, servers) = watch::channel(Servers::new());
+    tokio::select! {
+        biased;
+        never = choose(&machine, running, order) => match never {},
+        never = accept(listener, servers) => match never {},
+        never = discovery::follow(&machine) => match never {},
+    }
+}
+
+/// Lists the servers that a machine may use. A control-plane machine that is no member uses none but its own, or its
+/// kubelet could take over the Node of a member with the same name.
+fn candidates(config: &Config, own: IpAddr, remembered: &[IpAddr], is_member: bool) -> Servers {
+    let at = |ip: IpAddr| SocketAddr::new(ip, API_PORT).to_string();
+    let others: Servers = remembered.iter().filter(|ip| **ip != own).map(|ip| at(*ip)).collect();
+    let mut servers = Servers::new();
+    if config.role != Role::Worker {
+        servers.push(at(ADDRESS.0));
+        if !is_member || others.is_empty() {
+            return servers;
+        }
+    }
+    let endpoint = config.cluster.endpoint.to_string().replacen("https://", "", 1);
+    // The endpoint may be this proxy itself, in a cluster that is only accessed from its own machines.
+    let is_proxy = ["localhost", "127.0.0.1"].iter().any(|host| endpoint == format!("{host}:{}", ADDRESS.1));
+    if !is_proxy && !others.contains(&endpoint) {
+        servers.push(endpoint);
+    }
+    servers.extend(others);
+    servers
+}
+
+/// Moves a server to the front, if it is listed.
+fn preferring(mut servers: Servers, first: Option<&String>) -> Servers {
+    servers.sort_by_key(|server| Some(server) != first);
+    servers
+}
+
+async fn choose(
+    machine: &Machine,
+    mut running: watch::Receiver<Arc<Running>>,
+    order: watch::Sender<Servers>,
+) -> Infallible {
+    let (mut standing, mut seen) =
+        (machine.membership.standing.subscribe(), machine.membership.api_servers.subscribe());
+    let mut probe: Option<(String, Client)> = None;
+    loop {
+        let current = running.borrow_and_update().clone();
+        let (now, remembered) = (standing.borrow_and_update().clone(), discovery::remembered(&machine.paths));
+        let all = match now {
+            Standing::Waiting(_) => Servers::new(),
+            _ => candidates(&current.config, current.node.ip, &remembered, now == Standing::Member),
+        };
+        let servers = preferring(all, order.borrow().first());
+        order.send_replace(servers.clone());
+        let has_choice = servers.len() > 1;
+        let probing = async {
+            if !has_choice {
+                return std::future::pending().await;
+            }
+            let kept = probe.take().filter(|(server, _)| *server == servers[0]).map(|(_, client)| client);
+            probe = match ready(&machine.paths, &servers[0], kept).await {
+                None => first_ready(&machine.paths, &servers[1..]).await,
+                found => found,
+            };
+            if let Some((server, _)) = probe.as_ref().filter(|(server, _)| *server != servers[0]) {
+                tracing::info!("the API server at {} is not ready: using {server}", servers[0]);
+                order.send_replace(preferring(servers.clone(), Some(server)));
+            }
+            tokio::time::sleep(PROBE_INTERVAL).await;
+        };
+        tokio::select! {
+            () = probing => {}
+            // Its client does not follow renewed certificates.
+            Ok(()) = running.changed() => probe = None,
+            Ok(()) = standing.changed() => {}
+            Ok(()) = seen.changed() => {}
+        }
+    }
+}
+
+/// Returns the server with its client if it is ready.
+async fn ready(paths: &Paths, server: &str, client: Option<Client>) -> Option<(String, Client)> {
+    let new = || Client::for_server(&paths.at(discovery::KUBECONFIG), &format!("https://{server}")).ok();
+    let client = client.or_else(new)?;
+    timeout(PROBE_TIMEOUT, client.get_text("/readyz")).await.ok()?.ok()?;
+    Some((server.to_owned(), client))
+}
+
+async fn first_ready(paths: &Paths, servers: &[String]) -> Option<(String, Client)> {
+    let mut probes: FuturesUnordered<_> = servers.iter().map(|server| ready(paths, server, None)).collect();
+    while let Some(outcome) = probes.next().await {
+        if outcome.is_some() {
+            return outcome;
+        }
+    }
+    None
+}
+
+async fn accept(listener: TcpListener, servers: watch::Receiver<Servers>) -> Infallible {
+    loop {
+        match listener.accept().await {
+            Ok((client, _)) => {
+                tokio::spawn(task::isolated(forward(client, servers.clone())));
+            }
+            Err(error) => {
+                // Out of descriptors: wait for connections to end rather than spin.
+                tracing::warn!("API proxy: {error}");
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        }
+    }
+}
+
+/// Connects to the first server that accepts, and returns its address too.
+async fn connect(order: &[String]) -> Option<(String, TcpStream)> {
+    for address in order {
+        match timeout(CONNECT_TIMEOUT, TcpStream::connect(address.as_str())).await {
+            Ok(Ok(server)) => return Some((address.clone(), server)),
+            _ => tracing::debug!("API server at {address} is unreachable"),
+        }
+    }
+    None
+}
+
+/// Waits until there is a server and it listens.
+async fn connect_to_first(mut servers: watch::Receiver<Servers>) -> Option<(String, TcpStream)> {
+    let mut backoff = STARTING;
+    loop {
+        let order = servers.wait_for(|now| !now.is_empty()).await.ok()?.to_vec();
+        if let Some(connected) = connect(&order).await {
+            return Some(connected);
+        }
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}
+
+async fn forward(mut client: TcpStream, mut servers: watch::Receiver<Servers>) {
+    let order = servers.borrow().clone();
+    let connected = if order.is_empty() {
+        timeout(HOLD_TIMEOUT, connect_to_first(servers.clone())).await.ok().flatten()
+    } else {
+        connect(&order).await
+    };
+    let Some((address, mut server)) = connected else { return };
+    let _ = client.set_nodelay(true);
+    let _ = server.set_nodelay(true);
+    enable_keepalive(&server);
+    let is_abandoned =
+        |now: &Servers| !now.contains(&address) || (now.first() != order.first() && now.first() != Some(&address));
+    let (mut from_client, mut to_client) = client.split();
+    let (mut from_server, mut to_server) = server.split();
+    let requests = async {
+        copy(&mut from_client, &mut to_server).await?;
+        to_server.shutdown().await
+    };
+    tokio::select! {
+        biased;
+        // The API server bounds strangers, so no client may outstay its connection there.
+        _ = copy(&mut from_server, &mut to_client) => {}
+        Err(_) = requests => {}
+        _ = async { servers.wait_for(is_abandoned).await.map(drop) } => {}
+    }
+}
+
+fn enable_keepalive(stream: &TcpStream) {
+    let socket = SockRef::from(stream);
+    let keepalive = TcpKeepalive::new().with_time(DEAD_PEER_TIMEOUT / 3).with_interval(DEAD_PEER_TIMEOUT / 3);
+    let _ = socket.set_tcp_keepalive(&keepalive);
+    let _ = socket.set_tcp_user_timeout(Some(DEAD_PEER_TIMEOUT));
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncReadExt as _;
+
+    use super::*;
+
+    #[test]
+    fn only_workers_and_members_use_other_machines() {
+        let control_plane = crate::tests::configuration();
+        let worker = Config { role: Role::Worker, ..control_plane.clone() };
+        let ip = |last: &u8| IpAddr::from([10, 0, 2, *last]);
+        let cases: [(&Config, &[u8], bool, &str); 6] = [
+            (&worker, &[], false, "10.0.2.15:6443"),
+            (&worker, &[15, 17], false, "10.0.2.15:6443 10.0.2.17:6443"),
+            (&worker, &[17], false, "10.0.2.15:6443 10.0.2.17:6443"),
+            (&control_plane, &[16], true, "127.0.0.1:6443"),
+            (&control_plane, &[15, 16, 17], false, "127.0.0.1:6443"),
+            (&control_plane, &[15, 16, 17], true, "127.0.0.1:6443 10.0.2.15:6443 10.0.2.17:6443"),
+        ];
+        for (config, remembered, is_member, expected) in cases {
+            let remembered: Vec<IpAddr> = remembered.iter().map(ip).collect();
+            assert_eq!(candidates(config, ip(&16), &remembered, is_member).join(" "), expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn connections_wait_for_the_first_server() {
+        let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = server.local_addr().unwrap();
+        let mut client = TcpStream::connect(address).await.unwrap();
+        let (order, servers) = watch::channel(Servers::new());
+        let mut forwarding = std::pin::pin!(forward(server.accept().await.unwrap().0, servers));
+        assert!(futures_util::FutureExt::now_or_never(forwarding.as_mut()).is_none());
+        order.send_replace(vec![address.to_string()]);
+        client.write_u8(7).await.unwrap();
+        let received = async { server.accept().await.unwrap().0.read_u8().await.unwrap() };
+        tokio::select! {
+            () = &mut forwarding => panic!("the connection was closed"),
+            byte = received => assert_eq!(byte, 7),
+        }
+        timeout(DEAD_PEER_TIMEOUT, forwarding).await.expect("the client has outstayed the server");
+    }
+
+    #[tokio::test]
+    async fn connections_fail_over_and_end_when_their_server_is_abandoned() {
+        let dead = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
+        let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let alive = server.local_addr().unwrap().to_string();
+        let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(proxy.local_addr().unwrap()).await.unwrap();
+        let (order, servers) = watch::channel(vec![dead.clone(), alive.clone()]);
+        tokio::spawn(accept(proxy, servers));
+        let (mut stream, _) = server.accept().await.unwrap();
+        order.send_replace(vec![alive.clone(), dead.clone()]);
+        stream.write_u8(7).await.unwrap();
+        assert_eq!(client.read_u8().await.unwrap(), 7);
+        order.send_replace(vec!["127.0.0.1:1".to_owned(), dead, alive]);
+        assert!(timeout(DEAD_PEER_TIMEOUT, client.read_u8()).await.unwrap().is_err());
+    }
+}

@@ -1,0 +1,176 @@
+//! Loads the configured kernel modules and sets the sysctls. A failure is reported by name and stops nothing else.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::Command;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use machine_config::{Config, Module};
+use tokio::sync::{Mutex, watch};
+
+use crate::host::files;
+use crate::machine::Machine;
+
+/// The values that the configured sysctls had before. The file outlasts machined but not the kernel.
+const ORIGINALS: &str = "/run/corten/sysctls.json";
+const MODPROBE_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("the machine shares its host's kernel")]
+    SharedKernel,
+    #[error("{0}")]
+    Sysctl(#[from] linux::Error),
+    #[error("modprobe: {0}")]
+    Spawn(#[from] std::io::Error),
+    #[error("{0}")]
+    Modprobe(String),
+}
+
+type Failures = Vec<(String, Error)>;
+
+/// Applies later configurations, and the sysctls of links as these appear. The first configuration is applied by the
+/// boot sequence, before the services start.
+pub(crate) async fn run(machine: Arc<Machine>, mut config: watch::Receiver<Arc<Config>>) {
+    let mut network = machine.network.subscribe();
+    loop {
+        let is_new = tokio::select! {
+            changed = config.changed() => if changed.is_err() { return } else { true },
+            Ok(()) = network.changed() => false,
+        };
+        let config = config.borrow().clone();
+        if is_new {
+            converge(&machine, &config).await;
+        } else if has_new_link(&machine, &config) {
+            set_sysctls(&machine, &config);
+        }
+    }
+}
+
+/// Applies the modules and the sysctls of a configuration, and returns a line for each failure.
+pub(crate) async fn converge(machine: &Machine, config: &Config) -> Vec<String> {
+    [load_modules(machine, config).await, set_sysctls(machine, config)].concat()
+}
+
+/// Tells whether a configured sysctl of the network exists now that has not existed so far.
+fn has_new_link(machine: &Machine, config: &Config) -> bool {
+    let mut names = config.machine.settings.kernel.sysctls.keys().filter(|name| name.starts_with("net."));
+    names.any(|name| linux::sysctl::get(name).is_ok() && !read_originals(machine).contains_key(name))
+}
+
+pub(crate) async fn load_modules(machine: &Machine, config: &Config) -> Vec<String> {
+    let modules = &config.machine.settings.kernel.modules;
+    let mut failures = Failures::new();
+    for module in modules {
+        if let Err(error) = load(machine, module).await {
+            failures.push((module.name.clone(), error));
+        }
+    }
+    report(machine, "kernel modules", modules.len(), &failures)
+}
+
+pub(crate) async fn load(machine: &Machine, module: &Module) -> Result<(), Error> {
+    if !machine.owns_kernel {
+        return Err(Error::SharedKernel);
+    }
+    run_loader(machine, "/sbin/modprobe", &module.name, &module.parameters).await
+}
+
+/// Loads those configured modules that a mounted layer has, and offers its firmware and drivers to the devices.
+pub(crate) async fn load_layer(machine: &Machine, config: &Config, name: &str, root: &Path) -> Result<(), Error> {
+    // A driver that is still loading would miss the firmware of another layer, and get no second try either.
+    static LOADING: Mutex<()> = Mutex::const_new(());
+    let (_guard, mut outcome) = (LOADING.lock().await, Ok(()));
+    let index = std::fs::read_to_string(root.join("usr/lib/modules/corten/modules.dep")).unwrap_or_default();
+    for module in config.machine.settings.kernel.modules.iter().filter(|module| lists(&index, &module.name)) {
+        outcome = outcome.and(load(machine, module).await);
+    }
+    // Last, because it knows nothing of the configured parameters.
+    outcome.and(run_loader(machine, "/sbin/hotplug", name, &[]).await)
+}
+
+/// Tells whether the text of a `modules.dep` has a line for this module.
+fn lists(index: &str, module: &str) -> bool {
+    let mut names = index.lines().filter_map(|line| line.split_once(".ko")?.0.rsplit('/').next());
+    names.any(|name| name.replace('-', "_") == module.replace('-', "_"))
+}
+
+async fn run_loader(machine: &Machine, program: &str, name: &str, parameters: &[String]) -> Result<(), Error> {
+    let mut modprobe = Command::new(machine.paths.at(program));
+    modprobe.arg(name).args(parameters);
+    let output = daemon::child::run(modprobe, Vec::new(), MODPROBE_TIMEOUT).await?;
+    match String::from_utf8_lossy(&output.stderr).trim() {
+        _ if output.status.success() => Ok(()),
+        "" => Err(Error::Modprobe(format!("modprobe: {}", output.status))),
+        message => Err(Error::Modprobe(message.to_owned())),
+    }
+}
+
+/// Sets the configured sysctls, and restores those that an earlier configuration had set.
+pub(crate) fn set_sysctls(machine: &Machine, config: &Config) -> Vec<String> {
+    static ORIGINALS_LOCK: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    let _guard = ORIGINALS_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let wanted = &config.machine.settings.kernel.sysctls;
+    let mut originals = read_originals(machine);
+    for name in wanted.keys() {
+        // A sysctl that cannot be read, such as vm.drop_caches, has no value to restore.
+        if let (false, Ok(value)) = (originals.contains_key(name), linux::sysctl::get(name)) {
+            originals.insert(name.clone(), value);
+        }
+    }
+    write_originals(machine, &originals);
+    let removed = originals.iter().filter(|(name, _)| !wanted.contains_key(*name));
+    let failed = |(name, value): (&String, &String)| Some((name.clone(), set(machine, name, value).err()?));
+    let failures: Failures = removed.chain(wanted).filter_map(failed).collect();
+    originals.retain(|name, _| wanted.contains_key(name));
+    write_originals(machine, &originals);
+    report(machine, "sysctls", wanted.len(), &failures)
+}
+
+fn set(machine: &Machine, name: &str, value: &str) -> Result<(), Error> {
+    if linux::sysctl::get(name).is_ok_and(|current| current == value) {
+        return Ok(());
+    }
+    // In a network namespace, the kernel offers only those of `net` for writing that stay within it.
+    if !machine.owns_kernel && !name.starts_with("net.") {
+        return Err(Error::SharedKernel);
+    }
+    // Without the line break, an empty value would not be written at all.
+    Ok(linux::sysctl::set(name, &format!("{value}\n"))?)
+}
+
+/// Shows failures on the console, and returns them. The first outcome of a stage also goes into the boot report.
+fn report(machine: &Machine, stage: &str, count: usize, failures: &Failures) -> Vec<String> {
+    let lines: Vec<String> = failures.iter().map(|(name, error)| format!("{name}: {error}")).collect();
+    let is_first = count > 0 && machine.stages.list().iter().all(|earlier| earlier.name != stage);
+    if is_first && lines.is_empty() {
+        machine.stages.done(stage, format!("{count} applied"));
+    } else if is_first {
+        machine.stages.failed(stage, lines.join("; "));
+    }
+    lines.iter().map(|line| format!("{stage}: {line}")).inspect(|line| machine.console_warn(line)).collect()
+}
+
+fn read_originals(machine: &Machine) -> BTreeMap<String, String> {
+    let json = std::fs::read(machine.paths.at(ORIGINALS)).ok();
+    json.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()
+}
+
+fn write_originals(machine: &Machine, originals: &BTreeMap<String, String>) {
+    let json = serde_json::json!(originals).to_string();
+    if let Err(error) = files::replace(&machine.paths.at(ORIGINALS), json.as_bytes(), true, false) {
+        tracing::warn!("{error}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn modules_of_a_layer_are_found_in_its_index() {
+        let index = "updates/nvidia-uvm.ko: updates/nvidia.ko\nkernel/drm.ko.xz:\n";
+        for (module, expected) in [("nvidia_uvm", true), ("drm", true), ("nvidia", false), ("uvm", false)] {
+            assert_eq!(super::lists(index, module), expected, "{module}");
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! Driver layers: fetches those of `machine.layers`, mounts them, and has their modules loaded.
+//!
+//! Nothing is unmounted before the machine shuts down, since modules and pods may be using it. A layer whose source has
+//! changed is only fetched, for the next boot. Until it has an image for a kernel, the last one for that kernel stands
+//! in. [`store`] keeps the images, and [`plan`] has the decisions.
+
+mod mount;
+mod plan;
+mod store;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::Failure;
+use daemon::backoff::Backoff;
+use futures_util::future::join_all;
+use machine_api::v1::{self, LayerState};
+use machine_config::{Config, Layer};
+use release::{LayerManifest, Release};
+use tokio::sync::watch;
+
+use crate::machine::Machine;
+use crate::subsystems::kernel;
+use crate::upgrade;
+use crate::upgrade::record::Record;
+use crate::upgrade::source::{self, Download};
+pub(crate) use plan::sentence;
+use store::Store;
+
+/// Time after which the boot goes on, and leaves the stored layers to [`run`].
+const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
+const RETRIES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(120));
+
+/// The layers that an upgrade would lose, with the reasons.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Missing(String);
+
+/// Mounts the stored layers. It needs no network, so a layer can hold the driver of the machine's card.
+pub(crate) async fn at_boot(machine: &Machine, config: &Config) {
+    collect(machine, config);
+    let layers = &config.machine.settings.layers;
+    if layers.is_empty() {
+        return;
+    }
+    // One at a time, so that drivers load in the same order at every boot.
+    let all = async {
+        for layer in layers {
+            converge(machine, config, layer, false).await;
+        }
+    };
+    let _ = tokio::time::timeout(BOOT_TIMEOUT, all).await;
+    let states: Vec<_> = list(machine, config).iter().map(|it| (it.state(), sentence(it))).collect();
+    let detail = states.iter().map(|(_, sentence)| sentence.as_str()).collect::<Vec<_>>().join("; ");
+    if states.iter().any(|(state, _)| *state == LayerState::Failed) {
+        machine.stages.failed("layers", detail);
+    } else {
+        machine.stages.done("layers", detail);
+    }
+}
+
+/// Fetches what is missing, retries what has failed, and follows later configurations.
+pub(crate) async fn run(machine: Arc<Machine>, mut updates: watch::Receiver<Arc<Config>>) {
+    loop {
+        let config = updates.borrow_and_update().clone();
+        let layers = &config.machine.settings.layers;
+        machine.reports.layers.send_modify(|reports| reports.retain(|_, it| layers.iter().any(|l| it.name == l.name)));
+        let all = async {
+            join_all(layers.iter().map(|layer| keep_trying(&machine, &config, layer))).await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            changed = updates.changed() => if changed.is_err() { return },
+            () = all => {}
+        }
+    }
+}
+
+async fn keep_trying(machine: &Machine, config: &Config, layer: &Layer) {
+    let mut backoff = RETRIES;
+    while !converge(machine, config, layer, true).await {
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}
+
+/// Takes a layer as far as possible and reports its state. Returns false if another attempt may get further.
+async fn converge(machine: &Machine, config: &Config, layer: &Layer, may_fetch: bool) -> bool {
+    let provided = provide(machine, config, layer, may_fetch).await.map_err(|error| daemon::chain(&*error));
+    let has_stand_in = !matches!(provided, Ok(Some(_))) && mount_stand_in(machine, config, layer).await.is_some();
+    let mounted = mount::manifest(&machine.paths, &layer.name);
+    let mut drivers = Ok(());
+    if mounted.is_some() && machine.owns_kernel {
+        drivers = kernel::load_layer(machine, config, &layer.name, &mount::point(&machine.paths, &layer.name)).await;
+    }
+    let drivers = drivers.err().map(|error| error.to_string());
+    let stored = provided.as_ref().map(Option::as_ref).map_err(String::as_str);
+    let report = plan::report(layer, stored, mounted.as_ref(), drivers.as_deref(), has_stand_in);
+    let mut earlier = None;
+    machine.reports.layers.send_modify(|reports| earlier = reports.insert(layer.name.clone(), report.clone()));
+    if earlier.as_ref() != Some(&report) {
+        let say = if report.state() == LayerState::Failed { Machine::console_warn } else { Machine::console_info };
+        say(machine, &format!("layer {}", sentence(&report)));
+    }
+    provided.is_ok()
+}
+
+/// Sees to it that the layer is stored and that one of its name is mounted. Returns the stored one's manifest.
+async fn provide(
+    machine: &Machine,
+    config: &Config,
+    layer: &Layer,
+    may_fetch: bool,
+) -> Result<Option<LayerManifest>, Failure> {
+    let (system, keys) = (upgrade::release(machine)?, &config.machine.settings.upgrade_keys);
+    let store = Store::of(&machine.paths, layer);
+    let stored = match store.find(&system, keys) {
+        Ok(None) | Err(_) if may_fetch => Some(fetch(machine, config, layer, &system).await?),
+        found => found?,
+    };
+    let Some(stored) = stored else { return Ok(None) };
+    let (paths, manifest) = (machine.paths.clone(), stored.manifest.clone());
+    tokio::task::spawn_blocking(move || mount::once(&paths, &stored)).await??;
+    Ok(Some(manifest))
+}
+
+/// Mounts the image of an earlier source, unless one of its name is mounted. Returns `None` if there is no usable one.
+async fn mount_stand_in(machine: &Machine, config: &Config, layer: &Layer) -> Option<()> {
+    let (system, paths) = (upgrade::release(machine).ok()?, machine.paths.clone());
+    let stored = Store::of(&paths, layer).stand_in(&system, &config.machine.settings.upgrade_keys)?;
+    let mounted = tokio::task::spawn_blocking(move || mount::once(&paths, &stored)).await.ok()?;
+    mounted.inspect_err(|error| tracing::warn!("layer {}: its earlier image: {error}", layer.name)).ok()
+}
+
+/// Downloads and stores the layer's image for `system`.
+async fn fetch(machine: &Machine, config: &Config, layer: &Layer, system: &Release) -> Result<store::Stored, Failure> {
+    let (signed, manifest, download) = open(machine, config, layer, system).await?;
+    let (store, kernel) = (Store::of(&machine.paths, layer), system.kernel.clone());
+    Ok(tokio::task::spawn_blocking(move || store.add(&kernel, &signed, manifest, download)).await??)
+}
+
+/// Begins the download if the source has a manifest that is trusted and fits `system`, which it returns as text too.
+async fn open(
+    machine: &Machine,
+    config: &Config,
+    layer: &Layer,
+    system: &Release,
+) -> Result<(String, LayerManifest, Download), Failure> {
+    let address = plan::address(layer, &system.kernel);
+    let opened = async {
+        let (signed, download) = match address.strip_prefix("oci://") {
+            Some(reference) => source::from_registry(machine, reference).await?,
+            None => source::from_url(machine, &address).await?,
+        };
+        let manifest = LayerManifest::verify(&signed, &config.machine.settings.upgrade_keys)?;
+        manifest.layer.fits(&layer.name, system)?;
+        Ok::<_, Failure>((signed, manifest, download))
+    };
+    opened.await.map_err(|error| format!("{address}: {}", daemon::chain(&*error)).into())
+}
+
+/// Stores every layer for the system of an upgrade or, in a dry run, checks that it could be fetched.
+pub(crate) async fn prepare(machine: &Machine, config: &Config, next: &Release, dry_run: bool) -> Result<(), Missing> {
+    let mut missing = Vec::new();
+    for layer in absent(machine, config, next) {
+        let outcome = if dry_run {
+            open(machine, config, layer, next).await.map(drop)
+        } else {
+            fetch(machine, config, layer, next).await.map(drop)
+        };
+        let name = &layer.name;
+        missing.extend(outcome.err().map(|error| format!("layer {name}: {}", daemon::chain(&*error))));
+    }
+    if missing.is_empty() {
+        return Ok(());
+    }
+    Err(Missing(format!("layers are missing for the kernel {:?}: {}", next.kernel, missing.join("; "))))
+}
+
+/// Stores the new images of layers whose sources change with the next boot. That boot is to mount them, and may
+/// need a layer to reach the network at all.
+pub(crate) async fn prefetch(machine: &Machine, old: &Config, new: &Config, dry_run: bool) -> Result<(), Missing> {
+    let mut replacing = new.clone();
+    let is_replaced = |layer: &Layer, other: &Layer| other.name == layer.name && other.source != layer.source;
+    let earlier = &old.machine.settings.layers;
+    replacing.machine.settings.layers.retain(|layer| earlier.iter().any(|other| is_replaced(layer, other)));
+    if replacing.machine.settings.layers.is_empty() {
+        return Ok(());
+    }
+    let system = upgrade::release(machine).map_err(|error| Missing(error.to_string()))?;
+    prepare(machine, &replacing, &system, dry_run).await
+}
+
+/// Lists the layers that have no stored image from their source for `system`.
+pub(crate) fn absent<'a>(machine: &Machine, config: &'a Config, system: &Release) -> Vec<&'a Layer> {
+    let settings = &config.machine.settings;
+    let find = |layer| Store::of(&machine.paths, layer).find(system, &settings.upgrade_keys);
+    settings.layers.iter().filter(|layer| !matches!(find(layer), Ok(Some(_)))).collect()
+}
+
+/// Removes the images that neither the running system nor that of the other slot would mount.
+pub(crate) fn collect(machine: &Machine, config: &Config) {
+    if !store::exists(&machine.paths) {
+        return;
+    }
+    let Ok(running) = upgrade::release(machine) else { return };
+    let slots = Record::load(machine).slots.into_values().map(|image| image.release);
+    let systems: Vec<Release> = slots.chain([running]).collect();
+    let settings = &config.machine.settings;
+    if let Err(error) = store::collect(&machine.paths, &settings.layers, &systems, &settings.upgrade_keys) {
+        tracing::warn!("{error}");
+    }
+}
+
+/// Describes the configured layers, and then those that are still mounted.
+pub(crate) fn list(machine: &Machine, config: &Config) -> Vec<v1::Layer> {
+    let (reports, layers) = (machine.reports.layers.borrow().clone(), &config.machine.settings.layers);
+    let current = |layer: &Layer| {
+        let report = reports.get(&layer.name).filter(|report| report.source == layer.source).cloned();
+        report.unwrap_or_else(|| plan::report(layer, Ok(None), None, None, false))
+    };
+    let removed = mount::all(&machine.paths).into_iter().filter(|it| layers.iter().all(|l| l.name != it.layer.name));
+    layers.iter().map(current).chain(removed.map(|manifest| plan::removed(&manifest))).collect()
+}

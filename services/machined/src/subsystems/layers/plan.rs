@@ -1,0 +1,128 @@
+//! Decides where a layer comes from, under which name it is stored, and what its state is. Pure.
+
+use std::collections::BTreeSet;
+
+use machine_api::v1::{self, LayerState};
+use machine_config::Layer;
+use release::{KERNEL_PLACEHOLDER, LayerManifest, kernel_tag};
+use sha2::{Digest as _, Sha256};
+
+/// Returns the address of the layer's image for this kernel release.
+pub(super) fn address(layer: &Layer, kernel: &str) -> String {
+    layer.source.replace(KERNEL_PLACEHOLDER, &kernel_tag(kernel))
+}
+
+/// Names a stored image, without an ending. It serves one kernel, or with `None` all.
+pub(super) fn stem(layer: &Layer, kernel: Option<&str>) -> String {
+    let hash = format!("{:x}", Sha256::digest(format!("{}\n{}", layer.source, kernel.unwrap_or_default())));
+    format!("{}-{}", layer.name, &hash[..16])
+}
+
+/// Tells whether an image that was fetched for one kernel serves the others too.
+pub(super) fn serves_all(layer: &Layer, manifest: &LayerManifest) -> bool {
+    manifest.layer.kernel.is_none() && !layer.source.contains(KERNEL_PLACEHOLDER)
+}
+
+/// Lists the stems of the images that the configured sources have for these kernels.
+pub(super) fn kept(layers: &[Layer], kernels: &[String]) -> BTreeSet<String> {
+    let kernels = || kernels.iter().map(|kernel| Some(kernel.as_str())).chain([None]);
+    layers.iter().flat_map(|layer| kernels().map(move |kernel| stem(layer, kernel))).collect()
+}
+
+/// Judges a layer by its stored image or the failure to provide it, its mounted image, and a failure of its drivers.
+/// With `has_stand_in`, the image of an earlier source is there for the next boot.
+pub(super) fn report(
+    layer: &Layer,
+    stored: Result<Option<&LayerManifest>, &str>,
+    mounted: Option<&LayerManifest>,
+    drivers: Option<&str>,
+    has_stand_in: bool,
+) -> v1::Layer {
+    let (state, message) = match (stored, mounted, drivers) {
+        (Err(error), None, _) => (LayerState::Failed, error.to_owned()),
+        (Ok(_), None, _) => (LayerState::Fetching, String::new()),
+        (Ok(Some(stored)), Some(mounted), _) if stored != mounted => {
+            // Failing drivers are of the old image, and may be the reason for the new one.
+            let state = if drivers.is_some() { LayerState::Failed } else { LayerState::Outdated };
+            (state, "the new image is stored, and is mounted at the next boot".to_owned())
+        }
+        (_, Some(_), Some(error)) => (LayerState::Failed, format!("it is mounted, but {error}")),
+        (Err(error), Some(_), None) if has_stand_in => {
+            (LayerState::Outdated, format!("an earlier image stands in: {error}"))
+        }
+        (Err(error), Some(_), None) => (LayerState::Outdated, format!("the next boot will lack it: {error}")),
+        (Ok(None), Some(_), None) => (LayerState::Outdated, "the new image is being fetched".to_owned()),
+        (Ok(Some(_)), Some(_), None) => (LayerState::Mounted, String::new()),
+    };
+    let (name, source) = (layer.name.clone(), layer.source.clone());
+    v1::Layer { name, source, state: state.into(), message, ..mounted.map(describe).unwrap_or_default() }
+}
+
+/// Describes a mounted layer that is no longer configured.
+pub(super) fn removed(mounted: &LayerManifest) -> v1::Layer {
+    let message = "it is no longer configured, and stays mounted until the next boot".to_owned();
+    v1::Layer { state: LayerState::Outdated.into(), message, ..describe(mounted) }
+}
+
+fn describe(LayerManifest { layer, size, sha256 }: &LayerManifest) -> v1::Layer {
+    let (name, kernel) = (layer.name.clone(), layer.kernel.clone().unwrap_or_default());
+    v1::Layer { name, kernel, size_bytes: *size, sha256: sha256.clone(), ..v1::Layer::default() }
+}
+
+/// Puts the name and the state of a layer into words.
+pub(crate) fn sentence(layer: &v1::Layer) -> String {
+    match layer.state() {
+        LayerState::Mounted => format!("{}: mounted", layer.name),
+        LayerState::Fetching => format!("{}: not fetched yet", layer.name),
+        _ => format!("{}: {}", layer.name, layer.message),
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    pub(in crate::subsystems::layers) fn layer(source: &str) -> Layer {
+        Layer { name: "gpu".to_owned(), source: source.to_owned() }
+    }
+
+    pub(in crate::subsystems::layers) fn manifest(kernel: Option<&str>, bytes: &[u8]) -> LayerManifest {
+        let (name, architecture, kernel) = ("gpu".to_owned(), "arm64".to_owned(), kernel.map(str::to_owned));
+        let (size, sha256) = (bytes.len() as u64, format!("{:x}", Sha256::digest(bytes)));
+        LayerManifest { layer: release::Layer { name, architecture, kernel }, size, sha256 }
+    }
+
+    #[test]
+    fn the_kernel_is_spelt_as_a_tag() {
+        assert_eq!(address(&layer("oci://r/gpu:{kernel}"), "6.12.9+deb13-amd64"), "oci://r/gpu:6.12.9_deb13-amd64");
+    }
+
+    #[test]
+    fn only_an_image_without_modules_from_a_fixed_address_serves_all_kernels() {
+        for (source, kernel, expected) in [("a", None, true), ("a", Some("6"), false), ("{kernel}", None, false)] {
+            assert_eq!(serves_all(&layer(source), &manifest(kernel, b"")), expected, "{source} {kernel:?}");
+        }
+    }
+
+    #[test]
+    fn a_layer_fails_only_if_it_does_not_work_now() {
+        use LayerState::{Failed, Fetching, Mounted, Outdated};
+        let (old, new) = (manifest(None, b"old"), manifest(None, b"new"));
+        for (stored, mounted, drivers, state, text) in [
+            (Ok(None), None, None, Fetching, "gpu: not fetched yet"),
+            (Err("404"), None, None, Failed, "gpu: 404"),
+            (Ok(Some(&old)), Some(&old), None, Mounted, "gpu: mounted"),
+            (Ok(Some(&old)), Some(&old), Some("no key"), Failed, "it is mounted, but no key"),
+            (Ok(Some(&new)), Some(&old), None, Outdated, "is mounted at the next boot"),
+            (Ok(Some(&new)), Some(&old), Some("no key"), Failed, "is mounted at the next boot"),
+            (Ok(None), Some(&old), None, Outdated, "is being fetched"),
+            (Err("404"), Some(&old), None, Outdated, "the next boot will lack it: 404"),
+        ] {
+            let report = report(&layer("a"), stored, mounted, drivers, false);
+            assert!(report.state() == state && sentence(&report).ends_with(text), "{report:?}");
+            assert_eq!(report.sha256.is_empty(), mounted.is_none());
+        }
+        let report = report(&layer("a"), Err("404"), Some(&old), None, true);
+        assert_eq!((report.state(), report.message.as_str()), (Outdated, "an earlier image stands in: 404"));
+    }
+}

@@ -1,0 +1,282 @@
+//! The images of layers on DATA, each beside its signed manifest. Both are checked before every mount.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, BufReader};
+use std::path::{Path, PathBuf};
+
+use machine_config::Layer;
+use release::{LayerManifest, PublicKey, Release};
+use sha2::{Digest as _, Sha256};
+
+use super::plan;
+use crate::host::files::{self, FileError};
+use crate::machine::Paths;
+use crate::upgrade::source::Download;
+
+const DIRECTORY: &str = "/var/lib/layers";
+const IMAGE: &str = "layer";
+const MANIFEST: &str = "manifest";
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error("the stored image: {0}")]
+    Manifest(release::Error),
+    #[error("the {0} image does not have the size and SHA-256 that its manifest names")]
+    Damaged(&'static str),
+    #[error("the download failed: {0}")]
+    Download(io::Error),
+    #[error("{0}")]
+    File(FileError),
+}
+
+/// An image whose manifest is trusted. Its contents are not, until [`Stored::verify`].
+#[derive(Debug)]
+pub(super) struct Stored {
+    pub(super) image: PathBuf,
+    pub(super) manifest: LayerManifest,
+}
+
+/// The images of one entry of `machine.layers`.
+pub(super) struct Store {
+    directory: PathBuf,
+    layer: Layer,
+}
+
+impl Store {
+    pub(super) fn of(paths: &Paths, layer: &Layer) -> Self {
+        Self { directory: paths.at(DIRECTORY), layer: layer.clone() }
+    }
+
+    fn image(&self, kernel: Option<&str>) -> PathBuf {
+        self.directory.join(plan::stem(&self.layer, kernel)).with_extension(IMAGE)
+    }
+
+    /// Looks for the image that `system` would mount.
+    pub(super) fn find(&self, system: &Release, keys: &[PublicKey]) -> Result<Option<Stored>, Error> {
+        let mut found = Ok(None);
+        for image in [Some(system.kernel.as_str()), None].map(|kernel| self.image(kernel)) {
+            let Some(signed) = read_manifest(&image.with_extension(MANIFEST)) else { continue };
+            let verified = LayerManifest::verify(&signed, keys);
+            match verified.and_then(|manifest| manifest.layer.fits(&self.layer.name, system).map(|()| manifest)) {
+                Ok(manifest) if image.is_file() => return Ok(Some(Stored { image, manifest })),
+                Ok(_) => {}
+                Err(error) => found = Err(Error::Manifest(error)),
+            }
+        }
+        found
+    }
+
+    /// Looks for the last image that fits `system`, from whatever source, if the configured one has none stored.
+    ///
+    /// A fixed address has to name the build for the next kernel before an upgrade. A rollback still needs the old one.
+    pub(super) fn stand_in(&self, system: &Release, keys: &[PublicKey]) -> Option<Stored> {
+        if matches!(self.find(system, keys), Ok(Some(_))) {
+            return None;
+        }
+        let fitting = |image: PathBuf| {
+            let manifest = LayerManifest::verify(&read_manifest(&image.with_extension(MANIFEST))?, keys).ok()?;
+            manifest.layer.fits(&self.layer.name, system).ok()?;
+            let written = fs::metadata(&image).ok().filter(fs::Metadata::is_file)?.modified().ok()?;
+            // An image without modules fits too, but may have been fetched for another kernel.
+            Some(((manifest.layer.kernel.is_some(), written), Stored { image, manifest }))
+        };
+        let paths = fs::read_dir(&self.directory).ok()?.flatten().map(|entry| entry.path());
+        let images = paths.filter(|path| path.extension().is_some_and(|ending| ending == IMAGE));
+        images.filter_map(fitting).max_by_key(|(rank, _)| *rank).map(|(_, stored)| stored)
+    }
+
+    /// Stores the image that was fetched for `kernel`. Blocks. The manifest comes last, and so marks it as complete.
+    pub(super) fn add(
+        &self,
+        kernel: &str,
+        signed: &str,
+        manifest: LayerManifest,
+        download: Download,
+    ) -> Result<Stored, Error> {
+        let image = self.image((!plan::serves_all(&self.layer, &manifest)).then_some(kernel));
+        // An earlier download may still be running.
+        let partial = image.with_extension(format!("{:016x}", rand::random::<u64>()));
+        let failed = |error| Error::File(FileError::new(&image, error));
+        let write = || {
+            let mut file = fs::create_dir_all(&self.directory).and_then(|()| File::create(&partial)).map_err(failed)?;
+            download.copy_to(&mut file, manifest.size).map_err(Error::Download)?;
+            file.sync_all().map_err(failed)?;
+            if !matches(&partial, &manifest).map_err(failed)? {
+                return Err(Error::Damaged("fetched"));
+            }
+            fs::rename(&partial, &image).map_err(failed)
+        };
+        write().inspect_err(|_| drop(files::remove(&partial)))?;
+        files::replace(&image.with_extension(MANIFEST), signed.as_bytes(), false, true).map_err(Error::File)?;
+        Ok(Stored { image, manifest })
+    }
+}
+
+impl Stored {
+    /// Reads the whole image. A damaged one is removed, so that it is fetched again.
+    pub(super) fn verify(&self) -> Result<(), Error> {
+        if matches(&self.image, &self.manifest).is_ok_and(|matches| matches) {
+            return Ok(());
+        }
+        files::remove(&self.image).map_err(Error::File)?;
+        Err(Error::Damaged("stored"))
+    }
+}
+
+/// Reads only a small regular file: anything else could hold up the boot.
+fn read_manifest(path: &Path) -> Option<String> {
+    fs::metadata(path).ok().filter(|file| file.is_file() && file.len() <= release::MAX_MANIFEST_BYTES as u64)?;
+    fs::read_to_string(path).ok()
+}
+
+fn matches(image: &Path, manifest: &LayerManifest) -> io::Result<bool> {
+    let mut hasher = Sha256::new();
+    let size = io::copy(&mut BufReader::with_capacity(machine_api::CHUNK, File::open(image)?), &mut hasher)?;
+    Ok(size == manifest.size && format!("{:x}", hasher.finalize()) == manifest.sha256)
+}
+
+pub(super) fn exists(paths: &Paths) -> bool {
+    paths.at(DIRECTORY).exists()
+}
+
+/// Removes the images that none of these systems would mount.
+pub(super) fn collect(
+    paths: &Paths,
+    layers: &[Layer],
+    systems: &[Release],
+    keys: &[PublicKey],
+) -> Result<(), FileError> {
+    let kernels: Vec<String> = systems.iter().map(|system| system.kernel.clone()).collect();
+    let mut stems = plan::kept(layers, &kernels);
+    for layer in layers {
+        let stand_ins = systems.iter().filter_map(|system| Store::of(paths, layer).stand_in(system, keys));
+        stems.extend(stand_ins.filter_map(|stored| Some(stored.image.file_stem()?.to_str()?.to_owned())));
+    }
+    retain(paths, &stems)
+}
+
+/// Removes everything but the images with these stems and their manifests.
+fn retain(paths: &Paths, stems: &BTreeSet<String>) -> Result<(), FileError> {
+    let directory = paths.at(DIRECTORY);
+    for entry in fs::read_dir(&directory).map_err(|error| FileError::new(&directory, error))?.flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if !matches!(name.split_once('.'), Some((stem, IMAGE | MANIFEST)) if stems.contains(stem)) {
+            files::remove(&entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::Engine as _;
+    use release::SigningKey;
+
+    use super::plan::tests::{layer, manifest};
+    use super::*;
+    use crate::machine::Machine;
+
+    struct Bench {
+        root: tempfile::TempDir,
+        key: SigningKey,
+    }
+
+    impl Bench {
+        fn new() -> Self {
+            let key = SigningKey::from_pem(&SigningKey::generate().unwrap()).unwrap();
+            Self { root: tempfile::tempdir().unwrap(), key }
+        }
+
+        fn paths(&self) -> Paths {
+            Machine::new(self.root.path().to_owned()).paths
+        }
+
+        async fn add(&self, source: &str, kernel: Option<&'static str>, bytes: &[u8]) -> Result<Stored, Error> {
+            let (store, manifest) = (Store::of(&self.paths(), &layer(source)), manifest(kernel, b"image"));
+            let signed = manifest.sign(&self.key).unwrap();
+            let download = Download::new(futures_util::stream::iter([Ok(bytes.to_vec())]));
+            let add = move || store.add(kernel.unwrap_or("1"), &signed, manifest, download);
+            tokio::task::spawn_blocking(add).await.unwrap()
+        }
+
+        fn keys(&self) -> [PublicKey; 1] {
+            let public = base64::engine::general_purpose::STANDARD.decode(self.key.public_base64()).unwrap();
+            [public.try_into().unwrap()]
+        }
+
+        fn find(&self, source: &str, kernel: &str) -> Result<Option<Stored>, Error> {
+            Store::of(&self.paths(), &layer(source)).find(&system(kernel), &self.keys())
+        }
+
+        fn stand_in(&self, layer: &Layer, kernel: &str) -> Option<PathBuf> {
+            Store::of(&self.paths(), layer).stand_in(&system(kernel), &self.keys()).map(|stored| stored.image)
+        }
+    }
+
+    fn system(kernel: &str) -> Release {
+        Release { kernel: kernel.to_owned(), ..Release::of_source("metal-arm64") }
+    }
+
+    #[tokio::test]
+    async fn the_last_image_for_a_kernel_stays_until_the_source_has_one() {
+        let bench = Bench::new();
+        let sweep = || collect(&bench.paths(), &[layer("new")], &[system("1"), system("2")], &bench.keys()).unwrap();
+        let older = bench.add("older", Some("1"), b"image").await.unwrap().image;
+        File::open(&older).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+        let old = bench.add("old", Some("1"), b"image").await.unwrap().image;
+        bench.add("new", Some("2"), b"image").await.unwrap();
+        sweep();
+        assert!(!older.exists());
+        for (kernel, expected) in [("1", Some(&old)), ("2", None), ("3", None)] {
+            assert_eq!(bench.stand_in(&layer("new"), kernel).as_ref(), expected, "{kernel}");
+        }
+
+        bench.add("new", Some("1"), b"image").await.unwrap();
+        sweep();
+        assert!(!old.exists());
+    }
+
+    #[tokio::test]
+    async fn only_a_trusted_image_of_the_same_name_stands_in() {
+        let mut bench = Bench::new();
+        bench.add("old", None, b"image").await.unwrap();
+        assert!(bench.stand_in(&layer("new"), "1").is_some());
+        assert_eq!(bench.stand_in(&Layer { name: "card".to_owned(), ..layer("new") }, "1"), None);
+        bench.key = Bench::new().key;
+        assert_eq!(bench.stand_in(&layer("new"), "1"), None);
+    }
+
+    #[tokio::test]
+    async fn images_stay_for_the_kernels_of_both_slots() {
+        let bench = Bench::new();
+        for (source, kernel) in [("a", Some("1")), ("a", Some("2")), ("a", Some("3")), ("b", None), ("c", None)] {
+            bench.add(source, kernel, b"image").await.unwrap();
+        }
+        retain(&bench.paths(), &plan::kept(&[layer("a"), layer("b")], &["2".into(), "3".into()])).unwrap();
+        for (source, kernel, is_found) in
+            [("a", "1", false), ("a", "2", true), ("a", "3", true), ("b", "4", true), ("c", "1", false)]
+        {
+            assert_eq!(bench.find(source, kernel).unwrap().is_some(), is_found, "{source} {kernel}");
+        }
+    }
+
+    #[tokio::test]
+    async fn nothing_damaged_or_untrusted_is_used() {
+        let mut bench = Bench::new();
+        for bytes in [&b"imagf"[..], b"imag", b"images"] {
+            assert!(matches!(bench.add("a", None, bytes).await, Err(Error::Damaged("fetched"))));
+        }
+        assert_eq!(fs::read_dir(bench.paths().at(DIRECTORY)).unwrap().count(), 0);
+
+        let stored = bench.add("a", None, b"image").await.unwrap();
+        stored.verify().unwrap();
+        fs::write(&stored.image, "imagf").unwrap();
+        assert!(matches!(stored.verify(), Err(Error::Damaged("stored"))));
+        assert!(bench.find("a", "1").unwrap().is_none());
+
+        bench.add("a", None, b"image").await.unwrap();
+        bench.key = Bench::new().key;
+        assert!(matches!(bench.find("a", "1"), Err(Error::Manifest(release::Error::Signature))));
+    }
+}

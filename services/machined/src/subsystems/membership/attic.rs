@@ -1,0 +1,39 @@
+//! Data of the store that was set aside, in directories beside the one in use: `store.PREFIX-MILLISECONDS`.
+
+use std::path::{Path, PathBuf};
+
+use jiff::Timestamp;
+use machine_api::v1::StoreBackup;
+
+use crate::machine::Paths;
+use crate::subsystems::services::args::STORE_DATA;
+
+/// The prefix of data that a restore has replaced.
+pub(crate) const BEFORE: &str = "before";
+/// The prefix of data that was replaced when a restore was undone.
+pub(crate) const UNDONE: &str = "undone";
+
+pub(crate) fn new_name(prefix: &str) -> String {
+    format!("{prefix}-{}", Timestamp::now().as_millisecond())
+}
+
+pub(crate) fn path(paths: &Paths, name: &str) -> PathBuf {
+    paths.at(STORE_DATA).with_extension(name)
+}
+
+/// Lists those that hold a database, beginning with the oldest.
+pub(crate) fn list(paths: &Paths) -> std::io::Result<Vec<StoreBackup>> {
+    let describe = |directory: PathBuf| {
+        let name = directory.extension()?.to_str()?.to_owned();
+        let time = Timestamp::from_millisecond(name.split_once('-')?.1.parse().ok()?).ok()?;
+        let is_data = directory == path(paths, &name) && directory.join("member").exists();
+        let place = Path::new(STORE_DATA).with_extension(&name).display().to_string();
+        is_data.then(|| (time, StoreBackup { name, time: apimachinery::time::rfc3339(time), place }))
+    };
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(paths.at(STORE_DATA).with_file_name(""))? {
+        found.extend(describe(entry?.path()));
+    }
+    found.sort_by_key(|(time, _)| *time);
+    Ok(found.into_iter().map(|(_, backup)| backup).collect())
+}

@@ -1,0 +1,112 @@
+//! The store's data directory, as far as machined knows it. Everything that says which cluster the data belongs to is
+//! inside it, and so is replaced together with the data.
+
+use std::fs::{self, DirBuilder, File};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::attic;
+use crate::host::files::{self, FileError};
+use crate::identity::tokens::INITIAL_TOKEN_MARKER;
+use crate::machine::Paths;
+use crate::subsystems::services::args::{STORE_DATA, STORE_JOIN_FILE};
+
+/// The store's database. If it is empty and there is no join file, the store founds a cluster.
+const DATABASE: &str = "/var/lib/store/member";
+const RECORD: &str = "/var/lib/store/membership.json";
+const REMOVED: &str = "/var/lib/store/removed";
+
+/// The member's identity and its peers, for the times when the store does not run.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub(crate) cluster: u64,
+    pub(crate) member: u64,
+    /// The hosts of the other members.
+    pub(crate) peers: Vec<String>,
+    /// A revision that the cluster has had.
+    pub(crate) revision: i64,
+}
+
+/// Tells whether the machine has founded, joined or restored a cluster. In doubt it has.
+pub(crate) fn exists(paths: &Paths) -> bool {
+    [DATABASE, STORE_JOIN_FILE].iter().any(|path| paths.at(path).try_exists().unwrap_or(true))
+}
+
+pub(crate) fn is_removed(paths: &Paths) -> bool {
+    paths.at(REMOVED).exists()
+}
+
+pub(super) fn mark_removed(paths: &Paths) -> Result<(), FileError> {
+    files::replace(&paths.at(REMOVED), b"", true, true)
+}
+
+/// Returns `None` until the store has answered for the first time.
+pub(crate) fn record(paths: &Paths) -> Option<Record> {
+    serde_json::from_slice(&fs::read(paths.at(RECORD)).ok()?).ok().filter(|_| exists(paths))
+}
+
+pub(super) fn keep(paths: &Paths, record: &Record) -> Result<(), FileError> {
+    let path = paths.at(RECORD);
+    let text = serde_json::to_vec(record).map_err(|error| FileError::new(&path, error.into()))?;
+    files::replace(&path, &text, true, true)
+}
+
+/// Decides durably that the store founds a cluster.
+pub(super) fn found(paths: &Paths) -> Result<(), FileError> {
+    // Both may be left from an attempt to join.
+    files::remove(&paths.at(RECORD))?;
+    files::remove(&paths.at(INITIAL_TOKEN_MARKER))?;
+    create(&paths.at(DATABASE))
+}
+
+/// Decides durably, with its last step, that the store joins the members at these URLs.
+pub(super) fn join(paths: &Paths, record: &Record, urls: &[String]) -> Result<(), FileError> {
+    inherit(paths)?;
+    keep(paths, record)?;
+    files::replace(&paths.at(STORE_JOIN_FILE), (urls.join("\n") + "\n").as_bytes(), true, true)
+}
+
+/// Prepares for the data of a cluster that was founded elsewhere, whose first join token must not come back.
+pub(crate) fn inherit(paths: &Paths) -> Result<(), FileError> {
+    files::replace(&paths.at(INITIAL_TOKEN_MARKER), b"", false, true)?;
+    create(&paths.at(STORE_DATA))
+}
+
+/// Moves the data of a store that does not run out of the way, and returns its new path.
+pub(super) fn set_aside(paths: &Paths) -> Result<PathBuf, FileError> {
+    let data = paths.at(STORE_DATA);
+    let old = attic::path(paths, &attic::new_name(attic::BEFORE));
+    fs::rename(&data, &old).map_err(|error| FileError::new(&old, error))?;
+    create(&data).map(|()| old)
+}
+
+/// Creates a private directory durably, unless it exists.
+pub(crate) fn create(path: &Path) -> Result<(), FileError> {
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
+    let synced = created.and_then(|()| path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all()));
+    synced.map_err(|error| FileError::new(path, error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::Machine;
+
+    #[test]
+    fn only_a_complete_decision_counts_as_data() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = &Machine::new(dir.path().to_owned()).paths;
+        let joined = Record { cluster: 1, member: u64::MAX, peers: vec!["10.0.0.1".into()], revision: 7 };
+        inherit(paths).unwrap();
+        keep(paths, &joined).unwrap();
+        assert!(!exists(paths) && record(paths).is_none(), "a power cut before the join file");
+        found(paths).unwrap();
+        assert!(exists(paths) && record(paths).is_none() && !paths.at(INITIAL_TOKEN_MARKER).exists());
+        assert!(set_aside(paths).unwrap().join("member").exists() && !exists(paths));
+        join(paths, &joined, &["https://10.0.0.1:2380".into()]).unwrap();
+        assert_eq!(record(paths), Some(joined));
+        assert!(paths.at(INITIAL_TOKEN_MARKER).exists());
+    }
+}

@@ -1,0 +1,316 @@
+//! A control-plane machine's membership in the store.
+//!
+//! The control plane runs only while the machine has store data, and it gets data in three ways: an administrator
+//! bootstraps it or restores a snapshot on it (`admin`), or it finds its cluster and joins. One task looks at the
+//! members (`peers`), decides (`plan`) and takes one step at a time. It keeps nothing but what is in the data directory
+//! (`data`), so it can be interrupted anywhere.
+
+pub(crate) mod admin;
+pub(crate) mod attic;
+pub(crate) mod data;
+pub(crate) mod peers;
+pub(crate) mod plan;
+pub(crate) mod quorum;
+pub(crate) mod roster;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(crate) use admin::{bootstrap, check_restore, cluster, leave, remove};
+use client::resource::LEASES;
+use daemon::backoff::Backoff;
+use data::Record;
+use init_api::{Request, Target};
+use machine_config::Role;
+use peers::View;
+use plan::Step;
+use tokio::sync::watch;
+use tonic::Status;
+use tonic::transport::Channel;
+
+use crate::config::Running;
+use crate::identity::discovery;
+use crate::machine::{Machine, Paths, Standing};
+
+const CLIENT_PORT: u16 = 2379;
+const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+/// Time between two looks at the other members. A removal or a restore elsewhere causes no event here.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// Time for an API server to say whether a worker has this machine's name.
+const NAME_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for the store and the API server to exit. init kills them sooner.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+
+fn internal(error: impl std::fmt::Display) -> Status {
+    Status::internal(error.to_string())
+}
+
+/// Returns the target with which the machine starts, and says on the console what it is or what it waits for.
+pub(crate) fn first_target(machine: &Machine, running: &Running) -> Target {
+    if running.config.role == Role::Worker {
+        announce(machine, running);
+        return Target::Worker;
+    }
+    if data::is_removed(&machine.paths) {
+        publish(machine, Standing::Removed);
+    } else if data::exists(&machine.paths) {
+        announce(machine, running);
+        return Target::ControlPlane;
+    } else {
+        publish(machine, waiting(running));
+    }
+    Target::Worker
+}
+
+fn announce(machine: &Machine, running: &Running) {
+    let (node, cluster) = (&running.node, &running.config.cluster.name);
+    machine.console_info(&format!("{} ({}) is a member of cluster {cluster}", node.hostname, node.ip));
+}
+
+fn waiting(running: &Running) -> Standing {
+    let (ip, endpoint) = (running.node.ip, &running.config.cluster.endpoint);
+    Standing::Waiting(format!(
+        "waiting for: cortenctl bootstrap -n {ip} (first machine only), or a cluster at {endpoint}"
+    ))
+}
+
+/// Sets the standing, and prints it if it is new.
+fn publish(machine: &Machine, standing: Standing) {
+    let replace = |old: &mut Standing| std::mem::replace(old, standing.clone()) != standing;
+    if machine.membership.standing.send_if_modified(replace)
+        && let Some(obstacle) = standing.obstacle()
+    {
+        machine.console_info(obstacle);
+    }
+}
+
+/// Tells whether the machine has a member of the store, or is about to found one.
+pub(crate) fn has_store(machine: &Machine) -> bool {
+    // In this order: a bootstrap creates the data before it releases the lock.
+    machine.membership.founding.try_read().is_err()
+        || (data::exists(&machine.paths) && !data::is_removed(&machine.paths))
+}
+
+/// Connects to the local store member. One that has not had a quorum since it started answers only its peers.
+pub(crate) async fn connect(machine: &Machine, running: &Running) -> Result<Channel, Status> {
+    if let Some(obstacle) = machine.membership.standing.borrow().obstacle() {
+        return Err(Status::failed_precondition(obstacle));
+    }
+    match peers::connect(&machine.paths, "127.0.0.1", CLIENT_PORT).await {
+        Ok(channel) => Ok(channel),
+        Err(_) => peers::connect(&machine.paths, &running.node.ip.to_string(), peers::PORT).await,
+    }
+}
+
+/// Tends the membership of a control-plane machine, and answers those who look for it.
+pub(crate) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Running>>) {
+    let own = || has_store(&machine).then(|| running.borrow().node.ip);
+    let config = || running.borrow().config.clone();
+    let answering = crate::host::retry::until_ok("answering discovery", || discovery::answer(&machine, config, own));
+    tokio::join!(answering, keep_tending(&machine, running.clone()));
+}
+
+async fn keep_tending(machine: &Machine, mut running: watch::Receiver<Arc<Running>>) {
+    let (mut backoff, mut api_servers) = (RETRY, machine.membership.api_servers.subscribe());
+    let mut last_error = String::new();
+    loop {
+        let current = running.borrow_and_update().clone();
+        let pause = match step(machine, &current).await {
+            Ok(Next::Soon) => backoff.next_delay(),
+            Ok(Next::After(pause)) => {
+                backoff.reset();
+                pause
+            }
+            Err(status) => {
+                if std::mem::replace(&mut last_error, status.message().to_owned()) != status.message() {
+                    machine.console_warn(&format!("membership in the store: {last_error}"));
+                }
+                backoff.next_delay()
+            }
+        };
+        tokio::select! {
+            () = tokio::time::sleep(pause) => {}
+            () = machine.membership.wake.notified() => backoff.reset(),
+            Ok(()) = running.changed() => {}
+            Ok(()) = api_servers.changed() => {}
+        }
+    }
+}
+
+/// The time of the next step, unless an event comes first.
+enum Next {
+    Soon,
+    After(Duration),
+}
+
+async fn step(machine: &Machine, running: &Running) -> Result<Next, Status> {
+    let changes = *machine.membership.changes.lock().await;
+    if data::is_removed(&machine.paths) {
+        return Ok(Next::After(Duration::MAX));
+    }
+    let has_data = data::exists(&machine.paths);
+    let (record, mut views) = if has_data { observe(machine, running).await } else { (None, Vec::new()) };
+    let mut endpoint_answers = false;
+    if !has_data || record.as_ref().is_some_and(|record| misses_peers(record, &views)) {
+        endpoint_answers = explore(machine, running, record.as_ref(), &mut views).await;
+    }
+    let lock = machine.membership.changes.lock().await;
+    if *lock != changes {
+        return Ok(Next::Soon);
+    }
+    if !has_data {
+        return join(machine, running, &views, endpoint_answers).await;
+    }
+    if matches!(*machine.membership.standing.borrow(), Standing::Waiting(_) | Standing::Joining(_)) {
+        start(machine, running).await?;
+    }
+    match record {
+        Some(record) => tend(machine, running, &record, &views).await,
+        None => Ok(Next::Soon),
+    }
+}
+
+/// Asks this machine's member and its peers, and returns the record as it should be.
+async fn observe(machine: &Machine, running: &Running) -> (Option<Record>, Vec<View>) {
+    let (old, own) = (data::record(&machine.paths), running.node.ip.to_string());
+    let asked: BTreeSet<String> = old.iter().flat_map(|old| old.peers.clone()).chain([own.clone()]).collect();
+    let mut views = peers::survey(&machine.paths, &asked).await;
+    let record = plan::record(old.as_ref(), &own, &views);
+    let new = record.iter().flat_map(|record| record.peers.clone()).filter(|host| !asked.contains(host)).collect();
+    views.extend(peers::survey(&machine.paths, &new).await);
+    (record, views)
+}
+
+fn misses_peers(record: &Record, views: &[View]) -> bool {
+    record.peers.iter().any(|host| !views.iter().any(|view| view.host == *host && view.cluster == record.cluster))
+}
+
+/// Adds the accounts of the machines that can be discovered and that [`observe`] has not asked. Returns true if the
+/// endpoint answers for this cluster.
+async fn explore(machine: &Machine, running: &Running, record: Option<&Record>, views: &mut Vec<View>) -> bool {
+    let (paths, config) = (&machine.paths, &running.config);
+    let (named, nearby) = tokio::join!(
+        discovery::through_endpoint(paths, config, peers::ANSWER_TIMEOUT),
+        discovery::broadcast(config, &running.node, discovery::BROADCAST_WINDOW),
+    );
+    let found = named.iter().flatten().chain(&nearby).map(ToString::to_string);
+    let mut hosts: BTreeSet<String> = found.chain([config.cluster.endpoint.host.clone()]).collect();
+    if record.is_none() {
+        hosts.extend(discovery::remembered(paths).iter().map(ToString::to_string));
+    }
+    let was_asked = |host: &String| record.is_some_and(|record| record.peers.contains(host));
+    hosts.retain(|host| *host != running.node.ip.to_string() && !was_asked(host));
+    views.extend(peers::survey(paths, &hosts).await);
+    named.is_some()
+}
+
+async fn join(machine: &Machine, running: &Running, views: &[View], endpoint_answers: bool) -> Result<Next, Status> {
+    if views.is_empty() && !endpoint_answers {
+        publish(machine, waiting(running));
+        return Ok(Next::Soon);
+    }
+    let added = match views {
+        [] => Err(Status::unavailable(format!("no member of its store answers on port {}", peers::PORT))),
+        _ => add(machine, running, views).await,
+    };
+    if let Err(status) = added {
+        let cluster = &running.config.cluster.name;
+        publish(machine, Standing::Joining(format!("cannot join cluster {cluster} yet: {}", status.message())));
+        return Ok(Next::Soon);
+    }
+    start(machine, running).await.map(|()| Next::After(Duration::ZERO))
+}
+
+/// Adds this machine as a learner, and prepares the data directory.
+async fn add(machine: &Machine, running: &Running, views: &[View]) -> Result<(), Status> {
+    let (paths, url) = (&machine.paths, peers::url(running.node.ip));
+    let plan::Entry { via, leftover } = plan::join(&running.node.hostname, &url, views)?;
+    check_name(paths, &running.node.hostname, views).await?;
+    if let Some(id) = leftover {
+        peers::remove(paths, &via.host, id).await?;
+    }
+    let member = peers::add(paths, &via.host, url).await?;
+    let others = via.members.iter().filter(|other| Some(other.id) != leftover);
+    let peers = others.clone().filter_map(peers::host).collect();
+    let urls: Vec<String> = others.flat_map(|other| other.peer_urls.clone()).collect();
+    data::join(paths, &Record { cluster: via.cluster, member, peers, revision: via.revision }, &urls).map_err(internal)
+}
+
+/// Refuses the name of a worker, whose Node this machine's kubelet would take over.
+async fn check_name(paths: &Paths, name: &str, views: &[View]) -> Result<(), Status> {
+    let lease = crate::identity::join::lease_name(name);
+    // The endpoint's account may be under a name instead of an address.
+    let hosts: BTreeSet<String> = views.iter().flat_map(|view| &view.members).filter_map(peers::host).collect();
+    for host in hosts {
+        let client = admin::api_client(paths, &host)?;
+        match tokio::time::timeout(NAME_TIMEOUT, client.get(LEASES, Some("kube-system"), &lease)).await {
+            Ok(Ok(_)) => return Err(plan::Refusal::Worker(name.to_owned()).into()),
+            Ok(Err(error)) if error.is_not_found() => return Ok(()),
+            _ => {}
+        }
+    }
+    Err(Status::unavailable("no API server is ready to check this machine's host name"))
+}
+
+async fn tend(machine: &Machine, running: &Running, record: &Record, views: &[View]) -> Result<Next, Status> {
+    let (paths, url) = (&machine.paths, peers::url(running.node.ip));
+    if data::record(paths).as_ref() != Some(record) {
+        data::keep(paths, record).map_err(internal)?;
+    }
+    match plan::tend(record, &url, views) {
+        Step::Wait => return Ok(Next::Soon),
+        Step::Stay => {
+            publish(machine, Standing::Member);
+            return Ok(Next::After(if record.peers.is_empty() { Duration::MAX } else { INTERVAL }));
+        }
+        Step::Promote(via) => {
+            peers::promote(paths, &via, record.member).await?;
+            machine.console_info("this machine has caught up with the store and votes now");
+        }
+        Step::Move(via) => {
+            peers::update(paths, &via, record.member, url.clone()).await?;
+            machine.console_info(&format!("the other members of the store now reach this one at {url}"));
+        }
+        Step::Retire => admin::notice_removal(machine, running, plan::cluster(record, views)).await?,
+        Step::Yield(host) => {
+            publish(machine, Standing::Joining(format!("the cluster was restored at {host}: joining it again")));
+            stop(machine).await?;
+            let old = data::set_aside(paths).map_err(internal)?;
+            machine.console_info(&format!("the store's previous data is kept in {}", old.display()));
+            return Ok(Next::After(Duration::ZERO));
+        }
+    }
+    Ok(Next::Soon)
+}
+
+/// Starts the control plane of a machine that has just got its data. The caller holds the lock.
+pub(crate) async fn start(machine: &Machine, running: &Running) -> Result<(), Status> {
+    machine.membership.wake.notify_one();
+    machine.init.call(Request::SetTarget(Target::ControlPlane)).await.map_err(internal)?;
+    publish(machine, Standing::Unconfirmed);
+    announce(machine, running);
+    Ok(())
+}
+
+/// Stops the control plane, and waits until nothing uses the data.
+async fn stop(machine: &Machine) -> Result<(), Status> {
+    const SERVICES: [&str; 2] = ["kube-apiserver", "store"];
+    machine.init.call(Request::SetTarget(Target::Worker)).await.map_err(internal)?;
+    // Both would wait for the kubelet to stop first. Outside the target they do not start again, and unlike a request
+    // to stop, this does not keep them down when the target returns.
+    for service in SERVICES {
+        machine.init.call(Request::ServiceRestart(service.to_owned())).await.map_err(internal)?;
+    }
+    let stopped = async {
+        let mut backoff = RETRY;
+        let is_live = |one: &machine_api::v1::Service| SERVICES.contains(&one.name.as_str()) && one.state != "Waiting";
+        while machine.init.services().await.map_err(internal)?.iter().any(is_live) {
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
+        Ok(())
+    };
+    tokio::time::timeout(STOP_TIMEOUT, stopped)
+        .await
+        .map_err(|_| internal("timed out waiting for the store to stop"))?
+}

@@ -1,0 +1,262 @@
+//! Decisions about the membership, from the accounts of the members that answer. Pure.
+
+use machine_api::v1::StoreMember;
+use tonic::Status;
+
+use super::data::Record;
+use super::peers::{self, View};
+use super::quorum;
+
+/// The distance by which a restore moves the revision past any that clients of the old cluster have seen.
+pub(crate) const REVISION_BUMP: i64 = 1_000_000_000;
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("this machine is already a member of a cluster")]
+    AlreadyMember,
+    #[error("the cluster already exists at {0}: this machine joins it by itself")]
+    Exists(String),
+    #[error("the machine at {0} has the cluster's store, or is being bootstrapped too: bootstrap only one machine")]
+    Rival(String),
+    #[error(
+        "a worker has this machine's host name: give this machine another one or, if that worker is gone, delete the \
+         Node {0} and the Lease kube-system/{lease}", lease = crate::identity::join::lease_name(.0)
+    )]
+    Worker(String),
+    #[error("the store has no quorum: start its other members, or restore it from a snapshot")]
+    NoQuorum,
+    #[error(
+        "member {id:x} ({name}) has this machine's {what}: give this machine another one or, if that member is gone, \
+         run cortenctl store remove-member {id:x}"
+    )]
+    Taken { id: u64, name: String, what: &'static str },
+    #[error("member {0:x} is joining first; if its machine is gone: cortenctl store remove-member {0:x}")]
+    Learner(u64),
+    #[error("the store has no member {0:?}: see cortenctl store members")]
+    Unknown(String),
+    #[error("this machine holds the cluster's store: a reset destroys the cluster and requires --destroy-cluster")]
+    LastMember,
+    #[error("without {0} the store would have no quorum: repair or remove the members that are not healthy first")]
+    Needed(String),
+    #[error(
+        "the store at {0} has a quorum, and a restore would split the cluster: first run cortenctl services stop store \
+         on all other control-plane machines"
+    )]
+    WouldSplit(String),
+}
+
+impl From<Refusal> for Status {
+    fn from(refusal: Refusal) -> Self {
+        Status::failed_precondition(refusal.to_string())
+    }
+}
+
+/// The cluster of this machine's member.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Cluster {
+    /// The ID of this machine's member.
+    pub(crate) own: u64,
+    pub(crate) has_quorum: bool,
+    pub(crate) members: Vec<StoreMember>,
+}
+
+/// Selects the most reliable account of a cluster.
+fn best<'a>(record: &Record, views: &'a [View]) -> Option<&'a View> {
+    let of_cluster = views.iter().filter(|view| view.cluster == record.cluster && !view.members.is_empty());
+    of_cluster.max_by_key(|view| (view.has_quorum, view.revision))
+}
+
+pub(super) fn cluster(record: &Record, views: &[View]) -> Option<Cluster> {
+    let view = best(record, views)?;
+    let is_healthy = |id| views.iter().any(|one| (one.cluster, one.member) == (record.cluster, id) && one.has_quorum);
+    let members = view.members.iter().map(|member| StoreMember { healthy: is_healthy(member.id), ..member.clone() });
+    Some(Cluster { own: record.member, has_quorum: view.has_quorum, members: members.collect() })
+}
+
+/// Brings the record up to date. `host` is this machine's address.
+pub(super) fn record(old: Option<&Record>, host: &str, views: &[View]) -> Option<Record> {
+    let own = views.iter().find(|view| view.host == host);
+    let first =
+        own.map(|own| Record { cluster: own.cluster, member: own.member, revision: own.revision, peers: vec![] });
+    let mut record = old.cloned().or(first)?;
+    if let Some(view) = best(&record, views) {
+        record.peers = view.members.iter().filter(|other| other.id != record.member).filter_map(peers::host).collect();
+    }
+    Some(record)
+}
+
+/// The way into a cluster.
+#[derive(Debug)]
+pub(super) struct Entry<'a> {
+    pub(super) via: &'a View,
+    /// A member that this machine has added before and never started.
+    pub(super) leftover: Option<u64>,
+}
+
+/// Decides whether a machine without data may join. It never takes the place of a member that has run, since it cannot
+/// tell a dead one from one that it cannot reach.
+pub(super) fn join<'a>(name: &str, url: &str, views: &'a [View]) -> Result<Entry<'a>, Refusal> {
+    let via = views.iter().filter(|view| view.has_quorum).max_by_key(|view| view.revision).ok_or(Refusal::NoQuorum)?;
+    let mut leftover = None;
+    for member in &via.members {
+        let taken = |what| Refusal::Taken { id: member.id, name: member.name.clone(), what };
+        match (member.peer_urls.iter().any(|other| other == url), member.name.as_str()) {
+            (true, "") => leftover = Some(member.id),
+            (true, _) => return Err(taken("address")),
+            (false, other) if other == name => return Err(taken("host name")),
+            (false, _) => {}
+        }
+    }
+    match via.members.iter().find(|member| member.learner && Some(member.id) != leftover) {
+        Some(learner) => Err(Refusal::Learner(learner.id)),
+        None => Ok(Entry { via, leftover }),
+    }
+}
+
+/// The next step of a machine that has data. A text is the host to ask.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Step {
+    Stay,
+    /// No quorum answers, or this learner has not caught up.
+    Wait,
+    Promote(String),
+    /// Publish the machine's new address.
+    Move(String),
+    /// The member was removed.
+    Retire,
+    /// The cluster was restored there, so this data is obsolete.
+    Yield(String),
+}
+
+pub(super) fn tend(record: &Record, url: &str, views: &[View]) -> Step {
+    // Only a restore makes the revision leap, so neither an empty cluster nor an older one is taken for a successor.
+    let is_successor = |view: &&View| {
+        view.cluster != record.cluster && view.has_quorum && view.revision - record.revision > REVISION_BUMP / 2
+    };
+    if let Some(successor) = views.iter().find(is_successor) {
+        return Step::Yield(successor.host.clone());
+    }
+    let Some(view) = best(record, views).filter(|view| view.has_quorum) else { return Step::Wait };
+    let Some(own) = view.members.iter().find(|member| member.id == record.member) else { return Step::Retire };
+    // A confirmed answer shows that the member has applied all that was committed.
+    let has_caught_up = !own.name.is_empty() && views.iter().any(|one| one.member == own.id && one.has_quorum);
+    match (own.peer_urls == [url], own.learner) {
+        (false, _) => Step::Move(view.host.clone()),
+        (true, true) if has_caught_up => Step::Promote(view.host.clone()),
+        (true, true) => Step::Wait,
+        (true, false) => Step::Stay,
+    }
+}
+
+/// Finds a member by its name or its hexadecimal ID.
+pub(super) fn find<'a>(cluster: &'a Cluster, text: &str) -> Result<&'a StoreMember, Refusal> {
+    let is_named = |member: &&StoreMember| !text.is_empty() && member.name == text;
+    let by_id = cluster.members.iter().find(|member| format!("{:x}", member.id) == text);
+    by_id.or_else(|| cluster.members.iter().find(is_named)).ok_or_else(|| Refusal::Unknown(text.to_owned()))
+}
+
+/// Checks the removal of a member, and returns the host of one that stays.
+pub(super) fn removal(cluster: &Cluster, member: &StoreMember) -> Result<String, Refusal> {
+    if !cluster.has_quorum {
+        return Err(Refusal::NoQuorum);
+    }
+    let stays = quorum::voters(&cluster.members).find(|other| other.healthy && other.id != member.id);
+    let via = stays.and_then(peers::host).filter(|_| quorum::survives_removal_of(&cluster.members, member.id));
+    via.ok_or_else(|| Refusal::Needed(member.name.clone()))
+}
+
+/// Checks that no other machine would go on with the old data. Returns the highest revision that any has reached.
+pub(super) fn restore(record: Option<&Record>, views: &[View]) -> Result<i64, Refusal> {
+    let own = record.map(|record| record.member);
+    let goes_on = |view: &&View| view.has_quorum && Some(view.member) != own;
+    match views.iter().find(goes_on) {
+        Some(view) => Err(Refusal::WouldSplit(view.host.clone())),
+        None => Ok(views.iter().map(|view| view.revision).chain(record.map(|r| r.revision)).max().unwrap_or(0)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn url(id: u64) -> String {
+        format!("https://10.0.0.{id}:2380")
+    }
+
+    /// Builds the account of a member of cluster 7. Members count from 1: voters, learners, unstarted ones and gaps.
+    fn view(member: u64, has_quorum: bool, kinds: &str) -> View {
+        let one = |(id, kind): (u64, char)| StoreMember {
+            id,
+            name: if kind == 'u' { String::new() } else { format!("m{id}") },
+            peer_urls: vec![url(id)],
+            learner: kind != 'v',
+            ..StoreMember::default()
+        };
+        let members = (1..).zip(kinds.chars()).filter(|(_, kind)| *kind != '-').map(one).collect();
+        View { host: format!("10.0.0.{member}"), cluster: 7, member, revision: 100, has_quorum, members }
+    }
+
+    fn second() -> Record {
+        Record { cluster: 7, member: 2, peers: Vec::new(), revision: 90 }
+    }
+
+    #[test]
+    fn joining_displaces_no_member() {
+        let taken = |id, what| Err(Refusal::Taken { id, name: format!("m{id}"), what });
+        for (name, has_quorum, kinds, expected) in [
+            ("m2", true, "v", Ok(None)),
+            ("m2", false, "v-v", Err(Refusal::NoQuorum)),
+            ("m2", true, "vu", Ok(Some(2))),
+            ("m2", true, "v-u", Err(Refusal::Learner(3))),
+            ("new", true, "vvv", taken(2, "address")),
+            ("m1", true, "v", taken(1, "host name")),
+        ] {
+            let views = [view(1, has_quorum, kinds)];
+            assert_eq!(join(name, &url(2), &views).map(|entry| entry.leftover), expected, "{name} {kinds}");
+        }
+    }
+
+    #[test]
+    fn a_member_follows_only_a_quorum_or_a_restored_cluster() {
+        let first = || "10.0.0.1".to_owned();
+        let other = |revision, has_quorum| View { cluster: 8, revision, ..view(1, has_quorum, "v") };
+        for (views, expected) in [
+            (vec![], Step::Wait),
+            (vec![view(1, true, "vvv")], Step::Stay),
+            (vec![view(1, false, "v-v")], Step::Wait),
+            (vec![view(1, true, "v-v"), view(2, false, "vvv")], Step::Retire),
+            (vec![view(1, true, "vl"), view(2, false, "vl")], Step::Wait),
+            (vec![view(2, true, "vu"), view(1, true, "vu")], Step::Wait),
+            (vec![view(2, true, "vl"), view(1, true, "vl")], Step::Promote(first())),
+            (vec![other(5000, true), view(2, false, "vvv")], Step::Wait),
+            (vec![other(REVISION_BUMP + 50, false), view(2, false, "vvv")], Step::Wait),
+            (vec![other(REVISION_BUMP + 50, true), view(2, true, "vvv")], Step::Yield(first())),
+        ] {
+            assert_eq!(tend(&second(), &url(2), &views), expected, "{views:?}");
+        }
+        assert_eq!(tend(&second(), &url(9), &[view(1, true, "vvv")]), Step::Move(first()));
+    }
+
+    #[test]
+    fn the_record_begins_with_the_local_member_and_follows_the_peers() {
+        assert_eq!(record(None, "10.0.0.2", &[view(1, true, "vv")]), None);
+        let first = record(None, "10.0.0.2", &[view(2, false, "vv")]).unwrap();
+        assert_eq!((first.member, first.peers.join(" ").as_str()), (2, "10.0.0.1"));
+        assert_eq!(record(Some(&first), "10.0.0.2", &[]).as_ref(), Some(&first));
+        assert_eq!(record(Some(&first), "10.0.0.2", &[view(3, true, "-vv")]).unwrap().peers, ["10.0.0.3"]);
+    }
+
+    #[test]
+    fn removals_and_restores_keep_one_working_cluster() {
+        let two_of_three = [view(1, true, "vvv"), view(2, true, "vvv")];
+        let cluster = cluster(&second(), &two_of_three).unwrap();
+        let remove = |text| removal(&cluster, find(&cluster, text)?);
+        assert_eq!(remove("m3"), Ok("10.0.0.1".into()));
+        assert_eq!(remove("2"), Err(Refusal::Needed("m2".into())));
+        assert_eq!(remove(""), Err(Refusal::Unknown(String::new())));
+        assert_eq!(restore(Some(&second()), &two_of_three), Err(Refusal::WouldSplit("10.0.0.1".into())));
+        assert_eq!(restore(Some(&second()), &[view(2, true, "-v")]), Ok(100));
+        assert_eq!(restore(None, &[view(1, false, "vvv")]), Ok(100));
+        assert_eq!(restore(Some(&second()), &[]), Ok(90));
+    }
+}

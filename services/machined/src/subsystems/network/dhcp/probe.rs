@@ -1,0 +1,70 @@
+//! Checks that no other host uses a leased address: with ARP probes (RFC 5227) or duplicate address detection (RFC
+//! 4862).
+
+use std::io;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use linux::packet::{self, Hears};
+use netlink::frames::{self, Mac};
+use tokio::net::UdpSocket;
+
+use super::Port;
+use crate::subsystems::network::snapshot::mac_text;
+
+const PROBES: usize = 3;
+/// RFC 5227 takes about six seconds in all, but the boot is waiting. The lease has just shown that the link works, and
+/// a neighbour answers within a millisecond.
+const INTERVAL: Duration = Duration::from_millis(40);
+const ETHER_TYPE_IPV6: u16 = 0x86dd;
+
+/// Returns true if another host answers for the address. A check that fails must not leave the machine without one.
+pub(super) async fn is_in_use(port: &Port, address: IpAddr) -> bool {
+    match find_owner(port, address).await {
+        Ok(Some(owner)) => {
+            tracing::warn!("{}: declining the DHCP lease of {address}, which {} uses", port.name, mac_text(&owner));
+            true
+        }
+        Ok(None) => false,
+        Err(error) => {
+            tracing::warn!("{}: cannot check whether {address} is in use: {error}", port.name);
+            false
+        }
+    }
+}
+
+async fn find_owner(port: &Port, address: IpAddr) -> io::Result<Option<Mac>> {
+    let hears = if address.is_ipv4() { Hears::Arp } else { Hears::Type(ETHER_TYPE_IPV6) };
+    let socket = packet::open(port.interface, hears).map_err(io::Error::other)?;
+    // Tokio's UdpSocket works for any datagram socket as long as only send and recv are used.
+    let socket = UdpSocket::from_std(socket.into())?;
+    for _ in 0..PROBES {
+        socket.send(&frames::probe(address, port.mac)).await?;
+        if let Ok(owner) = tokio::time::timeout(INTERVAL, next_claim(&socket, address)).await {
+            return owner.map(Some);
+        }
+    }
+    // Neighbours may still remember the address's previous holder.
+    for frame in frames::announcement(address, port.mac) {
+        socket.send(&frame).await?;
+    }
+    Ok(None)
+}
+
+async fn next_claim(socket: &UdpSocket, address: IpAddr) -> io::Result<Mac> {
+    let mut frame = [0; 128];
+    loop {
+        let length = socket.recv(&mut frame).await?;
+        if let Some((claimed, owner)) = frames::parse_claim(&frame[..length])
+            && claimed == address
+            && !is_own(owner)?
+        {
+            return Ok(owner);
+        }
+    }
+}
+
+/// Linux answers ARP on every card, and a switch may answer in this machine's name from its cache.
+fn is_own(mac: Mac) -> io::Result<bool> {
+    Ok(nix::ifaddrs::getifaddrs()?.filter_map(|entry| entry.address?.as_link_addr()?.addr()).any(|own| own == mac))
+}

@@ -1,0 +1,134 @@
+//! Runs a DHCP client on a UDP socket that is bound to its interface.
+//!
+//! The broadcast flag makes DHCPv4 servers answer to 255.255.255.255, which Linux delivers to a bound UDP socket even
+//! while the interface has no address, so no packet socket is needed.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use nix::time::{ClockId, clock_gettime};
+use socket2::{Domain, Protocol, Socket, Type};
+use tokio::net::UdpSocket;
+use tokio::sync::mpsc::UnboundedSender;
+
+use super::{
+    Action, Binding, Change, Client, Event, Identity, Incoming, Millis, Outgoing, Port, Version, probe, v4, v6,
+};
+
+/// Runs a client until `changes` closes.
+pub(super) async fn run(port: Port, mut held: Option<Binding>, changes: UnboundedSender<Change>) {
+    let mut backoff = crate::host::retry::RETRY;
+    while let Err(error) = serve(&port, &mut held, &changes).await {
+        tracing::error!("DHCP on {}: {error}", port.name);
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}
+
+/// Keeps `held` up to date, for the next attempt.
+async fn serve(port: &Port, held: &mut Option<Binding>, changes: &UnboundedSender<Change>) -> io::Result<()> {
+    let socket = open(port)?;
+    let mut exchange = Exchange { identity: Identity { mac: port.mac, xid: 0 }, last: None, since: 0 };
+    let (mut client, mut actions) = match held.clone() {
+        Some(held) => Client::resume(held.lease, held.since, now()?),
+        None => Client::start(now()?),
+    };
+    let decode = match port.version {
+        Version::V4 => v4::decode,
+        Version::V6 => v6::decode,
+    };
+    let mut buffer = [0u8; 2048];
+    loop {
+        for action in std::mem::take(&mut actions) {
+            let change = match action {
+                Action::Send(message) => {
+                    exchange.send(&socket, port, message, now()?).await;
+                    continue;
+                }
+                Action::Probe(address) => {
+                    let is_in_use = probe::is_in_use(port, address).await;
+                    actions = client.step(Event::Probed { is_in_use }, now()?);
+                    continue;
+                }
+                Action::Configure(lease) => {
+                    tracing::info!("{}: DHCP lease of {} for {} s", port.name, lease.address, lease.lifetime);
+                    let binding = held.insert(Binding { port: port.clone(), lease: *lease, since: now()? });
+                    Change::Bound(Box::new(binding.clone()))
+                }
+                Action::Deconfigure(lease) => {
+                    tracing::warn!("{}: lost the DHCP lease of {}", port.name, lease.address);
+                    *held = None;
+                    Change::Lost(port.clone())
+                }
+            };
+            exchange.last = None;
+            if changes.send(change).is_err() {
+                return Ok(());
+            }
+        }
+        if !actions.is_empty() {
+            continue;
+        }
+        let remaining = Duration::from_millis(client.deadline().saturating_sub(now()?));
+        let event = tokio::select! {
+            received = socket.recv(&mut buffer) => match decode(&buffer[..received?], exchange.identity) {
+                Some(message) => Event::Received(message),
+                None => continue,
+            },
+            () = tokio::time::sleep(remaining) => Event::Timer,
+        };
+        let is_refusal = event == Event::Received(Incoming::Nak);
+        if is_refusal && exchange.last.take().is_some_and(|last| !matches!(last, Outgoing::Decline { .. })) {
+            tracing::warn!("{}: the DHCP server refuses the address, or grants it for no time", port.name);
+        }
+        actions = client.step(event, now()?);
+    }
+}
+
+/// Reads the time since boot, which a restart of machined does not reset.
+fn now() -> io::Result<Millis> {
+    let uptime = Duration::from(clock_gettime(ClockId::CLOCK_BOOTTIME)?);
+    Ok(uptime.as_millis().try_into().unwrap_or(Millis::MAX))
+}
+
+fn open(port: &Port) -> io::Result<UdpSocket> {
+    let address = match port.version {
+        Version::V4 => SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), dhcproto::v4::CLIENT_PORT),
+        Version::V6 => SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), dhcproto::v6::CLIENT_PORT),
+    };
+    let socket = Socket::new(Domain::for_address(address), Type::DGRAM.nonblocking().cloexec(), Some(Protocol::UDP))?;
+    // Each interface has its own client on this port.
+    socket.set_reuse_address(true)?;
+    socket.set_broadcast(true)?;
+    socket.bind_device(Some(port.name.as_bytes()))?;
+    socket.bind(&address.into())?;
+    UdpSocket::from_std(socket.into())
+}
+
+/// A message and its retransmissions, which share a transaction ID.
+struct Exchange {
+    identity: Identity,
+    last: Option<Outgoing>,
+    since: Millis,
+}
+
+impl Exchange {
+    /// Treats send errors, such as a link-local address that is not usable yet, like packet loss.
+    async fn send(&mut self, socket: &UdpSocket, port: &Port, message: Outgoing, now: Millis) {
+        // DHCPv4 accepts an offer within the transaction that asked for it.
+        let continues = port.version == Version::V4 && matches!(message, Outgoing::Select { .. });
+        if self.last.as_ref() != Some(&message) && !continues {
+            (self.identity.xid, self.since) = (rand::random(), now);
+        }
+        let (packet, to) = match port.version {
+            Version::V4 => (v4::encode(&message, self.identity), v4::destination(&message)),
+            Version::V6 => (v6::encode(&message, self.identity, now - self.since), v6::destination(port.interface)),
+        };
+        self.last = Some(message);
+        if let Some(packet) = packet
+            && let Err(error) = socket.send_to(&packet, to).await
+        {
+            tracing::debug!("failed to send a DHCP packet to {to}: {error}");
+        }
+    }
+}

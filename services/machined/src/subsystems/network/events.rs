@@ -1,0 +1,18 @@
+//! Turns changes of the network into events.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use super::Status;
+use crate::machine::Machine;
+use crate::machine::events::Kind;
+
+/// Records the links with their states and addresses whenever one of them changes.
+pub(crate) async fn run(machine: Arc<Machine>, mut status: watch::Receiver<Status>) {
+    let mut last = String::new();
+    while let Ok(now) = status.wait_for(|status| status.links != last).await.map(|status| status.links.clone()) {
+        machine.events.record(Kind::Network, &now);
+        last = now;
+    }
+}

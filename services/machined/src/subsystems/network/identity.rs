@@ -1,0 +1,153 @@
+//! Selects the machine's name and the addresses of its Node. Pure.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use machine_config::network::Settings;
+
+use super::Desired;
+use super::plan::Plan;
+use super::snapshot::Snapshot;
+use crate::identity::credentials::Node;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Family {
+    Ipv4,
+    Ipv6,
+}
+
+impl Family {
+    pub(super) fn of(ip: IpAddr) -> Self {
+        if ip.is_ipv4() { Self::Ipv4 } else { Self::Ipv6 }
+    }
+
+    fn other(self) -> Self {
+        if self == Self::Ipv4 { Self::Ipv6 } else { Self::Ipv4 }
+    }
+}
+
+/// Prefers the name that the machine has had as a member to one from DHCP, since its Node and certificates carry it.
+pub(super) fn hostname(desired: &Desired, stored: Option<&str>, plan: &Plan, fallback_name: &str) -> String {
+    let leased = || plan.record.bindings.iter().find_map(|binding| usable_name(binding.lease.hostname.as_ref()?));
+    let fixed = desired.network.hostname.clone().or_else(|| usable_name(stored?));
+    fixed.or_else(leased).unwrap_or_else(|| fallback_name.to_owned())
+}
+
+/// Returns `None` while the machine has no address of the cluster's primary family. The other family stands in only if
+/// the configuration gives no way to get one.
+pub(super) fn node(desired: &Desired, plan: &Plan, snapshot: &Snapshot, hostname: &str) -> Option<Node> {
+    let primary = desired.families.first().copied().unwrap_or(Family::Ipv4);
+    let of = |family| node_ip(family, desired, plan, snapshot);
+    let ip = of(primary).or_else(|| of(primary.other()).filter(|_| !expects(desired, primary)))?;
+    let other = Family::of(ip).other();
+    let secondary_ip = of(other).filter(|_| desired.families.contains(&other));
+    let mut addresses: Vec<IpAddr> = plan.addresses.iter().map(IpNet::addr).collect();
+    for own in secondary_ip.into_iter().chain([ip]) {
+        if !addresses.contains(&own) {
+            addresses.insert(0, own);
+        }
+    }
+    Some(Node { hostname: hostname.to_owned(), ip, secondary_ip, addresses })
+}
+
+/// Chooses the configured node IP, else a static address, else a leased one, else one from SLAAC. The choice must not
+/// depend on which arrives first, or it would change from boot to boot.
+fn node_ip(family: Family, desired: &Desired, plan: &Plan, snapshot: &Snapshot) -> Option<IpAddr> {
+    let slaac = plan.wanted.iter().filter(|wanted| wanted.settings.slaac);
+    let links = slaac.filter_map(|wanted| snapshot.named(&wanted.name));
+    let advertised = links
+        .filter_map(|link| snapshot.global_addresses(link.index).map(|net| net.addr()).filter(IpAddr::is_ipv6).min())
+        .filter(|_| !settings(desired).any(|settings| assigns(settings, Family::Ipv6)));
+    let mut all = desired.node_ips.iter().copied().chain(plan.addresses.iter().map(IpNet::addr)).chain(advertised);
+    let ip = all.find(|ip| is_routable(*ip, family))?;
+    // Nothing can listen at an address during duplicate address detection.
+    snapshot.addresses.iter().all(|entry| entry.address.addr() != ip || !entry.tentative).then_some(ip)
+}
+
+fn is_routable(ip: IpAddr, family: Family) -> bool {
+    Family::of(ip) == family && !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())
+}
+
+fn settings(desired: &Desired) -> impl Iterator<Item = &Settings> {
+    let interfaces = desired.network.interfaces.iter();
+    interfaces.flat_map(|i| std::iter::once(&i.settings).chain(i.vlans.iter().map(|vlan| &vlan.settings)))
+}
+
+/// Tells whether a link gets a static or leased address of the family.
+fn assigns(settings: &Settings, family: Family) -> bool {
+    let is_leased = if family == Family::Ipv4 { settings.dhcp.ipv4 } else { settings.dhcp.ipv6 };
+    is_leased || settings.addresses.iter().any(|net| is_routable(net.addr(), family))
+}
+
+fn expects(desired: &Desired, family: Family) -> bool {
+    desired.network.interfaces.is_empty()
+        || desired.node_ips.iter().any(|ip| Family::of(*ip) == family)
+        || settings(desired).any(|settings| assigns(settings, family) || (family == Family::Ipv6 && settings.slaac))
+}
+
+/// Returns the first label of `name` if it is a valid host name.
+fn usable_name(name: &str) -> Option<String> {
+    let name = name.split('.').next()?.to_ascii_lowercase();
+    let fine = !name.is_empty()
+        && name.len() <= 63
+        && !name.starts_with('-')
+        && !name.ends_with('-')
+        && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
+    (fine && name != "localhost").then_some(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::subsystems::network::fixtures::{address, desired, machine};
+    use crate::subsystems::network::plan::plan;
+    use crate::subsystems::network::record::Record;
+
+    #[test]
+    fn a_member_keeps_its_name_unless_another_is_configured() {
+        for (configured, stored, expected) in
+            [(None, None, "fallback"), (None, Some("stored"), "stored"), (Some("new"), Some("stored"), "new")]
+        {
+            let mut desired = desired("{interface: eth0}");
+            desired.network.hostname = configured.map(str::to_owned);
+            let plan = plan(&desired.network.interfaces, &machine(1), &Record::default());
+            assert_eq!(hostname(&desired, stored, &plan, "fallback"), expected);
+        }
+    }
+
+    #[test]
+    fn a_node_has_an_ip_of_each_family_of_its_cluster() {
+        use Family::{Ipv4, Ipv6};
+        let both = "addresses: ['fe80::5/64', 'fd00::5/64', 10.0.0.5/24], slaac: true";
+        let cases: [(&[Family], &str, &str, &str); 14] = [
+            (&[Ipv4], both, "", "10.0.0.5"),
+            (&[Ipv4], both, "192.0.2.1", "192.0.2.1"),
+            (&[Ipv4], "addresses: ['fd00::5/64']", "", "fd00::5"),
+            (&[Ipv4], "addresses: ['fd00::5/64'], dhcp: true", "", ""),
+            (&[Ipv4], "addresses: [10.0.0.6/24]", "", ""),
+            (&[Ipv6], both, "", "fd00::5"),
+            (&[Ipv6], "dhcp: true, slaac: true", "", "2001:db8::5"),
+            (&[Ipv6], "dhcp: true, dhcpOptions: {ipv6: true}, slaac: true", "", ""),
+            (&[Ipv6], "addresses: ['fd00::7/64', 'fd00::5/64', 10.0.0.5/24], slaac: true", "", ""),
+            (&[Ipv4, Ipv6], both, "", "10.0.0.5 fd00::5"),
+            (&[Ipv4, Ipv6], both, "fd00::9", "10.0.0.5 fd00::9"),
+            (&[Ipv4, Ipv6], "addresses: [10.0.0.5/24], slaac: true", "", "10.0.0.5 2001:db8::5"),
+            (&[Ipv4, Ipv6], "addresses: [10.0.0.5/24, 'fd00::7/64']", "", "10.0.0.5"),
+            (&[Ipv6, Ipv4], both, "192.0.2.1 fd00::9", "fd00::9 192.0.2.1"),
+        ];
+        for (families, settings, node_ips, expected) in cases {
+            let mut snapshot = machine(1);
+            snapshot.addresses =
+                ["fe80::5/64", "fd00::5/64", "2001:db8::5/64", "10.0.0.5/24"].map(|a| address(1, a)).into();
+            snapshot.addresses.push(netlink::AddressEntry { tentative: true, ..address(1, "fd00::7/64") });
+            let mut desired = desired(&format!("{{interface: eth0, {settings}}}"));
+            desired.families = families.to_vec();
+            desired.node_ips = node_ips.split_whitespace().map(|ip| ip.parse().unwrap()).collect();
+            let plan = plan(&desired.network.interfaces, &snapshot, &Record::default());
+            let found = node(&desired, &plan, &snapshot, "n1");
+            assert!(found.iter().all(|node| node.ips().all(|ip| node.addresses.contains(&ip))));
+            let ips: Vec<String> = found.iter().flat_map(Node::ips).map(|ip| ip.to_string()).collect();
+            assert_eq!(ips.join(" "), expected, "{families:?} {settings}");
+        }
+    }
+}

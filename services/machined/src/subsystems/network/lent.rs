@@ -1,0 +1,56 @@
+//! The cards that `device-manager` has moved into pods.
+//!
+//! It restores the name, MAC address and MTU of a card that comes back, and only then forgets it. Setting the link up
+//! before that could keep it from doing so, and would ask DHCP for a lease in the pod's name.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+use super::snapshot::Snapshot;
+use crate::machine::Paths;
+
+const RECORDS: &str = "/run/corten/devices/cards/cards.json";
+
+#[derive(Deserialize)]
+struct Record {
+    /// The address on the bus.
+    device: String,
+}
+
+/// Takes the cards that are on their way to or from a pod out of the snapshot. Returns false if there is none.
+pub(super) fn hide(snapshot: &mut Snapshot, paths: &Paths) -> bool {
+    let Ok(json) = std::fs::read(paths.at(RECORDS)) else { return false };
+    // Nobody would finish the job.
+    if crate::host::devices::is_switched_off(paths) {
+        return false;
+    }
+    let records: BTreeMap<String, Record> = serde_json::from_slice(&json).unwrap_or_default();
+    let count = snapshot.links.len();
+    let is_lent =
+        |index| snapshot.cards.get(index).is_some_and(|card| records.values().any(|r| r.device == card.bus_path));
+    let kept = snapshot.links.iter().filter(|link| !is_lent(&link.index)).cloned().collect();
+    snapshot.links = kept;
+    snapshot.links.len() < count
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::files::{self, Entry};
+    use crate::machine::Machine;
+    use crate::subsystems::network::fixtures::machine;
+
+    #[test]
+    fn a_card_is_hidden_as_long_as_its_record_lasts() {
+        let root = tempfile::tempdir().unwrap();
+        let paths = Machine::new(root.path().to_owned()).paths;
+        for (records, expected) in [(r#"{"unit": {"device": "0000:03:00.0", "serial": 1}}"#, "eth1"), ("{}", "eth0")] {
+            let entries = [Entry::public(RECORDS, records), Entry::public("/run/corten/args/device-manager", "")];
+            files::write_all(&paths, &entries).unwrap();
+            let mut snapshot = machine(2);
+            assert_eq!(hide(&mut snapshot, &paths), expected == "eth1");
+            assert_eq!(snapshot.links[0].name, expected);
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! The machine's network: links, addresses, routes, host name and resolver files.
+//!
+//! A task converges on the configuration whenever that changes, a link or address does, or a DHCP server answers.
+//! `snapshot.rs` observes the kernel, `select.rs` and `plan/` decide, and `apply.rs` acts. Nothing is removed unless
+//! `record.rs` lists it as ours, so whatever other services and pods configure stays.
+
+mod apply;
+mod dhcp;
+pub(crate) mod events;
+#[cfg(test)]
+mod fixtures;
+mod identity;
+mod lent;
+mod plan;
+mod problem;
+mod record;
+mod resolver;
+mod review;
+mod select;
+pub(crate) mod snapshot;
+mod task;
+#[cfg(test)]
+mod tests;
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinHandle;
+
+use crate::identity::credentials::Node;
+use crate::machine::Machine;
+use identity::Family;
+use problem::Problem;
+pub(crate) use review::review;
+pub(crate) use task::Status;
+use task::{Reconfigure, Task};
+
+/// Interval of the warning that the machine has no address.
+const REMINDER: Duration = Duration::from_secs(30);
+/// Time for an address of a dual-stack cluster's second family to follow the first. A machine that waited forever could
+/// not be reached to correct its configuration.
+const SECOND_FAMILY_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The desired network configuration; empty in maintenance mode.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Desired {
+    network: machine_config::network::Network,
+    node_ips: Vec<IpAddr>,
+    /// The cluster's families, the primary one first.
+    families: Vec<Family>,
+}
+
+impl Desired {
+    pub(crate) fn from_config(config: &machine_config::Config) -> Self {
+        Self {
+            network: config.machine.network.clone(),
+            node_ips: config.machine.kubelet.node_ips.clone(),
+            families: config.cluster.pod_subnets.iter().map(|net| Family::of(net.addr())).collect(),
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    Netlink(#[from] netlink::Error),
+    /// Everything else is in effect, and these items are tried again when links change.
+    #[error("{}", list(.0))]
+    Incomplete(Vec<Problem>),
+    #[error("machine.network.interfaces uses none of the machine's cards; see `cortenctl links`: {0}")]
+    Unreachable(String),
+    #[error("machine.network.interfaces gives none of the machine's cards an address: set dhcp or addresses")]
+    NoAddress,
+    #[error("the network task has stopped")]
+    Stopped,
+}
+
+fn list(problems: &[Problem]) -> String {
+    problems.iter().map(Problem::to_string).collect::<Vec<_>>().join("; ")
+}
+
+/// The running network. Dropping it stops the DHCP clients but keeps the addresses.
+#[derive(Debug)]
+pub(crate) struct Network {
+    requests: mpsc::Sender<Reconfigure>,
+    status: watch::Receiver<Status>,
+    task: JoinHandle<()>,
+}
+
+impl Drop for Network {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Network {
+    /// Applies as much of `desired` as it can, logs the rest and starts the DHCP clients. Takes over from an earlier
+    /// `Network`, even of another process. The fallback host name is derived from `machine_id`.
+    pub(crate) async fn bring_up(machine: &Machine, desired: Desired, machine_id: &str) -> Result<Self, Error> {
+        let fallback_name = format!("corten-{}", machine_id.get(..8).unwrap_or("node"));
+        let (task, status) = Task::start(machine, desired, fallback_name).await?;
+        let (requests, received) = mpsc::channel(1);
+        Ok(Self { requests, status, task: tokio::spawn(daemon::task::lasting("network", task.run(received))) })
+    }
+
+    /// Converges on another configuration. Does not wait for carriers or leases.
+    pub(crate) async fn reconfigure(&mut self, desired: Desired) -> Result<(), Error> {
+        let (done, finished) = oneshot::channel();
+        self.requests.send(Reconfigure { desired, done }).await.map_err(|_| Error::Stopped)?;
+        let problems = finished.await.map_err(|_| Error::Stopped)?;
+        if problems.is_empty() { Ok(()) } else { Err(Error::Incomplete(problems)) }
+    }
+
+    /// Stops managing the network. The next [`Network::bring_up`] keeps the links and leases that it still wants.
+    pub(crate) async fn take_down(mut self) {
+        self.task.abort();
+        let _ = (&mut self.task).await;
+    }
+
+    pub(crate) fn status(&self) -> watch::Receiver<Status> {
+        self.status.clone()
+    }
+
+    /// Waits for an address of each family, then returns the machine's name and addresses.
+    pub(crate) async fn wait_for_address(&mut self) -> Node {
+        let node = self.wait_for_primary_address().await;
+        if !self.status.borrow().is_dual_stack {
+            return node;
+        }
+        let is_complete = |status: &Status| status.node.is_some() && status.missing_family.is_none();
+        let complete = async { self.status.wait_for(is_complete).await.ok()?.node.clone() };
+        tokio::time::timeout(SECOND_FAMILY_TIMEOUT, complete).await.ok().flatten().unwrap_or_else(|| {
+            tracing::warn!("the cluster is dual-stack, but this node has only the address {}", node.ip);
+            node
+        })
+    }
+
+    async fn wait_for_primary_address(&mut self) -> Node {
+        loop {
+            if let Some(node) = self.status.borrow_and_update().node.clone() {
+                return node;
+            }
+            match tokio::time::timeout(REMINDER, self.status.changed()).await {
+                Ok(Ok(())) => {}
+                // The task never exits. If it did, the boot report would show the missing stage.
+                Ok(Err(_)) => std::future::pending().await,
+                Err(_) => {
+                    let status = self.status.borrow();
+                    let family = if status.missing_family == Some(Family::Ipv6) { "IPv6 " } else { "" };
+                    tracing::warn!("the machine still has no {family}address: {}", status.links);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Plans DHCP clients, addresses and routes.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use netlink::Route;
+
+use super::{Managed, Planner, Step};
+use crate::subsystems::network::dhcp::{Lease, Port, Version};
+use crate::subsystems::network::problem::Problem;
+
+/// The metric that the kernel gives an IPv6 route without one.
+const IPV6_DEFAULT_METRIC: u32 = 1024;
+
+impl Planner<'_> {
+    /// Keeps the leases of links that still use DHCP. A client runs only while there is a carrier, so that it asks as
+    /// soon as one appears.
+    pub(super) fn keep_leases(&mut self, managed: &[Managed<'_>]) {
+        let mut ports = Vec::new();
+        for (link, wanted) in managed {
+            let dhcp = wanted.settings.dhcp;
+            for version in [dhcp.ipv4.then_some(Version::V4), dhcp.ipv6.then_some(Version::V6)].into_iter().flatten() {
+                let Ok(mac) = link.address.as_slice().try_into() else {
+                    let reason = "DHCP needs an Ethernet address".to_owned();
+                    self.plan.problems.push(Problem::Refused { link: link.name.clone(), reason });
+                    continue;
+                };
+                let port = Port { name: link.name.clone(), interface: link.index, mac, version };
+                self.plan.clients.extend(link.carrier.then(|| port.clone()));
+                ports.push(port);
+            }
+        }
+        // In the order of the links, so that the node IP stays on its link if a lease is lost and another follows.
+        let held = |port: &Port| self.old.bindings.iter().find(|binding| binding.port == *port).cloned();
+        self.plan.record.bindings = ports.iter().filter_map(held).collect();
+    }
+
+    pub(super) fn configure_addresses(&mut self, managed: &[Managed<'_>]) {
+        let (snapshot, old) = (self.snapshot, self.old);
+        let fixed = managed.iter().flat_map(|(link, w)| w.settings.addresses.iter().map(|net| (link.index, *net)));
+        let leased = self.plan.record.bindings.iter().map(|binding| (binding.port.interface, binding.lease.address));
+        let wanted: Vec<(u32, IpNet)> = fixed.chain(leased).collect();
+        for &(index, address) in old.addresses.iter().filter(|a| !wanted.contains(a) && snapshot.has_address(**a)) {
+            self.plan.record.addresses.push((index, address));
+            self.step(index, Step::DeleteAddress(index, address));
+        }
+        for (index, address) in wanted {
+            self.plan.record.addresses.push((index, address));
+            if snapshot.has_address((index, address)) {
+                self.plan.addresses.push(address);
+            } else {
+                self.step(index, Step::AddAddress(index, address));
+            }
+        }
+    }
+
+    pub(super) fn configure_routes(&mut self, managed: &[Managed<'_>]) {
+        let (snapshot, old) = (self.snapshot, self.old);
+        // The kernel keeps one route for each destination and metric: take the first whose link has a carrier.
+        let mut by_carrier = managed.to_vec();
+        by_carrier.sort_by_key(|(link, _)| !link.carrier);
+        let mut wanted: Vec<Route> = Vec::new();
+        for route in by_carrier.into_iter().flat_map(|link| self.routes_of(link)) {
+            if wanted.iter().all(|other| (other.destination, other.metric) != (route.destination, route.metric)) {
+                wanted.push(route);
+            }
+        }
+        // A gateway may be reachable only through an on-link route.
+        wanted.sort_by_key(|route| route.gateway.is_some());
+        for route in old.routes.iter().filter(|route| !wanted.contains(route) && snapshot.routes.contains(route)) {
+            self.plan.record.routes.push(route.clone());
+            self.step(route.interface.unwrap_or_default(), Step::DeleteRoute(route.clone()));
+        }
+        for route in wanted {
+            self.plan.record.routes.push(route.clone());
+            if !snapshot.routes.contains(&route) {
+                self.step(route.interface.unwrap_or_default(), Step::AddRoute(route));
+            }
+        }
+    }
+
+    /// Lists the static and leased routes of a link as the kernel reports them.
+    fn routes_of(&self, managed: Managed<'_>) -> Vec<Route> {
+        let (link, settings) = (managed.0, &managed.1.settings);
+        let route = |destination: IpNet, gateway: Option<IpAddr>, source, metric| Route {
+            destination: destination.trunc(),
+            gateway: gateway.filter(|gateway| !gateway.is_unspecified()),
+            interface: Some(link.index),
+            source,
+            metric: if metric == 0 && destination.addr().is_ipv6() { IPV6_DEFAULT_METRIC } else { metric },
+        };
+        let fixed = settings.routes.iter().map(|r| route(r.network, r.gateway, r.source, r.metric));
+        let leases = self.plan.record.bindings.iter().filter(|binding| binding.port.interface == link.index);
+        let leased = leases.flat_map(|binding| leased_routes(&binding.lease));
+        let leased = leased.map(|(network, gateway)| route(network, gateway, None, settings.dhcp.route_metric));
+        fixed.filter(|route| !self.is_premature(route, managed)).chain(leased).collect()
+    }
+
+    /// Recognizes a static route that the kernel would refuse only because an address is still to come.
+    fn is_premature(&self, route: &Route, (link, wanted): Managed<'_>) -> bool {
+        let (settings, is_ipv4) = (&wanted.settings, route.destination.addr().is_ipv4());
+        let is_dynamic = if is_ipv4 { settings.dhcp.ipv4 } else { settings.dhcp.ipv6 || settings.slaac };
+        let has_address = self.snapshot.global_addresses(link.index).any(|net| net.addr().is_ipv4() == is_ipv4);
+        let source = self.snapshot.addresses.iter().find(|entry| Some(entry.address.addr()) == route.source);
+        (is_dynamic && !has_address) || source.is_some_and(|entry| entry.tentative)
+    }
+}
+
+/// Adds an on-link route to each gateway outside the leased network, as hosting providers lease single addresses.
+fn leased_routes(lease: &Lease) -> Vec<(IpNet, Option<IpAddr>)> {
+    let gateways = lease.routes.iter().map(|(_, gateway)| IpAddr::V4(*gateway));
+    let outside = gateways.filter(|gateway| !gateway.is_unspecified() && !lease.address.contains(gateway));
+    let offered = lease.routes.iter().map(|(network, gateway)| (IpNet::V4(*network), Some(IpAddr::V4(*gateway))));
+    outside.map(|gateway| (IpNet::from(gateway), None)).chain(offered).collect()
+}

@@ -1,0 +1,161 @@
+//! Plans the existence, membership, MTU and state of links.
+
+use netlink::{Link, VirtualLink};
+
+use super::{Managed, Planner, Step};
+use crate::subsystems::network::problem::Problem;
+use crate::subsystems::network::select::Wanted;
+
+impl<'a> Planner<'a> {
+    /// Returns the wanted links that exist and stay. One whose options have changed is deleted and created anew, since
+    /// the kernel changes few of them on a link in use.
+    pub(super) fn create_and_delete(&mut self, wanted: &'a [Wanted]) -> Vec<Managed<'a>> {
+        let (snapshot, old) = (self.snapshot, self.old);
+        for (name, created) in &old.created {
+            let Some(link) = snapshot.named(name) else { continue };
+            self.plan.record.created.insert(name.clone(), *created);
+            if !wanted.iter().any(|wanted| wanted.name == *name && wanted.create == Some(*created)) {
+                self.step(link.index, Step::Delete(link.index));
+            }
+        }
+        let mut managed = Vec::new();
+        for wanted in wanted {
+            let name = wanted.name.clone();
+            match (snapshot.named(&name), wanted.create, old.created.get(&name)) {
+                (None, Some(create), _) => {
+                    self.plan.record.created.insert(name.clone(), create);
+                    self.plan.steps.push((name, Step::Create(create)));
+                }
+                (None, None, _) => self.plan.problems.push(Problem::NoLink(name)),
+                (Some(_), Some(_), None) => self.plan.problems.push(Problem::NameTaken(name)),
+                (Some(link), create, created) if create.as_ref() == created => managed.push((link, wanted)),
+                (Some(_), ..) => {}
+            }
+        }
+        managed
+    }
+
+    /// Configures the managed links, and undoes our changes to all others.
+    pub(super) fn configure_links(&mut self, managed: &[Managed<'a>]) {
+        let (snapshot, old) = (self.snapshot, self.old);
+        for link in &snapshot.links {
+            if managed.iter().all(|(other, _)| other.index != link.index) && !old.created.contains_key(&link.name) {
+                self.mtu(link, None);
+                self.slaac(link, false);
+                self.lower(link);
+            }
+        }
+        for &(link, wanted) in managed {
+            self.mtu(link, self.wanted_mtu(link, wanted));
+            self.slaac(link, wanted.settings.slaac);
+            self.raise(link, wanted, managed);
+            match wanted.create {
+                Some(VirtualLink::Bond { .. }) => self.primary(link, wanted),
+                Some(VirtualLink::Bridge { .. }) => self.pin_address(link, wanted),
+                _ => {}
+            }
+        }
+        // Members join in the order of their master's list, because a bond takes the MAC address of the first.
+        for &(master, wanted) in managed {
+            let members = wanted.members.iter().filter_map(|name| managed.iter().find(|(link, _)| link.name == *name));
+            for (member, _) in members.filter(|(member, _)| member.master != Some(master.index)) {
+                self.step(member.index, Step::Join(member.index, master.index));
+            }
+        }
+    }
+
+    fn raise(&mut self, link: &Link, wanted: &Wanted, managed: &[Managed<'a>]) {
+        if !link.up || wanted.master.is_some() || self.old.raised.contains(&link.index) {
+            self.plan.record.raised.insert(link.index);
+        }
+        let master = managed.iter().find(|(master, _)| Some(&master.name) == wanted.master.as_ref());
+        let is_in_place = match master {
+            Some((master, _)) => link.master == Some(master.index),
+            None => {
+                self.leave(link);
+                wanted.master.is_none()
+            }
+        };
+        if is_in_place && !link.up {
+            self.step(link.index, Step::Up(link.index));
+        }
+    }
+
+    fn lower(&mut self, link: &Link) {
+        // Virtual functions have a link only while their card is up.
+        let stays_up = self.snapshot.cards.get(&link.index).is_some_and(|card| card.has_virtual_functions);
+        if self.old.raised.contains(&link.index) && (self.leave(link) || link.up) && !stays_up {
+            self.plan.record.raised.insert(link.index);
+            self.step(link.index, Step::Down(link.index));
+        }
+    }
+
+    /// Takes a link out of a bond or bridge of ours. Returns false if it is in none.
+    fn leave(&mut self, link: &Link) -> bool {
+        let is_member = self.master(link).is_some_and(|master| self.old.created.contains_key(&master.name));
+        if is_member {
+            self.step(link.index, Step::Leave(link.index));
+        }
+        is_member
+    }
+
+    fn master(&self, link: &Link) -> Option<&'a Link> {
+        self.snapshot.link(link.master?)
+    }
+
+    fn wanted_mtu(&self, link: &Link, wanted: &Wanted) -> Option<u32> {
+        let mut bindings = self.plan.record.bindings.iter().filter(|binding| binding.port.interface == link.index);
+        let parent = match wanted.create {
+            Some(VirtualLink::Vlan { parent, .. }) => self.snapshot.link(parent),
+            _ => None,
+        };
+        let leased = bindings.find_map(|binding| binding.lease.mtu).map(u32::from);
+        wanted.settings.mtu.or(leased).or(parent.map(|parent| parent.mtu))
+    }
+
+    /// Sets the MTU, or restores the original one if none is wanted.
+    fn mtu(&mut self, link: &Link, wanted: Option<u32>) {
+        let original = self.old.original_mtus.get(&link.index).copied();
+        // A bond sets the MTU of its members itself.
+        let is_in_bond = self.master(link).is_some_and(|master| master.kind.as_deref() == Some("bond"));
+        let change = wanted.or(original).filter(|mtu| *mtu != link.mtu && !is_in_bond);
+        if change.is_some() || (original.is_some() && (wanted.is_some() || is_in_bond)) {
+            self.plan.record.original_mtus.insert(link.index, original.unwrap_or(link.mtu));
+        }
+        if let Some(mtu) = change {
+            self.step(link.index, Step::Mtu(link.index, mtu));
+        }
+    }
+
+    fn slaac(&mut self, link: &Link, wanted: bool) {
+        let Some(&is_on) = self.snapshot.slaac.get(&link.index) else { return };
+        if (wanted && !is_on) || (is_on && self.old.slaac.contains(&link.index)) {
+            self.plan.record.slaac.insert(link.index);
+            if wanted != is_on {
+                self.step(link.index, Step::Slaac(wanted));
+            }
+        }
+    }
+
+    fn primary(&mut self, bond: &Link, wanted: &Wanted) {
+        if let Some(primary) = wanted.primary.clone().filter(|primary| !wanted.members.contains(primary)) {
+            self.plan.problems.push(Problem::NoPrimary { bond: bond.name.clone(), primary });
+        }
+        let link = wanted.primary.as_ref().and_then(|name| self.snapshot.named(name));
+        let primary = link.filter(|link| link.master == Some(bond.index)).map(|link| link.index);
+        if bond.primary != primary {
+            self.step(bond.index, Step::Primary(bond.index, primary));
+        }
+    }
+
+    /// Gives a bridge the MAC address of its first member. Left alone, it would take the lowest of its ports, and lose
+    /// its DHCP lease when a pod is attached.
+    fn pin_address(&mut self, bridge: &Link, wanted: &Wanted) {
+        let first = wanted.members.iter().find_map(|name| self.snapshot.named(name));
+        if let Some(address) = first.and_then(|member| <[u8; 6]>::try_from(member.address.as_slice()).ok())
+            && bridge.address != address
+        {
+            self.step(bridge.index, Step::HardwareAddress(bridge.index, address));
+        }
+    }
+}

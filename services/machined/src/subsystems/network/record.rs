@@ -1,0 +1,50 @@
+//! The record of what machined has configured, which tells its work from that of others.
+//!
+//! It is written before the kernel is changed. It lives in /run, so it outlasts the process but not the kernel's state.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+
+use ipnet::IpNet;
+use netlink::{Route, VirtualLink};
+use serde::{Deserialize, Serialize};
+
+use super::dhcp::Binding;
+use crate::host::files::{self, FileError};
+use crate::machine::Paths;
+
+const FILE: &str = "/run/corten/network.json";
+
+/// Our changes to the kernel's state. Numbers are interface indexes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) created: BTreeMap<String, VirtualLink>,
+    /// Links that we set up or gave a master.
+    pub(super) raised: BTreeSet<u32>,
+    /// Links on which we turned SLAAC on.
+    pub(super) slaac: BTreeSet<u32>,
+    /// The MTUs that links had before we changed them.
+    pub(super) original_mtus: BTreeMap<u32, u32>,
+    pub(super) addresses: Vec<(u32, IpNet)>,
+    pub(super) routes: Vec<Route>,
+    /// The DHCP leases, in the order of their acquisition.
+    pub(super) bindings: Vec<Binding>,
+}
+
+impl Record {
+    pub(super) fn load(paths: &Paths) -> Self {
+        let read = std::fs::read(paths.at(FILE)).and_then(|bytes| Ok(serde_json::from_slice::<Self>(&bytes)?));
+        read.unwrap_or_else(|error| {
+            if error.kind() != ErrorKind::NotFound {
+                tracing::warn!("{FILE}: {error}; earlier network settings will stay until the next boot");
+            }
+            Self::default()
+        })
+    }
+
+    pub(super) fn store(&self, paths: &Paths) -> Result<(), FileError> {
+        let path = paths.at(FILE);
+        let bytes = serde_json::to_vec(self).map_err(|error| FileError::new(&path, error.into()))?;
+        files::replace(&path, &bytes, false, false)
+    }
+}

@@ -1,0 +1,130 @@
+//! Resolves the configuration's selectors, members and VLANs into one flat list of links. Pure.
+
+use std::collections::BTreeSet;
+
+use machine_config::network::{Bond, Device, Interface, Master, MasterKind, Selector, Settings};
+use netlink::{Link, VirtualLink};
+
+use super::problem::Problem;
+use super::snapshot::{Card, Snapshot};
+use crate::host::glob;
+
+/// The desired state of one link, which may not exist yet.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Wanted {
+    pub(super) name: String,
+    /// Present for a link that we create.
+    pub(super) create: Option<VirtualLink>,
+    pub(super) master: Option<String>,
+    pub(super) members: Vec<String>,
+    pub(super) primary: Option<String>,
+    pub(super) settings: Settings,
+}
+
+/// Lists the links in the order of the configuration, followed by the members that have no entry of their own.
+pub(super) fn select(interfaces: &[Interface], snapshot: &Snapshot) -> (Vec<Wanted>, Vec<Problem>) {
+    let mut cards = Cards::new(interfaces, snapshot);
+    if interfaces.is_empty() {
+        // Virtual functions are for pods.
+        let ordinary = cards.free.iter().filter(|(link, card)| link.master.is_none() && !card.is_virtual_function);
+        return (ordinary.map(|(link, _)| plain(&link.name, &Settings::automatic())).collect(), Vec::new());
+    }
+    // Bonds and bridges choose first, so that a broad selector on an interface gets only the remaining cards.
+    let members: Vec<Vec<String>> =
+        interfaces.iter().map(|i| members(i).flat_map(|member| cards.take(member, false)).collect()).collect();
+    let mut wanted = Vec::new();
+    for (interface, members) in interfaces.iter().zip(members) {
+        let is_static = !interface.settings.addresses.is_empty()
+            || interface.vlans.iter().any(|vlan| !vlan.settings.addresses.is_empty());
+        for name in cards.take(&interface.device, is_static) {
+            let (create, primary) = interface.master.as_ref().map(creation).unzip();
+            let own = plain(&name, &interface.settings);
+            wanted.push(Wanted { create, primary: primary.flatten(), members: members.clone(), ..own });
+            let Some(parent) = snapshot.named(&name) else { continue };
+            wanted.extend(interface.vlans.iter().map(|vlan| Wanted {
+                create: Some(VirtualLink::Vlan { parent: parent.index, id: vlan.id }),
+                ..plain(&vlan.name(&name), &vlan.settings)
+            }));
+        }
+    }
+    for master in wanted.clone() {
+        master.members.iter().for_each(|member| join(&mut wanted, member, &master));
+    }
+    (wanted, cards.problems)
+}
+
+fn plain(name: &str, settings: &Settings) -> Wanted {
+    Wanted { name: name.to_owned(), settings: settings.clone(), ..Wanted::default() }
+}
+
+fn members(interface: &Interface) -> impl Iterator<Item = &Device> {
+    interface.master.iter().flat_map(|master| &master.members)
+}
+
+/// Returns the link to create, and the primary of a bond, which can only be set once it has that member.
+fn creation(master: &Master) -> (VirtualLink, Option<String>) {
+    match master.kind.clone() {
+        MasterKind::Bond(Bond { mode, miimon, lacp_rate, xmit_hash_policy, primary }) => {
+            (VirtualLink::Bond { mode, miimon, lacp_rate, xmit_hash_policy }, primary)
+        }
+        MasterKind::Bridge { stp } => (VirtualLink::Bridge { stp }, None),
+    }
+}
+
+fn join(wanted: &mut Vec<Wanted>, member: &str, master: &Wanted) {
+    if wanted.iter().all(|link| link.name != member) {
+        wanted.push(plain(member, &Settings::default()));
+    }
+    for link in wanted.iter_mut().filter(|link| link.name == member) {
+        link.master = Some(master.name.clone());
+        link.settings.mtu = link.settings.mtu.or(master.settings.mtu);
+    }
+}
+
+/// Hands out each network card once.
+struct Cards<'a> {
+    /// Sorted by bus path, because the kernel's names depend on which driver loads first.
+    free: Vec<(&'a Link, &'a Card)>,
+    problems: Vec<Problem>,
+}
+
+impl<'a> Cards<'a> {
+    /// Sets aside the cards that the configuration calls by name.
+    fn new(interfaces: &[Interface], snapshot: &'a Snapshot) -> Self {
+        let devices = interfaces.iter().flat_map(|interface| members(interface).chain([&interface.device]));
+        let named: BTreeSet<&str> = devices.filter_map(Device::name).collect();
+        let unnamed = snapshot.links.iter().filter(|link| !named.contains(link.name.as_str()));
+        let mut free: Vec<_> = unnamed.filter_map(|link| Some((link, snapshot.cards.get(&link.index)?))).collect();
+        free.sort_by_key(|&(link, card)| (&card.bus_path, link.index));
+        Self { free, problems: Vec::new() }
+    }
+
+    fn take(&mut self, device: &Device, only_one: bool) -> Vec<String> {
+        let selector = match device {
+            Device::Named(name) => return vec![name.clone()],
+            Device::Selected(selector) => selector,
+        };
+        let matching = self.free.iter().filter(|(_, card)| matches(selector, card));
+        let mut names: Vec<String> = matching.map(|(link, _)| link.name.clone()).collect();
+        if names.is_empty() {
+            self.problems.push(Problem::NoCard(selector.clone()));
+        } else if only_one && names.len() > 1 {
+            names.truncate(1);
+            self.problems.push(Problem::Ambiguous { selector: selector.clone(), chosen: names[0].clone() });
+        }
+        self.free.retain(|(link, _)| !names.contains(&link.name));
+        names
+    }
+}
+
+fn matches(selector: &Selector, card: &Card) -> bool {
+    let fits =
+        |pattern: &Option<String>, text: &str| pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, text));
+    // Virtual functions are for pods, but may have their card's driver and addresses next to its own.
+    let is_singled_out = selector.hardware_address.as_ref() == Some(&card.hardware_address)
+        || selector.bus_path.as_ref() == Some(&card.bus_path);
+    (!card.is_virtual_function || is_singled_out)
+        && fits(&selector.hardware_address, &card.hardware_address)
+        && fits(&selector.driver, &card.driver)
+        && fits(&selector.bus_path, &card.bus_path)
+}

@@ -1,0 +1,230 @@
+//! The task that owns the network: it observes, plans and applies whenever something has changed.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use machine_api::v1::NetworkSummary;
+use netlink::{Handle, Link, LinkMonitor};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
+
+use super::dhcp::clients::Clients;
+use super::identity::Family;
+use super::plan::{Plan, plan};
+use super::problem::Problem;
+use super::record::Record;
+use super::snapshot::{self, Card, Snapshot};
+use super::{Desired, apply, identity, lent, resolver};
+use crate::host::files::{self, Entry};
+use crate::identity::credentials::Node;
+use crate::machine::{Machine, Paths};
+
+/// More plans than the longest chain needs: replacing a bond under a VLAN under a bridge.
+const MAX_ROUNDS: usize = 10;
+
+/// Time for which link events wait after a refusal, because a refused step can cause such events itself.
+const HOLD_OFF: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(super) struct Reconfigure {
+    pub(super) desired: Desired,
+    pub(super) done: oneshot::Sender<Vec<Problem>>,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Status {
+    pub(crate) node: Option<Node>,
+    pub(super) is_dual_stack: bool,
+    /// The first of the cluster's families in which the machine has no node IP.
+    pub(super) missing_family: Option<Family>,
+    /// The state of the links in words, for someone at the console.
+    pub(crate) links: String,
+    /// The NTP servers that DHCP offers.
+    pub(crate) time_servers: Vec<IpAddr>,
+}
+
+pub(super) struct Task {
+    paths: Paths,
+    desired: Desired,
+    fallback_name: String,
+    handle: Handle,
+    monitor: LinkMonitor,
+    clients: Clients,
+    record: Record,
+    /// The names of the links that the last plan wanted.
+    names: Vec<String>,
+    problems: Vec<Problem>,
+    written: Option<[Entry; 3]>,
+    status: watch::Sender<Status>,
+    summary: watch::Sender<NetworkSummary>,
+    /// True if the kernel's state has changed since the last plan.
+    is_stale: bool,
+    not_before: Instant,
+}
+
+impl Task {
+    pub(super) async fn start(
+        machine: &Machine,
+        desired: Desired,
+        fallback_name: String,
+    ) -> Result<(Self, watch::Receiver<Status>), netlink::Error> {
+        let handle = Handle::new()?;
+        if let Some(loopback) = handle.link_by_name("lo").await? {
+            handle.set_up(loopback.index).await?;
+        }
+        // Otherwise deleting an address also deletes the later ones in its subnet.
+        if let Err(error) = linux::sysctl::set("net.ipv4.conf.all.promote_secondaries", "1") {
+            tracing::warn!("{error}");
+        }
+        let (status, receiver) = watch::channel(Status::default());
+        let mut task = Self {
+            record: Record::load(&machine.paths),
+            paths: machine.paths.clone(),
+            summary: machine.network.clone(),
+            desired,
+            fallback_name,
+            handle,
+            monitor: LinkMonitor::new()?,
+            clients: Clients::new(),
+            names: Vec::new(),
+            problems: Vec::new(),
+            written: None,
+            status,
+            is_stale: false,
+            not_before: Instant::now(),
+        };
+        task.converge().await;
+        Ok((task, receiver))
+    }
+
+    pub(super) async fn run(mut self, mut requests: mpsc::Receiver<Reconfigure>) {
+        loop {
+            tokio::select! {
+                // Draining the events first coalesces them.
+                biased;
+                Some(Reconfigure { desired, done }) = requests.recv() => {
+                    self.desired = desired;
+                    self.converge().await;
+                    let _ = done.send(self.problems.clone());
+                }
+                change = self.clients.changed() => {
+                    let mut record = self.record.clone();
+                    change.apply(&mut record.bindings);
+                    self.remember(&record);
+                    self.converge().await;
+                }
+                link = self.monitor.changed() => self.is_stale |= link.is_none_or(|link| self.concerns_us(&link)),
+                () = tokio::time::sleep_until(self.not_before), if self.is_stale => self.converge().await,
+            }
+        }
+    }
+
+    /// Filters out the links of pods, which change all the time.
+    fn concerns_us(&self, link: &Link) -> bool {
+        self.names.contains(&link.name) || Card::read(link, &self.paths).is_some()
+    }
+
+    async fn converge(&mut self) {
+        let outcome = self.rounds().await;
+        self.is_stale |= outcome.is_err();
+        let problems = outcome.unwrap_or_else(|error| vec![Problem::Unobservable(error.to_string())]);
+        if self.is_stale || problems.iter().any(|problem| matches!(problem, Problem::Refused { .. })) {
+            self.not_before = Instant::now() + HOLD_OFF;
+        }
+        for problem in problems.iter().filter(|problem| !self.problems.contains(problem)) {
+            tracing::warn!("network: {problem}");
+        }
+        self.problems = problems;
+    }
+
+    /// Plans and applies until no step is left that the kernel accepts. Returns what is not in effect then.
+    async fn rounds(&mut self) -> Result<Vec<Problem>, netlink::Error> {
+        let mut round = 0;
+        loop {
+            round += 1;
+            let mut snapshot = Snapshot::read(&self.handle, &self.paths).await?;
+            // The end of a card's return causes no event.
+            self.is_stale = lent::hide(&mut snapshot, &self.paths);
+            let plan = plan(&self.desired.network.interfaces, &snapshot, &self.record);
+            self.remember(&plan.record);
+            let mut refused = Vec::new();
+            for (link, step) in &plan.steps {
+                let reason = match apply::apply(&self.handle, link, step).await {
+                    Ok(()) if round < MAX_ROUNDS => {
+                        tracing::info!("{link}: {step:?}");
+                        continue;
+                    }
+                    Ok(()) => format!("{step:?} has no lasting effect"),
+                    Err(error) => error.to_string(),
+                };
+                refused.push(Problem::Refused { link: link.clone(), reason });
+            }
+            if refused.len() == plan.steps.len() {
+                self.publish(&plan, &snapshot);
+                return Ok([plan.problems, refused].concat());
+            }
+        }
+    }
+
+    fn remember(&mut self, record: &Record) {
+        if self.record != *record {
+            self.record = record.clone();
+            if let Err(error) = record.store(&self.paths) {
+                tracing::error!("{error}");
+            }
+        }
+    }
+
+    /// Brings the DHCP clients, host name, resolver files and status in line with the final plan.
+    fn publish(&mut self, plan: &Plan, snapshot: &Snapshot) {
+        self.clients.run_only(&plan.clients, &plan.record.bindings);
+        self.names = plan.wanted.iter().map(|wanted| wanted.name.clone()).collect();
+        let stored = std::fs::read_to_string(self.paths.stored_hostname()).ok();
+        let name = identity::hostname(&self.desired, stored.as_deref(), plan, &self.fallback_name);
+        let node = identity::node(&self.desired, plan, snapshot, &name);
+        let offered: Vec<_> = plan.record.bindings.iter().flat_map(|b| &b.lease.nameservers).copied().collect();
+        let domains: Vec<_> = plan.record.bindings.iter().flat_map(|b| &b.lease.search_domains).cloned().collect();
+        let address = node.as_ref().map(|node| node.ip);
+        let entries = resolver::files(&self.desired.network, &offered, &domains, &name, address);
+        if self.written.as_ref() != Some(&entries) {
+            if let Err(error) = nix::unistd::sethostname(&name) {
+                tracing::warn!("host name {name}: {error}");
+            }
+            match files::write_all(&self.paths, &entries) {
+                Ok(()) => self.written = Some(entries),
+                Err(error) => tracing::error!("{error}"),
+            }
+        }
+        let mut time_servers: Vec<_> =
+            plan.record.bindings.iter().flat_map(|b| &b.lease.time_servers).copied().collect();
+        // A server that is offered on two links must not get two votes.
+        time_servers.sort();
+        time_servers.dedup();
+        self.summary.send_replace(self.summarize(snapshot, node.as_ref(), &offered));
+        let is_missing = |family: &Family| node.iter().flat_map(Node::ips).all(|ip| Family::of(ip) != *family);
+        let missing_family = self.desired.families.iter().copied().find(is_missing);
+        let is_dual_stack = self.desired.families.len() == 2;
+        let status = Status { node, is_dual_stack, missing_family, links: self.describe(snapshot), time_servers };
+        self.status.send_if_modified(|old| std::mem::replace(old, status) != *old);
+    }
+
+    fn summarize(&self, snapshot: &Snapshot, node: Option<&Node>, offered: &[IpAddr]) -> NetworkSummary {
+        let links = snapshot.links.iter().filter(|link| self.concerns_us(link));
+        let defaults = snapshot.routes.iter().filter(|route| route.destination.prefix_len() == 0);
+        NetworkSummary {
+            node_address: node.map(|node| node.ip.to_string()).unwrap_or_default(),
+            addresses: links.flat_map(|link| snapshot.global_addresses(link.index)).map(|a| a.to_string()).collect(),
+            gateways: defaults.filter_map(|route| Some(route.gateway?.to_string())).collect(),
+            resolvers: resolver::servers(&self.desired.network, offered).map(ToString::to_string).collect(),
+        }
+    }
+
+    fn describe(&self, snapshot: &Snapshot) -> String {
+        let describe = |link: &Link| {
+            let own = format!("{} ({}) {}", link.name, snapshot::mac_text(&link.address), snapshot::state(link));
+            snapshot.global_addresses(link.index).fold(own, |text, address| format!("{text} {address}"))
+        };
+        let links: Vec<String> = snapshot.links.iter().filter(|link| self.concerns_us(link)).map(describe).collect();
+        if links.is_empty() { "it has no network card".to_owned() } else { links.join(", ") }
+    }
+}

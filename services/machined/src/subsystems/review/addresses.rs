@@ -1,0 +1,40 @@
+//! New addresses that belong to another host, as in the file of another machine. Both would be cut off.
+
+use std::io::ErrorKind;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use ipnet::IpNet;
+use tokio::net::TcpStream;
+
+use super::{Verdict, refuse};
+use crate::config::apply::Proposal;
+use crate::machine::Machine;
+
+/// Time for a host on the same segment to answer.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+
+pub(super) async fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
+    let network = machine.network.borrow().clone();
+    let own: Vec<IpNet> = network.addresses.iter().filter_map(|net| net.parse().ok()).collect();
+    let is_gateway = |ip: IpAddr| network.gateways.contains(&ip.to_string());
+    let new = &proposal.new.config;
+    let mut added: Vec<IpAddr> = new.machine.network.static_addresses().collect();
+    // Beyond the segment, a firewall may answer for any address.
+    added.retain(|ip| own.iter().any(|net| net.contains(ip)) && own.iter().all(|net| net.addr() != *ip));
+    for ip in added {
+        if is_gateway(ip) || answers(ip).await {
+            return Err(refuse(format!("machine.network.interfaces: another host has the address {ip}")));
+        }
+    }
+    let before = proposal.old.as_ref().and_then(|old| old.cluster.virtual_ip);
+    match new.cluster.virtual_ip.filter(|shared| Some(*shared) != before && is_gateway(shared.address.into())) {
+        Some(shared) => Err(refuse(format!("cluster.virtualIP.address: {} is the machine's gateway", shared.address))),
+        None => Ok(Vec::new()),
+    }
+}
+
+async fn answers(ip: IpAddr) -> bool {
+    let outcome = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect((ip, machine_api::PORT))).await;
+    outcome.is_ok_and(|connected| connected.err().is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused))
+}

@@ -1,0 +1,46 @@
+//! Changes on a control plane that concern the cluster's other machines, or its snapshots.
+
+use std::net::IpAddr;
+
+use machine_config::{Config, Role};
+
+use super::{Verdict, refuse};
+use crate::config::apply::Proposal;
+use crate::machine::Machine;
+use crate::subsystems::membership::{data, roster};
+
+const TWO_MEMBERS: &str = "warning: if one of only two members changes its address, the store has no quorum until it \
+                           has the old one back: add a third member first";
+
+pub(super) async fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
+    let (new, own) = (&proposal.new.config, machine.network.borrow().node_address.parse::<IpAddr>());
+    let old = proposal.old.as_ref().filter(|old| proposal.is_member && old.role != Role::Worker);
+    let (Some(old), Ok(own)) = (old, own) else { return Ok(Vec::new()) };
+    let virtual_ip = |config: &Config| config.cluster.virtual_ip.map(|shared| shared.address.to_string());
+    let shared = virtual_ip(new).filter(|_| virtual_ip(new) != virtual_ip(old));
+    let name = new.machine.network.hostname.as_ref().filter(|it| old.machine.network.hostname.as_ref() != Some(it));
+    // A probe would not do: the control planes that were patched before answer at the virtual IP.
+    let known = if shared.is_some() || name.is_some() { roster::known(machine, own).await } else { Vec::new() };
+    if let Some(it) = known.iter().find(|it| Some(&it.address) == shared.as_ref()) {
+        return Err(refuse(format!("cluster.virtualIP.address: {} is the own address of {}", it.address, it.name)));
+    }
+    if let Some(it) = known.iter().find(|it| Some(&it.name) == name && it.address != own.to_string()) {
+        return Err(refuse(format!("machine.network.hostname: {} is the machine at {}", it.name, it.address)));
+    }
+    let mut notes = Vec::new();
+    let moves = ![Some(own), fixed_node_ip(old, own)].contains(&fixed_node_ip(new, own));
+    if moves && data::record(&machine.paths).is_some_and(|record| record.peers.len() == 1) {
+        notes.push(TWO_MEMBERS.to_owned());
+    }
+    if old.cluster.name != new.cluster.name {
+        let name = &old.cluster.name;
+        notes.push(format!("warning: the snapshots named after {name} stay, but can no longer be listed or fetched"));
+    }
+    Ok(notes)
+}
+
+/// Returns the node IP in the family of `like`, unless it is left to DHCP or SLAAC.
+fn fixed_node_ip(config: &Config, like: IpAddr) -> Option<IpAddr> {
+    let mut all = config.machine.kubelet.node_ips.iter().copied().chain(config.machine.network.static_addresses());
+    all.find(|ip| ip.is_ipv4() == like.is_ipv4())
+}

@@ -1,0 +1,122 @@
+//! Changes after which the API server could not read what it has stored. A key that is dropped may have no other copy.
+
+mod keys;
+
+use std::time::Duration;
+
+use api_resources::registry::Registry;
+use serde_json::Value;
+use store_api::etcdserverpb::RangeRequest;
+use store_api::etcdserverpb::kv_client::KvClient;
+use tonic::Status;
+
+use super::{Verdict, refuse, refuse_trial};
+use crate::config::apply::Proposal;
+use crate::config::apply::plan::Action;
+use crate::machine::Machine;
+use crate::subsystems::membership::{self, peers};
+use keys::Key;
+
+const FIELD: &str = "cluster.apiServer.encryptionConfiguration";
+/// Flags that lead the API server to other data or other keys.
+const STORAGE_FLAGS: [&str; 3] = ["etcd-prefix", "etcd-servers", "encryption-provider-config"];
+/// Objects per request, each of which can have a megabyte or two.
+const PAGE: i64 = 16;
+const SCAN_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Returns a field of `cluster.apiServer` before and after the change.
+fn field<'a>(proposal: &'a Proposal, name: &str) -> [&'a Value; 2] {
+    [&proposal.old_tree, proposal.new.document.tree()].map(|tree| &tree["cluster"]["apiServer"][name])
+}
+
+pub(super) fn not_on_trial(proposal: &Proposal) -> Verdict {
+    let [old, new] = field(proposal, "encryptionConfiguration");
+    if old != new && proposal.action == Action::Try {
+        return Err(refuse_trial(
+            "a trial cannot change encryptionConfiguration: its end would leave objects unreadable",
+        ));
+    }
+    Ok(Vec::new())
+}
+
+pub(super) async fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
+    let mut notes = Vec::new();
+    if proposal.old_tree.is_null() || !membership::has_store(machine) {
+        return Ok(notes);
+    }
+    let [old_flags, new_flags] = field(proposal, "extraArgs");
+    if let Some(flag) = STORAGE_FLAGS.into_iter().find(|flag| old_flags[flag] != new_flags[flag]) {
+        return Err(refuse(format!("cluster.apiServer.extraArgs.{flag}: a change would hide the stored objects")));
+    }
+    let [old, new] = field(proposal, "encryptionConfiguration");
+    let mut loses_keys = false;
+    // Any other resource has the keys of one of these, or none before and after.
+    for resource in [keys::resources(old), keys::resources(new)].concat() {
+        let mut lost = keys::lost(old, new, resource);
+        loses_keys |= !lost.is_empty();
+        lost.retain(|key| *key != Key::Identity);
+        if let Some(key) = keys::of(old, resource).first().filter(|key| lost.contains(key)) {
+            let advice = "keep it after a new one until they are rewritten";
+            return Err(refuse(format!("{FIELD}: {resource} are encrypted with {key} and would be lost: {advice}")));
+        }
+        notes.extend(lost.iter().map(|key| format!("keep a copy of {key}: earlier snapshots need it")));
+        if let Some(key) = keys::of(new, resource).first().filter(|key| !keys::of(old, resource).contains(key)) {
+            notes.push(format!("other control-plane machines cannot read new objects until they have {key} too"));
+        }
+    }
+    if loses_keys {
+        let root = old_flags["etcd-prefix"].as_str().unwrap_or("registry").trim_matches('/');
+        let scanned = tokio::time::timeout(SCAN_TIMEOUT, first_unreadable(machine, root, old, new)).await;
+        let scanned = scanned.unwrap_or_else(|_| Err(Status::deadline_exceeded("the store takes too long")));
+        let unknown =
+            |status: Status| refuse(format!("{FIELD}: cannot tell which keys are in use: {}", status.message()));
+        if let Some(fault) = scanned.map_err(unknown)? {
+            return Err(refuse(format!("{FIELD}: {fault}: keep that until all objects are rewritten")));
+        }
+    }
+    notes.sort_unstable();
+    notes.dedup();
+    Ok(notes)
+}
+
+/// Searches the store for an object that only the `old` configuration reads.
+async fn first_unreadable(machine: &Machine, root: &str, old: &Value, new: &Value) -> Result<Option<String>, Status> {
+    let channel = peers::connect(&machine.paths, "127.0.0.1", 2379).await?;
+    let mut store = KvClient::new(channel).max_decoding_message_size(usize::MAX);
+    let registry = Registry::with_beta(|_| true);
+    let prefix = format!("/{root}/");
+    let mut next = prefix.clone();
+    loop {
+        // `0` is the character after `/`.
+        let range_end = format!("/{root}0").into();
+        let request = RangeRequest { key: next.clone().into(), range_end, limit: PAGE, ..RangeRequest::default() };
+        let page = store.range(request).await?.into_inner();
+        for object in &page.kvs {
+            let path = String::from_utf8_lossy(&object.key);
+            let path = path.strip_prefix(&prefix).unwrap_or_default();
+            next = format!("{prefix}{path}\0");
+            let Some((folder, resource)) = resource_at(&registry, path) else { continue };
+            let lost = keys::lost(old, new, &resource);
+            if let Some(key) = lost.iter().find(|key| key.has_written(&object.value)) {
+                return Ok(Some(format!("{path} still needs {key}")));
+            }
+            if lost.is_empty() {
+                next = format!("{prefix}{folder}0");
+            }
+        }
+        if !page.more {
+            return Ok(None);
+        }
+    }
+}
+
+/// Returns the folder of an object's resource in the store, and that resource as `plural.group`.
+fn resource_at(registry: &Registry, path: &str) -> Option<(String, String)> {
+    let is_in = |folder: &str| path.strip_prefix(folder).is_some_and(|rest| rest.starts_with('/'));
+    if let Some(builtin) = registry.resources().iter().find(|resource| is_in(&resource.storage)) {
+        return Some((builtin.storage.to_string(), format!("{}.{}", builtin.gvr.resource, builtin.storage_group)));
+    }
+    let (group, rest) = path.split_once('/').filter(|(group, _)| group.contains('.'))?;
+    let (plural, _) = rest.split_once('/')?;
+    Some((format!("{group}/{plural}"), format!("{plural}.{group}")))
+}

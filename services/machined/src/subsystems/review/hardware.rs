@@ -1,0 +1,59 @@
+//! Asks the subsystems whether the machine has the cards, firmware, disks and devices that a configuration needs.
+
+use std::sync::Arc;
+
+use super::{Verdict, refuse, refuse_trial};
+use crate::config::apply::Proposal;
+use crate::config::apply::plan::Action;
+use crate::config::kernel_args;
+use crate::disks;
+use crate::disks::user_volumes::{self, Preview};
+use crate::host::devices;
+use crate::machine::Machine;
+use crate::subsystems::{network, sriov};
+
+pub(super) async fn cards(machine: &Machine, proposal: &Proposal) -> Verdict {
+    let old = proposal.old.as_ref().map(|old| &old.machine);
+    let new = &proposal.new.config.machine;
+    if old.is_some_and(|old| old.network.interfaces == new.network.interfaces) {
+        return Ok(Vec::new());
+    }
+    let adds_layer = new.settings.layers.iter().any(|it| old.is_none_or(|old| !old.settings.layers.contains(it)));
+    let mut modules = new.settings.kernel.modules.iter();
+    let adds_module = modules.any(|it| old.is_none_or(|old| !old.settings.kernel.modules.contains(it)));
+    network::review(machine, &new.network.interfaces, adds_layer || adds_module).await.map_err(refuse)
+}
+
+pub(super) async fn firmware(machine: &Arc<Machine>, proposal: &Proposal) -> Verdict {
+    let new = &proposal.new.config.machine;
+    let args = &new.settings.kernel.args;
+    disks::check_addon(machine, args)?;
+    if proposal.old_tree.is_null() {
+        disks::encryption::check_tpm(&machine.paths, new.encryption.as_ref())?;
+    }
+    let are_changed = proposal.old.as_ref().is_some_and(|old| old.machine.settings.kernel.args != *args);
+    let are_in_vain = are_changed && !args.list.is_empty() && !disks::has_esp(machine).await?;
+    Ok(Vec::from_iter(are_in_vain.then(|| kernel_args::NO_ESP.to_owned())))
+}
+
+pub(super) async fn volumes(machine: &Arc<Machine>, proposal: &Proposal) -> Verdict {
+    let preview = user_volumes::preview(machine, proposal.old.as_deref(), &proposal.new.config).await?;
+    let Preview { notes, formats, removes } = preview;
+    match proposal.action {
+        Action::Try if formats => {
+            Err(refuse_trial(&format!("a trial cannot revert the formatting of a disk ({})", notes.join("; "))))
+        }
+        // The revert would take the volume for a new one.
+        Action::Try if removes => Err(refuse_trial("a trial cannot revert the removal of a volume")),
+        _ => Ok(notes),
+    }
+}
+
+pub(super) async fn devices(machine: &Machine, proposal: &Proposal) -> Verdict {
+    let new = &proposal.new.config;
+    let mut notes = devices::review(machine, proposal.old.as_deref(), new).await.map_err(refuse)?;
+    if let Some(old) = proposal.old.as_ref().filter(|_| proposal.is_member && proposal.action.is_live()) {
+        notes.extend(sriov::review(machine, old, new).await.map_err(refuse)?);
+    }
+    Ok(notes)
+}

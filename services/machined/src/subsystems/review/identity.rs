@@ -1,0 +1,58 @@
+//! The fields that tie a machine to its cluster and to its disk. Pure.
+
+use apimachinery::tree::items;
+use machine_config::{ENCRYPTION_PATH, Effect};
+use serde_json::Value;
+
+use super::{Verdict, refuse};
+use crate::config::apply::{Proposal, plan};
+use crate::identity::certificates::renewed;
+
+pub(super) fn unchanged(proposal: &Proposal) -> Verdict {
+    let is_renewal = proposal.old.as_ref().is_some_and(|old| !renewed(old, &proposal.new.config).is_empty());
+    if proposal.is_member && !is_renewal && is_foreign(&proposal.old_tree, proposal.new.document.tree()) {
+        return Err(refuse(format!(
+            "the configuration belongs to another cluster ({}), or is from before a rotation: the machine, a member of \
+             {}, knows neither its machine.ca nor its cluster.ca; to move it, reset the machine first",
+            proposal.new.config.cluster.name,
+            proposal.old_tree["cluster"]["name"].as_str().unwrap_or("a cluster"),
+        )));
+    }
+    if proposal.changes.iter().any(|change| change.path.starts_with(ENCRYPTION_PATH)) {
+        let reason = "counts only when the disk is formatted: reset the machine to change it";
+        return Err(refuse(format!("{ENCRYPTION_PATH} {reason}")));
+    }
+    match plan::fields(&proposal.changes, Effect::Never).filter(|_| proposal.is_member) {
+        Some(fields) => Err(refuse(format!(
+            "{fields} cannot change on a member of a cluster: reset the machine first (for CAs, see cortenctl rotate-ca)"
+        ))),
+        None => Ok(Vec::new()),
+    }
+}
+
+fn is_foreign(old: &Value, new: &Value) -> bool {
+    ["machine", "cluster"].into_iter().all(|section| {
+        let mut known = items(&old[section], &["acceptedCAs"]).iter().chain([&old[section]["ca"]]);
+        known.all(|authority| authority["crt"] != new[section]["ca"]["crt"])
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::subsystems::review::{assert_verdict, patched};
+
+    #[test]
+    fn only_a_member_is_tied_to_its_cluster() {
+        let other = crate::tests::document().0;
+        for (patch, is_member, expected) in [
+            ("machine: {token: null}", true, ""),
+            (&other, false, ""),
+            (&other, true, "belongs to another cluster"),
+            ("cluster: {network: {dnsDomain: c}}", true, "cluster.network.dnsDomain cannot change"),
+            ("machine: {systemDiskEncryption: {tpm: true}}", false, "when the disk is formatted"),
+        ] {
+            assert_verdict(unchanged(&Proposal { is_member, ..patched("{}", patch) }), expected);
+        }
+    }
+}

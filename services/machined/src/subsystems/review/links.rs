@@ -1,0 +1,102 @@
+//! Node IPs and gateways that fit none of the machine's addresses. A trial would notice neither. Pure.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use machine_config::network::{Network, Route, Settings};
+
+use super::{Verdict, refuse};
+use crate::config::apply::Proposal;
+
+/// Tells whether the link may get addresses of this family that the configuration does not name.
+fn is_dynamic(link: &Settings, ip: IpAddr) -> bool {
+    if ip.is_ipv4() { link.dhcp.ipv4 } else { link.dhcp.ipv6 || link.slaac }
+}
+
+/// `own` has the machine's present addresses, with their prefix lengths.
+pub(super) fn node_ips(own: &[String], proposal: &Proposal) -> Verdict {
+    let (old, new) = (proposal.old.as_ref().map(|old| &old.machine), &proposal.new.config.machine);
+    for &ip in &new.kubelet.node_ips {
+        let has_it = own.iter().any(|net| net.parse().is_ok_and(|net: IpNet| net.addr() == ip));
+        let may_have_it = if old.is_some_and(|old| old.network.interfaces == new.network.interfaces) {
+            has_it
+        } else {
+            new.network.interfaces.is_empty() || new.network.links().any(|link| is_dynamic(link, ip))
+        };
+        let is_old_fault = !has_it && old.is_some_and(|old| old.kubelet.node_ips.contains(&ip));
+        if !may_have_it && !is_old_fault && new.network.static_addresses().all(|fixed| fixed != ip) {
+            return Err(refuse(format!("machine.kubelet.nodeIP: the machine would not have the address {ip}")));
+        }
+    }
+    Ok(Vec::new())
+}
+
+pub(super) fn gateways(proposal: &Proposal) -> Verdict {
+    let before = proposal.old.as_ref().map(|old| stray_routes(&old.machine.network)).unwrap_or_default();
+    match stray_routes(&proposal.new.config.machine.network).iter().find(|route| !before.contains(route)) {
+        Some((network, gateway)) => Err(refuse(format!(
+            "machine.network.interfaces: the gateway {gateway} for {network} is in none of its link's subnets"
+        ))),
+        None => Ok(Vec::new()),
+    }
+}
+
+fn stray_routes(network: &Network) -> Vec<(IpNet, IpAddr)> {
+    let routes = network.links().flat_map(|link| link.routes.iter().map(move |route| (link, route)));
+    routes.filter_map(|(link, it)| Some((it.network, next_hop(it).filter(|ip| !may_reach(link, *ip))?))).collect()
+}
+
+fn next_hop(route: &Route) -> Option<IpAddr> {
+    route.gateway.filter(|ip| !ip.is_unspecified())
+}
+
+fn may_reach(link: &Settings, ip: IpAddr) -> bool {
+    let on_link = link.routes.iter().filter(|route| next_hop(route).is_none()).map(|route| &route.network);
+    is_dynamic(link, ip)
+        || matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())
+        || on_link.chain(&link.addresses).any(|net| net.contains(&ip))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::subsystems::review::{assert_verdict, patched};
+
+    const FIXED: &str = "addresses: [10.0.0.5/24]";
+
+    fn machine(link: &str, kubelet: &str) -> String {
+        format!("machine: {{network: {{interfaces: [{{interface: eth0, {link}}}]}}, kubelet: {{{kubelet}}}}}")
+    }
+
+    #[test]
+    fn the_node_ip_is_an_address_of_the_machine() {
+        let (own, other) = ("nodeIP: 10.0.0.5", "nodeIP: 10.0.0.6");
+        for (before, after, expected) in [
+            (("dhcp: true", ""), ("dhcp: true", own), ""),
+            (("dhcp: true", ""), ("dhcp: true", other), "10.0.0.6"),
+            ((FIXED, own), ("addresses: [10.0.0.6/24]", own), "10.0.0.5"),
+            ((FIXED, own), ("addresses: [10.0.0.6/24]", other), ""),
+            ((FIXED, own), ("dhcp: true", other), ""),
+            ((FIXED, other), (FIXED, other), ""),
+        ] {
+            let proposal = patched(&machine(before.0, before.1), &machine(after.0, after.1));
+            assert_verdict(node_ips(&["10.0.0.5/24".to_owned()], &proposal), expected);
+        }
+    }
+
+    #[test]
+    fn a_gateway_is_on_its_link() {
+        let stray = "{network: 0.0.0.0/0, gateway: 10.9.0.1}";
+        for (link, routes, expected) in [
+            (FIXED, "{network: 0.0.0.0/0, gateway: 10.0.0.1}", ""),
+            (FIXED, stray, "the gateway 10.9.0.1"),
+            (FIXED, &format!("{stray}, {{network: 10.9.0.1/32}}"), ""),
+            ("addresses: ['fd00::5/64']", "{network: '::/0', gateway: 'fe80::1'}", ""),
+            ("dhcp: true", stray, ""),
+        ] {
+            let patch = machine(&format!("{link}, routes: [{routes}]"), "");
+            assert_verdict(gateways(&patched("{}", &patch)), expected);
+            assert_verdict(gateways(&patched(&patch, "machine: {token: null}")), "");
+        }
+    }
+}

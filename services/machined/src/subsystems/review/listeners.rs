@@ -1,0 +1,157 @@
+//! The addresses and ports that a configuration gives to services. A service that cannot bind its own never starts.
+
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, TcpListener};
+
+use machine_config::{Config, ExtraArgs, Role};
+use serde_json::Value;
+
+use super::{Verdict, refuse};
+use crate::config::apply::Proposal;
+use crate::subsystems::api_proxy::{self, API_PORT};
+
+const API_SERVER: &str = "cluster.apiServer";
+
+#[derive(Debug, PartialEq)]
+struct Listener {
+    /// Its section of the configuration, or its name if it has none.
+    owner: &'static str,
+    /// `None` for the default, and for all addresses.
+    address: Option<IpAddr>,
+    port: u16,
+}
+
+impl Listener {
+    /// Ignores values that do not parse, since the service's own check refuses them.
+    fn new(owner: &'static str, address: Option<String>, port: Option<String>, default: u16) -> Self {
+        let address = address.and_then(|text| text.trim_matches(['[', ']']).parse::<IpAddr>().ok());
+        let port = port.and_then(|text| text.parse().ok()).unwrap_or(default);
+        Self { owner, address: address.filter(|ip| !ip.is_unspecified()), port }
+    }
+
+    /// Reads `host:port` or a bare address.
+    fn at(owner: &'static str, text: Option<String>, default: u16) -> Self {
+        match text.as_ref().filter(|text| text.parse::<IpAddr>().is_err()).and_then(|text| text.rsplit_once(':')) {
+            Some((host, port)) => Self::new(owner, Some(host.to_owned()), Some(port.to_owned()), default),
+            None => Self::new(owner, text, None, default),
+        }
+    }
+
+    fn clashes_with(&self, other: &Self) -> bool {
+        let are_apart = self.address.zip(other.address).is_some_and(|(own, other)| own != other);
+        self.port == other.port && !are_apart && !std::ptr::eq(self, other)
+    }
+}
+
+fn flag(args: &ExtraArgs, name: &str) -> Option<String> {
+    args.get(name)?.last().cloned()
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+fn listeners(config: &Config) -> Vec<Listener> {
+    let fixed = |owner, port| Listener { owner, address: None, port };
+    let own = &config.machine.kubelet;
+    let kubelet =
+        |name: &str, field: &str| flag(&own.extra_args, name).or_else(|| own.extra_config.get(field).map(text));
+    let health = kubelet("healthz-bind-address", "healthzBindAddress");
+    let mut all = vec![
+        fixed("the machine API", machine_api::PORT),
+        fixed("the API proxy", api_proxy::ADDRESS.1),
+        Listener::new("machine.kubelet", kubelet("address", "address"), kubelet("port", "port"), 10250),
+        Listener::new("machine.kubelet", health, kubelet("healthz-port", "healthzPort"), 10248),
+    ];
+    if config.cluster.dns_enabled {
+        all.extend([9153, 10053].map(|port| fixed("cluster DNS", port)));
+    }
+    if config.machine.devices.enabled {
+        all.push(Listener::at(
+            "machine.devices",
+            flag(&config.machine.devices.extra_args, "metrics-bind-address"),
+            9400,
+        ));
+    }
+    if let Some(proxy) = &config.cluster.proxy {
+        for (name, default) in [("healthz", 10256), ("metrics", 10249)] {
+            let field = proxy.config.as_ref().and_then(|file| file.get(format!("{name}BindAddress"))).map(text);
+            let given = field.or_else(|| flag(&proxy.extra_args, &format!("{name}-bind-address")));
+            all.push(Listener::at("cluster.proxy", given, default));
+        }
+    }
+    if let Role::ControlPlane(own) = &config.role {
+        for (owner, args, default) in [
+            (API_SERVER, &own.api_server.extra_args, API_PORT),
+            ("cluster.controllerManager", &own.controller_manager_args, 10257),
+            ("cluster.scheduler", &own.scheduler.extra_args, 10259),
+        ] {
+            all.push(Listener::new(owner, flag(args, "bind-address"), flag(args, "secure-port"), default));
+        }
+        all.extend([2379, 2380].map(|port| fixed("the store", port)));
+        let urls = own.store_args.get("listen-metrics-urls").into_iter().flatten().flat_map(|list| list.split(','));
+        all.extend(urls.map(|url| Listener::at("cluster.etcd", url.split('/').nth(2).map(str::to_owned), 0)));
+    }
+    all
+}
+
+pub(super) fn check(proposal: &Proposal) -> Verdict {
+    judge(proposal, |ip, port| TcpListener::bind((ip, port)).err().map(|error| error.kind()))
+}
+
+/// `bind` returns the error with which the kernel would refuse a socket now.
+fn judge(proposal: &Proposal, bind: impl Fn(IpAddr, u16) -> Option<ErrorKind>) -> Verdict {
+    let new = &proposal.new.config;
+    let before = proposal.old.as_deref().map(listeners).unwrap_or_default();
+    let after = listeners(new);
+    let lacks = |ip: &IpAddr| new.machine.network.static_addresses().all(|own| own != *ip) && bind(*ip, 0).is_some();
+    let count = |all: &[Listener], one: &Listener| all.iter().filter(|other| *other == one).count();
+    for listener in after.iter().filter(|one| count(&after, one) > count(&before, one)) {
+        let Listener { owner, address, port } = *listener;
+        let is_new_port = proposal.old.is_some() && before.iter().all(|old| old.port != port);
+        let fault = if let Some(ip) = address.filter(lacks) {
+            format!("cannot listen at {ip}, which is no address of this machine")
+        } else if owner == API_SERVER && (address.is_some() || port != API_PORT) {
+            format!("bind-address and secure-port must keep port {API_PORT} on all addresses, where nodes look for it")
+        } else if let Some(other) = after.iter().find(|other| port != 0 && listener.clashes_with(other)) {
+            format!("port {port} is taken by {}", other.owner)
+        } else if is_new_port
+            && bind(address.unwrap_or(Ipv4Addr::UNSPECIFIED.into()), port) == Some(ErrorKind::AddrInUse)
+        {
+            format!("port {port} is in use: see `cortenctl netstat --listening`")
+        } else {
+            continue;
+        };
+        return Err(refuse(format!("{owner}: {fault}")));
+    }
+    Ok(Vec::new())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::subsystems::review::{assert_verdict, patched};
+
+    #[test]
+    fn every_service_can_bind_its_socket() {
+        let bind = |ip: IpAddr, port| match port {
+            9100 => Some(ErrorKind::AddrInUse),
+            _ => (!ip.is_loopback() && !ip.is_unspecified()).then_some(ErrorKind::AddrNotAvailable),
+        };
+        let clash = "machine: {kubelet: {extraConfig: {port: 6443}}}";
+        for (patch, expected) in [
+            ("cluster: {scheduler: {extraArgs: {bind-address: 0.0.0.0, secure-port: 0}}}", ""),
+            ("cluster: {apiServer: {extraArgs: {bind-address: '::'}}}", ""),
+            ("cluster: {apiServer: {extraArgs: {bind-address: 127.0.0.1}}}", "on all addresses"),
+            ("cluster: {apiServer: {extraArgs: {secure-port: 443}}}", "must keep port 6443"),
+            ("cluster: {proxy: {config: {metricsBindAddress: '[fd00::1]:1'}}}", "cannot listen at fd00::1"),
+            ("cluster: {etcd: {extraArgs: {listen-metrics-urls: 'http://0.0.0.0:2379'}}}", "taken by the store"),
+            (clash, "machine.kubelet: port 6443 is taken by cluster.apiServer"),
+            ("machine: {kubelet: {extraArgs: {healthz-port: 10250}}}", "taken by machine.kubelet"),
+            ("machine: {kubelet: {extraArgs: {port: 9100}}}", "port 9100 is in use"),
+        ] {
+            assert_verdict(judge(&patched("{}", patch), bind), expected);
+        }
+        assert_verdict(judge(&patched(clash, "machine: {token: null}"), bind), "");
+    }
+}

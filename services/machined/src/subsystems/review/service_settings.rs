@@ -1,0 +1,173 @@
+//! Asks the services whether they accept their flags and configuration files. One that does not would never start.
+
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use machine_config::{Config, Role};
+use node_services::SERVICES;
+use tonic::Status;
+
+use super::Verdict;
+use crate::config::apply::Proposal;
+use crate::host::files::{self, Entry};
+use crate::identity::credentials::Node;
+use crate::machine::Paths;
+use crate::subsystems::services::args;
+
+const CHECK_DEADLINE: Duration = Duration::from_secs(60);
+
+const SCRATCH: &str = "/run/corten/check";
+/// Ends a service once it has parsed the flags before it.
+const FLAGS: &str = "--help";
+/// Ends a service once it has also checked its flags against each other and read its configuration files.
+const FILES: &str = "--check-config";
+
+/// A service, its section of the configuration, and its flag for a check.
+type Subject = (&'static str, &'static str, &'static str);
+
+/// Lists the services for which the configuration has settings that only they can judge.
+fn subjects(config: &Config) -> Vec<Subject> {
+    let (kubelet, devices) = (&config.machine.kubelet, &config.machine.devices);
+    let proxy = config.cluster.proxy.as_ref();
+    let mut all = vec![
+        (("kubelet", "machine.kubelet", FILES), !kubelet.extra_args.is_empty() || !kubelet.extra_config.is_empty()),
+        (("kube-proxy", "cluster.proxy", FILES), proxy.is_some_and(|p| !p.extra_args.is_empty() || p.config.is_some())),
+        (("device-manager", "machine.devices", FLAGS), !devices.extra_args.is_empty()),
+    ];
+    if let Role::ControlPlane(own) = &config.role {
+        let (server, scheduler) = (&own.api_server, &own.scheduler);
+        let documents = [&server.audit_policy, &server.authentication_config, &server.encryption_configuration];
+        let has_files = !server.admission_control.is_empty() || documents.iter().any(|document| document.is_some());
+        all.extend([
+            (("store", "cluster.etcd", FILES), !own.store_args.is_empty()),
+            (("kube-apiserver", "cluster.apiServer", FILES), !server.extra_args.is_empty() || has_files),
+            (("kube-controller-manager", "cluster.controllerManager", FILES), !own.controller_manager_args.is_empty()),
+            (
+                ("kube-scheduler", "cluster.scheduler", FILES),
+                !scheduler.extra_args.is_empty() || scheduler.config.is_some(),
+            ),
+        ]);
+    }
+    all.into_iter().filter_map(|(subject, has_settings)| has_settings.then_some(subject)).collect()
+}
+
+fn render(config: &Config) -> Vec<Entry> {
+    // The machine may have no address yet.
+    let ip = Ipv4Addr::LOCALHOST.into();
+    args::files(config, &Node { hostname: "node".into(), ip, secondary_ip: None, addresses: vec![ip] }, true)
+}
+
+/// Returns the argument file of a service, followed by the files that it names; nothing if the service is off.
+fn inputs(config: &Config, service: &str) -> Vec<Entry> {
+    let all = render(config);
+    let path = SERVICES.iter().find(|spec| spec.name == service).map(|spec| spec.args_file());
+    let Some(arguments) = all.iter().find(|file| Some(&file.path) == path.as_ref()) else { return Vec::new() };
+    let named = all.iter().filter(|file| arguments.content.contains(&file.path));
+    std::iter::once(arguments).chain(named).cloned().collect()
+}
+
+/// Checks the services whose settings change.
+pub(super) async fn check(paths: &Paths, proposal: &Proposal) -> Verdict {
+    let new = &proposal.new.config;
+    for subject @ (service, ..) in subjects(new) {
+        let inputs = inputs(new, service);
+        if proposal.old.as_ref().is_none_or(|old| self::inputs(old, service) != inputs) {
+            let scratch = paths.at(SCRATCH).join(format!("{:x}", rand::random::<u64>()));
+            let outcome = ask(paths, subject, &inputs, &own_credentials(new), &scratch).await;
+            let _ = std::fs::remove_dir_all(scratch);
+            outcome?;
+        }
+    }
+    Ok(Vec::new())
+}
+
+async fn ask(
+    paths: &Paths,
+    (service, section, flag): Subject,
+    inputs: &[Entry],
+    own: &[String],
+    scratch: &Path,
+) -> Result<(), Status> {
+    let [arguments, named @ ..] = inputs else { return Ok(()) };
+    let (mut arguments, prefix) = (arguments.content.clone(), scratch.display().to_string());
+    let failed = |error: &dyn std::error::Error| Status::internal(format!("{service}: {error}"));
+    for file in named {
+        let copy = format!("{prefix}{}", file.path);
+        files::replace(Path::new(&copy), file.content.as_bytes(), true, false).map_err(|error| failed(&error))?;
+        arguments = arguments.replace(&file.path, &copy);
+    }
+    let is_missing = |path: &str| !own.iter().any(|known| known == path) && !paths.at(path).exists();
+    if let Some((flag, path)) = credential_files(&arguments).find(|(_, path)| is_missing(path)) {
+        let reason = format!("{flag}: the machine has no file {path}");
+        return Err(Status::invalid_argument(format!("{section}: {service} would not start: {reason}")));
+    }
+    let mut command = Command::new(paths.at("/usr/bin").join(service));
+    command.args(arguments.lines()).arg(flag).env("RUST_LOG", "off");
+    let output = daemon::child::run(command, Vec::new(), CHECK_DEADLINE).await.map_err(|error| failed(&error))?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let reason = in_terms_of_fields(&String::from_utf8_lossy(&output.stderr).replace(&prefix, ""), service);
+    Err(Status::invalid_argument(format!("{section}: {service} would not start: {reason}")))
+}
+
+/// Lists the paths of the certificates and keys that machined makes for the services, which may not exist yet.
+fn own_credentials(config: &Config) -> Vec<String> {
+    let mut plain = config.clone();
+    if let Role::ControlPlane(own) = &mut plain.role {
+        own.api_server.extra_args.clear();
+        own.controller_manager_args.clear();
+        own.scheduler.extra_args.clear();
+    }
+    let files = render(&plain);
+    let words = files.iter().flat_map(|file| file.content.split(['=', '"', '\n']));
+    words.filter(|word| word.starts_with(args::PKI)).map(str::to_owned).collect()
+}
+
+/// Lists the flags that name a certificate or key. A service's own check opens none of these.
+fn credential_files(arguments: &str) -> impl Iterator<Item = (&str, &str)> {
+    const ENDINGS: [&str; 7] = ["ca-file", "cafile", "cert-file", "certfile", "key-file", "keyfile", "-authority"];
+    let names_file =
+        |flag: &str| flag.starts_with("--kubelet-client-") || ENDINGS.iter().any(|end| flag.ends_with(end));
+    let flags = arguments.lines().filter_map(|line| line.split_once('='));
+    flags.filter(move |(flag, _)| names_file(flag))
+}
+
+/// Rewrites a service's complaint for someone who has never seen the files that machined renders, or their lines.
+fn in_terms_of_fields(complaint: &str, service: &str) -> String {
+    let first = complaint.lines().next().unwrap_or_default();
+    let is_noise = |part: &str| {
+        let is_line = part.strip_prefix("line ").is_some_and(|number| number.parse::<u32>().is_ok());
+        is_line || ["error", service].contains(&part)
+    };
+    let field = |part: &str| args::FIELDS.iter().find(|(path, _)| part.ends_with(path)).map(|(_, field)| *field);
+    let parts = first.split(": ").filter(|part| !is_noise(part)).map(|part| field(part).unwrap_or(part));
+    parts.collect::<Vec<_>>().join(": ")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_certificate_is_not_ours_for_being_in_our_directory() {
+        let mut config = crate::tests::configuration();
+        let machine_config::Role::ControlPlane(role) = &mut config.role else { panic!("a worker") };
+        role.api_server.extra_args.insert("client-ca-file".into(), vec!["/etc/kubernetes/pki/users.crt".into()]);
+        let own = super::own_credentials(&config);
+        let files = super::render(&config);
+        let named = files.iter().flat_map(|file| super::credential_files(&file.content));
+        let foreign: Vec<_> = named.filter(|(_, path)| !own.iter().any(|known| known == path)).collect();
+        assert_eq!(foreign, [("--client-ca-file", "/etc/kubernetes/pki/users.crt")]);
+    }
+
+    #[test]
+    fn complaints_name_fields_instead_of_files() {
+        for (complaint, expected) in [
+            ("error: unexpected argument '--x' found\n\nUsage: kubelet", "unexpected argument '--x' found"),
+            ("kubelet: /etc/kubernetes/kubelet.yaml: line 25: maxPods: no number", "extraConfig: maxPods: no number"),
+        ] {
+            assert_eq!(super::in_terms_of_fields(complaint, "kubelet"), expected);
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! Paths at which a service must be able to write. Most of a machine's file system is read-only.
+
+use std::io;
+use std::path::Path;
+
+use machine_config::{Config, Role};
+
+use super::{Verdict, refuse};
+use crate::config::apply::Proposal;
+use crate::machine::Paths;
+
+#[derive(PartialEq)]
+struct Output<'a> {
+    field: String,
+    path: &'a str,
+    is_directory: bool,
+}
+
+fn outputs(config: &Config) -> Vec<Output<'_>> {
+    let kubelet = &config.machine.kubelet.extra_args;
+    let mut flags = vec![("machine.kubelet", kubelet, "root-dir"), ("machine.kubelet", kubelet, "cert-dir")];
+    if let Role::ControlPlane(own) = &config.role {
+        flags.push(("cluster.apiServer", &own.api_server.extra_args, "audit-log-path"));
+    }
+    let outputs = flags.into_iter().filter_map(|(section, args, flag)| {
+        // These two stand for no log and for standard output.
+        let path = args.get(flag)?.last().filter(|path| !["", "-"].contains(&path.as_str()))?;
+        Some(Output { field: format!("{section}.extraArgs.{flag}"), path, is_directory: flag.ends_with("-dir") })
+    });
+    outputs.collect()
+}
+
+pub(super) fn check(paths: &Paths, proposal: &Proposal) -> Verdict {
+    let before = proposal.old.as_deref().map(outputs).unwrap_or_default();
+    for output in outputs(&proposal.new.config).iter().filter(|output| !before.contains(output)) {
+        let Output { field, path, is_directory } = output;
+        // A first configuration comes before the disk that /var is on.
+        if proposal.old_tree.is_null() && path.starts_with("/var/") {
+            continue;
+        }
+        probe(&paths.at(path), *is_directory)
+            .map_err(|error| refuse(format!("{field}: cannot write {path}: {error}")))?;
+    }
+    Ok(Vec::new())
+}
+
+/// Leaves nothing behind. The services create missing directories, so the nearest one that exists counts.
+fn probe(path: &Path, is_directory: bool) -> io::Result<()> {
+    match path.ancestors().find(|ancestor| ancestor.exists()) {
+        Some(found) if found != path || is_directory => tempfile::tempfile_in(found).map(drop),
+        _ if path.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
+        _ => Ok(nix::unistd::access(path, nix::unistd::AccessFlags::W_OK)?),
+    }
+}

@@ -1,0 +1,288 @@
+//! Garbage collection of resources that the container runtime leaks.
+//!
+//! A killed runtime leaks the leases of in-flight calls, which pin their snapshots for at least a day, and the network
+//! namespaces of pods that it had not recorded yet. These are collected whenever a new runtime starts listening. A
+//! running one can also leak shims without a bundle and sockets without a shim, which are collected after containers
+//! are created or deleted.
+//!
+//! The decisions are in `plan.rs` (pure).
+
+mod plan;
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cri_api::containerd::services::leases::v1::leases_client::LeasesClient;
+use cri_api::containerd::services::leases::v1::{DeleteRequest, ListRequest};
+use cri_api::in_namespace;
+use daemon::backoff::Backoff;
+use linux::process::PidFd;
+use nix::sys::signal::Signal;
+use tonic::Status;
+use tonic::transport::Channel;
+
+use crate::host::inotify::{self, Watcher};
+use crate::machine::Machine;
+use plan::{Lease, Process};
+
+/// The runtime's bundle directories, one per task.
+const BUNDLES: &str = "/run/containerd/io.containerd.runtime.v2.task";
+/// Directory of the shims' sockets.
+const SOCKETS: &str = "/run/containerd/s";
+/// Open Unix sockets and their paths (proc(5)).
+const BOUND: &str = "/proc/self/net/unix";
+/// Directory in which the runtime bind-mounts pod network namespaces.
+const NAMESPACES: &str = "/run/netns";
+/// Delay of the second pass after a runtime start. A shim that was starting when the runtime was killed may appear
+/// late. By then the kubelet has also stopped the pods whose processes died with the runtime.
+const SECOND_PASS_DELAY: Duration = Duration::from_mins(1);
+/// Delay after a container change, which lets shims exit on their own.
+const SHIM_EXIT_DELAY: Duration = Duration::from_secs(20);
+/// Minimum age of a socket file: it exists briefly before it is listed in [`BOUND`].
+const MIN_SOCKET_AGE: Duration = Duration::from_secs(1);
+
+/// Collects garbage after each runtime start and after container changes.
+pub(crate) async fn run(machine: Arc<Machine>) {
+    let (socket, bundles) = (machine.paths.containerd(), machine.paths.at(BUNDLES).join(cri_api::NAMESPACE));
+    let starts =
+        crate::host::retry::until_ok("the cleanup after runtime restarts", || watch_restarts(&machine, &socket));
+    let tasks = crate::host::retry::until_ok("the cleanup of orphaned shims", || watch_tasks(&machine, &bundles));
+    tokio::join!(starts, tasks);
+}
+
+async fn watch_tasks(machine: &Machine, bundles: &Path) -> std::io::Result<()> {
+    loop {
+        inotify::wait_until_exists(bundles).await?;
+        let watcher = Watcher::on(bundles)?;
+        while bundles.exists() {
+            watcher.wait().await?;
+            // Changes during the sleep trigger another pass.
+            tokio::time::sleep(SHIM_EXIT_DELAY).await;
+            collect_shims(machine);
+            collect_sockets(machine);
+        }
+    }
+}
+
+async fn watch_restarts(machine: &Machine, socket: &Path) -> std::io::Result<()> {
+    let dir = socket.parent().unwrap_or(socket);
+    let mut seen = None;
+    loop {
+        inotify::wait_until_exists(socket).await?;
+        let watcher = Watcher::on(dir)?;
+        let started = listening_since(socket);
+        if started.is_some() && started != seen {
+            seen = started;
+            let started = started.unwrap_or_default();
+            collect_garbage(machine, socket, started).await;
+            let other = async { while listening_since(socket) == seen && watcher.wait().await.is_ok() {} };
+            // If the runtime restarts in the meantime, the next iteration starts over.
+            if tokio::time::timeout(SECOND_PASS_DELAY, other).await.is_err() {
+                collect_shims(machine);
+                collect_namespaces(machine, started, Some(&namespaces_in_use()));
+            }
+            continue;
+        }
+        watcher.wait().await?;
+    }
+}
+
+/// A file timestamp: Unix seconds and nanoseconds.
+type FileTime = (i64, i64);
+
+/// Returns the time at which the runtime created its socket.
+fn listening_since(socket: &Path) -> Option<FileTime> {
+    let found = std::fs::metadata(socket).ok()?;
+    Some((found.mtime(), found.mtime_nsec()))
+}
+
+async fn collect_garbage(machine: &Machine, socket: &Path, started: FileTime) {
+    collect_namespaces(machine, started, None);
+    // The runtime listens before it is ready and sends no readiness event.
+    let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
+    for _ in 0..60 {
+        match collect_leases(&mut LeasesClient::new(cri_api::connect_unix(socket)), started.0).await {
+            Ok(()) => break,
+            Err(status) => tracing::debug!("leases: {status}"),
+        }
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+    collect_shims(machine);
+    collect_sockets(machine);
+}
+
+/// Deletes the leases of previous runtimes. The last deletion is synchronous, which triggers containerd's GC.
+async fn collect_leases(runtime: &mut LeasesClient<Channel>, started: i64) -> Result<(), Status> {
+    let listed = runtime.list(in_namespace(ListRequest::default())).await?.into_inner().leases;
+    let leases: Vec<Lease> = listed
+        .into_iter()
+        .map(|lease| Lease {
+            id: lease.id,
+            created: lease.created_at.map_or(i64::MAX, |time| time.seconds),
+            labels: lease.labels.into_keys().collect(),
+        })
+        .collect();
+    let dead = plan::orphaned_leases(&leases, started);
+    for (index, id) in dead.iter().enumerate() {
+        tracing::info!("deleting orphaned lease {id}");
+        let sync = index + 1 == dead.len();
+        runtime.delete(in_namespace(DeleteRequest { id: (*id).to_owned(), sync })).await?;
+    }
+    Ok(())
+}
+
+fn collect_namespaces(machine: &Machine, started: FileTime, in_use: Option<&BTreeSet<u64>>) {
+    let dir = machine.paths.at(NAMESPACES);
+    match remove_namespaces(&dir, started, in_use) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => tracing::warn!("{}: {error}", dir.display()),
+        _ => {}
+    }
+}
+
+/// Removes namespace files that predate the runtime's start: those with nothing mounted and, if the inodes in use are
+/// given, also unused namespaces.
+fn remove_namespaces(dir: &Path, started: FileTime, in_use: Option<&BTreeSet<u64>>) -> std::io::Result<()> {
+    let own = std::fs::metadata(dir)?.dev();
+    for entry in std::fs::read_dir(dir)? {
+        let path = entry?.path();
+        // The runtime may have removed it already.
+        let Ok(file) = std::fs::metadata(&path) else { continue };
+        if (file.mtime(), file.mtime_nsec()) >= started {
+            continue;
+        }
+        // A mounted namespace has another device number. If a mount races with this check, the removal fails.
+        let removed = if file.dev() == own {
+            std::fs::remove_file(&path).map_err(|e| e.to_string())
+        } else if in_use.is_some_and(|in_use| !in_use.contains(&file.ino())) {
+            linux::netns::remove(&path).map_err(|e| e.to_string())
+        } else {
+            continue;
+        };
+        match removed {
+            Ok(()) => tracing::info!("removed orphaned network namespace {}", path.display()),
+            Err(error) => tracing::warn!("{}: {error}", path.display()),
+        }
+    }
+    Ok(())
+}
+
+/// Returns the inodes of the network namespaces that contain a process.
+fn namespaces_in_use() -> BTreeSet<u64> {
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| Some(std::fs::metadata(entry.path().join("ns/net")).ok()?.ino())).collect()
+}
+
+fn collect_shims(machine: &Machine) {
+    let processes = processes();
+    let dir = machine.paths.at(BUNDLES).join(cri_api::NAMESPACE);
+    let bundles: BTreeSet<String> = match std::fs::read_dir(&dir) {
+        Ok(entries) => entries.flatten().map(|e| e.file_name().to_string_lossy().into_owned()).collect(),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => BTreeSet::new(),
+        Err(error) => return tracing::warn!("{}: {error}", dir.display()),
+    };
+    for shim in plan::orphaned_shims(&processes, cri_api::NAMESPACE, &bundles) {
+        // Recheck after opening the pidfd, so that a reused PID is never signalled.
+        let Ok(handle) = PidFd::open(shim.pid) else { continue };
+        if process(shim.pid).is_none_or(|now| now.arguments != shim.arguments || now.has_children) {
+            continue;
+        }
+        tracing::info!("killing orphaned shim {}: {}", shim.pid, shim.arguments.join(" "));
+        if let Err(error) = handle.signal(Signal::SIGKILL) {
+            tracing::warn!("shim {}: {error}", shim.pid);
+        }
+    }
+}
+
+/// Removes socket files that no process has open.
+fn collect_sockets(machine: &Machine) {
+    let dir = machine.paths.at(SOCKETS);
+    let old = |entry: &std::fs::DirEntry| {
+        let changed = entry.metadata().and_then(|file| file.modified()).ok();
+        changed.and_then(|time| time.elapsed().ok()).is_some_and(|age| age > MIN_SOCKET_AGE)
+    };
+    let files = std::fs::read_dir(&dir).into_iter().flatten().flatten().filter(old);
+    let files: Vec<String> = files.filter_map(|entry| entry.file_name().into_string().ok()).collect();
+    let bound = match std::fs::read_to_string(BOUND) {
+        Ok(bound) => bound,
+        Err(error) => return tracing::warn!("{BOUND}: {error}"),
+    };
+    for name in plan::orphaned_sockets(&files, &bound) {
+        match std::fs::remove_file(dir.join(name)) {
+            Ok(()) => tracing::info!("removed orphaned shim socket {name}"),
+            Err(error) => tracing::warn!("socket {name}: {error}"),
+        }
+    }
+}
+
+fn processes() -> Vec<Process> {
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| process(entry.file_name().to_str()?.parse().ok()?)).collect()
+}
+
+/// Reads a process from /proc; `None` if it has exited.
+fn process(pid: i32) -> Option<Process> {
+    let read = |file: &str| std::fs::read_to_string(format!("/proc/{pid}/{file}")).ok();
+    let name = read("comm")?.trim().to_owned();
+    let arguments = read("cmdline")?.split_terminator('\0').map(str::to_owned).collect();
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten();
+    let has_children = threads
+        .filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok())
+        .any(|children| !children.trim().is_empty());
+    Some(Process { pid, name, arguments, has_children })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::fs::{self, File};
+    use std::os::unix::fs::MetadataExt as _;
+    use std::time::{Duration, SystemTime};
+
+    #[test]
+    fn removes_only_unused_namespaces_of_previous_runtimes() {
+        let dir = std::env::temp_dir().join(format!("namespaces-{}", std::process::id()));
+        fs::create_dir_all(&dir).unwrap();
+        let left = |started, in_use: Option<&BTreeSet<u64>>| {
+            super::remove_namespaces(&dir, started, in_use).unwrap();
+            let names = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+            names.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(" ")
+        };
+        for (name, second) in [("cni-old", 90), ("cni-new", 110)] {
+            let file = File::create(dir.join(name)).unwrap();
+            file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(second)).unwrap();
+        }
+        assert_eq!(left((100, 0), None), "cni-new");
+        if nix::unistd::geteuid().is_root() {
+            linux::netns::create(&dir.join("cni-made")).unwrap();
+            let inode = fs::metadata(dir.join("cni-made")).unwrap().ino();
+            assert_eq!(left((100, 0), Some(&BTreeSet::new())), "cni-made cni-new", "it is newer");
+            assert_eq!(left((i64::MAX, 0), Some(&BTreeSet::from([inode]))), "cni-made", "somebody is in it");
+            assert_eq!(left((i64::MAX, 0), None), "cni-made", "it is not known whether somebody is in it");
+            assert_eq!(left((i64::MAX, 0), Some(&super::namespaces_in_use())), "");
+        }
+        fs::remove_dir_all(&dir).unwrap();
+    }
+
+    #[test]
+    fn a_process_is_seen_with_its_arguments_and_children() {
+        let mut child = std::process::Command::new("/bin/sleep").arg("1000").spawn().unwrap();
+        let own = super::process(std::process::id().cast_signed()).unwrap();
+        // The command line appears shortly after spawn() returns.
+        let deadline = std::time::Instant::now() + Duration::from_secs(10);
+        let other = loop {
+            let other = super::process(child.id().cast_signed()).unwrap();
+            if !other.arguments.is_empty() || std::time::Instant::now() > deadline {
+                break other;
+            }
+            std::thread::yield_now();
+        };
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert!(own.has_children);
+        assert!(!other.has_children);
+        assert_eq!(other.arguments.last().unwrap(), "1000");
+    }
+}

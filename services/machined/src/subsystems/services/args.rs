@@ -1,0 +1,393 @@
+//! Command lines and configuration files of the other services. Pure.
+
+use apimachinery::config_file::without_nulls;
+use init_api::Target;
+use machine_config::{ApiServer, Cni, Config, ControlPlane, ExtraArgs, Role, Scheduler};
+use node_services::{Arg, Args, SERVICES, Spec, Switch};
+use serde_json::{Value, json};
+
+use crate::host::files::Entry;
+use crate::identity::credentials::{FRONT_PROXY_CLIENT, GATEWAY_PROXY_FILE, Node};
+use crate::subsystems::services::containerd;
+
+/// Flags whose values in `extraArgs` add to ours.
+const ADDITIVE_FLAGS: [&str; 3] = ["disable-admission-plugins", "enable-admission-plugins", "register-with-taints"];
+pub(crate) const STORE_DATA: &str = "/var/lib/store";
+/// Makes a store without data join the members that it lists.
+pub(crate) const STORE_JOIN_FILE: &str = "/var/lib/store/join";
+pub(crate) const PKI: &str = "/etc/kubernetes/pki";
+const AUDIT_POLICY: &str = "/etc/kubernetes/audit-policy.yaml";
+const ADMISSION: &str = "/etc/kubernetes/admission.yaml";
+const ENCRYPTION: &str = "/etc/kubernetes/encryption.yaml";
+const AUTHENTICATION: &str = "/etc/kubernetes/authentication.yaml";
+const SCHEDULER: &str = "/etc/kubernetes/kube-scheduler.yaml";
+const PROXY: &str = "/etc/kubernetes/kube-proxy.yaml";
+const KUBELET: &str = "/etc/kubernetes/kubelet.yaml";
+const DEVICES: &str = "/etc/kubernetes/device-manager.json";
+/// The field from which each file is made, in its service's section of the configuration.
+pub(crate) const FIELDS: [(&str, &str); 7] = [
+    (AUDIT_POLICY, "auditPolicy"),
+    (ADMISSION, "admissionControl"),
+    (ENCRYPTION, "encryptionConfiguration"),
+    (AUTHENTICATION, "authenticationConfig"),
+    (SCHEDULER, "config"),
+    (PROXY, "config"),
+    (KUBELET, "extraConfig"),
+];
+
+/// Renders each service's argument file, one argument per line, and the configuration files that they refer to.
+///
+/// `cgroup_v2` is true on real machines. Nodes of the namespace driver may have cgroup v1.
+pub(crate) fn files(config: &Config, node: &Node, cgroup_v2: bool) -> Vec<Entry> {
+    let services = SERVICES.iter().filter(|spec| spec.target <= target(config) && is_enabled(spec, config));
+    let mut files: Vec<Entry> = services.filter_map(|spec| args_file(spec, config, node)).collect();
+    files.push(Entry::secret(KUBELET, kubelet_configuration(config, node, cgroup_v2)));
+    files.extend(containerd::files(&config.machine.settings.registries));
+    files.extend(proxy_configuration(config, node));
+    let devices = &config.machine.devices;
+    files.extend(devices.enabled.then(|| Entry::secret(DEVICES, format!("{:#}\n", json!(devices.settings)))));
+    if let Role::ControlPlane(own) = &config.role {
+        files.extend(api_server_files(&own.api_server));
+        if let Some(fields) = &own.scheduler.config {
+            let document = typed("kubescheduler.config.k8s.io/v1", "KubeSchedulerConfiguration", fields);
+            files.push(Entry::secret(SCHEDULER, document));
+        }
+    }
+    files
+}
+
+/// Returns the init target for the machine's role.
+pub(crate) fn target(config: &Config) -> Target {
+    if matches!(config.role, Role::Worker) { Target::Worker } else { Target::ControlPlane }
+}
+
+/// Returns false if the configuration switches the service off.
+pub(crate) fn is_enabled(spec: &Spec, config: &Config) -> bool {
+    let cluster = &config.cluster;
+    spec.switch.is_none_or(|switch| match switch {
+        Switch::PodNetwork => cluster.cni.is_some(),
+        Switch::Proxy => cluster.proxy.is_some(),
+        Switch::Dns => cluster.dns_enabled,
+        Switch::LoadBalancer => cluster.load_balancer_pools.is_some() || config.role != Role::Worker,
+        Switch::Devices => config.machine.devices.enabled,
+        Switch::Gateway => cluster.gateway_enabled,
+    })
+}
+
+fn args_file(spec: &Spec, config: &Config, node: &Node) -> Option<Entry> {
+    let args = match spec.args {
+        Args::None => return None,
+        Args::List(args) => args.iter().map(|arg| render(*arg, spec.name, config, node)).collect(),
+        Args::Computed => computed(spec.name, config, node)?,
+    };
+    let args = match (spec.switch, &config.cluster.cni, &config.cluster.proxy) {
+        (Some(Switch::PodNetwork), Some(cni), _) => [args, cni_flags(cni)].concat(),
+        (Some(Switch::Proxy), _, Some(proxy)) => {
+            // Upstream ignores most flags beside a configuration file, so the file repeats ours.
+            let args = if proxy.config.is_some() { vec![format!("--config={PROXY}")] } else { args };
+            with_extra(args, &proxy.extra_args)
+        }
+        _ => args,
+    };
+    Some(Entry::secret(spec.args_file(), args.join("\n") + "\n"))
+}
+
+fn render(arg: Arg, service: &str, config: &Config, node: &Node) -> String {
+    match arg {
+        Arg::Literal(text) => text.to_owned(),
+        Arg::Kubeconfig => format!("--kubeconfig=/etc/kubernetes/{service}.conf"),
+        Arg::NodeName(flag) => format!("{flag}={}", node.hostname),
+        Arg::PodSubnet(flag) => format!("{flag}={}", commas(&config.cluster.pod_subnets)),
+        Arg::ServiceSubnet(flag) => format!("{flag}={}", commas(&config.cluster.service_subnets)),
+        Arg::DnsDomain(flag) => format!("{flag}={}", config.cluster.dns_domain),
+        Arg::DnsServiceIp(flag) => format!("{flag}={}", commas(&config.cluster.dns_service_ips())),
+    }
+}
+
+/// Returns the address that listens on every node IP. `::` takes IPv4 too, but would expose a node of an IPv4 cluster
+/// at whatever address SLAAC gives it.
+fn any_address(node: &Node) -> &'static str {
+    if node.ips().any(|ip| ip.is_ipv6()) { "::" } else { "0.0.0.0" }
+}
+
+fn commas(values: &[impl ToString]) -> String {
+    values.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+}
+
+/// Lists the flags of pod-network that differ from its defaults.
+fn cni_flags(cni: &Cni) -> Vec<String> {
+    let cidrs = &cni.non_masquerade_cidrs;
+    let flags = [
+        cni.encapsulation.as_ref().map(|name| format!("--encapsulation={name}")),
+        cni.mtu.map(|mtu| format!("--mtu={mtu}")),
+        (!cidrs.is_empty()).then(|| format!("--non-masquerade-cidrs={}", commas(cidrs))),
+        (!cni.network_policy).then(|| "--network-policy=false".to_owned()),
+    ];
+    flags.into_iter().flatten().collect()
+}
+
+fn proxy_configuration(config: &Config, node: &Node) -> Option<Entry> {
+    let mut fields = config.cluster.proxy.as_ref()?.config.clone()?;
+    fields["clientConnection"]["kubeconfig"] = "/etc/kubernetes/kube-proxy.conf".into();
+    fields["clusterCIDR"] = commas(&config.cluster.pod_subnets).into();
+    fields["hostnameOverride"] = node.hostname.as_str().into();
+    Some(Entry::secret(PROXY, typed("kubeproxy.config.k8s.io/v1alpha1", "KubeProxyConfiguration", &fields)))
+}
+
+fn gateway(config: &Config) -> Vec<String> {
+    let mut args = match config.role {
+        Role::ControlPlane(_) => vec!["--kubeconfig=/etc/kubernetes/gateway.conf".to_owned()],
+        Role::Worker => vec![format!("--kubeconfig={GATEWAY_PROXY_FILE}"), "--proxy-only".to_owned()],
+    };
+    args.extend(config.cluster.gateway_host_ownership.then(|| "--host-ownership".to_owned()));
+    args
+}
+
+/// Builds the arguments of a service with [`Args::Computed`]. A test checks that none is missing here.
+fn computed(service: &str, config: &Config, node: &Node) -> Option<Vec<String>> {
+    Some(match (service, &config.role) {
+        ("containerd", _) => vec![format!("--config={}", containerd::CONFIG)],
+        ("store", Role::ControlPlane(own)) => with_extra(store(node), &own.store_args),
+        ("kube-apiserver", Role::ControlPlane(own)) => kube_apiserver(config, own, node),
+        ("kube-controller-manager", Role::ControlPlane(own)) => {
+            with_extra(kube_controller_manager(config), &own.controller_manager_args)
+        }
+        ("kube-scheduler", Role::ControlPlane(own)) => kube_scheduler(&own.scheduler),
+        ("metal-controller-manager", _) => metal_controller_manager(config, node),
+        ("gateway", _) => gateway(config),
+        ("kubelet", _) => kubelet(config, node),
+        ("device-manager", _) => with_extra(device_manager(config, node), &config.machine.devices.extra_args),
+        _ => return None,
+    })
+}
+
+/// It acts for the node, as upstream expects of a DRA driver, so it has the kubelet's identity.
+fn device_manager(config: &Config, node: &Node) -> Vec<String> {
+    vec![
+        "--kubeconfig=/etc/kubernetes/kubelet.conf".to_owned(),
+        format!("--node-name={}", node.hostname),
+        format!("--cluster-cidr={}", commas(&config.cluster.pod_subnets)),
+        format!("--config={DEVICES}"),
+    ]
+}
+
+/// Applies `extraArgs`. Except for [`ADDITIVE_FLAGS`], they replace our flags of the same name.
+fn with_extra(mut args: Vec<String>, extra: &ExtraArgs) -> Vec<String> {
+    for (name, values) in extra {
+        let flag = format!("--{name}");
+        args.retain(|arg| ADDITIVE_FLAGS.contains(&name.as_str()) || arg.split('=').next() != Some(&flag));
+        args.extend(values.iter().map(|value| format!("{flag}={value}")));
+    }
+    args
+}
+
+fn store(node: &Node) -> Vec<String> {
+    let at = |port| format!("https://{}", std::net::SocketAddr::new(node.ip, port));
+    vec![
+        format!("--name={}", node.hostname),
+        format!("--data-dir={STORE_DATA}"),
+        format!("--join-file={STORE_JOIN_FILE}"),
+        format!("--listen-client-urls=https://127.0.0.1:2379,{}", at(2379)),
+        format!("--advertise-client-urls={}", at(2379)),
+        format!("--listen-peer-urls={}", at(2380)),
+        format!("--initial-advertise-peer-urls={}", at(2380)),
+        format!("--initial-cluster={}={}", node.hostname, at(2380)),
+        format!("--cert-file={PKI}/etcd/server.crt"),
+        format!("--key-file={PKI}/etcd/server.key"),
+        format!("--trusted-ca-file={PKI}/etcd/ca.crt"),
+        "--client-cert-auth".to_owned(),
+        format!("--peer-cert-file={PKI}/etcd/peer.crt"),
+        format!("--peer-key-file={PKI}/etcd/peer.key"),
+        format!("--peer-trusted-ca-file={PKI}/etcd/ca.crt"),
+        "--peer-client-cert-auth".to_owned(),
+    ]
+}
+
+fn kube_apiserver(config: &Config, own: &ControlPlane, node: &Node) -> Vec<String> {
+    let mut args = vec![
+        "--etcd-servers=https://127.0.0.1:2379".to_owned(),
+        format!("--etcd-cafile={PKI}/etcd/ca.crt"),
+        format!("--etcd-certfile={PKI}/apiserver-etcd-client.crt"),
+        format!("--etcd-keyfile={PKI}/apiserver-etcd-client.key"),
+        format!("--bind-address={}", any_address(node)),
+        "--secure-port=6443".to_owned(),
+        format!("--advertise-address={}", node.ip),
+        format!("--tls-cert-file={PKI}/apiserver.crt"),
+        format!("--tls-private-key-file={PKI}/apiserver.key"),
+        format!("--client-ca-file={PKI}/ca.crt"),
+        format!("--service-account-key-file={PKI}/sa.pub"),
+        format!("--service-account-signing-key-file={PKI}/sa.key"),
+        format!("--service-account-issuer=https://kubernetes.default.svc.{}", config.cluster.dns_domain),
+        format!("--service-cluster-ip-range={}", commas(&config.cluster.service_subnets)),
+        format!("--kubelet-client-certificate={PKI}/apiserver-kubelet-client.crt"),
+        format!("--kubelet-client-key={PKI}/apiserver-kubelet-client.key"),
+        format!("--kubelet-certificate-authority={PKI}/ca.crt"),
+        format!("--proxy-client-cert-file={PKI}/{FRONT_PROXY_CLIENT}.crt"),
+        format!("--proxy-client-key-file={PKI}/{FRONT_PROXY_CLIENT}.key"),
+        format!("--requestheader-client-ca-file={PKI}/front-proxy-ca.crt"),
+        format!("--requestheader-allowed-names={FRONT_PROXY_CLIENT}"),
+        "--authorization-mode=Node,RBAC".to_owned(),
+        // machined relies on this to validate the tokens of joining machines.
+        "--enable-bootstrap-token-auth".to_owned(),
+        "--enable-admission-plugins=NodeRestriction".to_owned(),
+        // At most 1.1 GB. `cortenctl logs audit` reads it.
+        format!("--audit-policy-file={AUDIT_POLICY}"),
+        "--audit-log-path=/var/log/services/audit.log".to_owned(),
+        "--audit-log-maxage=30".to_owned(),
+        "--audit-log-maxbackup=10".to_owned(),
+        "--audit-log-maxsize=100".to_owned(),
+    ];
+    if config.cluster.gateway_enabled {
+        args.push("--enable-gateway".to_owned());
+        args.extend(config.cluster.gateway_host_ownership.then(|| "--record-host-claims".to_owned()));
+    }
+    if config.cluster.cni.is_none() {
+        // Another pod network may give out addresses without regard to the Nodes' ranges.
+        args.push("--disable-admission-plugins=NodePodAddresses".to_owned());
+    }
+    if own.api_server.denies_external_ips {
+        args.push("--enable-admission-plugins=DenyServiceExternalIPs".to_owned());
+    }
+    if !own.api_server.admission_control.is_empty() {
+        args.push(format!("--admission-control-config-file={ADMISSION}"));
+    }
+    if own.api_server.encryption_configuration.is_some() {
+        args.push(format!("--encryption-provider-config={ENCRYPTION}"));
+    }
+    if own.api_server.authentication_config.is_some() {
+        args.push(format!("--authentication-config={AUTHENTICATION}"));
+    }
+    with_extra(args, &own.api_server.extra_args)
+}
+
+/// Renders the configuration files that the flags of [`kube_apiserver`] refer to.
+fn api_server_files(settings: &ApiServer) -> Vec<Entry> {
+    const CONFIG: &str = "apiserver.config.k8s.io/v1";
+    let audit_policy = match &settings.audit_policy {
+        Some(policy) => typed("audit.k8s.io/v1", "Policy", policy),
+        None => include_str!("audit-policy.yaml").to_owned(),
+    };
+    let mut files = vec![Entry::secret(AUDIT_POLICY, audit_policy)];
+    if !settings.admission_control.is_empty() {
+        let plugins = json!({"plugins": settings.admission_control});
+        files.push(Entry::secret(ADMISSION, typed(CONFIG, "AdmissionConfiguration", &plugins)));
+    }
+    if let Some(encryption) = &settings.encryption_configuration {
+        files.push(Entry::secret(ENCRYPTION, typed(CONFIG, "EncryptionConfiguration", encryption)));
+    }
+    if let Some(authentication) = &settings.authentication_config {
+        files.push(Entry::secret(AUTHENTICATION, typed(CONFIG, "AuthenticationConfiguration", authentication)));
+    }
+    files
+}
+
+/// Renders a configuration file, defaulting `apiVersion` and `kind`.
+fn typed(api_version: &str, kind: &str, fields: &Value) -> String {
+    let mut document = json!({"apiVersion": api_version, "kind": kind});
+    for (name, value) in fields.as_object().into_iter().flatten() {
+        document[name] = value.clone();
+    }
+    // JSON is valid YAML.
+    format!("{document:#}\n")
+}
+
+fn kube_controller_manager(config: &Config) -> Vec<String> {
+    vec![
+        "--kubeconfig=/etc/kubernetes/kube-controller-manager.conf".to_owned(),
+        "--bind-address=127.0.0.1".to_owned(),
+        format!("--root-ca-file={PKI}/ca.crt"),
+        format!("--service-account-private-key-file={PKI}/sa.key"),
+        format!("--cluster-signing-cert-file={PKI}/signing-ca.crt"),
+        format!("--cluster-signing-key-file={PKI}/ca.key"),
+        "--allocate-node-cidrs".to_owned(),
+        format!("--cluster-cidr={}", commas(&config.cluster.pod_subnets)),
+        format!("--service-cluster-ip-range={}", commas(&config.cluster.service_subnets)),
+        "--use-service-account-credentials".to_owned(),
+        "--leader-elect".to_owned(),
+    ]
+}
+
+fn kube_scheduler(settings: &Scheduler) -> Vec<String> {
+    let mut args = vec![
+        "--kubeconfig=/etc/kubernetes/kube-scheduler.conf".to_owned(),
+        "--bind-address=127.0.0.1".to_owned(),
+        "--leader-elect".to_owned(),
+    ];
+    if settings.config.is_some() {
+        args.push(format!("--config={SCHEDULER}"));
+    }
+    with_extra(args, &settings.extra_args)
+}
+
+fn metal_controller_manager(config: &Config, node: &Node) -> Vec<String> {
+    let node_name = format!("--node-name={}", node.hostname);
+    if matches!(config.role, Role::Worker) {
+        let kubeconfig = "--kubeconfig=/etc/kubernetes/announcer.conf".to_owned();
+        return vec![kubeconfig, node_name, "--announce-only".to_owned()];
+    }
+    let mut args = vec!["--kubeconfig=/etc/kubernetes/metal-controller-manager.conf".to_owned(), node_name];
+    if config.cluster.load_balancer_pools.is_none() {
+        args.push("--no-load-balancer".to_owned());
+    }
+    args.extend(config.cluster.virtual_ip.map(|shared| format!("--virtual-ip={}", shared.address)));
+    for pool in config.cluster.load_balancer_pools.iter().flatten() {
+        args.push(format!("--load-balancer-pool={}={}", pool.name, pool.addresses.join(",")));
+    }
+    args
+}
+
+fn kubelet(config: &Config, node: &Node) -> Vec<String> {
+    let mut args = vec![
+        format!("--config={KUBELET}"),
+        "--kubeconfig=/etc/kubernetes/kubelet.conf".to_owned(),
+        format!("--hostname-override={}", node.hostname),
+        format!("--node-ip={}", commas(&node.ips().collect::<Vec<_>>())),
+        "--container-runtime-endpoint=unix:///run/containerd/containerd.sock".to_owned(),
+    ];
+    if matches!(config.role, Role::ControlPlane(_)) && !config.cluster.schedule_on_control_planes {
+        args.push("--register-with-taints=node-role.kubernetes.io/control-plane=:NoSchedule".to_owned());
+    }
+    with_extra(args, &config.machine.kubelet.extra_args)
+}
+
+fn kubelet_configuration(config: &Config, node: &Node, cgroup_v2: bool) -> String {
+    let mut fields = json!({
+        "apiVersion": "kubelet.config.k8s.io/v1beta1",
+        "kind": "KubeletConfiguration",
+        "address": any_address(node),
+        "authentication": {
+            "anonymous": {"enabled": false},
+            "webhook": {"enabled": true, "cacheTTL": "4s"},
+            "x509": {"clientCAFile": format!("{PKI}/ca.crt")},
+        },
+        "authorization": {"mode": "Webhook", "webhook": {"cacheAuthorizedTTL": "4s", "cacheUnauthorizedTTL": "4s"}},
+        "cgroupDriver": "cgroupfs",
+        // Every pod has the primary family, and musl would send each query to both addresses.
+        "clusterDNS": [config.cluster.dns_service_ips()[0]],
+        "clusterDomain": config.cluster.dns_domain,
+        "containerRuntimeEndpoint": "unix:///run/containerd/containerd.sock",
+        "failSwapOn": false,
+        // Upstream has no default limit, which lets a fork bomb in a pod take down the machine.
+        "podPidsLimit": 4096,
+        "resolvConf": "/run/resolv.conf",
+        // Without a seccomp profile, a container can use every system call.
+        "seccompDefault": true,
+        "tlsCertFile": format!("{PKI}/kubelet.crt"),
+        "tlsPrivateKeyFile": format!("{PKI}/kubelet.key"),
+    });
+    if !cgroup_v2 {
+        fields["failCgroupV1"] = json!(false);
+        fields["enforceNodeAllocatable"] = json!([]);
+    }
+    overlay(&mut fields, without_nulls(json!(config.machine.kubelet.extra_config)));
+    // Each value is written as one line of JSON, which is valid YAML.
+    fields.as_object().into_iter().flatten().map(|(name, value)| format!("{name}: {value}\n")).collect()
+}
+
+/// Replaces the fields of `base` that `own` has, at any depth.
+fn overlay(base: &mut Value, own: Value) {
+    match own {
+        Value::Object(own) if base.is_object() => own.into_iter().for_each(|(name, own)| overlay(&mut base[name], own)),
+        own => *base = own,
+    }
+}

@@ -1,0 +1,271 @@
+//! Brings the network, the services' files and the services in line with each new configuration.
+//!
+//! Waiting for an address or for the control plane gives way to the next configuration. Otherwise a configuration that
+//! cuts the machine off could never be reverted.
+//!
+//! Certificates are renewed here too, so that their files have one writer. Services reload them without a restart.
+
+pub(crate) mod args;
+pub(crate) mod condition;
+mod containerd;
+mod plan;
+mod switches;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::Failure;
+use daemon::backoff::Backoff;
+use init_api::{Reply, Request, State};
+use machine_config::{Config, Role};
+use node_services::SERVICES;
+use tokio::sync::watch;
+
+use crate::config::Running;
+use crate::host::files::{self, Entry};
+use crate::identity::credentials::{self, GATEWAY_PROXY_FILE, Node};
+use crate::identity::tenure::own_fingerprint;
+use crate::identity::{certificates, join};
+use crate::machine::Machine;
+use crate::subsystems::network::{self, Desired, Network};
+
+/// Exists only with the unified cgroup v2 hierarchy (cgroups(7)).
+const CGROUP_V2: &str = "/sys/fs/cgroup/cgroup.controllers";
+/// Time until the first look at the certificates, which keeps it out of the boot.
+const FIRST_CHECK: Duration = Duration::from_secs(10);
+/// Timers do not follow the clock, so the certificates are compared with it this often, and after each step.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+
+impl Running {
+    fn is_due(&self) -> bool {
+        self.lacks_certificate(&self.config) || self.leaves().iter().any(|leaf| leaf.is_due(pki::now()))
+    }
+
+    /// Tells whether `config` needs a certificate that did not exist yet when this worker got its others.
+    fn lacks_certificate(&self, config: &Config) -> bool {
+        config.cluster.gateway_enabled && self.credentials.iter().all(|file| file.path != GATEWAY_PROXY_FILE)
+    }
+
+    /// Lists the files as far as services read them only when they start.
+    fn read_at_start(&self, machine: &Machine) -> Vec<Entry> {
+        [plan::read_at_start(&self.credentials), settings(machine, &self.config, &self.node)].concat()
+    }
+
+    fn files(&self, machine: &Machine) -> Vec<Entry> {
+        [self.credentials.clone(), settings(machine, &self.config, &self.node)].concat()
+    }
+
+    /// Lists the services that `config` would restart, provided that the machine keeps its addresses.
+    pub(crate) fn restarts(&self, machine: &Machine, config: &Config) -> Result<Vec<&'static str>, pki::Error> {
+        let credentials = match &config.role {
+            Role::ControlPlane(keys) => {
+                credentials::own_files(config, keys, &self.node, &own_fingerprint(&machine.paths))?
+            }
+            Role::Worker => join::load(&machine.paths, &self.config, &self.node)
+                .map_or_else(|| self.credentials.clone(), |stored| credentials::node_files(config, &stored)),
+        };
+        let files = [plan::read_at_start(&credentials), settings(machine, config, &self.node)].concat();
+        Ok(plan::restarts(&self.read_at_start(machine), &files))
+    }
+}
+
+/// Writes the files for the first configuration since machined started. If a `trial` was cut short, services still
+/// run with its files, and are restarted.
+pub(crate) async fn start(
+    machine: &Machine,
+    config: Arc<Config>,
+    node: Node,
+    trial: Option<&Config>,
+) -> Result<Running, Failure> {
+    let credentials = issue(machine, &config, &node).await?;
+    machine.stages.done("pki", format!("{} files", credentials.len()));
+    let running = Running::new(config, node, credentials)?;
+    let files = running.files(machine);
+    switches::turn_off(machine, &running.config).await?;
+    match trial {
+        None => files::write_all(&machine.paths, &files)?,
+        Some(trial) => {
+            let on_disk = |entry: Entry| {
+                Some(Entry { content: std::fs::read_to_string(machine.paths.at(&entry.path)).ok()?, ..entry })
+            };
+            let old: Vec<Entry> = settings(machine, trial, &running.node).into_iter().filter_map(on_disk).collect();
+            replace(machine, &old, &files, &plan::restarts(&old, &files)).await?;
+        }
+    }
+    machine.stages.done("services", format!("{} files", files.len()));
+    Ok(running)
+}
+
+/// Follows `config`, and publishes each value on `running` once it has taken effect. Also renews the certificates.
+pub(crate) async fn run(
+    machine: Arc<Machine>,
+    network: Network,
+    config: watch::Receiver<Arc<Config>>,
+    running: watch::Sender<Arc<Running>>,
+) {
+    let mut addresses = Addresses { status: network.status(), beside: running.borrow().node.addresses.clone() };
+    let mut task = Task { machine, network, config, running, is_network_settled: true };
+    let (mut time, mut steps) = (task.machine.time.subscribe(), 0);
+    let mut renewal = Backoff::new(FIRST_CHECK, CHECK_INTERVAL);
+    let mut pause = FIRST_CHECK;
+    loop {
+        let node = task.running.borrow().node.clone();
+        let is_changed = tokio::select! {
+            Ok(ip) = addresses.renumbered(&node) => {
+                task.machine.console_warn(&format!("the machine's address has changed to {ip}"));
+                task.is_network_settled = false;
+                true
+            }
+            changed = task.config.changed() => if changed.is_err() { return } else { true },
+            Ok(now) = async { time.wait_for(|time| time.steps != steps).await.map(|time| time.steps) } => {
+                steps = now;
+                false
+            }
+            () = tokio::time::sleep(pause) => false,
+        };
+        let is_due = !is_changed && task.running.borrow().is_due();
+        if !is_due {
+            renewal.reset();
+        }
+        if !is_changed && !is_due {
+            pause = CHECK_INTERVAL;
+            continue;
+        }
+        // A worker keeps its old certificates if the control plane does not answer, so look again soon.
+        pause = renewal.next_delay();
+        let wanted = task.config.borrow_and_update().clone();
+        let mut backoff = Backoff::default();
+        while let Err(error) = task.converge(&wanted).await {
+            task.machine.console_warn(&format!("applying the configuration: {error}"));
+            if tokio::time::timeout(backoff.next_delay(), superseded(&task.config)).await.is_ok() {
+                break;
+            }
+        }
+    }
+}
+
+/// Notices a node IP that changes without a new configuration, as when a DHCP server renumbers its network.
+struct Addresses {
+    status: watch::Receiver<network::Status>,
+    /// The machine's addresses when it last had all of its node IPs.
+    beside: Vec<IpAddr>,
+}
+
+impl Addresses {
+    async fn renumbered(&mut self, running: &Node) -> Result<IpAddr, watch::error::RecvError> {
+        loop {
+            if let Some(now) = &self.status.borrow_and_update().node {
+                if running.ips().all(|ip| now.addresses.contains(&ip)) {
+                    self.beside.clone_from(&now.addresses);
+                } else if let Some(ip) = plan::successor(running, &self.beside, now) {
+                    return Ok(ip);
+                }
+            }
+            self.status.changed().await?;
+        }
+    }
+}
+
+struct Task {
+    machine: Arc<Machine>,
+    network: Network,
+    config: watch::Receiver<Arc<Config>>,
+    running: watch::Sender<Arc<Running>>,
+    /// False if the network may differ from that of the running configuration.
+    is_network_settled: bool,
+}
+
+impl Task {
+    async fn converge(&mut self, wanted: &Arc<Config>) -> Result<(), Failure> {
+        let old = self.running.borrow().clone();
+        let desired = Desired::from_config(wanted);
+        let is_moving = !self.is_network_settled || desired != Desired::from_config(&old.config);
+        if is_moving {
+            self.is_network_settled = false;
+            match self.network.reconfigure(desired).await {
+                // As at boot, a link that is missing must not hold up everything else.
+                Err(error @ network::Error::Incomplete(_)) => self.machine.console_warn(&format!("network: {error}")),
+                result => result?,
+            }
+        }
+        let prepare = async {
+            let node = if is_moving { self.network.wait_for_address().await } else { old.node.clone() };
+            // A name from DHCP may change with the network, but the Node keeps its name until the next boot.
+            let node = Node { hostname: old.node.hostname.clone(), ..node };
+            let is_current = !old.is_due() && certificates::issuers(&old.config) == certificates::issuers(wanted);
+            let trusted = |config: &Config| (config.machine.trusted_cas(), config.cluster.trusted_cas());
+            let is_same = is_current && node == old.node && trusted(&old.config) == trusted(wanted);
+            let credentials = if is_same && wanted.role == Role::Worker && !old.lacks_certificate(wanted) {
+                old.credentials.clone()
+            } else {
+                let issued = issue(&self.machine, wanted, &node).await?;
+                let is_kept = is_current && plan::read_at_start(&old.credentials) == plan::read_at_start(&issued);
+                if is_kept { old.credentials.clone() } else { issued }
+            };
+            Running::new(wanted.clone(), node, credentials)
+        };
+        let new = tokio::select! {
+            () = superseded(&self.config) => return Ok(()),
+            new = prepare => new?,
+        };
+        let (before, after) = (old.files(&self.machine), new.files(&self.machine));
+        let restarts = if old.leaves().iter().all(|leaf| leaf.is_valid(pki::now())) {
+            plan::restarts(&old.read_at_start(&self.machine), &new.read_at_start(&self.machine))
+        } else {
+            // The clock was far off, so the services' tokens, leases and timers are wrong too.
+            plan::restarts(&before, &after)
+        };
+        switches::turn_off(&self.machine, wanted).await?;
+        replace(&self.machine, &before, &after, &restarts).await?;
+        if new.certificate.cert != old.certificate.cert {
+            self.machine.console_info("certificates renewed");
+        }
+        self.is_network_settled = true;
+        self.running.send_replace(Arc::new(new));
+        Ok(())
+    }
+}
+
+/// Waits for a configuration that the receiver has not seen, and leaves it unseen.
+async fn superseded(config: &watch::Receiver<Arc<Config>>) {
+    let _ = config.clone().changed().await;
+}
+
+async fn issue(machine: &Machine, config: &Config, node: &Node) -> Result<Vec<Entry>, pki::Error> {
+    match &config.role {
+        Role::ControlPlane(keys) => credentials::own_files(config, keys, node, &own_fingerprint(&machine.paths)),
+        Role::Worker => Ok(credentials::node_files(config, &join::certificates(machine, config, node).await)),
+    }
+}
+
+fn settings(machine: &Machine, config: &Config, node: &Node) -> Vec<Entry> {
+    args::files(config, node, machine.paths.at(CGROUP_V2).exists())
+}
+
+/// Replaces one set of files by another and restarts services, except those that an administrator has stopped.
+async fn replace(machine: &Machine, old: &[Entry], new: &[Entry], restarts: &[&str]) -> Result<(), Failure> {
+    let were_off: Vec<_> = SERVICES.iter().filter(|spec| machine.is_switched_off(spec)).collect();
+    files::write_all(&machine.paths, new)?;
+    for path in plan::obsolete(old, new) {
+        let path = machine.paths.at(path);
+        files::remove(&path)?;
+        // For containerd, even an empty directory of a registry hides the mirror for all registries. One that still has
+        // files stays.
+        let _ = path.parent().map(std::fs::remove_dir);
+    }
+    let Reply::Services(services) = machine.init.call(Request::ServiceList).await? else {
+        return Err("unexpected reply from init to ServiceList".into());
+    };
+    for service in services {
+        if restarts.contains(&service.name.as_str()) && !matches!(service.state, State::Stopped | State::Waiting) {
+            tracing::info!("restarting {} for a new configuration", service.name);
+            machine.init.call(Request::ServiceRestart(service.name)).await?;
+        }
+    }
+    for spec in were_off.into_iter().filter(|spec| !machine.is_switched_off(spec)) {
+        tracing::info!("switching on {}", spec.name);
+        machine.init.call(Request::ServiceStart(spec.name.to_owned())).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,135 @@
+//! Decides which files a new configuration changes, and which services must restart to read them. Pure.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use node_services::SERVICES;
+use pki::CertInfo;
+
+use crate::host::files::Entry;
+use crate::identity::credentials::Node;
+use crate::identity::kubeconfig;
+
+/// Reduces credential files to the parts for which a service restarts: CAs, signing keys, and the names that it serves.
+/// Certificates and their keys are reloaded.
+pub(super) fn read_at_start(credentials: &[Entry]) -> Vec<Entry> {
+    let part = |entry: &Entry| {
+        if entry.path.ends_with(".conf") {
+            return Some(kubeconfig::server(&entry.content));
+        }
+        let stem = entry.path.strip_suffix(".crt").or_else(|| entry.path.strip_suffix(".key"))?;
+        let leaf = CertInfo::from_pem(content(credentials, &format!("{stem}.crt"))?).ok().filter(|info| !info.is_ca)?;
+        Some(format!("{:?} {:?}", BTreeSet::from_iter(leaf.dns_names), BTreeSet::from_iter(leaf.ips)))
+    };
+    let reduce =
+        |entry: &Entry| part(entry).map_or_else(|| entry.clone(), |content| Entry { content, ..entry.clone() });
+    credentials.iter().map(reduce).collect()
+}
+
+/// Returns the address that replaces a lost node IP. One that the machine has had `beside` it is on another network,
+/// to which the node must not move just because a DHCP server is down.
+pub(super) fn successor(running: &Node, beside: &[IpAddr], now: &Node) -> Option<IpAddr> {
+    let is_lost =
+        |like: &IpAddr| running.ips().any(|ip| ip.is_ipv4() == like.is_ipv4() && !now.addresses.contains(&ip));
+    now.ips().find(|ip| is_lost(ip) && !beside.contains(ip))
+}
+
+/// Lists the paths that only `old` has.
+pub(super) fn obsolete<'a>(old: &'a [Entry], new: &[Entry]) -> Vec<&'a str> {
+    old.iter().map(|entry| entry.path.as_str()).filter(|path| content(new, path).is_none()).collect()
+}
+
+/// Lists the services that read a changed file, in start order. A service reads its argument file and, recursively,
+/// the files that are named in one that it reads.
+pub(super) fn restarts(old: &[Entry], new: &[Entry]) -> Vec<&'static str> {
+    let is_affected = |args_file: String| {
+        let mut read: Vec<&Entry> = new.iter().filter(|entry| entry.path == args_file).collect();
+        let is_named = |read: &[&Entry], entry: &Entry| read.iter().any(|file| file.content.contains(&entry.path));
+        while let Some(next) = new.iter().find(|entry| !read.contains(entry) && is_named(&read, entry)) {
+            read.push(next);
+        }
+        read.iter().any(|entry| content(old, &entry.path) != Some(entry.content.as_str()))
+    };
+    SERVICES.iter().filter(|spec| is_affected(spec.args_file())).map(|spec| spec.name).collect()
+}
+
+fn content<'a>(files: &'a [Entry], path: &str) -> Option<&'a str> {
+    files.iter().find(|entry| entry.path == path).map(|entry| entry.content.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use machine_config::Document;
+
+    use super::*;
+    use crate::identity::credentials;
+    use crate::tests::{document, keys, node};
+
+    #[test]
+    fn only_a_new_address_succeeds_a_lost_one() {
+        let with = |list: &str| {
+            let addresses: Vec<IpAddr> = list.split(' ').map(|ip| ip.parse().unwrap()).collect();
+            Node {
+                ip: addresses[0],
+                secondary_ip: addresses.iter().copied().find(IpAddr::is_ipv6),
+                addresses,
+                ..node()
+            }
+        };
+        let running = with("10.0.0.5 192.0.2.5 fd00::5");
+        for (now, expected) in [
+            ("10.0.0.6 192.0.2.5 fd00::5", Some("10.0.0.6")),
+            ("10.0.0.5 fd00::6", Some("fd00::6")),
+            ("192.0.2.5 fd00::5", None),
+            ("10.0.0.6 10.0.0.5", None),
+        ] {
+            let found = successor(&running, &running.addresses, &with(now)).map(|ip| ip.to_string());
+            assert_eq!(found.as_deref(), expected, "{now}");
+        }
+    }
+
+    #[test]
+    fn only_readers_of_changed_files_restart() {
+        let base = Document::read("c", &document().0).unwrap();
+        let render = |patch: &str, node: &Node| {
+            let config = base.clone().patch("p", patch).unwrap().check().unwrap();
+            let mut files = read_at_start(&credentials::own_files(&config, keys(&config), node, "").unwrap());
+            files.extend(crate::subsystems::services::args::files(&config, node, true));
+            files
+        };
+        let old = render("{}", &node());
+        let other = base.tree()["cluster"]["ca"]["crt"].to_string();
+        let accepting = |patch: &str| patch.replace("LIST", &format!("[{{crt: {other}}}]"));
+        let table: &[(&str, &[&str])] = &[
+            ("{}", &[]),
+            ("cluster: {name: other}", &[]),
+            (&accepting("machine: {acceptedCAs: LIST}"), &[]),
+            (&accepting("cluster: {etcd: {acceptedCAs: LIST}}"), &["store", "kube-apiserver"]),
+            ("machine: {kubelet: {extraArgs: {v: '2'}}}", &["kubelet"]),
+            ("machine: {kubelet: {extraConfig: {maxPods: 50}}}", &["kubelet"]),
+            ("machine: {certSANs: [other.example]}", &["kube-apiserver"]),
+            ("cluster: {virtualIP: {address: 192.0.2.100}}", &["kube-apiserver", "metal-controller-manager"]),
+            ("cluster: {snapshots: {schedule: '@daily', directory: /var/backups}}", &[]),
+            ("cluster: {apiServer: {auditPolicy: {rules: []}}}", &["kube-apiserver"]),
+            ("cluster: {loadBalancerPools: [{name: a, addresses: [192.0.2.1]}]}", &["metal-controller-manager"]),
+            ("cluster: {loadBalancer: {disabled: true}}", &["metal-controller-manager"]),
+            ("cluster: {network: {cni: {networkPolicy: false}}}", &["pod-network"]),
+            ("cluster: {gateway: {enabled: true}}", &["kube-apiserver", "gateway"]),
+            ("cluster: {proxy: {config: {}}}", &["kube-proxy"]),
+            ("cluster: {proxy: {disabled: true}, dns: {disabled: true}}", &[]),
+            ("machine: {devices: {classes: [{name: a, selector: rdma}]}}", &["device-manager"]),
+            ("machine: {devices: {extraArgs: {host-root: /var/tree}}}", &["device-manager"]),
+            ("machine: {devices: {sriov: [{selector: sriov, count: 2}]}}", &[]),
+            ("machine: {devices: {disabled: true}}", &[]),
+        ];
+        for (patch, expected) in table {
+            assert_eq!(restarts(&old, &render(patch, &node())), *expected, "{patch}");
+        }
+        let ip = "192.0.2.7".parse().unwrap();
+        let moved = render("{}", &Node { ip, addresses: vec![ip], ..node() });
+        assert_eq!(restarts(&old, &moved), ["store", "kube-apiserver", "kubelet"]);
+        let fewer = render("cluster: {apiServer: {admissionControl: null}}", &node());
+        assert_eq!(obsolete(&old, &fewer), ["/etc/kubernetes/admission.yaml"]);
+        assert_eq!(restarts(&old, &fewer), ["kube-apiserver"]);
+    }
+}

@@ -1,0 +1,74 @@
+//! Switches off the services that the configuration no longer enables, and removes what they leave behind.
+//!
+//! A service keeps its rules and addresses when it stops, so that a restart interrupts nothing. Its argument file is
+//! removed last and thus records that cleaning up is due, even if machined dies halfway. Without that file nothing is
+//! touched, since a replacement may use the same names.
+
+use daemon::Outcome;
+use init_api::Request;
+use ipnet::IpNet;
+use machine_config::{Config, Role};
+use node_services::{SERVICES, Spec, Switch};
+
+use crate::host::files;
+use crate::machine::Machine;
+use crate::subsystems::services::args;
+
+/// Would let containerd go on handing out devices that nobody keeps track of.
+const CDI_SPECIFICATION: &str = "/var/run/cdi/corten.json";
+
+pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
+    for spec in SERVICES.iter().filter(|spec| !args::is_enabled(spec, config) && !machine.is_switched_off(spec)) {
+        tracing::info!("switching off {}", spec.name);
+        machine.init.stop(spec.name).await?;
+        match spec.switch {
+            Some(Switch::Proxy) => delete_tables(spec.name).await?,
+            Some(Switch::Dns) => {
+                delete_dns_addresses(config).await?;
+                delete_tables(spec.name).await?;
+            }
+            Some(Switch::Devices) => files::remove(&machine.paths.at(CDI_SPECIFICATION))?,
+            Some(Switch::Gateway) if !matches!(config.role, Role::Worker) => {
+                // An API server that is down must not keep the machine from the configuration that mends it.
+                if let Err(error) = clean_up(machine, spec).await {
+                    tracing::warn!(%error, "the gateway's Services may be left");
+                }
+            }
+            // The pod network changes only with a reboot, and the others leave nothing.
+            Some(Switch::PodNetwork | Switch::LoadBalancer | Switch::Gateway) | None => {}
+        }
+        files::remove(&machine.paths.at(spec.args_file()))?;
+        // This only lifts the stop: the service starts once it has arguments again.
+        machine.init.call(Request::ServiceStart(spec.name.to_owned())).await?;
+    }
+    Ok(())
+}
+
+/// Runs a service with its last arguments and `--cleanup`.
+async fn clean_up(machine: &Machine, spec: &Spec) -> Outcome {
+    const DEADLINE: std::time::Duration = std::time::Duration::from_secs(120);
+    let arguments = std::fs::read_to_string(machine.paths.at(spec.args_file()))?;
+    let mut command = std::process::Command::new(machine.paths.at("/usr/bin").join(spec.name));
+    command.args(arguments.lines()).arg("--cleanup");
+    let output = daemon::child::run(command, Vec::new(), DEADLINE).await?;
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(String::from_utf8_lossy(&output.stderr).lines().last().unwrap_or_default().into())
+}
+
+async fn delete_tables(name: &str) -> Outcome {
+    // Only a table that exists can be deleted.
+    let commands = ["ip", "ip6"].map(|family| format!("add table {family} {name}\ndelete table {family} {name}\n"));
+    netlink::nft(&commands.concat()).await?;
+    Ok(())
+}
+
+async fn delete_dns_addresses(config: &Config) -> Outcome {
+    let handle = netlink::Handle::new()?;
+    let Some(loopback) = handle.link_by_name("lo").await? else { return Ok(()) };
+    for address in config.cluster.dns_service_ips() {
+        handle.delete_address(loopback.index, IpNet::from(address)).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,247 @@
+//! Scheduled snapshots of the store, in a directory of each control-plane machine and in a bucket that they share.
+//!
+//! The only state is the destination itself: a snapshot is due if it has none from the current period of the schedule.
+//! That covers restarts, missed times and changes of the leader, who alone writes to the bucket.
+
+mod directory;
+pub(crate) mod fetch;
+mod plan;
+mod room;
+mod s3;
+mod signature;
+mod take;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use client::resource::SERVICES;
+use client::{Client, ListParams};
+use daemon::Failure;
+use daemon::backoff::Backoff;
+use futures_util::future::join_all;
+use jiff::Timestamp;
+use machine_config::{Bucket, Role, Snapshots};
+use store_api::etcdserverpb as pb;
+use store_api::etcdserverpb::cluster_client::ClusterClient;
+use store_api::etcdserverpb::maintenance_client::MaintenanceClient;
+use tokio::sync::watch;
+use tonic::Status;
+use tonic::transport::Channel;
+
+use crate::config::Running;
+use crate::identity::discovery;
+use crate::machine::events::Kind;
+use crate::machine::reports::Backup;
+use crate::machine::{Machine, Paths};
+use crate::subsystems::membership;
+use take::Snapshot;
+pub(crate) use take::{Chunks, take};
+
+/// Any other directory is on a user volume.
+const ON_STORE_DISK: &str = "/var/backups";
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(120));
+/// Time for the store to start or the leader to upload, before a missing snapshot counts as overdue.
+const PATIENCE: Duration = Duration::from_secs(300);
+const STORE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The longest sleep, since timers do not follow steps of the clock.
+const NAP: Duration = Duration::from_secs(60);
+
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("a snapshot is overdue, because this member of the store is not up to date: {}", .0.message())]
+    Store(#[from] Status),
+    #[error("a snapshot is overdue: see the health of the store's leader, who uploads it")]
+    NotUploaded,
+    #[error("a snapshot may be overdue, because no API server says when the cluster was founded")]
+    Api,
+    #[error("{}", daemon::chain(&**.0))]
+    Destination(Failure),
+}
+
+/// Follows the configuration. A change of the section abandons a snapshot that is being written.
+pub(crate) async fn run(machine: Arc<Machine>, mut running: watch::Receiver<Arc<Running>>) {
+    let of = |running: &Running| {
+        let (cluster, role) = (&running.config.cluster, &running.config.role);
+        Some((running.config.cluster_identity(), cluster.snapshots.clone().filter(|_| *role != Role::Worker)?))
+    };
+    loop {
+        let current = running.borrow_and_update().clone();
+        let wanted = of(&current);
+        machine.reports.snapshots.send_replace(BTreeMap::new());
+        let working = async {
+            if let Some((identity, settings)) = &wanted {
+                let cluster = &identity.name;
+                let job = |destination| Job { machine: &machine, running: &current, cluster, settings, destination };
+                let jobs: Vec<_> = Destination::all(settings).into_iter().map(job).map(Job::run).collect();
+                join_all(jobs).await;
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            () = working => {}
+            true = async { running.wait_for(|new| of(new) != wanted).await.is_ok() } => {}
+        }
+    }
+}
+
+struct Job<'a> {
+    machine: &'a Machine,
+    running: &'a Running,
+    cluster: &'a str,
+    settings: &'a Snapshots,
+    destination: Destination<'a>,
+}
+
+impl Job<'_> {
+    async fn run(self) {
+        let mut backup = Backup::default();
+        self.publish(&backup);
+        loop {
+            let mut backoff = RETRY;
+            let mut since = Instant::now();
+            let served = loop {
+                let period = plan::period(&self.settings.schedule, Timestamp::now());
+                match self.serve(&period, &mut backup.newest).await {
+                    Ok(()) => break period,
+                    // Nothing is overdue on a machine that waits for its cluster.
+                    Err(Error::Store(_) | Error::Api) if !membership::has_store(self.machine) => since = Instant::now(),
+                    Err(Error::Store(_) | Error::NotUploaded | Error::Api) if since.elapsed() < PATIENCE => {}
+                    Err(error) => {
+                        let failure = error.to_string();
+                        if backup.failure.replace(failure.clone()).as_ref() != Some(&failure) {
+                            self.machine.console_warn(&format!("snapshots in {}: {failure}", self.destination));
+                        }
+                    }
+                }
+                self.publish(&backup);
+                tokio::time::sleep(backoff.next_delay()).await;
+            };
+            backup.failure = None;
+            self.publish(&backup);
+            while served.contains(&Timestamp::now()) {
+                tokio::time::sleep(Timestamp::now().duration_until(served.end).unsigned_abs().min(NAP)).await;
+            }
+        }
+    }
+
+    fn publish(&self, backup: &Backup) {
+        self.machine
+            .reports
+            .snapshots
+            .send_modify(|all| drop(all.insert(self.destination.to_string(), backup.clone())));
+    }
+
+    /// Sees to it that the destination has a snapshot from `period`, and no more old ones than it should.
+    async fn serve(&self, period: &Range<Timestamp>, newest: &mut Option<Timestamp>) -> Result<(), Error> {
+        let (paths, destination) = (&self.machine.paths, self.destination);
+        let names = destination.list(paths, self.cluster).await.map_err(Error::Destination)?;
+        let founded = tokio::time::timeout(STORE_TIMEOUT, founded(paths)).await.ok().flatten().ok_or(Error::Api)?;
+        let own = plan::since(plan::own(self.cluster, &names), founded, period);
+        let plan = plan::plan(&own, period, self.settings.retention);
+        *newest = plan.newest;
+        if !plan.is_due && plan.expired.is_empty() {
+            return Ok(());
+        }
+        let (channel, is_leader) = in_time(self.current_member()).await?;
+        if matches!(destination, Destination::Bucket(_)) && !is_leader {
+            return if plan.is_due { Err(Error::NotUploaded) } else { Ok(()) };
+        }
+        if plan.is_due {
+            // Rounded down, as in the name. A step of the clock must not give it the name of an expired one.
+            let time = Timestamp::from_second(Timestamp::now().as_second()).unwrap_or_default().max(period.start);
+            let name = plan::name(self.cluster, time);
+            let snapshot = in_time(take(channel, self.running.config.cluster_identity())).await?;
+            if let Destination::Directory(path) = destination
+                && path.starts_with(ON_STORE_DISK)
+            {
+                let past = own.iter().filter(|old| **old < time);
+                let old: Vec<String> = past.map(|old| plan::name(self.cluster, *old)).collect();
+                room::make(&paths.at(path), &old, snapshot.bytes).await.map_err(|e| Error::Destination(e.into()))?;
+            }
+            let message = format!("saved snapshot {name} of {} bytes in {destination}", snapshot.bytes);
+            destination.put(paths, &name, snapshot).await.map_err(Error::Destination)?;
+            *newest = Some(time);
+            tracing::info!("{message}");
+            self.machine.events.record(Kind::Notice, &message);
+        }
+        for time in plan.expired {
+            destination.delete(paths, &plan::name(self.cluster, time)).await.map_err(Error::Destination)?;
+        }
+        Ok(())
+    }
+
+    /// Connects to the local member, and returns true with it if it leads. The linearizable read fails on a member that
+    /// is cut off, whose old data would otherwise pass for a new snapshot.
+    async fn current_member(&self) -> Result<(Channel, bool), Status> {
+        let channel = membership::connect(self.machine, self.running).await?;
+        ClusterClient::new(channel.clone()).member_list(pb::MemberListRequest { linearizable: true }).await?;
+        let status = MaintenanceClient::new(channel.clone()).status(pb::StatusRequest {}).await?.into_inner();
+        Ok((channel, status.header.is_some_and(|header| header.member_id == status.leader)))
+    }
+}
+
+/// Returns the time at which the first API server created its Service. A restore keeps it, and a bootstrap does not.
+async fn founded(paths: &Paths) -> Option<Timestamp> {
+    let client = Client::from_kubeconfig(&paths.at(discovery::KUBECONFIG)).ok()?;
+    let params = ListParams { field_selector: "metadata.name=kubernetes".to_owned(), ..ListParams::default() };
+    let services = client.list(SERVICES, Some("default"), &params).await.ok()?.items;
+    services.first()?["metadata"]["creationTimestamp"].as_str()?.parse().ok()
+}
+
+async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    tokio::time::timeout(STORE_TIMEOUT, call).await.map_err(|_| Status::deadline_exceeded("it does not answer"))?
+}
+
+#[derive(Clone, Copy)]
+enum Destination<'a> {
+    Directory(&'a str),
+    Bucket(&'a Bucket),
+}
+
+impl<'a> Destination<'a> {
+    fn all(settings: &'a Snapshots) -> Vec<Self> {
+        let directory = settings.directory.as_deref().map(Self::Directory);
+        directory.into_iter().chain(settings.s3.as_ref().map(Self::Bucket)).collect()
+    }
+
+    async fn get(self, paths: &Paths, name: &str) -> Result<Chunks, Failure> {
+        match self {
+            Self::Directory(path) => Ok(directory::get(&paths.at(path).join(name)).await?),
+            Self::Bucket(bucket) => s3::get(paths, bucket, name).await,
+        }
+    }
+
+    /// Lists at least the names that begin with the cluster's.
+    async fn list(self, paths: &Paths, cluster: &str) -> Result<Vec<String>, Failure> {
+        match self {
+            Self::Directory(path) => Ok(directory::list(&paths.at(path)).await?),
+            Self::Bucket(bucket) => s3::list(paths, bucket, cluster).await,
+        }
+    }
+
+    async fn put(self, paths: &Paths, name: &str, snapshot: Snapshot) -> Result<(), Failure> {
+        match self {
+            Self::Directory(path) => Ok(directory::put(&paths.at(path), name, snapshot).await?),
+            Self::Bucket(bucket) => s3::put(paths, bucket, name, snapshot).await,
+        }
+    }
+
+    async fn delete(self, paths: &Paths, name: &str) -> Result<(), Failure> {
+        match self {
+            Self::Directory(path) => Ok(directory::delete(&paths.at(path).join(name)).await?),
+            Self::Bucket(bucket) => s3::delete(paths, bucket, name).await,
+        }
+    }
+}
+
+impl fmt::Display for Destination<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Directory(path) => f.write_str(path),
+            Self::Bucket(bucket) => write!(f, "s3://{}/{}", bucket.name, bucket.prefix),
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! Performs the steps of a plan.
+
+use std::io;
+use std::path::PathBuf;
+
+use machine_config::Module;
+use netlink::Handle;
+
+use super::card::{self, BUS, Card};
+use super::plan::Step;
+use crate::machine::Machine;
+use crate::subsystems::kernel;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error(transparent)]
+    Netlink(#[from] netlink::Error),
+    #[error("{0}: {1}")]
+    Write(PathBuf, io::Error),
+    #[error(transparent)]
+    Module(#[from] kernel::Error),
+    #[error("no driver has taken the function; cortenctl dmesg may say why")]
+    NotTaken,
+}
+
+pub(super) async fn apply(machine: &Machine, handle: &Handle, card: &Card, step: &Step) -> Result<(), Error> {
+    let address = |number: u16| card.functions[usize::from(number)].address.as_str();
+    let file = |address: &str, name: &str| card::folder(&machine.paths, address).join(name);
+    let link = card.link.unwrap_or_default();
+    match *step {
+        Step::Raise => Ok(handle.set_up(link).await?),
+        Step::Autoprobe(on) => write(file(&card.address, "sriov_drivers_autoprobe"), u8::from(on).to_string()).await,
+        Step::Count(count) => write(file(&card.address, "sriov_numvfs"), count.to_string()).await,
+        Step::Unbind(number) => write(file(address(number), "driver/unbind"), address(number).to_owned()).await,
+        Step::Set(number, setting) => Ok(handle.set_function(link, number, setting).await?),
+        Step::Override(number, ref name) => {
+            write(file(address(number), "driver_override"), name.clone().unwrap_or_default()).await
+        }
+        Step::Bind(number, ref name) => bind(machine, address(number), name.as_deref()).await,
+    }
+}
+
+async fn bind(machine: &Machine, address: &str, driver: Option<&str>) -> Result<(), Error> {
+    let (bus, folder) = (machine.paths.at(BUS), card::folder(&machine.paths, address));
+    // Writing succeeds even if no driver takes the device.
+    let probe = async || {
+        write(bus.join("drivers_probe"), address.to_owned()).await?;
+        Ok::<_, Error>(card::driver(&folder).is_some())
+    };
+    if probe().await? {
+        return Ok(());
+    }
+    let name = driver.map(str::to_owned).or_else(|| card::text(&folder.join("modalias"))).ok_or(Error::NotTaken)?;
+    kernel::load(machine, &Module { name, parameters: Vec::new() }).await?;
+    if probe().await? { Ok(()) } else { Err(Error::NotTaken) }
+}
+
+/// Writes on another thread, because a driver may take seconds. The line break lets an empty value arrive.
+async fn write(file: PathBuf, value: String) -> Result<(), Error> {
+    tokio::fs::write(&file, value + "\n").await.map_err(|error| Error::Write(file, error))
+}

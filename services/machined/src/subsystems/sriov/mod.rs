@@ -1,0 +1,97 @@
+//! The SR-IOV virtual functions of `machine.devices.sriov`.
+//!
+//! A task converges on the configuration whenever that changes or a device does. `card.rs` observes, `wanted.rs`,
+//! `plan.rs` and `course.rs` decide, and `apply.rs` acts. Only what the record lists is ever undone, and nothing is
+//! done to a function that would cut off whoever has it.
+
+mod apply;
+mod card;
+mod course;
+mod plan;
+mod problem;
+mod task;
+#[cfg(test)]
+mod tests;
+mod wanted;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use device_api::{Device, DeviceStatus};
+use machine_config::Config;
+use netlink::Handle;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
+
+use crate::machine::{Machine, Paths};
+use card::Card;
+use plan::Holders;
+use problem::Problem;
+use wanted::Record;
+
+/// Outlasts machined, but not the functions.
+const RECORD: &str = "/run/corten/sriov.json";
+/// Time for which the boot waits for the functions. A driver that hangs must not keep the machine off the network.
+const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("{0}; end that use first, or use --mode staged or --mode reboot")]
+    InUse(String),
+    #[error("machine.devices.sriov: cannot tell which functions are in use: {0}")]
+    Unobservable(#[from] netlink::Error),
+}
+
+/// Starts the task, and waits for its first pass: a change of a card's count interrupts its link.
+pub(crate) async fn start(machine: &Arc<Machine>, config: watch::Receiver<Arc<Config>>, tasks: &mut JoinSet<()>) {
+    let (passed, first_pass) = oneshot::channel();
+    tasks.spawn(daemon::task::lasting("SR-IOV", task::run(machine.clone(), config, passed)));
+    if tokio::time::timeout(BOOT_TIMEOUT, first_pass).await.is_err() {
+        machine.console_warn("machine.devices.sriov: the functions are not ready yet; the boot goes on");
+    }
+}
+
+/// Checks a change that is to take effect at once, and returns the parts of it that will not.
+pub(crate) async fn review(machine: &Machine, old: &Config, new: &Config) -> Result<Vec<String>, Refusal> {
+    let entries = &new.machine.devices.sriov;
+    if *entries == old.machine.devices.sriov || !machine.owns_kernel {
+        return Ok(Vec::new());
+    }
+    let (handle, record, holders) = (Handle::new()?, read_record(&machine.paths), holders(machine).await);
+    let (jobs, mut problems) = wanted::jobs(entries, &scan(&machine.paths).await, &record);
+    for job in jobs {
+        let card = Card::read(&handle, &machine.paths, &job.address).await?;
+        let earlier = record.get(&job.address).map(Vec::as_slice).unwrap_or_default();
+        let faults = plan::plan(&card, &job.functions, earlier, &holders).faults;
+        problems.extend(faults.into_iter().map(|fault| job.problem(fault)));
+    }
+    let in_use: Vec<String> = problems.iter().filter(|problem| problem.is_in_use()).map(Problem::to_string).collect();
+    if !in_use.is_empty() {
+        return Err(Refusal::InUse(in_use.join("; ")));
+    }
+    Ok(problems.iter().map(Problem::to_string).collect())
+}
+
+async fn scan(paths: &Paths) -> Vec<Device> {
+    let root = paths.at("/");
+    tokio::task::spawn_blocking(move || device_inventory::scan(&root)).await.unwrap_or_default()
+}
+
+async fn holders(machine: &Machine) -> Holders {
+    let held = |status: DeviceStatus| {
+        let names: Vec<String> = status.allocations.iter().map(ToString::to_string).collect();
+        (!names.is_empty()).then(|| (status.device.address, names.join(", ")))
+    };
+    if crate::host::devices::is_switched_off(&machine.paths) {
+        return Holders::Unmanaged;
+    }
+    match crate::host::devices::status(&machine.paths).await {
+        Ok(devices) => Holders::Known(devices.into_iter().filter_map(held).collect()),
+        Err(_) => Holders::Unknown,
+    }
+}
+
+fn read_record(paths: &Paths) -> Record {
+    let json = std::fs::read(paths.at(RECORD)).ok();
+    json.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()
+}

@@ -1,0 +1,223 @@
+//! Decides the steps from an observed card to the desired one. Pure.
+//!
+//! New functions get their settings in the next plan, once they have addresses. No driver may bind before that: it
+//! would miss the MAC address, and a pod could get the function while it is still outside its VLAN.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use netlink::FunctionSetting;
+
+use super::card::{Card, Function};
+use super::problem::Fault;
+use super::wanted::Wanted;
+use crate::subsystems::network::snapshot::mac_text;
+
+/// The `driver_override` of a function whose settings were refused. No driver has this name.
+pub(super) const NO_DRIVER: &str = "none";
+
+/// A change of a card. The first number of the last four is that of a function.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Step {
+    Raise,
+    Autoprobe(bool),
+    Count(usize),
+    Unbind(u16),
+    Set(u16, FunctionSetting),
+    /// Reserves the function for a driver, or for none in particular.
+    Override(u16, Option<String>),
+    /// Loads that driver, or the function's usual one, and has the kernel bind it.
+    Bind(u16, Option<String>),
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Plan {
+    pub(super) steps: Vec<Step>,
+    pub(super) faults: Vec<Fault>,
+}
+
+/// The pods and claims that have devices.
+#[derive(Debug)]
+pub(super) enum Holders {
+    /// Names them by the address of the device.
+    Known(BTreeMap<String, String>),
+    /// `device-manager` does not answer, so any function may be allocated.
+    Unknown,
+    /// `device-manager` is switched off, so a plugin of another maker may have given functions away.
+    Unmanaged,
+}
+
+impl Holders {
+    pub(super) fn of_card(&self, card: &Card) -> Option<String> {
+        match self {
+            Self::Known(holders) => holders.get(&card.address).cloned(),
+            Self::Unknown | Self::Unmanaged => None,
+        }
+    }
+
+    /// A function without a driver is of no use to its holder, who may be waiting for it since before a reboot.
+    pub(super) fn of(&self, function: &Function) -> Option<String> {
+        let driver = function.driver.as_ref()?;
+        if function.is_used_by_machine {
+            return Some("the machine's own network".to_owned());
+        }
+        let holder = match self {
+            Self::Known(holders) => holders.get(&function.address).cloned(),
+            Self::Unknown => Some("a pod, for all that is known while device-manager does not answer".to_owned()),
+            // Unlike an interface that is away, the use of VFIO leaves no trace in sysfs.
+            Self::Unmanaged => {
+                is_vfio(driver).then(|| "a pod, for all that is known while machine.devices is disabled".to_owned())
+            }
+        };
+        holder.or_else(|| function.is_away.then(|| "another network namespace".to_owned()))
+    }
+}
+
+/// Some cards have a variant of their own, such as `mlx5_vfio_pci`.
+fn is_vfio(driver: &str) -> bool {
+    driver.contains("vfio")
+}
+
+/// Plans for the functions `wanted`. `earlier` has the configuration that may have to be undone.
+pub(super) fn plan(card: &Card, wanted: &[Wanted], earlier: &[Wanted], holders: &Holders) -> Plan {
+    if wanted.is_empty() && card.functions.is_empty() {
+        return Plan::default();
+    }
+    let faults = obstacles(card, wanted, holders);
+    if !faults.is_empty() {
+        return Plan { steps: Vec::new(), faults };
+    }
+    let mut plan = Plan::default();
+    // The functions of a card that is down have no link, and their drivers learn no MAC address.
+    plan.steps.extend((card.link.is_some() && !card.is_up && !wanted.is_empty()).then_some(Step::Raise));
+    if wanted.len() != card.functions.len() {
+        plan.steps.extend((!card.functions.is_empty()).then_some(Step::Count(0)));
+        if !wanted.is_empty() {
+            plan.steps.extend(card.autoprobe.then_some(Step::Autoprobe(false)));
+            plan.steps.push(Step::Count(wanted.len()));
+        }
+        return plan;
+    }
+    let (mut binds, nothing) = (Vec::new(), Wanted::default());
+    for (number, (function, wanted)) in (0..).zip(card.functions.iter().zip(wanted)) {
+        let change = Change::of(function, wanted, earlier.get(usize::from(number)).unwrap_or(&nothing));
+        match (change.disruptive_field(), holders.of(function)) {
+            (Some(field), Some(holder)) => plan.faults.push(in_use(field, number, function, holder)),
+            _ => binds.extend(plan.change(number, function, change)),
+        }
+    }
+    plan.steps.extend((!card.autoprobe).then_some(Step::Autoprobe(true)));
+    plan.steps.extend(binds);
+    plan
+}
+
+/// Lists the reasons to leave a card as it is.
+fn obstacles(card: &Card, wanted: &[Wanted], holders: &Holders) -> Vec<Fault> {
+    let is_recounted = wanted.len() != card.functions.len();
+    if let Some(holder) = holders.of_card(card).filter(|_| is_recounted) {
+        vec![Fault::InUse { field: "count", device: "the card".to_owned(), holder }]
+    } else if !card.has_driver {
+        vec![Fault::NoDriver]
+    } else if wanted.len() > card.limit.into() {
+        vec![Fault::TooMany { count: wanted.len(), limit: card.limit }]
+    } else if card.is_network && card.link.is_none() {
+        vec![Fault::NoInterface]
+    } else if !card.is_network && wanted.iter().any(|function| !function.settings.is_empty()) {
+        vec![Fault::NoNetworkCard]
+    } else {
+        // The kernel would take them out of their pods without a word.
+        let doomed = (0..).zip(&card.functions).filter(|_| is_recounted);
+        doomed.filter_map(|(number, function)| Some(in_use("count", number, function, holders.of(function)?))).collect()
+    }
+}
+
+fn in_use(field: &'static str, number: u16, function: &Function, holder: String) -> Fault {
+    Fault::InUse { field, device: format!("function {number} ({})", function.address), holder }
+}
+
+/// The difference between a function and its configuration.
+struct Change {
+    settings: Vec<FunctionSetting>,
+    /// The desired content of `driver_override`.
+    driver: Option<String>,
+    has_wrong_driver: bool,
+}
+
+impl Change {
+    fn of(function: &Function, wanted: &Wanted, earlier: &Wanted) -> Self {
+        let is_in_effect = |setting: &FunctionSetting| function.settings.contains(setting);
+        let undone = wanted.dropped(earlier).filter(is_in_effect).map(initial);
+        let settings = wanted.settings.iter().copied().chain(undone).filter(|setting| !is_in_effect(setting)).collect();
+        let is_foreign = |driver: &String| driver != NO_DRIVER && Some(driver) != earlier.driver.as_ref();
+        let foreign = function.driver_override.clone().filter(is_foreign);
+        let has_wrong_driver = match wanted.driver {
+            Some(_) => function.driver != wanted.driver,
+            None => function.driver_override != foreign,
+        };
+        Self { settings, driver: wanted.driver.clone().or(foreign), has_wrong_driver }
+    }
+
+    fn has_mac(&self) -> bool {
+        self.settings.iter().any(|setting| matches!(setting, FunctionSetting::Mac(_)))
+    }
+
+    /// Names a field whose change would cut a pod off.
+    fn disruptive_field(&self) -> Option<&'static str> {
+        let has_vlan = self.settings.iter().any(|setting| matches!(setting, FunctionSetting::Vlan(_)));
+        let fields = [(self.has_wrong_driver, "driver"), (self.has_mac(), "mac"), (has_vlan, "vlan")];
+        fields.into_iter().find_map(|(is_changed, field)| is_changed.then_some(field))
+    }
+}
+
+/// Returns the value that a setting has when it is no longer configured.
+fn initial(setting: FunctionSetting) -> FunctionSetting {
+    match setting {
+        FunctionSetting::Mac(_) => FunctionSetting::Mac([0; 6]),
+        FunctionSetting::Vlan(_) => FunctionSetting::Vlan(0),
+        FunctionSetting::Trust(_) => FunctionSetting::Trust(false),
+        FunctionSetting::SpoofCheck(_) => FunctionSetting::SpoofCheck(true),
+    }
+}
+
+impl Plan {
+    /// Adds the steps for one function, except for the binding, which it returns.
+    fn change(&mut self, number: u16, function: &Function, change: Change) -> Option<Step> {
+        // A driver reads the MAC address when it binds.
+        let is_bound_anew = function.driver.is_none() || change.has_wrong_driver || change.has_mac();
+        self.steps.extend((is_bound_anew && function.driver.is_some()).then_some(Step::Unbind(number)));
+        self.steps.extend(change.settings.iter().map(|setting| Step::Set(number, *setting)));
+        if !is_bound_anew {
+            return None;
+        }
+        if function.driver_override != change.driver {
+            self.steps.push(Step::Override(number, change.driver.clone()));
+        }
+        match change.driver {
+            Some(driver) if is_vfio(&driver) && !function.has_iommu => {
+                self.faults.push(Fault::NoIommu { number, driver });
+                None
+            }
+            driver => Some(Step::Bind(number, driver)),
+        }
+    }
+}
+
+/// Uses the names of the configuration's fields.
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Raise => write!(f, "link up"),
+            Self::Autoprobe(on) => write!(f, "autoprobe {on}"),
+            Self::Count(count) => write!(f, "count {count}"),
+            Self::Unbind(number) => write!(f, "function {number} unbind"),
+            Self::Set(number, FunctionSetting::Mac(mac)) => write!(f, "function {number} mac {}", mac_text(mac)),
+            Self::Set(number, FunctionSetting::Vlan(id)) => write!(f, "function {number} vlan {id}"),
+            Self::Set(number, FunctionSetting::Trust(on)) => write!(f, "function {number} trust {on}"),
+            Self::Set(number, FunctionSetting::SpoofCheck(on)) => write!(f, "function {number} spoofCheck {on}"),
+            Self::Override(number, name) => {
+                write!(f, "function {number} override {}", name.as_deref().unwrap_or("off"))
+            }
+            Self::Bind(number, name) => write!(f, "function {number} driver {}", name.as_deref().unwrap_or("default")),
+        }
+    }
+}

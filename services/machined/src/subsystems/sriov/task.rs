@@ -1,0 +1,163 @@
+//! The task that keeps the virtual functions as they are configured.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::backoff::Backoff;
+use machine_config::{Config, SriovCard};
+use netlink::{Handle, Uevents};
+use tokio::sync::{oneshot, watch};
+
+use super::card::Card;
+use super::plan::{Step, plan};
+use super::problem::{Fault, Problem};
+use super::wanted::{Job, Record, Wanted, jobs};
+use super::{RECORD, apply, course, holders, read_record, scan};
+use crate::host::files;
+use crate::machine::Machine;
+
+/// Two plans make the functions and configure them. The others are further attempts.
+const MAX_ROUNDS: u32 = 4;
+/// Pauses after a failed step. Some cards refuse settings until a new function has finished its reset.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(300), Duration::from_secs(2));
+/// Pauses while a change waits for a function, since the end of an allocation causes no event in the kernel.
+const RECHECK: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+
+struct Task {
+    machine: Arc<Machine>,
+    record: Record,
+    /// The steps that have failed on a card. They wait for other circumstances, since each attempt may cut its link.
+    failed: BTreeMap<String, (Vec<Step>, Fault)>,
+    problems: Vec<Problem>,
+}
+
+pub(super) async fn run(machine: Arc<Machine>, mut config: watch::Receiver<Arc<Config>>, passed: oneshot::Sender<()>) {
+    let record = read_record(&machine.paths);
+    let mut task = Task { machine, record, failed: BTreeMap::new(), problems: Vec::new() };
+    let (mut passed, mut events, mut recheck) = (Some(passed), None, RECHECK);
+    loop {
+        let entries = config.borrow_and_update().machine.devices.sriov.clone();
+        if entries.is_empty() && task.record.is_empty() {
+            events = None;
+            task.problems.clear();
+        } else {
+            let subscribe = || Uevents::new(is_of_hardware).inspect_err(|error| tracing::error!("{error}")).ok();
+            events = events.or_else(subscribe);
+            let problems = task.converge(&entries).await;
+            task.report(problems, passed.is_some());
+        }
+        // Dropping the sender lets the boot go on.
+        passed = None;
+        tokio::select! {
+            changed = config.changed() => if changed.is_err() { return } else { task.failed.clear() },
+            Some(()) = async { events.as_ref()?.changed().await.ok() } => {}
+            () = recheck.wait_after(!task.problems.iter().any(Problem::is_in_use)) => {}
+        }
+    }
+}
+
+/// Leaves out the uevents that every pod causes.
+fn is_of_hardware(uevent: &str) -> bool {
+    uevent.contains("@/devices/") && !uevent.contains("@/devices/virtual/")
+}
+
+impl Task {
+    async fn converge(&mut self, entries: &[SriovCard]) -> Vec<Problem> {
+        if !self.machine.owns_kernel {
+            return vec![Problem::general(Fault::SharedKernel)];
+        }
+        let (jobs, mut problems) = jobs(entries, &scan(&self.machine.paths).await, &self.record);
+        for job in jobs {
+            let faults = self.converge_card(&job).await;
+            let unread =
+                |error: netlink::Error| Fault::Failed { step: "reading".to_owned(), reason: error.to_string() };
+            problems.extend(faults.unwrap_or_else(|error| vec![unread(error)]).into_iter().map(|f| job.problem(f)));
+        }
+        problems
+    }
+
+    /// Plans and applies until no step is left. Returns what is not in effect then.
+    async fn converge_card(&mut self, job: &Job) -> Result<Vec<Fault>, netlink::Error> {
+        let (handle, mut retry) = (Handle::new()?, RETRY);
+        let (mut round, mut failure) = (0, None);
+        loop {
+            let card = Card::read(&handle, &self.machine.paths, &job.address).await?;
+            let earlier = self.record.get(&job.address).cloned().unwrap_or_default();
+            let mut plan = plan(&card, &job.functions, &earlier, &holders(&self.machine).await);
+            let before = self.failed.remove(&job.address).filter(|(steps, _)| *steps == plan.steps);
+            let Some(first) = plan.steps.first() else {
+                if plan.faults.is_empty() {
+                    self.remember(&job.address, job.functions.clone());
+                }
+                return Ok(plan.faults);
+            };
+            if before.is_some() || round == MAX_ROUNDS {
+                let in_vain = || Fault::Failed { step: first.to_string(), reason: "no lasting effect".to_owned() };
+                let fault = before.map(|(_, fault)| fault).or(failure).unwrap_or_else(in_vain);
+                plan.faults.push(fault.clone());
+                self.failed.insert(job.address.clone(), (plan.steps, fault));
+                return Ok(plan.faults);
+            }
+            if !job.functions.is_empty() {
+                let earlier = earlier.into_iter().chain(std::iter::repeat(Wanted::default()));
+                self.remember(
+                    &job.address,
+                    job.functions.iter().zip(earlier).map(|(new, old)| new.with(&old)).collect(),
+                );
+            }
+            failure = self.perform(&handle, &card, plan.steps).await?;
+            round += 1;
+            if failure.is_some() && round < MAX_ROUNDS {
+                tokio::time::sleep(retry.next_delay()).await;
+            }
+        }
+    }
+
+    /// Returns the first failure. A step whose function has got a holder is left out, and the next plan says why.
+    async fn perform(&self, handle: &Handle, card: &Card, steps: Vec<Step>) -> Result<Option<Fault>, netlink::Error> {
+        let (mut steps, mut failure) = (VecDeque::from(steps), None);
+        while let Some(step) = steps.pop_front() {
+            if course::is_disruptive(card, &step) {
+                let now = Card::read(handle, &self.machine.paths, &card.address).await?;
+                if course::is_held(&now, &step, &holders(&self.machine).await) {
+                    course::skip(&step, &mut steps);
+                    continue;
+                }
+            }
+            match apply::apply(&self.machine, handle, card, &step).await {
+                Ok(()) => tracing::info!("card {}: {step}", card.address),
+                Err(error) => {
+                    failure.get_or_insert_with(|| Fault::Failed { step: step.to_string(), reason: error.to_string() });
+                    course::skip(&step, &mut steps);
+                }
+            }
+        }
+        Ok(failure)
+    }
+
+    fn remember(&mut self, address: &str, functions: Vec<Wanted>) {
+        if self.record.get(address).map(Vec::as_slice).unwrap_or_default() == functions {
+            return;
+        }
+        self.record.insert(address.to_owned(), functions);
+        self.record.retain(|_, functions| !functions.is_empty());
+        let json = serde_json::json!(self.record).to_string();
+        if let Err(error) = files::replace(&self.machine.paths.at(RECORD), json.as_bytes(), false, false) {
+            tracing::error!("{error}");
+        }
+    }
+
+    /// Shows new problems on the console. The first outcome also goes into the boot report.
+    fn report(&mut self, problems: Vec<Problem>, is_first: bool) {
+        for problem in problems.iter().filter(|problem| !self.problems.contains(problem)) {
+            self.machine.console_warn(&problem.to_string());
+        }
+        if is_first && problems.is_empty() {
+            self.machine.stages.done("sriov", format!("{} functions", self.record.values().flatten().count()));
+        } else if is_first {
+            self.machine.stages.failed("sriov", problems.iter().map(Problem::to_string).collect::<Vec<_>>().join("; "));
+        }
+        self.problems = problems;
+    }
+}

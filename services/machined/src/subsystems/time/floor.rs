@@ -1,0 +1,71 @@
+//! The clock at boot. A dead RTC battery leaves it years behind, where no certificate is valid.
+
+use std::ops::RangeInclusive;
+
+use jiff::{SignedDuration, Timestamp};
+use machine_api::v1::TimeState;
+use machine_config::Config;
+use pki::CertInfo;
+
+use super::plan::{self, Plausibility};
+use crate::host::files;
+use crate::machine::Machine;
+
+/// Holds the last synchronized time in Unix seconds. Any other time could be in the future and would then stick.
+pub(super) const STORED: &str = "/var/lib/corten/time";
+
+/// Moves the clock forward to the latest time that is known to have passed. Returns false if the clock was implausible.
+pub(crate) fn raise_to_floor(machine: &Machine, config: &Config) -> bool {
+    let now = Timestamp::now();
+    let verdict = match plan::plausibility(now.as_second(), authorities(config), read(machine, STORED)) {
+        Plausibility::Plausible => return true,
+        Plausibility::Ahead => "the certificate authorities have expired by then".to_owned(),
+        Plausibility::Behind(_) if !machine.owns_kernel => "that is in the past".to_owned(),
+        Plausibility::Behind(floor) => {
+            match linux::clock::step(plan::nanos(SignedDuration::from_secs(floor - now.as_second()))) {
+                Ok(()) => format!("advanced it to {:.0} (is the RTC battery dead?)", Timestamp::now()),
+                Err(error) => error.to_string(),
+            }
+        }
+    };
+    machine.console_warn(&format!("time: the clock shows {now:.0}: {verdict}"));
+    false
+}
+
+/// Waits until the clock is synchronized, for at most `bootTimeout`.
+pub(crate) async fn wait_for_sync(machine: &Machine, config: &Config) {
+    let limit = config.machine.settings.time.boot_timeout;
+    let mut status = machine.time.subscribe();
+    let settled =
+        status.wait_for(|status| !matches!(status.state(), TimeState::Unspecified | TimeState::Unsynchronized));
+    // The state is read below, whether or not it has settled.
+    drop(tokio::time::timeout(limit, settled).await);
+    let status = machine.time.borrow().clone();
+    if status.state() == TimeState::Synchronized {
+        machine.stages.done("time", format!("{:.0} from {}", Timestamp::now(), status.server));
+    } else {
+        let detail = format!("not synchronized; continuing at {:.0}", Timestamp::now());
+        machine.console_warn(&format!("time: {detail}"));
+        machine.stages.failed("time", detail);
+    }
+}
+
+/// Returns the period in which all CAs are valid, in Unix seconds.
+pub(super) fn authorities(config: &Config) -> RangeInclusive<i64> {
+    let authorities = [&config.machine.ca_cert, &config.cluster.ca_cert];
+    let valid = authorities.into_iter().filter_map(|pem| CertInfo::from_pem(pem).ok());
+    valid.fold(0..=i64::MAX, |all, ca| ca.not_before.max(*all.start())..=ca.not_after.min(*all.end()))
+}
+
+/// Reads a file that holds a time in Unix seconds.
+pub(super) fn read(machine: &Machine, file: &str) -> Option<i64> {
+    std::fs::read_to_string(machine.paths.at(file)).ok()?.trim().parse().ok()
+}
+
+/// Waits for the disk only the first time: after a power cut an older time will do, but none will not.
+pub(super) fn write(machine: &Machine, file: &str, time: i64) {
+    let path = machine.paths.at(file);
+    if let Err(error) = files::replace(&path, format!("{time}\n").as_bytes(), false, !path.exists()) {
+        tracing::warn!("failed to store the time: {error}");
+    }
+}

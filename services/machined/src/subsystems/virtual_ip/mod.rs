@@ -1,0 +1,119 @@
+//! The virtual IP: control-plane machines elect its holder by VRRP, which needs neither the store nor a majority.
+//!
+//! `rank.rs` judges this machine, `router.rs` decides, `packet.rs` is the wire format and `port.rs` acts. The holder
+//! uses its own MAC address. The address is no part of [`crate::subsystems::network`]'s plan, so it never becomes the node IP.
+
+mod packet;
+mod port;
+mod rank;
+mod router;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use daemon::Shutdown;
+use daemon::backoff::Backoff;
+use machine_config::{Config, Role, VirtualIp};
+use netlink::Handle;
+use tokio::sync::watch;
+
+use crate::machine::Machine;
+use crate::machine::events::Kind;
+use crate::machine::reports::Holder;
+use port::{Error, Place, Port};
+use rank::Rank;
+use router::{Event, Router, State};
+
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+
+/// Follows the configuration until shutdown, and then hands the address over.
+pub(crate) async fn run(machine: Arc<Machine>, mut config: watch::Receiver<Arc<Config>>, shutdown: Shutdown) {
+    let of = |config: &Arc<Config>| config.cluster.virtual_ip.filter(|_| config.role != Role::Worker);
+    loop {
+        let wanted = of(&config.borrow_and_update());
+        let mut port = None;
+        let is_over = tokio::select! {
+            () = shutdown.wait() => true,
+            is_closed = async { config.wait_for(|new| of(new) != wanted).await.is_err() } => is_closed,
+            never = take_part(&machine, wanted, &mut port) => match never {},
+        };
+        if let Some(port) = port {
+            port.resign().await;
+        }
+        machine.reports.virtual_ip.send_replace(None);
+        if is_over {
+            return;
+        }
+    }
+}
+
+/// Keeps the open port in `slot`, so that the caller can resign after it has cancelled this.
+async fn take_part(machine: &Machine, wanted: Option<VirtualIp>, slot: &mut Option<Port>) -> Infallible {
+    let Some(shared) = wanted else { return std::future::pending().await };
+    let rank = watch::Sender::new(Rank::Waiting);
+    let routing = async {
+        let mut backoff = RETRY;
+        loop {
+            let mut network = machine.network.subscribe();
+            let Err(error) = route(machine, shared, rank.subscribe(), slot).await;
+            if let Some(port) = slot.take() {
+                port.resign().await;
+            }
+            report(machine, shared, Holder::Unknown(error.to_string()));
+            let _ = tokio::time::timeout(backoff.next_delay(), network.changed()).await;
+        }
+    };
+    tokio::select! {
+        never = rank::follow(machine, &rank) => never,
+        never = routing => never,
+    }
+}
+
+/// Runs the router on the link in the address's subnet, until that link changes or fails.
+async fn route(
+    machine: &Machine,
+    shared: VirtualIp,
+    mut rank: watch::Receiver<Rank>,
+    slot: &mut Option<Port>,
+) -> Result<Infallible, Error> {
+    let (handle, mut network) = (Handle::new()?, machine.network.subscribe());
+    let place = Place::find(&handle, shared.address).await?;
+    let port = slot.insert(Port::open(handle.clone(), shared, place.clone()).await?);
+    let mut router = Router::new(place.own, *rank.borrow_and_update() as u8, Instant::now());
+    loop {
+        let holder = match router.state {
+            State::Active(_) => Holder::ThisMachine,
+            State::Backup(active) => active.map_or(Holder::Undecided, Holder::Other),
+        };
+        report(machine, shared, holder);
+        let event = tokio::select! {
+            // After a stall, advertisements that have queued up count before the timer.
+            biased;
+            heard = port.receive() => Event::Heard(heard?),
+            Ok(()) = rank.changed() => Event::Priority(*rank.borrow_and_update() as u8),
+            () = tokio::time::sleep_until(router.deadline.into()) => Event::Timer,
+            Ok(()) = network.changed() => {
+                if Place::find(&handle, shared.address).await? != place {
+                    return Err(Error::Changed);
+                }
+                continue;
+            }
+        };
+        let actions = router.step(event, Instant::now());
+        port.hold(matches!(router.state, State::Active(_))).await?;
+        for action in actions {
+            port.perform(action).await?;
+        }
+    }
+}
+
+fn report(machine: &Machine, shared: VirtualIp, holder: Holder) {
+    let report = Some((shared.address, holder.clone()));
+    if *machine.reports.virtual_ip.borrow() != report {
+        machine.reports.virtual_ip.send_replace(report);
+        let message = format!("virtual IP {} {holder}", shared.address);
+        tracing::info!("{message}");
+        machine.events.record(Kind::Network, &message);
+    }
+}

@@ -1,0 +1,110 @@
+//! The machine's fitness to hold the virtual IP, from probes of its own API server.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use client::Client;
+use tokio::sync::watch;
+
+use crate::identity::kubeconfig::OWN_SERVER;
+use crate::machine::Machine;
+use crate::subsystems::membership::data;
+
+/// A probe, because an API server that hangs or has lost its store causes no event.
+const PERIOD: Duration = Duration::from_millis(500);
+/// Longer than the API server waits for the store.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The values are VRRP priorities. They stay below the default of 100, so that a real router which happens to have our
+/// router ID does not give way.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rank {
+    /// Reboots, shuts down or is reset.
+    Leaving = 10,
+    /// Has no store data: it waits to join or to be bootstrapped, and may need the address to lead to another machine.
+    Waiting = 20,
+    /// A member whose API server does not answer.
+    Silent = 30,
+    /// A member whose API server answers but is not ready, as without quorum.
+    Unready = 40,
+    Ready = 50,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Probe {
+    Passed,
+    Failed,
+    TimedOut,
+    Refused,
+}
+
+/// Forgives one failure of a server that is still there, so that an election in the store does not move the address.
+fn judge(previous: Probe, probe: Probe, is_member: bool) -> Rank {
+    match (previous, probe) {
+        (_, Probe::Passed) | (Probe::Passed, Probe::Failed | Probe::TimedOut) => Rank::Ready,
+        _ if !is_member => Rank::Waiting,
+        (_, Probe::Failed) => Rank::Unready,
+        (_, Probe::TimedOut | Probe::Refused) => Rank::Silent,
+    }
+}
+
+/// Keeps `rank` up to date.
+pub(super) async fn follow(machine: &Machine, rank: &watch::Sender<Rank>) -> Infallible {
+    let probing = async {
+        let (mut client, mut previous) = (None, Probe::Refused);
+        loop {
+            let probe = probe(machine, &mut client).await;
+            let new = judge(previous, probe, data::exists(&machine.paths) && !data::is_removed(&machine.paths));
+            rank.send_if_modified(|old| std::mem::replace(old, new) != new);
+            previous = probe;
+            tokio::time::sleep(PERIOD).await;
+        }
+    };
+    let mut is_leaving = machine.init.is_leaving.subscribe();
+    tokio::select! {
+        never = probing => return never,
+        _ = async { is_leaving.wait_for(|is_leaving| *is_leaving).await.is_ok() } => {}
+    }
+    rank.send_replace(Rank::Leaving);
+    std::future::pending().await
+}
+
+/// Keeps the client only while it succeeds, since a failure may be due to certificates that have been replaced.
+async fn probe(machine: &Machine, kept: &mut Option<Client>) -> Probe {
+    // The kubeconfig does not exist early in the boot.
+    let Some(client) = kept.take().or_else(|| Client::from_kubeconfig(&machine.paths.at(OWN_SERVER)).ok()) else {
+        return Probe::Refused;
+    };
+    let answer = tokio::time::timeout(TIMEOUT, client.get_text("/readyz")).await;
+    match answer {
+        Ok(Ok(_)) => {
+            *kept = Some(client);
+            Probe::Passed
+        }
+        Ok(Err(client::Error::Api(_))) => Probe::Failed,
+        Ok(Err(_)) => Probe::Refused,
+        Err(_) => Probe::TimedOut,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Probe::{Failed, Passed, Refused, TimedOut};
+    use super::*;
+
+    #[test]
+    fn a_member_ranks_by_its_api_server_and_above_a_machine_that_waits() {
+        for (previous, probe, is_member, expected) in [
+            (Refused, Passed, true, Rank::Ready),
+            (Passed, Failed, true, Rank::Ready),
+            (Passed, TimedOut, true, Rank::Ready),
+            (Passed, Refused, true, Rank::Silent),
+            (Failed, Failed, true, Rank::Unready),
+            (TimedOut, TimedOut, true, Rank::Silent),
+            (Failed, Failed, false, Rank::Waiting),
+            (Refused, Refused, false, Rank::Waiting),
+        ] {
+            assert_eq!(judge(previous, probe, is_member), expected, "{previous:?} {probe:?}");
+        }
+    }
+}
