@@ -30,7 +30,7 @@ const ROUNDS: usize = 11;
 const NAMES: usize = 100;
 const FILLING_NAMES: usize = 10_000;
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Our processes release their startup code after 30 seconds.
+/// The age at which memory is measured, when the allocators have returned what they can.
 const SETTLING: Duration = Duration::from_secs(32);
 
 /// Title, pattern of the names, and the expected response code.

@@ -23,7 +23,7 @@ const TARGET_SERVICES: u32 = 5000;
 const PACKETS: u32 = 5000;
 /// Addresses in the interval set of another tool.
 const FOREIGN_ADDRESSES: u32 = 100_000;
-/// The age at which a Corten process has dropped its startup code, and its allocator the pages of the first sync.
+/// The age at which the allocator has returned the pages of the first sync.
 const SETTLED: Duration = Duration::from_secs(33);
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// The wait for a connection, which nobody answers before the first rules are there.

@@ -2,9 +2,6 @@
 //!
 //! Owns the process lifecycle from `main` to the exit code. Must never know about Kubernetes, the store or machines.
 //! Start reading at [`main`] and [`Shutdown`], then [`task`], [`tls`], [`accept`], [`web`] and [`backoff`].
-//!
-//! Every process drops the code and constant pages of its binary and libraries 30 seconds after it starts. Ten
-//! processes run the same binary, and most of the code they touch is only needed at startup.
 
 pub mod accept;
 pub mod backoff;
@@ -66,7 +63,6 @@ where
             return ExitCode::FAILURE;
         }
     };
-    runtime.spawn(task::isolated(release_startup_code()));
     let outcome = runtime.block_on(async {
         task::supervise();
         let shutdown = Shutdown::on_signals()?;
@@ -78,17 +74,6 @@ where
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => report(name, failure),
-    }
-}
-
-/// Time after which startup is assumed to be complete.
-const STARTUP_TIME: std::time::Duration = std::time::Duration::from_secs(30);
-
-/// Unmaps code pages after startup, since most of them are never needed again.
-async fn release_startup_code() {
-    tokio::time::sleep(STARTUP_TIME).await;
-    if let Err(error) = linux::memory::release_code_pages() {
-        tracing::debug!(%error, "failed to unmap startup code");
     }
 }
 

@@ -12,7 +12,8 @@ pub(crate) struct Processes {
     output: output::Output,
 }
 
-pub(super) const HEADING: &[&str] = &["PID", "NAME", "SERVICE", "RSS BYTES", "PSS BYTES", "PRIVATE BYTES"];
+pub(super) const HEADING: &[&str] =
+    &["PID", "NAME", "SERVICE", "RSS BYTES", "PSS BYTES", "ANONYMOUS BYTES", "PRIVATE BYTES"];
 
 pub(crate) async fn run(args: Processes, global: &Global) -> anyhow::Result<()> {
     listing::print(global, args.output, HEADING, rows).await
@@ -20,8 +21,8 @@ pub(crate) async fn run(args: Processes, global: &Global) -> anyhow::Result<()> 
 
 pub(super) async fn rows(mut client: Client) -> anyhow::Result<Rows> {
     let row = |p: Process| {
-        let [rss, pss, private] = [p.rss_bytes, p.pss_bytes, p.private_bytes].map(|bytes| bytes.to_string());
-        vec![p.pid.to_string(), p.name, p.service, rss, pss, private]
+        let memory = [p.rss_bytes, p.pss_bytes, p.anonymous_bytes, p.private_bytes].map(|bytes| bytes.to_string());
+        [p.pid.to_string(), p.name, p.service].into_iter().chain(memory).collect()
     };
     Ok(client.processes(ProcessesRequest {}).await?.into_inner().processes.into_iter().map(row).collect())
 }

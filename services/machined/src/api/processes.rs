@@ -18,7 +18,15 @@ fn process(pid: i32) -> Option<Process> {
     let read = |file: &str| std::fs::read_to_string(format!("/proc/{pid}/{file}")).ok();
     let name = read("comm")?.trim().to_owned();
     let service = service_of(&read("cgroup").unwrap_or_default());
-    Some(Process { pid, name, rss_bytes: memory.rss, service, pss_bytes: memory.pss, private_bytes: memory.private })
+    Some(Process {
+        pid,
+        name,
+        rss_bytes: memory.rss,
+        service,
+        pss_bytes: memory.pss,
+        private_bytes: memory.private,
+        anonymous_bytes: memory.anonymous,
+    })
 }
 
 /// PID 1 puts each service into the cgroup /system/<name>.
