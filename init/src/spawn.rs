@@ -5,14 +5,16 @@ use linux::cgroup::Cgroup;
 use linux::process::{Child, Spawn};
 use nix::errno::Errno;
 use node_services::Spec;
+use node_services::sizing::{Capacity, Overrides, Size};
 use std::ffi::OsString;
 use std::os::fd::OwnedFd;
 
-/// Soft and hard RLIMIT_NOFILE. Services open thousands of descriptors, and none of them uses select(2).
-const OPEN_FILES: (u64, u64) = (65_536, 1_048_576);
-
-/// The default `cpu.weight` of a whole cgroup.
-const WEIGHT_PER_THREAD: usize = 100;
+/// The least soft RLIMIT_NOFILE. Services open thousands of descriptors, and none of them uses select(2).
+const OPEN_FILES_MIN: u64 = 65_536;
+/// The hard limit, which is the default of `fs.nr_open`.
+const OPEN_FILES_MAX: u64 = 1_048_576;
+/// A client's connection needs further ones to backends.
+const FILES_PER_CONNECTION: u64 = 4;
 
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
@@ -32,14 +34,19 @@ pub fn is_enabled(spec: &Spec) -> bool {
 
 pub fn start(spec: &Spec, cmdline: &Cmdline, output: OwnedFd) -> Result<Child, Failure> {
     let args = std::fs::read_to_string(spec.args_file()).unwrap_or_default();
+    // The service itself reports an invalid flag.
+    let (overrides, _) = Overrides::parse(spec, args.lines()).unwrap_or_default();
+    let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
+    let size = spec.size(Capacity { cores, memory: linux::memory::total()? }, overrides);
+    let open_files = (FILES_PER_CONNECTION * size.connections as u64).clamp(OPEN_FILES_MIN, OPEN_FILES_MAX);
     let spawn = Spawn {
         argv: argv(spec, &args),
-        env: environment(spec, cmdline),
-        cgroup_procs: cgroup(spec)?,
+        env: environment(spec, size, cmdline),
+        cgroup_procs: cgroup(spec, size)?,
         output: Some(output),
         capabilities: spec.privileges.mask(),
         oom_score_adj: spec.oom_score_adj,
-        open_files: Some(OPEN_FILES),
+        open_files: Some((open_files, OPEN_FILES_MAX)),
     };
     Ok(spawn.start()?)
 }
@@ -49,14 +56,14 @@ fn argv(spec: &Spec, args: &str) -> Vec<OsString> {
     std::iter::once(spec.program().into()).chain(args).collect()
 }
 
-fn environment(spec: &Spec, cmdline: &Cmdline) -> Vec<(OsString, OsString)> {
+fn environment(spec: &Spec, size: Size, cmdline: &Cmdline) -> Vec<(OsString, OsString)> {
     let mut env: Vec<(OsString, OsString)> = vec![
         ("PATH".into(), "/usr/bin:/usr/sbin:/bin:/sbin".into()),
         ("HOME".into(), "/run".into()),
         ("TMPDIR".into(), "/tmp".into()),
     ];
-    if spec.is_mostly_idle {
-        env.push(("MALLOC_CONF".into(), "narenas:1,tcache:false".into()));
+    if spec.is_applet {
+        env.push(("MALLOC_CONF".into(), format!("narenas:{},tcache:{}", size.arenas, !spec.is_mostly_idle).into()));
     }
     if let Some(log) = &cmdline.log {
         env.push(("RUST_LOG".into(), log.into()));
@@ -71,14 +78,13 @@ fn environment(spec: &Spec, cmdline: &Cmdline) -> Vec<(OsString, OsString)> {
 }
 
 /// Creates the service's cgroup. On failure, as on a host without cgroup v2, the service runs without one.
-fn cgroup(spec: &Spec) -> linux::Result<Option<std::path::PathBuf>> {
+fn cgroup(spec: &Spec, size: Size) -> linux::Result<Option<std::path::PathBuf>> {
     let group = Cgroup::new(&format!("system/{}", spec.name));
     let procs = group.create().ok().map(|()| group.procs_file()).filter(|path| path.exists());
     // On a busy machine the store must keep its heartbeat, and everything else waits for the API server. Without the
     // CPU controller the file is missing, and all services get equal shares.
-    let _ = std::fs::write(group.path().join("cpu.weight"), (WEIGHT_PER_THREAD * spec.threads).to_string());
-    let machine = nix::sys::sysinfo::sysinfo().map_err(|errno| linux::Error::new("sysinfo", "memory", errno))?;
-    if let Some(bytes) = spec.memory_limit(machine.ram_total()) {
+    let _ = std::fs::write(group.path().join("cpu.weight"), spec.cpu_weight.to_string());
+    if let Some(bytes) = size.memory_limit {
         group.limit_memory(bytes)?;
     }
     Ok(procs)

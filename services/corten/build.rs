@@ -14,9 +14,9 @@ fn main() -> Result<(), Box<dyn Error>> {
 /// Pairs each applet in the table of node services with the `run` function of its crate. The table cannot name those
 /// functions itself, because PID 1 links it.
 fn applets() -> String {
-    let applets = node_services::SERVICES.iter().filter(|spec| spec.is_applet);
+    let applets = node_services::SERVICES.iter().enumerate().filter(|(_, spec)| spec.is_applet);
     let rows: Vec<String> = applets
-        .map(|spec| format!("({:?}, Service({}, {}::run))", spec.name, spec.threads, spec.name.replace('-', "_")))
+        .map(|(row, spec)| format!("(&node_services::SERVICES[{row}], {}::run)", spec.name.replace('-', "_")))
         .collect();
     format!("[{}]", rows.join(",\n"))
 }

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use crate::wire::Reply;
 
-const GENERATION_BYTES: usize = 512 << 10;
 /// Larger replies are not kept, or a few of them would displace everything else.
 const REPLY_BYTES_MAX: usize = 16 << 10;
 /// An estimate of an entry's share of its table and of the allocator's rounding.
@@ -122,7 +121,7 @@ impl Cache {
     /// Adds an entry whose key is in neither generation.
     fn put(&mut self, key: &[u8], entry: Entry) {
         let size = size(key, &entry);
-        if self.young_bytes + size > GENERATION_BYTES {
+        if self.young_bytes + size > node_services::sizing::current("cluster-dns").cache / 2 {
             let [successes, denials] = count(self.old.values());
             self.evictions = [self.evictions[0] + successes, self.evictions[1] + denials];
             self.old.clear();
@@ -213,7 +212,7 @@ mod tests {
             assert!(number % 1000 != 0 || matches!(cache.get(b"used", now), Found::Hit { .. }));
         }
         let bytes: usize = cache.young.iter().chain(&cache.old).map(|(key, entry)| size(key, entry)).sum();
-        assert!(bytes <= 2 * GENERATION_BYTES, "{bytes}");
+        assert!(bytes <= 1 << 20, "{bytes}");
         assert_eq!((cache.entries()[0], cache.evictions[0], cache.entries()[1] + cache.evictions[1]), (1, 1, 20_000));
     }
 }

@@ -12,7 +12,7 @@ use tikv_jemallocator::Jemalloc;
 
 /// Also used by the linked C++ code. With glibc's malloc, a multi-threaded server with short-lived buffers spends a
 /// third of its CPU time allocating. `.cargo/config.toml` tunes it for ten processes per node (jemalloc(3), "TUNING"):
-/// few arenas, and freed pages are returned to the kernel after a second.
+/// freed pages are returned to the kernel after a second. init sets the number of arenas through `MALLOC_CONF`.
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 

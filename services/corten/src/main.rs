@@ -7,13 +7,15 @@ mod allocator;
 use std::path::Path;
 use std::process::ExitCode;
 
-use daemon::{Running, Shutdown};
+use daemon::{Failure, Running, Shutdown};
+use node_services::Spec;
+use node_services::sizing::{self, Capacity, Overrides};
 
-/// A service's number of worker threads and its entry point.
-struct Service(usize, fn(Vec<String>, Shutdown) -> Running);
+/// The entry point of a service.
+type Run = fn(Vec<String>, Shutdown) -> Running;
 
 /// The applets of the table of node services, listed by `build.rs`.
-const SERVICES: &[(&str, Service)] = &include!(concat!(env!("OUT_DIR"), "/applets.rs"));
+const SERVICES: &[(&Spec, Run)] = &include!(concat!(env!("OUT_DIR"), "/applets.rs"));
 
 /// Short-lived applets, which follow the CNI conventions for input, output and exit codes.
 const CNI_PLUGINS: [&str; 2] = ["corten-cni", "loopback"];
@@ -27,10 +29,11 @@ fn main() -> ExitCode {
         args.remove(0);
     }
     let name = file_name(args.first());
-    match SERVICES.iter().find(|(applet, _)| *applet == name) {
-        Some((name, Service(threads, run))) => {
-            daemon::main(name, *threads, |shutdown| allocator::trimming(run(args, shutdown)))
-        }
+    match SERVICES.iter().find(|(spec, _)| spec.name == name) {
+        Some((spec, run)) => run_service(spec, *run, args).unwrap_or_else(|error| {
+            eprintln!("{name}: {error}");
+            ExitCode::from(2)
+        }),
         None if CNI_PLUGINS.contains(&name.as_str()) => pod_network::cni::main(&name),
         None if name == device_manager::CARD_HOOK => device_manager::card_hook(&args),
         None if name == "--version" => {
@@ -38,12 +41,22 @@ fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         None => {
-            let services = SERVICES.iter().map(|(name, _)| *name);
+            let services = SERVICES.iter().map(|(spec, _)| spec.name);
             let names: Vec<&str> = services.chain(CNI_PLUGINS).chain([device_manager::CARD_HOOK]).collect();
             eprintln!("corten: unknown applet {name:?}; available: {}", names.join(", "));
             ExitCode::from(2)
         }
     }
+}
+
+/// Runs a service with the size that this machine and the flags give it.
+fn run_service(spec: &Spec, run: Run, args: Vec<String>) -> Result<ExitCode, Failure> {
+    let (overrides, args) = Overrides::parse(spec, args)?;
+    let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
+    let size = spec.size(Capacity { cores, memory: linux::memory::total()? }, overrides);
+    sizing::set_current(size);
+    let threads = if spec.starts_own_threads { 1 } else { size.threads };
+    Ok(daemon::main(spec.name, threads, |shutdown| allocator::trimming(run(args, shutdown))))
 }
 
 fn file_name(argument: Option<&String>) -> String {

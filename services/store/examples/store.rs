@@ -13,5 +13,6 @@ static ALLOCATOR: Jemalloc = Jemalloc;
 
 fn main() -> ExitCode {
     let args = std::env::args().collect();
-    daemon::main("store", 4, |shutdown| store::run(args, shutdown))
+    let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(4));
+    daemon::main("store", threads, |shutdown| store::run(args, shutdown))
 }

@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 
 use crate::error::Error;
 use crate::schema::{self, Corruption, Revision};
+use node_services::sizing;
 use store_api::mvccpb::KeyValue;
 
 const MIB: usize = 1 << 20;
@@ -49,7 +50,7 @@ impl Engine {
     /// The directory is unusable or in use by another process, or the data is corrupt or has an unknown format.
     pub fn open(dir: &Path) -> Result<(Self, Closed), Error> {
         // One small cache for all families: clients keep hot objects in their own watch caches.
-        let cache = Cache::new_lru_cache(8 * MIB);
+        let cache = Cache::new_lru_cache(sizing::current("store").cache);
         let families = schema::FAMILIES.map(|name| ColumnFamilyDescriptor::new(name, family_options(name, &cache)));
         let db = DB::open_cf_descriptors(&database_options(), dir, families)?;
         let (sender, closed) = oneshot::channel();

@@ -45,6 +45,7 @@ const EFFECTS: &[(&str, Effect)] = &[
     ("machine.sysctls", Effect::Live),
     ("machine.kernel.modules", Effect::Live),
     ("machine.layers", Effect::Live),
+    ("machine.sizing", Effect::Live),
     ("machine.watchdog", Effect::Live),
     ("machine.upgrade", Effect::Live),
     ("machine.logging", Effect::Live),

@@ -94,7 +94,7 @@ fn machine(map: Map<'_>, needs_key: bool) -> Option<(Machine, Option<String>)> {
     let encryption = map.optional("systemDiskEncryption").map(|f| encryption::read(&f));
     let volumes = volumes::read(&map.items("volumes"));
     let devices = map.optional("devices").map(|f| devices::read(f.map())).unwrap_or_default();
-    let settings = settings::read(&map);
+    let settings = settings::read(&map, needs_key);
     map.finish();
     let (ca_cert, ca_key) = ca?;
     Some((

@@ -139,6 +139,7 @@ const SECTIONS: &[(&str, &str, &[Row])] = &[
         settings::KERNEL,
     ),
     ("Driver layers", "See [driver layers](layers.md).", settings::LAYERS),
+    ("Sizes of services", "See [sizing](sizing.md).", settings::SIZING),
     ("The watchdog", "With this section, the machine is reset if its kernel or machined hangs.", settings::WATCHDOG),
     ("Upgrades", "See [upgrading](upgrading.md).", settings::UPGRADE),
     ("Log destinations", "See [operations](operations.md#sending-logs-to-a-server).", settings::LOGGING),

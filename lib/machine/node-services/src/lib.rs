@@ -6,6 +6,7 @@
 
 pub mod budget;
 mod ports;
+pub mod sizing;
 mod table;
 pub mod tenure;
 #[cfg(test)]
@@ -13,11 +14,9 @@ mod tests;
 
 use init_api::Target;
 pub use ports::{MACHINE_PORTS, MachinePort};
+use sizing::Scale;
 use table::NODE_ANNOTATIONS;
 pub use table::{GATEWAY_READS, POD_NETWORK_ANNOTATION, SERVICES};
-
-/// Keeps the limits from hurting on a small machine.
-const MIN_MEMORY_LIMIT: u64 = 512 << 20;
 
 /// A service that PID 1 supervises.
 #[derive(Debug)]
@@ -27,8 +26,16 @@ pub struct Spec {
     /// True if the program is a link to the multi-call binary, which calls `run` in the crate of the same name. False
     /// if it comes from a package.
     pub is_applet: bool,
-    /// Worker threads of an applet's async runtime.
-    pub threads: usize,
+    /// Worker threads of an applet, by cores. It never gets more than one for each.
+    pub threads: Scale,
+    /// True if the applet starts those threads itself, so that its async runtime needs only one.
+    pub starts_own_threads: bool,
+    /// The bytes of its cache, by bytes of memory.
+    pub cache: Option<Scale>,
+    /// The connections of its clients, by bytes of memory.
+    pub connections: Option<Scale>,
+    /// Its cgroup's `cpu.weight`, which counts only on a busy machine.
+    pub cpu_weight: u16,
     /// Runs an applet without the allocator's per-thread caches, which saves half a megabyte and costs speed.
     pub is_mostly_idle: bool,
     /// The lowest target that runs it.
@@ -60,7 +67,11 @@ impl Spec {
         Spec {
             name,
             is_applet: true,
-            threads: 1,
+            threads: Scale { per: 1, min: 1, max: 1 },
+            starts_own_threads: false,
+            cache: None,
+            connections: None,
+            cpu_weight: 100,
             is_mostly_idle: false,
             target: Target::Worker,
             switch: None,
@@ -76,9 +87,8 @@ impl Spec {
         }
     }
 
-    /// Returns the memory limit in bytes on a machine with `total` bytes.
-    pub fn memory_limit(&self, total: u64) -> Option<u64> {
-        self.memory_percent.map(|percent| (total / 100 * u64::from(percent)).max(MIN_MEMORY_LIMIT))
+    pub fn runs_on_workers(&self) -> bool {
+        self.target <= Target::Worker
     }
 
     /// Returns the absolute path of the program.

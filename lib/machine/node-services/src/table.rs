@@ -6,6 +6,7 @@
 
 use init_api::Target;
 
+use crate::sizing::Scale;
 use crate::{Arg, Args, Capability, NodeClient, PolicyRule, Privileges, Spec, Switch};
 
 /// Makes the OOM killer pick the control plane before the services that keep pods running.
@@ -104,7 +105,8 @@ pub const GATEWAY_READS: &[PolicyRule] = &[
 /// All services, in start order.
 pub const SERVICES: &[Spec] = &[
     Spec {
-        threads: 2,
+        threads: Scale { per: 16, min: 2, max: 4 },
+        cpu_weight: 200,
         target: Target::Maintenance,
         after: &[],
         grace_ms: 10_000,
@@ -124,27 +126,32 @@ pub const SERVICES: &[Spec] = &[
         ..Spec::new("containerd")
     },
     Spec {
-        threads: 4,
+        threads: Scale { per: 4, min: 4, max: 16 },
+        cpu_weight: 400,
+        cache: Some(Scale { per: 1024, min: 8 << 20, max: 512 << 20 }),
         // The reserved blocks of DATA.
         privileges: Privileges::Only(&[Capability::SysResource]),
         args: Args::Computed,
         ..control_plane("store")
     },
     Spec {
-        threads: 4,
+        threads: Scale { per: 1, min: 1, max: 64 },
+        cpu_weight: 400,
         after: &["store"],
         outlives: &["kubelet"],
         args: Args::Computed,
         ..control_plane("kube-apiserver")
     },
     Spec {
-        threads: 2,
+        threads: Scale { per: 4, min: 2, max: 16 },
+        cpu_weight: 200,
         after: &["kube-apiserver"],
         control_plane_client: true,
         args: Args::Computed,
         ..control_plane("kube-controller-manager")
     },
     Spec {
+        threads: Scale { per: 8, min: 1, max: 4 },
         after: &["kube-apiserver"],
         control_plane_client: true,
         args: Args::Computed,
@@ -168,7 +175,8 @@ pub const SERVICES: &[Spec] = &[
         ..Spec::new("metal-controller-manager")
     },
     Spec {
-        threads: 2,
+        threads: Scale { per: 16, min: 2, max: 8 },
+        cpu_weight: 200,
         after: &["containerd"],
         grace_ms: 30_000,
         privileges: Privileges::Only(KUBELET),
@@ -236,10 +244,14 @@ pub const SERVICES: &[Spec] = &[
             Arg::Literal("--resolv-conf=/run/resolv.conf"),
         ]),
         switch: Some(Switch::Dns),
+        cache: Some(Scale { per: 16_384, min: 1 << 20, max: 32 << 20 }),
         outlives: &["kubelet"],
         ..Spec::new("cluster-dns")
     },
     Spec {
+        threads: Scale { per: 2, min: 2, max: 32 },
+        starts_own_threads: true,
+        connections: Some(Scale { per: 1 << 20, min: 16_384, max: 262_144 }),
         // It hands its addresses to other nodes, and then finishes its requests.
         grace_ms: 15_000,
         // Clients make it grow, and pods do not depend on it.

@@ -39,14 +39,6 @@ fn privileges_become_capability_masks() {
 }
 
 #[test]
-fn memory_limits_grow_with_the_machine() {
-    let limit = |name, total| SERVICES[position(SERVICES, name).unwrap()].memory_limit(total);
-    assert_eq!(limit("kube-apiserver", 100 << 30), Some(90 << 30));
-    assert_eq!(limit("cluster-dns", 1 << 30), Some(512 << 20));
-    assert_eq!(limit("containerd", 1 << 30), None);
-}
-
-#[test]
 fn the_guide_lists_the_reserved_ports() {
     for protocol in ["tcp", "udp"] {
         let ports = crate::MACHINE_PORTS.iter().filter(|port| port.protocol == protocol);

@@ -36,8 +36,7 @@ pub type Outcome = Result<(), Failure>;
 /// others.
 pub type Running = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
-/// Runs `process` on a runtime with `threads` workers, at most one per core. SIGTERM and SIGINT trigger its
-/// [`Shutdown`].
+/// Runs `process` on a runtime with `threads` workers. SIGTERM and SIGINT trigger its [`Shutdown`].
 ///
 /// The exit code is 0 on success and for `--help`, 2 for invalid arguments, [`task::EXIT_CODE`] if a supervised task
 /// fails, and 1 for other errors.
@@ -46,12 +45,11 @@ where
     P: FnOnce(Shutdown) -> F,
     F: Future<Output = Outcome>,
 {
-    let threads = std::thread::available_parallelism().map_or(threads, |cores| threads.min(cores.get()));
     start_logging();
     tls::install_provider();
     let runtime = match tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
-        .max_blocking_threads(16)
+        .max_blocking_threads((2 * threads).max(16))
         // Parsing CEL at its nesting limit takes up to 2.6 MiB. Pages that are never touched cost nothing.
         .thread_stack_size(4 << 20)
         .enable_all()

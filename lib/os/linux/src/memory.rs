@@ -17,6 +17,14 @@ pub struct Resident {
     pub anonymous: u64,
 }
 
+/// Returns the machine's usable memory in bytes.
+///
+/// # Errors
+/// sysinfo(2) is not permitted.
+pub fn total() -> Result<u64> {
+    Ok(nix::sys::sysinfo::sysinfo().map_err(|errno| Error::new("sysinfo", "memory", errno))?.ram_total())
+}
+
 /// Reads the resident memory of a process. Kernel threads have none.
 ///
 /// # Errors

@@ -118,6 +118,14 @@ pub(super) const LAYERS: &[Row] = &[
     ),
 ];
 
+pub(super) const SIZING: &[Row] = &[row(
+    "machine.sizing",
+    "mapping from the names of services",
+    Some("derived from the machine's cores and memory"),
+    "A service's `threads`, `arenas`, `cache`, `connections` and `memoryLimit`.",
+    "{gateway: {threads: 8, memoryLimit: 4Gi}}",
+)];
+
 pub(super) const WATCHDOG: &[Row] = &[
     row("machine.watchdog.device", "path", Some("`/dev/watchdog0`"), "The timer's device.", "/dev/watchdog0"),
     row(

@@ -1,4 +1,4 @@
-//! The sections of `machine` that configure the host: time, registries, kernel, layers, watchdog and logging.
+//! The sections of `machine` that configure the host: time, registries, kernel, layers, sizing, watchdog and logging.
 
 mod address;
 mod kernel;
@@ -6,16 +6,19 @@ mod kernel_args;
 mod layers;
 mod logging;
 mod registries;
+mod sizing;
 #[cfg(test)]
 mod tests;
 mod time;
 mod upgrade;
 mod watchdog;
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use apimachinery::duration;
+use node_services::sizing::Overrides;
 
 pub use address::HostPort;
 pub use kernel::{Kernel, Module};
@@ -34,19 +37,22 @@ pub struct Settings {
     pub registries: Registries,
     pub kernel: Kernel,
     pub layers: Vec<Layer>,
+    /// By the name of the service.
+    pub sizing: BTreeMap<&'static str, Overrides>,
     pub watchdog: Option<Watchdog>,
     /// The Ed25519 public keys of `machine.upgrade.trustedKeys`.
     pub upgrade_keys: Vec<[u8; 32]>,
     pub log_destinations: Vec<LogDestination>,
 }
 
-pub(crate) fn read(machine: &Map<'_>) -> Settings {
+pub(crate) fn read(machine: &Map<'_>, is_control_plane: bool) -> Settings {
     let section = |name| machine.optional(name).map(|field| field.map());
     Settings {
         time: section("time").map(time::read).unwrap_or_default(),
         registries: section("registries").map(registries::read).unwrap_or_default(),
         kernel: kernel::read(machine),
         layers: layers::read(machine),
+        sizing: section("sizing").map(|map| sizing::read(map, is_control_plane)).unwrap_or_default(),
         watchdog: section("watchdog").map(watchdog::read),
         upgrade_keys: section("upgrade").map(upgrade::trusted_keys).unwrap_or_default(),
         log_destinations: section("logging").map(logging::read).unwrap_or_default(),

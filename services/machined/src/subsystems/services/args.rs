@@ -89,7 +89,8 @@ fn args_file(spec: &Spec, config: &Config, node: &Node) -> Option<Entry> {
         }
         _ => args,
     };
-    Some(Entry::secret(spec.args_file(), args.join("\n") + "\n"))
+    let sizing = config.machine.settings.sizing.get(spec.name).copied().unwrap_or_default();
+    Some(Entry::secret(spec.args_file(), [args, sizing.to_args()].concat().join("\n") + "\n"))
 }
 
 fn render(arg: Arg, service: &str, config: &Config, node: &Node) -> String {

@@ -83,7 +83,10 @@ pub fn machines(context: &Context) -> Result<Vec<String>> {
         processes.extend(services.iter().map(|row| format!("{} {}", row["service"], row["pid"])));
         for (name, bytes) in context.resident_memory(node)? {
             let spec = node_services::SERVICES.iter().find(|spec| spec.name.get(..15).unwrap_or(spec.name) == name);
-            let Some(limit) = spec.and_then(|spec| spec.memory_limit(MACHINE_MEMORY)) else { continue };
+            let machine = node_services::sizing::Capacity { cores: 2, memory: MACHINE_MEMORY };
+            let Some(limit) = spec.and_then(|spec| spec.size(machine, Default::default()).memory_limit) else {
+                continue;
+            };
             ensure!(bytes < limit, "a machine with 2 GB would have killed {name} at {} MiB", bytes >> 20);
         }
     }

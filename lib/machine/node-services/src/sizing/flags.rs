@@ -1,0 +1,119 @@
+//! The flags that override a service's size, and their fields under `machine.sizing`.
+
+use std::fmt;
+use std::ops::RangeInclusive;
+
+use super::MIN_MEMORY_LIMIT;
+use crate::Spec;
+
+/// The fields of [`super::Size`] that the owner has chosen.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Overrides {
+    pub threads: Option<u64>,
+    pub arenas: Option<u64>,
+    pub cache: Option<u64>,
+    pub connections: Option<u64>,
+    pub memory_limit: Option<u64>,
+}
+
+/// A flag of the form `--name=NUMBER`.
+#[derive(Debug)]
+pub struct Flag {
+    pub name: &'static str,
+    /// Its name in the machine configuration.
+    pub field: &'static str,
+    pub range: RangeInclusive<u64>,
+    /// True if the configuration gives it as a quantity, such as `64Mi`.
+    pub is_bytes: bool,
+    pub applies_to: fn(&Spec) -> bool,
+    pub value: fn(&mut Overrides) -> &mut Option<u64>,
+}
+
+pub const FLAGS: &[Flag] = &[
+    Flag {
+        name: "--worker-threads",
+        field: "threads",
+        range: 1..=256,
+        is_bytes: false,
+        applies_to: |spec| spec.is_applet,
+        value: |overrides| &mut overrides.threads,
+    },
+    Flag {
+        name: "--malloc-arenas",
+        field: "arenas",
+        range: 1..=256,
+        is_bytes: false,
+        applies_to: |spec| spec.is_applet,
+        value: |overrides| &mut overrides.arenas,
+    },
+    Flag {
+        name: "--cache-bytes",
+        field: "cache",
+        range: 1 << 20..=64 << 30,
+        is_bytes: true,
+        applies_to: |spec| spec.cache.is_some(),
+        value: |overrides| &mut overrides.cache,
+    },
+    Flag {
+        name: "--max-connections",
+        field: "connections",
+        range: 1024..=262_144,
+        is_bytes: false,
+        applies_to: |spec| spec.connections.is_some(),
+        value: |overrides| &mut overrides.connections,
+    },
+    Flag {
+        name: "--memory-limit-bytes",
+        field: "memoryLimit",
+        range: MIN_MEMORY_LIMIT..=64 << 40,
+        is_bytes: true,
+        applies_to: |spec| spec.memory_percent.is_some(),
+        value: |overrides| &mut overrides.memory_limit,
+    },
+];
+
+/// A flag whose value is missing, no number or out of range.
+#[derive(Debug)]
+pub struct InvalidFlag(&'static Flag);
+
+impl fmt::Display for InvalidFlag {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Flag { name, range, .. } = self.0;
+        write!(f, "expected {name}=N with a whole number from {} to {}", range.start(), range.end())
+    }
+}
+
+impl std::error::Error for InvalidFlag {}
+
+impl Overrides {
+    /// Splits a service's arguments into its [`FLAGS`] and all others.
+    ///
+    /// # Errors
+    /// One of those flags has an invalid value.
+    pub fn parse<A: AsRef<str>>(
+        spec: &Spec,
+        args: impl IntoIterator<Item = A>,
+    ) -> Result<(Overrides, Vec<A>), InvalidFlag> {
+        let mut overrides = Overrides::default();
+        let mut others = Vec::new();
+        for arg in args {
+            let (name, text) = arg.as_ref().split_once('=').unwrap_or((arg.as_ref(), ""));
+            match FLAGS.iter().find(|flag| flag.name == name && (flag.applies_to)(spec)) {
+                Some(flag) => {
+                    let number = text.parse::<u64>().ok().filter(|number| flag.range.contains(number));
+                    *(flag.value)(&mut overrides) = Some(number.ok_or(InvalidFlag(flag))?);
+                }
+                None => others.push(arg),
+            }
+        }
+        Ok((overrides, others))
+    }
+
+    /// Renders the arguments that [`Overrides::parse`] reads.
+    pub fn to_args(mut self) -> Vec<String> {
+        FLAGS
+            .iter()
+            .filter_map(|flag| (flag.value)(&mut self).map(|number| format!("{}={number}", flag.name)))
+            .collect()
+    }
+}

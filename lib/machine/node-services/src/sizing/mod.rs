@@ -1,0 +1,87 @@
+//! Sizes a service from its machine. [`Spec::size`] is the only rule, and `docs/sizing.md` shows its results.
+//!
+//! init applies what must be set before a process starts: arenas and the limits of the kernel. The service applies the
+//! rest. Both find the owner's [`Overrides`] among the service's arguments.
+
+mod flags;
+#[cfg(test)]
+mod tests;
+
+use std::sync::OnceLock;
+
+pub use self::flags::{FLAGS, Flag, InvalidFlag, Overrides};
+use crate::{SERVICES, Spec};
+
+/// Keeps the limits from hurting on a small machine.
+const MIN_MEMORY_LIMIT: u64 = 512 << 20;
+
+/// The resources of a machine.
+#[derive(Debug, Clone, Copy)]
+pub struct Capacity {
+    /// The number of logical processors.
+    pub cores: u64,
+    /// The total memory in bytes.
+    pub memory: u64,
+}
+
+/// An amount that grows with cores or with bytes of memory: one for every `per` of them, from `min` to `max`.
+#[derive(Debug, Clone, Copy)]
+pub struct Scale {
+    pub per: u64,
+    pub min: u64,
+    pub max: u64,
+}
+
+impl Scale {
+    fn at(self, resource: u64) -> u64 {
+        (resource / self.per).clamp(self.min, self.max)
+    }
+}
+
+/// The share of a machine that one service gets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Size {
+    /// The threads that do its work; at least one.
+    pub threads: usize,
+    /// The allocator's arenas (`opt.narenas` in jemalloc(3)).
+    pub arenas: usize,
+    /// The bytes of its cache; zero without [`Spec::cache`].
+    pub cache: usize,
+    /// The connections of its clients; zero without [`Spec::connections`].
+    pub connections: usize,
+    /// The bytes at which it is killed.
+    pub memory_limit: Option<u64>,
+}
+
+impl Spec {
+    /// Returns the size of this service on a machine.
+    pub fn size(&self, machine: Capacity, overrides: Overrides) -> Size {
+        let threads = overrides.threads.unwrap_or(self.threads.at(machine.cores).min(machine.cores));
+        // Threads that share an arena wait for its locks. The main thread works beside even a single worker.
+        let arenas = if self.is_mostly_idle { 1 } else { threads.max(2) };
+        let by_memory = |scale: Option<Scale>| scale.map_or(0, |scale| scale.at(machine.memory));
+        let share = |percent| (machine.memory / 100 * u64::from(percent)).max(MIN_MEMORY_LIMIT);
+        Size {
+            threads: threads as usize,
+            arenas: overrides.arenas.unwrap_or(arenas) as usize,
+            cache: overrides.cache.unwrap_or(by_memory(self.cache)) as usize,
+            connections: overrides.connections.unwrap_or(by_memory(self.connections)) as usize,
+            memory_limit: overrides.memory_limit.or(self.memory_percent.map(share)),
+        }
+    }
+}
+
+static CURRENT: OnceLock<Size> = OnceLock::new();
+
+/// Records the size of this process before its service starts. Only the first call counts.
+pub fn set_current(size: Size) {
+    let _ = CURRENT.set(size);
+}
+
+/// Returns the size of this process. In tests and tools, which have none, it is the least that `service` ever gets.
+pub fn current(service: &'static str) -> Size {
+    CURRENT.get().copied().unwrap_or_else(|| {
+        let spec = SERVICES.iter().find(|spec| spec.name == service);
+        spec.unwrap_or(&Spec::new(service)).size(Capacity { cores: 1, memory: 0 }, Overrides::default())
+    })
+}
