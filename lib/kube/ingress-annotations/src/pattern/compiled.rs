@@ -2,11 +2,12 @@
 
 use std::cell::RefCell;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use gateway_class::budget::{Budgets, Meter};
-use regex_automata::meta::Regex;
+use regex_automata::Input;
+use regex_automata::meta::{Cache, Regex};
 use regex_automata::nfa::thompson::NFA;
 use regex_automata::util::syntax;
 
@@ -26,6 +27,8 @@ const STEP_NANOS: u64 = 50;
 #[derive(Debug)]
 pub struct Pattern {
     regex: Regex,
+    /// The scratch space of searches. The pool inside `regex` would keep one for each thread, beyond the budget.
+    cache: Mutex<Option<Box<Cache>>>,
     states: usize,
     throttle: Arc<Throttle>,
 }
@@ -39,7 +42,7 @@ impl Pattern {
         let config = Regex::config().utf8_empty(false).auto_prefilter(false).backtrack(false);
         let config = config.onepass_size_limit(Some(DFA_SIZE)).hybrid_cache_capacity(DFA_SIZE);
         let regex = Regex::builder().configure(config).build_from_hir(&tree).ok()?;
-        (regex.captures_len() <= GROUPS).then_some(Pattern { regex, states, throttle })
+        (regex.captures_len() <= GROUPS).then_some(Pattern { regex, cache: Mutex::default(), states, throttle })
     }
 
     /// Estimates its bytes, with those that searches leave behind.
@@ -53,7 +56,15 @@ impl Pattern {
 
     /// Searches without regard to the clock, for decisions on which all nodes must agree.
     pub(crate) fn covers(&self, text: &[u8]) -> bool {
-        self.regex.is_match(text)
+        self.with_cache(|cache| self.regex.search_half_with(cache, &Input::new(text).earliest(true)).is_some())
+    }
+
+    /// Runs a search with the kept cache, or with a temporary one rather than wait for another thread.
+    fn with_cache<T>(&self, search: impl FnOnce(&mut Cache) -> T) -> T {
+        match self.cache.try_lock() {
+            Ok(mut kept) => search(kept.get_or_insert_with(|| Box::new(self.regex.create_cache()))),
+            Err(_) => search(&mut self.regex.create_cache()),
+        }
     }
 
     /// Searches a part of a request.
@@ -74,7 +85,7 @@ impl Pattern {
     pub fn groups(&self, text: &[u8]) -> Vec<Range<usize>> {
         let started = Instant::now();
         let mut captures = self.regex.create_captures();
-        self.regex.captures(text, &mut captures);
+        self.with_cache(|cache| self.regex.search_captures_with(cache, &Input::new(text), &mut captures));
         self.charge(started, text);
         captures.iter().map(|span| span.map(|span| span.range()).unwrap_or_default()).collect()
     }
@@ -148,6 +159,15 @@ mod tests {
         assert!(Arc::ptr_eq(&patterns.compile("a", "x+").unwrap(), &first.upgrade().unwrap()));
         (0..2).for_each(|_| patterns.renew(&Budgets::default()));
         assert!(first.upgrade().is_none());
+    }
+
+    #[test]
+    fn a_search_does_not_wait_for_the_cache() {
+        let pattern = Patterns::default().compile("a", "a(x+)").unwrap();
+        assert!(pattern.covers(b"ax"));
+        let busy = pattern.cache.lock().unwrap();
+        assert!(busy.is_some() && !pattern.covers(b"a"));
+        assert_eq!(pattern.groups(b"axx"), [0..3, 1..3]);
     }
 
     #[test]
