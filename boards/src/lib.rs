@@ -59,6 +59,10 @@ pub struct Board {
     pub common_modules: Vec<String>,
     /// Debian packages with CPU microcode and with the firmware that the modules name.
     pub firmware_packages: Vec<String>,
+    /// Settings as `FILE=VALUE` below debugfs, which init writes if the kernel has the argument `corten.emulated`.
+    pub emulation_debugfs: Vec<String>,
+    /// Command lines that init then starts ahead of the services.
+    pub emulation_warm_up: Vec<String>,
 }
 
 /// One `board.toml`, before inheritance.
@@ -72,6 +76,8 @@ struct Raw {
     kernel: RawKernel,
     #[serde(default)]
     modules: RawModules,
+    #[serde(default)]
+    emulation: RawEmulation,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -95,6 +101,13 @@ struct RawModules {
     on_demand: Vec<String>,
     #[serde(default)]
     common: Vec<String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct RawEmulation {
+    debugfs: Vec<String>,
+    warm_up: Vec<String>,
 }
 
 /// Looks up a board and resolves its inheritance.
@@ -126,6 +139,8 @@ fn resolve(boards: &[(&str, &str)], name: &str) -> Result<Board, Error> {
         on_demand_modules: oldest_first(|raw| &raw.modules.on_demand),
         common_modules: oldest_first(|raw| &raw.modules.common),
         firmware_packages: oldest_first(|raw| &raw.kernel.firmware),
+        emulation_debugfs: oldest_first(|raw| &raw.emulation.debugfs),
+        emulation_warm_up: oldest_first(|raw| &raw.emulation.warm_up),
     })
 }
 
@@ -153,6 +168,16 @@ mod tests {
         let qemu = board("qemu-x86_64").unwrap();
         assert!(qemu.kernel_arguments.contains(&"console=ttyS0".to_owned()));
         assert!(qemu.node_modules.contains(&"overlay".to_owned()), "inherited");
+    }
+
+    #[test]
+    fn only_the_qemu_board_is_tuned_for_emulation() {
+        for (name, _) in BOARDS.iter().filter(|(name, _)| has_image(name)) {
+            let board = board(name).unwrap();
+            for list in [board.emulation_debugfs, board.emulation_warm_up] {
+                assert_eq!(list.is_empty(), !name.starts_with("qemu"), "{name}");
+            }
+        }
     }
 
     #[test]

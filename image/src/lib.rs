@@ -119,7 +119,6 @@ fn build_in(request: &Request, out: &Path, programs: &[(&str, Vec<u8>)]) -> Resu
     let board = boards::board(&request.board)?;
     let arch = board.arch;
     ensure_tools(TOOLS)?;
-    let secure_boot = request.secure_boot.clone();
     std::fs::create_dir_all(out).with_context(|| format!("make {}", out.display()))?;
     let (packages, ours) = fetch_and_compile(request, &board)?;
     let work = out.join("work");
@@ -140,8 +139,9 @@ fn build_in(request: &Request, out: &Path, programs: &[(&str, Vec<u8>)]) -> Resu
         modules: &modules.root,
         pause: &pause,
     })?;
+    plan::add_emulation_list(&mut root_tree, "warm_up", &board.emulation_warm_up);
     programs.iter().for_each(|(path, bytes)| root_tree.bytes(path, 0o755, bytes.clone()));
-    if let Some(keys) = &secure_boot {
+    if let Some(keys) = &request.secure_boot {
         keys.equip(&mut root_tree, arch, &work)?;
     }
     let root_folder = out.join("root");
@@ -151,7 +151,8 @@ fn build_in(request: &Request, out: &Path, programs: &[(&str, Vec<u8>)]) -> Resu
     squashfs::build(&root_tree, &root_folder, &root_image)?;
 
     let (protected, verity) = verity::protect(read(&root_image)?)?;
-    let initramfs_tree = plan::initramfs(&ours.init, &modules.initramfs, protected);
+    let mut initramfs_tree = plan::initramfs(&ours.init, &modules.initramfs, protected);
+    plan::add_emulation_list(&mut initramfs_tree, "debugfs", &board.emulation_debugfs);
     let initramfs = out.join("initramfs.cpio");
     cpio::write(&initramfs_tree, &initramfs)?;
     let kernel_out = out.join("vmlinuz");
@@ -181,7 +182,7 @@ fn build_in(request: &Request, out: &Path, programs: &[(&str, Vec<u8>)]) -> Resu
         sbom,
         stub,
         verity,
-        secure_boot,
+        secure_boot: request.secure_boot.clone(),
     })
 }
 

@@ -172,6 +172,13 @@ pub fn initramfs(init: &Path, early: &Tree, root_image: Vec<u8>) -> Tree {
     tree
 }
 
+/// Adds a list from a board's section `emulation`, unless it is empty. `init/src/emulation.rs` reads it.
+pub fn add_emulation_list(tree: &mut Tree, name: &str, entries: &[String]) {
+    if !entries.is_empty() {
+        tree.bytes(&format!("usr/lib/corten/emulation/{name}"), 0o644, entries.join("\n"));
+    }
+}
+
 /// Adds the libraries that the programs need transitively, and their dynamic linker.
 fn libraries(tree: &mut Tree, packages: &Packages, programs: &[PathBuf]) -> Result<()> {
     let paths: Vec<&Path> = programs.iter().map(PathBuf::as_path).collect();

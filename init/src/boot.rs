@@ -73,7 +73,7 @@ pub fn from_initramfs() -> ! {
         hotplug: None,
     };
     state.record("kernel interfaces", interfaces);
-    state.tune_for_emulation(emulation::lengthen_time_slices);
+    state.tune_for_emulation("debugfs", emulation::write_debugfs);
     match trial::detect() {
         Ok(Some(length)) => state.record("trial", trial::begin(length)),
         Ok(None) => {}
@@ -107,7 +107,7 @@ pub fn node() -> BootState {
             state.run_step(step);
         }
     }
-    state.tune_for_emulation(emulation::warm_up);
+    state.tune_for_emulation("warm_up", emulation::warm_up);
     state
 }
 
@@ -142,10 +142,12 @@ impl BootState {
         }
     }
 
-    /// Runs `tune` on an emulated processor. It is not a stage, since a failure only costs time.
-    fn tune_for_emulation(&mut self, tune: fn() -> Outcome) {
-        if self.cmdline.is_emulated {
-            let outcome = tune().unwrap_or_else(|error| error.to_string());
+    /// Applies a list of the board on an emulated processor. It is not a stage, since a failure only costs time.
+    fn tune_for_emulation(&mut self, list: &str, tune: fn(&str) -> Outcome) {
+        if self.cmdline.is_emulated
+            && let Ok(entries) = std::fs::read_to_string(format!("{}/{list}", emulation::LISTS))
+        {
+            let outcome = tune(&entries).unwrap_or_else(|error| error.to_string());
             self.console.line(&format!("emulated processor: {outcome}"));
         }
     }
