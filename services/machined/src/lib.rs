@@ -5,7 +5,7 @@
 //! Kubernetes API except for machines and administrators, or lose a working configuration: an invalid new one
 //! is refused and leaves the stored one intact.
 //!
-//! Start reading at `boot/mod.rs`. Each folder uses only those below it:
+//! Start reading at `boot/mod.rs` and `subsystems/table.rs`. Each folder uses only those below it:
 //!
 //! | folder | contents |
 //! |---|---|
@@ -48,6 +48,10 @@ struct Options {
 }
 
 /// Runs machined with the command line `args` until `shutdown`.
+///
+/// # Errors
+/// The arguments are invalid, a port cannot be bound, the TPM cannot be locked, or the services' files cannot be made.
+/// A missing or invalid configuration is no error: the machine waits for another.
 pub fn run(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::Running {
     Box::pin(run_process(args, shutdown))
 }

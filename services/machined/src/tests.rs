@@ -367,8 +367,9 @@ async fn serve() -> Served {
     let checked = Checked::parse("c", &text).unwrap();
     config::store(&machine.paths, &checked).unwrap();
     let running = services::start(&machine, checked.config.clone(), node(), None).await.unwrap();
-    let (desired, running) = (watch::Sender::new(checked.config.clone()), watch::channel(Arc::new(running)).1);
-    let applier = Applier::new(machine.clone(), checked, desired, running);
+    let publisher = config::Publisher::new(&machine, checked.config.clone());
+    let running = watch::channel(Arc::new(running)).1;
+    let applier = Applier::new(machine.clone(), checked, publisher, running);
     let tls = api::tls::configured(applier.clone());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();

@@ -19,11 +19,11 @@ use super::{Api, State, power};
 use crate::config::apply::plan::{self, Action};
 use crate::config::apply::{self, Applier, Error, Proposal, Unjoined};
 use crate::config::{self, Checked, ConfigError, Running, kernel_args};
-use crate::disks::{self, user_volumes};
+use crate::disks;
 use crate::machine::Machine;
 use crate::machine::events::Kind;
 use crate::status::health;
-use crate::subsystems::{kernel, layers, review};
+use crate::subsystems::{layers, review};
 
 /// Time to wait for a change to take effect before answering anyway.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -155,7 +155,10 @@ async fn change(
         response.transition = Some(transition);
         let event = response.changes.iter().fold(response.message.clone(), |text, change| format!("{text}; {change}"));
         machine.events.record(Kind::Config, &event);
-        notes.extend(take_effect(machine, applier, peer, &proposal).await?);
+        let mut problems = take_effect(machine, applier, peer, &proposal).await?;
+        // The review may have predicted some.
+        problems.retain(|problem| !notes.contains(problem));
+        notes.extend(problems);
     }
     response.message = with_notes(&response.message, &notes);
     Ok(response)
@@ -218,9 +221,7 @@ async fn take_effect(
         Action::Apply | Action::Try => {
             applier.publish();
             settled(applier).await?;
-            notes = timeout(SETTLE_TIMEOUT, kernel::converge(machine, &proposal.new.config)).await.unwrap_or_default();
-            let volumes = timeout(SETTLE_TIMEOUT, user_volumes::converge(machine, applier.published())).await;
-            notes.extend(volumes.map_or_else(|_| vec!["volumes are still being set up".to_owned()], |v| v.failures));
+            notes = applier.publisher().applied(SETTLE_TIMEOUT).await;
         }
     }
     addon.await.map_err(disks::Error::from)??;

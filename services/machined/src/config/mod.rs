@@ -2,6 +2,7 @@
 
 pub(crate) mod apply;
 pub(crate) mod kernel_args;
+mod publisher;
 mod running;
 
 use std::path::{Path, PathBuf};
@@ -10,6 +11,7 @@ use std::sync::Arc;
 use disk_layout::MAINTENANCE_ARGUMENT;
 use machine_config::{Config, Document, Problems};
 
+pub(crate) use self::publisher::{Publisher, Subscription};
 pub(crate) use self::running::Running;
 use crate::disks::{self, encryption};
 use crate::host::files::{self, FileError};

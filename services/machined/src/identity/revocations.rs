@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::backoff::Backoff;
-use daemon::{Failure, Shutdown, task};
+use daemon::{Failure, Shutdown};
 use futures_util::future::{join, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use machine_api::v1::{RevocationsRequest, RevocationsResponse};
@@ -49,20 +49,20 @@ pub(crate) fn add(machine: &Machine, more: impl IntoIterator<Item = String>) -> 
     stored
 }
 
-/// Starts following the other control-plane machines.
+/// Returns the task that follows the other control-plane machines. Calls wait for it from now on, even before it runs.
 pub(crate) fn follow(
     machine: Arc<Machine>,
-    peers: impl Fn() -> BTreeSet<String> + Send + Sync + 'static,
+    peers: impl Fn() -> BTreeSet<String>,
     shutdown: Shutdown,
-) {
+) -> impl Future<Output = ()> {
     machine.following.send_replace(Following::CatchingUp);
-    tokio::spawn(task::lasting("revocations", async move {
+    async move {
         tokio::select! {
             () = shutdown.wait() => {}
             () = follow_all(&machine, peers) => {}
         }
         machine.following.send_replace(Following::Stopped);
-    }));
+    }
 }
 
 async fn follow_all(machine: &Machine, peers: impl Fn() -> BTreeSet<String>) {

@@ -25,7 +25,8 @@ const KIND: &str = "bootstrap.kubernetes.io/token";
 const INITIAL_TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// Creates the Secret for the configuration's token, once in the life of a cluster.
-pub(crate) async fn bootstrap(machine: Arc<Machine>, token: String) {
+pub(crate) async fn bootstrap(machine: Arc<Machine>, token: Option<String>) {
+    let Some(token) = token else { return };
     let made = machine.paths.at(INITIAL_TOKEN_MARKER);
     // A machine that joins a cluster, or restores one, gets the marker before this ends.
     let _ = machine.membership.standing.subscribe().wait_for(|standing| standing.obstacle().is_none()).await;

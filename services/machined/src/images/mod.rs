@@ -36,10 +36,8 @@ use crate::machine::Machine;
 use archive::Archive;
 pub(crate) use catalog::load;
 pub(crate) use export::export;
-pub(crate) use follow::follow;
 use plan::{Image, Plan};
 pub(crate) use remove::remove;
-pub(crate) use shipped::import_shipped;
 
 /// The directory for archives that arrive, since importing needs random access.
 const SPOOL: &str = "/var/tmp";
@@ -96,6 +94,12 @@ pub(crate) enum Origin {
     Administrator { no_keep: bool },
     /// The version is that of its catalog's entry.
     ControlPlane { version: i64 },
+}
+
+/// Imports the images of the operating system, and then replicates those that were imported on the `peers`.
+pub(crate) async fn run(machine: Arc<Machine>, peers: impl Fn() -> BTreeSet<String>) {
+    shipped::import_shipped(&machine).await;
+    follow::follow(&machine, peers).await;
 }
 
 /// Writes an archive to a file without a name, which not even a power cut leaves behind.

@@ -1,4 +1,4 @@
-//! The states of the virtual IP, scheduled snapshots and layers, which their tasks publish for health checks.
+//! The statuses that subsystems publish for the boot sequence, `apply-config` and the health checks.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,12 +9,23 @@ use tokio::sync::watch;
 
 #[derive(Debug, Default)]
 pub(crate) struct Reports {
+    /// Keyed by the subsystem's name.
+    pub(crate) subsystems: watch::Sender<BTreeMap<&'static str, SubsystemStatus>>,
     /// `None` if the machine has no part in a virtual IP.
     pub(crate) virtual_ip: watch::Sender<Option<(Ipv4Addr, Holder)>>,
     /// Keyed by the description of the destination.
     pub(crate) snapshots: watch::Sender<BTreeMap<String, Backup>>,
     /// Keyed by the layer's name.
     pub(crate) layers: watch::Sender<BTreeMap<String, machine_api::v1::Layer>>,
+}
+
+/// The progress of a subsystem in applying the configuration.
+#[derive(Debug, Default)]
+pub(crate) struct SubsystemStatus {
+    /// The last generation that it has acted on, like `status.observedGeneration` of a Kubernetes object.
+    pub(crate) observed_generation: Option<u64>,
+    /// One line for each setting that is not in effect, with the reason.
+    pub(crate) problems: Vec<String>,
 }
 
 /// The holder of the virtual IP, as far as this machine knows.

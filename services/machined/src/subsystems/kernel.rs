@@ -7,11 +7,14 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use machine_config::{Config, Module};
-use tokio::sync::{Mutex, watch};
+use tokio::sync::Mutex;
 
+use crate::config::Subscription;
 use crate::host::files;
 use crate::machine::Machine;
 
+pub(super) const NAME: &str = "kernel";
+const MODULES: &str = "kernel modules";
 /// The values that the configured sysctls had before. The file outlasts machined but not the kernel.
 const ORIGINALS: &str = "/run/corten/sysctls.json";
 const MODPROBE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -32,25 +35,24 @@ type Failures = Vec<(String, Error)>;
 
 /// Applies later configurations, and the sysctls of links as these appear. The first configuration is applied by the
 /// boot sequence, before the services start.
-pub(crate) async fn run(machine: Arc<Machine>, mut config: watch::Receiver<Arc<Config>>) {
+pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
     let mut network = machine.network.subscribe();
     loop {
-        let is_new = tokio::select! {
-            changed = config.changed() => if changed.is_err() { return } else { true },
-            Ok(()) = network.changed() => false,
-        };
-        let config = config.borrow().clone();
-        if is_new {
-            converge(&machine, &config).await;
-        } else if has_new_link(&machine, &config) {
-            set_sysctls(&machine, &config);
+        tokio::select! {
+            () = updates.published() => {
+                let config = updates.begin();
+                load_modules(&machine, &config).await;
+                set_sysctls(&machine, &config);
+                updates.acknowledge();
+            }
+            Ok(()) = network.changed() => {
+                let config = updates.publisher().latest();
+                if has_new_link(&machine, &config) {
+                    set_sysctls(&machine, &config);
+                }
+            }
         }
     }
-}
-
-/// Applies the modules and the sysctls of a configuration, and returns a line for each failure.
-pub(crate) async fn converge(machine: &Machine, config: &Config) -> Vec<String> {
-    [load_modules(machine, config).await, set_sysctls(machine, config)].concat()
 }
 
 /// Tells whether a configured sysctl of the network exists now that has not existed so far.
@@ -59,7 +61,7 @@ fn has_new_link(machine: &Machine, config: &Config) -> bool {
     names.any(|name| linux::sysctl::get(name).is_ok() && !read_originals(machine).contains_key(name))
 }
 
-pub(crate) async fn load_modules(machine: &Machine, config: &Config) -> Vec<String> {
+pub(crate) async fn load_modules(machine: &Machine, config: &Config) {
     let modules = &config.machine.settings.kernel.modules;
     let mut failures = Failures::new();
     for module in modules {
@@ -67,14 +69,17 @@ pub(crate) async fn load_modules(machine: &Machine, config: &Config) -> Vec<Stri
             failures.push((module.name.clone(), error));
         }
     }
-    report(machine, "kernel modules", modules.len(), &failures)
+    report(machine, MODULES, modules.len(), &failures);
 }
 
 pub(crate) async fn load(machine: &Machine, module: &Module) -> Result<(), Error> {
     if !machine.owns_kernel {
         return Err(Error::SharedKernel);
     }
-    run_loader(machine, "/sbin/modprobe", &module.name, &module.parameters).await
+    run_loader(machine, "/sbin/modprobe", &module.name, &module.parameters).await?;
+    // A layer may have brought a module that was missing.
+    replace_problems(machine, &format!("{MODULES}: {}", module.name), &[]);
+    Ok(())
 }
 
 /// Loads those configured modules that a mounted layer has, and offers its firmware and drivers to the devices.
@@ -108,7 +113,7 @@ async fn run_loader(machine: &Machine, program: &str, name: &str, parameters: &[
 }
 
 /// Sets the configured sysctls, and restores those that an earlier configuration had set.
-pub(crate) fn set_sysctls(machine: &Machine, config: &Config) -> Vec<String> {
+pub(crate) fn set_sysctls(machine: &Machine, config: &Config) {
     static ORIGINALS_LOCK: std::sync::Mutex<()> = std::sync::Mutex::new(());
     let _guard = ORIGINALS_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let wanted = &config.machine.settings.kernel.sysctls;
@@ -125,7 +130,7 @@ pub(crate) fn set_sysctls(machine: &Machine, config: &Config) -> Vec<String> {
     let failures: Failures = removed.chain(wanted).filter_map(failed).collect();
     originals.retain(|name, _| wanted.contains_key(name));
     write_originals(machine, &originals);
-    report(machine, "sysctls", wanted.len(), &failures)
+    report(machine, "sysctls", wanted.len(), &failures);
 }
 
 fn set(machine: &Machine, name: &str, value: &str) -> Result<(), Error> {
@@ -140,8 +145,8 @@ fn set(machine: &Machine, name: &str, value: &str) -> Result<(), Error> {
     Ok(linux::sysctl::set(name, &format!("{value}\n"))?)
 }
 
-/// Shows failures on the console, and returns them. The first outcome of a stage also goes into the boot report.
-fn report(machine: &Machine, stage: &str, count: usize, failures: &Failures) -> Vec<String> {
+/// Shows failures on the console and in the status. The first outcome of a stage also goes into the boot report.
+fn report(machine: &Machine, stage: &str, count: usize, failures: &Failures) {
     let lines: Vec<String> = failures.iter().map(|(name, error)| format!("{name}: {error}")).collect();
     let is_first = count > 0 && machine.stages.list().iter().all(|earlier| earlier.name != stage);
     if is_first && lines.is_empty() {
@@ -149,7 +154,18 @@ fn report(machine: &Machine, stage: &str, count: usize, failures: &Failures) -> 
     } else if is_first {
         machine.stages.failed(stage, lines.join("; "));
     }
-    lines.iter().map(|line| format!("{stage}: {line}")).inspect(|line| machine.console_warn(line)).collect()
+    lines.iter().for_each(|line| machine.console_warn(&format!("{stage}: {line}")));
+    replace_problems(machine, stage, &lines);
+}
+
+/// Updates one subject in the status, since modules and sysctls are applied at different times.
+fn replace_problems(machine: &Machine, subject: &str, lines: &[String]) {
+    let prefix = format!("{subject}: ");
+    machine.reports.subsystems.send_modify(|all| {
+        let problems = &mut all.entry(NAME).or_default().problems;
+        problems.retain(|problem| !problem.starts_with(&prefix));
+        problems.extend(lines.iter().map(|line| format!("{prefix}{line}")));
+    });
 }
 
 fn read_originals(machine: &Machine) -> BTreeMap<String, String> {

@@ -11,14 +11,15 @@ use std::time::{Duration, Instant};
 use daemon::backoff::Backoff;
 use daemon::task;
 use jiff::Timestamp;
-use machine_config::{Config, LogDestination, Transport};
+use machine_config::{LogDestination, Transport};
 use node_services::SERVICES;
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpStream, UdpSocket};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use crate::config::Subscription;
 use crate::host::{logs, udp};
 use crate::machine::Machine;
 
@@ -32,17 +33,16 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
 
-pub(crate) async fn run(machine: Arc<Machine>, mut config: watch::Receiver<Arc<Config>>) {
+pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
     let mut running: HashMap<LogDestination, JoinSet<()>> = HashMap::new();
     loop {
-        let wanted = config.borrow_and_update().machine.settings.log_destinations.clone();
+        let wanted = updates.begin().machine.settings.log_destinations.clone();
         running.retain(|destination, _| wanted.contains(destination));
         for destination in wanted {
             running.entry(destination).or_insert_with_key(|destination| start(&machine, destination));
         }
-        if config.changed().await.is_err() {
-            return;
-        }
+        updates.acknowledge();
+        updates.published().await;
     }
 }
 

@@ -1,4 +1,9 @@
 //! The parts of a machine that follow its configuration.
+//!
+//! Each is a row of [`table`], with its checks of a new configuration and its tasks. [`review`] runs the checks, and
+//! the [`Supervisor`] starts the tasks as the boot reaches their [`Stage`]. A task gets the configuration, and reports
+//! its status, through a [`crate::config::Subscription`]; that of `services` is the [`crate::config::Running`] one.
+//! The shape is that of Talos's controllers, without their database of resources.
 
 pub(crate) mod api_proxy;
 pub(crate) mod kernel;
@@ -7,10 +12,17 @@ pub(crate) mod log_shipping;
 pub(crate) mod membership;
 pub(crate) mod network;
 pub(crate) mod review;
-pub(crate) mod runtime_gc;
+mod runtime_gc;
 pub(crate) mod services;
 pub(crate) mod snapshots;
 pub(crate) mod sriov;
+mod supervisor;
+mod table;
+mod task;
 pub(crate) mod time;
-pub(crate) mod virtual_ip;
-pub(crate) mod watchdog;
+mod virtual_ip;
+pub(crate) mod volumes;
+mod watchdog;
+
+pub(crate) use supervisor::Supervisor;
+pub(crate) use task::Stage;

@@ -8,19 +8,18 @@ use std::time::Duration;
 use daemon::Shutdown;
 use daemon::backoff::Backoff;
 use linux::watchdog::Watchdog;
-use machine_config::Config;
-use tokio::sync::watch;
 
+use crate::config::Subscription;
 use crate::machine::{Machine, Trial};
 
 /// Runs until `shutdown`. The caller must wait for it, or the timer may reset the machine while it shuts down.
-pub(crate) async fn run(machine: Arc<Machine>, mut config: watch::Receiver<Arc<Config>>, shutdown: Shutdown) {
+pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription, shutdown: Shutdown) {
     while !shutdown.triggered() {
-        let wanted = config.borrow_and_update().machine.settings.watchdog.clone();
+        let wanted = updates.accept().machine.settings.watchdog.clone();
         let mut armed = None;
         tokio::select! {
             () = shutdown.wait() => {}
-            true = async { config.wait_for(|new| new.machine.settings.watchdog != wanted).await.is_ok() } => {}
+            () = updates.changed(|new| new.machine.settings.watchdog != wanted) => {}
             never = keep_fed(&machine, wanted.as_ref(), &mut armed) => match never {},
         }
         disarm(&machine, armed);

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use qemu::kubectl::cortenctl;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::context::Context;
 
@@ -20,7 +20,25 @@ pub fn run(context: &Context) -> Result<()> {
         context.cortenctl(&["health", "--wait", "2m"])?;
     }
     expect(context, "store", "OK", "its log is synced in")?;
-    expect(context, "node", "OK", "Ready")
+    expect(context, "node", "OK", "Ready")?;
+    refused_setting(context)
+}
+
+/// A subsystem's problem is in the answer to each change, and in the health report until it is mended.
+fn refused_setting(context: &Context) -> Result<()> {
+    const PROBLEM: &str = "sysctls: vm.absent: ";
+    let set = |value: Value| {
+        let patch = json!({"machine": {"sysctls": {"vm.absent": value}}});
+        context.cortenctl_on(context.node(), &["patch", "--patch", &patch.to_string()])
+    };
+    for _ in 0..2 {
+        let answer = set(json!("1"))?;
+        ensure!(answer.contains(PROBLEM) && !answer.contains("still being set up"), "{answer}");
+    }
+    expect(context, "machine-settings", "Warning", PROBLEM)?;
+    let mended = set(Value::Null)? + &context.cortenctl(&["health", "--wait", "2m"])?;
+    ensure!(!mended.contains(PROBLEM), "{mended}");
+    Ok(())
 }
 
 /// Waits until a check of some machine has this status, and a reason that contains this text.

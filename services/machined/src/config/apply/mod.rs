@@ -1,5 +1,5 @@
 //! Accepts new configurations on a running machine: checks each against the current one, stores it or puts it on trial,
-//! and publishes it to the tasks that act on it.
+//! and publishes it to the subsystems.
 
 pub(crate) mod fallback;
 pub(crate) mod plan;
@@ -15,7 +15,7 @@ use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::config::{self, Checked, ConfigError, Running};
+use crate::config::{self, Checked, ConfigError, Publisher, Running};
 use crate::host::files::FileError;
 use crate::machine::events::Kind;
 use crate::machine::{Machine, Paths};
@@ -66,7 +66,7 @@ impl Request<'_> {
     }
 }
 
-/// A valid configuration that a machine is asked to take. `review/` checks it, and this very value is committed.
+/// A valid configuration that a machine is asked to take. The subsystems check it, and this very value is committed.
 pub(crate) struct Proposal {
     /// The configuration in effect; `None` if there is none, or only an invalid one.
     pub(crate) old: Option<Arc<Config>>,
@@ -121,7 +121,7 @@ impl Proposal {
 pub(crate) struct Applier {
     machine: Arc<Machine>,
     state: Mutex<State>,
-    desired: watch::Sender<Arc<Config>>,
+    publisher: Publisher,
     running: watch::Receiver<Arc<Running>>,
 }
 
@@ -158,13 +158,13 @@ impl Applier {
     pub(crate) fn new(
         machine: Arc<Machine>,
         current: Checked,
-        desired: watch::Sender<Arc<Config>>,
+        publisher: Publisher,
         running: watch::Receiver<Arc<Running>>,
     ) -> Arc<Self> {
         Arc::new(Self {
             machine,
             state: Mutex::new(State { current, revision: new_revision(), trial: None }),
-            desired,
+            publisher,
             running,
         })
     }
@@ -178,9 +178,8 @@ impl Applier {
         self.running.clone()
     }
 
-    /// Returns the channel on which configurations are published.
-    pub(crate) fn published(&self) -> watch::Receiver<Arc<Config>> {
-        self.desired.subscribe()
+    pub(crate) fn publisher(&self) -> &Publisher {
+        &self.publisher
     }
 
     pub(crate) fn current(&self) -> Checked {
@@ -240,10 +239,10 @@ impl Applier {
         }
     }
 
-    /// Hands the current configuration to the tasks that act on it.
+    /// Hands the current configuration to the subsystems.
     pub(crate) fn publish(&self) {
         let state = self.lock();
-        self.desired.send_if_modified(|old| std::mem::replace(old, state.current.config.clone()) != *old);
+        self.publisher.publish(state.current.config.clone());
     }
 
     /// Returns true if the current configuration has taken effect.

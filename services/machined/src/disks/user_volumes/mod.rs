@@ -12,7 +12,6 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use device_api::DeviceStatus;
 use disk_layout::{Table, VOLUME};
@@ -31,10 +30,6 @@ use plan::{Observed, Step};
 const ROOT: &str = "/var/mnt";
 /// The names of the configured volumes that have been mounted at least once, one per line.
 const KNOWN: &str = "/var/lib/corten/volumes";
-/// Time after which the boot goes on without the volumes. A file system check may take hours.
-const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Interval of the attempts to format a disk that a pod may have. No event tells of its release.
-const ALLOCATION_RETRY: Duration = Duration::from_secs(10);
 const NO_DEVICES: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV);
 
 /// The result of [`converge`].
@@ -43,13 +38,13 @@ pub(crate) struct Outcome {
     /// A line for each volume that is not mounted, with the reason.
     pub(crate) failures: Vec<String>,
     /// The disks that the machine had at the time.
-    devices: Vec<block::Disk>,
+    pub(crate) devices: Vec<block::Disk>,
     /// True if a volume waits for a disk that a pod has or may have.
-    awaits_release: bool,
+    pub(crate) awaits_release: bool,
 }
 
 impl Outcome {
-    fn failed(failure: String) -> Self {
+    pub(crate) fn failed(failure: String) -> Self {
         Self { failures: vec![failure], ..Self::default() }
     }
 }
@@ -60,42 +55,6 @@ pub(crate) struct Preview {
     pub(crate) notes: Vec<String>,
     pub(crate) formats: bool,
     pub(crate) removes: bool,
-}
-
-/// Mounts the volumes before the kubelet starts, and returns a task that follows later configurations and disks.
-pub(crate) async fn start(
-    machine: Arc<Machine>,
-    mut config: watch::Receiver<Arc<Config>>,
-) -> impl Future<Output = ()> + Send + 'static {
-    let count = config.borrow().machine.volumes.len();
-    let is_slow = |_| Outcome::failed("volumes are still being checked".to_owned());
-    let first = tokio::time::timeout(BOOT_TIMEOUT, converge(&machine, config.clone())).await;
-    let mut outcome = first.unwrap_or_else(is_slow);
-    if !outcome.failures.is_empty() {
-        machine.stages.failed("volumes", outcome.failures.join("; "));
-    } else if count > 0 {
-        machine.stages.done("volumes", format!("{count} mounted"));
-    }
-    async move {
-        let mut reported = Vec::new();
-        loop {
-            if !outcome.awaits_release || outcome.failures != reported {
-                outcome.failures.iter().for_each(|failure| machine.console_warn(failure));
-            }
-            tokio::select! {
-                changed = config.changed() => if changed.is_err() { return },
-                Ok(()) = other_devices(&machine.paths, &outcome.devices), if !outcome.failures.is_empty() => {}
-                () = tokio::time::sleep(ALLOCATION_RETRY), if outcome.awaits_release => {}
-            }
-            reported = outcome.failures;
-            outcome = converge(&machine, config.clone()).await;
-        }
-    }
-}
-
-async fn other_devices(paths: &Paths, known: &[block::Disk]) -> Result<(), Error> {
-    let changed = async { inventory::Changes::since(paths, known.to_vec())?.next().await };
-    changed.await.inspect_err(|error| tracing::warn!("not watching for disks: {error}"))
 }
 
 /// Brings the mounts in line with the latest configuration. A volume that fails does not stop the others.

@@ -12,6 +12,7 @@ mod layers;
 mod membership;
 mod rules;
 mod services;
+mod settings;
 mod snapshots;
 mod store;
 pub(crate) mod trial;
@@ -76,6 +77,7 @@ pub(crate) async fn check(machine: &Machine, running: &Running) -> Vec<Check> {
         ("upgrade", whole(upgrade::check(machine))),
         ("node", Box::pin(kubernetes::node(machine, running))),
         ("rules", whole(rules::check(machine))),
+        ("machine-settings", whole(settings::check(machine))),
         (LAYERS, Box::pin(layers::check(machine, running))),
         ("virtual-ip", whole(virtual_ip::check(machine))),
         ("snapshots", whole(snapshots::check(machine))),

@@ -17,8 +17,8 @@ use futures_util::future::join_all;
 use machine_api::v1::{self, LayerState};
 use machine_config::{Config, Layer};
 use release::{LayerManifest, Release};
-use tokio::sync::watch;
 
+use crate::config::Subscription;
 use crate::machine::Machine;
 use crate::subsystems::kernel;
 use crate::upgrade;
@@ -60,9 +60,9 @@ pub(crate) async fn at_boot(machine: &Machine, config: &Config) {
 }
 
 /// Fetches what is missing, retries what has failed, and follows later configurations.
-pub(crate) async fn run(machine: Arc<Machine>, mut updates: watch::Receiver<Arc<Config>>) {
+pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
     loop {
-        let config = updates.borrow_and_update().clone();
+        let config = updates.accept();
         let layers = &config.machine.settings.layers;
         machine.reports.layers.send_modify(|reports| reports.retain(|_, it| layers.iter().any(|l| it.name == l.name)));
         let all = async {
@@ -70,7 +70,7 @@ pub(crate) async fn run(machine: Arc<Machine>, mut updates: watch::Receiver<Arc<
             std::future::pending().await
         };
         tokio::select! {
-            changed = updates.changed() => if changed.is_err() { return },
+            () = updates.changed(|new| *new != *config) => {}
             () = all => {}
         }
     }

@@ -14,7 +14,7 @@ use crate::machine::Machine;
 /// Time for a host on the same segment to answer.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-pub(super) async fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
+pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
     let network = machine.network.borrow().clone();
     let own: Vec<IpNet> = network.addresses.iter().filter_map(|net| net.parse().ok()).collect();
     let is_gateway = |ip: IpAddr| network.gateways.contains(&ip.to_string());

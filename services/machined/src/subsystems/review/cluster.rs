@@ -12,7 +12,7 @@ use crate::subsystems::membership::{data, roster};
 const TWO_MEMBERS: &str = "warning: if one of only two members changes its address, the store has no quorum until it \
                            has the old one back: add a third member first";
 
-pub(super) async fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
+pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
     let (new, own) = (&proposal.new.config, machine.network.borrow().node_address.parse::<IpAddr>());
     let old = proposal.old.as_ref().filter(|old| proposal.is_member && old.role != Role::Worker);
     let (Some(old), Ok(own)) = (old, own) else { return Ok(Vec::new()) };

@@ -12,7 +12,7 @@ use crate::host::devices;
 use crate::machine::Machine;
 use crate::subsystems::{network, sriov};
 
-pub(super) async fn cards(machine: &Machine, proposal: &Proposal) -> Verdict {
+pub(crate) async fn cards(machine: &Machine, proposal: &Proposal) -> Verdict {
     let old = proposal.old.as_ref().map(|old| &old.machine);
     let new = &proposal.new.config.machine;
     if old.is_some_and(|old| old.network.interfaces == new.network.interfaces) {
@@ -24,7 +24,7 @@ pub(super) async fn cards(machine: &Machine, proposal: &Proposal) -> Verdict {
     network::review(machine, &new.network.interfaces, adds_layer || adds_module).await.map_err(refuse)
 }
 
-pub(super) async fn firmware(machine: &Arc<Machine>, proposal: &Proposal) -> Verdict {
+pub(crate) async fn firmware(machine: &Arc<Machine>, proposal: &Proposal) -> Verdict {
     let new = &proposal.new.config.machine;
     let args = &new.settings.kernel.args;
     disks::check_addon(machine, args)?;
@@ -36,7 +36,7 @@ pub(super) async fn firmware(machine: &Arc<Machine>, proposal: &Proposal) -> Ver
     Ok(Vec::from_iter(are_in_vain.then(|| kernel_args::NO_ESP.to_owned())))
 }
 
-pub(super) async fn volumes(machine: &Arc<Machine>, proposal: &Proposal) -> Verdict {
+pub(crate) async fn volumes(machine: &Arc<Machine>, proposal: &Proposal) -> Verdict {
     let preview = user_volumes::preview(machine, proposal.old.as_deref(), &proposal.new.config).await?;
     let Preview { notes, formats, removes } = preview;
     match proposal.action {
@@ -49,7 +49,7 @@ pub(super) async fn volumes(machine: &Arc<Machine>, proposal: &Proposal) -> Verd
     }
 }
 
-pub(super) async fn devices(machine: &Machine, proposal: &Proposal) -> Verdict {
+pub(crate) async fn devices(machine: &Machine, proposal: &Proposal) -> Verdict {
     let new = &proposal.new.config;
     let mut notes = devices::review(machine, proposal.old.as_deref(), new).await.map_err(refuse)?;
     if let Some(old) = proposal.old.as_ref().filter(|_| proposal.is_member && proposal.action.is_live()) {

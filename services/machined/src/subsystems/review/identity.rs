@@ -8,7 +8,7 @@ use super::{Verdict, refuse};
 use crate::config::apply::{Proposal, plan};
 use crate::identity::certificates::renewed;
 
-pub(super) fn unchanged(proposal: &Proposal) -> Verdict {
+pub(crate) fn unchanged(proposal: &Proposal) -> Verdict {
     let is_renewal = proposal.old.as_ref().is_some_and(|old| !renewed(old, &proposal.new.config).is_empty());
     if proposal.is_member && !is_renewal && is_foreign(&proposal.old_tree, proposal.new.document.tree()) {
         return Err(refuse(format!(

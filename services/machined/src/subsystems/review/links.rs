@@ -14,7 +14,7 @@ fn is_dynamic(link: &Settings, ip: IpAddr) -> bool {
 }
 
 /// `own` has the machine's present addresses, with their prefix lengths.
-pub(super) fn node_ips(own: &[String], proposal: &Proposal) -> Verdict {
+pub(crate) fn node_ips(own: &[String], proposal: &Proposal) -> Verdict {
     let (old, new) = (proposal.old.as_ref().map(|old| &old.machine), &proposal.new.config.machine);
     for &ip in &new.kubelet.node_ips {
         let has_it = own.iter().any(|net| net.parse().is_ok_and(|net: IpNet| net.addr() == ip));
@@ -31,7 +31,7 @@ pub(super) fn node_ips(own: &[String], proposal: &Proposal) -> Verdict {
     Ok(Vec::new())
 }
 
-pub(super) fn gateways(proposal: &Proposal) -> Verdict {
+pub(crate) fn gateways(proposal: &Proposal) -> Verdict {
     let before = proposal.old.as_ref().map(|old| stray_routes(&old.machine.network)).unwrap_or_default();
     match stray_routes(&proposal.new.config.machine.network).iter().find(|route| !before.contains(route)) {
         Some((network, gateway)) => Err(refuse(format!(

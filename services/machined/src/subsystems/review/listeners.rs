@@ -95,7 +95,7 @@ fn listeners(config: &Config) -> Vec<Listener> {
     all
 }
 
-pub(super) fn check(proposal: &Proposal) -> Verdict {
+pub(crate) fn check(proposal: &Proposal) -> Verdict {
     judge(proposal, |ip, port| TcpListener::bind((ip, port)).err().map(|error| error.kind()))
 }
 

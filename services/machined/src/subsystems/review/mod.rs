@@ -1,32 +1,33 @@
-//! The one list of checks that a valid configuration must pass before a machine takes it, whatever the machine's state.
+//! The subsystems' checks, which a valid configuration must pass before a machine takes it, in any state.
 //!
 //! A check changes nothing, so a dry run has them all. It refuses only what the proposal makes worse, or a machine
 //! with one fault could not have another repaired.
 
-mod addresses;
-mod cluster;
-mod encryption;
-mod hardware;
-mod identity;
-mod links;
-mod listeners;
-mod service_settings;
-mod writable;
+pub(super) mod addresses;
+pub(super) mod cluster;
+pub(super) mod encryption;
+pub(super) mod hardware;
+pub(super) mod identity;
+pub(super) mod links;
+pub(super) mod listeners;
+pub(super) mod service_settings;
+pub(super) mod writable;
 
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use tonic::Status;
 
+use super::table::SUBSYSTEMS;
 use crate::config::apply::Proposal;
 use crate::config::{Checked, ConfigError};
 use crate::machine::Machine;
 
 /// Notes for the administrator, or a refusal.
 type Verdict = Result<Vec<String>, Status>;
-type Run = for<'a> fn(&'a Arc<Machine>, &'a Proposal) -> BoxFuture<'a, Verdict>;
+pub(super) type Run = for<'a> fn(&'a Arc<Machine>, &'a Proposal) -> BoxFuture<'a, Verdict>;
 
-struct Check {
+pub(super) struct Check {
     run: Run,
     /// The administrator may know better, as of a card that is about to be plugged in.
     can_force: bool,
@@ -34,35 +35,29 @@ struct Check {
     locks_out: bool,
 }
 
-const fn strict(run: Run) -> Check {
+pub(super) const fn strict(run: Run) -> Check {
     Check { run, can_force: false, locks_out: false }
 }
 
-const fn forcible(run: Run) -> Check {
+pub(super) const fn forcible(run: Run) -> Check {
     Check { can_force: true, ..strict(run) }
 }
 
-const CHECKS: &[Check] = &[
-    strict(|_, proposal| Box::pin(async { identity::unchanged(proposal) })),
-    Check { locks_out: true, ..forcible(|machine, proposal| Box::pin(hardware::cards(machine, proposal))) },
-    forcible(|machine, proposal| Box::pin(addresses::check(machine, proposal))),
-    forcible(|machine, proposal| Box::pin(async { links::node_ips(&machine.network.borrow().addresses, proposal) })),
-    forcible(|_, proposal| Box::pin(async { links::gateways(proposal) })),
-    forcible(|machine, proposal| Box::pin(cluster::check(machine, proposal))),
-    strict(|machine, proposal| Box::pin(hardware::firmware(machine, proposal))),
-    strict(|machine, proposal| Box::pin(hardware::volumes(machine, proposal))),
-    strict(|machine, proposal| Box::pin(hardware::devices(machine, proposal))),
-    strict(|machine, proposal| Box::pin(service_settings::check(&machine.paths, proposal))),
-    forcible(|_, proposal| Box::pin(async { listeners::check(proposal) })),
-    forcible(|machine, proposal| Box::pin(async { writable::check(&machine.paths, proposal) })),
-    strict(|_, proposal| Box::pin(async { encryption::not_on_trial(proposal) })),
-    forcible(|machine, proposal| Box::pin(encryption::check(machine, proposal))),
-];
+impl Check {
+    /// Applies the check to [`unattended`] configurations too.
+    pub(super) const fn prevents_lockout(self) -> Self {
+        Self { locks_out: true, ..self }
+    }
+}
+
+fn checks() -> Vec<&'static Check> {
+    SUBSYSTEMS.iter().flat_map(|subsystem| subsystem.checks).collect()
+}
 
 /// Runs the checks in order, and returns their notes or the first refusal.
 pub(crate) async fn run(machine: &Arc<Machine>, proposal: &Proposal, force: bool) -> Verdict {
     let mut notes = proposal.new.config.warnings.clone();
-    for check in CHECKS {
+    for check in checks() {
         match (check.run)(machine, proposal).await {
             Ok(more) => notes.extend(more),
             Err(status) if !check.can_force => return Err(status),
@@ -77,7 +72,7 @@ pub(crate) async fn run(machine: &Arc<Machine>, proposal: &Proposal, force: bool
 /// mode, so only a fault that its owner could not repair is worth one.
 pub(crate) async fn unattended(machine: &Arc<Machine>, found: &Checked) -> Result<(), ConfigError> {
     let proposal = Proposal::new(None, found.clone());
-    for check in CHECKS {
+    for check in checks() {
         if check.locks_out {
             (check.run)(machine, &proposal).await.map_err(|status| ConfigError::Refused(status.message().into()))?;
         }

@@ -69,7 +69,7 @@ fn inputs(config: &Config, service: &str) -> Vec<Entry> {
 }
 
 /// Checks the services whose settings change.
-pub(super) async fn check(paths: &Paths, proposal: &Proposal) -> Verdict {
+pub(crate) async fn check(paths: &Paths, proposal: &Proposal) -> Verdict {
     let new = &proposal.new.config;
     for subject @ (service, ..) in subjects(new) {
         let inputs = inputs(new, service);

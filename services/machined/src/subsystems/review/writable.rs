@@ -30,7 +30,7 @@ fn outputs(config: &Config) -> Vec<Output<'_>> {
     outputs.collect()
 }
 
-pub(super) fn check(paths: &Paths, proposal: &Proposal) -> Verdict {
+pub(crate) fn check(paths: &Paths, proposal: &Proposal) -> Verdict {
     let before = proposal.old.as_deref().map(outputs).unwrap_or_default();
     for output in outputs(&proposal.new.config).iter().filter(|output| !before.contains(output)) {
         let Output { field, path, is_directory } = output;

@@ -14,21 +14,21 @@ mod task;
 mod tests;
 mod wanted;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use device_api::{Device, DeviceStatus};
 use machine_config::Config;
 use netlink::Handle;
-use tokio::sync::{oneshot, watch};
-use tokio::task::JoinSet;
 
+use crate::config::Publisher;
 use crate::machine::{Machine, Paths};
 use card::Card;
 use plan::Holders;
 use problem::Problem;
+pub(super) use task::run;
 use wanted::Record;
 
+pub(super) const NAME: &str = "SR-IOV";
 /// Outlasts machined, but not the functions.
 const RECORD: &str = "/run/corten/sriov.json";
 /// Time for which the boot waits for the functions. A driver that hangs must not keep the machine off the network.
@@ -42,11 +42,9 @@ pub(crate) enum Refusal {
     Unobservable(#[from] netlink::Error),
 }
 
-/// Starts the task, and waits for its first pass: a change of a card's count interrupts its link.
-pub(crate) async fn start(machine: &Arc<Machine>, config: watch::Receiver<Arc<Config>>, tasks: &mut JoinSet<()>) {
-    let (passed, first_pass) = oneshot::channel();
-    tasks.spawn(daemon::task::lasting("SR-IOV", task::run(machine.clone(), config, passed)));
-    if tokio::time::timeout(BOOT_TIMEOUT, first_pass).await.is_err() {
+/// Holds up the boot for the task's first pass: a change of a card's count interrupts its link.
+pub(crate) async fn wait_for_functions(machine: &Machine, publisher: &Publisher) {
+    if tokio::time::timeout(BOOT_TIMEOUT, publisher.started(NAME)).await.is_err() {
         machine.console_warn("machine.devices.sriov: the functions are not ready yet; the boot goes on");
     }
 }

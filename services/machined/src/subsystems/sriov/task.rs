@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::backoff::Backoff;
-use machine_config::{Config, SriovCard};
+use machine_config::SriovCard;
 use netlink::{Handle, Uevents};
-use tokio::sync::{oneshot, watch};
 
 use super::card::Card;
 use super::plan::{Step, plan};
 use super::problem::{Fault, Problem};
 use super::wanted::{Job, Record, Wanted, jobs};
 use super::{RECORD, apply, course, holders, read_record, scan};
+use crate::config::Subscription;
 use crate::host::files;
 use crate::machine::Machine;
 
@@ -32,25 +32,28 @@ struct Task {
     problems: Vec<Problem>,
 }
 
-pub(super) async fn run(machine: Arc<Machine>, mut config: watch::Receiver<Arc<Config>>, passed: oneshot::Sender<()>) {
+pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
     let record = read_record(&machine.paths);
     let mut task = Task { machine, record, failed: BTreeMap::new(), problems: Vec::new() };
-    let (mut passed, mut events, mut recheck) = (Some(passed), None, RECHECK);
+    let mut is_first = true;
+    let mut events = None;
+    let mut recheck = RECHECK;
     loop {
-        let entries = config.borrow_and_update().machine.devices.sriov.clone();
+        let config = updates.begin();
+        let entries = &config.machine.devices.sriov;
         if entries.is_empty() && task.record.is_empty() {
             events = None;
             task.problems.clear();
         } else {
             let subscribe = || Uevents::new(is_of_hardware).inspect_err(|error| tracing::error!("{error}")).ok();
             events = events.or_else(subscribe);
-            let problems = task.converge(&entries).await;
-            task.report(problems, passed.is_some());
+            let problems = task.converge(entries).await;
+            task.report(problems, is_first);
         }
-        // Dropping the sender lets the boot go on.
-        passed = None;
+        is_first = false;
+        updates.report(task.problems.iter().map(Problem::to_string).collect());
         tokio::select! {
-            changed = config.changed() => if changed.is_err() { return } else { task.failed.clear() },
+            () = updates.changed(|new| *new != *config) => task.failed.clear(),
             Some(()) = async { events.as_ref()?.changed().await.ok() } => {}
             () = recheck.wait_after(!task.problems.iter().any(Problem::is_in_use)) => {}
         }

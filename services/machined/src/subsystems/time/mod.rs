@@ -29,6 +29,7 @@ use packet::Sample;
 use plan::{Action, Discipline};
 use source::Source;
 
+use crate::config::Subscription;
 use crate::machine::Machine;
 use crate::subsystems::network;
 
@@ -63,21 +64,20 @@ struct Measurement {
 /// Follows the servers of the configuration, else those that DHCP offers.
 pub(crate) async fn run(
     machine: Arc<Machine>,
-    mut config: watch::Receiver<Arc<Config>>,
+    mut updates: Subscription,
     mut network: watch::Receiver<network::Status>,
 ) {
     let settings = |config: &Config, network: &network::Status| {
         (servers(&config.machine.settings.time, &network.time_servers), Limit::of(config))
     };
     loop {
-        let current = settings(&config.borrow_and_update(), &network.borrow_and_update());
+        let current = settings(&updates.accept(), &network.borrow_and_update());
         let (servers, limit) = &current;
         let changed = async {
-            while settings(&config.borrow_and_update(), &network.borrow_and_update()) == current {
+            while settings(&updates.accept(), &network.borrow_and_update()) == current {
                 tokio::select! {
-                    Ok(()) = config.changed() => {}
+                    () = updates.published() => {}
                     Ok(()) = network.changed() => {}
-                    else => std::future::pending::<()>().await,
                 }
             }
         };

@@ -1,7 +1,7 @@
 //! The virtual IP: control-plane machines elect its holder by VRRP, which needs neither the store nor a majority.
 //!
 //! `rank.rs` judges this machine, `router.rs` decides, `packet.rs` is the wire format and `port.rs` acts. The holder
-//! uses its own MAC address. The address is no part of [`crate::subsystems::network`]'s plan, so it never becomes the node IP.
+//! uses its own MAC address. The address is no part of the network's plan, so it never becomes the node IP.
 
 mod packet;
 mod port;
@@ -18,6 +18,7 @@ use machine_config::{Config, Role, VirtualIp};
 use netlink::Handle;
 use tokio::sync::watch;
 
+use crate::config::Subscription;
 use crate::machine::Machine;
 use crate::machine::events::Kind;
 use crate::machine::reports::Holder;
@@ -28,14 +29,14 @@ use router::{Event, Router, State};
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
 /// Follows the configuration until shutdown, and then hands the address over.
-pub(crate) async fn run(machine: Arc<Machine>, mut config: watch::Receiver<Arc<Config>>, shutdown: Shutdown) {
-    let of = |config: &Arc<Config>| config.cluster.virtual_ip.filter(|_| config.role != Role::Worker);
+pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription, shutdown: Shutdown) {
+    let of = |config: &Config| config.cluster.virtual_ip.filter(|_| config.role != Role::Worker);
     loop {
-        let wanted = of(&config.borrow_and_update());
+        let wanted = of(&updates.accept());
         let mut port = None;
         let is_over = tokio::select! {
             () = shutdown.wait() => true,
-            is_closed = async { config.wait_for(|new| of(new) != wanted).await.is_err() } => is_closed,
+            () = updates.changed(|new| of(new) != wanted) => false,
             never = take_part(&machine, wanted, &mut port) => match never {},
         };
         if let Some(port) = port {

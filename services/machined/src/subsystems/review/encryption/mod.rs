@@ -29,7 +29,7 @@ fn field<'a>(proposal: &'a Proposal, name: &str) -> [&'a Value; 2] {
     [&proposal.old_tree, proposal.new.document.tree()].map(|tree| &tree["cluster"]["apiServer"][name])
 }
 
-pub(super) fn not_on_trial(proposal: &Proposal) -> Verdict {
+pub(crate) fn not_on_trial(proposal: &Proposal) -> Verdict {
     let [old, new] = field(proposal, "encryptionConfiguration");
     if old != new && proposal.action == Action::Try {
         return Err(refuse_trial(
@@ -39,7 +39,7 @@ pub(super) fn not_on_trial(proposal: &Proposal) -> Verdict {
     Ok(Vec::new())
 }
 
-pub(super) async fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
+pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
     let mut notes = Vec::new();
     if proposal.old_tree.is_null() || !membership::has_store(machine) {
         return Ok(notes);

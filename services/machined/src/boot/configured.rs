@@ -1,0 +1,158 @@
+//! The boot of a machine that has its configuration. Each [`Stage`] that it reaches starts tasks of the subsystems.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::{Outcome, Shutdown, task};
+use machine_config::Config;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::{Interim, bring_up, listen, target};
+use crate::api::{self, Api};
+use crate::config::apply::{Applier, Unjoined};
+use crate::config::{self, Checked, Running};
+use crate::host::files;
+use crate::identity::credentials::Node;
+use crate::identity::revocations;
+use crate::images;
+use crate::machine::{Machine, Phase};
+use crate::status::health;
+use crate::subsystems::network::Desired;
+use crate::subsystems::{Stage, Supervisor, api_proxy, kernel, layers, membership, services, sriov, time, volumes};
+
+/// Time at shutdown for calls to be answered, such as the one that restarts machined.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) async fn run(machine: Arc<Machine>, checked: Checked, id: &str, shutdown: Shutdown) -> Outcome {
+    let mut supervisor = Supervisor::new(machine.clone(), checked.config.clone(), shutdown.clone());
+    supervisor.reach(Stage::Config)?;
+    let drained = async {
+        shutdown.wait().await;
+        tokio::time::sleep(DRAIN_TIMEOUT).await;
+    };
+    tokio::select! {
+        () = drained => {}
+        outcome = boot(&machine, &mut supervisor, checked, id) => outcome?,
+    }
+    supervisor.stop().await
+}
+
+/// Goes through the stages, and returns at shutdown.
+async fn boot(machine: &Arc<Machine>, supervisor: &mut Supervisor, checked: Checked, id: &str) -> Outcome {
+    let config = checked.config.clone();
+    let publisher = supervisor.inputs.publisher.clone();
+    let shutdown = supervisor.inputs.shutdown.clone();
+
+    revocations::load(machine);
+    let is_clock_plausible = time::raise_to_floor(machine, &config);
+    supervisor.reach(Stage::Clock)?;
+
+    layers::at_boot(machine, &config).await;
+    kernel::load_modules(machine, &config).await;
+    supervisor.reach(Stage::Drivers)?;
+
+    publisher.started(volumes::NAME).await;
+    supervisor.reach(Stage::Volumes)?;
+
+    sriov::wait_for_functions(machine, &publisher).await;
+    let trial = config::interrupted_trial(&machine.paths);
+    if trial.is_some() {
+        machine.console_warn("machined restarted during a trial: reverting the configuration");
+    }
+    let mut network = bring_up(machine, Desired::from_config(&config), id).await;
+    supervisor.inputs.network_status = Some(network.status());
+    supervisor.reach(Stage::Links)?;
+
+    let node = network.wait_for_address().await;
+    machine.stages.done("network", format!("{} {}", node.hostname, node.ip));
+    kernel::set_sysctls(machine, &config);
+    supervisor.reach(Stage::Address)?;
+
+    if !is_clock_plausible {
+        time::wait_for_sync(machine, &config).await;
+    }
+    supervisor.reach(Stage::Time)?;
+
+    let Some(running) = provision(machine, &checked, node, trial.as_deref(), &shutdown).await? else { return Ok(()) };
+    store_hostname(machine, &running.node.hostname);
+    config::end_trial(&machine.paths)?;
+    let (converged, running) = watch::channel(Arc::new(running));
+    // Not in the table, since it judges the subsystems. The set aborts it when this function ends.
+    let mut verdict = JoinSet::new();
+    verdict.spawn(task::finite("upgrade verdict", health::trial::judge(machine.clone(), running.clone())));
+    supervisor.inputs.network = Some(network);
+    supervisor.inputs.running = Some(converged);
+    supervisor.reach(Stage::Credentials)?;
+
+    serve(machine, supervisor, Applier::new(machine.clone(), checked, publisher, running)).await
+}
+
+/// Serves the machine API until shutdown, and has PID 1 start the services.
+async fn serve(machine: &Arc<Machine>, supervisor: &mut Supervisor, applier: Arc<Applier>) -> Outcome {
+    let shutdown = supervisor.inputs.shutdown.clone();
+    let running = applier.running();
+
+    supervisor.inputs.proxy_listener = Some(TcpListener::bind(api_proxy::ADDRESS).await?);
+    let tls = api::tls::configured(applier.clone());
+    let listener = listen(machine_api::PORT).await?;
+    supervisor.reach(Stage::Listening)?;
+
+    images::load(machine);
+    let api = Api::running(machine.clone(), applier);
+    machine.phase.send_replace(Phase::Running);
+    // A bootstrap must come after the first target.
+    let changes = machine.membership.changes.lock().await;
+    let wanted = membership::first_target(machine, &running);
+    let serving = tokio::spawn(task::lasting("machine API", api::serve(listener, tls, api, shutdown.clone())));
+    machine.stages.done("machine-api", format!("port {}", machine_api::PORT));
+    target(machine, wanted).await;
+    machine.stages.done("target", format!("{wanted:?}"));
+    drop(changes);
+    supervisor.reach(Stage::Target)?;
+
+    shutdown.wait().await;
+    // Calls that are under way may still need the earlier tasks.
+    supervisor.abort_from(Stage::Listening);
+    let _ = serving.await;
+    Ok(())
+}
+
+/// Obtains the certificates and writes the services' files; `None` at shutdown. From a worker's first failure to join
+/// until its success, it serves the machine API to administrators, who may have to correct the configuration.
+async fn provision(
+    machine: &Arc<Machine>,
+    checked: &Checked,
+    node: Node,
+    trial: Option<&Config>,
+    shutdown: &Shutdown,
+) -> Result<Option<Running>, daemon::Failure> {
+    let unjoined = Unjoined::new(Some(checked.clone()), node.hostname.clone());
+    let mut starting = std::pin::pin!(async {
+        tokio::select! {
+            biased;
+            () = shutdown.wait() => Ok(None),
+            running = services::start(machine, checked.config.clone(), node, trial) => running.map(Some),
+        }
+    });
+    let mut phase = machine.phase.subscribe();
+    tokio::select! {
+        running = &mut starting => return running,
+        _ = async { phase.wait_for(|phase| matches!(phase, Phase::Joining(_))).await.map(drop) } => {}
+    }
+    let tls = api::tls::joining(machine, &checked.config.machine.trusted_cas(), &checked.config.machine.ca_cert)?;
+    let server = Interim::start(tls, Api::joining(machine.clone(), unjoined)).await?;
+    let running = starting.await;
+    server.stop().await;
+    running
+}
+
+fn store_hostname(machine: &Machine, name: &str) {
+    let path = machine.paths.stored_hostname();
+    if !std::fs::read_to_string(&path).is_ok_and(|stored| stored == name)
+        && let Err(error) = files::replace(&path, name.as_bytes(), false, true)
+    {
+        tracing::warn!("failed to store the host name: {error}");
+    }
+}

@@ -1,0 +1,170 @@
+//! Hands each configuration to the subsystems, and collects their statuses.
+//!
+//! Every publication is a new generation, even of an unchanged configuration, so that applying it again retries what
+//! has failed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use machine_config::Config;
+use tokio::sync::watch;
+
+use crate::machine::Machine;
+use crate::machine::reports::SubsystemStatus;
+
+#[derive(Debug, Clone)]
+pub(crate) struct Publisher {
+    config: watch::Sender<Arc<Config>>,
+    generation: watch::Sender<u64>,
+    statuses: watch::Sender<BTreeMap<&'static str, SubsystemStatus>>,
+}
+
+impl Publisher {
+    pub(crate) fn new(machine: &Machine, config: Arc<Config>) -> Self {
+        Self {
+            config: watch::Sender::new(config),
+            generation: watch::Sender::new(0),
+            statuses: machine.reports.subsystems.clone(),
+        }
+    }
+
+    pub(crate) fn publish(&self, config: Arc<Config>) {
+        // In this order, so that no subscriber can report the new generation for the old configuration.
+        self.config.send_if_modified(|old| std::mem::replace(old, config) != *old);
+        self.generation.send_modify(|generation| *generation += 1);
+    }
+
+    pub(crate) fn latest(&self) -> Arc<Config> {
+        self.config.borrow().clone()
+    }
+
+    /// Returns the changes of the configuration, for a reader that reports no status.
+    pub(crate) fn watch(&self) -> watch::Receiver<Arc<Config>> {
+        self.config.subscribe()
+    }
+
+    /// Registers a subsystem, for which [`Self::applied`] waits from now on.
+    pub(crate) fn subscribe(&self, name: &'static str) -> Subscription {
+        let subscription =
+            Subscription { name, publisher: self.clone(), generations: self.generation.subscribe(), generation: 0 };
+        subscription.update(|status| status.observed_generation = None);
+        subscription
+    }
+
+    /// Waits for the first report of a subsystem.
+    pub(crate) async fn started(&self, name: &str) {
+        let has_reported = |status: &SubsystemStatus| status.observed_generation.is_some();
+        let _ = self.statuses.subscribe().wait_for(|all| all.get(name).is_some_and(has_reported)).await;
+    }
+
+    /// Waits until all subsystems have acted on the current generation. Returns their problems, and a line for each
+    /// that is still busy after `timeout`.
+    pub(crate) async fn applied(&self, timeout: Duration) -> Vec<String> {
+        let generation = Some(*self.generation.borrow());
+        let is_done = |status: &SubsystemStatus| status.observed_generation >= generation;
+        let _ =
+            tokio::time::timeout(timeout, self.statuses.subscribe().wait_for(|all| all.values().all(is_done))).await;
+        let mut lines = Vec::new();
+        for (name, status) in self.statuses.borrow().iter() {
+            if is_done(status) {
+                lines.extend_from_slice(&status.problems);
+            } else {
+                lines.push(format!("{name}: still being set up"));
+            }
+        }
+        lines
+    }
+}
+
+/// A subsystem's view of the configuration. It must acknowledge each generation, or `apply-config` waits for it.
+pub(crate) struct Subscription {
+    name: &'static str,
+    publisher: Publisher,
+    generations: watch::Receiver<u64>,
+    /// The generation of the last [`Self::begin`].
+    generation: u64,
+}
+
+impl Subscription {
+    /// Returns the configuration for a pass that ends with [`Self::report`] or [`Self::acknowledge`].
+    pub(crate) fn begin(&mut self) -> Arc<Config> {
+        self.generation = *self.generations.borrow_and_update();
+        self.publisher.latest()
+    }
+
+    /// Returns the configuration and acknowledges it at once, for work without an end, such as polling NTP servers.
+    pub(crate) fn accept(&mut self) -> Arc<Config> {
+        let config = self.begin();
+        self.acknowledge();
+        config
+    }
+
+    /// Ends a pass, and replaces the subsystem's problems.
+    pub(crate) fn report(&self, problems: Vec<String>) {
+        self.update(|status| *status = SubsystemStatus { observed_generation: Some(self.generation), problems });
+    }
+
+    /// Ends a pass, and keeps the subsystem's problems.
+    pub(crate) fn acknowledge(&self) {
+        self.update(|status| status.observed_generation = Some(self.generation));
+    }
+
+    /// Waits for a generation after the last pass. Cancel safe.
+    pub(crate) async fn published(&mut self) {
+        // The channel cannot close, since `self` has a sender.
+        let _ = self.generations.changed().await;
+    }
+
+    /// Waits for a configuration that `differs` in the subsystem's settings, and acknowledges all others. Cancel safe.
+    pub(crate) async fn changed(&mut self, differs: impl Fn(&Config) -> bool) {
+        loop {
+            self.published().await;
+            if differs(&self.begin()) {
+                return;
+            }
+            self.acknowledge();
+        }
+    }
+
+    /// Gives access to the latest configuration without beginning a pass.
+    pub(crate) fn publisher(&self) -> &Publisher {
+        &self.publisher
+    }
+
+    fn update(&self, change: impl FnOnce(&mut SubsystemStatus)) {
+        self.publisher.statuses.send_modify(|all| change(all.entry(self.name).or_default()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_status_counts_only_for_the_generation_that_its_pass_began_with() {
+        let config = Arc::new(crate::config::check("c", &crate::tests::document().0).unwrap());
+        let publisher = Publisher::new(&Machine::new("/nonexistent".into()), config.clone());
+        let applied = || publisher.applied(Duration::from_secs(1));
+        let changes = publisher.watch();
+        let mut volumes = publisher.subscribe("volumes");
+        volumes.begin();
+        publisher.publish(config.clone());
+        assert!(!changes.has_changed().unwrap());
+        assert!(publisher.started("volumes").now_or_never().is_none());
+        volumes.report(vec!["no disk".to_owned()]);
+        assert!(publisher.started("volumes").now_or_never().is_some());
+        assert_eq!(applied().await, ["volumes: still being set up"]);
+
+        assert!(volumes.changed(|_| false).now_or_never().is_none());
+        assert_eq!(applied().await, ["no disk"]);
+
+        publisher.publish(config);
+        assert!(volumes.changed(|_| true).now_or_never().is_some());
+        assert_eq!(applied().await, ["volumes: still being set up"]);
+        volumes.report(Vec::new());
+        assert!(applied().await.is_empty());
+    }
+}

@@ -1,0 +1,49 @@
+//! Keeps the volumes of `machine.volumes` mounted as the configuration and the disks change.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use linux::block;
+
+use crate::config::Subscription;
+use crate::disks::user_volumes::{Outcome, converge};
+use crate::disks::{Changes, Error};
+use crate::machine::{Machine, Paths};
+
+pub(crate) const NAME: &str = "volumes";
+/// Time after which the boot goes on without the volumes. A file system check may take hours.
+const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval of the attempts to format a disk that a pod may have. No event tells of its release.
+const ALLOCATION_RETRY: Duration = Duration::from_secs(10);
+
+/// Reports for the first time within [`BOOT_TIMEOUT`]. The boot waits for that, so the kubelet finds the volumes.
+pub(super) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
+    let count = updates.begin().machine.volumes.len();
+    let first = tokio::time::timeout(BOOT_TIMEOUT, converge(&machine, updates.publisher().watch())).await;
+    let mut outcome = first.unwrap_or_else(|_| Outcome::failed("volumes are still being checked".to_owned()));
+    if !outcome.failures.is_empty() {
+        machine.stages.failed(NAME, outcome.failures.join("; "));
+    } else if count > 0 {
+        machine.stages.done(NAME, format!("{count} mounted"));
+    }
+    let mut reported = Vec::new();
+    loop {
+        if !outcome.awaits_release || outcome.failures != reported {
+            outcome.failures.iter().for_each(|failure| machine.console_warn(failure));
+        }
+        updates.report(outcome.failures.clone());
+        tokio::select! {
+            () = updates.published() => {}
+            Ok(()) = disks_changed(&machine.paths, &outcome.devices), if !outcome.failures.is_empty() => {}
+            () = tokio::time::sleep(ALLOCATION_RETRY), if outcome.awaits_release => {}
+        }
+        reported = outcome.failures;
+        updates.begin();
+        outcome = converge(&machine, updates.publisher().watch()).await;
+    }
+}
+
+async fn disks_changed(paths: &Paths, known: &[block::Disk]) -> Result<(), Error> {
+    let changed = async { Changes::since(paths, known.to_vec())?.next().await };
+    changed.await.inspect_err(|error| tracing::warn!("not watching for disks: {error}"))
+}
