@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use daemon::fs::WriteOptions;
 use daemon::{Shutdown, ShutdownTrigger};
 use hyper_util::rt::TokioIo;
 use init_api::{Reply, Request, Service, State, Target};
@@ -305,8 +306,12 @@ fn a_restart_keeps_the_configuration_of_this_boot_and_a_bad_one_is_an_error() {
     let paths = Machine::new(dir.path().to_owned()).paths;
     assert!(config::load(&paths).unwrap().is_none());
     let (text, _) = document();
-    files::replace(&paths.stored_config(), text.replace("type: controlplane", "type: king").as_bytes(), true, false)
-        .unwrap();
+    files::replace(
+        &paths.stored_config(),
+        text.replace("type: controlplane", "type: king").as_bytes(),
+        WriteOptions::PRIVATE,
+    )
+    .unwrap();
     let wrong = config::load(&paths).unwrap_err().to_string();
     assert!(wrong.contains("config.yaml:3: machine.type: \"king\" is not a machine type"), "{wrong}");
     config::keep(&paths, &Checked::parse("c", &text).unwrap()).unwrap();

@@ -109,7 +109,7 @@ async fn replace_data(
 /// cluster, and without the sync a power loss could undo an acknowledged restore.
 fn exchange(one: &Path, other: &Path) -> std::io::Result<()> {
     renameat2(AT_FDCWD, one, AT_FDCWD, other, RenameFlags::RENAME_EXCHANGE)?;
-    other.parent().map_or(Ok(()), |dir| std::fs::File::open(dir)?.sync_all())
+    daemon::fs::sync_parent(other)
 }
 
 /// Runs `store snapshot restore` to verify the snapshot and build a data directory, while the store keeps running.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::fs::WriteOptions;
 use daemon::{Outcome, Shutdown, task};
 use machine_config::Config;
 use tokio::net::TcpListener;
@@ -151,7 +152,7 @@ async fn provision(
 fn store_hostname(machine: &Machine, name: &str) {
     let path = machine.paths.stored_hostname();
     if !std::fs::read_to_string(&path).is_ok_and(|stored| stored == name)
-        && let Err(error) = files::replace(&path, name.as_bytes(), false, true)
+        && let Err(error) = files::replace(&path, name.as_bytes(), WriteOptions::PUBLIC.durable())
     {
         tracing::warn!("failed to store the host name: {error}");
     }

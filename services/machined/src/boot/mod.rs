@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::backoff::Backoff;
+use daemon::fs::WriteOptions;
 use daemon::{Shutdown, ShutdownTrigger, task};
 use disk_layout::MAINTENANCE_ARGUMENT;
 use init_api::{Request, Target};
@@ -175,7 +176,7 @@ fn machine_id(machine: &Machine) -> Result<String, files::FileError> {
     let id = read(current).or_else(|| read(stored)).unwrap_or_else(|| format!("{:032x}", rand::random::<u128>()));
     let line = format!("{id}\n");
     if read(stored).as_ref() != Some(&id)
-        && let Err(error) = files::replace(&machine.paths.at(stored), line.as_bytes(), false, true)
+        && let Err(error) = files::replace(&machine.paths.at(stored), line.as_bytes(), WriteOptions::PUBLIC.durable())
     {
         // Without a disk, the ID changes at the next boot.
         tracing::warn!("failed to store the machine ID: {error}");

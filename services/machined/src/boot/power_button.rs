@@ -12,7 +12,6 @@ use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
 use tokio::io::Interest;
 
-use crate::host::inotify;
 use crate::machine::{Machine, Paths};
 
 /// A `struct input_event` of a 64-bit kernel: 16 bytes of time, then type, code and value.
@@ -50,8 +49,10 @@ fn buttons(paths: &Paths) -> Vec<PathBuf> {
 }
 
 async fn pressed(device: &Path) -> io::Result<()> {
-    let events =
-        inotify::readable(open(device, OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC, Mode::empty())?)?;
+    let events = daemon::fs::register(
+        open(device, OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC, Mode::empty())?,
+        Interest::READABLE,
+    )?;
     let mut event = Event::default();
     while !event.ends_with(&PRESS) {
         // The kernel returns only whole events.

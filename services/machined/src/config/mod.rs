@@ -8,6 +8,7 @@ mod running;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use daemon::fs::WriteOptions;
 use disk_layout::MAINTENANCE_ARGUMENT;
 use machine_config::{Config, Document, Problems};
 
@@ -99,7 +100,7 @@ pub(crate) fn kept(paths: &Paths) -> Result<Document, ConfigError> {
 
 /// Durably stores the configuration for the next boot.
 pub(crate) fn store(paths: &Paths, checked: &Checked) -> Result<(), FileError> {
-    files::replace(&paths.stored_config(), checked.document.text().as_bytes(), true, true)
+    files::replace(&paths.stored_config(), checked.document.text().as_bytes(), WriteOptions::PRIVATE.durable())
 }
 
 /// Stores the first configuration of a machine, on a data disk that it sets up if necessary.
@@ -134,11 +135,11 @@ pub(crate) async fn adopt(machine: &Arc<Machine>, found: Checked) -> Result<Chec
 
 /// Keeps the configuration for the rest of this boot.
 pub(crate) fn keep(paths: &Paths, checked: &Checked) -> Result<(), FileError> {
-    files::replace(&paths.at(KEPT), checked.document.text().as_bytes(), true, false)
+    files::replace(&paths.at(KEPT), checked.document.text().as_bytes(), WriteOptions::PRIVATE)
 }
 
 pub(crate) fn begin_trial(paths: &Paths, checked: &Checked) -> Result<(), FileError> {
-    files::replace(&paths.at(TRIAL), checked.document.text().as_bytes(), true, false)
+    files::replace(&paths.at(TRIAL), checked.document.text().as_bytes(), WriteOptions::PRIVATE)
 }
 
 pub(crate) fn end_trial(paths: &Paths) -> Result<(), FileError> {

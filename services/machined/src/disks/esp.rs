@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
+use daemon::fs::WriteOptions;
 use disk_layout::{ESP, esp};
 use linux::loopdev;
 use linux::mount::{self, MsFlags};
@@ -38,7 +39,7 @@ impl Mounted {
     pub(super) fn replace(&self, name: &str, bytes: Option<&[u8]>) -> Result<(), Error> {
         let path = self.0.join(name);
         match bytes {
-            Some(bytes) => Ok(files::replace(&path, bytes, false, true)?),
+            Some(bytes) => Ok(files::replace(&path, bytes, WriteOptions::PUBLIC.durable())?),
             None => Ok(files::remove(&path)?),
         }
     }

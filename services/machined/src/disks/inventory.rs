@@ -7,12 +7,12 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::time::Duration;
 
+use daemon::fs::{Events, Watcher};
 use disk_layout::{DATA, MIB, STATE, Table, esp, ext4, format_size, verity};
 use linux::block;
 
 use super::signature::Ends;
 use super::{Error, efi};
-use crate::host::inotify::Watcher;
 use crate::machine::{Paths, in_namespace};
 
 #[derive(Debug, Clone)]
@@ -107,7 +107,7 @@ pub(crate) struct Changes<'a> {
 impl<'a> Changes<'a> {
     pub(crate) fn since(paths: &'a Paths, known: Vec<block::Disk>) -> Result<Self, Error> {
         let dev = paths.at("/dev");
-        Ok(Self { paths, watcher: Watcher::on(&dev).map_err(Error::at(&dev))?, known, may_lag: true })
+        Ok(Self { paths, watcher: Watcher::new(&dev, Events::Any).map_err(Error::at(&dev))?, known, may_lag: true })
     }
 
     /// Waits until the list differs from the known one, and takes it for that.
@@ -116,7 +116,7 @@ impl<'a> Changes<'a> {
         while std::mem::replace(&mut self.known, devices(self.paths)) == self.known {
             // The kernel makes a disk's node before its entry in /sys/block, which causes no event.
             let patience = if self.may_lag { SYSFS_LAG } else { Duration::MAX };
-            let event = tokio::time::timeout(patience, self.watcher.wait()).await.ok();
+            let event = tokio::time::timeout(patience, self.watcher.changed()).await.ok();
             self.may_lag = event.transpose().map_err(Error::at(Path::new("/dev")))?.is_some();
         }
         Ok(())

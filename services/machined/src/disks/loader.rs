@@ -65,7 +65,7 @@ impl Loader {
                     return Err(io::Error::other("it differs from what was written; the disk may be faulty"));
                 }
             }
-            File::open(path.parent().unwrap_or(path))?.sync_all()
+            daemon::fs::sync_parent(path)
         };
         write().map_err(Error::at(path))
     }

@@ -1,9 +1,9 @@
-//! Atomic file replacement: readers and crash recovery see either the old or the new content.
+//! Generated files, and the operations of [`daemon::fs`] with errors that name the path.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io;
 use std::path::{Path, PathBuf};
+
+use daemon::fs::{self, WriteOptions};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Entry {
@@ -40,36 +40,18 @@ impl FileError {
 
 /// Writes files without syncing them, for use on tmpfs.
 pub(crate) fn write_all(paths: &crate::machine::Paths, entries: &[Entry]) -> Result<(), FileError> {
-    entries.iter().try_for_each(|e| replace(&paths.at(&e.path), e.content.as_bytes(), e.secret, false))
+    entries.iter().try_for_each(|entry| {
+        let options = if entry.secret { WriteOptions::PRIVATE } else { WriteOptions::PUBLIC };
+        replace(&paths.at(&entry.path), entry.content.as_bytes(), options)
+    })
 }
 
 /// Removes a file if it exists.
 pub(crate) fn remove(path: &Path) -> Result<(), FileError> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(FileError::new(path, error)),
-        _ => Ok(()),
-    }
+    fs::remove_if_exists(path).map_err(|error| FileError::new(path, error))
 }
 
-/// Atomically replaces a file. With `durable`, syncs the file and its directory.
-pub(crate) fn replace(path: &Path, content: &[u8], secret: bool, durable: bool) -> Result<(), FileError> {
-    let failed = |source| FileError::new(path, source);
-    let dir = path.parent().unwrap_or(Path::new("/"));
-    fs::create_dir_all(dir).map_err(failed)?;
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(".new");
-    let temporary = dir.join(name);
-    // Removed first: an existing file would keep its mode.
-    let _ = fs::remove_file(&temporary);
-    let mode = if secret { 0o600 } else { 0o644 };
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary).map_err(failed)?;
-    file.write_all(content).map_err(failed)?;
-    if durable {
-        file.sync_all().map_err(failed)?;
-    }
-    fs::rename(&temporary, path).map_err(failed)?;
-    if durable {
-        File::open(dir).and_then(|f| f.sync_all()).map_err(failed)?;
-    }
-    Ok(())
+/// Replaces a file with [`fs::write_atomic`].
+pub(crate) fn replace(path: &Path, content: &[u8], options: WriteOptions) -> Result<(), FileError> {
+    fs::write_atomic(path, content, options).map_err(|error| FileError::new(path, error))
 }

@@ -6,9 +6,9 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use daemon::fs::{Events, Watcher};
+use tokio::io::Interest;
 use tokio::sync::mpsc::Sender;
-
-use crate::host::inotify::Watcher;
 
 const CHUNK: usize = 64 * 1024;
 
@@ -51,7 +51,7 @@ pub(crate) async fn follow_from(path: PathBuf, offset: u64, out: Out) {
     let follow = || {
         let start = std::mem::replace(&mut start, SeekFrom::End(0));
         async move {
-            crate::host::inotify::wait_until_exists(path).await?;
+            daemon::fs::wait_until_exists(path).await?;
             let mut file = File::open(path)?;
             file.seek(start)?;
             send_rest(path, file, true, out).await
@@ -63,7 +63,7 @@ pub(crate) async fn follow_from(path: PathBuf, offset: u64, out: Out) {
 async fn send_rest(path: &Path, mut current: File, follow: bool, out: &Out) -> io::Result<()> {
     loop {
         // Watch before reading, so that no write is missed.
-        let watcher = if follow { Some(Watcher::on(path)?) } else { None };
+        let watcher = if follow { Some(Watcher::new(path, Events::Any)?) } else { None };
         if !drain(&mut current, out).await? {
             return Ok(());
         }
@@ -75,11 +75,11 @@ async fn send_rest(path: &Path, mut current: File, follow: bool, out: &Out) -> i
             continue;
         }
         tokio::select! {
-            woken = watcher.wait() => woken?,
+            woken = watcher.changed() => woken?,
             () = out.closed() => return Ok(()),
         }
         // The path is briefly missing during rotation.
-        crate::host::inotify::wait_until_exists(path).await?;
+        daemon::fs::wait_until_exists(path).await?;
     }
 }
 
@@ -157,7 +157,7 @@ pub(crate) async fn send_kernel(follow: bool, out: Out) {
 
 async fn kernel(follow: bool, out: &Out) -> io::Result<()> {
     let device = std::fs::OpenOptions::new().read(true).custom_flags(nix::libc::O_NONBLOCK).open("/dev/kmsg")?;
-    let device = crate::host::inotify::readable(OwnedFd::from(device))?;
+    let device = daemon::fs::register(OwnedFd::from(device), Interest::READABLE)?;
     // Each read returns one record of at most this size.
     let mut record = [0u8; 8192];
     loop {

@@ -3,7 +3,6 @@
 pub(crate) mod devices;
 pub(crate) mod files;
 pub(crate) mod glob;
-pub(crate) mod inotify;
 pub(crate) mod logs;
 pub(crate) mod meminfo;
 pub(crate) mod retry;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use client::resource::ENDPOINTSLICES;
 use client::{Client, ListParams, WatchParams};
 use daemon::backoff::Backoff;
+use daemon::fs::WriteOptions;
 use machine_config::Config;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -45,7 +46,7 @@ pub(crate) fn remembered(paths: &Paths) -> Vec<IpAddr> {
 pub(crate) fn remember(paths: &Paths, current: &[IpAddr]) {
     if let Some(all) = merged(&remembered(paths), current) {
         let text: String = all.iter().map(|ip| format!("{ip}\n")).collect();
-        if let Err(error) = files::replace(&paths.at(REMEMBERED), text.as_bytes(), false, true) {
+        if let Err(error) = files::replace(&paths.at(REMEMBERED), text.as_bytes(), WriteOptions::PUBLIC.durable()) {
             tracing::warn!("failed to store the addresses of the control plane: {error}");
         }
     }

@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use daemon::backoff::Backoff;
+use daemon::fs::WriteOptions;
 use futures_util::{StreamExt as _, stream};
 use machine_api::v1::{JoinRequest, JoinResponse, LeaveRequest};
 use machine_config::Config;
@@ -217,7 +218,7 @@ fn machine_key(paths: &Paths) -> Result<KeyPair, JoinError> {
         return Ok(key);
     }
     let key = KeyPair::generate()?;
-    files::replace(&path, key.private_pem().as_bytes(), true, true)?;
+    files::replace(&path, key.private_pem().as_bytes(), WriteOptions::PRIVATE.durable())?;
     Ok(key)
 }
 
@@ -227,11 +228,11 @@ fn every(all: &PerIdentity<Issued>, test: impl Fn(&CertInfo) -> bool) -> bool {
 
 fn save(paths: &Paths, config: &Config, issued: &PerIdentity<Issued>) -> Result<(), files::FileError> {
     for (identity, one) in issued {
-        files::replace(&file(paths, identity.name, "key"), one.key_pem.as_bytes(), true, true)?;
-        files::replace(&file(paths, identity.name, "crt"), one.cert_pem.as_bytes(), false, true)?;
+        files::replace(&file(paths, identity.name, "key"), one.key_pem.as_bytes(), WriteOptions::PRIVATE.durable())?;
+        files::replace(&file(paths, identity.name, "crt"), one.cert_pem.as_bytes(), WriteOptions::PUBLIC.durable())?;
     }
     let authorities = format!("{}{}", config.machine.ca_cert, config.cluster.ca_cert);
-    files::replace(&file(paths, "ca", "crt"), authorities.as_bytes(), false, true)
+    files::replace(&file(paths, "ca", "crt"), authorities.as_bytes(), WriteOptions::PUBLIC.durable())
 }
 
 /// Loads the stored certificates if they are complete, from trusted CAs, and match the host name and addresses.
@@ -299,7 +300,7 @@ mod tests {
         assert!(expiry_advice(paths, &node, &rejected).unwrap().contains("patch --insecure -n 10.0.2.15"));
         save(paths, &config, &issued).unwrap();
         assert!(load(paths, &config, &Node { hostname: "other".into(), ..node.clone() }).is_none());
-        files::replace(&file(paths, "kubelet", "key"), key.private_pem().as_bytes(), true, false).unwrap();
+        files::replace(&file(paths, "kubelet", "key"), key.private_pem().as_bytes(), WriteOptions::PRIVATE).unwrap();
         assert!(load(paths, &config, &node).is_none(), "a power cut between key and certificate");
     }
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::backoff::Backoff;
+use daemon::fs::WriteOptions;
 use daemon::{Failure, Shutdown};
 use futures_util::future::{join, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -44,7 +45,7 @@ pub(crate) fn add(machine: &Machine, more: impl IntoIterator<Item = String>) -> 
     machine.revoked.send_modify(|names| {
         names.extend(more);
         let text: String = names.iter().flat_map(|name| [name.as_str(), "\n"]).collect();
-        stored = files::replace(&machine.paths.at(FILE), text.as_bytes(), true, true);
+        stored = files::replace(&machine.paths.at(FILE), text.as_bytes(), WriteOptions::PRIVATE.durable());
     });
     stored
 }

@@ -9,6 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use client::resource::SECRETS;
 use client::{Client, DeleteParams, ListParams};
 use daemon::backoff::Backoff;
+use daemon::fs::WriteOptions;
 use jiff::{SignedDuration, Timestamp};
 use machine_api::v1::Token;
 use serde_json::{Value, json};
@@ -37,7 +38,7 @@ pub(crate) async fn bootstrap(machine: Arc<Machine>, token: Option<String>) {
             tokio::time::sleep(backoff.next_delay()).await;
             continue;
         }
-        if let Err(error) = files::replace(&made, b"", false, true) {
+        if let Err(error) = files::replace(&made, b"", WriteOptions::PUBLIC.durable()) {
             return machine.console_warn(&format!("machines cannot join: {error}"));
         }
     }

@@ -5,6 +5,7 @@
 use std::collections::HashMap;
 use std::io::ErrorKind;
 
+use daemon::fs::WriteOptions;
 use machine_api::v1::{CatalogEntry, ImageCatalogResponse};
 use prost::Message as _;
 
@@ -52,7 +53,7 @@ pub(super) fn record(machine: &Machine, entries: HashMap<String, CatalogEntry>) 
     if !entries.is_empty() {
         let mut catalog = machine.images.catalog.borrow().clone();
         catalog.images.extend(entries);
-        files::replace(&machine.paths.at(FILE), &catalog.encode_to_vec(), true, true)?;
+        files::replace(&machine.paths.at(FILE), &catalog.encode_to_vec(), WriteOptions::PRIVATE.durable())?;
         machine.images.catalog.send_replace(catalog);
     }
     Ok(())

@@ -35,7 +35,7 @@ pub(crate) async fn import_shipped(machine: &Machine) {
         return;
     }
     let socket = machine.paths.containerd();
-    if let Err(error) = crate::host::inotify::wait_until_exists(&socket).await {
+    if let Err(error) = daemon::fs::wait_until_exists(&socket).await {
         machine.stages.failed("images", error.to_string());
         return;
     }

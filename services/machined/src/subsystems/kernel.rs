@@ -6,6 +6,7 @@ use std::process::Command;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use daemon::fs::WriteOptions;
 use machine_config::{Config, Module};
 use tokio::sync::Mutex;
 
@@ -175,7 +176,7 @@ fn read_originals(machine: &Machine) -> BTreeMap<String, String> {
 
 fn write_originals(machine: &Machine, originals: &BTreeMap<String, String>) {
     let json = serde_json::json!(originals).to_string();
-    if let Err(error) = files::replace(&machine.paths.at(ORIGINALS), json.as_bytes(), true, false) {
+    if let Err(error) = files::replace(&machine.paths.at(ORIGINALS), json.as_bytes(), WriteOptions::PRIVATE) {
         tracing::warn!("{error}");
     }
 }

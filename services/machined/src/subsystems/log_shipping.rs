@@ -181,7 +181,7 @@ mod tests {
     fn ship(transport: Transport, port: u16) -> impl Fn(&str) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("var/log/services/kubelet.log");
-        crate::host::files::replace(&path, b"old\n", false, false).unwrap();
+        crate::host::files::replace(&path, b"old\n", daemon::fs::WriteOptions::PUBLIC).unwrap();
         let destination = LogDestination { transport, address: HostPort { host: "127.0.0.1".into(), port } };
         let tasks = start(&Arc::new(Machine::new(dir.path().to_owned())), &destination);
         move |text| {

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
+use daemon::fs::WriteOptions;
 use machine_api::v1::UpgradeState;
 use release::Release;
 use serde::{Deserialize, Serialize};
@@ -70,7 +71,7 @@ impl Record {
             return Ok(());
         }
         let bytes = serde_json::to_vec(&record).map_err(|error| FileError::new(&path, error.into()))?;
-        files::replace(&path, &bytes, false, true)
+        files::replace(&path, &bytes, WriteOptions::PUBLIC.durable())
     }
 }
 

@@ -25,7 +25,6 @@ use tonic::Status;
 
 use super::connection::Peer;
 use super::{Running, api_client, api_status};
-use crate::host::inotify;
 use crate::identity::credentials::{self, Authorities, node_requests};
 use crate::identity::join::lease_name;
 use crate::identity::tenure::{self, Record};
@@ -62,7 +61,7 @@ pub(super) async fn call(
     }
     if running.config.machine.token.is_some() {
         let made = machine.paths.at(tokens::INITIAL_TOKEN_MARKER);
-        let made = tokio::time::timeout(API_SERVER_TIMEOUT, inotify::wait_until_exists(&made)).await;
+        let made = tokio::time::timeout(API_SERVER_TIMEOUT, daemon::fs::wait_until_exists(&made)).await;
         made.map_err(|_| Status::unavailable("the API server is not up yet"))?
             .map_err(|error| Status::internal(format!("{}: {error}", tokens::INITIAL_TOKEN_MARKER)))?;
     }

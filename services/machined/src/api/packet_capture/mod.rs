@@ -119,7 +119,7 @@ fn open(link: u32) -> io::Result<AsyncFd<OwnedFd>> {
     // In a user namespace, the buffer can only grow to the system's limit.
     setsockopt(&socket, sockopt::RcvBufForce, &KERNEL_BUFFER_BYTES)
         .or_else(|_| setsockopt(&socket, sockopt::RcvBuf, &KERNEL_BUFFER_BYTES))?;
-    crate::host::inotify::readable(socket)
+    daemon::fs::register(socket, Interest::READABLE)
 }
 
 impl Capture {

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use daemon::fs::WriteOptions;
 use disk_keys::luks::{self, Header, Slot, VolumeKey};
 use disk_keys::tpm::{self, Tpm};
 use disk_keys::{Secret, tang};
@@ -98,7 +99,7 @@ impl Prepared {
     pub(super) fn format(&self, writer: &Writer<'_>, table: &mut Table) -> Result<(), Error> {
         let (paths, seed) = (writer.paths, writer.paths.at(SEED));
         let config = seed.join(paths.stored_config().file_name().unwrap_or_default());
-        files::replace(&config, self.config.as_bytes(), true, false)?;
+        files::replace(&config, self.config.as_bytes(), WriteOptions::PRIVATE)?;
         let partitions = partitions(writer.disk, table)?;
         for (((kind, label, name), partition), key) in VOLUMES.into_iter().zip(&partitions).zip(&self.keys) {
             (writer.report)(&format!("formatting {} as {label}, encrypted", partition.device));
@@ -188,7 +189,7 @@ impl Volumes {
                 Ok(opened) => return Ok(files::remove(&paths.at(TPM_FAULT)).map(|()| opened)?),
                 Err(fault) => faults.push(fault.to_string()),
             }
-            files::replace(&paths.at(TPM_FAULT), faults.concat().as_bytes(), false, false)?;
+            files::replace(&paths.at(TPM_FAULT), faults.concat().as_bytes(), WriteOptions::PUBLIC)?;
             if is_unsealed {
                 // A thief may have copied the token to his own disk, so that his pods find the secret in this process.
                 super::restart(paths)?;
@@ -231,7 +232,7 @@ fn require_same(paths: &Paths, identity: &str) -> Result<(), Error> {
     match fs::read_to_string(paths.at(FIRST_SEEN)) {
         Ok(first) if first == identity => Ok(()),
         Ok(_) => Err(Fault::Exchanged.into()),
-        Err(_) => Ok(files::replace(&paths.at(FIRST_SEEN), identity.as_bytes(), false, false)?),
+        Err(_) => Ok(files::replace(&paths.at(FIRST_SEEN), identity.as_bytes(), WriteOptions::PUBLIC)?),
     }
 }
 

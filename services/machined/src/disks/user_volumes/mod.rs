@@ -13,6 +13,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
+use daemon::fs::WriteOptions;
 use device_api::DeviceStatus;
 use disk_layout::{Table, VOLUME};
 use linux::block;
@@ -210,5 +211,5 @@ fn read_known(paths: &Paths) -> Result<BTreeSet<String>, Error> {
 
 fn write_known(paths: &Paths, names: &BTreeSet<String>) -> Result<(), Error> {
     let text: String = names.iter().flat_map(|name| [name.as_str(), "\n"]).collect();
-    Ok(files::replace(&paths.at(KNOWN), text.as_bytes(), false, true)?)
+    Ok(files::replace(&paths.at(KNOWN), text.as_bytes(), WriteOptions::PUBLIC.durable())?)
 }

@@ -9,6 +9,7 @@ use jiff::{SignedDuration, Timestamp};
 use machine_api::v1::{TimeResponse, TimeState};
 use nix::sys::time::TimeSpec;
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
+use tokio::io::Interest;
 
 use super::{Status, Verdict, worst};
 use crate::machine::{ClockJump, Machine};
@@ -52,7 +53,7 @@ async fn record_jumps(machine: &Machine) -> io::Result<()> {
     let timer = TimerFd::new(ClockId::CLOCK_REALTIME, TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC)?;
     let flags = TimerSetTimeFlags::TFD_TIMER_ABSTIME | TimerSetTimeFlags::TFD_TIMER_CANCEL_ON_SET;
     timer.set(Expiration::OneShot(TimeSpec::new(NEVER, 0)), flags)?;
-    let cancelled = crate::host::inotify::readable(timer.as_fd().try_clone_to_owned()?)?;
+    let cancelled = daemon::fs::register(timer.as_fd().try_clone_to_owned()?, Interest::READABLE)?;
     // Slewing changes both clocks alike, so only a jump moves their difference.
     let boot_time = || Timestamp::now() - linux::clock::since_boot();
     let mut before = boot_time();

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
 use daemon::Failure;
+use daemon::fs::WriteOptions;
 use linux::mount::{self, MsFlags};
 use release::LayerManifest;
 
@@ -44,7 +45,7 @@ pub(super) fn once(paths: &Paths, stored: &Stored) -> Result<(), Failure> {
         return Ok(());
     }
     stored.verify()?;
-    files::replace(&paths.at(RECORDS).join(name), &serde_json::to_vec(&stored.manifest)?, false, false)?;
+    files::replace(&paths.at(RECORDS).join(name), &serde_json::to_vec(&stored.manifest)?, WriteOptions::PUBLIC)?;
     let (device, target) = (linux::loopdev::attach_read_only(&stored.image, false)?, point(paths, name));
     let flags = MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     let mounted = mount::mount_dir(&device.path.display().to_string(), &target, "squashfs", flags, None);

@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 
+use daemon::fs::WriteOptions;
 use machine_config::Layer;
 use release::{LayerManifest, PublicKey, Release};
 use sha2::{Digest as _, Sha256};
@@ -108,7 +109,8 @@ impl Store {
             fs::rename(&partial, &image).map_err(failed)
         };
         write().inspect_err(|_| drop(files::remove(&partial)))?;
-        files::replace(&image.with_extension(MANIFEST), signed.as_bytes(), false, true).map_err(Error::File)?;
+        files::replace(&image.with_extension(MANIFEST), signed.as_bytes(), WriteOptions::PUBLIC.durable())
+            .map_err(Error::File)?;
         Ok(Stored { image, manifest })
     }
 }

@@ -1,10 +1,11 @@
 //! The store's data directory, as far as machined knows it. Everything that says which cluster the data belongs to is
 //! inside it, and so is replaced together with the data.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use daemon::fs::WriteOptions;
 use serde::{Deserialize, Serialize};
 
 use super::attic;
@@ -39,7 +40,7 @@ pub(crate) fn is_removed(paths: &Paths) -> bool {
 }
 
 pub(super) fn mark_removed(paths: &Paths) -> Result<(), FileError> {
-    files::replace(&paths.at(REMOVED), b"", true, true)
+    files::replace(&paths.at(REMOVED), b"", WriteOptions::PRIVATE.durable())
 }
 
 /// Returns `None` until the store has answered for the first time.
@@ -50,7 +51,7 @@ pub(crate) fn record(paths: &Paths) -> Option<Record> {
 pub(super) fn keep(paths: &Paths, record: &Record) -> Result<(), FileError> {
     let path = paths.at(RECORD);
     let text = serde_json::to_vec(record).map_err(|error| FileError::new(&path, error.into()))?;
-    files::replace(&path, &text, true, true)
+    files::replace(&path, &text, WriteOptions::PRIVATE.durable())
 }
 
 /// Decides durably that the store founds a cluster.
@@ -65,12 +66,12 @@ pub(super) fn found(paths: &Paths) -> Result<(), FileError> {
 pub(super) fn join(paths: &Paths, record: &Record, urls: &[String]) -> Result<(), FileError> {
     inherit(paths)?;
     keep(paths, record)?;
-    files::replace(&paths.at(STORE_JOIN_FILE), (urls.join("\n") + "\n").as_bytes(), true, true)
+    files::replace(&paths.at(STORE_JOIN_FILE), (urls.join("\n") + "\n").as_bytes(), WriteOptions::PRIVATE.durable())
 }
 
 /// Prepares for the data of a cluster that was founded elsewhere, whose first join token must not come back.
 pub(crate) fn inherit(paths: &Paths) -> Result<(), FileError> {
-    files::replace(&paths.at(INITIAL_TOKEN_MARKER), b"", false, true)?;
+    files::replace(&paths.at(INITIAL_TOKEN_MARKER), b"", WriteOptions::PUBLIC.durable())?;
     create(&paths.at(STORE_DATA))
 }
 
@@ -85,7 +86,7 @@ pub(super) fn set_aside(paths: &Paths) -> Result<PathBuf, FileError> {
 /// Creates a private directory durably, unless it exists.
 pub(crate) fn create(path: &Path) -> Result<(), FileError> {
     let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
-    let synced = created.and_then(|()| path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all()));
+    let synced = created.and_then(|()| daemon::fs::sync_parent(path));
     synced.map_err(|error| FileError::new(path, error))
 }
 

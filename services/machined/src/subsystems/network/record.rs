@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 
+use daemon::fs::WriteOptions;
 use ipnet::IpNet;
 use netlink::{Route, VirtualLink};
 use serde::{Deserialize, Serialize};
@@ -45,6 +46,6 @@ impl Record {
     pub(super) fn store(&self, paths: &Paths) -> Result<(), FileError> {
         let path = paths.at(FILE);
         let bytes = serde_json::to_vec(self).map_err(|error| FileError::new(&path, error.into()))?;
-        files::replace(&path, &bytes, false, false)
+        files::replace(&path, &bytes, WriteOptions::PUBLIC)
     }
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use daemon::fs::WriteOptions;
 use machine_config::{Config, Role};
 use node_services::SERVICES;
 use tonic::Status;
@@ -95,7 +96,8 @@ async fn ask(
     let failed = |error: &dyn std::error::Error| Status::internal(format!("{service}: {error}"));
     for file in named {
         let copy = format!("{prefix}{}", file.path);
-        files::replace(Path::new(&copy), file.content.as_bytes(), true, false).map_err(|error| failed(&error))?;
+        files::replace(Path::new(&copy), file.content.as_bytes(), WriteOptions::PRIVATE)
+            .map_err(|error| failed(&error))?;
         arguments = arguments.replace(&file.path, &copy);
     }
     let is_missing = |path: &str| !own.iter().any(|known| known == path) && !paths.at(path).exists();

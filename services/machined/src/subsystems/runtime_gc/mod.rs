@@ -19,12 +19,12 @@ use cri_api::containerd::services::leases::v1::leases_client::LeasesClient;
 use cri_api::containerd::services::leases::v1::{DeleteRequest, ListRequest};
 use cri_api::in_namespace;
 use daemon::backoff::Backoff;
+use daemon::fs::{Events, Watcher};
 use linux::process::PidFd;
 use nix::sys::signal::Signal;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::host::inotify::{self, Watcher};
 use crate::machine::Machine;
 use plan::{Lease, Process};
 
@@ -55,10 +55,10 @@ pub(crate) async fn run(machine: Arc<Machine>) {
 
 async fn watch_tasks(machine: &Machine, bundles: &Path) -> std::io::Result<()> {
     loop {
-        inotify::wait_until_exists(bundles).await?;
-        let watcher = Watcher::on(bundles)?;
+        daemon::fs::wait_until_exists(bundles).await?;
+        let watcher = Watcher::new(bundles, Events::Any)?;
         while bundles.exists() {
-            watcher.wait().await?;
+            watcher.changed().await?;
             // Changes during the sleep trigger another pass.
             tokio::time::sleep(SHIM_EXIT_DELAY).await;
             collect_shims(machine);
@@ -71,14 +71,14 @@ async fn watch_restarts(machine: &Machine, socket: &Path) -> std::io::Result<()>
     let dir = socket.parent().unwrap_or(socket);
     let mut seen = None;
     loop {
-        inotify::wait_until_exists(socket).await?;
-        let watcher = Watcher::on(dir)?;
+        daemon::fs::wait_until_exists(socket).await?;
+        let watcher = Watcher::new(dir, Events::Any)?;
         let started = listening_since(socket);
         if started.is_some() && started != seen {
             seen = started;
             let started = started.unwrap_or_default();
             collect_garbage(machine, socket, started).await;
-            let other = async { while listening_since(socket) == seen && watcher.wait().await.is_ok() {} };
+            let other = async { while listening_since(socket) == seen && watcher.changed().await.is_ok() {} };
             // If the runtime restarts in the meantime, the next iteration starts over.
             if tokio::time::timeout(SECOND_PASS_DELAY, other).await.is_err() {
                 collect_shims(machine);
@@ -86,7 +86,7 @@ async fn watch_restarts(machine: &Machine, socket: &Path) -> std::io::Result<()>
             }
             continue;
         }
-        watcher.wait().await?;
+        watcher.changed().await?;
     }
 }
 

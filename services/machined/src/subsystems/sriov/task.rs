@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::backoff::Backoff;
+use daemon::fs::WriteOptions;
 use machine_config::SriovCard;
 use netlink::{Handle, Uevents};
 
@@ -146,7 +147,7 @@ impl Task {
         self.record.insert(address.to_owned(), functions);
         self.record.retain(|_, functions| !functions.is_empty());
         let json = serde_json::json!(self.record).to_string();
-        if let Err(error) = files::replace(&self.machine.paths.at(RECORD), json.as_bytes(), false, false) {
+        if let Err(error) = files::replace(&self.machine.paths.at(RECORD), json.as_bytes(), WriteOptions::PUBLIC) {
             tracing::error!("{error}");
         }
     }

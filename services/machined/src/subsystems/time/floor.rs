@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 
+use daemon::fs::WriteOptions;
 use jiff::{SignedDuration, Timestamp};
 use machine_api::v1::TimeState;
 use machine_config::Config;
@@ -65,7 +66,8 @@ pub(super) fn read(machine: &Machine, file: &str) -> Option<i64> {
 /// Waits for the disk only the first time: after a power cut an older time will do, but none will not.
 pub(super) fn write(machine: &Machine, file: &str, time: i64) {
     let path = machine.paths.at(file);
-    if let Err(error) = files::replace(&path, format!("{time}\n").as_bytes(), false, !path.exists()) {
+    let options = if path.exists() { WriteOptions::PUBLIC } else { WriteOptions::PUBLIC.durable() };
+    if let Err(error) = files::replace(&path, format!("{time}\n").as_bytes(), options) {
         tracing::warn!("failed to store the time: {error}");
     }
 }

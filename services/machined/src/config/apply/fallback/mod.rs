@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::Failure;
+use daemon::fs::WriteOptions;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use init_api::Request;
 use machine_api::v1::VersionRequest;
@@ -52,7 +53,7 @@ pub(super) fn may_cut_off(old: &Value, new: &Value) -> bool {
 pub(super) fn arm(paths: &Paths, old: &Value, timeout: Duration) -> Result<(), FileError> {
     let record = json!(Record { fields: plan::fields(old), timeout });
     files::remove(&paths.at(REASON))?;
-    files::replace(&paths.at(RECORD), record.to_string().as_bytes(), true, true)
+    files::replace(&paths.at(RECORD), record.to_string().as_bytes(), WriteOptions::PRIVATE.durable())
 }
 
 pub(super) fn clear(paths: &Paths) -> Result<(), FileError> {
@@ -64,8 +65,7 @@ pub(super) fn clear(paths: &Paths) -> Result<(), FileError> {
 fn disarm(paths: &Paths) -> Result<(), FileError> {
     let path = paths.at(RECORD);
     files::remove(&path)?;
-    let synced = path.parent().map_or(Ok(()), |folder| std::fs::File::open(folder)?.sync_all());
-    synced.map_err(|error| FileError::new(&path, error))
+    daemon::fs::sync_parent(&path).map_err(|error| FileError::new(&path, error))
 }
 
 fn pending(paths: &Paths) -> Option<Pending> {
@@ -166,7 +166,7 @@ async fn go_back(machine: &Arc<Machine>, change: &Pending) -> Result<(), Failure
     let reason = format!("nobody reached the machine within {seconds}s of its last change, so it restored {fields}");
     machine.console_warn(&reason);
     config::store(paths, &restored)?;
-    if let Err(error) = files::replace(&paths.at(REASON), reason.as_bytes(), false, true) {
+    if let Err(error) = files::replace(&paths.at(REASON), reason.as_bytes(), WriteOptions::PUBLIC.durable()) {
         tracing::warn!("{error}");
     }
     let request = if change.patch.keys().any(|key| plan::concerns_drivers(key)) {
