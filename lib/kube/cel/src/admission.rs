@@ -1,10 +1,12 @@
 //! The environment of admission policies, and of the match conditions of webhooks.
+//!
+//! Mirrors `compile.go` and `composition.go` in `k8s.io/apiserver/pkg/admission/plugin/cel`.
 
 use crate::{CompileError, Env, Extension, Program, Type};
 
-/// The cost budget of a policy's validations with one binding, or of one mutation.
+/// The cost budget of a policy's validations with one binding, or of one mutation (`RuntimeCELCostBudget`).
 pub const BUDGET: u64 = 10_000_000;
-/// The cost budget of a list of match conditions.
+/// The cost budget of a list of match conditions (`RuntimeCELCostBudgetMatchConditions`).
 pub const MATCH_CONDITIONS_BUDGET: u64 = 2_500_000;
 
 /// The purpose of an expression, which decides what it can read and must return.
@@ -50,6 +52,9 @@ impl Compiler {
     }
 
     /// Compiles a field of `variables`. If that fails, later expressions see the field as `dyn`.
+    ///
+    /// # Errors
+    /// The expression has a syntax or type error.
     pub fn define(&mut self, name: &str, text: &str) -> Result<Program, Error> {
         self.declare_variables();
         let program = self.check(text);
@@ -64,11 +69,17 @@ impl Compiler {
     }
 
     /// Compiles an expression with a result of any type.
+    ///
+    /// # Errors
+    /// The expression has a syntax or type error.
     pub fn check(&self, text: &str) -> Result<Program, CompileError> {
         self.with_authorizer().compile(text)
     }
 
     /// Compiles an expression whose result must have exactly the type of its role; `dyn` will not do.
+    ///
+    /// # Errors
+    /// The expression has a syntax or type error, or its result has another type.
     pub fn compile(&self, role: Role, text: &str) -> Result<Program, Error> {
         let mutate = || self.with_authorizer().with_extension(Extension::Mutation).compile(text);
         let (program, expected) = match role {
@@ -94,7 +105,7 @@ impl Compiler {
     }
 }
 
-/// Returns the type that a variable keeps, in which all but scalars, lists and maps are `dyn`.
+/// Erases the type of a composited variable: everything but scalars, lists and maps becomes `dyn`.
 fn erase(of: &Type) -> Type {
     match of {
         Type::List(items) => Type::list(erase(items)),

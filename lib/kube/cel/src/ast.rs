@@ -27,7 +27,7 @@ pub enum Node {
     Literal(Value<'static>),
     /// The name of a variable or a type.
     Name(String),
-    /// A variable of a macro, by its place among those in scope. The checker tells it from other names.
+    /// A variable bound by a macro, as its index among those in scope. The checker resolves names to these.
     Local(usize),
     /// Field selection: `of.field` or `of.?field`.
     Select {
@@ -102,7 +102,7 @@ pub struct Comprehension {
     pub second: Option<String>,
     pub kind: MacroKind,
     /// The filter of the macros that have one in addition to the body.
-    pub keep: Option<Expr>,
+    pub predicate: Option<Expr>,
     pub body: Expr,
 }
 
@@ -122,7 +122,7 @@ pub enum MacroKind {
 impl Expr {
     /// Creates an expression and computes its depth.
     pub fn new(at: usize, node: Node) -> Self {
-        let depth = 1 + node.parts().into_iter().map(|part| part.depth).max().unwrap_or(0);
+        let depth = 1 + node.children().into_iter().map(|part| part.depth).max().unwrap_or(0);
         Expr { at, depth, node, of: Type::Dyn, constant: None }
     }
 
@@ -142,7 +142,7 @@ impl Node {
     }
 
     /// Returns the direct subexpressions.
-    pub fn parts(&self) -> Vec<&Expr> {
+    pub fn children(&self) -> Vec<&Expr> {
         match self {
             Node::Literal(_) | Node::Name(_) | Node::Local(_) => Vec::new(),
             Node::Select { of, .. } | Node::Has { of, .. } => vec![of],
@@ -153,7 +153,7 @@ impl Node {
             Node::Map { entries, .. } => entries.iter().flat_map(|entry| [&entry.key, &entry.value]).collect(),
             Node::Bind { value, body, .. } => vec![value, body],
             Node::OptMap { of, body, .. } => vec![of, body],
-            Node::Comprehension(each) => [&each.range, &each.body].into_iter().chain(&each.keep).collect(),
+            Node::Comprehension(each) => [&each.range, &each.body].into_iter().chain(&each.predicate).collect(),
         }
     }
 }

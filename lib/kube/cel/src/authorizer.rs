@@ -5,7 +5,7 @@ pub trait Authorizer: Sync {
     fn authorize(&self, check: &AccessCheck) -> Decision;
 }
 
-/// A question to an [`Authorizer`]. Fields that an expression did not set are empty.
+/// The attributes of an authorization request. Fields that an expression did not set are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccessCheck {
     /// Namespace and name of a service account that takes the place of the request's user.

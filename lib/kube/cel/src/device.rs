@@ -1,4 +1,6 @@
 //! CEL selectors of devices (resource.k8s.io, KEP-4381): expressions with the variable `device` and a boolean result.
+//!
+//! Mirrors `k8s.io/dynamic-resource-allocation/cel`.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -14,7 +16,7 @@ use crate::semver::Semver;
 use crate::types::{Decl, Type};
 use crate::value::{Map, Opaque, Value};
 
-/// The most attributes and capacities of a device.
+/// The maximum number of attributes and capacities of a device.
 const ENTRIES_MAX: u64 = 32;
 
 static DEVICE: LazyLock<Decl> = LazyLock::new(|| {
@@ -37,7 +39,7 @@ pub struct Selector(Program);
 
 /// An expression that is not a valid selector.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum SelectorError {
     /// The expression is invalid, or its result is not boolean.
     #[error("{0}")]
     Invalid(String),
@@ -51,12 +53,13 @@ impl Selector {
     ///
     /// # Errors
     /// The expression is invalid or too expensive; the texts are upstream's.
-    pub fn compile(text: &str) -> Result<Selector, Refusal> {
-        let program = ENV.compile(text).map_err(|error| Refusal::Invalid(format!("compilation failed: {error}")))?;
+    pub fn compile(text: &str) -> Result<Selector, SelectorError> {
+        let program =
+            ENV.compile(text).map_err(|error| SelectorError::Invalid(format!("compilation failed: {error}")))?;
         match program.result() {
-            Type::Bool | Type::Dyn if program.estimate(&DEVICE).max > PER_CALL_LIMIT => Err(Refusal::TooComplex),
+            Type::Bool | Type::Dyn if program.estimate(&DEVICE).max > PER_CALL_LIMIT => Err(SelectorError::TooComplex),
             Type::Bool | Type::Dyn => Ok(Selector(program)),
-            other => Err(Refusal::Invalid(format!("must evaluate to bool or the unknown type, not {other}"))),
+            other => Err(SelectorError::Invalid(format!("must evaluate to bool or the unknown type, not {other}"))),
         }
     }
 
@@ -77,7 +80,7 @@ impl Selector {
 ///
 /// # Errors
 /// An attribute or capacity has an unsupported value.
-pub fn device(driver: &str, attributes: &Json, capacity: &Json, multiple: bool) -> Outcome {
+pub fn device(driver: &str, attributes: &Json, capacity: &Json, multiple: bool) -> EvalResult {
     Ok(Value::map([
         ("driver", driver.to_owned().into()),
         ("attributes", by_domain(driver, attributes, attribute)?),
@@ -86,9 +89,9 @@ pub fn device(driver: &str, attributes: &Json, capacity: &Json, multiple: bool) 
     ]))
 }
 
-type Outcome = Result<Value<'static>, RunError>;
+type EvalResult = Result<Value<'static>, RunError>;
 
-fn by_domain(driver: &str, values: &Json, read: fn(&Json) -> Outcome) -> Outcome {
+fn by_domain(driver: &str, values: &Json, read: fn(&Json) -> EvalResult) -> EvalResult {
     let mut domains: BTreeMap<&str, Vec<_>> = BTreeMap::new();
     for (name, value) in values.as_object().into_iter().flatten() {
         let (domain, id) = name.split_once('/').unwrap_or((driver, name));
@@ -100,7 +103,7 @@ fn by_domain(driver: &str, values: &Json, read: fn(&Json) -> Outcome) -> Outcome
     Ok(map(entries, Some(map(Vec::new(), None))))
 }
 
-fn attribute(value: &Json) -> Outcome {
+fn attribute(value: &Json) -> EvalResult {
     let kind = value.as_object().and_then(|kinds| kinds.iter().next());
     match kind.map(|(kind, value)| (kind.as_str(), Value::from(value))) {
         Some(("version", Value::String(text))) => Ok(Opaque::Semver(Semver::parse(&text)?).into()),
@@ -111,7 +114,7 @@ fn attribute(value: &Json) -> Outcome {
     }
 }
 
-fn amount(value: &Json) -> Outcome {
+fn amount(value: &Json) -> EvalResult {
     let text = value["value"].as_str().unwrap_or_default();
     Ok(Opaque::Quantity(Quantity::parse(text).map_err(RunError::failed)?).into())
 }

@@ -26,7 +26,7 @@ pub fn tokens(text: &str) -> Result<Vec<(usize, Token)>, Issue> {
     let mut lexer = Lexer { text, at: 0 };
     let mut tokens = Vec::new();
     loop {
-        lexer.skip_blanks();
+        lexer.skip_whitespace();
         let at = lexer.at;
         let token = lexer.token()?;
         let ended = token == Token::End;
@@ -47,11 +47,11 @@ impl<'a> Lexer<'a> {
         &self.text[self.at..]
     }
 
-    fn wrong(&self, at: usize, message: impl Into<String>) -> Issue {
+    fn issue(&self, at: usize, message: impl Into<String>) -> Issue {
         Issue::new(at, message)
     }
 
-    fn skip_blanks(&mut self) {
+    fn skip_whitespace(&mut self) {
         loop {
             let rest = self.rest();
             let blank = rest.len() - rest.trim_start_matches([' ', '\t', '\n', '\r', '\u{c}']).len();
@@ -90,7 +90,7 @@ impl<'a> Lexer<'a> {
             _ => {
                 // These start operators of two characters, so upstream's lexer has read the next one.
                 let read: String = self.rest().chars().take(if "=&|".contains(first) { 2 } else { 1 }).collect();
-                Err(self.wrong(self.at, format!("Syntax error: token recognition error at: '{read}'")))
+                Err(self.issue(self.at, format!("Syntax error: token recognition error at: '{read}'")))
             }
         }
     }
@@ -121,7 +121,7 @@ impl<'a> Lexer<'a> {
             return self.integer(at, &rest[..end], 10, unsigned(end));
         }
         self.at += end;
-        let value = rest[..end].parse().map_err(|_| self.wrong(at, "invalid double literal"))?;
+        let value = rest[..end].parse().map_err(|_| self.issue(at, "invalid double literal"))?;
         Ok(Token::Literal(Value::Double(value)))
     }
 
@@ -129,7 +129,7 @@ impl<'a> Lexer<'a> {
     fn integer(&self, at: usize, digits: &str, radix: u32, unsigned: bool) -> Result<Token, Issue> {
         let kind = if unsigned { "uint" } else { "int" };
         let value =
-            u64::from_str_radix(digits, radix).map_err(|_| self.wrong(at, format!("invalid {kind} literal")))?;
+            u64::from_str_radix(digits, radix).map_err(|_| self.issue(at, format!("invalid {kind} literal")))?;
         if unsigned {
             return Ok(Token::Literal(Value::Uint(value)));
         }
@@ -138,7 +138,7 @@ impl<'a> Lexer<'a> {
             Err(_) if value == i64::MIN.unsigned_abs() && self.text[..at].trim_end().ends_with('-') => {
                 Ok(Token::Literal(Value::Int(i64::MIN)))
             }
-            Err(_) => Err(self.wrong(at, "invalid int literal")),
+            Err(_) => Err(self.issue(at, "invalid int literal")),
         }
     }
 
@@ -159,7 +159,7 @@ impl<'a> Lexer<'a> {
                 if bytes {
                     return Ok(Some(Value::Bytes(out.into())));
                 }
-                let text = String::from_utf8(out).map_err(|_| self.wrong(at, "invalid string literal"))?;
+                let text = String::from_utf8(out).map_err(|_| self.issue(at, "invalid string literal"))?;
                 return Ok(Some(text.into()));
             }
             if c == '\n' && quote.len() == 1 {
@@ -171,7 +171,7 @@ impl<'a> Lexer<'a> {
             }
             let escaped = escape(&rest[body + i + 1..], bytes).ok_or_else(|| {
                 let read = &rest[..rest.ceil_char_boundary(body + i + 2)];
-                self.wrong(at, format!("Syntax error: token recognition error at: '{read}'"))
+                self.issue(at, format!("Syntax error: token recognition error at: '{read}'"))
             })?;
             out.extend_from_slice(&escaped.0);
             for _ in 0..escaped.1 {
@@ -179,7 +179,7 @@ impl<'a> Lexer<'a> {
             }
         }
         Err(self
-            .wrong(at, format!("Syntax error: token recognition error at: '{}'", rest.lines().next().unwrap_or(rest))))
+            .issue(at, format!("Syntax error: token recognition error at: '{}'", rest.lines().next().unwrap_or(rest))))
     }
 }
 

@@ -8,7 +8,7 @@ pub fn global(at: usize, name: String, mut args: Vec<Expr>) -> Result<Expr, Issu
     if name != "has" || args.len() != 1 {
         return Ok(Expr::new(at, Node::call(name, false, args)));
     }
-    match args.pop().ok_or_else(|| wrong_number(at))? {
+    match args.pop().ok_or_else(|| arity_error(at))? {
         Expr { node: Node::Select { of, field, optional: false }, .. } => Ok(Expr::new(at, Node::Has { of, field })),
         other => Err(Issue::new(other.at, "invalid argument to has() macro")),
     }
@@ -27,12 +27,12 @@ pub fn member(at: usize, of: Expr, name: String, args: Vec<Expr>, bindings: bool
     let flat = name == "optFlatMap";
     if (flat || name == "optMap") && args.len() == 2 {
         let mut args = args.into_iter();
-        let (Some(var), Some(body)) = (args.next(), args.next()) else { return Err(wrong_number(at)) };
+        let (Some(var), Some(body)) = (args.next(), args.next()) else { return Err(arity_error(at)) };
         let name = variable(var, "optMap() variable name must be a simple identifier")?;
         return Ok(Expr::new(at, Node::OptMap { of: Box::new(of), name, body: Box::new(body), flat }));
     }
-    match shape(&name, args.len()) {
-        Some((kind, two, filtered)) => each(at, of, args, kind, two, filtered),
+    match signature(&name, args.len()) {
+        Some((kind, has_two_variables, filtered)) => comprehension(at, of, args, kind, has_two_variables, filtered),
         None => {
             let args = std::iter::once(of).chain(args).collect();
             Ok(Expr::new(at, Node::call(name, true, args)))
@@ -42,7 +42,7 @@ pub fn member(at: usize, of: Expr, name: String, args: Vec<Expr>, bindings: bool
 
 /// Finds a macro by name and number of arguments. Returns its kind, whether it has two variables, and whether it has a
 /// filter.
-fn shape(name: &str, args: usize) -> Option<(MacroKind, bool, bool)> {
+fn signature(name: &str, args: usize) -> Option<(MacroKind, bool, bool)> {
     Some(match (name, args) {
         ("all", 2) => (MacroKind::All, false, false),
         ("all", 3) => (MacroKind::All, true, false),
@@ -64,32 +64,39 @@ fn shape(name: &str, args: usize) -> Option<(MacroKind, bool, bool)> {
     })
 }
 
-fn each(at: usize, range: Expr, args: Vec<Expr>, kind: MacroKind, two: bool, filtered: bool) -> Result<Expr, Issue> {
+fn comprehension(
+    at: usize,
+    range: Expr,
+    args: Vec<Expr>,
+    kind: MacroKind,
+    has_two_variables: bool,
+    filtered: bool,
+) -> Result<Expr, Issue> {
     let mut args = args.into_iter();
-    let is_mapping = !two && matches!(kind, MacroKind::List | MacroKind::Filter | MacroKind::SortBy);
-    let otherwise = if is_mapping { "argument is not an identifier" } else { "argument must be a simple name" };
-    let mut name = || variable(args.next().ok_or_else(|| wrong_number(at))?, otherwise);
+    let is_mapping = !has_two_variables && matches!(kind, MacroKind::List | MacroKind::Filter | MacroKind::SortBy);
+    let message = if is_mapping { "argument is not an identifier" } else { "argument must be a simple name" };
+    let mut name = || variable(args.next().ok_or_else(|| arity_error(at))?, message);
     let first = name()?;
-    let second = if two { Some(name()?) } else { None };
+    let second = if has_two_variables { Some(name()?) } else { None };
     if second.as_ref() == Some(&first) {
         return Err(Issue::new(at, format!("duplicate variable name: {first}")));
     }
-    let keep = if filtered { args.next() } else { None };
-    let body = args.next().ok_or_else(|| wrong_number(at))?;
-    Ok(Expr::new(at, Node::Comprehension(Box::new(Comprehension { range, first, second, kind, keep, body }))))
+    let predicate = if filtered { args.next() } else { None };
+    let body = args.next().ok_or_else(|| arity_error(at))?;
+    Ok(Expr::new(at, Node::Comprehension(Box::new(Comprehension { range, first, second, kind, predicate, body }))))
 }
 
-fn variable(expr: Expr, otherwise: &str) -> Result<String, Issue> {
+fn variable(expr: Expr, message: &str) -> Result<String, Issue> {
     match expr.node {
         Node::Name(name) => Ok(name),
-        _ => Err(Issue::new(expr.at, otherwise)),
+        _ => Err(Issue::new(expr.at, message)),
     }
 }
 
 fn exactly_three(args: Vec<Expr>, at: usize) -> Result<[Expr; 3], Issue> {
-    args.try_into().map_err(|_| wrong_number(at))
+    args.try_into().map_err(|_| arity_error(at))
 }
 
-fn wrong_number(at: usize) -> Issue {
+fn arity_error(at: usize) -> Issue {
     Issue::new(at, "wrong number of arguments to a macro")
 }

@@ -18,7 +18,7 @@ const EXPRESSION: &str =
     "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
 
 /// Operators by precedence, lowest first, with the names of their functions.
-const LEVELS: [&[(&str, &str)]; 3] = [
+const PRECEDENCE: [&[(&str, &str)]; 3] = [
     &[("<", "_<_"), ("<=", "_<=_"), (">", "_>_"), (">=", "_>=_"), ("==", "_==_"), ("!=", "_!=_"), ("in", "@in")],
     &[("+", "_+_"), ("-", "_-_")],
     &[("*", "_*_"), ("/", "_/_"), ("%", "_%_")],
@@ -87,7 +87,7 @@ impl Parser<'_> {
         }
     }
 
-    /// Consumes the next token if it is this operator or bracket. Tells whether it was.
+    /// Consumes the next token if it is this operator or bracket. Returns whether it was.
     fn accept(&mut self, symbol: &str) -> bool {
         let found = matches!(self.peek(), Token::Symbol(found) if *found == symbol);
         self.next += usize::from(found);
@@ -105,7 +105,7 @@ impl Parser<'_> {
     }
 
     fn new_expr(&self, at: usize, node: Node) -> Result<Expr, Issue> {
-        limited(Expr::new(at, node))
+        check_depth(Expr::new(at, node))
     }
 
     /// `or ? or : expression`.
@@ -114,10 +114,10 @@ impl Parser<'_> {
         if self.level > DEPTH_MAX {
             return Err(too_deep(self.at()));
         }
-        let condition = self.any_of()?;
+        let condition = self.conditional_or()?;
         let at = self.at();
         let read = if self.accept("?") {
-            let yes = self.any_of()?;
+            let yes = self.conditional_or()?;
             self.expect(":")?;
             let no = self.expression()?;
             self.new_expr(at, Node::If(Box::new([condition, yes, no])))
@@ -128,11 +128,11 @@ impl Parser<'_> {
         read
     }
 
-    fn any_of(&mut self) -> Result<Expr, Issue> {
-        self.chain("||", Parser::all_of, Node::Or)
+    fn conditional_or(&mut self) -> Result<Expr, Issue> {
+        self.chain("||", Parser::conditional_and, Node::Or)
     }
 
-    fn all_of(&mut self) -> Result<Expr, Issue> {
+    fn conditional_and(&mut self) -> Result<Expr, Issue> {
         self.chain("&&", |parser| parser.binary(0), Node::And)
     }
 
@@ -160,7 +160,7 @@ impl Parser<'_> {
     }
 
     fn binary(&mut self, level: usize) -> Result<Expr, Issue> {
-        let Some(operators) = LEVELS.get(level) else { return self.unary() };
+        let Some(operators) = PRECEDENCE.get(level) else { return self.unary() };
         let mut left = self.binary(level + 1)?;
         loop {
             let next = match self.peek() {
@@ -172,7 +172,7 @@ impl Parser<'_> {
             let at = self.at();
             self.next += 1;
             let right = self.binary(level + 1)?;
-            left = limited(Expr::operator(at, name, vec![left, right]))?;
+            left = check_depth(Expr::operator(at, name, vec![left, right]))?;
         }
     }
 
@@ -193,7 +193,7 @@ impl Parser<'_> {
                 Node::Literal(Value::Int(i64::MIN)) if symbol == "-" => Ok(of),
                 Node::Literal(Value::Int(n)) if symbol == "-" => self.new_expr(at, Node::Literal(Value::Int(-n))),
                 Node::Literal(Value::Double(n)) if symbol == "-" => self.new_expr(at, Node::Literal(Value::Double(-n))),
-                _ => limited(Expr::operator(at, name, vec![of])),
+                _ => check_depth(Expr::operator(at, name, vec![of])),
             };
         }
         self.member()
@@ -209,7 +209,7 @@ impl Parser<'_> {
                 let open = self.at();
                 of = if !optional && self.accept("(") {
                     let args = self.list(")", Parser::expression)?;
-                    limited(macros::member(open, of, field, args, self.bindings)?)?
+                    check_depth(macros::member(open, of, field, args, self.bindings)?)?
                 } else {
                     self.new_expr(at, Node::Select { of: Box::new(of), field, optional })?
                 };
@@ -217,7 +217,7 @@ impl Parser<'_> {
                 let name = if self.accept("?") { "_[?_]" } else { "_[_]" };
                 let index = self.expression()?;
                 self.expect("]")?;
-                of = limited(Expr::operator(at, name, vec![of, index]))?;
+                of = check_depth(Expr::operator(at, name, vec![of, index]))?;
             } else {
                 return Ok(of);
             }
@@ -312,7 +312,7 @@ impl Parser<'_> {
         let open = self.at();
         if self.accept("(") {
             let args = self.list(")", Parser::expression)?;
-            return limited(macros::global(open, name, args)?);
+            return check_depth(macros::global(open, name, args)?);
         }
         let is_qualifier =
             |i: &usize| matches!((self.peek_at(2 * i), self.peek_at(2 * i + 1)), (Token::Symbol("."), Token::Name(_)));
@@ -346,6 +346,6 @@ fn too_deep(at: usize) -> Issue {
     Issue::new(at, format!("expression recursion limit exceeded: {DEPTH_MAX}"))
 }
 
-fn limited(expr: Expr) -> Result<Expr, Issue> {
+fn check_depth(expr: Expr) -> Result<Expr, Issue> {
     if expr.depth > DEPTH_MAX { Err(too_deep(expr.at)) } else { Ok(expr) }
 }

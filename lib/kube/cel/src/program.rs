@@ -16,11 +16,11 @@ impl Program {
         &self.root.of
     }
 
-    /// Tells whether the expression reads a variable of its environment.
+    /// Returns whether the expression reads a variable of its environment.
     pub fn references(&self, variable: &str) -> bool {
         fn reads(expr: &Expr, variable: &str) -> bool {
             matches!(&expr.node, Node::Name(name) if name == variable)
-                || expr.node.parts().into_iter().any(|part| reads(part, variable))
+                || expr.node.children().into_iter().any(|part| reads(part, variable))
         }
         reads(&self.root, variable)
     }

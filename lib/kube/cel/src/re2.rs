@@ -11,7 +11,7 @@ const COMPILED_MAX: usize = 10 << 20;
 const COMPILED_IN_SCHEMA_MAX: usize = 64 << 20;
 /// The length limit of a translated pattern in bytes.
 const TRANSLATED_MAX: usize = 1 << 20;
-/// The most Unicode classes in a pattern. Each takes kilobytes before the size limit applies.
+/// The maximum number of Unicode classes in a pattern. Each takes kilobytes before the size limit applies.
 const CLASSES_MAX: usize = 1000;
 /// The largest count of a repetition, and the largest product of nested ones.
 const REPEAT_MAX: u32 = 1000;
@@ -42,7 +42,7 @@ pub struct RegexError {
     part: String,
 }
 
-fn wrong<T>(problem: &'static str, part: &str) -> Result<T, RegexError> {
+fn syntax_error<T>(problem: &'static str, part: &str) -> Result<T, RegexError> {
     Err(RegexError { problem, part: part.to_owned() })
 }
 
@@ -52,7 +52,7 @@ impl Regex {
     /// # Errors
     /// The pattern is invalid or too large.
     pub fn new(pattern: &str) -> Result<Regex, RegexError> {
-        Self::within(pattern, COMPILED_MAX)
+        Self::with_size_limit(pattern, COMPILED_MAX)
     }
 
     /// Compiles the `pattern` of a schema. Its author is trusted with more memory than that of an expression.
@@ -60,16 +60,16 @@ impl Regex {
     /// # Errors
     /// The pattern is invalid or too large.
     pub fn of_schema(pattern: &str) -> Result<Regex, RegexError> {
-        Self::within(pattern, COMPILED_IN_SCHEMA_MAX)
+        Self::with_size_limit(pattern, COMPILED_IN_SCHEMA_MAX)
     }
 
-    fn within(pattern: &str, size_limit: usize) -> Result<Regex, RegexError> {
+    fn with_size_limit(pattern: &str, size_limit: usize) -> Result<Regex, RegexError> {
         let Translator { out, classes, repeats, .. } = translate(pattern)?;
         let weight = ((out.len() + 1000 * classes) as u64 * u64::from(repeats)).min(COMPILED_MAX as u64 / 16);
         match regex::RegexBuilder::new(&out).size_limit(size_limit).build() {
             Ok(compiled) => Ok(Regex { compiled, weight, repeats }),
-            Err(regex::Error::CompiledTooBig(_)) => wrong("expression too large", pattern),
-            Err(_) => wrong("expression nests too deeply", pattern),
+            Err(regex::Error::CompiledTooBig(_)) => syntax_error("expression too large", pattern),
+            Err(_) => syntax_error("expression nests too deeply", pattern),
         }
     }
 
@@ -112,10 +112,10 @@ fn translate(pattern: &str) -> Result<Translator<'_>, RegexError> {
             }
         }
         if it.out.len() > TRANSLATED_MAX || it.classes > CLASSES_MAX {
-            return wrong("expression too large", pattern);
+            return syntax_error("expression too large", pattern);
         }
     }
-    if it.groups.is_empty() { Ok(it) } else { wrong("missing closing )", pattern) }
+    if it.groups.is_empty() { Ok(it) } else { syntax_error("missing closing )", pattern) }
 }
 
 struct Translator<'a> {
@@ -140,7 +140,7 @@ impl<'a> Translator<'a> {
         self.rest.strip_prefix(prefix).map(|rest| self.rest = rest).is_some()
     }
 
-    /// Returns the text that was consumed since `start` was the rest.
+    /// Returns the text consumed since `start`, an earlier value of `rest`.
     fn since(&self, start: &'a str) -> &'a str {
         &start[..start.len() - self.rest.len()]
     }
@@ -170,17 +170,23 @@ impl<'a> Translator<'a> {
         };
         let Some(rest) = rest.strip_prefix('}') else { return Ok(None) };
         let start = std::mem::replace(&mut self.rest, rest);
-        if min > max || max > REPEAT_MAX { wrong("invalid repeat count", self.since(start)) } else { Ok(Some(max)) }
+        if min > max || max > REPEAT_MAX {
+            syntax_error("invalid repeat count", self.since(start))
+        } else {
+            Ok(Some(max))
+        }
     }
 
     fn repeat(&mut self, count: u32, start: &'a str, previous: Option<&'a str>) -> Result<(), RegexError> {
         self.accept("?");
         if let Some(previous) = previous {
-            return wrong("invalid nested repetition operator", self.since(previous));
+            return syntax_error("invalid nested repetition operator", self.since(previous));
         }
-        let Some(inner) = self.atom else { return wrong("missing argument to repetition operator", self.since(start)) };
+        let Some(inner) = self.atom else {
+            return syntax_error("missing argument to repetition operator", self.since(start));
+        };
         if inner * count > REPEAT_MAX {
-            return wrong("invalid repeat count", self.since(start));
+            return syntax_error("invalid repeat count", self.since(start));
         }
         self.out.push_str(self.since(start));
         self.end_atom(inner * count);
@@ -201,7 +207,7 @@ impl<'a> Translator<'a> {
         match self.next() {
             Some('(') => self.group(start)?,
             Some(')') => {
-                let Some(product) = self.groups.pop() else { return wrong("unexpected )", pattern) };
+                let Some(product) = self.groups.pop() else { return syntax_error("unexpected )", pattern) };
                 self.out.push(')');
                 self.end_atom(product);
             }
@@ -222,17 +228,19 @@ impl<'a> Translator<'a> {
         self.atom = None;
         let mut flags = String::new();
         if self.accept("?P<") || self.accept("?<") {
-            let Some((name, rest)) = self.rest.split_once('>') else { return wrong("invalid named capture", start) };
+            let Some((name, rest)) = self.rest.split_once('>') else {
+                return syntax_error("invalid named capture", start);
+            };
             self.rest = rest;
             if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
-                return wrong("invalid named capture", self.since(start));
+                return syntax_error("invalid named capture", self.since(start));
             }
         } else if self.accept("?") {
             let (given, rest) = self.rest.split_at(self.rest.bytes().take_while(|b| b"imsU-".contains(b)).count());
             self.rest = rest;
             let (end, (on, off)) = (self.next(), given.split_once('-').unwrap_or((given, "")));
             if !matches!(end, Some(':' | ')')) || given.ends_with('-') || off.contains('-') {
-                return wrong("invalid or unsupported Perl syntax", self.since(start));
+                return syntax_error("invalid or unsupported Perl syntax", self.since(start));
             }
             flags.extend("imsU".chars().filter(|flag| on.contains(*flag) && !off.contains(*flag)));
             flags.extend("-imsU".chars().filter(|flag| off.contains(*flag) || *flag == '-' && !off.is_empty()));
@@ -262,7 +270,7 @@ impl<'a> Translator<'a> {
         Ok(())
     }
 
-    /// Translates a Perl or Unicode class behind a backslash. Tells whether there was one.
+    /// Translates a Perl or Unicode class behind a backslash. Returns whether there was one.
     fn named_class(&mut self, start: &'a str) -> Result<bool, RegexError> {
         let Some(letter) = self.rest.chars().next().filter(|c| "dDsSwWpP".contains(*c)) else { return Ok(false) };
         self.next();
@@ -273,7 +281,7 @@ impl<'a> Translator<'a> {
             'w' => "0-9A-Za-z_".to_owned(),
             _ => {
                 let name = if self.accept("{") {
-                    let Some((name, rest)) = self.rest.split_once('}') else { return wrong(BAD_RANGE, start) };
+                    let Some((name, rest)) = self.rest.split_once('}') else { return syntax_error(BAD_RANGE, start) };
                     self.rest = rest;
                     name.to_owned()
                 } else {
@@ -285,7 +293,7 @@ impl<'a> Translator<'a> {
                 let class = format!("\\p{{{name}}}");
                 let is_word = name.chars().all(|c| c.is_ascii_alphabetic() || c == '_');
                 if !is_word || self.classes <= CLASSES_MAX && regex_syntax::parse(&class).is_err() {
-                    return wrong(BAD_RANGE, self.since(start));
+                    return syntax_error(BAD_RANGE, self.since(start));
                 }
                 class
             }
@@ -296,7 +304,7 @@ impl<'a> Translator<'a> {
 
     /// Decodes the character that follows a backslash.
     fn escaped_char(&mut self, start: &'a str) -> Result<char, RegexError> {
-        let Some(first) = self.next() else { return wrong("trailing backslash at end of expression", "") };
+        let Some(first) = self.next() else { return syntax_error("trailing backslash at end of expression", "") };
         let octal = self.rest.bytes().take(2).take_while(|b| (b'0'..=b'7').contains(b)).count();
         let code = |digits: &str, radix| {
             u32::from_str_radix(digits, radix).ok().filter(|_| !digits.starts_with('+')).and_then(char::from_u32)
@@ -315,7 +323,7 @@ impl<'a> Translator<'a> {
             c if c.is_ascii() && !c.is_ascii_alphanumeric() => Some(c),
             c => "afnrtv".find(c).and_then(|place| "\x07\x0c\n\r\t\x0b".chars().nth(place)),
         };
-        found.map_or_else(|| wrong("invalid escape sequence", self.since(start)), Ok)
+        found.map_or_else(|| syntax_error("invalid escape sequence", self.since(start)), Ok)
     }
 
     fn class(&mut self, whole: &'a str) -> Result<(), RegexError> {
@@ -327,7 +335,7 @@ impl<'a> Translator<'a> {
             if let Some((name, rest)) = start.strip_prefix("[:").and_then(posix_name) {
                 self.rest = rest;
                 if !POSIX_CLASSES.split(' ').any(|known| known == name.strip_prefix('^').unwrap_or(name)) {
-                    return wrong(BAD_RANGE, self.since(start));
+                    return syntax_error(BAD_RANGE, self.since(start));
                 }
                 self.out.push_str(self.since(start));
                 continue;
@@ -341,7 +349,7 @@ impl<'a> Translator<'a> {
             if self.rest.len() > 1 && !self.rest.starts_with("-]") && self.accept("-") {
                 let high = self.class_char(whole)?;
                 if high < low {
-                    return wrong(BAD_RANGE, self.since(start));
+                    return syntax_error(BAD_RANGE, self.since(start));
                 }
                 self.out.push('-');
                 self.literal(high);
@@ -356,7 +364,7 @@ impl<'a> Translator<'a> {
         match self.next() {
             Some('\\') => self.escaped_char(start),
             Some(c) => Ok(c),
-            None => wrong("missing closing ]", whole),
+            None => syntax_error("missing closing ]", whole),
         }
     }
 }

@@ -10,14 +10,14 @@ use crate::error::RunError;
 pub struct Semver {
     /// Major, minor and patch.
     pub numbers: [u64; 3],
-    before: Vec<Part>,
+    prerelease: Vec<Identifier>,
     build: String,
     bytes: usize,
 }
 
 /// An identifier of a pre-release. Numbers are lower than names.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Part {
+enum Identifier {
     Number(u64),
     Name(String),
 }
@@ -33,7 +33,8 @@ impl Semver {
         }
         let bytes = text.len();
         let (text, build) = text.split_once('+').map_or((text, None), |(text, build)| (text, Some(build)));
-        let (core, before) = text.split_once('-').map_or((text, None), |(core, before)| (core, Some(before)));
+        let (core, prerelease) =
+            text.split_once('-').map_or((text, None), |(core, prerelease)| (core, Some(prerelease)));
         let mut numbers = [0; 3];
         let parts: Vec<&str> = core.splitn(3, '.').collect();
         if parts.len() != numbers.len() {
@@ -42,11 +43,12 @@ impl Semver {
         for ((number, part), name) in
             numbers.iter_mut().zip(parts).zip(["Major number", "Minor number", "Patch number"])
         {
-            *number = natural(part, name)?;
+            *number = parse_number(part, name)?;
         }
-        let parts = before.map_or(Ok(Vec::new()), |before| before.split('.').map(Part::parse).collect())?;
+        let parts =
+            prerelease.map_or(Ok(Vec::new()), |prerelease| prerelease.split('.').map(Identifier::parse).collect())?;
         build.iter().flat_map(|build| build.split('.')).try_for_each(|part| identifier(part, "Build meta data"))?;
-        Ok(Semver { numbers, before: parts, build: build.unwrap_or_default().to_owned(), bytes })
+        Ok(Semver { numbers, prerelease: parts, build: build.unwrap_or_default().to_owned(), bytes })
     }
 
     /// Returns the length of the text that was parsed.
@@ -58,7 +60,7 @@ impl Semver {
     ///
     /// # Errors
     /// The text is not a version.
-    pub fn tolerant(text: &str) -> Result<Semver, RunError> {
+    pub fn parse_tolerant(text: &str) -> Result<Semver, RunError> {
         let text = text.strip_prefix('v').unwrap_or(text);
         let end = text.find(['-', '+']).unwrap_or(text.len());
         let (core, rest) = text.split_at(end);
@@ -78,7 +80,7 @@ impl Semver {
     }
 }
 
-fn natural(text: &str, part: &str) -> Result<u64, RunError> {
+fn parse_number(text: &str, part: &str) -> Result<u64, RunError> {
     if !text.bytes().all(|b| b.is_ascii_digit()) {
         return Err(RunError::failed(format!("Invalid character(s) found in {} {text:?}", part.to_lowercase())));
     }
@@ -100,21 +102,21 @@ fn identifier(text: &str, part: &str) -> Result<(), RunError> {
     Ok(())
 }
 
-impl Part {
-    fn parse(text: &str) -> Result<Part, RunError> {
+impl Identifier {
+    fn parse(text: &str) -> Result<Identifier, RunError> {
         identifier(text, "Prerelease")?;
         if text.bytes().all(|b| b.is_ascii_digit()) {
-            return natural(text, "Numeric PreRelease version").map(Part::Number);
+            return parse_number(text, "Numeric PreRelease version").map(Identifier::Number);
         }
-        Ok(Part::Name(text.to_owned()))
+        Ok(Identifier::Name(text.to_owned()))
     }
 }
 
 impl Ord for Semver {
     fn cmp(&self, other: &Self) -> Ordering {
-        let released = |v: &Semver| v.before.is_empty();
+        let released = |v: &Semver| v.prerelease.is_empty();
         let by_numbers = self.numbers.cmp(&other.numbers).then(released(self).cmp(&released(other)));
-        by_numbers.then_with(|| self.before.cmp(&other.before))
+        by_numbers.then_with(|| self.prerelease.cmp(&other.prerelease))
     }
 }
 
@@ -136,11 +138,11 @@ impl fmt::Display for Semver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [major, minor, patch] = self.numbers;
         write!(f, "{major}.{minor}.{patch}")?;
-        for (i, part) in self.before.iter().enumerate() {
+        for (i, part) in self.prerelease.iter().enumerate() {
             f.write_str(if i == 0 { "-" } else { "." })?;
             match part {
-                Part::Number(number) => write!(f, "{number}")?,
-                Part::Name(name) => f.write_str(name)?,
+                Identifier::Number(number) => write!(f, "{number}")?,
+                Identifier::Name(name) => f.write_str(name)?,
             }
         }
         if self.build.is_empty() { Ok(()) } else { write!(f, "+{}", self.build) }

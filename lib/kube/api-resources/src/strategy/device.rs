@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cel::device::{Refusal, Selector};
+use cel::device::{Selector, SelectorError};
 use serde_json::Value;
 
 use super::Context;
@@ -155,8 +155,10 @@ pub fn validate_selectors(errors: &mut Vec<FieldError>, path: &str, list: &[Valu
         }
         match Selector::compile(text) {
             Ok(_) => {}
-            Err(Refusal::Invalid(detail)) => errors.push(FieldError::invalid(path, text, detail)),
-            Err(Refusal::TooComplex) => errors.push(FieldError::forbidden(path, Refusal::TooComplex.to_string())),
+            Err(SelectorError::Invalid(detail)) => errors.push(FieldError::invalid(path, text, detail)),
+            Err(SelectorError::TooComplex) => {
+                errors.push(FieldError::forbidden(path, SelectorError::TooComplex.to_string()))
+            }
         }
     }
 }

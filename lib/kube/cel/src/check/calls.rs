@@ -48,7 +48,7 @@ impl Checker<'_> {
             Some((of, rest)) => format!("{of}.({})", rest.join(", ")),
             None => format!("({})", args.join(", ")),
         };
-        self.wrong(at, format!("found no matching overload for '{name}' applied to '{applied}'"))
+        self.report(at, format!("found no matching overload for '{name}' applied to '{applied}'"))
     }
 
     /// Checks that the macro `sortBy` has a list, and keys that can be sorted.

@@ -3,7 +3,7 @@
 use super::{Checker, mismatch};
 use crate::ast::{Call, Entry, Expr, Node};
 use crate::error::Issue;
-use crate::functions::{Tariff, check_format};
+use crate::functions::{CostClass, check_format};
 use crate::re2::Regex;
 use crate::types::Type;
 use crate::value::{Map, Value};
@@ -11,7 +11,7 @@ use crate::value::{Map, Value};
 /// The functions that are evaluated at once if their argument is constant.
 const CONVERSIONS: [&str; 9] = ["bool", "bytes", "double", "duration", "dyn", "int", "string", "timestamp", "uint"];
 
-/// Returns the type of an element, which is inside of an optional if it has that mark.
+/// Returns the type of an element, unwrapping the optional if the element is marked with `?`.
 fn element(optional: bool, expr: &Expr) -> &Type {
     match &expr.of {
         Type::Optional(inner) if optional => inner,
@@ -50,7 +50,7 @@ impl Checker<'_> {
             let given = self.join(&Type::Free, *optional, value);
             let expected = self.select(key.at, &message, name, false);
             if expected.unify(&given).is_none() {
-                self.wrong(
+                self.report(
                     key.at,
                     format!("expected type of field '{name}' is '{expected}' but provided type is '{given}'"),
                 );
@@ -93,7 +93,7 @@ pub fn validate(expr: &Expr, mut mixed: bool, issues: &mut Vec<Issue>) {
         }
         _ => {}
     }
-    for part in expr.node.parts() {
+    for part in expr.node.children() {
         validate(part, mixed, issues);
     }
 }
@@ -114,7 +114,9 @@ fn argument(expr: &Expr, call: &Call) -> Option<Issue> {
             let (index, error) = check_format(format.literal()?.as_str()?, &types)?;
             Some(Issue::new(index.map_or(expr.at, |index| args[index].1.at), error.to_string()))
         }
-        (name, [_, pattern, ..]) if matches!(call.overloads.first()?.tariff, Tariff::Matches | Tariff::Find) => {
+        (name, [_, pattern, ..])
+            if matches!(call.overloads.first()?.cost_class, CostClass::Matches | CostClass::Find) =>
+        {
             let error = Regex::validate(pattern.literal()?.as_str()?).err()?;
             Some(if name == "matches" { invalid(pattern) } else { Issue::new(pattern.at, error.to_string()) })
         }

@@ -1,4 +1,6 @@
 //! The type checker: resolves names and overloads, and finds constants.
+//!
+//! Mirrors cel-go's package `checker`.
 
 mod calls;
 mod literals;
@@ -13,7 +15,7 @@ use crate::value::{Text, Value};
 /// Names of types, which are values too.
 const TYPE_NAMES: &str = "bool int uint double string bytes list map null_type type optional_type net.IP net.CIDR \
                           google.protobuf.Duration google.protobuf.Timestamp";
-/// The most parts of a type. Macros can double them at each step.
+/// The maximum number of nodes in a type. Macros can double it at each step.
 const COMPLEXITY_MAX: usize = 256;
 
 /// Fills in the types of an expression and the overloads of its calls. `mutation` enables that extension.
@@ -47,17 +49,17 @@ fn qualified_name(expr: &Expr) -> Option<String> {
 }
 
 impl Checker<'_> {
-    fn wrong(&mut self, at: usize, message: String) -> Type {
+    fn report(&mut self, at: usize, message: String) -> Type {
         self.issues.push(Issue::new(at, message));
         Type::Error
     }
 
     fn undeclared(&mut self, at: usize, name: &str) -> Type {
-        self.wrong(at, format!("undeclared reference to '{name}' (in container '')"))
+        self.report(at, format!("undeclared reference to '{name}' (in container '')"))
     }
 
     /// Checks an expression with another variable in scope.
-    fn with(&mut self, name: &str, of: Type, body: &mut Expr) -> Type {
+    fn with_local(&mut self, name: &str, of: Type, body: &mut Expr) -> Type {
         self.locals.push((name.to_owned(), of));
         let found = self.expr(body);
         self.locals.pop();
@@ -67,7 +69,7 @@ impl Checker<'_> {
     fn expr(&mut self, expr: &mut Expr) -> Type {
         expr.of = self.name(expr).unwrap_or_else(|| self.node(expr.at, &mut expr.node));
         if expr.of.complexity() > COMPLEXITY_MAX {
-            expr.of = self.wrong(expr.at, format!("expression recursion limit exceeded: {COMPLEXITY_MAX}"));
+            expr.of = self.report(expr.at, format!("expression recursion limit exceeded: {COMPLEXITY_MAX}"));
         }
         expr.constant = expr.constant.take().or_else(|| literals::fold(&expr.node));
         expr.of.clone()
@@ -128,7 +130,7 @@ impl Checker<'_> {
             Node::Map { message: Some(name), entries } => self.construct(at, name, entries),
             Node::Bind { name, value, body } => {
                 let of = self.expr(value);
-                self.with(name, of, body)
+                self.with_local(name, of, body)
             }
             Node::OptMap { of, name, body, flat } => {
                 let inner = match self.expr(of) {
@@ -136,7 +138,7 @@ impl Checker<'_> {
                     Type::Dyn | Type::Free | Type::Error => Type::Dyn,
                     other => self.no_overload(at, "hasValue", true, &[other]),
                 };
-                let body = self.with(name, inner, body);
+                let body = self.with_local(name, inner, body);
                 self.conditional(
                     at,
                     Type::Bool,
@@ -169,10 +171,10 @@ impl Checker<'_> {
             Type::Map(_, value) => Type::clone(value),
             Type::Object(object) => match object.field_type(field) {
                 Some(found) => found,
-                None => self.wrong(at, format!("undefined field '{field}'")),
+                None => self.report(at, format!("undefined field '{field}'")),
             },
             other => {
-                self.wrong(at, format!("type '{other}' does not support field selection"));
+                self.report(at, format!("type '{other}' does not support field selection"));
                 Type::Dyn
             }
         };
@@ -187,7 +189,7 @@ impl Checker<'_> {
             Type::Dyn | Type::Free | Type::Error => (Type::Dyn, Type::Dyn),
             other => {
                 let must = "cannot be range of a comprehension (must be list, map, or dynamic)";
-                (Type::Error, self.wrong(each.range.at, format!("expression of type '{other}' {must}")))
+                (Type::Error, self.report(each.range.at, format!("expression of type '{other}' {must}")))
             }
         };
         let outer = self.locals.len();
@@ -195,7 +197,7 @@ impl Checker<'_> {
             Some(second) => self.locals.extend([(each.first.clone(), key.clone()), (second.clone(), value.clone())]),
             None => self.locals.push((each.first.clone(), value.clone())),
         }
-        let kept = each.keep.as_mut().map_or(Type::Bool, |keep| self.expr(keep));
+        let kept = each.predicate.as_mut().map_or(Type::Bool, |predicate| self.expr(predicate));
         let body = self.expr(&mut each.body);
         self.locals.truncate(outer);
 

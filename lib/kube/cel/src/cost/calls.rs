@@ -1,8 +1,10 @@
-//! Estimates for single calls.
+//! Cost estimates for single calls.
+//!
+//! Mirrors cel-go's `checker/cost.go`, and `CostEstimator.EstimateCallCost` in `k8s.io/apiserver/pkg/cel/library`.
 
 use super::{Bounds, CHECK_COST, REGEX, TRAVERSAL, list_cost, search_cost, selector_cost};
 use crate::ast::Call;
-use crate::functions::Tariff;
+use crate::functions::CostClass;
 use crate::types::Type;
 
 /// The length of the regular expression that the validation of an unknown format is charged for.
@@ -10,7 +12,7 @@ const FORMAT_REGEX_SIZE: f64 = 128.0;
 /// The bytes in an IP address.
 const ADDRESS: Bounds = Bounds { min: 4, max: 16 };
 
-/// All that is known about an argument or a receiver.
+/// The static information about an argument or a receiver.
 pub struct Argument {
     pub of: Type,
     pub literal: Option<i64>,
@@ -22,71 +24,73 @@ pub struct Argument {
 /// The cost of a call without that of its arguments, and the size of its result if that is known.
 type CallEstimate = (Bounds, Option<Bounds>);
 
-pub fn estimate_call(tariff: Tariff, call: &Call, args: &[Argument]) -> CallEstimate {
+pub fn estimate_call(cost_class: CostClass, call: &Call, args: &[Argument]) -> CallEstimate {
     let size = |i: usize| args.get(i).and_then(|arg| arg.size).unwrap_or(Bounds::UNKNOWN);
     let literal = |i: usize, default: u64| args[i].literal.map_or(default, |n| u64::try_from(n).unwrap_or(0));
     let read = |i: usize| size(i).scale(TRAVERSAL);
     let created = |steps: Bounds, factor: f64| (list_cost(steps, factor), Some(steps));
-    let cost = match tariff {
-        Tariff::Unit | Tariff::Dyn | Tariff::Index | Tariff::InMap | Tariff::Alternative => Bounds::exactly(1),
-        Tariff::Canonical => size(0).scale(2.0 * TRAVERSAL),
+    let item_size = || args[0].item_size.unwrap_or(Bounds::UNKNOWN);
+    let one = Bounds::exactly(1);
+    let cost = match cost_class {
+        CostClass::Unit | CostClass::Dyn | CostClass::Index | CostClass::InMap | CostClass::Alternative => one,
+        CostClass::Canonical => size(0).scale(2.0 * TRAVERSAL),
         // Upstream has no formula for the form without a receiver.
-        Tariff::Matches if !call.member => Bounds::exactly(1),
-        Tariff::Matches => search_cost(size(0), size(1)),
-        Tariff::Check => Bounds::exactly(CHECK_COST),
-        Tariff::Selector => selector_cost(size(1)),
-        Tariff::Equal
+        CostClass::Matches if !call.member => one,
+        CostClass::Matches => search_cost(size(0), size(1)),
+        CostClass::Check => Bounds::exactly(CHECK_COST),
+        CostClass::Selector => selector_cost(size(1)),
+        CostClass::Equal
             if call.name == "_==_"
                 && let Some(cost) = opaque_equality(&args[0], &args[1]) =>
         {
             cost
         }
-        Tariff::Equal | Tariff::Compare => {
+        CostClass::Equal | CostClass::Compare => {
             let shorter = size(0).max.min(size(1).max);
             Bounds { min: shorter.min(1), max: shorter }.scale(TRAVERSAL)
         }
-        Tariff::InList => size(1).scale(1.0),
-        Tariff::Affix => read(1),
-        Tariff::Contains => read(0) * read(1),
-        Tariff::Format | Tariff::Parse => read(0),
-        Tariff::Validate => read(1).scale(FORMAT_REGEX_SIZE * REGEX),
-        Tariff::Sets(factor) => (size(0) * size(1)).scale(factor.into()) + 1,
-        Tariff::Within { cidr, parses } => {
+        CostClass::InList => size(1).scale(1.0),
+        CostClass::Affix => read(1),
+        CostClass::Contains => read(0) * read(1),
+        CostClass::Format | CostClass::Parse => read(0),
+        CostClass::Validate => read(1).scale(FORMAT_REGEX_SIZE * REGEX),
+        CostClass::Sets(factor) => (size(0) * size(1)).scale(factor.into()) + 1,
+        CostClass::Within { cidr, parses } => {
             let masking = if cidr { ADDRESS.scale(TRAVERSAL) + 1 } else { Bounds::default() };
             (ADDRESS + ADDRESS).scale(TRAVERSAL) + masking + if parses { read(1) } else { Bounds::default() }
         }
-        Tariff::Traverse => match &args[0].of {
+        CostClass::Traverse => match &args[0].of {
             Type::List(of) if matches!(**of, Type::String | Type::Bytes) => {
-                size(0) * (args[0].item_size.unwrap_or(Bounds::UNKNOWN).scale(TRAVERSAL) + 1)
+                size(0) * (item_size().scale(TRAVERSAL) + 1)
             }
             Type::List(_) => size(0),
             _ => read(0),
         },
-        Tariff::Append => return (Bounds::exactly(1), Some(size(0) + size(1))),
-        Tariff::Concat => return ((size(0) + size(1)).scale(TRAVERSAL), Some(size(0) + size(1))),
-        Tariff::Transform => return (read(0), Some(size(0))),
-        Tariff::Encode => return (read(0), Some(Bounds { max: size(0).max.wrapping_mul(4), ..size(0) })),
-        Tariff::Decode => return (read(0), Some(Bounds { min: size(0).min / 4, ..size(0) })),
-        Tariff::Quote => return (read(0), Some(Bounds { max: size(0).max.saturating_mul(2), ..size(0) } + 2)),
-        Tariff::Find => return (search_cost(size(0), size(1)), Some(Bounds::up_to(size(0).max))),
-        Tariff::Replace => return (size(0).scale(2.0 * TRAVERSAL), Some(replaced(size(0), size(1), size(2)))),
-        Tariff::Split => {
+        CostClass::Append => return (one, Some(size(0) + size(1))),
+        CostClass::Concat => return ((size(0) + size(1)).scale(TRAVERSAL), Some(size(0) + size(1))),
+        CostClass::Transform => return (read(0), Some(size(0))),
+        CostClass::Encode => return (read(0), Some(Bounds { max: size(0).max.wrapping_mul(4), ..size(0) })),
+        CostClass::Decode => return (read(0), Some(Bounds { min: size(0).min / 4, ..size(0) })),
+        CostClass::Quote => return (read(0), Some(Bounds { max: size(0).max.saturating_mul(2), ..size(0) } + 2)),
+        CostClass::Find => return (search_cost(size(0), size(1)), Some(Bounds::up_to(size(0).max))),
+        CostClass::Replace => return (size(0).scale(2.0 * TRAVERSAL), Some(replaced(size(0), size(1), size(2)))),
+        CostClass::Split => {
             let most = args.get(2).and_then(|limit| limit.literal).map_or(size(0).max, i64::cast_unsigned);
             return (size(0).scale(2.0 * TRAVERSAL), Some(Bounds::up_to(most)));
         }
-        Tariff::Join => {
+        CostClass::Join => {
             let is_list = matches!(args[0].of, Type::List(_));
-            let items =
-                if is_list { size(0) * args[0].item_size.unwrap_or(Bounds::UNKNOWN) } else { Bounds::default() };
+            let items = if is_list { size(0) * item_size() } else { Bounds::default() };
             let joined = if args.len() > 1 { items + size(1) * size(0).map(|n| n.saturating_sub(1)) } else { items };
             return (joined.scale(TRAVERSAL), Some(joined));
         }
-        Tariff::Slice => return created(Bounds::exactly(literal(2, size(0).max).wrapping_sub(literal(1, 0))), 1.0),
-        Tariff::Range => return created(Bounds::exactly(literal(0, u64::MAX)), 1.0),
-        Tariff::Reverse => return created(size(0), 1.0),
-        Tariff::Flatten => return created(size(0), if args.len() > 1 { literal(1, u64::MAX) as f64 } else { 1.0 }),
-        Tariff::Distinct => return created(size(0) * size(0), 2.0),
-        Tariff::Sort => return sort_estimate(size(0), if let Type::List(of) = &args[0].of { of } else { &Type::Dyn }),
+        CostClass::Slice => return created(Bounds::exactly(literal(2, size(0).max).wrapping_sub(literal(1, 0))), 1.0),
+        CostClass::Range => return created(Bounds::exactly(literal(0, u64::MAX)), 1.0),
+        CostClass::Reverse => return created(size(0), 1.0),
+        CostClass::Flatten => return created(size(0), if args.len() > 1 { literal(1, u64::MAX) as f64 } else { 1.0 }),
+        CostClass::Distinct => return created(size(0) * size(0), 2.0),
+        CostClass::Sort if let Type::List(of) = &args[0].of => return sort_estimate(size(0), of),
+        CostClass::Sort => return sort_estimate(size(0), &Type::Dyn),
     };
     (cost, None)
 }

@@ -1,9 +1,11 @@
 //! The estimate of a program's cost from the declared sizes of its input.
+//!
+//! Mirrors cel-go's `checker.Cost`.
 
 use super::calls::{Argument, estimate_call, sort_estimate};
 use super::{APPEND_COST, Bounds, LIST_COST, MAP_COST, MESSAGE_COST};
 use crate::ast::{Call, Comprehension, Entry, Expr, MacroKind, Node};
-use crate::functions::Tariff;
+use crate::functions::CostClass;
 use crate::types::{Decl, Type, unescape};
 use crate::value::Value;
 
@@ -14,7 +16,8 @@ pub fn estimate(expr: &Expr, root: &Decl) -> Bounds {
 /// The place in the declarations that a value comes from.
 #[derive(Clone, Copy, Default)]
 enum Path<'a> {
-    /// The value is computed. Upstream takes the first step of any path for the root, so one from here leads there.
+    /// The value is computed. Upstream treats the first step of any path as the root, so a step from here resolves to
+    /// the root.
     #[default]
     Empty,
     At(&'a Decl),
@@ -36,7 +39,7 @@ struct Contents {
     values: Bounds,
 }
 
-/// All that is known about an expression.
+/// The estimated cost and size of an expression.
 #[derive(Clone, Copy, Default)]
 struct Estimate<'a> {
     cost: Bounds,
@@ -67,7 +70,7 @@ impl Contents {
 }
 
 impl Estimate<'_> {
-    fn costing(cost: Bounds) -> Self {
+    fn with_cost(cost: Bounds) -> Self {
         Estimate { cost, ..Estimate::default() }
     }
 
@@ -76,7 +79,7 @@ impl Estimate<'_> {
     }
 }
 
-/// Returns the size of a type whose values all have the same.
+/// Returns the size of a fixed-size type.
 fn fixed_size(of: &Type) -> Option<Bounds> {
     match of {
         Type::Bool | Type::Int | Type::Uint | Type::Double | Type::Duration | Type::Timestamp => {
@@ -108,7 +111,7 @@ impl<'a> Estimator<'a> {
         parts.into_iter().map(|part| self.expr(part)).collect()
     }
 
-    fn with(&mut self, local: Estimate<'a>, body: &Expr) -> Estimate<'a> {
+    fn with_local(&mut self, local: Estimate<'a>, body: &Expr) -> Estimate<'a> {
         self.locals.push(local);
         let found = self.expr(body);
         self.locals.pop();
@@ -126,40 +129,40 @@ impl<'a> Estimator<'a> {
         let one = Bounds::exactly(1);
         match node {
             Node::Literal(value) => Estimate { size: Some(Bounds::exactly(value.size())), ..Estimate::default() },
-            Node::Name(_) => Estimate { path: Path::At(self.root), ..Estimate::costing(one) },
+            Node::Name(_) => Estimate { path: Path::At(self.root), ..Estimate::with_cost(one) },
             Node::Local(slot) => Estimate { cost: one, ..self.locals[*slot] },
-            Node::Select { of, optional: true, .. } => Estimate::costing(self.expr(of).cost + 1),
+            Node::Select { of, optional: true, .. } => Estimate::with_cost(self.expr(of).cost + 1),
             Node::Select { of, field, .. } => {
                 let Estimate { cost, path, .. } = self.expr(of);
                 let cost = cost + u64::from(matches!(of.of, Type::Map(..) | Type::Object(_)));
-                Estimate { path: self.follow(path, Step::Field(field)), ..Estimate::costing(cost) }
+                Estimate { path: self.follow(path, Step::Field(field)), ..Estimate::with_cost(cost) }
             }
-            Node::Has { of, .. } => Estimate::costing(self.expr(of).cost),
+            Node::Has { of, .. } => Estimate::with_cost(self.expr(of).cost),
             Node::Call(call) => self.call(call),
             Node::And(parts) | Node::Or(parts) => {
                 let parts = self.all(parts);
-                Estimate::costing(Bounds { min: parts[0].cost.min, max: total(&parts).0.max })
+                Estimate::with_cost(Bounds { min: parts[0].cost.min, max: total(&parts).0.max })
             }
             Node::If(parts) => {
                 let [condition, yes, no] = parts.each_ref().map(|part| self.expr(part));
                 let (size, contents) = (yes.size().union(no.size()), Contents::union(yes.contents, no.contents));
-                Estimate { size: Some(size), contents, ..Estimate::costing(condition.cost + yes.cost.union(no.cost)) }
+                Estimate { size: Some(size), contents, ..Estimate::with_cost(condition.cost + yes.cost.union(no.cost)) }
             }
             Node::List(parts) => {
                 let (cost, values) = total(&self.all(parts.iter().map(|(_, part)| part)));
                 let (size, contents) = (Bounds::exactly(parts.len() as u64), Contents { keys: one, values });
-                Estimate { size: Some(size), contents: Some(contents), ..Estimate::costing(cost + LIST_COST) }
+                Estimate { size: Some(size), contents: Some(contents), ..Estimate::with_cost(cost + LIST_COST) }
             }
             Node::Map { message, entries } => self.map(message.is_some(), entries),
             Node::Bind { value, body, .. } => {
                 let value = self.expr(value);
-                let body = self.with(value, body);
+                let body = self.with_local(value, body);
                 Estimate { cost: value.cost + body.cost + LIST_COST, path: Path::Empty, ..body }
             }
             Node::OptMap { of, body, flat, .. } => {
                 let of = self.expr(of).cost + 1;
-                let present = of + self.with(Estimate::default(), body).cost + (LIST_COST + u64::from(!flat));
-                Estimate::costing(of + present.union(one))
+                let present = of + self.with_local(Estimate::default(), body).cost + (LIST_COST + u64::from(!flat));
+                Estimate::with_cost(of + present.union(one))
             }
             Node::Comprehension(each) => self.comprehension(each),
         }
@@ -169,10 +172,10 @@ impl<'a> Estimator<'a> {
         let (key_cost, keys) = total(&self.all(entries.iter().map(|entry| &entry.key)));
         let (cost, values) = total(&self.all(entries.iter().map(|entry| &entry.value)));
         if is_message {
-            return Estimate::costing(cost + MESSAGE_COST);
+            return Estimate::with_cost(cost + MESSAGE_COST);
         }
         let (size, contents) = (Bounds::exactly(entries.len() as u64), Contents { keys, values });
-        Estimate { size: Some(size), contents: Some(contents), ..Estimate::costing(key_cost + cost + MAP_COST) }
+        Estimate { size: Some(size), contents: Some(contents), ..Estimate::with_cost(key_cost + cost + MAP_COST) }
     }
 
     fn call(&mut self, call: &Call) -> Estimate<'a> {
@@ -189,13 +192,13 @@ impl<'a> Estimator<'a> {
         let args: Vec<Argument> = call.args.iter().zip(&parts).map(argument).collect();
         let (mut found, mut cost) = (Estimate::default(), None);
         for overload in &call.overloads {
-            let (own, size) = estimate_call(overload.tariff, call, &args);
+            let (own, size) = estimate_call(overload.cost_class, call, &args);
             cost = cost.into_iter().chain([own]).reduce(Bounds::union);
             found.size = found.size.into_iter().chain(size).reduce(Bounds::union);
-            match overload.tariff {
-                Tariff::Dyn => (found.size, found.contents) = (parts[0].size, parts[0].contents),
-                Tariff::Append => found.contents = Contents::union(parts[0].contents, parts[1].contents),
-                Tariff::Index if call.name == "_[_]" && !matches!(overload.params[0], Type::Optional(_)) => {
+            match overload.cost_class {
+                CostClass::Dyn => (found.size, found.contents) = (parts[0].size, parts[0].contents),
+                CostClass::Append => found.contents = Contents::union(parts[0].contents, parts[1].contents),
+                CostClass::Index if call.name == "_[_]" && !matches!(overload.params[0], Type::Optional(_)) => {
                     found.size = parts[0].contents.map(|contents| contents.values);
                     found.path = self.follow(parts[0].path, Step::Items);
                 }
@@ -214,12 +217,13 @@ impl<'a> Estimator<'a> {
         let first = if each.second.is_none() && matches!(each.range.of, Type::List(_)) { value } else { key };
         let outer = self.locals.len();
         self.locals.extend([first].into_iter().chain(each.second.as_ref().map(|_| value)));
-        let (keep, body) = (each.keep.as_ref().map(|keep| self.expr(keep).cost), self.expr(&each.body));
+        let (predicate, body) =
+            (each.predicate.as_ref().map(|predicate| self.expr(predicate).cost), self.expr(&each.body));
         self.locals.truncate(outer);
 
         let (one, count) = (Bounds::exactly(1), range.size());
         let either = |condition: Bounds, step: Bounds| condition + step.union(one);
-        let kept = |step: Bounds| keep.map_or(step, |keep| either(keep, step));
+        let kept = |step: Bounds| predicate.map_or(step, |predicate| either(predicate, step));
         let (fixed, step) = match each.kind {
             MacroKind::All => (1, Bounds::up_to(body.cost.max) + 3),
             MacroKind::Exists => (1, Bounds::up_to(body.cost.max) + 4),
@@ -230,7 +234,7 @@ impl<'a> Estimator<'a> {
             MacroKind::MapEntry => (MAP_COST + 1, kept(body.cost + 2)),
             MacroKind::SortBy => (2 * LIST_COST + 3, body.cost + APPEND_COST),
         };
-        let found = Estimate::costing(range.cost + count * step + fixed);
+        let found = Estimate::with_cost(range.cost + count * step + fixed);
         let list = |items: Option<Bounds>| {
             let values = Bounds::up_to(items.unwrap_or(Bounds::UNKNOWN).max);
             Estimate { size: Some(count), contents: Some(Contents { keys: one, values }), ..found }

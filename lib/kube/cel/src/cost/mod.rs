@@ -23,7 +23,7 @@ const TRAVERSAL: f64 = 0.1;
 /// The cost of a character in a regular expression.
 const REGEX: f64 = 0.25;
 
-/// The least and the most that a cost or a size can be. Arithmetic saturates.
+/// The minimum and maximum of a cost or a size, as cel-go's `CostEstimate` and `SizeEstimate`. Arithmetic saturates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bounds {
     pub min: u64,
@@ -89,7 +89,7 @@ fn selector_cost(length: Bounds) -> Bounds {
     length.scale(TRAVERSAL) + length.scale(0.5).scale((LIST_COST + MESSAGE_COST) as f64) + LIST_COST
 }
 
-/// Returns the cost of a function that creates a list in so many steps.
+/// Returns the cost of a function that creates a list in `steps` steps.
 fn list_cost(steps: Bounds, factor: f64) -> Bounds {
     steps.scale(factor) + (1 + LIST_COST)
 }

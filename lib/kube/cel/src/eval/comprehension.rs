@@ -1,7 +1,7 @@
 //! Macros that iterate. Their costs are those of the folds that cel-go expands them to.
 
-use super::Outcome;
-use super::interpreter::{Interpreter, Junction};
+use super::EvalResult;
+use super::interpreter::{Interpreter, LogicalFold};
 use crate::ast::{Comprehension, MacroKind};
 use crate::cost::{APPEND_COST, sort_cost};
 use crate::error::RunError;
@@ -10,14 +10,14 @@ use crate::value::{Map, Value};
 
 /// The intermediate result of a macro. Each kind uses one of the fields.
 struct Accumulator<'a> {
-    junction: Junction,
+    fold: LogicalFold,
     items: Vec<Value<'a>>,
     entries: Vec<(Value<'a>, Value<'a>)>,
 }
 
 impl<'a> Interpreter<'_, 'a> {
     #[inline(never)]
-    pub(super) fn comprehension(&mut self, each: &'a Comprehension) -> Outcome<'a> {
+    pub(super) fn comprehension(&mut self, each: &'a Comprehension) -> EvalResult<'a> {
         let range = self.expr(&each.range)?;
         let pairs: Box<dyn Iterator<Item = (Value<'a>, Value<'a>)>> = match &range {
             Value::List(list) => Box::new((0..).map(Value::Int).zip(list.iter())),
@@ -28,8 +28,8 @@ impl<'a> Interpreter<'_, 'a> {
                 return Err(RunError::failed(format!("got '{go_type}', expected iterable type")));
             }
         };
-        let junction = Junction::new(each.kind == MacroKind::Exists);
-        let mut accumulator = Accumulator { junction, items: Vec::new(), entries: Vec::new() };
+        let fold = LogicalFold::new(each.kind == MacroKind::Exists);
+        let mut accumulator = Accumulator { fold, items: Vec::new(), entries: Vec::new() };
         let outer = self.locals.len();
         for (key, value) in pairs {
             match (&each.second, &range) {
@@ -49,16 +49,16 @@ impl<'a> Interpreter<'_, 'a> {
     /// Adds an element, whose first variable is in `slot`. Returns true if the result is final.
     fn step(&mut self, each: &'a Comprehension, slot: usize, to: &mut Accumulator<'a>) -> Result<bool, RunError> {
         self.meter.work(2)?;
-        if let Some(keep) = &each.keep
-            && !self.expr(keep)?.bool()?
+        if let Some(predicate) = &each.predicate
+            && !self.expr(predicate)?.bool()?
         {
             return Ok(false);
         }
         let body = self.expr(&each.body);
         self.meter.work(body.as_ref().map_or_else(|error| 4 + error.to_string().len() as u64 / 8, |_| 0))?;
         match each.kind {
-            MacroKind::All => return self.meter.charge(3).and_then(|()| to.junction.add(body)),
-            MacroKind::Exists => return self.meter.charge(4).and_then(|()| to.junction.add(body)),
+            MacroKind::All => return self.meter.charge(3).and_then(|()| to.fold.add(body)),
+            MacroKind::Exists => return self.meter.charge(4).and_then(|()| to.fold.add(body)),
             MacroKind::ExistsOne | MacroKind::Filter => {
                 if body?.bool()? {
                     self.meter.charge(if each.kind == MacroKind::Filter { APPEND_COST + 1 } else { 2 })?;
@@ -86,11 +86,11 @@ impl<'a> Interpreter<'_, 'a> {
         Ok(false)
     }
 
-    fn finish(&mut self, kind: MacroKind, range: &Value<'a>, accumulator: Accumulator<'a>) -> Outcome<'a> {
-        let Accumulator { junction, items, entries } = accumulator;
+    fn finish(&mut self, kind: MacroKind, range: &Value<'a>, accumulator: Accumulator<'a>) -> EvalResult<'a> {
+        let Accumulator { fold, items, entries } = accumulator;
         self.meter.charge(if kind == MacroKind::ExistsOne { 2 } else { 1 })?;
         match kind {
-            MacroKind::All | MacroKind::Exists => junction.result(),
+            MacroKind::All | MacroKind::Exists => fold.result(),
             MacroKind::ExistsOne => Ok((items.len() == 1).into()),
             MacroKind::List | MacroKind::Filter => Ok(items.into()),
             MacroKind::SortBy => {

@@ -1,14 +1,14 @@
 //! The interpreter. It charges what cel-go's would, with the optimizations that Kubernetes enables.
 
-use super::{Activation, Outcome, VARIABLES};
+use super::{Activation, EvalResult, VARIABLES};
 use crate::ast::{Call, Entry, Expr, Node};
 use crate::cost::{LIST_COST, MAP_COST, MESSAGE_COST, Meter};
 use crate::error::RunError;
-use crate::functions::{Tariff, lookup};
+use crate::functions::{CostClass, lookup};
 use crate::re2::Regex;
 use crate::value::{Map, Opaque, Value};
 
-/// The most arguments of any function.
+/// The maximum number of arguments of any function.
 const ARITY_MAX: usize = 4;
 
 pub struct Interpreter<'r, 'a> {
@@ -18,7 +18,7 @@ pub struct Interpreter<'r, 'a> {
 }
 
 impl<'a> Interpreter<'_, 'a> {
-    pub fn expr(&mut self, expr: &'a Expr) -> Outcome<'a> {
+    pub fn expr(&mut self, expr: &'a Expr) -> EvalResult<'a> {
         match &expr.constant {
             // Threads that share a program would contend for the reference count.
             Some(Value::String(text)) => return Ok((&**text).into()),
@@ -46,13 +46,13 @@ impl<'a> Interpreter<'_, 'a> {
             }
             Node::List(parts) => self.list(parts),
             Node::Map { message, entries } => self.map(message.as_deref(), entries),
-            Node::Bind { value, body, .. } => self.expr(value).and_then(|value| self.with(value, body)),
+            Node::Bind { value, body, .. } => self.expr(value).and_then(|value| self.with_local(value, body)),
             Node::OptMap { of, body, flat, .. } => self.opt_map(of, body, *flat),
             Node::Comprehension(each) => self.comprehension(each),
         }
     }
 
-    fn name(&mut self, name: &str) -> Outcome<'a> {
+    fn name(&mut self, name: &str) -> EvalResult<'a> {
         if let Some((_, value)) = self.activation.bindings.iter().find(|(known, _)| *known == name) {
             return Ok(value.clone());
         }
@@ -64,8 +64,8 @@ impl<'a> Interpreter<'_, 'a> {
         Ok(Value::map(names.into_iter().filter_map(|name| Some((name, self.activation.variable(name)?.ok()?)))))
     }
 
-    /// Evaluates what a field is selected from. Of `variables`, only that field is evaluated.
-    fn operand(&mut self, of: &'a Expr, field: &'a str) -> Outcome<'a> {
+    /// Evaluates the operand of a field selection. If it is `variables`, only the selected field is evaluated.
+    fn operand(&mut self, of: &'a Expr, field: &'a str) -> EvalResult<'a> {
         if matches!(&of.node, Node::Name(name) if name == VARIABLES)
             && let Some(value) = self.activation.variable(field)
         {
@@ -76,22 +76,22 @@ impl<'a> Interpreter<'_, 'a> {
     }
 
     /// Evaluates an expression with another variable in scope.
-    fn with(&mut self, value: Value<'a>, body: &'a Expr) -> Outcome<'a> {
+    fn with_local(&mut self, value: Value<'a>, body: &'a Expr) -> EvalResult<'a> {
         self.locals.push(value);
         let result = self.expr(body);
         self.locals.pop();
         result
     }
 
-    fn opt_map(&mut self, of: &'a Expr, body: &'a Expr, flat: bool) -> Outcome<'a> {
+    fn opt_map(&mut self, of: &'a Expr, body: &'a Expr, flat: bool) -> EvalResult<'a> {
         self.meter.charge(2)?;
         let Some(value) = self.expr(of)?.option()? else { return Ok(Value::Optional(None)) };
-        let result = self.with(value, body)?;
+        let result = self.with_local(value, body)?;
         Ok(if flat { result } else { Value::optional(Some(result)) })
     }
 
-    fn call(&mut self, call: &'a Call) -> Outcome<'a> {
-        if call.overloads.first().is_some_and(|overload| overload.tariff == Tariff::Alternative) {
+    fn call(&mut self, call: &'a Call) -> EvalResult<'a> {
+        if call.overloads.first().is_some_and(|overload| overload.cost_class == CostClass::Alternative) {
             let first = self.expr(&call.args[0])?;
             return match first.option()? {
                 Some(_) if call.name == "or" => Ok(first),
@@ -106,14 +106,15 @@ impl<'a> Interpreter<'_, 'a> {
         self.dispatch(call, &mut args[..call.args.len()])
     }
 
-    /// Calls the overload that matches the values. It is paid for first, so that it cannot exceed the budget.
+    /// Calls the overload that matches the values. The cost is charged first, so that the call cannot exceed the
+    /// budget.
     #[inline(never)]
-    fn dispatch(&mut self, call: &'a Call, args: &mut [Value<'a>]) -> Outcome<'a> {
+    fn dispatch(&mut self, call: &'a Call, args: &mut [Value<'a>]) -> EvalResult<'a> {
         let found =
             call.overloads.iter().find(|overload| args.iter().zip(&overload.params).all(|(arg, of)| arg.is(of)));
         let Some(overload) = found else { return Err(no_such_overload(&call.name, args)) };
-        self.meter.call(call, overload.tariff, args)?;
-        if matches!(overload.tariff, Tariff::Matches | Tariff::Find) {
+        self.meter.call(call, overload.cost_class, args)?;
+        if matches!(overload.cost_class, CostClass::Matches | CostClass::Find) {
             let mut compile = || {
                 let regex = Regex::new(args[1].text()?).map_err(RunError::failed);
                 // If this exceeds the limit, so does the search below.
@@ -129,14 +130,14 @@ impl<'a> Interpreter<'_, 'a> {
     }
 
     /// Evaluates `&&` or `||`.
-    fn chain(&mut self, parts: &'a [Expr], decisive: bool) -> Outcome<'a> {
-        let mut junction = Junction::new(decisive);
+    fn chain(&mut self, parts: &'a [Expr], short_circuit: bool) -> EvalResult<'a> {
+        let mut fold = LogicalFold::new(short_circuit);
         for part in parts {
-            if junction.add(self.expr(part))? {
+            if fold.add(self.expr(part))? {
                 break;
             }
         }
-        junction.result()
+        fold.result()
     }
 
     /// Evaluates an element, which is absent if it is marked as optional and has no value.
@@ -145,7 +146,7 @@ impl<'a> Interpreter<'_, 'a> {
         if optional { value.option() } else { Ok(Some(value)) }
     }
 
-    fn list(&mut self, parts: &'a [(bool, Expr)]) -> Outcome<'a> {
+    fn list(&mut self, parts: &'a [(bool, Expr)]) -> EvalResult<'a> {
         self.meter.charge(LIST_COST)?;
         self.meter.allocation(parts.len() as u64)?;
         let mut items = Vec::with_capacity(parts.len());
@@ -155,7 +156,7 @@ impl<'a> Interpreter<'_, 'a> {
         Ok(items.into())
     }
 
-    fn map(&mut self, message: Option<&'a str>, entries: &'a [Entry]) -> Outcome<'a> {
+    fn map(&mut self, message: Option<&'a str>, entries: &'a [Entry]) -> EvalResult<'a> {
         self.meter.charge(if message.is_some() { MESSAGE_COST } else { MAP_COST })?;
         let mut pairs = Vec::with_capacity(entries.len());
         for Entry { optional, key, value } in entries {
@@ -183,21 +184,22 @@ fn no_such_overload(name: &str, args: &[Value<'_>]) -> RunError {
     }
 }
 
-/// The intermediate result of `&&` or `||`. A decisive part determines it; an error counts only if no part does.
-pub struct Junction {
-    decisive: bool,
+/// The intermediate result of `&&` or `||`. An operand with the short-circuit value decides it; an error is returned
+/// only if no operand does (cel-spec, "Logical Operators").
+pub struct LogicalFold {
+    short_circuit: bool,
     result: Result<bool, RunError>,
 }
 
-impl Junction {
-    pub fn new(decisive: bool) -> Self {
-        Junction { decisive, result: Ok(!decisive) }
+impl LogicalFold {
+    pub fn new(short_circuit: bool) -> Self {
+        LogicalFold { short_circuit, result: Ok(!short_circuit) }
     }
 
     /// Adds a part. Returns true if the result is final.
-    pub fn add(&mut self, part: Outcome<'_>) -> Result<bool, RunError> {
+    pub fn add(&mut self, part: EvalResult<'_>) -> Result<bool, RunError> {
         match part.and_then(|part| part.bool()) {
-            Ok(value) if value == self.decisive => {
+            Ok(value) if value == self.short_circuit => {
                 self.result = Ok(value);
                 return Ok(true);
             }
@@ -208,7 +210,7 @@ impl Junction {
         Ok(false)
     }
 
-    pub fn result<'a>(self) -> Outcome<'a> {
+    pub fn result<'a>(self) -> EvalResult<'a> {
         self.result.map(Value::Bool)
     }
 }

@@ -10,14 +10,14 @@ use crate::error::RunError;
 use crate::program::Program;
 use crate::value::Value;
 
-/// The cost limit of a single expression.
+/// The cost limit of a single expression (`PerCallLimit` in `k8s.io/apiserver/pkg/apis/cel`).
 pub const PER_CALL_LIMIT: u64 = 1_000_000;
 /// The name of the variable whose fields are a policy's named expressions.
 const VARIABLES: &str = "variables";
-/// The most levels of nesting in expressions that wait for each other's results, which all take room on the stack.
+/// The maximum total depth of an expression and the variables that it evaluates lazily. It bounds the stack.
 const DEPTH_MAX: usize = 500;
 
-type Outcome<'a> = Result<Value<'a>, RunError>;
+type EvalResult<'a> = Result<Value<'a>, RunError>;
 
 /// The values of an environment's variables, and a cost budget for all programs that run with them.
 pub struct Activation<'a> {
@@ -30,7 +30,7 @@ pub struct Activation<'a> {
 struct Variable<'a> {
     name: &'a str,
     program: &'a Program,
-    result: Option<Outcome<'a>>,
+    result: Option<EvalResult<'a>>,
 }
 
 impl<'a> Activation<'a> {
@@ -58,7 +58,7 @@ impl<'a> Activation<'a> {
     ///
     /// # Errors
     /// The expression failed, or cost more than [`PER_CALL_LIMIT`] or than the budget.
-    pub fn run(&mut self, program: &'a Program) -> Outcome<'a> {
+    pub fn run(&mut self, program: &'a Program) -> EvalResult<'a> {
         if self.depth + program.root.depth > DEPTH_MAX {
             return Err(RunError::Interrupted);
         }
@@ -74,11 +74,11 @@ impl<'a> Activation<'a> {
     }
 
     /// Returns a field of `variables`, if it exists.
-    fn variable(&mut self, name: &str) -> Option<Outcome<'a>> {
+    fn variable(&mut self, name: &str) -> Option<EvalResult<'a>> {
         let index = self.variables.iter().position(|variable| variable.name == name)?;
         let Variable { program, result, .. } = &mut self.variables[index];
         if result.is_none() {
-            // A variable that reads itself finds this.
+            // Breaks cycles: a variable that refers to itself gets this error.
             *result = Some(Err(RunError::failed(format!("no such key: {name}"))));
             let program = *program;
             let result = self.run(program).map_err(|error| match error {

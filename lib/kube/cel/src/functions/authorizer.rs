@@ -1,9 +1,11 @@
 //! The `authorizer` library: builders of an authorization check, and its decision.
+//!
+//! Mirrors `Authz` and `AuthzSelectors` in `k8s.io/apiserver/pkg/cel/library`.
 
 use apimachinery::names::{dns1123_label, dns1123_subdomain};
 
-use super::Tariff::{self, Selector, Unit};
-use super::{Outcome, Row, fail, no_such_overload, owned};
+use super::CostClass::{self, Selector, Unit};
+use super::{EvalResult, Row, fail, no_such_overload, owned};
 use crate::authorizer::{AccessCheck, Decision};
 use crate::error::RunError;
 use crate::types::Type;
@@ -23,8 +25,8 @@ pub const ROWS: &[Row] = &[
     ("ResourceCheck.name(string): ResourceCheck", Unit, |v| refine(v, |it| &mut it.name)),
     ("ResourceCheck.fieldSelector(string): ResourceCheck", Selector, |v| refine(v, |it| &mut it.field_selector)),
     ("ResourceCheck.labelSelector(string): ResourceCheck", Selector, |v| refine(v, |it| &mut it.label_selector)),
-    ("PathCheck.check(string): Decision", Tariff::Check, check),
-    ("ResourceCheck.check(string): Decision", Tariff::Check, check),
+    ("PathCheck.check(string): Decision", CostClass::Check, check),
+    ("ResourceCheck.check(string): Decision", CostClass::Check, check),
     ("Decision.allowed(): bool", Unit, |v| Ok(decision(v)?.allowed.into())),
     ("Decision.reason(): string", Unit, |v| Ok(owned(&decision(v)?.reason))),
     ("Decision.errored(): bool", Unit, |v| Ok(decision(v)?.error.is_some().into())),
@@ -45,17 +47,17 @@ fn required(v: &[Value<'_>], name: &str) -> Result<(), RunError> {
     if v[1].text()?.trim().is_empty() { fail(format!("{name} must not be empty")) } else { Ok(()) }
 }
 
-fn set<'a>(v: &[Value<'a>], stage: Type, field: Field) -> Outcome<'a> {
+fn set<'a>(v: &[Value<'a>], stage: Type, field: Field) -> EvalResult<'a> {
     let mut check = Check { stage, ..receiver(v)? };
     v[1].text()?.clone_into(field(&mut check.attributes));
     Ok(Opaque::Check(check).into())
 }
 
-fn refine<'a>(v: &[Value<'a>], field: Field) -> Outcome<'a> {
+fn refine<'a>(v: &[Value<'a>], field: Field) -> EvalResult<'a> {
     set(v, Type::ResourceCheck, field)
 }
 
-fn service_account<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+fn service_account<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
     let (mut check, namespace, name) = (receiver(v)?, v[1].text()?, v[2].text()?);
     if !dns1123_subdomain(name).is_empty() {
         return fail("Invalid service account name");
@@ -67,7 +69,7 @@ fn service_account<'a>(v: &[Value<'a>]) -> Outcome<'a> {
     Ok(Opaque::Check(check).into())
 }
 
-fn check<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+fn check<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
     let Check { authorizer, attributes, .. } = receiver(v)?;
     Ok(Opaque::Decision(authorizer.authorize(&AccessCheck { verb: v[1].text()?.to_owned(), ..attributes })).into())
 }

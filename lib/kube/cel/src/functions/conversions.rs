@@ -1,29 +1,29 @@
 //! Type conversions.
 
-use super::Tariff::{Decode, Dyn, Encode, Unit};
-use super::{Outcome, Row, fail, no_such_overload, operators, owned};
+use super::CostClass::{Decode, Dyn, Encode, Unit};
+use super::{EvalResult, Row, fail, no_such_overload, operators, owned};
 use crate::value::{Text, Value};
 
 pub const ROWS: &[Row] = &[
-    ("dyn(A): dyn", Dyn, same),
+    ("dyn(A): dyn", Dyn, identity),
     ("type(A): type", Unit, |v| Ok(Value::Type(Text::Borrowed(v[0].type_name())))),
-    ("bool(bool): bool", Unit, same),
+    ("bool(bool): bool", Unit, identity),
     ("bool(string): bool", Unit, |v| parsed(apimachinery::strconv::parse_bool(v[0].text()?).map(Value::Bool), "bool")),
-    ("int(int): int", Unit, same),
+    ("int(int): int", Unit, identity),
     ("int(uint): int", Unit, int),
     ("int(double): int", Unit, int),
     ("int(string): int", Unit, |v| parsed(v[0].text()?.parse().ok().map(Value::Int), "int")),
     ("int(duration): int", Unit, int),
     ("int(timestamp): int", Unit, int),
-    ("uint(uint): uint", Unit, same),
+    ("uint(uint): uint", Unit, identity),
     ("uint(int): uint", Unit, uint),
     ("uint(double): uint", Unit, uint),
     ("uint(string): uint", Unit, |v| parsed(v[0].text()?.parse().ok().map(Value::Uint), "uint")),
-    ("double(double): double", Unit, same),
+    ("double(double): double", Unit, identity),
     ("double(int): double", Unit, double),
     ("double(uint): double", Unit, double),
     ("double(string): double", Unit, |v| parsed(v[0].text()?.parse().ok().map(Value::Double), "double")),
-    ("string(string): string", Unit, same),
+    ("string(string): string", Unit, identity),
     ("string(int): string", Unit, string),
     ("string(bool): string", Unit, string),
     ("string(uint): string", Unit, string),
@@ -38,27 +38,27 @@ pub const ROWS: &[Row] = &[
         }
         _ => no_such_overload(),
     }),
-    ("bytes(bytes): bytes", Unit, same),
+    ("bytes(bytes): bytes", Unit, identity),
     ("bytes(string): bytes", Encode, |v| Ok(Value::Bytes(v[0].text()?.as_bytes().into()))),
 ];
 
-pub fn same<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+pub fn identity<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
     Ok(v[0].clone())
 }
 
 /// Returns the value that was read from a string, or the error for its type.
-pub fn parsed<'a>(value: Option<Value<'a>>, of: &str) -> Outcome<'a> {
+pub fn parsed<'a>(value: Option<Value<'a>>, of: &str) -> EvalResult<'a> {
     value.map_or_else(|| fail(format!("type conversion error from 'string' to '{of}'")), Ok)
 }
 
-fn string<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+fn string<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
     Ok(v[0].to_string().into())
 }
 
 /// The first double that does not fit into a signed integer.
 const INT_END: f64 = 9_223_372_036_854_775_808.0;
 
-fn int<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+fn int<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
     operators::int(match &v[0] {
         Value::Uint(n) => i64::try_from(*n).ok(),
         Value::Double(n) => (n.abs() < INT_END).then_some(*n as i64),
@@ -68,7 +68,7 @@ fn int<'a>(v: &[Value<'a>]) -> Outcome<'a> {
     })
 }
 
-fn uint<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+fn uint<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
     operators::uint(match &v[0] {
         Value::Int(n) => u64::try_from(*n).ok(),
         Value::Double(n) => (0.0..2.0 * INT_END).contains(n).then_some(*n as u64),
@@ -76,6 +76,6 @@ fn uint<'a>(v: &[Value<'a>]) -> Outcome<'a> {
     })
 }
 
-fn double<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+fn double<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
     v[0].number().map_or_else(no_such_overload, |n| Ok(Value::Double(n)))
 }

@@ -1,12 +1,14 @@
 //! Named formats of strings, such as `format.dns1123Label()`.
+//!
+//! Mirrors `Format` in `k8s.io/apiserver/pkg/cel/library`.
 
 use apimachinery::names::{dns1035_label, dns1123_label, dns1123_subdomain, label_value, prefix, qualified_name};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use super::Tariff::{Unit, Validate};
+use super::CostClass::{Unit, Validate};
 use super::urls::parse_request_uri;
-use super::{Outcome, Row, no_such_overload};
+use super::{EvalResult, Row, no_such_overload};
 use crate::value::{Format, Opaque, Value};
 
 pub const ROWS: &[Row] = &[
@@ -51,7 +53,7 @@ const fn format(name: &'static str, regex_size: u64, validate: fn(&str) -> Vec<S
     Format { name, regex_size, validate }
 }
 
-fn named<'a>(name: &str) -> Outcome<'a> {
+fn named<'a>(name: &str) -> EvalResult<'a> {
     FORMATS.iter().find(|format| format.name == name).map_or_else(no_such_overload, |it| Ok(Opaque::Format(*it).into()))
 }
 
@@ -63,7 +65,7 @@ fn is_time(text: &str) -> bool {
     apimachinery::time::parse_rfc3339(text).is_ok()
 }
 
-/// Tells whether a text is a UUID, whose dashes are optional.
+/// Returns whether a text is a UUID, whose dashes are optional.
 fn is_uuid(text: &str) -> bool {
     let rest = [8, 4, 4, 4, 12].into_iter().try_fold(text, |rest, digits| {
         let rest = if digits == 8 { rest } else { rest.strip_prefix('-').unwrap_or(rest) };

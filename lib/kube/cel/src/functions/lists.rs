@@ -1,12 +1,14 @@
 //! Lists and sets: Kubernetes' list library, and cel-go's extensions for both.
+//!
+//! Mirrors `Lists` in `k8s.io/apiserver/pkg/cel/library`, and cel-go's `ext.Lists` and `ext.Sets`.
 
 use std::cmp::Ordering;
 
 use jiff::SignedDuration;
 
-use super::Tariff::{Distinct, Flatten, Range, Reverse, Sets, Slice, Sort, Traverse};
+use super::CostClass::{Distinct, Flatten, Range, Reverse, Sets, Slice, Sort, Traverse};
 use super::operators::{add, order};
-use super::{Outcome, Row, fail, position};
+use super::{EvalResult, Row, fail, position};
 use crate::value::{List, Value, sort};
 
 pub const ROWS: &[Row] = &[
@@ -52,17 +54,17 @@ fn includes(all: &List<'_>, some: &List<'_>) -> bool {
     some.iter().all(|item| all.contains(&item))
 }
 
-fn sum<'a>(v: &[Value<'a>], zero: Value<'a>) -> Outcome<'a> {
+fn sum<'a>(v: &[Value<'a>], zero: Value<'a>) -> EvalResult<'a> {
     v[0].list()?.iter().try_fold(zero, |sum, item| add(&sum, &item))
 }
 
-fn extreme<'a>(v: &[Value<'a>], name: &str, better: Ordering) -> Outcome<'a> {
+fn extreme<'a>(v: &[Value<'a>], name: &str, better: Ordering) -> EvalResult<'a> {
     let mut items = v[0].list()?.iter();
     let Some(first) = items.next() else { return fail(format!("{name} called on empty list")) };
     items.try_fold(first, |best, item| Ok(if order(&item, &best)? == better { item } else { best }))
 }
 
-fn slice<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+fn slice<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
     let (list, start, end) = (v[0].list()?, v[1].int()?, v[2].int()?);
     let problem = match (usize::try_from(start), usize::try_from(end)) {
         (Ok(start), Ok(end)) if start > end => "start index must be less than or equal to end index".to_owned(),
@@ -73,7 +75,7 @@ fn slice<'a>(v: &[Value<'a>]) -> Outcome<'a> {
     fail(format!("cannot slice({start}, {end}), {problem}"))
 }
 
-fn flatten<'a>(list: &List<'a>, depth: i64) -> Outcome<'a> {
+fn flatten<'a>(list: &List<'a>, depth: i64) -> EvalResult<'a> {
     fn append<'a>(list: &List<'a>, depth: i64, to: &mut Vec<Value<'a>>) {
         for item in list.iter() {
             match item {
@@ -91,7 +93,7 @@ fn flatten<'a>(list: &List<'a>, depth: i64) -> Outcome<'a> {
 }
 
 /// Sorts a list by the elements of another one of the same length.
-pub fn sort_by_keys<'a>(list: &List<'a>, keys: &List<'a>) -> Outcome<'a> {
+pub fn sort_by_keys<'a>(list: &List<'a>, keys: &List<'a>) -> EvalResult<'a> {
     let mut pairs: Vec<_> = keys.iter().zip(list.iter()).collect();
     for (key, _) in &pairs {
         if key.type_name() != pairs[0].0.type_name() {

@@ -1,10 +1,11 @@
 //! The functions that expressions can call: one table per library, one row per overload. A row is a declaration in
-//! cel-spec's notation, a tariff and an implementation.
+//! cel-spec's notation, a cost class and an implementation.
 //!
 //! In a declaration, `#` stands for each type that has an order, and `~` for each pair of different numeric types.
 
 mod authorizer;
 mod conversions;
+mod cost_class;
 mod formats;
 mod lists;
 mod network;
@@ -12,7 +13,6 @@ mod operators;
 mod optionals;
 mod printf;
 mod strings;
-mod tariff;
 mod time;
 mod urls;
 mod versions;
@@ -20,20 +20,20 @@ mod versions;
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+pub use cost_class::CostClass;
 pub use lists::sort_by_keys;
 pub use operators::lookup;
 pub use printf::check_format;
-pub use tariff::Tariff;
 
 use crate::error::RunError;
 use crate::types::Type;
 use crate::value::{Text, Value};
 
-type Outcome<'a> = Result<Value<'a>, RunError>;
+type EvalResult<'a> = Result<Value<'a>, RunError>;
 /// An implementation. It gets as many arguments as the declaration has.
-type Function = for<'a> fn(&[Value<'a>]) -> Outcome<'a>;
+type Function = for<'a> fn(&[Value<'a>]) -> EvalResult<'a>;
 /// A declaration `type.name(types): type` or `name(types): type`, its cost, and its implementation.
-type Row = (&'static str, Tariff, Function);
+type Row = (&'static str, CostClass, Function);
 
 /// An overload of a function.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ pub struct Overload {
     pub member: bool,
     pub params: Vec<Type>,
     pub result: Type,
-    pub tariff: Tariff,
+    pub cost_class: CostClass,
     pub call: Function,
 }
 
@@ -85,7 +85,7 @@ fn expand(row: &Row) -> impl Iterator<Item = Option<(String, Overload)>> {
     variants.iter().map(|variant| parse(&row.0.replace(['#', '~'], variant), row.1, row.2))
 }
 
-fn parse(text: &str, tariff: Tariff, call: Function) -> Option<(String, Overload)> {
+fn parse(text: &str, cost_class: CostClass, call: Function) -> Option<(String, Overload)> {
     let (head, result) = text.rsplit_once("): ")?;
     let (name, params) = head.split_once('(')?;
     let (receiver, name) = match name.rsplit_once('.').map(|(of, name)| (Type::parse(of), name)) {
@@ -95,8 +95,8 @@ fn parse(text: &str, tariff: Tariff, call: Function) -> Option<(String, Overload
     let member = receiver.is_some();
     let params: Vec<Type> = receiver.into_iter().chain(Type::parse_list(params)?).collect();
     let is_scalar = !matches!(params.first(), Some(Type::String | Type::Bytes));
-    let tariff = if tariff == Tariff::Compare && is_scalar { Tariff::Unit } else { tariff };
-    Some((name.to_owned(), Overload { member, params, result: Type::parse(result)?, tariff, call }))
+    let cost_class = if cost_class == CostClass::Compare && is_scalar { CostClass::Unit } else { cost_class };
+    Some((name.to_owned(), Overload { member, params, result: Type::parse(result)?, cost_class, call }))
 }
 
 fn fail<T>(message: impl std::fmt::Display) -> Result<T, RunError> {

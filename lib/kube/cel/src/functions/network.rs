@@ -1,11 +1,13 @@
 //! IP addresses and CIDR ranges. Zones and IPv4 addresses that are mapped to IPv6 are invalid.
+//!
+//! Mirrors `IP` and `CIDR` in `k8s.io/apiserver/pkg/cel/library`.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use apimachinery::strconv::quote;
 
-use super::Tariff::{Canonical, Parse, Unit, Within};
-use super::{Outcome, Row, fail, no_such_overload};
+use super::CostClass::{Canonical, Parse, Unit, Within};
+use super::{EvalResult, Row, fail, no_such_overload};
 use crate::error::RunError;
 use crate::value::{Opaque, Value};
 
@@ -117,7 +119,7 @@ fn masked(ip: IpAddr, length: u8) -> IpAddr {
     }
 }
 
-fn contains<'a>(v: &[Value<'a>], (other, other_length): (IpAddr, u8)) -> Outcome<'a> {
+fn contains<'a>(v: &[Value<'a>], (other, other_length): (IpAddr, u8)) -> EvalResult<'a> {
     let (ip, length) = cidr(&v[0])?;
     Ok((length <= other_length && masked(ip, length) == masked(other, length)).into())
 }

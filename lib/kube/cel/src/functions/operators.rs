@@ -2,8 +2,8 @@
 
 use std::cmp::Ordering;
 
-use super::Tariff::{Append, Compare, Concat, Equal, InList, InMap, Index, Unit};
-use super::{Outcome, Row, fail, no_such_overload, time};
+use super::CostClass::{Append, Compare, Concat, Equal, InList, InMap, Index, Unit};
+use super::{EvalResult, Row, fail, no_such_overload, time};
 use crate::error::RunError;
 use crate::value::Value;
 
@@ -73,19 +73,19 @@ pub fn order(a: &Value<'_>, b: &Value<'_>) -> Result<Ordering, RunError> {
     }
 }
 
-fn compare<'a>(v: &[Value<'a>], holds: fn(Ordering) -> bool) -> Outcome<'a> {
+fn compare<'a>(v: &[Value<'a>], holds: fn(Ordering) -> bool) -> EvalResult<'a> {
     Ok(holds(order(&v[0], &v[1])?).into())
 }
 
-pub fn int<'a>(n: Option<i64>) -> Outcome<'a> {
+pub fn int<'a>(n: Option<i64>) -> EvalResult<'a> {
     n.map_or_else(|| fail("integer overflow"), |n| Ok(Value::Int(n)))
 }
 
-pub fn uint<'a>(n: Option<u64>) -> Outcome<'a> {
+pub fn uint<'a>(n: Option<u64>) -> EvalResult<'a> {
     n.map_or_else(|| fail("unsigned integer overflow"), |n| Ok(Value::Uint(n)))
 }
 
-pub fn add<'a>(a: &Value<'a>, b: &Value<'a>) -> Outcome<'a> {
+pub fn add<'a>(a: &Value<'a>, b: &Value<'a>) -> EvalResult<'a> {
     match (a, b) {
         (Value::Int(a), Value::Int(b)) => int(a.checked_add(*b)),
         (Value::Uint(a), Value::Uint(b)) => uint(a.checked_add(*b)),
@@ -97,7 +97,7 @@ pub fn add<'a>(a: &Value<'a>, b: &Value<'a>) -> Outcome<'a> {
     }
 }
 
-fn subtract<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+fn subtract<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
     match v {
         [Value::Int(a), Value::Int(b)] => int(a.checked_sub(*b)),
         [Value::Uint(a), Value::Uint(b)] => uint(a.checked_sub(*b)),
@@ -109,7 +109,7 @@ fn subtract<'a>(v: &[Value<'a>]) -> Outcome<'a> {
     }
 }
 
-fn multiply<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+fn multiply<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
     match v {
         [Value::Int(a), Value::Int(b)] => int(a.checked_mul(*b)),
         [Value::Uint(a), Value::Uint(b)] => uint(a.checked_mul(*b)),
@@ -118,7 +118,7 @@ fn multiply<'a>(v: &[Value<'a>]) -> Outcome<'a> {
     }
 }
 
-fn divide<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+fn divide<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
     match v {
         [_, Value::Int(0) | Value::Uint(0)] => fail("division by zero"),
         [Value::Int(a), Value::Int(b)] => int(a.checked_div(*b)),
@@ -128,7 +128,7 @@ fn divide<'a>(v: &[Value<'a>]) -> Outcome<'a> {
     }
 }
 
-fn remainder<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+fn remainder<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
     match v {
         [_, Value::Int(0) | Value::Uint(0)] => fail("modulus by zero"),
         [Value::Int(a), Value::Int(b)] => int(a.checked_rem(*b)),
@@ -137,16 +137,16 @@ fn remainder<'a>(v: &[Value<'a>]) -> Outcome<'a> {
     }
 }
 
-fn index<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+fn index<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
     lookup(&v[0], &v[1], false)
 }
 
-fn optional_index<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+fn optional_index<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
     lookup(&v[0], &v[1], true)
 }
 
 /// Selects a field, an entry or an element. The result is optional if `optional` is set or `of` is optional.
-pub fn lookup<'a>(of: &Value<'a>, key: &Value<'_>, optional: bool) -> Outcome<'a> {
+pub fn lookup<'a>(of: &Value<'a>, key: &Value<'_>, optional: bool) -> EvalResult<'a> {
     let found = match (of, key) {
         (Value::Optional(Some(inner)), _) => return lookup(inner, key, true),
         (Value::Optional(None), _) => return Ok(Value::Optional(None)),
@@ -164,6 +164,6 @@ pub fn lookup<'a>(of: &Value<'a>, key: &Value<'_>, optional: bool) -> Outcome<'a
     }
 }
 
-fn size<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+fn size<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
     int(i64::try_from(v[0].size()).ok())
 }

@@ -1,7 +1,7 @@
-//! Optional values.
+//! Optional values, as cel-go's `cel.OptionalTypes`.
 
-use super::Tariff::{Alternative, Unit};
-use super::{Outcome, Row, fail};
+use super::CostClass::{Alternative, Unit};
+use super::{EvalResult, Row, fail};
 use crate::value::Value;
 
 pub const ROWS: &[Row] = &[
@@ -28,6 +28,6 @@ fn is_nonzero(value: &Value<'_>) -> bool {
     }
 }
 
-fn unwrap<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+fn unwrap<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
     v[0].list()?.iter().filter_map(|item| item.option().transpose()).collect()
 }

@@ -7,7 +7,7 @@ use crate::error::RunError;
 use crate::types::Type;
 use crate::value::{List, Value};
 
-/// The most digits behind the point.
+/// The maximum number of digits after the decimal point.
 const PRECISION_MAX: usize = 100;
 const SUPERSCRIPTS: &str = "⁰¹²³⁴⁵⁶⁷⁸⁹⁻";
 

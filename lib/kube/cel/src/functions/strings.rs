@@ -1,8 +1,12 @@
 //! String functions: the standard ones, version 2 of cel-go's extension, and Kubernetes' regular expressions.
 //! Positions are in characters, not bytes.
+//!
+//! Mirrors cel-go's `ext.Strings`, and `Regex` in `k8s.io/apiserver/pkg/cel/library`.
 
-use super::Tariff::{Affix, Contains, Find, Format, Join, Matches, Quote, Replace, Split, Transform, Traverse, Unit};
-use super::{Outcome, Row, fail, no_such_overload, owned, position, printf};
+use super::CostClass::{
+    Affix, Contains, Find, Format, Join, Matches, Quote, Replace, Split, Transform, Traverse, Unit,
+};
+use super::{EvalResult, Row, fail, no_such_overload, owned, position, printf};
 use crate::error::RunError;
 use crate::re2::Regex;
 use crate::value::{Opaque, Value};
@@ -46,7 +50,7 @@ fn regex<'v>(v: &'v [Value<'_>]) -> Result<&'v Regex, RunError> {
     if let Some(Opaque::Regex(regex)) = v[1].opaque() { Ok(regex) } else { no_such_overload() }
 }
 
-/// Reads an optional limit on the number of results. A negative one is none.
+/// Reads an optional limit on the number of results. A negative value means unlimited.
 fn limit(arg: Option<&Value<'_>>) -> usize {
     arg.and_then(|arg| usize::try_from(arg.int().ok()?).ok()).unwrap_or(usize::MAX)
 }
@@ -60,7 +64,7 @@ fn offset(text: &str, at: i64) -> Result<usize, RunError> {
         .map_or_else(|| fail(format!("index out of range: {at}")), Ok)
 }
 
-fn find_all<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+fn find_all<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
     Ok(regex(v)?.find_all(v[0].text()?).take(limit(v.get(2))).map(owned).collect())
 }
 
@@ -73,20 +77,20 @@ fn start(v: &[Value<'_>], default: usize) -> Result<Option<usize>, RunError> {
     }
 }
 
-fn index_of<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+fn index_of<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
     let (text, part) = (v[0].text()?, v[1].text()?);
     let found = start(v, 0)?.and_then(|start| Some(start + text[start..].find(part)?));
     Ok(position(found.map(|found| text[..found].chars().count())))
 }
 
-fn last_index_of<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+fn last_index_of<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
     let (text, part) = (v[0].text()?, v[1].text()?);
     let found =
         start(v, text.len())?.and_then(|start| text[..text.floor_char_boundary(start + part.len())].rfind(part));
     Ok(position(found.map(|found| text[..found].chars().count())))
 }
 
-fn substring<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+fn substring<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
     let (text, start) = (v[0].text()?, v[1].int()?);
     match v.get(2).map(Value::int).transpose()? {
         Some(end) if start > end => fail(format!("invalid substring range. start: {start}, end: {end}")),
@@ -95,11 +99,11 @@ fn substring<'a>(v: &[Value<'a>]) -> Outcome<'a> {
     }
 }
 
-fn replace<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+fn replace<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
     Ok(v[0].text()?.replacen(v[1].text()?, v[2].text()?, limit(v.get(3))).into())
 }
 
-fn split<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+fn split<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
     let (text, separator, limit) = (v[0].text()?, v[1].text()?, limit(v.get(2)));
     if !separator.is_empty() {
         return Ok(text.splitn(limit, separator).map(owned).collect());
@@ -108,7 +112,7 @@ fn split<'a>(v: &[Value<'a>]) -> Outcome<'a> {
     Ok(text.char_indices().take(limit).enumerate().map(|(i, (at, c))| owned(&text[at..end(i, at, c)])).collect())
 }
 
-fn join<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+fn join<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
     let (mut out, separator) = (String::new(), v.get(1).map_or(Ok(""), Value::text)?);
     for (i, item) in v[0].list()?.iter().enumerate() {
         out.extend([if i == 0 { "" } else { separator }, item.text()?]);
@@ -116,7 +120,7 @@ fn join<'a>(v: &[Value<'a>]) -> Outcome<'a> {
     Ok(out.into())
 }
 
-fn quote<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+fn quote<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
     let mut out = String::from('"');
     for c in v[0].text()?.chars() {
         match "\x07\x08\x0c\n\r\t\x0b\\\"".find(c) {

@@ -6,9 +6,9 @@ use jiff::civil::DateTime;
 use jiff::tz::{Offset, TimeZone};
 use jiff::{SignedDuration, Timestamp};
 
-use super::Tariff::Unit;
-use super::conversions::{parsed, same};
-use super::{Outcome, Row, fail, no_such_overload, operators};
+use super::CostClass::Unit;
+use super::conversions::{identity, parsed};
+use super::{EvalResult, Row, fail, no_such_overload, operators};
 use crate::error::RunError;
 use crate::value::Value;
 
@@ -16,11 +16,11 @@ use crate::value::Value;
 const EARLIEST: i64 = -62_135_596_800;
 
 pub const ROWS: &[Row] = &[
-    ("duration(duration): duration", Unit, same),
+    ("duration(duration): duration", Unit, identity),
     ("duration(string): duration", Unit, |v| {
         parsed(parse_signed(v[0].text()?).ok().map(Value::Duration), "google.protobuf.Duration")
     }),
-    ("timestamp(timestamp): timestamp", Unit, same),
+    ("timestamp(timestamp): timestamp", Unit, identity),
     ("timestamp(string): timestamp", Unit, |v| match parse_rfc3339(v[0].text()?) {
         Ok(time) => timestamp(Some(time)),
         // The range of `Timestamp` ends a day before that of CEL, whose end is a common way to say "never".
@@ -55,23 +55,23 @@ pub const ROWS: &[Row] = &[
 ];
 
 /// Returns a computed duration, if its nanoseconds fit into an integer.
-pub fn duration<'a>(duration: Option<SignedDuration>) -> Outcome<'a> {
+pub fn duration<'a>(duration: Option<SignedDuration>) -> EvalResult<'a> {
     let valid = duration.filter(|duration| i64::try_from(duration.as_nanos()).is_ok());
     valid.map_or_else(|| fail("integer overflow"), |duration| Ok(Value::Duration(duration)))
 }
 
 /// Returns a computed timestamp, if it is in the years 1 to 9999.
-pub fn timestamp<'a>(time: Option<Timestamp>) -> Outcome<'a> {
+pub fn timestamp<'a>(time: Option<Timestamp>) -> EvalResult<'a> {
     let valid = time.filter(|time| time.as_second() >= EARLIEST);
     valid.map_or_else(|| fail("timestamp overflow"), |time| Ok(Value::Timestamp(time)))
 }
 
-fn length<'a>(v: &[Value<'a>], unit_millis: i128) -> Outcome<'a> {
+fn length<'a>(v: &[Value<'a>], unit_millis: i128) -> EvalResult<'a> {
     let Value::Duration(duration) = &v[0] else { return no_such_overload() };
     operators::int((duration.as_millis() / unit_millis).try_into().ok())
 }
 
-fn calendar<'a>(v: &[Value<'a>], part: fn(DateTime) -> i16) -> Outcome<'a> {
+fn calendar<'a>(v: &[Value<'a>], part: fn(DateTime) -> i16) -> EvalResult<'a> {
     let Value::Timestamp(time) = &v[0] else { return no_such_overload() };
     let zone = v.get(1).map_or(Ok(TimeZone::UTC), |name| zone(name.text()?))?;
     Ok(Value::Int(part(zone.to_datetime(*time)).into()))

@@ -1,12 +1,14 @@
 //! URLs, parsed as Go's `net/url` does: an absolute URL or an absolute path, without any normalization.
+//!
+//! Mirrors `URLs` in `k8s.io/apiserver/pkg/cel/library`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use apimachinery::strconv::quote;
 
-use super::Tariff::{Transform, Unit};
-use super::{Outcome, Row, fail, no_such_overload, owned};
+use super::CostClass::{Transform, Unit};
+use super::{EvalResult, Row, fail, no_such_overload, owned};
 use crate::error::RunError;
 use crate::value::{Map, Opaque, Url, Value};
 
@@ -39,7 +41,7 @@ fn split_port(host: &str) -> (&str, &str) {
     host.rsplit_once(':').filter(|(_, port)| port.bytes().all(|b| b.is_ascii_digit())).unwrap_or((host, ""))
 }
 
-fn query<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+fn query<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
     let decode = |text: &str| Some(String::from_utf8_lossy(&unescape(&text.replace('+', " ")).ok()?).into_owned());
     let mut values: BTreeMap<String, Vec<Value<'a>>> = BTreeMap::new();
     for pair in url(v)?.query.split('&').filter(|pair| !pair.is_empty() && !pair.contains(';')) {
@@ -59,8 +61,9 @@ fn parse(text: &str) -> Result<Url, RunError> {
     if text.bytes().any(|b| b.is_ascii_control()) {
         return fail("net/url: invalid control character in URL");
     }
-    let is_scheme =
-        |name: &str| name.starts_with(|c: char| c.is_ascii_alphabetic()) && name.bytes().all(|b| is_among(b, b"+-."));
+    let is_scheme = |name: &str| {
+        name.starts_with(|c: char| c.is_ascii_alphabetic()) && name.bytes().all(|b| is_alphanumeric_or(b, b"+-."))
+    };
     let (scheme, rest) = match text.split_once(':') {
         _ if text.is_empty() => return fail("empty url"),
         _ if text == "*" => return Ok(Url { escaped_path: text.to_owned(), ..Url::default() }),
@@ -82,13 +85,13 @@ fn parse(text: &str) -> Result<Url, RunError> {
         (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
         let (user, name) = authority.rsplit_once('@').unwrap_or(("", authority));
         url.host = host(name)?;
-        if !user.bytes().all(|b| is_among(b, b"-._:~!$&'()*+,;=%@")) {
+        if !user.bytes().all(|b| is_alphanumeric_or(b, b"-._:~!$&'()*+,;=%@")) {
             return fail("net/url: invalid userinfo");
         }
         url.user = String::from_utf8_lossy(&unescape(user)?).into_owned();
     }
     let decoded = unescape(path)?;
-    let is_encoded = path.bytes().all(|b| is_among(b, b"-_.~$&+,/:;=@!'()*[]%"));
+    let is_encoded = path.bytes().all(|b| is_alphanumeric_or(b, b"-_.~$&+,/:;=@!'()*[]%"));
     url.escaped_path = if is_encoded { path.to_owned() } else { escape(&decoded) };
     Ok(url)
 }
@@ -102,7 +105,7 @@ fn host(text: &str) -> Result<String, RunError> {
     if !port.is_empty() && !port.strip_prefix(':').is_some_and(|port| port.bytes().all(|b| b.is_ascii_digit())) {
         return fail(format!("invalid port {} after host", quote(port)));
     }
-    if let Some(wrong) = text.bytes().find(|b| b.is_ascii() && !is_among(*b, b"-_.~!$&'()*+,;=:[]<>\"%")) {
+    if let Some(wrong) = text.bytes().find(|b| b.is_ascii() && !is_alphanumeric_or(*b, b"-_.~!$&'()*+,;=:[]<>\"%")) {
         return fail(format!("invalid character {} in host name", quote(&char::from(wrong).to_string())));
     }
     let decoded = unescape(text)?;
@@ -114,8 +117,8 @@ fn host(text: &str) -> Result<String, RunError> {
     }
 }
 
-/// Tells whether a byte is a letter, a digit or one of `others`.
-fn is_among(byte: u8, others: &[u8]) -> bool {
+/// Returns whether a byte is a letter, a digit or one of `others`.
+fn is_alphanumeric_or(byte: u8, others: &[u8]) -> bool {
     byte.is_ascii_alphanumeric() || others.contains(&byte)
 }
 
@@ -136,7 +139,11 @@ fn unescape(text: &str) -> Result<Vec<u8>, RunError> {
 fn escape(path: &[u8]) -> String {
     let mut out = String::new();
     for &byte in path {
-        let _ = if is_among(byte, b"-_.~$&+,/:;=@") { out.write_char(byte.into()) } else { write!(out, "%{byte:02X}") };
+        let _ = if is_alphanumeric_or(byte, b"-_.~$&+,/:;=@") {
+            out.write_char(byte.into())
+        } else {
+            write!(out, "%{byte:02X}")
+        };
     }
     out
 }

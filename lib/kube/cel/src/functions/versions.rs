@@ -1,11 +1,13 @@
 //! Functions of quantities and semantic versions.
+//!
+//! Mirrors `Quantity` and `SemverLib` in `k8s.io/apiserver/pkg/cel/library`.
 
 use std::cmp::Ordering;
 
 use apimachinery::quantity::Quantity;
 
-use super::Tariff::{Parse, Unit};
-use super::{Outcome, Row, fail, no_such_overload, operators};
+use super::CostClass::{Parse, Unit};
+use super::{EvalResult, Row, fail, no_such_overload, operators};
 use crate::error::RunError;
 use crate::semver::Semver;
 use crate::value::{Opaque, Value};
@@ -16,9 +18,9 @@ pub const ROWS: &[Row] = &[
     }),
     ("isQuantity(string): bool", Parse, |v| Ok(Quantity::parse(v[0].text()?).is_ok().into())),
     ("sign(Quantity): int", Unit, |v| Ok(Value::Int(quantity(&v[0])?.sign().into()))),
-    ("Quantity.isInteger(): bool", Unit, |v| Ok(whole(quantity(&v[0])?).is_some().into())),
+    ("Quantity.isInteger(): bool", Unit, |v| Ok(as_integer(quantity(&v[0])?).is_some().into())),
     ("Quantity.asInteger(): int", Unit, |v| {
-        whole(quantity(&v[0])?).map_or_else(|| fail("cannot convert value to integer"), |n| Ok(Value::Int(n)))
+        as_integer(quantity(&v[0])?).map_or_else(|| fail("cannot convert value to integer"), |n| Ok(Value::Int(n)))
     }),
     ("Quantity.asApproximateFloat(): double", Unit, |v| Ok(Value::Double(approximate(quantity(&v[0])?)))),
     ("Quantity.add(Quantity): Quantity", Unit, |v| combine(v, Quantity::add)),
@@ -47,7 +49,7 @@ fn quantity(value: &Value<'_>) -> Result<Quantity, RunError> {
     }
 }
 
-fn whole(quantity: Quantity) -> Option<i64> {
+fn as_integer(quantity: Quantity) -> Option<i64> {
     Some(quantity.value()).filter(|value| Quantity::from_value(*value) == quantity)
 }
 
@@ -57,7 +59,7 @@ fn approximate(quantity: Quantity) -> f64 {
     scientific.parse().unwrap_or(quantity.milli() as f64 / 1000.0)
 }
 
-fn combine<'a>(v: &[Value<'a>], operation: fn(Quantity, Quantity) -> Quantity) -> Outcome<'a> {
+fn combine<'a>(v: &[Value<'a>], operation: fn(Quantity, Quantity) -> Quantity) -> EvalResult<'a> {
     Ok(Opaque::Quantity(operation(quantity(&v[0])?, quantity(&v[1])?)).into())
 }
 
@@ -71,13 +73,13 @@ fn order(v: &[Value<'_>]) -> Result<Ordering, RunError> {
 
 fn semver(v: &[Value<'_>]) -> Result<Semver, RunError> {
     if matches!(v.get(1), Some(Value::Bool(true))) {
-        Semver::tolerant(v[0].text()?)
+        Semver::parse_tolerant(v[0].text()?)
     } else {
         Semver::parse(v[0].text()?)
     }
 }
 
-fn number<'a>(v: &[Value<'a>], which: usize) -> Outcome<'a> {
+fn number<'a>(v: &[Value<'a>], which: usize) -> EvalResult<'a> {
     let Some(Opaque::Semver(version)) = v[0].opaque() else { return no_such_overload() };
     operators::int(version.numbers[which].try_into().ok())
 }

@@ -1,4 +1,4 @@
-//! Expressions and what comes of them.
+//! Table tests of expressions and their results.
 
 mod bounds;
 mod devices;

@@ -114,7 +114,7 @@ pub fn is_keyword(name: &str) -> bool {
     KEYWORDS.split(' ').any(|keyword| keyword == name)
 }
 
-/// Returns the name in JSON of a field that an expression selects.
+/// Returns the JSON name of a field that an expression selects (`Unescape` in `k8s.io/apiserver/pkg/cel`).
 pub fn unescape(name: &str) -> Cow<'_, str> {
     if !name.as_bytes().windows(2).any(|pair| pair == b"__") {
         return name.into();

@@ -156,7 +156,7 @@ impl Type {
         !matches!(self, Bool | Int | Uint | Double | String | Bytes | Type::Type | List(_) | Map(..))
     }
 
-    /// Tells whether two types are the same, or can still become so.
+    /// Returns whether two types are the same, or can still become so.
     pub(crate) fn is_equivalent(&self, other: &Type) -> bool {
         match (self, other) {
             (Type::Free, _) | (_, Type::Free) => true,
@@ -166,7 +166,7 @@ impl Type {
         }
     }
 
-    /// Tells whether a parameter of this type accepts an argument, and binds the type parameters in it.
+    /// Returns whether a parameter of this type accepts an argument, and binds the type parameters in it.
     pub(crate) fn accepts(&self, given: &Type, bound: &mut Substitution) -> bool {
         match (self, given) {
             (Type::Param(i), _) => bound[*i].unify(given).map(|unified| bound[*i] = unified).is_some(),
@@ -176,7 +176,7 @@ impl Type {
         }
     }
 
-    /// Replaces the types without parameters that this one consists of.
+    /// Replaces each leaf of this type by the result of `leaf`.
     pub(crate) fn rewrite(&self, leaf: &dyn Fn(&Type) -> Type) -> Type {
         match self {
             Type::List(of) => Type::list(of.rewrite(leaf)),

@@ -70,7 +70,10 @@ impl<'a> Value<'a> {
 /// Parses a string whose format in a schema gives it another type.
 fn formatted(text: &str, of: &Type) -> Option<Value<'static>> {
     match of {
-        Type::Duration => apimachinery::duration::parse_signed(text).ok().or_else(|| worded(text)).map(Value::Duration),
+        Type::Duration => apimachinery::duration::parse_signed(text)
+            .ok()
+            .or_else(|| parse_openapi_duration(text))
+            .map(Value::Duration),
         Type::Timestamp => {
             let in_utc = |rest: &str| format!("{text}{rest}").parse().ok();
             text.parse().ok().or_else(|| in_utc("Z")).or_else(|| in_utc("T00:00:00Z")).map(Value::Timestamp)
@@ -81,7 +84,7 @@ fn formatted(text: &str, of: &Type) -> Option<Value<'static>> {
 }
 
 /// Parses the durations that OpenAPI's format has in addition to Go's, such as `3d` and `2 weeks`.
-fn worded(text: &str) -> Option<jiff::SignedDuration> {
+fn parse_openapi_duration(text: &str) -> Option<jiff::SignedDuration> {
     const SECOND: i64 = 1_000_000_000;
     const UNITS: [(&[&str], &str, i64); 8] = [
         (&["ns"], "nano", 1),

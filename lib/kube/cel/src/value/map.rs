@@ -112,7 +112,7 @@ impl<'a> Map<'a> {
         }
     }
 
-    /// Tells whether there is an entry for a key. A default is none.
+    /// Returns whether there is an entry for a key, ignoring the default.
     pub(crate) fn contains(&self, key: &Value<'_>) -> bool {
         match &self.0 {
             Source::Entries(entries) => entries.sorted.binary_search_by(|(known, _)| key_order(known, key)).is_ok(),

@@ -109,7 +109,7 @@ impl<'a> Value<'a> {
         matches!(self, Value::Bool(_) | Value::Int(_) | Value::Uint(_) | Value::String(_))
     }
 
-    /// Tells whether the value has a type. Of a list only the first element counts, as in cel-go.
+    /// Returns whether the value has a type. Of a list only the first element counts, as in cel-go.
     pub(crate) fn is(&self, of: &Type) -> bool {
         match (self, of) {
             (_, Type::Dyn | Type::Param(_)) | (Value::Map(_), Type::Map(..)) => true,
@@ -163,7 +163,8 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Measures the work of reading the whole value. Returns none if it exceeds `limit`, which shared parts make easy.
+    /// Measures the work of reading the whole value. Returns `None` beyond `limit`: with shared parts, a value can be
+    /// exponentially larger than its memory.
     pub(crate) fn weight(&self, limit: u64) -> Option<u64> {
         let mut left = limit;
         self.weigh(&mut left, DEPTH_MAX).map(|()| limit - left)

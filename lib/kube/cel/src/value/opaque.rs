@@ -51,7 +51,7 @@ pub struct Format {
 /// An authorization check that is being built.
 #[derive(Clone)]
 pub struct Check<'a> {
-    /// The type, which tells how far the check has come.
+    /// The current type of the builder, from `Authorizer` to `ResourceCheck`.
     pub stage: Type,
     pub authorizer: &'a dyn Authorizer,
     pub attributes: AccessCheck,

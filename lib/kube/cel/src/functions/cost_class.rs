@@ -1,10 +1,10 @@
 //! The classes of functions that cost the same. The module `cost` has their formulas.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tariff {
+pub enum CostClass {
     /// Costs 1, whatever the arguments are.
     Unit,
-    /// Returns its argument, with all that is known of its size.
+    /// Returns its argument, and preserves its size estimate.
     Dyn,
     Index,
     /// Evaluates its argument only if the receiver has no value.
@@ -42,7 +42,7 @@ pub enum Tariff {
     Join,
     /// Reads all of a list or a string.
     Traverse,
-    /// Compares all pairs of elements of two lists, so many times.
+    /// Compares all pairs of elements of two lists. The field is the number of passes.
     Sets(u8),
     Slice,
     Range,
