@@ -9,14 +9,14 @@ use node_services::budget::{Factor, LABEL};
 pub use node_services::budget::{REASON, exceeded};
 use serde_json::Value;
 
-const DEFAULT: usize = 32 << 20;
-/// The kinds that have a budget, each with the divisor that yields its size.
+const DEFAULT_BYTES: usize = 32 << 20;
+/// The kinds that have a budget. Each gets the namespace's budget divided by its number.
 const KINDS: [(&str, usize); 6] =
     [("Ingress", 1), ("Gateway", 1), ("HTTPRoute", 1), ("GRPCRoute", 4), ("TLSRoute", 4), ("ReferenceGrant", 4)];
-/// The price of a listener, which also takes one of the 4,000 ports of the nodes.
-const LISTENER: usize = 64 << 10;
-/// The price of a host name or an annotation, beyond its text.
-const ENTRY: usize = 1 << 10;
+/// The cost of a listener, which also takes one of the 4,000 ports of the nodes.
+const LISTENER_BYTES: usize = 64 << 10;
+/// The overhead of a host name or an annotation, in addition to its text.
+const ENTRY_BYTES: usize = 1 << 10;
 
 /// The budgets of all namespaces.
 #[derive(Clone, Debug, Default)]
@@ -26,13 +26,13 @@ impl Budgets {
     pub fn new<'a>(namespaces: impl IntoIterator<Item = &'a Value>) -> Budgets {
         let read = |namespace| {
             let factor = Factor::parse(meta::label(namespace, LABEL)?)?;
-            Some((meta::name(namespace).to_owned(), factor.times(DEFAULT)))
+            Some((meta::name(namespace).to_owned(), factor.times(DEFAULT_BYTES)))
         };
         Budgets(namespaces.into_iter().filter_map(read).collect())
     }
 
     pub fn of(&self, namespace: &str) -> usize {
-        self.0.get(namespace).copied().unwrap_or(DEFAULT)
+        self.0.get(namespace).copied().unwrap_or(DEFAULT_BYTES)
     }
 
     /// Returns the most that the objects of a kind may [`weigh`] together. Other kinds have no limit.
@@ -53,7 +53,7 @@ impl Meter {
         Meter { budgets: budgets.clone(), spent: BTreeMap::new() }
     }
 
-    /// Adds a cost. Returns false from the one that exceeds the budget on.
+    /// Adds a cost. Returns false once the namespace's total exceeds its budget.
     pub fn charge(&mut self, namespace: &str, bytes: usize) -> bool {
         let spent = self.spent.entry(namespace.to_owned()).or_default();
         *spent = spent.saturating_add(bytes);
@@ -66,9 +66,9 @@ pub fn weigh(object: &Value) -> usize {
     let entries = crate::claims::names(object).len() + meta::annotations(object).map_or(0, |all| all.len());
     let listeners = tree::items(object, &["spec", "listeners"]).len();
     let parts: usize = ["metadata", "spec", "data"].iter().map(|field| size(&object[field])).sum();
-    // These are decoded but not kept.
+    // Managed fields are decoded but not kept.
     let discount = size(&object["metadata"]["managedFields"]) / 4 * 3;
-    parts - discount + entries * ENTRY + listeners * LISTENER
+    parts - discount + entries * ENTRY_BYTES + listeners * LISTENER_BYTES
 }
 
 fn size(value: &Value) -> usize {

@@ -1,7 +1,7 @@
-//! The host names that an Ingress claims, and since when.
+//! The host names that an Ingress claims, and the time of each claim.
 //!
-//! The age of an Ingress does not tell, since an old one can be edited. So the API server keeps an annotation of the
-//! form `TIME NAME=TIME…`, whose first time holds for the names that are not listed.
+//! The creation time of an Ingress cannot serve, since a host can be added to an old one. So the API server keeps an
+//! annotation of the form `TIME NAME=TIME…`, whose first time applies to the names that are not listed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,35 +22,35 @@ pub fn names(ingress: &Value) -> BTreeSet<String> {
     let annotation = |name| meta::annotation(ingress, &format!("{NGINX_PREFIX}{name}")).unwrap_or_default().trim();
     let rules = tree::items(ingress, &["spec", "rules"]).iter().map(|rule| tree::str_at(rule, &["host"]));
     let redirects = matches!(annotation("from-to-www-redirect"), "1" | "t" | "T" | "true" | "True" | "TRUE");
-    let twins = rules.clone().filter(|_| redirects).filter_map(www_twin);
-    let named = rules.chain(words(annotation("server-alias"))).map(str::to_ascii_lowercase);
-    named.chain(twins).filter(|name| is_name(name)).collect()
+    let redirected = rules.clone().filter(|_| redirects).filter_map(toggle_www);
+    let named = rules.chain(list_items(annotation("server-alias"))).map(str::to_ascii_lowercase);
+    named.chain(redirected).filter(|name| is_name(name)).collect()
 }
 
-/// Keeps out the aliases that would pass for a wildcard, for any host, or for a time in the annotation.
+/// Rejects aliases that could be mistaken for a wildcard, the catch-all host, or a time in the annotation.
 fn is_name(name: &str) -> bool {
     let rest = name.strip_prefix("*.").unwrap_or(name);
     !rest.is_empty() && !rest.starts_with('.') && !rest.contains(['*', '='])
 }
 
 /// Adds `www` to a host name, or takes it away.
-pub fn www_twin(host: &str) -> Option<String> {
-    let twin = || host.strip_prefix("www.").map_or_else(|| format!("www.{host}"), str::to_owned);
-    (!host.is_empty() && !host.starts_with('*')).then(twin)
+pub fn toggle_www(host: &str) -> Option<String> {
+    let toggled = || host.strip_prefix("www.").map_or_else(|| format!("www.{host}"), str::to_owned);
+    (!host.is_empty() && !host.starts_with('*')).then(toggled)
 }
 
 /// Splits a list at commas and spaces.
-pub(crate) fn words(text: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn list_items(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').flat_map(str::split_whitespace)
 }
 
 /// Returns the time of each claim. It lacks the final `Z`, so that times of any precision compare as text.
 pub(crate) fn times(ingress: &Value) -> BTreeMap<String, &str> {
-    let mut words = words(meta::annotation(ingress, ANNOTATION).unwrap_or(meta::creation_timestamp(ingress)));
-    let usual = words.next().unwrap_or(NEVER);
-    let listed: BTreeMap<&str, &str> = words.filter_map(|word| word.split_once('=')).collect();
+    let mut list_items = list_items(meta::annotation(ingress, ANNOTATION).unwrap_or(meta::creation_timestamp(ingress)));
+    let default_time = list_items.next().unwrap_or(NEVER);
+    let listed: BTreeMap<&str, &str> = list_items.filter_map(|word| word.split_once('=')).collect();
     let timed = |name: String| {
-        let time = listed.get(name.as_str()).copied().unwrap_or(usual);
+        let time = listed.get(name.as_str()).copied().unwrap_or(default_time);
         (name, time.trim_end_matches('Z'))
     };
     names(ingress).into_iter().map(timed).collect()
@@ -77,9 +77,9 @@ pub fn record(new: &Value, old: Option<&Value>, others: impl Iterator<Item = Val
             }
         }
     }
-    let usual = claims.values().min()?;
-    let listed = claims.iter().filter(|(_, time)| *time != usual).map(|(name, time)| format!(" {name}={time}Z"));
-    Some([format!("{usual}Z")].into_iter().chain(listed).collect())
+    let default_time = claims.values().min()?;
+    let listed = claims.iter().filter(|(_, time)| *time != default_time).map(|(name, time)| format!(" {name}={time}Z"));
+    Some([format!("{default_time}Z")].into_iter().chain(listed).collect())
 }
 
 #[cfg(test)]
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     fn ingress(hosts: &str, recorded: Option<&str>) -> Value {
-        let rules: Value = words(hosts).map(|host| json!({"host": host})).collect();
+        let rules: Value = list_items(hosts).map(|host| json!({"host": host})).collect();
         json!({"metadata": {"creationTimestamp": "1Z", "annotations": {ANNOTATION: recorded}}, "spec": {"rules": rules}})
     }
 

@@ -30,10 +30,10 @@ pub fn named_class(ingress: &Value) -> Option<&str> {
 /// without a class has the default one.
 pub fn our_class<'a>(ingress: &Value, classes: impl IntoIterator<Item = &'a Value>) -> Option<&'a str> {
     let name = named_class(ingress);
-    let is_meant = |class: &Value| match name {
+    let is_selected = |class: &Value| match name {
         Some(name) => name == meta::name(class),
         None => meta::annotation(class, "ingressclass.kubernetes.io/is-default-class") == Some("true"),
     };
-    let found = classes.into_iter().find(|class| is_meant(class) && class["spec"]["controller"] == CONTROLLER);
+    let found = classes.into_iter().find(|class| is_selected(class) && class["spec"]["controller"] == CONTROLLER);
     found.map(meta::name).or((name == Some(CLASS)).then_some(CLASS))
 }

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use apimachinery::meta;
 use serde_json::Value;
 
-use crate::claims::{self, words};
+use crate::claims::{self, list_items};
 
 /// On an Ingress of the owner: the namespaces that may use its names too, or `*`.
 const SHARE: &str = "corten.dev/share-hosts-with";
-/// On a Namespace: the names that belong to it, whoever came first.
+/// On a Namespace: the names that belong to it, regardless of earlier claims.
 const OWNED: &str = "corten.dev/owned-hosts";
 /// On a Namespace: the names of others that it may use, or `*`.
 const ALLOWED: &str = "corten.dev/allowed-hosts";
@@ -29,7 +29,7 @@ pub struct Owners {
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Claim {
-    /// Empty, and so the earliest, for the administrator's word.
+    /// Empty for a name that an administrator has assigned with [`OWNED`], so that it sorts first.
     since: String,
     namespace: String,
 }
@@ -39,20 +39,20 @@ impl Owners {
         ingresses: impl IntoIterator<Item = &'a Value>,
         namespaces: impl IntoIterator<Item = &'a Value>,
     ) -> Owners {
-        let list = |object: &'a Value, key| words(meta::annotation(object, key).unwrap_or_default());
+        let list = |object: &'a Value, key| list_items(meta::annotation(object, key).unwrap_or_default());
         let mut owners = Owners::default();
         for namespace in namespaces {
             list(namespace, OWNED).for_each(|name| owners.claim(name, "", meta::name(namespace)));
-            owners.allowed.insert(meta::name(namespace).to_owned(), list(namespace, ALLOWED).map(stored).collect());
+            owners.allowed.insert(meta::name(namespace).to_owned(), list(namespace, ALLOWED).map(to_key).collect());
         }
         for ingress in ingresses {
             let namespace = meta::namespace(ingress);
-            let guests: Arc<Names> = Arc::new(list(ingress, SHARE).map(str::to_owned).collect());
+            let grantees: Arc<Names> = Arc::new(list(ingress, SHARE).map(str::to_owned).collect());
             for (name, since) in claims::times(ingress) {
                 owners.claim(&name, since, namespace);
-                if !guests.is_empty() {
+                if !grantees.is_empty() {
                     let shared = owners.shared.entry(namespace.to_owned()).or_default();
-                    shared.entry(stored(&name)).or_default().push(Arc::clone(&guests));
+                    shared.entry(to_key(&name)).or_default().push(Arc::clone(&grantees));
                 }
             }
         }
@@ -61,7 +61,7 @@ impl Owners {
 
     fn claim(&mut self, name: &str, since: &str, namespace: &str) {
         let claim = Claim { since: since.to_owned(), namespace: namespace.to_owned() };
-        let name = stored(name);
+        let name = to_key(name);
         if self.first.get(&name).is_none_or(|first| claim < *first) {
             self.first.insert(name, claim);
         }
@@ -72,11 +72,11 @@ impl Owners {
         claims.min_by_key(|claim| claim.since.as_str()).map(|claim| claim.namespace.as_str())
     }
 
-    /// Tells whether a namespace may serve a name or a wildcard, given in lower case.
+    /// Returns whether a namespace may serve a name or a wildcard, given in lower case.
     pub fn admits(&self, host: &str, namespace: &str) -> bool {
         let Some(owner) = self.owner(host).filter(|owner| *owner != namespace) else { return true };
         let mut lists = keys(host).filter_map(|key| self.shared.get(owner)?.get(key)).flatten();
-        lists.any(|guests| guests.contains(namespace) || guests.contains("*"))
+        lists.any(|grantees| grantees.contains(namespace) || grantees.contains("*"))
             || self.allowed.get(namespace).is_some_and(|names| keys(host).chain([""]).any(|key| names.contains(key)))
     }
 
@@ -90,7 +90,7 @@ impl Owners {
     }
 }
 
-fn stored(name: &str) -> String {
+fn to_key(name: &str) -> String {
     name.trim_start_matches('*').to_ascii_lowercase()
 }
 

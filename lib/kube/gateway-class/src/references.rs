@@ -32,7 +32,7 @@ impl Referent {
         }
     }
 
-    /// Tells whether an Ingress refers to such an object in its own namespace.
+    /// Returns whether an Ingress refers to such an object in its own namespace.
     pub fn is_named_by(self, ingress: &Value, name: &str) -> bool {
         let annotations: &[&str] = match self {
             Self::TlsSecret => &["proxy-ssl-secret"],

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use apimachinery::{meta, tree};
-use gateway_class::claims::www_twin;
+use gateway_class::claims::toggle_www;
 use http::StatusCode;
 
 use super::matching::{Matcher, Rank};
@@ -143,7 +143,7 @@ impl<'a> Plan<'a> {
                 }
             }
             for name in ingress.hosts().filter(|name| routing.from_to_www_redirect && is_admitted(name)) {
-                let Some(other) = www_twin(name).filter(|other| is_admitted(other)) else { continue };
+                let Some(other) = toggle_www(name).filter(|other| is_admitted(other)) else { continue };
                 let redirect = Redirect::new(StatusCode::PERMANENT_REDIRECT, &format!("$scheme://{name}$request_uri"));
                 if let Some(action) = redirect.filter(|_| taken.insert(other.clone())).map(Action::Redirect) {
                     let matcher = Matcher::Prefix(String::new());
