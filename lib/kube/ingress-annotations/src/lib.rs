@@ -25,7 +25,7 @@ pub use template::{Part, Template};
 /// The class whose Ingresses get ingress-nginx's defaults without asking for them.
 pub const NGINX_CLASS: &str = "nginx";
 
-/// A point in which an Ingress is not served as it is written.
+/// A difference between an Ingress as it is written and as it is served.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Finding {
     pub effect: Effect,
@@ -36,7 +36,7 @@ pub struct Finding {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
-    /// Requests get status 500, rather than reach a backend that may be meant for few.
+    /// Fails closed: requests get status 500, rather than reach a backend that may need protection.
     Closed,
     /// Requests are served as if the annotation or the path were not there.
     Ignored,

@@ -1,4 +1,4 @@
-//! Results that outlast a rebuild of the routing table.
+//! Memoizes results across rebuilds of the routing table.
 
 use std::collections::BTreeMap;
 

@@ -1,27 +1,27 @@
-//! The treatment of every annotation of the known Ingress controllers.
+//! The support for every annotation of the known Ingress controllers.
 //!
-//! A name that is missing here closes its Ingress, so a new or misspelled restriction is never ignored.
+//! An Ingress with a name that is missing here fails closed, so a new or misspelled restriction is never ignored.
 
 use gateway_class::NGINX_PREFIX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Treatment {
-    /// Followed. An invalid value closes the Ingress.
+pub enum Support {
+    /// Supported. With an invalid value, the Ingress fails closed.
     Strict,
-    /// Followed. An invalid value is reported and leaves the default, as in ingress-nginx.
+    /// Supported. An invalid value is reported and leaves the default, as in ingress-nginx.
     Lenient,
-    /// Not followed but reported; it keeps nobody out.
-    Harmless,
-    /// Not followed, and closes the Ingress.
-    Closes,
-    /// Also closes the host's other Ingresses of the class `nginx`, to which ingress-nginx applies it too.
-    ClosesHost,
+    /// Unsupported, and only reported, since it does not restrict access.
+    Ignored,
+    /// Unsupported, and the Ingress fails closed.
+    FailsClosed,
+    /// The host's other Ingresses of the class `nginx` fail closed too, since ingress-nginx applies it to them.
+    HostFailsClosed,
 }
 
 /// The annotations of ingress-nginx. In all lists, `NAME*` is a prefix and `NAME=VALUE` holds for that value only.
-const NGINX: [(Treatment, &str); 4] = [
+const NGINX: [(Support, &str); 4] = [
     (
-        Treatment::Strict,
+        Support::Strict,
         "allowlist-source-range whitelist-source-range denylist-source-range satisfy
         auth-type auth-secret auth-secret-type auth-realm
         auth-url auth-method auth-signin auth-signin-redirect-param auth-response-headers auth-request-redirect
@@ -34,7 +34,7 @@ const NGINX: [(Treatment, &str); 4] = [
         backend-protocol ssl-passthrough proxy-ssl-secret proxy-ssl-verify proxy-ssl-name proxy-ssl-server-name",
     ),
     (
-        Treatment::Lenient,
+        Support::Lenient,
         "app-root server-alias from-to-www-redirect permanent-redirect-code temporal-redirect-code
         x-forwarded-prefix default-backend proxy-redirect-from proxy-redirect-to
         enable-cors cors-allow-methods cors-allow-headers cors-expose-headers cors-max-age
@@ -44,7 +44,7 @@ const NGINX: [(Treatment, &str); 4] = [
         proxy-body-size proxy-connect-timeout proxy-read-timeout proxy-send-timeout proxy-request-buffering",
     ),
     (
-        Treatment::Harmless,
+        Support::Ignored,
         "auth-cache-* auth-keepalive* client-body-buffer-size connection-proxy-header custom-http-errors
         disable-proxy-intercept-errors enable-access-log enable-rewrite-log enable-opentelemetry opentelemetry-*
         enable-opentracing opentracing-* enable-influxdb influxdb-* http2-push-preload limit-rate limit-rate-after
@@ -56,7 +56,7 @@ const NGINX: [(Treatment, &str); 4] = [
         add-base-url base-url-scheme client-max-body-size grpc-backend hsts* secure-backends
         enable-websocket websocket-services",
     ),
-    (Treatment::ClosesHost, "auth-tls-secret server-snippet"),
+    (Support::HostFailsClosed, "auth-tls-secret server-snippet"),
 ];
 
 /// The other controllers by their domains, which include subdomains, with their harmless annotations. The first counts.
@@ -112,10 +112,10 @@ const RESTRICTIONS: &str = "allow-list allowlist-source-range auth-tls-secret au
     configuration-snippet deny-list denylist-source-range ingress.allow-http=false router.middlewares server-snippet
     whitelist-source-range";
 /// The source ranges that cert-manager gives the Ingress of a challenge, under a prefix that can be configured.
-const EVERYBODY: &str = "whitelist-source-range=0.0.0.0/0,::/0 allowlist-source-range=0.0.0.0/0,::/0";
+const ALLOW_ALL: &str = "whitelist-source-range=0.0.0.0/0,::/0 allowlist-source-range=0.0.0.0/0,::/0";
 
 /// Looks up an annotation by its whole key. Returns `None` if it is not meant for an Ingress controller.
-pub fn treatment(key: &str, value: &str) -> Option<Treatment> {
+pub fn support(key: &str, value: &str) -> Option<Support> {
     let (domain, name) = key.split_once('/')?;
     let is_listed = |list: &str| {
         list.split_ascii_whitespace().any(|entry| match entry.split_once('=') {
@@ -124,46 +124,46 @@ pub fn treatment(key: &str, value: &str) -> Option<Treatment> {
         })
     };
     if key.starts_with(NGINX_PREFIX) {
-        return Some(NGINX.iter().find(|(_, names)| is_listed(names)).map_or(Treatment::Closes, |row| row.0));
+        return Some(NGINX.iter().find(|(_, names)| is_listed(names)).map_or(Support::FailsClosed, |row| row.0));
     }
     let is_within =
         |parent| domain.strip_suffix(parent).is_some_and(|rest: &str| rest.is_empty() || rest.ends_with('.'));
     match OTHERS.iter().find(|(domains, _)| domains.split_ascii_whitespace().any(is_within)) {
-        _ if is_listed(EVERYBODY) => None,
-        Some((_, harmless)) if is_listed(harmless) => Some(Treatment::Harmless),
-        Some(_) => Some(Treatment::Closes),
-        None => is_listed(RESTRICTIONS).then_some(Treatment::Closes),
+        _ if is_listed(ALLOW_ALL) => None,
+        Some((_, harmless)) if is_listed(harmless) => Some(Support::Ignored),
+        Some(_) => Some(Support::FailsClosed),
+        None => is_listed(RESTRICTIONS).then_some(Support::FailsClosed),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Treatment::{Closes, Harmless, Strict};
+    use super::Support::{FailsClosed, Ignored, Strict};
     use super::*;
 
     #[test]
     fn only_annotations_that_are_known_to_be_harmless_stay_open() {
         for (key, value, expected) in [
             ("nginx.ingress.kubernetes.io/auth-type", "basic", Some(Strict)),
-            ("nginx.ingress.kubernetes.io/whitelist-source-ranges", "10.0.0.0/8", Some(Closes)),
-            ("nginx.ingress.kubernetes.io/proxy-buffer-size", "8k", Some(Harmless)),
-            ("nginx.ingress.kubernetes.io/enable-websocket", "true", Some(Harmless)),
-            ("nginx.ingress.kubernetes.io/enable-modsecurity", "true", Some(Closes)),
-            ("nginx.ingress.kubernetes.io/enable-modsecurity", "false", Some(Harmless)),
-            ("traefik.ingress.kubernetes.io/router.entrypoints", "web, websecure", Some(Harmless)),
-            ("traefik.ingress.kubernetes.io/router.entrypoints", "office", Some(Closes)),
-            ("traefik.ingress.kubernetes.io/router.tls.options", "mutual", Some(Closes)),
-            ("alb.ingress.kubernetes.io/scheme", "internal", Some(Closes)),
-            ("haproxy.router.openshift.io/ip_whitelist", "10.0.0.0/8", Some(Closes)),
-            ("konghq.com/plugins", "key", Some(Closes)),
-            ("kubernetes.io/ingress.allow-http", "false", Some(Closes)),
-            ("own.example/auth-url", "http://a.test", Some(Closes)),
+            ("nginx.ingress.kubernetes.io/whitelist-source-ranges", "10.0.0.0/8", Some(FailsClosed)),
+            ("nginx.ingress.kubernetes.io/proxy-buffer-size", "8k", Some(Ignored)),
+            ("nginx.ingress.kubernetes.io/enable-websocket", "true", Some(Ignored)),
+            ("nginx.ingress.kubernetes.io/enable-modsecurity", "true", Some(FailsClosed)),
+            ("nginx.ingress.kubernetes.io/enable-modsecurity", "false", Some(Ignored)),
+            ("traefik.ingress.kubernetes.io/router.entrypoints", "web, websecure", Some(Ignored)),
+            ("traefik.ingress.kubernetes.io/router.entrypoints", "office", Some(FailsClosed)),
+            ("traefik.ingress.kubernetes.io/router.tls.options", "mutual", Some(FailsClosed)),
+            ("alb.ingress.kubernetes.io/scheme", "internal", Some(FailsClosed)),
+            ("haproxy.router.openshift.io/ip_whitelist", "10.0.0.0/8", Some(FailsClosed)),
+            ("konghq.com/plugins", "key", Some(FailsClosed)),
+            ("kubernetes.io/ingress.allow-http", "false", Some(FailsClosed)),
+            ("own.example/auth-url", "http://a.test", Some(FailsClosed)),
             ("ingress.kubernetes.io/whitelist-source-range", "0.0.0.0/0,::/0", None),
             ("cert-manager.io/cluster-issuer", "acme", None),
             ("kubernetes.io/ingress.class", "nginx", None),
             ("notnginx.org/note", "a", None),
         ] {
-            assert_eq!(treatment(key, value), expected, "{key}");
+            assert_eq!(support(key, value), expected, "{key}");
         }
     }
 

@@ -1,7 +1,7 @@
 //! Texts with nginx's variables, such as `https://$host/login?rd=$escaped_request_uri`.
 
-/// The parts in one text. Each may repeat most of a request's head.
-const PARTS: usize = 32;
+/// The maximum number of parts in one template. Each may expand to most of a request's head.
+const MAX_PARTS: usize = 32;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Template(pub Vec<Part>);
@@ -45,7 +45,7 @@ impl Template {
             parts.push(variable(name)?);
             parts.extend(literal(rest));
         }
-        (parts.len() <= PARTS && !text.contains(char::is_control)).then_some(Template(parts))
+        (parts.len() <= MAX_PARTS && !text.contains(char::is_control)).then_some(Template(parts))
     }
 }
 

@@ -1,4 +1,4 @@
-//! The annotations that keep clients out: source ranges, authentication and rate limits.
+//! The annotations for access control: source ranges, authentication and rate limits.
 
 use std::net::IpAddr;
 
@@ -6,11 +6,11 @@ use http::uri::Authority;
 use http::{HeaderName, HeaderValue, Method};
 use ipnet::IpNet;
 
-use super::reader::{NAME_SIZE, Reader, WITH_VARIABLES};
+use super::reader::{MAX_NAME_BYTES, Reader, WITH_VARIABLES};
 use crate::template::Template;
 
-/// The names in `auth-response-headers`. Each is compared with every header of every request.
-const RESPONSE_HEADERS: usize = 64;
+/// The maximum number of names in `auth-response-headers`. Each is compared with every header of every request.
+const MAX_RESPONSE_HEADERS: usize = 64;
 
 #[derive(Debug)]
 pub struct Access {
@@ -37,7 +37,7 @@ impl Access {
         self.allowlist.is_some() || !self.denylist.is_empty() || self.basic.is_some() || self.external.is_some()
     }
 
-    /// Judges a client by the source ranges. Returns `None` if they say nothing about it.
+    /// Checks a client against the source ranges. Returns `None` if it is not denied and there is no allowlist.
     pub fn admits(&self, client: IpAddr) -> Option<bool> {
         let covers = |networks: &[IpNet]| networks.iter().any(|network| network.contains(&client));
         if covers(&self.denylist) { Some(false) } else { self.allowlist.as_deref().map(covers) }
@@ -82,7 +82,7 @@ pub struct ExternalAuth {
     pub method: Method,
     /// The URL to which a client is sent after status 401.
     pub signin: Option<Template>,
-    /// The headers that go from the server's answer to the backend.
+    /// The headers that are copied from the authentication response to the backend's request.
     pub response_headers: Vec<HeaderName>,
     pub request_redirect: Option<Template>,
     /// The name of a ConfigMap with more headers for the server.
@@ -96,8 +96,8 @@ impl ExternalAuth {
         let (is_tls, host, port, target) = reader.parse("auth-url", expected, split_url)?;
         let parameter = reader.text("auth-signin-redirect-param").unwrap_or("rd");
         let headers = reader.list("auth-response-headers", "a list of header names", |name| name.parse().ok());
-        if headers.as_ref().map_or(0, Vec::len) > RESPONSE_HEADERS {
-            reader.reject("auth-response-headers", &format!("a list of up to {RESPONSE_HEADERS} names"));
+        if headers.as_ref().map_or(0, Vec::len) > MAX_RESPONSE_HEADERS {
+            reader.reject("auth-response-headers", &format!("a list of up to {MAX_RESPONSE_HEADERS} names"));
         }
         Some(ExternalAuth {
             is_tls,
@@ -123,7 +123,7 @@ fn split_url(url: &str) -> Option<(bool, Option<String>, u16, Template)> {
     let host = match authority.host() {
         "$host" | "$http_host" | "$best_http_host" => None,
         _ if authority.as_str().contains(['$', '@']) => return None,
-        name if name.len() > NAME_SIZE => return None,
+        name if name.len() > MAX_NAME_BYTES => return None,
         name => Some(name.to_ascii_lowercase()),
     };
     let is_tls = scheme == "https";
@@ -132,7 +132,7 @@ fn split_url(url: &str) -> Option<(bool, Option<String>, u16, Template)> {
     Some((is_tls, host, port, Template::parse(&format!("{slash}{target}"))?))
 }
 
-/// Adds the way back to the URL of a login page, unless it has one (`buildAuthSignURL`).
+/// Adds the return URL to the URL of a login page, unless it has one (`buildAuthSignURL`).
 fn signin(url: &str, parameter: &str) -> Option<Template> {
     if url.split(['?', '&']).any(|pair| pair.split_once('=').is_some_and(|(name, _)| name == parameter)) {
         return Template::parse(url);
@@ -141,12 +141,12 @@ fn signin(url: &str, parameter: &str) -> Option<Template> {
     Template::parse(&format!("{url}{mark}{parameter}=$scheme://$http_host$escaped_request_uri"))
 }
 
-/// The limits for each client of an Ingress. Zero means no limit.
+/// The limits for each client of an Ingress (`buildRateLimit`). Zero means no limit.
 #[derive(Debug)]
 pub struct Limits {
     pub per_second: u32,
     pub per_minute: u32,
-    /// The seconds, or minutes, whose requests a client may send in advance.
+    /// The burst size, as a multiple of the rate.
     pub burst_multiplier: u32,
     /// Requests in flight at a time.
     pub connections: u32,

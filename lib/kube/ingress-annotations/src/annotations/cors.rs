@@ -39,7 +39,7 @@ impl Cors {
         Some(Cors { origins: origins.filter(|origins| origins.iter().all(|origin| origin != "*")), headers })
     }
 
-    /// Returns `Access-Control-Allow-Origin` for a request's `Origin`, if that is allowed.
+    /// Returns `Access-Control-Allow-Origin` for a request's `Origin`, if that is allowed (`buildCorsOriginRegex`).
     pub fn allow_origin(&self, origin: Option<&HeaderValue>) -> Option<HeaderValue> {
         let Some(origins) = &self.origins else { return Some(HeaderValue::from_static("*")) };
         let text = origin?.to_str().ok()?.to_ascii_lowercase();

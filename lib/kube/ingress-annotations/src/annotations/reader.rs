@@ -11,17 +11,17 @@ use serde_json::Value;
 
 use crate::Finding;
 use crate::pattern::{Pattern, Patterns};
-use crate::table::{Treatment, treatment};
+use crate::table::{Support, support};
 use crate::template::Template;
 
 pub const WITH_VARIABLES: &str = "a valid text with only the variables of nginx that are supported";
-/// The bytes in the name of an object or a host, which every path of the Ingress repeats.
-pub const NAME_SIZE: usize = 253;
+/// The maximum length of an object or host name. Every path of the Ingress keeps a copy.
+pub const MAX_NAME_BYTES: usize = 253;
 
 pub struct Reader<'a> {
     ingress: &'a Value,
     patterns: &'a Patterns,
-    /// The annotations that we follow and have not taken yet, without their prefix.
+    /// The supported annotations that have not been read yet, without their prefix.
     unread: BTreeMap<&'a str, &'a str>,
     findings: BTreeSet<Finding>,
     pub closes_host: Option<String>,
@@ -33,23 +33,23 @@ impl<'a> Reader<'a> {
             Reader { ingress, patterns, unread: BTreeMap::new(), findings: BTreeSet::new(), closes_host: None };
         for (key, value) in ingress["metadata"]["annotations"].as_object().into_iter().flatten() {
             let value = value.as_str().unwrap_or_default().trim();
-            // Charts leave unused annotations empty. An empty list of those who may enter is another matter.
+            // Charts leave unused annotations empty. An empty allowlist, however, must not admit everybody.
             if value.is_empty() && !key.ends_with("whitelist-source-range") && !key.ends_with("allowlist-source-range")
             {
                 continue;
             }
-            match treatment(key, value) {
+            match support(key, value) {
                 None => {}
-                Some(Treatment::Strict | Treatment::Lenient) => {
+                Some(Support::Strict | Support::Lenient) => {
                     reader.unread.insert(key.trim_start_matches(NGINX_PREFIX), value);
                 }
-                Some(Treatment::Harmless) => {
+                Some(Support::Ignored) => {
                     reader.findings.insert(Finding::ignored("IgnoredAnnotation", &format!("{key} is not supported")));
                 }
                 Some(closing) => {
                     let fault = format!("{key} is not supported and may restrict access");
                     reader.findings.insert(Finding::closed("UnsupportedAnnotation", &fault));
-                    if closing == Treatment::ClosesHost {
+                    if closing == Support::HostFailsClosed {
                         reader.closes_host = Some(key.clone());
                     }
                 }
@@ -69,7 +69,7 @@ impl<'a> Reader<'a> {
     /// Reports that an annotation must be `expected`, with the effect that the table gives it.
     pub fn reject(&mut self, name: &str, expected: &str) {
         let key = format!("{NGINX_PREFIX}{name}");
-        let finding = if treatment(&key, "") == Some(Treatment::Lenient) { Finding::ignored } else { Finding::closed };
+        let finding = if support(&key, "") == Some(Support::Lenient) { Finding::ignored } else { Finding::closed };
         self.findings.insert(finding("InvalidAnnotation", &format!("{key} must be {expected}")));
     }
 
@@ -133,8 +133,9 @@ impl<'a> Reader<'a> {
     /// Takes the name of a Secret, a ConfigMap or a Service.
     pub fn reference(&mut self, name: &str) -> Option<String> {
         let ingress = self.ingress;
-        let local =
-            |text| gateway_class::local_name(ingress, text).filter(|name| name.len() <= NAME_SIZE).map(str::to_owned);
+        let local = |text| {
+            gateway_class::local_name(ingress, text).filter(|name| name.len() <= MAX_NAME_BYTES).map(str::to_owned)
+        };
         self.parse(name, "a name in the namespace of the Ingress", local)
     }
 

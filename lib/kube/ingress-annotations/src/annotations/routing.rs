@@ -5,8 +5,8 @@ use http::StatusCode;
 use super::reader::{Reader, WITH_VARIABLES};
 use crate::template::Template;
 
-/// The aliases of one host. Each repeats all its routes.
-pub(crate) const ALIASES: usize = 100;
+/// The maximum number of aliases of one host. Each duplicates all its routes.
+pub(crate) const MAX_ALIASES: usize = 100;
 
 #[derive(Debug)]
 pub struct Routing {
@@ -70,7 +70,7 @@ impl Routing {
         }
     }
 
-    /// Tells whether requests for this path of the Ingress are rewritten (`needsRewrite`).
+    /// Returns whether requests for this path of the Ingress are rewritten (`needsRewrite`).
     pub fn rewrites(&self, path: &str) -> bool {
         self.rewrite_target.is_some() && self.rewrite_target != Template::parse(path)
     }
@@ -86,5 +86,5 @@ fn aliases(text: &str) -> Option<Vec<String>> {
     let is_label = |label: &str| !label.is_empty() && label.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
     let is_host = |name: &String| name.strip_prefix("*.").unwrap_or(name).split('.').all(is_label);
     let names: Vec<String> = text.replace(',', " ").split_whitespace().map(str::to_ascii_lowercase).collect();
-    (names.len() <= ALIASES && names.iter().all(is_host)).then_some(names)
+    (names.len() <= MAX_ALIASES && names.iter().all(is_host)).then_some(names)
 }

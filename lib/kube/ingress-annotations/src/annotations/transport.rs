@@ -1,4 +1,4 @@
-//! The annotations for the way to a backend: sizes, timeouts, protocol and TLS.
+//! The annotations for the connection to a backend: sizes, timeouts, protocol and TLS.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use super::reader::Reader;
 /// A field that is `None` leaves the gateway's own behaviour.
 #[derive(Debug)]
 pub struct Transport {
-    /// The most bytes in a request's body.
+    /// The maximum size of a request's body in bytes.
     pub max_body_size: Option<u64>,
     pub buffers_requests: bool,
     pub connect_timeout: Option<Duration>,
@@ -24,7 +24,7 @@ pub struct ProxySsl {
     pub secret: Option<String>,
     pub verifies: bool,
     pub name: Option<String>,
-    /// True if the name is sent in the handshake.
+    /// True if the name is sent as SNI.
     pub sends_name: bool,
 }
 

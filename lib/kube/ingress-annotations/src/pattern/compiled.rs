@@ -14,14 +14,14 @@ use regex_automata::util::syntax;
 use super::throttle::{Overloaded, Throttle};
 use crate::memo::Memo;
 
-/// The bytes of an expression's text, of its automaton, and of each structure that speeds it up.
-const TEXT_SIZE: usize = 4 << 10;
-const NFA_SIZE: usize = 64 << 10;
-const DFA_SIZE: usize = 16 << 10;
-/// The groups in an expression. A search keeps their positions for every state.
-const GROUPS: usize = 64;
-/// The steps that one search may need at worst, and the longest time for one.
-const STEPS: usize = 4 << 20;
+/// Size limits in bytes: of an expression's text, of its NFA, and of each of its DFAs.
+const MAX_TEXT_BYTES: usize = 4 << 10;
+const MAX_NFA_BYTES: usize = 64 << 10;
+const MAX_DFA_BYTES: usize = 16 << 10;
+/// The maximum number of capture groups. A search keeps their positions for every state.
+const MAX_GROUPS: usize = 64;
+/// The maximum number of steps that a search may need, and an upper bound for the time of one step.
+const MAX_STEPS: usize = 4 << 20;
 const STEP_NANOS: u64 = 50;
 
 #[derive(Debug)]
@@ -36,26 +36,26 @@ pub struct Pattern {
 impl Pattern {
     fn new(text: &str, throttle: Arc<Throttle>) -> Option<Pattern> {
         let tree = syntax::parse_with(text, &syntax::Config::new().unicode(false).utf8(false)).ok()?;
-        let config = NFA::config().utf8(false).nfa_size_limit(Some(NFA_SIZE));
+        let config = NFA::config().utf8(false).nfa_size_limit(Some(MAX_NFA_BYTES));
         let states = NFA::compiler().configure(config).build_from_hir(&tree).ok()?.states().len();
         // The crate `regex` has no setting for some of these, whose defaults allow a megabyte for one expression.
         let config = Regex::config().utf8_empty(false).auto_prefilter(false).backtrack(false);
-        let config = config.onepass_size_limit(Some(DFA_SIZE)).hybrid_cache_capacity(DFA_SIZE);
+        let config = config.onepass_size_limit(Some(MAX_DFA_BYTES)).hybrid_cache_capacity(MAX_DFA_BYTES);
         let regex = Regex::builder().configure(config).build_from_hir(&tree).ok()?;
-        (regex.captures_len() <= GROUPS).then_some(Pattern { regex, cache: Mutex::default(), states, throttle })
+        (regex.captures_len() <= MAX_GROUPS).then_some(Pattern { regex, cache: Mutex::default(), states, throttle })
     }
 
-    /// Estimates its bytes, with those that searches leave behind.
+    /// Estimates its memory in bytes, including the search caches.
     fn size(&self) -> usize {
-        self.regex.memory_usage() + DFA_SIZE + self.states * (self.regex.captures_len() + 1) * 32
+        self.regex.memory_usage() + MAX_DFA_BYTES + self.states * (self.regex.captures_len() + 1) * 32
     }
 
     pub(crate) fn steps(&self, text: &[u8]) -> usize {
         self.states * (text.len() + 1)
     }
 
-    /// Searches without regard to the clock, for decisions on which all nodes must agree.
-    pub(crate) fn covers(&self, text: &[u8]) -> bool {
+    /// Searches without the rate limit, for decisions on which all nodes must agree.
+    pub(crate) fn is_match_unthrottled(&self, text: &[u8]) -> bool {
         self.with_cache(|cache| self.regex.search_half_with(cache, &Input::new(text).earliest(true)).is_some())
     }
 
@@ -73,10 +73,10 @@ impl Pattern {
     /// The text is too long for this expression, or the namespace has used up its time.
     pub fn is_match(&self, text: &[u8]) -> Result<bool, Overloaded> {
         let started = Instant::now();
-        if self.steps(text) > STEPS || !self.throttle.has_room(started) {
+        if self.steps(text) > MAX_STEPS || !self.throttle.has_capacity(started) {
             return Err(Overloaded);
         }
-        let found = self.covers(text);
+        let found = self.is_match_unthrottled(text);
         self.charge(started, text);
         Ok(found)
     }
@@ -91,7 +91,7 @@ impl Pattern {
     }
 
     fn charge(&self, started: Instant, text: &[u8]) {
-        // Any more has gone to another thread.
+        // Caps the elapsed time, since any excess means that this thread was preempted.
         let most = Duration::from_nanos(self.steps(text) as u64 * STEP_NANOS);
         self.throttle.charge(started, started.elapsed().min(most));
     }
@@ -129,7 +129,7 @@ impl Patterns {
     /// # Errors
     /// The text is invalid or too large, or the budget is used up.
     pub fn compile(&self, namespace: &str, text: &str) -> Result<Arc<Pattern>, PatternError> {
-        if text.len() > TEXT_SIZE {
+        if text.len() > MAX_TEXT_BYTES {
             return Err(PatternError::Unsupported);
         }
         let State { compiled, throttles, meter } = &mut *self.0.borrow_mut();
@@ -142,7 +142,7 @@ impl Patterns {
         }
         let throttle = throttles.get_or_make(namespace.to_owned(), Arc::default);
         let pattern = compiled.get_or_make(key, || Pattern::new(text, throttle).map(Arc::new));
-        meter.charge(namespace, pattern.as_deref().map_or(NFA_SIZE, Pattern::size));
+        meter.charge(namespace, pattern.as_deref().map_or(MAX_NFA_BYTES, Pattern::size));
         pattern.ok_or(PatternError::Unsupported)
     }
 }
@@ -164,9 +164,9 @@ mod tests {
     #[test]
     fn a_search_does_not_wait_for_the_cache() {
         let pattern = Patterns::default().compile("a", "a(x+)").unwrap();
-        assert!(pattern.covers(b"ax"));
+        assert!(pattern.is_match_unthrottled(b"ax"));
         let busy = pattern.cache.lock().unwrap();
-        assert!(busy.is_some() && !pattern.covers(b"a"));
+        assert!(busy.is_some() && !pattern.is_match_unthrottled(b"a"));
         assert_eq!(pattern.groups(b"axx"), [0..3, 1..3]);
     }
 

@@ -8,13 +8,13 @@ pub use compiled::{Pattern, PatternError, Patterns};
 pub use throttle::Overloaded;
 
 /// The characters that make a path a pattern. A dot has a meaning too, but is common in plain paths.
-pub const OPERATORS: [char; 11] = ['(', ')', '[', '{', '*', '+', '?', '^', '$', '|', '\\'];
+pub const METACHARACTERS: [char; 11] = ['(', ')', '[', '{', '*', '+', '?', '^', '$', '|', '\\'];
 
-/// Returns a text with which every match begins, be the pattern a regular expression or a glob.
-pub fn literal_start(pattern: &str) -> &str {
+/// Returns the literal prefix of every match of a regular expression or a glob.
+pub fn literal_prefix(pattern: &str) -> &str {
     // Kong marks a regular expression with a tilde.
     let pattern = pattern.strip_prefix("/~").unwrap_or(pattern);
-    let end = pattern.find(|c| c == '.' || OPERATORS.contains(&c)).unwrap_or(pattern.len());
+    let end = pattern.find(|c| c == '.' || METACHARACTERS.contains(&c)).unwrap_or(pattern.len());
     match pattern.split_at(end) {
         _ if has_outer_alternative(pattern) => "",
         (start, rest) if rest.starts_with(['*', '?', '{']) => start.strip_suffix(|_| true).unwrap_or_default(),
@@ -53,7 +53,7 @@ mod tests {
             ("/a|/b", ""),
             ("/a[(]\\(|/b", ""),
         ] {
-            assert_eq!(super::literal_start(pattern), start, "{pattern}");
+            assert_eq!(super::literal_prefix(pattern), start, "{pattern}");
         }
     }
 }

@@ -3,9 +3,9 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// A namespace gets one part in this many of the time.
+/// A namespace gets 1/`SHARE` of the time.
 const SHARE: u32 = 4;
-/// The time that it may take in one go.
+/// The time that it may use in one burst.
 const BURST: Duration = Duration::from_millis(50);
 
 /// A search was not made, since it would be too long or its namespace has used up its time.
@@ -17,7 +17,7 @@ pub struct Overloaded;
 pub(super) struct Throttle(Mutex<Option<Instant>>);
 
 impl Throttle {
-    pub(super) fn has_room(&self, now: Instant) -> bool {
+    pub(super) fn has_capacity(&self, now: Instant) -> bool {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).is_none_or(|drained| drained <= now + BURST * SHARE)
     }
 
@@ -36,7 +36,7 @@ mod tests {
         let throttle = Throttle::default();
         let start = Instant::now();
         let search = Duration::from_millis(1);
-        let admitted = (0..1000).map(|step| start + search * step).filter(|now| throttle.has_room(*now));
+        let admitted = (0..1000).map(|step| start + search * step).filter(|now| throttle.has_capacity(*now));
         assert_eq!(admitted.inspect(|now| throttle.charge(*now, search)).count(), 300);
     }
 }

@@ -1,4 +1,6 @@
-//! Settles what the Ingresses of one host mean together: conflicts, canaries, the root and further names.
+//! Merges the Ingresses of one host: conflicts, canaries, the application root and aliases.
+//!
+//! Corresponds to `createServers` and `getBackendServers` in ingress-nginx.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,10 +8,10 @@ use apimachinery::{meta, tree};
 use gateway_class::claims::toggle_www;
 use http::StatusCode;
 
-use super::matching::{Matcher, Rank};
-use super::{Action, CHALLENGES, Claims, Entry, Host, Location, Plan};
+use super::matching::{Matcher, Precedence};
+use super::{ACME_CHALLENGE_PATH, Action, Claims, Entry, Host, Location, Plan};
 use crate::Finding;
-use crate::annotations::routing::{ALIASES, Redirect};
+use crate::annotations::routing::{MAX_ALIASES, Redirect};
 
 /// Entries by their path and its type.
 type ByPath<'a> = BTreeMap<(&'a str, Option<&'a str>), Entry<'a>>;
@@ -26,7 +28,7 @@ impl<'a> Plan<'a> {
                 .map(|index| (*index, &self.ingresses[*index]))
                 .filter(|(_, ingress)| ingress.annotations.canary.is_none())
         };
-        let is_regex_host = entries.iter().any(|entry| self.ingresses[entry.ingress].asks_for_regex(entry.path));
+        let is_regex_host = entries.iter().any(|entry| self.ingresses[entry.ingress].uses_regex(entry.path));
         let restriction = members().find_map(|(_, ingress)| {
             Some(format!("{} of Ingress {}", ingress.annotations.closes_host.as_ref()?, meta::key(ingress.object)))
         });
@@ -37,7 +39,7 @@ impl<'a> Plan<'a> {
                 path: "/",
                 matcher: Matcher::Exact("/".to_owned()),
                 action,
-                rank: Rank::First,
+                precedence: Precedence::First,
             })
         });
         let has_tls = members().any(|(_, ingress)| !tree::items(ingress.object, &["spec", "tls"]).is_empty());
@@ -53,14 +55,14 @@ impl<'a> Plan<'a> {
             if entry.path_type.is_some() {
                 host.locations.extend(self.ingresses[entry.ingress].locations(entry, action, is_regex_host));
             } else if host.default_backend.is_none() {
-                host.default_backend = Some(entry.location(Matcher::Prefix(String::new()), Rank::First, action));
+                host.default_backend = Some(entry.location(Matcher::Prefix(String::new()), Precedence::First, action));
             }
         }
         self.order(name, &mut host.locations);
         host
     }
 
-    /// Decides the fate of an entry's requests. `restriction` names an unsupported annotation for the whole host.
+    /// Chooses the action for an entry. `restriction` names an unsupported annotation for the whole host.
     fn action(
         &mut self,
         host: &str,
@@ -70,14 +72,15 @@ impl<'a> Plan<'a> {
     ) -> Action<'a> {
         let ingress = &mut self.ingresses[entry.ingress];
         let annotations = &ingress.annotations;
-        let restriction = restriction.filter(|_| annotations.has_nginx_class && !entry.path.starts_with(CHALLENGES));
+        let restriction =
+            restriction.filter(|_| annotations.has_nginx_class && !entry.path.starts_with(ACME_CHALLENGE_PATH));
         let asks_own_host = annotations.access.external.as_ref().is_some_and(|auth| auth.host.is_none());
         let fault = if ingress.is_closed {
             return Action::Close;
         } else if let Some(restriction) = restriction {
             format!("{restriction} is not supported and may restrict the whole host {host:?}")
         } else if asks_own_host && (host.is_empty() || host.starts_with('*')) {
-            // The client would choose the server that judges it.
+            // The client could choose the authentication server with its Host header.
             "auth-url can use $host only in a rule for one host name".to_owned()
         } else if let Some(redirect) = &annotations.routing.redirect {
             return Action::Redirect(redirect.clone());
@@ -103,7 +106,7 @@ impl<'a> Plan<'a> {
         owners
     }
 
-    /// Finds the canary of each path, and reports those that get no requests.
+    /// Finds the canary of each path (`mergeAlternativeBackends`), and reports those that get no requests.
     fn canaries(&mut self, host: &str, mut entries: Vec<Entry<'a>>, owners: &ByPath<'a>) -> ByPath<'a> {
         entries.retain(|entry| {
             let is_restricted = |entry: &Entry<'_>| self.ingresses[entry.ingress].annotations.access.is_restricted();
@@ -120,8 +123,9 @@ impl<'a> Plan<'a> {
         self.owners(host, &entries)
     }
 
-    /// Adds aliases and the hosts that only redirect from or to `www`. Neither replaces a host of some rule.
-    pub(super) fn add_names(&mut self) {
+    /// Adds aliases and the hosts that only redirect from or to `www` (`BuildRedirects`). Neither replaces a rule's
+    /// host.
+    pub(super) fn add_aliases(&mut self) {
         let mut taken: BTreeSet<String> = self.hosts.keys().cloned().collect();
         for (index, ingress) in self.ingresses.iter_mut().enumerate() {
             let routing = &ingress.annotations.routing;
@@ -133,8 +137,8 @@ impl<'a> Plan<'a> {
             let first = ingress.hosts().next().filter(|name| is_admitted(name));
             for alias in routing.aliases.iter().filter(|alias| is_admitted(alias)) {
                 let Some(host) = first.and_then(|name| self.hosts.get_mut(name)) else { break };
-                if host.aliases.len() == ALIASES && !taken.contains(alias) {
-                    let fault = format!("some aliases are beyond the limit of {ALIASES} for a host");
+                if host.aliases.len() == MAX_ALIASES && !taken.contains(alias) {
+                    let fault = format!("some aliases are beyond the limit of {MAX_ALIASES} for a host");
                     ingress.findings.insert(Finding::ignored("TooLarge", &fault));
                 } else if taken.insert(alias.clone()) {
                     host.aliases.push(alias.clone());
@@ -147,7 +151,8 @@ impl<'a> Plan<'a> {
                 let redirect = Redirect::new(StatusCode::PERMANENT_REDIRECT, &format!("$scheme://{name}$request_uri"));
                 if let Some(action) = redirect.filter(|_| taken.insert(other.clone())).map(Action::Redirect) {
                     let matcher = Matcher::Prefix(String::new());
-                    let location = Location { ingress: index, path: "/", matcher, action, rank: Rank::First };
+                    let location =
+                        Location { ingress: index, path: "/", matcher, action, precedence: Precedence::First };
                     self.hosts.entry(name.to_owned()).or_default().redirected_from = Some(other.clone());
                     self.hosts.insert(other, Host { locations: vec![location], ..Host::default() });
                 }

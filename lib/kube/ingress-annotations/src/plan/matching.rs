@@ -11,10 +11,10 @@ use crate::annotations::routing::Redirect;
 use crate::pattern::{self, Pattern, PatternError};
 use crate::{Effect, Finding};
 
-/// The regular expressions in one Ingress.
-const PATTERNS: usize = 256;
-/// The steps for comparing the open patterns of one namespace with restricted paths.
-const ORDER_STEPS: usize = 10_000_000;
+/// The maximum number of regular expressions in one Ingress.
+const MAX_PATTERNS: usize = 256;
+/// The maximum number of steps for comparing one namespace's unrestricted patterns with restricted paths.
+const MAX_ORDER_STEPS: usize = 10_000_000;
 
 /// A test of a request's decoded path.
 #[derive(Clone, Debug)]
@@ -22,7 +22,7 @@ pub enum Matcher {
     Exact(String),
     /// Matches whole segments only.
     Prefix(String),
-    /// Matches a part of a name too.
+    /// Matches a string prefix, also within a segment.
     Start(String),
     CaselessStart(String),
     Pattern(Arc<Pattern>),
@@ -30,31 +30,31 @@ pub enum Matcher {
 
 /// The precedence of a location; the greater wins.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Rank {
+pub(super) enum Precedence {
     /// By the length of the path as it is written, then by its text.
     Length(usize, String),
     Exact,
     First,
 }
 
-impl Rank {
-    fn of(path: &str) -> Rank {
-        Rank::Length(path.len(), path.to_owned())
+impl Precedence {
+    fn of(path: &str) -> Precedence {
+        Precedence::Length(path.len(), path.to_owned())
     }
 }
 
 impl<'a> Entry<'a> {
-    pub(super) fn location(&self, matcher: Matcher, rank: Rank, action: Action<'a>) -> Location<'a> {
-        Location { ingress: self.ingress, path: self.path, matcher, action, rank }
+    pub(super) fn location(&self, matcher: Matcher, precedence: Precedence, action: Action<'a>) -> Location<'a> {
+        Location { ingress: self.ingress, path: self.path, matcher, action, precedence }
     }
 }
 
 impl<'a> Ingress<'a> {
-    pub(super) fn asks_for_regex(&self, path: &str) -> bool {
+    pub(super) fn uses_regex(&self, path: &str) -> bool {
         self.annotations.routing.use_regex || self.annotations.routing.rewrites(path)
     }
 
-    /// Tells whether it keeps some clients out, or all.
+    /// Returns whether it restricts access or fails closed.
     pub(super) fn is_guarded(&self) -> bool {
         self.is_closed || self.annotations.access.is_restricted()
     }
@@ -64,15 +64,16 @@ impl<'a> Ingress<'a> {
         let path = entry.path;
         let bare = path.trim_end_matches('/');
         let folder = format!("{bare}/");
-        // In any class, a restriction must cover all that it covered before, or an open neighbour would get the rest.
+        // In any class, a restricted path must match all that it matches in ingress-nginx, or an unrestricted path
+        // would get the remaining requests.
         let is_guarded = self.is_guarded();
         let is_like_nginx = self.annotations.has_nginx_class || is_guarded;
-        let is_guarded_pattern = is_guarded && path.contains(pattern::OPERATORS);
-        if self.asks_for_regex(path) {
+        let is_guarded_pattern = is_guarded && path.contains(pattern::METACHARACTERS);
+        if self.uses_regex(path) {
             return vec![self.regex_location(entry, path, action)];
         }
         if is_guarded_pattern && self.is_closed {
-            return vec![close_start(entry, path)];
+            return vec![close_prefix(entry, path)];
         }
         let is_regex = is_like_nginx && is_regex_host;
         let is_prefix = entry.path_type == Some("Prefix");
@@ -81,9 +82,9 @@ impl<'a> Ingress<'a> {
         // Outside the class nginx, a restriction only adds locations, so the path keeps its precedence.
         if !self.annotations.has_nginx_class || (!is_regex && (is_exact || is_prefix)) {
             locations.push(if is_exact {
-                entry.location(Matcher::Exact(path.to_owned()), Rank::Exact, action.clone())
+                entry.location(Matcher::Exact(path.to_owned()), Precedence::Exact, action.clone())
             } else {
-                entry.location(Matcher::Prefix(bare.to_owned()), Rank::of(&folder), action.clone())
+                entry.location(Matcher::Prefix(bare.to_owned()), Precedence::of(&folder), action.clone())
             });
         }
         if is_regex || is_guarded_pattern {
@@ -93,27 +94,27 @@ impl<'a> Ingress<'a> {
             locations.extend((is_prefix && folder != path).then(|| self.regex_location(entry, &folder, action)));
         } else if is_like_nginx && !is_exact && !is_prefix {
             if folder == path && !bare.is_empty() {
-                // nginx sends a client on to the folder, unless another location has the name without the slash.
+                // nginx redirects to the path with the trailing slash, unless another location matches it without.
                 let redirect = Redirect::new(StatusCode::MOVED_PERMANENTLY, "$scheme://$http_host$uri/$is_args$args");
                 let action = redirect.filter(|_| !self.is_closed).map_or(Action::Close, Action::Redirect);
-                let rank = Rank::Length(bare.len(), String::new());
-                locations.push(entry.location(Matcher::Exact(bare.to_owned()), rank, action));
+                let precedence = Precedence::Length(bare.len(), String::new());
+                locations.push(entry.location(Matcher::Exact(bare.to_owned()), precedence, action));
             }
-            locations.push(entry.location(Matcher::Start(path.to_owned()), Rank::of(path), action));
+            locations.push(entry.location(Matcher::Start(path.to_owned()), Precedence::of(path), action));
         }
         locations
     }
 
     fn regex_location(&mut self, entry: Entry<'a>, text: &str, action: Action<'a>) -> Location<'a> {
-        if !text.contains(pattern::OPERATORS) && !text.contains('.') {
-            return entry.location(Matcher::CaselessStart(text.to_owned()), Rank::of(text), action);
+        if !text.contains(pattern::METACHARACTERS) && !text.contains('.') {
+            return entry.location(Matcher::CaselessStart(text.to_owned()), Precedence::of(text), action);
         }
         self.pattern_count += 1;
         let unsupported = |fault: String| Finding::closed("UnsupportedPath", &fault);
-        let is_allowed = !self.is_too_large && self.pattern_count <= PATTERNS;
+        let is_allowed = !self.is_too_large && self.pattern_count <= MAX_PATTERNS;
         let compile = || self.patterns.compile(meta::namespace(self.object), &format!("(?is)^{text}"));
         let finding = match is_allowed.then(compile) {
-            Some(Ok(regex)) => return entry.location(Matcher::Pattern(regex), Rank::of(text), action),
+            Some(Ok(regex)) => return entry.location(Matcher::Pattern(regex), Precedence::of(text), action),
             Some(Err(PatternError::OverBudget)) => {
                 Finding::closed(budget::REASON, &budget::exceeded("regular expressions"))
             }
@@ -121,38 +122,38 @@ impl<'a> Ingress<'a> {
                 "the regular expression {} is invalid, too large, looks around or refers back",
                 entry.path
             )),
-            None => unsupported(format!("some paths are beyond the limit of {PATTERNS} regular expressions")),
+            None => unsupported(format!("some paths are beyond the limit of {MAX_PATTERNS} regular expressions")),
         };
         self.findings.insert(finding);
-        close_start(entry, text)
+        close_prefix(entry, text)
     }
 }
 
 impl Plan<'_> {
-    /// Sorts the locations of a host by precedence. An open pattern goes after the restricted paths that it would hide.
-    /// Once its namespace has used up [`ORDER_STEPS`], it goes after all of them.
+    /// Sorts the locations of a host by precedence. An unrestricted pattern goes after the restricted paths that it
+    /// would shadow. Once its namespace has used up [`MAX_ORDER_STEPS`], it goes after all of them.
     pub(super) fn order(&mut self, host: &str, locations: &mut [Location<'_>]) {
-        locations.sort_by(|a, b| b.rank.cmp(&a.rank));
+        locations.sort_by(|a, b| b.precedence.cmp(&a.precedence));
         let guarded = locations.iter().rev().filter(|location| self.ingresses[location.ingress].is_guarded());
-        let guarded: Vec<(&str, &str)> = guarded.map(|each| (each.path, pattern::literal_start(each.path))).collect();
+        let guarded: Vec<(&str, &str)> = guarded.map(|each| (each.path, pattern::literal_prefix(each.path))).collect();
         for location in locations.iter_mut() {
             let ingress = &mut self.ingresses[location.ingress];
             let Matcher::Pattern(regex) = &location.matcher else { continue };
             if ingress.is_guarded() {
                 continue;
             }
-            let own_start = pattern::literal_start(location.path);
+            let own_start = pattern::literal_prefix(location.path);
             let steps = self.steps.entry(meta::namespace(ingress.object)).or_default();
             let mut shorter = guarded.iter().take_while(|(path, _)| path.len() <= location.path.len());
             let hidden = shorter.find(|(_, start)| {
                 let is_below = start.len() > own_start.len().max(1)
                     && start.get(..own_start.len()).is_some_and(|common| common.eq_ignore_ascii_case(own_start));
                 *steps += if is_below { regex.steps(start.as_bytes()) } else { 1 + own_start.len() / 16 };
-                *steps > ORDER_STEPS || (is_below && regex.covers(start.as_bytes()))
+                *steps > MAX_ORDER_STEPS || (is_below && regex.is_match_unthrottled(start.as_bytes()))
             });
             let Some((path, _)) = hidden else { continue };
-            location.rank = Rank::Length(path.len() - 1, char::MAX.into());
-            let (reason, message) = if *steps > ORDER_STEPS {
+            location.precedence = Precedence::Length(path.len() - 1, char::MAX.into());
+            let (reason, message) = if *steps > MAX_ORDER_STEPS {
                 (budget::REASON, format!("{host:?} has too many patterns to compare; some go after restricted paths"))
             } else {
                 let own = location.path;
@@ -160,11 +161,15 @@ impl Plan<'_> {
             };
             ingress.findings.insert(Finding { effect: Effect::Ignored, reason, message });
         }
-        locations.sort_by(|a, b| b.rank.cmp(&a.rank));
+        locations.sort_by(|a, b| b.precedence.cmp(&a.precedence));
     }
 }
 
-/// Closes all that a pattern might match, since we cannot tell what it does match.
-fn close_start<'a>(entry: Entry<'a>, text: &str) -> Location<'a> {
-    entry.location(Matcher::CaselessStart(pattern::literal_start(text).to_owned()), Rank::of(text), Action::Close)
+/// Fails closed for the whole literal prefix of a pattern that cannot be evaluated.
+fn close_prefix<'a>(entry: Entry<'a>, text: &str) -> Location<'a> {
+    entry.location(
+        Matcher::CaselessStart(pattern::literal_prefix(text).to_owned()),
+        Precedence::of(text),
+        Action::Close,
+    )
 }

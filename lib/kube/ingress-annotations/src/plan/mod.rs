@@ -14,7 +14,7 @@ use gateway_class::{Owners, claims};
 use serde_json::Value;
 
 pub use self::matching::Matcher;
-use self::matching::Rank;
+use self::matching::Precedence;
 use crate::annotations::Annotations;
 use crate::annotations::routing::Redirect;
 use crate::pattern::Patterns;
@@ -22,10 +22,10 @@ use crate::{Effect, Finding, NGINX_CLASS};
 
 /// The reason of a finding about a host that belongs to another namespace.
 pub const HOST_CLAIMED: &str = "HostAlreadyClaimed";
-/// The paths and the TLS hosts that count in one Ingress.
-const ENTRIES: usize = 1000;
-/// A certificate authority asks here over HTTP and without a password.
-const CHALLENGES: &str = "/.well-known/acme-challenge";
+/// The maximum number of paths, and of TLS hosts, in one Ingress.
+const MAX_ENTRIES: usize = 1000;
+/// The path of ACME's HTTP-01 challenges (RFC 8555, 8.3), which come without TLS and credentials.
+const ACME_CHALLENGE_PATH: &str = "/.well-known/acme-challenge";
 
 #[derive(Debug)]
 pub struct Plan<'a> {
@@ -74,21 +74,21 @@ pub struct Location<'a> {
     pub path: &'a str,
     pub matcher: Matcher,
     pub action: Action<'a>,
-    rank: Rank,
+    precedence: Precedence,
 }
 
 impl Location<'_> {
-    /// Tells whether it is exempt from authentication and from the redirect to HTTPS.
+    /// Returns whether it is exempt from authentication and from the redirect to HTTPS.
     pub fn is_acme_challenge(&self) -> bool {
-        self.path.starts_with(CHALLENGES) && !self.path.contains('|')
+        self.path.starts_with(ACME_CHALLENGE_PATH) && !self.path.contains('|')
     }
 
     /// Returns the path for an affinity cookie, which for a pattern is the folder above all its matches.
     pub fn cookie_path(&self) -> &str {
-        if self.path.starts_with('/') && !self.path.contains(crate::pattern::OPERATORS) {
+        if self.path.starts_with('/') && !self.path.contains(crate::pattern::METACHARACTERS) {
             return self.path;
         }
-        let start = crate::pattern::literal_start(self.path);
+        let start = crate::pattern::literal_prefix(self.path);
         start.rfind('/').map_or("/", |end| &start[..=end])
     }
 }
@@ -137,7 +137,7 @@ impl<'a> Plan<'a> {
             host.passthrough = plan.passthrough(name, &host);
             plan.hosts.insert(name.to_owned(), host);
         }
-        plan.add_names();
+        plan.add_aliases();
         plan
     }
 
@@ -158,7 +158,7 @@ impl<'a> Plan<'a> {
                 claims.entries.extend(entries);
             }
             if let Some(backend) = each.object["spec"].get("defaultBackend") {
-                // In ingress-nginx, only an Ingress without rules takes the hosts that nobody has.
+                // In ingress-nginx, only an Ingress without rules becomes the catch-all backend.
                 let takes_all = !each.annotations.has_nginx_class || each.hosts().next().is_none();
                 for host in each.hosts().filter(is_admitted).chain(takes_all.then_some("")).collect::<BTreeSet<_>>() {
                     let claims = hosts.entry(host).or_default();
@@ -177,9 +177,9 @@ impl<'a> Ingress<'a> {
         let count = |list, field: &[&str]| -> usize {
             tree::items(object, &["spec", list]).iter().map(|item| tree::items(item, field).len().max(1)).sum()
         };
-        let is_too_large = count("rules", &["http", "paths"]).max(count("tls", &["hosts"])) > ENTRIES;
+        let is_too_large = count("rules", &["http", "paths"]).max(count("tls", &["hosts"])) > MAX_ENTRIES;
         if is_too_large {
-            let fault = format!("the Ingress has more than {ENTRIES} paths or TLS hosts");
+            let fault = format!("the Ingress has more than {MAX_ENTRIES} paths or TLS hosts");
             findings.insert(Finding::closed("TooLarge", &fault));
         }
         if annotations.transport.ssl_passthrough && annotations.access.is_restricted() {
@@ -200,7 +200,7 @@ impl<'a> Ingress<'a> {
     fn report_lost_hosts(&mut self, owners: &Owners) {
         let listed = tree::items(self.object, &["spec", "tls"]).iter().flat_map(|tls| tree::items(tls, &["hosts"]));
         // A wildcard's certificate still serves the names of its own namespace.
-        let listed = listed.filter_map(Value::as_str).filter(|host| !host.starts_with('*')).take(ENTRIES);
+        let listed = listed.filter_map(Value::as_str).filter(|host| !host.starts_with('*')).take(MAX_ENTRIES);
         for host in claims::names(self.object).iter().map(String::as_str).chain(listed) {
             let fault = owners.refusal(host, meta::namespace(self.object));
             self.findings.extend(fault.map(|fault| Finding::ignored(HOST_CLAIMED, &fault)));
