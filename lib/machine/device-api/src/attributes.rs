@@ -38,7 +38,7 @@ fn has_node(device: &Device, prefix: &str) -> AttributeValue {
     AttributeValue::Bool(device.nodes.iter().any(|node| node.path.starts_with(prefix)))
 }
 
-/// All attributes. A missing text is empty, and a missing number is -1.
+/// All attributes. A missing string is empty, and a missing number is -1.
 pub const ATTRIBUTES: &[Attribute] = &[
     row("kind", "`gpu`, `network`, `nvme`, `storage`, `fpga`, `accelerator`, `usb` or `other`", |d| {
         text(d.kind.as_str())

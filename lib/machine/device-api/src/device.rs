@@ -42,9 +42,10 @@ pub struct Device {
     pub interfaces: Vec<Interface>,
     /// The device nodes that a container needs to use it.
     pub nodes: Vec<Node>,
-    /// Says what the machine itself uses it for, such as `nvme0n1p3 is mounted`. Pods never get such a device.
+    /// The machine's own use of the device, such as `nvme0n1p3 is mounted`. Pods never get such a device.
     pub used_by_machine: Option<String>,
-    /// Says why no new pod gets a sound device, such as `it is divided into MIG instances`. Pods that have it keep it.
+    /// The reason why a healthy device is not allocatable, such as `it is divided into MIG instances`. Existing
+    /// allocations stay.
     pub unavailable: Option<String>,
     pub problem: Option<Problem>,
 }
@@ -66,7 +67,7 @@ impl Bus {
     }
 }
 
-/// The purpose of a device, in fewer words than its bus has.
+/// The category of a device, coarser than its PCI or USB class.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
@@ -139,7 +140,7 @@ pub struct Node {
     pub is_block: bool,
 }
 
-/// The cause that keeps a device from working.
+/// The reason why a device is unhealthy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
     /// A clause such as `no driver is bound`.

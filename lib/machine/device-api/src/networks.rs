@@ -1,11 +1,11 @@
 //! The annotation with which a pod asks for network cards and names their interfaces.
 
-/// The most cards that the annotation can list.
+/// The maximum number of cards in the annotation.
 const MAX_ENTRIES: usize = 32;
-/// IFNAMSIZ, without the final zero.
+/// IFNAMSIZ, without the terminating NUL.
 const MAX_INTERFACE_BYTES: usize = 15;
 const MAX_CLASS_BYTES: usize = 63;
-/// Every pod has the first two, and the kernel keeps the others for its settings.
+/// Every pod has `lo` and `eth0`, and the kernel reserves `all` and `default` for sysctls.
 const RESERVED: [&str; 4] = ["lo", "eth0", "all", "default"];
 
 /// An entry of [`NETWORKS_ANNOTATION`](crate::NETWORKS_ANNOTATION).

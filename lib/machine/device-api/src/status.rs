@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Device, Sensors};
 
-/// Writes a JSON array of [`DeviceStatus`] to whoever connects, and closes the connection.
+/// The socket on which each connection receives a JSON array of [`DeviceStatus`], and is then closed.
 pub const STATUS_SOCKET: &str = "/run/corten/devices/status.sock";
 
-/// A device, and what pods can have of it.
+/// A device with its class and its allocations.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct DeviceStatus {
@@ -36,7 +36,7 @@ pub struct Allocation {
     pub pods: Vec<String>,
 }
 
-/// The allocator that has given a device away.
+/// The component that has allocated a device.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Owner {
