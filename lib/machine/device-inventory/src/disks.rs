@@ -5,18 +5,18 @@ use std::path::Path;
 
 use device_api::Node;
 
-use crate::found::Found;
-use crate::sysfs::{self, Folder, Member, variable};
+use crate::inventory::Inventory;
+use crate::sysfs::{self, DeviceLink, Folder, variable};
 use crate::{nodes, problems};
 
-/// Holds the disks of NVMe controllers, far from any PCI device, if the kernel can use several paths to them.
+/// The sysfs directory that holds NVMe namespaces under native multipath, outside the tree of any PCI device.
 pub(crate) const SUBSYSTEMS: &str = "devices/virtual/nvme-subsystem/";
 /// The unit of a disk's `size`, whatever its sectors are.
 const SECTOR_BYTES: u64 = 512;
 
-pub(crate) fn add(root: &Path, sys: &Folder, found: &mut Found) -> io::Result<()> {
+pub(crate) fn add(root: &Path, sys: &Folder, inventory: &mut Inventory) -> io::Result<()> {
     for member in sys.members("class/nvme")? {
-        let (Some(device), Some(folder)) = (found.owner(&member.path), sys.folder(&member.path)) else { continue };
+        let (Some(device), Some(folder)) = (inventory.owner(&member.path), sys.folder(&member.path)) else { continue };
         device.serial = folder.printable("serial");
         device.firmware = folder.printable("firmware_rev");
         device.product_name = folder.printable("model").unwrap_or_default();
@@ -44,10 +44,10 @@ pub(crate) fn add(root: &Path, sys: &Folder, found: &mut Found) -> io::Result<()
         let clause = use_of(&node, variable(&uevent, "PARTNAME"), &holders, &mounts, &swaps);
         for controller in &controllers {
             if let Some(clause) = &clause {
-                found.mark_used(controller, &format!("{} {clause}", member.name));
+                inventory.mark_used(controller, &format!("{} {clause}", member.name));
             }
             let is_attached = controllers.len() == 1 || has_path(sys, controller, &member.name);
-            let Some(device) = found.owner(controller).filter(|_| is_attached) else { continue };
+            let Some(device) = inventory.owner(controller).filter(|_| is_attached) else { continue };
             device.nodes.push(node.clone());
             if let Some(sectors) = sectors {
                 device.bytes = Some(device.bytes.unwrap_or(0).saturating_add(sectors.saturating_mul(SECTOR_BYTES)));
@@ -63,7 +63,7 @@ pub(crate) fn mounts(root: &Path) -> io::Result<String> {
 }
 
 /// Returns the paths in sysfs that lead to the hardware of a disk or partition.
-fn controllers(sys: &Folder, disk: &Member) -> io::Result<Vec<String>> {
+fn controllers(sys: &Folder, disk: &DeviceLink) -> io::Result<Vec<String>> {
     let Some((subsystem, _)) = disk.path.strip_prefix(SUBSYSTEMS).and_then(|rest| rest.split_once('/')) else {
         return Ok(sysfs::owner(&disk.path).map(|_| disk.path.clone()).into_iter().collect());
     };
@@ -72,15 +72,15 @@ fn controllers(sys: &Folder, disk: &Member) -> io::Result<Vec<String>> {
     Ok(links.iter().filter(|link| link.name.starts_with("nvme")).map(|link| format!("devices/{}", link.path)).collect())
 }
 
-/// Tells if a controller reaches a disk of its subsystem: `nvme3` has `nvme1c3n2` for `nvme1n2` and `nvme1n2p1`.
+/// Returns whether a controller reaches a disk of its subsystem: `nvme3` has `nvme1c3n2` for `nvme1n2` and `nvme1n2p1`.
 fn has_path(sys: &Folder, controller: &str, disk: &str) -> bool {
-    let number = sysfs::last_part(controller).trim_start_matches("nvme");
+    let number = sysfs::basename(controller).trim_start_matches("nvme");
     let Some((subsystem, rest)) = disk.rsplit_once('n') else { return false };
     let namespace = rest.split('p').next().unwrap_or(rest);
     sys.folder(&format!("{controller}/{subsystem}c{number}n{namespace}")).is_some()
 }
 
-/// Says what the machine does with a disk or a partition of that name.
+/// Describes the machine's use of a disk or partition, if any. `name` is the partition's label.
 fn use_of(node: &Node, name: Option<&str>, holders: &[String], mounts: &str, swaps: &str) -> Option<String> {
     if mounts.lines().any(|mount| is_mount_of(node, mount)) {
         return Some("is mounted".to_owned());

@@ -1,12 +1,13 @@
 //! The devices of a machine, read from sysfs and procfs.
 //!
-//! Owns the kernel's layout of both: everything is a function of the files below one root, so a captured or made tree
-//! ([`fixture`]) stands for a machine. Must never write to the real ones, or open a device. Start reading at [`scan`].
+//! Owns the kernel's layout of both: everything is a function of the files below one root, so a captured or synthetic
+//! tree ([`fixture`]) stands for a machine. Must never write to the real ones, or open a device. Start reading at
+//! [`scan`].
 
 mod disks;
 pub mod fixture;
-mod found;
 mod interfaces;
+mod inventory;
 mod labels;
 mod names;
 mod nodes;
@@ -26,7 +27,7 @@ use device_api::{Device, Kind};
 pub use labels::labels;
 pub use sensors::sensors;
 
-use found::Found;
+use inventory::Inventory;
 use sysfs::Folder;
 
 /// Lists the devices below `root`, which holds `sys` and `proc`, sorted by name.
@@ -35,19 +36,19 @@ use sysfs::Folder;
 /// Mounts and routes change without a uevent, so `used_by_machine` is only as recent as the scan.
 pub fn scan(root: &Path) -> Vec<Device> {
     let Ok(sys) = Folder::open(&root.join("sys")) else { return Vec::new() };
-    let mut found = Found::default();
-    let ((), interfaces) = threads::join(|| pci::add(&sys, &mut found), || interfaces::list(&sys));
-    usb::add(&sys, &mut found);
-    nodes::add(&sys, &mut found);
-    if let Err(error) = interfaces.and_then(|listed| interfaces::add(root, &sys, listed, &mut found)) {
-        found.assume_used(&[Kind::Network], &error);
+    let mut inventory = Inventory::default();
+    let ((), interfaces) = threads::join(|| pci::add(&sys, &mut inventory), || interfaces::list(&sys));
+    usb::add(&sys, &mut inventory);
+    nodes::add(&sys, &mut inventory);
+    if let Err(error) = interfaces.and_then(|listed| interfaces::add(root, &sys, listed, &mut inventory)) {
+        inventory.assume_used(&[Kind::Network], &error);
     }
-    if let Err(error) = disks::add(root, &sys, &mut found) {
-        found.assume_used(&[Kind::Nvme, Kind::Storage], &error);
+    if let Err(error) = disks::add(root, &sys, &mut inventory) {
+        inventory.assume_used(&[Kind::Nvme, Kind::Storage], &error);
     }
-    found.complete_cards_and_functions();
-    problems::add(&mut found);
-    let mut devices = found.devices;
+    inventory.propagate_sriov_attributes();
+    problems::add(&mut inventory);
+    let mut devices = inventory.devices;
     names::add(root, &mut devices);
     for device in &mut devices {
         device.nodes.sort();

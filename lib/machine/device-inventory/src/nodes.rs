@@ -4,13 +4,13 @@ use std::collections::HashMap;
 
 use device_api::{Bus, Device, Kind, Node};
 
-use crate::found::Found;
-use crate::sysfs::{self, Folder, last_part, variable};
+use crate::inventory::Inventory;
+use crate::sysfs::{self, Folder, basename, variable};
 
 /// The nodes that a pod gets, by the kernel's name without its number. Left out are those that reach beyond the
 /// device or manage it, such as a GPU's I²C buses, InfiniBand's `umad` and an FPGA's `dfl-fme`.
-const OF_PCI: [&str; 7] = ["card", "renderD", "accel", "apex_", "uverbs", "nvme", "dfl-port."];
-const OF_USB: [&str; 5] = ["ttyUSB", "ttyACM", "hidraw", "video", "media"];
+const PCI_NODES: [&str; 7] = ["card", "renderD", "accel", "apex_", "uverbs", "nvme", "dfl-port."];
+const USB_NODES: [&str; 5] = ["ttyUSB", "ttyACM", "hidraw", "video", "media"];
 
 // Nodes that belong to no single device, by their places in sysfs.
 const KFD: &str = "devices/virtual/kfd/kfd";
@@ -18,15 +18,15 @@ const RDMA_CM: &str = "devices/virtual/misc/rdma_cm";
 const VFIO: &str = "devices/virtual/misc/vfio";
 const VFIO_GROUPS: &str = "devices/virtual/vfio/";
 
-pub(crate) fn add(sys: &Folder, found: &mut Found) {
+pub(crate) fn add(sys: &Folder, inventory: &mut Inventory) {
     for member in sys.members("dev/char").unwrap_or_default() {
-        if let Some(device) = found.owner(&member.path).filter(|_| is_for_pods(&member.path)) {
+        if let Some(device) = inventory.owner(&member.path).filter(|_| is_for_pods(&member.path)) {
             device.nodes.extend(read(sys, &member.path));
         }
     }
     let shared: HashMap<&str, Node> =
         [KFD, RDMA_CM, VFIO].into_iter().filter_map(|path| Some((path, read(sys, path)?))).collect();
-    for device in &mut found.devices {
+    for device in &mut inventory.devices {
         if device.kind == Kind::Other && has(device, "/dev/accel/") {
             device.kind = Kind::Accelerator;
         }
@@ -40,15 +40,15 @@ pub(crate) fn add(sys: &Folder, found: &mut Found) {
     }
 }
 
-/// Tells if the character device at a path of sysfs is one that pods get with its device.
+/// Returns whether the character device at a path of sysfs is one that pods get with its device.
 pub(crate) fn is_for_pods(path: &str) -> bool {
     let Some(owner) = sysfs::owner(path) else { return false };
-    let name = last_part(path);
+    let name = basename(path);
     let stem = name.trim_end_matches(|c: char| c.is_ascii_digit());
-    if sysfs::is_usb_address(owner) { name == owner || OF_USB.contains(&stem) } else { OF_PCI.contains(&stem) }
+    if sysfs::is_usb_address(owner) { name == owner || USB_NODES.contains(&stem) } else { PCI_NODES.contains(&stem) }
 }
 
-/// Tells if the character device at a path of sysfs is one that several devices need.
+/// Returns whether the character device at a path of sysfs is one that several devices need.
 pub(crate) fn is_shared(path: &str) -> bool {
     [KFD, RDMA_CM, VFIO].contains(&path) || path.starts_with(VFIO_GROUPS)
 }

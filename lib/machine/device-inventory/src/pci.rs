@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, HashSet};
 
 use device_api::{Bus, Device, Kind, PcieLink, Sriov};
 
-use crate::found::{self, Found};
+use crate::inventory::{self, Inventory};
 use crate::problems;
-use crate::sysfs::{self, Folder, last_part, variable};
+use crate::sysfs::{self, Folder, basename, variable};
 
 const AMD_GRAPHICS: u16 = 0x1002;
 const AMD: u16 = 0x1022;
@@ -16,10 +16,11 @@ const INTEL: u16 = 0x8086;
 /// Intel's Programmable Acceleration Cards and their virtual functions.
 const INTEL_FPGAS: [u16; 7] = [0x09c4, 0x09c5, 0x0b2b, 0x0b2c, 0x0b30, 0xbcce, 0xbccf];
 /// Google's Edge TPU, which calls itself a system peripheral.
-const CORAL: (u16, u16) = (0x1ac1, 0x089a);
+const CORAL_VENDOR: u16 = 0x1ac1;
+const CORAL_PRODUCT: u16 = 0x089a;
 
 /// The width of the link when the configuration space reads as all ones.
-const NO_ANSWER: u8 = 63;
+const UNRESPONSIVE_WIDTH: u8 = 63;
 
 /// The IDs of a function. Those of a card's virtual functions are all the same.
 #[derive(Clone, Copy)]
@@ -36,24 +37,24 @@ struct Drivers(BTreeMap<String, HashSet<String>>);
 
 impl Drivers {
     fn of(&mut self, folder: &Folder, path: &str) -> Option<String> {
-        if let Some((driver, _)) = self.0.iter().find(|(_, bound)| bound.contains(last_part(path))) {
+        if let Some((driver, _)) = self.0.iter().find(|(_, bound)| bound.contains(basename(path))) {
             return Some(driver.clone());
         }
         let link = format!("{path}/driver");
-        let driver = last_part(&folder.link(&link)?).to_owned();
+        let driver = basename(&folder.link(&link)?).to_owned();
         self.0.entry(driver.clone()).or_insert_with(|| folder.list(&link).into_iter().flatten().collect());
         Some(driver)
     }
 }
 
-pub(crate) fn add(sys: &Folder, found: &mut Found) {
+pub(crate) fn add(sys: &Folder, inventory: &mut Inventory) {
     let Some(bus) = sys.folder("bus/pci/devices") else { return };
     let mut addresses = bus.list(".").unwrap_or_default();
     // A card's address is lower than those of its functions, which are thus found through it.
     addresses.sort_unstable();
     let mut drivers = Drivers::default();
     for address in addresses.iter().filter(|address| sysfs::is_pci_address(address)) {
-        if found.owner(address).is_some() {
+        if inventory.owner(address).is_some() {
             continue;
         }
         let (Some(path), Some(folder)) = (bus.link(address), bus.folder(address)) else { continue };
@@ -62,25 +63,25 @@ pub(crate) fn add(sys: &Folder, found: &mut Found) {
         // Last, so that a device that has gone meanwhile is left out.
         let Some((ids, driver)) = identify(&folder, ".") else { continue };
         let device = Device { driver, iommu_group, bridges: sysfs::bridges(&path), ..device };
-        let position = found.push(named(address, ids, device));
-        add_functions(&folder, position, &mut drivers, found);
+        let position = inventory.push(named(address, ids, device));
+        add_functions(&folder, position, &mut drivers, inventory);
     }
-    add_links_of_switches(found);
-    add_from_drivers(sys, found);
-    add_from_classes(sys, found);
+    add_links_of_switches(inventory);
+    add_from_drivers(sys, inventory);
+    add_from_classes(sys, inventory);
 }
 
-/// Adds the virtual functions of a card. There may be hundreds, so each is asked only for what is its own.
-fn add_functions(folder: &Folder, position: usize, drivers: &mut Drivers, found: &mut Found) {
+/// Adds the virtual functions of a card. There may be hundreds, so shared attributes are copied from the card.
+fn add_functions(folder: &Folder, position: usize, drivers: &mut Drivers, inventory: &mut Inventory) {
     let mut known_ids = None;
-    let count = found.devices[position].sriov.map_or(0, |sriov| sriov.count);
+    let count = inventory.devices[position].sriov.map_or(0, |sriov| sriov.count);
     for (number, path) in (0..).zip(function_paths(folder, count).unwrap_or_default()) {
         let iommu_group = iommu_group(folder, &path);
         let driver = drivers.of(folder, &path);
         let identity = known_ids.filter(|_| driver.is_some()).map(|ids| (ids, driver));
         let Some((ids, driver)) = identity.or_else(|| identify(folder, &path)) else { continue };
         known_ids = Some(ids);
-        let card = &found.devices[position];
+        let card = &inventory.devices[position];
         let device = Device {
             driver,
             iommu_group,
@@ -92,8 +93,8 @@ fn add_functions(folder: &Folder, position: usize, drivers: &mut Drivers, found:
             problem: card.problem.clone(),
             ..Device::default()
         };
-        let function = found.push(named(last_part(&path), ids, device));
-        found.functions.push((function, position));
+        let function = inventory.push(named(basename(&path), ids, device));
+        inventory.functions.push((function, position));
     }
 }
 
@@ -127,10 +128,10 @@ fn physical_function(folder: &Folder) -> Option<Device> {
     let mut device = Device { numa_node: folder.number("numa_node"), sriov, ..Device::default() };
     match folder.number("current_link_width") {
         None | Some(0) => {}
-        // The counters of AER never fall, so they cannot tell if a device has recovered. This can.
-        Some(NO_ANSWER) => {
+        // Unlike the AER counters, which only grow, the link width also shows when a device has recovered.
+        Some(UNRESPONSIVE_WIDTH) => {
             let is_asleep = folder.text("power_state").as_deref() == Some("D3cold");
-            device.problem = (!is_asleep).then(problems::no_answer);
+            device.problem = (!is_asleep).then(problems::unresponsive);
         }
         Some(lanes) => {
             let speed = folder.text("current_link_speed").and_then(|speed| megatransfers(&speed));
@@ -141,7 +142,7 @@ fn physical_function(folder: &Folder) -> Option<Device> {
 }
 
 fn iommu_group(folder: &Folder, path: &str) -> Option<u32> {
-    last_part(&folder.link(&format!("{path}/iommu_group"))?).parse().ok()
+    basename(&folder.link(&format!("{path}/iommu_group"))?).parse().ok()
 }
 
 /// Reads IDs and driver from a single file, so that they are those of one device.
@@ -154,31 +155,31 @@ fn identify(folder: &Folder, path: &str) -> Option<(Ids, Option<String>)> {
 }
 
 fn named(address: &str, Ids { vendor, product, class }: Ids, device: Device) -> Device {
-    let (name, kind) = (found::name(Bus::Pci, address), kind(class, vendor, product));
+    let (name, kind) = (inventory::name(Bus::Pci, address), kind(class, vendor, product));
     Device { name, bus: Bus::Pci, address: address.to_owned(), kind, vendor, product, class, ..device }
 }
 
 /// AMD's and Intel's GPUs sit behind a switch on their own card, and report the link to it: an Arc says 2.5 GT/s on one
 /// lane. The link to the slot is that of the switch's upstream port.
-fn add_links_of_switches(found: &mut Found) {
-    for position in 0..found.devices.len() {
-        let gpu = &found.devices[position];
+fn add_links_of_switches(inventory: &mut Inventory) {
+    for position in 0..inventory.devices.len() {
+        let gpu = &inventory.devices[position];
         let [_, _, .., upstream, _] = gpu.bridges.as_slice() else { continue };
-        let Some(port) = found.position(upstream).map(|port| &found.devices[port]) else { continue };
+        let Some(port) = inventory.position(upstream).map(|port| &inventory.devices[port]) else { continue };
         // The switches in AMD's chipsets have higher product IDs than those on its Instinct cards.
         let is_own = matches!(
             (gpu.vendor, port.vendor, port.product),
             (INTEL, INTEL, _) | (AMD_GRAPHICS, AMD_GRAPHICS, _) | (AMD_GRAPHICS, AMD, 0x1400..=0x15ff)
         );
         if gpu.kind == Kind::Gpu && is_own && port.link.is_some() {
-            found.devices[position].link = port.link;
+            inventory.devices[position].link = port.link;
         }
     }
 }
 
-fn add_from_drivers(sys: &Folder, found: &mut Found) {
+fn add_from_drivers(sys: &Folder, inventory: &mut Inventory) {
     let mut versions = BTreeMap::new();
-    for device in &mut found.devices {
+    for device in &mut inventory.devices {
         let Some(driver) = &device.driver else { continue };
         let read_version = || sys.text(&format!("bus/pci/drivers/{driver}/module/version"));
         device.driver_version.clone_from(versions.entry(driver.clone()).or_insert_with(read_version));
@@ -187,7 +188,7 @@ fn add_from_drivers(sys: &Folder, found: &mut Found) {
             device.firmware = folder.printable("vbios_version");
             device.serial = folder.printable("unique_id");
             device.bytes = folder.number("mem_info_vram_total");
-            // The further partitions are platform devices, so a pod would get a fraction that passes for the whole.
+            // The other partitions are platform devices, so a pod would get one partition instead of the whole GPU.
             if let Some(mode) = folder.printable("current_compute_partition").filter(|mode| mode.ends_with("PX")) {
                 device.problem = device.problem.take().or((mode != "SPX").then(|| problems::partitioned(&mode)));
             }
@@ -195,18 +196,18 @@ fn add_from_drivers(sys: &Folder, found: &mut Found) {
     }
 }
 
-/// Adds what only the device's entry in a class tells.
-fn add_from_classes(sys: &Folder, found: &mut Found) {
+/// Adds the attributes that exist only under /sys/class.
+fn add_from_classes(sys: &Folder, inventory: &mut Inventory) {
     for class in ["class/fpga_manager", "class/fpga_region"] {
         for member in sys.members(class).unwrap_or_default() {
             // Some network cards load an FPGA of their own.
-            if let Some(device) = found.owner(&member.path).filter(|device| device.kind != Kind::Network) {
+            if let Some(device) = inventory.owner(&member.path).filter(|device| device.kind != Kind::Network) {
                 device.kind = Kind::Fpga;
             }
         }
     }
     for member in sys.members("class/infiniband").unwrap_or_default() {
-        if let Some(card) = found.owner(&member.path).filter(|device| device.parent.is_none()) {
+        if let Some(card) = inventory.owner(&member.path).filter(|device| device.parent.is_none()) {
             card.firmware = sys.printable(&format!("{}/fw_ver", member.path));
         }
     }
@@ -226,7 +227,7 @@ pub(crate) fn kind(class: u32, vendor: u16, product: u16) -> Kind {
         (0x06, _) => Kind::Bridge,
         _ if [XILINX, ALTERA].contains(&vendor) || (vendor == INTEL && INTEL_FPGAS.contains(&product)) => Kind::Fpga,
         (0x12, _) | (0x0b, 0x40) => Kind::Accelerator,
-        _ if (vendor, product) == CORAL => Kind::Accelerator,
+        _ if vendor == CORAL_VENDOR && product == CORAL_PRODUCT => Kind::Accelerator,
         _ => Kind::Other,
     }
 }

@@ -4,11 +4,11 @@ use std::collections::HashMap;
 
 use device_api::{Bus, Device, Kind, Problem};
 
-use crate::found::Found;
+use crate::inventory::Inventory;
 use crate::nodes;
 
 const NVIDIA: u16 = 0x10de;
-/// ASPEED and Matrox. Their GPUs are the displays of BMCs, which nobody misses a driver for.
+/// ASPEED and Matrox. Their GPUs are the displays of BMCs, so a missing driver is not reported.
 const BMC_VENDORS: [u16; 2] = [0x1a03, 0x102b];
 
 const NVIDIA_LAYER: &str = "add NVIDIA's driver as a layer under machine.layers; see docs/layers.md";
@@ -18,7 +18,7 @@ fn problem(reason: impl Into<String>, remedy: &str) -> Problem {
     Problem { reason: reason.into(), remedy: remedy.to_owned() }
 }
 
-pub(crate) fn no_answer() -> Problem {
+pub(crate) fn unresponsive() -> Problem {
     problem(
         "it does not answer on the bus",
         "look for PCIe errors in the kernel's log, and switch the machine off and on",
@@ -34,29 +34,30 @@ pub(crate) fn dead_controller() -> Problem {
 }
 
 /// Gives each device that has no problem yet the first one that applies.
-pub(crate) fn add(found: &mut Found) {
+pub(crate) fn add(inventory: &mut Inventory) {
     let mut blockers: HashMap<u32, String> = HashMap::new();
-    if found.devices.iter().any(nodes::is_bound_for_vfio) {
-        for device in found.devices.iter().filter(|device| blocks_its_group(device)) {
+    if inventory.devices.iter().any(nodes::is_bound_for_vfio) {
+        for device in inventory.devices.iter().filter(|device| blocks_iommu_group(device)) {
             blockers.extend(device.iommu_group.map(|group| (group, device.address.clone())));
         }
     }
-    for device in found.devices.iter_mut().filter(|device| device.problem.is_none()) {
-        device.problem = of_driver(device).or_else(|| of_vfio(device, &blockers)).or_else(|| of_carrier(device));
+    for device in inventory.devices.iter_mut().filter(|device| device.problem.is_none()) {
+        device.problem =
+            driver_problem(device).or_else(|| vfio_problem(device, &blockers)).or_else(|| carrier_problem(device));
     }
-    for &(function, card) in &found.functions {
-        if has_no_carrier(&found.devices[card]) {
-            let problem = problem(format!("its card {} has no carrier", found.devices[card].address), CABLE);
-            let function = &mut found.devices[function];
-            // The card's lack is the cause of the function's own.
-            if function.problem.is_none() || function.problem == of_carrier(function) {
+    for &(function, card) in &inventory.functions {
+        if has_no_carrier(&inventory.devices[card]) {
+            let problem = problem(format!("its card {} has no carrier", inventory.devices[card].address), CABLE);
+            let function = &mut inventory.devices[function];
+            // The card's lost carrier is the root cause, and replaces the function's own.
+            if function.problem.is_none() || function.problem == carrier_problem(function) {
                 function.problem = Some(problem);
             }
         }
     }
 }
 
-fn of_driver(device: &Device) -> Option<Problem> {
+fn driver_problem(device: &Device) -> Option<Problem> {
     let needs_one = matches!(device.kind, Kind::Gpu | Kind::Network | Kind::Nvme | Kind::Fpga | Kind::Accelerator);
     if device.bus != Bus::Pci || !needs_one || BMC_VENDORS.contains(&device.vendor) {
         return None;
@@ -80,14 +81,14 @@ fn of_driver(device: &Device) -> Option<Problem> {
     is_missing.then(|| problem("no driver is bound", remedy))
 }
 
-/// Tells if a device keeps VFIO from opening its IOMMU group, although binding the others succeeds.
-fn blocks_its_group(device: &Device) -> bool {
+/// Returns whether a device keeps VFIO from opening its IOMMU group, although binding the others succeeds.
+fn blocks_iommu_group(device: &Device) -> bool {
     let has_host_driver = device.driver.as_deref().is_some_and(|driver| driver != "pci-stub");
     let is_pci_bridge = device.class >> 8 == 0x0604;
     has_host_driver && !is_pci_bridge && !nodes::is_bound_for_vfio(device)
 }
 
-fn of_vfio(device: &Device, blockers: &HashMap<u32, String>) -> Option<Problem> {
+fn vfio_problem(device: &Device, blockers: &HashMap<u32, String>) -> Option<Problem> {
     if !nodes::is_bound_for_vfio(device) {
         return None;
     }
@@ -99,7 +100,7 @@ fn of_vfio(device: &Device, blockers: &HashMap<u32, String>) -> Option<Problem> 
     Some(problem(reason, "bind the whole group to vfio-pci, or use a virtual function or another slot"))
 }
 
-fn of_carrier(device: &Device) -> Option<Problem> {
+fn carrier_problem(device: &Device) -> Option<Problem> {
     let up = device.interfaces.iter().find(|interface| interface.carrier.is_some())?;
     has_no_carrier(device).then(|| problem(format!("{} has no carrier", up.name), CABLE))
 }

@@ -10,9 +10,9 @@ use crate::sysfs::Folder;
 pub fn sensors(root: &Path, device: &Device) -> Sensors {
     let path = root.join(format!("sys/bus/{}/devices/{}", device.bus.as_str(), device.address));
     let Ok(folder) = Folder::open(&path) else { return Sensors::default() };
-    let monitors = monitors(&folder, device.kind);
+    let hwmon_dirs = hwmon_dirs(&folder, device.kind);
     let first = |files: &[&str]| {
-        let mut paths = monitors.iter().flat_map(|monitor| files.iter().map(move |file| format!("{monitor}/{file}")));
+        let mut paths = hwmon_dirs.iter().flat_map(|monitor| files.iter().map(move |file| format!("{monitor}/{file}")));
         paths.find_map(|path| folder.number::<f64>(&path))
     };
     let is_gpu = device.kind == Kind::Gpu;
@@ -27,15 +27,15 @@ pub fn sensors(root: &Path, device: &Device) -> Sensors {
 }
 
 /// Lists the directories of a device's hardware monitors. That of an NVMe disk is in its controller's.
-fn monitors(folder: &Folder, kind: Kind) -> Vec<String> {
+fn hwmon_dirs(folder: &Folder, kind: Kind) -> Vec<String> {
     let below = |parent: &str, prefix: &str| -> Vec<String> {
         let names = folder.list(parent).unwrap_or_default();
         names.iter().filter(|name| name.starts_with(prefix)).map(|name| format!("{parent}/{name}")).collect()
     };
-    let mut monitors = below("hwmon", "hwmon");
+    let mut hwmon_dirs = below("hwmon", "hwmon");
     if kind == Kind::Nvme {
-        monitors.extend(below("nvme", "nvme").iter().flat_map(|controller| below(controller, "hwmon")));
+        hwmon_dirs.extend(below("nvme", "nvme").iter().flat_map(|controller| below(controller, "hwmon")));
     }
-    monitors.sort();
-    monitors
+    hwmon_dirs.sort();
+    hwmon_dirs
 }

@@ -13,12 +13,12 @@ use nix::sys::stat::Mode;
 const FOLDER: OFlag = OFlag::O_PATH.union(OFlag::O_DIRECTORY).union(OFlag::O_CLOEXEC);
 const READ: OFlag = OFlag::O_RDONLY.union(OFlag::O_CLOEXEC);
 
-/// An open directory. That of a device stays with it: once the device has gone, nothing in it can be read, even if
-/// another one has taken its address.
+/// An open directory. It stays bound to its device: after a removal all reads fail, even if another device has taken
+/// the address.
 pub(crate) struct Folder(OwnedFd);
 
 /// A device in the list of a bus or a class.
-pub(crate) struct Member {
+pub(crate) struct DeviceLink {
     pub name: String,
     /// Relative to `sys`, such as `devices/pci0000:00/0000:00:03.0/virtio2/net/eth0`.
     pub path: String,
@@ -43,7 +43,7 @@ impl Folder {
         Some(text.trim()).filter(|text| !text.is_empty()).map(str::to_owned)
     }
 
-    /// Reads a text that the device has chosen, and that must be safe to print.
+    /// Reads a string that the device supplies, and sanitizes it for printing.
     pub fn printable(&self, path: &str) -> Option<String> {
         Some(self.text(path)?.chars().filter(|c| !c.is_control()).take(128).collect())
     }
@@ -73,7 +73,7 @@ impl Folder {
     }
 
     /// Follows the links in a directory such as `class/net`, in the order of their names.
-    pub fn members(&self, path: &str) -> io::Result<Vec<Member>> {
+    pub fn members(&self, path: &str) -> io::Result<Vec<DeviceLink>> {
         let mut names = self.list(path)?;
         if names.is_empty() {
             return Ok(Vec::new());
@@ -82,7 +82,7 @@ impl Folder {
         let list = fcntl::openat(&self.0, path, FOLDER, Mode::empty())?;
         let member = |name: String| {
             let path = read_link(&list, &name)?.trim_start_matches("../").to_owned();
-            Some(Member { name, path })
+            Some(DeviceLink { name, path })
         };
         Ok(names.into_iter().filter_map(member).collect())
     }
@@ -118,7 +118,7 @@ pub(crate) fn variable<'a>(uevent: &'a str, key: &str) -> Option<&'a str> {
     uevent.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='))
 }
 
-pub(crate) fn last_part(path: &str) -> &str {
+pub(crate) fn basename(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 

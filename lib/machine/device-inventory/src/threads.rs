@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::thread;
 
 /// For fewer items, starting a thread takes longer than it saves.
-const WORTH_SHARING: usize = 64;
+const MIN_PARALLEL_ITEMS: usize = 64;
 
 /// Runs both at once, or in turn if no thread can be started.
 pub(crate) fn join<A, B: Send>(here: impl FnOnce() -> A, beside: impl Fn() -> B + Sync) -> (A, B) {
@@ -21,11 +21,11 @@ pub(crate) fn join<A, B: Send>(here: impl FnOnce() -> A, beside: impl Fn() -> B 
 /// Maps the items, in their order.
 pub(crate) fn map<T: Sync, R: Send>(items: &[T], read: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let read_all = |items: &[T]| items.iter().map(&read).collect::<Vec<R>>();
-    if items.len() < WORTH_SHARING {
+    if items.len() < MIN_PARALLEL_ITEMS {
         return read_all(items);
     }
-    // Each takes the next piece when it is free, since one of them may have to share its processor.
-    let pieces = Mutex::new(items.chunks(WORTH_SHARING / 2).enumerate());
+    // The threads share a queue of chunks, since one of them may get less processor time.
+    let pieces = Mutex::new(items.chunks(MIN_PARALLEL_ITEMS / 2).enumerate());
     let work = || {
         let next = || pieces.lock().ok()?.next();
         std::iter::from_fn(next).map(|(at, piece)| (at, read_all(piece))).collect::<Vec<_>>()
@@ -40,7 +40,7 @@ pub(crate) fn map<T: Sync, R: Send>(items: &[T], read: impl Fn(&T) -> R + Sync) 
 mod tests {
     #[test]
     fn results_keep_the_order_of_the_items() {
-        for length in [0, 1, super::WORTH_SHARING, 1001] {
+        for length in [0, 1, super::MIN_PARALLEL_ITEMS, 1001] {
             let items: Vec<usize> = (0..length).collect();
             assert_eq!(super::map(&items, |item| *item), items);
         }

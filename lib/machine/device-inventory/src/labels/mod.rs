@@ -54,14 +54,14 @@ impl Labels {
 pub fn labels(root: &Path, devices: &[Device]) -> BTreeMap<String, String> {
     let mut labels = Labels::default();
     let read = |path| sysfs::table(root, path).unwrap_or_default();
-    of_system(&mut labels, read("proc/sys/kernel/osrelease").trim(), &read("etc/os-release"));
+    add_system_labels(&mut labels, read("proc/sys/kernel/osrelease").trim(), &read("etc/os-release"));
     labels.flag("memory-swap", read("proc/swaps").lines().count() > 1);
     cpu::add(&mut labels, &sysfs::first_processor(root));
     for device in devices.iter().filter(|device| device.bus == Bus::Pci) {
-        of_pci(&mut labels, device);
+        add_pci_labels(&mut labels, device);
     }
     if let Ok(sys) = Folder::open(&root.join("sys")) {
-        of_machine(&mut labels, &sys);
+        add_machine_labels(&mut labels, &sys);
         for device in devices.iter().filter(|device| device.bus == Bus::Usb) {
             for class in usb::classes(&sys, &device.address).into_iter().filter(|class| USB_CLASSES.contains(class)) {
                 labels.flag(&format!("usb-{class:02x}_{:04x}_{:04x}.present", device.vendor, device.product), true);
@@ -71,7 +71,7 @@ pub fn labels(root: &Path, devices: &[Device]) -> BTreeMap<String, String> {
     labels.0.into_iter().map(|(name, value)| (format!("{PREFIX}{name}"), value)).collect()
 }
 
-fn of_system(labels: &mut Labels, kernel: &str, os_release: &str) {
+fn add_system_labels(labels: &mut Labels, kernel: &str, os_release: &str) {
     labels.set("kernel-version.full", kernel);
     labels.set_parts("kernel-version", &["major", "minor", "revision"], kernel);
     let field = |key| variable(os_release, key).unwrap_or_default().trim_matches(['"', '\'']);
@@ -80,7 +80,7 @@ fn of_system(labels: &mut Labels, kernel: &str, os_release: &str) {
     labels.set_parts("system-os_release.VERSION_ID", &["major", "minor"], field("VERSION_ID"));
 }
 
-fn of_pci(labels: &mut Labels, device: &Device) {
+fn add_pci_labels(labels: &mut Labels, device: &Device) {
     let class = format!("{:04x}", device.class >> 8);
     if PCI_CLASSES.iter().any(|wanted| class.starts_with(wanted)) {
         labels.flag(&format!("pci-{class}_{:04x}.present", device.vendor), true);
@@ -94,7 +94,7 @@ fn of_pci(labels: &mut Labels, device: &Device) {
     labels.flag("rdma.available", nodes::has(device, "/dev/infiniband/rdma_cm"));
 }
 
-fn of_machine(labels: &mut Labels, sys: &Folder) {
+fn add_machine_labels(labels: &mut Labels, sys: &Folder) {
     let numa_nodes = sys.text("devices/system/node/online").unwrap_or_default();
     labels.flag("memory-numa", numa_nodes.contains([',', '-']));
     if let Some(is_active) = sys.number::<u8>("devices/system/cpu/smt/active") {

@@ -1,5 +1,5 @@
+mod hotplug;
 mod machines;
-mod made;
 mod readers;
 mod uses;
 

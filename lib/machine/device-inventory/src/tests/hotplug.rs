@@ -1,4 +1,4 @@
-//! Devices that come, change and go in a made tree.
+//! Devices that come, change and go in a synthetic tree.
 
 use device_api::{Kind, PcieLink, Sensors, Sriov};
 

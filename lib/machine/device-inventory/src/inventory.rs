@@ -8,7 +8,7 @@ use device_api::{Bus, Device, Kind};
 use crate::sysfs;
 
 #[derive(Default)]
-pub(crate) struct Found {
+pub(crate) struct Inventory {
     pub devices: Vec<Device>,
     /// Pairs of a virtual function and its card, as positions in `devices`.
     pub functions: Vec<(usize, usize)>,
@@ -20,7 +20,7 @@ pub(crate) fn name(bus: Bus, address: &str) -> String {
     format!("{}-{}", bus.as_str(), address.replace([':', '.'], "-"))
 }
 
-impl Found {
+impl Inventory {
     /// Adds a device and returns its position.
     pub fn push(&mut self, device: Device) -> usize {
         let position = self.devices.len();
@@ -40,14 +40,14 @@ impl Found {
         self.by_address.get(sysfs::owner(path)?).copied()
     }
 
-    /// Marks every device on a path: whoever had a hub or a controller would have all that is behind it.
+    /// Marks every device on a path as used, since a hub or a controller gives access to all devices behind it.
     pub fn mark_used(&mut self, path: &str, reason: &str) {
         for &position in path.split('/').filter_map(|part| self.by_address.get(part)) {
             self.devices[position].used_by_machine.get_or_insert_with(|| reason.to_owned());
         }
     }
 
-    /// Keeps devices of these kinds, and those that they may be behind, from pods, since their use is unknown.
+    /// Marks devices of these kinds as used, and all USB devices and bridges, because their use could not be read.
     pub fn assume_used(&mut self, kinds: &[Kind], error: &io::Error) {
         let may_be_used = |kind| kinds.contains(&kind) || [Kind::Usb, Kind::Bridge].contains(&kind);
         for device in self.devices.iter_mut().filter(|device| may_be_used(device.kind)) {
@@ -55,8 +55,9 @@ impl Found {
         }
     }
 
-    /// Gives functions what only their card is asked for, and a card the use of its functions, which end with it.
-    pub fn complete_cards_and_functions(&mut self) {
+    /// Copies firmware and link speed from each physical function to its virtual functions. A physical function counts
+    /// as used if one of those is, since they depend on it.
+    pub fn propagate_sriov_attributes(&mut self) {
         for &(function, card) in &self.functions {
             let Ok([function, card]) = self.devices.get_disjoint_mut([function, card]) else { continue };
             if function.firmware.is_none() {
