@@ -57,7 +57,7 @@ pub fn variable(name: &str) -> String {
     name.chars().map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' }).collect()
 }
 
-/// Describes one unit. It always has a variable, because a single unit without edits would void the whole file.
+/// Describes one unit. It always sets a variable, because a device without edits makes the whole file invalid.
 pub fn unit(name: &str, device: &Device, mut edits: Edits) -> Value {
     edits.env.push(format!("CORTEN_DEVICE_{}={}", variable(name), device.address));
     let mut edits = json!(edits);
@@ -66,7 +66,7 @@ pub fn unit(name: &str, device: &Device, mut edits: Edits) -> Value {
     json!({"name": name, "containerEdits": edits})
 }
 
-/// Gives a node of an Intel GPU the second name that udev would. Intel's library for several GPUs knows no other.
+/// Adds the `by-path` name that udev would give a node of an Intel GPU. Intel's multi-GPU library requires it.
 fn by_path(device: &Device, node: &Node) -> Option<Node> {
     let kind = ["card", "render"].into_iter().find(|kind| node.path.starts_with(&format!("/dev/dri/{kind}")))?;
     let is_intel = matches!(device.driver.as_deref(), Some("i915" | "xe"));

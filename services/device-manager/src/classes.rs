@@ -3,7 +3,7 @@
 use device_api::{Class, Device, Kind, Network, Settings};
 use serde::{Deserialize, Serialize};
 
-/// The terms on which a device is offered: a class without its selector.
+/// A class without its selector, as it applies to a device.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct DeviceClass {
@@ -41,13 +41,13 @@ pub enum Withheld {
     #[error("it shares {path} with {other}, which is offered instead")]
     SharedNode { path: String, other: String },
     #[error("the pods that have {other} can open its {path}")]
-    HeldNode { path: String, other: String },
+    AllocatedNode { path: String, other: String },
 }
 
 /// The name of a built-in class, the resource that charts expect of its vendor's own plugin, and its devices.
 type BuiltIn = (&'static str, Option<&'static str>, fn(&Device) -> bool);
 
-/// The first match counts. Whole network cards, disks and USB devices are never offered unasked.
+/// The first match counts. Physical network functions, disks and USB devices are offered only if configured.
 const BUILT_IN: &[BuiltIn] = &[
     ("nvidia-gpu", Some("nvidia.com/gpu"), |d| is_gpu_of(d, "nvidia") && d.profile.is_none()),
     ("amd-gpu", Some("amd.com/gpu"), |d| is_gpu_of(d, "amdgpu")),
@@ -72,7 +72,7 @@ fn is_vfio(device: &Device) -> bool {
     has_node(device, "/dev/vfio/")
 }
 
-/// Tells whether a pod gets the device as a network interface.
+/// Returns whether a pod gets the device as a network interface.
 pub fn is_card(device: &Device) -> bool {
     device.kind == Kind::Network && !is_vfio(device)
 }
@@ -126,7 +126,7 @@ fn built_in(settings: &Settings, device: &Device) -> Option<DeviceClass> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{card, class, driven, function, gpu, settings, vfio};
+    use crate::testing::{card, class, function, gpu, settings, vfio, with_driver};
 
     fn outcome(settings: &Settings, device: &Device) -> String {
         match assign(settings, device) {
@@ -137,21 +137,21 @@ mod tests {
 
     #[test]
     fn defaults_have_the_names_that_charts_expect() {
-        let instance = Device { profile: Some("1g.10gb+me".into()), ..driven(gpu(1), "nvidia") };
-        let of_kind = |kind, driver| Device { kind, ..driven(gpu(1), driver) };
+        let instance = Device { profile: Some("1g.10gb+me".into()), ..with_driver(gpu(1), "nvidia") };
+        let of_kind = |kind, driver| Device { kind, ..with_driver(gpu(1), driver) };
         for (device, expected) in [
             (gpu(1), "amd.com/gpu"),
-            (driven(gpu(1), "i915"), "gpu.intel.com/i915"),
-            (driven(gpu(1), "xe"), "gpu.intel.com/xe"),
+            (with_driver(gpu(1), "i915"), "gpu.intel.com/i915"),
+            (with_driver(gpu(1), "xe"), "gpu.intel.com/xe"),
             (of_kind(Kind::Accelerator, "habanalabs"), "corten.dev/accelerator"),
             (Device { nodes: Vec::new(), ..of_kind(Kind::Accelerator, "habanalabs") }, ""),
             (of_kind(Kind::Fpga, "dfl-pci"), "corten.dev/fpga"),
             (Device { nodes: Vec::new(), ..of_kind(Kind::Fpga, "dfl-pci") }, ""),
-            (driven(gpu(1), "nvidia"), "nvidia.com/gpu"),
+            (with_driver(gpu(1), "nvidia"), "nvidia.com/gpu"),
             (instance, "nvidia.com/mig-1g.10gb.me"),
-            (driven(gpu(1), "virtio-pci"), "corten.dev/gpu"),
-            (driven(gpu(1), "nouveau"), ""),
-            (Device { nodes: Vec::new(), ..driven(gpu(1), "ast") }, ""),
+            (with_driver(gpu(1), "virtio-pci"), "corten.dev/gpu"),
+            (with_driver(gpu(1), "nouveau"), ""),
+            (Device { nodes: Vec::new(), ..with_driver(gpu(1), "ast") }, ""),
             (vfio(gpu(1), 7), "corten.dev/vfio"),
             (function(2, 0), "corten.dev/sriov"),
             (Device { used_by_machine: Some("eth1 has an address".into()), ..function(2, 0) }, ""),

@@ -21,7 +21,7 @@ use tracing::warn;
 
 use crate::ledger::Ledger;
 use crate::nvidia::Nvidia;
-use crate::view::{Found, View};
+use crate::view::{Discovered, View};
 use crate::{Context, files};
 
 pub struct Discovery {
@@ -67,7 +67,7 @@ impl Discovery {
             let is_due = tokio::select! {
                 changed = self.uevents.changed() => changed.map(|()| true)?,
                 link = self.links.changed() => is_card_event(link.as_ref(), &manager.view()),
-                ready = self.mounts.ready(Interest::PRIORITY), if has_disks_at_stake(&manager.view()) => {
+                ready = self.mounts.ready(Interest::PRIORITY), if selects_disks(&manager.view()) => {
                     ready?.clear_ready();
                     true
                 }
@@ -95,19 +95,20 @@ impl Scanner {
         mark_addressed(&mut devices)?;
         keep_cards(&mut devices, &manager.view().ledger);
         add_firmware(&mut devices, &mut self.firmware.lock(), |name| linux::ethtool::firmware(name).ok());
-        let is_held = |device: &Device| {
+        let is_allocated = |device: &Device| {
             let ledger = &manager.view().ledger;
-            ledger.overlapping(device).is_some() || ledger.iter().any(|(_, hold)| hold.device.name == device.name)
+            ledger.overlapping(device).is_some()
+                || ledger.iter().any(|(_, allocation)| allocation.device.name == device.name)
         };
         let mut nvidia = self.nvidia.lock();
-        let is_postponed =
-            is_first && nvidia.postpone(&mut devices, manager.view().ledger.iter().map(|(_, hold)| &*hold.device));
+        let is_postponed = is_first
+            && nvidia.postpone(&mut devices, manager.view().ledger.iter().map(|(_, allocation)| &*allocation.device));
         if !is_postponed {
-            nvidia.complete(&mut devices, &is_held);
+            nvidia.complete(&mut devices, &is_allocated);
         }
         let found = |device| {
             let edits = nvidia.edits(&device);
-            Found::new(settings, device, edits)
+            Discovered::new(settings, device, edits)
         };
         manager.set_devices(devices.into_iter().map(found).collect())
     }
@@ -124,10 +125,11 @@ fn mark_addressed(devices: &mut [Device]) -> io::Result<()> {
     Ok(())
 }
 
-/// Keeps the kind of cards that are in pods. A USB adapter is known as a card only by its interface, which has left.
+/// Keeps the kind of cards that are in pods. A USB adapter is recognized only by its interface, which the host then
+/// lacks.
 fn keep_cards(devices: &mut [Device], ledger: &Ledger) {
     for device in devices.iter_mut().filter(|device| [Kind::Usb, Kind::Other].contains(&device.kind)) {
-        if ledger.get(&device.name).is_some_and(|hold| hold.device.kind == Kind::Network) {
+        if ledger.get(&device.name).is_some_and(|allocation| allocation.device.kind == Kind::Network) {
             device.kind = Kind::Network;
         }
     }
@@ -157,18 +159,18 @@ fn is_pod_churn(uevent: &str) -> bool {
 
 /// Leaves out pods' veth pairs. Another virtual interface may be a VLAN or a bond that puts a card to use.
 fn is_card_event(link: Option<&Link>, view: &View) -> bool {
-    let has_stake = || view.entries.iter().any(|entry| entry.class.is_some() || entry.withheld.is_some());
+    let selects_devices = || view.entries.iter().any(|entry| entry.class.is_some() || entry.withheld.is_some());
     match link {
         Some(link) if link.kind.as_deref() == Some("veth") => {
             view.entries.iter().flat_map(|entry| &entry.device.interfaces).any(|own| own.name == link.name)
         }
         Some(_) => true,
-        None => has_stake(),
+        None => selects_devices(),
     }
 }
 
 /// Every container changes the mounts, so they are followed only if a class selects a disk.
-fn has_disks_at_stake(view: &View) -> bool {
+fn selects_disks(view: &View) -> bool {
     let selected = view.entries.iter().filter(|entry| entry.class.is_some() || entry.withheld.is_some());
     selected.flat_map(|entry| &entry.device.nodes).any(|node| node.is_block)
 }

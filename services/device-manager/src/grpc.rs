@@ -1,4 +1,4 @@
-//! The server behind every socket that the kubelet calls. Every further type of server would take memory.
+//! The gRPC server for every socket that the kubelet calls. One concrete type keeps the code small.
 
 use futures_util::TryStreamExt as _;
 use tokio::net::UnixListener;

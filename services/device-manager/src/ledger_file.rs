@@ -1,8 +1,8 @@
 //! The ledger on the disk. Writing it is part of a pod's start, and so must not wait for the disk.
 //!
 //! Renaming a file over another makes ext4 write it at once, which takes a millisecond. So the new version is exchanged
-//! with the previous one instead, which stays in case a power cut empties the new one before it is flushed.
-//! After two writes in quick succession both can be empty. The kubelet then tells of each hold as its container starts.
+//! with the previous one instead, which stays in case a power cut empties the new one before it is flushed. After two
+//! writes in quick succession both can be empty. The kubelet then tells of each allocation as its container starts.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -69,7 +69,7 @@ mod tests {
         assert_eq!(file.read(), Ledger::default());
         let versions = ["a", "b", "c"].map(|boot| {
             let mut ledger = Ledger::default();
-            ledger.enter_boot(boot);
+            ledger.set_boot_id(boot);
             file.write(&ledger).unwrap();
             assert_eq!(file.read(), ledger);
             ledger

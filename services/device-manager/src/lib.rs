@@ -40,7 +40,7 @@ use manager::Manager;
 pub use network::hook::{APPLET as CARD_HOOK, main as card_hook};
 
 /// The target under which the kubelet's calls are logged.
-const CALLS: &str = "device_manager::calls";
+const CALL_LOG: &str = "device_manager::calls";
 
 /// Offers the devices of this node to pods.
 #[derive(Debug, Parser)]

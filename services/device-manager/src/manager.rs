@@ -1,4 +1,4 @@
-//! The state of the process. Every change is on file before anybody learns of it.
+//! The state of the process. Every change is written to its file before it is published.
 
 use std::fs::File;
 use std::io;
@@ -12,27 +12,27 @@ use tokio::sync::watch;
 
 use crate::ledger::Ledger;
 use crate::ledger_file::LedgerFile;
-use crate::view::{Entry, Found, Refusal, View};
+use crate::view::{AllocationError, Discovered, Entry, View};
 use crate::{Flags, cdi, files, network};
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// Subscribers learn of a change to the ledger this much later, so that their work delays neither the answer to the
 /// kubelet nor its next call. Allocations always see the current view.
-const ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(20);
+const NOTIFY_DELAY: Duration = Duration::from_millis(20);
 /// A flush right away would hold up the file system's journal while the runtime makes the pod.
 const FLUSH_DELAY: Duration = Duration::from_millis(500);
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] AllocationError),
     #[error("cannot record the allocation: {0}")]
     File(#[from] io::Error),
 }
 
 pub struct Manager {
     /// Its lock also orders the changes.
-    found: Mutex<Vec<Found>>,
+    found: Mutex<Vec<Discovered>>,
     view: watch::Sender<Arc<View>>,
     ledger_file: LedgerFile,
     cdi_file: PathBuf,
@@ -43,7 +43,7 @@ impl Manager {
     pub fn open(flags: &Flags) -> Self {
         let ledger_file = LedgerFile::new(&flags.state_dir);
         let mut ledger = ledger_file.read();
-        ledger.enter_boot(std::fs::read_to_string(BOOT_ID).unwrap_or_default().trim());
+        ledger.set_boot_id(std::fs::read_to_string(BOOT_ID).unwrap_or_default().trim());
         Manager {
             found: Mutex::default(),
             view: watch::Sender::new(Arc::new(View::new(&[], ledger))),
@@ -58,15 +58,15 @@ impl Manager {
     }
 
     /// Subscribes to the changes after the current view.
-    pub fn subscribe(&self) -> Views {
-        Views(self.view.subscribe())
+    pub fn subscribe(&self) -> ViewReceiver {
+        ViewReceiver(self.view.subscribe())
     }
 
     /// Replaces the devices with those of a new scan.
-    pub fn set_devices(&self, devices: Vec<Found>) -> io::Result<()> {
+    pub fn set_devices(&self, devices: Vec<Discovered>) -> io::Result<()> {
         let mut found = self.found.lock();
         let (old, view) = (self.view(), View::new(&devices, self.view().ledger.clone()));
-        // Without any device before, this may be the first scan, and the file that of another process.
+        // An empty list may mean the first scan, so the file may be left from an earlier process.
         if found.is_empty() || view.entries != old.entries {
             if view.ledger != old.ledger {
                 self.ledger_file.write(&view.ledger)?;
@@ -80,30 +80,30 @@ impl Manager {
     }
 
     /// Replaces the ledger with the one that `change` derives from the current view.
-    pub fn change_ledger(&self, change: impl FnOnce(&View) -> Result<Ledger, Refusal>) -> Result<(), Error> {
+    pub fn change_ledger(&self, change: impl FnOnce(&View) -> Result<Ledger, AllocationError>) -> Result<(), Error> {
         let found = self.found.lock();
         let old = self.view();
         let ledger = change(&old)?;
         if ledger != old.ledger {
             let view = View::new(&found, ledger);
-            // The end of a hold can bring a device into another class.
+            // The end of an allocation can bring a device into another class.
             if view.entries != old.entries {
                 self.write_specification(&view)?;
             }
             let deleted = self.ledger_file.write(&view.ledger)?;
-            self.replace_and_announce_later(view, deleted);
+            self.replace_and_notify_later(view, deleted);
         }
         Ok(())
     }
 
-    fn replace_and_announce_later(&self, view: View, deleted: Option<File>) {
+    fn replace_and_notify_later(&self, view: View, deleted: Option<File>) {
         self.view.send_if_modified(|current| {
             *current = Arc::new(view);
             false
         });
         let (sender, file) = (self.view.clone(), self.ledger_file.clone());
         tokio::spawn(task::finite("ledger announcement", async move {
-            tokio::time::sleep(ANNOUNCEMENT_DELAY).await;
+            tokio::time::sleep(NOTIFY_DELAY).await;
             sender.send_modify(|_| ());
             tokio::time::sleep(FLUSH_DELAY).await;
             tokio::task::spawn_blocking(move || {
@@ -128,9 +128,9 @@ impl Manager {
 }
 
 /// A subscription to the view.
-pub struct Views(watch::Receiver<Arc<View>>);
+pub struct ViewReceiver(watch::Receiver<Arc<View>>);
 
-impl Views {
+impl ViewReceiver {
     /// Returns the newest view, and marks it as seen.
     pub fn latest(&mut self) -> Arc<View> {
         Arc::clone(&self.0.borrow_and_update())

@@ -1,4 +1,4 @@
-//! Follows the node's pods while any unit is held, to learn who has it and when it is free again.
+//! Follows the node's pods while any unit is allocated, to learn who has it and when it is free again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -47,7 +47,7 @@ pub async fn follow(context: Arc<Context>) -> Outcome {
     }
 }
 
-/// Brings the ledger up to date, and tells whether it is settled.
+/// Brings the ledger up to date, and returns whether it is settled.
 async fn observe(context: &Context, kubelet: &mut Kubelet, pods: &Informer, epoch: Instant) -> Result<bool, Failure> {
     let mut observation =
         Observation { last_serial: context.manager.view().ledger.last_serial(), ..Default::default() };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use device_api::{Class, Device, Kind, Network, Node, Owner, Problem, Settings, Sriov};
 
 use crate::ledger::{Ledger, LivePod, PodReference};
-use crate::view::{Found, Occasion, View};
+use crate::view::{Discovered, RequestKind, View};
 
 fn node(path: String, major: u32, minor: u32) -> Node {
     Node { path, major, minor, is_block: false }
@@ -14,10 +14,10 @@ fn node(path: String, major: u32, minor: u32) -> Node {
 
 fn on_bus(name: &str, bus: u8, kind: Kind, driver: &str) -> Device {
     let (name, address) = (format!("{name}-{bus}"), format!("0000:{bus:02x}:00.0"));
-    driven(Device { name, address, kind, ..Device::default() }, driver)
+    with_driver(Device { name, address, kind, ..Device::default() }, driver)
 }
 
-pub fn driven(device: Device, driver: &str) -> Device {
+pub fn with_driver(device: Device, driver: &str) -> Device {
     Device { driver: Some(driver.to_owned()), ..device }
 }
 
@@ -37,17 +37,17 @@ pub fn card(bus: u8) -> Device {
 
 /// Returns its virtual function `card-BUS-vf-NUMBER`.
 pub fn function(bus: u8, number: u16) -> Device {
-    let card = driven(card(bus), "igbvf");
+    let card = with_driver(card(bus), "igbvf");
     let (name, address) = (format!("{}-vf-{number}", card.name), format!("0000:{bus:02x}:10.{number}"));
     Device { name, address, parent: Some(card.name.clone()), function: Some(number), sriov: None, ..card }
 }
 
 pub fn vfio(device: Device, group: u32) -> Device {
     let nodes = vec![node(format!("/dev/vfio/{group}"), 240, group)];
-    Device { iommu_group: Some(group), nodes, ..driven(device, "vfio-pci") }
+    Device { iommu_group: Some(group), nodes, ..with_driver(device, "vfio-pci") }
 }
 
-pub fn ill(device: Device) -> Device {
+pub fn unhealthy(device: Device) -> Device {
     Device { problem: Some(Problem { reason: "it is on fire".into(), remedy: String::new() }), ..device }
 }
 
@@ -70,14 +70,14 @@ pub fn live_pod(name: &str, uid: &str) -> LivePod {
     LivePod { reference, resources: BTreeSet::new(), init_resources: BTreeSet::new(), claims: BTreeSet::new() }
 }
 
-pub fn found(settings: &Settings, devices: &[Device]) -> Vec<Found> {
-    devices.iter().map(|device| Found::new(settings, device.clone(), Arc::default())).collect()
+pub fn found(settings: &Settings, devices: &[Device]) -> Vec<Discovered> {
+    devices.iter().map(|device| Discovered::new(settings, device.clone(), Arc::default())).collect()
 }
 
 /// Returns the view after these units have been allocated.
-pub fn view_of(settings: &Settings, devices: &[Device], holds: &[(&str, Owner)]) -> View {
+pub fn view_of(settings: &Settings, devices: &[Device], allocations: &[(&str, Owner)]) -> View {
     let found = found(settings, devices);
-    holds.iter().fold(View::new(&found, Ledger::default()), |view, (unit, owner)| {
-        View::new(&found, view.take(&[(*unit).to_owned()], owner, Occasion::Allocation).unwrap())
+    allocations.iter().fold(View::new(&found, Ledger::default()), |view, (unit, owner)| {
+        View::new(&found, view.reserve(&[(*unit).to_owned()], owner, RequestKind::Allocate).unwrap())
     })
 }

@@ -1,4 +1,4 @@
-//! Streams the health of all units to the kubelet, which shows it in the status of the pods that claim them.
+//! Streams the health of all units to the kubelet, which shows it in the status of their pods (KEP-4680).
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -9,15 +9,15 @@ use futures_util::stream::{self, BoxStream, StreamExt as _};
 use tonic::{Request, Response, Status};
 
 use crate::Context;
-use crate::manager::Views;
+use crate::manager::ViewReceiver;
 use crate::view::{Unit, View};
 
 /// The kubelet forgets a report after 30 seconds, and before 1.35 it cannot be asked to keep one longer.
-const REPEAT: Duration = Duration::from_secs(20);
+const RESEND_INTERVAL: Duration = Duration::from_secs(20);
 
 pub struct Health(pub Arc<Context>);
 
-/// Describes all units, also held ones whose device has been removed. `now` is in Unix seconds.
+/// Describes all units, also allocated ones whose device has been removed. `now` is in Unix seconds.
 fn report(view: &View, pool: &str, now: i64) -> api::NodeWatchResourcesResponse {
     let describe = |unit: Unit<'_>| api::DeviceHealth {
         device: Some(api::DeviceIdentifier { pool_name: pool.to_owned(), device_name: unit.name.to_owned() }),
@@ -38,8 +38,8 @@ impl DraResourceHealth for Health {
     ) -> Result<Response<Self::NodeWatchResourcesStream>, Status> {
         let (mut views, pool) = (self.0.manager.subscribe(), self.0.flags.node_name.clone());
         let first = stream::iter([views.latest()]);
-        let later = stream::unfold(views, |mut views: Views| async move {
-            let _ = tokio::time::timeout(REPEAT, views.changed()).await;
+        let later = stream::unfold(views, |mut views: ViewReceiver| async move {
+            let _ = tokio::time::timeout(RESEND_INTERVAL, views.changed()).await;
             Some((views.latest(), views))
         });
         let reports = first.chain(later).map(move |view| {
@@ -55,13 +55,13 @@ mod tests {
     use device_api::Settings;
 
     use super::*;
-    use crate::testing::{claim, found, gpu, ill, view_of};
+    use crate::testing::{claim, found, gpu, unhealthy, view_of};
 
     #[test]
     fn ill_and_removed_devices_are_unhealthy() {
         let settings = Settings::default();
         let before = view_of(&settings, &[gpu(1), gpu(3)], &[("gpu-1", claim("a")), ("gpu-3", claim("b"))]);
-        let view = View::new(&found(&settings, &[gpu(1), ill(gpu(2))]), before.ledger);
+        let view = View::new(&found(&settings, &[gpu(1), unhealthy(gpu(2))]), before.ledger);
         let describe = |d: &api::DeviceHealth| format!("{} {:?}", d.device.as_ref().unwrap().device_name, d.health());
         let reported: Vec<String> = report(&view, "node", 0).devices.iter().map(describe).collect();
         assert_eq!(reported, ["gpu-1 Healthy", "gpu-2 Unhealthy", "gpu-3 Unhealthy"]);

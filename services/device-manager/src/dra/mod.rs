@@ -1,4 +1,4 @@
-//! The DRA driver (v1): prepares the claims that the scheduler has allocated from the node's [`slices`].
+//! The DRA driver (v1, KEP-4381): prepares the claims that the scheduler has allocated from the node's [`slices`].
 
 mod health;
 mod publisher;
@@ -20,8 +20,8 @@ use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 use tracing::{info, warn};
 
-use crate::view::{Occasion, Refusal};
-use crate::{CALLS, Context, cdi, classes, files, grpc, manager};
+use crate::view::{AllocationError, RequestKind};
+use crate::{CALL_LOG, Context, cdi, classes, files, grpc, manager};
 pub use publisher::withdraw;
 
 const CLAIMS: Resource = Resource::new("resource.k8s.io", "v1", "resourceclaims", "ResourceClaim", true);
@@ -50,7 +50,7 @@ struct Registrar {
 #[tonic::async_trait]
 impl Registration for Registrar {
     async fn get_info(&self, _: Request<InfoRequest>) -> Result<Response<PluginInfo>, Status> {
-        info!(target: CALLS, call = %"GetInfo");
+        info!(target: CALL_LOG, call = %"GetInfo");
         Ok(Response::new(PluginInfo {
             r#type: "DRAPlugin".to_owned(),
             name: DRIVER.to_owned(),
@@ -63,7 +63,7 @@ impl Registration for Registrar {
         &self,
         request: Request<RegistrationStatus>,
     ) -> Result<Response<RegistrationStatusResponse>, Status> {
-        info!(target: CALLS, call = %"NotifyRegistrationStatus");
+        info!(target: CALL_LOG, call = %"NotifyRegistrationStatus");
         if let RegistrationStatus { plugin_registered: false, error } = request.into_inner() {
             warn!(error, "the kubelet has refused the DRA driver");
         }
@@ -77,7 +77,7 @@ struct Allocated {
     unit: String,
     /// Without the name of a subrequest, since containers refer to the main one.
     request: String,
-    /// Administrative access is for monitoring, and takes nothing from others.
+    /// Administrative access is for monitoring, and does not allocate the device.
     is_admin: bool,
 }
 
@@ -90,16 +90,18 @@ enum ClaimError {
     #[error("the claim has a device of pool {0}, which is not this node's")]
     OtherPool(String),
     #[error("{prefix}: {0}", prefix = cri_api::ALLOCATION_LOST)]
-    Lost(Refusal),
+    Lost(AllocationError),
 }
 
-/// Marks a refusal as final if a pod with an extended resource was first, since it may run for ever. Another claim is
-/// in the way only until it is unprepared, or else the scheduler would not have allocated this one. A hold without a
-/// known pod may end soon; if it gets one instead, the kubelet's next attempt learns of that.
+/// Marks an error as permanent if the unit is bound to a pod as an extended resource, since that pod may run for ever.
+///
+/// A conflict with another claim ends when that is unprepared, or the scheduler would not have allocated this one. An
+/// unbound allocation may expire soon; if it becomes bound instead, the kubelet's next attempt fails permanently.
 fn mark_lost(error: manager::Error) -> Failure {
     match error {
         manager::Error::Refused(
-            refusal @ (Refusal::Held { is_by_pod: true, .. } | Refusal::Overlaps { is_by_pod: true, .. }),
+            refusal
+            @ (AllocationError::InUse { is_bound: true, .. } | AllocationError::Overlaps { is_bound: true, .. }),
         ) => ClaimError::Lost(refusal).into(),
         other => other.into(),
     }
@@ -129,10 +131,10 @@ impl Driver {
         let Context { client, flags, manager, .. } = &*self.0;
         let devices = allocated(&client.get(CLAIMS, Some(&namespace), &name).await?, &uid, &flags.node_name)?;
         let units: Vec<String> = devices.iter().filter(|d| !d.is_admin).map(|d| d.unit.clone()).collect();
-        info!(target: CALLS, call = %"NodePrepareResources", units = %units.join(","));
+        info!(target: CALL_LOG, call = %"NodePrepareResources", units = %units.join(","));
         let owner = Owner::Claim { namespace, name, uid };
-        manager.change_ledger(|view| view.take(&units, &owner, Occasion::Start)).map_err(mark_lost)?;
-        // A card can be in only one pod, and that is its owner's.
+        manager.change_ledger(|view| view.reserve(&units, &owner, RequestKind::Start)).map_err(mark_lost)?;
+        // A card can be in only one pod, so administrative access does not include it.
         let view = manager.view();
         let is_card = |unit: &str| view.unit(unit).is_some_and(|unit| classes::is_card(unit.device()));
         let devices = devices.into_iter().filter(|device| !device.is_admin || !is_card(&device.unit));
@@ -151,7 +153,7 @@ impl Driver {
             ledger.release_claim(uid);
             let released: Vec<&str> =
                 view.ledger.iter().map(|(unit, _)| unit).filter(|u| ledger.get(u).is_none()).collect();
-            info!(target: CALLS, call = %"NodeUnprepareResources", units = %released.join(","));
+            info!(target: CALL_LOG, call = %"NodeUnprepareResources", units = %released.join(","));
             Ok(ledger)
         })
     }
@@ -194,19 +196,19 @@ mod tests {
 
     use super::*;
     use crate::ledger::{LivePod, Observation};
-    use crate::testing::{card, claim, class, function, gpu, ill, live_pod, settings, view_of};
+    use crate::testing::{card, claim, class, function, gpu, live_pod, settings, unhealthy, view_of};
     use crate::view::View;
 
     #[test]
     fn a_claim_is_lost_only_to_a_known_pod_of_the_kubelet() {
         let settings = settings(vec![class("cards", "sriov")]);
-        let devices = [gpu(1), gpu(2), ill(gpu(3)), card(4), function(4, 0)];
-        let holds = [("gpu-1", Owner::Kubelet), ("gpu-2", claim("a")), ("card-4-vf-0", Owner::Kubelet)];
-        let mut view = view_of(&settings, &devices, &holds);
+        let devices = [gpu(1), gpu(2), unhealthy(gpu(3)), card(4), function(4, 0)];
+        let allocations = [("gpu-1", Owner::Kubelet), ("gpu-2", claim("a")), ("card-4-vf-0", Owner::Kubelet)];
+        let mut view = view_of(&settings, &devices, &allocations);
         let lost = |view: &View| {
             let mut units = vec!["gpu-1", "card-4", "gpu-2", "gpu-3", "no"];
             units.retain(|unit| {
-                let refusal = view.take(&[(*unit).to_owned()], &claim("b"), Occasion::Start).unwrap_err();
+                let refusal = view.reserve(&[(*unit).to_owned()], &claim("b"), RequestKind::Start).unwrap_err();
                 mark_lost(refusal.into()).to_string().starts_with(cri_api::ALLOCATION_LOST)
             });
             units.join(" ")

@@ -1,4 +1,6 @@
 //! Keeps the node's ResourceSlices in the API. Upstream's kubelet deletes them all when it starts.
+//!
+//! Corresponds to the controller in `k8s.io/dynamic-resource-allocation/resourceslice`.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
@@ -18,7 +20,7 @@ const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A slice as this process last wrote it. The server adds defaults, so the stored object is no use for comparing.
 #[derive(Debug, Clone)]
-struct Written {
+struct PublishedSlice {
     name: String,
     resource_version: String,
     /// The hash of its contents.
@@ -29,7 +31,7 @@ struct Publisher<'a> {
     context: &'a Context,
     selector: String,
     features: Features,
-    written: Vec<Written>,
+    written: Vec<PublishedSlice>,
     generation: i64,
     /// False until a first pass has succeeded, and whenever the API may differ from `written`.
     is_current: bool,
@@ -87,7 +89,7 @@ fn selector(context: &Context) -> String {
 }
 
 /// Waits for a change that is not the echo of the last write.
-async fn foreign_change(changes: Option<&mut Changes>, written: &[Written]) {
+async fn foreign_change(changes: Option<&mut Changes>, written: &[PublishedSlice]) {
     let Some(changes) = changes else { return std::future::pending().await };
     while let Some(Change::Applied { new, .. }) = changes.recv().await {
         if !written.iter().any(|slice| new["metadata"]["resourceVersion"] == *slice.resource_version) {
@@ -100,9 +102,9 @@ fn digest(contents: &Value) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(contents.to_string())
 }
 
-fn written(slice: &Value, digest: u64) -> Written {
+fn written(slice: &Value, digest: u64) -> PublishedSlice {
     let text = |field: &str| slice["metadata"][field].as_str().unwrap_or_default().to_owned();
-    Written { name: text("name"), resource_version: text("resourceVersion"), digest }
+    PublishedSlice { name: text("name"), resource_version: text("resourceVersion"), digest }
 }
 
 fn has_taints(spec: &Value) -> bool {
@@ -139,7 +141,7 @@ impl Publisher<'_> {
         }
         for at in stale {
             let stored = self.write_one(self.written.get(at), &contents[at], contents.len()).await?;
-            self.learn_features(&contents[at], &stored["spec"]);
+            self.detect_features(&contents[at], &stored["spec"]);
             let slice = written(&stored, digests[at]);
             match self.written.get_mut(at) {
                 Some(known) => *known = slice,
@@ -168,12 +170,17 @@ impl Publisher<'_> {
         Ok(())
     }
 
-    async fn write_one(&self, old: Option<&Written>, contents: &Value, count: usize) -> Result<Value, client::Error> {
+    async fn write_one(
+        &self,
+        old: Option<&PublishedSlice>,
+        contents: &Value,
+        count: usize,
+    ) -> Result<Value, client::Error> {
         let (client, node) = (&self.context.client, &self.context.flags.node_name);
         let mut spec = contents.clone();
         (spec["driver"], spec["nodeName"]) = (json!(DRIVER), json!(node));
         spec["pool"] = json!({"name": node, "generation": self.generation, "resourceSliceCount": count});
-        // The slices go with their Node.
+        // The owner reference has the slices deleted with their Node.
         let uid = client.get(resource::NODES, None, node).await?["metadata"]["uid"].take();
         let owner = json!({"apiVersion": "v1", "kind": "Node", "name": node, "uid": uid, "controller": true});
         let mut slice = json!({
@@ -186,8 +193,8 @@ impl Publisher<'_> {
         client.update(SLICES, None, &old.name, &slice).await
     }
 
-    /// Does without the fields that the server has dropped. The ledger still refuses what they would have prevented.
-    fn learn_features(&mut self, sent: &Value, stored: &Value) {
+    /// Stops using the fields that the server has dropped. The ledger still rejects what they would have prevented.
+    fn detect_features(&mut self, sent: &Value, stored: &Value) {
         let before = self.features;
         self.features.taints &= has_taints(stored) || !has_taints(sent);
         self.features.counters &= has_counters(stored) || !has_counters(sent);

@@ -23,7 +23,7 @@ pub struct Features {
 pub fn contents(view: &View, features: Features) -> Vec<Value> {
     let parts = if features.counters { parts(view) } else { BTreeMap::new() };
     let units: Vec<Unit<'_>> = view.units().collect();
-    // Cut before filtering, so that an allocation changes only one slice.
+    // Chunk before filtering, so that an allocation changes only one slice.
     let devices = units.chunks(DEVICES_MAX).map(|chunk| {
         let listed = chunk.iter().filter(|unit| is_listed(view, **unit, features));
         json!({"devices": listed.map(|unit| describe(*unit, &parts)).collect::<Value>()})
@@ -34,11 +34,11 @@ pub fn contents(view: &View, features: Features) -> Vec<Value> {
 }
 
 fn is_listed(view: &View, unit: Unit<'_>, features: Features) -> bool {
-    let is_claimed = unit.hold.is_some_and(|hold| hold.owner != Owner::Kubelet);
+    let is_claimed = unit.allocation.is_some_and(|allocation| allocation.owner != Owner::Kubelet);
     (is_claimed || view.is_free(unit)) && (features.taints || unit.device().problem.is_none())
 }
 
-/// Counts the units of the parts of each device that is also offered whole.
+/// Counts the units of the partitions of each device that is also offered whole (KEP-4815).
 fn parts(view: &View) -> BTreeMap<&str, usize> {
     let offered: BTreeSet<&str> = view.units().map(|unit| &*unit.device().name).collect();
     let mut parts = BTreeMap::new();
@@ -59,7 +59,7 @@ fn describe(unit: Unit<'_>, parts: &BTreeMap<&str, usize>) -> Value {
         let name = if matches!(device.kind, Kind::Gpu | Kind::Accelerator) { "memory" } else { "storage" };
         described["capacity"] = json!({name: {"value": bytes.to_string()}});
     }
-    // The whole takes all of the counter, and each part one.
+    // The whole device consumes the full counter, and each partition consumes 1.
     let whole = parts.get_key_value(&*device.name).map(|(set, count)| (*set, *count));
     let part = device.parent.as_deref().filter(|parent| parts.contains_key(parent)).map(|set| (set, 1));
     if let Some((set, count)) = whole.or(part) {
@@ -94,7 +94,7 @@ mod tests {
     use device_api::{Device, Settings};
 
     use super::*;
-    use crate::testing::{card, claim, class, function, gpu, ill, settings, view_of};
+    use crate::testing::{card, claim, class, function, gpu, settings, unhealthy, view_of};
 
     const ALL: Features = Features { taints: true, counters: true };
 
@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn the_scheduler_sees_nothing_that_the_kubelet_has() {
-        let devices = [gpu(1), gpu(2), gpu(3), ill(gpu(4))];
+        let devices = [gpu(1), gpu(2), gpu(3), unhealthy(gpu(4))];
         let view = view_of(&Settings::default(), &devices, &[("gpu-2", Owner::Kubelet), ("gpu-3", claim("a"))]);
         let slices = contents(&view, ALL);
         assert_eq!(names(&slices[0]), ["gpu-1", "gpu-3", "gpu-4"]);

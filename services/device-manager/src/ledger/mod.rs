@@ -8,7 +8,7 @@ mod release;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use device_api::{Allocation, Device, Node, Owner};
+use device_api::{Device, Node, Owner};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -19,17 +19,18 @@ pub use release::{LivePod, Observation};
 #[serde(rename_all = "camelCase")]
 pub struct Ledger {
     last_serial: u64,
-    /// The ID of the boot in which the nodes of the holds have their numbers.
+    /// The boot ID for which the recorded device numbers are valid.
     #[serde(default)]
     boot: String,
     /// By the name of the unit.
-    holds: BTreeMap<String, Hold>,
+    #[serde(rename = "holds")]
+    allocations: BTreeMap<String, Allocation>,
 }
 
 /// The allocation of one unit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Hold {
+pub struct Allocation {
     /// The device as it was when it was allocated, but with the nodes and serial of the last start in this boot.
     pub device: Arc<Device>,
     /// The nodes that its containers may be able to open, whichever device has their numbers by now.
@@ -42,20 +43,20 @@ pub struct Hold {
     pub pods: Vec<PodReference>,
     /// Tells successive allocations of a unit apart.
     pub serial: u64,
-    /// The time in seconds since which no pod has accounted for it.
+    /// The time, in seconds of a monotonic clock, since which no pod has been found for it.
     #[serde(skip)]
-    unclaimed_since: Option<u64>,
+    orphaned_since: Option<u64>,
 }
 
-impl Hold {
-    pub fn allocation(&self) -> Allocation {
+impl Allocation {
+    pub fn status(&self) -> device_api::Allocation {
         let pods = self.pods.iter().map(|pod| format!("{}/{}", pod.namespace, pod.name)).collect();
-        Allocation { owner: self.owner.clone(), pods }
+        device_api::Allocation { owner: self.owner.clone(), pods }
     }
 
-    /// Tells whether a pod has been seen with the unit as an extended resource. Until then, the admission for which the
-    /// kubelet took it may have broken off.
-    pub fn is_by_pod(&self) -> bool {
+    /// Returns whether a pod is known to have the unit as an extended resource. Until then, the pod admission for which
+    /// the kubelet allocated it may have failed.
+    pub fn is_bound(&self) -> bool {
         self.owner == Owner::Kubelet && !self.pods.is_empty()
     }
 }
@@ -77,19 +78,21 @@ impl PodReference {
 }
 
 impl Ledger {
-    pub fn get(&self, unit: &str) -> Option<&Hold> {
-        self.holds.get(unit)
+    pub fn get(&self, unit: &str) -> Option<&Allocation> {
+        self.allocations.get(unit)
     }
 
-    /// Iterates over the names of the units that are held, with their holds.
-    pub fn iter(&self) -> impl Iterator<Item = (&str, &Hold)> {
-        self.holds.iter().map(|(unit, hold)| (unit.as_str(), hold))
+    /// Iterates over the allocations, with the names of their units.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &Allocation)> {
+        self.allocations.iter().map(|(unit, allocation)| (unit.as_str(), allocation))
     }
 
-    /// Finds a hold on a part of the device, or on the device that it is a part of.
-    pub fn overlapping(&self, device: &Device) -> Option<&Hold> {
+    /// Finds an allocation of a part of the device, or of the device that it is a part of.
+    pub fn overlapping(&self, device: &Device) -> Option<&Allocation> {
         let is_part = |part: &Device, whole: &Device| part.parent.as_ref() == Some(&whole.name);
-        self.holds.values().find(|hold| is_part(&hold.device, device) || is_part(device, &hold.device))
+        self.allocations
+            .values()
+            .find(|allocation| is_part(&allocation.device, device) || is_part(device, &allocation.device))
     }
 
     /// Records a new allocation, in the place of any earlier one.
@@ -97,46 +100,48 @@ impl Ledger {
         self.last_serial += 1;
         let (device, class, owner) = (Arc::clone(device), Arc::clone(class), owner.clone());
         let (nodes, serial) = (device.nodes.iter().cloned().collect(), self.last_serial);
-        let hold = Hold { device, nodes, class, owner, pods: Vec::new(), serial, unclaimed_since: None };
-        self.holds.insert(unit.to_owned(), hold);
+        let allocation = Allocation { device, nodes, class, owner, pods: Vec::new(), serial, orphaned_since: None };
+        self.allocations.insert(unit.to_owned(), allocation);
     }
 
     /// Records that a container starts with the device as it is now.
     pub fn refresh(&mut self, unit: &str, device: &Device) {
-        let Some(hold) = self.holds.get_mut(unit) else { return };
-        // The rest stays: a card that is in its pod has lost the interfaces by which it is known.
-        let held = Arc::make_mut(&mut hold.device);
-        (held.nodes, held.serial) = (device.nodes.clone(), device.serial.clone());
+        let Some(allocation) = self.allocations.get_mut(unit) else { return };
+        // The other fields stay: a card that is in a pod no longer shows the interfaces that identify it.
+        let allocated = Arc::make_mut(&mut allocation.device);
+        (allocated.nodes, allocated.serial) = (device.nodes.clone(), device.serial.clone());
         // The kubelet's last container has ended, whereas a claim may have others.
-        if hold.owner == Owner::Kubelet {
-            hold.nodes.clear();
+        if allocation.owner == Owner::Kubelet {
+            allocation.nodes.clear();
         }
-        hold.nodes.extend(device.nodes.iter().cloned());
+        allocation.nodes.extend(device.nodes.iter().cloned());
     }
 
-    /// Adds a device's nodes to the claims that hold it. Their containers can get them without notice, since the
+    /// Adds a device's nodes to its allocations by claims. Their containers can get them without notice, since the
     /// kubelet does not prepare a claim again when it restarts one.
     pub fn extend_claims(&mut self, device: &Device) {
-        for hold in self.holds.values_mut().filter(|h| h.owner != Owner::Kubelet && h.device.name == device.name) {
-            hold.nodes.extend(device.nodes.iter().cloned());
+        for allocation in
+            self.allocations.values_mut().filter(|h| h.owner != Owner::Kubelet && h.device.name == device.name)
+        {
+            allocation.nodes.extend(device.nodes.iter().cloned());
         }
     }
 
-    /// Forgets what containers had if the machine has rebooted. The holds stay, for the containers that follow.
-    pub fn enter_boot(&mut self, boot: &str) {
+    /// Forgets the device nodes and serial numbers after a reboot. The allocations stay, for the restarted containers.
+    pub fn set_boot_id(&mut self, boot: &str) {
         if self.boot == boot {
             return;
         }
         boot.clone_into(&mut self.boot);
-        for hold in self.holds.values_mut() {
-            let held = Arc::make_mut(&mut hold.device);
-            (held.nodes, held.serial, hold.nodes) = (Vec::new(), None, BTreeSet::new());
+        for allocation in self.allocations.values_mut() {
+            let allocated = Arc::make_mut(&mut allocation.device);
+            (allocated.nodes, allocated.serial, allocation.nodes) = (Vec::new(), None, BTreeSet::new());
         }
     }
 
     /// Releases the units of the claim with this UID.
     pub fn release_claim(&mut self, claim: &str) {
-        self.holds.retain(|_, hold| !matches!(&hold.owner, Owner::Claim { uid, .. } if uid == claim));
+        self.allocations.retain(|_, allocation| !matches!(&allocation.owner, Owner::Claim { uid, .. } if uid == claim));
     }
 
     /// Returns the serial of the newest allocation.

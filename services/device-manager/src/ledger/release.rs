@@ -1,24 +1,25 @@
-//! Decides when a hold has ended. Pure.
+//! Decides when an allocation has ended. Pure.
 //!
 //! The kubelet never tells a device plugin that a device is free again. Its podresources API lists the devices of
-//! running pods, but it omits those of init containers, and is empty for a moment after a restart. So a hold ends only
-//! when the API server agrees that no pod can have it.
+//! running pods, but it omits those of init containers, and is empty for a moment after a restart. So an allocation
+//! ends only when the API server agrees that no pod can have it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use device_api::Owner;
 
-use super::{Hold, Ledger, PodReference};
+use super::{Allocation, Ledger, PodReference};
 
 /// The time for the pod of a new allocation to show up. Its admission may have failed.
 const ADMISSION_SECONDS: u64 = 10;
-/// The time for the kubelet to stop the pods of a claim and unprepare it. It fails to only if it has lost its state.
+/// The time for the kubelet to stop the pods of a claim and unprepare it. It runs out only if the kubelet has lost its
+/// state.
 const UNPREPARE_SECONDS: u64 = 120;
 
 /// The pods of the node, according to the kubelet and to the API server.
 #[derive(Debug, Default)]
 pub struct Observation {
-    /// Later holds are newer than the observation.
+    /// Allocations with a higher serial are newer than the observation.
     pub last_serial: u64,
     /// The namespace and name of the pod for which the kubelet lists a unit, by extended resource and unit.
     pub listed: BTreeMap<(String, String), (String, String)>,
@@ -39,32 +40,33 @@ pub struct LivePod {
     pub claims: BTreeSet<String>,
 }
 
-enum Evidence {
+enum Usage {
     /// These pods have the unit.
     Pods(Vec<PodReference>),
     /// Only the kubelet knows the pods, so no event will announce their end.
     KubeletOnly(Vec<PodReference>),
-    /// Nothing speaks for the hold. It ends once that has lasted for so many seconds.
+    /// No pod is known. The allocation is released after this grace period in seconds.
     None(u64),
 }
 
 impl Ledger {
-    /// Notes the pods of each hold, and drops the holds that have ended. `now` is in seconds of a monotonic clock.
+    /// Notes the pods of each allocation, and drops the allocations that have ended. `now` is in seconds of a monotonic
+    /// clock.
     ///
     /// Returns false if the caller must observe again later, even if no pod changes.
     pub fn observe(&mut self, observation: &Observation, now: u64) -> bool {
         let mut is_settled = true;
-        self.holds.retain(|unit, hold| {
-            if hold.serial > observation.last_serial {
+        self.allocations.retain(|unit, allocation| {
+            if allocation.serial > observation.last_serial {
                 is_settled = false;
                 return true;
             }
-            let since = hold.unclaimed_since.take().unwrap_or(now);
-            match observation.evidence(unit, hold) {
-                Evidence::Pods(pods) => hold.pods = pods,
-                Evidence::KubeletOnly(pods) => (hold.pods, is_settled) = (pods, false),
-                Evidence::None(patience) if now - since >= patience => return false,
-                Evidence::None(_) => (hold.unclaimed_since, is_settled) = (Some(since), false),
+            let since = allocation.orphaned_since.take().unwrap_or(now);
+            match observation.usage(unit, allocation) {
+                Usage::Pods(pods) => allocation.pods = pods,
+                Usage::KubeletOnly(pods) => (allocation.pods, is_settled) = (pods, false),
+                Usage::None(grace_seconds) if now - since >= grace_seconds => return false,
+                Usage::None(_) => (allocation.orphaned_since, is_settled) = (Some(since), false),
             }
             true
         });
@@ -73,39 +75,41 @@ impl Ledger {
 }
 
 impl Observation {
-    fn evidence(&self, unit: &str, hold: &Hold) -> Evidence {
-        let resource = &hold.class.resource_name;
-        if let Owner::Claim { namespace, name, .. } = &hold.owner {
+    fn usage(&self, unit: &str, allocation: &Allocation) -> Usage {
+        let resource = &allocation.class.resource_name;
+        if let Owner::Claim { namespace, name, .. } = &allocation.owner {
             let pods = self.live(|pod| pod.reference.namespace == *namespace && pod.claims.contains(name));
             return match (pods.is_empty(), self.prepared.contains(unit)) {
-                (false, _) => Evidence::Pods(pods),
-                (true, true) => Evidence::KubeletOnly(Vec::new()),
-                (true, false) => Evidence::None(UNPREPARE_SECONDS),
+                (false, _) => Usage::Pods(pods),
+                (true, true) => Usage::KubeletOnly(Vec::new()),
+                (true, false) => Usage::None(UNPREPARE_SECONDS),
             };
         }
         if let Some((namespace, name)) = self.listed.get(&(resource.clone(), unit.to_owned())).cloned() {
             let pods = self.live(|pod| pod.reference.namespace == namespace && pod.reference.name == name);
             let unknown = PodReference { namespace, name, uid: String::new() };
-            return if pods.is_empty() { Evidence::KubeletOnly(vec![unknown]) } else { Evidence::Pods(pods) };
+            return if pods.is_empty() { Usage::KubeletOnly(vec![unknown]) } else { Usage::Pods(pods) };
         }
-        if let Some(known) = hold.pods.first() {
+        if let Some(known) = allocation.pods.first() {
             let is_named = |pod: &PodReference| pod.namespace == known.namespace && pod.name == known.name;
-            let may_be = |pod: &LivePod| known.uid.is_empty() && is_named(&pod.reference) && self.hides(pod, resource);
+            let may_be = |pod: &LivePod| {
+                known.uid.is_empty() && is_named(&pod.reference) && self.may_have_unlisted(pod, resource)
+            };
             let pods = self.live(|pod| pod.reference == *known || may_be(pod));
-            return if pods.is_empty() { Evidence::None(0) } else { Evidence::Pods(pods) };
+            return if pods.is_empty() { Usage::None(0) } else { Usage::Pods(pods) };
         }
-        if self.pods.iter().any(|pod| self.hides(pod, resource)) {
-            return Evidence::Pods(Vec::new());
+        if self.pods.iter().any(|pod| self.may_have_unlisted(pod, resource)) {
+            return Usage::Pods(Vec::new());
         }
-        Evidence::None(ADMISSION_SECONDS)
+        Usage::None(ADMISSION_SECONDS)
     }
 
     fn live(&self, filter: impl Fn(&LivePod) -> bool) -> Vec<PodReference> {
         self.pods.iter().filter(|pod| filter(pod)).map(|pod| pod.reference.clone()).collect()
     }
 
-    /// Tells whether the pod may have units of a resource that the kubelet does not list.
-    fn hides(&self, pod: &LivePod, resource: &str) -> bool {
+    /// Returns whether the pod may have units of a resource that the kubelet does not list.
+    fn may_have_unlisted(&self, pod: &LivePod, resource: &str) -> bool {
         let PodReference { namespace, name, .. } = &pod.reference;
         let is_listed = self.listed.iter().any(|((of, _), by)| of == resource && by.0 == *namespace && by.1 == *name);
         pod.init_resources.contains(resource) || (pod.resources.contains(resource) && !is_listed)
@@ -141,7 +145,7 @@ mod tests {
         let init = LivePod { init_resources: [RESOURCE.to_owned()].into(), ..live_pod("job", "3") };
         let running = || (0, seen(Some("web"), &[&pod]));
         let earlier = || Observation { last_serial: 0, ..seen(None, &[]) };
-        // Each row has observations with their times, and then whether the unit is held and the ledger settled.
+        // Each row has observations with their times, and then whether the unit is allocated and the ledger settled.
         for (story, steps, expected) in [
             ("running", vec![running()], (true, true)),
             ("ended", vec![running(), (0, seen(None, &[]))], (false, true)),
@@ -171,9 +175,9 @@ mod tests {
         for now in [1, 900] {
             assert!(!ledger.observe(&Observation { prepared: ["gpu-1".to_owned()].into(), ..seen(None, &[]) }, now));
         }
-        for (now, is_held) in [(1000, true), (1119, true), (1120, false)] {
+        for (now, is_allocated) in [(1000, true), (1119, true), (1120, false)] {
             ledger.observe(&seen(None, &[]), now);
-            assert_eq!(ledger.get("gpu-1").is_some(), is_held, "{now}");
+            assert_eq!(ledger.get("gpu-1").is_some(), is_allocated, "{now}");
         }
     }
 }

@@ -17,10 +17,10 @@ use tracing::{info, warn};
 use super::error::Error;
 use super::hook::Request;
 use super::namespace::{self, Namespace};
-use super::plan::{self, Record};
+use super::plan::{self, Attachment};
 use super::pools::Allocator;
 use crate::files;
-use crate::ledger::{Hold, Ledger};
+use crate::ledger::{Allocation, Ledger};
 use crate::view::View;
 
 const FILE: &str = "cards.json";
@@ -30,11 +30,11 @@ const CARRIER_TIMEOUT: Duration = Duration::from_secs(30);
 const SYSCTLS: [(&str, &str, &str); 3] =
     [("ipv4", "arp_notify", "1"), ("ipv6", "ndisc_notify", "1"), ("ipv6", "accept_ra_defrtr", "0")];
 
-/// A request of the hook, with all that it is judged by.
-pub struct Order<'a> {
+/// A request of the hook, with the state that is needed to serve it.
+pub struct AttachRequest<'a> {
     pub request: &'a Request,
     pub namespace: &'a Namespace,
-    pub hold: &'a Hold,
+    pub allocation: &'a Allocation,
     /// The pools of all classes.
     pub pools: &'a [AddressPool],
     /// The index of the node's block in them.
@@ -42,11 +42,11 @@ pub struct Order<'a> {
 }
 
 pub struct Cards {
-    /// Has the records and the pins. A reboot ends both, and resets the cards.
+    /// Contains the records and the pins. A reboot clears both, and resets the cards.
     folder: PathBuf,
     pci_devices: PathBuf,
     /// By the name of the unit.
-    records: BTreeMap<String, Record>,
+    records: BTreeMap<String, Attachment>,
 }
 
 impl Cards {
@@ -61,24 +61,26 @@ impl Cards {
         Cards { folder, pci_devices: host_root.join("sys/bus/pci/devices"), records }
     }
 
-    /// Lists the units whose cards are away although their holds have ended.
+    /// Lists the units whose cards are still in pods although their allocations have ended.
     pub fn released(&self, ledger: &Ledger) -> Vec<String> {
-        let is_held = |unit: &str, record: &Record| ledger.get(unit).is_some_and(|hold| hold.serial == record.serial);
-        self.records.iter().filter(|(unit, record)| !is_held(unit, record)).map(|(unit, _)| unit.clone()).collect()
+        let is_allocated = |unit: &str, record: &Attachment| {
+            ledger.get(unit).is_some_and(|allocation| allocation.serial == record.serial)
+        };
+        self.records.iter().filter(|(unit, record)| !is_allocated(unit, record)).map(|(unit, _)| unit.clone()).collect()
     }
 
     /// Lists the cards that a sandbox has.
-    pub fn in_namespace(&self, id: u64) -> Vec<Record> {
+    pub fn in_namespace(&self, id: u64) -> Vec<Attachment> {
         self.records.values().filter(|record| record.is_ready && record.namespace == id).cloned().collect()
     }
 
-    /// Takes a card back if its hold has ended.
+    /// Takes a card back if its allocation has ended.
     pub async fn reclaim(&mut self, unit: &str, view: &View) -> Result<(), Error> {
         if !self.released(&view.ledger).iter().any(|released| released == unit) {
             return Ok(());
         }
         let entry = view.entries.iter().find(|entry| entry.device.name == unit && !entry.is_gone);
-        self.take_back(unit, entry.map(|entry| &*entry.device)).await
+        self.detach(unit, entry.map(|entry| &*entry.device)).await
     }
 
     pub fn is_in_pod(&self, unit: &str) -> bool {
@@ -87,25 +89,29 @@ impl Cards {
 
     /// Returns the request that brings a card back into its running pod, if the kernel has made its interface anew on
     /// the machine: after it was plugged in again, or its driver was bound again.
-    pub async fn stray(&self, unit: &str, hold: &Hold) -> Result<Option<(Request, Namespace)>, Error> {
-        let record = self.records.get(unit).filter(|record| record.is_ready && record.serial == hold.serial);
+    pub async fn reattach_request(
+        &self,
+        unit: &str,
+        allocation: &Allocation,
+    ) -> Result<Option<(Request, Namespace)>, Error> {
+        let record = self.records.get(unit).filter(|record| record.is_ready && record.serial == allocation.serial);
         let (Some(record), Some(namespace)) = (record, Namespace::pinned(&self.pin(unit))?) else { return Ok(None) };
-        let is_stray = record.find(&namespace.enter(Handle::new)?.profiles().await?, record.index).is_none()
-            && self.interface_of(&hold.device, &Handle::new()?.profiles().await?).is_some()
+        let is_on_host = record.find(&namespace.enter(Handle::new)?.profiles().await?, record.index).is_none()
+            && self.interface_of(&allocation.device, &Handle::new()?.profiles().await?).is_some()
             && namespace.has_sandbox()?;
         // The record has the name that the annotation gave it.
         let request = Request { unit: unit.to_owned(), pod: record.pod.clone(), networks: String::new() };
-        Ok(is_stray.then_some((request, namespace)))
+        Ok(is_on_host.then_some((request, namespace)))
     }
 
     /// Brings a card into a pod. Returns its record, or `None` if it was there already.
-    pub async fn attach(&mut self, order: &Order<'_>) -> Result<Option<Record>, Error> {
-        let Order { request, namespace, hold, .. } = *order;
+    pub async fn attach(&mut self, args: &AttachRequest<'_>) -> Result<Option<Attachment>, Error> {
+        let AttachRequest { request, namespace, allocation, .. } = *args;
         if namespace.id == Namespace::own()?.id {
             return Err(Error::HostNetwork);
         }
         let (unit, pod) = (&request.unit, namespace.enter(Handle::new)?);
-        let former = self.records.get(unit).filter(|record| record.serial == hold.serial).cloned();
+        let former = self.records.get(unit).filter(|record| record.serial == allocation.serial).cloned();
         if let Some(record) = former.as_ref().filter(|record| record.is_ready) {
             if record.namespace == namespace.id && record.find(&pod.profiles().await?, record.index).is_some() {
                 return Ok(None);
@@ -115,36 +121,37 @@ impl Cards {
                 return Err(Error::InOtherPod(record.pod_name()));
             }
         }
-        self.take_back(unit, Some(&hold.device)).await?;
+        self.detach(unit, Some(&allocation.device)).await?;
         let machine = Handle::new()?;
         let former = former.filter(|record| record.pod == request.pod);
-        let record = self.decide(order, former.as_ref(), &machine.profiles().await?, &pod.profiles().await?)?;
+        let record = self.plan_attachment(args, former.as_ref(), &machine.profiles().await?, &pod.profiles().await?)?;
         self.save(unit, Some(record.clone()))?;
         let moved = async {
             namespace.pin(&self.pin(unit))?;
             machine.move_as(&record.original, namespace.descriptor(), record.index, &record.interface).await?;
-            configure(namespace, &pod, &record, &hold.class.network).await
+            configure(namespace, &pod, &record, &allocation.class.network).await
         };
         if let Err(error) = moved.await {
-            if let Err(error) = self.take_back(unit, Some(&hold.device)).await {
+            if let Err(error) = self.detach(unit, Some(&allocation.device)).await {
                 warn!(%error, unit, "cannot take a card back");
             }
             return Err(error);
         }
-        self.save(unit, Some(Record { is_ready: true, ..record.clone() }))?;
+        self.save(unit, Some(Attachment { is_ready: true, ..record.clone() }))?;
         info!(unit, pod = record.pod_name(), interface = record.interface, "moved a card into its pod");
         Ok(Some(record))
     }
 
     /// Makes the record for a card that is on the machine. A new sandbox gets the name and addresses of the `former`.
-    fn decide(
+    fn plan_attachment(
         &self,
-        order: &Order<'_>,
-        former: Option<&Record>,
+        args: &AttachRequest<'_>,
+        former: Option<&Attachment>,
         on_machine: &[LinkProfile],
         in_pod: &[LinkProfile],
-    ) -> Result<Record, Error> {
-        let Order { request, namespace, hold: Hold { device, class, serial, .. }, pools, node } = *order;
+    ) -> Result<Attachment, Error> {
+        let AttachRequest { request, namespace, allocation: Allocation { device, class, serial, .. }, pools, node } =
+            *args;
         let original = self.interface_of(device, on_machine).ok_or(Error::NoInterface)?.clone();
         let entries = parse_networks(&request.networks)?;
         let given: Vec<String> = self.in_namespace(namespace.id).into_iter().map(|other| other.interface).collect();
@@ -152,7 +159,7 @@ impl Cards {
         let used = self.records.values().flat_map(|record| &record.addresses).map(IpNet::addr).collect();
         let mut allocator = Allocator { pools, node, used };
         let addresses = class.network.pools.iter().map(|pool| allocator.allocate(pool, preferred.unwrap_or_default()));
-        Ok(Record {
+        Ok(Attachment {
             serial: *serial,
             class: class.name.clone(),
             device: device.address.clone(),
@@ -167,9 +174,9 @@ impl Cards {
     }
 
     /// Returns a card to the machine as it was, wherever it is now, and frees its addresses.
-    async fn take_back(&mut self, unit: &str, device: Option<&Device>) -> Result<(), Error> {
+    async fn detach(&mut self, unit: &str, device: Option<&Device>) -> Result<(), Error> {
         let Some(record) = self.records.get(unit).cloned() else { return Ok(()) };
-        self.save(unit, Some(Record { is_ready: false, ..record.clone() }))?;
+        self.save(unit, Some(Attachment { is_ready: false, ..record.clone() }))?;
         let (machine, original) = (Handle::new()?, &record.original);
         let mut index = original.index;
         if let Some(namespace) = Namespace::pinned(&self.pin(unit))? {
@@ -196,7 +203,7 @@ impl Cards {
                 }
                 info!(unit, pod = record.pod_name(), "took a card back");
             }
-            None if record.may_return(device, &on_machine) => return Err(Error::Astray(record.pod_name())),
+            None if record.may_return(device, &on_machine) => return Err(Error::NotReturned(record.pod_name())),
             None => info!(unit, pod = record.pod_name(), "a card has gone while it was in a pod"),
         }
         Ok(self.save(unit, None)?)
@@ -210,7 +217,7 @@ impl Cards {
         self.folder.join(format!("{unit}.{}", namespace::PIN_EXTENSION))
     }
 
-    fn save(&mut self, unit: &str, record: Option<Record>) -> io::Result<()> {
+    fn save(&mut self, unit: &str, record: Option<Attachment>) -> io::Result<()> {
         let mut records = self.records.clone();
         records.remove(unit);
         records.extend(record.map(|record| (unit.to_owned(), record)));
@@ -220,7 +227,7 @@ impl Cards {
     }
 }
 
-async fn configure(namespace: &Namespace, pod: &Handle, record: &Record, network: &Network) -> Result<(), Error> {
+async fn configure(namespace: &Namespace, pod: &Handle, record: &Attachment, network: &Network) -> Result<(), Error> {
     if let Some(mtu) = network.mtu {
         pod.set_mtu(record.index, mtu).await?;
     }
@@ -242,9 +249,9 @@ async fn configure(namespace: &Namespace, pod: &Handle, record: &Record, network
     Ok(())
 }
 
-/// Tells the neighbours, who may remember another card for the addresses. The kernel does so by itself only as the
-/// interface goes up, when a real card has no carrier yet.
-pub async fn announce(namespace: Namespace, record: &Record) -> Result<(), Error> {
+/// Sends gratuitous ARP and unsolicited neighbour advertisements, since neighbours may have cached another MAC address.
+/// The kernel does so by itself only as the interface goes up, when a real card has no carrier yet.
+pub async fn announce(namespace: Namespace, record: &Attachment) -> Result<(), Error> {
     let (pod, mut changes) = namespace.enter(|| Handle::new().and_then(|pod| Ok((pod, LinkMonitor::new()?))))?;
     let announced = async {
         while let Some(link) = pod.link_by_name(&record.interface).await? {

@@ -7,7 +7,7 @@ use super::pools;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("it is not allocated")]
-    NotHeld,
+    NotAllocated,
     #[error("a pod with hostNetwork cannot have a network card of its own")]
     HostNetwork,
     #[error("it is in the pod {0}, and can be in only one pod at a time")]
@@ -17,7 +17,7 @@ pub enum Error {
     #[error("it has no network interface on this machine")]
     NoInterface,
     #[error("the pod {0} had it, and it has not come back yet")]
-    Astray(String),
+    NotReturned(String),
     #[error("the pod already has an interface named {0}")]
     NameTaken(String),
     #[error("annotation {NETWORKS_ANNOTATION}: {0}")]

@@ -26,13 +26,13 @@ pub const APPLET: &str = "card-hook";
 /// The runtime kills the hook after this time.
 pub(super) const TIMEOUT_SECONDS: u32 = 60;
 /// The time for which the hook tries again, which covers a restart of device-manager.
-const PATIENCE: Duration = Duration::from_secs(10);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(45);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(45);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
 /// Above the limit for all annotations of a pod.
 const MAX_REQUEST_BYTES: u64 = 1 << 20;
 
-/// The wish of a container for one of its cards.
+/// A request to move one card into a container's network namespace.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Request {
     pub unit: String,
@@ -41,8 +41,8 @@ pub(super) struct Request {
     pub networks: String,
 }
 
-/// The answer, which is `None` once the card is in the pod.
-pub(super) type Refusal = Option<String>;
+/// The error message, or `None` once the card is in the pod.
+pub(super) type Response = Option<String>;
 
 /// The part of the OCI runtime's state that matters here.
 #[derive(Deserialize)]
@@ -80,31 +80,31 @@ pub fn main(args: &[String]) -> ExitCode {
     }
 }
 
-fn run(socket: &Path, unit: &str) -> io::Result<Refusal> {
+fn run(socket: &Path, unit: &str) -> io::Result<Response> {
     let state: State = serde_json::from_reader(io::stdin().lock())?;
     let path = format!("/proc/{}/ns/net", state.pid);
     let namespace = File::open(&path).map_err(files::at(path.as_ref()))?;
     let (request, start, mut backoff) = (state.request(unit), Instant::now(), RETRY);
     loop {
-        match ask(socket, &request, &namespace) {
-            Ok(answer) => return Ok(answer),
-            Err(_) if start.elapsed() < PATIENCE => std::thread::sleep(backoff.next_delay()),
+        match send_request(socket, &request, &namespace) {
+            Ok(response) => return Ok(response),
+            Err(_) if start.elapsed() < RETRY_TIMEOUT => std::thread::sleep(backoff.next_delay()),
             Err(error) => return Ok(Some(format!("device-manager does not answer at {}: {error}", socket.display()))),
         }
     }
 }
 
-fn ask(socket: &Path, request: &Request, namespace: &File) -> io::Result<Refusal> {
+fn send_request(socket: &Path, request: &Request, namespace: &File) -> io::Result<Response> {
     let mut stream = UnixStream::connect(socket)?;
-    stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     let descriptors = [namespace.as_raw_fd()];
     let rights = [ControlMessage::ScmRights(&descriptors)];
     sendmsg::<()>(stream.as_raw_fd(), &[IoSlice::new(&[0])], &rights, MsgFlags::MSG_NOSIGNAL, None)?;
     stream.write_all(&serde_json::to_vec(request)?)?;
     stream.shutdown(std::net::Shutdown::Write)?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer)?;
-    Ok(serde_json::from_slice(&answer)?)
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response)?;
+    Ok(serde_json::from_slice(&response)?)
 }
 
 /// Reads a request and its network namespace, from root only.
@@ -155,7 +155,7 @@ mod tests {
         let socket = folder.path().join("socket");
         let listener = files::listen(&socket).unwrap();
         let own = || File::open("/proc/self/ns/net").unwrap();
-        let hook = tokio::task::spawn_blocking(move || ask(&socket, &state.request("card"), &own()));
+        let hook = tokio::task::spawn_blocking(move || send_request(&socket, &state.request("card"), &own()));
 
         let (mut stream, _) = listener.accept().await.unwrap();
         let (request, namespace) = receive(&mut stream).await.unwrap();

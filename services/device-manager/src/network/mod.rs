@@ -30,9 +30,9 @@ use tokio::time::timeout;
 use tracing::{debug, warn};
 
 use crate::cdi::Hook;
-use crate::ledger::Hold;
+use crate::ledger::Allocation;
 use crate::{Context, classes, files, report};
-use cards::{Cards, Order};
+use cards::{AttachRequest, Cards};
 use error::Error;
 use namespace::Namespace;
 
@@ -62,7 +62,7 @@ struct Server {
     publisher: status::Publisher,
 }
 
-/// Serves the hook, takes back the cards whose holds have ended, and returns to their pods those that have strayed.
+/// Serves the hook, detaches released cards, and attaches again those that have reappeared on the host.
 pub async fn serve(context: Arc<Context>) -> Outcome {
     let listener = files::listen(&context.flags.run_dir.join(SOCKET))?;
     let server = Arc::new(Server {
@@ -74,7 +74,7 @@ pub async fn serve(context: Arc<Context>) -> Outcome {
     let accept = async {
         loop {
             let (stream, _) = listener.accept().await?;
-            tokio::spawn(task::isolated(Arc::clone(&server).answer(stream)));
+            tokio::spawn(task::isolated(Arc::clone(&server).handle(stream)));
         }
     };
     tokio::select! {
@@ -98,10 +98,10 @@ impl Server {
                     taken.await.inspect_err(|error| warn!(%error, unit, "cannot take a card back")).is_ok();
             }
             for unit in view.units().filter(|unit| unit.entry.is_accessible() && !unit.device().interfaces.is_empty()) {
-                let Some(hold) = unit.hold else { continue };
-                if let Err(error) = self.restore(unit.name, hold).await {
+                let Some(allocation) = unit.allocation else { continue };
+                if let Err(error) = self.restore(unit.name, allocation).await {
                     let message = format!("cannot give {} back to the pod: {error}", unit.name);
-                    for pod in &hold.pods {
+                    for pod in &allocation.pods {
                         self.context.note(&pod.object(), "Warning", report::UNHEALTHY, message.clone());
                     }
                 }
@@ -114,24 +114,24 @@ impl Server {
     }
 
     /// Moves a card into its pod again if it has reappeared on the machine.
-    async fn restore(&self, unit: &str, hold: &Hold) -> Result<(), Error> {
+    async fn restore(&self, unit: &str, allocation: &Allocation) -> Result<(), Error> {
         if !self.cards.lock().await.is_in_pod(unit) {
             return Ok(());
         }
-        let (unit, hold) = (unit.to_owned(), hold.clone());
-        match self.with_cards(async move |cards| cards.stray(&unit, &hold).await).await? {
+        let (unit, allocation) = (unit.to_owned(), allocation.clone());
+        match self.with_cards(async move |cards| cards.reattach_request(&unit, &allocation).await).await? {
             Some((request, namespace)) => self.attach(request, Ok(namespace)).await,
             None => Ok(()),
         }
     }
 
-    async fn answer(self: Arc<Self>, mut stream: UnixStream) {
+    async fn handle(self: Arc<Self>, mut stream: UnixStream) {
         let attached = match timeout(READ_TIMEOUT, hook::receive(&mut stream)).await {
             Ok(Ok((request, namespace))) => self.attach(request, Namespace::new(namespace)).await,
             Ok(Err(error)) => Err(error.into()),
             Err(elapsed) => Err(io::Error::from(elapsed).into()),
         };
-        let refusal: hook::Refusal = attached.err().map(|error| error.to_string());
+        let refusal: hook::Response = attached.err().map(|error| error.to_string());
         if let Some(refusal) = &refusal {
             warn!(refusal, "cannot give a card to its pod");
         }
@@ -142,20 +142,21 @@ impl Server {
     async fn attach(&self, request: hook::Request, namespace: io::Result<Namespace>) -> Result<(), Error> {
         let namespace = namespace?;
         let view = self.context.manager.view();
-        let mut own_pools = view.ledger.get(&request.unit).into_iter().flat_map(|hold| &hold.class.network.pools);
+        let mut own_pools =
+            view.ledger.get(&request.unit).into_iter().flat_map(|allocation| &allocation.class.network.pools);
         let node = if own_pools.any(|pool| pool.share != Share::Whole) { self.node_index().await } else { None };
         let (context, pod) = (Arc::clone(&self.context), request.pod.clone());
         let attach = async move |cards: &mut Cards| {
             let view = context.manager.view();
-            let hold = view.ledger.get(&request.unit).ok_or(Error::NotHeld)?;
-            // A hold outlasts a reboot, after which the machine may be configured to use the card.
+            let allocation = view.ledger.get(&request.unit).ok_or(Error::NotAllocated)?;
+            // An allocation outlasts a reboot, after which the machine may be configured to use the card.
             if let Some(usage) = view.unit(&request.unit).and_then(|unit| unit.device().used_by_machine.clone()) {
                 return Err(Error::UsedByMachine(usage));
             }
             let classes = context.settings.classes.iter();
             let pools: Vec<_> = classes.flat_map(|class| class.network.pools.iter().cloned()).collect();
-            let order = Order { request: &request, namespace: &namespace, hold, pools: &pools, node };
-            let moved = cards.attach(&order).await?;
+            let args = AttachRequest { request: &request, namespace: &namespace, allocation, pools: &pools, node };
+            let moved = cards.attach(&args).await?;
             Ok((moved, cards.in_namespace(namespace.id), namespace))
         };
         let (moved, all, namespace) = self.with_cards(attach).await?;

@@ -15,7 +15,7 @@ use nix::sys::statfs::{NSFS_MAGIC, statfs};
 use super::error::Error;
 use crate::files;
 
-/// Tells pins from the runtime's own mounts.
+/// Distinguishes our bind mounts from the runtime's.
 pub const PIN_EXTENSION: &str = "pin";
 
 pub struct Namespace {
@@ -67,7 +67,7 @@ impl Namespace {
         Ok(mount::mount(self.path().to_str(), pin, None, MsFlags::MS_BIND, None)?)
     }
 
-    /// Tells whether the pod still runs: the runtime has its namespace mounted until it stops the sandbox.
+    /// Returns whether the pod still runs: the runtime has its namespace mounted until it stops the sandbox.
     pub fn has_sandbox(&self) -> Result<bool, Error> {
         let mounts = mount::mounted()?.into_iter().filter(|mount| mount.fstype == "nsfs");
         let mut others = mounts.filter(|mount| mount.target.extension().is_none_or(|end| end != PIN_EXTENSION));

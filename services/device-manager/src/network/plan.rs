@@ -11,11 +11,11 @@ use crate::ledger::PodReference;
 /// Above the metric of every route that is added without one, so that a card never displaces the pod's default route.
 const METRIC: u32 = 2000;
 
-/// Everything that it takes to bring a card back. It is on file before the card moves.
+/// The state that is needed to return a card to the host. It is written before the card moves.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Record {
-    /// That of the hold under which it moved.
+pub struct Attachment {
+    /// The serial of the allocation for which it was attached.
     pub serial: u64,
     pub class: String,
     /// The address of the device on its bus.
@@ -29,11 +29,11 @@ pub struct Record {
     pub interface: String,
     pub index: u32,
     pub addresses: Vec<IpNet>,
-    /// False while the card is on its way in or out.
+    /// False while the card is being attached or detached.
     pub is_ready: bool,
 }
 
-impl Record {
+impl Attachment {
     /// Finds the card among a namespace's interfaces. A pod can change its name and address, and the kernel its index.
     pub fn find<'a>(&self, links: &'a [LinkProfile], index: u32) -> Option<&'a LinkProfile> {
         let original = &self.original;
@@ -43,7 +43,7 @@ impl Record {
         by_index.or_else(|| same_hardware().find(same_port).filter(|_| !original.hardware.is_empty()))
     }
 
-    /// Tells whether a card that is in neither namespace will still come back, as from a namespace that is ending.
+    /// Returns whether a card that is in neither namespace will still come back, as from a namespace that is ending.
     /// A virtual interface is deleted instead, and a driver that was bound again has made a new one.
     pub fn may_return(&self, device: Option<&Device>, on_machine: &[LinkProfile]) -> bool {
         let (hardware, has_driver) = (&self.original.hardware, device.is_some_and(|device| device.driver.is_some()));
@@ -55,8 +55,9 @@ impl Record {
     }
 }
 
-/// Finds the first interface of a device. Names change hands, so they count only for interfaces without hardware.
-/// `is_child` recognizes a device below it on another bus, such as `virtio3`.
+/// Finds the first interface of a device. Names can be reused, so they are compared only for virtual interfaces.
+///
+/// `is_child` recognizes a child device on another bus, such as `virtio3`.
 pub fn interface_of<'a>(
     device: &Device,
     links: &'a [LinkProfile],
@@ -131,10 +132,21 @@ mod tests {
         LinkProfile { index, name, bus, hardware, permanent_address, ..LinkProfile::default() }
     }
 
-    fn record(original: LinkProfile) -> Record {
+    fn record(original: LinkProfile) -> Attachment {
         let (class, device, interface, addresses) = Default::default();
         let pod = live_pod("web", "1").reference;
-        Record { serial: 1, class, device, original, pod, namespace: 1, interface, index: 5, addresses, is_ready: true }
+        Attachment {
+            serial: 1,
+            class,
+            device,
+            original,
+            pod,
+            namespace: 1,
+            interface,
+            index: 5,
+            addresses,
+            is_ready: true,
+        }
     }
 
     #[test]

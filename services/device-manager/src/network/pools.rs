@@ -76,7 +76,7 @@ fn block(pool: &AddressPool, node: Option<u128>) -> Result<(u128, u128), Error> 
     Ok((start, start.saturating_add(size - 1).min(last)))
 }
 
-/// Tells whether two nodes could take the same address, one from each pool.
+/// Returns whether two nodes could take the same address, one from each pool.
 fn collide(one: &AddressPool, other: &AddressPool) -> bool {
     let overlap = one.range.0 <= other.range.1 && other.range.0 <= one.range.1;
     let same_blocks = one.share == other.share && (one.share == Share::Whole || one.range.0 == other.range.0);

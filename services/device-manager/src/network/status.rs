@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tracing::debug;
 
-use super::plan::Record;
+use super::plan::Attachment;
 use crate::Context;
 use crate::ledger::PodReference;
 
@@ -20,12 +20,12 @@ const QUEUE_CAPACITY: usize = 256;
 /// The attempts for each annotation while the API server cannot be reached.
 const ATTEMPTS: usize = 8;
 
-pub fn message(record: &Record) -> String {
+pub fn message(record: &Attachment) -> String {
     let addresses: Vec<String> = record.addresses.iter().map(ToString::to_string).collect();
     format!("Add {} [{}] from {} ({})", record.interface, addresses.join(" "), record.class, record.device)
 }
 
-fn entry(record: &Record) -> Value {
+fn entry(record: &Attachment) -> Value {
     let mac: Vec<String> = record.original.address.iter().map(|byte| format!("{byte:02x}")).collect();
     let ips: Vec<_> = record.addresses.iter().map(ipnet::IpNet::addr).collect();
     let device = json!({"type": "pci", "version": "1.1.0", "pci": {"pci-address": record.device}});
@@ -46,7 +46,7 @@ impl Publisher {
         Publisher(sender)
     }
 
-    pub fn publish(&self, pod: PodReference, cards: &[Record]) {
+    pub fn publish(&self, pod: PodReference, cards: &[Attachment]) {
         let text = cards.iter().map(entry).collect::<Value>().to_string();
         // The UID keeps it off a later pod of the same name.
         let patch = json!({"metadata": {"uid": pod.uid, "annotations": {ANNOTATION: text}}});

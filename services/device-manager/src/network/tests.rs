@@ -8,17 +8,17 @@ use device_api::{Class, Device, Interface, Owner};
 use nix::sched::{CloneFlags, unshare};
 use serde_json::json;
 
-use super::cards::{self, Cards, Order};
+use super::cards::{self, AttachRequest, Cards};
 use super::hook::Request;
 use super::namespace::Namespace;
 use crate::testing::{class, function, live_pod, settings, view_of};
-use crate::view::{Occasion, View};
+use crate::view::{RequestKind, View};
 
 const UNIT: &str = "card-1-vf-0";
 const CARD: &str = "link add eth3 address 02:00:00:00:00:01 type veth peer name switch; link set switch up; \
     link property add dev eth3 altname eth0";
 
-/// A machine with one card, which is held.
+/// A machine with one card, which is allocated.
 struct Lab {
     folder: tempfile::TempDir,
     view: View,
@@ -80,9 +80,9 @@ impl Lab {
     async fn attach(&self, pod: &str, sandbox: &Path, networks: &str) -> String {
         let request = Request { unit: UNIT.into(), pod: live_pod(pod, pod).reference, networks: networks.into() };
         let namespace = Namespace::new(std::fs::File::open(sandbox).unwrap()).unwrap();
-        let hold = self.view.ledger.get(UNIT).unwrap();
-        let order = Order { request: &request, namespace: &namespace, hold, pools: &[], node: Some(1) };
-        match self.cards().attach(&order).await {
+        let allocation = self.view.ledger.get(UNIT).unwrap();
+        let args = AttachRequest { request: &request, namespace: &namespace, allocation, pools: &[], node: Some(1) };
+        match self.cards().attach(&args).await {
             Ok(Some(record)) => {
                 cards::announce(namespace, &record).await.unwrap();
                 super::status::message(&record)
@@ -147,7 +147,7 @@ fn a_card_is_in_one_sandbox_at_a_time() {
         assert!(lab.attach("other", &third, "").await.contains("it is in the pod default/web"));
         linux::netns::remove(&second).unwrap();
         assert_eq!(lab.attach("other", &third, "").await, added, "the next pod of a shared claim");
-        let ledger = lab.view.take(&[UNIT.into()], &Owner::Kubelet, Occasion::Allocation).unwrap();
+        let ledger = lab.view.reserve(&[UNIT.into()], &Owner::Kubelet, RequestKind::Allocate).unwrap();
         lab.view.ledger = ledger;
         assert_eq!(lab.attach("next", &fourth, "").await, added, "a new hold");
         lab.release().await;

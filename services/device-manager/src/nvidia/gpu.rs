@@ -19,10 +19,10 @@ pub struct Scan<'a> {
     pub driver: &'a Driver,
     pub layer: &'a Layer,
     pub mig: &'a [Mig],
-    pub is_held: &'a dyn Fn(&Device) -> bool,
+    pub is_allocated: &'a dyn Fn(&Device) -> bool,
 }
 
-/// The answers of `nvidia-smi`, which is too slow to ask in every scan.
+/// The cached output of `nvidia-smi`, which is too slow to run in every scan.
 #[derive(Default)]
 pub struct Gpu {
     layout: Layout,
@@ -62,7 +62,7 @@ impl Gpu {
         };
         let smi = Smi { program, libraries, address: &address };
         if self.seen != Some(present) {
-            let inspected = smi.persist().and_then(|()| self.inspect(&smi, scan.driver, minor));
+            let inspected = smi.enable_persistence().and_then(|()| self.inspect(&smi, scan.driver, minor));
             inspected.map_err(|error| problem(error, CHECK_LOG))?;
             // Only now is its UUID certain to be known.
             describe(device, scan.driver)?;
@@ -72,7 +72,7 @@ impl Gpu {
             return Err(problem("it does not support MIG", "leave it out of the selectors in machine.devices.mig"));
         }
         let steps = mig::plan(&self.layout, wanted);
-        self.is_waiting = !steps.is_empty() && self.is_in_use(device, scan.is_held);
+        self.is_waiting = !steps.is_empty() && self.is_in_use(device, scan.is_allocated);
         if steps.is_empty() || self.is_waiting {
             return Ok(());
         }
@@ -88,8 +88,8 @@ impl Gpu {
     }
 
     /// Completes the device, and returns one for each instance. They share its problem.
-    pub fn divide(&self, device: &mut Device) -> Vec<Device> {
-        // Nothing more is offered of a GPU that waits, so it becomes free, and stays so while it is changed.
+    pub fn partition(&self, device: &mut Device) -> Vec<Device> {
+        // A GPU that waits for a new layout gets no new allocations, so it drains and stays free during the change.
         let waiting = self.is_waiting.then_some(WAITING);
         let part = |instance| Device { unavailable: waiting.map(str::to_owned), ..part(device, instance) };
         let parts = self.layout.instances.iter().filter(|instance| !instance.nodes.is_empty()).map(part).collect();
@@ -108,11 +108,12 @@ impl Gpu {
         Ok(())
     }
 
-    /// Ignores holds on instances that do not exist: after a reboot, their pods wait for them to be created again.
-    fn is_in_use(&self, device: &Device, is_held: &dyn Fn(&Device) -> bool) -> bool {
-        // A part that nobody can have counts as held only if the whole is.
+    /// Ignores allocations of instances that do not exist: after a reboot, their pods wait for them to be created
+    /// again.
+    fn is_in_use(&self, device: &Device, is_allocated: &dyn Fn(&Device) -> bool) -> bool {
+        // A partition without a name conflicts only with an allocation of the whole GPU.
         let unnamed = Device { parent: Some(device.name.clone()), ..Device::default() };
-        is_held(&unnamed) || self.layout.instances.iter().any(|instance| is_held(&part(device, instance)))
+        is_allocated(&unnamed) || self.layout.instances.iter().any(|instance| is_allocated(&part(device, instance)))
     }
 }
 

@@ -1,7 +1,7 @@
-//! The user's half of NVIDIA's driver: its files in a layer, and their places in a container.
+//! The user-space part of NVIDIA's driver: its files in a layer, and their paths in a container.
 //!
 //! Nothing runs `ldconfig`, because it would read the container's image with the privileges of the host. Each library
-//! is instead mounted under the name that programs ask for, in the directories that the loader searches unasked.
+//! is instead mounted under its soname, in the dynamic loader's default directories.
 
 use std::collections::BTreeMap;
 use std::env::consts::ARCH;
@@ -12,7 +12,7 @@ use crate::cdi::{Edits, Mount};
 
 const LAYERS: &str = "run/corten/layers";
 const CUDA: &str = "libcuda.so.1";
-const MANAGEMENT: &str = "libnvidia-ml.so.1";
+const NVML: &str = "libnvidia-ml.so.1";
 const SMI: &str = "nvidia-smi";
 const TOOLS: [&str; 4] = [SMI, "nvidia-debugdump", "nvidia-cuda-mps-control", "nvidia-cuda-mps-server"];
 /// Files that lead the loaders of OpenCL, EGL and Vulkan to a library. A container gets them at the same paths.
@@ -23,7 +23,7 @@ const MANIFESTS: [&str; 4] = [
     "usr/share/vulkan/implicit_layer.d/nvidia_layers.json",
 ];
 /// CUDA's images have it in `LD_LIBRARY_PATH`.
-const CONVENTIONAL: &str = "/usr/local/nvidia/lib64";
+const CUDA_LIBRARY_DIR: &str = "/usr/local/nvidia/lib64";
 const OPTIONS: &[&str] = &["bind", "ro", "nosuid", "nodev"];
 
 /// A layer with the libraries for the loaded kernel module.
@@ -37,10 +37,10 @@ pub struct Layer {
 
 /// The reason why no layer fits the kernel module.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unfit {
+pub enum LayerError {
     #[error("no layer has {CUDA}")]
     Missing,
-    #[error("layer {0} has no {MANAGEMENT}")]
+    #[error("layer {0} has no {NVML}")]
     Incomplete(String),
     #[error("layer {layer} has {file}, but the kernel module's version is {version}")]
     Mismatch { layer: String, file: String, version: String },
@@ -48,26 +48,26 @@ pub enum Unfit {
 
 impl Layer {
     /// Finds the layer whose libraries have this version. They refuse to work with any other.
-    pub fn find(root: &Path, version: &str) -> Result<Self, Unfit> {
-        let mut unfit = Unfit::Missing;
+    pub fn find(root: &Path, version: &str) -> Result<Self, LayerError> {
+        let mut error = LayerError::Missing;
         for folder in entries(&root.join(LAYERS)).iter().filter_map(|folder| folder.canonicalize().ok()) {
             let files = files_in(&folder, &folders(&folder, &format!("usr/lib/{ARCH}-linux-gnu")));
             let libraries = libraries(&files, version);
-            if libraries.contains_key(CUDA) && libraries.contains_key(MANAGEMENT) {
+            if libraries.contains_key(CUDA) && libraries.contains_key(NVML) {
                 return Ok(Layer { tools: tools(&folder), folder, version: version.to_owned(), libraries });
             }
             if libraries.contains_key(CUDA) {
-                unfit = Unfit::Incomplete(name(&folder));
+                error = LayerError::Incomplete(name(&folder));
             } else if let Some(file) = files.get(CUDA) {
-                unfit = Unfit::Mismatch { layer: name(&folder), file: name(file), version: version.to_owned() };
+                error = LayerError::Mismatch { layer: name(&folder), file: name(file), version: version.to_owned() };
             }
         }
-        Err(unfit)
+        Err(error)
     }
 
     /// Returns the path of `nvidia-smi`, and the directory of the library that it loads.
     pub fn smi(&self) -> Option<(&Path, &Path)> {
-        Some((self.tools.get(SMI)?, self.libraries.get(MANAGEMENT)?.parent()?))
+        Some((self.tools.get(SMI)?, self.libraries.get(NVML)?.parent()?))
     }
 
     pub fn edits(&self) -> Edits {
@@ -78,7 +78,7 @@ impl Layer {
         };
         let mut mounts = Vec::new();
         // The loader of Debian and Ubuntu searches the first, and that of Red Hat and SUSE the second.
-        for folder in [&format!("/usr/lib/{ARCH}-linux-gnu"), "/usr/lib64", CONVENTIONAL] {
+        for folder in [&format!("/usr/lib/{ARCH}-linux-gnu"), "/usr/lib64", CUDA_LIBRARY_DIR] {
             mounts.extend(self.libraries.iter().map(|(name, file)| mount(file, format!("{folder}/{name}"))));
         }
         mounts.extend(self.tools.iter().map(|(name, file)| mount(file, format!("/usr/bin/{name}"))));
@@ -88,7 +88,7 @@ impl Layer {
             mounts.extend(resolve(&self.folder, &self.folder.join(from)).map(|file| mount(&file, format!("/{to}"))));
         }
         // Triton, PyTorch's compiler, would look in the loader's cache. Paths such as LD_LIBRARY_PATH stay the pod's.
-        Edits { env: vec![format!("TRITON_LIBCUDA_PATH={CONVENTIONAL}")], mounts, ..Edits::default() }
+        Edits { env: vec![format!("TRITON_LIBCUDA_PATH={CUDA_LIBRARY_DIR}")], mounts, ..Edits::default() }
     }
 }
 

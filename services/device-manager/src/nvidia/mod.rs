@@ -35,8 +35,8 @@ pub struct Nvidia {
     root: PathBuf,
     mig: Vec<Mig>,
     /// By the name of the device.
-    gpus: BTreeMap<String, (Gpu, Attempt)>,
-    uvm: Attempt,
+    gpus: BTreeMap<String, (Gpu, Retry)>,
+    uvm: Retry,
     edits: Arc<Edits>,
     next_scan: Option<Instant>,
 }
@@ -48,7 +48,7 @@ impl Nvidia {
             root: root.to_owned(),
             mig: mig.to_vec(),
             gpus: BTreeMap::new(),
-            uvm: Attempt::default(),
+            uvm: Retry::default(),
             edits: Arc::default(),
             next_scan: None,
         }
@@ -56,20 +56,20 @@ impl Nvidia {
 
     /// Completes the GPUs of a scan, and appends their MIG instances. Blocks while it prepares a GPU that is new.
     ///
-    /// `is_held` is true if the device, a part of it or its parent is allocated.
-    pub fn complete(&mut self, devices: &mut Vec<Device>, is_held: &dyn Fn(&Device) -> bool) {
-        self.complete_at(Instant::now(), devices, is_held);
+    /// `is_allocated` is true if the device, a part of it or its parent is allocated.
+    pub fn complete(&mut self, devices: &mut Vec<Device>, is_allocated: &dyn Fn(&Device) -> bool) {
+        self.complete_at(Instant::now(), devices, is_allocated);
     }
 
     /// Stands in for `complete` in the first scan, so that other devices need not wait for `nvidia-smi`: keeps the GPUs
     /// from pods, and calls for another scan at once.
     ///
-    /// Declines if one of the `held` devices is NVIDIA's. It would seem to be gone, and its pods would be told so.
-    pub fn postpone<'a>(&mut self, devices: &mut [Device], mut held: impl Iterator<Item = &'a Device>) -> bool {
-        if held.any(is_ours) {
+    /// Declines if one of the `allocated` devices is NVIDIA's. It would seem to be gone, and its pods would be told so.
+    pub fn postpone<'a>(&mut self, devices: &mut [Device], mut allocated: impl Iterator<Item = &'a Device>) -> bool {
+        if allocated.any(is_nvidia_gpu) {
             return false;
         }
-        for device in devices.iter_mut().filter(|device| is_ours(device)) {
+        for device in devices.iter_mut().filter(|device| is_nvidia_gpu(device)) {
             device.unavailable = Some("it is being prepared".to_owned());
             self.next_scan = Some(Instant::now());
         }
@@ -78,7 +78,7 @@ impl Nvidia {
 
     /// Returns what a container needs besides `device.nodes`; nothing for other devices.
     pub fn edits(&self, device: &Device) -> Arc<Edits> {
-        if is_ours(device) { Arc::clone(&self.edits) } else { Arc::default() }
+        if is_nvidia_gpu(device) { Arc::clone(&self.edits) } else { Arc::default() }
     }
 
     /// Returns the time at which something that has failed or was postponed is due.
@@ -86,42 +86,42 @@ impl Nvidia {
         self.next_scan
     }
 
-    /// Tells whether the end of an allocation calls for a scan.
+    /// Returns whether the end of an allocation calls for a scan.
     pub fn is_waiting(&self) -> bool {
         self.gpus.values().any(|(gpu, _)| gpu.is_waiting)
     }
 
-    fn complete_at(&mut self, now: Instant, devices: &mut Vec<Device>, is_held: &dyn Fn(&Device) -> bool) {
-        self.gpus.retain(|name, _| devices.iter().any(|device| device.name == *name && is_ours(device)));
+    fn complete_at(&mut self, now: Instant, devices: &mut Vec<Device>, is_allocated: &dyn Fn(&Device) -> bool) {
+        self.gpus.retain(|name, _| devices.iter().any(|device| device.name == *name && is_nvidia_gpu(device)));
         self.next_scan = None;
-        if !devices.iter().any(is_ours) {
+        if !devices.iter().any(is_nvidia_gpu) {
             return;
         }
         let (driver, uvm) = self.read_driver(now);
         let layer = driver
             .as_ref()
             .map_err(Clone::clone)
-            .and_then(|driver| Layer::find(&self.root, &driver.version).map_err(|unfit| problem(unfit, REBUILD)));
+            .and_then(|driver| Layer::find(&self.root, &driver.version).map_err(|error| problem(error, REBUILD)));
         self.edits = Arc::new(layer.as_ref().map(Layer::edits).unwrap_or_default());
         let mut instances = Vec::new();
-        for device in devices.iter_mut().filter(|device| is_ours(device)) {
-            let (gpu, attempt) = self.gpus.entry(device.name.clone()).or_default();
+        for device in devices.iter_mut().filter(|device| is_nvidia_gpu(device)) {
+            let (gpu, retry) = self.gpus.entry(device.name.clone()).or_default();
             let mut prepare = || {
                 let driver = driver.as_ref().map_err(Clone::clone)?;
                 let minor = gpu::describe(device, driver)?;
                 // A GPU that has fallen off the bus would only make nvidia-smi hang.
                 device.problem.clone().map_or(Ok(()), Err)?;
-                let scan = Scan { driver, layer: layer.as_ref().map_err(Clone::clone)?, mig: &self.mig, is_held };
-                attempt.run(now, || gpu.prepare(device, minor, &scan)).and(uvm.clone())
+                let scan = Scan { driver, layer: layer.as_ref().map_err(Clone::clone)?, mig: &self.mig, is_allocated };
+                retry.run(now, || gpu.prepare(device, minor, &scan)).and(uvm.clone())
             };
             let found = prepare().err();
             device.problem = device.problem.take().or(found);
-            instances.extend(gpu.divide(device));
+            instances.extend(gpu.partition(device));
         }
         devices.extend(instances);
         // An attempt that was due and has not been made is no longer needed.
-        let attempts = self.gpus.values().map(|(_, attempt)| attempt).chain([&self.uvm]);
-        self.next_scan = attempts.filter_map(Attempt::next_try).filter(|at| *at > now).min();
+        let retries = self.gpus.values().map(|(_, retry)| retry).chain([&self.uvm]);
+        self.next_scan = retries.filter_map(Retry::next_try).filter(|at| *at > now).min();
     }
 
     /// Also loads `nvidia-uvm` if the layer has not. It has no modalias, and CUDA in a container cannot load it.
@@ -143,20 +143,20 @@ impl Nvidia {
     }
 }
 
-/// Work that is put off after a failure, which stands for it meanwhile.
-struct Attempt {
+/// An operation that is retried with back-off. Until the next try, it returns its last failure.
+struct Retry {
     backoff: Backoff,
     /// The problem, and the time of the next try.
     failure: Option<(Problem, Instant)>,
 }
 
-impl Default for Attempt {
+impl Default for Retry {
     fn default() -> Self {
-        Attempt { backoff: RETRIES, failure: None }
+        Retry { backoff: RETRIES, failure: None }
     }
 }
 
-impl Attempt {
+impl Retry {
     fn run(&mut self, now: Instant, work: impl FnOnce() -> Result<(), Problem>) -> Result<(), Problem> {
         if let Some((problem, _)) = self.failure.as_ref().filter(|(_, at)| *at > now) {
             return Err(problem.clone());
@@ -164,7 +164,7 @@ impl Attempt {
         let started = Instant::now();
         let outcome = work();
         match &outcome {
-            Ok(()) => *self = Attempt::default(),
+            Ok(()) => *self = Retry::default(),
             Err(problem) => self.failure = Some((problem.clone(), now + started.elapsed() + self.backoff.next_delay())),
         }
         outcome
@@ -175,7 +175,7 @@ impl Attempt {
     }
 }
 
-fn is_ours(device: &Device) -> bool {
+fn is_nvidia_gpu(device: &Device) -> bool {
     device.kind == Kind::Gpu && device.driver.as_deref() == Some("nvidia")
 }
 

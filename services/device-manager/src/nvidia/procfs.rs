@@ -45,7 +45,7 @@ impl Driver {
         Some(Driver { folder, version, majors })
     }
 
-    /// Tells whether the module for unified memory is loaded, without which CUDA does not start.
+    /// Returns whether the module for unified memory is loaded, without which CUDA does not start.
     pub fn has_uvm(&self) -> bool {
         self.majors.contains_key(UVM)
     }

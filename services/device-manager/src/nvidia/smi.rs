@@ -33,7 +33,7 @@ pub struct Smi<'a> {
 impl Smi<'_> {
     /// Initializes the GPU and keeps it so. Otherwise each process would wait for that, and newer GPUs would lose
     /// their MIG mode. Unlike a device that we hold open, this lasts through our restarts and hinders no reset.
-    pub fn persist(&self) -> Result<(), Error> {
+    pub fn enable_persistence(&self) -> Result<(), Error> {
         self.run(&["-pm", "1"], Some(NOT_SUPPORTED)).map(drop)
     }
 
@@ -57,7 +57,7 @@ impl Smi<'_> {
             Step::SetMode(mode) => {
                 self.run(&["-mig", if *mode == Mode::Enabled { "1" } else { "0" }], None)?;
                 // It also succeeds if it could not reset the GPU.
-                if self.query()?.0 == *mode { self.persist() } else { Err(Error::Pending) }
+                if self.query()?.0 == *mode { self.enable_persistence() } else { Err(Error::Pending) }
             }
             Step::Create(profiles) => self.run(&["mig", "-cgi", &profiles.join(","), "-C"], None).map(drop),
         }

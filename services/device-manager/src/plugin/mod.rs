@@ -1,4 +1,4 @@
-//! One device plugin (v1beta1) for each extended resource. [`registration`] keeps it known to the kubelet.
+//! One device plugin (v1beta1) for each extended resource. [`registration`] keeps it registered with the kubelet.
 
 mod preferred;
 mod registration;
@@ -15,28 +15,28 @@ use tonic::{Request, Response, Status};
 use tracing::info;
 
 use crate::ledger::Ledger;
-use crate::view::{Occasion, Refusal, Unit, View};
-use crate::{CALLS, Context, cdi};
+use crate::view::{AllocationError, RequestKind, Unit, View};
+use crate::{CALL_LOG, Context, cdi};
 pub use registration::serve;
 
 /// `PreStartContainer` lets the ledger see every start, also those that the kubelet serves from its checkpoint.
 const OPTIONS: api::DevicePluginOptions =
     api::DevicePluginOptions { pre_start_required: true, get_preferred_allocation_available: true };
 
-type Lists = mpsc::Sender<Result<api::ListAndWatchResponse, Status>>;
+type ListSender = mpsc::Sender<Result<api::ListAndWatchResponse, Status>>;
 
 /// Serves one resource for one registration.
 struct Plugin {
     context: Arc<Context>,
     resource: String,
     /// Hands the kubelet's stream to the task that has registered.
-    watcher: Mutex<Option<oneshot::Sender<Lists>>>,
+    watcher: Mutex<Option<oneshot::Sender<ListSender>>>,
 }
 
 /// Lists the units of a resource. The API has no other way to say that one is taken than to call it unhealthy.
 fn list(view: &View, resource: &str) -> Vec<api::Device> {
     let describe = |unit: Unit<'_>| {
-        let is_own = unit.hold.is_some_and(|hold| hold.owner == Owner::Kubelet);
+        let is_own = unit.allocation.is_some_and(|allocation| allocation.owner == Owner::Kubelet);
         let is_usable = unit.device().problem.is_none() && (is_own || view.is_free(unit));
         let topology = |node| api::TopologyInfo { nodes: vec![api::NumaNode { id: i64::from(node) }] };
         api::Device {
@@ -48,12 +48,12 @@ fn list(view: &View, resource: &str) -> Vec<api::Device> {
     view.units().filter(|unit| unit.class.resource_name == resource).map(describe).collect()
 }
 
-/// Returns the ledger in which the kubelet holds these units of a resource.
-pub fn take(view: &View, resource: &str, units: &[String], occasion: Occasion) -> Result<Ledger, Refusal> {
-    // The kubelet keeps separate books for each resource, so it cannot notice a unit that has changed its class.
+/// Returns a ledger in which these units of a resource are allocated to the kubelet.
+pub fn reserve(view: &View, resource: &str, units: &[String], kind: RequestKind) -> Result<Ledger, AllocationError> {
+    // The kubelet tracks each resource separately, so it cannot notice a unit that has changed its class.
     match units.iter().filter_map(|name| view.unit(name)).find(|unit| unit.class.resource_name != resource) {
-        Some(unit) => Err(Refusal::OtherResource { unit: unit.name.to_owned(), resource: resource.to_owned() }),
-        None => view.take(units, &Owner::Kubelet, occasion),
+        Some(unit) => Err(AllocationError::OtherResource { unit: unit.name.to_owned(), resource: resource.to_owned() }),
+        None => view.reserve(units, &Owner::Kubelet, kind),
     }
 }
 
@@ -69,11 +69,11 @@ fn container_response(view: &View, resource: &str, units: &[String]) -> api::Con
 
 impl Plugin {
     fn log(&self, call: &str, units: &[String]) {
-        info!(target: CALLS, %call, units = %units.join(","), resource = %self.resource);
+        info!(target: CALL_LOG, %call, units = %units.join(","), resource = %self.resource);
     }
 
-    fn take(&self, units: &[String], occasion: Occasion) -> Result<(), Status> {
-        let taken = self.context.manager.change_ledger(|view| take(view, &self.resource, units, occasion));
+    fn reserve(&self, units: &[String], kind: RequestKind) -> Result<(), Status> {
+        let taken = self.context.manager.change_ledger(|view| reserve(view, &self.resource, units, kind));
         taken.map_err(|error| Status::failed_precondition(error.to_string()))
     }
 }
@@ -122,7 +122,7 @@ impl DevicePlugin for Plugin {
         for api::ContainerAllocateRequest { devices_ids: mut units } in request.into_inner().container_requests {
             units.sort();
             self.log("Allocate", &units);
-            self.take(&units, Occasion::Allocation)?;
+            self.reserve(&units, RequestKind::Allocate)?;
             container_responses.push(container_response(&self.context.manager.view(), &self.resource, &units));
         }
         Ok(Response::new(api::AllocateResponse { container_responses }))
@@ -135,7 +135,7 @@ impl DevicePlugin for Plugin {
         let mut units = request.into_inner().devices_ids;
         units.sort();
         self.log("PreStartContainer", &units);
-        self.take(&units, Occasion::Start)?;
+        self.reserve(&units, RequestKind::Start)?;
         Ok(Response::new(api::PreStartContainerResponse {}))
     }
 }
@@ -145,11 +145,11 @@ mod tests {
     use device_api::Settings;
 
     use super::*;
-    use crate::testing::{claim, function, gpu, ill, view_of};
+    use crate::testing::{claim, function, gpu, unhealthy, view_of};
 
     #[test]
     fn units_that_the_kubelet_cannot_have_are_unhealthy() {
-        let devices = [gpu(1), gpu(2), gpu(3), ill(gpu(4)), function(5, 0)];
+        let devices = [gpu(1), gpu(2), gpu(3), unhealthy(gpu(4)), function(5, 0)];
         let view = view_of(&Settings::default(), &devices, &[("gpu-2", Owner::Kubelet), ("gpu-3", claim("a"))]);
         let health: Vec<String> = list(&view, "amd.com/gpu").into_iter().map(|device| device.health).collect();
         assert_eq!(health, ["Healthy", "Healthy", "Unhealthy", "Unhealthy"]);

@@ -11,7 +11,8 @@ use crate::view::{Unit, View};
 pub fn choose(view: &View, available: &[String], required: &[String], size: usize) -> Vec<String> {
     // The kubelet may not have heard yet of a claim that has taken one.
     let is_usable = |unit: &Unit<'_>| {
-        let is_own = unit.hold.is_some_and(|hold| hold.owner == Owner::Kubelet) && !unit.entry.is_retired;
+        let is_own =
+            unit.allocation.is_some_and(|allocation| allocation.owner == Owner::Kubelet) && !unit.entry.is_draining;
         unit.device().problem.is_none() && (is_own || view.is_free(*unit))
     };
     let offered = available.iter().filter(|name| !required.contains(name));
@@ -21,7 +22,7 @@ pub fn choose(view: &View, available: &[String], required: &[String], size: usiz
     let mut group = closest(least_shared(candidates, missing), &anchors, missing);
     // The scheduler takes devices from the front, so the two allocators rarely want the same one.
     group.sort_by_cached_key(|(round, unit)| {
-        (*round, Reverse((bandwidth(unit.device()), place(unit.device()), unit.name)))
+        (*round, Reverse((bandwidth(unit.device()), topology_path(unit.device()), unit.name)))
     });
     let mut chosen: Vec<String> = group.iter().take(missing).map(|(_, unit)| unit.name.to_owned()).collect();
     chosen.extend_from_slice(required);
@@ -29,7 +30,7 @@ pub fn choose(view: &View, available: &[String], required: &[String], size: usiz
     chosen
 }
 
-/// A unit, after the number of other users that its device would have.
+/// The number of other users that a unit's device would have, and the unit.
 type Candidate<'a> = (usize, Unit<'a>);
 
 /// Keeps the replicas that would share their device with the fewest others, but at least `count`.
@@ -53,13 +54,15 @@ fn least_shared(units: Vec<Unit<'_>>, count: usize) -> Vec<Candidate<'_>> {
 fn closest<'a>(candidates: Vec<Candidate<'a>>, anchors: &[Unit<'_>], count: usize) -> Vec<Candidate<'a>> {
     let mut branches: BTreeMap<Vec<String>, Vec<Candidate<'a>>> = BTreeMap::new();
     for candidate in &candidates {
-        let place = place(candidate.1.device());
-        for depth in 0..=place.len() {
-            branches.entry(place[..depth].to_vec()).or_default().push(*candidate);
+        let topology_path = topology_path(candidate.1.device());
+        for depth in 0..=topology_path.len() {
+            branches.entry(topology_path[..depth].to_vec()).or_default().push(*candidate);
         }
     }
-    let anchors: Vec<Vec<String>> = anchors.iter().map(|unit| place(unit.device())).collect();
-    branches.retain(|branch, members| members.len() >= count && anchors.iter().all(|place| place.starts_with(branch)));
+    let anchors: Vec<Vec<String>> = anchors.iter().map(|unit| topology_path(unit.device())).collect();
+    branches.retain(|branch, members| {
+        members.len() >= count && anchors.iter().all(|topology_path| topology_path.starts_with(branch))
+    });
     // Only the fastest `count` of a branch would be taken, so slower members do not count against it.
     let slowest = |members: &[Candidate<'_>]| {
         let mut links: Vec<u32> = members.iter().map(|(_, unit)| bandwidth(unit.device())).collect();
@@ -67,7 +70,7 @@ fn closest<'a>(candidates: Vec<Candidate<'a>>, anchors: &[Unit<'_>], count: usiz
         links.into_iter().rev().take(count).min()
     };
     let best = branches.into_iter().max_by_key(|(branch, members)| {
-        // A single device has nobody to be close to, but every level counts for the fit.
+        // Locality does not matter for a single device, so all levels below the root compete on speed and size.
         let depth = if count + anchors.len() > 1 { branch.len() } else { usize::from(!branch.is_empty()) };
         (depth, slowest(members), Reverse(members.len()))
     });
@@ -75,7 +78,7 @@ fn closest<'a>(candidates: Vec<Candidate<'a>>, anchors: &[Unit<'_>], count: usiz
 }
 
 /// Returns the path to a device: NUMA node, root complex, bridges, and the device that it is a part of.
-fn place(device: &Device) -> Vec<String> {
+fn topology_path(device: &Device) -> Vec<String> {
     let numa = device.numa_node.map(|node| node.to_string()).unwrap_or_default();
     // The last bridge is the port of the slot, which only parts of the same device share.
     let shared = device.bridges.len().saturating_sub(1).max(1);
@@ -99,11 +102,11 @@ mod tests {
 
     /// Returns eight GPUs: four on each NUMA node, two behind each switch.
     fn server() -> Vec<Device> {
-        let place = |bus: u8| {
+        let topology_path = |bus: u8| {
             let bridges = vec![format!("root-{}", bus / 4), format!("switch-{}", bus / 2), format!("port-{bus}")];
             Device { numa_node: Some(u16::from(bus / 4)), bridges, ..gpu(bus) }
         };
-        (0..8).map(place).collect()
+        (0..8).map(topology_path).collect()
     }
 
     #[test]

@@ -21,7 +21,7 @@ use tokio::sync::{oneshot, watch};
 use tonic::service::Routes;
 use tracing::info;
 
-use super::{Lists, OPTIONS, Plugin, list};
+use super::{ListSender, OPTIONS, Plugin, list};
 use crate::{Context, files, grpc};
 
 const KUBELET_SOCKET: &str = "kubelet.sock";
@@ -120,13 +120,13 @@ impl Server {
     }
 
     /// Sends the list whenever it changes, until the kubelet stops listening.
-    async fn send_lists(&self, stream: Lists) {
+    async fn send_lists(&self, stream: ListSender) {
         let (mut views, mut sent) = (self.context.manager.subscribe(), None);
         loop {
             let devices = list(&views.latest(), &self.resource);
             if sent.as_ref() != Some(&devices) {
                 sent = Some(devices.clone());
-                // A failure shows below.
+                // A closed stream is detected below.
                 let _ = stream.send(Ok(api::ListAndWatchResponse { devices })).await;
             }
             tokio::select! {

@@ -1,4 +1,4 @@
-//! Events on the Node and on pods when a device falls ill or recovers, and when classes contradict each other.
+//! Events on the Node and on pods when a device becomes unhealthy or recovers, and when classes conflict.
 
 use std::collections::BTreeSet;
 
@@ -12,9 +12,9 @@ use crate::view::View;
 pub const UNHEALTHY: &str = "DeviceUnhealthy";
 const HEALTHY: &str = "DeviceHealthy";
 
-/// A fact about a device that concerns a pod, or else the Node.
+/// An Event about a device, for a pod or else for the Node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Notice {
+struct DeviceEvent {
     device: String,
     pod: Option<PodReference>,
     reason: &'static str,
@@ -27,31 +27,32 @@ pub async fn record(context: &Context) {
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "uid": name}});
     let (mut views, mut before) = (context.manager.subscribe(), BTreeSet::new());
     loop {
-        let now = notices(&views.latest());
-        for notice in news(&before, &now) {
-            let object = notice.pod.as_ref().map_or_else(|| node.clone(), PodReference::object);
-            let kind = if notice.reason == HEALTHY { "Normal" } else { "Warning" };
-            context.note(&object, kind, notice.reason, notice.message.clone());
+        let now = device_events(&views.latest());
+        for event in new_events(&before, &now) {
+            let object = event.pod.as_ref().map_or_else(|| node.clone(), PodReference::object);
+            let kind = if event.reason == HEALTHY { "Normal" } else { "Warning" };
+            context.note(&object, kind, event.reason, event.message.clone());
         }
         before = now;
         views.changed().await;
     }
 }
 
-fn notices(view: &View) -> BTreeSet<Notice> {
-    let mut notices = BTreeSet::new();
+fn device_events(view: &View) -> BTreeSet<DeviceEvent> {
+    let mut device_events = BTreeSet::new();
     for entry in &view.entries {
         let name = &entry.device.name;
-        let notice = |pod, reason, message| Notice { device: name.clone(), pod, reason, message };
+        let event = |pod, reason, message| DeviceEvent { device: name.clone(), pod, reason, message };
         let withheld = match &entry.withheld {
             Some(withheld @ Withheld::Conflict(_)) => Some(("DeviceClassConflict", withheld)),
             Some(withheld @ (Withheld::Selector { .. } | Withheld::SharedCard(_))) => {
                 Some(("InvalidDeviceClass", withheld))
             }
-            Some(Withheld::Unavailable { .. } | Withheld::SharedNode { .. } | Withheld::HeldNode { .. }) | None => None,
+            Some(Withheld::Unavailable { .. } | Withheld::SharedNode { .. } | Withheld::AllocatedNode { .. })
+            | None => None,
         };
-        notices
-            .extend(withheld.map(|(reason, why)| notice(None, reason, format!("Device {name} is not offered: {why}"))));
+        device_events
+            .extend(withheld.map(|(reason, why)| event(None, reason, format!("Device {name} is not offered: {why}"))));
         if entry.class.is_none() {
             continue;
         }
@@ -59,18 +60,21 @@ fn notices(view: &View) -> BTreeSet<Notice> {
             Some(problem) => (UNHEALTHY, format!("Device {name} is unhealthy: {}", problem.reason)),
             None => (HEALTHY, format!("Device {name} is healthy again")),
         };
-        let pods = view.holds_on(entry).flat_map(|hold| &hold.pods).filter(|pod| !pod.uid.is_empty());
-        notices.extend(pods.cloned().map(Some).chain([None]).map(|pod| notice(pod, reason, message.clone())));
+        let pods = view.allocations_of(entry).flat_map(|allocation| &allocation.pods).filter(|pod| !pod.uid.is_empty());
+        device_events.extend(pods.cloned().map(Some).chain([None]).map(|pod| event(pod, reason, message.clone())));
     }
-    notices
+    device_events
 }
 
-/// Returns the notices that are new. Health is news only after illness.
-fn news<'a>(before: &'a BTreeSet<Notice>, now: &'a BTreeSet<Notice>) -> impl Iterator<Item = &'a Notice> {
-    let was_ill = |new: &Notice| {
+/// Returns the events that are new. Healthy is reported only after Unhealthy.
+fn new_events<'a>(
+    before: &'a BTreeSet<DeviceEvent>,
+    now: &'a BTreeSet<DeviceEvent>,
+) -> impl Iterator<Item = &'a DeviceEvent> {
+    let was_unhealthy = |new: &DeviceEvent| {
         before.iter().any(|old| old.reason == UNHEALTHY && old.device == new.device && old.pod == new.pod)
     };
-    now.difference(before).filter(move |notice| notice.reason != HEALTHY || was_ill(notice))
+    now.difference(before).filter(move |event| event.reason != HEALTHY || was_unhealthy(event))
 }
 
 #[cfg(test)]
@@ -79,7 +83,7 @@ mod tests {
 
     use super::*;
     use crate::ledger::{LivePod, Observation};
-    use crate::testing::{claim, found, gpu, ill, live_pod, view_of};
+    use crate::testing::{claim, found, gpu, live_pod, unhealthy, view_of};
 
     #[test]
     fn node_and_pod_hear_of_each_change_once() {
@@ -90,14 +94,14 @@ mod tests {
         let mut before = BTreeSet::new();
         let steps: [(&[Device], &str); 5] = [
             (&[gpu(1)], ""),
-            (&[ill(gpu(1))], "Device gpu-1 is unhealthy: it is on fire"),
-            (&[ill(gpu(1))], ""),
+            (&[unhealthy(gpu(1))], "Device gpu-1 is unhealthy: it is on fire"),
+            (&[unhealthy(gpu(1))], ""),
             (&[], "Device gpu-1 is unhealthy: it has been removed"),
             (&[gpu(1)], "Device gpu-1 is healthy again"),
         ];
         for (devices, expected) in steps {
-            let now = notices(&View::new(&found(&settings, devices), ledger.clone()));
-            let told: Vec<_> = news(&before, &now).map(|notice| (notice.pod.is_some(), &*notice.message)).collect();
+            let now = device_events(&View::new(&found(&settings, devices), ledger.clone()));
+            let told: Vec<_> = new_events(&before, &now).map(|event| (event.pod.is_some(), &*event.message)).collect();
             assert_eq!(told, if expected.is_empty() { vec![] } else { vec![(false, expected), (true, expected)] });
             before = now;
         }

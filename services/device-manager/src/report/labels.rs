@@ -16,7 +16,7 @@ const ANNOTATION: &str = "corten.dev/feature-labels";
 /// Left out in the annotation.
 const PREFIX: &str = "feature.node.kubernetes.io/";
 
-pub async fn keep(context: &Context) {
+pub async fn reconcile(context: &Context) {
     let Context { flags, settings, client, manager, .. } = context;
     let trim = |node: &mut Value| *node = json!({"metadata": node["metadata"].take()});
     let field_selector = format!("metadata.name={}", flags.node_name);

@@ -11,7 +11,7 @@ use daemon::Outcome;
 use device_api::{Device, DeviceStatus};
 use tokio::io::AsyncWriteExt;
 
-use crate::ledger::Hold;
+use crate::ledger::Allocation;
 use crate::view::Entry;
 use crate::{Context, files};
 pub use events::UNHEALTHY;
@@ -21,7 +21,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 pub async fn serve(context: Arc<Context>) -> Outcome {
     tokio::select! {
         () = events::record(&context) => Ok(()),
-        () = labels::keep(&context) => Ok(()),
+        () = labels::reconcile(&context) => Ok(()),
         () = metrics::serve(Arc::clone(&context)) => Ok(()),
         ended = serve_status(&context) => ended,
     }
@@ -47,7 +47,7 @@ fn statuses(context: &Context) -> Vec<DeviceStatus> {
         resource_name: entry.class.as_ref().map(|class| class.resource_name.clone()),
         replicas: entry.class.as_ref().map_or(0, |class| class.replicas),
         withheld: entry.withheld.as_ref().map(ToString::to_string),
-        allocations: view.holds_on(entry).map(Hold::allocation).collect(),
+        allocations: view.allocations_of(entry).map(Allocation::status).collect(),
         sensors: device_inventory::sensors(&context.flags.host_root, &entry.device),
     };
     view.entries.iter().map(status).collect()

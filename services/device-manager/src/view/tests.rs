@@ -5,14 +5,14 @@ use rand::prelude::*;
 
 use super::*;
 use crate::ledger::{LivePod, Observation};
-use crate::testing::{card, claim, class, found, function, gpu, ill, live_pod, settings, vfio, view_of};
+use crate::testing::{card, claim, class, found, function, gpu, live_pod, settings, unhealthy, vfio, view_of};
 
-fn take(view: &View, unit: &str, owner: &Owner, occasion: Occasion) -> Result<Ledger, Refusal> {
-    view.take(&[unit.to_owned()], owner, occasion)
+fn reserve(view: &View, unit: &str, owner: &Owner, kind: RequestKind) -> Result<Ledger, AllocationError> {
+    view.reserve(&[unit.to_owned()], owner, kind)
 }
 
 fn refusal(view: &View, unit: &str, owner: &Owner) -> String {
-    take(view, unit, owner, Occasion::Allocation).unwrap_err().to_string()
+    reserve(view, unit, owner, RequestKind::Allocate).unwrap_err().to_string()
 }
 
 fn names(view: &View) -> Vec<&str> {
@@ -26,8 +26,8 @@ fn neither_allocator_gets_what_the_other_has() {
     assert_eq!(refusal(&view, "gpu-2", &Owner::Kubelet), "device gpu-2 is in use by claim default/a");
     assert_eq!(refusal(&view, "gpu-2", &claim("b")), "device gpu-2 is in use by claim default/a");
     assert_eq!(refusal(&view, "gpu-3", &claim("b")), "device gpu-3 is not offered on this node");
-    assert_eq!(take(&view, "gpu-2", &claim("a"), Occasion::Start).as_ref(), Ok(&view.ledger));
-    let again = take(&view, "gpu-1", &Owner::Kubelet, Occasion::Allocation).unwrap();
+    assert_eq!(reserve(&view, "gpu-2", &claim("a"), RequestKind::Start).as_ref(), Ok(&view.ledger));
+    let again = reserve(&view, "gpu-1", &Owner::Kubelet, RequestKind::Allocate).unwrap();
     assert_eq!(again.get("gpu-1").unwrap().serial, 3);
 }
 
@@ -38,7 +38,7 @@ fn a_card_and_its_functions_exclude_each_other() {
     let expected = "device card-2 overlaps card-2-vf-0, which is in use by claim default/a";
     assert_eq!(refusal(&view, "card-2", &Owner::Kubelet), expected);
     let both = ["card-2".to_owned(), "card-2-vf-0".to_owned()];
-    assert!(view_of(&settings, &devices, &[]).take(&both, &claim("a"), Occasion::Start).is_err());
+    assert!(view_of(&settings, &devices, &[]).reserve(&both, &claim("a"), RequestKind::Start).is_err());
 }
 
 #[test]
@@ -48,23 +48,23 @@ fn a_held_device_keeps_its_class_and_outlasts_its_removal() {
     let view = View::new(&found(&shared, &[gpu(1), gpu(2)]), ledger.clone());
     assert_eq!(names(&view), ["gpu-1", "gpu-2-replica-0", "gpu-2-replica-1"]);
     assert_eq!(refusal(&view, "gpu-1", &Owner::Kubelet), "device gpu-1 is leaving its class");
-    assert!(take(&view, "gpu-1", &Owner::Kubelet, Occasion::Start).is_ok());
+    assert!(reserve(&view, "gpu-1", &Owner::Kubelet, RequestKind::Start).is_ok());
 
-    let view = View::new(&found(&shared, &[ill(gpu(1))]), ledger.clone());
-    assert!(take(&view, "gpu-1", &Owner::Kubelet, Occasion::Start).is_ok());
+    let view = View::new(&found(&shared, &[unhealthy(gpu(1))]), ledger.clone());
+    assert!(reserve(&view, "gpu-1", &Owner::Kubelet, RequestKind::Start).is_ok());
     let used = Device { used_by_machine: Some("it is mounted".into()), kind: Kind::Nvme, ..gpu(1) };
     let waiting =
         View::new(&found(&shared, &[Device { unavailable: Some("it waits".into()), ..gpu(1) }]), ledger.clone());
-    assert!(take(&waiting, "gpu-1", &Owner::Kubelet, Occasion::Start).is_ok());
+    assert!(reserve(&waiting, "gpu-1", &Owner::Kubelet, RequestKind::Start).is_ok());
     for (devices, expected) in [
         (vec![], "device gpu-1 is unhealthy: it has been removed"),
         (vec![Device { product: 7, ..gpu(1) }], "device gpu-1 is unhealthy: it has been removed"),
-        (vec![ill(Device { driver: None, ..gpu(1) })], "device gpu-1 is unhealthy: it is on fire"),
+        (vec![unhealthy(Device { driver: None, ..gpu(1) })], "device gpu-1 is unhealthy: it is on fire"),
         (vec![Device { kind: Kind::Gpu, ..used.clone() }], "device gpu-1 is in use by the machine: it is mounted"),
         (vec![used], "device gpu-1 is in use by the machine: it is mounted"),
     ] {
         let view = View::new(&found(&shared, &devices), ledger.clone());
-        assert_eq!(take(&view, "gpu-1", &Owner::Kubelet, Occasion::Start).unwrap_err().to_string(), expected);
+        assert_eq!(reserve(&view, "gpu-1", &Owner::Kubelet, RequestKind::Start).unwrap_err().to_string(), expected);
     }
 }
 
@@ -96,7 +96,7 @@ fn rescan(view: &View, devices: &[Device]) -> View {
 }
 
 fn after_start(view: &View, devices: &[Device], unit: &str, owner: &Owner) -> View {
-    View::new(&found(&Settings::default(), devices), take(view, unit, owner, Occasion::Start).unwrap())
+    View::new(&found(&Settings::default(), devices), reserve(view, unit, owner, RequestKind::Start).unwrap())
 }
 
 fn problem<'a>(view: &'a View, unit: &str) -> Option<&'a str> {
@@ -162,22 +162,22 @@ fn a_claim_keeps_all_numbers_that_its_containers_may_have() {
 
 #[test]
 fn devices_may_swap_their_numbers_only_in_a_reboot() {
-    let holds = [("gpu-1", Owner::Kubelet), ("gpu-2", claim("a"))];
-    let mut before = view_of(&Settings::default(), &[gpu(1), gpu(2)], &holds);
+    let allocations = [("gpu-1", Owner::Kubelet), ("gpu-2", claim("a"))];
+    let mut before = view_of(&Settings::default(), &[gpu(1), gpu(2)], &allocations);
     let devices = [renumbered(1, 2), renumbered(2, 3), renumbered(3, 1)];
-    let refused = take(&rescan(&before, &devices), "gpu-1", &Owner::Kubelet, Occasion::Start).unwrap_err();
+    let refused = reserve(&rescan(&before, &devices), "gpu-1", &Owner::Kubelet, RequestKind::Start).unwrap_err();
     let expected = "device gpu-1 is unhealthy: the pods that have gpu-2 can open its /dev/dri/renderD130";
     assert_eq!(refused.to_string(), expected);
 
-    before.ledger.enter_boot("next");
+    before.ledger.set_boot_id("next");
     let mut view = rescan(&before, &devices);
-    for (unit, owner) in &holds {
+    for (unit, owner) in &allocations {
         assert_eq!(names(&view), ["gpu-1", "gpu-2", "gpu-3"]);
         assert_eq!(problem(&view, unit), None);
         view = after_start(&view, &devices, unit, owner);
     }
     let mut ledger = view.ledger.clone();
-    ledger.enter_boot("next");
+    ledger.set_boot_id("next");
     assert_eq!(ledger, view.ledger);
 }
 
@@ -248,11 +248,11 @@ impl World {
         let (owner, resource) =
             (if self.random.random() { Owner::Kubelet } else { claim(&name) }, &unit.class.resource_name);
         if owner == Owner::Kubelet {
-            // The kubelet's own books are right, for each resource by itself.
+            // The kubelet's own accounting is correct within each resource.
             if self.pods.iter().any(|pod| pod.owner == owner && pod.unit == unit.name && pod.resource == *resource) {
                 return;
             }
-            let Ok(ledger) = take(&view, unit.name, &owner, Occasion::Allocation) else { return };
+            let Ok(ledger) = reserve(&view, unit.name, &owner, RequestKind::Allocate) else { return };
             self.ledger = ledger;
         }
         let (device, is_shared) = (Arc::clone(&unit.entry.device), unit.class.replicas > 1);
@@ -266,12 +266,12 @@ impl World {
         let units = [pod.unit.clone()];
         let described = view.unit(&pod.unit).filter(|unit| unit.entry.is_accessible());
         let taken = match pod.owner {
-            Owner::Kubelet => crate::plugin::take(&view, &pod.resource, &units, Occasion::Start),
+            Owner::Kubelet => crate::plugin::reserve(&view, &pod.resource, &units, RequestKind::Start),
             // The container of a prepared claim starts again with whatever the CDI specification says.
             Owner::Claim { .. } if pod.is_running && described.is_some() && self.random.random::<bool>() => {
                 Ok(view.ledger.clone())
             }
-            Owner::Claim { .. } => view.take(&units, &pod.owner, Occasion::Start),
+            Owner::Claim { .. } => view.reserve(&units, &pod.owner, RequestKind::Start),
         };
         if let Ok(ledger) = taken {
             (self.ledger, pod.is_running, self.starts) = (ledger, true, self.starts + 1);
@@ -321,7 +321,7 @@ impl World {
         if self.random.random() {
             self.ledger = Ledger::default();
         }
-        self.ledger.enter_boot(&boot.to_string());
+        self.ledger.set_boot_id(&boot.to_string());
         self.replug();
     }
 

@@ -1,4 +1,4 @@
-//! A made machine with one GPU, and scripts in the place of `nvidia-smi` and `modprobe`.
+//! A synthetic machine with one GPU, and scripts in the place of `nvidia-smi` and `modprobe`.
 
 use std::env::consts::ARCH;
 use std::fs;
@@ -17,7 +17,7 @@ struct Machine {
     folder: TempDir,
     nvidia: Nvidia,
     now: Instant,
-    held: Vec<Device>,
+    allocated: Vec<Device>,
 }
 
 impl Machine {
@@ -33,7 +33,7 @@ impl Machine {
                 Command::new("install").arg("-D").arg(script).arg(folder.path().join(path)).status().unwrap().success()
             );
         }
-        Machine { nvidia: start(folder.path(), profiles), folder, now: Instant::now(), held: Vec::new() }
+        Machine { nvidia: start(folder.path(), profiles), folder, now: Instant::now(), allocated: Vec::new() }
     }
 
     fn at(&self, path: &str) -> PathBuf {
@@ -63,8 +63,9 @@ impl Machine {
 
     fn complete(&mut self, mut devices: Vec<Device>) -> Vec<Device> {
         let is_part = |part: &Device, whole: &Device| part.parent.as_ref() == Some(&whole.name);
-        let is_held = |d: &Device| self.held.iter().any(|h| h.name == d.name || is_part(h, d) || is_part(d, h));
-        self.nvidia.complete_at(self.now, &mut devices, &is_held);
+        let is_allocated =
+            |d: &Device| self.allocated.iter().any(|h| h.name == d.name || is_part(h, d) || is_part(d, h));
+        self.nvidia.complete_at(self.now, &mut devices, &is_allocated);
         devices
     }
 
@@ -174,9 +175,9 @@ fn every_lack_is_named_with_a_remedy() {
 fn the_first_scan_waits_only_for_gpus_that_pods_have() {
     let mut machine = Machine::new(&[]);
     let mut devices = device_inventory::scan(machine.folder.path());
-    let held = devices.clone();
-    assert!(!machine.nvidia.postpone(&mut devices, held.iter()));
-    assert_eq!((&devices, machine.nvidia.next_scan()), (&held, None));
+    let allocated = devices.clone();
+    assert!(!machine.nvidia.postpone(&mut devices, allocated.iter()));
+    assert_eq!((&devices, machine.nvidia.next_scan()), (&allocated, None));
 
     assert!(machine.nvidia.postpone(&mut devices, [Device::default()].iter()));
     assert!(offered(&devices).is_empty() && devices[0].problem.is_none() && machine.calls().is_empty());
@@ -231,14 +232,14 @@ fn instances_are_created_and_offered_in_the_place_of_their_gpu() {
 fn a_gpu_in_use_is_changed_only_after_its_release() {
     for before in [&[][..], &["3g.20gb", "3g.20gb"]] {
         let mut machine = Machine::new(before);
-        let held = machine.scan().pop().unwrap();
-        machine.held.push(held.clone());
+        let allocated = machine.scan().pop().unwrap();
+        machine.allocated.push(allocated.clone());
         machine.restart(&["7g.40gb"]);
         let devices = machine.scan();
         assert!(offered(&devices).is_empty() && machine.nvidia.is_waiting());
-        assert_eq!(Device { unavailable: None, ..devices.last().unwrap().clone() }, held);
+        assert_eq!(Device { unavailable: None, ..devices.last().unwrap().clone() }, allocated);
         assert!("-pm 1; query; mig -lgi".starts_with(&machine.calls()));
-        machine.held.clear();
+        machine.allocated.clear();
         assert_eq!(offered(&machine.scan()), ["-mig-7g-40gb-1"]);
         assert!(!machine.nvidia.is_waiting());
     }
@@ -249,7 +250,7 @@ fn a_pod_finds_its_instance_again_after_a_reboot() {
     for mode_after_reboot in ["Enabled", "Disabled"] {
         let mut machine = Machine::new(&["3g.20gb"]);
         let devices = machine.scan();
-        machine.held.push(devices[1].clone());
+        machine.allocated.push(devices[1].clone());
         machine.remove(INSTANCES);
         machine.write("smi/mode", mode_after_reboot);
         machine.restart(&["3g.20gb"]);
