@@ -52,8 +52,8 @@ impl Cluster {
         Cluster { node: node.to_owned(), ..Cluster::default() }
     }
 
-    /// Tells whether both lists have arrived. Rules from fewer would break traffic that the existing rules allow.
-    pub fn is_complete(&self) -> bool {
+    /// Returns whether both initial lists have arrived. Rules from partial state would break existing traffic.
+    pub fn has_synced(&self) -> bool {
         self.has_all_services && self.has_all_slices
     }
 
@@ -61,16 +61,16 @@ impl Cluster {
         self.entries.get(service).map(Box::as_ref)
     }
 
-    /// Looks up a Service, unless it is set aside.
+    /// Looks up a Service, unless it is over the budget.
     pub fn served(&self, service: &str) -> Option<&Entry> {
-        self.get(service).filter(|_| !self.budgets.is_set_aside(service))
+        self.get(service).filter(|_| !self.budgets.is_over_budget(service))
     }
 
-    /// Applies the budgets. Returns the Services that are newly set aside.
-    pub fn settle(&mut self) -> Vec<Name> {
-        let mut changed = self.budgets.settle();
+    /// Applies the budgets. Returns the Services that are newly over the budget.
+    pub fn enforce_budgets(&mut self) -> Vec<Name> {
+        let mut changed = self.budgets.enforce_budgets();
         self.changed.extend(changed.iter().cloned());
-        changed.retain(|service| self.budgets.is_set_aside(service));
+        changed.retain(|service| self.budgets.is_over_budget(service));
         changed
     }
 
@@ -142,13 +142,13 @@ impl Cluster {
         true
     }
 
-    /// Looks up a slice, and returns it after the name of its Service.
+    /// Returns the name of a slice's Service, and the slice.
     fn slice(&self, key: &Name) -> Option<(&Name, &Slice)> {
         let service = self.owners.get(key)?;
         self.get(service)?.slices.iter().find(|(name, _)| name == key).map(|(_, slice)| (service, slice))
     }
 
-    /// Changes an entry, and returns the one copy of its name that all tables share.
+    /// Changes an entry, and returns its interned name.
     fn change(&mut self, name: Name, change: impl FnOnce(&mut Entry)) -> Name {
         let (name, mut entry) = self.entries.remove_entry(&name).unwrap_or_else(|| (name, Box::default()));
         let old_cost = entry.cost();

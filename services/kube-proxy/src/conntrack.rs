@@ -2,6 +2,8 @@
 //!
 //! Conntrack keeps the first translation of a UDP or SCTP flow for as long as packets arrive, so stale entries must be
 //! deleted after the rules have changed. That means reading all entries, which must not delay the next change.
+//!
+//! Corresponds to `CleanStaleEntries` in upstream's `pkg/proxy/conntrack`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -24,19 +26,20 @@ use crate::status::Status;
 /// Sets the sysctls. Errors are only logged, since some are read-only outside the initial network namespace.
 pub fn tune(config: &ConntrackConfig) {
     let cpus = std::thread::available_parallelism().map_or(1, |cpus| cpus.get() as u64);
-    let most = linux::sysctl::get("net.netfilter.nf_conntrack_max").ok().and_then(|most| most.parse().ok());
-    for (name, value) in sysctls(config, cpus, most.unwrap_or(0)) {
+    let current_max =
+        linux::sysctl::get("net.netfilter.nf_conntrack_max").ok().and_then(|current_max| current_max.parse().ok());
+    for (name, value) in sysctls(config, cpus, current_max.unwrap_or(0)) {
         if let Err(error) = linux::sysctl::set(&format!("net.netfilter.nf_conntrack_{name}"), &value.to_string()) {
             tracing::info!(%error, "cannot set a conntrack sysctl");
         }
     }
 }
 
-/// Lists the sysctls to set. Unlike upstream, this never lowers the size of the table, which is `most` entries.
-fn sysctls(config: &ConntrackConfig, cpus: u64, most: u64) -> Vec<(&'static str, u64)> {
+/// Lists the sysctls to set. Unlike upstream, this never lowers the size of the table, which is `current_max` entries.
+fn sysctls(config: &ConntrackConfig, cpus: u64, current_max: u64) -> Vec<(&'static str, u64)> {
     let desired = config.max_per_core.saturating_mul(cpus).max(config.min);
     let all = [
-        ("max", if config.max_per_core > 0 && desired > most { desired } else { 0 }),
+        ("max", if config.max_per_core > 0 && desired > current_max { desired } else { 0 }),
         ("tcp_timeout_established", config.tcp_established_timeout.as_secs()),
         ("tcp_timeout_close_wait", config.tcp_close_wait_timeout.as_secs()),
         ("tcp_be_liberal", config.is_tcp_liberal.into()),
@@ -48,27 +51,28 @@ fn sysctls(config: &ConntrackConfig, cpus: u64, most: u64) -> Vec<(&'static str,
 
 /// The UDP and SCTP frontends whose flows need a check, with their serving endpoints; `None` if a frontend is gone.
 #[derive(Debug, Default)]
-pub struct Suspects {
+pub struct StaleFlows {
     frontends: BTreeMap<(u8, SocketAddr), Option<Endpoints>>,
-    /// The ranges of which `frontends` has all. The others there may have gone while kube-proxy did not run.
+    /// The ranges for which `frontends` is complete. Any other frontend there was deleted, perhaps while kube-proxy was
+    /// down.
     complete: Vec<IpNet>,
     /// The addresses in those ranges whose flows another proxy translates.
     foreign: BTreeSet<IpAddr>,
 }
 
-impl Suspects {
+impl StaleFlows {
     /// Declares that all frontends in these ranges have been noted, except those at the `foreign` addresses.
-    pub fn note_complete(&mut self, ranges: &[IpNet], foreign: BTreeSet<IpAddr>) {
+    pub fn mark_complete(&mut self, ranges: &[IpNet], foreign: BTreeSet<IpAddr>) {
         (self.complete, self.foreign) = (ranges.to_vec(), foreign);
     }
 
-    fn merge(&mut self, newer: Suspects) {
+    fn merge(&mut self, newer: StaleFlows) {
         self.frontends.extend(newer.frontends);
         self.complete.extend(newer.complete);
         self.foreign.extend(newer.foreign);
     }
 
-    pub fn note(&mut self, frontend: Frontend, old: Option<&Route>, new: Option<&Route>) {
+    pub fn record_change(&mut self, frontend: Frontend, old: Option<&Route>, new: Option<&Route>) {
         let [old, new] = [old, new].map(|route| route.map(|route| &route.serving_endpoints));
         if frontend.protocol != Protocol::Tcp && old != new {
             self.frontends
@@ -95,20 +99,20 @@ impl Suspects {
 /// The queue of the thread that deletes one family's stale flows.
 #[derive(Debug, Default)]
 pub struct Cleaner {
-    pending: Mutex<Suspects>,
+    pending: Mutex<StaleFlows>,
     wake: Notify,
 }
 
 impl Cleaner {
-    /// Queues a check. The new rules must be in force, or the old ones would recreate the deleted entries.
-    pub fn check(&self, suspects: Suspects) {
-        if !suspects.frontends.is_empty() || !suspects.complete.is_empty() {
-            self.pending.lock().merge(suspects);
+    /// Queues a check. The new rules must be in effect, or the old ones would recreate the deleted entries.
+    pub fn check(&self, stale_flows: StaleFlows) {
+        if !stale_flows.frontends.is_empty() || !stale_flows.complete.is_empty() {
+            self.pending.lock().merge(stale_flows);
             self.wake.notify_one();
         }
     }
 
-    /// Works off the queue on a thread of its own, since reading a full table would keep the watches waiting.
+    /// Processes the queue on its own thread, since dumping a full conntrack table would block the watches.
     pub fn start(self: Arc<Self>, family: Family, status: Arc<Status>) -> std::io::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let thread = std::thread::Builder::new().name("conntrack".to_owned());
@@ -123,18 +127,18 @@ impl Cleaner {
                 () = self.wake.notified() => {}
                 () = retry.wait_after(is_done) => {}
             }
-            let (start, suspects) = (Instant::now(), std::mem::take(&mut *self.pending.lock()));
+            let (start, stale_flows) = (Instant::now(), std::mem::take(&mut *self.pending.lock()));
             // A frontend that has changed again meanwhile is left to the next round.
             let is_current =
                 |flow: &Flow| !self.pending.lock().frontends.contains_key(&(flow.protocol, flow.destination));
-            let deleted = conntrack.delete_flows(|flow| suspects.is_stale(flow) && is_current(flow));
+            let deleted = conntrack.delete_flows(|flow| stale_flows.is_stale(flow) && is_current(flow));
             is_done = deleted.is_ok();
             match deleted {
                 Ok(deleted) => status.record(family, |metrics| metrics.flows_deleted(deleted, start.elapsed())),
                 Err(error) => {
                     tracing::warn!(%error, "failed to delete stale conntrack entries");
                     let mut pending = self.pending.lock();
-                    let newer = std::mem::replace(&mut *pending, suspects);
+                    let newer = std::mem::replace(&mut *pending, stale_flows);
                     pending.merge(newer);
                 }
             }
@@ -156,8 +160,8 @@ mod tests {
             ((17, address("10.96.0.11:53")), None),
         ]);
         let foreign = BTreeSet::from([IpAddr::from([10, 96, 1, 2])]);
-        let mut suspects = Suspects::default();
-        suspects.merge(Suspects { frontends, complete: vec!["10.96.1.0/24".parse().unwrap()], foreign });
+        let mut stale_flows = StaleFlows::default();
+        stale_flows.merge(StaleFlows { frontends, complete: vec!["10.96.1.0/24".parse().unwrap()], foreign });
         for (protocol, destination, reply_source, expected, name) in [
             (17, "10.96.0.9:53", "10.244.0.3:53", false, "an endpoint that serves"),
             (17, "10.96.0.9:53", "10.244.0.4:53", true, "a pod that is gone"),
@@ -175,7 +179,7 @@ mod tests {
         ] {
             let (destination, reply_source) = (address(destination), address(reply_source));
             let flow = Flow { protocol, destination, reply_source, key: Vec::new() };
-            assert_eq!(suspects.is_stale(&flow), expected, "{name}");
+            assert_eq!(stale_flows.is_stale(&flow), expected, "{name}");
         }
     }
 

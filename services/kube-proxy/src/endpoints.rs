@@ -1,4 +1,6 @@
 //! Selects the endpoints of a service port by their conditions, their nodes and topology hints. Pure.
+//!
+//! Mirrors `CategorizeEndpoints` in upstream's `pkg/proxy/topology.go`.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -44,28 +46,30 @@ pub fn select(entry: &Entry, port: &Port, network: &Network) -> Selection {
         cluster: near.unwrap_or_else(|| usable(&all, |_| true)),
         local: usable(&all, |endpoint| endpoint.is_local),
         // With publishNotReadyAddresses, an endpoint can be ready without being serving.
-        serving: those(&all, |endpoint| port.protocol != Protocol::Tcp && (endpoint.is_ready || endpoint.is_serving)),
+        serving: addresses_where(&all, |endpoint| {
+            port.protocol != Protocol::Tcp && (endpoint.is_ready || endpoint.is_serving)
+        }),
     }
 }
 
-/// Applies one kind of hint, provided that all ready endpoints have it and that it leaves some.
+/// Filters by one kind of topology hint (KEP-2433), provided that all ready endpoints have it and one matches.
 fn hinted(all: &[Candidate<'_>], hint: impl Fn(&Endpoint) -> Option<bool>) -> Option<Endpoints> {
     let is_complete = all.iter().all(|(endpoint, _)| !endpoint.is_ready || hint(endpoint).is_some());
-    let near = is_complete.then(|| those(all, |endpoint| endpoint.is_ready && hint(endpoint) == Some(true)));
+    let near = is_complete.then(|| addresses_where(all, |endpoint| endpoint.is_ready && hint(endpoint) == Some(true)));
     near.filter(|near| !near.is_empty())
 }
 
 /// Selects the ready endpoints among the eligible, falling back to serving terminating ones (KEP-1669).
 fn usable(all: &[Candidate<'_>], is_eligible: impl Fn(&Endpoint) -> bool) -> Endpoints {
-    let ready = those(all, |endpoint| is_eligible(endpoint) && endpoint.is_ready);
+    let ready = addresses_where(all, |endpoint| is_eligible(endpoint) && endpoint.is_ready);
     if ready.is_empty() {
-        those(all, |endpoint| is_eligible(endpoint) && endpoint.is_serving && endpoint.is_terminating)
+        addresses_where(all, |endpoint| is_eligible(endpoint) && endpoint.is_serving && endpoint.is_terminating)
     } else {
         ready
     }
 }
 
-fn those(all: &[Candidate<'_>], is_wanted: impl Fn(&Endpoint) -> bool) -> Endpoints {
+fn addresses_where(all: &[Candidate<'_>], is_wanted: impl Fn(&Endpoint) -> bool) -> Endpoints {
     let wanted = all.iter().filter(|(endpoint, _)| is_wanted(endpoint));
     let sorted: BTreeSet<_> = wanted.map(|(endpoint, port)| SocketAddr::new(endpoint.address, *port)).collect();
     // The default allocates nothing.

@@ -15,16 +15,16 @@ use tokio::task::JoinSet;
 
 use crate::budget::Factors;
 use crate::config::Config;
-use crate::network::{FAMILIES, Surroundings};
+use crate::network::{FAMILIES, NodeState};
 use crate::node::{Node, networks};
 use crate::objects::{ServiceObject, SliceObject};
 use crate::rules::TABLE;
 
 const SERVICECIDRS: Resource<'static> = Resource::new("networking.k8s.io", "v1", "servicecidrs", "ServiceCIDR", false);
-/// The most events that wait for a sync, and thus the most that one sync coalesces.
-pub const QUEUE: usize = 512;
-/// The least time between two repairs of a table, in case somebody keeps changing it.
-const REPAIR_PAUSE: Duration = Duration::from_secs(1);
+/// The capacity of the event queue, and thus the maximum number of events that one sync coalesces.
+pub const QUEUE_CAPACITY: usize = 512;
+/// The minimum interval between two repairs of a table, in case another process keeps changing it.
+const MIN_REPAIR_INTERVAL: Duration = Duration::from_secs(1);
 /// The wait for the Namespaces, which upstream's role for kube-proxy may not list.
 const NAMESPACES_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -33,9 +33,9 @@ pub enum Event {
     Service(Box<Delta<ServiceObject>>),
     Slice(Box<Delta<SliceObject>>),
     /// First sent once the Node has been listed.
-    Surroundings(Surroundings),
-    /// The family's table may not be as it was left.
-    Interference(Family),
+    NodeState(NodeState),
+    /// Another process may have changed the family's table.
+    TableChanged(Family),
 }
 
 /// Starts the sources in `tasks`.
@@ -45,7 +45,7 @@ pub fn start(
     config: &Config,
     connection: &Connection,
 ) -> Result<Receiver<Event>, netlink::Error> {
-    let (sender, receiver) = mpsc::channel(QUEUE);
+    let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
     tasks.spawn(task::lasting(
         "watch: services",
         follow(client.clone(), resource::SERVICES, "", sender.clone(), |d| Event::Service(Box::new(d))),
@@ -60,7 +60,7 @@ pub fn start(
         tasks.spawn(task::lasting("table monitor", watch_table(monitor, family, config.sync_period, sender.clone())));
     }
     let links = if config.node_port_ranges.is_empty() { None } else { Some((LinkMonitor::new()?, Handle::new()?)) };
-    tasks.spawn(task::lasting("node", watch_surroundings(client.clone(), config.node_name.clone(), links, sender)));
+    tasks.spawn(task::lasting("node", watch_node_state(client.clone(), config.node_name.clone(), links, sender)));
     Ok(receiver)
 }
 
@@ -88,14 +88,14 @@ async fn watch_table(mut monitor: TableMonitor, family: Family, sync_period: Dur
             let certain = async { while monitor.changed().await == Interference::Unknown {} };
             let _ = tokio::time::timeout(sync_period, certain).await;
         }
-        if sender.send(Event::Interference(family)).await.is_err() {
+        if sender.send(Event::TableChanged(family)).await.is_err() {
             return;
         }
-        tokio::time::sleep(REPAIR_PAUSE).await;
+        tokio::time::sleep(MIN_REPAIR_INTERVAL).await;
     }
 }
 
-async fn watch_surroundings(
+async fn watch_node_state(
     client: Client,
     name: String,
     mut links: Option<(LinkMonitor, Handle)>,
@@ -115,13 +115,13 @@ async fn watch_surroundings(
         match &addresses {
             Ok(addresses) => {
                 let configured = cidrs.get("", "kubernetes").unwrap_or_default();
-                let surroundings = Surroundings {
+                let node_state = NodeState {
                     node: node.get("", &name).map(|object| Node::new(&object)).unwrap_or_default(),
                     service_cidrs: cidrs.list().iter().flat_map(|object| networks(&object["spec"]["cidrs"])).collect(),
                     configured_service_cidrs: networks(&configured["spec"]["cidrs"]).collect(),
                     local_addresses: addresses.iter().filter(|a| is_reachable(a)).map(|a| a.address.addr()).collect(),
                 };
-                if sender.send(Event::Surroundings(surroundings)).await.is_err() {
+                if sender.send(Event::NodeState(node_state)).await.is_err() {
                     return;
                 }
             }
@@ -136,7 +136,7 @@ async fn watch_surroundings(
     }
 }
 
-/// Tells whether other machines can dial an address. The virtual IP has host scope, but is on a real link.
+/// Returns whether other machines can dial an address. The virtual IP has host scope, but is on a real link.
 fn is_reachable(entry: &AddressEntry) -> bool {
     const LOOPBACK: u32 = 1;
     entry.global || (entry.address.addr().is_ipv4() && entry.interface != LOOPBACK)

@@ -21,7 +21,7 @@ pub struct Frontend {
     pub port: u16,
 }
 
-/// The kinds of frontend, from the strongest claim to the weakest. Anybody can name an external IP.
+/// The kinds of frontend, in descending precedence. External IPs come last, since any user can set one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     ClusterIp,
@@ -33,7 +33,7 @@ pub enum Kind {
 /// The clients whose source address is replaced, so that replies return through this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Masquerade {
-    Nobody,
+    Never,
     AllButPods,
     All,
 }
@@ -46,19 +46,19 @@ pub struct Affinity {
     pub seconds: u32,
 }
 
-/// The treatment of new connections to one frontend.
+/// The handling of new connections to one frontend.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Route {
     pub frontend: Frontend,
-    /// The claim to the frontend, of which the least wins: its kind, the Service's creation time and its name.
-    pub rank: (Kind, i64, Name),
+    /// The precedence among routes for the same frontend: kind, creation time and name of the Service. The lowest wins.
+    pub precedence: (Kind, i64, Name),
     /// False if the Service is down, so that connections are refused.
     pub is_up: bool,
     /// Empty if the policy is Local and all endpoints are elsewhere. Packets are then dropped.
     pub endpoints: Endpoints,
     /// With externalTrafficPolicy Local, the endpoints for clients that are neither pods nor this node. These keep
     /// their source address.
-    pub outside_endpoints: Option<Endpoints>,
+    pub external_endpoints: Option<Endpoints>,
     pub serving_endpoints: Endpoints,
     pub masquerade: Masquerade,
     pub affinity: Option<Affinity>,
@@ -80,14 +80,14 @@ pub fn routes(name: &Name, entry: &Entry, network: &Network) -> Vec<Route> {
         let is_up = !selected.cluster.is_empty();
         let internal = Route {
             frontend,
-            rank: (Kind::ClusterIp, service.created, Arc::clone(name)),
+            precedence: (Kind::ClusterIp, service.created, Arc::clone(name)),
             is_up,
             endpoints: Arc::clone(if service.is_internal_policy_local { &selected.local } else { &selected.cluster }),
-            outside_endpoints: None,
+            external_endpoints: None,
             serving_endpoints: selected.serving,
             masquerade: match (network.masquerades_all, network.pod_cidrs.is_empty()) {
                 (true, _) => Masquerade::All,
-                (false, true) => Masquerade::Nobody,
+                (false, true) => Masquerade::Never,
                 (false, false) => Masquerade::AllButPods,
             },
             affinity: service.affinity_seconds.map(|seconds| Affinity { port: frontend, seconds }),
@@ -96,10 +96,10 @@ pub fn routes(name: &Name, entry: &Entry, network: &Network) -> Vec<Route> {
         };
         routes.extend(external_frontends(service, port, network).map(|(kind, frontend)| Route {
             frontend,
-            rank: (kind, service.created, Arc::clone(name)),
-            // The external policy does not bind pods and the node.
+            precedence: (kind, service.created, Arc::clone(name)),
+            // The external policy does not apply to traffic from pods or the node.
             endpoints: Arc::clone(&selected.cluster),
-            outside_endpoints: service.is_external_policy_local.then(|| Arc::clone(&selected.local)),
+            external_endpoints: service.is_external_policy_local.then(|| Arc::clone(&selected.local)),
             masquerade: if service.is_external_policy_local { Masquerade::AllButPods } else { Masquerade::All },
             sources: if kind == Kind::LoadBalancerIp { sources(service, frontend.address, network) } else { None },
             lacks_local_endpoints: [false; 2],
@@ -115,7 +115,8 @@ fn external_frontends(service: &Service, port: &Port, network: &Network) -> impl
     let balanced = service.load_balancer_ips.iter().map(|ip| (Kind::LoadBalancerIp, *ip, port.number));
     let external = service.external_ips.iter().map(|ip| (Kind::ExternalIp, *ip, port.number));
     let all = node_ports.chain(balanced).chain(external).filter(|(_, address, _)| network.has(*address));
-    // A load balancer has an address of its own, and so may have any port. The fixed rules cover one that has not.
+    // A load balancer has its own address, and so may use any port. If it uses a machine's address, the fixed rules
+    // protect the reserved ports.
     let all = all.filter(|(kind, _, number)| {
         *kind == Kind::LoadBalancerIp || MachinePort::find(port.protocol.name(), *number).is_none()
     });
@@ -135,9 +136,9 @@ fn sources(service: &Service, load_balancer: IpAddr, network: &Network) -> Optio
     Some(IpNet::aggregate(&ranges).into())
 }
 
-/// A change of the route that is in force for a frontend.
+/// A change of the route that is in effect for a frontend.
 #[derive(Debug)]
-pub struct Replacement {
+pub struct RouteChange {
     pub frontend: Frontend,
     pub old: Option<Arc<Route>>,
     pub new: Option<Arc<Route>>,
@@ -155,12 +156,12 @@ impl Claims {
         self.by_frontend.is_empty()
     }
 
-    pub fn in_force(&self) -> impl Iterator<Item = &Arc<Route>> {
-        self.by_frontend.values().filter_map(|claims| strongest(claims))
+    pub fn active(&self) -> impl Iterator<Item = &Arc<Route>> {
+        self.by_frontend.values().filter_map(|claims| winner(claims))
     }
 
     /// Replaces the claims of one Service. The cost does not depend on the others.
-    pub fn set(&mut self, service: &Name, routes: Vec<Route>) -> Vec<Replacement> {
+    pub fn set(&mut self, service: &Name, routes: Vec<Route>) -> Vec<RouteChange> {
         let mut touched: BTreeSet<Frontend> = self.by_service.remove(service).into_iter().flatten().collect();
         if !routes.is_empty() {
             self.by_service.insert(Arc::clone(service), routes.iter().map(|route| route.frontend).collect());
@@ -169,16 +170,16 @@ impl Claims {
         let withdraw = |frontend| {
             // Most frontends have one claim, and a vector would make room for four.
             let claims = self.by_frontend.entry(frontend).or_insert_with(|| Vec::with_capacity(1));
-            let old = strongest(claims).cloned();
-            claims.retain(|claim| claim.rank.2 != *service);
-            Replacement { frontend, old, new: None }
+            let old = winner(claims).cloned();
+            claims.retain(|claim| claim.precedence.2 != *service);
+            RouteChange { frontend, old, new: None }
         };
-        let mut replacements: Vec<Replacement> = touched.into_iter().map(withdraw).collect();
+        let mut replacements: Vec<RouteChange> = touched.into_iter().map(withdraw).collect();
         for route in routes {
             self.by_frontend.entry(route.frontend).or_default().push(Arc::new(route));
         }
         for replacement in &mut replacements {
-            replacement.new = self.by_frontend.get(&replacement.frontend).and_then(|claims| strongest(claims).cloned());
+            replacement.new = self.by_frontend.get(&replacement.frontend).and_then(|claims| winner(claims).cloned());
             if replacement.new.is_none() {
                 self.by_frontend.remove(&replacement.frontend);
             }
@@ -188,6 +189,6 @@ impl Claims {
     }
 }
 
-fn strongest(claims: &[Arc<Route>]) -> Option<&Arc<Route>> {
-    claims.iter().min_by(|a, b| a.rank.cmp(&b.rank))
+fn winner(claims: &[Arc<Route>]) -> Option<&Arc<Route>> {
+    claims.iter().min_by(|a, b| a.precedence.cmp(&b.precedence))
 }

@@ -1,5 +1,7 @@
 //! Health check node ports, which tell load balancers whether this node has ready endpoints for a Service with
 //! externalTrafficPolicy Local. Runs one HTTP server per spec.healthCheckNodePort and node port address.
+//!
+//! Mirrors `ServiceHealthServer` in upstream's `pkg/proxy/healthcheck`.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;

@@ -45,14 +45,14 @@ use tokio::time::{Instant, sleep_until};
 use cluster::Cluster;
 use config::Config;
 use events::Event;
-use network::{FAMILIES, Network, Surroundings};
+use network::{FAMILIES, Network, NodeState};
 use proxier::Proxier;
 use status::Status;
 
 const NAME: &str = "kube-proxy";
 /// Back-off after a failed sync. The limit matches upstream's retry period.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
-/// The most changes of one sync whose latency is measured.
+/// The maximum number of changes per sync whose latency is measured.
 const TRIGGERS_MAX: usize = 10_000;
 
 /// Runs until `shutdown`. The rules stay in place afterwards, so that Services survive a restart.
@@ -88,7 +88,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let events = events::start(&mut tasks, &client, &config, &connection)?;
     let mut proxiers = Vec::new();
     for (family, _) in FAMILIES {
-        let network = Network::new(family, &config, &Surroundings::default());
+        let network = Network::new(family, &config, &NodeState::default());
         let proxier = Proxier::new(connection.clone(), network, Arc::clone(&status));
         Arc::clone(&proxier.cleaner).start(family, Arc::clone(&status))?;
         proxiers.push(proxier);
@@ -104,7 +104,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         cluster,
         proxiers,
         status,
-        has_surroundings: false,
+        has_node_state: false,
         started,
         triggers,
     };
@@ -123,30 +123,26 @@ struct Proxy {
     cluster: Cluster,
     proxiers: Vec<Proxier>,
     status: Arc<Status>,
-    has_surroundings: bool,
+    has_node_state: bool,
     started: Timestamp,
-    /// The times of the changes to pods that the next sync puts in force.
+    /// The trigger times of the endpoint changes that the next sync applies.
     triggers: Vec<(Family, Timestamp)>,
 }
 
 impl Proxy {
     async fn run(mut self, mut events: Receiver<Event>) {
         let (mut retry, mut is_tuned) = (RETRY, false);
-        // The end of the pause after the last sync, and whether anything awaits the next.
+        // The earliest time of the next sync, and whether one is needed.
         let (mut earliest, mut is_due) = (None, false);
         loop {
             let mut burst = Vec::new();
             tokio::select! {
-                count = events.recv_many(&mut burst, events::QUEUE) => if count == 0 { return },
+                count = events.recv_many(&mut burst, events::QUEUE_CAPACITY) => if count == 0 { return },
                 () = sleep_until(earliest.unwrap_or_else(Instant::now)), if earliest.is_some() => earliest = None,
             }
             is_due |= !burst.is_empty();
             burst.into_iter().for_each(|event| self.handle(event));
-            if !is_due
-                || earliest.is_some()
-                || !self.has_surroundings
-                || !self.has_factors
-                || !self.cluster.is_complete()
+            if !is_due || earliest.is_some() || !self.has_node_state || !self.has_factors || !self.cluster.has_synced()
             {
                 continue;
             }
@@ -182,21 +178,21 @@ impl Proxy {
                     self.triggers.extend(trigger.filter(|(_, time)| has_room && *time > self.started));
                 }
             }
-            Event::Surroundings(surroundings) => {
-                self.has_surroundings = true;
-                self.status.set_node_eligible(surroundings.node.is_eligible);
+            Event::NodeState(node_state) => {
+                self.has_node_state = true;
+                self.status.set_node_eligible(node_state.node.is_eligible);
                 for proxier in &mut self.proxiers {
-                    proxier.set_network(Network::new(proxier.family(), &self.config, &surroundings));
+                    proxier.set_network(Network::new(proxier.family(), &self.config, &node_state));
                 }
             }
-            Event::Interference(family) => {
+            Event::TableChanged(family) => {
                 tracing::info!(?family, "somebody else may have changed the table");
-                self.proxiers.iter_mut().filter(|one| one.family() == family).for_each(Proxier::distrust_kernel);
+                self.proxiers.iter_mut().filter(|one| one.family() == family).for_each(Proxier::force_full_sync);
             }
         }
     }
 
-    fn report_set_aside(&self, service: &str) {
+    fn report_over_budget(&self, service: &str) {
         let (namespace, name) = service.split_once('/').unwrap_or_default();
         let uid = self.cluster.get(service).and_then(|entry| entry.service.as_ref()).map(|found| &found.uid);
         let metadata = json!({"namespace": namespace, "name": name, "uid": uid});
@@ -205,11 +201,11 @@ impl Proxy {
         self.reports.note(&self.recorder, &object, "Warning", REASON, message);
     }
 
-    /// Returns true if the rules of all families are in force.
+    /// Returns true if the rules of all families are in effect.
     async fn sync(&mut self) -> bool {
         pending::begin(NAME);
-        for service in self.cluster.settle() {
-            self.report_set_aside(&service);
+        for service in self.cluster.enforce_budgets() {
+            self.report_over_budget(&service);
         }
         let (changed, triggers) = (self.cluster.take_changed(), std::mem::take(&mut self.triggers));
         let mut is_done = true;

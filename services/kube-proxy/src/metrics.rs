@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use daemon::metrics::{Histogram, Kind, Page};
 use jiff::Timestamp;
 
-use crate::frontends::Replacement;
+use crate::frontends::RouteChange;
 
 /// The proxy is unhealthy if a change stays pending this long: twice upstream's sync period.
 pub const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
@@ -86,7 +86,7 @@ impl Metrics {
         self.sync_failures += 1;
     }
 
-    /// Records that the change of a pod or Service at this time is in force.
+    /// Records that the change of a pod or Service at this time is in effect.
     pub fn programmed(&mut self, trigger: Timestamp) {
         // The controller's clock may be ahead.
         self.programming.observe(Timestamp::now().duration_since(trigger).as_secs_f64().max(0.0));
@@ -97,8 +97,8 @@ impl Metrics {
         self.conntrack_syncs.observe(took.as_secs_f64());
     }
 
-    pub fn replaced(&mut self, replacements: &[Replacement]) {
-        for Replacement { old, new, .. } in replacements {
+    pub fn replaced(&mut self, replacements: &[RouteChange]) {
+        for RouteChange { old, new, .. } in replacements {
             for (policy, count) in self.lacking_local_endpoints.iter_mut().enumerate() {
                 let [old, new] =
                     [old, new].map(|route| route.as_ref().is_some_and(|r| r.lacks_local_endpoints[policy]));
@@ -130,7 +130,7 @@ const COUNTERS: [Row<u64>; 2] = [
     ("conntrack_reconciler_deleted_entries_total", "Number of stale conntrack entries deleted.", |m| m.deleted_flows),
 ];
 
-/// Renders the metrics of some families, each after its name.
+/// Renders the metrics of each family, labelled with its name.
 pub fn render(page: &mut Page, families: &[(&str, &Metrics)]) {
     let mut add = |name: &str, kind, help, sample: Sample<'_>| {
         let name = format!("kubeproxy_{name}");

@@ -14,7 +14,7 @@ pub const FAMILIES: [(Family, &str); 2] = [(Family::Ip, "IPv4"), (Family::Ip6, "
 
 /// The state of the node and the cluster that changes rarely.
 #[derive(Clone, Debug, Default)]
-pub struct Surroundings {
+pub struct NodeState {
     pub node: Node,
     /// The ranges of all ServiceCIDR objects.
     pub service_cidrs: Vec<IpNet>,
@@ -31,7 +31,7 @@ pub struct Network {
     /// The sources that count as pods; empty if they are unknown.
     pub pod_cidrs: Vec<IpNet>,
     pub service_cidrs: Vec<IpNet>,
-    /// The destinations that are certain to be no machine.
+    /// The ranges that cannot contain a machine's address.
     pub configured_service_cidrs: Vec<IpNet>,
     /// The node's primary address, once the kubelet has reported it.
     pub node_address: Option<IpAddr>,
@@ -43,22 +43,22 @@ pub struct Network {
 }
 
 impl Network {
-    pub fn new(family: Family, config: &Config, surroundings: &Surroundings) -> Self {
-        let Surroundings { node, service_cidrs, configured_service_cidrs, local_addresses } = surroundings;
+    pub fn new(family: Family, config: &Config, node_state: &NodeState) -> Self {
+        let NodeState { node, service_cidrs, configured_service_cidrs, local_addresses } = node_state;
         let is_ours = |address: &IpAddr| Family::of(*address) == family && !address.is_loopback();
         let ranges = |all: &[IpNet]| {
             IpNet::aggregate(&all.iter().copied().filter(|range| Family::of(range.addr()) == family).collect())
         };
         // Unused addresses of a Service range are dropped, which would cut the machine off from its own network.
-        let is_apart = |range: &IpNet| !node.addresses.iter().any(|address| range.contains(address));
-        let apart = |all: &[IpNet]| ranges(&all.iter().copied().filter(is_apart).collect::<Vec<_>>());
+        let is_disjoint = |range: &IpNet| !node.addresses.iter().any(|address| range.contains(address));
+        let disjoint = |all: &[IpNet]| ranges(&all.iter().copied().filter(is_disjoint).collect::<Vec<_>>());
         let node_address = config.bind_address.iter().chain(&node.addresses).copied().find(is_ours);
         let is_selected = |address: &IpAddr| config.node_port_ranges.iter().any(|range| range.contains(address));
         Network {
             family,
             pod_cidrs: ranges(if config.detects_by_node_cidr { &node.pod_cidrs } else { &config.cluster_cidrs }),
-            service_cidrs: apart(service_cidrs),
-            configured_service_cidrs: apart(configured_service_cidrs),
+            service_cidrs: disjoint(service_cidrs),
+            configured_service_cidrs: disjoint(configured_service_cidrs),
             node_address,
             node_port_addresses: if config.node_port_ranges.is_empty() {
                 node_address.into_iter().collect()
@@ -85,10 +85,10 @@ mod tests {
     #[test]
     fn node_ports_are_served_on_the_selected_addresses() {
         let addresses = |texts: &str| texts.split_whitespace().map(|text| text.parse().unwrap()).collect::<Vec<_>>();
-        let surroundings = Surroundings {
+        let node_state = NodeState {
             node: Node { addresses: addresses("192.0.2.1 fd00::1 203.0.113.1"), ..Node::default() },
             local_addresses: addresses("127.0.0.1 192.0.2.1 198.51.100.1 fd00::1 fd01::1"),
-            ..Surroundings::default()
+            ..NodeState::default()
         };
         for (flag, expected) in [
             ("--nodeport-addresses=primary", "192.0.2.1 fd00::1"),
@@ -98,7 +98,7 @@ mod tests {
             ("--nodeport-addresses=198.51.100.0/24", "198.51.100.1"),
         ] {
             let config = Config::new(["kube-proxy", "--kubeconfig=k", flag].map(str::to_owned).to_vec()).unwrap();
-            let networks = FAMILIES.map(|(family, _)| Network::new(family, &config, &surroundings));
+            let networks = FAMILIES.map(|(family, _)| Network::new(family, &config, &node_state));
             let served: Vec<IpAddr> = networks.into_iter().flat_map(|network| network.node_port_addresses).collect();
             assert_eq!(served, addresses(expected), "{flag}");
         }

@@ -96,7 +96,7 @@ struct Annotations {
 }
 
 impl Metadata {
-    /// Tells whether a well-known label, with any value, keeps the object from the default service proxy.
+    /// Returns whether a well-known label, with any value, keeps the object from the default service proxy.
     fn opts_out(&self) -> bool {
         self.labels.proxy_name.is_some() || self.labels.headless.is_some()
     }

@@ -8,8 +8,8 @@ use netlink::nftables::{Batch, Connection, Contents, Family};
 use tracing::{info, warn};
 
 use crate::cluster::{Cluster, Name};
-use crate::conntrack::{Cleaner, Suspects};
-use crate::frontends::Replacement;
+use crate::conntrack::{Cleaner, StaleFlows};
+use crate::frontends::RouteChange;
 use crate::health;
 use crate::metrics::{Metrics, SyncKind};
 use crate::network::Network;
@@ -19,7 +19,7 @@ use crate::table::Table;
 
 /// The state of the kernel's table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kernel {
+enum KernelState {
     /// After a start, a failure or somebody else's change.
     Unknown,
     Absent,
@@ -30,11 +30,11 @@ enum Kernel {
 pub struct Proxier {
     connection: Connection,
     table: Table,
-    kernel: Kernel,
+    kernel: KernelState,
     /// True if the network has changed, and with it possibly every route.
     is_outdated: bool,
-    /// Held back until the rules are in force.
-    suspects: Suspects,
+    /// Held back until the rules are in effect.
+    stale_flows: StaleFlows,
     pub cleaner: Arc<Cleaner>,
     health_checks: health::Servers,
     status: Arc<Status>,
@@ -45,9 +45,9 @@ impl Proxier {
         Proxier {
             connection,
             table: Table::new(network),
-            kernel: Kernel::Unknown,
+            kernel: KernelState::Unknown,
             is_outdated: false,
-            suspects: Suspects::default(),
+            stale_flows: StaleFlows::default(),
             cleaner: Arc::default(),
             health_checks: health::Servers::new(Arc::clone(&status)),
             status,
@@ -60,13 +60,13 @@ impl Proxier {
 
     pub fn set_network(&mut self, network: Network) {
         if network != self.table.network {
-            (self.table.network, self.is_outdated, self.kernel) = (network, true, Kernel::Unknown);
+            (self.table.network, self.is_outdated, self.kernel) = (network, true, KernelState::Unknown);
         }
     }
 
     /// Makes the next sync rewrite the table.
-    pub fn distrust_kernel(&mut self) {
-        self.kernel = Kernel::Unknown;
+    pub fn force_full_sync(&mut self) {
+        self.kernel = KernelState::Unknown;
     }
 
     /// Applies the changes of these Services in one transaction. Returns true on success.
@@ -77,13 +77,13 @@ impl Proxier {
         } else {
             self.update(cluster, changed)
         };
-        if replacements.is_empty() && self.kernel != Kernel::Unknown {
+        if replacements.is_empty() && self.kernel != KernelState::Unknown {
             return true;
         }
         self.status.record(family, Metrics::queued);
         match self.apply(cluster, &replacements).await {
             Ok(kind) => {
-                self.cleaner.check(std::mem::take(&mut self.suspects));
+                self.cleaner.check(std::mem::take(&mut self.stale_flows));
                 self.status.record(family, |metrics| metrics.synced(kind, start.elapsed()));
                 true
             }
@@ -95,51 +95,51 @@ impl Proxier {
         }
     }
 
-    fn update(&mut self, cluster: &Cluster, services: &BTreeSet<Name>) -> Vec<Replacement> {
+    fn update(&mut self, cluster: &Cluster, services: &BTreeSet<Name>) -> Vec<RouteChange> {
         for name in services {
             self.health_checks
                 .set(name, cluster.served(name).and_then(|entry| health::check(entry, &self.table.network)));
         }
         let replacements = self.table.update(cluster, services);
-        for Replacement { frontend, old, new } in &replacements {
-            self.suspects.note(*frontend, old.as_deref(), new.as_deref());
+        for RouteChange { frontend, old, new } in &replacements {
+            self.stale_flows.record_change(*frontend, old.as_deref(), new.as_deref());
         }
         self.status.record(self.family(), |metrics| metrics.replaced(&replacements));
         replacements
     }
 
-    async fn apply(&mut self, cluster: &Cluster, replacements: &[Replacement]) -> Result<SyncKind, netlink::Error> {
-        let (family, before) = (self.family(), std::mem::replace(&mut self.kernel, Kernel::Unknown));
+    async fn apply(&mut self, cluster: &Cluster, replacements: &[RouteChange]) -> Result<SyncKind, netlink::Error> {
+        let (family, before) = (self.family(), std::mem::replace(&mut self.kernel, KernelState::Unknown));
         if !self.table.is_needed() {
             delete_table(&self.connection, family).await?;
-            self.kernel = Kernel::Absent;
+            self.kernel = KernelState::Absent;
             return Ok(SyncKind::Unused);
         }
-        if before == Kernel::Current {
+        if before == KernelState::Current {
             let batch = self.table.changes(replacements).batch();
             let Err(error) = self.connection.commit(batch).await else {
-                self.kernel = Kernel::Current;
+                self.kernel = KernelState::Current;
                 return Ok(SyncKind::Partial);
             };
             warn!(%error, ?family, "the table is not as expected; rewriting it");
             self.status.record(family, Metrics::sync_failed);
         }
         self.rewrite(cluster).await?;
-        self.kernel = Kernel::Current;
+        self.kernel = KernelState::Current;
         Ok(SyncKind::Full)
     }
 
     /// Replaces the table's contents in one transaction, so that no packet misses its rules.
     async fn rewrite(&mut self, cluster: &Cluster) -> Result<(), netlink::Error> {
-        let (family, everything) = (self.family(), self.table.everything());
+        let (family, full_sync) = (self.family(), self.table.full_sync());
         let old = self.connection.contents(family, TABLE).await?;
-        if let Err(error) = self.connection.commit(everything.batch_replacing(&old)).await {
+        if let Err(error) = self.connection.commit(full_sync.batch_replacing(&old)).await {
             warn!(%error, ?family, "cannot reuse the table; replacing it, which ends session affinity");
-            self.connection.commit(everything.batch_anew()).await?;
+            self.connection.commit(full_sync.batch_recreating()).await?;
         }
         // Any flow may have been made under other rules.
-        self.table.routes().for_each(|route| self.suspects.note(route.frontend, None, Some(route)));
-        self.suspects.note_complete(&self.table.network.service_cidrs, cluster.foreign_ips());
+        self.table.routes().for_each(|route| self.stale_flows.record_change(route.frontend, None, Some(route)));
+        self.stale_flows.mark_complete(&self.table.network.service_cidrs, cluster.foreign_ips());
         info!(?family, frontends = self.table.routes().count(), "service rules written");
         Ok(())
     }

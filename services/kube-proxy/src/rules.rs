@@ -9,10 +9,11 @@
 //! postrouting         mark, @hairpins ──▶ masquerade
 //! ```
 //!
-//! A Service has no chains of its own, only elements. The chain `pick` draws a number and looks it up with the
-//! frontend. It serves up to [`FEW`] endpoints. For other frontends, the map `@verdicts` leads elsewhere: all with N
-//! endpoints share the chain `pick-N`, and one with session affinity has a chain that consults a set of recent clients
-//! for each endpoint. That map must stay small, since the kernel checks all of it whenever it gets another element.
+//! A Service has no chains of its own, only elements. The chain `pick` generates a random index and looks it up with
+//! the frontend. It serves up to [`MAX_PICK_ENDPOINTS`] endpoints. For other frontends, the map `@verdicts` leads
+//! elsewhere: all with N endpoints share the chain `pick-N`, and one with session affinity has a chain that consults a
+//! set of recent clients for each endpoint. That map must stay small, since the kernel checks all of it whenever it
+//! gets another element.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -44,8 +45,8 @@ const SERVICE_CIDRS: &str = "service-cidrs";
 const CONFIGURED_SERVICE_CIDRS: &str = "configured-service-cidrs";
 const RESERVED_PORTS: &str = "machine-ports";
 
-/// The most endpoints among which the chain `pick` chooses. Each more costs a new connection half a lookup.
-const FEW: u32 = 4;
+/// The maximum number of endpoints for the chain `pick`. Each further one adds half a lookup per new connection.
+const MAX_PICK_ENDPOINTS: u32 = 4;
 
 /// The priorities that nft calls `filter`, `dstnat` and `srcnat`.
 const FILTER: i32 = 0;
@@ -64,8 +65,8 @@ pub enum Object {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Clients {
     All,
-    /// Those that externalTrafficPolicy Local binds.
-    Outside,
+    /// External clients, to which externalTrafficPolicy Local applies.
+    External,
 }
 
 impl Clients {
@@ -73,7 +74,7 @@ impl Clients {
     fn frontends(self) -> &'static str {
         match self {
             Clients::All => "service-ips",
-            Clients::Outside => "outside-ips",
+            Clients::External => "outside-ips",
         }
     }
 
@@ -81,7 +82,7 @@ impl Clients {
     fn verdicts(self) -> &'static str {
         match self {
             Clients::All => "verdicts",
-            Clients::Outside => "local-verdicts",
+            Clients::External => "local-verdicts",
         }
     }
 
@@ -89,14 +90,14 @@ impl Clients {
     fn endpoints(self) -> &'static str {
         match self {
             Clients::All => "endpoints",
-            Clients::Outside => "local-endpoints",
+            Clients::External => "local-endpoints",
         }
     }
 
     fn chain(self, name: impl std::fmt::Display) -> String {
         match self {
             Clients::All => name.to_string(),
-            Clients::Outside => format!("local-{name}"),
+            Clients::External => format!("local-{name}"),
         }
     }
 
@@ -104,16 +105,16 @@ impl Clients {
         self.chain(format_args!("pick-{count}"))
     }
 
-    /// Returns a rule that draws one of `count` numbers, and translates if the frontend has such an endpoint.
-    fn draw(self, count: u32) -> Rule {
+    /// Returns a rule that picks a random index below `count`, and applies DNAT if the frontend has that endpoint.
+    fn random_dnat(self, count: u32) -> Rule {
         vec![DnatMap(frontend_and(Random(count)), self.endpoints().to_owned())]
     }
 
-    /// Returns the chain `pick`. Every draw favours no endpoint, and that with their number cannot miss.
+    /// Returns the chain `pick`. Each rule picks uniformly; the one for N always matches a frontend with N endpoints.
     fn pick(self) -> Object {
         let exceptions = vec![VerdictMap(FRONTEND.to_vec(), self.verdicts().to_owned())];
-        let draws = (1..=FEW).rev().map(|count| self.draw(count));
-        chain(&self.chain("pick"), None, [exceptions].into_iter().chain(draws).collect())
+        let attempts = (1..=MAX_PICK_ENDPOINTS).rev().map(|count| self.random_dnat(count));
+        chain(&self.chain("pick"), None, [exceptions].into_iter().chain(attempts).collect())
     }
 }
 
@@ -123,7 +124,7 @@ pub enum Shared {
     ClusterIp(IpAddr),
     /// An endpoint that may connect to itself. It must then be masqueraded, or it would answer itself directly.
     Hairpin(IpAddr),
-    /// The chain that picks one of so many endpoints.
+    /// The chain that picks among this number of endpoints.
     Picker(Clients, u32),
     /// The set of an endpoint's recent clients, by its name.
     RecentClients(Box<str>),
@@ -135,8 +136,8 @@ impl Shared {
             Shared::ClusterIp(address) => Object::Element(CLUSTER_IPS, Key::new().address(*address), None),
             Shared::Hairpin(address) => Object::Element(HAIRPINS, Key::new().address(*address).address(*address), None),
             Shared::Picker(clients, count) => {
-                // A packet that is on its way here during a commit may draw a number that has just been deleted.
-                chain(&clients.picker(*count), None, vec![clients.draw(*count), clients.draw(1)])
+                // During a commit, a packet in flight may pick an index that was just deleted. It then gets the first.
+                chain(&clients.picker(*count), None, vec![clients.random_dnat(*count), clients.random_dnat(1)])
             }
             Shared::RecentClients(name) => set(name, vec![Type::Address(family)], SetKind::Dynamic),
         }
@@ -145,21 +146,21 @@ impl Shared {
 
 /// The objects that one route needs.
 #[derive(Debug, Default)]
-pub struct Needs {
+pub struct RouteObjects {
     pub own: Vec<Object>,
     pub shared: Vec<Shared>,
 }
 
-impl Needs {
-    pub fn of(route: &Route) -> Needs {
-        let mut needs = Needs::default();
-        if route.rank.0 == Kind::ClusterIp {
-            needs.shared.push(Shared::ClusterIp(route.frontend.address));
+impl RouteObjects {
+    pub fn of(route: &Route) -> RouteObjects {
+        let mut objects = RouteObjects::default();
+        if route.precedence.0 == Kind::ClusterIp {
+            objects.shared.push(Shared::ClusterIp(route.frontend.address));
         }
         if let Some(sources) = &route.sources {
-            needs.element(FIREWALL_IPS, key(route.frontend), None);
+            objects.element(FIREWALL_IPS, key(route.frontend), None);
             for range in sources {
-                needs.element(
+                objects.element(
                     SOURCE_RANGES,
                     key(route.frontend).address(range.network()).address(range.broadcast()),
                     None,
@@ -167,19 +168,19 @@ impl Needs {
             }
         }
         if !route.is_up {
-            needs.element(NO_ENDPOINTS, key(route.frontend), None);
-            return needs;
+            objects.element(NO_ENDPOINTS, key(route.frontend), None);
+            return objects;
         }
         match route.masquerade {
-            Masquerade::Nobody => {}
-            Masquerade::AllButPods => needs.element(MASQUERADE_ALL_BUT_PODS, key(route.frontend), None),
-            Masquerade::All => needs.element(MASQUERADE_ALL, key(route.frontend), None),
+            Masquerade::Never => {}
+            Masquerade::AllButPods => objects.element(MASQUERADE_ALL_BUT_PODS, key(route.frontend), None),
+            Masquerade::All => objects.element(MASQUERADE_ALL, key(route.frontend), None),
         }
-        needs.translation(route, Clients::All, &route.endpoints);
-        if let Some(endpoints) = &route.outside_endpoints {
-            needs.translation(route, Clients::Outside, endpoints);
+        objects.translation(route, Clients::All, &route.endpoints);
+        if let Some(endpoints) = &route.external_endpoints {
+            objects.translation(route, Clients::External, endpoints);
         }
-        needs
+        objects
     }
 
     fn element(&mut self, set: &'static str, key: Key, value: Option<Value>) {
@@ -196,9 +197,9 @@ impl Needs {
         }
         self.element(clients.frontends(), key(route.frontend), None);
         let verdict = match (count, route.affinity) {
-            // The Service is up elsewhere, so a refusal would be wrong.
+            // The Service has endpoints on other nodes, so drop rather than reject.
             (0, _) => Verdict::Drop,
-            (..=FEW, None) => return,
+            (..=MAX_PICK_ENDPOINTS, None) => return,
             (_, None) => Verdict::Goto(self.picker(clients, count)),
             (_, Some(affinity)) => Verdict::Goto(self.affinity(route.frontend, clients, affinity, (endpoints, count))),
         };
@@ -266,7 +267,7 @@ fn reserved_ports() -> Vec<Object> {
 }
 
 /// Returns a rule that exempts new connections to a machine's ports from the rest of a base chain.
-fn spare_machine_ports(destination: Statement) -> Rule {
+fn exempt_machine_ports(destination: Statement) -> Rule {
     let is_reserved = is_in(&[Selector::Protocol, DestinationPort], RESERVED_PORTS);
     vec![IsNew, is_reserved, destination, Statement::Verdict(Verdict::Return)]
 }
@@ -292,7 +293,7 @@ fn sets(family: Family) -> Vec<Object> {
     for name in [FIREWALL_IPS, MASQUERADE_ALL, MASQUERADE_ALL_BUT_PODS, NO_ENDPOINTS] {
         sets.push(set(name, frontend(&[]), SetKind::Plain));
     }
-    for clients in [Clients::All, Clients::Outside] {
+    for clients in [Clients::All, Clients::External] {
         sets.push(set(clients.frontends(), frontend(&[]), SetKind::Plain));
         sets.push(set(clients.verdicts(), frontend(&[]), SetKind::VerdictMap));
         sets.push(set(clients.endpoints(), frontend(&[Type::Integer]), SetKind::Map(vec![address, Type::Port])));
@@ -326,10 +327,10 @@ fn nat_chains(mark: u32) -> Vec<Object> {
         dispatch(Clients::All),
     ];
     // The node's own connections start in the hook `output`, so here all but pods are outside.
-    let from_outside = [vec![is_no_pod()], dispatch(Clients::Outside)].concat();
+    let from_outside = [vec![is_no_pod()], dispatch(Clients::External)].concat();
     let prerouting =
-        vec![spare_machine_ports(IsToLocal), vec![jump("firewall-check")], from_outside, vec![jump("services")]];
-    let output = vec![spare_machine_ports(may_be_machine()), vec![jump("firewall-check")], vec![jump("services")]];
+        vec![exempt_machine_ports(IsToLocal), vec![jump("firewall-check")], from_outside, vec![jump("services")]];
+    let output = vec![exempt_machine_ports(may_be_machine()), vec![jump("firewall-check")], vec![jump("services")]];
     let postrouting = vec![
         vec![HasMark(mark), ClearMark(mark), Statement::Masquerade],
         vec![IsTranslated, is_in(&[Source, Destination], HAIRPINS), Statement::Masquerade],
@@ -337,14 +338,14 @@ fn nat_chains(mark: u32) -> Vec<Object> {
     vec![
         chain("services", None, services),
         Clients::All.pick(),
-        Clients::Outside.pick(),
+        Clients::External.pick(),
         chain("nat-prerouting", base(Hook::Prerouting, DSTNAT), prerouting),
         chain("nat-output", base(Hook::Output, DSTNAT), output),
         chain("nat-postrouting", base(Hook::Postrouting, SRCNAT), postrouting),
     ]
 }
 
-/// Lists the chains that turn away what nobody has translated, neither this table nor another proxy's.
+/// Lists the chains that reject or drop packets that neither this table nor another proxy has translated.
 fn filter_chains(drops_invalid: bool) -> Vec<Object> {
     let base = |hook| Some(BaseChain { hook, priority: FILTER, is_nat: false });
     let drop = || Statement::Verdict(Verdict::Drop);
@@ -357,9 +358,9 @@ fn filter_chains(drops_invalid: bool) -> Vec<Object> {
         vec![is_in(&[Destination], SERVICE_CIDRS), drop()],
     ];
     let is_down = vec![IsNew, is_in(&FRONTEND, NO_ENDPOINTS), goto("reject-chain")];
-    let output = vec![spare_machine_ports(may_be_machine()), is_down.clone(), vec![IsNew, jump("cluster-ips-check")]];
+    let output = vec![exempt_machine_ports(may_be_machine()), is_down.clone(), vec![IsNew, jump("cluster-ips-check")]];
     let mut forward = output.clone();
-    let mut input = vec![spare_machine_ports(IsToLocal), is_down];
+    let mut input = vec![exempt_machine_ports(IsToLocal), is_down];
     if drops_invalid {
         // Such a packet is not translated, and the client would answer it with a reset of its connection.
         forward.push(vec![IsInvalid, drop()]);

@@ -6,34 +6,34 @@ use std::sync::Arc;
 use netlink::nftables::{Batch, Chain, Contents, Family, SetKind};
 
 use crate::cluster::{Cluster, Name};
-use crate::frontends::{Claims, Replacement, Route, routes};
+use crate::frontends::{Claims, Route, RouteChange, routes};
 use crate::network::Network;
-use crate::rules::{self, Needs, Object, Shared, TABLE};
+use crate::rules::{self, Object, RouteObjects, Shared, TABLE};
 
 #[derive(Debug)]
 pub struct Table {
     pub network: Network,
     claims: Claims,
     /// The number of routes that need each shared object.
-    users: HashMap<Shared, u32>,
+    ref_counts: HashMap<Shared, u32>,
 }
 
 impl Table {
     pub fn new(network: Network) -> Self {
-        Table { network, claims: Claims::default(), users: HashMap::new() }
+        Table { network, claims: Claims::default(), ref_counts: HashMap::new() }
     }
 
-    /// Tells whether the cluster uses this family. If not, its packets are left alone.
+    /// Returns whether the cluster uses this family. If not, its packets are left alone.
     pub fn is_needed(&self) -> bool {
         !self.network.pod_cidrs.is_empty() || !self.claims.is_empty()
     }
 
     pub fn routes(&self) -> impl Iterator<Item = &Arc<Route>> {
-        self.claims.in_force()
+        self.claims.active()
     }
 
-    /// Brings the routes of these Services up to date. Follow it with [`Table::changes`] or [`Table::everything`].
-    pub fn update(&mut self, cluster: &Cluster, services: &BTreeSet<Name>) -> Vec<Replacement> {
+    /// Brings the routes of these Services up to date. Follow it with [`Table::changes`] or [`Table::full_sync`].
+    pub fn update(&mut self, cluster: &Cluster, services: &BTreeSet<Name>) -> Vec<RouteChange> {
         let one = |name: &Name| {
             let routes = cluster.served(name).map(|entry| routes(name, entry, &self.network));
             self.claims.set(name, routes.unwrap_or_default())
@@ -42,25 +42,25 @@ impl Table {
     }
 
     /// Returns the changes to a table that was up to date before these replacements.
-    pub fn changes(&mut self, replacements: &[Replacement]) -> Changes {
+    pub fn changes(&mut self, replacements: &[RouteChange]) -> Changes {
         let mut changes = Changes::new(self.network.family);
-        for Replacement { old, new, .. } in replacements {
+        for RouteChange { old, new, .. } in replacements {
             if let Some(route) = old {
-                changes.remove_route(route, &mut self.users);
+                changes.remove_route(route, &mut self.ref_counts);
             }
             if let Some(route) = new {
-                changes.add_route(route, &mut self.users);
+                changes.add_route(route, &mut self.ref_counts);
             }
         }
         changes
     }
 
     /// Returns the changes to an empty table.
-    pub fn everything(&mut self) -> Changes {
+    pub fn full_sync(&mut self) -> Changes {
         let mut changes = Changes::new(self.network.family);
         changes.added.extend(rules::fixed(&self.network));
-        self.users.clear();
-        self.claims.in_force().for_each(|route| changes.add_route(route, &mut self.users));
+        self.ref_counts.clear();
+        self.claims.active().for_each(|route| changes.add_route(route, &mut self.ref_counts));
         changes
     }
 }
@@ -78,24 +78,24 @@ impl Changes {
         Changes { family, removed: BTreeSet::new(), added: BTreeSet::new() }
     }
 
-    fn add_route(&mut self, route: &Route, users: &mut HashMap<Shared, u32>) {
-        let Needs { mut own, shared } = Needs::of(route);
+    fn add_route(&mut self, route: &Route, ref_counts: &mut HashMap<Shared, u32>) {
+        let RouteObjects { mut own, shared } = RouteObjects::of(route);
         for shared in shared {
-            if !users.contains_key(&shared) {
+            if !ref_counts.contains_key(&shared) {
                 own.push(shared.object(self.family));
             }
-            *users.entry(shared).or_default() += 1;
+            *ref_counts.entry(shared).or_default() += 1;
         }
         self.added.extend(own.into_iter().filter(|object| !self.removed.remove(object)));
     }
 
-    fn remove_route(&mut self, route: &Route, users: &mut HashMap<Shared, u32>) {
-        let Needs { mut own, shared } = Needs::of(route);
+    fn remove_route(&mut self, route: &Route, ref_counts: &mut HashMap<Shared, u32>) {
+        let RouteObjects { mut own, shared } = RouteObjects::of(route);
         for shared in shared {
-            match users.get_mut(&shared) {
+            match ref_counts.get_mut(&shared) {
                 Some(count) if *count > 1 => *count -= 1,
                 _ => {
-                    users.remove(&shared);
+                    ref_counts.remove(&shared);
                     own.push(shared.object(self.family));
                 }
             }
@@ -140,7 +140,7 @@ impl Changes {
     }
 
     /// Replaces the table as a whole.
-    pub fn batch_anew(&self) -> Batch {
+    pub fn batch_recreating(&self) -> Batch {
         let mut batch = Batch::new(self.family, TABLE);
         batch.delete_table();
         batch.add_table();

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use ipnet::IpNet;
 use netlink::nftables::{Chain, Field, Hook, Key, Selector, Statement, Value, Verdict};
 
-use super::world::{Fate, Packet, is_local};
+use super::world::{Outcome, Packet, is_local};
 use crate::rules::Object;
 
 pub struct Kernel<'a> {
@@ -16,16 +16,16 @@ pub struct Kernel<'a> {
     pub remembered: BTreeSet<(String, IpAddr)>,
 }
 
-/// The way of one packet.
-struct Trip {
+/// The state of one packet as it traverses the chains.
+struct Trace {
     packet: Packet,
     mark: u32,
     is_translated: bool,
     is_masqueraded: bool,
     remembered: Vec<(String, IpAddr)>,
     /// Each random number with its modulus. Those beyond the ones given at the start are zero.
-    dice: Vec<(u32, u32)>,
-    rolled: usize,
+    choices: Vec<(u32, u32)>,
+    next_choice: usize,
 }
 
 /// The effect of a statement.
@@ -34,7 +34,7 @@ enum Next {
     Rule,
     Return,
     Accept,
-    End(Fate),
+    End(Outcome),
 }
 
 impl<'a> Kernel<'a> {
@@ -54,63 +54,64 @@ impl<'a> Kernel<'a> {
         kernel
     }
 
-    /// Tries all random numbers, and returns each fate with its probability.
-    pub fn fates(&self, packet: Packet) -> BTreeMap<Fate, f64> {
-        let (mut fates, mut dice) = (BTreeMap::new(), Vec::new());
+    /// Tries all random numbers, and returns each outcome with its probability.
+    pub fn outcomes(&self, packet: Packet) -> BTreeMap<Outcome, f64> {
+        let (mut outcomes, mut choices) = (BTreeMap::new(), Vec::new());
         loop {
-            let (fate, trip) = self.trip(packet, dice);
-            dice = trip.dice;
-            *fates.entry(fate).or_default() += dice.iter().map(|(_, sides)| f64::from(*sides).recip()).product::<f64>();
-            while dice.pop_if(|(number, sides)| *number + 1 == *sides).is_some() {}
-            let Some((number, _)) = dice.last_mut() else { return fates };
+            let (outcome, trace) = self.trace(packet, choices);
+            choices = trace.choices;
+            *outcomes.entry(outcome).or_default() +=
+                choices.iter().map(|(_, modulus)| f64::from(*modulus).recip()).product::<f64>();
+            while choices.pop_if(|(number, modulus)| *number + 1 == *modulus).is_some() {}
+            let Some((number, _)) = choices.last_mut() else { return outcomes };
             *number += 1;
         }
     }
 
-    /// Sends a packet and keeps what the rules remember of it. `luck` is its first random number.
-    pub fn send(&mut self, packet: Packet, luck: u32) -> Fate {
-        let (fate, trip) = self.trip(packet, vec![(luck, 0)]);
-        self.remembered.extend(trip.remembered);
-        fate
+    /// Sends a packet and keeps what the rules remember of it. `first_random` is its first random number.
+    pub fn send(&mut self, packet: Packet, first_random: u32) -> Outcome {
+        let (outcome, trace) = self.trace(packet, vec![(first_random, 0)]);
+        self.remembered.extend(trace.remembered);
+        outcome
     }
 
-    fn trip(&self, packet: Packet, dice: Vec<(u32, u32)>) -> (Fate, Trip) {
+    fn trace(&self, packet: Packet, choices: Vec<(u32, u32)>) -> (Outcome, Trace) {
         let remembered = Vec::new();
-        let mut trip =
-            Trip { packet, mark: 0, is_translated: false, is_masqueraded: false, remembered, dice, rolled: 0 };
+        let mut trace =
+            Trace { packet, mark: 0, is_translated: false, is_masqueraded: false, remembered, choices, next_choice: 0 };
         let mut hook = Some(if is_local(packet.source) { Hook::Output } else { Hook::Prerouting });
         while let Some(current) = hook {
             let is_hooked = |chain: &&Chain| chain.base.is_some_and(|base| base.hook == current);
             let mut chains: Vec<&Chain> = self.chains.values().copied().filter(is_hooked).collect();
             chains.sort_by_key(|chain| chain.base.map(|base| base.priority));
             for chain in chains {
-                if let Next::End(fate) = self.chain(&chain.name, &mut trip) {
-                    return (fate, trip);
+                if let Next::End(outcome) = self.chain(&chain.name, &mut trace) {
+                    return (outcome, trace);
                 }
             }
             hook = match current {
-                Hook::Prerouting if is_local(trip.packet.destination.ip()) => Some(Hook::Input),
+                Hook::Prerouting if is_local(trace.packet.destination.ip()) => Some(Hook::Input),
                 Hook::Prerouting => Some(Hook::Forward),
                 Hook::Forward | Hook::Output => Some(Hook::Postrouting),
                 Hook::Input | Hook::Postrouting => None,
             };
         }
-        assert_eq!(trip.mark, 0, "a tunnel would inherit the mark of {packet:?}");
-        let Trip { packet, is_translated, is_masqueraded, .. } = trip;
+        assert_eq!(trace.mark, 0, "a tunnel would inherit the mark of {packet:?}");
+        let Trace { packet, is_translated, is_masqueraded, .. } = trace;
         (
             if is_translated || is_masqueraded {
-                Fate::Sent(packet.destination, is_masqueraded)
+                Outcome::Sent(packet.destination, is_masqueraded)
             } else {
-                Fate::Ignored
+                Outcome::Ignored
             },
-            trip,
+            trace,
         )
     }
 
-    fn chain(&self, name: &str, trip: &mut Trip) -> Next {
+    fn chain(&self, name: &str, trace: &mut Trace) -> Next {
         for rule in &self.chains[name].rules {
             for statement in rule {
-                match self.statement(statement, trip) {
+                match self.statement(statement, trace) {
                     Next::Statement => {}
                     Next::Rule => break,
                     last => return last,
@@ -120,75 +121,77 @@ impl<'a> Kernel<'a> {
         Next::Return
     }
 
-    fn statement(&self, statement: &Statement, trip: &mut Trip) -> Next {
+    fn statement(&self, statement: &Statement, trace: &mut Trace) -> Next {
         let matches = match statement {
             Statement::In(key, set) => {
-                self.lookup(key, set, trip).is_some() || self.remembered.contains(&(set.clone(), trip.packet.source))
+                self.lookup(key, set, trace).is_some() || self.remembered.contains(&(set.clone(), trace.packet.source))
             }
-            Statement::NotIn(key, set) => self.lookup(key, set, trip).is_none(),
-            Statement::HasProtocol(protocol) => trip.packet.protocol == protocol.number(),
-            Statement::HasMark(bits) => trip.mark & bits != 0,
-            Statement::OneIn(count) => trip.roll(*count) == 0,
+            Statement::NotIn(key, set) => self.lookup(key, set, trace).is_none(),
+            Statement::HasProtocol(protocol) => trace.packet.protocol == protocol.number(),
+            Statement::HasMark(bits) => trace.mark & bits != 0,
+            Statement::OneIn(count) => trace.random_below(*count) == 0,
             Statement::IsNew => true,
             Statement::IsInvalid => false,
-            Statement::IsTranslated => trip.is_translated,
-            Statement::IsToLocal => is_local(trip.packet.destination.ip()),
-            Statement::IsNotLoopback => !is_local(trip.packet.source),
+            Statement::IsTranslated => trace.is_translated,
+            Statement::IsToLocal => is_local(trace.packet.destination.ip()),
+            Statement::IsNotLoopback => !is_local(trace.packet.source),
             Statement::SetMark(bits) | Statement::ClearMark(bits) => {
-                trip.mark =
-                    if matches!(statement, Statement::SetMark(_)) { trip.mark | bits } else { trip.mark & !bits };
+                trace.mark =
+                    if matches!(statement, Statement::SetMark(_)) { trace.mark | bits } else { trace.mark & !bits };
                 true
             }
             Statement::RememberSource(set, _) => {
-                trip.remembered.push((set.clone(), trip.packet.source));
+                trace.remembered.push((set.clone(), trace.packet.source));
                 self.sets.contains_key(set.as_str())
             }
-            Statement::VerdictMap(key, map) | Statement::DnatMap(key, map) => match self.lookup(key, map, trip) {
-                Some((_, Some(Value::Verdict(verdict)))) => return self.verdict(verdict, trip),
+            Statement::VerdictMap(key, map) | Statement::DnatMap(key, map) => match self.lookup(key, map, trace) {
+                Some((_, Some(Value::Verdict(verdict)))) => return self.verdict(verdict, trace),
                 Some((_, Some(Value::Data(Key(fields))))) => {
                     let [Field::Address(address), Field::Port(port)] = fields[..] else { panic!("{fields:?}") };
-                    return trip.translate(SocketAddr::new(address, port));
+                    return trace.translate(SocketAddr::new(address, port));
                 }
                 _ => false,
             },
-            Statement::Dnat(target) => return trip.translate(*target),
+            Statement::Dnat(target) => return trace.translate(*target),
             Statement::Masquerade => {
-                trip.is_masqueraded = true;
+                trace.is_masqueraded = true;
                 return Next::Accept;
             }
             Statement::SetSourcePort(_) | Statement::SetDestinationPort(_) => panic!("the model has no {statement:?}"),
-            Statement::Reset => return Next::End(Fate::Reset),
-            Statement::Reject => return Next::End(Fate::Unreachable),
-            Statement::Verdict(verdict) => return self.verdict(verdict, trip),
+            Statement::Reset => return Next::End(Outcome::Reset),
+            Statement::Reject => return Next::End(Outcome::Unreachable),
+            Statement::Verdict(verdict) => return self.verdict(verdict, trace),
         };
         if matches { Next::Statement } else { Next::Rule }
     }
 
-    fn verdict(&self, verdict: &Verdict, trip: &mut Trip) -> Next {
+    fn verdict(&self, verdict: &Verdict, trace: &mut Trace) -> Next {
         match verdict {
             Verdict::Accept => Next::Accept,
-            Verdict::Drop => Next::End(Fate::Dropped),
+            Verdict::Drop => Next::End(Outcome::Dropped),
             Verdict::Return => Next::Return,
-            Verdict::Goto(chain) => self.chain(chain, trip),
-            Verdict::Jump(chain) => match self.chain(chain, trip) {
+            Verdict::Goto(chain) => self.chain(chain, trace),
+            Verdict::Jump(chain) => match self.chain(chain, trace) {
                 Next::Return => Next::Rule,
                 last => last,
             },
         }
     }
 
-    fn lookup(&self, key: &[Selector], set: &str, trip: &mut Trip) -> Option<(&'a Key, Option<&'a Value>)> {
+    fn lookup(&self, key: &[Selector], set: &str, trace: &mut Trace) -> Option<(&'a Key, Option<&'a Value>)> {
         let load = |selector: &Selector| match selector {
-            Selector::Source => Field::Address(trip.packet.source),
-            Selector::SourceNetwork(length) => Field::Address(IpNet::new_assert(trip.packet.source, *length).network()),
-            Selector::SourceBroadcast(length) => {
-                Field::Address(IpNet::new_assert(trip.packet.source, *length).broadcast())
+            Selector::Source => Field::Address(trace.packet.source),
+            Selector::SourceNetwork(length) => {
+                Field::Address(IpNet::new_assert(trace.packet.source, *length).network())
             }
-            Selector::Destination => Field::Address(trip.packet.destination.ip()),
-            Selector::Protocol => Field::Protocol(trip.packet.protocol),
+            Selector::SourceBroadcast(length) => {
+                Field::Address(IpNet::new_assert(trace.packet.source, *length).broadcast())
+            }
+            Selector::Destination => Field::Address(trace.packet.destination.ip()),
+            Selector::Protocol => Field::Protocol(trace.packet.protocol),
             Selector::SourcePort => panic!("the model has no source ports"),
-            Selector::DestinationPort => Field::Port(trip.packet.destination.port()),
-            Selector::Random(count) => Field::Integer(trip.roll(*count)),
+            Selector::DestinationPort => Field::Port(trace.packet.destination.port()),
+            Selector::Random(count) => Field::Integer(trace.random_below(*count)),
         };
         let loaded: Vec<Field> = key.iter().map(load).collect();
         let covers = |pair: (&Field, &Field)| match pair {
@@ -200,13 +203,13 @@ impl<'a> Kernel<'a> {
     }
 }
 
-impl Trip {
-    fn roll(&mut self, sides: u32) -> u32 {
-        if self.rolled == self.dice.len() {
-            self.dice.push((0, sides));
+impl Trace {
+    fn random_below(&mut self, modulus: u32) -> u32 {
+        if self.next_choice == self.choices.len() {
+            self.choices.push((0, modulus));
         }
-        self.rolled += 1;
-        self.dice[self.rolled - 1].0 % sides
+        self.next_choice += 1;
+        self.choices[self.next_choice - 1].0 % modulus
     }
 
     fn translate(&mut self, target: SocketAddr) -> Next {

@@ -1,5 +1,5 @@
-//! Random histories of Services and EndpointSlices. After every change, packets must fare in the compiled rules as the
-//! specification says, and the real kernel must accept the batch.
+//! Random histories of Services and EndpointSlices. After every change, the compiled rules must handle packets as
+//! specified, and the real kernel must accept the batch.
 
 mod kernel;
 mod specification;
@@ -18,16 +18,16 @@ use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
 use crate::config::Config;
-use crate::network::{FAMILIES, Network, Surroundings};
+use crate::network::{FAMILIES, Network, NodeState};
 use crate::node::Node;
 use crate::rules::{Object, TABLE};
 use crate::table::{Changes, Table};
 use kernel::Kernel;
-use world::{CLUSTER_IPS, Dice, NODE, NODES, PODS, World, local_addresses, range};
+use world::{CLUSTER_IPS, Generator, NODE, NODES, PODS, World, local_addresses, range};
 
 /// A world, and the state of a proxy that follows it.
 struct History {
-    dice: Dice,
+    random: Generator,
     world: World,
     cluster: Cluster,
     /// Each family's table, and the objects that its changes add up to.
@@ -36,12 +36,12 @@ struct History {
 
 impl History {
     fn new(seed: u64) -> Self {
-        let mut dice = Dice(StdRng::seed_from_u64(seed));
+        let mut random = Generator(StdRng::seed_from_u64(seed));
         let world = World {
-            zone: dice.pick(&["a", "a", ""]),
-            knows_pods: dice.chance(85),
-            masquerades_all: dice.chance(15),
-            has_node_ports_everywhere: dice.chance(30),
+            zone: random.pick(&["a", "a", ""]),
+            knows_pods: random.chance(85),
+            masquerades_all: random.chance(15),
+            has_node_ports_everywhere: random.chance(30),
             ..World::default()
         };
         let ranges =
@@ -52,28 +52,28 @@ impl History {
             node_port_ranges: ranges(world.has_node_ports_everywhere, NODES),
             ..Config::default()
         };
-        let surroundings = Surroundings {
+        let node_state = NodeState {
             node: Node { addresses: local_addresses().into(), zone: world.zone.to_owned(), ..Node::default() },
             service_cidrs: ranges(true, CLUSTER_IPS),
             configured_service_cidrs: ranges(true, CLUSTER_IPS),
             local_addresses: local_addresses().into(),
         };
         let tables = FAMILIES.map(|(family, _)| {
-            let mut table = Table::new(Network::new(family, &config, &surroundings));
-            let objects = table.everything().added;
+            let mut table = Table::new(Network::new(family, &config, &node_state));
+            let objects = table.full_sync().added;
             (table, objects)
         });
-        History { dice, world, cluster: Cluster::new(NODE), tables }
+        History { random, world, cluster: Cluster::new(NODE), tables }
     }
 
     /// Changes a few objects, and returns the changes of each table.
     fn step(&mut self) -> [Changes; 2] {
-        for _ in 0..=self.dice.below(5) {
-            let is_deleted = self.dice.chance(12);
-            if self.dice.chance(30) {
-                self.cluster.on_service(event(&mut self.world.services, self.dice.service(), is_deleted));
+        for _ in 0..=self.random.below(5) {
+            let is_deleted = self.random.chance(12);
+            if self.random.chance(30) {
+                self.cluster.on_service(event(&mut self.world.services, self.random.service(), is_deleted));
             } else {
-                self.cluster.on_slice(event(&mut self.world.slices, self.dice.slice(), is_deleted));
+                self.cluster.on_slice(event(&mut self.world.slices, self.random.slice(), is_deleted));
             }
         }
         self.sync()
@@ -94,7 +94,7 @@ impl History {
     fn restarted(&self, index: usize) -> Changes {
         let mut table = Table::new(self.tables[index].0.network.clone());
         table.update(&self.cluster, &self.cluster.names().cloned().collect());
-        table.everything()
+        table.full_sync()
     }
 }
 
@@ -123,15 +123,15 @@ fn packets_fare_as_the_specification_says_after_every_change() {
             let mut kernels =
                 tables.map(|(table, objects)| Kernel::new(if table.is_needed() { objects } else { &nothing }));
             for _ in 0..40 {
-                let packet = history.dice.packet();
+                let packet = history.random.packet();
                 let kernel = &mut kernels[usize::from(packet.source.is_ipv6())];
                 let (found, (expected, is_sticky)) =
-                    (kernel.fates(packet), specification::fates(&history.world, packet));
+                    (kernel.outcomes(packet), specification::outcomes(&history.world, packet));
                 let case = || format!("seed {seed}, step {step}: {packet:?} in {:?}", history.world);
                 assert_eq!(found.keys().copied().collect::<BTreeSet<_>>(), expected, "{}", case());
                 assert!(found.values().all(|p| (p * found.len() as f64 - 1.0).abs() < 1e-9), "{found:?}: {}", case());
-                let first = kernel.send(packet, history.dice.below(3).into());
-                let next: BTreeSet<_> = kernel.fates(packet).into_keys().collect();
+                let first = kernel.send(packet, history.random.below(3).into());
+                let next: BTreeSet<_> = kernel.outcomes(packet).into_keys().collect();
                 assert_eq!(next, if is_sticky { BTreeSet::from([first]) } else { expected }, "{}", case());
                 kernel.remembered.clear();
                 seen.insert(discriminant(&first));
@@ -168,7 +168,7 @@ fn the_kernel_accepts_every_batch() {
                     assert_eq!(contents(&connection, family).await, expected, "seed {seed}, step {step}");
                 }
             }
-            connection.commit(history.restarted(0).batch_anew()).await.unwrap();
+            connection.commit(history.restarted(0).batch_recreating()).await.unwrap();
         }
     });
 }

@@ -1,4 +1,4 @@
-//! The fate of a packet by a plain reading of the API's documentation. It shares no code with the proxy.
+//! The outcome of a packet by a plain reading of the API's documentation. It shares no code with the proxy.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -6,48 +6,51 @@ use std::net::{IpAddr, SocketAddr};
 use ipnet::IpNet;
 use serde_json::Value;
 
-use super::world::{CLUSTER_IPS, Fate, NODE, NODES, PODS, Packet, World, address, is_local, range};
+use super::world::{CLUSTER_IPS, NODE, NODES, Outcome, PODS, Packet, World, address, is_local, range};
 
 /// The ways in which a packet can address a Service, in the order of their precedence.
 #[derive(Clone, Copy, PartialEq)]
-enum Door {
+enum FrontendKind {
     ClusterIp,
     NodePort,
     LoadBalancer,
     External,
 }
 
-/// Returns the fates that are possible, all equally likely, and whether session affinity makes the first one last.
-pub fn fates(world: &World, packet: Packet) -> (BTreeSet<Fate>, bool) {
-    let only = |fate| (BTreeSet::from([fate]), false);
-    let refused = if packet.protocol == 6 { Fate::Reset } else { Fate::Unreachable };
+/// Returns the outcomes that are possible, all equally likely, and whether session affinity makes the first one last.
+pub fn outcomes(world: &World, packet: Packet) -> (BTreeSet<Outcome>, bool) {
+    let only = |outcome| (BTreeSet::from([outcome]), false);
+    let refused = if packet.protocol == 6 { Outcome::Reset } else { Outcome::Unreachable };
     let (to, is_ipv6) = (packet.destination.ip(), packet.source.is_ipv6());
     let mut services: Vec<&Value> = world.services.values().filter(|service| is_proxied(service)).collect();
     services.retain(|service| list(&service["spec"]["clusterIPs"]).any(|own| ip(own).is_ipv6() == is_ipv6));
     services.sort_by_key(|service| service["metadata"]["creationTimestamp"].as_str());
-    let Some((door, service, port)) = addressee(world, &services, packet) else {
+    let Some((frontend, service, port)) = matching_port(world, &services, packet) else {
         let is_cluster_ip =
             services.iter().any(|service| list(&service["spec"]["clusterIPs"]).any(|own| ip(own) == to));
         let is_family_used = world.knows_pods || !services.is_empty();
         return only(match (is_cluster_ip, is_family_used && range(is_ipv6, CLUSTER_IPS).contains(&to)) {
             (true, _) => refused,
-            (false, true) => Fate::Dropped,
-            (false, false) => Fate::Ignored,
+            (false, true) => Outcome::Dropped,
+            (false, false) => Outcome::Ignored,
         });
     };
     let spec = &service["spec"];
     let ranges = list(&spec["loadBalancerSourceRanges"]).map(|range| range.as_str().unwrap().trim().parse().unwrap());
     let ranges: Vec<IpNet> = ranges.collect();
-    if door == Door::LoadBalancer && !ranges.is_empty() && !ranges.iter().any(|range| range.contains(&packet.source)) {
-        return only(Fate::Dropped);
+    if frontend == FrontendKind::LoadBalancer
+        && !ranges.is_empty()
+        && !ranges.iter().any(|range| range.contains(&packet.source))
+    {
+        return only(Outcome::Dropped);
     }
     let all = endpoints(world, service, port, is_ipv6);
     if usable(all.clone()).is_empty() {
         return only(refused);
     }
     let is_pod = world.knows_pods && range(is_ipv6, PODS).contains(&packet.source);
-    let (stays_here, is_masqueraded) = match door {
-        Door::ClusterIp => {
+    let (stays_here, is_masqueraded) = match frontend {
+        FrontendKind::ClusterIp => {
             (spec["internalTrafficPolicy"] == "Local", world.masquerades_all || (world.knows_pods && !is_pod))
         }
         _ if spec["externalTrafficPolicy"] == "Cluster" => (false, true),
@@ -61,32 +64,40 @@ pub fn fates(world: &World, packet: Packet) -> (BTreeSet<Fate>, bool) {
         hinted(&all, "forNodes", NODE).or_else(|| hinted(&all, "forZones", world.zone)).unwrap_or_else(|| usable(all))
     };
     if chosen.is_empty() {
-        return only(Fate::Dropped);
+        return only(Outcome::Dropped);
     }
-    let sent = chosen.into_iter().map(|(target, _)| Fate::Sent(target, is_masqueraded || target.ip() == packet.source));
+    let sent =
+        chosen.into_iter().map(|(target, _)| Outcome::Sent(target, is_masqueraded || target.ip() == packet.source));
     (sent.collect(), spec["sessionAffinity"] == "ClientIP")
 }
 
-fn addressee<'a>(world: &World, services: &[&'a Value], packet: Packet) -> Option<(Door, &'a Value, &'a Value)> {
+fn matching_port<'a>(
+    world: &World,
+    services: &[&'a Value],
+    packet: Packet,
+) -> Option<(FrontendKind, &'a Value, &'a Value)> {
     let to = packet.destination.ip();
     let has_node_ports =
         if world.has_node_ports_everywhere { is_local(to) } else { to == address(to.is_ipv6(), NODES, 1) };
-    for door in [Door::ClusterIp, Door::NodePort, Door::LoadBalancer, Door::External] {
+    for frontend in
+        [FrontendKind::ClusterIp, FrontendKind::NodePort, FrontendKind::LoadBalancer, FrontendKind::External]
+    {
         for service in services {
-            let is_address = match door {
-                Door::ClusterIp => list(&service["spec"]["clusterIPs"]).any(|own| ip(own) == to),
-                Door::NodePort => has_node_ports,
-                Door::LoadBalancer => list(&service["status"]["loadBalancer"]["ingress"])
+            let is_address = match frontend {
+                FrontendKind::ClusterIp => list(&service["spec"]["clusterIPs"]).any(|own| ip(own) == to),
+                FrontendKind::NodePort => has_node_ports,
+                FrontendKind::LoadBalancer => list(&service["status"]["loadBalancer"]["ingress"])
                     .any(|point| point["ipMode"] == "VIP" && ip(&point["ip"]) == to),
-                Door::External => list(&service["spec"]["externalIPs"]).any(|own| ip(own) == to),
+                FrontendKind::External => list(&service["spec"]["externalIPs"]).any(|own| ip(own) == to),
             };
             let is_port = |port: &&Value| {
                 let protocols = [(6, "TCP"), (17, "UDP"), (132, "SCTP")];
                 protocols.contains(&(packet.protocol, port["protocol"].as_str().unwrap()))
-                    && port[if door == Door::NodePort { "nodePort" } else { "port" }] == packet.destination.port()
+                    && port[if frontend == FrontendKind::NodePort { "nodePort" } else { "port" }]
+                        == packet.destination.port()
             };
             if is_address && let Some(port) = list(&service["spec"]["ports"]).find(is_port) {
-                return Some((door, service, port));
+                return Some((frontend, service, port));
             }
         }
     }

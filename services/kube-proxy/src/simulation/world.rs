@@ -1,4 +1,4 @@
-//! Random API objects and packets, from ranges so small that they often meet.
+//! Random API objects and packets, from ranges so small that they often collide.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -46,7 +46,7 @@ pub struct Packet {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fate {
+pub enum Outcome {
     Ignored,
     Dropped,
     Reset,
@@ -66,9 +66,9 @@ pub struct World {
     pub has_node_ports_everywhere: bool,
 }
 
-pub struct Dice(pub StdRng);
+pub struct Generator(pub StdRng);
 
-impl Dice {
+impl Generator {
     pub fn chance(&mut self, percent: u32) -> bool {
         self.0.random_ratio(percent, 100)
     }
@@ -81,7 +81,7 @@ impl Dice {
         *choices.choose(&mut self.0).unwrap()
     }
 
-    fn some<T>(&mut self, most: u8, mut one: impl FnMut(&mut Dice) -> T) -> Vec<T> {
+    fn some<T>(&mut self, most: u8, mut one: impl FnMut(&mut Generator) -> T) -> Vec<T> {
         (0..self.below(most + 1)).map(|_| one(self)).collect()
     }
 
@@ -114,19 +114,20 @@ impl Dice {
             json!({"name": format!("p{index}"), "port": 80 + index, "protocol": self.protocol(), "nodePort": node_port})
         };
         let ports: Vec<Value> = (0..2).map(port).collect();
-        let source_range = |dice: &mut Dice| {
-            let (is_ipv6, network) = (dice.chance(50), dice.pick(&[OUTSIDE, OUTSIDE, PODS, NODES]));
+        let source_range = |random: &mut Generator| {
+            let (is_ipv6, network) = (random.chance(50), random.pick(&[OUTSIDE, OUTSIDE, PODS, NODES]));
             let host = IpNet::from(address(is_ipv6, network, 1));
-            format!(" {}", dice.pick(&[range(is_ipv6, network), host]))
+            format!(" {}", random.pick(&[range(is_ipv6, network), host]))
         };
-        let ingress = |dice: &mut Dice| json!({"ip": dice.external(), "ipMode": dice.pick(&["VIP", "VIP", "Proxy"])});
+        let ingress =
+            |random: &mut Generator| json!({"ip": random.external(), "ipMode": random.pick(&["VIP", "VIP", "Proxy"])});
         json!({
             "metadata": self.metadata(&format!("s{number}")),
             "spec": {
                 "clusterIP": ips.first().map_or("None".to_owned(), ToString::to_string),
                 "clusterIPs": ips,
                 "ports": ports,
-                "externalIPs": self.some(2, Dice::external),
+                "externalIPs": self.some(2, Generator::external),
                 "loadBalancerSourceRanges": self.some(2, source_range),
                 "internalTrafficPolicy": self.pick(&["Cluster", "Cluster", "Local"]),
                 "externalTrafficPolicy": self.pick(&["Cluster", "Local"]),
@@ -143,15 +144,15 @@ impl Dice {
         let service = if self.chance(90) { number % SERVICES } else { self.below(SERVICES) };
         metadata["labels"]["kubernetes.io/service-name"] = format!("s{service}").into();
         let hinted = [self.pick(&[0, 90, 100]), self.pick(&[0, 90, 100, 100])];
-        let endpoint = |dice: &mut Dice| {
-            let mut hint = |percent, names| dice.chance(percent).then(|| json!([{"name": dice.pick(names)}]));
+        let endpoint = |random: &mut Generator| {
+            let mut hint = |percent, names| random.chance(percent).then(|| json!([{"name": random.pick(names)}]));
             let hints =
                 json!({"forNodes": hint(hinted[0], &[NODE, "there"]), "forZones": hint(hinted[1], &["a", "b"])});
-            let [ready, serving, terminating] = [(); 3].map(|()| dice.pick(&[None, Some(true), Some(false)]));
+            let [ready, serving, terminating] = [(); 3].map(|()| random.pick(&[None, Some(true), Some(false)]));
             json!({
-                "addresses": [address(is_ipv6, PODS, 1 + dice.below(6)), address(is_ipv6, PODS, 99)],
+                "addresses": [address(is_ipv6, PODS, 1 + random.below(6)), address(is_ipv6, PODS, 99)],
                 "conditions": {"ready": ready, "serving": serving, "terminating": terminating},
-                "nodeName": dice.pick(&[Some(NODE), Some("there"), None]),
+                "nodeName": random.pick(&[Some(NODE), Some("there"), None]),
                 "hints": hints,
             })
         };
