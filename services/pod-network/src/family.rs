@@ -24,7 +24,7 @@ impl Family {
     }
 
     /// Returns the destination of a default route.
-    pub fn everywhere(self) -> IpNet {
+    pub fn default_route(self) -> IpNet {
         match self {
             Family::Ipv4 => Ipv4Net::default().into(),
             Family::Ipv6 => Ipv6Net::default().into(),

@@ -72,7 +72,7 @@ pub async fn add(request: &Request) -> Result<Value, Error> {
     }
     let attached = attach(request, &owner).await;
     if attached.is_err() {
-        // The runtime does not call DEL after every failure.
+        // The runtime does not call DEL after every failed ADD.
         let _ = detach(&owner, &request.network).await;
     }
     attached
@@ -105,7 +105,7 @@ async fn allocate(subnet: IpNet, owner: &str, config: &Network) -> Result<IpAddr
 
 /// Removes the old attachments that have no interface.
 pub(super) async fn reclaim(config: &Network) -> Result<(), Error> {
-    for owner in allocator()?.old_owners()? {
+    for owner in allocator()?.expired_owners()? {
         // Only ENODEV proves that the owner is gone.
         if if_nametoindex(host_interface(&owner).as_str()) == Err(Errno::ENODEV) {
             detach(&owner, config).await?;
@@ -132,7 +132,7 @@ async fn connect(node: &Handle, request: &Request, name: &str, addresses: &[IpAd
         interface: request.interface.clone(),
         addresses: addresses.to_vec(),
         mtu,
-        gateway_hardware: host.address.clone(),
+        gateway_mac: host.address.clone(),
     };
     let pod = in_namespace(request.namespace.clone(), move || setup.run()).await?;
     for address in addresses {
@@ -189,7 +189,7 @@ struct PodSide {
     interface: String,
     addresses: Vec<IpAddr>,
     mtu: u32,
-    gateway_hardware: Vec<u8>,
+    gateway_mac: Vec<u8>,
 }
 
 impl PodSide {
@@ -201,17 +201,17 @@ impl PodSide {
         pod.set_up(link.index).await?;
         let routes = pod.routes().await?;
         for address in self.addresses {
-            let (gateway, everywhere) = (Family::of(address).gateway(), Family::of(address).everywhere());
+            let (gateway, default_route) = (Family::of(address).gateway(), Family::of(address).default_route());
             // A further interface leaves the default route to the first; it serves sockets that are bound to it.
-            let is_further = routes.iter().any(|route| route.destination == everywhere);
+            let is_further = routes.iter().any(|route| route.destination == default_route);
             let metric = if is_further { FALLBACK_METRIC + link.index } else { 0 };
             let route = |to, via| Route { metric, ..Route::new(to, via, Some(link.index)) };
             pod.add_unique_address(link.index, address.into()).await?;
-            pod.set_permanent_neighbour(link.index, gateway, &self.gateway_hardware).await?;
+            pod.set_permanent_neighbour(link.index, gateway, &self.gateway_mac).await?;
             if address.is_ipv4() {
                 pod.replace_route(&route(gateway.into(), None)).await?;
             }
-            pod.replace_route(&route(everywhere, Some(gateway))).await?;
+            pod.replace_route(&route(default_route, Some(gateway))).await?;
         }
         Ok(link)
     }
@@ -233,9 +233,9 @@ pub(super) async fn detach(owner: &str, config: &Network) -> Result<(), Error> {
     let held = addresses.of(owner)?;
     for &address in &held {
         host_ports::unset(address, config).await.map_err(network)?;
-        policy::dismiss(address).await?;
+        policy::unregister(address).await?;
     }
-    // The next pod would get the packets of these flows, past its policies and through this pod's Services.
+    // Otherwise the next pod with this address would inherit these flows, bypassing its policies.
     if !held.is_empty() {
         Conntrack::new()?.delete_flows_of(&held)?;
     }

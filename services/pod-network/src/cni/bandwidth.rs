@@ -1,7 +1,8 @@
-//! Implements the annotations `kubernetes.io/ingress-bandwidth` and `kubernetes.io/egress-bandwidth`.
+//! Implements the annotations `kubernetes.io/ingress-bandwidth` and `kubernetes.io/egress-bandwidth`, as the CNI
+//! project's `bandwidth` plugin does.
 //!
-//! Both queues are on the node, out of the pod's reach. Only sending can be queued, so what the pod sends takes a
-//! detour through an ifb interface.
+//! Both qdiscs are on the node, out of the pod's reach. Only egress can be shaped, so the pod's outgoing traffic is
+//! redirected through an ifb interface.
 
 use netlink::{Handle, Link, TokenBucket};
 
@@ -38,7 +39,7 @@ fn bucket(rate_bits: u64, burst_bits: u64, mtu: u32) -> Option<TokenBucket> {
     let asked = if burst_bits == 0 { u64::MAX } else { burst_bits / 8 };
     let burst = asked.min(rate / 10).max(2 * u64::from(mtu));
     let bytes = |amount: u64| u32::try_from(amount).unwrap_or(u32::MAX);
-    // The queue holds what the rate carries in 50 ms, but no more of the node's memory than this.
+    // The queue holds 50 ms of traffic, but at most 16 MiB.
     let waiting = (rate / 20).min(16 << 20).max(8 * u64::from(mtu));
     Some(TokenBucket { rate, burst: bytes(burst), limit: bytes(waiting) })
 }

@@ -20,7 +20,7 @@ use crate::family::Family;
 const MAPPINGS_DIR: &str = "/run/cni/corten-host-ports";
 pub const TABLE: &str = "corten-host-ports";
 
-/// Finds a port of the machine among those that a pod asks for.
+/// Finds a requested host port that is reserved for the machine.
 pub fn reserved(network: &Network) -> Option<&'static MachinePort> {
     let mut mappings = network.runtime_config.port_mappings.iter();
     mappings.find_map(|mapping| MachinePort::find(mapping.protocol.name(), mapping.host_port))
@@ -49,7 +49,7 @@ pub async fn set(pod: IpAddr, interface: &str, network: &Network) -> io::Result<
     Ok(())
 }
 
-/// Tells whether a pod has the host ports that the runtime asks for.
+/// Returns whether a pod has the host ports that the runtime asks for.
 pub fn are_set(pod: IpAddr, network: &Network) -> bool {
     let stored = fs::read(Path::new(MAPPINGS_DIR).join(pod.to_string())).ok();
     let stored: Option<Vec<PortMapping>> = stored.and_then(|text| serde_json::from_slice(&text).ok());
@@ -66,7 +66,7 @@ pub async fn unset(pod: IpAddr, network: &Network) -> io::Result<()> {
     apply(dir, Family::of(pod), &network.service_ranges).await
 }
 
-/// Builds the tables again that somebody has deleted while pods have host ports.
+/// Rebuilds tables that another process has deleted while pods have host ports.
 pub async fn restore(nftables: &Connection, service_ranges: &[IpNet]) -> io::Result<()> {
     let dir = Path::new(MAPPINGS_DIR);
     let names = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
@@ -185,7 +185,7 @@ fn rules(family: Family, pods: &[Pod], service_range: Option<IpNet>) -> String {
     )
 }
 
-/// Serves the node's own processes, also at 127.0.0.1, and keeps pods from using `route_localnet` in return.
+/// Serves the node's own processes, also at 127.0.0.1, and keeps pods from reaching loopback by `route_localnet`.
 const LOOPBACK_IPV4: &str = "\
 \tchain output { type nat hook output priority -99; jump ports; }
 \tchain from-loopback {

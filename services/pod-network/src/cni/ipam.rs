@@ -71,7 +71,7 @@ impl Allocator {
     }
 
     /// Lists the owners whose ADD must have ended long ago, even if it was killed before it created the interface.
-    pub fn old_owners(&self) -> io::Result<Vec<String>> {
+    pub fn expired_owners(&self) -> io::Result<Vec<String>> {
         let is_old = |address: &IpAddr| {
             // Another plugin may have released it meanwhile.
             let since = fs::metadata(self.dir.join(address.to_string())).and_then(|file| file.modified());
@@ -131,7 +131,7 @@ mod tests {
             let (address, owner) = addresses.all().unwrap().remove(0);
             let file = fs::File::options().write(true).open(addresses.dir.join(address.to_string())).unwrap();
             file.set_modified(std::time::SystemTime::now() - 2 * RECLAIM_AFTER).unwrap();
-            assert_eq!(addresses.old_owners().unwrap(), [owner]);
+            assert_eq!(addresses.expired_owners().unwrap(), [owner]);
             fs::remove_dir_all(addresses.dir).unwrap();
         }
     }

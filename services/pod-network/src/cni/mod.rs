@@ -2,15 +2,16 @@
 //! to.
 //!
 //! [`config`] parses the request, [`ipam`] allocates the addresses, [`attach`] sets up the interfaces, [`host_ports`]
-//! maps host ports, [`bandwidth`] limits rates, and [`result`] describes it all. [`upkeep`] has CHECK, STATUS and GC.
+//! maps host ports, [`bandwidth`] limits rates, and [`result`] describes it all. [`maintenance`] has CHECK, STATUS and
+//! GC.
 
 mod attach;
 mod bandwidth;
 mod config;
 mod host_ports;
 mod ipam;
+mod maintenance;
 mod result;
-mod upkeep;
 
 use std::io::{Read, Write};
 use std::process::ExitCode;
@@ -73,7 +74,7 @@ pub fn main(plugin: &str) -> ExitCode {
         Ok(Some(result)) => (result, ExitCode::SUCCESS),
         Err(error) => (json!({"code": error.code, "msg": error.message}), ExitCode::FAILURE),
     };
-    // A runtime need not understand any version but the one in which it asked.
+    // The result must have the version of the request.
     output["cniVersion"] = version.into();
     match std::io::stdout().write_all(output.to_string().as_bytes()) {
         Ok(()) => exit,
@@ -90,9 +91,9 @@ fn execute(plugin: &str, request: &config::Request) -> Result<Option<Value>, Err
             ("loopback", _) => Ok(None),
             (_, Command::Add) => attach::add(request).await.map(Some),
             (_, Command::Del) => attach::delete(request).await.map(|()| None),
-            (_, Command::Check) => upkeep::check(request).await.map(|()| None),
-            (_, Command::Status) => upkeep::status(&request.network).await.map(|()| None),
-            (_, Command::Gc) => upkeep::collect_garbage(&request.network).await.map(|()| None),
+            (_, Command::Check) => maintenance::check(request).await.map(|()| None),
+            (_, Command::Status) => maintenance::status(&request.network).await.map(|()| None),
+            (_, Command::Gc) => maintenance::collect_garbage(&request.network).await.map(|()| None),
         }
     })
 }

@@ -21,7 +21,7 @@ pub fn attached(request: &Request, host: &Link, pod: &Link, addresses: &[IpAddr]
         let mut entry = ip(request, (*address).into(), interface);
         entry["gateway"] = json!(family.gateway());
         append(&mut result, "ips", entry);
-        append(&mut result, "routes", json!({"dst": family.everywhere(), "gw": family.gateway()}));
+        append(&mut result, "routes", json!({"dst": family.default_route(), "gw": family.gateway()}));
     }
     result
 }

@@ -1,7 +1,7 @@
-//! The annotation in which a node tells the others how to reach its pods, and the path that follows for a pair.
+//! The annotation in which a node publishes how to reach its pods, and the choice of transport between two nodes.
 //!
-//! Both ends compute the path from the same two announcements with a symmetric function, so they agree without talking
-//! to each other.
+//! Both ends compute the transport from the same two announcements with a symmetric function, so they agree without
+//! negotiation.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -18,10 +18,10 @@ use serde_json::json;
 use tokio::sync::watch;
 use tracing::warn;
 
-/// Also paces a node whose announcement somebody keeps changing.
+/// Also limits the rate of writes if another client keeps changing the annotation.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 
-/// The least protection that a node accepts for its pods' traffic.
+/// The minimum encapsulation that a node requires for its pods' traffic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Encapsulation {
@@ -38,22 +38,22 @@ pub enum Encapsulation {
     WireguardCrossSubnet,
 }
 
-/// The way between two nodes. If their wishes differ, the greater one applies.
+/// The transport of pod traffic between two nodes. If their preferences differ, the greater variant applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Path {
+pub enum Transport {
     Direct,
     Vxlan,
     Wireguard,
 }
 
 impl Encapsulation {
-    pub fn wish(self, shares_segment: bool) -> Path {
+    pub fn preferred(self, shares_segment: bool) -> Transport {
         match (self, shares_segment) {
             (Encapsulation::None, _) | (Encapsulation::Auto | Encapsulation::WireguardCrossSubnet, true) => {
-                Path::Direct
+                Transport::Direct
             }
-            (Encapsulation::Auto | Encapsulation::Vxlan, _) => Path::Vxlan,
-            (Encapsulation::Wireguard | Encapsulation::WireguardCrossSubnet, _) => Path::Wireguard,
+            (Encapsulation::Auto | Encapsulation::Vxlan, _) => Transport::Vxlan,
+            (Encapsulation::Wireguard | Encapsulation::WireguardCrossSubnet, _) => Transport::Wireguard,
         }
     }
 }
@@ -71,7 +71,7 @@ pub struct Announcement {
 }
 
 impl Announcement {
-    /// Reads an annotation; `None` if it is malformed or larger than an honest one.
+    /// Parses an annotation; `None` if it is malformed or has more than one segment per family.
     pub fn parse(text: &str) -> Option<Announcement> {
         serde_json::from_str::<Announcement>(text).ok().filter(|announcement| announcement.segments.len() <= 2)
     }
@@ -88,7 +88,7 @@ fn read_key<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Key, D:
 
 /// One node of a pair.
 #[derive(Clone, Copy, Debug)]
-pub struct End<'a> {
+pub struct NodeSide<'a> {
     /// At most one of each of the cluster's families.
     pub addresses: &'a [IpAddr],
     pub announcement: Option<&'a Announcement>,
@@ -96,18 +96,18 @@ pub struct End<'a> {
     pub is_published: bool,
 }
 
-/// Chooses the path of a pair in a cluster with this number of address families.
-pub fn path(ends: [End<'_>; 2], families: usize) -> Path {
-    let reaches = |from: End<'_>, to: End<'_>| {
+/// Chooses the transport between two nodes of a cluster with this number of address families.
+pub fn transport(ends: [NodeSide<'_>; 2], families: usize) -> Transport {
+    let reaches = |from: NodeSide<'_>, to: NodeSide<'_>| {
         let is_near = |address| from.announcement.is_none_or(|a| a.segments.iter().any(|net| net.contains(address)));
         to.addresses.len() == families && to.addresses.iter().all(is_near)
     };
     let shares_segment = reaches(ends[0], ends[1]) && reaches(ends[1], ends[0]);
-    let wishes = ends.iter().filter_map(|end| Some(end.announcement?.encapsulation.wish(shares_segment)));
-    match wishes.max() {
-        // A silent node may be of a release that has only direct routes. Encryption is never given up for it.
-        Some(Path::Vxlan) if !ends.iter().all(|end| end.is_published) => Path::Direct,
-        wish => wish.unwrap_or(Path::Direct),
+    let preferences = ends.iter().filter_map(|end| Some(end.announcement?.encapsulation.preferred(shares_segment)));
+    match preferences.max() {
+        // A node without an announcement may run a release that has only direct routes. WireGuard is never downgraded.
+        Some(Transport::Vxlan) if !ends.iter().all(|end| end.is_published) => Transport::Direct,
+        preferred => preferred.unwrap_or(Transport::Direct),
     }
 }
 
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn both_ends_choose_the_same_path() {
-        use Path::{Direct, Vxlan, Wireguard};
+        use Transport::{Direct, Vxlan, Wireguard};
         for (one, other, families, expected) in [
             ("auto 10.0.0.1/24", "auto 10.0.0.2/24", 1, Direct),
             ("auto 10.0.0.1/24", "auto 10.0.1.2/24", 1, Vxlan),
@@ -167,12 +167,12 @@ mod tests {
             ("silent 10.0.0.1/24", "wireguard-cross-subnet 10.0.1.2/24", 1, Wireguard),
         ] {
             let nodes = [node(one), node(other)];
-            let [a, b] = nodes.each_ref().map(|(addresses, announcement)| End {
+            let [a, b] = nodes.each_ref().map(|(addresses, announcement)| NodeSide {
                 addresses,
                 announcement: announcement.as_ref(),
                 is_published: announcement.is_some(),
             });
-            assert_eq!([path([a, b], families), path([b, a], families)], [expected; 2], "{one} and {other}");
+            assert_eq!([transport([a, b], families), transport([b, a], families)], [expected; 2], "{one} and {other}");
         }
     }
 

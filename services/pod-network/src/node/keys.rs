@@ -1,7 +1,7 @@
-//! This node's WireGuard key. It never reaches a disk or the API: the file in /run only outlasts a restart.
+//! This node's WireGuard key. It is never written to a disk or the API; the file in /run survives a process restart.
 //!
-//! A new key is announced first, and used once it is back from the API server. The other nodes learn of it at that
-//! moment too, and nothing changes while the API server is unreachable.
+//! A new public key is published first, and used once the watch delivers it. The other nodes learn of it at that moment
+//! too, and nothing changes while the API server is unreachable.
 
 use std::fs;
 use std::io;
@@ -18,29 +18,29 @@ use super::file::write_atomically;
 const LIFETIME: Duration = Duration::from_hours(24);
 const JITTER: f64 = 0.1;
 
-struct Pair {
+struct KeyPair {
     private: Key,
     public: Key,
 }
 
-impl Pair {
-    fn new(private: Key) -> io::Result<Pair> {
+impl KeyPair {
+    fn new(private: Key) -> io::Result<KeyPair> {
         let public = PrivateKey::from_private_key(&X25519, &private).ok().and_then(|key| key.compute_public_key().ok());
         let public = public.and_then(|public| public.as_ref().try_into().ok());
-        Ok(Pair { private, public: public.ok_or_else(|| io::Error::other("cannot derive a public key"))? })
+        Ok(KeyPair { private, public: public.ok_or_else(|| io::Error::other("cannot derive a public key"))? })
     }
 
-    fn generate() -> io::Result<Pair> {
+    fn generate() -> io::Result<KeyPair> {
         let mut private = Key::default();
         aws_lc_rs::rand::fill(&mut private).map_err(|_| io::Error::other("no random numbers for a key"))?;
-        Pair::new(private)
+        KeyPair::new(private)
     }
 }
 
 pub struct Keys {
     file: PathBuf,
-    current: Pair,
-    next: Option<Pair>,
+    current: KeyPair,
+    next: Option<KeyPair>,
     expires: Instant,
     /// The last request for a rotation that was seen.
     request: Option<String>,
@@ -50,9 +50,9 @@ impl Keys {
     /// Takes the key of an earlier process, or makes one.
     pub fn open(file: PathBuf) -> io::Result<Keys> {
         let current = match fs::read(&file).ok().and_then(|bytes| bytes.try_into().ok()) {
-            Some(private) => Pair::new(private)?,
+            Some(private) => KeyPair::new(private)?,
             None => {
-                let pair = Pair::generate()?;
+                let pair = KeyPair::generate()?;
                 write_atomically(&file, &pair.private, 0o600)?;
                 pair
             }
@@ -80,14 +80,14 @@ impl Keys {
     pub fn advance(&mut self, published: Option<Key>, request: &str, now: Instant) -> io::Result<()> {
         if let Some(next) = self.next.as_ref().filter(|next| Some(next.public) == published) {
             write_atomically(&self.file, &next.private, 0o600)?;
-            self.current = Pair { ..*next };
+            self.current = KeyPair { ..*next };
             (self.next, self.expires) = (None, now + jitter(LIFETIME, JITTER));
         }
         let is_requested = self.request.replace(request.to_owned()).is_some_and(|last| last != request);
         if self.next.is_none() && (is_requested || self.expires <= now) {
             // A failure must not leave the timer due forever.
             self.expires = now + Duration::from_mins(1);
-            self.next = Some(Pair::generate()?);
+            self.next = Some(KeyPair::generate()?);
         }
         Ok(())
     }
@@ -103,7 +103,7 @@ mod tests {
     #[test]
     fn the_public_key_is_that_of_x25519() {
         let key = |hex: &str| -> Key { std::array::from_fn(|i| u8::from_str_radix(&hex[2 * i..][..2], 16).unwrap()) };
-        let pair = Pair::new(key("77076d0a7318a57d3c16c17251b26645df4c2f87ebc0992ab177fba51db92c2a")).unwrap();
+        let pair = KeyPair::new(key("77076d0a7318a57d3c16c17251b26645df4c2f87ebc0992ab177fba51db92c2a")).unwrap();
         assert_eq!(pair.public, key("8520f0098930a754748b7ddcb43ef75a0dbf3a0d26381af4eba4a98eaa9b4e6a"));
     }
 

@@ -73,7 +73,7 @@ impl PartialObject for Node {
 
 /// A node of the pod network. Its lists have at most one entry per family, in the order of the cluster's families.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
+pub struct NodeInfo {
     uid: Box<str>,
     pub subnets: Vec<IpNet>,
     /// Its InternalIPs, except any in the range of pods.
@@ -84,15 +84,15 @@ pub struct Member {
 }
 
 #[derive(Debug, Default)]
-pub struct Members {
-    pub by_name: BTreeMap<Box<str>, Member>,
+pub struct NodeCache {
+    pub by_name: BTreeMap<Box<str>, NodeInfo>,
     /// The value of this node's annotation `corten.dev/rotate-wireguard-key`, once its Node is known.
     pub rotation: Option<String>,
     pub is_synced: bool,
     clock: u64,
 }
 
-impl Members {
+impl NodeCache {
     /// Records a change. Returns false if it does not matter, as with most updates of a status.
     pub fn apply(&mut self, delta: Delta<Node>, own_name: &str, cluster: &[IpNet]) -> bool {
         let node = match delta {
@@ -104,7 +104,7 @@ impl Members {
         let mut member = read(&node, cluster, self.clock);
         let Metadata { name, annotations: Annotations { rotation, .. }, .. } = node.metadata;
         let rotates = *name == *own_name && self.rotation.replace(rotation.clone()) != Some(rotation);
-        let key = |member: &Member| member.announcement.as_ref().map(|announcement| announcement.public_key);
+        let key = |member: &NodeInfo| member.announcement.as_ref().map(|announcement| announcement.public_key);
         let old = self.by_name.get(&name);
         if let Some(old) = old.filter(|old| key(old) == key(&member)) {
             member.key_seen = old.key_seen;
@@ -115,7 +115,7 @@ impl Members {
     }
 
     /// Finds a machine's address in a member's pod CIDRs. The route to a pod with it would cut that machine off.
-    pub fn machine_within(&self, member: &Member) -> Option<IpAddr> {
+    pub fn machine_within(&self, member: &NodeInfo) -> Option<IpAddr> {
         let mut addresses = self.by_name.values().flat_map(|other| &other.addresses).copied();
         addresses.find(|address| member.subnets.iter().any(|subnet| subnet.contains(address)))
     }
@@ -127,15 +127,15 @@ impl Members {
     }
 }
 
-fn read(node: &Node, cluster: &[IpNet], now: u64) -> Member {
+fn read(node: &Node, cluster: &[IpNet], now: u64) -> NodeInfo {
     let subnets: Vec<IpNet> =
         node.spec.all.iter().chain([&node.spec.first]).filter_map(|net| net.parse().ok()).collect();
     let internal = node.status.addresses.iter().filter(|address| address.kind == "InternalIP");
     let mut addresses: Vec<IpAddr> = internal.filter_map(|address| address.address.parse().ok()).collect();
-    // A tunnel to such an address would lead into a tunnel.
+    // The tunnel's own packets to such an address would be routed into a tunnel.
     addresses.retain(|address| !cluster.iter().any(|range| range.contains(address)));
     let families = || cluster.iter().map(|range| Family::of(range.addr()));
-    Member {
+    NodeInfo {
         uid: node.metadata.uid.clone(),
         subnets: families().filter_map(|family| family.network(&subnets)).map(|subnet| subnet.trunc()).collect(),
         addresses: families().filter_map(|family| family.pick(&addresses)).collect(),
@@ -168,7 +168,7 @@ pub mod tests {
     #[test]
     fn a_pod_cidr_on_the_machines_network_is_noticed() {
         let cluster = ["10.244.0.0/16".parse().unwrap()];
-        let mut members = Members::default();
+        let mut members = NodeCache::default();
         members.apply(applied(&node("a", "10.244.1.0/24", "192.0.2.1", None)), "a", &cluster);
         members.apply(applied(&node("b", "192.0.2.0/25", "10.244.1.7", None)), "a", &cluster);
         assert_eq!(members.machine_within(&members.by_name["a"]), None, "no node can discredit another's range");
@@ -178,7 +178,7 @@ pub mod tests {
     #[test]
     fn only_relevant_changes_count() {
         let cluster = ["fd00:244::/56", "10.244.0.0/16"].map(|range| range.parse().unwrap());
-        let mut members = Members::default();
+        let mut members = NodeCache::default();
         let mut apply = |node: &Value| members.apply(applied(node), "a", &cluster);
         let mut own = node("a", "10.244.1.0/24 fd00:244:0:1::/64", "10.244.9.9 192.0.2.1 192.0.2.9 fd00::1", None);
         assert!(apply(&own));

@@ -26,7 +26,7 @@ use config::Config;
 use daemon::backoff::Backoff;
 use daemon::{Outcome, Shutdown};
 use keys::Keys;
-use members::{Members, Node};
+use members::{Node, NodeCache};
 use netlink::nftables::{Connection, Family, TableMonitor};
 use netlink::{Handle, LinkMonitor};
 use network::{Failures, Network};
@@ -37,10 +37,10 @@ use underlay::Underlay;
 use crate::{cni, policy};
 
 const KEY_FILE: &str = "/run/corten/pod-network.key";
-/// Back-off after a failed round, since no further event may arrive.
+/// Back-off after a failed reconciliation, since no further event may arrive.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(20));
-/// Changes that come together share a round.
-const COALESCE: Duration = Duration::from_millis(10);
+/// The window in which changes are coalesced into one reconciliation.
+const COALESCE_WINDOW: Duration = Duration::from_millis(10);
 
 /// Runs until `shutdown`.
 ///
@@ -57,7 +57,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         policy::start(&client, &config.node_name, &config.service_cluster_ip_range)?;
         policy::share_kubeconfig(&config.kubeconfig)?;
     } else {
-        policy::switch_off().await?;
+        policy::disable().await?;
     }
     let (sender, deltas) = mpsc::channel(64);
     let (unpublished, missing) = watch::channel(None);
@@ -71,7 +71,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         ipv6_table: TableMonitor::new(&nftables, Family::Ip6, rules::TABLE)?,
         ipv4_host_ports: TableMonitor::new(&nftables, Family::Ip, cni::HOST_PORTS_TABLE)?,
         ipv6_host_ports: TableMonitor::new(&nftables, Family::Ip6, cni::HOST_PORTS_TABLE)?,
-        members: Members::default(),
+        members: NodeCache::default(),
         underlay: Underlay::default(),
         keys: Keys::open(KEY_FILE.into())?,
         network: Network::new(Handle::new()?, nftables),
@@ -97,7 +97,7 @@ struct Process {
     ipv6_table: TableMonitor,
     ipv4_host_ports: TableMonitor,
     ipv6_host_ports: TableMonitor,
-    members: Members,
+    members: NodeCache,
     underlay: Underlay,
     keys: Keys,
     network: Network,
@@ -109,7 +109,7 @@ struct Process {
 
 impl Process {
     async fn run(mut self) {
-        // Before the list is complete, the routes to the rest of it would look stale.
+        // Until the initial list is complete, the routes to the missing nodes would look stale.
         while !self.members.is_synced {
             self.changed().await;
         }
@@ -118,13 +118,13 @@ impl Process {
             let is_retry = retry.take_if(|at| *at <= Instant::now()).is_some();
             let mut failures = Failures::default();
             let outcome = self.reconcile(&mut failures).await;
-            failures.note("read the kernel's tables", outcome);
+            failures.record("read the kernel's tables", outcome);
             if failures.any {
                 retry.get_or_insert_with(|| Instant::now() + backoff.next_delay());
             } else {
                 (backoff, retry) = (RETRY, None);
             }
-            // A node that has just joined is out of reach for the moment until it announces itself.
+            // Report only after a retry: a new node is briefly unreachable until it publishes its announcement.
             if is_retry {
                 self.report(&failures);
             }
@@ -133,7 +133,7 @@ impl Process {
                 Some(due) => drop(tokio::time::timeout_at(due.into(), self.changed()).await),
                 None => self.changed().await,
             }
-            let end = Instant::now() + COALESCE;
+            let end = Instant::now() + COALESCE_WINDOW;
             while Instant::now() < end && tokio::time::timeout_at(end.into(), self.changed()).await.is_ok() {}
         }
     }
@@ -157,7 +157,7 @@ impl Process {
         }
     }
 
-    /// Does one round. Without its Node or a pod CIDR, this node leaves everything as it is.
+    /// Does one reconciliation. Without its Node or a pod CIDR, this node leaves everything as it is.
     async fn reconcile(&mut self, failures: &mut Failures) -> Outcome {
         let Config { node_name: name, cluster_cidr: cluster, encapsulation, mtu, .. } = &self.config;
         let Some(own) = self.members.by_name.get(name.as_str()) else {
@@ -167,7 +167,7 @@ impl Process {
         let published = own.announcement.as_ref();
         let request = self.members.rotation.as_deref().unwrap_or_default();
         let advanced = self.keys.advance(published.map(|published| published.public_key), request, Instant::now());
-        failures.note("rotate the WireGuard key", advanced.map_err(Into::into));
+        failures.record("rotate the WireGuard key", advanced.map_err(Into::into));
         let kernel = self.network.observe().await?;
         self.underlay.update(&own.addresses, &kernel);
         let (segments, public_key) = (self.underlay.segments.clone(), self.keys.announced());
@@ -175,9 +175,9 @@ impl Process {
         self.unpublished.send_replace((published != Some(announcement)).then(|| announcement.clone()));
         let local = plan::Local { name, cluster, announcement, link_mtu: self.underlay.mtu, mtu: *mtu };
         if let Some(address) = self.members.machine_within(own) {
-            failures.of_node(name, &format!("its pod CIDR contains {address}, the address of a machine"));
+            failures.record_for_node(name, &format!("its pod CIDR contains {address}, the address of a machine"));
         } else if let Some(plan) = plan::plan(&self.members, local) {
-            plan.refused.iter().for_each(|(node, reason)| failures.of_node(node, reason));
+            plan.refused.iter().for_each(|(node, reason)| failures.record_for_node(node, reason));
             self.network.apply(&plan, &self.config, kernel, self.keys.private(), failures).await;
         }
         Ok(())

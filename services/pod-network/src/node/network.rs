@@ -12,16 +12,16 @@ use super::announcement;
 use super::config::Config;
 use super::file::write_atomically;
 use super::plan::Plan;
-use super::routes::{self, Present};
+use super::routes::{self, RouteIndex};
 use super::rules::{TABLE, rules};
 use super::tunnels::Tunnels;
-use super::underlay::Kernel;
+use super::underlay::KernelState;
 use crate::cni;
 
 /// Path in containerd's CNI configuration directory.
 const CONFIGURATION: &str = "/run/cni/net.d/10-corten.conflist";
 
-/// The failures of one round.
+/// The failures of one reconciliation.
 #[derive(Debug, Default)]
 pub struct Failures {
     pub any: bool,
@@ -31,14 +31,14 @@ pub struct Failures {
 
 impl Failures {
     /// Logs the failure of a step and returns its reason.
-    pub fn note(&mut self, step: &str, outcome: Outcome) -> Option<String> {
+    pub fn record(&mut self, step: &str, outcome: Outcome) -> Option<String> {
         let reason = daemon::chain(outcome.err()?.as_ref());
         warn!(error = %reason, "failed to {step}");
         self.any = true;
         Some(reason)
     }
 
-    pub fn of_node(&mut self, name: &str, reason: &str) {
+    pub fn record_for_node(&mut self, name: &str, reason: &str) {
         self.any = true;
         self.nodes.push((name.into(), reason.to_owned()));
     }
@@ -59,33 +59,42 @@ impl Network {
         Network { handle, nftables, tunnels: Tunnels::default(), rules: String::new(), configuration: String::new() }
     }
 
-    pub async fn observe(&self) -> Result<Kernel, netlink::Error> {
+    pub async fn observe(&self) -> Result<KernelState, netlink::Error> {
         let links = self.handle.links().await?;
-        Ok(Kernel { links, addresses: self.handle.address_entries().await?, routes: self.handle.routes().await? })
+        Ok(KernelState { links, addresses: self.handle.address_entries().await?, routes: self.handle.routes().await? })
     }
 
-    /// Does all that can be done: a failure stops only the steps that depend on it.
-    pub async fn apply(&mut self, plan: &Plan, config: &Config, kernel: Kernel, key: &Key, failures: &mut Failures) {
+    /// Applies as much of the plan as possible: a failure skips only the steps that depend on it.
+    pub async fn apply(
+        &mut self,
+        plan: &Plan,
+        config: &Config,
+        kernel: KernelState,
+        key: &Key,
+        failures: &mut Failures,
+    ) {
         // Neither a tunnel nor a pod may exist without the rules that guard it.
-        failures.note("remove a tunnel", Tunnels::remove_unfit(&self.handle, plan, &kernel).await);
+        failures.record("remove a tunnel", Tunnels::remove_stale(&self.handle, plan, &kernel).await);
         drop(kernel);
-        let is_guarded = failures.note("load the rules", self.load_rules(plan, config).await).is_none();
+        let is_guarded = failures.record("load the rules", self.load_rules(plan, config).await).is_none();
         if is_guarded {
             let vxlan = self.tunnels.sync_vxlan(&self.handle, plan).await;
             let wireguard = self.tunnels.sync_wireguard(&self.handle, plan, key).await;
-            for (path, outcome) in [(announcement::Path::Vxlan, vxlan), (announcement::Path::Wireguard, wireguard)] {
-                let Some(reason) = failures.note("set up a tunnel", outcome) else { continue };
-                let affected = plan.peers.iter().filter(|peer| peer.way.path() == path);
-                affected.for_each(|peer| failures.of_node(&peer.name, &reason));
+            for (transport, outcome) in
+                [(announcement::Transport::Vxlan, vxlan), (announcement::Transport::Wireguard, wireguard)]
+            {
+                let Some(reason) = failures.record("set up a tunnel", outcome) else { continue };
+                let affected = plan.peers.iter().filter(|peer| peer.next_hop.transport() == transport);
+                affected.for_each(|peer| failures.record_for_node(&peer.name, &reason));
             }
         }
         let restored = cni::restore_host_ports(&self.nftables, &config.service_cluster_ip_range).await;
-        failures.note("restore the host ports", restored.map_err(Into::into));
+        failures.record("restore the host ports", restored.map_err(Into::into));
         let routed = self.sync_routes(plan, config, failures).await;
-        failures.note("update the routes", routed);
+        failures.record("update the routes", routed);
         if is_guarded {
             // Written last, because containerd reports the network as ready once the file exists.
-            failures.note("write the CNI configuration", self.configure(plan, config));
+            failures.record("write the CNI configuration", self.configure(plan, config));
         }
     }
 
@@ -106,7 +115,7 @@ impl Network {
     /// Compares with the kernel's table, from which routes vanish silently along with an address or a link.
     async fn sync_routes(&self, plan: &Plan, config: &Config, failures: &mut Failures) -> Outcome {
         let kernel = self.observe().await?;
-        let (present, desired, mut outcome) = (Present::new(&kernel), routes::desired(plan, &kernel), Ok(()));
+        let (present, desired, mut outcome) = (RouteIndex::new(&kernel), routes::desired(plan, &kernel), Ok(()));
         let marking = self.handle.with_route_protocol(routes::PROTOCOL);
         for missing in desired.iter().filter(|each| !present.has(&each.route)) {
             let added = if missing.is_onlink() {
@@ -115,7 +124,7 @@ impl Network {
                 marking.replace_route(&missing.route).await
             };
             if let Err(error) = added {
-                failures.of_node(&missing.peer.name, &daemon::chain(&error));
+                failures.record_for_node(&missing.peer.name, &daemon::chain(&error));
             }
         }
         for stale in routes::stale(&kernel, &desired, &config.cluster_cidr) {

@@ -7,8 +7,8 @@ use ipnet::IpNet;
 use netlink::wireguard::Key;
 use serde_json::json;
 
-use super::announcement::{self, Announcement, Encapsulation, End, Path};
-use super::members::{Member, Members};
+use super::announcement::{self, Announcement, Encapsulation, NodeSide, Transport};
+use super::members::{NodeCache, NodeInfo};
 use crate::cni::NETWORK_NAME;
 use crate::family::Family;
 
@@ -54,79 +54,87 @@ pub struct Peer {
     /// Never empty, and overlapping with those of no other node.
     pub subnets: Vec<IpNet>,
     pub addresses: Vec<IpAddr>,
-    pub way: Way,
+    pub next_hop: NextHop,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum NextHop {
     Direct,
     Vxlan { endpoint: IpAddr },
     Wireguard { endpoint: IpAddr, public_key: Key },
 }
 
-impl Way {
-    pub fn path(self) -> Path {
+impl NextHop {
+    pub fn transport(self) -> Transport {
         match self {
-            Way::Direct => Path::Direct,
-            Way::Vxlan { .. } => Path::Vxlan,
-            Way::Wireguard { .. } => Path::Wireguard,
+            NextHop::Direct => Transport::Direct,
+            NextHop::Vxlan { .. } => Transport::Vxlan,
+            NextHop::Wireguard { .. } => Transport::Wireguard,
         }
     }
 }
 
-/// Computes the plan; `None` until this node has a pod CIDR. Nothing that one node claims affects the way to another.
-pub fn plan(members: &Members, local: Local<'_>) -> Option<Plan> {
+/// Computes the plan; `None` until this node has a pod CIDR. No node's announcement can affect the route to another.
+pub fn plan(members: &NodeCache, local: Local<'_>) -> Option<Plan> {
     let own = members.by_name.get(local.name).filter(|own| !own.subnets.is_empty())?;
     let primary = Family::of(local.cluster.first()?.addr());
     let endpoint = primary.pick(&own.addresses);
     let mut plan = Plan { subnets: own.subnets.clone(), addresses: own.addresses.clone(), endpoint, ..Plan::default() };
     let mut taken: BTreeMap<IpAddr, IpNet> = own.subnets.iter().map(|net| (net.network(), *net)).collect();
     let (holders, is_published) = (key_holders(members, local), own.announcement.is_some());
-    let here = End { addresses: &own.addresses, announcement: Some(local.announcement), is_published };
+    let here = NodeSide { addresses: &own.addresses, announcement: Some(local.announcement), is_published };
     for (name, member) in members.by_name.iter().filter(|(name, _)| ***name != *local.name) {
         if member.subnets.is_empty() || member.addresses.is_empty() {
             continue;
         }
-        if let Err(reason) = take(member, local.cluster, &mut taken) {
+        if let Err(reason) = reserve_subnets(member, local.cluster, &mut taken) {
             plan.refused.push((name.clone(), reason));
             continue;
         }
         let announcement = member.announcement.as_ref();
-        let there = End { addresses: &member.addresses, announcement, is_published: announcement.is_some() };
-        let path = announcement::path([here, there], local.cluster.len());
-        if path == Path::Wireguard {
+        let there = NodeSide { addresses: &member.addresses, announcement, is_published: announcement.is_some() };
+        let transport = announcement::transport([here, there], local.cluster.len());
+        if transport == Transport::Wireguard {
             plan.encrypted.extend(&member.subnets);
         }
         let key = announcement.map(|announcement| announcement.public_key);
-        let way = match (path, endpoint.and(primary.pick(&member.addresses)), key) {
+        let next_hop = match (transport, endpoint.and(primary.pick(&member.addresses)), key) {
             _ if member.addresses.iter().any(|ip| own.addresses.contains(ip)) => Err("both have the same address"),
-            (Path::Direct, ..) => Ok(Way::Direct),
+            (Transport::Direct, ..) => Ok(NextHop::Direct),
             (_, None, _) => Err("a tunnel needs an InternalIP of the primary family at both ends"),
-            (Path::Vxlan, Some(endpoint), _) => Ok(Way::Vxlan { endpoint }),
-            (Path::Wireguard, _, None) => Err("it has published no valid WireGuard key"),
-            (Path::Wireguard, _, Some(key)) if holders.get(&key) != Some(&&**name) => Err("its key is another node's"),
-            (Path::Wireguard, Some(endpoint), Some(public_key)) => Ok(Way::Wireguard { endpoint, public_key }),
+            (Transport::Vxlan, Some(endpoint), _) => Ok(NextHop::Vxlan { endpoint }),
+            (Transport::Wireguard, _, None) => Err("it has published no valid WireGuard key"),
+            (Transport::Wireguard, _, Some(key)) if holders.get(&key) != Some(&&**name) => {
+                Err("its key is another node's")
+            }
+            (Transport::Wireguard, Some(endpoint), Some(public_key)) => Ok(NextHop::Wireguard { endpoint, public_key }),
         };
         let (name, subnets, addresses) = (name.clone(), member.subnets.clone(), member.addresses.clone());
-        match way {
-            Ok(way) => plan.peers.push(Peer { name, subnets, addresses, way }),
+        match next_hop {
+            Ok(next_hop) => plan.peers.push(Peer { name, subnets, addresses, next_hop }),
             Err(reason) => plan.refused.push((name, reason)),
         }
     }
     plan.has_routed_underlay = local.announcement.encapsulation == Encapsulation::None;
-    let least = local.announcement.encapsulation.wish(true);
-    if least == Path::Wireguard {
+    let least = local.announcement.encapsulation.preferred(true);
+    if least == Transport::Wireguard {
         // This covers nodes that are still unknown.
         plan.encrypted = local.cluster.to_vec();
     }
-    let paths = plan.peers.iter().map(|peer| peer.way.path()).chain([least]);
-    plan.pod_mtu = local.mtu.or(paths.map(|path| mtu(path, primary, local)).min()).unwrap_or(local.link_mtu);
-    (plan.vxlan_mtu, plan.wireguard_mtu) = (mtu(Path::Vxlan, primary, local), mtu(Path::Wireguard, primary, local));
+    let transports = plan.peers.iter().map(|peer| peer.next_hop.transport()).chain([least]);
+    plan.pod_mtu =
+        local.mtu.or(transports.map(|transport| mtu(transport, primary, local)).min()).unwrap_or(local.link_mtu);
+    (plan.vxlan_mtu, plan.wireguard_mtu) =
+        (mtu(Transport::Vxlan, primary, local), mtu(Transport::Wireguard, primary, local));
     Some(plan)
 }
 
 /// Reserves a member's pod CIDRs, or says why they cannot be routed.
-fn take(member: &Member, cluster: &[IpNet], taken: &mut BTreeMap<IpAddr, IpNet>) -> Result<(), &'static str> {
+fn reserve_subnets(
+    member: &NodeInfo,
+    cluster: &[IpNet],
+    taken: &mut BTreeMap<IpAddr, IpNet>,
+) -> Result<(), &'static str> {
     for subnet in &member.subnets {
         if !cluster.iter().any(|range| range.contains(subnet)) {
             return Err("its pod CIDR is outside the cluster's range");
@@ -141,9 +149,9 @@ fn take(member: &Member, cluster: &[IpNet], taken: &mut BTreeMap<IpAddr, IpNet>)
 
 /// Gives each public key to the node that had it first. The kernel would merge a node that copies a key with its
 /// holder.
-fn key_holders<'a>(members: &'a Members, local: Local<'a>) -> HashMap<Key, &'a str> {
+fn key_holders<'a>(members: &'a NodeCache, local: Local<'a>) -> HashMap<Key, &'a str> {
     let claim =
-        |name: &'a str, member: &Member| Some((member.key_seen, member.announcement.as_ref()?.public_key, name));
+        |name: &'a str, member: &NodeInfo| Some((member.key_seen, member.announcement.as_ref()?.public_key, name));
     let mut claims: Vec<(u64, Key, &str)> =
         members.by_name.iter().filter_map(|(name, member)| claim(name, member)).collect();
     claims.push((0, local.announcement.public_key, local.name));
@@ -151,23 +159,23 @@ fn key_holders<'a>(members: &'a Members, local: Local<'a>) -> HashMap<Key, &'a s
     claims.into_iter().rev().map(|(_, key, name)| (key, name)).collect()
 }
 
-/// Computes the largest packet that a path carries in one piece.
-fn mtu(path: Path, outer: Family, local: Local<'_>) -> u32 {
+/// Computes the MTU of a transport.
+fn mtu(transport: Transport, outer: Family, local: Local<'_>) -> u32 {
     let ip_and_udp = if outer == Family::Ipv4 { 28 } else { 48 };
-    let overhead = match path {
-        Path::Direct => 0,
+    let overhead = match transport {
+        Transport::Direct => 0,
         // Its own header, and the Ethernet header of the inner frame.
-        Path::Vxlan => ip_and_udp + 8 + 14,
+        Transport::Vxlan => ip_and_udp + 8 + 14,
         // Its own header, and the authentication tag.
-        Path::Wireguard => ip_and_udp + 16 + 16,
+        Transport::Wireguard => ip_and_udp + 16 + 16,
     };
     let least = if Family::Ipv6.network(local.cluster).is_some() { IPV6_MIN_MTU } else { 0 };
     local.link_mtu.saturating_sub(overhead).min(local.mtu.unwrap_or(u32::MAX)).max(least)
 }
 
 impl Plan {
-    pub fn uses(&self, path: Path) -> bool {
-        self.peers.iter().any(|peer| peer.way.path() == path)
+    pub fn uses(&self, transport: Transport) -> bool {
+        self.peers.iter().any(|peer| peer.next_hop.transport() == transport)
     }
 
     /// Renders the CNI conflist. A runtime that knows `cniVersions` takes the latest; containerd 1.7 does not know it,
@@ -207,7 +215,7 @@ pub mod tests {
 
     /// Plans for the first row, which sees the rows in their order.
     pub fn planned(cluster: &str, rows: &[Row], link_mtu: u32, mtu: Option<u32>) -> Plan {
-        let (cluster, mut members) = (networks(cluster), Members::default());
+        let (cluster, mut members) = (networks(cluster), NodeCache::default());
         let announce = |&(_, _, addresses, encapsulation, key): &Row| {
             let segments = networks(addresses).iter().map(IpNet::trunc).collect();
             Announcement { encapsulation, segments, public_key: [key; 32] }
@@ -222,7 +230,7 @@ pub mod tests {
     }
 
     #[test]
-    fn a_bad_node_costs_no_other_its_way() {
+    fn a_bad_node_does_not_affect_routes_to_others() {
         let rows = [
             ("own", "10.244.0.0/24", "192.0.2.1/24", Wireguard, 1),
             ("good", "10.244.1.0/24", "192.0.2.2/24", Auto, 2),
@@ -236,8 +244,11 @@ pub mod tests {
             ("new", "", "192.0.2.10/24", Auto, 10),
         ];
         let plan = planned(IPV4, &rows, 1500, None);
-        let way = Way::Wireguard { endpoint: [192, 0, 2, 2].into(), public_key: [2; 32] };
-        assert_eq!(plan.peers.iter().map(|peer| (&*peer.name, peer.way)).collect::<Vec<_>>(), [("good", way)]);
+        let next_hop = NextHop::Wireguard { endpoint: [192, 0, 2, 2].into(), public_key: [2; 32] };
+        assert_eq!(
+            plan.peers.iter().map(|peer| (&*peer.name, peer.next_hop)).collect::<Vec<_>>(),
+            [("good", next_hop)]
+        );
         let refused: Vec<&str> = plan.refused.iter().map(|(name, _)| &**name).collect();
         assert_eq!(refused, ["copies-key", "copies-ours", "foreign", "overlaps", "silent", "twin"]);
         assert_eq!(plan.encrypted, networks(IPV4));
@@ -247,9 +258,9 @@ pub mod tests {
     fn paths_are_mixed_and_tunnels_use_the_primary_family() {
         for (cluster, endpoint) in [(DUAL, "198.51.100.3"), ("fd00:244::/56 10.244.0.0/16", "fd00:2::3")] {
             let plan = planned(cluster, &MIXED, 1500, None);
-            let paths: Vec<Path> = plan.peers.iter().map(|peer| peer.way.path()).collect();
-            assert_eq!(paths, [Path::Direct, Path::Vxlan, Path::Wireguard]);
-            assert_eq!(plan.peers[1].way, Way::Vxlan { endpoint: endpoint.parse().unwrap() });
+            let transports: Vec<Transport> = plan.peers.iter().map(|peer| peer.next_hop.transport()).collect();
+            assert_eq!(transports, [Transport::Direct, Transport::Vxlan, Transport::Wireguard]);
+            assert_eq!(plan.peers[1].next_hop, NextHop::Vxlan { endpoint: endpoint.parse().unwrap() });
             assert_eq!(plan.encrypted, plan.peers[2].subnets);
             assert!(networks(cluster)[0].contains(&plan.subnets[0]), "the first address of a pod is its primary one");
         }

@@ -6,12 +6,12 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use netlink::{Route, RouteEntry};
 
-use super::plan::{Peer, Plan, Way};
+use super::plan::{NextHop, Peer, Plan};
 use super::tunnels::{self, VXLAN, WIREGUARD};
-use super::underlay::Kernel;
+use super::underlay::KernelState;
 use crate::family::Family;
 
-/// The origin (rtm_protocol) of our routes to other nodes, which tells them from an administrator's. The number is
+/// The origin (rtm_protocol) that distinguishes our routes to other nodes from an administrator's. The number is
 /// unassigned. Earlier releases left no routes without it, since an upgrade reboots.
 pub const PROTOCOL: u8 = 67;
 
@@ -23,9 +23,9 @@ pub struct NodeRoute<'a> {
 }
 
 impl NodeRoute<'_> {
-    /// Tells whether no route leads to the gateway. IPv6 needs none for a link-local one.
+    /// Returns whether the route needs the flag `onlink`. An IPv6 link-local gateway does not.
     pub fn is_onlink(&self) -> bool {
-        matches!(self.peer.way, Way::Vxlan { .. }) && self.route.destination.addr().is_ipv4()
+        matches!(self.peer.next_hop, NextHop::Vxlan { .. }) && self.route.destination.addr().is_ipv4()
     }
 }
 
@@ -33,7 +33,7 @@ impl NodeRoute<'_> {
 ///
 /// Through a tunnel, the node's own connections start from its address in its pod CIDR, so that the replies take the
 /// tunnel too.
-pub fn desired<'a>(plan: &'a Plan, kernel: &Kernel) -> Vec<NodeRoute<'a>> {
+pub fn desired<'a>(plan: &'a Plan, kernel: &KernelState) -> Vec<NodeRoute<'a>> {
     let [vxlan, wireguard] = [VXLAN, WIREGUARD].map(|name| kernel.named(name).map(|link| link.index));
     let on_link = kernel.routes.iter().filter(|entry| entry.gateway.is_none() && entry.interface.is_some());
     let on_link: Vec<IpNet> = on_link.map(|entry| entry.destination).filter(|net| net.prefix_len() > 0).collect();
@@ -41,12 +41,12 @@ pub fn desired<'a>(plan: &'a Plan, kernel: &Kernel) -> Vec<NodeRoute<'a>> {
     let route = |peer: &'a Peer, subnet: IpNet| {
         let family = Family::of(subnet.addr());
         let inside = family.network(&plan.subnets).map(tunnels::address);
-        let (gateway, interface, source) = match peer.way {
-            Way::Direct => {
+        let (gateway, interface, source) = match peer.next_hop {
+            NextHop::Direct => {
                 (Some(family.pick(&peer.addresses).filter(needs_route)?), None, family.pick(&plan.addresses))
             }
-            Way::Vxlan { .. } => (Some(tunnels::gateway(subnet, &peer.subnets)), Some(vxlan?), inside),
-            Way::Wireguard { .. } => (None, Some(wireguard?), inside),
+            NextHop::Vxlan { .. } => (Some(tunnels::gateway(subnet, &peer.subnets)), Some(vxlan?), inside),
+            NextHop::Wireguard { .. } => (None, Some(wireguard?), inside),
         };
         Some(NodeRoute { peer, route: Route { source, ..Route::new(subnet, gateway, interface) } })
     };
@@ -54,33 +54,33 @@ pub fn desired<'a>(plan: &'a Plan, kernel: &Kernel) -> Vec<NodeRoute<'a>> {
 }
 
 /// The kernel's routes by destination.
-pub struct Present<'a>(HashMap<IpNet, Vec<&'a RouteEntry>>);
+pub struct RouteIndex<'a>(HashMap<IpNet, Vec<&'a RouteEntry>>);
 
-impl<'a> Present<'a> {
-    pub fn new(kernel: &'a Kernel) -> Self {
-        let mut present = Present(HashMap::new());
+impl<'a> RouteIndex<'a> {
+    pub fn new(kernel: &'a KernelState) -> Self {
+        let mut present = RouteIndex(HashMap::new());
         kernel.routes.iter().for_each(|entry| present.0.entry(entry.destination).or_default().push(entry));
         present
     }
 
     pub fn has(&self, route: &Route) -> bool {
         let same = self.0.get(&route.destination).into_iter().flatten();
-        { same }.any(|entry| takes_way_of(entry, route) && entry.source == route.source)
+        { same }.any(|entry| has_next_hop_of(entry, route) && entry.source == route.source)
     }
 }
 
-fn takes_way_of(entry: &RouteEntry, route: &Route) -> bool {
+fn has_next_hop_of(entry: &RouteEntry, route: &Route) -> bool {
     entry.gateway == route.gateway && (route.interface.is_none() || entry.interface == route.interface)
 }
 
 /// Selects our routes to other nodes' pods that are not desired. This includes the old route to a node that has moved,
 /// if the kernel rejects the new one.
-pub fn stale(kernel: &Kernel, desired: &[NodeRoute<'_>], cluster: &[IpNet]) -> Vec<Route> {
+pub fn stale(kernel: &KernelState, desired: &[NodeRoute<'_>], cluster: &[IpNet]) -> Vec<Route> {
     let desired: HashMap<IpNet, &Route> = desired.iter().map(|each| (each.route.destination, &each.route)).collect();
     let is_ours = |entry: &&RouteEntry| {
         entry.protocol == PROTOCOL && cluster.iter().any(|range| range.contains(&entry.destination))
     };
-    let is_stale = |entry: &&RouteEntry| !desired.get(&entry.destination).is_some_and(|r| takes_way_of(entry, r));
+    let is_stale = |entry: &&RouteEntry| !desired.get(&entry.destination).is_some_and(|r| has_next_hop_of(entry, r));
     kernel.routes.iter().filter(is_ours).filter(is_stale).cloned().map(Route::from).collect()
 }
 
@@ -95,9 +95,9 @@ mod tests {
     /// RTPROT_STATIC, which the routes of machined and of the CNI plugin have.
     const STATIC: u8 = 4;
 
-    fn kernel(tunnels: &[&str]) -> Kernel {
+    fn kernel(tunnels: &[&str]) -> KernelState {
         let link = |(name, index): (&&str, u32)| Link { index, name: (*name).to_owned(), ..Link::default() };
-        Kernel { links: tunnels.iter().zip(7..).map(link).collect(), ..Kernel::default() }
+        KernelState { links: tunnels.iter().zip(7..).map(link).collect(), ..KernelState::default() }
     }
 
     #[test]
@@ -169,8 +169,8 @@ mod tests {
         for (destination, .., expected, name) in table {
             assert_eq!(stale.iter().any(|route| route.destination.to_string() == destination), expected, "{name}");
         }
-        assert!(!Present::new(&kernel).has(&desired[0].route));
+        assert!(!RouteIndex::new(&kernel).has(&desired[0].route));
         kernel.routes[2].source = desired[0].route.source;
-        assert!(Present::new(&kernel).has(&desired[0].route));
+        assert!(RouteIndex::new(&kernel).has(&desired[0].route));
     }
 }

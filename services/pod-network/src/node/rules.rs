@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use node_services::MACHINE_PORTS;
 
-use super::plan::{Plan, Way};
+use super::plan::{NextHop, Plan};
 use super::tunnels::{VXLAN, VXLAN_PORT, WIREGUARD};
 use crate::INTERFACE_PREFIX;
 use crate::family::Family;
@@ -55,18 +55,18 @@ impl Table {
     fn reverse_path(&mut self) {
         let mut matches = vec!["fib saddr . iif oif 0"];
         if self.family == Family::Ipv6 {
-            // A pod needs nothing of its link: no discovery of neighbours or routers, and no redirects.
+            // A pod needs no link-local traffic: no neighbour or router discovery, and no redirects.
             matches.splice(..0, ["ip6 saddr { ::, fe80::/10 }", "ip6 daddr ff00::/8", "icmpv6 type 133-137"]);
         }
         let rules = matches.iter().map(|packets| format!("iifname \"{INTERFACE_PREFIX}*\" {packets} counter drop"));
         self.chain("reverse-path", "filter hook prerouting priority raw", rules);
     }
 
-    /// Keeps the machine's own TCP ports open while pods have filled the table of connection tracking, in which case
-    /// the kernel drops every packet that needs a new entry.
+    /// Exempts the machine's own TCP ports from conntrack, so that they stay reachable when pods have filled its table.
+    /// The kernel then drops every packet that needs a new entry.
     ///
-    /// The port alone does not tell such a connection from one that a Service or masquerading has translated, so a set
-    /// remembers the clients that came directly. Whoever finds no place in it, or stays silent, is tracked as usual.
+    /// The port alone does not distinguish such a connection from a translated one, so a set records the clients that
+    /// connected directly. A client that does not fit into the set, or expires from it, is tracked as usual.
     fn untrack_machine_ports(&mut self, pods: Option<IpNet>) {
         let (ip, kind, ports) = (self.family.keyword(), self.family.address_type(), machine_ports("tcp"));
         for (name, key) in [("direct-clients", format!("{kind} . inet_service")), ("direct-rates", kind.to_owned())] {
@@ -92,8 +92,8 @@ impl Table {
         self.chain("machine-ports-output", "filter hook output priority raw", outbound);
     }
 
-    /// Refuses packets for addresses of this node's range that no pod has. They would follow the default route, and
-    /// their sender would wait in vain.
+    /// Rejects packets for unallocated addresses of this node's pod CIDR. They would follow the default route, and
+    /// their sender would time out.
     fn unused_addresses(&mut self, plan: &Plan) {
         let Some(own) = self.family.network(&plan.subnets) else { return };
         let rule = format!("{} daddr {} oifname != \"{INTERFACE_PREFIX}*\"", self.family.keyword(), own.trunc());
@@ -108,8 +108,8 @@ impl Table {
     /// whatever else arrives at the port is dropped. A pod could still have its packet masqueraded to the address of
     /// its node, so no node forwards anything to a peer's port.
     fn guard_vxlan(&mut self, plan: &Plan) {
-        let peers = plan.peers.iter().filter_map(|peer| match peer.way {
-            Way::Vxlan { endpoint } if self.has(endpoint) => Some(endpoint),
+        let peers = plan.peers.iter().filter_map(|peer| match peer.next_hop {
+            NextHop::Vxlan { endpoint } if self.has(endpoint) => Some(endpoint),
             _ => None,
         });
         let peers: BTreeSet<IpAddr> = peers.collect();
@@ -159,7 +159,8 @@ impl Table {
             format!("{ip} saddr != {range} return"),
         ];
         let exempt: Vec<IpNet> = non_masquerade.iter().filter(|net| self.has(net.addr())).map(IpNet::trunc).collect();
-        let tunnelled = plan.peers.iter().filter(|peer| peer.way != Way::Direct).flat_map(|peer| &peer.addresses);
+        let tunnelled =
+            plan.peers.iter().filter(|peer| peer.next_hop != NextHop::Direct).flat_map(|peer| &peer.addresses);
         let tunnelled: BTreeSet<&IpAddr> = tunnelled.filter(|ip| exempt.iter().any(|net| net.contains(*ip))).collect();
         if !tunnelled.is_empty() {
             self.set("tunnel-ends", "", tunnelled);

@@ -12,20 +12,20 @@ use netlink::frames::Mac;
 use netlink::wireguard::{self, Key, Update};
 use netlink::{Handle, Link, Vxlan};
 
-use super::announcement::Path;
-use super::plan::{Plan, Way};
-use super::underlay::Kernel;
+use super::announcement::Transport;
+use super::plan::{NextHop, Plan};
+use super::underlay::KernelState;
 use crate::family::{self, Family};
 
 pub const VXLAN: &str = "corten-vxlan";
 pub const WIREGUARD: &str = "corten-wg";
-/// IANA's port, for which cards have offloads.
+/// IANA's port (RFC 7348), for which network cards have offloads.
 pub const VXLAN_PORT: u16 = 4789;
 const VXLAN_ID: u32 = 4098;
 /// Not the usual 51820, which is left to VPN servers in pods.
 const WIREGUARD_PORT: u16 = 51873;
-/// Holds firewalls open. Above all, a changed key gets its handshake at once from the side that changes last, instead
-/// of five seconds after the other side's has failed.
+/// Keeps firewall state alive. It also makes the side that applies a new key last start the handshake at once, instead
+/// of waiting five seconds for the other side's retry.
 const KEEPALIVE_SECONDS: u16 = 25;
 
 /// Returns a node's own address in its pod CIDR, which no pod gets.
@@ -34,7 +34,7 @@ pub fn address(subnet: IpNet) -> IpAddr {
 }
 
 /// Derives a locally administered hardware address from the length and the last bits of a node's first pod CIDR.
-fn hardware(subnets: &[IpNet]) -> Mac {
+fn vtep_mac(subnets: &[IpNet]) -> Mac {
     let subnet = subnets.first().copied().unwrap_or_default();
     let host_bits = subnet.max_prefix_len() - subnet.prefix_len();
     let [.., a, b, c, d] = family::number(subnet.network()).unbounded_shr(host_bits.into()).to_be_bytes();
@@ -43,7 +43,7 @@ fn hardware(subnets: &[IpNet]) -> Mac {
 
 /// Returns the next hop through VXLAN for one of a node's `subnets`. It only names a neighbour entry.
 pub fn gateway(subnet: IpNet, subnets: &[IpNet]) -> IpAddr {
-    let [a, b, c, d, e, f] = hardware(subnets);
+    let [a, b, c, d, e, f] = vtep_mac(subnets);
     match subnet {
         IpNet::V4(_) => address(subnet),
         // The kernel refuses a global gateway while an older route leads to it through another link.
@@ -51,7 +51,7 @@ pub fn gateway(subnet: IpNet, subnets: &[IpNet]) -> IpAddr {
     }
 }
 
-/// Remembers what the kernel was told and is costly to read back. It is valid for the interface with that index.
+/// Caches the configured peers, which are costly to read back. Each cache is valid for the interface with its index.
 #[derive(Default)]
 pub struct Tunnels {
     vxlan: Option<(u32, HashSet<(Mac, IpAddr)>)>,
@@ -62,10 +62,11 @@ type WireguardPeers = HashMap<Key, wireguard::Peer>;
 
 impl Tunnels {
     /// Deletes the interfaces that no peer needs, or that were made for another address or pod CIDR.
-    pub async fn remove_unfit(handle: &Handle, plan: &Plan, kernel: &Kernel) -> Outcome {
-        let fits = |link: &Link| link.local == plan.endpoint && link.address == hardware(&plan.subnets);
-        let vxlan = kernel.named(VXLAN).filter(|link| !(plan.uses(Path::Vxlan) && fits(link)));
-        for link in [vxlan, kernel.named(WIREGUARD).filter(|_| !plan.uses(Path::Wireguard))].into_iter().flatten() {
+    pub async fn remove_stale(handle: &Handle, plan: &Plan, kernel: &KernelState) -> Outcome {
+        let fits = |link: &Link| link.local == plan.endpoint && link.address == vtep_mac(&plan.subnets);
+        let vxlan = kernel.named(VXLAN).filter(|link| !(plan.uses(Transport::Vxlan) && fits(link)));
+        for link in [vxlan, kernel.named(WIREGUARD).filter(|_| !plan.uses(Transport::Wireguard))].into_iter().flatten()
+        {
             handle.delete_link(link.index).await?;
         }
         Ok(())
@@ -74,17 +75,17 @@ impl Tunnels {
     /// Sets up VXLAN, if the plan uses it. A peer that the kernel refuses does not stop the others.
     pub async fn sync_vxlan(&mut self, handle: &Handle, plan: &Plan) -> Outcome {
         let known = self.vxlan.take();
-        let Some(local) = plan.endpoint.filter(|_| plan.uses(Path::Vxlan)) else { return Ok(()) };
-        let settings = Vxlan { id: VXLAN_ID, port: VXLAN_PORT, local, hardware: hardware(&plan.subnets) };
+        let Some(local) = plan.endpoint.filter(|_| plan.uses(Transport::Vxlan)) else { return Ok(()) };
+        let settings = Vxlan { id: VXLAN_ID, port: VXLAN_PORT, local, hardware: vtep_mac(&plan.subnets) };
         handle.add_vxlan(VXLAN, settings).await?;
         let index = bring_up(handle, VXLAN, plan.vxlan_mtu, &plan.subnets).await?;
         let known = known.filter(|(link, _)| *link == index).map(|(_, known)| known).unwrap_or_default();
-        // A peer has a neighbour entry whenever it has a forwarding entry, so these lead to all leftovers.
+        // Every forwarding entry has a neighbour entry, so listing these finds all stale peers.
         let mut leftovers: HashMap<IpAddr, Vec<u8>> = handle.permanent_neighbours(index).await?.into_iter().collect();
         let (mut set, mut wanted, mut outcome) = (HashSet::new(), HashSet::new(), Ok(()));
         for peer in &plan.peers {
-            let Way::Vxlan { endpoint } = peer.way else { continue };
-            let mac = hardware(&peer.subnets);
+            let NextHop::Vxlan { endpoint } = peer.next_hop else { continue };
+            let mac = vtep_mac(&peer.subnets);
             wanted.insert(mac.to_vec());
             for hop in peer.subnets.iter().map(|subnet| gateway(*subnet, &peer.subnets)) {
                 if leftovers.remove(&hop).is_none_or(|present| present != mac) {
@@ -125,7 +126,7 @@ impl Tunnels {
 /// Lists the peers. Each may use only its own pod CIDRs, which it cannot choose.
 fn wireguard_peers(plan: &Plan) -> WireguardPeers {
     let peers = plan.peers.iter().filter_map(|peer| {
-        let Way::Wireguard { endpoint, public_key } = peer.way else { return None };
+        let NextHop::Wireguard { endpoint, public_key } = peer.next_hop else { return None };
         let (endpoint, allowed_ips) = (SocketAddr::new(endpoint, WIREGUARD_PORT), peer.subnets.clone());
         Some((public_key, wireguard::Peer { public_key, endpoint, allowed_ips, keepalive_seconds: KEEPALIVE_SECONDS }))
     });
@@ -142,7 +143,7 @@ fn update<'a>(known: Option<&'a WireguardPeers>, wanted: &'a WireguardPeers, pri
 }
 
 /// Gives an interface its MTU and addresses, and returns its index. It changes only what differs, since every change
-/// is reported back and starts another round.
+/// is reported back and starts another reconciliation.
 async fn bring_up(handle: &Handle, name: &str, mtu: u32, subnets: &[IpNet]) -> Result<u32, daemon::Failure> {
     let link = handle.link_by_name(name).await?.ok_or_else(|| format!("interface {name} has vanished"))?;
     if link.mtu != mtu {
@@ -177,7 +178,7 @@ mod tests {
             ("fd00:10:244:3::/64", [0x0e, 64, 2, 0x44, 0, 3]),
             ("fd00::3:0/112", [0x0e, 112, 0, 0, 0, 3]),
         ] {
-            assert_eq!(hardware(&networks(subnets)), expected, "{subnets}");
+            assert_eq!(vtep_mac(&networks(subnets)), expected, "{subnets}");
         }
     }
 

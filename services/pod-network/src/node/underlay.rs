@@ -1,4 +1,4 @@
-//! The facts about the network below the pods' that decide paths and MTUs. Pure.
+//! The subnets and the MTU of the underlay network. Pure.
 
 use std::net::IpAddr;
 
@@ -7,13 +7,13 @@ use netlink::{AddressEntry, Link, RouteEntry};
 
 /// The kernel's tables at one moment.
 #[derive(Debug, Default)]
-pub struct Kernel {
+pub struct KernelState {
     pub links: Vec<Link>,
     pub addresses: Vec<AddressEntry>,
     pub routes: Vec<RouteEntry>,
 }
 
-impl Kernel {
+impl KernelState {
     pub fn named(&self, name: &str) -> Option<&Link> {
         self.links.iter().find(|link| link.name == name)
     }
@@ -54,8 +54,8 @@ impl Default for Underlay {
 }
 
 impl Underlay {
-    /// Follows the kernel. An address that is gone for a while, as between two leases, changes nothing.
-    pub fn update(&mut self, node_addresses: &[IpAddr], kernel: &Kernel) {
+    /// Updates from the kernel's state. An address that is briefly missing, as between two leases, changes nothing.
+    pub fn update(&mut self, node_addresses: &[IpAddr], kernel: &KernelState) {
         let entry = |address: &IpAddr| kernel.addresses.iter().find(|entry| entry.address.addr() == *address);
         let known = |address: &IpAddr| self.segments.iter().copied().find(|segment| segment.contains(address));
         let segment = |address: &IpAddr| entry(address).map(|entry| kernel.segment(entry)).or_else(|| known(address));
@@ -84,7 +84,7 @@ mod tests {
             metric: 0,
             protocol: 0,
         };
-        let kernel = Kernel {
+        let kernel = KernelState {
             links: vec![
                 Link { index: 1, mtu: 65536, loopback: true, ..Link::default() },
                 Link { index: 2, mtu: 9000, ..Link::default() },
@@ -101,7 +101,7 @@ mod tests {
         {
             let (mut underlay, own) = (Underlay::default(), [ip.parse().unwrap()]);
             let expected = Underlay { segments: vec![segment.parse().unwrap()], mtu: 9000 };
-            for kernel in [&kernel, &Kernel::default()] {
+            for kernel in [&kernel, &KernelState::default()] {
                 underlay.update(&own, kernel);
                 assert_eq!(underlay, expected, "{ip}");
             }

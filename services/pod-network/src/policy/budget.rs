@@ -10,11 +10,11 @@ use node_services::budget;
 use super::cluster::Cluster;
 use super::objects::{Pod, Pods, Scope};
 
-/// The prices in [`Account::Rules`]. nft and the kernel search the list of all sets for each new one, and every run of
+/// The costs in [`Account::Rules`]. nft and the kernel search the list of all sets for each new one, and every run of
 /// nft reads all address ranges back.
-pub const RULE: usize = 2;
-pub const SET: usize = 20;
-pub const RANGE: usize = 1;
+pub const RULE_COST: usize = 2;
+pub const SET_COST: usize = 20;
+pub const RANGE_COST: usize = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Account {
@@ -43,7 +43,7 @@ impl Account {
 
 pub struct Meter<'a> {
     cluster: &'a Cluster,
-    /// `None` once an account is overdrawn.
+    /// The remaining budget; `None` once it is exceeded.
     left: BTreeMap<(&'a str, Account), Option<usize>>,
     /// The pods with an address in each namespace: their number, and the cost of searching all their labels.
     peers: BTreeMap<&'a str, (usize, usize)>,
@@ -65,7 +65,7 @@ impl<'a> Meter<'a> {
         Meter { cluster, left: BTreeMap::new(), peers }
     }
 
-    /// Returns `None` from the charge on that overdraws the account.
+    /// Returns `None` if this charge or an earlier one exceeded the budget.
     pub fn charge(&mut self, namespace: &'a str, account: Account, amount: usize) -> Option<()> {
         let cluster = self.cluster;
         let factor = || budget::Factor::of(cluster.namespaces.get(namespace).and_then(|all| all.get(budget::LABEL)));
@@ -74,7 +74,7 @@ impl<'a> Meter<'a> {
         left.map(drop)
     }
 
-    /// Charges the search for some peers. The labels of other namespaces' pods are not the payer's fault.
+    /// Charges the search for some peers. Pods of other namespaces cost 1 each, however many labels they have.
     pub fn charge_search(&mut self, namespace: &'a str, pods: &Pods) -> Option<()> {
         let scopes = self.peers.len() + self.cluster.attachments.len();
         let candidates: usize = match &pods.scope {

@@ -1,6 +1,6 @@
-//! Lets the plugin start a pod that no policy concerns while the daemon is down.
+//! Lets the plugin start a pod that no policy affects while the daemon is down.
 //!
-//! The plugin asks the API server itself, because a note from the daemon would lack the policies created since.
+//! The plugin queries the API server itself, because state saved by the daemon would lack the policies created since.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -20,7 +20,7 @@ use super::sources::{POD_VIEW, POLICIES};
 /// A link to the daemon's kubeconfig.
 const KUBECONFIG: &str = "/run/cni/corten-policy.conf";
 
-/// Leaves the plugin a way to the API server.
+/// Links the daemon's kubeconfig to where the plugin finds it.
 ///
 /// # Errors
 /// The link cannot be made.
@@ -30,7 +30,7 @@ pub fn share_kubeconfig(path: &Path) -> io::Result<()> {
 }
 
 /// Returns the reason why a pod must wait for the daemon, if it must.
-pub async fn concern(pod: &PodName, addresses: &[IpAddr]) -> Result<Option<String>, Failure> {
+pub async fn reason_to_wait(pod: &PodName, addresses: &[IpAddr]) -> Result<Option<String>, Failure> {
     // The plugin can attach a namespace that is not a pod's, to which no policy applies.
     if !pod.namespace.is_empty()
         && let Some(policy) = selecting_policy(pod).await?

@@ -103,7 +103,7 @@ impl Cluster {
         self.policies.get(namespace).into_iter().flatten().map(|(name, policy)| (&**name, policy))
     }
 
-    /// Tells whether a namespace has exactly these policies.
+    /// Returns whether a namespace has exactly these policies.
     pub fn has_policies(&self, namespace: &str, listed: &Versions) -> bool {
         let known = self.policies_in(namespace).map(|(name, policy)| (name, &*policy.version));
         known.eq(listed.iter().map(|(name, version)| (name.as_str(), version.as_str())))

@@ -15,16 +15,17 @@ use std::sync::Arc;
 use netlink::Protocol;
 
 use super::attachments::PodName;
-use super::budget::{Account, Meter, RANGE, RULE, SET};
+use super::budget::{Account, Meter, RANGE_COST, RULE_COST, SET_COST};
 use super::cluster::Cluster;
 use super::objects::{Direction, Peers, Pod, Pods, Port, Rule, Scope};
 use super::ruleset::{FAMILIES, Member, Ruleset, SetName};
 use super::selector::{Labels, Selector};
 use crate::family::Family;
 
-/// Cluster DNS has no pods. Policies see it as upstream's: this namespace, label, port and port names.
+/// Cluster DNS has no pods. Policies match it as if it were kube-dns, with this namespace, label, port and port names.
 const DNS_NAMESPACE: &str = "kube-system";
-const DNS_LABEL: (&str, &str) = ("k8s-app", "kube-dns");
+const DNS_LABEL_KEY: &str = "k8s-app";
+const DNS_LABEL_VALUE: &str = "kube-dns";
 const DNS_PORT: u16 = 53;
 const DNS_PORT_NAMES: [(Protocol, &str); 2] = [(Protocol::Udp, "dns"), (Protocol::Tcp, "dns-tcp")];
 
@@ -40,9 +41,17 @@ const SERVER_PORT: &str = "ct reply proto-src";
 /// Compiles the cluster's state. Sets that `cluster.changes` cannot have affected are taken from `previous`. The key
 /// `names` is secret, so that nobody can write a policy whose hash is that of another.
 pub fn compile(cluster: &Cluster, previous: &Ruleset, names: &RandomState) -> Ruleset {
-    let (policies, paid_jumps, ruleset) = Default::default();
-    let mut compiler =
-        Compiler { cluster, previous, names, policies, paid_jumps, meter: Meter::new(cluster), namespace: "", ruleset };
+    let (policies, charged_jumps, ruleset) = Default::default();
+    let mut compiler = Compiler {
+        cluster,
+        previous,
+        names,
+        policies,
+        charged_jumps,
+        meter: Meter::new(cluster),
+        namespace: "",
+        ruleset,
+    };
     let interfaces: BTreeMap<_, _> = cluster.attachments.values().map(|one| (&one.interface, &one.pod)).collect();
     for (interface, pod) in interfaces {
         for direction in [Direction::Ingress, Direction::Egress] {
@@ -61,7 +70,7 @@ struct Compiler<'a> {
     /// The rule that jumps to each policy compiled so far, by namespace and name. `None` if it allows nothing.
     policies: BTreeMap<(&'a str, &'a str, Direction), Option<String>>,
     /// The lists of jumps that were charged. Pods with the same list share a chain.
-    paid_jumps: BTreeSet<Vec<String>>,
+    charged_jumps: BTreeSet<Vec<String>>,
     meter: Meter<'a>,
     /// The namespace of the policy that is being compiled.
     namespace: &'a str,
@@ -70,7 +79,7 @@ struct Compiler<'a> {
 
 /// The definition of a set: the addresses of some pods, or with `port`, their addresses and ports of that name.
 #[derive(Hash)]
-struct Group<'a> {
+struct SetDefinition<'a> {
     pods: &'a [Pods],
     port: Option<(Protocol, &'a str)>,
 }
@@ -90,10 +99,10 @@ impl<'a> Compiler<'a> {
                 is_isolated = true;
                 break;
             };
-            if self.spend(Account::Subjects, policy.pods.cost() * pod.labels.cost()).is_none() {
+            if self.charge(Account::Subjects, policy.pods.cost() * pod.labels.cost()).is_none() {
                 // It might select the pod.
                 is_isolated = true;
-                self.set_aside(policy_name);
+                self.mark_over_budget(policy_name);
                 break;
             }
             if policy.pods.matches(&pod.labels) {
@@ -104,19 +113,19 @@ impl<'a> Compiler<'a> {
                 }
             }
         }
-        let is_shared = self.paid_jumps.contains(&jumps);
-        if is_shared || self.spend(Account::Jumps, jumps.len()).is_some() {
-            self.paid_jumps.insert(jumps.clone());
+        let is_shared = self.charged_jumps.contains(&jumps);
+        if is_shared || self.charge(Account::Jumps, jumps.len()).is_some() {
+            self.charged_jumps.insert(jumps.clone());
         } else {
             jumps.clear();
-            allowing.into_iter().for_each(|policy| self.set_aside(policy));
+            allowing.into_iter().for_each(|policy| self.mark_over_budget(policy));
         }
         jumps.push("counter drop".to_owned());
         is_isolated.then(|| self.chain("pod", jumps))
     }
 
-    fn set_aside(&mut self, policy: &str) {
-        self.ruleset.oversized.insert(format!("{}/{policy}", self.namespace));
+    fn mark_over_budget(&mut self, policy: &str) {
+        self.ruleset.over_budget.insert(format!("{}/{policy}", self.namespace));
     }
 
     fn jump(&mut self, key: (&'a str, &'a str, Direction), rules: &[Rule]) -> Option<String> {
@@ -126,7 +135,7 @@ impl<'a> Compiler<'a> {
         let (namespace, name, direction) = key;
         let matches: Option<Vec<_>> = rules.iter().map(|rule| self.matches(rule, direction)).collect();
         if matches.is_none() {
-            self.set_aside(name);
+            self.mark_over_budget(name);
         }
         let matches = matches.into_iter().flatten().flatten();
         let rules: Vec<String> = matches.map(|conditions| format!("{conditions}accept")).collect();
@@ -137,7 +146,7 @@ impl<'a> Compiler<'a> {
     }
 
     /// Charges the namespace, and returns `None` if it has used too much.
-    fn spend(&mut self, account: Account, amount: usize) -> Option<()> {
+    fn charge(&mut self, account: Account, amount: usize) -> Option<()> {
         self.meter.charge(self.namespace, account, amount)
     }
 
@@ -149,7 +158,7 @@ impl<'a> Compiler<'a> {
 
     /// Lists the alternatives of a rule. Each is a row of conditions, and every condition ends with a space.
     fn matches(&mut self, rule: &Rule, direction: Direction) -> Option<Vec<String>> {
-        self.spend(Account::Rules, 0)?;
+        self.charge(Account::Rules, 0)?;
         let side = if direction == Direction::Ingress { CLIENT } else { SERVER };
         let peers = rule.peers.as_ref().map_or_else(|| Some(Condition::always()), |peers| self.peers(peers, side))?;
         let ports =
@@ -158,12 +167,16 @@ impl<'a> Compiler<'a> {
         let dns = (direction == Direction::Egress).then(|| self.dns(rule));
         pairs
             .chain(dns.into_iter().flatten())
-            .map(|row| self.spend(Account::Rules, price(&row)).map(|()| row))
+            .map(|row| self.charge(Account::Rules, rule_cost(&row)).map(|()| row))
             .collect()
     }
 
     fn peers(&mut self, peers: &Peers, side: &str) -> Option<Vec<Condition>> {
-        let set = if peers.pods.is_empty() { None } else { Some(self.set(&Group { pods: &peers.pods, port: None })?) };
+        let set = if peers.pods.is_empty() {
+            None
+        } else {
+            Some(self.set(&SetDefinition { pods: &peers.pods, port: None })?)
+        };
         let mut conditions = Vec::new();
         for family in FAMILIES {
             let ranges = peers.ranges.iter().filter(|(first, _)| Family::of(*first) == family);
@@ -188,7 +201,7 @@ impl<'a> Compiler<'a> {
                 // A rule for each, since nft prints a set of ports with this key as "invalid type".
                 Port::Numbers(numbers) => conditions.push(Condition(None, port_is(*protocol, numbers))),
                 Port::Named(name) => {
-                    let set = self.set(&Group { pods: &servers, port: Some((*protocol, name)) })?;
+                    let set = self.set(&SetDefinition { pods: &servers, port: Some((*protocol, name)) })?;
                     conditions.extend(FAMILIES.map(|family| {
                         let (protocol, ip, set) = (protocol.name(), family.keyword(), set.name(family));
                         let text = format!("meta l4proto {protocol} {SERVER} {ip} saddr . {SERVER_PORT} @{set} ");
@@ -203,7 +216,8 @@ impl<'a> Compiler<'a> {
     /// Lists the alternatives for cluster DNS, if an egress rule would allow upstream's. Its address is in no set of
     /// pods, because on other ports it leads to the node's own services.
     fn dns(&self, rule: &Rule) -> Vec<String> {
-        let (labels, namespace) = (Labels::one(DNS_LABEL.0, DNS_LABEL.1), self.cluster.namespaces.get(DNS_NAMESPACE));
+        let (labels, namespace) =
+            (Labels::one(DNS_LABEL_KEY, DNS_LABEL_VALUE), self.cluster.namespaces.get(DNS_NAMESPACE));
         let selects = |pods: &Pods| pods.scope.contains(DNS_NAMESPACE, namespace) && pods.selector.matches(&labels);
         let is_selected = rule.peers.as_ref().is_none_or(|peers| peers.pods.iter().any(selects));
         let mut alternatives = Vec::new();
@@ -226,22 +240,22 @@ impl<'a> Compiler<'a> {
         alternatives
     }
 
-    fn set(&mut self, group: &Group<'_>) -> Option<SetName> {
+    fn set(&mut self, group: &SetDefinition<'_>) -> Option<SetName> {
         let name = SetName { hash: self.names.hash_one(group), has_ports: group.port.is_some() };
         if !self.ruleset.sets.contains_key(&name) {
-            self.spend(Account::Rules, SET)?;
-            self.spend(Account::Members, 0)?;
+            self.charge(Account::Rules, SET_COST)?;
+            self.charge(Account::Members, 0)?;
             group.pods.iter().try_for_each(|pods| self.meter.charge_search(self.namespace, pods))?;
             let kept = self.previous.sets.get(&name).filter(|_| !group.is_affected(self.cluster));
             let members = kept.map_or_else(|| group.members(self.cluster), Arc::clone);
-            self.spend(Account::Members, members.len())?;
+            self.charge(Account::Members, members.len())?;
             self.ruleset.sets.insert(name, members);
         }
         Some(name)
     }
 }
 
-impl Group<'_> {
+impl SetDefinition<'_> {
     /// Lists the selectors that apply to the pods of a namespace.
     fn selectors(&self, cluster: &Cluster, namespace: &str) -> Vec<&Selector> {
         let labels = cluster.namespaces.get(namespace);
@@ -299,9 +313,9 @@ impl Condition {
     }
 }
 
-/// Prices a rule. A list of ranges is a set of its own in every rule that has it.
-fn price(rule: &str) -> usize {
-    if rule.contains('{') { RULE + SET + rule.split(',').count() * RANGE } else { RULE }
+/// Returns the cost of a rule. Each inline list of ranges becomes an anonymous set.
+fn rule_cost(rule: &str) -> usize {
+    if rule.contains('{') { RULE_COST + SET_COST + rule.split(',').count() * RANGE_COST } else { RULE_COST }
 }
 
 fn port_is(protocol: Protocol, numbers: &RangeInclusive<u16>) -> String {

@@ -18,10 +18,10 @@ use tracing::warn;
 use super::attachments;
 use super::cluster::{Changes, Cluster};
 use super::compile::compile;
-use super::gate::{ATTACHMENTS, Obstacle, Waiter};
+use super::gate::{ATTACHMENTS, NotReady, Waiter};
 use super::objects::PolicyObject;
 use super::ruleset::{Ruleset, TABLE, Update};
-use super::sources::{POLICIES, PeerDelta, PeerWatches, QUEUE};
+use super::sources::{POLICIES, PeerDelta, PeerWatches, QUEUE_CAPACITY};
 
 pub const SERVICE: &str = "pod-network";
 const RETRY: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(10));
@@ -40,7 +40,7 @@ pub struct Enforcer {
     waiters: Vec<Waiter>,
     events: EventQueue,
     recorder: EventRecorder,
-    /// The policies whose owners were told that they are set aside.
+    /// The policies for which an Event has reported that they are over the budget.
     reported: BTreeSet<String>,
 }
 
@@ -64,13 +64,13 @@ impl Enforcer {
 
     /// Runs until the process ends. The table stays as it is then, and also until all lists have arrived.
     pub async fn run(mut self, mut plugins: mpsc::Receiver<Option<Waiter>>, mut table: TableMonitor) {
-        let (sender, mut policies) = mpsc::channel(QUEUE);
+        let (sender, mut policies) = mpsc::channel(QUEUE_CAPACITY);
         tokio::spawn(task::lasting(
             "watch: networkpolicies",
             follow::<PolicyObject, _>(self.client.clone(), POLICIES, "", sender, |delta| delta),
         ));
         // A node that never sees a policy never runs nft for it.
-        self.notice_absence().await;
+        self.reset_if_table_missing().await;
         let (mut retry, mut has_succeeded) = (RETRY, true);
         loop {
             tokio::select! {
@@ -89,7 +89,7 @@ impl Enforcer {
                     self.waiters.extend(std::iter::from_fn(|| plugins.try_recv().ok()).flatten());
                     self.has_attachments = false;
                 }
-                _ = table.changed() => self.notice_absence().await,
+                _ = table.changed() => self.reset_if_table_missing().await,
                 () = retry.wait_after(has_succeeded) => {}
             }
             if self.has_policy_list {
@@ -99,20 +99,20 @@ impl Enforcer {
             has_succeeded = enforced
                 .inspect_err(|error| warn!(error = %daemon::chain(error.as_ref()), "failed to enforce NetworkPolicies"))
                 .is_ok();
-            let common = self.missing_list().or((!has_succeeded).then_some(Obstacle::Rules));
+            let common = self.missing_list().or((!has_succeeded).then_some(NotReady::Rules));
             if common.is_none() {
                 pending::end(SERVICE);
             }
             self.waiters.retain(|waiter| {
-                let obstacle = common.or_else(|| obstacle(&self.cluster, waiter));
-                waiter.obstacle.send(obstacle).is_ok() && obstacle.is_some()
+                let not_ready = common.or_else(|| not_ready(&self.cluster, waiter));
+                waiter.not_ready.send(not_ready).is_ok() && not_ready.is_some()
             });
         }
     }
 
-    /// Starts from nothing if the table does not exist, as after `nft flush ruleset`. A notification alone proves
-    /// nothing, since our own runs of nft cause them too.
-    async fn notice_absence(&mut self) {
+    /// Resets `installed` if the table does not exist, as after `nft flush ruleset`. A notification alone is not
+    /// enough, since our own runs of nft cause them too.
+    async fn reset_if_table_missing(&mut self) {
         if self.kernel.contents(Family::Inet, TABLE).await.is_ok_and(|contents| contents == Contents::default()) {
             self.installed = Some(Ruleset::default());
             self.cluster.changes.policies = true;
@@ -127,22 +127,22 @@ impl Enforcer {
         }
     }
 
-    fn missing_list(&self) -> Option<Obstacle> {
+    fn missing_list(&self) -> Option<NotReady> {
         if !self.has_policy_list {
-            return Some(Obstacle::Policies);
+            return Some(NotReady::Policies);
         }
-        self.peers.as_ref().is_some_and(|peers| !peers.is_synced()).then_some(Obstacle::Peers)
+        self.peers.as_ref().is_some_and(|peers| !peers.is_synced()).then_some(NotReady::Peers)
     }
 
     fn report(&mut self, ruleset: &Ruleset) {
-        for (namespace, name) in ruleset.oversized.difference(&self.reported).filter_map(|key| key.split_once('/')) {
+        for (namespace, name) in ruleset.over_budget.difference(&self.reported).filter_map(|key| key.split_once('/')) {
             let uid = self.cluster.policies.get(namespace).and_then(|all| all.get(name)).map(|policy| &policy.uid);
             let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
                 "metadata": {"namespace": namespace, "name": name, "uid": uid}});
             let message = format!("The policy allows nothing on this node: {}", budget::exceeded("NetworkPolicies"));
             self.events.note(&self.recorder, &policy, "Warning", budget::REASON, message);
         }
-        self.reported.clone_from(&ruleset.oversized);
+        self.reported.clone_from(&ruleset.over_budget);
     }
 
     async fn enforce(&mut self) -> Outcome {
@@ -171,18 +171,18 @@ async fn next_peer(peers: Option<&mut PeerWatches>) -> Option<PeerDelta> {
     peers?.deltas.recv().await
 }
 
-/// Tells what the installed rules, which were compiled from `cluster`, lack for a pod.
-fn obstacle(cluster: &Cluster, Waiter { pod, listed, .. }: &Waiter) -> Option<Obstacle> {
+/// Returns why the installed rules, which were compiled from `cluster`, do not cover a pod yet.
+fn not_ready(cluster: &Cluster, Waiter { pod, listed, .. }: &Waiter) -> Option<NotReady> {
     // The plugin can attach a namespace that is not a pod's, to which no policy applies.
     if pod.namespace.is_empty() {
         return None;
     }
     if listed.as_ref().is_some_and(|listed| !cluster.has_policies(&pod.namespace, listed)) {
-        return Some(Obstacle::Policies);
+        return Some(NotReady::Policies);
     }
     // Even a pod that no policy selects may be a peer, and its first packets should pass.
     let is_known = cluster.pod(pod).is_some() && cluster.namespaces.contains_key(&pod.namespace);
-    (!is_known && !cluster.policies.is_empty()).then_some(Obstacle::Pod)
+    (!is_known && !cluster.policies.is_empty()).then_some(NotReady::Pod)
 }
 
 #[cfg(test)]
@@ -201,20 +201,20 @@ mod tests {
         let ask = |cluster: &Cluster, uid: &str, listed: Option<&[(&str, &str)]>| {
             let pod = PodName { namespace: "shop".into(), name: "web".into(), uid: uid.into() };
             let listed = listed.map(|all| all.iter().map(|(name, v)| ((*name).into(), (*v).into())).collect());
-            obstacle(cluster, &Waiter { pod, listed, obstacle: tokio::sync::watch::channel(None).0 })
+            not_ready(cluster, &Waiter { pod, listed, not_ready: tokio::sync::watch::channel(None).0 })
         };
         let mut cluster = Cluster::default();
         assert_eq!(ask(&cluster, "1", Some(&[])), None);
-        assert_eq!(ask(&cluster, "1", Some(&[("deny", "7")])), Some(Obstacle::Policies));
+        assert_eq!(ask(&cluster, "1", Some(&[("deny", "7")])), Some(NotReady::Policies));
         cluster.update_policy(applied(&json!({"namespace": "shop", "name": "deny", "resourceVersion": "7"})));
-        assert_eq!(ask(&cluster, "1", Some(&[("deny", "7")])), Some(Obstacle::Pod));
+        assert_eq!(ask(&cluster, "1", Some(&[("deny", "7")])), Some(NotReady::Pod));
         cluster.update_namespace(applied(&json!({"name": "shop"})));
         cluster.update_pod(applied(&json!({"namespace": "shop", "name": "web", "uid": "1"})));
         assert_eq!(ask(&cluster, "1", Some(&[("deny", "7")])), None);
         assert_eq!(ask(&cluster, "1", None), None, "without an API server, the last known policies count");
-        assert_eq!(ask(&cluster, "2", None), Some(Obstacle::Pod), "another pod of the same name");
+        assert_eq!(ask(&cluster, "2", None), Some(NotReady::Pod), "another pod of the same name");
         assert_eq!(ask(&cluster, &"a".repeat(32), None), None, "a static pod is known by its mirror");
-        assert_eq!(ask(&cluster, "1", Some(&[("deny", "8")])), Some(Obstacle::Policies));
-        assert_eq!(ask(&cluster, "1", Some(&[])), Some(Obstacle::Policies));
+        assert_eq!(ask(&cluster, "1", Some(&[("deny", "8")])), Some(NotReady::Policies));
+        assert_eq!(ask(&cluster, "1", Some(&[])), Some(NotReady::Policies));
     }
 }

@@ -1,7 +1,8 @@
-//! Holds a new pod back until its policies are in force: the plugin's side and the daemon's side of one Unix socket.
+//! Delays a new pod until its policies are enforced: the plugin's side and the daemon's side of one Unix socket.
 //!
-//! The plugin records the pod's addresses, sends its name and reads the answer: [`OPEN`], or a reason to ask again. The
-//! socket's file outlasts the daemon, so a missing file means "policies are off". If it is silent, [`bypass`] decides.
+//! The plugin records the pod's addresses, sends its name and reads the response: [`OPEN`], or a reason to retry. The
+//! socket file outlives the daemon, so a missing file means that enforcement is off. If the daemon does not respond,
+//! [`bypass`] decides.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -25,24 +26,24 @@ use super::bypass;
 use super::cluster::Versions;
 use super::sources::POLICIES;
 
-/// Below /run, like the pods' interfaces that must not outlast a boot.
+/// Below /run, since pod interfaces do not survive a reboot either.
 pub const ATTACHMENTS: &str = "/run/cni/corten-pods";
 const SOCKET: &str = "/run/cni/corten-policy.sock";
 const OPEN: &str = "open";
-const LONGEST_REQUEST: u64 = 4096;
+const MAX_REQUEST_BYTES: u64 = 4096;
 
 /// The time after which the plugin fails and leaves the next attempt to the kubelet.
-const PLUGIN_PATIENCE: Duration = Duration::from_secs(30);
-/// The time after which the daemon answers with the obstacle. The next request compares with a newer list.
-const DAEMON_PATIENCE: Duration = Duration::from_secs(1);
+const PLUGIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time after which the daemon responds with [`NotReady`]. The next request compares with a newer list.
+const DAEMON_TIMEOUT: Duration = Duration::from_secs(1);
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time after which the daemon counts as down. It covers [`LIST_TIMEOUT`] and [`DAEMON_PATIENCE`].
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time after which the daemon counts as down. It covers [`LIST_TIMEOUT`] and [`DAEMON_TIMEOUT`].
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
 
 /// A reason why a pod cannot start yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Obstacle {
+pub enum NotReady {
     #[error("pod-network has not received the latest NetworkPolicies from the API server")]
     Policies,
     #[error("pod-network has not received the lists of pods and namespaces from the API server")]
@@ -64,10 +65,10 @@ pub struct Waiter {
     pub pod: PodName,
     /// The policies that its namespace had when it asked; `None` if the API server did not tell.
     pub listed: Option<Versions>,
-    pub obstacle: watch::Sender<Option<Obstacle>>,
+    pub not_ready: watch::Sender<Option<NotReady>>,
 }
 
-/// Records the pod that `CNI_ARGS` names and waits until its policies are in force. Call it before the interface is up.
+/// Records the pod that `CNI_ARGS` names and waits until its policies are enforced. Call it before the interface is up.
 ///
 /// # Errors
 /// The record cannot be written, or the daemon did not agree in time.
@@ -76,32 +77,33 @@ pub async fn admit(interface: &str, addresses: &[IpAddr]) -> io::Result<()> {
     let attachment = Attachment { interface: interface.to_owned(), pod };
     addresses.iter().try_for_each(|address| attachments::write(Path::new(ATTACHMENTS), *address, &attachment))?;
     let request = Request { pod: attachment.pod };
-    let (deadline, mut retry) = (Instant::now() + PLUGIN_PATIENCE, RETRY);
-    let mut concern = None;
+    let (deadline, mut retry) = (Instant::now() + PLUGIN_TIMEOUT, RETRY);
+    let mut reason_to_wait = None;
     loop {
-        let obstacle = match timeout(ANSWER_TIMEOUT, ask(&request)).await {
+        let not_ready = match timeout(RESPONSE_TIMEOUT, send_request(&request)).await {
             Ok(Ok(answer)) if answer == OPEN => return Ok(()),
             Ok(Err(error)) if error.kind() == ErrorKind::NotFound => return Ok(()),
             Ok(Ok(answer)) if !answer.is_empty() => answer,
             _ => {
                 // Asked once: the kubelet's next attempt asks again, with another address.
-                if concern.is_none() {
-                    let found = timeout(LIST_TIMEOUT, bypass::concern(&request.pod, addresses)).await;
+                if reason_to_wait.is_none() {
+                    let found = timeout(LIST_TIMEOUT, bypass::reason_to_wait(&request.pod, addresses)).await;
                     let found = found.unwrap_or_else(|late| Err(late.into()));
-                    concern = found.unwrap_or_else(|error| Some(format!("the policies cannot be read: {error}")));
+                    reason_to_wait =
+                        found.unwrap_or_else(|error| Some(format!("the policies cannot be read: {error}")));
                 }
-                let Some(concern) = &concern else { return Ok(()) };
-                format!("pod-network does not answer, and {concern}")
+                let Some(reason_to_wait) = &reason_to_wait else { return Ok(()) };
+                format!("pod-network does not answer, and {reason_to_wait}")
             }
         };
         if Instant::now() >= deadline {
-            return Err(io::Error::other(format!("the pod's NetworkPolicies are not in force: {obstacle}")));
+            return Err(io::Error::other(format!("the pod's NetworkPolicies are not in force: {not_ready}")));
         }
         sleep(retry.next_delay()).await;
     }
 }
 
-async fn ask(request: &Request) -> io::Result<String> {
+async fn send_request(request: &Request) -> io::Result<String> {
     let mut stream = UnixStream::connect(SOCKET).await?;
     stream.write_all(&serde_json::to_vec(request)?).await?;
     stream.shutdown().await?;
@@ -114,7 +116,7 @@ async fn ask(request: &Request) -> io::Result<String> {
 ///
 /// # Errors
 /// The record cannot be removed.
-pub async fn dismiss(address: IpAddr) -> io::Result<()> {
+pub async fn unregister(address: IpAddr) -> io::Result<()> {
     attachments::remove(Path::new(ATTACHMENTS), address)?;
     // Any connection makes the daemon read the records. One that is not running reads them when it starts.
     let _ = UnixStream::connect(SOCKET).await;
@@ -142,7 +144,7 @@ pub async fn serve(listener: UnixListener, client: Client, waiters: mpsc::Sender
     let mut retry = RETRY;
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => drop(tokio::spawn(task::isolated(answer(stream, client.clone(), waiters.clone())))),
+            Ok((stream, _)) => drop(tokio::spawn(task::isolated(handle(stream, client.clone(), waiters.clone())))),
             Err(error) => {
                 warn!(%error, "failed to accept a connection of the plugin");
                 sleep(retry.next_delay()).await;
@@ -151,18 +153,18 @@ pub async fn serve(listener: UnixListener, client: Client, waiters: mpsc::Sender
     }
 }
 
-async fn answer(mut stream: UnixStream, client: Client, waiters: mpsc::Sender<Option<Waiter>>) {
+async fn handle(mut stream: UnixStream, client: Client, waiters: mpsc::Sender<Option<Waiter>>) {
     let mut request = Vec::new();
-    let _ = timeout(PLUGIN_PATIENCE, (&mut stream).take(LONGEST_REQUEST).read_to_end(&mut request)).await;
+    let _ = timeout(PLUGIN_TIMEOUT, (&mut stream).take(MAX_REQUEST_BYTES).read_to_end(&mut request)).await;
     let Ok(Request { pod }) = serde_json::from_slice(&request) else {
         let _ = waiters.send(None).await;
         return;
     };
     let listed = list_policies(&client, &pod.namespace).await;
-    let (obstacle, mut latest) = watch::channel(Some(Obstacle::Rules));
-    let _ = waiters.send(Some(Waiter { pod, listed, obstacle })).await;
-    let _ = timeout(DAEMON_PATIENCE, latest.wait_for(Option::is_none)).await;
-    let answer = latest.borrow().map_or_else(|| OPEN.to_owned(), |obstacle| obstacle.to_string());
+    let (not_ready, mut latest) = watch::channel(Some(NotReady::Rules));
+    let _ = waiters.send(Some(Waiter { pod, listed, not_ready })).await;
+    let _ = timeout(DAEMON_TIMEOUT, latest.wait_for(Option::is_none)).await;
+    let answer = latest.borrow().map_or_else(|| OPEN.to_owned(), |not_ready| not_ready.to_string());
     let _ = stream.write_all(answer.as_bytes()).await;
 }
 

@@ -21,7 +21,7 @@ mod tests;
 pub use bypass::share_kubeconfig;
 use client::Client;
 use daemon::{Outcome, task};
-pub use gate::{admit, dismiss};
+pub use gate::{admit, unregister};
 use ipnet::IpNet;
 use netlink::nftables::{Batch, Connection, Family, TableMonitor};
 use tokio::sync::mpsc;
@@ -35,7 +35,7 @@ const DNS_OFFSET: i8 = 10;
 /// # Errors
 /// A socket cannot be opened.
 pub fn start(client: &Client, node: &str, service_ranges: &[IpNet]) -> Outcome {
-    let (waiters, plugins) = mpsc::channel(sources::QUEUE);
+    let (waiters, plugins) = mpsc::channel(sources::QUEUE_CAPACITY);
     tokio::spawn(task::lasting("policy gate", gate::serve(gate::bind()?, client.clone(), waiters)));
     let dns = service_ranges.iter().filter_map(|range| blocks::step(range.network(), DNS_OFFSET)).collect();
     let cluster = cluster::Cluster::new(node.to_owned(), dns);
@@ -52,7 +52,7 @@ pub fn start(client: &Client, node: &str, service_ranges: &[IpNet]) -> Outcome {
 ///
 /// # Errors
 /// The socket's file or the table cannot be deleted.
-pub async fn switch_off() -> Outcome {
+pub async fn disable() -> Outcome {
     gate::remove()?;
     daemon::pending::end(enforcer::SERVICE);
     let mut batch = Batch::new(Family::Inet, ruleset::TABLE);

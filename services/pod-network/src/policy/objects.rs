@@ -117,14 +117,14 @@ impl Pod {
         Some(Pod { uid: metadata.uid, labels: metadata.labels, addresses, ports })
     }
 
-    /// Lists the numbers that the pod's containers give this name. Other namespaces' policies pay for each, so only
-    /// the first few count.
+    /// Resolves a named port. Each number counts against the budgets of other namespaces, so only the first few are
+    /// used.
     pub fn ports_named(&self, protocol: Protocol, name: &str) -> impl Iterator<Item = u16> {
-        const MOST: usize = 4;
+        const MAX_PORTS: usize = 4;
         let named = self.ports.iter().filter(move |port| *port.name == *name);
         named
             .filter(move |port| port.protocol.unwrap_or(Protocol::Tcp) == protocol)
-            .take(MOST)
+            .take(MAX_PORTS)
             .map(|port| port.container_port)
     }
 }
@@ -276,7 +276,7 @@ impl PortSpec {
 }
 
 impl Scope {
-    /// Tells whether a namespace belongs to the scope. One whose labels have not arrived matches no selector.
+    /// Returns whether a namespace belongs to the scope. One whose labels have not arrived matches no selector.
     pub fn contains(&self, name: &str, labels: Option<&Labels>) -> bool {
         match self {
             Scope::Named(own) => **own == *name,

@@ -1,4 +1,4 @@
-//! The content of the nftables table, and the steps that lead from one content to another. Pure.
+//! The contents of the nftables table, and the difference between two versions. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -45,7 +45,7 @@ pub struct Ruleset {
     /// The members of each set, sorted.
     pub sets: BTreeMap<SetName, Arc<[Member]>>,
     /// The policies, as `NAMESPACE/NAME`, that allow nothing because their namespace's rules are too large.
-    pub oversized: BTreeSet<String>,
+    pub over_budget: BTreeSet<String>,
 }
 
 /// An element of a set or map.
@@ -97,7 +97,7 @@ fn map(direction: Direction) -> &'static str {
     }
 }
 
-/// Two transactions, of which either may be empty. Packets notice only one, so they meet the old rules or the new.
+/// Two transactions, either of which may be empty. Only one affects packets, so the update is atomic for them.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Update {
     /// Commands of nft that add chains and empty sets to which nothing leads yet, or else replace the whole table.
@@ -110,15 +110,15 @@ pub struct Update {
 }
 
 impl Update {
-    /// Plans the way to `new`. `old` is `None` if the kernel's state is unknown.
+    /// Computes the update from `old` to `new`. `old` is `None` if the kernel's state is unknown.
     pub fn between(old: Option<&Ruleset>, new: &Ruleset) -> Update {
         match old {
             Some(old) if old.is_empty() == new.is_empty() => Update {
                 commands: new.declare(old).concat(),
-                removed: old.elements_beyond(new, false),
-                added: new.elements_beyond(old, true),
-                unused_chains: old.chains_beyond(new).map(|(chain, _)| chain.clone()).collect(),
-                unused_sets: old.sets_beyond(new).map(|(set, family)| set.name(family)).collect(),
+                removed: old.elements_not_in(new, false),
+                added: new.elements_not_in(old, true),
+                unused_chains: old.chains_not_in(new).map(|(chain, _)| chain.clone()).collect(),
+                unused_sets: old.sets_not_in(new).map(|(set, family)| set.name(family)).collect(),
             },
             _ => Update { commands: new.replace().concat(), ..Update::default() },
         }
@@ -158,7 +158,7 @@ impl Ruleset {
         commands.extend(fixed_part());
         commands.extend(self.declare(&Ruleset::default()));
         let mut sets = BTreeMap::<String, Vec<String>>::new();
-        for element in self.elements_beyond(&Ruleset::default(), true) {
+        for element in self.elements_not_in(&Ruleset::default(), true) {
             sets.entry(element.set()).or_default().push(element.text());
         }
         let fill = |(set, texts): (String, Vec<String>)| format!("{set} {{ {} }}", texts.join(", "));
@@ -166,30 +166,30 @@ impl Ruleset {
         commands
     }
 
-    fn sets_beyond(&self, other: &Ruleset) -> impl Iterator<Item = (SetName, Family)> {
+    fn sets_not_in(&self, other: &Ruleset) -> impl Iterator<Item = (SetName, Family)> {
         let names = self.sets.keys().filter(|name| !other.sets.contains_key(name));
         names.flat_map(|name| FAMILIES.map(|family| (*name, family)))
     }
 
-    fn chains_beyond(&self, other: &Ruleset) -> impl Iterator<Item = (&String, &Vec<String>)> {
+    fn chains_not_in(&self, other: &Ruleset) -> impl Iterator<Item = (&String, &Vec<String>)> {
         self.chains.iter().filter(|(name, _)| !other.chains.contains_key(*name))
     }
 
     /// Adds the sets and chains that `old` lacks.
     fn declare(&self, old: &Ruleset) -> Vec<String> {
-        let sets = self.sets_beyond(old).map(|(set, family)| {
+        let sets = self.sets_not_in(old).map(|(set, family)| {
             let port = if set.has_ports { " . inet_service" } else { "" };
             command("add set", &format!("{} {{ type {}{port}; }}", set.name(family), family.address_type()))
         });
-        let chains = self.chains_beyond(old).map(|(chain, _)| command("add chain", chain));
+        let chains = self.chains_not_in(old).map(|(chain, _)| command("add chain", chain));
         let rules = self
-            .chains_beyond(old)
+            .chains_not_in(old)
             .flat_map(|(chain, rules)| rules.iter().map(move |rule| command("add rule", &format!("{chain} {rule}"))));
         sets.chain(chains).chain(rules).collect()
     }
 
     /// Lists the elements that `other` lacks; those of sets that it lacks altogether only if `whole_sets` is true.
-    fn elements_beyond(&self, other: &Ruleset, whole_sets: bool) -> Vec<Element> {
+    fn elements_not_in(&self, other: &Ruleset, whole_sets: bool) -> Vec<Element> {
         let mut elements = Vec::new();
         for (name, members) in &self.sets {
             let theirs: &[Member] = match other.sets.get(name) {
@@ -213,8 +213,8 @@ impl Ruleset {
 /// Declares the maps and the base chains.
 ///
 /// A pod is recognized by its interface, which covers all its addresses and is never reused. Each direction has a base
-/// chain of its own, because `accept` ends only one of them. Every packet is judged, so a connection lasts only as long
-/// as a policy allows it. Nothing hooks into `output`: a node may always reach its pods.
+/// chain of its own, because `accept` ends only one of them. Every packet is evaluated, so a connection lasts only as
+/// long as a policy allows it. Nothing hooks into `output`: a node may always reach its pods.
 fn fixed_part() -> Vec<String> {
     let (ingress, egress) = (map(Direction::Ingress), map(Direction::Egress));
     let mut commands = vec![command("add table", "")];

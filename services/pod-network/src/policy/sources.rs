@@ -18,7 +18,7 @@ pub const POLICIES: Resource = Resource::new("networking.k8s.io", "v1", "network
 pub const POD_VIEW: Resource = Resource::new("network.corten.dev", "v1", "pods", "Pod", true);
 
 /// The capacity of the channels from the watches.
-pub const QUEUE: usize = 64;
+pub const QUEUE_CAPACITY: usize = 64;
 const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10)).jitter(1.0);
 
 #[derive(Debug)]
@@ -38,7 +38,7 @@ pub struct PeerWatches {
 
 impl PeerWatches {
     pub fn start(client: &Client) -> PeerWatches {
-        let (sender, deltas) = mpsc::channel(QUEUE);
+        let (sender, deltas) = mpsc::channel(QUEUE_CAPACITY);
         let mut tasks = JoinSet::new();
         tasks.spawn(task::lasting(
             "watch: namespaces",
@@ -52,14 +52,14 @@ impl PeerWatches {
         PeerWatches { deltas, has_pods: false, has_namespaces: false, _tasks: tasks }
     }
 
-    /// Tells whether both lists have arrived.
+    /// Returns whether both lists have arrived.
     pub fn is_synced(&self) -> bool {
         self.has_pods && self.has_namespaces
     }
 
     /// Passes a delta to the cluster, and with it those that are queued behind it.
     pub fn apply(&mut self, first: PeerDelta, cluster: &mut Cluster) {
-        let queued = std::iter::from_fn(|| self.deltas.try_recv().ok()).take(QUEUE);
+        let queued = std::iter::from_fn(|| self.deltas.try_recv().ok()).take(QUEUE_CAPACITY);
         for delta in std::iter::once(first).chain(queued) {
             match delta {
                 PeerDelta::Pod(delta) => {
@@ -75,8 +75,8 @@ impl PeerWatches {
     }
 }
 
-/// Finds a way to read pods. Upstream's API server lacks the view, so there the administrator grants the pods
-/// themselves.
+/// Chooses the resource from which to read pods. Upstream's API server lacks the view, so there the administrator
+/// grants access to the pods themselves.
 async fn pod_resource(client: &Client) -> Resource<'static> {
     let (one, mut retry) = (ListParams { limit: 1, ..ListParams::default() }, RETRY);
     loop {

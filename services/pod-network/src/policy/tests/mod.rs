@@ -99,7 +99,7 @@ impl Node {
         update
     }
 
-    /// Tells whether the node lets a packet of the connection through, which it does if it is not on the way.
+    /// Returns whether the node lets a packet of the connection through, which it does if it is not on the way.
     fn passes(&self, connection: Connection<'_>, state: State) -> bool {
         let [client, server] = [connection.client, connection.server].map(|address| {
             self.cluster.attachments.get(&address).map_or(UPLINK, |attachment| attachment.interface.as_str())
@@ -173,7 +173,7 @@ fn change(world: &mut World, random: &mut Generator<'_>) {
     }
 }
 
-/// Adds the pod as which policies see cluster DNS, if the connection is one to DNS.
+/// Adds the virtual pod that represents cluster DNS, if the connection goes to DNS.
 fn with_dns(world: &World, connection: Connection<'_>) -> Option<World> {
     let is_dns = DNS.map(ip).contains(&connection.server);
     (is_dns && connection.port == 53 && matches!(connection.protocol, "TCP" | "UDP")).then(|| {
@@ -315,7 +315,7 @@ fn a_policy_that_is_too_large_allows_nothing_and_harms_no_other_namespace() {
     let ports: Value = (1..420).map(|port| json!({"port": port})).collect();
     let spec = |rule| json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": [rule]});
     let (mut node, mut world) = guarded(&spec(json!({"to": blocks, "ports": ports})));
-    assert_eq!(Vec::from_iter(&node.installed.oversized), ["x/only"]);
+    assert_eq!(Vec::from_iter(&node.installed.over_budget), ["x/only"]);
     assert!(!node.passes(from_a(OUTSIDE[0], "TCP", 80), State::Original));
     world.pods.push(pod("y", "c", &json!({}), 0, 3));
     world.policies.push(policy("y", "small", &spec(json!({"ports": [{"port": 80}]}))));
@@ -332,7 +332,7 @@ fn rules_and_sets_fit_up_to_the_budget() {
         for count in [most, most + 1] {
             let rules: Value = (0..count).map(rule).collect();
             let (node, _) = guarded(&json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": rules}));
-            assert_eq!(node.installed.oversized.len(), count - most);
+            assert_eq!(node.installed.over_budget.len(), count - most);
         }
     }
 }

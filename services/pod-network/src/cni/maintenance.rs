@@ -1,4 +1,4 @@
-//! The commands with which a runtime looks after the network: CHECK, STATUS and GC.
+//! The CNI commands CHECK, STATUS and GC.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
