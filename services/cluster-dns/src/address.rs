@@ -13,13 +13,13 @@ use netlink::nftables::{
     BaseChain, Batch, Chain, Connection, Family, Hook, Key, Selector, Set, SetKind, Statement, TableMonitor, Type,
 };
 
-/// The port of our sockets, as of kube-dns's.
+/// The port of our sockets, the same as kube-dns uses.
 pub const SOCKET_PORT: u16 = 10053;
 /// machined deletes the tables of this name when cluster DNS is switched off.
 const TABLE: &str = "cluster-dns";
 /// Priorities in front of `raw` and behind `srcnat`.
-const FIRST: i32 = -350;
-const LAST: i32 = 200;
+const FIRST_PRIORITY: i32 = -350;
+const LAST_PRIORITY: i32 = 200;
 /// The least time between two repairs, in case another program keeps removing the table.
 const REPAIR_PERIOD: Duration = Duration::from_secs(1);
 
@@ -51,8 +51,15 @@ fn table(address: SocketAddr) -> Batch {
     let destination = vec![Selector::Destination, Selector::Protocol, Selector::DestinationPort];
     let source = vec![Selector::Source, Selector::Protocol, Selector::SourcePort];
     for (name, hook, priority, key, port, rewrite) in [
-        ("queries", Hook::Input, LAST, destination, address.port(), Statement::SetDestinationPort(SOCKET_PORT)),
-        ("responses", Hook::Output, FIRST, source, SOCKET_PORT, Statement::SetSourcePort(address.port())),
+        (
+            "queries",
+            Hook::Input,
+            LAST_PRIORITY,
+            destination,
+            address.port(),
+            Statement::SetDestinationPort(SOCKET_PORT),
+        ),
+        ("responses", Hook::Output, FIRST_PRIORITY, source, SOCKET_PORT, Statement::SetSourcePort(address.port())),
     ] {
         let types = vec![Type::Address(family), Type::Protocol, Type::Port];
         batch.add_set(&Set { name: name.to_owned(), key: types, kind: SetKind::Plain });

@@ -8,18 +8,18 @@ use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 
 use crate::records::{Records, TTL_SECONDS};
-use crate::wire::{Code, Owner, Record, Request, Response, Section, kind, name};
-use crate::zone::{Port, Service, Zone, undashed};
+use crate::wire::{Owner, Rcode, Record, Request, Response, Section, name, rtype};
+use crate::zone::{Port, Service, Zone, parse_dashed_ip};
 
 /// Maximum length of a chain of our own CNAMEs, as in CoreDNS.
-const ALIASES_MAX: usize = 8;
-/// More than the largest message holds, even if each is there for both families. Endpoints times ports can be millions.
+const CNAME_CHAIN_MAX: usize = 8;
+/// More SRV targets than fit into the largest message, even with both families. Endpoints times ports can be millions.
 const TARGETS_MAX: usize = 4096;
 const ANSWER: (Section, Owner<'static>) = (Section::Answer, Owner::Current);
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Answer<'a> {
-    Complete(Code),
+    Complete(Rcode),
     /// The response needs what upstream servers say about this name, since stub resolvers do not follow CNAMEs.
     Forward(&'a [u8]),
 }
@@ -29,15 +29,15 @@ enum Node<'a> {
     Missing,
     Records(&'a [Record]),
     Addresses(Cow<'a, [IpAddr]>),
-    Targets(Vec<Target>),
-    Pointers(Vec<String>),
+    Srv(Vec<SrvTarget>),
+    Ptr(Vec<String>),
 }
 
-/// A name that exists without records of its own, or without those that are asked for.
-const EMPTY: Node<'static> = Node::Records(&[]);
+/// NODATA: a name that exists without records, or without those of the requested type.
+const NODATA: Node<'static> = Node::Records(&[]);
 
 /// One address of the target of an SRV record.
-struct Target {
+struct SrvTarget {
     host: String,
     port: u16,
     address: IpAddr,
@@ -46,84 +46,85 @@ struct Target {
 /// Writes what this server knows about a query, following CNAMEs.
 pub fn answer<'a>(zone: &'a Zone, own: &'a Records, request: &Request<'a>, response: &mut Response) -> Answer<'a> {
     let (mut current, mut buffer) = (request.name, [0; name::BYTES_MAX]);
-    for _ in 0..=ALIASES_MAX {
+    for _ in 0..=CNAME_CHAIN_MAX {
         let text = name::text(current, &mut buffer);
         let (node, soa) = match name::below(text, zone.domain()) {
             // Clients would trust a premature NXDOMAIN.
             Some(_) if !zone.is_synced() => {
                 response.clear();
-                return Answer::Complete(Code::ServFail);
+                return Answer::Complete(Rcode::ServFail);
             }
-            Some(below) => (in_cluster(zone, text, below, request.kind), zone.fixed.soa(zone.domain())),
+            Some(below) => (in_cluster(zone, text, below, request.rtype), zone.fixed.soa(zone.domain())),
             None => match (outside_cluster(zone, own, text), own.soa(text)) {
                 (Node::Missing, None) => return Answer::Forward(current),
                 found => found,
             },
         };
         if let Node::Records(records @ [alias]) = node
-            && alias.kind == kind::CNAME
-            && !matches!(request.kind, kind::CNAME | kind::ANY)
+            && alias.rtype == rtype::CNAME
+            && !matches!(request.rtype, rtype::CNAME | rtype::ANY)
         {
             response.records(Section::Answer, records, u32::MAX);
             current = &alias.data;
             continue;
         }
         response.set_authoritative();
-        if !write(&node, request.kind, response) {
-            // Resolvers need an SOA to cache a denial (RFC 2308). A name outside our zones is the owner of its own.
+        if !write(&node, request.rtype, response) {
+            // Resolvers need an SOA to cache a negative answer (RFC 2308). Outside our zones, its owner is the queried
+            // name.
             response.records(Section::Authority, std::slice::from_ref(soa.unwrap_or(&zone.soa)), u32::MAX);
         }
-        // The code is about the last name of a chain (RFC 6604).
-        return Answer::Complete(if matches!(node, Node::Missing) { Code::NxDomain } else { Code::NoError });
+        // The RCODE refers to the last name of a CNAME chain (RFC 6604).
+        return Answer::Complete(if matches!(node, Node::Missing) { Rcode::NxDomain } else { Rcode::NoError });
     }
     // An overlong chain counts as a loop.
     response.clear();
     response.records(Section::Authority, std::slice::from_ref(&zone.soa), u32::MAX);
-    Answer::Complete(Code::NoError)
+    Answer::Complete(Rcode::NoError)
 }
 
 fn outside_cluster<'a>(zone: &Zone, own: &'a Records, text: &str) -> Node<'a> {
     match name::reverse(text).map(|address| zone.names_of(address)) {
-        Some(names) if !names.is_empty() => Node::Pointers(names),
+        Some(names) if !names.is_empty() => Node::Ptr(names),
         _ => own.get(text).map_or(Node::Missing, Node::Records),
     }
 }
 
 /// Splits off the last label.
-fn pop(text: &str) -> (&str, &str) {
+fn split_last_label(text: &str) -> (&str, &str) {
     text.rsplit_once('.').unwrap_or(("", text))
 }
 
 /// Finds the name `text`, whose part below the cluster's domain is `below`.
-fn in_cluster<'a>(zone: &'a Zone, text: &str, below: &str, kind: u16) -> Node<'a> {
-    let (scoped, top) = pop(below);
+fn in_cluster<'a>(zone: &'a Zone, text: &str, below: &str, rtype: u16) -> Node<'a> {
+    let (scoped, top) = split_last_label(below);
     if !matches!(top, "svc" | "pod") {
         return zone.fixed.get(text).map_or(Node::Missing, Node::Records);
     }
-    match pop(scoped) {
-        ("", "") => EMPTY,
+    match split_last_label(scoped) {
+        ("", "") => NODATA,
         (_, namespace) if !zone.has_namespace(namespace) => Node::Missing,
-        ("", _) => EMPTY,
+        ("", _) => NODATA,
         // As with CoreDNS's `pods insecure`, the pod need not exist.
         (label, _) if top == "pod" => {
-            let address = undashed(label).filter(|_| !label.contains('.'));
+            let address = parse_dashed_ip(label).filter(|_| !label.contains('.'));
             address.map_or(Node::Missing, |address| Node::Addresses(vec![address].into()))
         }
         (named, _) => {
-            let (labels, service) = pop(named);
-            in_service(zone, &scoped[named.len() - service.len()..], labels, kind)
+            let (labels, service) = split_last_label(named);
+            in_service(zone, &scoped[named.len() - service.len()..], labels, rtype)
         }
     }
 }
 
 /// Finds a name at or under a Service. `labels` is the part under it.
-fn in_service<'a>(zone: &'a Zone, key: &str, labels: &str, kind: u16) -> Node<'a> {
+fn in_service<'a>(zone: &'a Zone, key: &str, labels: &str, rtype: u16) -> Node<'a> {
     let Some(service) = zone.service(key) else { return Node::Missing };
-    match (service, pop(labels)) {
+    match (service, split_last_label(labels)) {
         (Service::ExternalName(alias), ("", "")) => Node::Records(std::slice::from_ref(&**alias)),
         (Service::ExternalName(_), _) => Node::Missing,
-        (_, ("", "")) if kind == kind::SRV => match targets(zone, key, service, |_| true) {
-            Node::Missing => in_service(zone, key, labels, kind::A),
+        (_, ("", "")) if rtype == rtype::SRV => match targets(zone, key, service, |_| true) {
+            Node::Missing => in_service(zone, key, labels, rtype::A),
             node => node,
         },
         (Service::ClusterIp { addresses, .. }, ("", "")) => Node::Addresses(Cow::Borrowed(addresses)),
@@ -133,7 +134,7 @@ fn in_service<'a>(zone: &'a Zone, key: &str, labels: &str, kind: u16) -> Node<'a
             // An empty non-terminal above the port names.
             Some(protocol) => match targets(zone, key, service, |p| !p.name.is_empty() && p.protocol == protocol) {
                 Node::Missing => Node::Missing,
-                _ => EMPTY,
+                _ => NODATA,
             },
             None => endpoints(zone, key, Some(label)),
         },
@@ -146,7 +147,7 @@ fn in_service<'a>(zone: &'a Zone, key: &str, labels: &str, kind: u16) -> Node<'a
 
 /// Collects the addresses of a Service's endpoints, optionally only those with `label`.
 fn endpoints<'a>(zone: &Zone, key: &str, label: Option<&str>) -> Node<'a> {
-    let dashed = label.and_then(undashed);
+    let dashed = label.and_then(parse_dashed_ip);
     let wanted = zone.endpoints(key).filter(|endpoint| label.is_none_or(|label| endpoint.has_label(label, dashed)));
     let mut addresses: Vec<IpAddr> = wanted.map(|endpoint| endpoint.address).collect();
     // An endpoint that moves between slices may appear in both.
@@ -161,7 +162,7 @@ fn targets<'a>(zone: &Zone, key: &str, service: &Service, matches: impl Fn(&Port
     let numbers = |ports: &[Port]| ports.iter().filter(|p| matches(p)).map(|port| port.number).collect::<Vec<_>>();
     let mut add = |host: &str, address: IpAddr, ports: &[u16]| {
         let fitting = ports.iter().take(TARGETS_MAX - targets.len());
-        targets.extend(fitting.map(|&port| Target { host: host.to_owned(), port, address }));
+        targets.extend(fitting.map(|&port| SrvTarget { host: host.to_owned(), port, address }));
     };
     if let Service::ClusterIp { addresses, ports } = service {
         addresses.iter().for_each(|address| add(&own, *address, &numbers(ports)));
@@ -171,47 +172,47 @@ fn targets<'a>(zone: &Zone, key: &str, service: &Service, matches: impl Fn(&Port
             slice.endpoints.iter().for_each(|e| add(&format!("{}.{own}", e.label()), e.address, &ports));
         }
     }
-    if targets.is_empty() { Node::Missing } else { Node::Targets(targets) }
+    if targets.is_empty() { Node::Missing } else { Node::Srv(targets) }
 }
 
 /// Writes a node's records of a type. Returns false if it has none.
-fn write(node: &Node<'_>, asked: u16, response: &mut Response) -> bool {
-    let is_asked = |kind: u16| asked == kind || asked == kind::ANY;
+fn write(node: &Node<'_>, qtype: u16, response: &mut Response) -> bool {
+    let is_asked = |rtype: u16| qtype == rtype || qtype == rtype::ANY;
     match node {
         Node::Records(records) => {
-            let start = records.iter().take_while(|record| !is_asked(record.kind)).count();
-            let count = records[start..].iter().take_while(|record| is_asked(record.kind)).count();
+            let start = records.iter().take_while(|record| !is_asked(record.rtype)).count();
+            let count = records[start..].iter().take_while(|record| is_asked(record.rtype)).count();
             response.records(Section::Answer, &records[start..start + count], u32::MAX);
             count > 0
         }
         Node::Addresses(addresses) => {
-            let wanted = addresses.iter().filter(|ip| is_asked(if ip.is_ipv4() { kind::A } else { kind::AAAA }));
+            let wanted = addresses.iter().filter(|ip| is_asked(if ip.is_ipv4() { rtype::A } else { rtype::AAAA }));
             let count = wanted.clone().count();
-            for address in wanted.cycle().skip(response.first_of(count)).take(count) {
+            for address in wanted.cycle().skip(response.rotation_offset(count)).take(count) {
                 response.address(ANSWER, TTL_SECONDS, *address);
             }
             count > 0
         }
-        Node::Targets(targets) if is_asked(kind::SRV) => {
+        Node::Srv(targets) if is_asked(rtype::SRV) => {
             write_targets(targets, response);
             true
         }
-        Node::Pointers(hosts) if is_asked(kind::PTR) => {
+        Node::Ptr(hosts) if is_asked(rtype::PTR) => {
             for host in hosts {
-                response.push(ANSWER, kind::PTR, TTL_SECONDS, |out| name::put(out, host));
+                response.push(ANSWER, rtype::PTR, TTL_SECONDS, |out| name::put(out, host));
             }
             true
         }
-        Node::Missing | Node::Targets(_) | Node::Pointers(_) => false,
+        Node::Missing | Node::Srv(_) | Node::Ptr(_) => false,
     }
 }
 
 /// Writes SRV records, and the addresses of their targets as additional records.
-fn write_targets(targets: &[Target], response: &mut Response) {
+fn write_targets(targets: &[SrvTarget], response: &mut Response) {
     // A dual-stack endpoint appears in two slices, and an endpoint with several ports once for each.
     let (mut ports, mut places) = (HashSet::new(), HashMap::new());
-    for Target { host, port, .. } in targets.iter().filter(|target| ports.insert((&target.host, target.port))) {
-        let written = response.push(ANSWER, kind::SRV, TTL_SECONDS, |out| {
+    for SrvTarget { host, port, .. } in targets.iter().filter(|target| ports.insert((&target.host, target.port))) {
+        let written = response.push(ANSWER, rtype::SRV, TTL_SECONDS, |out| {
             out.extend([0, 100, *port].into_iter().flat_map(u16::to_be_bytes));
             name::put(out, host);
         });
@@ -219,7 +220,7 @@ fn write_targets(targets: &[Target], response: &mut Response) {
         places.entry(host).or_insert(data + 6);
     }
     let mut addresses = HashSet::new();
-    for Target { host, address, .. } in targets.iter().filter(|t| addresses.insert((&t.host, t.address))) {
+    for SrvTarget { host, address, .. } in targets.iter().filter(|t| addresses.insert((&t.host, t.address))) {
         if let Some(place) = places.get(host) {
             response.address((Section::Additional, Owner::At(*place)), TTL_SECONDS, *address);
         }

@@ -17,11 +17,11 @@ const SUCCESS_TTL_MAX: u32 = 300;
 /// Short, because names are often asked for just before they are created.
 const DENIAL_TTL_MAX: u32 = 30;
 /// The time for which a failed question is not asked again (RFC 9520).
-const FAILURE_PAUSE: Duration = Duration::from_secs(2);
-/// The time after its expiry for which a reply stands in for servers that fail. These three are from RFC 8767.
+const FAILURE_TTL: Duration = Duration::from_secs(2);
+/// The time after its expiry for which a reply may be served stale. This and the next two values follow RFC 8767.
 const STALE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The time after a failure in which clients get the stale reply without waiting for another attempt.
-const STALE_AT_ONCE: Duration = Duration::from_secs(30);
+const FAILURE_RECHECK: Duration = Duration::from_secs(30);
 pub const STALE_TTL: u32 = 30;
 
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ pub struct Cache {
     young: HashMap<Box<[u8]>, Entry>,
     old: HashMap<Box<[u8]>, Entry>,
     young_bytes: usize,
-    /// The entries that were dropped for room: successes, then denials.
+    /// The numbers of evicted entries: successes, then denials.
     pub evictions: [u64; 2],
 }
 
@@ -37,14 +37,14 @@ pub struct Cache {
 struct Entry {
     reply: Arc<Reply>,
     expires: Instant,
-    /// The end of the time in which clients need not wait. Later than `expires` after a failure.
+    /// The time until which a lookup is a hit. Later than `expires` after a failure.
     served_until: Instant,
     /// The time from which a hit starts a refresh; `None` while one runs.
     refresh_at: Option<Instant>,
 }
 
 #[derive(Debug, PartialEq)]
-pub enum Found {
+pub enum CacheLookup {
     /// A reply to give at once, with the seconds that it has left; `None` if it is stale.
     Hit { reply: Arc<Reply>, ttl: Option<u32>, refresh: bool },
     /// The servers must be asked. The stale reply, if any, is for the case that they fail.
@@ -57,27 +57,27 @@ pub fn lifetime(reply: &Reply) -> u32 {
 }
 
 impl Entry {
-    fn can_stand_in(&self, now: Instant) -> bool {
+    fn can_serve_stale(&self, now: Instant) -> bool {
         !self.reply.is_failure() && now < self.expires + STALE_MAX
     }
 
-    fn look(&mut self, now: Instant) -> Found {
+    fn lookup(&mut self, now: Instant) -> CacheLookup {
         if now >= self.served_until {
-            return Found::Miss(self.can_stand_in(now).then(|| Arc::clone(&self.reply)));
+            return CacheLookup::Miss(self.can_serve_stale(now).then(|| Arc::clone(&self.reply)));
         }
         let ttl = self.expires.checked_duration_since(now).map(|left| left.as_secs() as u32);
         let refresh = self.refresh_at.take_if(|at| now >= *at).is_some();
-        Found::Hit { reply: Arc::clone(&self.reply), ttl, refresh }
+        CacheLookup::Hit { reply: Arc::clone(&self.reply), ttl, refresh }
     }
 }
 
 impl Cache {
-    pub fn get(&mut self, key: &[u8], now: Instant) -> Found {
+    pub fn get(&mut self, key: &[u8], now: Instant) -> CacheLookup {
         if let Some(entry) = self.young.get_mut(key) {
-            return entry.look(now);
+            return entry.lookup(now);
         }
-        let Some(mut entry) = self.old.remove(key) else { return Found::Miss(None) };
-        let found = entry.look(now);
+        let Some(mut entry) = self.old.remove(key) else { return CacheLookup::Miss(None) };
+        let found = entry.lookup(now);
         self.put(key, entry);
         found
     }
@@ -86,16 +86,16 @@ impl Cache {
     pub fn insert(&mut self, key: &[u8], reply: Arc<Reply>, now: Instant) {
         let earlier = self.take(key);
         let lifetime = Duration::from_secs(lifetime(&reply).into());
-        let entry = match earlier.filter(|earlier| earlier.can_stand_in(now)) {
+        let entry = match earlier.filter(|earlier| earlier.can_serve_stale(now)) {
             Some(earlier) if reply.is_failure() => {
-                let served_until = earlier.expires.max(now + STALE_AT_ONCE);
-                Entry { served_until, refresh_at: Some(now + FAILURE_PAUSE), ..earlier }
+                let served_until = earlier.expires.max(now + FAILURE_RECHECK);
+                Entry { served_until, refresh_at: Some(now + FAILURE_TTL), ..earlier }
             }
             None if reply.is_failure() => {
-                Entry { reply, expires: now + FAILURE_PAUSE, served_until: now + FAILURE_PAUSE, refresh_at: None }
+                Entry { reply, expires: now + FAILURE_TTL, served_until: now + FAILURE_TTL, refresh_at: None }
             }
             _ if lifetime.is_zero() || reply.is_truncated || reply.size() > REPLY_BYTES_MAX => return,
-            // A name in use is fetched again in the last tenth of its time, so that its clients never wait.
+            // Prefetches in the last tenth of the TTL, so that clients of a popular name never wait.
             _ => {
                 let (expires, refresh_at) = (now + lifetime, Some(now + lifetime * 9 / 10));
                 Entry { reply, expires, served_until: expires, refresh_at }
@@ -146,11 +146,11 @@ fn count<'a>(entries: impl Iterator<Item = &'a Entry>) -> [u64; 2] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::Code;
+    use crate::wire::Rcode;
 
     fn reply(ttl: u32, is_denial: bool) -> Arc<Reply> {
         let mut reply = Reply::failure();
-        (reply.code, reply.ttl, reply.is_denial) = (Code::NoError, ttl, is_denial);
+        (reply.rcode, reply.ttl, reply.is_denial) = (Rcode::NoError, ttl, is_denial);
         Arc::new(reply)
     }
 
@@ -165,12 +165,12 @@ mod tests {
                 (sign @ ("+" | "-"), ttl) => cache.insert(b"a", reply(ttl.parse().unwrap(), sign == "-"), now),
                 _ => {
                     let found = match cache.get(b"a", now) {
-                        Found::Hit { reply, .. } if reply.is_failure() => "failure".to_owned(),
-                        Found::Hit { ttl, refresh, .. } => {
+                        CacheLookup::Hit { reply, .. } if reply.is_failure() => "failure".to_owned(),
+                        CacheLookup::Hit { ttl, refresh, .. } => {
                             let left = ttl.map_or("stale".to_owned(), |ttl| ttl.to_string());
                             left + if refresh { ", refresh" } else { "" }
                         }
-                        Found::Miss(stale) => stale.map_or("miss", |_| "expired").to_owned(),
+                        CacheLookup::Miss(stale) => stale.map_or("miss", |_| "expired").to_owned(),
                     };
                     assert_eq!(found, *step, "at {second} of {steps:?}");
                 }
@@ -209,7 +209,7 @@ mod tests {
         cache.insert(b"unused", reply(100, false), now);
         for number in 0..20_000_u32 {
             cache.insert(&number.to_be_bytes(), reply(100, true), now);
-            assert!(number % 1000 != 0 || matches!(cache.get(b"used", now), Found::Hit { .. }));
+            assert!(number % 1000 != 0 || matches!(cache.get(b"used", now), CacheLookup::Hit { .. }));
         }
         let bytes: usize = cache.young.iter().chain(&cache.old).map(|(key, entry)| size(key, entry)).sum();
         assert!(bytes <= 1 << 20, "{bytes}");

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use daemon::metrics::{Histogram, Kind, Page};
 
-use crate::wire::{Code, Transport, kind};
+use crate::wire::{Rcode, Transport, rtype};
 
 const SERVER: (&str, &str) = ("server", "dns://:53");
 const ZONE: (&str, &str) = ("zone", ".");
@@ -21,7 +21,7 @@ const SIZES: [f64; 14] = [0., 100., 200., 300., 400., 511., 1023., 2047., 4095.,
 pub struct Metrics {
     /// Keyed by transport, family and type.
     requests: BTreeMap<(usize, bool, u16), u64>,
-    responses: BTreeMap<Code, u64>,
+    responses: BTreeMap<Rcode, u64>,
     duration: Histogram,
     request_sizes: [Histogram; 2],
     response_sizes: [Histogram; 2],
@@ -36,7 +36,7 @@ pub struct Metrics {
 
 #[derive(Debug, Default)]
 pub struct ForwardMetrics {
-    durations: BTreeMap<(SocketAddr, Code), Histogram>,
+    durations: BTreeMap<(SocketAddr, Rcode), Histogram>,
     pub health_failures: BTreeMap<SocketAddr, u64>,
     /// The questions that opened a connection and those that found one, by server and protocol.
     pub connections: BTreeMap<(SocketAddr, &'static str), [u64; 2]>,
@@ -50,31 +50,31 @@ fn durations() -> Histogram {
 
 /// The types that have a label of their own. A client must not be able to create a series for each number.
 const TYPES: [(u16, &str); 17] = [
-    (kind::A, "A"),
-    (kind::AAAA, "AAAA"),
-    (kind::SRV, "SRV"),
-    (kind::PTR, "PTR"),
+    (rtype::A, "A"),
+    (rtype::AAAA, "AAAA"),
+    (rtype::SRV, "SRV"),
+    (rtype::PTR, "PTR"),
     (65, "HTTPS"),
-    (kind::TXT, "TXT"),
-    (kind::CNAME, "CNAME"),
-    (kind::MX, "MX"),
-    (kind::NS, "NS"),
-    (kind::SOA, "SOA"),
+    (rtype::TXT, "TXT"),
+    (rtype::CNAME, "CNAME"),
+    (rtype::MX, "MX"),
+    (rtype::NS, "NS"),
+    (rtype::SOA, "SOA"),
     (43, "DS"),
     (48, "DNSKEY"),
-    (kind::RRSIG, "RRSIG"),
-    (kind::NSEC, "NSEC"),
-    (kind::IXFR, "IXFR"),
-    (kind::AXFR, "AXFR"),
-    (kind::ANY, "ANY"),
+    (rtype::RRSIG, "RRSIG"),
+    (rtype::NSEC, "NSEC"),
+    (rtype::IXFR, "IXFR"),
+    (rtype::AXFR, "AXFR"),
+    (rtype::ANY, "ANY"),
 ];
 
-fn type_label(kind: u16) -> Option<&'static str> {
-    TYPES.iter().find(|(known, _)| *known == kind).map(|(_, label)| *label)
+fn type_label(rtype: u16) -> Option<&'static str> {
+    TYPES.iter().find(|(known, _)| *known == rtype).map(|(_, label)| *label)
 }
 
-fn code_label(code: Code) -> String {
-    format!("{code:?}").to_uppercase()
+fn rcode_label(rcode: Rcode) -> String {
+    format!("{rcode:?}").to_uppercase()
 }
 
 impl Default for Metrics {
@@ -97,14 +97,14 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    pub fn request(&mut self, transport: Transport, client: IpAddr, kind: u16, bytes: usize) {
-        let kind = type_label(kind).map_or(0, |_| kind);
-        *self.requests.entry((transport as usize, client.is_ipv6(), kind)).or_default() += 1;
+    pub fn request(&mut self, transport: Transport, client: IpAddr, rtype: u16, bytes: usize) {
+        let rtype = type_label(rtype).map_or(0, |_| rtype);
+        *self.requests.entry((transport as usize, client.is_ipv6(), rtype)).or_default() += 1;
         self.request_sizes[transport as usize].observe(bytes as f64);
     }
 
-    pub fn response(&mut self, transport: Transport, code: Code, bytes: usize, duration: Duration) {
-        *self.responses.entry(code).or_default() += 1;
+    pub fn response(&mut self, transport: Transport, rcode: Rcode, bytes: usize, duration: Duration) {
+        *self.responses.entry(rcode).or_default() += 1;
         self.response_sizes[transport as usize].observe(bytes as f64);
         self.duration.observe(duration.as_secs_f64());
     }
@@ -112,15 +112,15 @@ impl Metrics {
     pub fn write_server(&self, page: &mut Page) {
         let name = "coredns_dns_requests_total";
         page.family(name, Kind::Counter, "Queries by protocol, address family and type.");
-        for ((transport, is_ipv6, kind), count) in &self.requests {
-            let (family, kind) = (if *is_ipv6 { "2" } else { "1" }, type_label(*kind).unwrap_or("other"));
-            let labels = [("family", family), ("proto", PROTOCOLS[*transport]), SERVER, ("type", kind), ZONE];
+        for ((transport, is_ipv6, rtype), count) in &self.requests {
+            let (family, rtype) = (if *is_ipv6 { "2" } else { "1" }, type_label(*rtype).unwrap_or("other"));
+            let labels = [("family", family), ("proto", PROTOCOLS[*transport]), SERVER, ("type", rtype), ZONE];
             page.sample(name, &labels, count);
         }
         let name = "coredns_dns_responses_total";
         page.family(name, Kind::Counter, "Responses by code.");
-        for (code, count) in &self.responses {
-            page.sample(name, &[("rcode", &code_label(*code)), SERVER, ZONE], count);
+        for (rcode, count) in &self.responses {
+            page.sample(name, &[("rcode", &rcode_label(*rcode)), SERVER, ZONE], count);
         }
         let name = "coredns_dns_request_duration_seconds";
         page.family(name, Kind::Histogram, "Time from a query to its response.");
@@ -167,15 +167,15 @@ impl Metrics {
 }
 
 impl ForwardMetrics {
-    pub fn observe(&mut self, server: SocketAddr, code: Code, duration: Duration) {
-        self.durations.entry((server, code)).or_insert_with(durations).observe(duration.as_secs_f64());
+    pub fn observe(&mut self, server: SocketAddr, rcode: Rcode, duration: Duration) {
+        self.durations.entry((server, rcode)).or_insert_with(durations).observe(duration.as_secs_f64());
     }
 
     pub fn write(&self, page: &mut Page) {
         let name = "coredns_proxy_request_duration_seconds";
         page.family(name, Kind::Histogram, "Time until an upstream server replied.");
-        for ((server, code), durations) in &self.durations {
-            page.histogram(name, &[PROXY, ("rcode", &code_label(*code)), ("to", &server.to_string())], durations);
+        for ((server, rcode), durations) in &self.durations {
+            page.histogram(name, &[PROXY, ("rcode", &rcode_label(*rcode)), ("to", &server.to_string())], durations);
         }
         let name = "coredns_proxy_healthcheck_failures_total";
         page.family(name, Kind::Counter, "Failed health checks of upstream servers.");

@@ -1,4 +1,4 @@
-//! A limit on something that clients hold, in total and for each of them, so that one pod cannot shut out the others.
+//! A concurrency limit, in total and per client, so that one pod cannot starve the others.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -6,20 +6,20 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// A client with less than this part of its own limit may go beyond the total, which a few pods can use up.
-const MODEST: usize = 16;
-/// The multiple of the total at which that ends. It has room for the modest share of every pod of a full node.
+/// A client below its own limit divided by this may exceed the total, which a few pods can use up.
+const GUARANTEED_SHARE_DIVISOR: usize = 16;
+/// The hard limit, as a multiple of the total. It covers that guaranteed share for every pod of a full node.
 const HEADROOM: usize = 5;
 
 #[derive(Debug)]
 pub struct Quota {
     total: usize,
-    each: usize,
-    held: Mutex<Held>,
+    per_client: usize,
+    usage: Mutex<Usage>,
 }
 
 #[derive(Debug, Default)]
-struct Held {
+struct Usage {
     total: usize,
     by_client: HashMap<IpAddr, usize>,
 }
@@ -29,29 +29,29 @@ struct Held {
 pub struct Permit(Arc<Quota>, IpAddr);
 
 impl Quota {
-    pub fn new(total: usize, each: usize) -> Arc<Self> {
-        Arc::new(Quota { total, each, held: Mutex::default() })
+    pub fn new(total: usize, per_client: usize) -> Arc<Self> {
+        Arc::new(Quota { total, per_client, usage: Mutex::default() })
     }
 
     pub fn acquire(self: &Arc<Self>, client: IpAddr) -> Option<Permit> {
-        let mut held = self.held.lock();
-        let own = held.by_client.get(&client).copied().unwrap_or(0);
-        let total = if own < self.each / MODEST { self.total * HEADROOM } else { self.total };
-        if held.total >= total || own >= self.each {
+        let mut usage = self.usage.lock();
+        let own = usage.by_client.get(&client).copied().unwrap_or(0);
+        let total = if own < self.per_client / GUARANTEED_SHARE_DIVISOR { self.total * HEADROOM } else { self.total };
+        if usage.total >= total || own >= self.per_client {
             return None;
         }
-        held.total += 1;
-        *held.by_client.entry(client).or_default() += 1;
+        usage.total += 1;
+        *usage.by_client.entry(client).or_default() += 1;
         Some(Permit(Arc::clone(self), client))
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut held = self.0.held.lock();
-        held.total -= 1;
-        if let Some(count @ 2..) = held.by_client.remove(&self.1) {
-            held.by_client.insert(self.1, count - 1);
+        let mut usage = self.0.usage.lock();
+        usage.total -= 1;
+        if let Some(count @ 2..) = usage.by_client.remove(&self.1) {
+            usage.by_client.insert(self.1, count - 1);
         }
     }
 }
@@ -64,8 +64,8 @@ mod tests {
     fn all_other_pods_of_a_node_leave_a_share() {
         let quota = Quota::new(256, 64);
         let take = |client| (0..64).filter_map(|_| quota.acquire(IpAddr::from([10, 0, 0, client]))).collect();
-        let held: Vec<Vec<Permit>> = (0..250).map(take).collect();
-        assert_eq!([held[0].len(), held[249].len()], [64, 4]);
+        let usage: Vec<Vec<Permit>> = (0..250).map(take).collect();
+        assert_eq!([usage[0].len(), usage[249].len()], [64, 4]);
     }
 
     #[test]
@@ -74,6 +74,6 @@ mod tests {
         let permits = [1, 1, 1, 2, 3].map(|client| quota.acquire(IpAddr::from([10, 0, 0, client])));
         assert_eq!(permits.each_ref().map(Option::is_some), [true, true, false, true, false]);
         drop(permits);
-        assert!(quota.held.lock().by_client.is_empty() && quota.acquire(IpAddr::from([10, 0, 0, 3])).is_some());
+        assert!(quota.usage.lock().by_client.is_empty() && quota.acquire(IpAddr::from([10, 0, 0, 3])).is_some());
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use crate::wire::{Record, kind, name};
+use crate::wire::{Record, name, rtype};
 
 /// Upstream's default TTL for cluster names, which also applies to every denial of ours.
 pub const TTL_SECONDS: u32 = 5;
@@ -24,22 +24,22 @@ pub fn soa(domain: &str) -> Record {
     name::put(&mut data, &format!("ns.dns.{domain}"));
     name::put(&mut data, &format!("hostmaster.{domain}"));
     data.extend([1, 7200, 1800, 86400, TTL_SECONDS].into_iter().flat_map(u32::to_be_bytes));
-    Record::new(kind::SOA, TTL_SECONDS, data)
+    Record::new(rtype::SOA, TTL_SECONDS, data)
 }
 
 impl Records {
-    /// Denies all names of a zone that get no records. Zones must be added before records; a later call only
-    /// replaces the SOA.
+    /// Adds an authoritative zone, whose names without records are NXDOMAIN. Zones must be added before records; a
+    /// later call only replaces the SOA.
     pub fn add_zone(&mut self, zone: &str, soa: Record) {
         let owner = name::encode(zone).map(Vec::into_boxed_slice);
-        // A denial lasts for the last field at most (RFC 2308).
+        // The negative TTL is the lesser of the SOA's MINIMUM and its TTL (RFC 2308, section 5).
         let ttl = soa.data.last_chunk().map_or(0, |minimum| u32::from_be_bytes(*minimum)).min(soa.ttl);
         self.zones.insert(zone.into(), Some(Record { owner, ttl, ..soa.clone() }));
-        self.names.entry(zone.into()).or_default().retain(|record| record.kind != kind::SOA);
+        self.names.entry(zone.into()).or_default().retain(|record| record.rtype != rtype::SOA);
         self.add(zone, soa);
     }
 
-    /// Takes a zone out of the zones above it. Returns false if it is known already.
+    /// Marks a zone as served by other servers. Returns false if it is known already.
     pub fn delegate(&mut self, zone: &str) -> bool {
         !self.zones.contains_key(zone) && self.zones.insert(zone.into(), None).is_none()
     }
@@ -56,13 +56,13 @@ impl Records {
             Some(parent) => self.wildcards.entry(parent.into()).or_default(),
             None => self.names.entry(owner.into()).or_default(),
         };
-        if records.iter().any(|other| (other.kind, &other.data) == (record.kind, &record.data)) {
+        if records.iter().any(|other| (other.rtype, &other.data) == (record.rtype, &record.data)) {
             return true;
         }
-        if records.first().is_some_and(|other| [other.kind, record.kind].contains(&kind::CNAME)) {
+        if records.first().is_some_and(|other| [other.rtype, record.rtype].contains(&rtype::CNAME)) {
             return false;
         }
-        records.insert(records.partition_point(|other| other.kind <= record.kind), record);
+        records.insert(records.partition_point(|other| other.rtype <= record.rtype), record);
         true
     }
 

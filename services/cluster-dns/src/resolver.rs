@@ -14,30 +14,30 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::answer::{Answer, answer};
-use crate::cache::{self, Cache, Found, STALE_TTL};
+use crate::cache::{self, Cache, CacheLookup, STALE_TTL};
 use crate::forward::Forwarder;
 use crate::metrics::Metrics;
 use crate::quota::{Permit, Quota};
 use crate::records::Records;
 use crate::settings::Settings;
-use crate::wire::{Code, Question, Reply, Request, Response, Transport};
+use crate::wire::{Question, Rcode, Reply, Request, Response, Transport};
 use crate::zone::{Update, Zone};
 
 /// The limit on questions that upstream servers have yet to answer, and on the queries that wait for them. Further
 /// queries are dropped, and their clients retry.
 const IN_FLIGHT_MAX: usize = 1024;
-const IN_FLIGHT_MAX_OF_CLIENT: usize = 256;
+const IN_FLIGHT_MAX_PER_CLIENT: usize = 256;
 /// The wait for upstream servers after which a client gets a stale reply (RFC 8767).
-const STALE_AFTER: Duration = Duration::from_millis(1800);
+const CLIENT_RESPONSE_TIMEOUT: Duration = Duration::from_millis(1800);
 
-/// The reply to a question in flight, which all equal queries share.
-type Flight = watch::Receiver<Option<Arc<Reply>>>;
+/// The future reply to a question in flight, which all identical queries share.
+type PendingReply = watch::Receiver<Option<Arc<Reply>>>;
 
 pub struct Resolver {
     state: Mutex<State>,
     waiting: Arc<Quota>,
-    /// A flight counts against the client that started it, also when that client does not wait for it.
-    flying: Arc<Quota>,
+    /// An upstream query counts against the client that started it, even if that client does not wait for it.
+    upstream_quota: Arc<Quota>,
     /// The threads that serve UDP are outside the runtime.
     pub runtime: Handle,
 }
@@ -47,13 +47,13 @@ struct State {
     records: Records,
     forwarder: Arc<Forwarder>,
     cache: Cache,
-    flights: HashMap<Box<[u8]>, Flight>,
+    in_flight: HashMap<Box<[u8]>, PendingReply>,
     metrics: Metrics,
 }
 
-/// The circumstances of a query.
+/// The source, transport and arrival time of a query.
 #[derive(Clone, Copy, Debug)]
-pub struct Arrival {
+pub struct QueryInfo {
     pub client: IpAddr,
     pub transport: Transport,
     pub time: Instant,
@@ -69,17 +69,17 @@ pub enum Outcome {
 /// A response that lacks the reply of an upstream server.
 pub struct Waiting {
     resolver: Arc<Resolver>,
-    arrival: Arrival,
+    query_info: QueryInfo,
     response: Response,
-    flight: Flight,
+    pending_reply: PendingReply,
     stale: Option<Arc<Reply>>,
     _permit: Permit,
 }
 
 /// The result of looking for an outside name.
 enum Lookup {
-    Complete(Code),
-    Wait(Flight, Option<Arc<Reply>>, Permit),
+    Complete(Rcode),
+    Wait(PendingReply, Option<Arc<Reply>>, Permit),
     Busy,
 }
 
@@ -90,11 +90,11 @@ impl Resolver {
             records: Records::default(),
             forwarder: Arc::new(forwarder),
             cache: Cache::default(),
-            flights: HashMap::new(),
+            in_flight: HashMap::new(),
             metrics: Metrics::default(),
         });
-        let quota = || Quota::new(IN_FLIGHT_MAX, IN_FLIGHT_MAX_OF_CLIENT);
-        Arc::new(Resolver { state, waiting: quota(), flying: quota(), runtime: Handle::current() })
+        let quota = || Quota::new(IN_FLIGHT_MAX, IN_FLIGHT_MAX_PER_CLIENT);
+        Arc::new(Resolver { state, waiting: quota(), upstream_quota: quota(), runtime: Handle::current() })
     }
 
     pub fn update(&self, update: Update) {
@@ -110,7 +110,7 @@ impl Resolver {
         if let Some(forwarder) = changed {
             state.forwarder = Arc::new(forwarder);
             state.cache.clear();
-            state.flights.clear();
+            state.in_flight.clear();
         }
     }
 
@@ -132,32 +132,32 @@ impl Resolver {
     }
 
     /// Handles one message. The content of `buffer` is replaced, and its memory reused.
-    pub fn respond(self: &Arc<Self>, message: &[u8], arrival: Arrival, buffer: &mut Vec<u8>) -> Outcome {
+    pub fn respond(self: &Arc<Self>, message: &[u8], query_info: QueryInfo, buffer: &mut Vec<u8>) -> Outcome {
         let Some((request, rejection)) = Request::parse(message) else { return Outcome::Dropped };
-        let turn = usize::from(rand::random::<u16>());
-        let mut response = Response::new(&request, arrival.transport, std::mem::take(buffer), turn);
+        let rotation = usize::from(rand::random::<u16>());
+        let mut response = Response::new(&request, query_info.transport, std::mem::take(buffer), rotation);
         let state = &mut *self.state.lock();
-        state.metrics.request(arrival.transport, arrival.client, request.kind, message.len());
+        state.metrics.request(query_info.transport, query_info.client, request.rtype, message.len());
         state.metrics.dnssec_ok += u64::from(request.dnssec_ok);
         let answer = match rejection {
-            Some(code) => Answer::Complete(code),
+            Some(rcode) => Answer::Complete(rcode),
             None => answer(&state.zone, &state.records, &request, &mut response),
         };
         let lookup = match answer {
-            Answer::Complete(code) => Lookup::Complete(code),
+            Answer::Complete(rcode) => Lookup::Complete(rcode),
             Answer::Forward(name) => {
                 let question = Question::new(name, &request);
-                self.look_up(state, &question, arrival, &mut response)
+                self.look_up(state, &question, query_info, &mut response)
             }
         };
         match lookup {
-            Lookup::Complete(code) => {
-                *buffer = state.finish(response, code, arrival);
+            Lookup::Complete(rcode) => {
+                *buffer = state.finish(response, rcode, query_info);
                 Outcome::Ready
             }
-            Lookup::Wait(flight, stale, _permit) => {
+            Lookup::Wait(pending_reply, stale, _permit) => {
                 let resolver = Arc::clone(self);
-                Outcome::Waiting(Box::new(Waiting { resolver, arrival, response, flight, stale, _permit }))
+                Outcome::Waiting(Box::new(Waiting { resolver, query_info, response, pending_reply, stale, _permit }))
             }
             Lookup::Busy => {
                 state.metrics.rejects += 1;
@@ -166,52 +166,52 @@ impl Resolver {
         }
     }
 
-    fn look_up(self: &Arc<Self>, state: &mut State, question: &Question, at: Arrival, out: &mut Response) -> Lookup {
+    fn look_up(self: &Arc<Self>, state: &mut State, question: &Question, at: QueryInfo, out: &mut Response) -> Lookup {
         match state.cache.get(question.key(), at.time) {
-            Found::Hit { reply, ttl, refresh } => {
+            CacheLookup::Hit { reply, ttl, refresh } => {
                 state.metrics.cache_hits[usize::from(reply.is_denial)] += 1;
                 state.metrics.served_stale += u64::from(ttl.is_none());
-                if refresh && self.flight(state, question, at.client).is_some() {
+                if refresh && self.pending_reply(state, question, at.client).is_some() {
                     state.metrics.prefetches += u64::from(ttl.is_some());
                 }
                 Lookup::Complete(out.reply(&reply, ttl.unwrap_or(STALE_TTL)))
             }
-            Found::Miss(stale) => {
+            CacheLookup::Miss(stale) => {
                 state.metrics.cache_misses += 1;
                 let Some(permit) = self.waiting.acquire(at.client) else { return Lookup::Busy };
-                let Some(flight) = self.flight(state, question, at.client) else { return Lookup::Busy };
-                Lookup::Wait(flight, stale, permit)
+                let Some(pending_reply) = self.pending_reply(state, question, at.client) else { return Lookup::Busy };
+                Lookup::Wait(pending_reply, stale, permit)
             }
         }
     }
 
-    /// Joins or starts the flight of a question. It ends in the cache even if no client waits for it any more.
-    fn flight(self: &Arc<Self>, state: &mut State, question: &Question, client: IpAddr) -> Option<Flight> {
-        if let Some(flight) = state.flights.get(question.key()) {
-            return Some(flight.clone());
+    /// Joins or starts the upstream query for a question. Its reply is cached even if no client waits any more.
+    fn pending_reply(self: &Arc<Self>, state: &mut State, question: &Question, client: IpAddr) -> Option<PendingReply> {
+        if let Some(pending_reply) = state.in_flight.get(question.key()) {
+            return Some(pending_reply.clone());
         }
-        let permit = self.flying.acquire(client)?;
-        let (sender, flight) = watch::channel(None);
-        state.flights.insert(question.key().into(), flight.clone());
+        let permit = self.upstream_quota.acquire(client)?;
+        let (sender, pending_reply) = watch::channel(None);
+        state.in_flight.insert(question.key().into(), pending_reply.clone());
         let (resolver, forwarder, question) = (Arc::clone(self), Arc::clone(&state.forwarder), question.clone());
         self.runtime.spawn(task::isolated(async move {
-            let reply = Arc::new(forwarder.ask(&question).await);
+            let reply = Arc::new(forwarder.resolve(&question).await);
             let mut state = resolver.state.lock();
             if Arc::ptr_eq(&state.forwarder, &forwarder) {
-                state.flights.remove(question.key());
+                state.in_flight.remove(question.key());
                 state.cache.insert(question.key(), Arc::clone(&reply), Instant::now());
             }
             drop((state, permit));
             sender.send_replace(Some(reply));
         }));
-        Some(flight)
+        Some(pending_reply)
     }
 }
 
 impl State {
-    fn finish(&mut self, response: Response, code: Code, arrival: Arrival) -> Vec<u8> {
-        let bytes = response.finish(code);
-        self.metrics.response(arrival.transport, code, bytes.len(), arrival.time.elapsed());
+    fn finish(&mut self, response: Response, rcode: Rcode, query_info: QueryInfo) -> Vec<u8> {
+        let bytes = response.finish(rcode);
+        self.metrics.response(query_info.transport, rcode, bytes.len(), query_info.time.elapsed());
         bytes
     }
 }
@@ -219,13 +219,13 @@ impl State {
 impl Waiting {
     /// Waits for the reply and returns the complete response.
     pub async fn finish(mut self: Box<Self>) -> Vec<u8> {
-        let landing = async { self.flight.wait_for(Option::is_some).await.ok()?.clone() };
+        let received = async { self.pending_reply.wait_for(Option::is_some).await.ok()?.clone() };
         let reply = match self.stale {
-            Some(_) => tokio::time::timeout(STALE_AFTER, landing).await.ok().flatten(),
-            None => landing.await,
+            Some(_) => tokio::time::timeout(CLIENT_RESPONSE_TIMEOUT, received).await.ok().flatten(),
+            None => received.await,
         };
         let mut state = self.resolver.state.lock();
-        let code = match (reply.filter(|reply| !reply.is_failure()), &self.stale) {
+        let rcode = match (reply.filter(|reply| !reply.is_failure()), &self.stale) {
             (Some(reply), _) => self.response.reply(&reply, cache::lifetime(&reply)),
             (None, Some(stale)) => {
                 state.metrics.served_stale += 1;
@@ -233,7 +233,7 @@ impl Waiting {
             }
             (None, None) => self.response.reply(&Reply::failure(), 0),
         };
-        state.finish(self.response, code, self.arrival)
+        state.finish(self.response, rcode, self.query_info)
     }
 }
 

@@ -24,7 +24,7 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use crate::quota::Quota;
-use crate::resolver::{Arrival, Outcome, Resolver};
+use crate::resolver::{Outcome, QueryInfo, Resolver};
 use crate::wire::{EDNS_UDP_BYTES, Transport};
 
 /// Maximum number of datagrams in one system call.
@@ -37,7 +37,7 @@ const RECEIVE_BUFFER_BYTES: usize = 1 << 20;
 const SEND_BUFFER_BYTES: usize = 4 << 20;
 /// Maximum number of concurrent TCP connections. UDP clients are unaffected by it.
 const CONNECTIONS_MAX: usize = 256;
-const CONNECTIONS_MAX_OF_CLIENT: usize = 64;
+const CONNECTIONS_MAX_PER_CLIENT: usize = 64;
 /// Maximum number of queries of one connection that are resolved at once.
 const PIPELINE_MAX: usize = 8;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -86,8 +86,8 @@ fn serve_udp(udp: &Arc<UdpSocket>, resolver: &Arc<Resolver>, fault_point: &dyn F
         let time = Instant::now();
         for (query, (length, sender)) in queries.iter().zip(received.drain(..)) {
             let Some((sender, client)) = sender.and_then(|sender| Some((sender, ip(&sender)?))) else { continue };
-            let arrival = Arrival { client, transport: Transport::Udp, time };
-            let respond = || resolver.respond(&query[..length], arrival, &mut responses[recipients.len()]);
+            let query_info = QueryInfo { client, transport: Transport::Udp, time };
+            let respond = || resolver.respond(&query[..length], query_info, &mut responses[recipients.len()]);
             // A query that hits a bug must not end the service for everybody.
             match catch_unwind(AssertUnwindSafe(respond)).unwrap_or(Outcome::Dropped) {
                 Outcome::Ready => recipients.push(Some(sender)),
@@ -128,7 +128,7 @@ fn ip(address: &SockaddrStorage) -> Option<IpAddr> {
 }
 
 async fn serve_tcp(listener: TcpListener, resolver: Arc<Resolver>) {
-    let (connections, mut backoff) = (Quota::new(CONNECTIONS_MAX, CONNECTIONS_MAX_OF_CLIENT), Backoff::default());
+    let (connections, mut backoff) = (Quota::new(CONNECTIONS_MAX, CONNECTIONS_MAX_PER_CLIENT), Backoff::default());
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {
@@ -176,8 +176,9 @@ async fn read_query(mut reader: OwnedReadHalf) -> Option<(Vec<u8>, OwnedReadHalf
 
 /// Resolves a query that came over TCP. `None` ends the connection, since its client would not ask again.
 async fn respond(query: Vec<u8>, client: IpAddr, resolver: &Arc<Resolver>) -> Option<Vec<u8>> {
-    let (arrival, mut response) = (Arrival { client, transport: Transport::Tcp, time: Instant::now() }, Vec::new());
-    match resolver.respond(&query, arrival, &mut response) {
+    let (query_info, mut response) =
+        (QueryInfo { client, transport: Transport::Tcp, time: Instant::now() }, Vec::new());
+    match resolver.respond(&query, query_info, &mut response) {
         Outcome::Ready => Some(response),
         Outcome::Waiting(waiting) => Some(waiting.finish().await),
         Outcome::Dropped => None,
@@ -203,8 +204,8 @@ mod tests {
             stream.write_all(&testing::framed(&query(name, RecordType::A))).await.unwrap();
         }
         stream.shutdown().await.unwrap();
-        for code in [Some(ResponseCode::NoError), Some(ResponseCode::ServFail), None] {
-            assert_eq!(testing::read_framed(&mut stream).await.map(|response| response.metadata.response_code), code);
+        for rcode in [Some(ResponseCode::NoError), Some(ResponseCode::ServFail), None] {
+            assert_eq!(testing::read_framed(&mut stream).await.map(|response| response.metadata.response_code), rcode);
         }
     }
 

@@ -12,7 +12,7 @@ use pki::Roots;
 use rustls_pki_types::ServerName;
 
 use crate::records::{self, Records};
-use crate::wire::{PORT, kind, name};
+use crate::wire::{PORT, name, rtype};
 use zone_file::Line;
 
 const TLS_PORT: u16 = 853;
@@ -74,13 +74,13 @@ pub enum Problem {
     #[error("{0:?} is outside the zone")]
     OutsideZone(String),
     #[error("the zone {0:?} is defined twice")]
-    Twice(String),
+    DuplicateZone(String),
     #[error("{0:?} has a CNAME and another record")]
-    BesideAlias(String),
+    CnameConflict(String),
     #[error("{0} is the address of cluster DNS itself")]
     Loop(SocketAddr),
     #[error("with TLS options or any tls:// server, all servers of a line must begin with tls://")]
-    PartlyTls,
+    MixedTls,
 }
 
 /// Reads all keys, and fails at the first mistake.
@@ -106,7 +106,7 @@ pub fn parse(data: &Data, identity: &Identity) -> Result<Settings, Error> {
             entry.words.iter().filter(|word| !word.is_empty()).map(|word| word.trim_matches('"')).collect();
         let rule = rule(&words, data, identity).map_err(|problem| in_forward((entry.line, problem)))?;
         if !settings.records.delegate(&rule.zone) {
-            return Err(in_forward((entry.line, Problem::Twice(words[0].to_owned()))));
+            return Err(in_forward((entry.line, Problem::DuplicateZone(words[0].to_owned()))));
         }
         settings.rules.push(rule);
     }
@@ -120,7 +120,7 @@ pub fn parse(data: &Data, identity: &Identity) -> Result<Settings, Error> {
 /// Adds the records of a zone file. An error comes with its line.
 fn add_file(records: &mut Records, text: &str, zone: &str, identity: &Identity) -> Result<(), (usize, Problem)> {
     let is_delegation =
-        |line: &Line| matches!(line.record.kind, kind::NS | kind::DS) && !zone.is_empty() && line.owner != zone;
+        |line: &Line| matches!(line.record.rtype, rtype::NS | rtype::DS) && !zone.is_empty() && line.owner != zone;
     let (delegations, lines): (Vec<_>, Vec<_>) = zone_file::parse(text, zone)?.into_iter().partition(is_delegation);
     // The resolvers of pods follow no referrals, so these names are forwarded.
     for Line { owner, .. } in delegations {
@@ -128,10 +128,10 @@ fn add_file(records: &mut Records, text: &str, zone: &str, identity: &Identity) 
     }
     for Line { number, owner, record } in lines {
         let owner = outside_cluster(owner, identity).map_err(|problem| (number, problem))?;
-        if record.kind == kind::SOA {
+        if record.rtype == rtype::SOA {
             records.add_zone(zone, record);
         } else if !records.add(&owner, record) {
-            return Err((number, Problem::BesideAlias(owner)));
+            return Err((number, Problem::CnameConflict(owner)));
         }
     }
     Ok(())
@@ -180,7 +180,7 @@ fn rule(words: &[&str], data: &Data, identity: &Identity) -> Result<Rule, Proble
         Some(own) => Err(Problem::Loop(*own)),
         None if servers.is_empty() => Err(Problem::Missing("a server after the zone")),
         // Falling back to plain DNS would let anybody on the path turn TLS off.
-        None if has_plain && tls.is_some() => Err(Problem::PartlyTls),
+        None if has_plain && tls.is_some() => Err(Problem::MixedTls),
         None => Ok(Rule { zone, servers, tls }),
     }
 }

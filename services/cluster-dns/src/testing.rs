@@ -52,14 +52,14 @@ pub fn resolver(zone: Zone, data: &[(&str, &str)]) -> Arc<Resolver> {
     resolver
 }
 
-pub fn query(name: &str, kind: RecordType) -> Message {
+pub fn query(name: &str, rtype: RecordType) -> Message {
     let mut message = Message::query();
-    message.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
+    message.add_query(Query::query(Name::from_ascii(name).unwrap(), rtype));
     message
 }
 
-pub fn record(owner: &str, ttl: u32, kind: RecordType, data: &str) -> Record {
-    Record::from_rdata(Name::from_ascii(owner).unwrap(), ttl, RData::try_from_str(kind, data).unwrap())
+pub fn record(owner: &str, ttl: u32, rtype: RecordType, data: &str) -> Record {
+    Record::from_rdata(Name::from_ascii(owner).unwrap(), ttl, RData::try_from_str(rtype, data).unwrap())
 }
 
 /// Renders records as in a zone file, without the class.

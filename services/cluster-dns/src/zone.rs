@@ -10,7 +10,7 @@ use client::follow::Delta;
 
 use crate::objects::{self, Object, ServiceSpec};
 use crate::records::{self, Records, TTL_SECONDS};
-use crate::wire::{Record, kind, name};
+use crate::wire::{Record, name, rtype};
 
 /// A change of one of the three collections.
 #[derive(Debug)]
@@ -78,14 +78,14 @@ impl Endpoint {
         self.hostname.as_deref().map_or_else(|| self.address.to_string().replace(['.', ':'], "-"), str::to_owned)
     }
 
-    /// Compares with a label, and with the address that [`undashed`] reads in it.
+    /// Compares with a label, and with the address that [`parse_dashed_ip`] reads in it.
     pub fn has_label(&self, label: &str, address: Option<IpAddr>) -> bool {
         self.hostname.as_deref().map_or(address == Some(self.address), |hostname| hostname == label)
     }
 }
 
 /// Parses an address with dashes, such as `10-1-2-3` or `fd00--1`.
-pub fn undashed(label: &str) -> Option<IpAddr> {
+pub fn parse_dashed_ip(label: &str) -> Option<IpAddr> {
     label.replace('-', ".").parse().or_else(|_| label.replace('-', ":").parse()).ok()
 }
 
@@ -96,8 +96,8 @@ impl Zone {
         let server = format!("ns.dns.{domain}");
         let (mut fixed, soa) = (Records::default(), records::soa(&domain));
         fixed.add_zone(&domain, soa.clone());
-        fixed.add(&domain, Record::new(kind::NS, TTL_SECONDS, name::encode(&server)?));
-        fixed.add(&format!("dns-version.{domain}"), Record::new(kind::TXT, TTL_SECONDS, *b"\x051.1.0"));
+        fixed.add(&domain, Record::new(rtype::NS, TTL_SECONDS, name::encode(&server)?));
+        fixed.add(&format!("dns-version.{domain}"), Record::new(rtype::TXT, TTL_SECONDS, *b"\x051.1.0"));
         for address in addresses {
             fixed.add(&server, Record::address(*address, TTL_SECONDS));
         }
@@ -231,7 +231,7 @@ fn service(spec: ServiceSpec) -> Option<Service> {
     if &*spec.kind == "ExternalName" {
         // An IPv4 address passes API validation but is not a valid CNAME target.
         let target = Some(spec.external_name.trim_end_matches('.')).filter(|name| name.parse::<IpAddr>().is_err());
-        return Some(Service::ExternalName(Record::new(kind::CNAME, TTL_SECONDS, name::encode(target?)?).into()));
+        return Some(Service::ExternalName(Record::new(rtype::CNAME, TTL_SECONDS, name::encode(target?)?).into()));
     }
     if &*spec.cluster_ip == "None" {
         return Some(Service::Headless);

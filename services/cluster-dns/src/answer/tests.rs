@@ -48,30 +48,30 @@ fn alias(target: &str) -> Value {
 }
 
 /// Returns the response, and the name that is left to upstream servers.
-fn respond(zone: &Zone, own: &Records, name: &str, kind: RecordType) -> (Message, Option<String>) {
-    let query = query(name, kind).to_vec().unwrap();
+fn respond(zone: &Zone, own: &Records, name: &str, rtype: RecordType) -> (Message, Option<String>) {
+    let query = query(name, rtype).to_vec().unwrap();
     let (request, _) = Request::parse(&query).unwrap();
     let mut response = Response::new(&request, Transport::Tcp, Vec::new(), 0);
-    let (code, outside) = match answer(zone, own, &request, &mut response) {
-        Answer::Complete(code) => (code, None),
-        Answer::Forward(name) => (Code::NoError, Some(name::text(name, &mut [0; 255]).to_owned())),
+    let (rcode, outside) = match answer(zone, own, &request, &mut response) {
+        Answer::Complete(rcode) => (rcode, None),
+        Answer::Forward(name) => (Rcode::NoError, Some(name::text(name, &mut [0; 255]).to_owned())),
     };
-    (Message::from_vec(&response.finish(code)).unwrap(), outside)
+    (Message::from_vec(&response.finish(rcode)).unwrap(), outside)
 }
 
 /// The response code and the answers, in the form of a zone file without the class.
-fn ask(zone: &Zone, own: &Records, name: &str, kind: RecordType) -> String {
-    let (response, outside) = respond(zone, own, name, kind);
+fn ask(zone: &Zone, own: &Records, name: &str, rtype: RecordType) -> String {
+    let (response, outside) = respond(zone, own, name, rtype);
     let answers = render(&response.answers);
-    let negative = outside.is_none() && !response.answers.iter().any(|record| record.record_type() == kind);
-    assert_eq!(negative, !response.authorities.is_empty(), "{name} {kind}: a negative answer needs its SOA");
+    let negative = outside.is_none() && !response.answers.iter().any(|record| record.record_type() == rtype);
+    assert_eq!(negative, !response.authorities.is_empty(), "{name} {rtype}: a negative answer needs its SOA");
     match (outside, response.metadata.response_code, answers.is_empty()) {
         (Some(_), _, true) => "somebody else's".to_owned(),
         (Some(target), _, false) => format!("{answers} and what is said of {target}."),
         (None, ResponseCode::NoError, true) => "no data".to_owned(),
         (None, ResponseCode::NoError, false) => answers,
         (None, ResponseCode::NXDomain, true) => "no name".to_owned(),
-        (None, code, _) => format!("{answers}, {code:?}"),
+        (None, rcode, _) => format!("{answers}, {rcode:?}"),
     }
 }
 
@@ -182,8 +182,8 @@ const NAMES: &[(&str, RecordType, &str)] = &[
 #[test]
 fn resolves_cluster_zone_names() {
     let zone = zone();
-    for (name, kind, expected) in NAMES {
-        assert_eq!(ask(&zone, &Records::default(), name, *kind), *expected, "{name} {kind}");
+    for (name, rtype, expected) in NAMES {
+        assert_eq!(ask(&zone, &Records::default(), name, *rtype), *expected, "{name} {rtype}");
     }
 }
 
@@ -217,7 +217,7 @@ fn many_endpoints_with_many_ports_fill_one_message_and_no_more() {
     let ports = (1..=200).map(|port| json!({"name": format!("p{port}"), "port": port})).collect();
     let endpoints = (1..=200).map(|last| json!({"addresses": [format!("10.244.1.{last}")]})).collect();
     zone.update(slice("empty-1", "empty", ports, endpoints));
-    assert!(matches!(in_service(&zone, "empty.n", "", kind::SRV), Node::Targets(all) if all.len() == TARGETS_MAX));
+    assert!(matches!(in_service(&zone, "empty.n", "", rtype::SRV), Node::Srv(all) if all.len() == TARGETS_MAX));
     let ask = |name| respond(&zone, &Records::default(), name, SRV).0;
     assert!(ask("empty.n.svc.cluster.local.").metadata.truncation);
     assert_eq!(ask("_p200._tcp.empty.n.svc.cluster.local.").answers.len(), 200);
@@ -227,8 +227,8 @@ fn many_endpoints_with_many_ports_fill_one_message_and_no_more() {
 fn the_configmap_cannot_take_over_cluster_names_or_loop() {
     let data = [("local.zone", "* A 192.0.2.1"), ("records", "*.a CNAME x.a\n*.arpa PTR b")];
     let own = testing::settings(&data).unwrap().records;
-    for (name, kind, expected) in NAMES.iter().filter(|(.., expected)| *expected != "somebody else's") {
-        assert_eq!(ask(&zone(), &own, name, *kind), *expected, "{name} {kind}");
+    for (name, rtype, expected) in NAMES.iter().filter(|(.., expected)| *expected != "somebody else's") {
+        assert_eq!(ask(&zone(), &own, name, *rtype), *expected, "{name} {rtype}");
     }
     assert_eq!(ask(&zone(), &own, "y.a.", A), "no data");
 }
@@ -296,7 +296,7 @@ const OWN_NAMES: &[(&str, RecordType, &str)] = &[
 fn resolves_own_records_and_zones() {
     let data = [("records", RECORDS), ("lab.zone", LAB), ("blocked.zone", ""), ("forward", "sub.lab 192.0.2.53")];
     let own = testing::settings(&data).unwrap().records;
-    for (name, kind, expected) in OWN_NAMES {
-        assert_eq!(ask(&zone(), &own, name, *kind), *expected, "{name} {kind}");
+    for (name, rtype, expected) in OWN_NAMES {
+        assert_eq!(ask(&zone(), &own, name, *rtype), *expected, "{name} {rtype}");
     }
 }

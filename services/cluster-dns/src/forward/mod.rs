@@ -20,8 +20,8 @@ use crate::settings::Rule;
 use crate::wire::{PORT, Question, Reply, name};
 use upstream::Upstream;
 
-/// The silence after which the next server is asked as well, and a datagram is sent again.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// The time without a reply after which the next server is queried as well, and a datagram is retransmitted.
+const RETRANSMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// The limit for a question, within the five seconds that most resolvers wait.
 const TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -78,20 +78,20 @@ impl Forwarder {
         healthy
     }
 
-    /// Returns the first reply that is about the name. Failure is always SERVFAIL, since glibc ends its search at
+    /// Returns the first NOERROR or NXDOMAIN reply. Any failure becomes SERVFAIL, since glibc ends its search at
     /// REFUSED.
-    pub async fn ask(&self, question: &Question) -> Reply {
+    pub async fn resolve(&self, question: &Question) -> Reply {
         let servers = self.servers(question);
         let asking = async {
             let (mut next, mut attempts) = (servers.iter(), FuturesUnordered::new());
             loop {
                 let latest = next.next();
-                attempts.extend(latest.map(|server| server.ask(question)));
-                match tokio::time::timeout(PATIENCE, attempts.next()).await {
+                attempts.extend(latest.map(|server| server.resolve(question)));
+                match tokio::time::timeout(RETRANSMIT_INTERVAL, attempts.next()).await {
                     Ok(Some(Some(reply))) if !reply.is_failure() => return Some(reply),
                     Ok(Some(_)) => {}
                     Ok(None) => return None,
-                    Err(_) => latest.into_iter().for_each(|server| server.suspect()),
+                    Err(_) => latest.into_iter().for_each(|server| server.mark_unhealthy()),
                 }
             }
         };

@@ -23,7 +23,7 @@ use tokio_util::codec::LengthDelimitedCodec;
 use super::TIMEOUT;
 use crate::metrics::ForwardMetrics;
 use crate::settings::Tls;
-use crate::wire::word;
+use crate::wire::read_u16;
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const QUEUE_CAPACITY: usize = 64;
@@ -135,7 +135,7 @@ async fn multiplex(
             }
             message = messages.next() => {
                 let message = message.ok_or(io::ErrorKind::UnexpectedEof)??;
-                if let Some(waiter) = word(&message, 0).and_then(|id| waiting.remove(&id)) {
+                if let Some(waiter) = read_u16(&message, 0).and_then(|id| waiting.remove(&id)) {
                     let _ = waiter.send(Ok(message));
                 }
                 unanswered_since = None;

@@ -14,9 +14,9 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::stream::{Connector, Stream};
-use super::{PATIENCE, TIMEOUT};
+use super::{RETRANSMIT_INTERVAL, TIMEOUT};
 use crate::metrics::ForwardMetrics;
-use crate::wire::{Code, EDNS_UDP_BYTES, Question, Reply};
+use crate::wire::{EDNS_UDP_BYTES, Question, Rcode, Reply};
 
 const HEALTH_CHECKS: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 
@@ -25,39 +25,38 @@ pub struct Upstream {
     pub address: SocketAddr,
     stream: Stream,
     /// True from a missing reply until the server has passed a health check.
-    is_suspect: AtomicBool,
+    is_unhealthy: AtomicBool,
     metrics: Arc<Mutex<ForwardMetrics>>,
 }
 
 impl Upstream {
     pub fn new(address: SocketAddr, tls: Option<Connector>, metrics: &Arc<Mutex<ForwardMetrics>>) -> Arc<Self> {
         let (stream, metrics) = (Stream::new(address, tls, Arc::clone(metrics)), Arc::clone(metrics));
-        Arc::new(Upstream { address, stream, is_suspect: AtomicBool::new(false), metrics })
+        Arc::new(Upstream { address, stream, is_unhealthy: AtomicBool::new(false), metrics })
     }
 
     pub fn is_healthy(&self) -> bool {
-        !self.is_suspect.load(Ordering::Relaxed)
+        !self.is_unhealthy.load(Ordering::Relaxed)
     }
 
-    /// Puts the server behind the others until it answers a health check. A server that is only slow with one name
-    /// does so at once.
-    pub fn suspect(self: &Arc<Self>) {
-        if !self.is_suspect.swap(true, Ordering::Relaxed) {
+    /// Makes the server the last choice until it passes a health check, which starts at once.
+    pub fn mark_unhealthy(self: &Arc<Self>) {
+        if !self.is_unhealthy.swap(true, Ordering::Relaxed) {
             tokio::spawn(task::finite("upstream health check", check_health(Arc::downgrade(self))));
         }
     }
 
     /// Waits for the reply without a time limit. `None` if the server cannot be reached.
-    pub async fn ask(self: &Arc<Self>, question: &Question) -> Option<Reply> {
+    pub async fn resolve(self: &Arc<Self>, question: &Question) -> Option<Reply> {
         let start = Instant::now();
         let mut reply = self.exchange(question, true).await;
         // That is the answer of a server without EDNS (RFC 6891).
-        if reply.as_ref().is_ok_and(|reply| reply.code == Code::FormErr) {
+        if reply.as_ref().is_ok_and(|reply| reply.rcode == Rcode::FormErr) {
             reply = self.exchange(question, false).await;
         }
         match &reply {
-            Ok(reply) => self.metrics.lock().observe(self.address, reply.code, start.elapsed()),
-            Err(_) => self.suspect(),
+            Ok(reply) => self.metrics.lock().observe(self.address, reply.rcode, start.elapsed()),
+            Err(_) => self.mark_unhealthy(),
         }
         reply.ok()
     }
@@ -74,25 +73,25 @@ impl Upstream {
         if !reply.is_truncated {
             return Ok(reply);
         }
-        Ok(match timeout(2 * PATIENCE, over_stream()).await {
+        Ok(match timeout(2 * RETRANSMIT_INTERVAL, over_stream()).await {
             Ok(Ok(whole)) => whole,
-            // Clients would take an empty part to mean that there are no records.
-            _ if reply.code == Code::NoError && reply.is_denial => Reply::failure(),
-            // Where TCP is blocked, a part is better than nothing.
+            // Clients would mistake an empty truncated reply for NODATA.
+            _ if reply.rcode == Rcode::NoError && reply.is_denial => Reply::failure(),
+            // Where TCP is blocked, a truncated reply is better than none.
             _ => reply,
         })
     }
 }
 
-/// Asks from a new socket. A forger must guess its random port and the identifier and know the question, and equal
-/// questions are never in flight together (RFC 5452).
+/// Queries from a new socket. A spoofer must guess the random port and ID, and identical questions are never in flight
+/// together, which prevents birthday attacks (RFC 5452).
 async fn over_udp(server: SocketAddr, question: &Question, edns: bool) -> io::Result<Reply> {
     let any: IpAddr = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(server).await?;
     let (mut query, id) = (question.message(edns), rand::random::<[u8; 2]>());
     query[..2].copy_from_slice(&id);
-    let mut sending = tokio::time::interval(PATIENCE);
+    let mut sending = tokio::time::interval(RETRANSMIT_INTERVAL);
     sending.reset();
     socket.send(&query).await?;
     // One byte more shows that a server has ignored our limit.
@@ -127,7 +126,7 @@ async fn check_health(server: Weak<Upstream>) {
             if has_failed {
                 info!(server = %server.address, "upstream server is back");
             }
-            server.is_suspect.store(false, Ordering::Relaxed);
+            server.is_unhealthy.store(false, Ordering::Relaxed);
             return;
         };
         *server.metrics.lock().health_failures.entry(server.address).or_default() += 1;

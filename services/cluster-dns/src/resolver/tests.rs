@@ -14,25 +14,25 @@ use tokio::net::{TcpListener, UdpSocket};
 use super::*;
 use crate::testing::{self, query, record, render, resolver, service, slice};
 
-fn arrival(transport: Transport, seconds_ahead: u64) -> Arrival {
-    Arrival { client: [10, 244, 0, 2].into(), transport, time: Instant::now() + Duration::from_secs(seconds_ahead) }
+fn query_info(transport: Transport, seconds_ahead: u64) -> QueryInfo {
+    QueryInfo { client: [10, 244, 0, 2].into(), transport, time: Instant::now() + Duration::from_secs(seconds_ahead) }
 }
 
-async fn exchange(resolver: &Arc<Resolver>, query: &[u8], arrival: Arrival) -> Option<Vec<u8>> {
+async fn exchange(resolver: &Arc<Resolver>, query: &[u8], query_info: QueryInfo) -> Option<Vec<u8>> {
     let mut buffer = Vec::new();
-    match resolver.respond(query, arrival, &mut buffer) {
+    match resolver.respond(query, query_info, &mut buffer) {
         Outcome::Ready => Some(buffer),
         Outcome::Waiting(waiting) => Some(waiting.finish().await),
         Outcome::Dropped => None,
     }
 }
 
-async fn send(resolver: &Arc<Resolver>, query: &Message, arrival: Arrival) -> Message {
-    Message::from_vec(&exchange(resolver, &query.to_vec().unwrap(), arrival).await.unwrap()).unwrap()
+async fn send(resolver: &Arc<Resolver>, query: &Message, query_info: QueryInfo) -> Message {
+    Message::from_vec(&exchange(resolver, &query.to_vec().unwrap(), query_info).await.unwrap()).unwrap()
 }
 
 async fn ask(resolver: &Arc<Resolver>, name: &str) -> Message {
-    send(resolver, &query(name, A), arrival(Transport::Udp, 0)).await
+    send(resolver, &query(name, A), query_info(Transport::Udp, 0)).await
 }
 
 fn with_edns(mut query: Message, change: impl FnOnce(&mut Edns) -> &mut Edns) -> Message {
@@ -42,11 +42,11 @@ fn with_edns(mut query: Message, change: impl FnOnce(&mut Edns) -> &mut Edns) ->
     query
 }
 
-fn response(query: &Message, code: ResponseCode) -> Message {
+fn response(query: &Message, rcode: ResponseCode) -> Message {
     let mut response = Message::response(query.metadata.id, OpCode::Query);
-    response.metadata.response_code = code;
+    response.metadata.response_code = rcode;
     response.add_queries(query.queries.clone());
-    match code {
+    match rcode {
         NoError => response.add_answer(record(&query.queries[0].name().to_ascii(), 100, A, "192.0.2.1")),
         _ => response.add_authority(record("org.", 3600, SOA, "ns.org. host.org. 1 2 3 4 20")),
     };
@@ -91,8 +91,8 @@ impl Server {
         server
     }
 
-    async fn saying(code: ResponseCode) -> Self {
-        Server::start("127.0.0.1", move |query, _| vec![response(query, code)]).await
+    async fn saying(rcode: ResponseCode) -> Self {
+        Server::start("127.0.0.1", move |query, _| vec![response(query, rcode)]).await
     }
 
     fn handle(&self, query: &Message, peer: SocketAddr, transport: Transport) -> Vec<Message> {
@@ -164,7 +164,7 @@ async fn responses_fit_client_size_limit() {
             query = with_edns(query, |edns| edns.set_max_payload(payload));
         }
         let (resolver, query) = (with_endpoints(endpoints), query.to_vec().unwrap());
-        let bytes = exchange(&resolver, &query, arrival(transport, 0)).await.unwrap();
+        let bytes = exchange(&resolver, &query, query_info(transport, 0)).await.unwrap();
         let response = Message::from_vec(&bytes).unwrap();
         assert_eq!((response.answers.len(), response.metadata.truncation), (answers, answers < 200));
         assert!(bytes.len() <= room && response.edns.is_some() == payload.is_some(), "{transport:?} {payload:?}");
@@ -197,15 +197,15 @@ async fn every_address_comes_first_at_times() {
 
 #[tokio::test]
 async fn odd_queries_are_rejected_and_damaged_ones_do_no_harm() {
-    let (resolver, now) = (with_endpoints(3), arrival(Transport::Udp, 0));
+    let (resolver, now) = (with_endpoints(3), query_info(Transport::Udp, 0));
     let good = || query("many.n.svc.cluster.local.", A);
     let (mut update, mut chaos, mut twice) = (good(), good(), good());
     update.metadata.op_code = OpCode::Update;
     chaos.queries[0].set_query_class(DNSClass::CH);
     twice.add_queries(good().queries);
     let later = with_edns(good(), |edns| edns.set_version(1));
-    for (query, code) in [(update, 4), (chaos, 5), (query("org.", AXFR), 5), (twice, 1), (later, 16)] {
-        assert_eq!(u16::from(send(&resolver, &query, now).await.metadata.response_code), code, "{query:?}");
+    for (query, rcode) in [(update, 4), (chaos, 5), (query("org.", AXFR), 5), (twice, 1), (later, 16)] {
+        assert_eq!(u16::from(send(&resolver, &query, now).await.metadata.response_code), rcode, "{query:?}");
     }
     assert_eq!(exchange(&resolver, &response(&good(), NoError).to_vec().unwrap(), now).await, None);
     let whole = with_edns(good(), |edns| edns).to_vec().unwrap();
@@ -228,7 +228,7 @@ fn damaged(whole: &[u8]) -> impl Iterator<Item = Vec<u8>> {
 /// server knows the name, and REFUSED never does.
 #[tokio::test]
 async fn a_failing_upstream_falls_through_to_the_next() {
-    for (first, second, code) in [
+    for (first, second, rcode) in [
         (Refused, NoError, NoError),
         (NotImp, NoError, NoError),
         (ServFail, NXDomain, NXDomain),
@@ -236,9 +236,9 @@ async fn a_failing_upstream_falls_through_to_the_next() {
         (Refused, Refused, ServFail),
     ] {
         let resolver = forwarding_to(&[&Server::saying(first).await, &Server::saying(second).await]);
-        for (name, aliases) in [("example.org.", 0), ("out.n.svc.cluster.local.", usize::from(code != ServFail))] {
+        for (name, aliases) in [("example.org.", 0), ("out.n.svc.cluster.local.", usize::from(rcode != ServFail))] {
             let response = ask(&resolver, name).await;
-            let expected = (code, aliases + usize::from(code == NoError));
+            let expected = (rcode, aliases + usize::from(rcode == NoError));
             assert_eq!((response.metadata.response_code, response.answers.len()), expected, "{name}: {first:?}");
         }
     }
@@ -252,12 +252,12 @@ async fn equal_questions_share_one_flight_and_one_entry() {
     for (name, response) in names.iter().zip(futures_util::future::join_all(names.map(|n| ask(&resolver, n))).await) {
         assert_eq!(render(&response.answers), format!("{name} 100 A 192.0.2.1"));
     }
-    let later = send(&resolver, &query("out.n.svc.cluster.local.", A), arrival(Transport::Udp, 50)).await;
+    let later = send(&resolver, &query("out.n.svc.cluster.local.", A), query_info(Transport::Udp, 50)).await;
     assert_eq!(later.answers[1].name.to_ascii(), "example.org.");
     assert!((10..=50).contains(&later.answers[1].ttl) && server.count() == 1, "{later}");
     // DNSSEC records make it another question.
     let signed = with_edns(query("example.org.", A), |edns| edns.set_dnssec_ok(true));
-    assert!(send(&resolver, &signed, arrival(Transport::Udp, 0)).await.edns.unwrap().flags().dnssec_ok);
+    assert!(send(&resolver, &signed, query_info(Transport::Udp, 0)).await.edns.unwrap().flags().dnssec_ok);
     assert_eq!(server.count(), 2);
     assert_metric(&resolver, "coredns_cache_hits_total", 1);
     assert_metric(&resolver, "coredns_cache_misses_total", 4);
@@ -292,10 +292,10 @@ async fn entries_are_prefetched_and_outlive_their_servers() {
     let server = server.await;
     let (resolver, query) = (forwarding_to(&[&server]), query("example.org.", A));
     ask(&resolver, "example.org.").await;
-    send(&resolver, &query, arrival(Transport::Udp, 90)).await;
-    until(async || server.count() == 2 && resolver.state.lock().flights.is_empty()).await;
+    send(&resolver, &query, query_info(Transport::Udp, 90)).await;
+    until(async || server.count() == 2 && resolver.state.lock().in_flight.is_empty()).await;
     fails.store(true, SeqCst);
-    let stale = send(&resolver, &query, arrival(Transport::Udp, 3600)).await;
+    let stale = send(&resolver, &query, query_info(Transport::Udp, 3600)).await;
     assert_eq!(render(&stale.answers), "example.org. 30 A 192.0.2.1");
     assert_metric(&resolver, "coredns_cache_prefetch_total", 1);
     assert_metric(&resolver, "coredns_cache_served_stale_total", 1);
@@ -349,7 +349,7 @@ async fn large_replies_come_over_tcp_and_old_servers_are_asked_without_edns() {
     });
     let resolver = forwarding_to(&[&server.await]);
     assert!(ask(&resolver, "example.org.").await.metadata.truncation);
-    assert_eq!(send(&resolver, &query("example.org.", A), arrival(Transport::Tcp, 0)).await.answers.len(), 100);
+    assert_eq!(send(&resolver, &query("example.org.", A), query_info(Transport::Tcp, 0)).await.answers.len(), 100);
     assert_metric(&resolver, "coredns_cache_hits_total", 1);
 }
 
@@ -374,8 +374,8 @@ async fn a_silent_server_is_passed_over_until_it_is_back() {
 async fn the_closest_zone_decides_and_new_rules_empty_the_cache() {
     let [yes, no] = [Server::saying(NoError).await.address, Server::saying(NXDomain).await.address];
     let resolver = resolver(testing::zone(), &[("forward", &format!("org {yes}\nb.org {no}"))]);
-    for (name, code) in [("a.org.", NoError), ("ab.org.", NoError), ("a.B.org.", NXDomain), ("com.", ServFail)] {
-        assert_eq!(ask(&resolver, name).await.metadata.response_code, code, "{name}");
+    for (name, rcode) in [("a.org.", NoError), ("ab.org.", NoError), ("a.B.org.", NXDomain), ("com.", ServFail)] {
+        assert_eq!(ask(&resolver, name).await.metadata.response_code, rcode, "{name}");
     }
     resolver.configure(testing::settings(&[("forward", &format!("org {no}"))]).unwrap());
     assert_eq!(ask(&resolver, "a.org.").await.metadata.response_code, NXDomain);
@@ -386,10 +386,10 @@ async fn one_client_cannot_use_up_the_flights() {
     let resolver = forwarding_to(&[&Server::saying(NoError).await]);
     let query = query("example.org.", A).to_vec().unwrap();
     let respond = |client: u8| {
-        let arrival = Arrival { client: [10, 0, 0, client].into(), ..arrival(Transport::Udp, 0) };
-        resolver.respond(&query, arrival, &mut Vec::new())
+        let query_info = QueryInfo { client: [10, 0, 0, client].into(), ..query_info(Transport::Udp, 0) };
+        resolver.respond(&query, query_info, &mut Vec::new())
     };
-    let _held: Vec<Outcome> = (0..IN_FLIGHT_MAX_OF_CLIENT).map(|_| respond(1)).collect();
+    let _held: Vec<Outcome> = (0..IN_FLIGHT_MAX_PER_CLIENT).map(|_| respond(1)).collect();
     assert!(matches!((respond(1), respond(2)), (Outcome::Dropped, Outcome::Waiting(_))));
 }
 
@@ -397,16 +397,16 @@ async fn one_client_cannot_use_up_the_flights() {
 async fn refreshes_count_against_the_client_that_causes_them() {
     let resolver = forwarding_to(&[&Server::saying(NoError).await]);
     let mut reply = Reply::failure();
-    (reply.code, reply.ttl, reply.is_denial) = (Code::NoError, 100, false);
+    (reply.rcode, reply.ttl, reply.is_denial) = (Rcode::NoError, 100, false);
     for number in 0..IN_FLIGHT_MAX {
         let query = query(&format!("n{number}.org."), A).to_vec().unwrap();
         let (request, _) = Request::parse(&query).unwrap();
         let question = Question::new(request.name, &request);
         resolver.state.lock().cache.insert(question.key(), Arc::new(reply.clone()), Instant::now());
-        assert!(matches!(resolver.respond(&query, arrival(Transport::Udp, 90), &mut Vec::new()), Outcome::Ready));
+        assert!(matches!(resolver.respond(&query, query_info(Transport::Udp, 90), &mut Vec::new()), Outcome::Ready));
     }
-    assert_eq!(resolver.state.lock().flights.len(), IN_FLIGHT_MAX_OF_CLIENT);
-    let other = Arrival { client: [10, 0, 0, 1].into(), ..arrival(Transport::Udp, 0) };
+    assert_eq!(resolver.state.lock().in_flight.len(), IN_FLIGHT_MAX_PER_CLIENT);
+    let other = QueryInfo { client: [10, 0, 0, 1].into(), ..query_info(Transport::Udp, 0) };
     let query = query("example.org.", A).to_vec().unwrap();
     assert!(matches!(resolver.respond(&query, other, &mut Vec::new()), Outcome::Waiting(_)));
 }
@@ -442,7 +442,7 @@ async fn nothing_of_a_client_but_its_question_goes_upstream() {
             edns
         });
         query.metadata.checking_disabled = is_unchecked;
-        send(&resolver, &query, arrival(Transport::Udp, 0)).await;
+        send(&resolver, &query, query_info(Transport::Udp, 0)).await;
     }
     let mut seen = seen.lock().clone();
     seen.retain(|(name, ..)| name != ".");
@@ -491,6 +491,6 @@ async fn a_huge_reply_is_passed_on_but_not_cached() {
         vec![response]
     });
     let resolver = forwarding_to(&[&server.await]);
-    assert_eq!(send(&resolver, &query("example.org.", A), arrival(Transport::Tcp, 0)).await.answers.len(), 500);
+    assert_eq!(send(&resolver, &query("example.org.", A), query_info(Transport::Tcp, 0)).await.answers.len(), 500);
     assert_metric(&resolver, "coredns_cache_entries", 0);
 }

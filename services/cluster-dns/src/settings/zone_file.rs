@@ -6,7 +6,7 @@ use domain::base::{Name, ToName};
 use domain::zonefile::inplace::{Entry, ScannedRecord, Zonefile};
 
 use super::{Problem, dialect};
-use crate::wire::{Record, kind, name};
+use crate::wire::{Record, name, rtype};
 
 const DEFAULT_TTL: u32 = 30;
 
@@ -63,10 +63,10 @@ fn convert(scanned: &ScannedRecord, zone: &str) -> Result<(String, Record), Prob
     match scanned.rtype().to_int() {
         _ if matches!(owner.as_str(), "" | "*") => Err(Problem::Missing("a name below the root")),
         _ if name::below(&owner, zone).is_none() => Err(Problem::OutsideZone(owner)),
-        kind::SOA if owner != zone => Err(Problem::Invalid(owner, "the zone of this key, and cannot have an SOA")),
-        kind::CNAME if name::length(&data) != Some(data.len()) => Err(Problem::Missing("a DNS name")),
-        kind::DNAME => Err(Problem::Unsupported("DNAME", "use CNAME records")),
-        kind::RRSIG | kind::NSEC | kind::NSEC3 => Err(Problem::Unsupported("DNSSEC", "use the unsigned file")),
-        kind => Ok((owner, Record::new(kind, scanned.ttl().as_secs(), data))),
+        rtype::SOA if owner != zone => Err(Problem::Invalid(owner, "the zone of this key, and cannot have an SOA")),
+        rtype::CNAME if name::length(&data) != Some(data.len()) => Err(Problem::Missing("a DNS name")),
+        rtype::DNAME => Err(Problem::Unsupported("DNAME", "use CNAME records")),
+        rtype::RRSIG | rtype::NSEC | rtype::NSEC3 => Err(Problem::Unsupported("DNSSEC", "use the unsigned file")),
+        rtype => Ok((owner, Record::new(rtype, scanned.ttl().as_secs(), data))),
     }
 }

@@ -22,8 +22,8 @@ pub const EDNS_UDP_BYTES: u16 = 1232;
 const HEADER_BYTES: usize = 12;
 const CLASS_IN: u16 = 1;
 
-/// The numbers of record types.
-pub mod kind {
+/// The values of the field TYPE.
+pub mod rtype {
     pub const A: u16 = 1;
     pub const NS: u16 = 2;
     pub const CNAME: u16 = 5;
@@ -44,22 +44,22 @@ pub mod kind {
     pub const ANY: u16 = 255;
 }
 
-/// The bits of a header's second word.
+/// The flags and fields in the second 16 bits of a header (RFC 1035, section 4.1.1; RFC 4035 for AD and CD).
 mod flag {
-    pub const RESPONSE: u16 = 0x8000;
+    pub const QR: u16 = 0x8000;
     pub const OPCODE: u16 = 0x7800;
-    pub const AUTHORITATIVE: u16 = 0x0400;
-    pub const TRUNCATED: u16 = 0x0200;
-    pub const RECURSION_DESIRED: u16 = 0x0100;
-    pub const RECURSION_AVAILABLE: u16 = 0x0080;
-    pub const AUTHENTIC: u16 = 0x0020;
-    pub const CHECKING_DISABLED: u16 = 0x0010;
-    pub const CODE: u16 = 0x000f;
+    pub const AA: u16 = 0x0400;
+    pub const TC: u16 = 0x0200;
+    pub const RD: u16 = 0x0100;
+    pub const RA: u16 = 0x0080;
+    pub const AD: u16 = 0x0020;
+    pub const CD: u16 = 0x0010;
+    pub const RCODE: u16 = 0x000f;
 }
 
 /// The response codes that this server gives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Code {
+pub enum Rcode {
     NoError = 0,
     FormErr = 1,
     ServFail = 2,
@@ -80,31 +80,31 @@ pub enum Transport {
 pub struct Record {
     /// `None` stands for the name that is being resolved: the question's, or the target of the last CNAME.
     pub owner: Option<Box<[u8]>>,
-    pub kind: u16,
+    pub rtype: u16,
     pub ttl: u32,
     pub data: Box<[u8]>,
 }
 
 impl Record {
-    pub fn new(kind: u16, ttl: u32, data: impl Into<Box<[u8]>>) -> Self {
-        Record { owner: None, kind, ttl, data: data.into() }
+    pub fn new(rtype: u16, ttl: u32, data: impl Into<Box<[u8]>>) -> Self {
+        Record { owner: None, rtype, ttl, data: data.into() }
     }
 
     pub fn address(address: IpAddr, ttl: u32) -> Self {
         match address {
-            IpAddr::V4(v4) => Record::new(kind::A, ttl, v4.octets()),
-            IpAddr::V6(v6) => Record::new(kind::AAAA, ttl, v6.octets()),
+            IpAddr::V4(v4) => Record::new(rtype::A, ttl, v4.octets()),
+            IpAddr::V6(v6) => Record::new(rtype::AAAA, ttl, v6.octets()),
         }
     }
 }
 
 /// Reads the big-endian word at an offset.
-pub fn word(bytes: &[u8], at: usize) -> Option<u16> {
+pub fn read_u16(bytes: &[u8], at: usize) -> Option<u16> {
     Some(u16::from_be_bytes(*bytes.get(at..)?.first_chunk()?))
 }
 
 /// Builds an OPT record without options.
-fn opt(extended_code: u8, dnssec_ok: bool) -> [u8; 11] {
+fn opt(extended_rcode: u8, dnssec_ok: bool) -> [u8; 11] {
     let [high, low] = EDNS_UDP_BYTES.to_be_bytes();
-    [0, 0, kind::OPT as u8, high, low, extended_code, 0, u8::from(dnssec_ok) << 7, 0, 0, 0]
+    [0, 0, rtype::OPT as u8, high, low, extended_rcode, 0, u8::from(dnssec_ok) << 7, 0, 0, 0]
 }

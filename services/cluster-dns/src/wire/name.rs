@@ -59,9 +59,9 @@ pub fn encode(text: &str) -> Option<Vec<u8>> {
 }
 
 /// Appends the name at an offset of a message without compression, and returns the offset behind it.
-pub fn expand(message: &[u8], mut at: usize, out: &mut Vec<u8>) -> Option<usize> {
+pub fn decompress(message: &[u8], mut at: usize, out: &mut Vec<u8>) -> Option<usize> {
     let (start, mut end) = (out.len(), None);
-    // Each turn reads a label or a pointer, so this bound also ends a loop of pointers.
+    // Each iteration reads a label or a pointer, so this bound also ends a loop of pointers.
     for _ in 0..BYTES_MAX {
         match usize::from(*message.get(at)?) {
             0 => {
@@ -74,7 +74,7 @@ pub fn expand(message: &[u8], mut at: usize, out: &mut Vec<u8>) -> Option<usize>
             }
             _ => {
                 end.get_or_insert(at + 2);
-                at = usize::from(super::word(message, at)?.checked_sub(POINTER)?);
+                at = usize::from(super::read_u16(message, at)?.checked_sub(POINTER)?);
             }
         }
     }
@@ -132,10 +132,10 @@ mod tests {
     #[test]
     fn pointers_are_followed_but_not_forever() {
         let mut name = Vec::new();
-        assert_eq!(expand(b"\x01b\0\x01a\xc0\0", 3, &mut name), Some(7));
+        assert_eq!(decompress(b"\x01b\0\x01a\xc0\0", 3, &mut name), Some(7));
         assert_eq!(name, b"\x01a\x01b\0");
         for bad in [&b"\xc0\0"[..], b"\x01a\xc0\0", b"\x01", b"\x40\0", b"\xc0\x09"] {
-            assert_eq!(expand(bad, 0, &mut Vec::new()), None);
+            assert_eq!(decompress(bad, 0, &mut Vec::new()), None);
         }
     }
 

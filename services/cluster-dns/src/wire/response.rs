@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::{CLASS_IN, Code, EDNS_UDP_BYTES, HEADER_BYTES, Record, Reply, Request, Transport, flag, kind, name, opt};
+use super::{CLASS_IN, EDNS_UDP_BYTES, HEADER_BYTES, Rcode, Record, Reply, Request, Transport, flag, name, opt, rtype};
 
 /// Maximum size of a UDP message without EDNS.
 const PLAIN_UDP_BYTES: u16 = 512;
@@ -37,47 +37,47 @@ pub struct Response {
     is_full: bool,
     /// The flag DO, if the client speaks EDNS.
     edns: Option<bool>,
-    understands_authentic: bool,
-    turn: usize,
+    understands_ad: bool,
+    rotation: usize,
 }
 
 impl Response {
-    /// Begins a response in `bytes`. Its addresses are rotated by `turn` for load balancing: most clients use the
+    /// Begins a response in `bytes`. Its addresses are rotated by `rotation` for load balancing: most clients use the
     /// first, and some see only the first few dozen.
-    pub fn new(request: &Request<'_>, transport: Transport, mut bytes: Vec<u8>, turn: usize) -> Self {
+    pub fn new(request: &Request<'_>, transport: Transport, mut bytes: Vec<u8>, rotation: usize) -> Self {
         bytes.clear();
         bytes.resize(HEADER_BYTES, 0);
         bytes[..2].copy_from_slice(&request.id.to_be_bytes());
         bytes[5] = u8::from(!request.question.is_empty());
         bytes.extend_from_slice(request.question);
         let room = match transport {
-            Transport::Udp => request.payload.unwrap_or(0).clamp(PLAIN_UDP_BYTES, EDNS_UDP_BYTES),
+            Transport::Udp => request.udp_payload_size.unwrap_or(0).clamp(PLAIN_UDP_BYTES, EDNS_UDP_BYTES),
             Transport::Tcp => u16::MAX,
         };
-        let echoed = request.flags & (flag::OPCODE | flag::RECURSION_DESIRED | flag::CHECKING_DISABLED);
+        let echoed = request.flags & (flag::OPCODE | flag::RD | flag::CD);
         Response {
-            limit: usize::from(room) - request.payload.map_or(0, |_| opt(0, false).len()),
-            flags: echoed | flag::RESPONSE | flag::RECURSION_AVAILABLE,
+            limit: usize::from(room) - request.udp_payload_size.map_or(0, |_| opt(0, false).len()),
+            flags: echoed | flag::QR | flag::RA,
             counts: [0; 3],
             question_end: bytes.len(),
             current: HEADER_BYTES,
             is_full: false,
-            edns: request.payload.map(|_| request.dnssec_ok),
-            understands_authentic: request.dnssec_ok || request.flags & flag::AUTHENTIC != 0,
-            turn,
+            edns: request.udp_payload_size.map(|_| request.dnssec_ok),
+            understands_ad: request.dnssec_ok || request.flags & flag::AD != 0,
+            rotation,
             bytes,
         }
     }
 
     pub fn set_authoritative(&mut self) {
-        self.flags |= flag::AUTHORITATIVE;
+        self.flags |= flag::AA;
     }
 
     /// Removes all records written so far.
     pub fn clear(&mut self) {
         self.bytes.truncate(self.question_end);
         (self.counts, self.current, self.is_full) = ([0; 3], HEADER_BYTES, false);
-        self.flags &= !flag::TRUNCATED;
+        self.flags &= !flag::TC;
     }
 
     /// Appends a record and returns the offset of its data. A record that does not fit sets TC, unless it is
@@ -85,7 +85,7 @@ impl Response {
     pub fn push(
         &mut self,
         (section, owner): (Section, Owner<'_>),
-        kind: u16,
+        rtype: u16,
         ttl: u32,
         data: impl FnOnce(&mut Vec<u8>),
     ) -> Option<usize> {
@@ -93,29 +93,29 @@ impl Response {
             return None;
         }
         let start = self.bytes.len();
-        let Some(at) = self.write(owner, kind, ttl, data) else {
+        let Some(at) = self.write(owner, rtype, ttl, data) else {
             self.bytes.truncate(start);
             self.is_full = true;
             if section != Section::Additional {
-                self.flags |= flag::TRUNCATED;
+                self.flags |= flag::TC;
             }
             return None;
         };
         self.counts[section as usize] += 1;
-        if kind == kind::CNAME {
+        if rtype == rtype::CNAME {
             self.current = at;
         }
         Some(at)
     }
 
-    fn write(&mut self, owner: Owner<'_>, kind: u16, ttl: u32, data: impl FnOnce(&mut Vec<u8>)) -> Option<usize> {
+    fn write(&mut self, owner: Owner<'_>, rtype: u16, ttl: u32, data: impl FnOnce(&mut Vec<u8>)) -> Option<usize> {
         let pointer = |at: usize| name::POINTER.checked_add(u16::try_from(at).ok()?).map(u16::to_be_bytes);
         match owner {
             Owner::Current => self.bytes.extend_from_slice(&pointer(self.current)?),
             Owner::At(at) => self.bytes.extend_from_slice(&pointer(at)?),
             Owner::Name(name) => self.bytes.extend_from_slice(name),
         }
-        let ([k1, k2], [c1, c2], [t1, t2, t3, t4]) = (kind.to_be_bytes(), CLASS_IN.to_be_bytes(), ttl.to_be_bytes());
+        let ([k1, k2], [c1, c2], [t1, t2, t3, t4]) = (rtype.to_be_bytes(), CLASS_IN.to_be_bytes(), ttl.to_be_bytes());
         self.bytes.extend_from_slice(&[k1, k2, c1, c2, t1, t2, t3, t4, 0, 0]);
         let at = self.bytes.len();
         data(&mut self.bytes);
@@ -126,49 +126,49 @@ impl Response {
 
     pub fn address(&mut self, place: (Section, Owner<'_>), ttl: u32, address: IpAddr) {
         match address {
-            IpAddr::V4(v4) => self.push(place, kind::A, ttl, |out| out.extend_from_slice(&v4.octets())),
-            IpAddr::V6(v6) => self.push(place, kind::AAAA, ttl, |out| out.extend_from_slice(&v6.octets())),
+            IpAddr::V4(v4) => self.push(place, rtype::A, ttl, |out| out.extend_from_slice(&v4.octets())),
+            IpAddr::V6(v6) => self.push(place, rtype::AAAA, ttl, |out| out.extend_from_slice(&v6.octets())),
         };
     }
 
     /// Returns the index at which a list of this many addresses begins in this response.
-    pub fn first_of(&self, count: usize) -> usize {
-        self.turn.checked_rem(count).unwrap_or(0)
+    pub fn rotation_offset(&self, count: usize) -> usize {
+        self.rotation.checked_rem(count).unwrap_or(0)
     }
 
     /// Appends records with a TTL of at most `ttl_max`, and rotates the addresses among them.
     pub fn records(&mut self, section: Section, records: &[Record], ttl_max: u32) {
-        let is_address = |record: &Record| matches!(record.kind, kind::A | kind::AAAA);
-        for run in records.chunk_by(|a, b| is_address(a) && a.kind == b.kind && a.owner == b.owner) {
-            let (last, first) = run.split_at(self.first_of(run.len()));
-            for Record { owner, kind, ttl, data } in first.iter().chain(last) {
+        let is_address = |record: &Record| matches!(record.rtype, rtype::A | rtype::AAAA);
+        for run in records.chunk_by(|a, b| is_address(a) && a.rtype == b.rtype && a.owner == b.owner) {
+            let (last, first) = run.split_at(self.rotation_offset(run.len()));
+            for Record { owner, rtype, ttl, data } in first.iter().chain(last) {
                 let owner = owner.as_deref().map_or(Owner::Current, Owner::Name);
-                self.push((section, owner), *kind, ttl_max.min(*ttl), |out| out.extend_from_slice(data));
+                self.push((section, owner), *rtype, ttl_max.min(*ttl), |out| out.extend_from_slice(data));
             }
         }
     }
 
     /// Appends what an upstream server said about the current name, and returns its code.
-    pub fn reply(&mut self, reply: &Reply, ttl_max: u32) -> Code {
-        // Nobody has validated a CNAME of ours in front of it.
-        if reply.is_authentic && self.understands_authentic && self.counts[0] == 0 {
-            self.flags |= flag::AUTHENTIC;
+    pub fn reply(&mut self, reply: &Reply, ttl_max: u32) -> Rcode {
+        // AD covers all answers, so an unsigned CNAME of ours before them clears it (RFC 4035, section 3.2.3).
+        if reply.authentic_data && self.understands_ad && self.counts[0] == 0 {
+            self.flags |= flag::AD;
         }
         if reply.is_failure() {
             self.clear();
         }
         if reply.is_truncated {
-            self.flags |= flag::TRUNCATED;
+            self.flags |= flag::TC;
         }
         self.records(Section::Answer, &reply.answers, ttl_max);
         if !self.all_or_none(Section::Authority, &reply.authorities, ttl_max) {
             // Name servers are not worth a second query over TCP (RFC 2181, section 9).
-            for record in reply.authorities.iter().filter(|record| record.kind != kind::NS) {
+            for record in reply.authorities.iter().filter(|record| record.rtype != rtype::NS) {
                 self.records(Section::Authority, std::slice::from_ref(record), ttl_max);
             }
         }
         self.all_or_none(Section::Additional, &reply.additionals, ttl_max);
-        reply.code
+        reply.rcode
     }
 
     /// Appends records if they all fit. Otherwise it changes nothing and returns false.
@@ -184,12 +184,12 @@ impl Response {
         fits
     }
 
-    pub fn finish(mut self, code: Code) -> Vec<u8> {
+    pub fn finish(mut self, rcode: Rcode) -> Vec<u8> {
         if let Some(dnssec_ok) = self.edns {
-            self.bytes.extend_from_slice(&opt(code as u8 >> 4, dnssec_ok));
+            self.bytes.extend_from_slice(&opt(rcode as u8 >> 4, dnssec_ok));
             self.counts[Section::Additional as usize] += 1;
         }
-        self.bytes[2..4].copy_from_slice(&(self.flags | (code as u16 & flag::CODE)).to_be_bytes());
+        self.bytes[2..4].copy_from_slice(&(self.flags | (rcode as u16 & flag::RCODE)).to_be_bytes());
         for (field, count) in self.bytes[6..HEADER_BYTES].chunks_exact_mut(2).zip(self.counts) {
             field.copy_from_slice(&count.to_be_bytes());
         }

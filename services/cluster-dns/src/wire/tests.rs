@@ -34,8 +34,8 @@ fn relay(message: &[u8]) -> Option<(Reply, Vec<u8>)> {
     let (request, _) = Request::parse(&query).unwrap();
     let reply = Reply::parse(message, &Question::new(request.name, &request))?;
     let mut response = Response::new(&request, Transport::Tcp, Vec::new(), 0);
-    let code = response.reply(&reply, u32::MAX);
-    Some((reply, response.finish(code)))
+    let rcode = response.reply(&reply, u32::MAX);
+    Some((reply, response.finish(rcode)))
 }
 
 fn empty_reply() -> Message {
@@ -52,14 +52,14 @@ fn damaged_queries_are_read_as_the_library_reads_them() {
     for bytes in mutations(&whole) {
         let Some((request, rejection)) = Request::parse(&bytes) else { continue };
         let response = Response::new(&request, Transport::Udp, Vec::new(), 0);
-        let response = response.finish(rejection.unwrap_or(Code::NoError));
+        let response = response.finish(rejection.unwrap_or(Rcode::NoError));
         assert!(response[..2] == bytes[..2] && response.len() <= bytes.len(), "{bytes:?}");
         if let (None, Ok(theirs)) = (rejection, Message::from_vec(&bytes)) {
             assert_eq!(Message::from_vec(&response).unwrap().queries, theirs.queries, "{bytes:?}");
-            assert_eq!(request.kind, u16::from(theirs.queries[0].query_type()), "{bytes:?}");
+            assert_eq!(request.rtype, u16::from(theirs.queries[0].query_type()), "{bytes:?}");
             let edns = theirs.edns.map(|edns| edns.flags().dnssec_ok);
             // We look for OPT only right behind the question.
-            assert!(request.payload.is_none() || edns == Some(request.dnssec_ok), "{bytes:?}");
+            assert!(request.udp_payload_size.is_none() || edns == Some(request.dnssec_ok), "{bytes:?}");
             compared += 1;
         }
     }
@@ -71,10 +71,10 @@ fn damaged_replies_are_passed_on_well_formed_and_without_new_records() {
     let (mut whole, mut compared) = (empty_reply(), 0);
     whole.add_answer(record("example.org.", 9, CNAME, "b.org."));
     let data = [(A, "192.0.2.1"), (AAAA, "2001:db8::1"), (MX, "1 c.b.org."), (SRV, "1 2 3 c.b.org.")];
-    whole.add_answers(data.map(|(kind, data)| record("b.org.", 9, kind, data)));
+    whole.add_answers(data.map(|(rtype, data)| record("b.org.", 9, rtype, data)));
     whole.add_authority(record("org.", 9, SOA, "ns.org. host.org. 1 2 3 4 5"));
     // The data of other types is opaque to us.
-    let is_known = |record: &Record| [A, AAAA, CNAME, MX, SOA, SRV].contains(&record.kind.into());
+    let is_known = |record: &Record| [A, AAAA, CNAME, MX, SOA, SRV].contains(&record.rtype.into());
     for bytes in mutations(&whole) {
         let Some((reply, response)) = relay(&bytes) else { continue };
         if !reply.records().all(is_known) {
@@ -95,15 +95,15 @@ fn damaged_replies_are_passed_on_well_formed_and_without_new_records() {
 #[test]
 fn a_referral_is_a_failure_and_not_a_denial() {
     let (ns, soa) = (record("org.", 9, NS, "ns.org."), record("org.", 9, SOA, "ns.org. host.org. 1 2 3 4 5"));
-    for (authorities, is_authoritative, code) in [
-        (vec![ns.clone()], false, Code::ServFail),
-        (vec![ns.clone()], true, Code::NoError),
-        (vec![ns, soa], false, Code::NoError),
-        (vec![], false, Code::NoError),
+    for (authorities, is_authoritative, rcode) in [
+        (vec![ns.clone()], false, Rcode::ServFail),
+        (vec![ns.clone()], true, Rcode::NoError),
+        (vec![ns, soa], false, Rcode::NoError),
+        (vec![], false, Rcode::NoError),
     ] {
         let mut message = empty_reply();
         (message.authorities, message.metadata.authoritative) = (authorities, is_authoritative);
-        assert_eq!(relay(&message.to_vec().unwrap()).unwrap().0.code, code, "{message}");
+        assert_eq!(relay(&message.to_vec().unwrap()).unwrap().0.rcode, rcode, "{message}");
     }
 }
 
@@ -113,7 +113,7 @@ fn a_dname_above_the_name_precedes_its_cname() {
         let mut message = empty_reply().add_answer(record("example.org.", 9, CNAME, "example.b.")).to_vec().unwrap();
         message[7] = 2;
         message.extend([owner, &[0, 39, 0, 1, 0, 0, 0, 9, 0, 3], b"\x01b\0"].concat());
-        assert_eq!(relay(&message).unwrap().0.answers[position].kind, kind::DNAME, "{owner:?}");
+        assert_eq!(relay(&message).unwrap().0.answers[position].rtype, rtype::DNAME, "{owner:?}");
     }
 }
 
@@ -129,8 +129,8 @@ fn name_servers_and_their_addresses_never_truncate_an_answer() {
             message.add_additional(record(&server, 9, A, "192.0.2.53"));
         }
         let mut response = Response::new(&request, Transport::Udp, Vec::new(), 0);
-        let code = response.reply(&relay(&message.to_vec().unwrap()).unwrap().0, u32::MAX);
-        let sent = Message::from_vec(&response.finish(code)).unwrap();
+        let rcode = response.reply(&relay(&message.to_vec().unwrap()).unwrap().0, u32::MAX);
+        let sent = Message::from_vec(&response.finish(rcode)).unwrap();
         assert_eq!([sent.answers.len(), sent.authorities.len(), sent.additionals.len()], expected);
         assert!(!sent.metadata.truncation);
     }
