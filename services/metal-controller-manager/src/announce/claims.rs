@@ -51,7 +51,7 @@ pub fn frames(message: &Message) -> impl Iterator<Item = Vec<u8>> {
 }
 
 /// Decodes a frame, or returns `None` if it is not a claim. Ignores trailing Ethernet padding.
-pub fn read(frame: &[u8]) -> Option<Message> {
+pub fn decode(frame: &[u8]) -> Option<Message> {
     let (head, rest) = frame.split_at_checked(HEADER_LENGTH)?;
     if head[12..14] != ETHER_TYPE.to_be_bytes() || head[14..19] != MAGIC {
         return None;
@@ -79,13 +79,13 @@ mod tests {
             let message = Message { from: [2, 0, 0, 0, 0, 1], claim, addresses: vec![[192, 0, 2, 1].into(), v6] };
             let mut wire: Vec<Vec<u8>> = frames(&message).collect();
             wire[0].resize(100, 0);
-            assert_eq!((wire.len(), read(&wire[0])), (1, Some(message)));
+            assert_eq!((wire.len(), decode(&wire[0])), (1, Some(message)));
         }
         let many = (0..200).map(|last| IpAddr::from([192, 0, 2, last])).collect();
         let message = Message { from: [2, 0, 0, 0, 0, 1], claim: Claim::Released, addresses: many };
         let wire: Vec<Vec<u8>> = frames(&message).collect();
         assert!(wire.iter().all(|frame| frame.len() <= 1514));
-        let received: Vec<IpAddr> = wire.iter().flat_map(|frame| read(frame).unwrap().addresses).collect();
+        let received: Vec<IpAddr> = wire.iter().flat_map(|frame| decode(frame).unwrap().addresses).collect();
         assert_eq!(received, message.addresses);
     }
 
@@ -101,7 +101,7 @@ mod tests {
         let cases =
             [vec![], good[..20].to_vec(), good[..30].to_vec(), with(12, 8), with(18, 2), with(19, 3), with(20, 9)];
         for frame in cases {
-            assert_eq!(read(&frame), None, "{frame:?}");
+            assert_eq!(decode(&frame), None, "{frame:?}");
         }
     }
 }

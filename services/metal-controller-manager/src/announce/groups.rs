@@ -9,13 +9,13 @@ use socket2::{Domain, Socket, Type};
 
 /// The groups of one interface. They are left when this is dropped.
 #[derive(Debug, Default)]
-pub struct Groups {
+pub struct MulticastGroups {
     /// Holds the memberships, and receives nothing.
     socket: Option<Socket>,
     joined: BTreeSet<Ipv6Addr>,
 }
 
-impl Groups {
+impl MulticastGroups {
     /// Joins the groups of these addresses and leaves all others.
     pub fn set(&mut self, interface: u32, addresses: &BTreeSet<IpAddr>) -> io::Result<()> {
         let socket = match &mut self.socket {

@@ -17,7 +17,7 @@ use tracing::{info, warn};
 
 use super::claims::{self, Message};
 use super::election::Claim;
-use super::groups::Groups;
+use super::groups::MulticastGroups;
 
 /// An Ethernet interface that can carry announcements.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,7 +102,7 @@ struct PacketSocket {
     /// The addresses that this socket resolves or claims.
     owned: Owned,
     socket: Arc<UdpSocket>,
-    groups: Groups,
+    groups: MulticastGroups,
     task: AbortHandle,
 }
 
@@ -133,14 +133,14 @@ impl Sockets {
         self.open.retain(|key, entry| {
             desired.get(key).is_some_and(|(mac, _)| *mac == entry.mac) && !entry.task.is_finished()
         });
-        let mut fine = true;
+        let mut succeeded = true;
         for (key, (mac, addresses)) in desired {
             if !self.open.contains_key(&key) {
                 match start(key, mac, self.events.clone()) {
                     Ok(entry) => drop(self.open.insert(key, entry)),
                     Err(error) => {
                         warn!(%error, "failed to open packet socket");
-                        fine = false;
+                        succeeded = false;
                     }
                 }
             }
@@ -149,12 +149,12 @@ impl Sockets {
                     && let Err(error) = entry.groups.set(key.0, &addresses)
                 {
                     warn!(%error, "failed to join a solicited-node multicast group");
-                    fine = false;
+                    succeeded = false;
                 }
                 *entry.owned.write() = addresses;
             }
         }
-        fine
+        succeeded
     }
 
     /// Sends gratuitous ARP or neighbor advertisements for these addresses.
@@ -213,7 +213,7 @@ fn start(
         // This fails only during shutdown.
         let _ = events.send(SocketEvent::Closed).await;
     }));
-    Ok(PacketSocket { mac, owned, socket, groups: Groups::default(), task: task.abort_handle() })
+    Ok(PacketSocket { mac, owned, socket, groups: MulticastGroups::default(), task: task.abort_handle() })
 }
 
 async fn respond(socket: &UdpSocket, mac: Mac, owned: &Owned) -> std::io::Result<()> {
@@ -235,7 +235,7 @@ async fn listen(socket: &UdpSocket, events: &mpsc::Sender<SocketEvent>) -> std::
     let mut buffer = [0; 2048];
     loop {
         let length = socket.recv(&mut buffer).await?;
-        if let Some(message) = claims::read(&buffer[..length]) {
+        if let Some(message) = claims::decode(&buffer[..length]) {
             // Drop claims under overload. The next heartbeat repeats them.
             let _ = events.try_send(SocketEvent::Message(message));
         }

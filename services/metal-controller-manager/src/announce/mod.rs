@@ -32,7 +32,7 @@ use self::election::{Claim, Election, HEARTBEAT_INTERVAL, Outcome};
 use self::links::{Binding, SocketEvent, Sockets};
 
 /// Number of announcements after a takeover, one per heartbeat, in case frames are lost.
-const REPEATS: u32 = 4;
+const ANNOUNCEMENT_COUNT: u32 = 4;
 /// Limits the rate of the extra heartbeats that conflicting claims trigger.
 const MIN_HEARTBEAT_GAP: Duration = Duration::from_millis(25);
 /// Backoff after an interface error. It is short, because a load balancer may be unreachable meanwhile.
@@ -179,7 +179,7 @@ impl Announcer<'_> {
             Some(node) if !servable::is_excluded(&node) => servable::addresses(&self.services.list(), self.node, near),
             _ => BTreeSet::new(),
         };
-        // A machine answers for its own address. Another one that did would draw all its traffic away.
+        // Never announce a Node's own address: that would divert all its traffic.
         for node in self.nodes.iter().flat_map(|subscription| subscription.informer.iter()) {
             for address in servable::node_addresses(&node) {
                 servable.remove(&address);
@@ -260,7 +260,7 @@ impl Announcer<'_> {
         let before = self.election.ours();
         let gained = self.election.take(now);
         if !gained.is_empty() {
-            self.pending_announcements.extend(gained.into_iter().map(|ip| (ip, REPEATS)));
+            self.pending_announcements.extend(gained.into_iter().map(|ip| (ip, ANNOUNCEMENT_COUNT)));
             self.apply_election(&before);
             self.next_heartbeat = Some(now);
         }

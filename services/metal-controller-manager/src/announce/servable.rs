@@ -16,7 +16,7 @@ const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 /// Upstream's label for Nodes that load balancers must not use.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
-/// Tells whether a Service has addresses from our pools.
+/// Returns whether a Service has addresses from our pools.
 pub fn is_announced(service: &Value) -> bool {
     pools::is_managed(service) && pools::is_assigned(service)
 }
@@ -31,14 +31,14 @@ pub fn addresses<S: Iterator<Item = Arc<Value>>>(
         !pools::is_local(service) || has_endpoint(service, address, node, slices(meta::namespace(service)))
     };
     let mut found = BTreeSet::new();
-    let mut unfit = BTreeSet::new();
+    let mut unservable = BTreeSet::new();
     for service in services.iter().filter(|service| is_announced(service)) {
         for address in pools::addresses(service) {
-            let set = if is_here(service, address) { &mut found } else { &mut unfit };
+            let set = if is_here(service, address) { &mut found } else { &mut unservable };
             set.insert(address);
         }
     }
-    &found - &unfit
+    &found - &unservable
 }
 
 fn has_endpoint(service: &Value, address: IpAddr, node: &str, mut slices: impl Iterator<Item = Arc<Value>>) -> bool {
@@ -56,7 +56,7 @@ pub fn is_excluded(node: &Value) -> bool {
     node["metadata"]["labels"].get(EXCLUDED).is_some()
 }
 
-/// Tells whether the Ready condition is present and True.
+/// Returns whether the Ready condition is present and True.
 pub fn is_ready(node: &Value) -> bool {
     let mut conditions = tree::items(node, &["status", "conditions"]).iter();
     conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")

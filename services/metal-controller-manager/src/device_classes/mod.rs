@@ -39,7 +39,7 @@ pub async fn run(client: &Client) {
         was_full = cached.is_full;
         let succeeded = cached.create.is_empty() || create_missing(client, &offered).await;
         tokio::select! {
-            () = other_classes(&mut slice_changes) => {}
+            () = wait_for_class_change(&mut slice_changes) => {}
             change = class_changes.recv() => if change.is_none() { return },
             () = retry.wait_after(succeeded) => {}
         }
@@ -47,7 +47,7 @@ pub async fn run(client: &Client) {
 }
 
 /// Waits for a change that may offer another class. Most change only the health or the use of a device.
-async fn other_classes(changes: &mut Changes) {
+async fn wait_for_class_change(changes: &mut Changes) {
     while let Some(Change::Applied { old: Some(old), new }) = changes.recv().await
         && old["spec"] == new["spec"]
     {}

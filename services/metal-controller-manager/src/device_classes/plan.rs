@@ -1,4 +1,4 @@
-//! Decides which DeviceClasses to create. Pure. Any node can write what it likes into its ResourceSlices.
+//! Decides which DeviceClasses to create. Pure. ResourceSlices are untrusted, since nodes write them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

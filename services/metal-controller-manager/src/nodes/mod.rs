@@ -1,5 +1,7 @@
 //! The node controller: sets each Node's provider ID. For kubelets with an external cloud provider, it also sets the
 //! addresses and removes the uninitialized taint. [`role`] labels control plane Nodes.
+//!
+//! Corresponds to the cloud node controller in `k8s.io/cloud-provider`.
 
 mod plan;
 pub mod role;

@@ -3,7 +3,7 @@
 use apimachinery::meta;
 use serde_json::Value;
 
-use self::Meaning::{Addresses, NamespacedSharingKey, Pool, Record, SharingKey, SharingNamespaces, Unsupported};
+use self::AnnotationKind::{Addresses, NamespacedSharingKey, Pool, SharingKey, SharingNamespaces, Status, Unsupported};
 
 pub const POOL: &str = "corten.dev/load-balancer-pool";
 pub const ADDRESSES: &str = "corten.dev/load-balancer-ips";
@@ -11,46 +11,46 @@ pub const ADDRESSES: &str = "corten.dev/load-balancer-ips";
 pub const KUBE_VIP_ADDRESSES: &str = "kube-vip.io/loadbalancerIPs";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Meaning {
+pub enum AnnotationKind {
     /// The name of the pool to take addresses from.
     Pool,
     /// The requested addresses, separated by commas. They override `spec.loadBalancerIP`.
     Addresses,
-    /// A text that Services of any namespace must agree in to share an address.
+    /// A key that Services of any namespace must have in common to share an address.
     SharingKey,
-    /// The same within one namespace and those of [`Meaning::SharingNamespaces`].
+    /// The same within one namespace and those of [`AnnotationKind::SharingNamespaces`].
     NamespacedSharingKey,
     /// Namespaces separated by commas, or `*`.
     SharingNamespaces,
-    /// A note that the other controller has left, which asks for nothing.
-    Record,
-    /// Not followed, for this reason.
+    /// A status annotation that the other controller has written.
+    Status,
+    /// Unsupported, for this reason.
     Unsupported(&'static str),
 }
 
-const BY_SUBNET: Meaning = Unsupported("an address is announced on the link whose subnet contains it");
-const NO_DHCP: Meaning = Unsupported("addresses come from cluster.loadBalancerPools, not from DHCP");
-const UNKNOWN: Meaning = Unsupported("this load balancer has no such setting");
+const BY_SUBNET: AnnotationKind = Unsupported("an address is announced on the link whose subnet contains it");
+const NO_DHCP: AnnotationKind = Unsupported("addresses come from cluster.loadBalancerPools, not from DHCP");
+const UNKNOWN: AnnotationKind = Unsupported("this load balancer has no such setting");
 
-/// The first row that fits a name counts, and of several annotations with one meaning, that of the first row. A final
-/// star stands for any rest.
-const TABLE: &[(&str, Meaning)] = &[
+/// The first matching row applies. Among annotations of one kind, the earlier row takes precedence. A trailing `*`
+/// matches any suffix.
+const TABLE: &[(&str, AnnotationKind)] = &[
     (POOL, Pool),
     (ADDRESSES, Addresses),
     ("corten.dev/load-balancer-*", UNKNOWN),
     ("metallb.io/address-pool", Pool),
     ("metallb.io/loadBalancerIPs", Addresses),
     ("metallb.io/allow-shared-ip", SharingKey),
-    ("metallb.io/ip-allocated-from-pool", Record),
+    ("metallb.io/ip-allocated-from-pool", Status),
     ("metallb.io/*", UNKNOWN),
     ("metallb.universe.tf/address-pool", Pool),
     ("metallb.universe.tf/loadBalancerIPs", Addresses),
     ("metallb.universe.tf/allow-shared-ip", SharingKey),
-    ("metallb.universe.tf/ip-allocated-from-pool", Record),
+    ("metallb.universe.tf/ip-allocated-from-pool", Status),
     ("metallb.universe.tf/*", UNKNOWN),
     (KUBE_VIP_ADDRESSES, Addresses),
-    ("kube-vip.io/vipHost", Record),
-    ("kube-vip.io/active-endpoint*", Record),
+    ("kube-vip.io/vipHost", Status),
+    ("kube-vip.io/active-endpoint*", Status),
     ("kube-vip.io/ignore", Unsupported("set spec.loadBalancerClass to leave the Service to another controller")),
     ("kube-vip.io/egress*", Unsupported("connections of pods leave with their node's address")),
     ("kube-vip.io/serviceInterface", BY_SUBNET),
@@ -69,9 +69,9 @@ const TABLE: &[(&str, Meaning)] = &[
     ("io.cilium/lb-ipam-*", UNKNOWN),
 ];
 
-/// Returns the name and the value of the annotation that counts for a meaning. An empty one is as good as none.
-pub fn find(service: &Value, meaning: Meaning) -> Option<(&'static str, &str)> {
-    let mut rows = TABLE.iter().filter(|row| row.1 == meaning);
+/// Returns the name and the value of the effective annotation of a kind. Empty values are ignored.
+pub fn find(service: &Value, kind: AnnotationKind) -> Option<(&'static str, &str)> {
+    let mut rows = TABLE.iter().filter(|row| row.1 == kind);
     rows.find_map(|(name, _)| Some((*name, meta::annotation(service, name).filter(|value| !value.is_empty())?)))
 }
 
@@ -85,10 +85,10 @@ pub fn ignored(service: &Value) -> impl Iterator<Item = String> {
     service["metadata"]["annotations"].as_object().into_iter().flatten().filter_map(|(name, value)| {
         let fits = |pattern: &str| pattern.strip_suffix('*').map_or(pattern == name, |start| name.starts_with(start));
         match TABLE.iter().find(|row| fits(row.0))?.1 {
-            Record => None,
+            Status => None,
             Unsupported(reason) => Some(format!("{name}: {reason}")),
-            meaning => {
-                let (winner, _) = find(service, meaning).filter(|(_, winning)| value != winning && value != "")?;
+            kind => {
+                let (winner, _) = find(service, kind).filter(|(_, winning)| value != winning && value != "")?;
                 Some(format!("{name}: {winner} overrides it"))
             }
         }

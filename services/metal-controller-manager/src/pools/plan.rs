@@ -8,15 +8,15 @@ use apimachinery::{meta, tree};
 use serde_json::Value;
 
 use super::Pool;
-use super::annotations::{self, ADDRESSES, Meaning, POOL};
-use super::sharing::{Allocations, Terms};
+use super::annotations::{self, ADDRESSES, AnnotationKind, POOL};
+use super::sharing::{Allocations, SharingPolicy};
 
 /// Our `spec.loadBalancerClass`. Services without a class are also served.
 pub const CLASS: &str = "corten.dev/l2";
-/// The most annotations that one Event names.
-const REPORTED: usize = 8;
-/// The most addresses that one Service can name. All its ports are recorded for each.
-const REQUESTED: usize = 64;
+/// The maximum number of annotations that one Event names.
+const MAX_REPORTED_ANNOTATIONS: usize = 8;
+/// The maximum number of addresses that one Service can request. All its ports are recorded for each.
+const MAX_REQUESTED_ADDRESSES: usize = 64;
 
 /// The condition type that marks a Service's addresses as allocated from a pool.
 pub const ASSIGNED_CONDITION: &str = "corten.dev/Assigned";
@@ -33,13 +33,13 @@ pub enum Action {
     Warn(String),
 }
 
-/// Tells whether a Service is a load balancer of our class or of none.
+/// Returns whether a Service is a load balancer of our class or of none.
 pub fn is_managed(service: &Value) -> bool {
     let class = service["spec"]["loadBalancerClass"].as_str();
     service["spec"]["type"] == "LoadBalancer" && class.is_none_or(|class| class == CLASS)
 }
 
-/// Tells whether this controller assigned a Service's addresses.
+/// Returns whether this controller assigned a Service's addresses.
 pub fn is_assigned(service: &Value) -> bool {
     assigned_since(service).is_some()
 }
@@ -59,13 +59,13 @@ pub fn addresses(service: &Value) -> Vec<IpAddr> {
 /// The address requirements of a Service.
 struct Request<'p> {
     /// Explicitly requested addresses, if any.
-    fixed: Vec<IpAddr>,
+    requested: Vec<IpAddr>,
     pools: Vec<&'p Pool>,
     /// The entries of `spec.ipFamilies`, with true for IPv4.
     families: Vec<bool>,
     /// True for RequireDualStack. Otherwise families without a free address are skipped.
-    all: bool,
-    terms: Terms<'p>,
+    requires_all_families: bool,
+    sharing: SharingPolicy<'p>,
 }
 
 /// Plans all Services at once and returns those that need a write or an event.
@@ -77,9 +77,9 @@ pub fn plan(services: &[Arc<Value>], pools: &[Pool]) -> Vec<(Arc<Value>, Action)
     });
     let mut taken = Allocations::default();
     let mut actions = Vec::new();
-    let mut living = Vec::new();
+    let mut active = Vec::new();
     for service in services {
-        let has = addresses(service);
+        let current = addresses(service);
         if !is_managed(service) {
             // Ignore other classes, but release our addresses if the type has changed.
             if service["spec"]["type"] != "LoadBalancer" && is_assigned(service) {
@@ -87,22 +87,22 @@ pub fn plan(services: &[Arc<Value>], pools: &[Pool]) -> Vec<(Arc<Value>, Action)
             }
             continue;
         }
-        let (request, ignored) = interpret(service, pools);
+        let (request, ignored) = parse_request(service, pools);
         if !ignored.is_empty() {
             actions.push((Arc::clone(service), Action::Warn(ignored.join("; "))));
         }
-        let kept = request.as_ref().map(|request| request.keep(&has, &taken)).unwrap_or_default();
-        taken.add(&kept, Terms::of(service));
+        let kept = request.as_ref().map(|request| request.keep(&current, &taken)).unwrap_or_default();
+        taken.add(&kept, SharingPolicy::of(service));
         if meta::deletion_timestamp(service).is_none() {
-            living.push((service, request, has, kept));
+            active.push((service, request, current, kept));
         }
     }
-    living.sort_by_key(|(_, request, ..)| request.as_ref().is_ok_and(|request| request.fixed.is_empty()));
-    for (service, request, has, kept) in living {
+    active.sort_by_key(|(_, request, ..)| request.as_ref().is_ok_and(|request| request.requested.is_empty()));
+    for (service, request, current, kept) in active {
         let action = match request.and_then(|request| request.complete(&kept, &taken)) {
-            Ok(ips) if ips == has && is_assigned(service) => continue,
+            Ok(ips) if ips == current && is_assigned(service) => continue,
             Ok(ips) => {
-                taken.add(&ips, Terms::of(service));
+                taken.add(&ips, SharingPolicy::of(service));
                 Action::Assign(ips)
             }
             Err(reason) => Action::Reject(reason),
@@ -112,15 +112,15 @@ pub fn plan(services: &[Arc<Value>], pools: &[Pool]) -> Vec<(Arc<Value>, Action)
     actions
 }
 
-/// Plans the withdrawal of this controller. Addresses from another one stay.
+/// Releases all addresses that this controller has assigned. Those from other controllers stay.
 pub fn release_all(services: &[Arc<Value>]) -> Vec<(Arc<Value>, Action)> {
     let ours = services.iter().filter(|service| is_assigned(service));
     ours.map(|service| (Arc::clone(service), Action::Release)).collect()
 }
 
-/// Reads the request of a Service, and describes the annotations that have no part in it.
-fn interpret<'p>(service: &'p Value, pools: &'p [Pool]) -> (Result<Request<'p>, String>, Vec<String>) {
-    let mut ignored: Vec<String> = annotations::ignored(service).take(REPORTED).collect();
+/// Parses the request of a Service, and describes the annotations that are ignored.
+fn parse_request<'p>(service: &'p Value, pools: &'p [Pool]) -> (Result<Request<'p>, String>, Vec<String>) {
+    let mut ignored: Vec<String> = annotations::ignored(service).take(MAX_REPORTED_ANNOTATIONS).collect();
     let whole = request(service, pools, |_| true);
     // An annotation for another load balancer, left over in a manifest, must not take a Service off the network.
     if let Err(reason) = &whole
@@ -133,9 +133,9 @@ fn interpret<'p>(service: &'p Value, pools: &'p [Pool]) -> (Result<Request<'p>, 
     (whole, ignored)
 }
 
-fn request<'p>(service: &'p Value, pools: &'p [Pool], counts: fn(&str) -> bool) -> Result<Request<'p>, String> {
-    let find = |meaning| annotations::find(service, meaning).filter(|(name, _)| counts(name));
-    let named = find(Meaning::Pool);
+fn request<'p>(service: &'p Value, pools: &'p [Pool], is_considered: fn(&str) -> bool) -> Result<Request<'p>, String> {
+    let find = |kind| annotations::find(service, kind).filter(|(name, _)| is_considered(name));
+    let named = find(AnnotationKind::Pool);
     let pools: Vec<&Pool> = pools.iter().filter(|pool| named.is_none_or(|(_, name)| pool.name == name)).collect();
     if pools.is_empty() {
         return Err(match named {
@@ -145,15 +145,15 @@ fn request<'p>(service: &'p Value, pools: &'p [Pool], counts: fn(&str) -> bool) 
             }
         });
     }
-    let (field, text) =
-        find(Meaning::Addresses).unwrap_or(("spec.loadBalancerIP", tree::str_at(service, &["spec", "loadBalancerIP"])));
+    let (field, text) = find(AnnotationKind::Addresses)
+        .unwrap_or(("spec.loadBalancerIP", tree::str_at(service, &["spec", "loadBalancerIP"])));
     let listed = tree::items(service, &["spec", "ipFamilies"]);
     let families: Vec<bool> = listed.iter().map(|family| family == "IPv4").collect();
     let families = if families.is_empty() { vec![true] } else { families };
-    if annotations::elements(text).count() > REQUESTED {
-        return Err(format!("{field}: a Service can have up to {REQUESTED} addresses"));
+    if annotations::elements(text).count() > MAX_REQUESTED_ADDRESSES {
+        return Err(format!("{field}: a Service can have up to {MAX_REQUESTED_ADDRESSES} addresses"));
     }
-    let mut fixed: Vec<IpAddr> = Vec::new();
+    let mut requested: Vec<IpAddr> = Vec::new();
     for ip in annotations::elements(text) {
         let parsed: IpAddr = ip.parse().map_err(|_| format!("{field}: {ip:?} is not an IP address"))?;
         if !pools.iter().any(|pool| pool.contains(parsed)) {
@@ -162,14 +162,14 @@ fn request<'p>(service: &'p Value, pools: &'p [Pool], counts: fn(&str) -> bool) 
         if !families.contains(&parsed.is_ipv4()) {
             return Err(format!("{field}: the family of {ip} is not in spec.ipFamilies"));
         }
-        fixed.push(parsed);
+        requested.push(parsed);
     }
     Ok(Request {
-        fixed,
+        requested,
         pools,
         families,
-        all: service["spec"]["ipFamilyPolicy"] == "RequireDualStack",
-        terms: Terms::of(service),
+        requires_all_families: service["spec"]["ipFamilyPolicy"] == "RequireDualStack",
+        sharing: SharingPolicy::of(service),
     })
 }
 
@@ -178,28 +178,28 @@ impl<'p> Request<'p> {
         self.pools.iter().any(|pool| pool.contains(ip))
     }
 
-    /// Selects the addresses of `has` that the Service may keep: those that it asks for, else one of each family.
-    fn keep(&self, has: &[IpAddr], taken: &Allocations<'p>) -> Vec<IpAddr> {
-        let is_usable = |ip: &IpAddr| taken.check(*ip, self.terms).is_ok() && self.is_in_pools(*ip);
-        let open = self.families.iter().filter(|v4| of_family(&self.fixed, **v4).next().is_none());
-        let chosen = open.filter_map(|v4| of_family(has, *v4).find(is_usable));
-        self.fixed.iter().copied().filter(|ip| has.contains(ip) && is_usable(ip)).chain(chosen).collect()
+    /// Selects the addresses of `current` that the Service may keep: those that it asks for, else one of each family.
+    fn keep(&self, current: &[IpAddr], taken: &Allocations<'p>) -> Vec<IpAddr> {
+        let is_usable = |ip: &IpAddr| taken.check(*ip, self.sharing).is_ok() && self.is_in_pools(*ip);
+        let open = self.families.iter().filter(|v4| of_family(&self.requested, **v4).next().is_none());
+        let chosen = open.filter_map(|v4| of_family(current, *v4).find(is_usable));
+        self.requested.iter().copied().filter(|ip| current.contains(ip) && is_usable(ip)).chain(chosen).collect()
     }
 
     /// Adds to the kept addresses what is missing, and sorts them as `spec.ipFamilies`.
     fn complete(&self, kept: &[IpAddr], taken: &Allocations<'p>) -> Result<Vec<IpAddr>, String> {
-        for ip in self.fixed.iter().filter(|ip| !kept.contains(ip)) {
-            taken.check(*ip, self.terms).map_err(|conflict| format!("{ip} {conflict}"))?;
+        for ip in self.requested.iter().filter(|ip| !kept.contains(ip)) {
+            taken.check(*ip, self.sharing).map_err(|conflict| format!("{ip} {conflict}"))?;
         }
         let mut chosen = Vec::new();
         for &v4 in &self.families {
-            let mut ips: Vec<IpAddr> = of_family(&self.fixed, v4).collect();
+            let mut ips: Vec<IpAddr> = of_family(&self.requested, v4).collect();
             if ips.is_empty() {
                 let free = self.pools.iter().flat_map(|pool| pool.addresses(v4)).filter(|ip| taken.is_free(*ip));
-                let shared = taken.shareable(self.terms).filter(|ip| ip.is_ipv4() == v4 && self.is_in_pools(*ip));
+                let shared = taken.shareable(self.sharing).filter(|ip| ip.is_ipv4() == v4 && self.is_in_pools(*ip));
                 ips.extend(of_family(kept, v4).chain(shared).chain(free).next());
             }
-            if ips.is_empty() && (self.all || self.families.len() == 1) {
+            if ips.is_empty() && (self.requires_all_families || self.families.len() == 1) {
                 return Err(format!("the address pools have no free {} address", if v4 { "IPv4" } else { "IPv6" }));
             }
             chosen.extend(ips);

@@ -19,7 +19,7 @@ pub struct Pool {
 pub enum PoolError {
     /// The name or the addresses are missing.
     #[error("expected NAME=ADDRESSES")]
-    Form,
+    Syntax,
     #[error("{0:?} is not a CIDR, a range FIRST-LAST or an IP address")]
     Range(String),
 }
@@ -46,7 +46,8 @@ fn between(first: IpAddr, last: IpAddr) -> Box<dyn Iterator<Item = IpAddr>> {
             Box::new((first.to_bits()..=last.to_bits()).map(|bits| Ipv4Addr::from_bits(bits).into()))
         }
         (IpAddr::V6(first), IpAddr::V6(last)) => {
-            // Every router of a /64, and thus every node, answers at its first address (RFC 4291, section 2.6.1).
+            // Skips the Subnet-Router anycast address of each /64, at which every node answers (RFC 4291, section
+            // 2.6.1).
             let unicast = (first.to_bits()..=last.to_bits()).filter(|bits| bits.trailing_zeros() < 64);
             Box::new(unicast.map(|bits| Ipv6Addr::from_bits(bits).into()))
         }
@@ -58,9 +59,9 @@ impl FromStr for Pool {
     type Err = PoolError;
 
     fn from_str(text: &str) -> Result<Self, PoolError> {
-        let (name, ranges) = text.split_once('=').ok_or(PoolError::Form)?;
+        let (name, ranges) = text.split_once('=').ok_or(PoolError::Syntax)?;
         if name.is_empty() || ranges.is_empty() {
-            return Err(PoolError::Form);
+            return Err(PoolError::Syntax);
         }
         let parse = |text: &str| range(text).ok_or_else(|| PoolError::Range(text.to_owned()));
         Ok(Pool {

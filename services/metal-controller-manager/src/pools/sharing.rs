@@ -6,9 +6,9 @@ use std::net::IpAddr;
 use apimachinery::{meta, tree};
 use serde_json::Value;
 
-use super::annotations::{self, KUBE_VIP_ADDRESSES, Meaning};
+use super::annotations::{self, AnnotationKind, KUBE_VIP_ADDRESSES};
 
-/// The reason why a Service cannot join another at its address. It gives away neither that one's name nor its key.
+/// The reason why a Service cannot share another's address. It reveals neither that Service's name nor its key.
 #[derive(Debug, thiserror::Error)]
 pub enum Conflict {
     #[error("belongs to another Service; to share it, both need the same metallb.io/allow-shared-ip")]
@@ -21,28 +21,29 @@ pub enum Conflict {
     Port(String, u64),
 }
 
-/// Tells whether a Service preserves client addresses, so that only nodes with its endpoints can serve it.
+/// Returns whether a Service preserves client addresses, so that only nodes with its endpoints can serve it.
 pub fn is_local(service: &Value) -> bool {
     service["spec"]["externalTrafficPolicy"] == "Local"
 }
 
-/// The terms on which a Service shares its addresses.
+/// The conditions under which a Service shares its addresses.
 #[derive(Clone, Copy)]
-pub struct Terms<'s> {
+pub struct SharingPolicy<'s> {
     service: &'s Value,
     key: Option<&'s str>,
-    /// The other namespaces that it shares with, as in [`Meaning::SharingNamespaces`].
+    /// The other namespaces that it shares with, as in [`AnnotationKind::SharingNamespaces`].
     namespaces: &'s str,
 }
 
-impl<'s> Terms<'s> {
+impl<'s> SharingPolicy<'s> {
     pub fn of(service: &'s Value) -> Self {
-        let find = |meaning| annotations::find(service, meaning).map(|(_, value)| value);
-        if let Some(key) = find(Meaning::SharingKey) {
-            return Terms { service, key: Some(key), namespaces: "*" };
+        let find = |kind| annotations::find(service, kind).map(|(_, value)| value);
+        if let Some(key) = find(AnnotationKind::SharingKey) {
+            return SharingPolicy { service, key: Some(key), namespaces: "*" };
         }
-        let key = find(Meaning::NamespacedSharingKey).or(meta::annotation(service, KUBE_VIP_ADDRESSES).map(|_| ""));
-        Terms { service, key, namespaces: find(Meaning::SharingNamespaces).unwrap_or_default() }
+        let key =
+            find(AnnotationKind::NamespacedSharingKey).or(meta::annotation(service, KUBE_VIP_ADDRESSES).map(|_| ""));
+        SharingPolicy { service, key, namespaces: find(AnnotationKind::SharingNamespaces).unwrap_or_default() }
     }
 
     fn ports(self) -> impl Iterator<Item = (&'s str, u64)> {
@@ -50,13 +51,13 @@ impl<'s> Terms<'s> {
         ports.map(|port| (port["protocol"].as_str().unwrap_or("TCP"), port["port"].as_u64().unwrap_or_default()))
     }
 
-    fn allows(self, other: Terms<'_>) -> bool {
+    fn allows(self, other: SharingPolicy<'_>) -> bool {
         let mut allowed = annotations::elements(self.namespaces).chain([meta::namespace(self.service)]);
         allowed.any(|name| name == "*" || name == meta::namespace(other.service))
     }
 
-    /// Tells whether every node that serves the owner can serve this Service too.
-    fn follows(self, owner: Terms<'_>) -> bool {
+    /// Returns whether every node that serves the owner can serve this Service too.
+    fn has_compatible_backends(self, owner: SharingPolicy<'_>) -> bool {
         let selector = owner.service["spec"]["selector"].as_object().filter(|selector| !selector.is_empty());
         match selector.filter(|_| is_local(owner.service)) {
             None => !is_local(self.service),
@@ -70,8 +71,8 @@ impl<'s> Terms<'s> {
 }
 
 struct Allocation<'s> {
-    /// The Service that came first, whose terms the others must meet.
-    owner: Terms<'s>,
+    /// The policy of the first Service, which the others must be compatible with.
+    owner: SharingPolicy<'s>,
     ports: BTreeSet<(&'s str, u64)>,
 }
 
@@ -79,10 +80,10 @@ struct Allocation<'s> {
 pub struct Allocations<'s>(BTreeMap<IpAddr, Allocation<'s>>);
 
 impl<'s> Allocations<'s> {
-    pub fn add(&mut self, ips: &[IpAddr], terms: Terms<'s>) {
+    pub fn add(&mut self, ips: &[IpAddr], sharing: SharingPolicy<'s>) {
         for ip in ips {
-            let allocation = self.0.entry(*ip).or_insert(Allocation { owner: terms, ports: BTreeSet::new() });
-            allocation.ports.extend(terms.ports());
+            let allocation = self.0.entry(*ip).or_insert(Allocation { owner: sharing, ports: BTreeSet::new() });
+            allocation.ports.extend(sharing.ports());
         }
     }
 
@@ -91,21 +92,21 @@ impl<'s> Allocations<'s> {
     }
 
     /// Iterates over the addresses in use that a Service with a sharing key could join.
-    pub fn shareable(&self, terms: Terms<'s>) -> impl Iterator<Item = IpAddr> {
-        let has_key = terms.key.is_some_and(|key| !key.is_empty());
-        self.0.keys().copied().take_while(move |_| has_key).filter(move |ip| self.check(*ip, terms).is_ok())
+    pub fn shareable(&self, sharing: SharingPolicy<'s>) -> impl Iterator<Item = IpAddr> {
+        let has_key = sharing.key.is_some_and(|key| !key.is_empty());
+        self.0.keys().copied().take_while(move |_| has_key).filter(move |ip| self.check(*ip, sharing).is_ok())
     }
 
     /// Succeeds if an address is free, or if a Service can join those that have it.
-    pub fn check(&self, ip: IpAddr, terms: Terms<'s>) -> Result<(), Conflict> {
+    pub fn check(&self, ip: IpAddr, sharing: SharingPolicy<'s>) -> Result<(), Conflict> {
         let Some(Allocation { owner, ports }) = self.0.get(&ip) else { return Ok(()) };
-        if terms.key.is_none() || terms.key != owner.key {
+        if sharing.key.is_none() || sharing.key != owner.key {
             Err(Conflict::Key)
-        } else if !terms.allows(*owner) || !owner.allows(terms) {
+        } else if !sharing.allows(*owner) || !owner.allows(sharing) {
             Err(Conflict::Namespace)
-        } else if !terms.follows(*owner) {
+        } else if !sharing.has_compatible_backends(*owner) {
             Err(Conflict::Policy)
-        } else if let Some((protocol, number)) = terms.ports().find(|port| ports.contains(port)) {
+        } else if let Some((protocol, number)) = sharing.ports().find(|port| ports.contains(port)) {
             Err(Conflict::Port(protocol.to_owned(), number))
         } else {
             Ok(())

@@ -246,8 +246,8 @@ fn annotations_of_other_load_balancers_are_followed_or_reported() {
 #[test]
 fn invalid_pools_are_rejected() {
     let cases = [
-        ("a", PoolError::Form),
-        ("=192.0.2.1", PoolError::Form),
+        ("a", PoolError::Syntax),
+        ("=192.0.2.1", PoolError::Syntax),
         ("a=192.0.2.9-192.0.2.1", PoolError::Range("192.0.2.9-192.0.2.1".to_owned())),
         ("a=192.0.2.1,b", PoolError::Range("b".to_owned())),
     ];
