@@ -492,26 +492,26 @@ async fn a_control_plane_without_data_waits_for_one_bootstrap() {
 
 #[tokio::test]
 async fn a_bootstrap_is_seen_from_its_beginning() {
-    use crate::subsystems::membership::{admin::glance_at, plan::Refusal};
+    use crate::subsystems::membership::{admin::check_no_cluster_at, plan::Refusal};
     let served = serve().await;
     let (paths, host, other) = (&served.machine.paths, served.address.to_string(), IpAddr::from([10, 0, 2, 16]));
-    assert_eq!(glance_at(paths, &host, other).await, Ok(()));
-    let _founding = served.machine.membership.founding.write().await;
-    assert_eq!(glance_at(paths, &host, other).await, Err(Refusal::Rival("10.0.2.15".into())));
-    assert_eq!(glance_at(paths, &host, node().ip).await, Ok(()), "the endpoint leads to the machine itself");
+    assert_eq!(check_no_cluster_at(paths, &host, other).await, Ok(()));
+    let _bootstrapping = served.machine.membership.bootstrapping.write().await;
+    assert_eq!(check_no_cluster_at(paths, &host, other).await, Err(Refusal::Rival("10.0.2.15".into())));
+    assert_eq!(check_no_cluster_at(paths, &host, node().ip).await, Ok(()), "the endpoint leads to the machine itself");
 }
 
 #[tokio::test]
 async fn only_administrators_are_admitted_while_revocations_may_be_missing() {
     let served = serve().await;
-    served.machine.following.send_replace(crate::machine::Following::Stale);
+    served.machine.revocation_sync.send_replace(crate::machine::RevocationSync::Stale);
     let mut operator = served.connect(Some(served.client(machine_api::OPERATOR))).await;
     let refused = operator.service_list(ServiceListRequest {}).await.unwrap_err();
     assert!(refused.message().contains("only administrators"), "{refused}");
     let mut admin = served.connect(Some(served.client(machine_api::ADMIN))).await;
     let mut stream = admin.revocations(RevocationsRequest {}).await.unwrap().into_inner();
     assert!(stream.message().await.unwrap().unwrap().is_stale);
-    served.machine.following.send_replace(crate::machine::Following::Current);
+    served.machine.revocation_sync.send_replace(crate::machine::RevocationSync::Current);
     operator.service_list(ServiceListRequest {}).await.unwrap();
 }
 

@@ -12,7 +12,7 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use crate::images::{self, Origin};
-use crate::machine::{Following, Machine};
+use crate::machine::{Machine, RevocationSync};
 
 pub(super) type Catalogs = BoxStream<'static, Result<ImageCatalogResponse, Status>>;
 
@@ -47,8 +47,8 @@ pub(super) async fn remove(machine: &Arc<Machine>, reference: &str) -> Result<Im
 
 /// Streams the catalog until machined stops, which an open call would delay.
 pub(super) fn catalog(machine: &Machine) -> Catalogs {
-    let mut following = machine.following.subscribe();
-    let stopped = async move { following.wait_for(|state| *state == Following::Stopped).await.is_ok() };
+    let mut revocation_sync = machine.revocation_sync.subscribe();
+    let stopped = async move { revocation_sync.wait_for(|state| *state == RevocationSync::Stopped).await.is_ok() };
     WatchStream::new(machine.images.catalog.subscribe()).map(Ok).take_until(stopped).boxed()
 }
 

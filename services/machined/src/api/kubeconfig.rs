@@ -6,7 +6,7 @@ use pki::{Ca, Issued, KeyPair};
 use tonic::Status;
 
 use super::Running;
-use super::people::Grant;
+use super::client_certificates::Grant;
 use crate::identity::kubeconfig;
 
 pub(super) fn call(running: &Running, request: &KubeconfigRequest) -> Result<KubeconfigResponse, Status> {

@@ -3,6 +3,7 @@
 mod access;
 mod apply_config;
 mod boot_report;
+mod client_certificates;
 mod config_status;
 mod connection;
 mod devices;
@@ -18,7 +19,6 @@ mod machines;
 mod mounts;
 mod netstat;
 mod packet_capture;
-mod people;
 mod power;
 mod processes;
 mod quorum;
@@ -190,7 +190,7 @@ impl MachineService for Api {
     type DmesgStream = DataStream;
     type EventsStream = events::Stream;
     type PacketCaptureStream = packet_capture::Stream;
-    type RevocationsStream = people::Stream;
+    type RevocationsStream = client_certificates::Stream;
     type ImageCatalogStream = images::Catalogs;
     type ImageExportStream = DataStream;
     type InstallStream = disks::Progress;
@@ -258,14 +258,14 @@ impl MachineService for Api {
         &self,
         request: Request<CredentialsCreateRequest>,
     ) -> Result<Response<CredentialsResponse>, Status> {
-        people::create(&self.machine, &*self.member()?, request.get_ref()).map(Response::new)
+        client_certificates::create(&self.machine, &*self.member()?, request.get_ref()).map(Response::new)
     }
 
     async fn credentials_renew(
         &self,
         request: Request<CredentialsRenewRequest>,
     ) -> Result<Response<CredentialsResponse>, Status> {
-        people::renew(&self.machine, &*self.member()?, access::caller(&request)?, &request.get_ref().csr)
+        client_certificates::renew(&self.machine, &*self.member()?, access::caller(&request)?, &request.get_ref().csr)
             .map(Response::new)
     }
 
@@ -273,11 +273,14 @@ impl MachineService for Api {
         &self,
         request: Request<CredentialsRevokeRequest>,
     ) -> Result<Response<CredentialsRevokeResponse>, Status> {
-        people::revoke(self, access::caller(&request)?, &request.get_ref().user).map(Response::new)
+        client_certificates::revoke(self, access::caller(&request)?, &request.get_ref().user).map(Response::new)
     }
 
-    async fn revocations(&self, _: Request<RevocationsRequest>) -> Result<Response<people::Stream>, Status> {
-        Ok(Response::new(people::revoked(&self.machine)))
+    async fn revocations(
+        &self,
+        _: Request<RevocationsRequest>,
+    ) -> Result<Response<client_certificates::Stream>, Status> {
+        Ok(Response::new(client_certificates::revoked(&self.machine)))
     }
 
     async fn image_import(
@@ -545,8 +548,8 @@ fn api_client(machine: &Machine, running: &Running) -> Result<client::Client, St
             "a worker cannot serve cluster-wide requests: ask a control-plane machine",
         ));
     }
-    if let Some(obstacle) = machine.membership.standing.borrow().obstacle() {
-        return Err(Status::unavailable(obstacle));
+    if let Some(reason) = machine.membership.state.borrow().inactive_reason() {
+        return Err(Status::unavailable(reason));
     }
     client::Client::from_kubeconfig(&machine.paths.at("/etc/kubernetes/machined.conf")).map_err(api_status)
 }

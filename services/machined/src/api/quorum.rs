@@ -18,7 +18,7 @@ pub(super) async fn observe(machine: &Machine, running: &Running) -> Result<Opti
 }
 
 /// Makes another voter the leader if this one is, which spares the clients an election.
-pub(super) async fn hand_over(machine: &Machine, running: &Running) {
+pub(super) async fn transfer_leadership(machine: &Machine, running: &Running) {
     let transfer = async {
         match survey(machine, running).await? {
             Some((quorum, others)) if quorum.is_leader && !others.is_empty() => {

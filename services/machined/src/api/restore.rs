@@ -15,7 +15,7 @@ use super::store::require_control_plane;
 use super::{Running, init_status};
 use crate::machine::Machine;
 use crate::subsystems::membership::plan::REVISION_BUMP;
-use crate::subsystems::membership::{self, attic};
+use crate::subsystems::membership::{self, old_data};
 use crate::subsystems::services::args::STORE_DATA;
 
 /// Enough for the largest snapshot on a slow disk.
@@ -44,7 +44,7 @@ pub(super) async fn from_snapshot(
     *changes += 1;
     let file = machine.paths.at(STORE_DATA).with_extension("snapshot");
     let restored = match receive(chunks, &file).await {
-        Ok(()) => replace_data(&machine, &running, &file, attic::BEFORE).await,
+        Ok(()) => replace_data(&machine, &running, &file, old_data::BEFORE).await,
         Err(status) => Err(status),
     };
     let _ = tokio::fs::remove_file(&file).await;
@@ -60,10 +60,10 @@ pub(super) async fn undo(
     require_control_plane(&running)?;
     let mut changes = machine.membership.changes.lock().await;
     *changes += 1;
-    if attic::list(&machine.paths)?.iter().all(|kept| kept.name != name) {
+    if old_data::list(&machine.paths)?.iter().all(|kept| kept.name != name) {
         return Err(Status::not_found(format!("no data was set aside as {name}")));
     }
-    replace_data(&machine, &running, &attic::path(&machine.paths, &name), attic::UNDONE).await
+    replace_data(&machine, &running, &old_data::path(&machine.paths, &name), old_data::UNDONE).await
 }
 
 async fn receive(mut chunks: Streaming<Data>, file: &Path) -> Result<(), Status> {
@@ -86,11 +86,11 @@ async fn replace_data(
     let fresh = data.with_extension("restored");
     let report = run_restore(machine, running, source, &fresh).await?;
     let had_data = membership::data::exists(&machine.paths);
-    membership::data::inherit(&machine.paths).map_err(|e| Status::internal(e.to_string()))?;
+    membership::data::prepare_for_existing_cluster(&machine.paths).map_err(|e| Status::internal(e.to_string()))?;
     // Stop the store first, or it would write into the restored directory.
     machine.init.stop(SERVICE).await.map_err(init_status)?;
-    let name = attic::new_name(prefix);
-    let old = attic::path(&machine.paths, &name);
+    let name = old_data::new_name(prefix);
+    let old = old_data::path(&machine.paths, &name);
     // In this order, no power cut leaves the previous data where the next restore would delete it.
     let exchanged = std::fs::rename(&fresh, &old).and_then(|()| exchange(&old, &data));
     // Always restart it, with the old data if the exchange failed.

@@ -4,12 +4,13 @@ use machine_api::v1::{UnlockRequest, UnlockResponse};
 use tonic::Status;
 
 use super::{Api, State};
-use crate::disks::encryption::{self, Means};
+use crate::disks::encryption::{self, KeySource};
 
 pub(super) async fn call(api: &Api, request: UnlockRequest) -> Result<UnlockResponse, Status> {
     let State::Locked(opened) = &api.state else { return Err(api.wrong_state()) };
     let UnlockRequest { passphrase, reseal } = request;
-    encryption::unlock(&api.machine, Means::Passphrase { passphrase: passphrase.into_bytes().into(), reseal }).await?;
+    encryption::unlock(&api.machine, KeySource::Passphrase { passphrase: passphrase.into_bytes().into(), reseal })
+        .await?;
     opened.notify_one();
     Ok(UnlockResponse {})
 }

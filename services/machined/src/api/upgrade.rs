@@ -93,12 +93,12 @@ pub(super) async fn start(
     let upgrade = Upgrade::begin(machine).await?;
     let image = upgrade.staged(request.sha256.as_deref())?;
     if !request.dry_run {
-        let mut excused = health::trial::lasting_failures(|| health::check(machine, running)).await;
+        let mut excused = health::trial::persistent_failures(|| health::check(machine, running)).await;
         // Either the caller has accepted their loss, or this is a rollback, which must stay possible.
         let absent = layers::absent(machine, &running.config, &image.release);
         excused.extend(absent.iter().map(|layer| format!("{}/{}", health::LAYERS, layer.name)));
         if running.config.role != Role::Worker {
-            quorum::hand_over(machine, running).await;
+            quorum::transfer_leadership(machine, running).await;
         }
         upgrade.arm(&image, Duration::from_secs(request.trial_seconds), excused).await?;
         if let Err(status) = power::call(machine, init_api::Request::Reboot).await {

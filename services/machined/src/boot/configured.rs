@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::{Interim, bring_up, listen, target};
+use super::{InterimServer, bring_up, listen, target};
 use crate::api::{self, Api};
 use crate::config::apply::{Applier, Unjoined};
 use crate::config::{self, Checked, Running};
@@ -143,7 +143,7 @@ async fn provision(
         _ = async { phase.wait_for(|phase| matches!(phase, Phase::Joining(_))).await.map(drop) } => {}
     }
     let tls = api::tls::joining(machine, &checked.config.machine.trusted_cas(), &checked.config.machine.ca_cert)?;
-    let server = Interim::start(tls, Api::joining(machine.clone(), unjoined)).await?;
+    let server = InterimServer::start(tls, Api::joining(machine.clone(), unjoined)).await?;
     let running = starting.await;
     server.stop().await;
     running

@@ -7,11 +7,11 @@ use std::time::Duration;
 use daemon::backoff::Backoff;
 use tokio::sync::Notify;
 
-use super::{Interim, bring_up, machine_id};
+use super::{InterimServer, bring_up, machine_id};
 use crate::api::{self, Api};
 use crate::config::{self, Checked, ConfigError};
 use crate::disks;
-use crate::disks::encryption::{self, Fault, Means};
+use crate::disks::encryption::{self, Fault, KeySource};
 use crate::machine::{Machine, Phase};
 use crate::subsystems::network::{Desired, Network};
 
@@ -37,7 +37,7 @@ pub(super) async fn unlock(machine: &Arc<Machine>) -> daemon::Outcome {
     let opened = Arc::new(Notify::new());
     let tls = api::tls::maintenance(machine)?;
     machine.phase.send_replace(Phase::Locked("trying the disk's keys".to_owned()));
-    let server = Interim::start(tls, Api::locked(machine.clone(), opened.clone())).await?;
+    let server = InterimServer::start(tls, Api::locked(machine.clone(), opened.clone())).await?;
     tokio::select! {
         () = opened.notified() => {}
         () = retry(machine, &network) => {}
@@ -49,7 +49,7 @@ pub(super) async fn unlock(machine: &Arc<Machine>) -> daemon::Outcome {
 }
 
 async fn attempt(machine: &Arc<Machine>, is_online: bool) -> Result<(), Locked> {
-    encryption::unlock(machine, Means::Tokens { is_online }).await?;
+    encryption::unlock(machine, KeySource::Tokens { is_online }).await?;
     if machine.paths.stored_config().exists() { Ok(()) } else { Err(Locked::Unconfigured) }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use daemon::{Failure, Shutdown};
 use init_api::Target;
 
-use super::{APPLY_HINT, Interim, print_hint, target};
+use super::{APPLY_HINT, InterimServer, print_hint, target};
 use crate::api::{self, Api};
 use crate::boot::sources;
 use crate::config::{Checked, ConfigError};
@@ -47,7 +47,7 @@ pub(super) async fn run(
     let late = async { sources::adopt_late(machine, id, found).await.inspect_err(|e| tracing::error!("{e}")) };
     let hint = if uses_disks { APPLY_HINT } else { INSTALL_HINT };
     let (api, mut applied) = Api::maintenance(machine.clone(), error);
-    let server = Interim::start(tls, api).await?;
+    let server = InterimServer::start(tls, api).await?;
     let config = tokio::select! {
         () = shutdown.wait() => None,
         config = applied.recv() => config,

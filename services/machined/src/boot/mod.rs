@@ -96,7 +96,7 @@ async fn repair(machine: &Arc<Machine>, id: &str, error: &ConfigError, shutdown:
     let mut network = bring_up(machine, Desired::default(), id).await;
     let hostname = std::fs::read_to_string(machine.paths.stored_hostname()).unwrap_or_default();
     let api = Api::joining(machine.clone(), Unjoined::new(None, hostname));
-    let server = Interim::start(api::tls::joining(machine, &ca, &ca)?, api).await?;
+    let server = InterimServer::start(api::tls::joining(machine, &ca, &ca)?, api).await?;
     tokio::select! {
         () = shutdown.wait() => {}
         never = print_hint(machine, APPLY_HINT, Some(&mut network)) => match never {},
@@ -107,12 +107,12 @@ async fn repair(machine: &Arc<Machine>, id: &str, error: &ConfigError, shutdown:
 }
 
 /// A server of the machine API for the time until the machine has its certificates.
-struct Interim {
+struct InterimServer {
     trigger: ShutdownTrigger,
     serving: JoinHandle<()>,
 }
 
-impl Interim {
+impl InterimServer {
     async fn start(tls: Arc<rustls::ServerConfig>, api: Api) -> std::io::Result<Self> {
         let listener = listen(machine_api::PORT).await?;
         let (trigger, stop) = Shutdown::pair();

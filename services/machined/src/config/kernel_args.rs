@@ -16,6 +16,9 @@ pub(crate) const NO_ESP: &str = "machine.kernel.args has no effect: the machine 
 const AFTER_REBOOT: &str = "the kernel arguments take effect at the next boot: run cortenctl reboot";
 
 /// Writes or removes the addon. Returns a note if the running kernel's arguments are not the stored ones.
+///
+/// # Errors
+/// The stored configuration is invalid, or the addon cannot be made or written.
 pub(crate) async fn sync(machine: &Arc<Machine>) -> Result<Option<&'static str>, ConfigError> {
     // Held from reading to writing, so that the configuration that was stored last is written last.
     static BUSY: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());

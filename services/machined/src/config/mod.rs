@@ -88,6 +88,9 @@ pub(crate) fn stored_ca(paths: &Paths) -> Option<String> {
 }
 
 /// Loads the configuration that this boot has used so far, else the stored one.
+///
+/// # Errors
+/// A file exists, but is unreadable or invalid.
 pub(crate) fn load(paths: &Paths) -> Result<Option<Checked>, ConfigError> {
     let exists = |path: &PathBuf| path.try_exists().unwrap_or(true);
     [paths.at(KEPT), paths.stored_config()].into_iter().find(exists).map(|path| Checked::read(&path)).transpose()
@@ -104,6 +107,9 @@ pub(crate) fn store(paths: &Paths, checked: &Checked) -> Result<(), FileError> {
 }
 
 /// Stores the first configuration of a machine, on a data disk that it sets up if necessary.
+///
+/// # Errors
+/// No disk can be set up or written, its encryption differs, or it holds a configuration already.
 pub(crate) async fn store_first(machine: &Arc<Machine>, checked: &Checked) -> Result<(), ConfigError> {
     let _guard = STORING_FIRST.lock().await;
     if disks::ensure(machine, checked.config.machine.install.clone(), checked.encryption()).await? {
@@ -119,6 +125,9 @@ pub(crate) async fn store_first(machine: &Arc<Machine>, checked: &Checked) -> Re
 }
 
 /// Like [`store_first`], but a stored configuration wins: its disk may have appeared since the boot.
+///
+/// # Errors
+/// The kernel arguments or the encryption do not fit the machine, or no disk can be set up or written.
 pub(crate) async fn adopt(machine: &Arc<Machine>, found: Checked) -> Result<Checked, ConfigError> {
     let _guard = STORING_FIRST.lock().await;
     disks::check_addon(machine, &found.config.machine.settings.kernel.args)?;

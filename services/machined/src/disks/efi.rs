@@ -17,7 +17,7 @@ const GLOBAL: &str = "8be4df61-93ca-11d2-aa0d-00e098032b8c";
 /// Non-volatile, and visible both before and after the operating system starts.
 const ATTRIBUTES: [u8; 4] = [7, 0, 0, 0];
 const DESCRIPTION: &str = "Corten";
-const SECOND_WAY: &str = "Corten, good slot";
+const FALLBACK_DESCRIPTION: &str = "Corten, good slot";
 const ONCE: &str = "Corten, loader on trial";
 
 /// The directory of efivarfs, in which a file holds a variable's attributes and then its value.
@@ -74,7 +74,11 @@ impl Variables {
         if self.find(DESCRIPTION).is_none() {
             self.boot_first(partition, sector_size)?;
         }
-        self.enter(SECOND_WAY, &load_option(SECOND_WAY, partition, sector_size, image), self.find(DESCRIPTION))
+        self.enter(
+            FALLBACK_DESCRIPTION,
+            &load_option(FALLBACK_DESCRIPTION, partition, sector_size, image),
+            self.find(DESCRIPTION),
+        )
     }
 
     /// Makes the firmware start `loader` at the next boot only, and follow the boot order if it cannot.

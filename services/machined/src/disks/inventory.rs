@@ -115,8 +115,8 @@ impl<'a> Changes<'a> {
         // Every write to a device is an event too.
         while std::mem::replace(&mut self.known, devices(self.paths)) == self.known {
             // The kernel makes a disk's node before its entry in /sys/block, which causes no event.
-            let patience = if self.may_lag { SYSFS_LAG } else { Duration::MAX };
-            let event = tokio::time::timeout(patience, self.watcher.changed()).await.ok();
+            let timeout = if self.may_lag { SYSFS_LAG } else { Duration::MAX };
+            let event = tokio::time::timeout(timeout, self.watcher.changed()).await.ok();
             self.may_lag = event.transpose().map_err(Error::at(Path::new("/dev")))?.is_some();
         }
         Ok(())

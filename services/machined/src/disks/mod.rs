@@ -64,6 +64,9 @@ pub(crate) async fn read_labelled(
 
 /// Makes sure that STATE and DATA are mounted, setting up a disk if the configuration allows it. Returns true if it has
 /// encrypted one, which then holds the configuration already.
+///
+/// # Errors
+/// No disk may be used, a key cannot be made, or writing or mounting fails. A later call resumes the work.
 pub(crate) async fn ensure(
     machine: &Arc<Machine>,
     install: Option<Install>,
@@ -119,6 +122,9 @@ pub(crate) async fn has_esp(machine: &Arc<Machine>) -> Result<bool, Error> {
 }
 
 /// Says what [`ensure`] would do to which disk; `None` if the machine has its disk already.
+///
+/// # Errors
+/// The disks cannot be read, or none may be used.
 pub(crate) async fn preview(machine: &Arc<Machine>, install: Option<Install>) -> Result<Option<String>, Error> {
     exclusively(machine, move |machine| {
         let Some(reason) = try_to_mount(&machine.paths)? else { return Ok(None) };
@@ -150,6 +156,9 @@ pub(crate) async fn target(machine: &Arc<Machine>, request: &Install) -> Result<
 }
 
 /// Installs `image`, or else the boot medium's. STATE and DATA stay unformatted until there is a configuration.
+///
+/// # Errors
+/// The disk or the image is refused, and nothing is erased; or writing fails.
 pub(crate) async fn install(
     machine: &Arc<Machine>,
     request: Install,

@@ -7,6 +7,8 @@
 //! FAT has no journal, so a power cut may lose a file that is being renamed, or leave it under both names with shared
 //! clusters. Therefore a slot's file is renamed or removed only while the other slot is good, and even a temporary
 //! file belongs to a slot.
+//!
+//! The counters in the file names are those of the Boot Loader Specification, "Boot counting".
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -92,6 +94,9 @@ pub(crate) async fn keep_running(machine: &Arc<Machine>) -> Result<(), Error> {
 
 /// Like [`keep_running`] for a slot that has passed its trial, whose boot loader is installed if it has started this
 /// boot. Returns a phrase about that loader, unless the machine had it already.
+///
+/// # Errors
+/// The slots cannot be changed. A failure to install the loader is only in the phrase.
 pub(crate) async fn mark_good(machine: &Arc<Machine>) -> Result<Option<String>, Error> {
     exclusively(machine, |machine| {
         let esp = Esp::find(machine)?;
@@ -112,6 +117,9 @@ pub(crate) async fn mark_good(machine: &Arc<Machine>) -> Result<Option<String>, 
 
 /// Fills the spare slot with what `source` writes, which must have this size and SHA-256. If there is room, the slot
 /// keeps its old image until the new one has arrived intact; `replacing` is called before the old one goes.
+///
+/// # Errors
+/// The transfer or the disk fails, or the image is wrong or lacks a needed signature. The running slot stays good.
 pub(crate) async fn write_spare(
     machine: &Arc<Machine>,
     size: u64,
@@ -165,6 +173,9 @@ pub(crate) async fn write_spare(
 }
 
 /// Makes the next boot, and only that, a trial of the spare slot and of its boot loader.
+///
+/// # Errors
+/// The spare slot is empty, or the ESP or the firmware's variables cannot be written.
 pub(crate) async fn arm(machine: &Arc<Machine>, length: Duration) -> Result<(), Error> {
     exclusively(machine, move |machine| {
         let esp = Esp::find(machine)?;

@@ -49,11 +49,11 @@ pub(crate) fn scan(root: &Path) -> Vec<DeviceStatus> {
 /// A configuration that gives whole cards both to pods and to the machine's network.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", .0.join("; "))]
-pub(crate) struct Contested(Vec<String>);
+pub(crate) struct Conflicts(Vec<String>);
 
 /// Checks the classes against the machine's devices and addresses. `old` is `None` for a first configuration.
-pub(crate) async fn review(machine: &Machine, old: Option<&Config>, new: &Config) -> Result<Vec<String>, Contested> {
-    let (former_rivals, rivals) = (old.map(rival_classes).unwrap_or_default(), rival_classes(new));
+pub(crate) async fn review(machine: &Machine, old: Option<&Config>, new: &Config) -> Result<Vec<String>, Conflicts> {
+    let (former_rivals, rivals) = (old.map(competing_classes).unwrap_or_default(), competing_classes(new));
     let (old, new) = (old.map(|old| &old.machine.devices).filter(|old| old.enabled), &new.machine.devices);
     let classes = &new.settings.classes;
     let is_changed = |class: &&Class| old.is_none_or(|old| !old.settings.classes.contains(class));
@@ -118,17 +118,17 @@ fn pooled(class: &Class, own: IpAddr) -> Option<String> {
 /// by the classes from `before` too gets only a note, so that other changes remain possible.
 ///
 /// The network cannot leave such cards out by itself, since one of them may be the only way to the machine.
-fn review_cards(before: &[Class], classes: &[Class], found: &[Device]) -> Result<Vec<String>, Contested> {
+fn review_cards(before: &[Class], classes: &[Class], found: &[Device]) -> Result<Vec<String>, Conflicts> {
     let added = found.iter().filter(|device| contested(before, device).is_none());
     let refusals: Vec<String> = added.filter_map(|device| contested(classes, device)).collect();
     if !refusals.is_empty() {
-        return Err(Contested(refusals));
+        return Err(Conflicts(refusals));
     }
     Ok(found.iter().filter_map(|device| contested(classes, device)).collect())
 }
 
 /// Returns the classes in effect if the machine's network takes all cards, and otherwise none.
-fn rival_classes(config: &Config) -> &[Class] {
+fn competing_classes(config: &Config) -> &[Class] {
     let devices = &config.machine.devices;
     if devices.enabled && config.machine.network.interfaces.is_empty() { &devices.settings.classes } else { &[] }
 }

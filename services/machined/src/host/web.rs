@@ -26,6 +26,9 @@ pub(crate) fn client(paths: &Paths, ca: Option<&str>) -> Result<Client, pki::Err
 pub(crate) type Chunks = BoxStream<'static, io::Result<Vec<u8>>>;
 
 /// Returns the chunks of the file at this URL. `verifies` makes an HTTPS server need a certificate from a public CA.
+///
+/// # Errors
+/// The request fails, or the status after redirects is not 200.
 pub(crate) async fn get(paths: &Paths, url: &Uri, verifies: bool) -> Result<Chunks, Failure> {
     let client = if verifies { client(paths, None)? } else { Client::new(pki::unverified_client()) };
     let response = client.follow(Request::get(url).body(Bytes::new())?).await?;
@@ -38,6 +41,9 @@ pub(crate) async fn get(paths: &Paths, url: &Uri, verifies: bool) -> Result<Chun
 }
 
 /// Gathers a small file in memory.
+///
+/// # Errors
+/// The stream fails, or has more than `limit` bytes.
 pub(crate) async fn collect(mut chunks: Chunks, limit: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     while let Some(chunk) = chunks.next().await {

@@ -1,4 +1,4 @@
-//! Takes stock of a machine's certificates, and judges how urgently they need attention. Pure.
+//! Lists a machine's certificates, and judges how urgently they need attention. Pure.
 
 use apimachinery::time::rfc3339;
 use jiff::Timestamp;

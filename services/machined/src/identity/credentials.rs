@@ -1,7 +1,7 @@
 //! Certificates, keys and kubeconfigs: the identity of each service and the files that hold it.
 //!
 //! A control-plane machine reissues all of them at each boot from the CAs in its configuration, so they need no
-//! storage. `converge/` renews them while the machine runs.
+//! storage. The subsystem `services` renews them while the machine runs.
 //!
 //! A worker's serving certificate from the cluster CA must never be valid for a loopback address, because every node
 //! reaches the API server there.
@@ -99,8 +99,8 @@ pub(crate) fn node_requests(hostname: &str, addresses: &[IpAddr], extra_names: &
 }
 
 impl Identity {
-    /// Tells whether a worker can run without it. One that has joined before there was a gateway has no certificate for
-    /// that, and an older control plane issues none.
+    /// Returns true if a worker can run without it. One that has joined before there was a gateway has no certificate
+    /// for that, and an older control plane issues none.
     pub(crate) fn is_optional(self) -> bool {
         self.name == "gateway-proxy"
     }
@@ -189,6 +189,9 @@ pub(crate) fn node_files(config: &Config, issued: &PerIdentity<Issued>) -> Vec<E
 }
 
 /// Issues and renders all credentials of the control-plane machine with the fingerprint `machine`.
+///
+/// # Errors
+/// A CA or key of the configuration is invalid, or signing fails.
 pub(crate) fn own_files(config: &Config, keys: &ControlPlane, node: &Node, machine: &str) -> Result<Vec<Entry>, Error> {
     Ok([node_files(config, &issue_own(config, keys, node, machine)?), control_plane_files(config, keys, node)?]
         .concat())

@@ -100,6 +100,9 @@ pub(crate) async fn through_endpoint(paths: &Paths, config: &Config, limit: Dura
 }
 
 /// Connects to the machine API of `host`, which must prove to be a control plane of this cluster.
+///
+/// # Errors
+/// This machine has no certificate yet, or the host is unreachable or fails verification.
 pub(crate) async fn connect(paths: &Paths, host: &str) -> Result<machine_client::Client, daemon::Failure> {
     let [ca, cert, key] = [MACHINE_CA, MACHINE_CRT, MACHINE_KEY].map(|path| paths.at(path));
     let tls = daemon::tls::client_config(&ca, Some((&cert, &key)))?;
@@ -107,13 +110,13 @@ pub(crate) async fn connect(paths: &Paths, host: &str) -> Result<machine_client:
 }
 
 /// Returns the datagram that asks for the members of a cluster. No answer is longer.
-fn question(config: &Config) -> Vec<u8> {
+fn query(config: &Config) -> Vec<u8> {
     let cluster = format!("{} {}", config.cluster.name, config.cluster.endpoint);
     format!("corten {:x}", Sha256::digest(cluster)).into_bytes()
 }
 
 /// Returns the destination that reaches all machines on the link with the address `own`.
-async fn everyone(own: IpAddr) -> std::io::Result<SocketAddr> {
+async fn broadcast_address(own: IpAddr) -> std::io::Result<SocketAddr> {
     if own.is_ipv4() {
         // The source address selects the link, so this needs no route.
         return Ok((Ipv4Addr::BROADCAST, PORT).into());
@@ -130,7 +133,7 @@ pub(crate) async fn broadcast(config: &Config, node: &Node, window: Duration) ->
     let asked = async {
         let socket = UdpSocket::bind((node.ip, 0)).await?;
         socket.set_broadcast(true)?;
-        socket.send_to(&question(config), everyone(node.ip).await?).await?;
+        socket.send_to(&query(config), broadcast_address(node.ip).await?).await?;
         let mut answer = [0; 64];
         while let Ok(length) = timeout_at(deadline, socket.recv(&mut answer)).await {
             let address = String::from_utf8_lossy(&answer[..length?]).parse::<IpAddr>().ok();
@@ -158,11 +161,12 @@ pub(crate) async fn answer(
     let mut asked = [0; 128];
     loop {
         let (length, peer) = socket.recv_from(&mut asked).await?;
-        if question(&config()) != asked[..length] {
+        if query(&config()) != asked[..length] {
             continue;
         }
-        let seekers = &machine.membership.seekers;
-        seekers.send_if_modified(|old| merged(old, &[peer.ip().to_canonical()]).map(|all| *old = all).is_some());
+        let discovery_clients = &machine.membership.discovery_clients;
+        discovery_clients
+            .send_if_modified(|old| merged(old, &[peer.ip().to_canonical()]).map(|all| *old = all).is_some());
         if let Some(address) = own() {
             // A peer that gets no answer asks again.
             let _ = socket.send_to(address.to_string().as_bytes(), peer).await;

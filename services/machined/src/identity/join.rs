@@ -250,7 +250,7 @@ pub(crate) fn load(paths: &Paths, config: &Config, node: &Node) -> Option<PerIde
     found.map(|(identity, one)| Some((identity, one?))).collect()
 }
 
-/// Tells whether a certificate still holds. An optional one that renewals have left out must not spoil the others.
+/// Returns true if a certificate still holds. An optional one that renewals have left out must not spoil the others.
 fn is_unexpired(one: &Issued) -> bool {
     CertInfo::from_pem(&one.cert_pem).is_ok_and(|info| info.not_after > pki::now())
 }

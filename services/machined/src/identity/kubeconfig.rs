@@ -1,4 +1,6 @@
 //! Self-contained kubeconfig files.
+//!
+//! The format is `Config` of `k8s.io/client-go/tools/clientcmd/api/v1`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -1,4 +1,4 @@
-//! The people whose credentials for the machine API are revoked.
+//! The users whose credentials for the machine API are revoked.
 //!
 //! The set of names only grows, so copies merge without clocks or a quorum. Each machine keeps one on STATE and adds
 //! what the control-plane machines stream to it. It never listens to a worker, which could lock everyone out.
@@ -20,11 +20,11 @@ use tonic::Streaming;
 
 use crate::host::files::{self, FileError};
 use crate::identity::discovery;
-use crate::machine::{Following, Machine, Standing};
+use crate::machine::{Machine, MemberState, RevocationSync};
 
 /// One name per line.
 const FILE: &str = "/var/lib/corten/revoked";
-/// The longest time for which people's calls wait at a start, while the machine asks what it has missed.
+/// The longest time for which users' calls wait at a start, while the machine asks what it has missed.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time after which the streams are opened anew, which replaces those to machines that have vanished or left.
 const STREAM_LIFETIME: Duration = Duration::from_secs(60);
@@ -56,25 +56,25 @@ pub(crate) fn follow(
     peers: impl Fn() -> BTreeSet<String>,
     shutdown: Shutdown,
 ) -> impl Future<Output = ()> {
-    machine.following.send_replace(Following::CatchingUp);
+    machine.revocation_sync.send_replace(RevocationSync::CatchingUp);
     async move {
         tokio::select! {
             () = shutdown.wait() => {}
             () = follow_all(&machine, peers) => {}
         }
-        machine.following.send_replace(Following::Stopped);
+        machine.revocation_sync.send_replace(RevocationSync::Stopped);
     }
 }
 
 async fn follow_all(machine: &Machine, peers: impl Fn() -> BTreeSet<String>) {
     let mut backoff = RETRY;
     while !catch_up(machine, &peers()).await {
-        if machine.following.send_replace(Following::Stale) != Following::Stale {
+        if machine.revocation_sync.send_replace(RevocationSync::Stale) != RevocationSync::Stale {
             tracing::info!("only administrators are admitted until the control plane has sent its revocations");
         }
         sleep(backoff.next_delay()).await;
     }
-    machine.following.send_replace(Following::Current);
+    machine.revocation_sync.send_replace(RevocationSync::Current);
     let mut api_servers = machine.membership.api_servers.subscribe();
     loop {
         let hosts = peers();
@@ -92,7 +92,7 @@ async fn follow_all(machine: &Machine, peers: impl Fn() -> BTreeSet<String>) {
 /// That takes the answer of one that has missed none itself, or else of all. A quorum of the store stands in for
 /// those that are gone for good.
 async fn catch_up(machine: &Machine, hosts: &BTreeSet<String>) -> bool {
-    let has_quorum = *machine.membership.standing.borrow() == Standing::Member;
+    let has_quorum = *machine.membership.state.borrow() == MemberState::Member;
     let ask = |host| timeout(CATCH_UP_TIMEOUT, subscribe(machine, host));
     let (mut answers, mut has_all) = (hosts.iter().map(String::as_str).map(ask).collect::<FuturesUnordered<_>>(), true);
     while let Some(answer) = answers.next().await {
@@ -174,7 +174,7 @@ mod tests {
         let (machine, silent) = (Machine::new(dir.path().to_owned()), BTreeSet::from(["127.0.0.1:1".to_owned()]));
         assert!(catch_up(&machine, &BTreeSet::new()).await);
         assert!(!catch_up(&machine, &silent).await);
-        machine.membership.standing.send_replace(Standing::Member);
+        machine.membership.state.send_replace(MemberState::Member);
         assert!(catch_up(&machine, &silent).await);
     }
 }

@@ -80,7 +80,7 @@ pub(crate) fn own_fingerprint(paths: &Paths) -> String {
 }
 
 /// Returns the Unix time at which this machine got its ID. Its kubelet may have requested certificates since.
-fn own_beginning(paths: &Paths) -> Option<i64> {
+fn machine_id_time(paths: &Paths) -> Option<i64> {
     let modified = |path| std::fs::metadata(paths.at(path)).ok()?.modified().ok();
     let time = modified("/var/lib/corten/machine-id").or_else(|| modified("/run/machine-id"))?;
     Some(time.duration_since(UNIX_EPOCH).ok()?.as_secs().cast_signed().min(pki::now()) - 1)
@@ -90,7 +90,12 @@ fn own_beginning(paths: &Paths) -> Option<i64> {
 pub(crate) async fn run(machine: Arc<Machine>, name: String) {
     let mut backoff = RETRY;
     loop {
-        let _ = machine.membership.standing.subscribe().wait_for(|standing| standing.obstacle().is_none()).await;
+        let _ = machine
+            .membership
+            .state
+            .subscribe()
+            .wait_for(|member_state| member_state.inactive_reason().is_none())
+            .await;
         if let Err(error) = follow(&machine, &name).await {
             tracing::debug!("following the holders of node names: {error}");
         }
@@ -111,7 +116,7 @@ async fn follow(machine: &Machine, name: &str) -> Result<(), client::Error> {
     if lease(&api, &join::lease_name(name)).await?.is_some() {
         return Ok(());
     }
-    let since = own_beginning(&machine.paths).unwrap_or_default();
+    let since = machine_id_time(&machine.paths).unwrap_or_default();
     Record::get(&api, name).await?.change(&api, |tenure| tenure.hand_to(&own, since)).await?;
     let params = WatchParams {
         label_selector: LABEL.to_owned(),

@@ -1,5 +1,7 @@
 //! Bootstrap tokens: kubeadm-compatible Secrets of type `bootstrap.kubernetes.io/token` in kube-system. The API server
 //! authenticates them, and kube-controller-manager deletes expired ones.
+//!
+//! The Secret's keys are those of `k8s.io/cluster-bootstrap/token/api`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +32,8 @@ pub(crate) async fn bootstrap(machine: Arc<Machine>, token: Option<String>) {
     let Some(token) = token else { return };
     let made = machine.paths.at(INITIAL_TOKEN_MARKER);
     // A machine that joins a cluster, or restores one, gets the marker before this ends.
-    let _ = machine.membership.standing.subscribe().wait_for(|standing| standing.obstacle().is_none()).await;
+    let _ =
+        machine.membership.state.subscribe().wait_for(|member_state| member_state.inactive_reason().is_none()).await;
     let mut backoff = Backoff::default();
     while !made.exists() {
         if let Err(error) = create_initial(&machine, &token).await {

@@ -1,4 +1,6 @@
 //! Finds the blobs of one image in an archive, and the manifest that the runtime will choose on this machine.
+//!
+//! The documents are those of the OCI Image Format Specification.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -20,6 +20,9 @@ use crate::machine::Machine;
 const BLOCK: u64 = 512;
 
 /// Serves only what the catalog lists: an image that a pod has pulled with its Secret is not for other machines.
+///
+/// # Errors
+/// `NotFound` if the catalog lacks the digest. Later errors are in the stream.
 pub(crate) fn export(machine: &Machine, digest: &str) -> Result<ReceiverStream<Result<Data, Status>>, Status> {
     let entry = machine.images.catalog.borrow().images.values().find(|entry| entry.digest == digest).cloned();
     let entry = entry.ok_or_else(|| Status::not_found(format!("no imported image has the digest {digest:?}")))?;

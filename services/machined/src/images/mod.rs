@@ -1,19 +1,19 @@
 //! Images without a registry: imports archives into containerd, and keeps them on all machines.
 //!
 //! `archive.rs` indexes the tar file, `plan.rs` decides what to store, `store.rs` stores it, and `unpack.rs` makes its
-//! snapshots, which containerd's own import would not sync. `catalog.rs` records the result. With `follow.rs`, each
-//! machine follows the catalogs of the control plane, whose `export.rs` sends what it lacks.
+//! snapshots, which containerd's own import would not sync. `catalog.rs` records the result. With `replication.rs`,
+//! each machine follows the catalogs of the control plane, whose `export.rs` sends what it lacks.
 
 mod archive;
 mod catalog;
 mod content;
 mod docker;
 mod export;
-mod follow;
 mod name;
 mod plan;
 mod platform;
 mod remove;
+mod replication;
 mod shipped;
 mod store;
 #[cfg(test)]
@@ -99,10 +99,13 @@ pub(crate) enum Origin {
 /// Imports the images of the operating system, and then replicates those that were imported on the `peers`.
 pub(crate) async fn run(machine: Arc<Machine>, peers: impl Fn() -> BTreeSet<String>) {
     shipped::import_shipped(&machine).await;
-    follow::follow(&machine, peers).await;
+    replication::follow(&machine, peers).await;
 }
 
 /// Writes an archive to a file without a name, which not even a power cut leaves behind.
+///
+/// # Errors
+/// The stream fails, or the disk cannot be written.
 pub(crate) async fn spool(
     machine: &Machine,
     mut chunks: impl Stream<Item = Result<Vec<u8>, Status>> + Unpin,
@@ -116,6 +119,9 @@ pub(crate) async fn spool(
 }
 
 /// Imports an archive, and returns once pods find its images. Those without a name get `name`. Idempotent.
+///
+/// # Errors
+/// The archive is unusable, containerd fails, or the catalog cannot be written.
 pub(crate) async fn import(
     machine: &Arc<Machine>,
     file: Arc<File>,

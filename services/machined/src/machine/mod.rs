@@ -29,18 +29,18 @@ pub(crate) struct Machine {
     pub(crate) phase: watch::Sender<Phase>,
     /// The machine's role in words, once it has a configuration.
     pub(crate) role: OnceLock<&'static str>,
-    /// The names of the people whose credentials for the machine API are refused.
+    /// The names of the users whose credentials for the machine API are refused.
     pub(crate) revoked: watch::Sender<BTreeSet<String>>,
     /// The holders of node names, as far as a control-plane machine has learned them.
     pub(crate) tenures: watch::Sender<HashMap<String, Tenure>>,
-    pub(crate) following: watch::Sender<Following>,
+    pub(crate) revocation_sync: watch::Sender<RevocationSync>,
     pub(crate) network: watch::Sender<NetworkSummary>,
     pub(crate) membership: Membership,
     pub(crate) images: Images,
     /// The state of the NTP client.
     pub(crate) time: watch::Sender<TimeResponse>,
     pub(crate) clock_jump: watch::Sender<Option<ClockJump>>,
-    pub(crate) trial: watch::Sender<Trial>,
+    pub(crate) trial: watch::Sender<TrialBoot>,
     /// False under the namespace driver and in tests, where the kernel and its clock are those of the host.
     pub(crate) owns_kernel: bool,
 }
@@ -55,7 +55,7 @@ pub(crate) struct ClockJump {
 
 /// The state of this boot's trial, which follows an upgrade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Trial {
+pub(crate) enum TrialBoot {
     /// The boot is no trial, or no longer.
     None,
     Running,
@@ -65,7 +65,7 @@ pub(crate) enum Trial {
 
 /// The state of the task that learns revocations from the control plane.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Following {
+pub(crate) enum RevocationSync {
     #[default]
     NotStarted,
     CatchingUp,
@@ -75,8 +75,8 @@ pub(crate) enum Following {
     Stopped,
 }
 
-impl Following {
-    /// Tells whether revocations may be missing. A machine that has not joined has nobody to ask.
+impl RevocationSync {
+    /// Returns true if revocations may be missing. A machine that has not joined has nobody to ask.
     pub(crate) fn is_stale(self) -> bool {
         !matches!(self, Self::NotStarted | Self::Current)
     }
@@ -112,23 +112,23 @@ pub(crate) struct Images {
     /// Held while an image and its entry in the catalog change.
     pub(crate) changes: Mutex<()>,
     /// Held while another machine's catalog is taken over, so that only one of them sends an image.
-    pub(crate) following: Mutex<()>,
+    pub(crate) replicating: Mutex<()>,
     /// Has a receiver for each import by an administrator that is under way.
     pub(crate) uploads: watch::Sender<()>,
 }
 
-/// The machine's part in the control plane.
+/// The machine's membership in the control plane.
 #[derive(Debug, Default)]
 pub(crate) struct Membership {
-    pub(crate) standing: watch::Sender<Standing>,
+    pub(crate) state: watch::Sender<MemberState>,
     /// Held while the store's data or membership changes. Counts the changes by administrators, so that a decision
     /// from before one of them can be discarded.
     pub(crate) changes: Mutex<u64>,
     /// Held for writing during a bootstrap, so that one on another machine can see it.
-    pub(crate) founding: RwLock<()>,
-    /// The last machines that have asked the segment for this cluster.
-    pub(crate) seekers: watch::Sender<Vec<IpAddr>>,
-    /// Wakes the task that tends the membership.
+    pub(crate) bootstrapping: RwLock<()>,
+    /// The last machines that have sent a discovery query for this cluster.
+    pub(crate) discovery_clients: watch::Sender<Vec<IpAddr>>,
+    /// Wakes the task that reconciles the membership.
     pub(crate) wake: Notify,
     /// Changes with the endpoints of the Service `kubernetes`.
     pub(crate) api_servers: watch::Sender<()>,
@@ -136,7 +136,7 @@ pub(crate) struct Membership {
 
 /// The relation of a control-plane machine to the cluster's store.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum MemberState {
     /// It has data, but no quorum has confirmed its membership yet. Workers stay here.
     #[default]
     Unconfirmed,
@@ -148,9 +148,9 @@ pub(crate) enum Standing {
     Removed,
 }
 
-impl Standing {
+impl MemberState {
     /// Returns the reason why the machine runs no control plane; `None` if it does.
-    pub(crate) fn obstacle(&self) -> Option<&str> {
+    pub(crate) fn inactive_reason(&self) -> Option<&str> {
         match self {
             Self::Unconfirmed | Self::Member => None,
             Self::Waiting(reason) | Self::Joining(reason) => Some(reason),
@@ -165,11 +165,11 @@ impl Machine {
         let paths = Paths { root };
         let init = Init::new(paths.at(init_api::SOCKET));
         let (events, phase) = (Events::default(), watch::Sender::new(Phase::Booting));
-        let (revoked, following) = Default::default();
+        let (revoked, revocation_sync) = Default::default();
         let stages = Stages::new(events.clone());
         let (network, membership, time, clock_jump) = Default::default();
         let is_trial = paths.at(init_api::trial::MARKER).exists();
-        let trial = watch::Sender::new(if is_trial { Trial::Running } else { Trial::None });
+        let trial = watch::Sender::new(if is_trial { TrialBoot::Running } else { TrialBoot::None });
         Self {
             paths,
             init,
@@ -180,7 +180,7 @@ impl Machine {
             role: OnceLock::new(),
             revoked,
             tenures: watch::Sender::default(),
-            following,
+            revocation_sync,
             network,
             membership,
             images: Images::default(),

@@ -42,7 +42,7 @@ pub(crate) async fn collect(machine: &Machine, log: Log) -> Result<SummaryRespon
     let mut cpu = CPU.lock().unwrap_or_else(PoisonError::into_inner);
     *cpu = cpu.next(&stat);
     let phase = machine.phase.borrow().clone();
-    let standing = machine.membership.standing.borrow().clone();
+    let member_state = machine.membership.state.borrow().clone();
     Ok(SummaryResponse {
         hostname: read("/proc/sys/kernel/hostname").trim().to_owned(),
         role: machine.role.get().copied().unwrap_or_default().to_owned(),
@@ -56,7 +56,7 @@ pub(crate) async fn collect(machine: &Machine, log: Log) -> Result<SummaryRespon
             Phase::Running => v1::Phase::Running,
         }
         .into(),
-        reason: standing.obstacle().unwrap_or(phase.reason()).to_owned(),
+        reason: member_state.inactive_reason().unwrap_or(phase.reason()).to_owned(),
         network: Some(machine.network.borrow().clone()),
         time: Some(machine.time.borrow().clone()),
         cpus: cpus(&stat),

@@ -6,6 +6,8 @@
 //!
 //! A machine that waits to be bootstrapped has no server. It holds connections instead of closing them, or the kubelet
 //! and the other clients would be backing off when the API server starts.
+//!
+//! Talos's counterpart is KubePrism.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -26,7 +28,7 @@ use tokio::time::timeout;
 
 use crate::config::Running;
 use crate::identity::discovery;
-use crate::machine::{Machine, Paths, Standing};
+use crate::machine::{Machine, MemberState, Paths};
 
 pub(crate) const ADDRESS: (IpAddr, u16) = (IpAddr::V4(Ipv4Addr::LOCALHOST), 7445);
 pub(crate) const API_PORT: u16 = 6443;
@@ -90,15 +92,15 @@ async fn choose(
     mut running: watch::Receiver<Arc<Running>>,
     order: watch::Sender<Servers>,
 ) -> Infallible {
-    let (mut standing, mut seen) =
-        (machine.membership.standing.subscribe(), machine.membership.api_servers.subscribe());
+    let (mut member_state, mut seen) =
+        (machine.membership.state.subscribe(), machine.membership.api_servers.subscribe());
     let mut probe: Option<(String, Client)> = None;
     loop {
         let current = running.borrow_and_update().clone();
-        let (now, remembered) = (standing.borrow_and_update().clone(), discovery::remembered(&machine.paths));
+        let (now, remembered) = (member_state.borrow_and_update().clone(), discovery::remembered(&machine.paths));
         let all = match now {
-            Standing::Waiting(_) => Servers::new(),
-            _ => candidates(&current.config, current.node.ip, &remembered, now == Standing::Member),
+            MemberState::Waiting(_) => Servers::new(),
+            _ => candidates(&current.config, current.node.ip, &remembered, now == MemberState::Member),
         };
         let servers = preferring(all, order.borrow().first());
         order.send_replace(servers.clone());
@@ -122,7 +124,7 @@ async fn choose(
             () = probing => {}
             // Its client does not follow renewed certificates.
             Ok(()) = running.changed() => probe = None,
-            Ok(()) = standing.changed() => {}
+            Ok(()) = member_state.changed() => {}
             Ok(()) = seen.changed() => {}
         }
     }

@@ -56,7 +56,7 @@ pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
     }
 }
 
-/// Tells whether a configured sysctl of the network exists now that has not existed so far.
+/// Returns true if a configured sysctl of the network exists now that has not existed so far.
 fn has_new_link(machine: &Machine, config: &Config) -> bool {
     let mut names = config.machine.settings.kernel.sysctls.keys().filter(|name| name.starts_with("net."));
     names.any(|name| linux::sysctl::get(name).is_ok() && !read_originals(machine).contains_key(name))
@@ -96,7 +96,7 @@ pub(crate) async fn load_layer(machine: &Machine, config: &Config, name: &str, r
     outcome.and(run_loader(machine, "/sbin/hotplug", name, &[]).await)
 }
 
-/// Tells whether the text of a `modules.dep` has a line for this module.
+/// Returns true if the text of a `modules.dep` has a line for this module.
 fn lists(index: &str, module: &str) -> bool {
     let mut names = index.lines().filter_map(|line| line.split_once(".ko")?.0.rsplit('/').next());
     names.any(|name| name.replace('-', "_") == module.replace('-', "_"))

@@ -1,4 +1,6 @@
 //! Feeds the watchdog timer. It is disarmed when machined is asked to stop, but not when it crashes or hangs.
+//!
+//! The protocol is in the kernel's `Documentation/watchdog/watchdog-api.rst`.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -10,7 +12,7 @@ use daemon::backoff::Backoff;
 use linux::watchdog::Watchdog;
 
 use crate::config::Subscription;
-use crate::machine::{Machine, Trial};
+use crate::machine::{Machine, TrialBoot};
 
 /// Runs until `shutdown`. The caller must wait for it, or the timer may reset the machine while it shuts down.
 pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription, shutdown: Shutdown) {
@@ -37,7 +39,7 @@ async fn keep_fed(
         return std::future::pending().await;
     }
     // A trial holds the watchdogs itself.
-    drop(machine.trial.subscribe().wait_for(|trial| *trial == Trial::None).await);
+    drop(machine.trial.subscribe().wait_for(|trial| *trial == TrialBoot::None).await);
     // The device appears only once its driver is loaded. A timer that a crash has left running must not wait long.
     let mut backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(4));
     let mut last = String::new();

@@ -1,5 +1,7 @@
 //! Cordons and drains a Node before its machine reboots. A control plane does it, because no Node may change its own
 //! cordon or evict through the API.
+//!
+//! Upstream's counterpart is the package `k8s.io/kubectl/pkg/drain`.
 
 use std::time::Duration;
 
@@ -20,7 +22,10 @@ pub(crate) enum Error {
     Timeout(String),
 }
 
-/// Returns a sentence about what was done.
+/// Cordons a Node, evicts its pods, and returns a summary for the user.
+///
+/// # Errors
+/// The Node cannot be read or cordoned, or pods remain after `timeout`. A cordon stays.
 pub(crate) async fn drain(api: &Client, name: &str, timeout: Duration) -> Result<String, Error> {
     let deadline = Instant::now() + timeout;
     let nodes = api.list(NODES, None, &ListParams::default()).await?.items;
@@ -37,12 +42,12 @@ pub(crate) async fn drain(api: &Client, name: &str, timeout: Duration) -> Result
     let uids: Vec<Value> = pods.into_iter().map(|mut pod| pod["metadata"]["uid"].take()).collect();
     let mut backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(3));
     loop {
-        let obstacles = evict(api, name, &uids).await.unwrap_or_else(|error| vec![daemon::chain(&error)]);
-        if obstacles.is_empty() {
+        let blockers = evict(api, name, &uids).await.unwrap_or_else(|error| vec![daemon::chain(&error)]);
+        if blockers.is_empty() {
             return Ok(format!("cordoned and drained (evicted pods: {})", uids.len()));
         }
         if Instant::now() >= deadline {
-            return Err(Error::Timeout(obstacles.join("; ")));
+            return Err(Error::Timeout(blockers.join("; ")));
         }
         tokio::time::sleep(backoff.next_delay()).await;
     }
@@ -71,7 +76,7 @@ async fn pods_on(api: &Client, node: &str) -> Result<Vec<Value>, client::Error> 
 
 /// Asks for the eviction of those of the pods that still exist, and returns a phrase about each.
 async fn evict(api: &Client, node: &str, uids: &[Value]) -> Result<Vec<String>, client::Error> {
-    let mut obstacles = Vec::new();
+    let mut blockers = Vec::new();
     for pod in pods_on(api, node).await?.iter().filter(|pod| uids.contains(&pod["metadata"]["uid"])) {
         let metadata = &pod["metadata"];
         let [namespace, name] = ["namespace", "name"].map(|field| metadata[field].as_str().unwrap_or_default());
@@ -87,16 +92,16 @@ async fn evict(api: &Client, node: &str, uids: &[Value]) -> Result<Vec<String>, 
         {
             state = format!("stays: {refusal}");
         }
-        obstacles.push(format!("pod {namespace}/{name} {state}"));
+        blockers.push(format!("pod {namespace}/{name} {state}"));
     }
-    Ok(obstacles)
+    Ok(blockers)
 }
 
 fn is_cordoned(node: &Value) -> bool {
     node["spec"]["unschedulable"] == true
 }
 
-/// Tells whether the node has the taint that keeps ordinary pods off a control plane.
+/// Returns true if the node has the taint that keeps ordinary pods off a control plane.
 fn is_reserved(node: &Value) -> bool {
     let mut taints = node["spec"]["taints"].as_array().into_iter().flatten();
     taints.any(|taint| taint["key"] == "node-role.kubernetes.io/control-plane" && taint["effect"] == "NoSchedule")

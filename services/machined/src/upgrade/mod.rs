@@ -17,7 +17,7 @@ use tokio::sync::{Mutex, MutexGuard};
 use crate::disks::slots::{self, Slot};
 use crate::disks::{self, MAX_IMAGE_BYTES};
 use crate::host::files::FileError;
-use crate::machine::{Machine, Trial};
+use crate::machine::{Machine, TrialBoot};
 use record::{Attempt, Image, Outcome, Record};
 use source::Download;
 
@@ -59,7 +59,7 @@ pub(crate) fn release(machine: &Machine) -> Result<Release, Error> {
 
 /// Returns the state of the last upgrade or rollback, with a sentence about it.
 pub(crate) fn state(machine: &Machine) -> (UpgradeState, String) {
-    let is_on_trial = *machine.trial.borrow() != Trial::None;
+    let is_on_trial = *machine.trial.borrow() != TrialBoot::None;
     record::state(Record::load(machine).attempt.as_ref(), &boot_id(machine), is_on_trial)
 }
 
@@ -86,6 +86,10 @@ pub(crate) struct Upgrade<'a> {
 }
 
 impl<'a> Upgrade<'a> {
+    /// Takes the lock on upgrades.
+    ///
+    /// # Errors
+    /// Another upgrade or a trial is running, or the machine has no slots.
     pub(crate) async fn begin(machine: &'a Arc<Machine>) -> Result<Self, Error> {
         static BUSY: Mutex<()> = Mutex::const_new(());
         let _busy = BUSY.try_lock().map_err(|_| Error::Busy)?;
@@ -96,6 +100,9 @@ impl<'a> Upgrade<'a> {
     }
 
     /// Checks that the machine may run this image. Returns true if it does so already.
+    ///
+    /// # Errors
+    /// The image is too large, or [`Release::admits`] refuses it.
     pub(crate) fn check(&self, manifest: &Manifest, needs_way_back: bool) -> Result<bool, Error> {
         if manifest.size > MAX_IMAGE_BYTES {
             return Err(Error::TooLarge(manifest.size));
@@ -108,6 +115,9 @@ impl<'a> Upgrade<'a> {
     }
 
     /// Writes the image to the spare slot, from which it does not start until [`Upgrade::arm`].
+    ///
+    /// # Errors
+    /// Those of [`slots::write_spare`], or the record cannot be written.
     pub(crate) async fn stage(&self, manifest: Manifest, download: Download) -> Result<(), Error> {
         let (Manifest { release, size, sha256 }, spare) = (manifest, self.spare);
         self.machine.console_info(&format!("upgrade: writing version {} to slot {}", release.version, spare.name()));
@@ -124,6 +134,9 @@ impl<'a> Upgrade<'a> {
     }
 
     /// Returns the image in the spare slot if it has this SHA-256 or, without one, if it is the previous system.
+    ///
+    /// # Errors
+    /// The slot has no such image, or [`Release::admits`] refuses it.
     pub(crate) fn staged(&self, sha256: Option<&str>) -> Result<Image, Error> {
         let image = Record::load(self.machine).slots.remove(&self.spare);
         let image = match sha256 {
@@ -135,6 +148,9 @@ impl<'a> Upgrade<'a> {
     }
 
     /// Makes the next boot a trial of the spare slot. `excused` names the health checks that are failing already.
+    ///
+    /// # Errors
+    /// Those of [`slots::arm`], or the record cannot be written.
     pub(crate) async fn arm(&self, image: &Image, length: Duration, excused: Vec<String>) -> Result<(), Error> {
         let (slot, version) = (self.spare, image.release.version.clone());
         self.machine.console_info(&format!("upgrade: the next boot tries version {version} in slot {}", slot.name()));

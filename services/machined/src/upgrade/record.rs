@@ -1,4 +1,4 @@
-//! The machine's memory of its slots and of its last upgrade, on STATE.
+//! The record of the machine's slots and of its last upgrade, on STATE.
 //!
 //! An older system reads what a newer one has written, so fields may only be added. No boot depends on the record.
 

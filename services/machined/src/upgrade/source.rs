@@ -72,6 +72,9 @@ impl Read for Download {
 }
 
 /// Fetches the manifest beside the image at this URL, and starts to download the image.
+///
+/// # Errors
+/// The URL is invalid, a request fails or stalls, or the manifest is too large.
 pub(crate) async fn from_url(machine: &Machine, url: &str) -> Result<(String, Download), Failure> {
     let manifest = async {
         let url = format!("{url}{MANIFEST_SUFFIX}").parse()?;

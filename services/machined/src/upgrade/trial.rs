@@ -12,7 +12,7 @@ use machine_api::v1::UpgradeState;
 
 use crate::disks::slots;
 use crate::host::files;
-use crate::machine::{Machine, Phase, Trial};
+use crate::machine::{Machine, Phase, TrialBoot};
 use crate::upgrade::record::{Attempt, Outcome, Record};
 use crate::upgrade::{self, Error};
 
@@ -30,10 +30,10 @@ pub(crate) async fn guard(machine: Arc<Machine>) {
     let (mut trial, mut hardware) = (machine.trial.subscribe(), None);
     tokio::select! {
         biased;
-        _ = async { trial.wait_for(|trial| *trial == Trial::Passed).await.map(drop) } => {}
+        _ = async { trial.wait_for(|trial| *trial == TrialBoot::Passed).await.map(drop) } => {}
         never = feed(&machine, &mut hardware) => match never {},
         never = note_phases(&machine) => match never {},
-        never = give_up_after(&machine, length) => match never {},
+        never = reboot_after(&machine, length) => match never {},
     }
     let armed = [Some(Watchdog::arm(&machine.paths.at(SOFTWARE_WATCHDOG))), hardware.map(Ok)];
     for watchdog in armed.into_iter().flatten() {
@@ -44,7 +44,7 @@ pub(crate) async fn guard(machine: Arc<Machine>) {
     if let Err(error) = files::remove(&marker) {
         tracing::warn!("{error}");
     }
-    machine.trial.send_replace(Trial::None);
+    machine.trial.send_replace(TrialBoot::None);
     report(&machine);
 }
 
@@ -75,7 +75,7 @@ async fn note_phases(machine: &Machine) -> Infallible {
     }
 }
 
-async fn give_up_after(machine: &Machine, length: Duration) -> Infallible {
+async fn reboot_after(machine: &Machine, length: Duration) -> Infallible {
     tokio::time::sleep(length.saturating_sub(linux::clock::since_boot())).await;
     machine.console_warn(&format!("upgrade: rebooting after {} s; {}", length.as_secs(), upgrade::state(machine).1));
     // Dropping it leaves it running.
@@ -93,7 +93,7 @@ async fn give_up_after(machine: &Machine, length: Duration) -> Infallible {
 /// `check` takes the keys of the health checks that failed before the upgrade, and describes the other failures.
 pub(crate) async fn judge<F: Future<Output = Vec<String>>>(machine: Arc<Machine>, check: impl Fn(Vec<String>) -> F) {
     let attempt = Record::load(&machine).attempt;
-    if *machine.trial.borrow() == Trial::None {
+    if *machine.trial.borrow() == TrialBoot::None {
         let settled = match attempt.and_then(|attempt| leftover(&attempt, &upgrade::boot_id(&machine))) {
             None => Ok(()),
             Some(Leftover::Armed) => upgrade::disarm(&machine).await,
@@ -109,14 +109,14 @@ pub(crate) async fn judge<F: Future<Output = Vec<String>>>(machine: Arc<Machine>
     }
     let (excused, mut healthy) = (attempt.map(|attempt| attempt.excused).unwrap_or_default(), 0);
     let loader = loop {
-        let obstacles = check(excused.clone()).await;
-        healthy = if obstacles.is_empty() { healthy + 1 } else { 0 };
+        let blockers = check(excused.clone()).await;
+        healthy = if blockers.is_empty() { healthy + 1 } else { 0 };
         // Services that stop for a shutdown are not the reason for it.
         if machine.paths.at(init_api::ENDING).exists() {
             return;
         }
         match healthy {
-            0 => note(&machine, &obstacles.join("; ")),
+            0 => note(&machine, &blockers.join("; ")),
             1..ROUNDS => note(&machine, "it is healthy, but not yet for long enough"),
             _ => match slots::mark_good(&machine).await {
                 Ok(loader) => break loader,
@@ -128,7 +128,7 @@ pub(crate) async fn judge<F: Future<Output = Vec<String>>>(machine: Arc<Machine>
     if let Err(error) = close(&machine, loader) {
         machine.console_warn(&format!("upgrade: {error}"));
     }
-    machine.trial.send_replace(Trial::Passed);
+    machine.trial.send_replace(TrialBoot::Passed);
 }
 
 /// An open attempt that machined finds in a boot that is no trial.

@@ -20,11 +20,11 @@ use tower::Service;
 use super::connection::Peer;
 use super::{Api, State, not_locked, require_locked, require_maintenance};
 use crate::identity::tenure;
-use crate::machine::Following;
-use table::{RULES, Rule, Stage, Who};
+use crate::machine::RevocationSync;
+use table::{Callers, RULES, Rule, Stage};
 
 /// The decoder reserves what a message announces. A request to join has about 5 KiB.
-const MAX_MESSAGE_OF_STRANGER: usize = 32 << 10;
+const MAX_ANONYMOUS_MESSAGE: usize = 32 << 10;
 
 /// The machine API behind its authorization.
 #[derive(Clone)]
@@ -50,8 +50,8 @@ impl Guard {
         let call = Arc::new(Call { api: self.api, rule, peer: request.extensions().get::<Peer>().cloned() });
         if call.person().is_some() {
             // The person may have been revoked while this machine was off.
-            let mut following = call.api.machine.following.subscribe();
-            let _ = following.wait_for(|state| *state != Following::CatchingUp).await;
+            let mut revocation_sync = call.api.machine.revocation_sync.subscribe();
+            let _ = revocation_sync.wait_for(|state| *state != RevocationSync::CatchingUp).await;
         }
         let verdict = call.authorize();
         call.log(&verdict);
@@ -64,7 +64,7 @@ impl Guard {
                 _ => {}
             }
             if pass.is_stranger() {
-                self.handlers = self.handlers.max_decoding_message_size(MAX_MESSAGE_OF_STRANGER);
+                self.handlers = self.handlers.max_decoding_message_size(MAX_ANONYMOUS_MESSAGE);
             }
         }
         if let Some(Peer { identity: Some(identity), since, .. }) = &call.peer {
@@ -113,17 +113,17 @@ impl Call {
 
     /// Returns the caller's name if revocations apply to the call. A machine may have the same name as a person.
     fn person(&self) -> Option<&str> {
-        let identity = self.identity().filter(|_| self.rule.who != Who::Anyone)?;
+        let identity = self.identity().filter(|_| self.rule.who != Callers::Anyone)?;
         is_in(identity, machine_api::ROLES).then_some(identity.common_name.as_str())
     }
 
     /// Returns the caller's certificate if the call relies on its being a machine.
     fn machine(&self) -> Option<&CertInfo> {
-        self.identity().filter(|identity| self.rule.who != Who::Anyone && is_in(identity, &[machine_api::MACHINE]))
+        self.identity().filter(|identity| self.rule.who != Callers::Anyone && is_in(identity, &[machine_api::MACHINE]))
     }
 
     /// Keeps machines from calling workers, which cannot know whether they are revoked.
-    fn require_informed(&self) -> Result<(), Status> {
+    fn require_revocation_data(&self) -> Result<(), Status> {
         if self.machine().is_some() && !self.api.member().is_ok_and(|running| running.config.role != Role::Worker) {
             return Err(Status::permission_denied("only control-plane machines serve other machines"));
         }
@@ -143,7 +143,7 @@ impl Call {
     /// Refuses people who may be revoked, except the administrators, who have to repair the control plane.
     fn require_caught_up(&self) -> Result<(), Status> {
         let is_admin = self.identity().is_some_and(|identity| is_in(identity, &[machine_api::ADMIN]));
-        if self.person().is_some() && !is_admin && self.api.machine.following.borrow().is_stale() {
+        if self.person().is_some() && !is_admin && self.api.machine.revocation_sync.borrow().is_stale() {
             return Err(Status::unavailable(
                 "this machine admits only administrators until it has learned the revocations from the control plane",
             ));
@@ -163,13 +163,13 @@ impl Call {
             return Err(if needs_lock { not_locked() } else { self.api.wrong_state() });
         }
         match self.rule.who {
-            Who::Anyone => Ok(()),
-            Who::Groups(_) if stage == Stage::Locked => require_locked(&self.api.machine),
-            Who::Groups(_) if stage == Stage::Maintenance => require_maintenance(&self.api.machine),
-            Who::Groups(groups) => {
+            Callers::Anyone => Ok(()),
+            Callers::Groups(_) if stage == Stage::Locked => require_locked(&self.api.machine),
+            Callers::Groups(_) if stage == Stage::Maintenance => require_maintenance(&self.api.machine),
+            Callers::Groups(groups) => {
                 self.require_unrevoked()?;
                 require_group(self.identity(), groups)?;
-                self.require_informed()?;
+                self.require_revocation_data()?;
                 self.require_caught_up()
             }
         }
@@ -204,12 +204,12 @@ impl Call {
         if self.person().is_none() && self.machine().is_none() {
             return body;
         }
-        let mut people = self.api.machine.revoked.subscribe();
+        let mut client_certificates = self.api.machine.revoked.subscribe();
         let mut machines = self.api.machine.tenures.subscribe();
         let call = self.clone();
         let revoked = async move {
             while call.require_unrevoked().is_ok() {
-                tokio::select! { _ = people.changed() => {}, _ = machines.changed() => {} }
+                tokio::select! { _ = client_certificates.changed() => {}, _ = machines.changed() => {} }
             }
         };
         let refusal = async move {

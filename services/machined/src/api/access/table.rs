@@ -4,22 +4,22 @@ use machine_api::{ADMIN, BACKUP, OPERATOR, READER};
 
 /// The callers of an RPC on a machine that has a configuration. Without one, nobody can be authenticated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Who {
+pub(super) enum Callers {
     /// Also clients without a certificate.
     Anyone,
     /// Clients whose certificate has one of these organizations.
     Groups(&'static [&'static str]),
 }
 
-const ANYONE: Who = Who::Anyone;
-const EVERY_ROLE: Who = Who::Groups(machine_api::ROLES);
+const ANYONE: Callers = Callers::Anyone;
+const EVERY_ROLE: Callers = Callers::Groups(machine_api::ROLES);
 /// For calls that change nothing and reveal no secret.
-const READERS: Who = Who::Groups(&[ADMIN, OPERATOR, READER]);
+const READERS: Callers = Callers::Groups(&[ADMIN, OPERATOR, READER]);
 /// For calls that can interrupt a machine, but neither reveal a secret nor choose the code that it runs.
-const OPERATORS: Who = Who::Groups(&[ADMIN, OPERATOR]);
-const BACKUPS: Who = Who::Groups(&[ADMIN, BACKUP]);
-const MACHINES: Who = Who::Groups(&[ADMIN, machine_api::MACHINE]);
-const ADMINS: Who = Who::Groups(&[ADMIN]);
+const OPERATORS: Callers = Callers::Groups(&[ADMIN, OPERATOR]);
+const BACKUPS: Callers = Callers::Groups(&[ADMIN, BACKUP]);
+const MACHINES: Callers = Callers::Groups(&[ADMIN, machine_api::MACHINE]);
+const ADMINS: Callers = Callers::Groups(&[ADMIN]);
 
 /// The state of the machine when a call arrives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,17 +42,17 @@ const RUNNING: &[Stage] = &[Stage::Running];
 #[derive(Debug)]
 pub(super) struct Rule {
     pub(super) rpc: &'static str,
-    pub(super) who: Who,
+    pub(super) who: Callers,
     pub(super) when: &'static [Stage],
     pub(super) is_logged: bool,
 }
 
-const fn quiet(rpc: &'static str, who: Who, when: &'static [Stage]) -> Rule {
+const fn quiet(rpc: &'static str, who: Callers, when: &'static [Stage]) -> Rule {
     Rule { rpc, who, when, is_logged: false }
 }
 
 /// Describes a call that changes something or reveals a secret, so that its caller is logged.
-const fn logged(rpc: &'static str, who: Who, when: &'static [Stage]) -> Rule {
+const fn logged(rpc: &'static str, who: Callers, when: &'static [Stage]) -> Rule {
     Rule { rpc, who, when, is_logged: true }
 }
 
@@ -114,7 +114,7 @@ pub(super) const RULES: &[Rule] = &[
     logged("CredentialsCreate", ADMINS, RUNNING),
     logged("CredentialsRenew", EVERY_ROLE, RUNNING),
     logged("CredentialsRevoke", ADMINS, CONFIGURED),
-    quiet("Revocations", Who::Groups(&[ADMIN, OPERATOR, READER, machine_api::MACHINE]), CONFIGURED),
+    quiet("Revocations", Callers::Groups(&[ADMIN, OPERATOR, READER, machine_api::MACHINE]), CONFIGURED),
     logged("TokenCreate", ADMINS, RUNNING),
     logged("TokenList", ADMINS, RUNNING),
     logged("TokenDelete", ADMINS, RUNNING),

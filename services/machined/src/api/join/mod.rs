@@ -31,7 +31,7 @@ use crate::identity::tenure::{self, Record};
 use crate::identity::tokens;
 use crate::machine::Machine;
 pub(super) use leave::leave;
-use plan::{Applicant, Certificate, Grant, Holder, InUse, Node, REGISTRATION_TIMEOUT, Token};
+use plan::{Certificate, Grant, Holder, InUse, Node, REGISTRATION_TIMEOUT, Requester, Token};
 
 const NAMESPACE: &str = "kube-system";
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
@@ -56,7 +56,7 @@ pub(super) async fn call(
     if certificate.is_none() && !machine_config::is_token(&request.token) {
         (if request.token.is_empty() { Token::Missing } else { Token::Rejected }).require()?;
     }
-    if machine.membership.standing.borrow().obstacle().is_some() {
+    if machine.membership.state.borrow().inactive_reason().is_some() {
         return Err(Status::unavailable("this machine runs no control plane: see cortenctl health"));
     }
     if running.config.machine.token.is_some() {
@@ -78,24 +78,24 @@ pub(super) async fn call(
     plan::check_host_name(name)?;
     let lease = tenure::lease(&api, &lease_name(name)).await.map_err(api_status)?;
     let recorded = Record::get(&api, name).await.map_err(api_status)?;
-    let applicant = applicant(peer, &request, certificate, token)?;
+    let requester = requester(peer, &request, certificate, token)?;
     let in_use = InUse {
         nodes: nodes(&api).await.map_err(api_status)?,
         holder: lease.as_ref().and_then(holder),
         tenure: recorded.tenure.clone(),
         ..reserved(running)
     };
-    let grant = plan::decide(&applicant, &in_use, Timestamp::now()).inspect_err(|rejection| {
-        tracing::warn!(name, peer = %applicant.peer, "join request rejected: {rejection}");
+    let grant = plan::decide(&requester, &in_use, Timestamp::now()).inspect_err(|rejection| {
+        tracing::warn!(name, peer = %requester.peer, "join request rejected: {rejection}");
     })?;
-    let certificates = sign(&running.config, keys, name, &applicant.addresses, &request.csrs)?;
+    let certificates = sign(&running.config, keys, name, &requester.addresses, &request.csrs)?;
     if grant != Grant::Renewal {
-        let lease = record(&api, name, &applicant.key, lease).await.map_err(api_status)?;
+        let lease = record(&api, name, &requester.key, lease).await.map_err(api_status)?;
         tokio::spawn(task::isolated(bind(api.clone(), name.clone(), lease)));
     }
     let cutoff = plan::cutoff(grant, &in_use, Timestamp::now());
-    recorded.change(&api, |tenure| tenure.hand_to(&applicant.key, cutoff)).await.map_err(api_status)?;
-    tracing::info!(name, peer = %applicant.peer, ?grant, "certificates issued");
+    recorded.change(&api, |tenure| tenure.hand_to(&requester.key, cutoff)).await.map_err(api_status)?;
+    tracing::info!(name, peer = %requester.peer, ?grant, "certificates issued");
     Ok(JoinResponse { certificates })
 }
 
@@ -120,12 +120,12 @@ fn reserved(running: &Running) -> InUse {
     }
 }
 
-fn applicant(
+fn requester(
     peer: &Peer,
     request: &JoinRequest,
     certificate: Option<Certificate>,
     token: Token,
-) -> Result<Applicant, Status> {
+) -> Result<Requester, Status> {
     let address = |text: &String| {
         // Canonicalize, or an IPv4-mapped IPv6 address would bypass the checks.
         let parsed = text.parse::<IpAddr>().map(|ip| ip.to_canonical());
@@ -133,7 +133,7 @@ fn applicant(
     };
     let csr = request.csrs.get(credentials::MACHINE).map(String::as_str).unwrap_or_default();
     let key = pki::csr_key_fingerprint(csr);
-    Ok(Applicant {
+    Ok(Requester {
         name: request.hostname.clone(),
         addresses: request.addresses.iter().map(address).collect::<Result<_, _>>()?,
         peer: peer.address.ip(),

@@ -15,7 +15,7 @@ const SIGNING_SLACK: i64 = 60;
 
 /// A machine that asks for certificates.
 #[derive(Debug, Clone)]
-pub(super) struct Applicant {
+pub(super) struct Requester {
     pub(super) name: String,
     /// The addresses that the machine claims.
     pub(super) addresses: Vec<IpAddr>,
@@ -140,37 +140,37 @@ pub(super) enum Grant {
 }
 
 /// Decides whether the applicant may have certificates for its name and addresses.
-pub(super) fn decide(applicant: &Applicant, in_use: &InUse, now: Timestamp) -> Result<Grant, Rejection> {
+pub(super) fn decide(requester: &Requester, in_use: &InUse, now: Timestamp) -> Result<Grant, Rejection> {
     let tenure = &in_use.tenure;
-    if tenure.has_revoked(&applicant.key) {
+    if tenure.has_revoked(&requester.key) {
         return Err(Rejection::Revoked);
     }
-    let certificate = applicant.certificate.filter(|own| !tenure.revokes(&applicant.key, own.issued_at));
-    let node = in_use.nodes.iter().find(|node| node.name == applicant.name);
+    let certificate = requester.certificate.filter(|own| !tenure.revokes(&requester.key, own.issued_at));
+    let node = in_use.nodes.iter().find(|node| node.name == requester.name);
     let holder = in_use.holder.as_ref().filter(|holder| holder.holds(node, now) && !tenure.has_revoked(&holder.key));
-    let is_holder = holder.is_some_and(|holder| holder.key == applicant.key);
+    let is_holder = holder.is_some_and(|holder| holder.key == requester.key);
     let latest = certificate.filter(|own| holder.is_none_or(|holder| holder.since.as_second() < own.issued_at));
     let renews = if is_holder { certificate.is_some() } else { latest.is_some_and(|own| own.names_machine) };
     // Every later rejection tells something about the cluster.
     if !renews {
-        applicant.token.require()?;
+        requester.token.require()?;
     }
-    check_name(&applicant.name, in_use)?;
-    check_addresses(applicant, in_use)?;
+    check_name(&requester.name, in_use)?;
+    check_addresses(requester, in_use)?;
     // Nodes report their own addresses, so their claims must not take away what a machine was already granted.
-    for ip in applicant.addresses.iter().filter(|ip| !(renews && applicant.certified_addresses.contains(ip))) {
-        check_unused(&ip.to_string(), &applicant.name, in_use)?;
+    for ip in requester.addresses.iter().filter(|ip| !(renews && requester.certified_addresses.contains(ip))) {
+        check_unused(&ip.to_string(), &requester.name, in_use)?;
     }
     if renews {
         return Ok(if is_holder { Grant::Renewal } else { Grant::Return });
     }
-    check_unused(&applicant.name, &applicant.name, in_use)?;
+    check_unused(&requester.name, &requester.name, in_use)?;
     match (is_holder, node, holder) {
         // The first response was lost, or the certificates have expired.
         (true, ..) => Ok(Grant::Renewal),
-        (false, _, None) if latest.is_some() || tenure.is_held_by(&applicant.key) => Ok(Grant::Return),
-        (false, Some(_), _) => Err(Rejection::NodeExists(applicant.name.clone())),
-        (false, None, Some(_)) => Err(Rejection::NameReserved(applicant.name.clone())),
+        (false, _, None) if latest.is_some() || tenure.is_held_by(&requester.key) => Ok(Grant::Return),
+        (false, Some(_), _) => Err(Rejection::NodeExists(requester.name.clone())),
+        (false, None, Some(_)) => Err(Rejection::NameReserved(requester.name.clone())),
         (false, None, None) => Ok(Grant::Joining),
     }
 }
@@ -213,11 +213,11 @@ fn check_name(name: &str, in_use: &InUse) -> Result<(), Rejection> {
     Ok(())
 }
 
-fn check_addresses(applicant: &Applicant, in_use: &InUse) -> Result<(), Rejection> {
-    if !applicant.addresses.contains(&applicant.peer) {
-        return Err(Rejection::Peer(applicant.peer));
+fn check_addresses(requester: &Requester, in_use: &InUse) -> Result<(), Rejection> {
+    if !requester.addresses.contains(&requester.peer) {
+        return Err(Rejection::Peer(requester.peer));
     }
-    for &ip in &applicant.addresses {
+    for &ip in &requester.addresses {
         let is_link_local = match ip {
             IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),
             IpAddr::V6(ip) => ip.is_unicast_link_local(),
@@ -276,9 +276,9 @@ mod tests {
     }
 
     /// An applicant with a valid token and a new key.
-    fn applicant(name: &str) -> Applicant {
+    fn requester(name: &str) -> Requester {
         let own = if name == "w1" { ip("10.0.0.11") } else { ip("10.0.0.13") };
-        Applicant {
+        Requester {
             name: name.into(),
             addresses: vec![own],
             peer: own,
@@ -292,7 +292,7 @@ mod tests {
     #[test]
     fn foreign_names_are_rejected() {
         let nobody = InUse { holder: None, ..in_use() };
-        assert_eq!(decide(&applicant("w3"), &nobody, now()), Ok(Grant::Joining));
+        assert_eq!(decide(&requester("w3"), &nobody, now()), Ok(Grant::Joining));
         for (name, rejection) in [
             ("", Rejection::HostName(String::new())),
             ("w_3", Rejection::HostName("w_3".into())),
@@ -303,9 +303,9 @@ mod tests {
             ("localhost", Rejection::ControlPlaneName("localhost".into())),
             ("w2-alias", Rejection::AddressInUse { address: "w2-alias".into(), node: "w2".into() }),
         ] {
-            assert_eq!(decide(&applicant(name), &nobody, now()), Err(rejection), "{name}");
+            assert_eq!(decide(&requester(name), &nobody, now()), Err(rejection), "{name}");
             // Rejected even with a certificate for that name.
-            let certified = Applicant { certificate: Some(EARLIER), key: "old".into(), ..applicant(name) };
+            let certified = Requester { certificate: Some(EARLIER), key: "old".into(), ..requester(name) };
             assert!(decide(&certified, &in_use(), now()).is_err(), "{name}");
         }
     }
@@ -325,11 +325,11 @@ mod tests {
             ("10.0.0.2", Rejection::AddressInUse { address: "10.0.0.2".into(), node: "c2".into() }),
             ("10.0.0.12", Rejection::AddressInUse { address: "10.0.0.12".into(), node: "w2".into() }),
         ] {
-            let mut greedy = applicant("w3");
+            let mut greedy = requester("w3");
             greedy.addresses.push(ip(address));
             assert_eq!(decide(&greedy, &in_use(), now()), Err(rejection), "{address}");
         }
-        let elsewhere = Applicant { peer: ip("10.0.0.14"), ..applicant("w3") };
+        let elsewhere = Requester { peer: ip("10.0.0.14"), ..requester("w3") };
         assert_eq!(decide(&elsewhere, &in_use(), now()), Err(Rejection::Peer(ip("10.0.0.14"))));
     }
 
@@ -337,7 +337,7 @@ mod tests {
     fn another_nodes_claims_do_not_block_a_renewal() {
         let mut in_use = in_use();
         in_use.nodes[2].addresses.extend(["w1".to_owned(), "10.0.0.11".to_owned()]);
-        let mut holder = Applicant { key: "old".into(), certificate: Some(EARLIER), ..applicant("w1") };
+        let mut holder = Requester { key: "old".into(), certificate: Some(EARLIER), ..requester("w1") };
         assert_eq!(decide(&holder, &in_use, now()), Ok(Grant::Renewal));
         holder.addresses.push(ip("10.0.0.12"));
         let taken = Rejection::AddressInUse { address: "10.0.0.12".into(), node: "w2".into() };
@@ -349,11 +349,11 @@ mod tests {
         let in_use = in_use();
         let ask = |key: &str, has_certificate: bool, token, in_use: &InUse| {
             decide(
-                &Applicant {
+                &Requester {
                     key: key.into(),
                     certificate: has_certificate.then_some(EARLIER),
                     token,
-                    ..applicant("w1")
+                    ..requester("w1")
                 },
                 in_use,
                 now(),
@@ -391,7 +391,7 @@ mod tests {
     fn a_machine_returns_unless_it_is_revoked() {
         let ask = |key: &str, later: i64, in_use: &InUse| {
             let certificate = Some(Certificate { issued_at: now().as_second() + later, names_machine: true });
-            decide(&Applicant { key: key.into(), certificate, token: Token::Missing, ..applicant("w1") }, in_use, now())
+            decide(&Requester { key: key.into(), certificate, token: Token::Missing, ..requester("w1") }, in_use, now())
         };
         let mut in_use = in_use();
         in_use.tenure.hand_to("old", now().as_second());
@@ -413,9 +413,9 @@ mod tests {
             }),
             ..in_use()
         };
-        assert_eq!(decide(&applicant("w3"), &since(60), now()), Err(Rejection::NameReserved("w3".into())));
-        assert_eq!(decide(&applicant("w3"), &since(3601), now()), Ok(Grant::Joining));
-        let again = Applicant { key: "first".into(), ..applicant("w3") };
+        assert_eq!(decide(&requester("w3"), &since(60), now()), Err(Rejection::NameReserved("w3".into())));
+        assert_eq!(decide(&requester("w3"), &since(3601), now()), Ok(Grant::Joining));
+        let again = Requester { key: "first".into(), ..requester("w3") };
         assert_eq!(decide(&again, &since(60), now()), Ok(Grant::Renewal), "its first answer was lost");
     }
 }

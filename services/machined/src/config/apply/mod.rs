@@ -129,7 +129,7 @@ pub(crate) struct Applier {
 struct State {
     current: Checked,
     revision: u64,
-    trial: Option<Trial>,
+    trial: Option<TryMode>,
 }
 
 impl State {
@@ -144,7 +144,7 @@ fn new_revision() -> u64 {
 }
 
 #[derive(Debug)]
-struct Trial {
+struct TryMode {
     previous: Checked,
     deadline: Instant,
 }
@@ -174,7 +174,7 @@ impl Applier {
     }
 
     /// Returns the channel on which configurations appear once they have taken effect.
-    pub(crate) fn taken_effect(&self) -> watch::Receiver<Arc<Running>> {
+    pub(crate) fn watch_running(&self) -> watch::Receiver<Arc<Running>> {
         self.running.clone()
     }
 
@@ -192,6 +192,9 @@ impl Applier {
     }
 
     /// Works out what a request asks for, without changing anything.
+    ///
+    /// # Errors
+    /// The result is invalid or needs another mode, a trial is running, or a patch would activate staged changes.
     pub(crate) fn propose(&self, request: &Request<'_>) -> Result<Proposal, Error> {
         let state = self.lock();
         if let Some(trial) = &state.trial {
@@ -210,6 +213,9 @@ impl Applier {
 
     /// Stores a proposal or puts it on trial, and returns the revision. No other may have been committed since it was
     /// made. A live change takes effect only with [`Applier::publish`].
+    ///
+    /// # Errors
+    /// A file cannot be written. The configuration in effect is unchanged, but the stored one may be the new one.
     pub(crate) fn commit(self: &Arc<Self>, proposal: &Proposal, request: &Request<'_>) -> Result<u64, Error> {
         let mut state = self.lock();
         let paths = &self.machine.paths;
@@ -223,7 +229,7 @@ impl Applier {
             Action::Try => {
                 config::begin_trial(paths, &proposal.new)?;
                 let deadline = Instant::now() + proposal.timeout(request).unwrap_or_default();
-                state.trial = Some(Trial { previous: state.replace(proposal.new.clone()), deadline });
+                state.trial = Some(TryMode { previous: state.replace(proposal.new.clone()), deadline });
                 tokio::spawn(task::finite("configuration trial", self.clone().expire(deadline)));
             }
         }
@@ -256,6 +262,9 @@ impl Applier {
     }
 
     /// Ends the trial and stores its configuration. With a `revision`, it confirms no other, and can be repeated.
+    ///
+    /// # Errors
+    /// There is no such trial, or a file cannot be written.
     pub(crate) fn confirm(&self, revision: Option<u64>) -> Result<(), Error> {
         let (mut state, paths) = (self.lock(), &self.machine.paths);
         match (revision.map(|revision| revision == state.revision), &state.trial) {
@@ -272,6 +281,9 @@ impl Applier {
     }
 
     /// Ends the trial and makes the previous configuration the current one, for [`Applier::undo`].
+    ///
+    /// # Errors
+    /// No configuration is on trial.
     pub(crate) fn revert(&self) -> Result<(), Error> {
         let mut state = self.lock();
         let trial = state.trial.take().ok_or(Error::NoTrial)?;

@@ -30,6 +30,9 @@ impl Unjoined {
     }
 
     /// Works out what a request asks for, without changing anything.
+    ///
+    /// # Errors
+    /// The result is invalid, the mode is not immediate, or the stored configuration is needed but unreadable.
     pub(crate) fn propose(&self, paths: &Paths, request: &Request<'_>) -> Result<Proposal, Error> {
         if !matches!(request.mode, ApplyMode::Auto | ApplyMode::NoReboot) {
             return Err(Refusal::NotJoined.into());

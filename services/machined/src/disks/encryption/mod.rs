@@ -118,7 +118,7 @@ impl Prepared {
 }
 
 /// The means by which [`unlock`] gets the keys.
-pub(crate) enum Means {
+pub(crate) enum KeySource {
     /// The TPM, and then the key server if the machine has an address.
     Tokens { is_online: bool },
     /// With `reseal`, the TPM's key is sealed again, to the present TPM and state of Secure Boot.
@@ -126,16 +126,19 @@ pub(crate) enum Means {
 }
 
 /// Opens STATE and DATA and has PID 1 mount them. A passphrase is checked even if they are open already.
-pub(crate) async fn unlock(machine: &Arc<Machine>, means: Means) -> Result<(), Error> {
+///
+/// # Errors
+/// No key opens both volumes, or resealing, mapping or mounting fails.
+pub(crate) async fn unlock(machine: &Arc<Machine>, key_source: KeySource) -> Result<(), Error> {
     exclusively(machine, move |machine| {
         let paths = &machine.paths;
-        if matches!(means, Means::Tokens { .. }) && is_open(paths) {
+        if matches!(key_source, KeySource::Tokens { .. }) && is_open(paths) {
             return mount(paths);
         }
         let volumes = Volumes::find(machine)?;
-        let (keys, opener) = match means {
-            Means::Tokens { is_online } => volumes.open_with_tokens(paths, is_online)?,
-            Means::Passphrase { passphrase, reseal } => {
+        let (keys, opener) = match key_source {
+            KeySource::Tokens { is_online } => volumes.open_with_tokens(paths, is_online)?,
+            KeySource::Passphrase { passphrase, reseal } => {
                 let keys = volumes.open(None, &passphrase, "the passphrase")?;
                 if reseal {
                     volumes.reseal(paths, &keys.0[0])?;
@@ -255,6 +258,9 @@ pub(crate) async fn check_unchanged(machine: &Arc<Machine>, wanted: Option<Encry
 }
 
 /// Keeps whatever runs from now on from unsealing a disk's key, whether or not this machine's own disk has one.
+///
+/// # Errors
+/// The TPM does not extend its PCR. The boot must not go on.
 pub(crate) async fn lock_tpm(machine: &Arc<Machine>) -> Result<(), Error> {
     if !machine.owns_kernel || !machine.paths.at(TPM_DEVICE).exists() {
         return Ok(());

@@ -97,6 +97,9 @@ async fn steps<'a>(
 
 /// Describes what `new` would do to the volumes that differ from `old`, or refuses it. `old` is `None` for a first
 /// configuration. A disk that is missing is no reason to refuse, as it may be plugged in later.
+///
+/// # Errors
+/// The disks cannot be read, or a new volume selects one that it may not use.
 pub(crate) async fn preview(machine: &Arc<Machine>, old: Option<&Config>, new: &Config) -> Result<Preview, Error> {
     let (before, volumes) = (old.map_or(&[][..], |old| &old.machine.volumes), &new.machine.volumes);
     let removed = before.iter().filter(|old| !volumes.iter().any(|volume| volume.name == old.name));

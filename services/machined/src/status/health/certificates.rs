@@ -1,4 +1,4 @@
-//! The ends of the machine's certificates and of their authorities.
+//! The expiry of the machine's certificates and of their authorities.
 
 use super::Verdict;
 use crate::config::Running;

@@ -1,4 +1,4 @@
-//! The worth of the keys of an encrypted disk.
+//! The protection that its keys give to an encrypted disk.
 
 use machine_config::Encryption;
 

@@ -37,7 +37,7 @@ fn failed_checks(text: &str) -> String {
 
 pub(super) async fn node(machine: &Machine, running: &Running) -> Findings {
     let failed = |reason| vec![(None, (Status::Failed, reason))];
-    if machine.membership.standing.borrow().obstacle().is_some() {
+    if machine.membership.state.borrow().inactive_reason().is_some() {
         return failed("the kubelet has no API server while the machine is no member".to_owned());
     }
     let name = &running.node.hostname;

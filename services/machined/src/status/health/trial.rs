@@ -14,13 +14,13 @@ pub(crate) async fn judge(machine: Arc<Machine>, running: watch::Receiver<Arc<Ru
     trial::judge(machine.clone(), move |excused| {
         let machine = machine.clone();
         let running = running.borrow().clone();
-        async move { obstacles(&super::check(&machine, &running).await, &excused) }
+        async move { blockers(&super::check(&machine, &running).await, &excused) }
     })
     .await;
 }
 
-/// Lists what speaks against the new system. Warnings do not, except that a service has just crashed.
-fn obstacles(checks: &[Check], excused: &[String]) -> Vec<String> {
+/// Lists the failures that block the trial. The only warning that counts is a recent crash of a service.
+fn blockers(checks: &[Check], excused: &[String]) -> Vec<String> {
     let is_bad = |check: &&Check| is_failure(check) || (check.status == Status::Warning && check.name == SERVICES);
     let new = checks.iter().filter(is_bad).filter(|check| !excused.contains(&check.key()));
     new.map(|check| format!("{}: {}", check.name, check.reason)).collect()
@@ -28,7 +28,7 @@ fn obstacles(checks: &[Check], excused: &[String]) -> Vec<String> {
 
 /// Lists the checks that keep failing before an upgrade, which the new system need not mend. A check that fails once is
 /// not excused, or a lost request would let a broken system pass.
-pub(crate) async fn lasting_failures<F: Future<Output = Vec<Check>>>(mut check: impl FnMut() -> F) -> Vec<String> {
+pub(crate) async fn persistent_failures<F: Future<Output = Vec<Check>>>(mut check: impl FnMut() -> F) -> Vec<String> {
     let mut lasting = excuses(&check().await);
     for _ in 1..ROUNDS {
         if lasting.is_empty() {
@@ -64,14 +64,14 @@ mod tests {
             ("node", Status::Failed),
         ];
         let checks = checks.map(|(name, status)| Check { name, subject: None, status, reason: "why".to_owned() });
-        assert_eq!(obstacles(&checks, &["disk-space".to_owned()]), ["services: why", "node: why"]);
+        assert_eq!(blockers(&checks, &["disk-space".to_owned()]), ["services: why", "node: why"]);
     }
 
     #[test]
     fn a_cni_plugin_must_return_if_there_was_one() {
         let waits = [Check { name: "node", subject: Some(CNI.into()), status: Status::Warning, reason: "why".into() }];
-        assert_eq!(obstacles(&waits, &[]), ["node: why"]);
-        assert!(obstacles(&waits, &excuses(&waits)).is_empty());
+        assert_eq!(blockers(&waits, &[]), ["node: why"]);
+        assert!(blockers(&waits, &excuses(&waits)).is_empty());
     }
 
     #[test]
@@ -83,7 +83,7 @@ mod tests {
         let excused = excuses(&[failing("kube-proxy")]);
         assert_eq!(excused, ["services/kube-proxy"], "other versions read this");
         let after = ["kube-proxy", "cluster-dns"].map(failing);
-        assert_eq!(obstacles(&after, &excused), ["services: cluster-dns keeps ending"]);
+        assert_eq!(blockers(&after, &excused), ["services: cluster-dns keeps ending"]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -91,6 +91,6 @@ mod tests {
         let failing = |name| Check { name, subject: None, status: Status::Failed, reason: String::new() };
         let mut rounds = [&["node", "disk-space"][..], &["disk-space"], &["node", "disk-space"]].into_iter();
         let check = || std::future::ready(rounds.next().unwrap().iter().copied().map(failing).collect());
-        assert_eq!(lasting_failures(check).await, ["disk-space"]);
+        assert_eq!(persistent_failures(check).await, ["disk-space"]);
     }
 }

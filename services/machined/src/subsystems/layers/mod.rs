@@ -66,7 +66,7 @@ pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
         let layers = &config.machine.settings.layers;
         machine.reports.layers.send_modify(|reports| reports.retain(|_, it| layers.iter().any(|l| it.name == l.name)));
         let all = async {
-            join_all(layers.iter().map(|layer| keep_trying(&machine, &config, layer))).await;
+            join_all(layers.iter().map(|layer| converge_with_retry(&machine, &config, layer))).await;
             std::future::pending().await
         };
         tokio::select! {
@@ -76,7 +76,7 @@ pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
     }
 }
 
-async fn keep_trying(machine: &Machine, config: &Config, layer: &Layer) {
+async fn converge_with_retry(machine: &Machine, config: &Config, layer: &Layer) {
     let mut backoff = RETRIES;
     while !converge(machine, config, layer, true).await {
         tokio::time::sleep(backoff.next_delay()).await;
@@ -86,7 +86,7 @@ async fn keep_trying(machine: &Machine, config: &Config, layer: &Layer) {
 /// Takes a layer as far as possible and reports its state. Returns false if another attempt may get further.
 async fn converge(machine: &Machine, config: &Config, layer: &Layer, may_fetch: bool) -> bool {
     let provided = provide(machine, config, layer, may_fetch).await.map_err(|error| daemon::chain(&*error));
-    let has_stand_in = !matches!(provided, Ok(Some(_))) && mount_stand_in(machine, config, layer).await.is_some();
+    let has_fallback = !matches!(provided, Ok(Some(_))) && mount_fallback(machine, config, layer).await.is_some();
     let mounted = mount::manifest(&machine.paths, &layer.name);
     let mut drivers = Ok(());
     if mounted.is_some() && machine.owns_kernel {
@@ -94,7 +94,7 @@ async fn converge(machine: &Machine, config: &Config, layer: &Layer, may_fetch: 
     }
     let drivers = drivers.err().map(|error| error.to_string());
     let stored = provided.as_ref().map(Option::as_ref).map_err(String::as_str);
-    let report = plan::report(layer, stored, mounted.as_ref(), drivers.as_deref(), has_stand_in);
+    let report = plan::report(layer, stored, mounted.as_ref(), drivers.as_deref(), has_fallback);
     let mut earlier = None;
     machine.reports.layers.send_modify(|reports| earlier = reports.insert(layer.name.clone(), report.clone()));
     if earlier.as_ref() != Some(&report) {
@@ -104,7 +104,7 @@ async fn converge(machine: &Machine, config: &Config, layer: &Layer, may_fetch: 
     provided.is_ok()
 }
 
-/// Sees to it that the layer is stored and that one of its name is mounted. Returns the stored one's manifest.
+/// Ensures that the layer is stored and that one of its name is mounted. Returns the stored one's manifest.
 async fn provide(
     machine: &Machine,
     config: &Config,
@@ -124,9 +124,9 @@ async fn provide(
 }
 
 /// Mounts the image of an earlier source, unless one of its name is mounted. Returns `None` if there is no usable one.
-async fn mount_stand_in(machine: &Machine, config: &Config, layer: &Layer) -> Option<()> {
+async fn mount_fallback(machine: &Machine, config: &Config, layer: &Layer) -> Option<()> {
     let (system, paths) = (upgrade::release(machine).ok()?, machine.paths.clone());
-    let stored = Store::of(&paths, layer).stand_in(&system, &config.machine.settings.upgrade_keys)?;
+    let stored = Store::of(&paths, layer).fallback_image(&system, &config.machine.settings.upgrade_keys)?;
     let mounted = tokio::task::spawn_blocking(move || mount::once(&paths, &stored)).await.ok()?;
     mounted.inspect_err(|error| tracing::warn!("layer {}: its earlier image: {error}", layer.name)).ok()
 }
@@ -159,6 +159,9 @@ async fn open(
 }
 
 /// Stores every layer for the system of an upgrade or, in a dry run, checks that it could be fetched.
+///
+/// # Errors
+/// Names each layer that cannot be fetched or verified. The others are stored.
 pub(crate) async fn prepare(machine: &Machine, config: &Config, next: &Release, dry_run: bool) -> Result<(), Missing> {
     let mut missing = Vec::new();
     for layer in absent(machine, config, next) {

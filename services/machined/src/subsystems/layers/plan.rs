@@ -18,7 +18,7 @@ pub(super) fn stem(layer: &Layer, kernel: Option<&str>) -> String {
     format!("{}-{}", layer.name, &hash[..16])
 }
 
-/// Tells whether an image that was fetched for one kernel serves the others too.
+/// Returns true if an image that was fetched for one kernel serves the others too.
 pub(super) fn serves_all(layer: &Layer, manifest: &LayerManifest) -> bool {
     manifest.layer.kernel.is_none() && !layer.source.contains(KERNEL_PLACEHOLDER)
 }
@@ -30,13 +30,13 @@ pub(super) fn kept(layers: &[Layer], kernels: &[String]) -> BTreeSet<String> {
 }
 
 /// Judges a layer by its stored image or the failure to provide it, its mounted image, and a failure of its drivers.
-/// With `has_stand_in`, the image of an earlier source is there for the next boot.
+/// With `has_fallback`, the image of an earlier source is there for the next boot.
 pub(super) fn report(
     layer: &Layer,
     stored: Result<Option<&LayerManifest>, &str>,
     mounted: Option<&LayerManifest>,
     drivers: Option<&str>,
-    has_stand_in: bool,
+    has_fallback: bool,
 ) -> v1::Layer {
     let (state, message) = match (stored, mounted, drivers) {
         (Err(error), None, _) => (LayerState::Failed, error.to_owned()),
@@ -47,7 +47,7 @@ pub(super) fn report(
             (state, "the new image is stored, and is mounted at the next boot".to_owned())
         }
         (_, Some(_), Some(error)) => (LayerState::Failed, format!("it is mounted, but {error}")),
-        (Err(error), Some(_), None) if has_stand_in => {
+        (Err(error), Some(_), None) if has_fallback => {
             (LayerState::Outdated, format!("an earlier image stands in: {error}"))
         }
         (Err(error), Some(_), None) => (LayerState::Outdated, format!("the next boot will lack it: {error}")),

@@ -71,7 +71,7 @@ impl Store {
     /// Looks for the last image that fits `system`, from whatever source, if the configured one has none stored.
     ///
     /// A fixed address has to name the build for the next kernel before an upgrade. A rollback still needs the old one.
-    pub(super) fn stand_in(&self, system: &Release, keys: &[PublicKey]) -> Option<Stored> {
+    pub(super) fn fallback_image(&self, system: &Release, keys: &[PublicKey]) -> Option<Stored> {
         if matches!(self.find(system, keys), Ok(Some(_))) {
             return None;
         }
@@ -152,7 +152,7 @@ pub(super) fn collect(
     let kernels: Vec<String> = systems.iter().map(|system| system.kernel.clone()).collect();
     let mut stems = plan::kept(layers, &kernels);
     for layer in layers {
-        let stand_ins = systems.iter().filter_map(|system| Store::of(paths, layer).stand_in(system, keys));
+        let stand_ins = systems.iter().filter_map(|system| Store::of(paths, layer).fallback_image(system, keys));
         stems.extend(stand_ins.filter_map(|stored| Some(stored.image.file_stem()?.to_str()?.to_owned())));
     }
     retain(paths, &stems)
@@ -211,8 +211,8 @@ mod tests {
             Store::of(&self.paths(), &layer(source)).find(&system(kernel), &self.keys())
         }
 
-        fn stand_in(&self, layer: &Layer, kernel: &str) -> Option<PathBuf> {
-            Store::of(&self.paths(), layer).stand_in(&system(kernel), &self.keys()).map(|stored| stored.image)
+        fn fallback_image(&self, layer: &Layer, kernel: &str) -> Option<PathBuf> {
+            Store::of(&self.paths(), layer).fallback_image(&system(kernel), &self.keys()).map(|stored| stored.image)
         }
     }
 
@@ -231,7 +231,7 @@ mod tests {
         sweep();
         assert!(!older.exists());
         for (kernel, expected) in [("1", Some(&old)), ("2", None), ("3", None)] {
-            assert_eq!(bench.stand_in(&layer("new"), kernel).as_ref(), expected, "{kernel}");
+            assert_eq!(bench.fallback_image(&layer("new"), kernel).as_ref(), expected, "{kernel}");
         }
 
         bench.add("new", Some("1"), b"image").await.unwrap();
@@ -243,10 +243,10 @@ mod tests {
     async fn only_a_trusted_image_of_the_same_name_stands_in() {
         let mut bench = Bench::new();
         bench.add("old", None, b"image").await.unwrap();
-        assert!(bench.stand_in(&layer("new"), "1").is_some());
-        assert_eq!(bench.stand_in(&Layer { name: "card".to_owned(), ..layer("new") }, "1"), None);
+        assert!(bench.fallback_image(&layer("new"), "1").is_some());
+        assert_eq!(bench.fallback_image(&Layer { name: "card".to_owned(), ..layer("new") }, "1"), None);
         bench.key = Bench::new().key;
-        assert_eq!(bench.stand_in(&layer("new"), "1"), None);
+        assert_eq!(bench.fallback_image(&layer("new"), "1"), None);
     }
 
     #[tokio::test]

@@ -13,63 +13,69 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::plan::{self, Cluster, Refusal};
-use super::{RETRY, data, explore, internal, observe, peers, publish, quorum, start, stop};
+use super::{RETRY, data, discover_members, internal, observe, peers, publish, quorum, start, stop};
 use crate::config::Running;
 use crate::identity::discovery;
 use crate::identity::tenure::Record;
-use crate::machine::{Machine, Paths, Standing};
+use crate::machine::{Machine, MemberState, Paths};
 use crate::subsystems::api_proxy::API_PORT;
 
 /// Limits on the last look for an existing cluster, which delays every first boot. The attempts to join, which have run
 /// since the machine started, wait longer.
-const GLANCE_TIMEOUT: Duration = Duration::from_secs(1);
-const GLANCE_WINDOW: Duration = Duration::from_millis(30);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+const DISCOVERY_WINDOW: Duration = Duration::from_millis(30);
 /// Time to delete a Node. It includes an election, if the leader was removed.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Founds the cluster on this machine, unless there is any sign that it exists.
+///
+/// # Errors
+/// This machine has store data, another runs or bootstraps the cluster, or the store cannot be started.
 pub(crate) async fn bootstrap(machine: &Machine, running: &Running) -> Result<(), Status> {
     let mut changes = machine.membership.changes.lock().await;
-    let standing = machine.membership.standing.borrow().clone();
-    if let (Standing::Joining(_) | Standing::Removed, Some(obstacle)) = (&standing, standing.obstacle()) {
-        return Err(Status::failed_precondition(format!("the cluster already exists; {obstacle}")));
+    let member_state = machine.membership.state.borrow().clone();
+    if let (MemberState::Joining(_) | MemberState::Removed, Some(reason)) =
+        (&member_state, member_state.inactive_reason())
+    {
+        return Err(Status::failed_precondition(format!("the cluster already exists; {reason}")));
     }
     if data::exists(&machine.paths) {
         return Err(Refusal::AlreadyMember.into());
     }
-    // Announced before the look, so that of two machines at least one sees the other.
-    let _founding = machine.membership.founding.write().await;
-    glance(machine, running).await?;
+    // Announced before the probe, so that of two machines at least one sees the other.
+    let _bootstrapping = machine.membership.bootstrapping.write().await;
+    check_no_cluster(machine, running).await?;
     *changes += 1;
-    data::found(&machine.paths).map_err(internal)?;
+    data::bootstrap(&machine.paths).map_err(internal)?;
     machine.stages.done("bootstrap", "founded the cluster");
     start(machine, running).await
 }
 
 /// Fails if an API server or a store presents a certificate of this cluster, or another machine is founding it.
-async fn glance(machine: &Machine, running: &Running) -> Result<(), Refusal> {
+async fn check_no_cluster(machine: &Machine, running: &Running) -> Result<(), Refusal> {
     let (paths, endpoint, node) = (&machine.paths, &running.config.cluster.endpoint, &running.node);
     let machines = async {
-        let nearby = discovery::broadcast(&running.config, node, GLANCE_WINDOW).await;
+        let nearby = discovery::broadcast(&running.config, node, DISCOVERY_WINDOW).await;
         // A busy machine may miss the window, but one that waits for the cluster has been asking for it.
-        let known = [nearby, discovery::remembered(paths), machine.membership.seekers.borrow().clone()].concat();
+        let known =
+            [nearby, discovery::remembered(paths), machine.membership.discovery_clients.borrow().clone()].concat();
         let mut hosts: BTreeSet<String> = known.iter().map(ToString::to_string).collect();
         hosts.insert(endpoint.host.clone());
         hosts.retain(|host| !host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback() || ip == node.ip));
-        join_all(hosts.iter().map(|host| glance_at(paths, host, node.ip))).await
+        join_all(hosts.iter().map(|host| check_no_cluster_at(paths, host, node.ip))).await
     };
-    let (api, machines) = tokio::join!(discovery::through_endpoint(paths, &running.config, GLANCE_TIMEOUT), machines);
+    let (api, machines) = tokio::join!(discovery::through_endpoint(paths, &running.config, PROBE_TIMEOUT), machines);
     if api.is_some() { Err(Refusal::Exists(endpoint.to_string())) } else { machines.into_iter().collect() }
 }
 
 /// `own` is this machine's address, to which the endpoint may lead.
-pub(crate) async fn glance_at(paths: &Paths, host: &str, own: IpAddr) -> Result<(), Refusal> {
+pub(crate) async fn check_no_cluster_at(paths: &Paths, host: &str, own: IpAddr) -> Result<(), Refusal> {
     let ask = async {
         let version = discovery::connect(paths, host).await.ok()?.version(VersionRequest {}).await.ok()?;
         version.get_ref().store_address.parse::<IpAddr>().ok()
     };
-    let store = timeout(GLANCE_TIMEOUT, peers::connect(paths, host, peers::PORT));
-    match tokio::join!(store, timeout(GLANCE_TIMEOUT, ask)) {
+    let store = timeout(PROBE_TIMEOUT, peers::connect(paths, host, peers::PORT));
+    match tokio::join!(store, timeout(PROBE_TIMEOUT, ask)) {
         (Ok(Ok(_)), _) => Err(Refusal::Exists(host.to_owned())),
         (_, Ok(Some(address))) if address != own => Err(Refusal::Rival(address.to_string())),
         _ => Ok(()),
@@ -78,8 +84,8 @@ pub(crate) async fn glance_at(paths: &Paths, host: &str, own: IpAddr) -> Result<
 
 /// Describes the cluster of this machine's member. Fails if the machine is none, or if no member answers.
 pub(crate) async fn cluster(machine: &Machine, running: &Running) -> Result<Cluster, Status> {
-    if let Some(obstacle) = machine.membership.standing.borrow().obstacle() {
-        return Err(Status::failed_precondition(obstacle));
+    if let Some(reason) = machine.membership.state.borrow().inactive_reason() {
+        return Err(Status::failed_precondition(reason));
     }
     let (record, views) = observe(machine, running).await;
     let cluster = record.and_then(|record| plan::cluster(&record, &views));
@@ -89,21 +95,27 @@ pub(crate) async fn cluster(machine: &Machine, running: &Running) -> Result<Clus
 /// Checks that a restore here would not split the cluster, and returns the revision that it must exceed.
 pub(crate) async fn check_restore(machine: &Machine, running: &Running) -> Result<i64, Status> {
     let (record, mut views) = observe(machine, running).await;
-    explore(machine, running, record.as_ref(), &mut views).await;
+    discover_members(machine, running, record.as_ref(), &mut views).await;
     Ok(plan::restore(record.as_ref(), &views)?)
 }
 
 /// Removes the member with this name or hexadecimal ID, and its Node.
+///
+/// # Errors
+/// The member is unknown or its removal is refused; or it is removed, but its Node is not.
 pub(crate) async fn remove(machine: &Machine, running: &Running, member: &str) -> Result<StoreMember, Status> {
     let mut changes = machine.membership.changes.lock().await;
     *changes += 1;
     let cluster = cluster(machine, running).await?;
     let member = plan::find(&cluster, member)?;
-    let via = expel(machine, &cluster, member).await?;
+    let via = remove_member(machine, &cluster, member).await?;
     delete_node(machine, &via, &member.name).await.map(|()| member.clone())
 }
 
 /// Takes a machine that is about to be reset out of the cluster.
+///
+/// # Errors
+/// It is the last voter, unless `destroy_cluster` is set; or its removal fails, unless `force` is.
 pub(crate) async fn leave(machine: &Machine, running: &Running, request: &ResetRequest) -> Result<(), Status> {
     let mut changes = machine.membership.changes.lock().await;
     *changes += 1;
@@ -113,7 +125,9 @@ pub(crate) async fn leave(machine: &Machine, running: &Running, request: &ResetR
     let cluster = cluster(machine, running).await;
     let is_last = match &cluster {
         // It has just been removed, and has not stopped yet.
-        Ok(cluster) if cluster.members.iter().all(|member| member.id != cluster.own) => return retire(machine).await,
+        Ok(cluster) if cluster.members.iter().all(|member| member.id != cluster.own) => {
+            return decommission(machine).await;
+        }
         Ok(cluster) => quorum::voters(&cluster.members).all(|member| member.id == cluster.own),
         Err(_) => data::record(&machine.paths).is_none_or(|record| record.peers.is_empty()),
     };
@@ -122,7 +136,7 @@ pub(crate) async fn leave(machine: &Machine, running: &Running, request: &ResetR
     }
     let left = async {
         let cluster = cluster?;
-        expel(machine, &cluster, plan::find(&cluster, &format!("{:x}", cluster.own))?).await
+        remove_member(machine, &cluster, plan::find(&cluster, &format!("{:x}", cluster.own))?).await
     };
     let trouble = match left.await {
         Ok(via) => delete_node(machine, &via, &running.node.hostname).await.err(),
@@ -139,18 +153,18 @@ pub(crate) async fn leave(machine: &Machine, running: &Running, request: &ResetR
 }
 
 /// Removes a member, and returns the host of one that stays.
-async fn expel(machine: &Machine, cluster: &Cluster, member: &StoreMember) -> Result<String, Status> {
+async fn remove_member(machine: &Machine, cluster: &Cluster, member: &StoreMember) -> Result<String, Status> {
     let via = plan::removal(cluster, member)?;
     peers::remove(&machine.paths, &via, member.id).await?;
     if member.id == cluster.own {
-        retire(machine).await?;
+        decommission(machine).await?;
     }
     Ok(via)
 }
 
 /// Stops the control plane for good. That also cuts the kubelet off, so that it cannot register its Node again.
-async fn retire(machine: &Machine) -> Result<(), Status> {
-    publish(machine, Standing::Removed);
+async fn decommission(machine: &Machine) -> Result<(), Status> {
+    publish(machine, MemberState::Removed);
     stop(machine).await?;
     data::mark_removed(&machine.paths).map_err(internal)
 }
@@ -161,8 +175,8 @@ pub(super) async fn notice_removal(
     running: &Running,
     cluster: Option<Cluster>,
 ) -> Result<(), Status> {
-    let was_connected = *machine.membership.standing.borrow() == Standing::Member;
-    retire(machine).await?;
+    let was_connected = *machine.membership.state.borrow() == MemberState::Member;
+    decommission(machine).await?;
     // Until now the kubelet could register the Node again. A successor of the same name keeps it.
     let (name, members) = (&running.node.hostname, cluster.unwrap_or_default().members);
     let via = members.iter().find(|member| member.healthy).and_then(peers::host);

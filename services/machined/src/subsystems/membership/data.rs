@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use daemon::fs::WriteOptions;
 use serde::{Deserialize, Serialize};
 
-use super::attic;
+use super::old_data;
 use crate::host::files::{self, FileError};
 use crate::identity::tokens::INITIAL_TOKEN_MARKER;
 use crate::machine::Paths;
@@ -30,7 +30,7 @@ pub(crate) struct Record {
     pub(crate) revision: i64,
 }
 
-/// Tells whether the machine has founded, joined or restored a cluster. In doubt it has.
+/// Returns true if the machine has founded, joined or restored a cluster. An I/O error counts as true.
 pub(crate) fn exists(paths: &Paths) -> bool {
     [DATABASE, STORE_JOIN_FILE].iter().any(|path| paths.at(path).try_exists().unwrap_or(true))
 }
@@ -54,8 +54,8 @@ pub(super) fn keep(paths: &Paths, record: &Record) -> Result<(), FileError> {
     files::replace(&path, &text, WriteOptions::PRIVATE.durable())
 }
 
-/// Decides durably that the store founds a cluster.
-pub(super) fn found(paths: &Paths) -> Result<(), FileError> {
+/// Records durably that the store bootstraps a cluster.
+pub(super) fn bootstrap(paths: &Paths) -> Result<(), FileError> {
     // Both may be left from an attempt to join.
     files::remove(&paths.at(RECORD))?;
     files::remove(&paths.at(INITIAL_TOKEN_MARKER))?;
@@ -64,13 +64,13 @@ pub(super) fn found(paths: &Paths) -> Result<(), FileError> {
 
 /// Decides durably, with its last step, that the store joins the members at these URLs.
 pub(super) fn join(paths: &Paths, record: &Record, urls: &[String]) -> Result<(), FileError> {
-    inherit(paths)?;
+    prepare_for_existing_cluster(paths)?;
     keep(paths, record)?;
     files::replace(&paths.at(STORE_JOIN_FILE), (urls.join("\n") + "\n").as_bytes(), WriteOptions::PRIVATE.durable())
 }
 
 /// Prepares for the data of a cluster that was founded elsewhere, whose first join token must not come back.
-pub(crate) fn inherit(paths: &Paths) -> Result<(), FileError> {
+pub(crate) fn prepare_for_existing_cluster(paths: &Paths) -> Result<(), FileError> {
     files::replace(&paths.at(INITIAL_TOKEN_MARKER), b"", WriteOptions::PUBLIC.durable())?;
     create(&paths.at(STORE_DATA))
 }
@@ -78,7 +78,7 @@ pub(crate) fn inherit(paths: &Paths) -> Result<(), FileError> {
 /// Moves the data of a store that does not run out of the way, and returns its new path.
 pub(super) fn set_aside(paths: &Paths) -> Result<PathBuf, FileError> {
     let data = paths.at(STORE_DATA);
-    let old = attic::path(paths, &attic::new_name(attic::BEFORE));
+    let old = old_data::path(paths, &old_data::new_name(old_data::BEFORE));
     fs::rename(&data, &old).map_err(|error| FileError::new(&old, error))?;
     create(&data).map(|()| old)
 }
@@ -100,10 +100,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let paths = &Machine::new(dir.path().to_owned()).paths;
         let joined = Record { cluster: 1, member: u64::MAX, peers: vec!["10.0.0.1".into()], revision: 7 };
-        inherit(paths).unwrap();
+        prepare_for_existing_cluster(paths).unwrap();
         keep(paths, &joined).unwrap();
         assert!(!exists(paths) && record(paths).is_none(), "a power cut before the join file");
-        found(paths).unwrap();
+        bootstrap(paths).unwrap();
         assert!(exists(paths) && record(paths).is_none() && !paths.at(INITIAL_TOKEN_MARKER).exists());
         assert!(set_aside(paths).unwrap().join("member").exists() && !exists(paths));
         join(paths, &joined, &["https://10.0.0.1:2380".into()]).unwrap();

@@ -6,8 +6,8 @@
 //! (`data`), so it can be interrupted anywhere.
 
 pub(crate) mod admin;
-pub(crate) mod attic;
 pub(crate) mod data;
+pub(crate) mod old_data;
 pub(crate) mod peers;
 pub(crate) mod plan;
 pub(crate) mod quorum;
@@ -31,7 +31,7 @@ use tonic::transport::Channel;
 
 use crate::config::Running;
 use crate::identity::discovery;
-use crate::machine::{Machine, Paths, Standing};
+use crate::machine::{Machine, MemberState, Paths};
 
 const CLIENT_PORT: u16 = 2379;
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
@@ -53,7 +53,7 @@ pub(crate) fn first_target(machine: &Machine, running: &Running) -> Target {
         return Target::Worker;
     }
     if data::is_removed(&machine.paths) {
-        publish(machine, Standing::Removed);
+        publish(machine, MemberState::Removed);
     } else if data::exists(&machine.paths) {
         announce(machine, running);
         return Target::ControlPlane;
@@ -68,34 +68,37 @@ fn announce(machine: &Machine, running: &Running) {
     machine.console_info(&format!("{} ({}) is a member of cluster {cluster}", node.hostname, node.ip));
 }
 
-fn waiting(running: &Running) -> Standing {
+fn waiting(running: &Running) -> MemberState {
     let (ip, endpoint) = (running.node.ip, &running.config.cluster.endpoint);
-    Standing::Waiting(format!(
+    MemberState::Waiting(format!(
         "waiting for: cortenctl bootstrap -n {ip} (first machine only), or a cluster at {endpoint}"
     ))
 }
 
 /// Sets the standing, and prints it if it is new.
-fn publish(machine: &Machine, standing: Standing) {
-    let replace = |old: &mut Standing| std::mem::replace(old, standing.clone()) != standing;
-    if machine.membership.standing.send_if_modified(replace)
-        && let Some(obstacle) = standing.obstacle()
+fn publish(machine: &Machine, member_state: MemberState) {
+    let replace = |old: &mut MemberState| std::mem::replace(old, member_state.clone()) != member_state;
+    if machine.membership.state.send_if_modified(replace)
+        && let Some(reason) = member_state.inactive_reason()
     {
-        machine.console_info(obstacle);
+        machine.console_info(reason);
     }
 }
 
-/// Tells whether the machine has a member of the store, or is about to found one.
+/// Returns true if the machine has a member of the store, or is about to found one.
 pub(crate) fn has_store(machine: &Machine) -> bool {
     // In this order: a bootstrap creates the data before it releases the lock.
-    machine.membership.founding.try_read().is_err()
+    machine.membership.bootstrapping.try_read().is_err()
         || (data::exists(&machine.paths) && !data::is_removed(&machine.paths))
 }
 
 /// Connects to the local store member. One that has not had a quorum since it started answers only its peers.
+///
+/// # Errors
+/// `FailedPrecondition` if the machine runs no member, and `Unavailable` if that does not answer.
 pub(crate) async fn connect(machine: &Machine, running: &Running) -> Result<Channel, Status> {
-    if let Some(obstacle) = machine.membership.standing.borrow().obstacle() {
-        return Err(Status::failed_precondition(obstacle));
+    if let Some(reason) = machine.membership.state.borrow().inactive_reason() {
+        return Err(Status::failed_precondition(reason));
     }
     match peers::connect(&machine.paths, "127.0.0.1", CLIENT_PORT).await {
         Ok(channel) => Ok(channel),
@@ -108,10 +111,10 @@ pub(crate) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Runn
     let own = || has_store(&machine).then(|| running.borrow().node.ip);
     let config = || running.borrow().config.clone();
     let answering = crate::host::retry::until_ok("answering discovery", || discovery::answer(&machine, config, own));
-    tokio::join!(answering, keep_tending(&machine, running.clone()));
+    tokio::join!(answering, reconcile_loop(&machine, running.clone()));
 }
 
-async fn keep_tending(machine: &Machine, mut running: watch::Receiver<Arc<Running>>) {
+async fn reconcile_loop(machine: &Machine, mut running: watch::Receiver<Arc<Running>>) {
     let (mut backoff, mut api_servers) = (RETRY, machine.membership.api_servers.subscribe());
     let mut last_error = String::new();
     loop {
@@ -153,7 +156,7 @@ async fn step(machine: &Machine, running: &Running) -> Result<Next, Status> {
     let (record, mut views) = if has_data { observe(machine, running).await } else { (None, Vec::new()) };
     let mut endpoint_answers = false;
     if !has_data || record.as_ref().is_some_and(|record| misses_peers(record, &views)) {
-        endpoint_answers = explore(machine, running, record.as_ref(), &mut views).await;
+        endpoint_answers = discover_members(machine, running, record.as_ref(), &mut views).await;
     }
     let lock = machine.membership.changes.lock().await;
     if *lock != changes {
@@ -162,11 +165,11 @@ async fn step(machine: &Machine, running: &Running) -> Result<Next, Status> {
     if !has_data {
         return join(machine, running, &views, endpoint_answers).await;
     }
-    if matches!(*machine.membership.standing.borrow(), Standing::Waiting(_) | Standing::Joining(_)) {
+    if matches!(*machine.membership.state.borrow(), MemberState::Waiting(_) | MemberState::Joining(_)) {
         start(machine, running).await?;
     }
     match record {
-        Some(record) => tend(machine, running, &record, &views).await,
+        Some(record) => reconcile(machine, running, &record, &views).await,
         None => Ok(Next::Soon),
     }
 }
@@ -188,7 +191,12 @@ fn misses_peers(record: &Record, views: &[View]) -> bool {
 
 /// Adds the accounts of the machines that can be discovered and that [`observe`] has not asked. Returns true if the
 /// endpoint answers for this cluster.
-async fn explore(machine: &Machine, running: &Running, record: Option<&Record>, views: &mut Vec<View>) -> bool {
+async fn discover_members(
+    machine: &Machine,
+    running: &Running,
+    record: Option<&Record>,
+    views: &mut Vec<View>,
+) -> bool {
     let (paths, config) = (&machine.paths, &running.config);
     let (named, nearby) = tokio::join!(
         discovery::through_endpoint(paths, config, peers::ANSWER_TIMEOUT),
@@ -216,7 +224,7 @@ async fn join(machine: &Machine, running: &Running, views: &[View], endpoint_ans
     };
     if let Err(status) = added {
         let cluster = &running.config.cluster.name;
-        publish(machine, Standing::Joining(format!("cannot join cluster {cluster} yet: {}", status.message())));
+        publish(machine, MemberState::Joining(format!("cannot join cluster {cluster} yet: {}", status.message())));
         return Ok(Next::Soon);
     }
     start(machine, running).await.map(|()| Next::After(Duration::ZERO))
@@ -253,15 +261,15 @@ async fn check_name(paths: &Paths, name: &str, views: &[View]) -> Result<(), Sta
     Err(Status::unavailable("no API server is ready to check this machine's host name"))
 }
 
-async fn tend(machine: &Machine, running: &Running, record: &Record, views: &[View]) -> Result<Next, Status> {
+async fn reconcile(machine: &Machine, running: &Running, record: &Record, views: &[View]) -> Result<Next, Status> {
     let (paths, url) = (&machine.paths, peers::url(running.node.ip));
     if data::record(paths).as_ref() != Some(record) {
         data::keep(paths, record).map_err(internal)?;
     }
-    match plan::tend(record, &url, views) {
+    match plan::reconcile(record, &url, views) {
         Step::Wait => return Ok(Next::Soon),
         Step::Stay => {
-            publish(machine, Standing::Member);
+            publish(machine, MemberState::Member);
             return Ok(Next::After(if record.peers.is_empty() { Duration::MAX } else { INTERVAL }));
         }
         Step::Promote(via) => {
@@ -274,7 +282,7 @@ async fn tend(machine: &Machine, running: &Running, record: &Record, views: &[Vi
         }
         Step::Retire => admin::notice_removal(machine, running, plan::cluster(record, views)).await?,
         Step::Yield(host) => {
-            publish(machine, Standing::Joining(format!("the cluster was restored at {host}: joining it again")));
+            publish(machine, MemberState::Joining(format!("the cluster was restored at {host}: joining it again")));
             stop(machine).await?;
             let old = data::set_aside(paths).map_err(internal)?;
             machine.console_info(&format!("the store's previous data is kept in {}", old.display()));
@@ -288,7 +296,7 @@ async fn tend(machine: &Machine, running: &Running, record: &Record, views: &[Vi
 pub(crate) async fn start(machine: &Machine, running: &Running) -> Result<(), Status> {
     machine.membership.wake.notify_one();
     machine.init.call(Request::SetTarget(Target::ControlPlane)).await.map_err(internal)?;
-    publish(machine, Standing::Unconfirmed);
+    publish(machine, MemberState::Unconfirmed);
     announce(machine, running);
     Ok(())
 }

@@ -71,7 +71,7 @@ pub(crate) async fn connect(paths: &Paths, host: &str, port: u16) -> Result<Chan
     connected.map_err(|error| unavailable(daemon::chain(&error)))
 }
 
-/// Asks these hosts at once, and returns the accounts of those that run a member.
+/// Asks these hosts at once, and returns the views of those that run a member.
 pub(super) async fn survey(paths: &Paths, hosts: &BTreeSet<String>) -> Vec<View> {
     join_all(hosts.iter().map(|host| view(paths, host))).await.into_iter().flatten().collect()
 }

@@ -1,4 +1,4 @@
-//! Decisions about the membership, from the accounts of the members that answer. Pure.
+//! Decisions about the membership, from the views of the members that answer. Pure.
 
 use machine_api::v1::StoreMember;
 use tonic::Status;
@@ -128,7 +128,7 @@ pub(super) enum Step {
     Yield(String),
 }
 
-pub(super) fn tend(record: &Record, url: &str, views: &[View]) -> Step {
+pub(super) fn reconcile(record: &Record, url: &str, views: &[View]) -> Step {
     // Only a restore makes the revision leap, so neither an empty cluster nor an older one is taken for a successor.
     let is_successor = |view: &&View| {
         view.cluster != record.cluster && view.has_quorum && view.revision - record.revision > REVISION_BUMP / 2
@@ -232,9 +232,9 @@ mod tests {
             (vec![other(REVISION_BUMP + 50, false), view(2, false, "vvv")], Step::Wait),
             (vec![other(REVISION_BUMP + 50, true), view(2, true, "vvv")], Step::Yield(first())),
         ] {
-            assert_eq!(tend(&second(), &url(2), &views), expected, "{views:?}");
+            assert_eq!(reconcile(&second(), &url(2), &views), expected, "{views:?}");
         }
-        assert_eq!(tend(&second(), &url(9), &[view(1, true, "vvv")]), Step::Move(first()));
+        assert_eq!(reconcile(&second(), &url(9), &[view(1, true, "vvv")]), Step::Move(first()));
     }
 
     #[test]

@@ -73,7 +73,7 @@ fn settings(desired: &Desired) -> impl Iterator<Item = &Settings> {
     interfaces.flat_map(|i| std::iter::once(&i.settings).chain(i.vlans.iter().map(|vlan| &vlan.settings)))
 }
 
-/// Tells whether a link gets a static or leased address of the family.
+/// Returns true if a link gets a static or leased address of the family.
 fn assigns(settings: &Settings, family: Family) -> bool {
     let is_leased = if family == Family::Ipv4 { settings.dhcp.ipv4 } else { settings.dhcp.ipv6 };
     is_leased || settings.addresses.iter().any(|net| is_routable(net.addr(), family))

@@ -10,8 +10,8 @@ pub(crate) mod events;
 #[cfg(test)]
 mod fixtures;
 mod identity;
-mod lent;
 mod plan;
+mod pod_cards;
 mod problem;
 mod record;
 mod resolver;
@@ -37,7 +37,7 @@ pub(crate) use task::Status;
 use task::{Reconfigure, Task};
 
 /// Interval of the warning that the machine has no address.
-const REMINDER: Duration = Duration::from_secs(30);
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// Time for an address of a dual-stack cluster's second family to follow the first. A machine that waited forever could
 /// not be reached to correct its configuration.
 const SECOND_FAMILY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -141,7 +141,7 @@ impl Network {
             if let Some(node) = self.status.borrow_and_update().node.clone() {
                 return node;
             }
-            match tokio::time::timeout(REMINDER, self.status.changed()).await {
+            match tokio::time::timeout(WARNING_INTERVAL, self.status.changed()).await {
                 Ok(Ok(())) => {}
                 // The task never exits. If it did, the boot report would show the missing stage.
                 Ok(Err(_)) => std::future::pending().await,

@@ -1,4 +1,4 @@
-//! Holds the links of a new configuration against the machine's cards.
+//! Checks the links of a new configuration against the machine's cards.
 
 use machine_config::network::Interface;
 
@@ -9,7 +9,7 @@ use super::snapshot::Snapshot;
 use super::{Error, list};
 use crate::machine::Machine;
 
-/// Returns notes on the links that `interfaces` name in vain.
+/// Returns notes on the links that `interfaces` name but the machine lacks.
 ///
 /// # Errors
 /// No card would get an address, and the configuration `brings_drivers` for no others.

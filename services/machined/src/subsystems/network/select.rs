@@ -11,7 +11,7 @@ use crate::host::glob;
 
 /// The desired state of one link, which may not exist yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Wanted {
+pub(super) struct DesiredLink {
     pub(super) name: String,
     /// Present for a link that we create.
     pub(super) create: Option<VirtualLink>,
@@ -22,7 +22,7 @@ pub(super) struct Wanted {
 }
 
 /// Lists the links in the order of the configuration, followed by the members that have no entry of their own.
-pub(super) fn select(interfaces: &[Interface], snapshot: &Snapshot) -> (Vec<Wanted>, Vec<Problem>) {
+pub(super) fn select(interfaces: &[Interface], snapshot: &Snapshot) -> (Vec<DesiredLink>, Vec<Problem>) {
     let mut cards = Cards::new(interfaces, snapshot);
     if interfaces.is_empty() {
         // Virtual functions are for pods.
@@ -39,9 +39,9 @@ pub(super) fn select(interfaces: &[Interface], snapshot: &Snapshot) -> (Vec<Want
         for name in cards.take(&interface.device, is_static) {
             let (create, primary) = interface.master.as_ref().map(creation).unzip();
             let own = plain(&name, &interface.settings);
-            wanted.push(Wanted { create, primary: primary.flatten(), members: members.clone(), ..own });
+            wanted.push(DesiredLink { create, primary: primary.flatten(), members: members.clone(), ..own });
             let Some(parent) = snapshot.named(&name) else { continue };
-            wanted.extend(interface.vlans.iter().map(|vlan| Wanted {
+            wanted.extend(interface.vlans.iter().map(|vlan| DesiredLink {
                 create: Some(VirtualLink::Vlan { parent: parent.index, id: vlan.id }),
                 ..plain(&vlan.name(&name), &vlan.settings)
             }));
@@ -53,8 +53,8 @@ pub(super) fn select(interfaces: &[Interface], snapshot: &Snapshot) -> (Vec<Want
     (wanted, cards.problems)
 }
 
-fn plain(name: &str, settings: &Settings) -> Wanted {
-    Wanted { name: name.to_owned(), settings: settings.clone(), ..Wanted::default() }
+fn plain(name: &str, settings: &Settings) -> DesiredLink {
+    DesiredLink { name: name.to_owned(), settings: settings.clone(), ..DesiredLink::default() }
 }
 
 fn members(interface: &Interface) -> impl Iterator<Item = &Device> {
@@ -71,7 +71,7 @@ fn creation(master: &Master) -> (VirtualLink, Option<String>) {
     }
 }
 
-fn join(wanted: &mut Vec<Wanted>, member: &str, master: &Wanted) {
+fn join(wanted: &mut Vec<DesiredLink>, member: &str, master: &DesiredLink) {
     if wanted.iter().all(|link| link.name != member) {
         wanted.push(plain(member, &Settings::default()));
     }

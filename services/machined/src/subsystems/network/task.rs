@@ -14,7 +14,7 @@ use super::plan::{Plan, plan};
 use super::problem::Problem;
 use super::record::Record;
 use super::snapshot::{self, Card, Snapshot};
-use super::{Desired, apply, identity, lent, resolver};
+use super::{Desired, apply, identity, pod_cards, resolver};
 use crate::host::files::{self, Entry};
 use crate::identity::credentials::Node;
 use crate::machine::{Machine, Paths};
@@ -113,14 +113,14 @@ impl Task {
                     self.remember(&record);
                     self.converge().await;
                 }
-                link = self.monitor.changed() => self.is_stale |= link.is_none_or(|link| self.concerns_us(&link)),
+                link = self.monitor.changed() => self.is_stale |= link.is_none_or(|link| self.is_relevant(&link)),
                 () = tokio::time::sleep_until(self.not_before), if self.is_stale => self.converge().await,
             }
         }
     }
 
     /// Filters out the links of pods, which change all the time.
-    fn concerns_us(&self, link: &Link) -> bool {
+    fn is_relevant(&self, link: &Link) -> bool {
         self.names.contains(&link.name) || Card::read(link, &self.paths).is_some()
     }
 
@@ -144,7 +144,7 @@ impl Task {
             round += 1;
             let mut snapshot = Snapshot::read(&self.handle, &self.paths).await?;
             // The end of a card's return causes no event.
-            self.is_stale = lent::hide(&mut snapshot, &self.paths);
+            self.is_stale = pod_cards::hide(&mut snapshot, &self.paths);
             let plan = plan(&self.desired.network.interfaces, &snapshot, &self.record);
             self.remember(&plan.record);
             let mut refused = Vec::new();
@@ -209,7 +209,7 @@ impl Task {
     }
 
     fn summarize(&self, snapshot: &Snapshot, node: Option<&Node>, offered: &[IpAddr]) -> NetworkSummary {
-        let links = snapshot.links.iter().filter(|link| self.concerns_us(link));
+        let links = snapshot.links.iter().filter(|link| self.is_relevant(link));
         let defaults = snapshot.routes.iter().filter(|route| route.destination.prefix_len() == 0);
         NetworkSummary {
             node_address: node.map(|node| node.ip.to_string()).unwrap_or_default(),
@@ -224,7 +224,7 @@ impl Task {
             let own = format!("{} ({}) {}", link.name, snapshot::mac_text(&link.address), snapshot::state(link));
             snapshot.global_addresses(link.index).fold(own, |text, address| format!("{text} {address}"))
         };
-        let links: Vec<String> = snapshot.links.iter().filter(|link| self.concerns_us(link)).map(describe).collect();
+        let links: Vec<String> = snapshot.links.iter().filter(|link| self.is_relevant(link)).map(describe).collect();
         if links.is_empty() { "it has no network card".to_owned() } else { links.join(", ") }
     }
 }

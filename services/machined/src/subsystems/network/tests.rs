@@ -224,7 +224,7 @@ fn a_dual_stack_machine_waits_for_both_families_and_finds_its_peers_over_ipv6() 
         tokio::select! {
             biased;
             Err(error) = discovery::answer(&machine, || config.clone(), || peer) => panic!("{error}"),
-            () = asking => assert_eq!(*machine.membership.seekers.borrow(), [node.ip]),
+            () = asking => assert_eq!(*machine.membership.discovery_clients.borrow(), [node.ip]),
         }
     });
 }

@@ -8,7 +8,7 @@ use machine_config::network::{Network, Route, Settings};
 use super::{Verdict, refuse};
 use crate::config::apply::Proposal;
 
-/// Tells whether the link may get addresses of this family that the configuration does not name.
+/// Returns true if the link may get addresses of this family that the configuration does not name.
 fn is_dynamic(link: &Settings, ip: IpAddr) -> bool {
     if ip.is_ipv4() { link.dhcp.ipv4 } else { link.dhcp.ipv6 || link.slaac }
 }

@@ -42,14 +42,14 @@ impl Running {
         self.lacks_certificate(&self.config) || self.leaves().iter().any(|leaf| leaf.is_due(pki::now()))
     }
 
-    /// Tells whether `config` needs a certificate that did not exist yet when this worker got its others.
+    /// Returns true if `config` needs a certificate that did not exist yet when this worker got its others.
     fn lacks_certificate(&self, config: &Config) -> bool {
         config.cluster.gateway_enabled && self.credentials.iter().all(|file| file.path != GATEWAY_PROXY_FILE)
     }
 
-    /// Lists the files as far as services read them only when they start.
-    fn read_at_start(&self, machine: &Machine) -> Vec<Entry> {
-        [plan::read_at_start(&self.credentials), settings(machine, &self.config, &self.node)].concat()
+    /// Lists the files, or the parts of them, whose change needs a restart.
+    fn restart_triggers(&self, machine: &Machine) -> Vec<Entry> {
+        [plan::restart_triggers(&self.credentials), settings(machine, &self.config, &self.node)].concat()
     }
 
     fn files(&self, machine: &Machine) -> Vec<Entry> {
@@ -65,13 +65,16 @@ impl Running {
             Role::Worker => join::load(&machine.paths, &self.config, &self.node)
                 .map_or_else(|| self.credentials.clone(), |stored| credentials::node_files(config, &stored)),
         };
-        let files = [plan::read_at_start(&credentials), settings(machine, config, &self.node)].concat();
-        Ok(plan::restarts(&self.read_at_start(machine), &files))
+        let files = [plan::restart_triggers(&credentials), settings(machine, config, &self.node)].concat();
+        Ok(plan::restarts(&self.restart_triggers(machine), &files))
     }
 }
 
 /// Writes the files for the first configuration since machined started. If a `trial` was cut short, services still
 /// run with its files, and are restarted.
+///
+/// # Errors
+/// Signing, writing a file or switching a service fails. A worker that cannot join retries instead.
 pub(crate) async fn start(
     machine: &Machine,
     config: Arc<Config>,
@@ -104,7 +107,8 @@ pub(crate) async fn run(
     config: watch::Receiver<Arc<Config>>,
     running: watch::Sender<Arc<Running>>,
 ) {
-    let mut addresses = Addresses { status: network.status(), beside: running.borrow().node.addresses.clone() };
+    let mut addresses =
+        Addresses { status: network.status(), previous_addresses: running.borrow().node.addresses.clone() };
     let mut task = Task { machine, network, config, running, is_network_settled: true };
     let (mut time, mut steps) = (task.machine.time.subscribe(), 0);
     let mut renewal = Backoff::new(FIRST_CHECK, CHECK_INTERVAL);
@@ -149,7 +153,7 @@ pub(crate) async fn run(
 struct Addresses {
     status: watch::Receiver<network::Status>,
     /// The machine's addresses when it last had all of its node IPs.
-    beside: Vec<IpAddr>,
+    previous_addresses: Vec<IpAddr>,
 }
 
 impl Addresses {
@@ -157,8 +161,8 @@ impl Addresses {
         loop {
             if let Some(now) = &self.status.borrow_and_update().node {
                 if running.ips().all(|ip| now.addresses.contains(&ip)) {
-                    self.beside.clone_from(&now.addresses);
-                } else if let Some(ip) = plan::successor(running, &self.beside, now) {
+                    self.previous_addresses.clone_from(&now.addresses);
+                } else if let Some(ip) = plan::replacement_ip(running, &self.previous_addresses, now) {
                     return Ok(ip);
                 }
             }
@@ -200,7 +204,7 @@ impl Task {
                 old.credentials.clone()
             } else {
                 let issued = issue(&self.machine, wanted, &node).await?;
-                let is_kept = is_current && plan::read_at_start(&old.credentials) == plan::read_at_start(&issued);
+                let is_kept = is_current && plan::restart_triggers(&old.credentials) == plan::restart_triggers(&issued);
                 if is_kept { old.credentials.clone() } else { issued }
             };
             Running::new(wanted.clone(), node, credentials)
@@ -211,7 +215,7 @@ impl Task {
         };
         let (before, after) = (old.files(&self.machine), new.files(&self.machine));
         let restarts = if old.leaves().iter().all(|leaf| leaf.is_valid(pki::now())) {
-            plan::restarts(&old.read_at_start(&self.machine), &new.read_at_start(&self.machine))
+            plan::restarts(&old.restart_triggers(&self.machine), &new.restart_triggers(&self.machine))
         } else {
             // The clock was far off, so the services' tokens, leases and timers are wrong too.
             plan::restarts(&before, &after)

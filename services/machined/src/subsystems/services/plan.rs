@@ -12,7 +12,7 @@ use crate::identity::kubeconfig;
 
 /// Reduces credential files to the parts for which a service restarts: CAs, signing keys, and the names that it serves.
 /// Certificates and their keys are reloaded.
-pub(super) fn read_at_start(credentials: &[Entry]) -> Vec<Entry> {
+pub(super) fn restart_triggers(credentials: &[Entry]) -> Vec<Entry> {
     let part = |entry: &Entry| {
         if entry.path.ends_with(".conf") {
             return Some(kubeconfig::server(&entry.content));
@@ -26,12 +26,12 @@ pub(super) fn read_at_start(credentials: &[Entry]) -> Vec<Entry> {
     credentials.iter().map(reduce).collect()
 }
 
-/// Returns the address that replaces a lost node IP. One that the machine has had `beside` it is on another network,
+/// Returns the address that replaces a lost node IP. Any of the `previous_addresses` is on another network,
 /// to which the node must not move just because a DHCP server is down.
-pub(super) fn successor(running: &Node, beside: &[IpAddr], now: &Node) -> Option<IpAddr> {
+pub(super) fn replacement_ip(running: &Node, previous_addresses: &[IpAddr], now: &Node) -> Option<IpAddr> {
     let is_lost =
         |like: &IpAddr| running.ips().any(|ip| ip.is_ipv4() == like.is_ipv4() && !now.addresses.contains(&ip));
-    now.ips().find(|ip| is_lost(ip) && !beside.contains(ip))
+    now.ips().find(|ip| is_lost(ip) && !previous_addresses.contains(ip))
 }
 
 /// Lists the paths that only `old` has.
@@ -83,7 +83,7 @@ mod tests {
             ("192.0.2.5 fd00::5", None),
             ("10.0.0.6 10.0.0.5", None),
         ] {
-            let found = successor(&running, &running.addresses, &with(now)).map(|ip| ip.to_string());
+            let found = replacement_ip(&running, &running.addresses, &with(now)).map(|ip| ip.to_string());
             assert_eq!(found.as_deref(), expected, "{now}");
         }
     }
@@ -93,7 +93,7 @@ mod tests {
         let base = Document::read("c", &document().0).unwrap();
         let render = |patch: &str, node: &Node| {
             let config = base.clone().patch("p", patch).unwrap().check().unwrap();
-            let mut files = read_at_start(&credentials::own_files(&config, keys(&config), node, "").unwrap());
+            let mut files = restart_triggers(&credentials::own_files(&config, keys(&config), node, "").unwrap());
             files.extend(crate::subsystems::services::args::files(&config, node, true));
             files
         };

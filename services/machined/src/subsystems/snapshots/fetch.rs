@@ -26,6 +26,9 @@ pub(crate) async fn list(paths: &Paths, cluster: &Cluster) -> StoreBackupsRespon
 }
 
 /// Reads a snapshot that [`list`] has named. No other file can be reached.
+///
+/// # Errors
+/// `NotFound` for a foreign name or place, and `Unavailable` if the destination fails.
 pub(crate) async fn read(paths: &Paths, cluster: &Cluster, backup: &StoreBackup) -> Result<Chunks, Status> {
     let StoreBackup { name, place, .. } = backup;
     let is_snapshot = !plan::own(&cluster.name, std::slice::from_ref(name)).is_empty();

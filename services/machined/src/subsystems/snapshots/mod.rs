@@ -6,7 +6,7 @@
 mod directory;
 pub(crate) mod fetch;
 mod plan;
-mod room;
+mod quota;
 mod s3;
 mod signature;
 mod take;
@@ -44,10 +44,10 @@ pub(crate) use take::{Chunks, take};
 const ON_STORE_DISK: &str = "/var/backups";
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(120));
 /// Time for the store to start or the leader to upload, before a missing snapshot counts as overdue.
-const PATIENCE: Duration = Duration::from_secs(300);
+const GRACE_PERIOD: Duration = Duration::from_secs(300);
 const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest sleep, since timers do not follow steps of the clock.
-const NAP: Duration = Duration::from_secs(60);
+const MAX_SLEEP: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
@@ -108,7 +108,7 @@ impl Job<'_> {
                     Ok(()) => break period,
                     // Nothing is overdue on a machine that waits for its cluster.
                     Err(Error::Store(_) | Error::Api) if !membership::has_store(self.machine) => since = Instant::now(),
-                    Err(Error::Store(_) | Error::NotUploaded | Error::Api) if since.elapsed() < PATIENCE => {}
+                    Err(Error::Store(_) | Error::NotUploaded | Error::Api) if since.elapsed() < GRACE_PERIOD => {}
                     Err(error) => {
                         let failure = error.to_string();
                         if backup.failure.replace(failure.clone()).as_ref() != Some(&failure) {
@@ -122,7 +122,7 @@ impl Job<'_> {
             backup.failure = None;
             self.publish(&backup);
             while served.contains(&Timestamp::now()) {
-                tokio::time::sleep(Timestamp::now().duration_until(served.end).unsigned_abs().min(NAP)).await;
+                tokio::time::sleep(Timestamp::now().duration_until(served.end).unsigned_abs().min(MAX_SLEEP)).await;
             }
         }
     }
@@ -134,7 +134,7 @@ impl Job<'_> {
             .send_modify(|all| drop(all.insert(self.destination.to_string(), backup.clone())));
     }
 
-    /// Sees to it that the destination has a snapshot from `period`, and no more old ones than it should.
+    /// Ensures that the destination has a snapshot from `period`, and no more old ones than it should.
     async fn serve(&self, period: &Range<Timestamp>, newest: &mut Option<Timestamp>) -> Result<(), Error> {
         let (paths, destination) = (&self.machine.paths, self.destination);
         let names = destination.list(paths, self.cluster).await.map_err(Error::Destination)?;
@@ -145,7 +145,7 @@ impl Job<'_> {
         if !plan.is_due && plan.expired.is_empty() {
             return Ok(());
         }
-        let (channel, is_leader) = in_time(self.current_member()).await?;
+        let (channel, is_leader) = with_timeout(self.current_member()).await?;
         if matches!(destination, Destination::Bucket(_)) && !is_leader {
             return if plan.is_due { Err(Error::NotUploaded) } else { Ok(()) };
         }
@@ -153,13 +153,15 @@ impl Job<'_> {
             // Rounded down, as in the name. A step of the clock must not give it the name of an expired one.
             let time = Timestamp::from_second(Timestamp::now().as_second()).unwrap_or_default().max(period.start);
             let name = plan::name(self.cluster, time);
-            let snapshot = in_time(take(channel, self.running.config.cluster_identity())).await?;
+            let snapshot = with_timeout(take(channel, self.running.config.cluster_identity())).await?;
             if let Destination::Directory(path) = destination
                 && path.starts_with(ON_STORE_DISK)
             {
                 let past = own.iter().filter(|old| **old < time);
                 let old: Vec<String> = past.map(|old| plan::name(self.cluster, *old)).collect();
-                room::make(&paths.at(path), &old, snapshot.bytes).await.map_err(|e| Error::Destination(e.into()))?;
+                quota::enforce(&paths.at(path), &old, snapshot.bytes)
+                    .await
+                    .map_err(|e| Error::Destination(e.into()))?;
             }
             let message = format!("saved snapshot {name} of {} bytes in {destination}", snapshot.bytes);
             destination.put(paths, &name, snapshot).await.map_err(Error::Destination)?;
@@ -191,7 +193,7 @@ async fn founded(paths: &Paths) -> Option<Timestamp> {
     services.first()?["metadata"]["creationTimestamp"].as_str()?.parse().ok()
 }
 
-async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+async fn with_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
     tokio::time::timeout(STORE_TIMEOUT, call).await.map_err(|_| Status::deadline_exceeded("it does not answer"))?
 }
 

@@ -1,4 +1,6 @@
 //! Observes a card and its virtual functions.
+//!
+//! The files are described in the kernel's `Documentation/ABI/testing/sysfs-bus-pci`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

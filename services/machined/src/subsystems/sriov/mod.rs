@@ -1,18 +1,18 @@
 //! The SR-IOV virtual functions of `machine.devices.sriov`.
 //!
-//! A task converges on the configuration whenever that changes or a device does. `card.rs` observes, `wanted.rs`,
-//! `plan.rs` and `course.rs` decide, and `apply.rs` acts. Only what the record lists is ever undone, and nothing is
+//! A task converges on the configuration whenever that changes or a device does. `card.rs` observes, `desired.rs`,
+//! `plan.rs` and `executor.rs` decide, and `apply.rs` acts. Only what the record lists is ever undone, and nothing is
 //! done to a function that would cut off whoever has it.
 
 mod apply;
 mod card;
-mod course;
+mod desired;
+mod executor;
 mod plan;
 mod problem;
 mod task;
 #[cfg(test)]
 mod tests;
-mod wanted;
 
 use std::time::Duration;
 
@@ -23,10 +23,10 @@ use netlink::Handle;
 use crate::config::Publisher;
 use crate::machine::{Machine, Paths};
 use card::Card;
+use desired::Record;
 use plan::Holders;
 use problem::Problem;
 pub(super) use task::run;
-use wanted::Record;
 
 pub(super) const NAME: &str = "SR-IOV";
 /// Outlasts machined, but not the functions.
@@ -50,13 +50,16 @@ pub(crate) async fn wait_for_functions(machine: &Machine, publisher: &Publisher)
 }
 
 /// Checks a change that is to take effect at once, and returns the parts of it that will not.
+///
+/// # Errors
+/// It would disturb a function that is in use, or the cards cannot be read.
 pub(crate) async fn review(machine: &Machine, old: &Config, new: &Config) -> Result<Vec<String>, Refusal> {
     let entries = &new.machine.devices.sriov;
     if *entries == old.machine.devices.sriov || !machine.owns_kernel {
         return Ok(Vec::new());
     }
     let (handle, record, holders) = (Handle::new()?, read_record(&machine.paths), holders(machine).await);
-    let (jobs, mut problems) = wanted::jobs(entries, &scan(&machine.paths).await, &record);
+    let (jobs, mut problems) = desired::jobs(entries, &scan(&machine.paths).await, &record);
     for job in jobs {
         let card = Card::read(&handle, &machine.paths, &job.address).await?;
         let earlier = record.get(&job.address).map(Vec::as_slice).unwrap_or_default();

@@ -9,8 +9,8 @@ use std::fmt;
 use netlink::FunctionSetting;
 
 use super::card::{Card, Function};
+use super::desired::DesiredFunction;
 use super::problem::Fault;
-use super::wanted::Wanted;
 use crate::subsystems::network::snapshot::mac_text;
 
 /// The `driver_override` of a function whose settings were refused. No driver has this name.
@@ -79,11 +79,11 @@ fn is_vfio(driver: &str) -> bool {
 }
 
 /// Plans for the functions `wanted`. `earlier` has the configuration that may have to be undone.
-pub(super) fn plan(card: &Card, wanted: &[Wanted], earlier: &[Wanted], holders: &Holders) -> Plan {
+pub(super) fn plan(card: &Card, wanted: &[DesiredFunction], earlier: &[DesiredFunction], holders: &Holders) -> Plan {
     if wanted.is_empty() && card.functions.is_empty() {
         return Plan::default();
     }
-    let faults = obstacles(card, wanted, holders);
+    let faults = blockers(card, wanted, holders);
     if !faults.is_empty() {
         return Plan { steps: Vec::new(), faults };
     }
@@ -98,7 +98,7 @@ pub(super) fn plan(card: &Card, wanted: &[Wanted], earlier: &[Wanted], holders: 
         }
         return plan;
     }
-    let (mut binds, nothing) = (Vec::new(), Wanted::default());
+    let (mut binds, nothing) = (Vec::new(), DesiredFunction::default());
     for (number, (function, wanted)) in (0..).zip(card.functions.iter().zip(wanted)) {
         let change = Change::of(function, wanted, earlier.get(usize::from(number)).unwrap_or(&nothing));
         match (change.disruptive_field(), holders.of(function)) {
@@ -112,7 +112,7 @@ pub(super) fn plan(card: &Card, wanted: &[Wanted], earlier: &[Wanted], holders: 
 }
 
 /// Lists the reasons to leave a card as it is.
-fn obstacles(card: &Card, wanted: &[Wanted], holders: &Holders) -> Vec<Fault> {
+fn blockers(card: &Card, wanted: &[DesiredFunction], holders: &Holders) -> Vec<Fault> {
     let is_recounted = wanted.len() != card.functions.len();
     if let Some(holder) = holders.of_card(card).filter(|_| is_recounted) {
         vec![Fault::InUse { field: "count", device: "the card".to_owned(), holder }]
@@ -144,7 +144,7 @@ struct Change {
 }
 
 impl Change {
-    fn of(function: &Function, wanted: &Wanted, earlier: &Wanted) -> Self {
+    fn of(function: &Function, wanted: &DesiredFunction, earlier: &DesiredFunction) -> Self {
         let is_in_effect = |setting: &FunctionSetting| function.settings.contains(setting);
         let undone = wanted.dropped(earlier).filter(is_in_effect).map(initial);
         let settings = wanted.settings.iter().copied().chain(undone).filter(|setting| !is_in_effect(setting)).collect();

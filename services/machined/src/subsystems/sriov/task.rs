@@ -10,10 +10,10 @@ use machine_config::SriovCard;
 use netlink::{Handle, Uevents};
 
 use super::card::Card;
+use super::desired::{DesiredFunction, Job, Record, jobs};
 use super::plan::{Step, plan};
 use super::problem::{Fault, Problem};
-use super::wanted::{Job, Record, Wanted, jobs};
-use super::{RECORD, apply, course, holders, read_record, scan};
+use super::{RECORD, apply, executor, holders, read_record, scan};
 use crate::config::Subscription;
 use crate::host::files;
 use crate::machine::Machine;
@@ -104,7 +104,7 @@ impl Task {
                 return Ok(plan.faults);
             }
             if !job.functions.is_empty() {
-                let earlier = earlier.into_iter().chain(std::iter::repeat(Wanted::default()));
+                let earlier = earlier.into_iter().chain(std::iter::repeat(DesiredFunction::default()));
                 self.remember(
                     &job.address,
                     job.functions.iter().zip(earlier).map(|(new, old)| new.with(&old)).collect(),
@@ -122,10 +122,10 @@ impl Task {
     async fn perform(&self, handle: &Handle, card: &Card, steps: Vec<Step>) -> Result<Option<Fault>, netlink::Error> {
         let (mut steps, mut failure) = (VecDeque::from(steps), None);
         while let Some(step) = steps.pop_front() {
-            if course::is_disruptive(card, &step) {
+            if executor::is_disruptive(card, &step) {
                 let now = Card::read(handle, &self.machine.paths, &card.address).await?;
-                if course::is_held(&now, &step, &holders(&self.machine).await) {
-                    course::skip(&step, &mut steps);
+                if executor::is_held(&now, &step, &holders(&self.machine).await) {
+                    executor::skip(&step, &mut steps);
                     continue;
                 }
             }
@@ -133,14 +133,14 @@ impl Task {
                 Ok(()) => tracing::info!("card {}: {step}", card.address),
                 Err(error) => {
                     failure.get_or_insert_with(|| Fault::Failed { step: step.to_string(), reason: error.to_string() });
-                    course::skip(&step, &mut steps);
+                    executor::skip(&step, &mut steps);
                 }
             }
         }
         Ok(failure)
     }
 
-    fn remember(&mut self, address: &str, functions: Vec<Wanted>) {
+    fn remember(&mut self, address: &str, functions: Vec<DesiredFunction>) {
         if self.record.get(address).map(Vec::as_slice).unwrap_or_default() == functions {
             return;
         }

@@ -10,9 +10,9 @@ use machine_config::SriovCard;
 use netlink::FunctionSetting::{Mac, SpoofCheck, Trust, Vlan};
 
 use super::card::{self, Card, Function};
-use super::course;
+use super::desired::{Record, jobs};
+use super::executor;
 use super::plan::{Holders, Step, plan};
-use super::wanted::{Record, jobs};
 use crate::machine::Machine;
 
 const CARD: &str = "0000:01:00.0";
@@ -74,12 +74,12 @@ impl Model {
         let (planned, mut has_succeeded) = (self.card.clone(), true);
         while let Some(step) = steps.pop_front() {
             let text = step.to_string().replace("function ", "");
-            if course::is_disruptive(&planned, &step) && course::is_held(&self.card, &step, &self.holders) {
-                course::skip(&step, &mut steps);
+            if executor::is_disruptive(&planned, &step) && executor::is_held(&self.card, &step, &self.holders) {
+                executor::skip(&step, &mut steps);
             } else if text == self.refused {
                 has_succeeded = false;
                 log.push(format!("{text} fails"));
-                course::skip(&step, &mut steps);
+                executor::skip(&step, &mut steps);
             } else {
                 self.apply(&step);
                 log.push(text);

@@ -1,11 +1,11 @@
 //! The virtual IP: control-plane machines elect its holder by VRRP, which needs neither the store nor a majority.
 //!
-//! `rank.rs` judges this machine, `router.rs` decides, `packet.rs` is the wire format and `port.rs` acts. The holder
-//! uses its own MAC address. The address is no part of the network's plan, so it never becomes the node IP.
+//! `priority.rs` judges this machine, `router.rs` decides, `packet.rs` is the wire format and `port.rs` acts. The
+//! holder uses its own MAC address. The address is no part of the network's plan, so it never becomes the node IP.
 
 mod packet;
 mod port;
-mod rank;
+mod priority;
 mod router;
 
 use std::convert::Infallible;
@@ -22,8 +22,8 @@ use crate::config::Subscription;
 use crate::machine::Machine;
 use crate::machine::events::Kind;
 use crate::machine::reports::Holder;
-use port::{Error, Place, Port};
-use rank::Rank;
+use port::{Error, Interface, Port};
+use priority::Priority;
 use router::{Event, Router, State};
 
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
@@ -37,7 +37,7 @@ pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription, shutdo
         let is_over = tokio::select! {
             () = shutdown.wait() => true,
             () = updates.changed(|new| of(new) != wanted) => false,
-            never = take_part(&machine, wanted, &mut port) => match never {},
+            never = run_election(&machine, wanted, &mut port) => match never {},
         };
         if let Some(port) = port {
             port.resign().await;
@@ -50,14 +50,14 @@ pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription, shutdo
 }
 
 /// Keeps the open port in `slot`, so that the caller can resign after it has cancelled this.
-async fn take_part(machine: &Machine, wanted: Option<VirtualIp>, slot: &mut Option<Port>) -> Infallible {
+async fn run_election(machine: &Machine, wanted: Option<VirtualIp>, slot: &mut Option<Port>) -> Infallible {
     let Some(shared) = wanted else { return std::future::pending().await };
-    let rank = watch::Sender::new(Rank::Waiting);
+    let priority = watch::Sender::new(Priority::Waiting);
     let routing = async {
         let mut backoff = RETRY;
         loop {
             let mut network = machine.network.subscribe();
-            let Err(error) = route(machine, shared, rank.subscribe(), slot).await;
+            let Err(error) = route(machine, shared, priority.subscribe(), slot).await;
             if let Some(port) = slot.take() {
                 port.resign().await;
             }
@@ -66,7 +66,7 @@ async fn take_part(machine: &Machine, wanted: Option<VirtualIp>, slot: &mut Opti
         }
     };
     tokio::select! {
-        never = rank::follow(machine, &rank) => never,
+        never = priority::follow(machine, &priority) => never,
         never = routing => never,
     }
 }
@@ -75,13 +75,13 @@ async fn take_part(machine: &Machine, wanted: Option<VirtualIp>, slot: &mut Opti
 async fn route(
     machine: &Machine,
     shared: VirtualIp,
-    mut rank: watch::Receiver<Rank>,
+    mut priority: watch::Receiver<Priority>,
     slot: &mut Option<Port>,
 ) -> Result<Infallible, Error> {
     let (handle, mut network) = (Handle::new()?, machine.network.subscribe());
-    let place = Place::find(&handle, shared.address).await?;
-    let port = slot.insert(Port::open(handle.clone(), shared, place.clone()).await?);
-    let mut router = Router::new(place.own, *rank.borrow_and_update() as u8, Instant::now());
+    let interface = Interface::find(&handle, shared.address).await?;
+    let port = slot.insert(Port::open(handle.clone(), shared, interface.clone()).await?);
+    let mut router = Router::new(interface.own, *priority.borrow_and_update() as u8, Instant::now());
     loop {
         let holder = match router.state {
             State::Active(_) => Holder::ThisMachine,
@@ -92,10 +92,10 @@ async fn route(
             // After a stall, advertisements that have queued up count before the timer.
             biased;
             heard = port.receive() => Event::Heard(heard?),
-            Ok(()) = rank.changed() => Event::Priority(*rank.borrow_and_update() as u8),
+            Ok(()) = priority.changed() => Event::Priority(*priority.borrow_and_update() as u8),
             () = tokio::time::sleep_until(router.deadline.into()) => Event::Timer,
             Ok(()) = network.changed() => {
-                if Place::find(&handle, shared.address).await? != place {
+                if Interface::find(&handle, shared.address).await? != interface {
                     return Err(Error::Changed);
                 }
                 continue;

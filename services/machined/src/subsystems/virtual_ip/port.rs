@@ -38,14 +38,14 @@ pub(super) enum Error {
 
 /// A link in the subnet of the virtual IP, with the machine's own address there.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct Interface {
     index: u32,
     name: String,
     mac: Mac,
     pub(super) own: Ipv4Addr,
 }
 
-impl Place {
+impl Interface {
     pub(super) async fn find(handle: &Handle, address: Ipv4Addr) -> Result<Self, Error> {
         Self::choose(&handle.links().await?, &handle.address_entries().await?, address.into())
     }
@@ -56,12 +56,12 @@ impl Place {
         if near.clone().any(|entry| entry.address.addr() == address) {
             return Err(Error::OwnAddress);
         }
-        let place = |entry: &AddressEntry| {
+        let interface = |entry: &AddressEntry| {
             let link = links.iter().find(|link| link.index == entry.interface && link.carrier)?;
             let IpAddr::V4(own) = entry.address.addr() else { return None };
             Some(Self { index: link.index, name: link.name.clone(), mac: link.address[..].try_into().ok()?, own })
         };
-        near.find_map(place).ok_or(Error::NoLink)
+        near.find_map(interface).ok_or(Error::NoLink)
     }
 }
 
@@ -69,7 +69,7 @@ impl Place {
 pub(super) struct Port {
     handle: Handle,
     shared: VirtualIp,
-    place: Place,
+    interface: Interface,
     /// A raw IP socket, for which `recv` and `send_to` work as for UDP.
     vrrp: UdpSocket,
     ethernet: File,
@@ -79,18 +79,18 @@ pub(super) struct Port {
 
 impl Port {
     /// Also removes the address if an earlier machined has left it behind.
-    pub(super) async fn open(handle: Handle, shared: VirtualIp, place: Place) -> Result<Self, Error> {
+    pub(super) async fn open(handle: Handle, shared: VirtualIp, interface: Interface) -> Result<Self, Error> {
         let socket = Socket::new(Domain::IPV4, Type::RAW, Some(packet::PROTOCOL.into()))?;
-        socket.bind_device(Some(place.name.as_bytes()))?;
-        socket.join_multicast_v4_n(&GROUP, &InterfaceIndexOrAddress::Index(place.index))?;
-        socket.set_multicast_if_v4(&place.own)?;
+        socket.bind_device(Some(interface.name.as_bytes()))?;
+        socket.join_multicast_v4_n(&GROUP, &InterfaceIndexOrAddress::Index(interface.index))?;
+        socket.set_multicast_if_v4(&interface.own)?;
         socket.set_multicast_ttl_v4(packet::TTL.into())?;
         socket.set_multicast_loop_v4(false)?;
         socket.set_nonblocking(true)?;
         let vrrp = UdpSocket::from_std(socket.into())?;
         // A socket for type 0 receives nothing.
-        let ethernet = linux::packet::open(place.index, Hears::Type(0))?.into();
-        let mut port = Self { handle, shared, place, vrrp, ethernet, renewed: None };
+        let ethernet = linux::packet::open(interface.index, Hears::Type(0))?.into();
+        let mut port = Self { handle, shared, interface, vrrp, ethernet, renewed: None };
         port.release().await?;
         Ok(port)
     }
@@ -101,7 +101,7 @@ impl Port {
         loop {
             let length = self.vrrp.recv(&mut buffer).await?;
             let heard = packet::decode(&buffer[..length], self.shared.address);
-            if let Some(heard) = heard.filter(|heard| heard.from != self.place.own) {
+            if let Some(heard) = heard.filter(|heard| heard.from != self.interface.own) {
                 return Ok(heard);
             }
         }
@@ -111,7 +111,7 @@ impl Port {
     pub(super) async fn hold(&mut self, is_ours: bool) -> Result<(), Error> {
         if is_ours && self.renewed.is_none_or(|time| time.elapsed() >= RENEW_AFTER) {
             self.renewed = Some(Instant::now());
-            self.handle.hold_address(self.place.index, self.shared.address, LIFETIME_SECONDS).await?;
+            self.handle.hold_address(self.interface.index, self.shared.address, LIFETIME_SECONDS).await?;
         } else if !is_ours && self.renewed.is_some() {
             self.release().await?;
         }
@@ -119,7 +119,7 @@ impl Port {
     }
 
     async fn release(&mut self) -> Result<(), Error> {
-        self.handle.delete_address(self.place.index, IpNet::from(IpAddr::V4(self.shared.address))).await?;
+        self.handle.delete_address(self.interface.index, IpNet::from(IpAddr::V4(self.shared.address))).await?;
         self.renewed = None;
         Ok(())
     }
@@ -130,10 +130,10 @@ impl Port {
                 self.vrrp.send_to(&packet::encode(self.shared, priority), (GROUP, 0)).await?;
             }
             Action::Announce => {
-                for frame in frames::announcement(self.shared.address.into(), self.place.mac) {
+                for frame in frames::announcement(self.shared.address.into(), self.interface.mac) {
                     // A full queue is no reason to give up the address, and announcements are repeated.
                     if let Err(error) = (&self.ethernet).write_all(&frame) {
-                        tracing::warn!("gratuitous ARP on {}: {error}", self.place.name);
+                        tracing::warn!("gratuitous ARP on {}: {error}", self.interface.name);
                     }
                 }
             }
@@ -166,9 +166,9 @@ mod tests {
                     global,
                     tentative: false,
                 });
-        let choose = |address: &str| Place::choose(&links, &entries, address.parse().unwrap());
-        let place = choose("10.1.0.9").unwrap();
-        assert_eq!((place.index, place.own), (2, Ipv4Addr::new(10, 1, 0, 5)));
+        let choose = |address: &str| Interface::choose(&links, &entries, address.parse().unwrap());
+        let interface = choose("10.1.0.9").unwrap();
+        assert_eq!((interface.index, interface.own), (2, Ipv4Addr::new(10, 1, 0, 5)));
         assert!(matches!(choose("10.0.0.5"), Err(Error::OwnAddress)));
         assert!(matches!(choose("10.2.0.9"), Err(Error::NoLink)));
         assert!(matches!(choose("192.0.2.9"), Err(Error::NoLink)));

@@ -94,12 +94,12 @@ pub(super) fn reached(machine: &Machine) {
     }
 }
 
-/// Keeps the deadline of each change. It must start before the boot waits for anything that the change may prevent.
+/// Enforces the deadline of each change. It must start before the boot waits for anything that the change may prevent.
 pub(crate) async fn run(machine: Arc<Machine>, mut published: watch::Receiver<Arc<Config>>) {
     loop {
         let config = published.borrow_and_update().clone();
         let watching = async {
-            while let Err(error) = watch_over(&machine, &config).await {
+            while let Err(error) = enforce_deadline(&machine, &config).await {
                 machine.console_warn(&format!("cannot go back to the previous configuration: {error}"));
             }
             std::future::pending::<()>().await;
@@ -111,7 +111,7 @@ pub(crate) async fn run(machine: Arc<Machine>, mut published: watch::Receiver<Ar
     }
 }
 
-async fn watch_over(machine: &Arc<Machine>, config: &Config) -> Result<(), Failure> {
+async fn enforce_deadline(machine: &Arc<Machine>, config: &Config) -> Result<(), Failure> {
     let Some(change) = pending(&machine.paths) else { return Ok(()) };
     // On a running machine, an answer at once could come over the old network.
     let delay = if *machine.phase.borrow() == Phase::Running { change.timeout / 2 } else { Duration::ZERO };
@@ -124,7 +124,7 @@ async fn watch_over(machine: &Arc<Machine>, config: &Config) -> Result<(), Failu
     let is_cut_off = timeout(change.timeout - delay, probing).await.is_err();
     match pending(&machine.paths) {
         Some(now) if now.patch != change.patch => {}
-        Some(_) if is_cut_off => go_back(machine, &change).await?,
+        Some(_) if is_cut_off => roll_back(machine, &change).await?,
         Some(_) => reached(machine),
         None => {}
     }
@@ -155,7 +155,7 @@ async fn hostname_of(paths: &Paths, host: &str) -> Option<String> {
 }
 
 /// Restores the fields and starts over, since the boot may be stuck anywhere.
-async fn go_back(machine: &Arc<Machine>, change: &Pending) -> Result<(), Failure> {
+async fn roll_back(machine: &Arc<Machine>, change: &Pending) -> Result<(), Failure> {
     let paths = &machine.paths;
     let failed = Checked::new(config::kept(paths)?)?;
     let patch = json!({"machine": change.patch}).to_string();

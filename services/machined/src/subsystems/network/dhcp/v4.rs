@@ -1,4 +1,4 @@
-//! Encodes and decodes DHCPv4 packets.
+//! Encodes and decodes DHCPv4 packets (RFC 2131, section 2) and their options (RFC 2132).
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

@@ -4,12 +4,12 @@ use netlink::{Link, VirtualLink};
 
 use super::{Managed, Planner, Step};
 use crate::subsystems::network::problem::Problem;
-use crate::subsystems::network::select::Wanted;
+use crate::subsystems::network::select::DesiredLink;
 
 impl<'a> Planner<'a> {
     /// Returns the wanted links that exist and stay. One whose options have changed is deleted and created anew, since
     /// the kernel changes few of them on a link in use.
-    pub(super) fn create_and_delete(&mut self, wanted: &'a [Wanted]) -> Vec<Managed<'a>> {
+    pub(super) fn create_and_delete(&mut self, wanted: &'a [DesiredLink]) -> Vec<Managed<'a>> {
         let (snapshot, old) = (self.snapshot, self.old);
         for (name, created) in &old.created {
             let Some(link) = snapshot.named(name) else { continue };
@@ -64,7 +64,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn raise(&mut self, link: &Link, wanted: &Wanted, managed: &[Managed<'a>]) {
+    fn raise(&mut self, link: &Link, wanted: &DesiredLink, managed: &[Managed<'a>]) {
         if !link.up || wanted.master.is_some() || self.old.raised.contains(&link.index) {
             self.plan.record.raised.insert(link.index);
         }
@@ -103,7 +103,7 @@ impl<'a> Planner<'a> {
         self.snapshot.link(link.master?)
     }
 
-    fn wanted_mtu(&self, link: &Link, wanted: &Wanted) -> Option<u32> {
+    fn wanted_mtu(&self, link: &Link, wanted: &DesiredLink) -> Option<u32> {
         let mut bindings = self.plan.record.bindings.iter().filter(|binding| binding.port.interface == link.index);
         let parent = match wanted.create {
             Some(VirtualLink::Vlan { parent, .. }) => self.snapshot.link(parent),
@@ -137,7 +137,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn primary(&mut self, bond: &Link, wanted: &Wanted) {
+    fn primary(&mut self, bond: &Link, wanted: &DesiredLink) {
         if let Some(primary) = wanted.primary.clone().filter(|primary| !wanted.members.contains(primary)) {
             self.plan.problems.push(Problem::NoPrimary { bond: bond.name.clone(), primary });
         }
@@ -150,7 +150,7 @@ impl<'a> Planner<'a> {
 
     /// Gives a bridge the MAC address of its first member. Left alone, it would take the lowest of its ports, and lose
     /// its DHCP lease when a pod is attached.
-    fn pin_address(&mut self, bridge: &Link, wanted: &Wanted) {
+    fn pin_address(&mut self, bridge: &Link, wanted: &DesiredLink) {
         let first = wanted.members.iter().find_map(|name| self.snapshot.named(name));
         if let Some(address) = first.and_then(|member| <[u8; 6]>::try_from(member.address.as_slice()).ok())
             && bridge.address != address

@@ -14,7 +14,7 @@ use netlink::{Link, Route, VirtualLink};
 use super::dhcp::Port;
 use super::problem::Problem;
 use super::record::Record;
-use super::select::{Wanted, select};
+use super::select::{DesiredLink, select};
 use super::snapshot::Snapshot;
 
 #[derive(Debug, Default)]
@@ -24,7 +24,7 @@ pub(super) struct Plan {
     /// The record to store before the first step.
     pub(super) record: Record,
     /// The links that the configuration refers to, whether or not they exist.
-    pub(super) wanted: Vec<Wanted>,
+    pub(super) wanted: Vec<DesiredLink>,
     /// The static and then the leased addresses that the machine has.
     pub(super) addresses: Vec<IpNet>,
     /// The DHCP clients that should run.
@@ -53,7 +53,7 @@ pub(super) enum Step {
 }
 
 /// A link that exists, with its desired state.
-type Managed<'a> = (&'a Link, &'a Wanted);
+type Managed<'a> = (&'a Link, &'a DesiredLink);
 
 pub(super) fn plan(interfaces: &[Interface], snapshot: &Snapshot, record: &Record) -> Plan {
     let (wanted, problems) = select(interfaces, snapshot);

@@ -2,6 +2,8 @@
 //!
 //! containerd reads a hosts.toml at each pull. Credentials cannot go there: a static header does not get past a token
 //! service. They go into its own configuration, which it reads only at startup.
+//!
+//! The formats are in containerd's `docs/hosts.md` and `docs/cri/config.md`.
 
 use std::collections::BTreeSet;
 

@@ -12,13 +12,13 @@ use super::problem::{Fault, Problem};
 
 /// The configuration of one virtual function. Whatever it does not mention is left as it is.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Wanted {
+pub(super) struct DesiredFunction {
     pub(super) settings: Vec<FunctionSetting>,
     pub(super) driver: Option<String>,
 }
 
 /// The functions that machined has configured, by the address of their card.
-pub(super) type Record = BTreeMap<String, Vec<Wanted>>;
+pub(super) type Record = BTreeMap<String, Vec<DesiredFunction>>;
 
 /// A card, and the functions that it should have.
 #[derive(Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub(super) struct Job {
     pub(super) address: String,
     /// The index of its entry; `None` if it has lost it.
     pub(super) entry: Option<usize>,
-    pub(super) functions: Vec<Wanted>,
+    pub(super) functions: Vec<DesiredFunction>,
 }
 
 impl Job {
@@ -35,7 +35,7 @@ impl Job {
     }
 }
 
-impl Wanted {
+impl DesiredFunction {
     fn of(entry: &SriovCard, number: u16) -> Self {
         let (own, all) = (entry.functions.get(&number).unwrap_or(&entry.defaults), &entry.defaults);
         // Some cards refuse a spoof check while the function has no address.
@@ -79,7 +79,8 @@ pub(super) fn jobs(entries: &[SriovCard], devices: &[Device], record: &Record) -
         }
         if problems.len() == known_problems && (chosen.is_some() || record.contains_key(&device.address)) {
             let entry = chosen.map(|index| &entries[index]);
-            let functions = entry.into_iter().flat_map(|entry| (0..entry.count).map(move |n| Wanted::of(entry, n)));
+            let functions =
+                entry.into_iter().flat_map(|entry| (0..entry.count).map(move |n| DesiredFunction::of(entry, n)));
             jobs.push(Job { address: device.address.clone(), entry: chosen, functions: functions.collect() });
         }
     }

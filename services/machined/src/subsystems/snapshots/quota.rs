@@ -11,7 +11,7 @@ const SHARE: u64 = 10;
 const HEADROOM_BYTES: u64 = 1 << 30;
 
 /// Deletes as many of the `old` snapshots, which are in ascending order, as a new one of this size requires.
-pub(super) async fn make(directory: &Path, old: &[String], bytes: u64) -> io::Result<()> {
+pub(super) async fn enforce(directory: &Path, old: &[String], bytes: u64) -> io::Result<()> {
     tokio::fs::create_dir_all(directory).await?;
     let mut sizes = Vec::new();
     for name in old {
@@ -66,7 +66,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let old = ["a", "b"].map(str::to_owned);
         old.iter().for_each(|name| std::fs::write(directory.path().join(name), "x").unwrap());
-        assert!(make(directory.path(), &old, 1 << 60).await.unwrap_err().to_string().contains("too little room"));
+        assert!(enforce(directory.path(), &old, 1 << 60).await.unwrap_err().to_string().contains("too little room"));
         assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 2);
     }
 }

@@ -24,7 +24,7 @@ const RECONNECT: Backoff = Backoff::new(Duration::from_millis(200), Duration::fr
 /// Slow in the end, since each attempt may transfer gigabytes.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(600));
 /// Free space that a fetch needs, in multiples of the image's size: for the archive, its blobs and their files.
-const ROOM: u64 = 4;
+const SPACE_FACTOR: u64 = 4;
 
 type Entries = HashMap<String, CatalogEntry>;
 
@@ -77,7 +77,7 @@ async fn subscribe(machine: &Arc<Machine>, host: &str) -> Result<(), Failure> {
 
 /// Takes over all newer entries, and describes those that fail.
 async fn converge(machine: &Arc<Machine>, client: &mut Client, theirs: &Entries) -> Vec<String> {
-    let _turn = machine.images.following.lock().await;
+    let _turn = machine.images.replicating.lock().await;
     // cortenctl may be sending the same images to this machine.
     machine.images.uploads.closed().await;
     let mut problems = Vec::new();
@@ -124,7 +124,7 @@ async fn fetch(
     digest: String,
     entries: Entries,
 ) -> Result<(), ImportError> {
-    let needed = entries.values().map(|entry| entry.size_bytes).max().unwrap_or_default().saturating_mul(ROOM);
+    let needed = entries.values().map(|entry| entry.size_bytes).max().unwrap_or_default().saturating_mul(SPACE_FACTOR);
     let disk = nix::sys::statvfs::statvfs(&machine.paths.at(SPOOL)).map_err(std::io::Error::from)?;
     if disk.blocks_available() * disk.fragment_size() < needed {
         return Err(ImportError::NoRoom(needed));

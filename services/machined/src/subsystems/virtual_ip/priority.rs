@@ -1,4 +1,4 @@
-//! The machine's fitness to hold the virtual IP, from probes of its own API server.
+//! The machine's VRRP priority (RFC 9568, section 5.2.4), from probes of its own API server.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// The values are VRRP priorities. They stay below the default of 100, so that a real router which happens to have our
 /// router ID does not give way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Rank {
+pub(super) enum Priority {
     /// Reboots, shuts down or is reset.
     Leaving = 10,
     /// Has no store data: it waits to join or to be bootstrapped, and may need the address to lead to another machine.
@@ -39,23 +39,23 @@ enum Probe {
 }
 
 /// Forgives one failure of a server that is still there, so that an election in the store does not move the address.
-fn judge(previous: Probe, probe: Probe, is_member: bool) -> Rank {
+fn judge(previous: Probe, probe: Probe, is_member: bool) -> Priority {
     match (previous, probe) {
-        (_, Probe::Passed) | (Probe::Passed, Probe::Failed | Probe::TimedOut) => Rank::Ready,
-        _ if !is_member => Rank::Waiting,
-        (_, Probe::Failed) => Rank::Unready,
-        (_, Probe::TimedOut | Probe::Refused) => Rank::Silent,
+        (_, Probe::Passed) | (Probe::Passed, Probe::Failed | Probe::TimedOut) => Priority::Ready,
+        _ if !is_member => Priority::Waiting,
+        (_, Probe::Failed) => Priority::Unready,
+        (_, Probe::TimedOut | Probe::Refused) => Priority::Silent,
     }
 }
 
-/// Keeps `rank` up to date.
-pub(super) async fn follow(machine: &Machine, rank: &watch::Sender<Rank>) -> Infallible {
+/// Keeps `priority` up to date.
+pub(super) async fn follow(machine: &Machine, priority: &watch::Sender<Priority>) -> Infallible {
     let probing = async {
         let (mut client, mut previous) = (None, Probe::Refused);
         loop {
             let probe = probe(machine, &mut client).await;
             let new = judge(previous, probe, data::exists(&machine.paths) && !data::is_removed(&machine.paths));
-            rank.send_if_modified(|old| std::mem::replace(old, new) != new);
+            priority.send_if_modified(|old| std::mem::replace(old, new) != new);
             previous = probe;
             tokio::time::sleep(PERIOD).await;
         }
@@ -65,7 +65,7 @@ pub(super) async fn follow(machine: &Machine, rank: &watch::Sender<Rank>) -> Inf
         never = probing => return never,
         _ = async { is_leaving.wait_for(|is_leaving| *is_leaving).await.is_ok() } => {}
     }
-    rank.send_replace(Rank::Leaving);
+    priority.send_replace(Priority::Leaving);
     std::future::pending().await
 }
 
@@ -95,14 +95,14 @@ mod tests {
     #[test]
     fn a_member_ranks_by_its_api_server_and_above_a_machine_that_waits() {
         for (previous, probe, is_member, expected) in [
-            (Refused, Passed, true, Rank::Ready),
-            (Passed, Failed, true, Rank::Ready),
-            (Passed, TimedOut, true, Rank::Ready),
-            (Passed, Refused, true, Rank::Silent),
-            (Failed, Failed, true, Rank::Unready),
-            (TimedOut, TimedOut, true, Rank::Silent),
-            (Failed, Failed, false, Rank::Waiting),
-            (Refused, Refused, false, Rank::Waiting),
+            (Refused, Passed, true, Priority::Ready),
+            (Passed, Failed, true, Priority::Ready),
+            (Passed, TimedOut, true, Priority::Ready),
+            (Passed, Refused, true, Priority::Silent),
+            (Failed, Failed, true, Priority::Unready),
+            (TimedOut, TimedOut, true, Priority::Silent),
+            (Failed, Failed, false, Priority::Waiting),
+            (Refused, Refused, false, Priority::Waiting),
         ] {
             assert_eq!(judge(previous, probe, is_member), expected, "{previous:?} {probe:?}");
         }

@@ -1,4 +1,4 @@
-//! CredentialsCreate, CredentialsRenew, CredentialsRevoke and Revocations: people's certificates for the machine API.
+//! CredentialsCreate, CredentialsRenew, CredentialsRevoke and Revocations: client certificates for the machine API.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use tonic::Status;
 use super::{Api, Running, State};
 use crate::identity::credentials::MACHINE_CA;
 use crate::identity::revocations;
-use crate::machine::{Following, Machine};
+use crate::machine::{Machine, RevocationSync};
 
 /// The organization that marks a certificate which its holder cannot renew.
 const NO_RENEWAL: &str = "os:no-renewal";
@@ -132,11 +132,11 @@ pub(super) fn revoke(api: &Api, caller: &CertInfo, user: &str) -> Result<Credent
 
 /// Streams the whole set, at once and after each change.
 pub(super) fn revoked(machine: &Arc<Machine>) -> Stream {
-    let mut following = machine.following.subscribe();
+    let mut revocation_sync = machine.revocation_sync.subscribe();
     // An open stream would delay the end of machined.
-    let stopped = async move { following.wait_for(|state| *state == Following::Stopped).await.map(drop) };
+    let stopped = async move { revocation_sync.wait_for(|state| *state == RevocationSync::Stopped).await.map(drop) };
     // Read before the first set, so that it never vouches for an older one.
-    let is_stale = machine.following.borrow().is_stale();
+    let is_stale = machine.revocation_sync.borrow().is_stale();
     let sets = WatchStream::new(machine.revoked.subscribe());
     let response = move |names| Ok(RevocationsResponse { users: Vec::from_iter(names), is_stale });
     sets.map(response).take_until(stopped).boxed()

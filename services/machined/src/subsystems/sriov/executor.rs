@@ -1,4 +1,4 @@
-//! Decides what becomes of a plan while it is performed: a step may fail, and a pod may get a function. Pure.
+//! Decides which steps to skip while a plan is executed, after a failure or a new allocation. Pure.
 
 use std::collections::VecDeque;
 
@@ -7,7 +7,7 @@ use netlink::FunctionSetting;
 use super::card::Card;
 use super::plan::{Holders, NO_DRIVER, Step};
 
-/// Tells whether a step could cut somebody off. Drivers take seconds, in which a function may get a holder.
+/// Returns true if a step could cut somebody off. Drivers take seconds, in which a function may get a holder.
 pub(super) fn is_disruptive(card: &Card, step: &Step) -> bool {
     match *step {
         Step::Count(_) | Step::Unbind(_) => true,
@@ -16,7 +16,7 @@ pub(super) fn is_disruptive(card: &Card, step: &Step) -> bool {
     }
 }
 
-/// Tells whether somebody holds what a step changes.
+/// Returns true if somebody holds what a step changes.
 pub(super) fn is_held(card: &Card, step: &Step, holders: &Holders) -> bool {
     let mut functions = (0..).zip(&card.functions).filter(|(number, _)| function(step).is_none_or(|n| n == *number));
     functions.any(|(_, function)| holders.of(function).is_some())
