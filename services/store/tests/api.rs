@@ -484,15 +484,12 @@ async fn refusal(folder: &Path) -> String {
 struct Tmpfs(tempfile::TempDir);
 
 impl Tmpfs {
-    fn new(size: &str) -> Option<Self> {
+    fn new(size: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let options = format!("size={size}");
         let mount = Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(folder.path()).status();
-        if mount.is_ok_and(|status| status.success()) {
-            return Some(Tmpfs(folder));
-        }
-        println!("left out: mounting a small file system needs root");
-        None
+        assert!(mount.is_ok_and(|status| status.success()), "mounting a small file system needs root");
+Tmpfs(folder)
     }
 
     /// Fills the file system, leaving roughly the given number of bytes free.
@@ -516,7 +513,7 @@ impl Drop for Tmpfs {
 
 #[tokio::test]
 async fn low_disk_rejects_puts_and_full_disk_is_fatal() {
-    let Some(disk) = Tmpfs::new("160m") else { return };
+    let disk = Tmpfs::new("160m");
     let folder = disk.0.path().join("data");
     let store = Store::start(&folder);
     let channel = connect(&store.url).await;

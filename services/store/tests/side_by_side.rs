@@ -276,19 +276,13 @@ impl Both {
     }
 }
 
-fn left_out() -> bool {
-    let there = installed("etcd") && installed("etcdctl");
-    if !there {
-        println!("left out: etcd and etcdctl are not installed (apt-get install etcd-server etcd-client)");
-    }
-    !there
+fn require_etcd() {
+assert!(installed("etcd") && installed("etcdctl"), "this test needs the packages etcd-server and etcd-client");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_output_matches_etcd() {
-    if left_out() {
-        return;
-    }
+    require_etcd();
     let folder = tempfile::tempdir().unwrap();
     let both = Both::start(folder.path(), "http", &[], "").await;
     let different: Vec<String> = COMMANDS.iter().filter_map(|(command, input)| both.ask(command, input)).collect();
@@ -319,9 +313,7 @@ const BY_CERTIFICATE: &[(&str, &str)] = &[
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_certificates_identify_users() {
-    if left_out() {
-        return;
-    }
+    require_etcd();
     let folder = tempfile::tempdir().unwrap();
     let ca = pki::Ca::generate("etcd").unwrap();
     let write = |name: String, text: &str| {

@@ -56,10 +56,7 @@ mod tests {
 
     #[test]
     fn caller_namespace_is_unchanged() {
-        if !nix::unistd::geteuid().is_root() {
-            eprintln!("skipped: needs root");
-            return;
-        }
+        assert!(nix::unistd::geteuid().is_root(), "this test needs root");
         let own = std::fs::read_link("/proc/thread-self/ns/net").unwrap();
         let path = std::env::temp_dir().join(format!("corten-netns-{}", std::process::id()));
         create(&path).unwrap();

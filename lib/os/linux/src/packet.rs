@@ -106,19 +106,13 @@ mod tests {
 
     #[test]
     fn socket_receives_only_its_protocol() {
-        if !nix::unistd::geteuid().is_root() {
-            eprintln!("skipped: needs root");
-            return;
-        }
+        assert!(nix::unistd::geteuid().is_root(), "this test needs root");
         // The loopback interface, which is the first of every network namespace.
         let [mut arp, mut ndp, mut own] = [Hears::Arp, Hears::NeighbourSolicitations, Hears::Type(0x88b5)]
             .map(|hears| std::fs::File::from(open(1, hears).unwrap()));
         let mut frame = [0; 60];
         frame[12..14].copy_from_slice(&[0x08, 0x06]);
-        if let Err(error) = arp.write_all(&frame) {
-            eprintln!("skipped: the loopback interface is down ({error})");
-            return;
-        }
+        arp.write_all(&frame).expect("the loopback interface is up");
         let mut buffer = [0; 100];
         assert!(arp.read(&mut buffer).unwrap() >= 60);
         assert_eq!(ndp.read(&mut buffer).unwrap_err().kind(), ErrorKind::WouldBlock);

@@ -347,10 +347,7 @@ mod tests {
 
     #[test]
     fn capabilities_are_dropped_in_the_child() {
-        if !nix::unistd::geteuid().is_root() {
-            eprintln!("skipped: needs root");
-            return;
-        }
+        assert!(nix::unistd::geteuid().is_root(), "this test needs root");
         let (read, write) = nix::unistd::pipe().unwrap();
         let child = Spawn {
             argv: ["/bin/grep", "CapEff", "/proc/self/status"].iter().map(OsString::from).collect(),

@@ -42,9 +42,7 @@ fn card_on_machine() -> String {
 /// Runs a test on a thread whose network namespace is the machine's.
 fn in_lab(mtu: u32, test: impl AsyncFnOnce(&mut Lab) + Send + 'static) {
     let run = move || {
-        if unshare(CloneFlags::CLONE_NEWNET).is_err() || Command::new("ip").output().is_err() {
-            return eprintln!("skipped: needs root and iproute2");
-        }
+        unshare(CloneFlags::CLONE_NEWNET).expect("this test needs root");
         ip(CARD);
         let pool = |subnet, first, last, gateway| json!({"subnet": subnet, "range": [first, last], "share": {"perNode": 4}, "gateway": gateway});
         let pools = [

@@ -147,9 +147,7 @@ fn packets_fare_as_the_specification_says_after_every_change() {
 fn the_kernel_accepts_every_batch() {
     let folder = tempfile::tempdir().unwrap();
     let namespace = folder.path().join("namespace");
-    if linux::netns::create(&namespace).is_err() {
-        return eprintln!("skipped: needs root");
-    }
+    linux::netns::create(&namespace).expect("this test needs root");
     let connection = linux::netns::run_in(&namespace, Connection::new).unwrap().unwrap();
     linux::netns::remove(&namespace).unwrap();
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {

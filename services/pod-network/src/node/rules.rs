@@ -205,9 +205,7 @@ mod tests {
     #[test]
     fn the_kernel_accepts_the_rules() {
         let load = |text: &str| std::process::Command::new("unshare").args(["--net", "nft", text]).output();
-        if !load("table ip empty").is_ok_and(|output| output.status.success()) {
-            return eprintln!("skipped: needs root and nft");
-        }
+        assert!(load("table ip empty").is_ok_and(|output| output.status.success()), "this test needs root and nft");
         for cluster in [DUAL, "fd00:244::/56"] {
             let output = load(&rendered(cluster, 4, "192.0.2.0/24 fd00::/8")).unwrap();
             assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

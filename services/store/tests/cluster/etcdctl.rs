@@ -20,10 +20,7 @@ fn etcdctl(cluster: &Cluster, member: usize, arguments: &[&str]) -> (String, boo
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_administers_the_cluster() {
-    if Command::new("etcdctl").arg("version").output().is_err() {
-        println!("skipped: etcdctl is not installed");
-        return;
-    }
+    Command::new("etcdctl").arg("version").output().expect("this test needs the package etcd-client");
     let cluster = Cluster::start(3, 1, &[]).await;
     let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;

@@ -12,10 +12,7 @@ const DEADLINE: Duration = Duration::from_secs(30);
 
 fn in_namespace(test: impl AsyncFnOnce(Connection) + Send + 'static) {
     let thread = std::thread::spawn(|| {
-        if unshare(CloneFlags::CLONE_NEWNET).is_err() {
-            eprintln!("skipped: needs root");
-            return;
-        }
+        unshare(CloneFlags::CLONE_NEWNET).expect("this test needs root");
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
             Handle::new().unwrap().set_up(1).await.unwrap();
             test(Connection::new().unwrap()).await;
@@ -69,10 +66,7 @@ fn elements_match_packets_in_a_table_that_nft_has_loaded() {
         }
     }";
     in_namespace(async |connection| {
-        match crate::nft(TABLE).await {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return eprintln!("skipped: needs nft"),
-            loaded => drop(loaded.unwrap()),
-        }
+        crate::nft(TABLE).await.expect("nft, of the package nftables, loads the table");
         let (key, denied) = (Key::new, Some(Verdict::Jump("denied".to_owned()).into()));
         let ranges = key().address(address("::1")).ports(20..=29);
         let network = key().network("127.1.0.0/16".parse().unwrap());

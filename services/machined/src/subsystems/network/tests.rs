@@ -41,10 +41,7 @@ fn in_lab(test: impl AsyncFnOnce(&Lab) + Send + 'static) {
 
 /// Gives dnsmasq further flags, which are separated by blanks.
 fn in_lab_with(flags: String, test: impl AsyncFnOnce(&Lab) + Send + 'static) {
-    if !nix::unistd::geteuid().is_root() {
-        eprintln!("skipped: needs root");
-        return;
-    }
+    assert!(nix::unistd::geteuid().is_root(), "this test needs root");
     let thread = std::thread::spawn(move || {
         let root = tempfile::tempdir().unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

@@ -1,4 +1,4 @@
-//! Wall clock jumps through libfaketime, if installed. The monotonic clock is unaffected.
+//! Wall clock jumps through libfaketime. The monotonic clock is unaffected.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -40,10 +40,7 @@ fn set(file: &Path, offset: i64) {
 
 /// Shifts a member's clock by up to two days in either direction, then restores it.
 pub async fn jump(cluster: &Cluster, member: usize, random: &mut SmallRng) {
-    if library().is_none() {
-        println!("left out: no libfaketime (package faketime)");
-        return;
-    }
+    assert!(library().is_some(), "this test needs the package faketime");
     let file = cluster.clock(member);
     set(&file, random.random_range(-172_800..172_800));
     tokio::time::sleep(2 * LOOKS).await;
@@ -54,10 +51,7 @@ pub async fn jump(cluster: &Cluster, member: usize, random: &mut SmallRng) {
 /// Verifies that libfaketime shifts the wall clock of a running process, but not its monotonic clock.
 #[tokio::test]
 async fn member_clock_follows_faketime_file() {
-    if library().is_none() {
-        println!("left out: no libfaketime (package faketime)");
-        return;
-    }
+    assert!(library().is_some(), "this test needs the package faketime");
     let cluster = Cluster::start(1, 0, &[]).await;
     set(&cluster.clock(0), 10 * 365 * 86_400);
     tokio::time::sleep(2 * LOOKS).await;
