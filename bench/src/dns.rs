@@ -67,7 +67,7 @@ impl Drop for Server {
 }
 
 pub fn run(runtime: &tokio::runtime::Runtime, options: &Options) -> Result<()> {
-    let coredns = packages::programs(packages::COREDNS)?.context("CoreDNS is missing")?.join("coredns");
+    let coredns = packages::programs(packages::COREDNS)?.context("CoreDNS needs micromamba")?.join("coredns");
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
     let upstream = socket.local_addr()?.to_string();
     runtime.spawn(Arc::new(NameServer::default()).serve_udp(socket));

@@ -37,9 +37,12 @@ pub struct Options {
     /// Number of requests per measurement.
     #[arg(long, default_value_t = 5000)]
     requests: usize,
-    /// Number of instances for the memory figure, spread over the definitions in the directory `CORPUS`.
+    /// Number of instances for the memory figure, spread over the definitions of `--crds`.
     #[arg(long, default_value_t = 1000)]
     instances: usize,
+    /// Directory with published CustomResourceDefinitions; by default a few of our own.
+    #[arg(long)]
+    crds: Option<PathBuf>,
 }
 
 /// The results for one server.
@@ -73,7 +76,7 @@ pub fn run(options: &Options) -> Result<()> {
 }
 
 async fn measure(programs: &Path, options: &Options) -> Result<Figures> {
-    let memory_mib = memory(programs, options.instances).await?;
+    let memory_mib = memory(programs, options.instances, options.crds.as_deref()).await?;
     let (_stack, server) = start(programs).await?;
     let first_instance_ms = first_instance(&server).await?;
     let (policy_us, webhook_us) = admission_latencies(programs, &server, options.requests).await?;
@@ -117,9 +120,9 @@ fn median(mut values: Vec<f64>) -> f64 {
 }
 
 /// Returns the resident memory of an API server that holds the corpus and its instances.
-async fn memory(programs: &Path, instances: usize) -> Result<f64> {
+async fn memory(programs: &Path, instances: usize, crds: Option<&Path>) -> Result<f64> {
     let stack = Stack::start_api_on(Store::of(programs), programs, &[], &[]).await?;
-    let (mut server, definitions) = (Servers::of(&[&stack])?, corpus::definitions()?);
+    let (mut server, definitions) = (Servers::of(&[&stack])?, corpus::definitions(crds)?);
     for definition in &definitions {
         server.install(definition).await?;
     }

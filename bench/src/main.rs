@@ -195,6 +195,7 @@ enum Bench {
 
 fn main() -> Result<()> {
     let bench = Bench::parse();
+    image::host_binaries(&["corten", "apibench"])?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     match bench {
         Bench::Api { peer, rounds, arguments } => runtime.block_on(api::run(peer.as_deref(), rounds, &arguments)),

@@ -37,9 +37,8 @@ impl Tool {
 
 /// Installs missing tools, or fails with the command that would install them.
 pub fn ensure_tools(tools: &[Tool]) -> Result<()> {
-    // Apt fails instead of waiting if another thread is using it.
-    static INSTALLING: std::sync::Mutex<()> = std::sync::Mutex::new(());
-    let _installing = INSTALLING.lock();
+    // Apt fails instead of waiting if another thread or process is using it. A host without apt needs no lock.
+    let _installing = std::fs::File::open("/etc/apt").and_then(|folder| folder.lock().map(|()| folder));
     let missing: Vec<Tool> = tools.iter().copied().filter(|tool| !tool.is_there()).collect();
     if missing.is_empty() {
         return Ok(());

@@ -1,89 +1,130 @@
-//! Running scenarios: one cluster for all of them, one line for each.
+//! Runs scenarios. They share a cluster, which is replaced when one of them has failed on it or has spoiled it.
 
-use std::time::Instant;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use qemu::{Artifacts, DriverName, Hardware, down, up};
 
 use crate::context::Context;
 use crate::report;
+use crate::runner::{self, Selection};
 use crate::scenarios::{ONLY_BY_NAME, SCENARIOS, Scenario};
 
-/// Runs the named scenarios, or all, on a fresh cluster.
+const PROGRAMS: &[&str] = &["corten", "cortenctl", "qemu", "node-plugin"];
+
+/// Runs the selected scenarios.
 ///
 /// # Errors
-/// An unknown name, or the first scenario that fails.
-pub fn run(driver: DriverName, keep: bool, names: &[String]) -> Result<()> {
-    // A mistyped name should not cost a build.
-    choose(names)?;
-    image::host_binaries(&[])?;
-    run_with(&Artifacts::build(&Hardware::default())?, driver, keep, names)
+/// A filter matches nothing, or the build or a scenario has failed.
+pub fn run(driver: DriverName, keep: bool, selection: &Selection) -> Result<()> {
+    let mut scenarios = selection.choose(SCENARIOS, |scenario| scenario.name, ONLY_BY_NAME)?;
+    scenarios.retain(|scenario| scenario.drivers.contains(&driver) || selection.names(scenario.name));
+    // Machines of their own come before the shared cluster, since even an idle emulated one takes half a processor.
+    scenarios.sort_by_key(|scenario| (scenario.needs_cluster, scenario.spoils_cluster));
+    let shared = Shared { driver, keep, context: None, state: State::Off, boot_time: Duration::ZERO };
+    let shared = Arc::new(Mutex::new(shared));
+    let tests = scenarios.into_iter().map(|scenario| {
+        let shared = Arc::clone(&shared);
+        runner::test(scenario.name, move || shared.lock().unwrap_or_else(PoisonError::into_inner).run(scenario))
+    });
+    let outcome = runner::run(selection, PROGRAMS, tests.collect());
+    let finished = shared.lock().unwrap_or_else(PoisonError::into_inner).finish();
+    outcome.and(finished)
 }
 
-/// Like [`run`] with an image that is already built.
-pub fn run_with(artifacts: &Artifacts, driver: DriverName, keep: bool, names: &[String]) -> Result<()> {
-    let (chosen, standalone): (Vec<_>, Vec<_>) = choose(names)?.into_iter().partition(|s| s.needs_cluster);
-    let name = match driver {
-        DriverName::Qemu => "e2eqemu",
-        DriverName::Namespace => "e2e",
-    };
-    down::down(name)?;
-    let context = Context { cluster: up::configure(name, driver, 1, artifacts)?, artifacts: artifacts.clone() };
-    if !standalone.is_empty() {
-        // These run before the cluster boots, since even an idle emulated machine takes half a processor.
-        let outcome = run_all(&context, &standalone, driver);
-        if outcome.is_err() || chosen.is_empty() {
-            return outcome.and(down::down(name).map(drop));
-        }
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Off,
+    Clean,
+    /// See [`Scenario::spoils_cluster`].
+    Spoiled,
+    /// A scenario has failed or panicked on it.
+    Failed,
+    /// It could not be built or booted. Another attempt for each scenario would take hours.
+    Unavailable,
+}
+
+impl State {
+    fn suits(self, scenario: &Scenario) -> bool {
+        !scenario.needs_cluster || self == State::Clean || (self == State::Spoiled && scenario.takes_spoiled_cluster)
     }
-    let started = Instant::now();
-    up::boot(&context.cluster, artifacts, started)?;
-    let ready = started.elapsed();
-    let outcome = context.prepare().and_then(|()| run_all(&context, &chosen, driver));
-    let reported = outcome.and_then(|()| report::report(&context, ready));
-    match reported {
-        Err(error) if keep => {
+}
+
+/// The cluster that the scenarios share.
+struct Shared {
+    driver: DriverName,
+    keep: bool,
+    context: Option<Context>,
+    state: State,
+    boot_time: Duration,
+}
+
+impl Shared {
+    fn run(&mut self, scenario: &Scenario) -> Result<()> {
+        if !scenario.drivers.contains(&self.driver) {
+            runner::skip(&format!("not for this driver: {}", scenario.why_not));
+            return Ok(());
+        }
+        if self.is_kept() {
+            runner::skip("the cluster of a failure is kept");
+            return Ok(());
+        }
+        if self.context.is_none() || !self.state.suits(scenario) {
+            self.replace(scenario.needs_cluster)?;
+        }
+        let context = self.context.as_ref().context("there is no cluster")?;
+        if !scenario.needs_cluster {
+            return (scenario.run)(context);
+        }
+        let before = std::mem::replace(&mut self.state, State::Failed);
+        (scenario.run)(context).inspect_err(|_| explain(context))?;
+        self.state = if scenario.spoils_cluster { State::Spoiled } else { before };
+        Ok(())
+    }
+
+    /// Configures a new cluster in place of the old one, and boots it if asked.
+    fn replace(&mut self, boot: bool) -> Result<()> {
+        if std::mem::replace(&mut self.state, State::Unavailable) == State::Unavailable {
+            bail!("the cluster did not start for an earlier scenario");
+        }
+        let artifacts = match self.context.take() {
+            Some(old) => old.artifacts,
+            None => Artifacts::build(&Hardware::default())?,
+        };
+        let name = match self.driver {
+            DriverName::Qemu => "e2eqemu",
+            DriverName::Namespace => "e2e",
+        };
+        down::down(name)?;
+        let cluster = up::configure(name, self.driver, 1, &artifacts)?;
+        let context = self.context.insert(Context { cluster, artifacts });
+        if boot {
+            let start = Instant::now();
+            up::boot(&context.cluster, &context.artifacts, start).inspect_err(|_| explain(context))?;
+            self.boot_time = start.elapsed();
+            context.prepare()?;
+        }
+        self.state = if boot { State::Clean } else { State::Off };
+        Ok(())
+    }
+
+    fn is_kept(&self) -> bool {
+        self.keep && matches!(self.state, State::Failed | State::Unavailable)
+    }
+
+    /// Reports the figures of a working cluster, and removes it.
+    fn finish(&self) -> Result<()> {
+        let Some(context) = &self.context else { return Ok(()) };
+        if self.is_kept() {
             println!("the cluster is left running: export KUBECONFIG={}", context.cluster.kubeconfig().display());
-            Err(error)
+            return Ok(());
         }
-        Err(error) => {
-            explain(&context);
-            down::down(name).context("removing the cluster")?;
-            Err(error)
-        }
-        Ok(()) => down::down(name).map(drop),
+        let works = matches!(self.state, State::Clean | State::Spoiled);
+        let reported = if works { report::report(context, self.boot_time) } else { Ok(()) };
+        down::down(&context.cluster.name).context("removing the cluster")?;
+        reported
     }
-}
-
-fn choose(names: &[String]) -> Result<Vec<&'static Scenario>> {
-    let known = || SCENARIOS.iter().map(|s| s.name).collect::<Vec<_>>().join(", ");
-    if let Some(unknown) = names.iter().find(|name| SCENARIOS.iter().all(|s| s.name != **name)) {
-        bail!("there is no scenario {unknown}; there are: {}", known());
-    }
-    let is_named = |s: &Scenario| names.iter().any(|name| name == s.name);
-    Ok(SCENARIOS.iter().filter(|s| is_named(s) || (names.is_empty() && !ONLY_BY_NAME.contains(&s.name))).collect())
-}
-
-fn run_all(context: &Context, scenarios: &[&Scenario], driver: DriverName) -> Result<()> {
-    let mut passed = 0;
-    for scenario in scenarios {
-        if !scenario.drivers.contains(&driver) {
-            println!("scenario {} ... not for this driver: {}", scenario.name, scenario.why_not);
-            continue;
-        }
-        let start = Instant::now();
-        let title = format!("scenario {} ({driver:?}) ...", scenario.name);
-        println!("{title}");
-        if let Err(error) = (scenario.run)(context) {
-            println!("{title} FAILED");
-            println!("{passed} passed, 1 failed");
-            return Err(error.context(format!("scenario {}", scenario.name)));
-        }
-        passed += 1;
-        println!("{title} ok ({:.1} s)", start.elapsed().as_secs_f64());
-    }
-    println!("{passed} passed, 0 failed");
-    Ok(())
 }
 
 /// Prints diagnostics after a failure, as far as the cluster still responds.
@@ -105,4 +146,22 @@ fn explain(context: &Context) {
         }
     }
     println!("--- console\n{}", context.console_tail());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scenario_gets_a_new_cluster_unless_the_old_one_suits_it() {
+        let states = [State::Off, State::Clean, State::Spoiled, State::Failed];
+        for (name, expected) in [
+            ("workload", [false, true, false, false]),
+            ("reset", [false, true, true, false]),
+            ("flash", [true, true, true, true]),
+        ] {
+            let scenario = SCENARIOS.iter().find(|scenario| scenario.name == name).unwrap();
+            assert_eq!(states.map(|state| state.suits(scenario)), expected, "{name}");
+        }
+    }
 }

@@ -8,5 +8,6 @@ pub mod context;
 pub mod control;
 pub mod e2e;
 pub mod report;
+pub mod runner;
 mod scenarios;
 pub mod support;

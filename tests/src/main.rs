@@ -5,6 +5,8 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use qemu::DriverName;
+use tests::runner::{self, Options, Selection};
+use tests::support::digest;
 use tests::{api, control, e2e};
 
 /// Run Corten's tests.
@@ -13,6 +15,8 @@ use tests::{api, control, e2e};
 struct Arguments {
     #[command(subcommand)]
     command: Command,
+    #[command(flatten)]
+    options: Options,
 }
 
 #[derive(Subcommand)]
@@ -22,11 +26,11 @@ enum Command {
         /// Backend that runs the nodes.
         #[arg(long, value_enum, default_value = "qemu")]
         driver: DriverName,
-        /// Leave the cluster running after a failure.
+        /// After a failure on the shared cluster, leave it running and skip the rest.
         #[arg(long)]
         keep: bool,
-        /// Scenarios to run; by default all but the one that builds NVIDIA's driver.
-        scenario: Vec<String>,
+        #[command(flatten)]
+        selection: Selection,
     },
     /// Run integration checks against a local API server and store.
     Api {
@@ -34,27 +38,32 @@ enum Command {
         /// themselves.
         #[arg(long)]
         peer: Option<PathBuf>,
-        /// Checks to run; all by default.
-        check: Vec<String>,
+        #[command(flatten)]
+        selection: Selection,
     },
     /// Run integration checks of controller manager and scheduler with hollow nodes.
     Control {
         /// Number of writes between kills in the faults check; may be repeated.
         #[arg(long)]
         every: Vec<usize>,
-        /// Checks to run; all by default.
-        check: Vec<String>,
+        #[command(flatten)]
+        selection: Selection,
     },
     /// Build the image twice and compare the bytes.
     Image,
 }
 
 fn main() -> ExitCode {
-    let outcome = match Arguments::parse().command {
-        Command::E2e { driver, keep, scenario } => e2e::run(driver, keep, &scenario),
-        Command::Api { peer, check } => api::run(&check, peer.as_deref()),
-        Command::Control { every, check } => control::run(&check, &every),
-        Command::Image => tests::support::digest::same_bytes(&qemu::Hardware::default()),
+    let arguments = Arguments::parse();
+    arguments.options.install();
+    let outcome = match arguments.command {
+        Command::E2e { driver, keep, selection } => e2e::run(driver, keep, &selection),
+        Command::Api { peer, selection } => api::run(&selection, peer.as_deref()),
+        Command::Control { every, selection } => control::run(&selection, &every),
+        Command::Image => {
+            let test = runner::test("same_bytes", || digest::same_bytes(&qemu::Hardware::default()));
+            runner::run(&Selection::default(), &["corten"], vec![test])
+        }
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,

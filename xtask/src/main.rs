@@ -3,6 +3,8 @@
 
 #[cfg(test)]
 mod field_paths;
+mod long_runs;
+mod step;
 #[cfg(test)]
 mod tidy;
 mod verify;
@@ -18,11 +20,14 @@ use clap::Parser;
 enum Task {
     /// Run everything that continuous integration runs.
     Verify,
+    /// Run the tests that are too slow for `verify`, and record when each passed.
+    LongRuns(long_runs::Options),
 }
 
 fn main() -> ExitCode {
     let outcome = match Task::parse() {
         Task::Verify => verify::run(),
+        Task::LongRuns(options) => long_runs::run(&options),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,

@@ -323,6 +323,28 @@ fn no_todo_or_debug_macros() {
 }
 
 #[test]
+fn tests_leave_nothing_out_in_silence() {
+    let sources: Vec<_> = sources().into_iter().filter(|(name, _)| name != file!()).collect();
+    let notices = lines_where(&sources, |line| line.contains("println!(") && line.contains("skipped: "));
+    assert!(notices.is_empty(), "fail, or call runner::skip:\n{}", notices.join("\n"));
+    // `cargo verify` filters out every test with such a part in its name.
+    for (name, text) in &sources {
+        for (above, line) in text.lines().zip(text.lines().skip(1)) {
+            let is_filtered = line.contains("fn ") && (line.contains("soak_") || line.contains("bless_"));
+            assert!(!is_filtered || above.contains("#[ignore"), "{name}: rename it, or mark it #[ignore]: {line}");
+        }
+    }
+}
+
+#[test]
+fn checks_and_scenarios_take_flags_instead_of_environment_variables() {
+    let reads =
+        |line: &str| (line.contains("env::var(") || line.contains("env::var_os(")) && !line.contains("\"PATH\"");
+    let violations = lines_where(&files(&["tests/src/*.rs", "bench/*.rs"]), reads);
+    assert!(violations.is_empty(), "add a flag to tests/src/runner/options.rs:\n{}", violations.join("\n"));
+}
+
+#[test]
 fn binaries_with_tests_disabled_contain_no_tests() {
     let metadata = metadata();
     let packages = metadata["packages"].as_array().expect("packages");

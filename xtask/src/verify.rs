@@ -1,15 +1,15 @@
-//! Everything that continuous integration runs, cheapest first.
+//! `cargo verify`: everything that continuous integration runs. Only a failed build ends it early.
 
 use std::panic::resume_unwind;
-use std::thread;
+use std::process::Command;
 use std::time::Instant;
+use std::{fs, thread};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, ensure};
 use image::Tool;
 
-/// Scenarios that `cargo verify` runs in QEMU. Those for both drivers take a tenth of the time in namespaces;
-/// `pressure` needs QEMU but is too slow. Before a release, `cargo e2e --driver qemu` runs them all.
-const PROVED_IN_QEMU: &[&str] = &["flash", "machine", "resize", "full_conntrack", "power", "full_disk", "reset"];
+use crate::step::{self, Outcome};
+use crate::workspace;
 
 /// Host tools for the checks: git lists the files, etcd is the store's peer, faketime moves clocks, nbdkit drops
 /// unflushed writes, and pip installs the official Python client. The package names are the same in Debian 12 and 13.
@@ -22,6 +22,7 @@ const TOOLS: &[Tool] = &[
     Tool::new("pip3", "python3-pip"),
     // The other side of the seams that unit tests cover.
     Tool::new("dnsmasq", "dnsmasq-base"),
+    Tool::new("ip", "iproute2"),
     Tool::new("nft", "nftables"),
     Tool::new("fdisk", "fdisk"),
     Tool::new("cryptsetup", "cryptsetup-bin"),
@@ -36,86 +37,117 @@ const TOOLS: &[Tool] = &[
     Tool::new("mlabel", "mtools"),
 ];
 
-/// The checks that cargo itself does.
-const CARGO_CHECKS: &[(&str, &[&str])] = &[
-    ("format", &["fmt", "--all", "--check"]),
-    ("lints", &["clippy", "--workspace", "--all-targets", "--quiet", "--", "--deny", "warnings"]),
+/// A name, and the arguments of cargo.
+type Step = (&'static str, &'static str);
+
+const LINTS: &[Step] =
+    &[("format", "fmt --all --check"), ("lints", "clippy --workspace --all-targets --quiet -- --deny warnings")];
+
+/// Only the programs that the tests start, and in one call, which keeps all processors busy.
+const BUILD: Step =
+    ("build", "build --workspace --bin corten --bin cortenctl --bin qemu --bin tests --bin node-plugin");
+
+/// The steps of a stage run at the same time, since they spend much of it waiting: for timeouts, leases and clients.
+const STAGES: &[&[Step]] = &[
+    &[
+        // There are no doctests.
+        ("unit", "test --workspace --tests --no-fail-fast --quiet -- --include-ignored --skip soak_ --skip bless_"),
+        ("image", "run --quiet --bin tests -- image"),
+    ],
+    &[("api", "api"), ("control", "control"), ("namespace", "e2e --driver namespace")],
+    // Alone: an emulated machine that shares its processors slows down so much that its components lose their leases.
+    // `flash` includes an upgrade and a rollback. The other scenarios for QEMU are long runs.
+    &[("qemu", "e2e --driver qemu flash machine resize full_conntrack power full_disk reset")],
 ];
 
-/// Runs all checks; stops after the first step that fails.
+/// The reason with which `tests` skips what comes from conda-forge.
+const NO_MICROMAMBA: &str = ": needs micromamba";
+
+/// Runs all steps and prints their counts.
+///
+/// # Errors
+/// The user is not root, a step has failed, or a test was skipped for another reason than a missing micromamba.
 pub fn run() -> Result<()> {
+    ensure!(nix::unistd::geteuid().is_root(), "cargo verify needs root: many tests make namespaces and mounts");
     let start = Instant::now();
-    image::ensure_tools(TOOLS)?;
     image::ensure_tools(image::COMPILERS)?;
-    for (name, arguments) in CARGO_CHECKS {
-        step(start, name);
-        let status = image::cargo().args(*arguments).current_dir(crate::workspace::root()).status().context("cargo")?;
-        if !status.success() {
-            bail!("{name}: cargo {} failed", arguments.join(" "));
-        }
-    }
-    image::host_binaries(&[])?;
-    side_by_side(start, &[("unit tests", &unit_tests), ("the same image twice", &|| tests(&["image"]))])?;
-    // `cargo test` has replaced some binaries with its unoptimized builds.
-    image::host_binaries(&[])?;
-    let is_root = nix::unistd::geteuid().is_root();
-    let in_namespaces = || {
-        if !is_root {
-            println!("skipped: the namespace driver needs root; QEMU does all that it can instead");
-            return Ok(());
-        }
-        tests(&["e2e", "--driver=namespace"])
-    };
-    let (api, control) = (|| tests(&["api"]), || tests(&["control"]));
-    side_by_side(start, &[("API server", &api), ("controllers", &control), ("scenarios", &in_namespaces)])?;
-    // An emulated machine that shares its processors slows down so much that its components lose their leases.
-    step(start, "scenarios in QEMU");
-    let emulated = if is_root { PROVED_IN_QEMU } else { &[] };
-    tests(&[&["e2e"], emulated].concat())?;
-    step(start, "all checks passed");
-    Ok(())
-}
-
-type Suite<'a> = (&'static str, &'a (dyn Fn() -> Result<()> + Sync));
-
-/// Runs named suites at the same time. They spend much of it waiting: for timeouts, leases and clients.
-fn side_by_side(start: Instant, suites: &[Suite<'_>]) -> Result<()> {
-    step(start, &suites.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", "));
-    let run = |(name, suite): &Suite<'_>| {
-        let outcome = suite();
-        step(start, &format!("{name}: {}", if outcome.is_ok() { "passed" } else { "FAILED" }));
-        outcome.err().map(|error| format!("{name}: {error:#}"))
-    };
-    let failures: Vec<String> = thread::scope(|scope| {
-        let threads: Vec<_> = suites.iter().map(|suite| scope.spawn(move || run(suite))).collect();
-        threads.into_iter().filter_map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic))).collect()
+    let mut outcomes = Vec::new();
+    let (installed, built) = thread::scope(|scope| {
+        // One waits for the network, the other for the compiler.
+        let installing = scope.spawn(install);
+        outcomes.extend(side_by_side(start, LINTS));
+        let built = side_by_side(start, &[BUILD]);
+        (installing.join().unwrap_or_else(|panic| resume_unwind(panic)), built)
     });
-    ensure!(failures.is_empty(), "{}", failures.join("\n"));
-    Ok(())
-}
-
-/// Runs the unit tests, including the one that round-trips upstream's wire fixtures. There are no doctests.
-fn unit_tests() -> Result<()> {
-    let folder = image::package_folder("golang-k8s-api-dev", "usr/share/gocode/src/k8s.io/api/testdata/HEAD")?;
-    let status = image::cargo()
-        .args(["test", "--workspace", "--tests", "--quiet", "--", "--include-ignored"])
-        .env("CORTEN_WIRE_FIXTURES", folder)
-        .current_dir(crate::workspace::root())
-        .status()
-        .context("cargo")?;
-    if !status.success() {
-        bail!("unit tests failed");
+    let is_built = built.iter().all(|outcome| outcome.succeeded);
+    outcomes.extend(built);
+    if is_built {
+        outcomes.extend(STAGES.iter().flat_map(|stage| side_by_side(start, stage)));
     }
+    println!("\n== {} s: summary\n{}", start.elapsed().as_secs(), step::summary(&outcomes));
+    installed?;
+    let has_micromamba = Command::new("micromamba").arg("--version").output().is_ok();
+    println!("{}", verdict(&outcomes, has_micromamba)?);
     Ok(())
 }
 
-fn tests(arguments: &[&str]) -> Result<()> {
-    let status =
-        std::process::Command::new(std::env::current_exe()?.with_file_name("tests")).args(arguments).status()?;
-    ensure!(status.success(), "tests {}: {status}", arguments.join(" "));
-    Ok(())
+/// Installs what unit tests need. Checks and scenarios fetch the rest themselves.
+pub fn install() -> Result<()> {
+    image::ensure_tools(TOOLS)?;
+    let fixtures = image::package_folder("golang-k8s-api-dev", "usr/share/gocode/src/k8s.io/api/testdata/HEAD")?;
+    let link = workspace::root().join(".corten/wire-fixtures");
+    if link.is_symlink() {
+        fs::remove_file(&link)?;
+    }
+    Ok(std::os::unix::fs::symlink(fixtures, link)?)
 }
 
-fn step(start: Instant, name: &str) {
-    println!("\n== {:.0} s: {name}", start.elapsed().as_secs_f64());
+fn side_by_side(start: Instant, steps: &[Step]) -> Vec<Outcome> {
+    let names: Vec<&str> = steps.iter().map(|(name, _)| *name).collect();
+    println!("\n== {} s: {}", start.elapsed().as_secs(), names.join(", "));
+    thread::scope(|scope| {
+        let spawn = |&(name, words): &Step| scope.spawn(move || step::run(name, &format!("{name} | "), words));
+        let threads: Vec<_> = steps.iter().map(spawn).collect();
+        threads.into_iter().map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic))).collect()
+    })
+}
+
+/// Returns the last words of a run that passes.
+fn verdict(outcomes: &[Outcome], has_micromamba: bool) -> Result<String> {
+    let failed: Vec<&str> = outcomes.iter().filter(|step| !step.succeeded).map(|step| step.name.as_str()).collect();
+    ensure!(failed.is_empty(), "these steps failed: {}", failed.join(", "));
+    let skipped: usize = outcomes.iter().map(|step| step.skipped).sum();
+    if skipped == 0 {
+        return Ok("all checks passed".to_owned());
+    }
+    let skips = outcomes.iter().flat_map(|step| &step.skips);
+    let excused: Vec<&str> = skips.filter_map(|skip| skip.strip_suffix(NO_MICROMAMBA)).collect();
+    ensure!(!has_micromamba && excused.len() == skipped, "{skipped} skipped, and a skip counts as a failure");
+    Ok(format!(
+        "Nothing failed, but these checks were skipped in whole or in part: {}.\n\
+         They need micromamba on the PATH: https://mamba.readthedocs.io has it under Installation.",
+        excused.join(", ")
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn judge(succeeded: bool, skipped: usize, skips: &[&str], has_micromamba: bool) -> Result<String> {
+        let skips = skips.iter().map(|skip| (*skip).to_owned()).collect();
+        verdict(&[Outcome { succeeded, skipped, skips, ..Outcome::default() }], has_micromamba)
+    }
+
+    #[test]
+    fn only_a_missing_micromamba_excuses_a_skip() {
+        const HELM: &str = "helm: needs micromamba";
+        assert_eq!(judge(true, 0, &[], true).unwrap(), "all checks passed");
+        assert!(judge(true, 1, &[HELM], false).unwrap().contains("in part: helm."));
+        assert!(judge(false, 0, &[], true).is_err());
+        assert!(judge(false, 1, &[HELM], false).is_err());
+        assert!(judge(true, 1, &[HELM], true).is_err());
+        assert!(judge(true, 2, &[HELM, "dns: no dig"], false).is_err());
+        assert!(judge(true, 1, &[], false).is_err());
+    }
 }

@@ -489,7 +489,7 @@ impl Tmpfs {
         let options = format!("size={size}");
         let mount = Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(folder.path()).status();
         assert!(mount.is_ok_and(|status| status.success()), "mounting a small file system needs root");
-Tmpfs(folder)
+        Tmpfs(folder)
     }
 
     /// Fills the file system, leaving roughly the given number of bytes free.

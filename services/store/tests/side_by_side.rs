@@ -277,7 +277,7 @@ impl Both {
 }
 
 fn require_etcd() {
-assert!(installed("etcd") && installed("etcdctl"), "this test needs the packages etcd-server and etcd-client");
+    assert!(installed("etcd") && installed("etcdctl"), "this test needs the packages etcd-server and etcd-client");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,11 +1,9 @@
 //! The watch history of large objects that change often: memory stays bounded, a client can list and then watch, and
 //! one that falls behind gets 410, never a gap.
 //!
-//! `HISTORY_UPDATES=4000 HISTORY_PEER=PROGRAM cargo api history` runs longer and sends a tenth of the updates to
-//! another build of this project, which is expected to retain ten times as much memory.
+//! `--rounds` sets the number of updates.
 
 use std::convert::Infallible;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -25,7 +23,8 @@ use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 
 use super::session::{Events, Server, Session};
-use crate::support::stack::{Stack, Store};
+use crate::runner::options;
+use crate::support::stack::Stack;
 
 const CONFIGMAPS_PATH: &str = "/api/v1/namespaces/default/configmaps";
 /// Object size in bytes, close to the store's limit.
@@ -44,23 +43,12 @@ const UPDATES_TO_EXPIRE: usize = 40;
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub async fn run(stack: Stack) -> Result<()> {
-    let updates = match std::env::var("HISTORY_UPDATES") {
-        Ok(number) => number.parse().context("HISTORY_UPDATES")?,
-        Err(_) => UPDATES,
-    };
+    let updates = options().rounds.unwrap_or(UPDATES);
     let grown = memory_growth(&stack, updates).await?;
     println!("  {grown} MiB more after {updates} updates of {SIZE} bytes");
     ensure!(grown <= MAX_GROWTH_MIB, "more than {MAX_GROWTH_MIB} MiB");
     check_list_then_watch(&stack).await?;
-    check_relist_backoff(&stack).await.context("relist back-off")?;
-    if let Some(program) = std::env::var_os("HISTORY_PEER") {
-        let program = Path::new(&program);
-        let peer = Stack::start_api_on(Store::of(program), program, &[], &[]).await?;
-        let more = self::memory_growth(&peer, updates / 10).await?;
-        println!("  {more} MiB more after a tenth of them in {}", program.display());
-        ensure!(grown * 10 <= more, "more than a tenth of that");
-    }
-    Ok(())
+    check_relist_backoff(&stack).await.context("relist back-off")
 }
 
 /// Returns the API server's growth in MiB after `updates` updates, with one active and one stalled watcher.

@@ -9,6 +9,7 @@ use http::Method;
 use serde_json::json;
 
 use super::session::{Reply, Server, Session};
+use crate::runner::options;
 use crate::support::random::Random;
 use crate::support::stack::Stack;
 
@@ -191,7 +192,7 @@ fn shortened(bytes: &[u8]) -> String {
 async fn fuzz(server: &Server) -> Result<(u64, Duration)> {
     let mut session = server.open().await?;
     let seeds = seeds(&mut session).await?;
-    let mut random = Random(0x5eed);
+    let mut random = Random(options().seed.unwrap_or(0x5eed));
     let (mut refused, mut slowest) = (0, Duration::ZERO);
     for _ in 0..MUTANTS {
         let (method, path, media, body) = &seeds[random.below(seeds.len())];

@@ -31,14 +31,14 @@ mod terraform;
 mod twin;
 
 use std::path::Path;
-use std::time::Instant;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::Result;
 use futures_util::future::BoxFuture;
 
 pub use aggregator::server::Sample;
 pub use extension::webhook::Webhook;
 
+use crate::runner::{self, Selection};
 use crate::support::stack::{Stack, Store};
 
 /// One check, with the arguments its server needs.
@@ -174,23 +174,15 @@ const fn plain(name: &'static str, store: Store, run: fn(Stack) -> BoxFuture<'st
     Check { name, store, arguments: &[], files: &[], run }
 }
 
-/// Runs the named checks, or all, until one fails. `peer` is a directory of upstream binaries; running against its API
-/// server and etcd validates the checks themselves.
-pub fn run(names: &[String], peer: Option<&Path>) -> Result<()> {
-    let known = || CHECKS.iter().map(|c| c.name).collect::<Vec<_>>().join(", ");
-    if let Some(unknown) = names.iter().find(|name| CHECKS.iter().all(|c| c.name != **name)) {
-        bail!("unknown check {unknown}; available: {}", known());
-    }
+/// Runs the selected checks. `peer` is a directory of upstream binaries; running against its API server and etcd
+/// validates the checks themselves.
+pub fn run(selection: &Selection, peer: Option<&Path>) -> Result<()> {
     let corten = Stack::corten()?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    for check in CHECKS.iter().filter(|c| names.is_empty() || names.iter().any(|name| name == c.name)) {
-        let start = Instant::now();
-        runtime
-            .block_on(run_check(check, peer.unwrap_or(&corten)))
-            .with_context(|| format!("the API server's check {}", check.name))?;
-        println!("check {} ... {:.1} s", check.name, start.elapsed().as_secs_f64());
-    }
-    Ok(())
+    let tests = selection.choose(CHECKS, |check| check.name, &[])?.into_iter().map(|check| {
+        let programs = peer.unwrap_or(&corten).to_owned();
+        runner::test(check.name, move || runner::block_on(run_check(check, &programs)))
+    });
+    runner::run(selection, &["corten"], tests.collect())
 }
 
 async fn run_check(check: &Check, programs: &Path) -> Result<()> {

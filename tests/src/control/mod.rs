@@ -12,10 +12,10 @@ mod script;
 mod snapshot;
 mod swapped;
 
-use std::time::Instant;
-
-use anyhow::{Context as _, Result, bail};
+use anyhow::Result;
 use futures_util::future::LocalBoxFuture;
+
+use crate::runner::{self, Selection};
 
 struct Check {
     name: &'static str,
@@ -31,20 +31,12 @@ const CHECKS: &[Check] = &[
     Check { name: "idle", run: |_| Box::pin(idle::run()) },
 ];
 
-/// Runs the named checks, or all, until one fails. `every` overrides the numbers of writes between kills.
-pub fn run(names: &[String], every: &[usize]) -> Result<()> {
-    let known = || CHECKS.iter().map(|c| c.name).collect::<Vec<_>>().join(", ");
-    if let Some(unknown) = names.iter().find(|name| CHECKS.iter().all(|c| c.name != **name)) {
-        bail!("unknown check {unknown}; available: {}", known());
-    }
+/// Runs the selected checks. `every` overrides the numbers of writes between kills.
+pub fn run(selection: &Selection, every: &[usize]) -> Result<()> {
     let every = if every.is_empty() { faults::KILL_INTERVALS } else { every };
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    for check in CHECKS.iter().filter(|c| names.is_empty() || names.iter().any(|name| name == c.name)) {
-        let start = Instant::now();
-        runtime
-            .block_on((check.run)(every.to_vec()))
-            .with_context(|| format!("the controllers' check {}", check.name))?;
-        println!("check {} ... {:.1} s", check.name, start.elapsed().as_secs_f64());
-    }
-    Ok(())
+    let tests = selection.choose(CHECKS, |check| check.name, &[])?.into_iter().map(|check| {
+        let every = every.to_vec();
+        runner::test(check.name, move || runner::block_on((check.run)(every)))
+    });
+    runner::run(selection, &["corten"], tests.collect())
 }

@@ -1,4 +1,4 @@
-//! The scenarios, one file each, in the order in which they run on one cluster. Each leaves the cluster as it found it.
+//! The scenarios, in a folder for each subject. Each leaves the shared cluster as it found it, or its row says not.
 
 use qemu::DriverName;
 
@@ -25,6 +25,10 @@ pub struct Scenario {
     pub why_not: &'static str,
     /// False if it boots machines of its own and never looks at the shared cluster.
     pub needs_cluster: bool,
+    /// True if it leaves the shared cluster unfit for others, which then get a new one.
+    pub spoils_cluster: bool,
+    /// True if a spoiled cluster will do, which saves a boot.
+    pub takes_spoiled_cluster: bool,
     pub run: Run,
 }
 
@@ -34,7 +38,15 @@ const SIGNALS: &str = "it signals the node's processes from this host";
 const NO_IPV6: &str = "this host reaches QEMU machines over IPv4 only";
 
 const fn everywhere(name: &'static str, run: Run) -> Scenario {
-    Scenario { name, drivers: &[DriverName::Qemu, DriverName::Namespace], why_not: "", needs_cluster: true, run }
+    Scenario {
+        name,
+        drivers: &[DriverName::Qemu, DriverName::Namespace],
+        why_not: "",
+        needs_cluster: true,
+        spoils_cluster: false,
+        takes_spoiled_cluster: false,
+        run,
+    }
 }
 
 const fn namespace_only(name: &'static str, why_not: &'static str, run: Run) -> Scenario {
@@ -113,6 +125,7 @@ pub const SCENARIOS: &[Scenario] = &[
     namespace_only("pair", "it reads a worker's disk and calls from its network namespace", cluster::pair::run),
     Scenario { needs_cluster: false, ..namespace_only("dual_stack", NO_IPV6, network::families::dual_stack) },
     Scenario { needs_cluster: false, ..namespace_only("ipv6", NO_IPV6, network::families::ipv6) },
+    Scenario { needs_cluster: false, ..namespace_only("ipv6_first", NO_IPV6, network::families::ipv6_first) },
     Scenario {
         needs_cluster: false,
         ..namespace_only("segments", "its router is a network namespace", network::pod_network::segments::run)
@@ -212,11 +225,17 @@ pub const SCENARIOS: &[Scenario] = &[
     qemu_only("full_conntrack", "the limit of the table is this host's", network::full_conntrack::run),
     everywhere("grace", pods::grace::run),
     everywhere("power", faults::power::run),
-    // Last: for five minutes afterwards the node takes no pods, as with upstream's kubelet (disk pressure).
-    qemu_only("full_disk", "the node's disk is this host's", disks::full_disk::run),
-    // Really last: nothing of the cluster is left.
-    qemu_only("reset", "scenario pair resets a worker there", operations::reset::run),
+    // For five minutes afterwards the node takes no pods, as with upstream's kubelet (disk pressure).
+    Scenario {
+        spoils_cluster: true,
+        ..qemu_only("full_disk", "the node's disk is this host's", disks::full_disk::run)
+    },
+    Scenario {
+        spoils_cluster: true,
+        takes_spoiled_cluster: true,
+        ..qemu_only("reset", "scenario pair resets a worker there", operations::reset::run)
+    },
 ];
 
-/// Scenarios that a run of all leaves out. Building NVIDIA's driver takes long, and means accepting its licence.
-pub const ONLY_BY_NAME: &[&str] = &["all_tasks", "hostile_tenant_long", "nvidia_layer"];
+/// The ignored scenarios, which a run of all leaves out. Building NVIDIA's driver means accepting its licence.
+pub const ONLY_BY_NAME: &[&str] = &["all_tasks", "ipv6_first", "hostile_tenant_long", "nvidia_layer"];

@@ -419,16 +419,19 @@ mod tests {
         assert_eq!(known, documented);
     }
 
+    fn page() -> std::path::PathBuf {
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/configuration.md")
+    }
+
     #[test]
     fn reference_page_is_up_to_date() {
-        let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/configuration.md");
-        if std::env::var_os("WRITE_DOCS").is_some() {
-            std::fs::write(&page, reference()).unwrap();
-        }
-        let current = std::fs::read_to_string(&page).unwrap_or_default();
-        assert!(
-            current == reference(),
-            "WRITE_DOCS=1 cargo test -p machine-config reference writes docs/configuration.md"
-        );
+        let current = std::fs::read_to_string(page()).unwrap_or_default();
+        assert!(current == reference(), "docs/configuration.md is out of date; `cargo bless` writes it");
+    }
+
+    #[test]
+    #[ignore = "rewrites docs/configuration.md"]
+    fn bless_reference_page() {
+        std::fs::write(page(), reference()).unwrap();
     }
 }

@@ -344,7 +344,16 @@ impl World {
 
 #[test]
 fn no_history_gives_a_device_twice() {
-    let seeds = std::env::var("DEVICE_SEEDS").map_or(100, |count| count.parse().unwrap());
+    check_histories(100);
+}
+
+#[test]
+#[ignore = "a long run"]
+fn soak_no_history_gives_a_device_twice() {
+    check_histories(10_000);
+}
+
+fn check_histories(seeds: u64) {
     for seed in 0..seeds {
         let mut world = World {
             random: SmallRng::seed_from_u64(seed),

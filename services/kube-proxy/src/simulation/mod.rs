@@ -110,7 +110,16 @@ fn event<T: DeserializeOwned>(objects: &mut BTreeMap<String, Value>, object: Val
 
 #[test]
 fn packets_fare_as_the_specification_says_after_every_change() {
-    let seeds = std::env::var("PROXY_SIM_SEEDS").map_or(20, |seeds| seeds.parse().unwrap());
+    check_packets(20);
+}
+
+#[test]
+#[ignore = "a long run"]
+fn soak_packets() {
+    check_packets(1000);
+}
+
+fn check_packets(seeds: u64) {
     let (mut seen, mut spread, mut widest, nothing) = (HashSet::new(), 0, 0, BTreeSet::new());
     for seed in 0..seeds {
         let mut history = History::new(seed);

@@ -1,6 +1,4 @@
 //! Large snapshots: streaming with bounded memory, restore, and transfer to a new member.
-//!
-//! `STORE_SNAPSHOT_MB=1024` sets the store size for long runs.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -73,7 +71,16 @@ async fn hash(cluster: &Cluster) -> (u32, i64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_snapshot_save_restore_and_transfer_use_bounded_memory() {
-    let megabytes = std::env::var("STORE_SNAPSHOT_MB").map_or(96, |text| text.parse().expect("STORE_SNAPSHOT_MB"));
+    check_large_snapshot(96).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a long run"]
+async fn soak_large_snapshot() {
+    check_large_snapshot(1024).await;
+}
+
+async fn check_large_snapshot(megabytes: usize) {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("snapshot.db");
     let mut cluster = Cluster::start(1, 1, &[]).await;

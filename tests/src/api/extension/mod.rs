@@ -1,8 +1,8 @@
 //! Checks of custom resources, webhooks, policies and aggregated servers.
 //!
 //! The check `extension` runs each file in `cases/` on a server of its own and reports every failure.
-//! `CASES=schemas,versions/deprecated` selects files, or the cases of a file whose titles contain a text. The files are
-//! read when the check runs.
+//! `--cases schemas,versions/deprecated` selects files, or the cases of a file whose titles contain a text. The files
+//! are read when the check runs.
 //!
 //! # Files
 //!
@@ -77,6 +77,7 @@ use anyhow::{Context as _, Result, ensure};
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::Mutex;
 
+use crate::runner::options;
 use crate::support::stack::{Component, Stack, Store};
 use parse::File;
 use steps::Runner;
@@ -86,10 +87,9 @@ const CASES_AT_ONCE: usize = 16;
 
 pub async fn run(stack: Stack) -> Result<()> {
     let programs = stack.components.clone();
-    let selection = std::env::var("CASES").unwrap_or_default();
     let mut spare = Some(stack);
     let mut runs = Vec::new();
-    for (name, file) in selected(&selection, programs.is_dir())? {
+    for (name, file) in selected(&options().cases, programs.is_dir())? {
         let stack = spare.take_if(|_| file.flags.is_empty());
         runs.push(run_file(name, file, stack, &programs));
     }
@@ -100,9 +100,9 @@ pub async fn run(stack: Stack) -> Result<()> {
 }
 
 /// Parses the files that `selection` names, or all if it is empty.
-fn selected(selection: &str, upstream: bool) -> Result<Vec<(String, File)>> {
+fn selected(selection: &[String], upstream: bool) -> Result<Vec<(String, File)>> {
     let folder = qemu::cluster::workspace().join("tests/src/api/extension/cases");
-    let mut names: Vec<String> = selection.split_terminator(',').map(str::to_owned).collect();
+    let mut names = selection.to_vec();
     if names.is_empty() {
         let paths = fs::read_dir(&folder)?.flatten().map(|entry| entry.path());
         names.extend(paths.filter_map(|path| Some(path.file_stem()?.to_str()?.to_owned())));
@@ -114,6 +114,7 @@ fn selected(selection: &str, upstream: bool) -> Result<Vec<(String, File)>> {
         let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
         let mut file = parse::file(&text, upstream).with_context(|| path.display().to_string())?;
         file.cases.retain(|case| case.title.contains(title));
+        ensure!(title.is_empty() || !file.cases.is_empty(), "no title in {name} contains {title:?}");
         Ok((name.to_owned(), file))
     };
     names.iter().map(read).collect()

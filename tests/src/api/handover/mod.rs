@@ -27,7 +27,7 @@ $ sh whoami OTHER.token
 
 pub async fn run(mut stack: Stack) -> Result<()> {
     let Some(upstream) = packages::programs(packages::KUBERNETES)? else { return Ok(()) };
-    let Some(modules) = packages::python(PROVIDER)? else { return Ok(()) };
+    let modules = packages::python(PROVIDER)?;
     let own = stack.components.clone();
     let script = qemu::cluster::workspace().join("tests/src/api/handover/openid.py");
     let python = format!("PYTHONPATH='{}' python3 '{}'", modules.display(), script.display());

@@ -1,6 +1,6 @@
 //! Expiry or revocation of a credential closes its HTTP and WebSocket watches and its idle connections.
 //!
-//! `TERMINATING_POD=1 cargo api identity` also waits out the minute for which a terminating pod's token stays valid.
+//! `cargo api identity --thorough` also waits out the minute for which a terminating pod's token stays valid.
 
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::super::session::{Events, Session};
 use super::Client;
+use crate::runner::options;
 use crate::support::stack::Stack;
 
 const DEFAULT: &str = "/api/v1/namespaces/default";
@@ -51,9 +52,9 @@ async fn certificate(stack: &Stack) -> Result<()> {
     Ok(())
 }
 
-/// The token of a pod stuck in Terminating stays valid for a minute. Runs only if `TERMINATING_POD` is set.
+/// The token of a pod stuck in Terminating stays valid for a minute. Runs only with `--thorough`.
 pub async fn terminating(admin: &mut Client, anonymous: &mut Client) -> Result<()> {
-    if std::env::var_os("TERMINATING_POD").is_none() {
+    if !options().thorough {
         return Ok(());
     }
     admin.0.create(&format!("{DEFAULT}/serviceaccounts"), &json!({"metadata": {"name": "hangs"}})).await?;

@@ -17,7 +17,7 @@ const KOPF: &str = "kopf==1.45.2";
 
 /// Runs Kopf's operator through `kopf.txt`.
 pub async fn with_kopf(stack: Stack) -> Result<()> {
-    let Some(modules) = packages::python(KOPF)? else { return Ok(()) };
+    let modules = packages::python(KOPF)?;
     let mut kopf = Command::new("python3");
     kopf.env("PYTHONPATH", modules).env("KUBECONFIG", stack.path("admin.conf")).current_dir(stack.path(""));
     kopf.args(["-B", "-m", "kopf", "run", "--all-namespaces", "--peering=default", "--verbose"]);
@@ -30,7 +30,7 @@ pub async fn with_kopf(stack: Stack) -> Result<()> {
 }
 
 pub async fn run(stack: Stack) -> Result<()> {
-    let Some(modules) = packages::python(CLIENT)? else { return Ok(()) };
+    let modules = packages::python(CLIENT)?;
     tokio::task::block_in_place(|| {
         ["clients.py", "widgets.py"].iter().try_for_each(|script| drive(&stack, &modules, script))
     })

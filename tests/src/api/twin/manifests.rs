@@ -10,10 +10,11 @@ use super::cases::{self, Case};
 use super::{Differences, ServerPair};
 use crate::api::golden;
 use crate::api::session::Session;
+use crate::runner::options;
 use crate::support::random::Random;
 
 const SEED: u64 = 20;
-/// One in this many cases runs, unless `TWIN=all` is set.
+/// One in this many cases runs, unless `--thorough` is set.
 const SAMPLE: usize = 12;
 const JSON: &str = "application/json";
 /// The ways to update an existing object.
@@ -24,14 +25,9 @@ const UPDATES: [(&str, Method, &str, &str); 4] = [
     ("apply", Method::PATCH, "application/apply-patch+yaml", "fieldManager=twin&force=true"),
 ];
 
-/// Tells whether all cases run, which takes minutes.
-pub fn is_thorough() -> bool {
-    std::env::var("TWIN").is_ok_and(|mode| mode == "all")
-}
-
 /// Sends every manifest and golden object with each field removed in turn.
 pub async fn without_each_field(both: &mut ServerPair, found: &mut Differences) -> Result<()> {
-    let mut random = Random(SEED);
+    let mut random = Random(options().seed.unwrap_or(SEED));
     let mut objects = Vec::new();
     for object in read(include_str!("manifests.yaml"))? {
         let at = collection(both.ours(), &object).await?;
@@ -44,7 +40,7 @@ pub async fn without_each_field(both: &mut ServerPair, found: &mut Differences) 
     for (at, object) in objects.into_iter().chain(golden::persisted_objects()?) {
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
         for Case { path, object } in cases::without_each_field(&object) {
-            let tried = is_thorough() || random.below(SAMPLE) == 0;
+            let tried = options().thorough || random.below(SAMPLE) == 0;
             // The schemas of custom resources are not interpreted yet, so there is nothing to compare.
             if tried && path != "metadata.name" && !path.starts_with("spec.versions[].schema") {
                 send_variant(both, found, (&at, name), &path, object).await?;

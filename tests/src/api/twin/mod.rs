@@ -1,7 +1,7 @@
 //! Differential test against upstream's API server. Creates and updates on both servers the golden objects, with each
 //! field of upstream's fixtures added, removed or made invalid, and realistic [manifests]. Both must reject a request
 //! or produce the same object, and [refused] requests must get the same message. `known.txt` lists the differences with
-//! reasons. Manifest variants are sampled unless `TWIN=all` is set.
+//! reasons. Manifest variants are sampled unless `--thorough` is set.
 
 mod cases;
 mod manifests;
@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 
 use super::golden;
 use super::session::{Server, Session};
+use crate::runner::options;
 use crate::support::packages;
 use crate::support::stack::{Stack, Store};
 use cases::Case;
@@ -104,7 +105,7 @@ impl Differences {
         ensure!(lines.is_empty(), "{} differ:\n{}", lines.len(), lines.join("\n"));
         let gone: Vec<&&str> = known.iter().filter(|beginning| !used.contains(**beginning)).collect();
         // A sample does not hit every known difference.
-        ensure!(gone.is_empty() || !manifests::is_thorough(), "no longer different: {gone:?}");
+        ensure!(gone.is_empty() || !options().thorough, "no longer different: {gone:?}");
         Ok(())
     }
 }

@@ -1,7 +1,6 @@
 //! Replaces our control plane with upstream's binaries, using the same flags. Store, kubelet, kube-proxy, pod network
 //! and DNS remain ours.
 
-use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::{Result, anyhow, ensure};
@@ -11,11 +10,10 @@ use serde_json::{Value, json};
 use crate::context::Context;
 use crate::scenarios::network::network_policy;
 use crate::scenarios::pods::workload;
+use crate::support::packages;
 
 const CLUSTER: &str = "e2estock";
-/// Environment variable that names a directory with any subset of upstream's binaries.
-const FOLDER: &str = "UPSTREAM_KUBERNETES";
-const PROGRAMS: &[&str] = &["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy", "kubelet"];
+const PROGRAMS: &[&str] = &["kube-apiserver", "kube-controller-manager", "kube-scheduler"];
 /// Roles of control-plane services that only Corten has, or whose users upstream names differently.
 const OURS: [&str; 3] = ["system:metal-controller-manager", "system:machined", "system:kubelet-api-admin"];
 /// Upstream's Node authorizer covers only the kubelet, so kube-proxy needs a role to read its Node.
@@ -37,15 +35,9 @@ const ALL_PODS: &str = r#"[
 
 /// Runs on a separate cluster.
 pub fn run(context: &Context) -> Result<()> {
-    let Some(folder) = std::env::var_os(FOLDER).map(PathBuf::from) else {
-        println!("  skipped: {FOLDER} does not name a directory of upstream binaries");
-        return Ok(());
-    };
+    let Some(folder) = packages::programs(packages::KUBERNETES)? else { return Ok(()) };
     let mut artifacts = context.artifacts.clone();
-    let programs = PROGRAMS.iter().map(|name| (format!("usr/bin/{name}"), folder.join(name)));
-    artifacts.replaced = programs.filter(|(_, program)| program.exists()).collect();
-    ensure!(!artifacts.replaced.is_empty(), "{} has none of {PROGRAMS:?}", folder.display());
-    println!("  using upstream's {:?}", artifacts.replaced);
+    artifacts.replaced = PROGRAMS.iter().map(|name| (format!("usr/bin/{name}"), folder.join(name))).collect();
     let rbac = export_rbac(context)?;
     down::down(CLUSTER)?;
     let cluster = up::configure(CLUSTER, context.cluster.driver, 1, &artifacts)?;
@@ -77,17 +69,9 @@ fn export_rbac(context: &Context) -> Result<String> {
 }
 
 fn check_workload(upstream: &Context) -> Result<()> {
+    let metrics = upstream.kubectl("get --raw /metrics")?;
+    ensure!(metrics.contains("go_goroutines"), "the API server is not upstream's");
     upstream.prepare()?;
     network_policy::on_one_node(upstream)?;
-    println!("  {}", upstream.kubectl("version")?.lines().last().unwrap_or_default());
-    if upstream.kubectl("api-versions")?.contains("discovery.k8s.io/v1\n") {
-        return workload::run(upstream);
-    }
-    println!("  without Services: this level of Kubernetes has no EndpointSlices of v1");
-    workload::bring_up(upstream)?;
-    let file = upstream.kubectl("exec client -- /test-web cat /etc/greeting/text")?;
-    ensure!(file.contains("hello from a file"), "the ConfigMap's file holds {file:?}");
-    workload::scaling(upstream)?;
-    workload::replacement(upstream)?;
-    workload::take_down(upstream)
+    workload::run(upstream)
 }

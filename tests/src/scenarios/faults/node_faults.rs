@@ -1,6 +1,6 @@
 //! Kills the kubelet, the runtime and shims during pod churn. Nothing may leak, and unaffected pods must not restart.
 //!
-//! `NODE_FAULTS` sets the number of pods (a short run by default); `NODE_FAULTS_SEED` reproduces a run.
+//! `--rounds` sets the number of pods (a short run by default); `--seed` reproduces a run.
 
 use std::thread;
 
@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::restarts;
 use crate::context::Context;
+use crate::runner::options;
 use crate::support::inspector;
 use crate::support::random::Random;
 
@@ -45,12 +46,9 @@ spec:
 "#;
 
 pub fn run(context: &Context) -> Result<()> {
-    let number = |name: &str, default: usize| match std::env::var(name) {
-        Ok(text) => text.parse().with_context(|| format!("{name}={text}")),
-        Err(_) => Ok(default),
-    };
-    let (pods, seed) = (number("NODE_FAULTS", SHORT)?, number("NODE_FAULTS_SEED", 1)?);
-    let mut random = Random(seed as u64);
+    let pods = options().rounds.unwrap_or(SHORT);
+    let seed = options().seed.unwrap_or(1);
+    let mut random = Random(seed);
     println!("  {pods} pods, seed {seed}");
     // Warm up, so that state created on first use is not mistaken for a leak.
     context.apply(&PODS.replace("NAME", "churn-first"))?;

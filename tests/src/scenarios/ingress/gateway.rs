@@ -1,6 +1,6 @@
 //! Ingress and Gateway API from outside a dual-stack cluster: through the load balancer and the gateway to pods.
 //!
-//! The details of routing and of HTTP are tested in `services/gateway`. `GATEWAY_CRDS=DIRECTORY` installs the published
+//! The details of routing and of HTTP are tested in `services/gateway`. `--crds DIRECTORY` installs the published
 //! definitions instead of minimal ones.
 
 use std::collections::BTreeSet;
@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 use tokio_rustls::rustls::{ClientConnection, StreamOwned};
 
 use crate::context::{Context, condition};
+use crate::runner::options;
 use crate::scenarios::network::load_balancer::TIMEOUT;
 use crate::scenarios::pods::workload;
 
@@ -257,8 +258,8 @@ fn install_definitions(context: &Context) -> Result<()> {
     for kind in ["GatewayClass", "Gateway", "HTTPRoute", "GRPCRoute", "TLSRoute", "ReferenceGrant"] {
         let is_class = kind == "GatewayClass";
         let plural = kind.to_lowercase() + if is_class { "es" } else { "s" };
-        if let Ok(folder) = std::env::var("GATEWAY_CRDS") {
-            context.kubectl(&format!("create -f {folder}/{GROUP}_{plural}.yaml"))?;
+        if let Some(folder) = &options().crds {
+            context.kubectl(&format!("create -f {}/{GROUP}_{plural}.yaml", folder.display()))?;
             continue;
         }
         let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});

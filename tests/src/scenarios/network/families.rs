@@ -29,8 +29,12 @@ struct Trial<'a> {
 }
 
 pub fn dual_stack(context: &Context) -> Result<()> {
-    let families = if std::env::var_os("IPV6_FIRST").is_some() { Families::DualIpv6First } else { Families::Dual };
-    context.on_cluster("e2edual", Size::from(2), |context| run(context, families))
+    context.on_cluster("e2edual", Size::from(2), |context| run(context, Families::Dual))
+}
+
+/// Dual stack with IPv6 as the primary family.
+pub fn ipv6_first(context: &Context) -> Result<()> {
+    context.on_cluster("e2edual", Size::from(2), |context| run(context, Families::DualIpv6First))
 }
 
 /// Has a second control plane, so that the store replicates over IPv6 too.

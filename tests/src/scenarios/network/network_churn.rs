@@ -1,7 +1,7 @@
 //! Pods and Services come and go while each network daemon is killed. Afterwards the nodes hold exactly the addresses,
 //! interfaces, rules and conntrack entries that the API calls for, and a client from outside has seen no failure.
 //!
-//! `NETWORK_CHURN` sets the number of pods. There are two Services for every five.
+//! `--rounds` sets the number of pods. There are two Services for every five.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 
 use super::load_balancer;
 use crate::context::Context;
+use crate::runner::options;
 use crate::support::inspector::{self, Host};
 
 /// Each round kills the next of these groups on all nodes.
@@ -86,10 +87,7 @@ spec:
 "#;
 
 pub fn run(context: &Context) -> Result<()> {
-    let pods = match std::env::var("NETWORK_CHURN") {
-        Ok(text) => text.parse().with_context(|| format!("NETWORK_CHURN={text}"))?,
-        Err(_) => FEW,
-    };
+    let pods = options().rounds.unwrap_or(FEW);
     context.on_cluster("e2echurn", 2.into(), |context| {
         let start = Instant::now();
         // A stale entry must not pass by expiring.

@@ -1,7 +1,7 @@
 //! A pod deleted at any point of its startup leaks no process, interface, mount, cgroup, socket, directory or nftables
 //! rule.
 //!
-//! `LEFTOVERS=1000 cargo e2e --driver namespace leftovers` deletes that many starting pods instead of a few.
+//! `--rounds 1000` deletes that many starting pods instead of a few.
 
 use std::time::{Duration, Instant};
 
@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::workload;
 use crate::context::{Context, TIMEOUT};
+use crate::runner::options;
 use crate::support::inspector;
 use crate::support::random::Random;
 
@@ -46,10 +47,7 @@ fn compare(context: &Context) -> Result<()> {
         ensure!(seen, "no {kind:?} of the workload was observed: {during:?}");
     }
     workload::take_down(context)?;
-    let pods = match std::env::var("LEFTOVERS") {
-        Ok(text) => text.parse().with_context(|| format!("LEFTOVERS={text}"))?,
-        Err(_) => FEW,
-    };
+    let pods = options().rounds.unwrap_or(FEW);
     let start = Instant::now();
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(short_lived_pods(context, pods))?;
     println!("  {pods} pods came and went in {:.0} s", start.elapsed().as_secs_f64());
@@ -65,7 +63,7 @@ async fn short_lived_pods(context: &Context, pods: usize) -> Result<()> {
     let selected = InformerParams { label_selector: "app=fleeting".into(), ..InformerParams::default() };
     let seen = Informer::start(client.clone(), PODS, selected);
     seen.synced().await;
-    let mut random = Random(1);
+    let mut random = Random(options().seed.unwrap_or(1));
     let lives: Vec<_> = (0..pods).map(|n| (n, Duration::from_millis(random.below(LATEST_MS) as u64))).collect();
     let all = stream::iter(lives).map(|(n, lifetime)| {
         let pod = pod(&format!("fleeting-{n}"), &context.node().name);

@@ -1,7 +1,7 @@
 //! Pods at and beyond their limits: fifty volumes, hundreds of updates, a full node, endless logs, a full emptyDir and
 //! PID exhaustion.
 //!
-//! `NODE_PODS=110 cargo e2e --driver namespace limits` fills a node; by default only a few small pods are started.
+//! `--rounds 110` fills a node; by default only a few small pods are started.
 
 use anyhow::{Context as _, Result, ensure};
 use client::resource::PODS;
@@ -9,6 +9,7 @@ use client::{Client, Patch};
 use serde_json::{Value, json};
 
 use crate::context::Context;
+use crate::runner::options;
 
 const VOLUMES: usize = 50;
 const UPDATES: usize = 500;
@@ -105,10 +106,7 @@ fn updates(context: &Context) -> Result<()> {
 }
 
 fn many(context: &Context) -> Result<()> {
-    let count = match std::env::var("NODE_PODS") {
-        Ok(text) => text.parse().with_context(|| format!("NODE_PODS={text}"))?,
-        Err(_) => FEW,
-    };
+    let count = options().rounds.unwrap_or(FEW);
     let deployment = json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "many"},
         "spec": {"replicas": count, "selector": {"matchLabels": {"app": "many"}}, "template": {

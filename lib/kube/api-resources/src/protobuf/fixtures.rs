@@ -1,9 +1,9 @@
 //! Tests against upstream's serialization fixtures: one fully populated object per kind in JSON, YAML and protobuf.
 //!
-//! The fixtures come from Debian's golang-k8s-api-dev. `cargo verify` uses those of Debian 13 (v1.32). For a later
-//! package with v1.35.0, run:
+//! The fixtures come from Debian's golang-k8s-api-dev. `cargo verify` links those of Debian 13 (v1.32) to
+//! `.corten/wire-fixtures`. For later ones, point that link at their folder in `k8s.io/api/testdata` and run:
 //!
-//!     CORTEN_WIRE_FIXTURES=…/k8s.io/api/testdata/v1.35.0 cargo test --workspace wire_fixtures -- --ignored
+//!     cargo test --workspace wire_fixtures -- --ignored
 
 use super::*;
 use std::collections::BTreeSet;
@@ -76,9 +76,9 @@ fn difference(got: &Value, want: &Value, at: &str) -> Option<String> {
 #[test]
 #[ignore = "needs the files of golang-k8s-api-dev; cargo verify fetches them"]
 fn wire_fixtures() {
-    let folder = PathBuf::from(std::env::var_os("CORTEN_WIRE_FIXTURES").expect("CORTEN_WIRE_FIXTURES names a folder"));
+    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../../.corten/wire-fixtures");
     let mut stems = BTreeSet::new();
-    for entry in std::fs::read_dir(&folder).expect("the folder") {
+    for entry in std::fs::read_dir(&folder).expect("cargo verify has made .corten/wire-fixtures") {
         let name = entry.expect("an entry").file_name().into_string().expect("a name");
         stems.extend(name.strip_suffix(".pb").filter(|n| !n.ends_with("after_roundtrip")).map(str::to_owned));
     }

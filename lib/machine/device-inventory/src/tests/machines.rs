@@ -1,9 +1,9 @@
 //! The trees in `fixtures/`, each beside the inventory that is expected of it.
 
 use std::fmt::Write;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
-use std::{env, fs};
 
 use serde_json::{Value, json};
 
@@ -57,11 +57,16 @@ fn each_machine_has_its_expected_inventory() {
         let has_origin = text.starts_with("# Captured") || text.starts_with("# Written by hand");
         assert!(has_origin, "the first line of {} must say where it is from", path.display());
         let (found, expected) = (describe(written(&text).path()), path.with_extension("expected"));
-        if env::var_os("WRITE_INVENTORIES").is_some() {
-            fs::write(&expected, &found).unwrap();
-        }
         let is_same = fs::read_to_string(&expected).is_ok_and(|expected| expected == found);
-        assert!(is_same, "{} differs; WRITE_INVENTORIES=1 replaces it with:\n{found}", expected.display());
+        assert!(is_same, "{} differs; `cargo bless` replaces it with:\n{found}", expected.display());
+    }
+}
+
+#[test]
+#[ignore = "rewrites the expected inventories"]
+fn bless_inventories() {
+    for (path, text) in fixtures() {
+        fs::write(path.with_extension("expected"), describe(written(&text).path())).unwrap();
     }
 }
 
@@ -89,11 +94,11 @@ fn a_thousand_functions_are_found() {
 }
 
 #[test]
-#[ignore = "prints this machine, or the tree at ROOT, as a fixture"]
+#[ignore = "prints this machine as a fixture"]
 fn print_capture() {
-    let root = PathBuf::from(env::var_os("ROOT").unwrap_or_else(|| "/".into()));
-    timed(&root);
-    println!("{}", capture(&root).unwrap());
+    let root = Path::new("/");
+    timed(root);
+    println!("{}", capture(root).unwrap());
 }
 
 fn timed(root: &Path) -> Vec<device_api::Device> {

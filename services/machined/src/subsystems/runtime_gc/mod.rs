@@ -256,12 +256,12 @@ mod tests {
         }
         assert_eq!(left((100, 0), None), "cni-new");
         assert!(nix::unistd::geteuid().is_root(), "this test needs root");
-            linux::netns::create(&dir.join("cni-made")).unwrap();
-            let inode = fs::metadata(dir.join("cni-made")).unwrap().ino();
-            assert_eq!(left((100, 0), Some(&BTreeSet::new())), "cni-made cni-new", "it is newer");
-            assert_eq!(left((i64::MAX, 0), Some(&BTreeSet::from([inode]))), "cni-made", "somebody is in it");
-            assert_eq!(left((i64::MAX, 0), None), "cni-made", "it is not known whether somebody is in it");
-            assert_eq!(left((i64::MAX, 0), Some(&super::namespaces_in_use())), "");
+        linux::netns::create(&dir.join("cni-made")).unwrap();
+        let inode = fs::metadata(dir.join("cni-made")).unwrap().ino();
+        assert_eq!(left((100, 0), Some(&BTreeSet::new())), "cni-made cni-new", "it is newer");
+        assert_eq!(left((i64::MAX, 0), Some(&BTreeSet::from([inode]))), "cni-made", "somebody is in it");
+        assert_eq!(left((i64::MAX, 0), None), "cni-made", "it is not known whether somebody is in it");
+        assert_eq!(left((i64::MAX, 0), Some(&super::namespaces_in_use())), "");
         fs::remove_dir_all(&dir).unwrap();
     }
 

@@ -1,6 +1,4 @@
 //! Sends packets through the compiled rules of two nodes and compares the outcome with the [`specification`].
-//!
-//! `POLICY_SEEDS=1000 cargo test -p pod-network random_clusters` tries more clusters.
 
 mod kernel;
 mod specification;
@@ -194,7 +192,16 @@ fn with_dns(world: &World, connection: Connection<'_>) -> Option<World> {
 
 #[test]
 fn random_clusters_behave_as_specified_after_every_change() {
-    let seeds = std::env::var("POLICY_SEEDS").map_or(8, |text| text.parse().unwrap());
+    check_random_clusters(8);
+}
+
+#[test]
+#[ignore = "a long run"]
+fn soak_random_clusters() {
+    check_random_clusters(1000);
+}
+
+fn check_random_clusters(seeds: u64) {
     let pods = (0..NODES.len()).flat_map(|node| (0..PODS).flat_map(move |slot| pod_addresses(node, slot)));
     let all: Vec<IpAddr> = pods.chain(OUTSIDE.map(ip)).chain(DNS.map(ip)).collect();
     let mut outcomes = [0, 0];

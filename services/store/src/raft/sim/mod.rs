@@ -11,8 +11,7 @@
 //! - ids of members, which come from the seed.
 //!
 //! [`check`] observes all members and derives the expected responses from the committed log. The same seed yields an
-//! identical trace. `STORE_SIM_SEED=n` replays one seed and prints its trace on failure; `STORE_SIM_SEEDS=1000` runs
-//! more seeds.
+//! identical trace, so a test with `check_seeds(SEED, 1)` replays a failure.
 //!
 //! To stay deterministic, Raft code must not start threads except through [`super::thread`], use an unbiased `select!`,
 //! or call `rand` directly. Run the simulation with `cargo nextest run -E 'test(raft_safety_holds_under_faults)'`.

@@ -113,27 +113,30 @@ fn level(cluster: &Cluster) -> bool {
         })
 }
 
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().expect(name))
-}
-
 fn show(seed: u64, report: &Report) {
     let Report { committed, answered, seconds, .. } = report;
     println!("seed {seed}: {committed} entries, {answered} answers in {seconds} s");
     if let Some(violation) = &report.violation {
-        let skipped = if number("STORE_SIM_SEED").is_some() { 0 } else { report.trace.len().saturating_sub(60) };
+        let file = std::env::temp_dir().join(format!("corten-raft-trace-{seed}.txt"));
+        std::fs::write(&file, report.trace.join("\n")).unwrap();
+        let skipped = report.trace.len().saturating_sub(60);
         report.trace[skipped..].iter().for_each(|line| println!("{line}"));
-        panic!("seed {seed}: {violation}");
+        panic!("seed {seed}: {violation}; the whole trace is in {}", file.display());
     }
 }
 
 #[test]
 fn raft_safety_holds_under_faults() {
-    if let Some(seed) = number("STORE_SIM_SEED") {
-        return show(seed, &run_faults(seed, None, &ALL));
-    }
-    let seeds = number("STORE_SIM_SEEDS").unwrap_or(32);
-    let first = if seeds > 100 { rand::random::<u64>() >> 1 } else { 1 };
+    check_seeds(1, 32);
+}
+
+#[test]
+#[ignore = "a long run"]
+fn soak_raft_safety() {
+    check_seeds(rand::random::<u64>() >> 1, 1000);
+}
+
+fn check_seeds(first: u64, seeds: u64) {
     let workers = std::thread::available_parallelism().map_or(1, |n| n.get() as u64);
     std::thread::scope(|scope| {
         for worker in 0..workers {

@@ -1,7 +1,6 @@
 //! Seeded fault injection under load, followed by validation of the recorded history.
 //!
-//! The default run is short. `STORE_FAULT_ROUNDS=200` extends it, with a new cluster every ten rounds;
-//! `STORE_FAULT_SEED` replays a seed.
+//! Every ten rounds get a new cluster. To repeat a sequence of faults, pass its printed seed to `check_histories`.
 
 pub mod clock;
 mod disk;
@@ -227,10 +226,6 @@ fn check(record: &Record, end: i64, seed: u64) {
     );
 }
 
-fn number(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().expect(name))
-}
-
 async fn run(size: usize, rounds: usize, seed: u64) {
     println!("seed {seed}: {size} members, {rounds} rounds");
     let mut random = SmallRng::seed_from_u64(seed);
@@ -257,8 +252,16 @@ async fn last_write_somewhere(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn histories_under_faults() {
-    let rounds = usize::try_from(number("STORE_FAULT_ROUNDS", 5)).unwrap();
-    let seed = number("STORE_FAULT_SEED", rand::random::<u64>() >> 1);
+    check_histories(5, rand::random::<u64>() >> 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a long run"]
+async fn soak_histories_under_faults() {
+    check_histories(200, rand::random::<u64>() >> 1).await;
+}
+
+async fn check_histories(rounds: usize, seed: u64) {
     for first in (0..rounds).step_by(ROUNDS_PER_RUN) {
         let turn = first / ROUNDS_PER_RUN;
         // In long mode, every third run uses five members.

@@ -1,7 +1,7 @@
 //! The check `corpus` installs definitions on our server and on upstream's and compares every answer: to generated
 //! instances, to damaged ones, and through the life of an object.
 //!
-//! `CORPUS=DIRECTORY` names a tree of YAML files to use instead of `definitions.yaml`, and `CORPUS_SEED=N` varies the
+//! `--crds DIRECTORY` names a tree of YAML files to use instead of `definitions.yaml`, and `--seed` varies the
 //! instances.
 
 mod damage;
@@ -19,6 +19,7 @@ use tokio::process::Command;
 
 use super::steps::CRDS;
 use super::templates::yaml;
+use crate::runner::options;
 use crate::support::packages;
 use crate::support::random::Random;
 use crate::support::stack::{Stack, Store};
@@ -38,8 +39,8 @@ const TABLE: &str = "application/json;as=Table;g=meta.k8s.io;v=v1";
 pub async fn run(stack: Stack) -> Result<()> {
     let Some(upstream) = packages::programs(packages::KUBERNETES)? else { return Ok(()) };
     let twin = Stack::start_api_on(Store::Etcd, &upstream, &[], &[]).await?;
-    let seed = std::env::var("CORPUS_SEED").map_or(Ok(25), |seed| seed.parse())?;
-    let definitions = definitions()?;
+    let seed = options().seed.unwrap_or(25);
+    let definitions = definitions(options().crds.as_deref())?;
     let (mut runs, mut failures, mut requests) = (Vec::new(), Vec::new(), 0);
     for definition in &definitions {
         let mut servers = Servers::of(&[&stack, &twin])?;
@@ -64,11 +65,11 @@ pub async fn run(stack: Stack) -> Result<()> {
     Ok(())
 }
 
-/// Reads the definitions that `CORPUS` names, or our own.
-pub fn definitions() -> Result<Vec<Value>> {
+/// Reads the definitions below `folder`, or our own.
+pub fn definitions(folder: Option<&Path>) -> Result<Vec<Value>> {
     let own = || qemu::cluster::workspace().join("tests/src/api/extension/corpus");
     let mut found = Vec::new();
-    read(&std::env::var_os("CORPUS").map_or_else(own, PathBuf::from), &mut found)?;
+    read(&folder.map_or_else(own, PathBuf::from), &mut found)?;
     found.retain(|document| document["kind"] == "CustomResourceDefinition");
     found.sort_by(|a, b| name(a).cmp(name(b)));
     ensure!(!found.is_empty(), "the corpus has no definitions");

@@ -1,11 +1,11 @@
 //! Power cuts at random points of installations and upgrades always leave a working machine, with its data.
 //!
-//! `CUTS` is their number, of which a third hit installations, and `CUTS_SEED` chooses the points.
+//! `--rounds` is their number, of which a third hit installations, and `--seed` chooses the points.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use qemu::hardware::Boot;
 use qemu::kubectl::cortenctl;
 use qemu::wait::Deadline;
@@ -14,6 +14,7 @@ use qemu::{Hardware, up};
 use super::images::Images;
 use super::{CLUSTER, hardware};
 use crate::context::{Context, TIMEOUT};
+use crate::runner::options;
 use crate::support::random::Random;
 
 /// Stretches of work, by the console lines that begin and end them.
@@ -25,11 +26,8 @@ const UPGRADE: [[&str; 2]; 3] = [
 ];
 
 pub fn run(context: &Context) -> Result<()> {
-    let number = |name: &str, default: u64| match std::env::var(name) {
-        Ok(text) => text.parse().with_context(|| format!("{name}={text}")),
-        Err(_) => Ok(default),
-    };
-    let (cuts, mut random) = (number("CUTS", 30)?, Random(number("CUTS_SEED", 1)?));
+    let cuts = options().rounds.unwrap_or(30) as u64;
+    let mut random = Random(options().seed.unwrap_or(1));
     // Build the media once for all machines.
     let artifacts = context.artifacts.for_hardware(&hardware())?;
     let context = Context { cluster: context.cluster.clone(), artifacts };

@@ -1,6 +1,6 @@
 //! After an upgrade to a signed but faulty image, the machine comes back by itself, with its data and the reason.
 //!
-//! `FAULTS=panic,hang` selects some of the faults.
+//! `--cases panic,hang` selects some of the faults.
 
 use std::time::Instant;
 
@@ -12,6 +12,7 @@ use serde_json::json;
 use super::images::{Images, find, section};
 use super::{CLUSTER, fails, hardware, server};
 use crate::context::{Context, TIMEOUT};
+use crate::runner::options;
 use crate::scenarios::config::apply::contains;
 use crate::scenarios::security::secure_boot::altered;
 
@@ -64,10 +65,11 @@ const FAULTS: [Fault; 8] = [
 ];
 
 pub fn run(context: &Context) -> Result<()> {
-    let wanted = std::env::var("FAULTS").ok();
-    let is_wanted = |fault: &&Fault| wanted.as_ref().is_none_or(|list| list.split(',').any(|name| name == fault.name));
+    let wanted = &options().cases;
+    let known = FAULTS.map(|fault| fault.name);
+    ensure!(wanted.iter().all(|name| known.contains(&name.as_str())), "--cases must be among {known:?}");
+    let is_wanted = |fault: &&Fault| wanted.is_empty() || wanted.iter().any(|name| name == fault.name);
     let faults: Vec<&Fault> = FAULTS.iter().filter(is_wanted).collect();
-    ensure!(!faults.is_empty(), "FAULTS must name some of {:?}", FAULTS.map(|fault| fault.name));
     context.on_machine(CLUSTER, &hardware(), |machine| {
         up::boot(&machine.cluster, &machine.artifacts, Instant::now())?;
         machine.kubectl("create configmap kept")?;

@@ -1,6 +1,6 @@
 //! Kills and a power cut while twice as many pods as there are GPUs compete for them, half of them in each way.
 //!
-//! `DEVICE_FAULTS` sets the number of kills; `DEVICE_FAULTS_SEED` gives other delays.
+//! `--rounds` sets the number of kills; `--seed` gives other delays.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -11,6 +11,7 @@ use client::resource::PODS;
 use qemu::wait::Deadline;
 
 use super::{CLASS, GPUS, RESOURCE, clear, expect_description, expect_pending, index_of};
+use crate::runner::options;
 use crate::support::device_lab::{Lab, PATIENCE, Request, pod};
 use crate::support::random::Random;
 
@@ -19,12 +20,9 @@ const VICTIMS: [&str; 3] = ["device-manager", "kubelet", "device-manager"];
 const LATEST_MS: usize = 150;
 
 pub fn kills(lab: &Lab<'_>) -> Result<()> {
-    let number = |name: &str, default: usize| match std::env::var(name) {
-        Ok(text) => text.parse().with_context(|| format!("{name}={text}")),
-        Err(_) => Ok(default),
-    };
-    let (kills, seed) = (number("DEVICE_FAULTS", VICTIMS.len())?, number("DEVICE_FAULTS_SEED", 1)?);
-    let mut random = Random(seed as u64);
+    let kills = options().rounds.unwrap_or(VICTIMS.len());
+    let seed = options().seed.unwrap_or(1);
+    let mut random = Random(seed);
     (0..GPUS.len()).try_for_each(|index| lab.add_claim(&format!("rival-{index}"), CLASS))?;
     for victim in VICTIMS.iter().cycle().take(kills) {
         let delay = Duration::from_millis(random.below(LATEST_MS) as u64);

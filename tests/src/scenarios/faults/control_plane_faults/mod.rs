@@ -1,8 +1,7 @@
 //! Three control planes and a worker under power cuts, partitions and restarts, while clients use all API servers.
 //! Writes must go on, and what the clients saw must pass the check in [`history`].
 //!
-//! `CONTROL_PLANE_FAULTS` sets the number of rounds (by default one for each fault); `CONTROL_PLANE_FAULTS_SEED`
-//! repeats a sequence of faults.
+//! `--rounds` sets the number of rounds (by default one for each fault); `--seed` repeats a sequence of faults.
 
 mod clients;
 mod history;
@@ -21,6 +20,7 @@ use serde_json::Value;
 use tokio::runtime::Runtime;
 
 use crate::context::Context;
+use crate::runner::options;
 use crate::support::random::Random;
 use clients::{Clients, KEYS};
 
@@ -56,16 +56,13 @@ const FAULTS: [Fault; 7] = [
 
 /// Runs on a separate cluster.
 pub fn run(context: &Context) -> Result<()> {
-    let number = |name: &str, default: usize| match std::env::var(name) {
-        Ok(text) => text.parse().with_context(|| format!("{name}={text}")),
-        Err(_) => Ok(default),
-    };
-    let (rounds, seed) = (number("CONTROL_PLANE_FAULTS", FAULTS.len())?, number("CONTROL_PLANE_FAULTS_SEED", 1)?);
+    let rounds = options().rounds.unwrap_or(FAULTS.len());
+    let seed = options().seed.unwrap_or(1);
     context.on_cluster("e2efaults", Size { control_planes: MEMBERS as u8, workers: 1 }, |context| {
         up::boot(&context.cluster, &context.artifacts, Instant::now())?;
         println!("  {rounds} rounds, seed {seed}");
         let trial = Trial::new(context)?;
-        let outcome = trial.run(rounds, Random(seed as u64)).with_context(|| format!("seed {seed}"));
+        let outcome = trial.run(rounds, Random(seed)).with_context(|| format!("seed {seed}"));
         if outcome.is_err() {
             trial.print_logs();
         }

@@ -1,7 +1,7 @@
 //! NetworkPolicies on two dual-stack nodes. For each of many policies, all pods probe all pods, and the table must be
 //! what a plain reading of the specification says. Then come Services, DNS, open connections and [`first_packet`].
 //!
-//! `POLICIES=500 POLICIES_SEED=7 cargo e2e --driver namespace network_policy` tries more random policies.
+//! `--rounds 500 --seed 7` tries more random policies.
 
 mod first_packet;
 mod grid;
@@ -17,13 +17,14 @@ use qemu::{DriverName, Families, up};
 use serde_json::{Value, json};
 
 use crate::context::Context;
+use crate::runner::options;
 use crate::support::random::Random;
 use grid::{Grid, NAMESPACES, container, target};
 use specification::{Generator, addresses, items};
 
 /// The number of random cases, after the written ones.
-const RANDOM: u64 = 12;
-/// The number of policies that the tables must cover, unless `POLICIES` asks for a shorter run.
+const RANDOM: usize = 12;
+/// The number of policies that the tables must cover, unless `--rounds` asks for a shorter run.
 const LEAST_POLICIES: usize = 60;
 
 pub fn run(context: &Context) -> Result<()> {
@@ -76,17 +77,13 @@ fn switched_off(grid: &mut Grid<'_>) -> Result<()> {
     context.kubectl("wait --for=condition=Ready pod/late -n y --timeout=120s").map(drop)
 }
 
-fn number(variable: &str, default: u64) -> Result<u64> {
-    std::env::var(variable).map_or(Ok(default), |text| text.parse().with_context(|| format!("{variable}={text}")))
-}
-
 fn tables(grid: &mut Grid<'_>) -> Result<()> {
     let (written, _) = apimachinery::yaml::parse(include_bytes!("policies.yaml")).map_err(|error| anyhow!(error))?;
     let mut cases: Vec<(String, Value)> = written.as_object().cloned().into_iter().flatten().collect();
     let all: Vec<IpAddr> = grid.world.pods.iter().flat_map(addresses).collect();
-    let mut numbers = Random(number("POLICIES_SEED", 1)?);
+    let mut numbers = Random(options().seed.unwrap_or(1));
     let mut random = Generator { below: &mut |limit| numbers.below(limit), addresses: &all };
-    let random_cases = number("POLICIES", RANDOM)?;
+    let random_cases = options().rounds.unwrap_or(RANDOM);
     for index in 0..random_cases {
         let specs =
             NAMESPACES.map(|name| (name, (0..random.pick(&[1, 1, 2])).map(|_| random.policy()).collect::<Value>()));

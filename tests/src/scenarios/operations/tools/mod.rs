@@ -1,6 +1,6 @@
 //! Outside tools read the files that Corten writes, and make files that people bring. `session.txt` has the commands.
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use image::Tool;
 
 use crate::api::shell;
@@ -15,7 +15,7 @@ pub fn run(context: &Context) -> Result<()> {
     image::ensure_tools(TOOLS)?;
     let Some(upstream) = packages::programs(packages::KUBERNETES)? else { return Ok(()) };
     let Some(others) = packages::programs(&["talosctl=1.12.6", "syft=1.44.0"])? else { return Ok(()) };
-    let modules = PYTHON.iter().map(|package| packages::python(package)?.context("pip is missing"));
+    let modules = PYTHON.iter().map(|package| packages::python(package));
     let modules = std::env::join_paths(modules.collect::<Result<Vec<_>>>()?)?;
     let ours = context.artifacts.cortenctl().with_file_name("");
     let programs = format!("{}:{}:{}", ours.display(), others.display(), std::env::var("PATH")?);

@@ -29,7 +29,7 @@ const CHANGES: &[&str] = &[
 ];
 
 pub fn run(context: &Context) -> Result<()> {
-    let programs = packages::programs(packages::KUBERNETES)?.context("upstream's kubelet is missing")?;
+    let Some(programs) = packages::programs(packages::KUBERNETES)? else { return Ok(()) };
     let schema = fields::schema(&programs.join("kubelet"))?;
     let mut upstream = context.artifacts.clone();
     upstream.replaced = packages::kubelet_files(&programs)?;

@@ -14,6 +14,7 @@ use qemu::{DriverName, ports, up};
 use serde_json::json;
 
 use crate::context::Context;
+use crate::runner::options;
 use crate::scenarios::config::apply::contains;
 use crate::scenarios::operations::health;
 use crate::support::random::Random;
@@ -177,7 +178,7 @@ fn each_kind(context: &Context, hostile: &Tenant) -> Result<()> {
 }
 
 fn at_random(hostile: &Tenant, rounds: impl Iterator<Item = usize>) -> Result<()> {
-    let mut random = Random(SEED);
+    let mut random = Random(options().seed.unwrap_or(SEED));
     for _ in rounds {
         let (name, resource, make, size, _) = OBJECTS[random.below(OBJECTS.len())];
         let object = make(size - random.below(size / 2));

@@ -1,0 +1,38 @@
+//! Flags that vary what a test does. A test's header says which it follows.
+
+use std::path::PathBuf;
+use std::sync::OnceLock;
+
+static OPTIONS: OnceLock<Options> = OnceLock::new();
+
+#[derive(Debug, Default, clap::Args)]
+#[command(next_help_heading = "Variations")]
+pub struct Options {
+    /// Seed of the random choices; by default a fixed one.
+    #[arg(long, global = true)]
+    pub seed: Option<u64>,
+    /// Number of faults, pods, policies or updates, in tests that repeat something.
+    #[arg(long, global = true)]
+    pub rounds: Option<usize>,
+    /// Run the slow cases of `twin` and `identity` too.
+    #[arg(long, global = true)]
+    pub thorough: bool,
+    /// Run only these files of the check `extension`, or faults of the scenario `rollback`.
+    #[arg(long, global = true, value_delimiter = ',')]
+    pub cases: Vec<String>,
+    /// Published CustomResourceDefinitions for the check `corpus` or the scenario `gateway`.
+    #[arg(long, global = true, value_name = "DIRECTORY")]
+    pub crds: Option<PathBuf>,
+}
+
+impl Options {
+    /// Makes these the [`options`] of this process. Call it before any test runs.
+    pub fn install(self) {
+        OPTIONS.get_or_init(|| self);
+    }
+}
+
+/// The flags of this process; the defaults if it has installed none.
+pub fn options() -> &'static Options {
+    OPTIONS.get_or_init(Options::default)
+}
