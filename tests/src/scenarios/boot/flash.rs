@@ -1,4 +1,5 @@
-//! A disk with a copy of the raw image becomes a Ready node, and a second disk with foreign data stays as it was.
+//! A disk with a copy of the raw image becomes a Ready node, is upgraded and rolled back. A second disk with foreign
+//! data stays as it was.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -12,6 +13,7 @@ use qemu::drivers::Qemu;
 use qemu::hardware::{Boot, Controller, Disk};
 use qemu::{Hardware, up};
 
+use super::upgrade;
 use crate::context::Context;
 use crate::scenarios::operations::inspect;
 use crate::support::digest;
@@ -22,14 +24,14 @@ const FOREIGN: Disk = Disk { bytes: 4 << 30, ..Disk::new(Controller::Virtio) };
 
 pub fn run(context: &Context) -> Result<()> {
     let disks = vec![SYSTEM, FOREIGN];
-    let hardware = Hardware { boot: Boot::Disk, disks, maintenance: true, ..Hardware::default() };
+    let hardware = Hardware { boot: Boot::Disk, disks, maintenance: true, watchdog: true, ..Hardware::default() };
     context.on_machine("e2eflash", &hardware, |machine| {
         let foreign = machine.cluster.disk_image(machine.node(), 1);
         fill(&foreign)?;
         let before = digest::of_file(&foreign)?;
         configure(machine)?;
         root_is_verified(machine)?;
-        reboot(machine)?;
+        upgrade::there_and_back(machine)?;
         switch_off(machine)?;
         ensure!(digest::of_file(&foreign)? == before, "the foreign disk has changed");
         let mut system = File::open(machine.cluster.disk_image(machine.node(), 0))?;
@@ -77,20 +79,6 @@ pub fn root_is_verified(machine: &Context) -> Result<()> {
     let disks = machine.cortenctl(&["disks"])?;
     ensure!(!disks.contains("/dev/dm-") && !disks.contains("/dev/loop"), "the disks:\n{disks}");
     Ok(())
-}
-
-/// The configuration and the cluster's state come back from the disk alone.
-fn reboot(machine: &Context) -> Result<()> {
-    machine.kubectl("create configmap kept")?;
-    let before = node_status(machine, "nodeInfo.bootID")?;
-    let start = Instant::now();
-    machine.cortenctl(&["reboot"])?;
-    machine.eventually("another boot", || {
-        ensure!(node_status(machine, "nodeInfo.bootID")? != before, "still boot {before}");
-        Ok(())
-    })?;
-    up::wait_until_ready(&machine.cluster, &machine.artifacts, start)?;
-    machine.kubectl("get configmap kept").map(drop)
 }
 
 /// QEMU flushes all disks when it exits, so any write to them becomes visible.

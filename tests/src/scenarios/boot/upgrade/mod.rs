@@ -18,6 +18,7 @@ use qemu::kubectl::output;
 use qemu::{Hardware, up};
 use serde_json::json;
 
+use super::flash::node_status;
 use crate::context::Context;
 use crate::scenarios::pods::workload;
 use images::Images;
@@ -59,6 +60,31 @@ pub fn run(context: &Context) -> Result<()> {
         passes(machine, &["upgrade", "--image", "oci://images.invalid/corten:1"], "b")?;
         workload::comes_back(machine)
     })
+}
+
+/// Upgrades and rolls back, in two boots. What each system has stored comes back from the disk alone.
+pub fn there_and_back(machine: &Context) -> Result<()> {
+    let images = Images::new(machine)?;
+    images.trust()?;
+    let newer = images.sign("newer", &images.of_version(9)?)?;
+    let steps: [(&[&str], &str, &str); 2] = [
+        (&["upgrade", "--image", &newer], "b", "corten-a+0.efi corten-b.efi"),
+        (&["rollback"], "a", "corten-a.efi corten-b+0.efi"),
+    ];
+    for (arguments, slot, files) in steps {
+        println!("  {} to slot {slot}", arguments[0]);
+        machine.kubectl(&format!("create configmap before-{slot}"))?;
+        let before = node_status(machine, "nodeInfo.bootID")?;
+        let start = Instant::now();
+        passes(machine, arguments, slot)?;
+        has_slots(machine, files)?;
+        machine.eventually("another boot", || {
+            ensure!(node_status(machine, "nodeInfo.bootID")? != before, "still boot {before}");
+            Ok(())
+        })?;
+        up::wait_until_ready(&machine.cluster, &machine.artifacts, start)?;
+    }
+    machine.kubectl("get configmap before-a before-b").map(drop)
 }
 
 fn refusals(machine: &Context, images: &Images, good: &str) -> Result<()> {
