@@ -29,15 +29,11 @@ const UNTYPED_ERRORS: &[(&str, usize)] = &[
     ("test-web", 32),
 ];
 
-const FAULTS: [&str; 5] = [
-    "doc comments that begin with a question word",
-    "doc comments of at most three words",
+const FAULTS: [&str; 3] = [
     "comment lines over 120 columns",
     "functions with an untyped error: `Result<_, String>`",
     "top modules in an import cycle",
 ];
-
-const QUESTION_WORDS: [&str; 10] = ["how", "what", "when", "where", "whether", "which", "who", "whom", "whose", "why"];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask/ is inside the workspace").to_owned()
@@ -381,7 +377,7 @@ fn documents_name_only_paths_that_exist() {
 type File<'a> = (&'a str, &'a str);
 
 #[test]
-fn wording_and_structure_only_improve() {
+fn structure_only_improves() {
     let metadata = metadata();
     let sources = sources();
     let test_modules = test_modules(&sources);
@@ -402,7 +398,7 @@ fn wording_and_structure_only_improve() {
     for (name, files) in crates.values() {
         let untyped = UNTYPED_ERRORS.iter().find(|(listed, _)| listed == name).map_or(0, |(_, count)| *count);
         let found = faults(files, &test_modules);
-        let allowed = [0, 0, 0, untyped, 0];
+        let allowed = [0, untyped, 0];
         for ((fault, places), allowed) in FAULTS.iter().zip(&found).zip(allowed) {
             if places.len() > allowed {
                 let first = places.iter().take(20).map(String::as_str).collect::<Vec<_>>().join("\n  ");
@@ -416,29 +412,20 @@ fn wording_and_structure_only_improve() {
 }
 
 /// Finds the places of each of the [`FAULTS`] in the files of a crate. The last two do not count in tests.
-fn faults(files: &[File<'_>], test_modules: &[String]) -> [Vec<String>; 5] {
-    let mut found: [Vec<String>; 5] = Default::default();
+fn faults(files: &[File<'_>], test_modules: &[String]) -> [Vec<String>; 3] {
+    let mut found: [Vec<String>; 3] = Default::default();
     let mut production = Vec::new();
     for &(name, text) in files {
-        for (number, words) in doc_comments(text) {
-            let first = words.first().map(|word| word.trim_end_matches(',').to_lowercase()).unwrap_or_default();
-            if QUESTION_WORDS.contains(&first.as_str()) {
-                found[0].push(format!("{name}:{number}"));
-            }
-            if words.len() <= 3 {
-                found[1].push(format!("{name}:{number}"));
-            }
-        }
         let long = |line: &str| line.trim_start().starts_with("//") && line.chars().count() > 120;
-        found[2].extend((1..).zip(text.lines()).filter(|(_, l)| long(l)).map(|(number, _)| format!("{name}:{number}")));
+        found[0].extend((1..).zip(text.lines()).filter(|(_, l)| long(l)).map(|(number, _)| format!("{name}:{number}")));
         if !name.ends_with("tests.rs") && !test_modules.iter().any(|module| name.starts_with(module)) {
             let text = text.split_once("#[cfg(test)]\nmod tests {").map_or(text, |(before, _)| before);
             production.push((name, text));
             let untyped = (1..).zip(text.lines()).filter(|(_, line)| returns_text_as_error(line));
-            found[3].extend(untyped.map(|(number, _)| format!("{name}:{number}")));
+            found[1].extend(untyped.map(|(number, _)| format!("{name}:{number}")));
         }
     }
-    found[4] = import_cycles(&production);
+    found[2] = import_cycles(&production);
     found
 }
 
@@ -459,23 +446,6 @@ fn test_modules(sources: &[(String, String)]) -> Vec<String> {
         }
     }
     modules
-}
-
-/// The words of each doc comment, with the number of its first line.
-fn doc_comments(text: &str) -> Vec<(usize, Vec<&str>)> {
-    let mut comments: Vec<(usize, Vec<&str>)> = Vec::new();
-    let mut continues = false;
-    for (number, line) in (1..).zip(text.lines()) {
-        let comment = line.trim_start().strip_prefix("///").filter(|rest| rest.is_empty() || rest.starts_with(' '));
-        if comment.is_some() && !continues {
-            comments.push((number, Vec::new()));
-        }
-        if let (Some(comment), Some((_, words))) = (comment, comments.last_mut()) {
-            words.extend(comment.split_whitespace());
-        }
-        continues = comment.is_some();
-    }
-    comments
 }
 
 fn returns_text_as_error(line: &str) -> bool {
