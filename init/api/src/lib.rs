@@ -3,10 +3,13 @@
 //! Owns the wire format. Must never use a serialization framework or an async runtime (PID 1 links neither), or gain a
 //! request that needs a parser. Start reading at [`Request`]; [`call`] is the client.
 
+// cortenctl needs the types, also on Windows.
+#[cfg(unix)]
 mod client;
 mod codec;
 pub mod trial;
 
+#[cfg(unix)]
 pub use client::{Error, call, call_at};
 pub use codec::{MAX_FRAME, Malformed, decode_reply, decode_request, encode_reply, encode_request};
 

@@ -1,7 +1,7 @@
 //! cortenctl.yaml: contexts with machine addresses and credentials.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context as _, Error, anyhow, bail};
 use apimachinery::config_file;
@@ -106,8 +106,8 @@ fn path(global: &Global) -> anyhow::Result<PathBuf> {
     if let Some(path) = std::env::var_os("CORTENCONFIG").filter(|p| !p.is_empty()) {
         return Ok(path.into());
     }
-    let home = std::env::var_os("HOME").ok_or_else(|| anyhow!("no credentials: use --config or set CORTENCONFIG"))?;
-    let path = Path::new(&home).join(".corten/config");
+    let home = std::env::home_dir().ok_or_else(|| anyhow!("no credentials: use --config or set CORTENCONFIG"))?;
+    let path = home.join(".corten/config");
     if !path.exists() {
         bail!("no credentials: use --config or set CORTENCONFIG ({} does not exist either)", path.display());
     }
