@@ -4,6 +4,7 @@
 //! that both sides draw. Must never do I/O of its own. Start reading at `proto/machine.proto`.
 
 pub mod dashboard;
+pub mod disk_contents;
 
 /// Code generated from `proto/machine.proto`.
 #[allow(missing_docs, clippy::all, clippy::unwrap_used, clippy::expect_used, clippy::too_many_lines)]

@@ -10,6 +10,7 @@ use std::time::Duration;
 use daemon::fs::{Events, Watcher};
 use disk_layout::{DATA, MIB, STATE, Table, esp, ext4, format_size, verity};
 use linux::block;
+use machine_api::disk_contents;
 
 use super::signature::Ends;
 use super::{Error, efi};
@@ -64,14 +65,17 @@ impl Disk {
             Contents::Blank => "blank".to_owned(),
             Contents::Corten(table) if table.is_encrypted() => "Corten with encrypted data".to_owned(),
             Contents::Corten(_) | Contents::Legacy { .. } if self.has_data() => "Corten with data".to_owned(),
-            Contents::Corten(_) | Contents::Legacy { .. } => "Corten without data".to_owned(),
+            Contents::Corten(_) | Contents::Legacy { .. } => disk_contents::WITHOUT_DATA.to_owned(),
             Contents::Volume(table) => format!("volume {}", table.volume_name().unwrap_or_default()),
-            Contents::Iso(_) => "Corten ISO".to_owned(),
+            Contents::Iso(_) => disk_contents::ISO.to_owned(),
             Contents::Foreign(description) => description.clone(),
             Contents::Unreadable(reason) => format!("unreadable: {reason}"),
         };
-        let notes =
-            [(self.is_boot_medium, "boot medium"), (self.is_in_use, "in use"), (self.block.read_only, "read-only")];
+        let notes = [
+            (self.is_boot_medium, disk_contents::BOOT_MEDIUM),
+            (self.is_in_use, "in use"),
+            (self.block.read_only, "read-only"),
+        ];
         notes.iter().filter(|(applies, _)| *applies).fold(contents, |text, (_, note)| format!("{text}, {note}"))
     }
 }

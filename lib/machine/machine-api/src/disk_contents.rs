@@ -1,0 +1,25 @@
+//! The phrases of `Disk.contents` that clients decide by. The field is a description followed by notes, all separated
+//! by `, `.
+
+use crate::v1::Disk;
+
+/// The description of a disk with Corten's partitions, of which STATE and DATA are not formatted.
+pub const WITHOUT_DATA: &str = "Corten without data";
+
+/// The description of Corten's ISO image, on a CD or a stick.
+pub const ISO: &str = "Corten ISO";
+
+/// The note on the disk that the machine has booted from.
+pub const BOOT_MEDIUM: &str = "boot medium";
+
+impl Disk {
+    /// Returns true if the machine has booted from this disk, CD or stick.
+    pub fn is_boot_medium(&self) -> bool {
+        self.contents.split(", ").any(|part| part == BOOT_MEDIUM)
+    }
+
+    /// Returns true if the machine runs a system that is installed on this disk.
+    pub fn is_system_disk(&self) -> bool {
+        self.is_boot_medium() && !self.contents.starts_with(ISO)
+    }
+}
