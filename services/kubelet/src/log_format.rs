@@ -130,4 +130,16 @@ mod tests {
         }
         assert_eq!(tail_start(b"1\n2", 1), 2);
     }
+
+    #[test]
+    fn fuzz_container_log() {
+        let filter = Filter { since: T.parse().ok(), timestamps: true, stream: None };
+        fuzzing::check(5000, &[format!("{T} stdout P ab\n{T} stderr F:x cd\n")], |log| {
+            let mut formatter = Formatter::new(filter.clone());
+            let mut out = Vec::new();
+            log[tail_start(log, 2)..].split(|byte| *byte == b'\n').for_each(|line| formatter.line(line, &mut out));
+            assert!(out.len() <= log.len());
+            !out.is_empty()
+        });
+    }
 }

@@ -109,4 +109,16 @@ mod tests {
             assert_eq!(parse_networks(text), Err(expected), "{text}");
         }
     }
+
+    #[test]
+    fn fuzz_networks_annotation() {
+        fuzzing::check_text(5000, &["sriov, fast@net1,fast@data_0"], |text| {
+            let Ok(requests) = parse_networks(text) else { return false };
+            let mut names = std::collections::BTreeSet::from(RESERVED);
+            assert!(
+                requests.iter().all(|request| is_interface(&request.interface) && names.insert(&request.interface))
+            );
+            true
+        });
+    }
 }

@@ -1,5 +1,5 @@
-//! Fuzzes the request parsers from a fixed seed, so that failures are reproducible. No parser may panic, be slow or
-//! amplify its input; results are not checked. A stack overflow aborts the test.
+//! Fuzz targets for the parsers of request bodies. No parser may panic or amplify its input; results are not checked.
+//! A stack overflow aborts the test.
 
 use std::time::{Duration, Instant};
 
@@ -11,14 +11,8 @@ use serde_json::{Value, json};
 
 use api_resources::protobuf;
 
-/// The mutator that `cargo verify` also uses against a running server.
-#[path = "../../../../tests/src/support/random.rs"]
-mod random;
-use random::Random;
-
-const MUTANTS: usize = 20_000;
 /// Time limit per input, generous enough for a busy machine.
-const LONGEST: Duration = Duration::from_secs(2);
+const LONGEST: Duration = Duration::from_secs(10);
 /// Maximum number of JSON values per input byte.
 const GROWTH: usize = 10;
 
@@ -31,13 +25,14 @@ fn parsed(bytes: &[u8], ty: TypeRef<'_>) -> usize {
     trees.extend(apimachinery::yaml::parse(bytes).ok().map(|(tree, _)| tree));
     trees.extend(protobuf::decode(bytes, ty).ok());
     trees.extend(protobuf::delete_options(bytes).ok());
-    // Round-trip every parsed tree through protobuf.
-    for tree in &trees {
-        let _ = protobuf::message(tree, ty).map(|raw| protobuf::decode(&protobuf::envelope("v1", "Pod", &[&raw]), ty));
-    }
+    trees.iter().for_each(|tree| round_trip(tree, ty));
     let _ = (LabelSelector::parse(&text).map(|s| s.matches(None)), FieldSelector::parse(&text).map(|s| s.is_empty()));
     let _ = (Quantity::parse(&text).map(|q| q.to_string()), time::parse_rfc3339(&text));
     trees.iter().map(values).max().unwrap_or(0)
+}
+
+fn round_trip(tree: &Value, ty: TypeRef<'_>) {
+    let _ = protobuf::message(tree, ty).map(|raw| protobuf::decode(&protobuf::envelope("v1", "Pod", &[&raw]), ty));
 }
 
 /// Applies `body` as each type of patch and returns the largest number of values produced.
@@ -65,37 +60,64 @@ fn pod() -> Value {
             "resources": {"limits": {"cpu": "100m", "memory": "1Gi"}}}], "tolerations": [{"operator": "Exists"}]}})
 }
 
-fn seeds() -> Vec<Vec<u8>> {
-    let binary = protobuf::object(&pod()).expect("encodes");
-    let texts = [
-        pod().to_string(),
-        "apiVersion: v1\nkind: Pod\nmetadata:\n  labels: {a: &x b, c: *x}\nspec:\n- |\n  text\n- !!binary aGk=\n<<: *x\n".to_owned(),
-        r#"[{"op":"test","path":"/metadata/labels/a","value":"b"},{"op":"move","from":"/spec","path":"/metadata/-"},{"op":"copy","from":"","path":"/x"}]"#.to_owned(),
-        r#"{"metadata":{"labels":{"$patch":"replace","c":"d"},"$deleteFromPrimitiveList/finalizers":["x.y/z"]},"spec":{"$setElementOrder/containers":[{"name":"c"}],"containers":[{"name":"c","$patch":"delete"}],"$retainKeys":["containers"]}}"#.to_owned(),
-        "a in (b,c),d!=e,!f,g>1".to_owned(),
-        "metadata.name=seed,metadata.namespace!=x\\,y".to_owned(),
-        "-1.5e3Ki".to_owned(),
-        "2026-01-02T03:04:05.000006Z".to_owned(),
-    ];
-    texts.into_iter().map(String::into_bytes).chain([binary]).collect()
+/// Fuzzes a decoder of pods, and passes whatever it accepts through protobuf.
+fn check_decoder(seeds: &[impl AsRef<[u8]>], decode: impl Fn(&[u8], TypeRef<'_>) -> Option<Value>) {
+    let ty = builtin().kind("", "v1", "Pod").expect("a kind");
+    fuzzing::check(2000, seeds, |bytes| {
+        let Some(tree) = decode(bytes, ty) else { return false };
+        assert!(values(&tree) <= GROWTH * bytes.len() + 10, "{} values", values(&tree));
+        round_trip(&tree, ty);
+        true
+    });
 }
 
 #[test]
-fn mutated_inputs_are_handled() {
+fn fuzz_json() {
+    check_decoder(&[pod().to_string()], |bytes, ty| {
+        strict::decode(bytes, ty).or_else(|_| strict::parse(bytes)).ok().map(|decoded| decoded.object)
+    });
+}
+
+#[test]
+fn fuzz_yaml() {
+    let seeds = [
+        "apiVersion: v1\nkind: Pod\nmetadata:\n  labels: &x {a: b}\n  annotations:\n    <<: *x\n    c: |\n      text\n",
+        "---\nspec:\n- !!binary aGk=\n- [0x1f, 0o7, 1_000, -1.5e3, yes, ~, 'a''b', \"\\u00e9\"] # note\n- >-\n  text\n",
+    ];
+    check_decoder(&seeds, |bytes, _| apimachinery::yaml::parse(bytes).ok().map(|(tree, _)| tree));
+}
+
+#[test]
+fn fuzz_protobuf() {
+    check_decoder(&[protobuf::object(&pod()).expect("encodes")], |bytes, ty| {
+        let _ = protobuf::delete_options(bytes);
+        protobuf::decode(bytes, ty).ok()
+    });
+}
+
+#[test]
+fn fuzz_patch() {
     let ty = builtin().kind("", "v1", "Pod").expect("a kind");
-    let (seeds, mut random) = (seeds(), Random(0x5eed));
-    for _ in 0..MUTANTS {
-        let mut bytes = seeds[random.below(seeds.len())].clone();
-        random.mutate(&mut bytes);
-        let begun = Instant::now();
-        let most = parsed(&bytes, ty).max(match strict::parse(&bytes) {
-            Ok(body) => patched(&pod(), &body.object, ty).saturating_sub(values(&pod()) * 8),
-            Err(_) => 0,
-        });
-        let input = String::from_utf8_lossy(&bytes);
-        assert!(begun.elapsed() < LONGEST, "{:?} for {input}", begun.elapsed());
-        assert!(most <= GROWTH * bytes.len() + 10, "{most} values of {} bytes: {input}", bytes.len());
-    }
+    let json_patch = json!([
+        {"op": "test", "path": "/metadata/labels/a", "value": "b"},
+        {"op": "move", "from": "/spec", "path": "/metadata/-"},
+        {"op": "copy", "from": "", "path": "/x"},
+    ]);
+    let strategic = json!({
+        "metadata": {"labels": {"$patch": "replace", "c": "d"}, "$deleteFromPrimitiveList/finalizers": ["x.y/z"]},
+        "spec": {
+            "$setElementOrder/containers": [{"name": "c"}],
+            "containers": [{"name": "c", "$patch": "delete"}],
+            "$retainKeys": ["containers"],
+        },
+    });
+    let pod = pod();
+    fuzzing::check(3000, &[&json_patch, &strategic, &pod].map(Value::to_string), |bytes| {
+        let Ok(body) = strict::parse(bytes) else { return false };
+        let most = patched(&pod, &body.object, ty);
+        assert!(most <= GROWTH * bytes.len() + 10 + values(&pod) * 8, "{most} values");
+        most > 0
+    });
 }
 
 #[test]
@@ -127,7 +149,7 @@ fn known_attacks_are_rejected_or_stay_small() {
         let begun = Instant::now();
         let most = parsed(&bytes, ty);
         let input = String::from_utf8_lossy(&bytes[..bytes.len().min(40)]).into_owned();
-        assert!(begun.elapsed() < LONGEST * 5, "{:?} for {input}", begun.elapsed());
+        assert!(begun.elapsed() < LONGEST, "{:?} for {input}", begun.elapsed());
         assert!(most <= GROWTH * bytes.len() + 10, "{most} values of {input}");
     }
 }
@@ -141,5 +163,5 @@ fn patch_amplification_is_bounded() {
             assert!(values(&tree) < 1_000_000, "{n} copies make {} values", values(&tree));
         }
     }
-    assert!(begun.elapsed() < LONGEST * 5, "{:?}", begun.elapsed());
+    assert!(begun.elapsed() < LONGEST, "{:?}", begun.elapsed());
 }

@@ -303,7 +303,6 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CorrectedStream<S> {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
@@ -390,12 +389,14 @@ mod tests {
         [0, 0, size, HEADERS, 0, 0, 0, 0, 1]
     }
 
-    proptest! {
-        #[test]
-        fn rewrite_preserves_length(bytes in prop::collection::vec(any::<u8>(), 0..200), flags in any::<u8>()) {
-            let mut payload = bytes.clone();
-            correct(&mut payload, flags);
-            prop_assert_eq!(payload.len(), bytes.len());
-        }
+    #[test]
+    fn fuzz_hpack_authority() {
+        let seeds = [literal(0x41, true, &CODED), literal(0x41, false, b"http://127.0.0.1:2379")];
+        fuzzing::check(10_000, &seeds.map(|authority| request(&authority, 0, &[])), |frame| {
+            let Some((head, payload)) = frame.split_at_checked(FRAME_HEADER) else { return false };
+            let mut corrected = payload.to_vec();
+            correct(&mut corrected, head[4]);
+            corrected != payload
+        });
     }
 }

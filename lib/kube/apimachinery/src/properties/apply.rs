@@ -2,13 +2,13 @@
 //! removed, fields that others apply stay, and conflicts name the other manager.
 
 use super::objects::pair;
-use super::random::Random;
 use super::times;
 use crate::fields;
 use crate::managed::{
     ApplyError, Managers, Operation, ResetFields, Versions, Writer, apply, equal_ignoring_timestamps,
 };
 use crate::schema::TypeRef;
+use fuzzing::Random;
 use serde_json::{Value, json};
 
 const TRIES: u64 = 1500;
@@ -103,7 +103,7 @@ fn apply_is_idempotent() {
 fn field_omitted_by_sole_owner_is_removed() {
     let mut tried = 0;
     for seed in 0..TRIES {
-        tried += u64::from(configurations(&mut Random(Random(seed).next())).is_some());
+        tried += u64::from(configurations(&mut Random(Random(seed).next_u64())).is_some());
     }
     assert!(tried > TRIES / 2, "{tried} of {TRIES} can be applied");
     times(TRIES, |random| {
@@ -139,7 +139,7 @@ fn fields_of_other_managers_are_kept() {
 fn conflicts_name_the_manager_and_its_field() {
     let mut conflicts = 0;
     for seed in 0..TRIES {
-        let Some((ty, version, first, second)) = configurations(&mut Random(Random(seed).next())) else { continue };
+        let Some((ty, version, first, second)) = configurations(&mut Random(Random(seed).next_u64())) else { continue };
         let live =
             stored(apply(&writer(ty, &version, "one", "t1"), &json!({}), &first, false).expect("nobody contradicts"));
         let owned = Managers::of(&live).expect("readable").0.remove(0).fields;

@@ -2,16 +2,13 @@
 //! are reproducible.
 
 mod apply;
+mod fuzz;
 mod numbers;
 mod objects;
 mod patches;
 mod selectors;
 
-/// The random numbers of the fuzzers.
-#[path = "../../../../../tests/src/support/random.rs"]
-mod random;
-
-use random::Random;
+use fuzzing::Random;
 
 /// Runs a test with `count` seeds, and reports the seed of a failure.
 fn times(count: u64, property: impl Fn(&mut Random)) {
@@ -26,7 +23,7 @@ fn times(count: u64, property: impl Fn(&mut Random)) {
     for seed in 0..count {
         let _named_on_failure = Seed(seed);
         // Adjacent seeds would otherwise produce similar first numbers.
-        property(&mut Random(Random(seed).next()));
+        property(&mut Random(Random(seed).next_u64()));
     }
 }
 

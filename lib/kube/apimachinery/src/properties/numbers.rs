@@ -1,9 +1,9 @@
 //! Compares quantities with exact decimal arithmetic, and durations and times with their definitions.
 
-use super::random::Random;
 use super::{one, times};
 use crate::quantity::{Quantity, Style};
 use crate::{duration, time};
+use fuzzing::Random;
 use std::cmp::Ordering;
 use std::time::Duration;
 
@@ -188,10 +188,10 @@ fn quantities_compare_and_add_as_numbers() {
 fn durations_round_trip() {
     times(TRIES, |random| {
         let bits = random.below(64) as u32;
-        let expected = Duration::from_nanos(random.next() >> 1 >> bits);
+        let expected = Duration::from_nanos(random.next_u64() >> 1 >> bits);
         let printed = duration::to_text(expected);
         assert_eq!(duration::parse(&printed), Ok(expected), "{printed}");
-        let parts: Vec<u64> = (0..6).map(|_| random.next() % 1000).collect();
+        let parts: Vec<u64> = (0..6).map(|_| random.next_u64() % 1000).collect();
         let text = format!("{}h{}m{}s{}ms{}us{}ns", parts[0], parts[1], parts[2], parts[3], parts[4], parts[5]);
         let seconds = parts[0] * 3600 + parts[1] * 60 + parts[2];
         let sum =

@@ -1,9 +1,9 @@
 //! Random objects of the schema's kinds, and variants that differ a little.
 
-use super::random::Random;
 use super::{one, times};
 use crate::Map;
 use crate::schema::{Field, ListType, Shape, TypeRef, builtin};
+use fuzzing::Random;
 use serde_json::{Value, json};
 
 /// Kinds that together contain every shape of list, map and struct.
@@ -180,7 +180,7 @@ fn generated_pairs_are_nontrivial() {
         assert!(from.is_object() && to.is_object());
     });
     for seed in 0..200 {
-        let (_, from, to) = pair(&mut Random(Random(seed).next()));
+        let (_, from, to) = pair(&mut Random(Random(seed).next_u64()));
         differ += usize::from(from != to);
         leaves += from.to_string().matches(':').count();
     }

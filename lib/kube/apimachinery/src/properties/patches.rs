@@ -2,11 +2,11 @@
 //! computed in the simplest way, since the server itself never needs them.
 
 use super::objects::pair;
-use super::random::Random;
 use super::{one, times};
 use crate::Map;
 use crate::patch::{self, PatchError};
 use crate::schema::{Field, Shape, TypeRef};
+use fuzzing::Random;
 use serde_json::{Value, json};
 
 const TRIES: u64 = 2000;

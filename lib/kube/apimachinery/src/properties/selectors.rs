@@ -1,9 +1,9 @@
 //! Selectors must survive formatting and parsing, and must match like a direct implementation of the rules.
 
-use super::random::Random;
 use super::{one, times};
 use crate::Map;
 use crate::selector::{FieldSelector, LabelSelector};
+use fuzzing::Random;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -124,26 +124,4 @@ fn field_selectors() {
         let expected = terms.iter().all(|(field, operator, value)| (has(field) == *value) == (*operator != "!="));
         assert_eq!(selector.matches(|f| object.get(f).copied()), expected, "{text:?} on {object:?}");
     });
-}
-
-/// Everything that the parser accepts must keep its meaning when it is formatted.
-#[test]
-fn accepted_random_input_round_trips() {
-    let mut accepted = 0;
-    let mut random = Random(4);
-    for _ in 0..20_000 {
-        let terms: Vec<String> = (0..=random.below(3)).map(|_| term(&mut random).text(&mut random)).collect();
-        let mut bytes = terms.join(",").into_bytes();
-        random.mutate(&mut bytes);
-        let text = String::from_utf8_lossy(&bytes).into_owned();
-        if let Ok(selector) = LabelSelector::parse(&text) {
-            accepted += 1;
-            assert_eq!(LabelSelector::parse(&selector.to_string()), Ok(selector), "{text:?}");
-        }
-        if let Ok(selector) = FieldSelector::parse(&text) {
-            accepted += 1;
-            assert_eq!(FieldSelector::parse(&selector.to_string()), Ok(selector), "{text:?}");
-        }
-    }
-    assert!(accepted > 1000, "only {accepted} were accepted");
 }

@@ -118,3 +118,26 @@ fn references_ignore_variables_of_macros() {
     assert!(references("self.all(x, x == oldSelf.a)"));
     assert!(!references("self.all(oldSelf, oldSelf.oldSelf)"));
 }
+
+#[test]
+fn fuzz_cel() {
+    let lines = concat!(include_str!("language.txt"), include_str!("libraries.txt")).lines();
+    let seeds: Vec<&str> =
+        lines.filter(|line| !line.is_empty() && !line.starts_with('#') && !line.contains(" !! ")).collect();
+    let decl = declaration();
+    let object = object();
+    let env = Env::new([("self", decl.to_type())]);
+    fuzzing::check_text(3000, &seeds, |text| {
+        let Ok(program) = env.compile(text).map_err(|error| error.to_string()) else { return false };
+        program.estimate(&decl);
+        let bindings = [("self", Value::typed(&object, &decl))];
+        let _ = Activation::new(&bindings, 10_000).run(&program).and_then(|value| value.to_json());
+        true
+    });
+}
+
+#[test]
+fn fuzz_regex() {
+    let seeds = [r"^(?i:[a-z0-9]([-\w]{0,6}\d)?)$", r"(?P<n>\x41\x{e9}|\101)+?\b[^[:alpha:]\]]\Q.\E\p{Greek}"];
+    fuzzing::check_text(1000, &seeds, |pattern| crate::Regex::new(pattern).map(|regex| regex.is_match("aé1")).is_ok());
+}

@@ -47,3 +47,19 @@ fn patterns_that_are_too_many_to_compare_go_after_the_restricted_paths() {
         assert_eq!(plan.hosts["a.test"].locations.last().unwrap().ingress == 0, is_over_budget);
     }
 }
+
+/// The input is a path, and then one annotation on each line.
+#[test]
+fn fuzz_ingress() {
+    let seeds = [
+        "/a(/|$)(.*)\nrewrite-target=/$2\nserver-alias=b.test,*.c.test\nproxy-body-size=8m\napp-root=/a",
+        "/a/\nauth-url=https://b.test:8443/c?d=${host}\nauth-signin=/in\nallowlist-source-range=10.0.0.0/8,::1",
+        "/\nenable-cors=true\ncors-allow-origin=https://*.test\naffinity=cookie\nlimit-rps=5",
+    ];
+    fuzzing::check_text(1000, &seeds, |text| {
+        let annotations: Vec<_> = text.lines().skip(1).filter_map(|line| line.split_once('=')).collect();
+        let mut object = ingress(&annotations);
+        object["spec"]["rules"][0]["http"]["paths"] = json!([{"path": text.lines().next()}]);
+        !Plan::new([(&object, "nginx")], &Default::default(), &Default::default()).ingresses[0].is_closed
+    });
+}

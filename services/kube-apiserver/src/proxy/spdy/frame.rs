@@ -266,16 +266,25 @@ mod tests {
         assert_eq!(decode(b"\x80\x03\x00\x01\x00\xff\xff\xff", 8), Err(Error::TooLong(0x00ff_ffff)));
         assert_eq!(decode(b"\x80\x03\x00\x06\x00\x00\x00\x01\x00", 9), Err(Error::Short));
         assert_eq!(decode(b"\x80\x03\x00\x01\x00\x00\x00\x00", 8), Err(Error::Short));
-        // Random bytes must never panic.
-        let mut seed = 1u32;
-        let noise: Vec<u8> = std::iter::repeat_with(|| {
-            seed = seed.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-            (seed >> 24) as u8
-        })
-        .take(4096)
-        .collect();
-        for start in 0..1024 {
-            let _ = decode(&noise[start..], 61);
-        }
+    }
+
+    #[test]
+    fn fuzz_spdy() {
+        let mut encoder = Encoder::default();
+        let frames = [
+            encoder.open(1, &[("streamType", "stdin")]),
+            encoder.accept(1),
+            Encoder::data(1, b"abc", true),
+            Encoder::ping(7),
+            control(kind::RST_STREAM, &[0, 0, 0, 1, 0, 0, 0, 2]),
+        ];
+        fuzzing::check(1000, &[frames.concat()], |bytes| {
+            // Only data frames depend on how the bytes arrive.
+            let is_control = |frame: &Frame| !matches!(frame, Frame::Data { .. });
+            let controls = |step| decode(bytes, step).map(|all| all.into_iter().filter(is_control).collect::<Vec<_>>());
+            let whole = controls(usize::MAX);
+            assert_eq!(whole, controls(7));
+            whole.is_ok()
+        });
     }
 }
