@@ -211,4 +211,16 @@ mod tests {
         assert_eq!((&probe[..6], probe[58]), (ALL_NODES_MAC.as_slice(), OVERRIDE));
         assert_eq!(parse_request(&solicit(from, 64)), None, "from another link");
     }
+
+    #[test]
+    fn fuzz_arp_and_ndp() {
+        let addresses: [IpAddr; 2] = ["192.0.2.1", "2001:db8::1"].map(|text| text.parse().unwrap());
+        let seeds = addresses.map(|ip| [vec![probe(ip, THEM)], announcement(ip, THEM)].concat()).concat();
+        fuzzing::check(10_000, &seeds, |frame| {
+            let claim = parse_claim(frame);
+            let Some(request) = parse_request(frame) else { return claim.is_some() };
+            assert_eq!(parse_claim(&build_reply(&request, US).unwrap()), Some((request.target, US)));
+            true
+        });
+    }
 }

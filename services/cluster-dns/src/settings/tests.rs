@@ -58,3 +58,14 @@ fn mistakes_name_key_and_line() {
         assert!(error.starts_with(&format!("key {key}{expected}")), "{error}");
     }
 }
+
+#[test]
+fn fuzz_dns_settings() {
+    let seeds = [
+        "$TTL 1h\n@ IN SOA ns host ( 1 2h 3m\n 4w 5 ) ; note\nns 60 A 192.0.2.1\n TXT \"a\\065\"\n*.b CNAME @\n",
+        "corp.example 192.0.2.1 [2001:db8::2]:54\n. tls://192.0.2.9 tls_servername=dns.example",
+    ];
+    fuzzing::check_text(2000, &seeds, |text| {
+        ["lab.example.zone", "forward"].into_iter().any(|key| settings(&[(key, text)]).is_ok())
+    });
+}

@@ -2,31 +2,9 @@
 
 use hickory_proto::op::{Edns, Message, OpCode};
 use hickory_proto::rr::RecordType::{A, AAAA, CNAME, MX, NS, SOA, SRV};
-use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
 
 use super::*;
 use crate::testing::{query, record};
-
-/// Yields the same damaged copies of a message on every run.
-fn mutations(whole: &Message) -> impl Iterator<Item = Vec<u8>> {
-    let (whole, mut random) = (whole.to_vec().unwrap(), SmallRng::seed_from_u64(53));
-    (0..10_000).map(move |_| {
-        let mut bytes = whole.clone();
-        for _ in 0..random.random_range(1..4) {
-            let at = random.random_range(0..bytes.len());
-            match random.random_range(0..8) {
-                0 => bytes.truncate(at + 1),
-                1 => bytes.insert(at, random.random()),
-                2 => drop(bytes.splice(at..(at + 2).min(bytes.len()), [0xc0, random.random_range(0..=at) as u8])),
-                3 => bytes[at] = random.random(),
-                4 | 5 => bytes[at] = random.random_range(0..34),
-                _ => bytes[at] ^= 1 << random.random_range(0..8),
-            }
-        }
-        bytes
-    })
-}
 
 /// Reads an upstream server's message about `example.org`, and passes it on to a client.
 fn relay(message: &[u8]) -> Option<(Reply, Vec<u8>)> {
@@ -44,30 +22,33 @@ fn empty_reply() -> Message {
     message
 }
 
+/// Queries must be read as the library reads them.
 #[test]
-fn damaged_queries_are_read_as_the_library_reads_them() {
+fn fuzz_dns_query() {
     let (mut whole, mut compared) = (query("_http._tcp.Example.org.", SRV), 0);
     whole.metadata.id = 1;
     whole.set_edns(Edns::new());
-    for bytes in mutations(&whole) {
-        let Some((request, rejection)) = Request::parse(&bytes) else { continue };
+    fuzzing::check(8000, &[whole.to_vec().unwrap()], |bytes| {
+        let Some((request, rejection)) = Request::parse(bytes) else { return false };
         let response = Response::new(&request, Transport::Udp, Vec::new(), 0);
         let response = response.finish(rejection.unwrap_or(Rcode::NoError));
-        assert!(response[..2] == bytes[..2] && response.len() <= bytes.len(), "{bytes:?}");
-        if let (None, Ok(theirs)) = (rejection, Message::from_vec(&bytes)) {
-            assert_eq!(Message::from_vec(&response).unwrap().queries, theirs.queries, "{bytes:?}");
-            assert_eq!(request.rtype, u16::from(theirs.queries[0].query_type()), "{bytes:?}");
+        assert!(response[..2] == bytes[..2] && response.len() <= bytes.len());
+        if let (None, Ok(theirs)) = (rejection, Message::from_vec(bytes)) {
+            assert_eq!(Message::from_vec(&response).unwrap().queries, theirs.queries);
+            assert_eq!(request.rtype, u16::from(theirs.queries[0].query_type()));
             let edns = theirs.edns.map(|edns| edns.flags().dnssec_ok);
             // We look for OPT only right behind the question.
-            assert!(request.udp_payload_size.is_none() || edns == Some(request.dnssec_ok), "{bytes:?}");
+            assert!(request.udp_payload_size.is_none() || edns == Some(request.dnssec_ok));
             compared += 1;
         }
-    }
+        true
+    });
     assert!(compared > 1000, "{compared}");
 }
 
+/// Replies must be passed on well-formed, and without new records.
 #[test]
-fn damaged_replies_are_passed_on_well_formed_and_without_new_records() {
+fn fuzz_dns_reply() {
     let (mut whole, mut compared) = (empty_reply(), 0);
     whole.add_answer(record("example.org.", 9, CNAME, "b.org."));
     let data = [(A, "192.0.2.1"), (AAAA, "2001:db8::1"), (MX, "1 c.b.org."), (SRV, "1 2 3 c.b.org.")];
@@ -75,20 +56,21 @@ fn damaged_replies_are_passed_on_well_formed_and_without_new_records() {
     whole.add_authority(record("org.", 9, SOA, "ns.org. host.org. 1 2 3 4 5"));
     // The data of other types is opaque to us.
     let is_known = |record: &Record| [A, AAAA, CNAME, MX, SOA, SRV].contains(&record.rtype.into());
-    for bytes in mutations(&whole) {
-        let Some((reply, response)) = relay(&bytes) else { continue };
+    fuzzing::check(8000, &[whole.to_vec().unwrap()], |bytes| {
+        let Some((reply, response)) = relay(bytes) else { return false };
         if !reply.records().all(is_known) {
-            continue;
+            return false;
         }
-        let ours = Message::from_vec(&response).unwrap_or_else(|error| panic!("{error}: {bytes:?}"));
-        let Ok(theirs) = Message::from_vec(&bytes) else { continue };
+        let ours = Message::from_vec(&response).unwrap();
+        let Ok(theirs) = Message::from_vec(bytes) else { return false };
         for (ours, theirs) in [(&ours.answers, &theirs.answers), (&ours.authorities, &theirs.authorities)] {
             for r in ours {
-                assert!(theirs.iter().any(|t| t.name == r.name && t.data == r.data && t.ttl >= r.ttl), "{bytes:?}");
+                assert!(theirs.iter().any(|t| t.name == r.name && t.data == r.data && t.ttl >= r.ttl));
             }
         }
         compared += 1;
-    }
+        true
+    });
     assert!(compared > 1000, "{compared}");
 }
 

@@ -104,4 +104,16 @@ mod tests {
             assert_eq!(decode(&frame), None, "{frame:?}");
         }
     }
+
+    #[test]
+    fn fuzz_address_claim() {
+        let addresses = vec![[192, 0, 2, 1].into(), Ipv6Addr::LOCALHOST.into()];
+        let seed = Message { from: [2; 6], claim: Claim::Released, addresses };
+        fuzzing::check(10_000, &Vec::from_iter(frames(&seed)), |frame| {
+            let Some(message) = decode(frame) else { return false };
+            let again: Vec<IpAddr> = frames(&message).flat_map(|frame| decode(&frame).unwrap().addresses).collect();
+            assert_eq!(again, message.addresses);
+            true
+        });
+    }
 }

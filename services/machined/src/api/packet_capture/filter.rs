@@ -196,4 +196,11 @@ mod tests {
             assert_eq!(summary.is_tcp_of(endpoint.parse().unwrap()), expected, "{endpoint}");
         }
     }
+
+    #[test]
+    fn fuzz_captured_packet() {
+        let extensions = [44, 0, 0, 0, 0, 0, 0, 0, 17, 0, 0, 1, 0, 0, 0, 0];
+        let seeds = [frame(&[0x81, 0, 0, 8, 8, 0], &v4(6, 0)), frame(&[0x86, 0xdd], &v6(0, &extensions))];
+        fuzzing::check(10_000, &seeds, |packet| Summary::of(LinkType::Ethernet, packet).ports.is_some());
+    }
 }

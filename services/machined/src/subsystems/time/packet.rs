@@ -98,3 +98,21 @@ fn between(earlier: u64, later: u64) -> SignedDuration {
     let fixed_point = i128::from(later.wrapping_sub(earlier).cast_signed());
     SignedDuration::from_nanos(((fixed_point * NANOS) >> 32) as i64)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_ntp() {
+        let sent = Timestamp::from_second(1_800_000_000).unwrap();
+        let times = [7, timestamp(sent), timestamp(sent)].map(u64::to_be_bytes);
+        let reply = [&[(4 << 3) | SERVER, 2][..], &[0; ORIGIN - 2], times.as_flattened()].concat();
+        fuzzing::check(10_000, &[reply], |packet| {
+            let Some(reply) = packet.first_chunk() else { return false };
+            let Ok(sample) = evaluate(reply, 7, sent, MIN_DELAY) else { return false };
+            assert!(sample.distance.is_positive() && sample.distance <= MAX_DISTANCE);
+            true
+        });
+    }
+}

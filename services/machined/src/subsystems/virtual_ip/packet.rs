@@ -69,4 +69,13 @@ mod tests {
             assert_eq!(decode(&packet(SHARED)[..index], SHARED.address), None, "{index} bytes");
         }
     }
+
+    #[test]
+    fn fuzz_vrrp() {
+        fuzzing::check(10_000, &[[&HEADER[..], &encode(SHARED, 50)].concat()], |packet| {
+            let Some(advertisement) = decode(packet, SHARED.address) else { return false };
+            assert!(packet[8] == TTL && !advertisement.interval.is_zero());
+            true
+        });
+    }
 }

@@ -295,4 +295,20 @@ mod tests {
         let Some(Incoming::Ack(lease)) = decode(&bytes, WHO) else { panic!("no lease") };
         assert_eq!(lease.hostname.unwrap(), "n1");
     }
+
+    #[test]
+    fn fuzz_dhcpv4() {
+        let router = Ipv4Addr::new(10, 0, 2, 2);
+        let options = vec![
+            DhcpOption::SubnetMask(Ipv4Addr::new(255, 255, 0, 0)),
+            DhcpOption::Router(vec![router]),
+            DhcpOption::ClasslessStaticRoute(vec![("10.1.0.0/16".parse().unwrap(), router)]),
+            DhcpOption::DomainSearch(vec![Name::from_ascii("c.example.").unwrap()]),
+            DhcpOption::Hostname("n1".to_owned()),
+            DhcpOption::Renewal(600),
+            DhcpOption::OptionOverload(3),
+        ];
+        let seed = reply(MessageType::Ack, options).to_vec().unwrap();
+        fuzzing::check(5000, &[seed], |packet| decode(packet, WHO).is_some());
+    }
 }

@@ -162,4 +162,10 @@ mod tests {
         assert_eq!(decode(&advertise, Identity { xid: 8, ..WHO }), None);
         assert_eq!(decode(&advertise, Identity { mac: [4, 0, 0, 0, 0, 1], ..WHO }), None);
     }
+
+    #[test]
+    fn fuzz_dhcpv6() {
+        let advertise = dhcpv6_reply(&encode(&Outgoing::Discover, WHO, 0).unwrap(), 800).unwrap();
+        fuzzing::check(10_000, &[advertise], |packet| decode(packet, WHO).is_some());
+    }
 }
