@@ -189,3 +189,38 @@ fn get<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
 fn put(bytes: &mut [u8], offset: usize, value: &[u8]) {
     bytes[offset..][..value.len()].copy_from_slice(value);
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Builds a disk from a header and the first entries. It corrects both checksums, which no mutation would pass.
+    fn disk(table: &Table, header: &[u8], entries: &[u8]) -> Vec<u8> {
+        let mut disk = vec![0; table.disk_size as usize];
+        put(&mut disk, 0, &table.protective_mbr());
+        put(&mut disk, 512, header);
+        put(&mut disk, 1024, &entries[..entries.len().min(ARRAY_BYTES as usize)]);
+        let field = |offset| u32::from_le_bytes(get(header, offset)) as usize;
+        let array_checksum = crc32fast::hash(disk[1024..].get(..field(80) * field(84)).unwrap_or_default());
+        put(&mut disk, 512 + 88, &array_checksum.to_le_bytes());
+        put(&mut disk, 512 + 16, &[0; 4]);
+        let checksum = crc32fast::hash(disk[512..].get(..field(12)).unwrap_or_default());
+        put(&mut disk, 512 + 16, &checksum.to_le_bytes());
+        disk
+    }
+
+    #[test]
+    fn fuzz_gpt() {
+        let guid = Guid::from_random(7);
+        let name = "DATA".to_owned();
+        let partition = Partition { number: 1, kind: guid, guid, start: 20 << 10, size: 4096, attributes: 0, name };
+        let table = Table { sector_size: 512, disk_size: 64 << 10, guid, partitions: vec![partition] };
+        let array = table.array();
+        let seed = [&table.header(1, 127, 2, &array)[..HEADER_BYTES], &array[..ENTRY_BYTES]].concat();
+        fuzzing::check(2000, &[seed], |input| {
+            let Some((header, entries)) = input.split_at_checked(HEADER_BYTES) else { return false };
+            let mut disk = io::Cursor::new(disk(&table, header, entries));
+            Table::read(&mut disk, 512, table.disk_size).expect("nothing beyond the disk is read").is_some()
+        });
+    }
+}

@@ -251,3 +251,11 @@ fn arguments_of_generate_are_checked_by_name() {
         NewCluster { name: "Demo".into(), endpoint: "https://h:1".into(), cert_sans: vec![], install_disk: None };
     assert_eq!(generate(&cluster, &secrets).unwrap_err().to_string(), "name: \"Demo\" is not a DNS name");
 }
+
+#[test]
+fn fuzz_machine_config() {
+    let docs = documents();
+    fuzzing::check_text(500, &[docs.controlplane, docs.worker], |text| {
+        parse("fuzz", text).map_err(|problems| problems.to_string()).is_ok()
+    });
+}

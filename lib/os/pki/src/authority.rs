@@ -21,7 +21,7 @@ const CA_DAYS: i64 = 3650;
 /// The end of the year 9999, which stands for no expiry (RFC 5280, 4.1.2.5).
 const NEVER: i64 = 253_402_300_799;
 /// The PKCS#8 encoding of an Ed25519 key up to its seed (RFC 8410, 7).
-const ED25519_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+pub(crate) const ED25519_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 
 /// The extended key usage of a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

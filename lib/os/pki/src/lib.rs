@@ -7,6 +7,8 @@
 
 mod authority;
 mod der;
+#[cfg(test)]
+mod fuzz;
 mod info;
 mod key;
 mod name;

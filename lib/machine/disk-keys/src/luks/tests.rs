@@ -78,3 +78,30 @@ fn no_key_stays_in_memory() {
     });
     assert_eq!(traces.map(|trace| trace.is_in_memory()), [false; 4]);
 }
+
+/// The input is the header's JSON. The checksum is corrected, as anybody with access to the disk can do.
+#[test]
+fn fuzz_luks_header() {
+    let kdf = json!({"type": "pbkdf2", "hash": "sha256", "iterations": 1, "salt": "c2FsdA=="});
+    let mut seed = json!({
+        "keyslots": {"0": {"kdf": kdf, "area": {"offset": "32768"}}},
+        "tokens": {"0": {"type": "test", "keyslots": ["0"]}},
+        "digests": {"0": kdf},
+    });
+    seed["digests"]["0"]["digest"] = STANDARD.encode(&*derive(&kdf, &key(), DIGEST_BYTES).unwrap()).into();
+    // The device ends before the slot, whose decryption is slow and parses nothing.
+    let device = tempfile::tempfile().unwrap();
+    fuzzing::check(1000, &[seed.to_string()], |json| {
+        let mut copy = vec![0; COPY_BYTES];
+        put(&mut copy, 0, COPIES[0].1);
+        put(&mut copy, BINARY_BYTES, &json[..json.len().min(COPY_BYTES - BINARY_BYTES)]);
+        let sum = checksum(&copy);
+        put(&mut copy, CHECKSUM, &sum);
+        device.write_all_at(&copy, 0).unwrap();
+        let Ok(header) = read(&device) else { return false };
+        assert_eq!(header.open(Some("test"), b"secret"), None);
+        // A header may ask for any number of iterations, and takes that long.
+        let is_quick = header.json["digests"]["0"]["iterations"].as_u64() <= Some(MIN_ITERATIONS.into());
+        is_quick && header.is_volume_key(&key()) && header.token("test").is_some()
+    });
+}
