@@ -149,3 +149,13 @@ impl Ledger {
         self.last_serial
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_keeps_its_field_names() {
+        assert_eq!(json!(Ledger::default()), json!({"lastSerial": 0, "boot": "", "holds": {}}));
+    }
+}

@@ -128,7 +128,7 @@ impl Run {
                 flow
             }
         };
-        // A constant rule costs nothing by upstream's tariff, but running it for every item of a list takes time.
+        // A constant rule costs nothing in upstream's model, but running it for every item of a list takes time.
         self.budget = activation.budget().min(self.budget.saturating_sub(1));
         flow
     }
