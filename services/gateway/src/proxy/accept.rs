@@ -17,10 +17,9 @@ use rustls::server::{Accepted, Acceptor};
 use rustls::sign::SingleCertAndKey;
 use socket2::{Domain, TcpKeepalive, Type};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::server::StartHandshake;
 
-use super::batch::Batched;
 use super::ledger::{self, Charge};
 use super::socket::{Socket, Stream};
 use super::state::{Client, Door, Purpose, Shared, network};
@@ -73,7 +72,7 @@ pub async fn run(shared: Rc<Shared>, door: Rc<Door>, listener: TcpListener) {
             shared.metrics.refused.update(|count| count + 1);
             continue;
         };
-        let (client, stream) = (client(&shared, &door, address), Batched::new(stream));
+        let client = client(&shared, &door, address);
         let account = Rc::clone(&client.account);
         let task = shared.connections.spawn_local(task::isolated(async move {
             let _charge = client.account.charge(ledger::CONNECTION);
@@ -104,7 +103,7 @@ fn client(shared: &Rc<Shared>, door: &Rc<Door>, address: IpAddr) -> Client {
 }
 
 /// Greets the leader, and holds its connection while this node serves. Anybody can connect, so it must be renewed.
-async fn show_presence(mut stream: Batched, client: &Client) {
+async fn show_presence(mut stream: TcpStream, client: &Client) {
     client.watchdog.enter(Phase::Busy);
     let mut holding = pin!(async {
         stream.write_u8(b'\n').await?;
@@ -115,7 +114,7 @@ async fn show_presence(mut stream: Batched, client: &Client) {
     client.watchdog.guard(open).await;
 }
 
-async fn plain(mut stream: Batched, client: Client) -> Option<()> {
+async fn plain(mut stream: TcpStream, client: Client) -> Option<()> {
     let mut start = Vec::with_capacity(1024);
     while start.len() < PREFACE.len() && PREFACE.starts_with(&start) {
         client.watchdog.guard(stream.read_buf(&mut start)).await?.ok().filter(|read| *read > 0)?;
@@ -136,7 +135,7 @@ async fn http(stream: Box<dyn Stream>, unread: Bytes, client: Client, is_http2: 
 }
 
 /// Serves TLS. A name that nothing serves ends the connection without an alert, as Gateway API's conformance asks.
-async fn secure(mut stream: Batched, mut client: Client) -> Option<()> {
+async fn secure(mut stream: TcpStream, mut client: Client) -> Option<()> {
     let mut charge = client.account.charge(0);
     let (accepted, greeting) = client.watchdog.guard(hello(&mut stream, &mut charge)).await??;
     let name = accepted.client_hello().server_name().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();
@@ -179,7 +178,7 @@ async fn secure(mut stream: Batched, mut client: Client) -> Option<()> {
 }
 
 /// Reads a TLS client's greeting, and also returns its bytes.
-async fn hello(stream: &mut Batched, charge: &mut Charge) -> Option<(Accepted, Vec<u8>)> {
+async fn hello(stream: &mut TcpStream, charge: &mut Charge) -> Option<(Accepted, Vec<u8>)> {
     let (mut acceptor, mut bytes) = (Acceptor::default(), Vec::with_capacity(4096));
     while bytes.len() < HELLO_SIZE {
         let known = bytes.len();

@@ -2,12 +2,11 @@
 //!
 //! An HTTP/1.1 request costs no new task, timer or lock: the task of the client's connection writes it to a pooled
 //! connection and reads the answer from there. [`accept`] takes connections, [`serve1`] and [`serve2`] speak HTTP/1.1
-//! and HTTP/2 with clients, [`forward`] applies the rules, and [`backend`] speaks with the endpoints. On both sides,
-//! [`batch`] gathers the system calls. Only the annotations of an Ingress, which [`policy`] applies, cost more.
+//! and HTTP/2 with clients, [`forward`] applies the rules, and [`backend`] speaks with the endpoints.
+//! Only the annotations of an Ingress, which [`policy`] applies, cost more.
 
 mod accept;
 mod backend;
-mod batch;
 mod body;
 mod forward;
 mod headers;
@@ -55,9 +54,8 @@ impl Proxy {
         let (commands, receiver) = mpsc::unbounded_channel();
         let (running, ended) = Shutdown::pair();
         std::thread::Builder::new().name("gateway-proxy".to_owned()).spawn(move || {
-            // Looking for more events in the middle of a batch would mix its steps.
             let mut builder = tokio::runtime::Builder::new_current_thread();
-            match builder.event_interval(256).enable_all().build_local(LocalOptions::default()) {
+            match builder.enable_all().build_local(LocalOptions::default()) {
                 Ok(runtime) => runtime.block_on(task::lasting("proxy", run(Rc::new(Shared::new(settings)), receiver))),
                 Err(error) => warn!(%error, "cannot start the proxy"),
             }

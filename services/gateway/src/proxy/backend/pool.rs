@@ -11,7 +11,6 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
 use super::wire::{Peer, Wire};
-use crate::proxy::batch::Batched;
 use crate::proxy::body::Failure;
 use crate::proxy::state::Slots;
 
@@ -51,10 +50,17 @@ impl Connection {
         let stream = TcpStream::connect(peer.address).await.map_err(|_| Failure::Unreachable)?;
         let _ = stream.set_nodelay(true);
         let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
-        let (stream, input, output) = (Batched::new(stream), BytesMut::new(), Vec::new());
-        stream.set_user_timeout(Some(USER_TIMEOUT));
+        let _ = SockRef::from(&stream).set_tcp_user_timeout(Some(USER_TIMEOUT));
         let stream = Wire::new(stream, &peer).await.ok_or(Failure::Handshake)?;
-        Ok(Connection(Box::new(Buffered { stream, peer, input, output, idle: 0, may_pause: false, silence: None })))
+        Ok(Connection(Box::new(Buffered {
+            stream,
+            peer,
+            input: BytesMut::new(),
+            output: Vec::new(),
+            idle: 0,
+            may_pause: false,
+            silence: None,
+        })))
     }
 
     /// Prepares for another protocol, which may have a limit of its own on silence.
@@ -70,7 +76,7 @@ impl Connection {
     /// Lifts [`USER_TIMEOUT`], which would also cut off a backend that merely stops reading, or puts it back.
     pub fn allow_pauses(&mut self, may_pause: bool) {
         if std::mem::replace(&mut self.0.may_pause, may_pause) != may_pause {
-            self.0.stream.tcp().set_user_timeout((!may_pause).then_some(USER_TIMEOUT));
+            let _ = SockRef::from(self.0.stream.tcp()).set_tcp_user_timeout((!may_pause).then_some(USER_TIMEOUT));
         }
     }
 
@@ -164,7 +170,7 @@ mod tests {
     #[tokio::test(flavor = "local")]
     async fn a_dead_backend_is_noticed_within_half_a_minute() {
         let (mut connection, _backend) = connect().await;
-        let socket = connection.0.stream.tcp().socket();
+        let socket = SockRef::from(connection.0.stream.tcp()).try_clone().unwrap();
         assert!(socket.keepalive().unwrap());
         let probing = socket.tcp_keepalive_interval().unwrap() * socket.tcp_keepalive_retries().unwrap();
         assert!(socket.tcp_keepalive_time().unwrap() + probing <= Duration::from_secs(30));

@@ -9,11 +9,11 @@ use std::task::{Context, Poll};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::model::BackendTls;
-use crate::proxy::batch::Batched;
 use crate::proxy::socket::Stream;
 
 /// An endpoint and the way to speak with it. Only requests that agree in all of this may share a connection.
@@ -31,13 +31,13 @@ impl From<SocketAddr> for Peer {
 }
 
 pub enum Wire {
-    Plain(Batched),
-    Tls(Box<TlsStream<Batched>>),
+    Plain(TcpStream),
+    Tls(Box<TlsStream<TcpStream>>),
 }
 
 impl Wire {
     /// Performs the handshake that a peer needs, if any.
-    pub async fn new(stream: Batched, peer: &Peer) -> Option<Wire> {
+    pub async fn new(stream: TcpStream, peer: &Peer) -> Option<Wire> {
         let Some(tls) = &peer.tls else { return Some(Wire::Plain(stream)) };
         let name = match &tls.name {
             Some(name) => ServerName::try_from(name.clone()).ok()?,
@@ -49,7 +49,7 @@ impl Wire {
         Some(Wire::Tls(Box::new(handshake.await.ok()?)))
     }
 
-    pub fn tcp(&self) -> &Batched {
+    pub fn tcp(&self) -> &TcpStream {
         match self {
             Wire::Plain(stream) => stream,
             Wire::Tls(stream) => stream.get_ref().0,
@@ -58,7 +58,8 @@ impl Wire {
 
     /// Tells whether the peer has neither closed nor sent anything.
     pub fn is_quiet(&self) -> bool {
-        !matches!(self, Wire::Tls(stream) if !stream.get_ref().1.wants_read()) && self.tcp().is_quiet()
+        !matches!(self, Wire::Tls(stream) if !stream.get_ref().1.wants_read())
+            && self.tcp().try_read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
     }
 
     fn stream(&mut self) -> Pin<&mut dyn Stream> {
