@@ -1,5 +1,7 @@
 //! Sends a request to an endpoint of a Service, and tries another as long as that is safe.
 
+#[cfg(test)]
+mod fuzz;
 mod http1;
 mod http2;
 mod parse;

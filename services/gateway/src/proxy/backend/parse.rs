@@ -1,11 +1,12 @@
 //! Reads the responses of HTTP/1.1 backends. Pure.
 //!
-//! It refuses whatever two readers could understand differently. Nothing passes as it came: the client gets a head and
-//! a framing that are written anew.
+//! `httparse` reads the syntax. This module decides the framing (RFC 9112, section 6.3), and refuses whatever two
+//! readers could understand differently. The client gets a head and a framing that are written anew.
 
 use bytes::{Buf, Bytes, BytesMut};
 use http::header::{CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use httparse::Status;
 use hyper::body::Frame;
 use hyper::ext::ReasonPhrase;
 
@@ -13,9 +14,14 @@ use crate::proxy::body::Failure;
 use crate::proxy::headers::{self, HEAD_SIZE, LINES};
 
 const MALFORMED: Failure = Failure::Backend;
+/// The limit on the bytes of a chunk's size and extensions.
+const CHUNK_LINE_SIZE: usize = 1024;
 
 /// Takes the lines up to an empty one off the input, once they are complete. `searched` remembers how far it has
 /// looked, so that a head that trickles in costs no more than another.
+///
+/// # Errors
+/// The lines exceed [`HEAD_SIZE`].
 pub fn block(input: &mut BytesMut, searched: &mut usize) -> Result<Option<Bytes>, Failure> {
     let mut at = *searched;
     while at < input.len().min(HEAD_SIZE) {
@@ -35,18 +41,14 @@ fn line_length(bytes: &[u8]) -> usize {
 }
 
 /// Adds the header lines of a block to `headers`, whose values then share its memory.
-fn fields(block: &Bytes, mut rest: &[u8], headers: &mut HeaderMap) -> Result<(), Failure> {
-    loop {
-        let (line, after) = rest.split_at(line_length(rest));
-        if matches!(line, [] | [b'\r']) {
-            return Ok(());
-        }
-        let colon = line.iter().position(|byte| *byte == b':').filter(|_| headers.len() < LINES).ok_or(MALFORMED)?;
-        let name = HeaderName::from_bytes(&line[..colon]).map_err(|_| MALFORMED)?;
-        let value = HeaderValue::from_maybe_shared(block.slice_ref(line[colon + 1..].trim_ascii()));
-        headers.append(name, value.map_err(|_| MALFORMED)?);
-        rest = after.get(1..).unwrap_or_default();
+fn fields(block: &Bytes, lines: &[u8], headers: &mut HeaderMap) -> Result<(), Failure> {
+    let mut room = [httparse::EMPTY_HEADER; LINES];
+    let Ok(Status::Complete((_, fields))) = httparse::parse_headers(lines, &mut room) else { return Err(MALFORMED) };
+    for field in fields {
+        let name = HeaderName::from_bytes(field.name.as_bytes()).map_err(|_| MALFORMED)?;
+        headers.append(name, HeaderValue::from_maybe_shared(block.slice_ref(field.value)).map_err(|_| MALFORMED)?);
     }
+    Ok(())
 }
 
 /// The first line of a response.
@@ -57,18 +59,26 @@ pub struct StatusLine {
     is_http11: bool,
 }
 
+/// Reads the first line of a [`block`].
+///
+/// # Errors
+/// It is no status line of HTTP/1.0 or 1.1.
 pub fn status_line(block: &[u8]) -> Result<StatusLine, Failure> {
-    let Some([minor @ (b'0' | b'1'), b' ', a, b, c, b' ' | b'\r' | b'\n', ..]) = block.strip_prefix(b"HTTP/1.") else {
-        return Err(MALFORMED);
-    };
-    let status = StatusCode::from_bytes(&[*a, *b, *c]).map_err(|_| MALFORMED)?;
-    let text = block.get("HTTP/1.1 200".len()..line_length(block)).unwrap_or_default().trim_ascii();
+    let line = block.get(..=line_length(block)).ok_or(MALFORMED)?;
+    let mut response = httparse::Response::new(&mut []);
+    response.parse(line).map_err(|_| MALFORMED)?;
+    let status = response.code.and_then(|code| StatusCode::from_u16(code).ok()).ok_or(MALFORMED)?;
+    // httparse checks the reason, but withholds one that is not ASCII.
+    let text = line.get("HTTP/1.1 200".len()..).unwrap_or_default().trim_ascii();
     let is_usual = status.canonical_reason().is_some_and(|usual| usual.as_bytes() == text);
     let reason = if is_usual { None } else { ReasonPhrase::try_from(text).ok() };
-    Ok(StatusLine { status, reason, is_http11: *minor == b'1' })
+    Ok(StatusLine { status, reason, is_http11: response.version == Some(1) })
 }
 
 /// Reads the end-to-end headers of a response. Returns its framing, and true if the connection can be used again.
+///
+/// # Errors
+/// A header is malformed, there are more than [`LINES`], or the framing is ambiguous.
 pub fn head(
     block: &Bytes,
     line: &StatusLine,
@@ -135,6 +145,9 @@ impl Decoder {
     }
 
     /// Takes the next part of the body off the input. Returns `None` at the end, or if more input is needed.
+    ///
+    /// # Errors
+    /// A chunk or a trailer is malformed.
     pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<Frame<Bytes>>, Failure> {
         while !input.is_empty() {
             match self {
@@ -171,14 +184,18 @@ impl Decoder {
 
 fn chunk_size(input: &mut BytesMut) -> Result<Option<u64>, Failure> {
     let length = line_length(input);
-    if length == input.len() {
-        return if length < 1024 { Ok(None) } else { Err(MALFORMED) };
+    if length >= CHUNK_LINE_SIZE {
+        return Err(MALFORMED);
     }
+    if length == input.len() {
+        return Ok(None);
+    }
+    // RFC 9112, section 7.1: a size has at least one digit, and the first line feed must end its line.
     let line = input.split_to(length + 1);
-    let (digits, rest) = line.split_at(line.iter().take_while(|byte| byte.is_ascii_hexdigit()).count());
-    let is_ended = rest.ends_with(b"\r\n") && matches!(rest.trim_ascii(), [] | [b';', ..]);
-    let size = std::str::from_utf8(digits).ok().and_then(|digits| u64::from_str_radix(digits, 16).ok());
-    size.filter(|_| is_ended).map(Some).ok_or(MALFORMED)
+    match httparse::parse_chunk_size(&line) {
+        Ok(Status::Complete((_, size))) if line[0].is_ascii_hexdigit() => Ok(Some(size)),
+        _ => Err(MALFORMED),
+    }
 }
 
 #[cfg(test)]
@@ -221,6 +238,13 @@ mod tests {
             (format!("{chunked}1\r\na\r\n0\r\nSum: 1\r\n\r\n"), Some("200 {} keep a {sum: 1}.")),
             (format!("{chunked}2\r\nh"), Some("200 {} keep h…")),
             (format!("{chunked}1\r\nab\r\n"), None),
+            (format!("{chunked}\r\n"), None),
+            (format!("{chunked}1\n"), None),
+            (format!("{chunked}1;{}\r\n", "x".repeat(CHUNK_LINE_SIZE)), None),
+            ("\r\nHTTP/1.1 200 OK\r\n\r\n".into(), None),
+            ("HTTP/1.1 200 O\0K\r\n\r\n".into(), None),
+            ("HTTP/1.1 200 OK\r\nA : b\r\n\r\n".into(), None),
+            (format!("HTTP/1.1 200 OK\r\n{}\r\n", "A: b\r\n".repeat(LINES + 1)), None),
             (format!("{chunked}one\r\n"), None),
             (format!("{chunked}{}\r\n", "f".repeat(17)), None),
             ("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nContent-Length: 1\r\n\r\n".into(), None),

@@ -1,0 +1,93 @@
+//! Compares the reader of HTTP/1.1 responses with hyper's client. Ours may refuse more, but never read differently.
+
+use bytes::{Bytes, BytesMut};
+use http::{HeaderMap, Request, StatusCode};
+use http_body_util::{BodyExt, Empty};
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::parse::{self, Decoder};
+use crate::proxy::headers::LINES;
+
+/// Beyond this many bytes, hyper has limits that we lack.
+const INPUT_SIZE: usize = 8 << 10;
+
+const SEEDS: [&str; 5] = [
+    "HTTP/1.1 200 OK\r\nContent-Length: 5\r\nVary: a\r\nVary: b\r\n\r\nhello, and more",
+    "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2;x=y\r\nhi\r\nA\r\n0123456789\r\n0\r\nSum: 1\r\n\r\n",
+    "HTTP/1.0 404 Not Here\r\nConnection: close\r\n\r\nup to the end",
+    "HTTP/1.1 304 Not Modified\r\nContent-Length: 9\r\n\r\n",
+    "HTTP/1.1 204\nServer:  a \n\n",
+];
+
+#[derive(Debug, PartialEq)]
+struct Message {
+    status: StatusCode,
+    headers: HeaderMap,
+    body: Vec<u8>,
+}
+
+/// Reads a complete response that arrives `step` bytes at a time.
+fn ours(response: &[u8], step: usize) -> Option<Message> {
+    let mut pieces = response.chunks(step);
+    let mut input = BytesMut::new();
+    let mut searched = 0;
+    let block = loop {
+        input.extend_from_slice(pieces.next()?);
+        if let Some(block) = parse::block(&mut input, &mut searched).ok()? {
+            break block;
+        }
+    };
+    let line = parse::status_line(&block).ok()?;
+    let mut message = Message { status: line.status, headers: HeaderMap::new(), body: Vec::new() };
+    let (mut decoder, _) = parse::head(&block, &line, false, &mut message.headers).ok()?;
+    for piece in std::iter::once(&[][..]).chain(pieces) {
+        input.extend_from_slice(piece);
+        while let Some(frame) = decoder.next(&mut input).ok()? {
+            message.body.extend(frame.into_data().unwrap_or_default());
+        }
+    }
+    matches!(decoder, Decoder::Length(0) | Decoder::UntilClose).then_some(message)
+}
+
+/// Returns what hyper reads before the end or an error, which it also finds in trailers without carriage returns.
+async fn hypers(response: &[u8]) -> Option<Message> {
+    let (near, mut far) = tokio::io::duplex(INPUT_SIZE);
+    let mut builder = hyper::client::conn::http1::Builder::new();
+    let (mut sender, connection) = builder.max_headers(LINES).handshake(TokioIo::new(near)).await.unwrap();
+    let backend = async {
+        far.read_u8().await.unwrap();
+        far.write_all(response).await.unwrap();
+        far.shutdown().await.unwrap();
+    };
+    let client = async move {
+        let (head, mut body) = sender.send_request(Request::new(Empty::<Bytes>::new())).await.ok()?.into_parts();
+        let mut message = Message { status: head.status, headers: head.headers, body: Vec::new() };
+        while let Some(Ok(frame)) = body.frame().await {
+            message.body.extend(frame.into_data().unwrap_or_default());
+        }
+        Some(message)
+    };
+    tokio::join!(client, backend, connection).0
+}
+
+#[test]
+fn fuzz_http1_response() {
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    fuzzing::check(5000, &SEEDS, |input| {
+        let input = &input[..input.len().min(INPUT_SIZE)];
+        let whole = ours(input, INPUT_SIZE);
+        assert_eq!(whole, ours(input, 1));
+        let Some(ours) = whole.filter(|message| !message.status.is_informational()) else { return false };
+        let Some(theirs) = runtime.block_on(hypers(input)) else {
+            // hyper refuses chunks in HTTP/1.0. We read them, and do not use the connection again.
+            assert!(input.starts_with(b"HTTP/1.0"), "hyper refuses {ours:?}");
+            return false;
+        };
+        assert_eq!((ours.status, &ours.body), (theirs.status, &theirs.body));
+        for name in ours.headers.keys() {
+            assert_eq!(ours.headers.get_all(name), theirs.headers.get_all(name), "{name}");
+        }
+        true
+    });
+}
