@@ -1,28 +1,21 @@
-//! Accepts connections and finds out their protocol. TLS is ended or passed on, by the name that the client asks for.
+//! Detects the protocol of a new connection. TLS is ended or passed on, by the name that the client asks for.
 
-use std::cell::Cell;
 use std::future::poll_fn;
-use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Duration;
 
 use bytes::Bytes;
-use daemon::task;
-use http::HeaderValue;
 use rustls::server::{Accepted, Acceptor};
 use rustls::sign::SingleCertAndKey;
-use socket2::{Domain, TcpKeepalive, Type};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio_rustls::server::StartHandshake;
 
 use super::ledger::{self, Charge};
 use super::socket::{Socket, Stream};
-use super::state::{Client, Door, Purpose, Shared, network};
+use super::state::{Client, Purpose};
 use super::watchdog::Phase;
 use super::{backend, forward, serve1, serve2};
 use crate::model::{Mode, Route};
@@ -31,74 +24,14 @@ use crate::model::{Mode, Route};
 const PREFACE: &[u8] = b"PRI * HTTP/2.0";
 /// The most bytes of a TLS client's greeting.
 const HELLO_SIZE: usize = 64 << 10;
-/// The unsent bytes that the kernel takes for a client. It would otherwise keep megabytes for one that does not read.
-const UNSENT_SIZE: u32 = 128 << 10;
 
-/// Opens a port. The unspecified IPv6 address stands for all addresses of the families that the kernel has.
-pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = match socket2::Socket::new(Domain::for_address(address), Type::STREAM, None) {
-        Err(_) if address.is_ipv6() && address.ip().is_unspecified() => {
-            return listen((Ipv4Addr::UNSPECIFIED, address.port()).into());
-        }
-        socket => socket?,
-    };
-    if address.is_ipv6() {
-        socket.set_only_v6(false)?;
-    }
-    socket.set_reuse_address(true)?;
-    socket.set_nonblocking(true)?;
-    // Connections inherit these three.
-    socket.set_tcp_notsent_lowat(UNSENT_SIZE)?;
-    socket.set_tcp_nodelay(true)?;
-    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(Duration::from_secs(120)))?;
-    socket.bind(&address.into())?;
-    socket.listen(4096)?;
-    TcpListener::from_std(socket.into())
-}
-
-pub async fn run(shared: Rc<Shared>, door: Rc<Door>, listener: TcpListener) {
-    loop {
-        let (stream, peer) = match listener.accept().await {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                // Out of descriptors: closing connections will free some; spinning would not.
-                tracing::warn!(%error, "accept failed");
-                tokio::time::sleep(Duration::from_millis(100)).await;
-                continue;
-            }
-        };
-        let address = peer.ip().to_canonical();
-        let Some(slot) = shared.admit(address) else {
-            shared.metrics.refused.update(|count| count + 1);
-            continue;
-        };
-        let client = client(&shared, &door, address);
-        let account = Rc::clone(&client.account);
-        let task = shared.connections.spawn_local(task::isolated(async move {
-            let _charge = client.account.charge(ledger::CONNECTION);
-            match client.door.purpose {
-                Purpose::Presence => show_presence(stream, &client).await,
-                _ if client.door.port().is_tls => drop(Box::pin(secure(stream, client)).await),
-                _ => drop(plain(stream, client).await),
-            }
-            drop(slot);
-        }));
-        let _ = account.task.set(task.abort_handle());
-    }
-}
-
-fn client(shared: &Rc<Shared>, door: &Rc<Door>, address: IpAddr) -> Client {
-    let header = HeaderValue::try_from(address.to_string()).unwrap_or(HeaderValue::from_static("unknown"));
-    let watchdog = shared.watchdogs.start();
-    Client {
-        shared: Rc::clone(shared),
-        door: Rc::clone(door),
-        account: shared.ledger.open(network(address), Rc::clone(&watchdog)),
-        watchdog,
-        address,
-        forwarded: (header, door.port().number.into()),
-        server_name: None,
-        upgraded: Cell::new(None),
+/// Serves a connection until it ends.
+pub async fn serve(stream: TcpStream, client: Client) {
+    let _charge = client.account.charge(ledger::CONNECTION);
+    match client.bound.purpose {
+        Purpose::Presence => show_presence(stream, &client).await,
+        _ if client.bound.port().is_tls => drop(Box::pin(secure(stream, client)).await),
+        _ => drop(plain(stream, client).await),
     }
 }
 
@@ -109,8 +42,8 @@ async fn show_presence(mut stream: TcpStream, client: &Client) {
         stream.write_u8(b'\n').await?;
         stream.read_u8().await
     });
-    let is_closed = &client.door.is_closed;
-    let open = poll_fn(|cx| if is_closed.get() { Poll::Ready(()) } else { holding.as_mut().poll(cx).map(drop) });
+    let open =
+        poll_fn(|cx| if client.bound.is_draining() { Poll::Ready(()) } else { holding.as_mut().poll(cx).map(drop) });
     client.watchdog.guard(open).await;
 }
 
@@ -139,7 +72,7 @@ async fn secure(mut stream: TcpStream, mut client: Client) -> Option<()> {
     let mut charge = client.account.charge(0);
     let (accepted, greeting) = client.watchdog.guard(hello(&mut stream, &mut charge)).await??;
     let name = accepted.client_hello().server_name().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();
-    let port = client.door.port();
+    let port = client.bound.port();
     let listener = port.listeners.matching(&name).next()?;
     let mode = listener.mode;
     let route = listener.routes.matching(&name).flatten().next().filter(|_| mode != Mode::Http).cloned();

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -33,12 +34,12 @@ pub fn draw(below: u64) -> u64 {
 pub async fn answer(client: &Client, mut head: Parts, mut upload: Upload, inform: Inform<'_>) -> Response<Reply> {
     upload.watchdog.enter(Phase::Busy);
     upload.charge = client.account.charge(ledger::REQUEST + headers::head_size(&head));
-    if client.door.purpose == Purpose::Metrics {
+    if client.bound.purpose == Purpose::Metrics {
         return metrics(client, &head).map(|answer| Reply::new(answer, upload, None));
     }
     let started = Instant::now();
     // A request keeps only its route. A few slow ones could otherwise keep as many whole tables alive.
-    let found = find(client, &client.door.port(), &mut head);
+    let found = find(client, &client.bound.port(), &mut head);
     let is_grpc = head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
     let (mut source, mut deadline) = ("", None);
     let mut added = None;
@@ -120,7 +121,7 @@ async fn follow(client: &Client, route: &Route, call: backend::Call<'_>) -> Resu
     let filters = || route.rule.filters.iter().chain(backend.into_iter().flat_map(|backend| &backend.filters));
     let mut redirect = None;
     for filter in filters() {
-        redirect = redirect.or(apply(filter, &client.door.port(), route, call.head)?);
+        redirect = redirect.or(apply(filter, &client.bound.port(), route, call.head)?);
     }
     let mut response = if let Some(redirect) = redirect {
         redirect
@@ -154,7 +155,7 @@ pub async fn send(
     if upstream.endpoints.is_empty() {
         return Err((StatusCode::SERVICE_UNAVAILABLE, "the backend has no ready endpoint".into()));
     }
-    let mut response = backend::send(&client.shared.pool, upstream, first, call).await.map_err(failed)?;
+    let mut response = backend::send(&client.pool, upstream, first, call).await.map_err(failed)?;
     if let Answer::Upgraded(connection) = response.body_mut() {
         client.upgraded.set(connection.take());
     }
@@ -194,8 +195,7 @@ fn apply(filter: &Filter, port: &Port, route: &Route, head: &mut Parts) -> Resul
 fn mirror(client: &Client, upstream: &Arc<Upstream>, head: &Parts, upload: &mut Upload) {
     let slot = client.shared.mirrors.take(MIRRORS.0).filter(|_| !head.headers.contains_key(UPGRADE));
     let Some(slot) = slot else { return };
-    let (pool, upstream, mut head, body) =
-        (Rc::clone(&client.shared.pool), Arc::clone(upstream), head.clone(), upload.copy());
+    let (pool, upstream, mut head, body) = (Rc::clone(&client.pool), Arc::clone(upstream), head.clone(), upload.copy());
     head.headers.remove(EXPECT);
     tokio::task::spawn_local(task::isolated(tokio::time::timeout(MIRRORS.1, async move {
         let _slot = slot;
@@ -251,7 +251,7 @@ fn metrics(client: &Client, head: &Parts) -> Response<Answer> {
     plain(
         StatusCode::OK,
         daemon::metrics::CONTENT_TYPE,
-        client.shared.metrics.page(client.shared.connections.len(), client.shared.ledger.shed.get()),
+        client.shared.metrics.page(client.shared.connections.len(), client.shared.ledger.shed.load(Ordering::Relaxed)),
     )
 }
 

@@ -1,15 +1,16 @@
 //! Counts the connections of clients and estimates their memory. When either runs out, the clients that have most lose
 //! some, so that a flood neither has the gateway killed nor keeps newcomers out.
 
-use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::rc::{Rc, Weak};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
 use super::state::{Settings, Slots};
-use super::watchdog::{Phase, Watchdog};
 
 /// The bytes of a connection that does nothing.
 pub const CONNECTION: usize = 32 << 10;
@@ -20,71 +21,81 @@ pub const BACKLOG: usize = 256 << 10;
 /// An idle connection counts this many times, since closing it fails no request.
 const IDLE_FACTOR: usize = 8;
 
+/// The accounts of all threads. Its lock is never taken under that of an account.
 pub struct Ledger {
     settings: Settings,
     /// The oldest comes first.
-    accounts: RefCell<Vec<Weak<Account>>>,
-    count: Cell<usize>,
-    bytes: Cell<usize>,
+    accounts: Mutex<Vec<Weak<Account>>>,
+    count: AtomicUsize,
+    bytes: AtomicUsize,
     /// The connections that were closed to make room.
-    pub shed: Cell<u64>,
+    pub shed: AtomicU64,
 }
 
 impl Ledger {
-    pub fn new(settings: Settings) -> Rc<Ledger> {
-        Rc::new(Ledger { settings, accounts: RefCell::default(), count: 0.into(), bytes: 0.into(), shed: 0.into() })
+    pub fn new(settings: Settings) -> Arc<Ledger> {
+        Arc::new(Ledger { settings, accounts: Mutex::default(), count: 0.into(), bytes: 0.into(), shed: 0.into() })
     }
 
     /// Makes room for a connection from an IPv4 address or IPv6 /64, and counts it.
-    pub fn open(self: &Rc<Self>, network: IpAddr, watchdog: Rc<Watchdog>) -> Rc<Account> {
-        if self.count.get() >= self.settings.connections {
-            self.shed_to(self.settings.connections, |_| 1);
+    pub fn open(self: &Arc<Self>, network: IpAddr) -> Arc<Account> {
+        let mut accounts = self.accounts.lock();
+        if self.count.load(Relaxed) >= self.settings.connections {
+            self.shed_to(&accounts, self.settings.connections, |_| 1);
         }
-        let account = Rc::new(Account {
-            ledger: Rc::clone(self),
-            network,
-            watchdog,
-            streams: Slots::default(),
-            task: OnceCell::new(),
-            bytes: Cell::new(Some(0)),
-        });
-        self.count.update(|count| count + 1);
-        self.accounts.borrow_mut().push(Rc::downgrade(&account));
+        let state = Mutex::new(Some(State { bytes: 0, activity: Activity::Starting, task: None }));
+        let account = Arc::new(Account { ledger: Arc::clone(self), network, streams: Slots::default(), state });
+        self.count.fetch_add(1, Relaxed);
+        accounts.push(Arc::downgrade(&account));
         account
     }
 
     pub fn tick(&self) {
-        self.accounts.borrow_mut().retain(|account| account.strong_count() > 0);
+        self.accounts.lock().retain(|account| account.strong_count() > 0);
+    }
+
+    fn limit_memory(&self) {
+        let is_over = || self.bytes.load(Relaxed) > self.settings.memory;
+        // Another thread may make room while this one waits for the lock.
+        if is_over()
+            && let accounts = self.accounts.lock()
+            && is_over()
+        {
+            self.shed_to(&accounts, self.settings.memory, |state| state.bytes);
+        }
     }
 
     /// Closes connections by max-min fairness. It frees a sixteenth more than it must, so that it runs seldom.
-    fn shed_to(&self, limit: usize, weigh: fn(&Account) -> usize) {
-        let mut accounts: Vec<_> = self.accounts.borrow().iter().rev().filter_map(Weak::upgrade).collect();
-        accounts.retain(|account| account.bytes.get().is_some());
-        accounts.sort_by_key(|account| (account.activity(), weigh(account)));
+    fn shed_to(&self, accounts: &[Weak<Account>], limit: usize, weigh: fn(&State) -> usize) {
+        // Other threads go on changing the accounts, and sorting needs keys that stay the same.
+        let snapshot = |account: Arc<Account>| {
+            let (activity, weight) = account.state.lock().as_ref().map(|state| (state.activity, weigh(state)))?;
+            Some((if account.streams.used() > 0 { Activity::Working } else { activity }, weight, account))
+        };
+        let mut accounts: Vec<_> = accounts.iter().rev().filter_map(Weak::upgrade).filter_map(snapshot).collect();
+        accounts.sort_by_key(|(activity, weight, _)| (*activity, *weight));
         let mut held: BTreeMap<IpAddr, usize> = BTreeMap::new();
         let mut ranked = Vec::new();
-        for account in accounts {
+        for (activity, weight, account) in accounts {
             let held = held.entry(account.network).or_default();
-            *held += weigh(&account);
-            ranked.push((*held * if account.activity() == Activity::Idle { IDLE_FACTOR } else { 1 }, account));
+            *held += weight;
+            ranked.push((*held * if activity == Activity::Idle { IDLE_FACTOR } else { 1 }, weight, account));
         }
-        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked.sort_by_key(|(rank, ..)| *rank);
         let mut kept = 0;
-        for (_, account) in ranked {
-            kept += weigh(&account);
+        for (_, weight, account) in ranked {
+            kept += weight;
             if kept > limit - limit.div_ceil(16) {
-                account.close();
-                account.task.get().into_iter().for_each(AbortHandle::abort);
-                self.shed.update(|count| count + 1);
+                self.shed.fetch_add(1, Relaxed);
+                account.close().iter().for_each(AbortHandle::abort);
             }
         }
     }
 }
 
 /// The connections of a client are closed from the last of these to the first.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Activity {
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Activity {
     Working,
     Starting,
     Idle,
@@ -92,36 +103,47 @@ enum Activity {
 
 /// The entry of one connection.
 pub struct Account {
-    ledger: Rc<Ledger>,
+    ledger: Arc<Ledger>,
     network: IpAddr,
-    watchdog: Rc<Watchdog>,
     /// Its HTTP/2 requests in flight.
     pub streams: Slots,
-    pub task: OnceCell<AbortHandle>,
     /// `None` once it no longer counts.
-    bytes: Cell<Option<usize>>,
+    state: Mutex<Option<State>>,
+}
+
+struct State {
+    bytes: usize,
+    activity: Activity,
+    task: Option<AbortHandle>,
 }
 
 impl Account {
-    pub fn charge(self: &Rc<Self>, bytes: usize) -> Charge {
-        let mut charge = Charge { account: Some(Rc::clone(self)), bytes: 0 };
+    pub fn charge(self: &Arc<Self>, bytes: usize) -> Charge {
+        let mut charge = Charge { account: Some(Arc::clone(self)), bytes: 0 };
         charge.set(bytes);
         charge
     }
 
-    fn activity(&self) -> Activity {
-        match self.watchdog.phase() {
-            Phase::Head if self.streams.used() == 0 => Activity::Starting,
-            Phase::Idle if self.streams.used() == 0 => Activity::Idle,
-            _ => Activity::Working,
+    /// Names the task to abort when the connection is shed, which may have happened on its way to the worker.
+    pub fn attach(&self, task: AbortHandle) {
+        match &mut *self.state.lock() {
+            Some(state) => state.task = Some(task),
+            None => task.abort(),
         }
     }
 
-    fn close(&self) {
-        if let Some(bytes) = self.bytes.take() {
-            self.ledger.bytes.update(|all| all - bytes);
-            self.ledger.count.update(|count| count - 1);
+    pub fn set_activity(&self, activity: Activity) {
+        if let Some(state) = &mut *self.state.lock() {
+            state.activity = activity;
         }
+    }
+
+    /// Stops counting the connection, and returns its task.
+    fn close(&self) -> Option<AbortHandle> {
+        let state = self.state.lock().take()?;
+        self.ledger.bytes.fetch_sub(state.bytes, Relaxed);
+        self.ledger.count.fetch_sub(1, Relaxed);
+        state.task
     }
 }
 
@@ -134,7 +156,7 @@ impl Drop for Account {
 /// Bytes that count against a connection until this is dropped. The default counts against none.
 #[derive(Default)]
 pub struct Charge {
-    account: Option<Rc<Account>>,
+    account: Option<Arc<Account>>,
     bytes: usize,
 }
 
@@ -145,12 +167,14 @@ impl Charge {
 
     pub fn set(&mut self, new: usize) {
         let old = std::mem::replace(&mut self.bytes, new);
-        let Some(Account { ledger, bytes, .. }) = self.account.as_deref() else { return };
-        let Some(own) = bytes.get() else { return };
-        bytes.set(Some(own - old + new));
-        ledger.bytes.update(|all| all - old + new);
-        if new > old && ledger.bytes.get() > ledger.settings.memory {
-            ledger.shed_to(ledger.settings.memory, |account| account.bytes.get().unwrap_or(0));
+        let Some(account) = self.account.as_deref().filter(|_| new != old) else { return };
+        if let Some(state) = &mut *account.state.lock() {
+            state.bytes = state.bytes - old + new;
+            // The sum wraps around, so this also subtracts.
+            account.ledger.bytes.fetch_add(new.wrapping_sub(old), Relaxed);
+        }
+        if new > old {
+            account.ledger.limit_memory();
         }
     }
 }
@@ -158,5 +182,36 @@ impl Charge {
 impl Drop for Charge {
     fn drop(&mut self) {
         self.set(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn threads_that_shed_each_others_connections_leave_nothing_counted() {
+        let address = IpAddr::from([192, 0, 2, 1]);
+        let ledger = Ledger::new(Settings { connections: 16, memory: 1000, ..Settings::new(address) });
+        let work = || {
+            for _ in 0..50 {
+                let mut charges: Vec<_> = (0..20).map(|_| ledger.open(address).charge(10)).collect();
+                charges.iter_mut().for_each(|charge| charge.add(100));
+                assert!(ledger.count.load(Relaxed) <= 16);
+                ledger.tick();
+            }
+        };
+        std::thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(work))));
+        assert_eq!([ledger.count.load(Relaxed), ledger.bytes.load(Relaxed)], [0, 0]);
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_is_shed_before_its_task_starts_is_closed() {
+        let address = IpAddr::from([192, 0, 2, 1]);
+        let ledger = Ledger::new(Settings { connections: 1, ..Settings::new(address) });
+        let accounts = [ledger.open(address), ledger.open(address)];
+        let task = tokio::spawn(async {});
+        accounts[0].attach(task.abort_handle());
+        assert!(task.await.unwrap_err().is_cancelled());
     }
 }

@@ -1,9 +1,12 @@
-//! The proxy, which serves a [`Table`] on a thread of its own.
+//! The proxy, which serves a [`Table`] on threads of its own.
 //!
-//! An HTTP/1.1 request costs no new task, timer or lock: the task of the client's connection writes it to a pooled
-//! connection and reads the answer from there. [`accept`] takes connections, [`serve1`] and [`serve2`] speak HTTP/1.1
-//! and HTTP/2 with clients, [`forward`] applies the rules, and [`backend`] speaks with the endpoints.
-//! Only the annotations of an Ingress, which [`policy`] applies, cost more.
+//! One thread listens on the [`ports`] and hands each connection to the least loaded [`worker`], on which it stays.
+//! All limits are in [`state::Shared`], and so hold for the node. Only connections to backends belong to one worker.
+//!
+//! An HTTP/1.1 request costs no new task or timer: the task of the client's connection writes it to a pooled
+//! connection and reads the response from there. [`accept`] detects the protocol, [`serve1`] and [`serve2`] speak
+//! HTTP/1.1 and HTTP/2 with clients, [`forward`] applies the rules, and [`backend`] speaks with the endpoints. Only the
+//! annotations of an Ingress, which [`policy`] applies, cost more.
 
 mod accept;
 mod backend;
@@ -14,30 +17,28 @@ mod ledger;
 mod metrics;
 mod origin;
 mod policy;
+mod ports;
 mod serve1;
 mod serve2;
 mod socket;
 mod state;
 mod watchdog;
+mod worker;
 
-use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::rc::Rc;
+use std::io;
 use std::sync::Arc;
 
 use daemon::{Shutdown, task};
 use tokio::runtime::LocalOptions;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::MissedTickBehavior;
-use tokio_util::task::AbortOnDropHandle;
-use tracing::{info, warn};
 
+use self::ports::Ports;
 pub use self::state::Settings;
-use self::state::{Door, Purpose, Shared};
-use crate::frontend::{METRICS_PORT, PRESENCE_PORT};
-use crate::model::{Port, Table};
+use self::state::Shared;
+use self::worker::Workers;
+use crate::model::Table;
 
-/// The handle of the proxy's thread. Dropping it ends all connections.
+/// The handle of the proxy's threads. Dropping it ends all connections.
 pub struct Proxy {
     commands: mpsc::UnboundedSender<Command>,
     ended: Shutdown,
@@ -50,15 +51,17 @@ enum Command {
 }
 
 impl Proxy {
-    pub(crate) fn start(settings: Settings) -> std::io::Result<Proxy> {
+    /// Starts the threads, which open no port before the first table.
+    ///
+    /// # Errors
+    /// A thread or its runtime cannot be created.
+    pub(crate) fn start(settings: Settings) -> io::Result<Proxy> {
         let (commands, receiver) = mpsc::unbounded_channel();
         let (running, ended) = Shutdown::pair();
-        std::thread::Builder::new().name("gateway-proxy".to_owned()).spawn(move || {
-            let mut builder = tokio::runtime::Builder::new_current_thread();
-            match builder.enable_all().build_local(LocalOptions::default()) {
-                Ok(runtime) => runtime.block_on(task::lasting("proxy", run(Rc::new(Shared::new(settings)), receiver))),
-                Err(error) => warn!(%error, "cannot start the proxy"),
-            }
+        let shared = Arc::new(Shared::new(settings));
+        let workers = Workers::start(&shared)?;
+        start_thread("accept", move || async move {
+            run(&shared, workers, receiver).await;
             drop(running);
         })?;
         Ok(Proxy { commands, ended })
@@ -86,11 +89,29 @@ impl Proxy {
     }
 }
 
-async fn run(shared: Rc<Shared>, mut commands: mpsc::UnboundedReceiver<Command>) {
-    let mut doors = Doors { shared: Rc::clone(&shared), wanted: BTreeMap::new(), open: BTreeMap::new(), failed: false };
-    let (mut table, mut is_present) = (None::<Arc<Table>>, true);
-    let mut ticks = tokio::time::interval(shared.settings.tick);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+/// Runs a supervised task on a new thread, with a runtime for tasks that are not `Send`.
+fn start_thread<F: Future<Output = ()>>(
+    name: &'static str,
+    work: impl FnOnce() -> F + Send + 'static,
+) -> io::Result<()> {
+    let (report, started) = std::sync::mpsc::channel();
+    std::thread::Builder::new().name(format!("gateway-{name}")).spawn(move || {
+        match tokio::runtime::Builder::new_current_thread().enable_all().build_local(LocalOptions::default()) {
+            Ok(runtime) => {
+                let _ = report.send(Ok(()));
+                runtime.block_on(task::lasting(name, work()));
+            }
+            Err(error) => drop(report.send(Err(error))),
+        }
+    })?;
+    started.recv().map_err(io::Error::other)?
+}
+
+async fn run(shared: &Arc<Shared>, workers: Workers, mut commands: mpsc::UnboundedReceiver<Command>) {
+    let mut ports = Ports::new(Arc::clone(shared), workers);
+    let mut table = None::<Arc<Table>>;
+    let mut is_present = true;
+    let mut ticks = shared.settings.ticks();
     loop {
         tokio::select! {
             command = commands.recv() => {
@@ -101,86 +122,14 @@ async fn run(shared: Rc<Shared>, mut commands: mpsc::UnboundedReceiver<Command>)
                     Some(Command::Withdraw) => is_present = false,
                     Some(Command::Close) => (table, _) = (None, shared.connections.close()),
                 }
-                doors.want(table.as_deref().filter(|_| !shared.connections.is_closed()), is_present).await;
+                ports.reconcile(table.as_deref().filter(|_| !shared.connections.is_closed()), is_present).await;
                 drop(done);
             }
             _ = ticks.tick() => {
                 shared.tick();
-                if doors.failed {
-                    doors.open_missing();
-                }
+                ports.bind_missing(true);
             }
             () = shared.connections.wait() => return,
-        }
-    }
-}
-
-/// The listening sockets, by port.
-struct Doors {
-    shared: Rc<Shared>,
-    wanted: BTreeMap<u16, (Purpose, Arc<Port>)>,
-    open: BTreeMap<u16, (Rc<Door>, AbortOnDropHandle<()>)>,
-    /// True if a port could not be opened.
-    failed: bool,
-}
-
-impl Doors {
-    async fn want(&mut self, table: Option<&Table>, is_present: bool) {
-        self.wanted.clear();
-        if let Some(table) = table {
-            self.shared.metrics.retain(&table.sources);
-            self.wanted
-                .extend(table.ports.iter().map(|(number, port)| (*number, (Purpose::Traffic, Arc::clone(port)))));
-            self.wanted.entry(METRICS_PORT).or_insert((Purpose::Metrics, Arc::default()));
-            if is_present {
-                self.wanted.entry(PRESENCE_PORT).or_insert((Purpose::Presence, Arc::default()));
-            }
-        }
-        for (number, (door, task)) in std::mem::take(&mut self.open) {
-            // A connection must never pass to another Gateway that has inherited the port.
-            let identity = |port: &Port| (port.frontend.clone(), port.number, port.is_tls);
-            match self.wanted.get(&number).filter(|(_, port)| identity(port) == identity(&door.port())) {
-                Some((_, port)) => {
-                    door.port.replace(Arc::clone(port));
-                    self.open.insert(number, (door, task));
-                }
-                None => {
-                    door.is_closed.set(true);
-                    self.shared.watchdogs.wake_all();
-                    task.abort();
-                    let _ = task.await;
-                }
-            }
-        }
-        self.failed = false;
-        self.open_missing();
-    }
-
-    fn open_missing(&mut self) {
-        let is_retry = std::mem::take(&mut self.failed);
-        for (number, (purpose, port)) in &self.wanted {
-            if self.open.contains_key(number) {
-                continue;
-            }
-            let ip = self.shared.settings.address;
-            let ip = if *purpose == Purpose::Metrics && ip.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { ip };
-            match accept::listen(SocketAddr::new(ip, *number)) {
-                Ok(listener) => {
-                    info!(port = number, ?purpose, service = port.frontend, "listening");
-                    let door = Rc::new(Door::new(*purpose, Arc::clone(port)));
-                    let task = tokio::task::spawn_local(task::lasting(
-                        "listener",
-                        accept::run(Rc::clone(&self.shared), Rc::clone(&door), listener),
-                    ));
-                    self.open.insert(*number, (door, AbortOnDropHandle::new(task)));
-                }
-                Err(error) => {
-                    self.failed = true;
-                    if !is_retry {
-                        warn!(port = number, service = port.frontend, %error, "cannot listen; retrying");
-                    }
-                }
-            }
         }
     }
 }

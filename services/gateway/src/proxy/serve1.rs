@@ -33,7 +33,7 @@ pub async fn serve(socket: Socket, client: &Client) {
     let serving = poll_fn(|cx| {
         // The connection is polled first, so that a request that has arrived already gets its answer.
         let polled = Pin::new(&mut connection).poll(cx);
-        if polled.is_pending() && client.door.is_closed.get() && !std::mem::replace(&mut is_closing, true) {
+        if polled.is_pending() && client.bound.is_draining() && !std::mem::replace(&mut is_closing, true) {
             Pin::new(&mut connection).graceful_shutdown();
             return Pin::new(&mut connection).poll(cx);
         }

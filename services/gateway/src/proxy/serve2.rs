@@ -45,13 +45,13 @@ pub async fn serve(socket: Socket, client: Rc<Client>) {
         if streams.used() > 0 {
             watchdog.enter(Phase::Idle);
         }
-        if (client.door.is_closed.get() || watchdog.is_expired()) && !std::mem::replace(&mut is_closing, true) {
+        if (client.bound.is_draining() || watchdog.is_expired()) && !std::mem::replace(&mut is_closing, true) {
             watchdog.enter(Phase::Head);
             connection.graceful_shutdown();
         }
         while let Poll::Ready(accepted) = connection.poll_accept(cx) {
             let Some(Ok((mut request, mut respond))) = accepted else { return Poll::Ready(()) };
-            let Some(slot) = client.shared.admit_stream(client.address) else {
+            let Some(slot) = client.shared.admit_stream(&client.usage) else {
                 respond.send_reset(h2::Reason::REFUSED_STREAM);
                 continue;
             };
@@ -62,7 +62,7 @@ pub async fn serve(socket: Socket, client: Rc<Client>) {
             let client = Rc::clone(&client);
             let slots = (slot, streams.clone(), window);
             tokio::task::spawn_local(task::isolated(async move {
-                let watchdog = client.shared.watchdogs.start();
+                let watchdog = client.watchdogs.start(None);
                 watchdog.guard(answer(&client, &watchdog, request, respond)).await;
                 client.watchdog.enter(Phase::Idle);
                 drop(slots);

@@ -1,15 +1,19 @@
-//! The state that connections share, and the limits on it.
+//! The state that the connections of all threads share, and the limits on it.
 
-use std::cell::{Cell, RefCell, RefMut};
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use http::HeaderValue;
+use node_services::sizing::{self, Size};
+use parking_lot::{Mutex, RwLock};
 use rustls::ServerConfig;
 use rustls::server::ResolvesServerCertUsingSni;
+use tokio::time::{Interval, MissedTickBehavior};
 use tokio_util::task::TaskTracker;
 
 use super::backend::{Connection, Pool};
@@ -19,34 +23,47 @@ use super::policy;
 use super::watchdog::{Watchdog, Watchdogs};
 use crate::model::Port;
 
+/// The limits hold for all threads together.
 #[derive(Clone, Copy)]
 pub struct Settings {
     /// The address to listen on.
     pub address: IpAddr,
     /// The unit of the watchdogs and of the pool's ages.
     pub tick: Duration,
+    /// The threads that serve connections; at least one.
+    pub threads: usize,
     pub connections: usize,
     /// The connections of one IPv4 address or IPv6 /64.
     pub connections_per_client: usize,
-    /// The HTTP/2 requests in flight, of all clients and of one.
-    pub streams: (usize, usize),
+    /// The HTTP/2 requests in flight.
+    pub streams: usize,
+    pub streams_per_client: usize,
     /// The bytes for all connections and their requests.
     pub memory: usize,
 }
 
 impl Settings {
+    /// Returns the settings for the size of this process.
     pub fn new(address: IpAddr) -> Settings {
-        let tick = Duration::from_secs(1);
-        // The service may use a quarter of the machine, or 512 MiB, and its tables need room too.
-        let memory = (machine_memory().unwrap_or(0) / 10).max(192 << 20);
-        Settings { address, tick, connections: 16384, connections_per_client: 1024, streams: (16384, 2048), memory }
+        let Size { threads, connections, memory_limit, .. } = sizing::current("gateway");
+        Settings {
+            address,
+            tick: Duration::from_secs(1),
+            threads,
+            connections,
+            connections_per_client: connections / 16,
+            streams: connections,
+            streams_per_client: connections / 8,
+            // The tables need room too, and the ledger only estimates.
+            memory: memory_limit.map_or(usize::MAX, |limit| limit as usize / 8 * 3),
+        }
     }
-}
 
-fn machine_memory() -> Option<usize> {
-    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
-    let kibibytes: usize = text.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse().ok()?;
-    Some(kibibytes << 10)
+    pub(super) fn ticks(&self) -> Interval {
+        let mut ticks = tokio::time::interval(self.tick);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        ticks
+    }
 }
 
 /// Returns the address under which a client is counted.
@@ -59,38 +76,40 @@ pub fn network(client: IpAddr) -> IpAddr {
 
 /// A count of things in use, each of which holds a clone.
 #[derive(Clone, Default)]
-pub struct Slots(Rc<()>);
+pub struct Slots(Arc<()>);
 
 impl Slots {
     pub fn used(&self) -> usize {
-        Rc::strong_count(&self.0) - 1
+        Arc::strong_count(&self.0) - 1
     }
 
     pub fn take(&self, limit: usize) -> Option<Slots> {
-        (self.used() < limit).then(|| self.clone())
+        // Counting first keeps two threads from both taking the last one.
+        let slot = self.clone();
+        (self.used() <= limit).then_some(slot)
     }
 }
 
 /// The things that one IPv4 address or IPv6 /64 has in use.
 #[derive(Default)]
-struct Usage {
+pub struct Usage {
     connections: Slots,
     streams: Slots,
 }
 
 pub struct Shared {
     pub settings: Settings,
-    /// The tasks of the clients' connections.
+    /// Has a token for each connection of a client.
     pub connections: TaskTracker,
-    pub ledger: Rc<Ledger>,
-    clients: RefCell<BTreeMap<IpAddr, Usage>>,
+    pub ledger: Arc<Ledger>,
+    clients: Mutex<BTreeMap<IpAddr, Arc<Usage>>>,
     /// HTTP/2 requests in flight.
     streams: Slots,
     pub mirrors: Slots,
-    pub watchdogs: Watchdogs,
-    pub pool: Rc<Pool>,
+    /// The requests in flight whose bodies were read ahead.
+    pub gathered: Arc<Slots>,
     pub metrics: Metrics,
-    pub policies: Arc<policy::State>,
+    pub policies: policy::State,
     /// Copied for each handshake; the copies share the sessions.
     pub tls: ServerConfig,
 }
@@ -103,37 +122,34 @@ impl Shared {
             settings,
             connections: TaskTracker::new(),
             ledger: Ledger::new(settings),
-            clients: RefCell::default(),
+            clients: Mutex::default(),
             streams: Slots::default(),
             mirrors: Slots::default(),
-            watchdogs: Watchdogs::default(),
-            pool: Rc::default(),
+            gathered: Arc::default(),
             metrics: Metrics::default(),
-            policies: Arc::default(),
+            policies: policy::State::default(),
             tls: ServerConfig::builder().with_no_client_auth().with_cert_resolver(no_certificates),
         }
     }
 
     /// Counts a new connection, unless its client has too many.
-    pub fn admit(&self, client: IpAddr) -> Option<Slots> {
-        self.usage(client).connections.take(self.settings.connections_per_client)
+    pub fn admit(&self, client: &Usage) -> Option<Slots> {
+        client.connections.take(self.settings.connections_per_client)
     }
 
     /// Counts a new HTTP/2 request, unless there are too many.
-    pub fn admit_stream(&self, client: IpAddr) -> Option<[Slots; 2]> {
-        let (all, own) = self.settings.streams;
-        Some([self.streams.take(all)?, self.usage(client).streams.take(own)?])
+    pub fn admit_stream(&self, client: &Usage) -> Option<[Slots; 2]> {
+        Some([client.streams.take(self.settings.streams_per_client)?, self.streams.take(self.settings.streams)?])
     }
 
-    fn usage(&self, client: IpAddr) -> RefMut<'_, Usage> {
-        RefMut::map(self.clients.borrow_mut(), |clients| clients.entry(network(client)).or_default())
+    /// Returns the counts of a client, which are kept for as long as somebody holds them.
+    pub fn usage(&self, client: IpAddr) -> Arc<Usage> {
+        Arc::clone(self.clients.lock().entry(network(client)).or_default())
     }
 
     pub fn tick(&self) {
-        self.watchdogs.tick();
-        self.pool.tick();
         self.ledger.tick();
-        self.clients.borrow_mut().retain(|_, usage| usage.connections.used() + usage.streams.used() > 0);
+        self.clients.lock().retain(|_, usage| Arc::strong_count(usage) > 1);
     }
 }
 
@@ -145,29 +161,46 @@ pub enum Purpose {
 }
 
 /// A port of the node, as its connections see it.
-pub struct Door {
+pub struct BoundPort {
     pub purpose: Purpose,
-    pub port: RefCell<Arc<Port>>,
-    /// Asks the connections to end after their current requests.
-    pub is_closed: Cell<bool>,
+    port: RwLock<Arc<Port>>,
+    is_draining: AtomicBool,
 }
 
-impl Door {
-    pub fn new(purpose: Purpose, port: Arc<Port>) -> Door {
-        Door { purpose, port: RefCell::new(port), is_closed: Cell::new(false) }
+impl BoundPort {
+    pub fn new(purpose: Purpose, port: Arc<Port>) -> BoundPort {
+        BoundPort { purpose, port: RwLock::new(port), is_draining: AtomicBool::new(false) }
     }
 
     pub fn port(&self) -> Arc<Port> {
-        Arc::clone(&self.port.borrow())
+        Arc::clone(&self.port.read())
+    }
+
+    pub fn replace(&self, port: Arc<Port>) {
+        // The old routes are freed after the lock is released.
+        let _old = std::mem::replace(&mut *self.port.write(), port);
+    }
+
+    /// Asks the connections to end after their current requests.
+    pub fn drain(&self) {
+        self.is_draining.store(true, Ordering::Release);
+    }
+
+    pub fn is_draining(&self) -> bool {
+        self.is_draining.load(Ordering::Acquire)
     }
 }
 
 /// The connection of a client.
 pub struct Client {
-    pub shared: Rc<Shared>,
-    pub door: Rc<Door>,
+    pub shared: Arc<Shared>,
+    /// Like `watchdogs`, it belongs to the connection's worker.
+    pub pool: Rc<Pool>,
+    pub watchdogs: Rc<Watchdogs>,
+    pub bound: Arc<BoundPort>,
     pub watchdog: Rc<Watchdog>,
-    pub account: Rc<Account>,
+    pub account: Arc<Account>,
+    pub usage: Arc<Usage>,
     pub address: IpAddr,
     /// Its address and the port that it dialled, as headers.
     pub forwarded: (HeaderValue, HeaderValue),
@@ -184,9 +217,9 @@ mod tests {
     #[test]
     fn one_client_cannot_take_all_streams() {
         let ip = |text: &str| text.parse::<IpAddr>().unwrap();
-        let shared = Shared::new(Settings { streams: (3, 2), ..Settings::new(ip("::")) });
+        let shared = Shared::new(Settings { streams: 3, streams_per_client: 2, ..Settings::new(ip("::")) });
         let clients = ["2001:db8::1", "2001:db8::2", "2001:db8::3", "192.0.2.1", "192.0.2.2"];
-        let slots = clients.map(|client| shared.admit_stream(ip(client)));
+        let slots = clients.map(|client| shared.admit_stream(&shared.usage(ip(client))));
         assert_eq!(slots.each_ref().map(Option::is_some), [true, true, false, true, false]);
     }
 }

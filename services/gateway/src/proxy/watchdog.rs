@@ -4,8 +4,11 @@ use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
+
+use super::ledger::{Account, Activity};
 
 /// The thing that a connection or a stream waits for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,11 +55,21 @@ pub struct Watchdog {
     phase: Cell<Phase>,
     quiet: Cell<u32>,
     waker: RefCell<Option<Waker>>,
+    /// Learns of each phase. The watchdog of a single stream has none.
+    account: Option<Arc<Account>>,
 }
 
 impl Watchdog {
     pub fn enter(&self, phase: Phase) {
-        self.phase.set(phase);
+        if self.phase.replace(phase) != phase
+            && let Some(account) = &self.account
+        {
+            account.set_activity(match phase {
+                Phase::Head => Activity::Starting,
+                Phase::Idle => Activity::Idle,
+                _ => Activity::Working,
+            });
+        }
         self.quiet.set(0);
     }
 
@@ -101,8 +114,8 @@ impl Watchdog {
 pub struct Watchdogs(RefCell<Vec<Weak<Watchdog>>>);
 
 impl Watchdogs {
-    pub fn start(&self) -> Rc<Watchdog> {
-        let watchdog = Rc::default();
+    pub fn start(&self, account: Option<Arc<Account>>) -> Rc<Watchdog> {
+        let watchdog = Rc::new(Watchdog { account, ..Watchdog::default() });
         self.0.borrow_mut().push(Rc::downgrade(&watchdog));
         watchdog
     }
@@ -118,7 +131,7 @@ impl Watchdogs {
         });
     }
 
-    /// Has all connections look at their doors.
+    /// Wakes all connections to check for a drain.
     pub fn wake_all(&self) {
         self.0.borrow().iter().filter_map(Weak::upgrade).for_each(|watchdog| watchdog.wake());
     }

@@ -43,6 +43,31 @@ async fn clients_share_the_connections_to_a_backend() {
 }
 
 #[tokio::test]
+async fn connections_spread_over_the_threads_which_all_follow_changes_and_drain() {
+    let mut rig = Rig::with(|settings| settings.threads = 3).await;
+    rig.route_to("raw").await;
+    let mut pairs = Vec::new();
+    for _ in 0..3 {
+        let mut client = rig.send(GET).await;
+        // The thread of an earlier client would use its pooled connection instead.
+        let (mut backend, _) = rig.accept().await;
+        write(&mut backend, OK).await;
+        assert_has(&read_head(&mut client).await, &["200 OK"]);
+        pairs.push((client, backend));
+    }
+    rig.route_to("b").await;
+    for (client, _) in &mut pairs {
+        write(client, GET).await;
+        assert_has(&read_until(client, "edge/b").await, &["200 OK", "edge/b"]);
+    }
+    let mut scraper = TcpStream::connect((rig.ip, METRICS_PORT)).await.unwrap();
+    write(&mut scraper, "GET /metrics HTTP/1.0\n\n").await;
+    assert_has(&read_rest(&mut scraper).await, &[r#"code="2xx"} 6"#, "gateway_connections 4"]);
+    rig.proxy.close();
+    soon(rig.proxy.ended()).await;
+}
+
+#[tokio::test]
 async fn a_stopping_proxy_withdraws_first_and_finishes_its_requests() {
     let mut rig = Rig::new().await;
     rig.route_to("raw").await;
@@ -88,7 +113,11 @@ async fn slow_clients_and_silent_backends_are_cut_off() {
 
 #[tokio::test]
 async fn one_client_cannot_take_all_connections() {
-    let mut rig = Rig::with(|settings| settings.connections_per_client = 2).await;
+    let mut rig = Rig::with(|settings| {
+        settings.threads = 3;
+        settings.connections_per_client = 2;
+    })
+    .await;
     rig.route_to("a").await;
     let _held = [rig.send("").await, rig.send("").await];
     assert_eq!(read_rest(&mut rig.send("").await).await, "");

@@ -63,6 +63,16 @@ async fn a_request_counts_as_a_connection_until_its_answer_ends() {
 }
 
 #[tokio::test]
+async fn limits_hold_for_all_threads_together() {
+    for limit in ["limit-connections: '2'", "limit-rpm: '1', limit-burst-multiplier: '1'"] {
+        let mut rig = Rig::with(|settings| settings.threads = 3).await;
+        serve(&mut rig, "raw", limit).await;
+        let _held = [(send(&rig, GET).await, rig.accept().await), (send(&rig, GET).await, rig.accept().await)];
+        assert_has(&read_head(&mut send(&rig, GET).await).await, &["503"]);
+    }
+}
+
+#[tokio::test]
 async fn the_location_of_a_backend_is_replaced() {
     let mut rig = Rig::new().await;
     serve(&mut rig, "raw", "proxy-redirect-from: 'http://inner/', proxy-redirect-to: 'https://$host/app/'").await;

@@ -12,10 +12,11 @@ use crate::frontend::PRESENCE_PORT;
 
 const GET: &str = "GET / HTTP/1.1\nHost: a.test\n\n";
 
-/// Starts a proxy with 512 KiB and eight connections, whose time limits never end one.
+/// Starts a proxy with 512 KiB and eight connections for its three threads, whose time limits never end one.
 async fn rig() -> Rig {
     let mut rig = Rig::with(|settings| {
         settings.tick = Duration::from_secs(3600);
+        settings.threads = 3;
         settings.memory = 512 << 10;
         settings.connections = 8;
     })

@@ -187,6 +187,7 @@ fn switch_on(context: &Context) -> Result<()> {
     for node in context.cluster.nodes.iter().rev() {
         context.cortenctl_on(node, &["patch", "-p", &patch])?;
     }
+    super::gateway_sizing::run(context)?;
     wait_for_nodes(context)
 }
 

@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -22,8 +23,10 @@ const KEEPALIVE: TcpKeepalive =
 const USER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The ticks for which an unused connection is kept.
 const IDLE_TICKS: u32 = 30;
-/// The unused HTTP/1.1 connections that are kept, for one endpoint and for all.
-const IDLE: (usize, usize) = (256, 4096);
+/// The unused HTTP/1.1 connections that one thread keeps for one endpoint.
+const MAX_IDLE_PER_ENDPOINT: usize = 256;
+/// The same for all threads and endpoints together.
+const MAX_IDLE: usize = 4096;
 /// The requests that share one HTTP/2 connection.
 pub const STREAMS: u32 = 100;
 
@@ -93,16 +96,28 @@ pub struct Multiplexed {
     pub idle: Cell<u32>,
 }
 
-#[derive(Default)]
+/// The connections of one thread.
 pub struct Pool {
-    /// The requests in flight whose bodies were read ahead.
-    pub(super) gathered: Slots,
+    /// The requests in flight whose bodies were read ahead, on all threads.
+    pub(super) gathered: Arc<Slots>,
+    max_idle: usize,
     http1: RefCell<BTreeMap<Peer, Vec<Connection>>>,
     kept: Cell<usize>,
     http2: RefCell<BTreeMap<Peer, Vec<Rc<Multiplexed>>>>,
 }
 
 impl Pool {
+    /// Creates the pool for one of so many threads.
+    pub fn new(threads: usize, gathered: Arc<Slots>) -> Pool {
+        Pool {
+            gathered,
+            max_idle: MAX_IDLE / threads,
+            http1: RefCell::default(),
+            kept: Cell::new(0),
+            http2: RefCell::default(),
+        }
+    }
+
     /// Takes the connection that was used last, so that the others can expire.
     pub(super) fn take(&self, peer: &Peer) -> Option<Connection> {
         let mut all = self.http1.borrow_mut();
@@ -115,7 +130,7 @@ impl Pool {
     pub(super) fn keep(&self, mut connection: Connection) {
         let mut all = self.http1.borrow_mut();
         let kept = all.entry(connection.0.peer.clone()).or_default();
-        if kept.len() < IDLE.0 && self.kept.get() < IDLE.1 {
+        if kept.len() < MAX_IDLE_PER_ENDPOINT && self.kept.get() < self.max_idle {
             connection.0.idle = 0;
             connection.0.output.shrink_to(8 << 10);
             kept.push(connection);
@@ -183,7 +198,7 @@ mod tests {
     #[tokio::test(flavor = "local")]
     async fn a_connection_is_kept_for_a_while_after_each_use() {
         let (mut connection, _backend) = connect().await;
-        let (pool, peer) = (Pool::default(), connection.0.peer.clone());
+        let (pool, peer) = (Pool::new(1, Arc::default()), connection.0.peer.clone());
         for _ in 0..2 {
             pool.keep(connection);
             (0..IDLE_TICKS).for_each(|_| pool.tick());
@@ -197,7 +212,7 @@ mod tests {
     #[tokio::test(flavor = "local")]
     async fn a_connection_that_the_backend_has_closed_is_not_reused() {
         let (mut connection, backend) = connect().await;
-        let (pool, peer) = (Pool::default(), connection.0.peer.clone());
+        let (pool, peer) = (Pool::new(1, Arc::default()), connection.0.peer.clone());
         drop(backend);
         soon(connection.0.stream.read_u8()).await.unwrap_err();
         pool.keep(connection);

@@ -57,7 +57,7 @@ pub async fn ask(
         let mut upload = Upload::new(Source::Whole(Bytes::new()), Rc::default());
         let transport = &server.transport;
         let call = Call { head: &mut head, upload: &mut upload, transport, inform: &drop, deadline: &mut None };
-        let (answer, body) = backend::send(&client.shared.pool, &upstream, None, call).await.ok()?.into_parts();
+        let (answer, body) = backend::send(&client.pool, &upstream, None, call).await.ok()?.into_parts();
         let _ = tokio::time::timeout(BODY_TIMEOUT, Reply::new(body, upload, None).discard()).await;
         Some((answer.status, answer.headers))
     };

@@ -64,7 +64,7 @@ pub async fn follow(
     let request = Request {
         head: call.head,
         client: client.address,
-        is_tls: client.door.port().is_tls,
+        is_tls: client.bound.port().is_tls,
         route,
         groups: Default::default(),
     };

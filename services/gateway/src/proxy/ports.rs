@@ -1,0 +1,127 @@
+//! Listens on the ports of a table, and accepts connections for the workers.
+//!
+//! A port has one socket. With one for each worker (`SO_REUSEPORT`), the kernel would choose by hash and not by load,
+//! and a pod on the host's network could bind the same port and get a share of the clients.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::task;
+use socket2::{Domain, TcpKeepalive, Type};
+use tokio::net::TcpListener;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{info, warn};
+
+use super::state::{BoundPort, Purpose, Shared};
+use super::worker::Workers;
+use crate::frontend::{METRICS_PORT, PRESENCE_PORT};
+use crate::model::{Port, Table};
+
+/// The unsent bytes that the kernel takes for a client. It would otherwise keep megabytes for one that does not read.
+const UNSENT_SIZE: u32 = 128 << 10;
+
+/// The listening sockets, by port.
+pub struct Ports {
+    shared: Arc<Shared>,
+    workers: Rc<Workers>,
+    wanted: BTreeMap<u16, (Purpose, Arc<Port>)>,
+    bound: BTreeMap<u16, (Arc<BoundPort>, AbortOnDropHandle<()>)>,
+}
+
+impl Ports {
+    pub fn new(shared: Arc<Shared>, workers: Workers) -> Ports {
+        Ports { shared, workers: Rc::new(workers), wanted: BTreeMap::new(), bound: BTreeMap::new() }
+    }
+
+    /// Binds and updates the ports of a table, and drains all others.
+    pub async fn reconcile(&mut self, table: Option<&Table>, is_present: bool) {
+        self.wanted.clear();
+        if let Some(table) = table {
+            self.shared.metrics.retain(&table.sources);
+            self.wanted
+                .extend(table.ports.iter().map(|(number, port)| (*number, (Purpose::Traffic, Arc::clone(port)))));
+            self.wanted.entry(METRICS_PORT).or_insert((Purpose::Metrics, Arc::default()));
+            if is_present {
+                self.wanted.entry(PRESENCE_PORT).or_insert((Purpose::Presence, Arc::default()));
+            }
+        }
+        for (number, (bound, task)) in std::mem::take(&mut self.bound) {
+            // A connection must never pass to another Gateway that has inherited the port.
+            let identity = |port: &Port| (port.frontend.clone(), port.number, port.is_tls);
+            match self.wanted.get(&number).filter(|(_, port)| identity(port) == identity(&bound.port())) {
+                Some((_, port)) => {
+                    bound.replace(Arc::clone(port));
+                    self.bound.insert(number, (bound, task));
+                }
+                None => {
+                    bound.drain();
+                    self.workers.wake_connections();
+                    task.abort();
+                    let _ = task.await;
+                }
+            }
+        }
+        self.bind_missing(false);
+    }
+
+    /// Binds the wanted ports that have no socket. A retry fails silently.
+    pub fn bind_missing(&mut self, is_retry: bool) {
+        for (number, (purpose, port)) in &self.wanted {
+            if self.bound.contains_key(number) {
+                continue;
+            }
+            let ip = self.shared.settings.address;
+            let ip = if *purpose == Purpose::Metrics && ip.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { ip };
+            match listen(SocketAddr::new(ip, *number)) {
+                Ok(listener) => {
+                    info!(port = number, ?purpose, service = port.frontend, "listening");
+                    let bound = Arc::new(BoundPort::new(*purpose, Arc::clone(port)));
+                    let accepting = accept(listener, Arc::clone(&bound), Rc::clone(&self.workers));
+                    let task = tokio::task::spawn_local(task::lasting("listener", accepting));
+                    self.bound.insert(*number, (bound, AbortOnDropHandle::new(task)));
+                }
+                Err(_) if is_retry => {}
+                Err(error) => warn!(port = number, service = port.frontend, %error, "cannot listen; retrying"),
+            }
+        }
+    }
+}
+
+/// Opens a port. The unspecified IPv6 address stands for all addresses of the families that the kernel has.
+fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = match socket2::Socket::new(Domain::for_address(address), Type::STREAM, None) {
+        Err(_) if address.is_ipv6() && address.ip().is_unspecified() => {
+            return listen((Ipv4Addr::UNSPECIFIED, address.port()).into());
+        }
+        socket => socket?,
+    };
+    if address.is_ipv6() {
+        socket.set_only_v6(false)?;
+    }
+    socket.set_reuse_address(true)?;
+    socket.set_nonblocking(true)?;
+    // Connections inherit these three.
+    socket.set_tcp_notsent_lowat(UNSENT_SIZE)?;
+    socket.set_tcp_nodelay(true)?;
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(Duration::from_secs(120)))?;
+    socket.bind(&address.into())?;
+    socket.listen(4096)?;
+    TcpListener::from_std(socket.into())
+}
+
+async fn accept(listener: TcpListener, bound: Arc<BoundPort>, workers: Rc<Workers>) {
+    loop {
+        match listener.accept().await.and_then(|(stream, peer)| Ok((stream.into_std()?, peer))) {
+            Ok((stream, peer)) => workers.dispatch(stream, peer.ip().to_canonical(), &bound).await,
+            Err(error) => {
+                // Out of descriptors: closing connections will free some; spinning would not.
+                warn!(%error, "accept failed");
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! The threads that serve connections.
+
+use std::cell::Cell;
+use std::io;
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use daemon::task;
+use http::HeaderValue;
+use tokio::net::TcpStream;
+use tokio::sync::{mpsc, watch};
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use super::backend::Pool;
+use super::ledger::Account;
+use super::state::{BoundPort, Client, Shared, Slots, Usage, network};
+use super::watchdog::Watchdogs;
+use super::{accept, start_thread};
+
+/// The connections that may wait for one worker. Further ones wait in the kernel's backlog.
+const QUEUE_CAPACITY: usize = 64;
+
+/// A connection on its way to a worker. It counts against all limits already.
+struct Accepted {
+    stream: std::net::TcpStream,
+    address: IpAddr,
+    bound: Arc<BoundPort>,
+    usage: Arc<Usage>,
+    account: Arc<Account>,
+    /// Count it for its client, for its worker and for the drain at shutdown.
+    guards: (Slots, Slots, TaskTrackerToken),
+}
+
+struct Handle {
+    queue: mpsc::Sender<Accepted>,
+    connections: Slots,
+}
+
+/// The handles of all workers, which end when this is dropped.
+pub struct Workers {
+    shared: Arc<Shared>,
+    handles: Vec<Handle>,
+    drains: watch::Sender<()>,
+}
+
+impl Workers {
+    /// Starts as many threads as the settings ask for.
+    ///
+    /// # Errors
+    /// A thread or its runtime cannot be created.
+    pub fn start(shared: &Arc<Shared>) -> io::Result<Workers> {
+        let mut workers = Workers { shared: Arc::clone(shared), handles: Vec::new(), drains: watch::Sender::new(()) };
+        for _ in 0..shared.settings.threads {
+            let (queue, accepted) = mpsc::channel(QUEUE_CAPACITY);
+            let shared = Arc::clone(shared);
+            let drains = workers.drains.subscribe();
+            start_thread("proxy", move || Worker::new(shared).run(accepted, drains))?;
+            workers.handles.push(Handle { queue, connections: Slots::default() });
+        }
+        Ok(workers)
+    }
+
+    /// Hands a connection to the worker that has the fewest, or closes it if its client has too many.
+    pub async fn dispatch(&self, stream: std::net::TcpStream, address: IpAddr, bound: &Arc<BoundPort>) {
+        let shared = &self.shared;
+        let usage = shared.usage(address);
+        let Some(slot) = shared.admit(&usage) else {
+            shared.metrics.refused.fetch_add(1, Ordering::Relaxed);
+            return;
+        };
+        // A worker that is too busy to take connections must not hold up those for the others.
+        let load = |worker: &&Handle| (worker.queue.capacity() == 0, worker.connections.used());
+        let Some(worker) = self.handles.iter().min_by_key(load) else { return };
+        let account = shared.ledger.open(network(address));
+        let guards = (slot, worker.connections.clone(), shared.connections.token());
+        // It fails only if the worker has died, which ends the process.
+        let _ = worker.queue.send(Accepted { stream, address, bound: Arc::clone(bound), usage, account, guards }).await;
+    }
+
+    /// Wakes all connections to check for a drain.
+    pub fn wake_connections(&self) {
+        self.drains.send_replace(());
+    }
+}
+
+struct Worker {
+    shared: Arc<Shared>,
+    pool: Rc<Pool>,
+    watchdogs: Rc<Watchdogs>,
+}
+
+impl Worker {
+    fn new(shared: Arc<Shared>) -> Worker {
+        let pool = Rc::new(Pool::new(shared.settings.threads, Arc::clone(&shared.gathered)));
+        Worker { shared, pool, watchdogs: Rc::default() }
+    }
+
+    async fn run(self, mut queue: mpsc::Receiver<Accepted>, mut drains: watch::Receiver<()>) {
+        let mut ticks = self.shared.settings.ticks();
+        loop {
+            tokio::select! {
+                accepted = queue.recv() => match accepted {
+                    Some(accepted) => self.serve(accepted),
+                    None => return,
+                },
+                Ok(()) = drains.changed() => self.watchdogs.wake_all(),
+                _ = ticks.tick() => {
+                    self.watchdogs.tick();
+                    self.pool.tick();
+                }
+            }
+        }
+    }
+
+    fn serve(&self, Accepted { stream, address, bound, usage, account, guards }: Accepted) {
+        let header = HeaderValue::try_from(address.to_string()).unwrap_or(HeaderValue::from_static("unknown"));
+        let client = Client {
+            shared: Arc::clone(&self.shared),
+            pool: Rc::clone(&self.pool),
+            watchdogs: Rc::clone(&self.watchdogs),
+            watchdog: self.watchdogs.start(Some(Arc::clone(&account))),
+            account: Arc::clone(&account),
+            forwarded: (header, bound.port().number.into()),
+            bound,
+            usage,
+            address,
+            server_name: None,
+            upgraded: Cell::new(None),
+        };
+        let task = tokio::task::spawn_local(task::isolated(async move {
+            match TcpStream::from_std(stream) {
+                Ok(stream) => accept::serve(stream, client).await,
+                Err(error) => tracing::warn!(%error, "cannot register a connection"),
+            }
+            drop(guards);
+        }));
+        account.attach(task.abort_handle());
+    }
+}
