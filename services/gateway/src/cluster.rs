@@ -30,7 +30,7 @@ pub trait Cluster {
 
     fn referent(&self, reference: &Reference) -> Option<Arc<Value>>;
 
-    /// Tells whether a Secret or a ConfigMap is not read, since its namespace has too many or too large ones.
+    /// True if a Secret or a ConfigMap is not read, since its namespace has too many or too large ones.
     fn is_set_aside(&self, _: &Reference) -> bool {
         false
     }
@@ -38,7 +38,7 @@ pub trait Cluster {
     /// Returns the content of a TLS Secret, unless it is missing or unusable.
     fn certificate(&self, key: &Key) -> Option<Arc<Certificate>>;
 
-    /// Tells whether an endpoint may have this address.
+    /// True if an endpoint may have this address.
     fn may_dial(&self, address: IpAddr) -> bool {
         is_remote(address)
     }
@@ -59,12 +59,12 @@ pub fn key(object: &Value) -> Key {
 
 /// Sorts objects in the order in which both APIs settle conflicts: by age, then by name.
 pub fn oldest_first(mut objects: Vec<Arc<Value>>) -> Vec<Arc<Value>> {
-    objects.sort_by_cached_key(|object| seniority(object));
+    objects.sort_by_cached_key(|object| age_key(object));
     objects
 }
 
 /// Returns the key by which [`oldest_first`] sorts.
-pub fn seniority(object: &Value) -> String {
+pub fn age_key(object: &Value) -> String {
     format!("{} {}", meta::creation_timestamp(object), meta::key(object))
 }
 

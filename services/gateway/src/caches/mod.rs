@@ -39,7 +39,7 @@ const GATEWAY_API: [Resource; 6] = [
 /// The versions that we can read, the preferred one first.
 const VERSIONS: [&str; 4] = ["v1", "v1beta1", "v1alpha3", "v1alpha2"];
 /// The time for which other changes wait for a new informer's list.
-const LIST_PATIENCE: Duration = Duration::from_secs(3);
+const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the resource of an Ingress or of an object of Gateway API.
 pub fn resource_of(object: &Value) -> Option<Resource<'_>> {
@@ -90,7 +90,7 @@ impl Caches {
         }
         // During an upgrade, an older API server may still forbid this list.
         let classes = caches.watch(&caches.client, INGRESS_CLASSES, InformerParams::default());
-        wait_for_lists(std::slice::from_ref(&classes.informer), Instant::now() + LIST_PATIENCE).await;
+        wait_for_lists(std::slice::from_ref(&classes.informer), Instant::now() + LIST_TIMEOUT).await;
         caches.kinds.insert(INGRESS_CLASSES.kind, classes);
         caches.follow_definitions().await;
         caches
@@ -136,10 +136,10 @@ impl Caches {
                 }
             }
         }
-        wait_for_lists(&started, Instant::now() + LIST_PATIENCE).await;
+        wait_for_lists(&started, Instant::now() + LIST_TIMEOUT).await;
     }
 
-    /// Tells whether the objects of all installed kinds have been listed.
+    /// True if the objects of all installed kinds have been listed.
     pub fn is_complete(&self) -> bool {
         self.kinds.values().all(|watched| watched.informer.is_synced())
     }

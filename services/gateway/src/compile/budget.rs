@@ -8,7 +8,7 @@ use gateway_class::{budget, claims};
 use serde_json::Value;
 
 use super::{Compiler, Problem, problem};
-use crate::cluster::{identity, oldest_first, select, seniority};
+use crate::cluster::{age_key, identity, oldest_first, select};
 
 /// The price in bytes of work that takes about as long as decoding that many.
 pub(super) const COMPARISON: usize = 64;
@@ -18,7 +18,7 @@ const SET_ASIDE: &str = "setAside";
 /// The oldest objects of one kind and namespace that fit in the budget.
 #[derive(Default)]
 struct Oldest {
-    /// By seniority, with their weights.
+    /// By age, with their weights.
     kept: BTreeMap<String, (Arc<Value>, usize)>,
     weight: usize,
     /// The oldest that did not fit. No younger one is kept, so the order of arrival does not matter.
@@ -52,7 +52,7 @@ impl Compiler<'_> {
             let oldest = namespaces.entry(namespace.to_owned()).or_default();
             let weight = budget::weigh(&object);
             oldest.weight += weight;
-            oldest.kept.insert(seniority(&object), (object, weight));
+            oldest.kept.insert(age_key(&object), (object, weight));
             objects.extend(std::iter::from_fn(|| oldest.pop_excess(limit)).map(|excess| set_aside(&excess)));
         }
         objects.extend(namespaces.into_values().flat_map(|oldest| oldest.kept.into_values()).map(|(object, _)| object));
@@ -99,8 +99,8 @@ impl<'a> UnservedHosts<'a> {
         }
     }
 
-    /// Tells whether an Ingress would get requests that one of its namespace's unserved ones may restrict.
-    pub(super) fn fall_to(&self, ingress: &Value) -> bool {
+    /// True if an Ingress would get requests that one of its namespace's unserved ones may restrict.
+    pub(super) fn fall_through_to(&self, ingress: &Value) -> bool {
         self.0.get(meta::namespace(ingress)).is_some_and(|hosts| {
             tree::has(&ingress["spec"], "defaultBackend")
                 || tree::items(ingress, &["spec", "rules"]).iter().any(|rule| tree::str_at(rule, &["host"]).is_empty())

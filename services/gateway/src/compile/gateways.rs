@@ -79,7 +79,7 @@ impl Compiler<'_> {
         let service = self.service(frontend::NAMESPACE, &wanted.name).filter(|_| refusal.is_none());
         let waiting = match refusal {
             Some(refusal) => Some(problem("Invalid", refusal.message.as_str())),
-            None => self.obstacle(&wanted, service.as_deref()),
+            None => self.address_problem(&wanted, service.as_deref()),
         };
         let accepted = if refusal.is_none() && !listeners.iter().all(Draft::is_valid) {
             condition("Accepted", true, "ListenersNotValid", "some listeners are not valid")
@@ -111,7 +111,7 @@ impl Compiler<'_> {
     }
 
     /// Returns the reason for which clients cannot reach a Gateway yet.
-    fn obstacle(&mut self, wanted: &Frontend, service: Option<&Value>) -> Option<Problem> {
+    fn address_problem(&mut self, wanted: &Frontend, service: Option<&Value>) -> Option<Problem> {
         let name = format!("Service {}/{}", frontend::NAMESPACE, wanted.name);
         let has_ports = |service: &&Value| wanted.ports.iter().all(|p| frontend::node_port(service, *p).is_some());
         let Some(service) = service.filter(has_ports) else {

@@ -90,7 +90,7 @@ impl Compiler<'_> {
         let mut secure = listener(&owners);
         let mut ingresses = Vec::new();
         for ((object, _), planned) in ours.iter().zip(plan.ingresses) {
-            let is_exposed = unserved.fall_to(object);
+            let is_exposed = unserved.fall_through_to(object);
             if let Some(refusal) = budget::refusal(object) {
                 self.warn(object, refusal);
             } else if is_exposed {

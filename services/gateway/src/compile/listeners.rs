@@ -108,7 +108,7 @@ impl Compiler<'_> {
         self.certificate(namespace, name)
     }
 
-    /// Tells whether a listener's `allowedRoutes` admit a route.
+    /// True if a listener's `allowedRoutes` admit a route.
     pub(super) fn admits(&self, gateway: &Value, listener: &Draft<'_>, route: &Value) -> bool {
         let namespaces = &listener.spec["allowedRoutes"]["namespaces"];
         let is_selected = || {

@@ -159,7 +159,7 @@ impl Compiler<'_> {
     }
 }
 
-/// Tells whether a reference is to this group and kind, which are also its defaults.
+/// True if a reference is to this group and kind, which are also its defaults.
 fn refers_to(reference: &Value, group: &str, kind: &str) -> bool {
     reference["group"].as_str().unwrap_or(group) == group && reference["kind"].as_str().unwrap_or(kind) == kind
 }

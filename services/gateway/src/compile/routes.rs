@@ -33,9 +33,9 @@ impl Compiler<'_> {
             let hosts = tree::items(route, &["spec", "hostnames"]).len().max(1);
             let cost = hosts * (HOST_COST + rules.routes.len() * MATCH_COST);
             let places = self
-                .afford(route, listeners.len() * COMPARISON)
+                .charge_route(route, listeners.len() * COMPARISON)
                 .and_then(|()| self.places(route, reference, gateway, listeners))
-                .and_then(|places| self.afford(route, places.len() * cost).map(|()| places));
+                .and_then(|places| self.charge_route(route, places.len() * cost).map(|()| places));
             let refusal = places.as_ref().err().or(rules.invalid.as_ref().filter(|_| !rules.has_valid));
             let mut conditions = vec![unless("Accepted", refusal), unless("ResolvedRefs", rules.unresolved.as_ref())];
             if let (Ok(places), None) = (&places, refusal) {
@@ -62,7 +62,7 @@ impl Compiler<'_> {
     }
 
     /// Counts a cost of attaching a route, and warns if that is over budget.
-    fn afford(&mut self, route: &Value, bytes: usize) -> Result<(), Problem> {
+    fn charge_route(&mut self, route: &Value, bytes: usize) -> Result<(), Problem> {
         let outcome = budget::refusal(route).map_or_else(|| self.charge(route, bytes), Err);
         outcome.inspect_err(|problem| self.warn(route, problem.clone()))
     }

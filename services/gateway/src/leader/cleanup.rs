@@ -35,7 +35,7 @@ pub async fn run(client: &Client) -> Outcome {
 
 async fn attempt(client: &Client) -> Result<(), Error> {
     let ours = ListParams { label_selector: format!("{}={}", MANAGED_BY.0, MANAGED_BY.1), ..ListParams::default() };
-    if client.list(resource::SERVICES, Some(NAMESPACE), &ours).await?.items.is_empty() || is_led(client).await? {
+    if client.list(resource::SERVICES, Some(NAMESPACE), &ours).await?.items.is_empty() || has_leader(client).await? {
         return Ok(());
     }
     let services = client.list(resource::SERVICES, Some(NAMESPACE), &ours).await?.items;
@@ -53,10 +53,10 @@ async fn attempt(client: &Client) -> Result<(), Error> {
     Ok(())
 }
 
-/// Tells whether somebody renews or takes the Lease. One who gives it up meanwhile does its own cleaning.
-async fn is_led(client: &Client) -> Result<bool, Error> {
+/// True if somebody renews or takes the Lease. One who gives it up meanwhile does its own cleaning.
+async fn has_leader(client: &Client) -> Result<bool, Error> {
     let Some(first) = found(client.get(resource::LEASES, Some(NAMESPACE), NAME).await)? else { return Ok(false) };
-    let end = Instant::now() + patience(&first);
+    let end = Instant::now() + observation_time(&first);
     while Instant::now() < end {
         tokio::time::sleep(POLL).await;
         let lease = client.get(resource::LEASES, Some(NAMESPACE), NAME).await?;
@@ -68,7 +68,7 @@ async fn is_led(client: &Client) -> Result<bool, Error> {
 }
 
 /// Returns the time within which any candidate would have written this Lease.
-fn patience(lease: &Value) -> Duration {
+fn observation_time(lease: &Value) -> Duration {
     let ElectionConfig { lease_duration, retry_period, .. } = ElectionConfig::default();
     let is_free = tree::str_at(lease, &["spec", "holderIdentity"]).is_empty();
     // Jitter stretches a candidate's period to more than twice its length.
@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn candidates_get_the_time_to_replace_a_leader_that_has_died() {
         for (holder, seconds) in [(json!(null), 6), (json!(""), 6), (json!("other"), 21)] {
-            assert_eq!(patience(&json!({"spec": {"holderIdentity": holder}})).as_secs(), seconds, "{holder}");
+            assert_eq!(observation_time(&json!({"spec": {"holderIdentity": holder}})).as_secs(), seconds, "{holder}");
         }
     }
 }

@@ -162,7 +162,7 @@ impl Writer<'_> {
     }
 }
 
-/// Tells whether a write needs no retry. After one that was based on an old state, the newer state is on its way.
+/// True if a write needs no retry. After one that was based on an old state, the newer state is on its way.
 fn is_settled(name: &str, outcome: Result<Value, client::Error>) -> bool {
     let failure = outcome.err().filter(|e| !e.is_conflict() && !e.is_not_found() && !e.is_already_exists());
     failure.inspect(|error| warn!(object = name, %error, "write failed")).is_none()

@@ -169,7 +169,7 @@ fn converge(resource: Resource<'static>, name: &str, fields: Value, existing: Op
     }
 }
 
-/// Tells whether an object has the wanted fields, whatever the API server or others have added.
+/// True if an object has the wanted fields, whatever the API server or others have added.
 fn has_fields(object: &Value, wanted: &Value) -> bool {
     match wanted {
         Value::Object(fields) => fields.iter().all(|(name, wanted)| has_fields(&object[name], wanted)),

@@ -59,7 +59,7 @@ async fn follow(address: IpAddr, serving: watch::Sender<BTreeMap<IpAddr, bool>>)
     let report = |serves| serving.send_if_modified(|all| all.insert(address, serves) != Some(serves));
     let mut retry = RETRY;
     loop {
-        if let Ok(Ok(mut stream)) = tokio::time::timeout(TIMEOUT, greet(address)).await {
+        if let Ok(Ok(mut stream)) = tokio::time::timeout(TIMEOUT, probe(address)).await {
             report(true);
             let since = tokio::time::Instant::now();
             let is_closed = matches!(stream.read(&mut [0]).await, Ok(0));
@@ -75,7 +75,7 @@ async fn follow(address: IpAddr, serving: watch::Sender<BTreeMap<IpAddr, bool>>)
     }
 }
 
-async fn greet(address: IpAddr) -> std::io::Result<TcpStream> {
+async fn probe(address: IpAddr) -> std::io::Result<TcpStream> {
     let mut stream = TcpStream::connect(SocketAddr::new(address, PRESENCE_PORT)).await?;
     let keepalive = TcpKeepalive::new().with_time(TIMEOUT).with_interval(TIMEOUT).with_retries(3);
     SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;

@@ -37,7 +37,7 @@ impl<T: Default> Hosts<T> {
     }
 }
 
-/// Tells whether a pattern stands for all the hosts that `other`, a name or a pattern, stands for.
+/// True if a pattern stands for all the hosts that `other`, a name or a pattern, stands for.
 pub fn covers(pattern: &str, other: &str) -> bool {
     pattern.is_empty() || pattern == other || pattern.strip_prefix('*').is_some_and(|suffix| other.ends_with(suffix))
 }

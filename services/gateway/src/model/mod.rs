@@ -209,7 +209,7 @@ impl Rule {
         self.source.split('/').nth(1).unwrap_or_default()
     }
 
-    /// Tells whether the rule of an Ingress keeps some clients out, or all.
+    /// True if the rule of an Ingress keeps some clients out, or all.
     fn is_restricted(&self) -> bool {
         match &self.policy {
             Some(policy) => policy.annotations.access.is_restricted(),
@@ -217,12 +217,12 @@ impl Rule {
         }
     }
 
-    /// Chooses a backend by weight. `draw` returns a random number below its argument.
-    pub fn backend(&self, draw: fn(u64) -> u64) -> Option<&Backend> {
+    /// Chooses a backend by weight. `random_below` returns a random number below its argument.
+    pub fn backend(&self, random_below: fn(u64) -> u64) -> Option<&Backend> {
         if self.backends.len() < 2 {
             return self.backends.first();
         }
-        let lot = draw(self.backends.iter().map(|backend| backend.weight).sum());
+        let lot = random_below(self.backends.iter().map(|backend| backend.weight).sum());
         let mut sum = 0;
         self.backends.iter().find(|backend| {
             sum += backend.weight;

@@ -48,9 +48,9 @@ fn remove_dot_segments(path: &[u8]) -> Vec<u8> {
     [b"/", &segments.join(&b'/')[..]].concat()
 }
 
-/// Tells whether some server would find a `..` segment. Some take `%2F` or a backslash for a slash, and some end a
+/// True if some server would find a `..` segment. Some take `%2F` or a backslash for a slash, and some end a
 /// segment at a semicolon.
-pub fn climbs(path: &str) -> bool {
+pub fn has_dot_segments(path: &str) -> bool {
     if !path.bytes().any(|byte| matches!(byte, b'.' | b'%')) {
         return false;
     }
@@ -59,10 +59,10 @@ pub fn climbs(path: &str) -> bool {
     segments.any(|segment| matches!(segment, [b'.', b'.'] | [b'.', b'.', b';', ..]))
 }
 
-/// Returns a request's target with its path normalized, unless that path still [`climbs`].
+/// Returns a request's target with its path normalized, unless that path still [`has_dot_segments`].
 pub fn resolve(target: &Uri) -> Option<Uri> {
     let normal = normalize(target.path());
-    if climbs(&normal) {
+    if has_dot_segments(&normal) {
         return None;
     }
     let (mark, query) = target.query().map_or(("", ""), |query| ("?", query));
@@ -111,10 +111,10 @@ mod tests {
     #[test]
     fn every_spelling_of_the_parent_is_found() {
         for path in ["/a/..", "/a/%2e./b", "/a/..%2Fb", "/a%5C..%5Cb", "/a/..;v/b"] {
-            assert!(super::climbs(path), "{path}");
+            assert!(super::has_dot_segments(path), "{path}");
         }
         for path in ["/", "/a..b", "/a/.../b", "/a%2Fb", "/a/./b;v"] {
-            assert!(!super::climbs(path), "{path}");
+            assert!(!super::has_dot_segments(path), "{path}");
         }
     }
 }

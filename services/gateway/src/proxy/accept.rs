@@ -22,7 +22,7 @@ use crate::model::{Mode, Route};
 
 /// The beginning of HTTP/2 without TLS.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0";
-/// The most bytes of a TLS client's greeting.
+/// The most bytes of a TLS ClientHello.
 const HELLO_SIZE: usize = 64 << 10;
 
 /// Serves a connection until it ends.
@@ -30,8 +30,8 @@ pub async fn serve(stream: TcpStream, client: Client) {
     let _charge = client.account.charge(ledger::CONNECTION);
     match client.bound.purpose {
         Purpose::Presence => show_presence(stream, &client).await,
-        _ if client.bound.port().is_tls => drop(Box::pin(secure(stream, client)).await),
-        _ => drop(plain(stream, client).await),
+        _ if client.bound.port().is_tls => drop(Box::pin(serve_tls(stream, client)).await),
+        _ => drop(serve_plaintext(stream, client).await),
     }
 }
 
@@ -47,17 +47,17 @@ async fn show_presence(mut stream: TcpStream, client: &Client) {
     client.watchdog.guard(open).await;
 }
 
-async fn plain(mut stream: TcpStream, client: Client) -> Option<()> {
+async fn serve_plaintext(mut stream: TcpStream, client: Client) -> Option<()> {
     let mut start = Vec::with_capacity(1024);
     while start.len() < PREFACE.len() && PREFACE.starts_with(&start) {
         client.watchdog.guard(stream.read_buf(&mut start)).await?.ok().filter(|read| *read > 0)?;
     }
     let is_http2 = start.starts_with(PREFACE);
-    http(Box::new(stream), start.into(), client, is_http2).await;
+    serve_http(Box::new(stream), start.into(), client, is_http2).await;
     Some(())
 }
 
-async fn http(stream: Box<dyn Stream>, unread: Bytes, client: Client, is_http2: bool) {
+async fn serve_http(stream: Box<dyn Stream>, unread: Bytes, client: Client, is_http2: bool) {
     let socket =
         Socket::new(stream, unread, (!is_http2).then(|| Rc::clone(&client.watchdog)), client.account.charge(0));
     if is_http2 {
@@ -68,9 +68,9 @@ async fn http(stream: Box<dyn Stream>, unread: Bytes, client: Client, is_http2: 
 }
 
 /// Serves TLS. A name that nothing serves ends the connection without an alert, as Gateway API's conformance asks.
-async fn secure(mut stream: TcpStream, mut client: Client) -> Option<()> {
+async fn serve_tls(mut stream: TcpStream, mut client: Client) -> Option<()> {
     let mut charge = client.account.charge(0);
-    let (accepted, greeting) = client.watchdog.guard(hello(&mut stream, &mut charge)).await??;
+    let (accepted, hello) = client.watchdog.guard(read_client_hello(&mut stream, &mut charge)).await??;
     let name = accepted.client_hello().server_name().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();
     let port = client.bound.port();
     let listener = port.listeners.matching(&name).next()?;
@@ -84,7 +84,7 @@ async fn secure(mut stream: TcpStream, mut client: Client) -> Option<()> {
         Mode::Terminate | Mode::Passthrough => Some(connect(route?).await?),
     };
     let (stream, unread, is_http2): (Box<dyn Stream>, _, _) = if mode == Mode::Passthrough {
-        (Box::new(stream), greeting.into(), false)
+        (Box::new(stream), hello.into(), false)
     } else {
         let key = key?;
         charge.add(key.cert.iter().map(|certificate| certificate.len()).sum());
@@ -105,13 +105,13 @@ async fn secure(mut stream: TcpStream, mut client: Client) -> Option<()> {
                 .tunnel(backend, &client.watchdog)
                 .await;
         }
-        None => http(stream, unread, client, is_http2).await,
+        None => serve_http(stream, unread, client, is_http2).await,
     }
     Some(())
 }
 
-/// Reads a TLS client's greeting, and also returns its bytes.
-async fn hello(stream: &mut TcpStream, charge: &mut Charge) -> Option<(Accepted, Vec<u8>)> {
+/// Reads a TLS ClientHello, and also returns its bytes.
+async fn read_client_hello(stream: &mut TcpStream, charge: &mut Charge) -> Option<(Accepted, Vec<u8>)> {
     let (mut acceptor, mut bytes) = (Acceptor::default(), Vec::with_capacity(4096));
     while bytes.len() < HELLO_SIZE {
         let known = bytes.len();
@@ -130,7 +130,7 @@ async fn hello(stream: &mut TcpStream, charge: &mut Charge) -> Option<(Accepted,
 
 /// Connects to a backend of a TLSRoute.
 async fn connect(route: Arc<Route>) -> Option<backend::Connection> {
-    let upstream = route.rule.backend(forward::draw)?.upstream.as_ref()?;
+    let upstream = route.rule.backend(forward::random_below)?.upstream.as_ref()?;
     for address in backend::candidates(upstream, None) {
         if let Ok(connection) = backend::Connection::open(&address.into(), route.rule.transport.connect_timeout).await {
             return Some(connection);

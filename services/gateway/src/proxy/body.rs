@@ -1,4 +1,4 @@
-//! Bodies on their way, which are streamed unless a rule asks to gather them.
+//! Bodies on their way, which are streamed unless a rule asks to buffer them.
 
 use std::pin::Pin;
 use std::rc::Rc;
@@ -18,8 +18,8 @@ use crate::model::Transport;
 
 /// The largest body that is mirrored.
 const MIRRORED_SIZE: usize = 256 << 10;
-/// The largest body that is gathered.
-const GATHERED_SIZE: usize = 1 << 20;
+/// The largest body that is buffered.
+const BUFFERED_SIZE: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
@@ -65,17 +65,17 @@ pub enum Turn {
 }
 
 /// The body of a request.
-pub struct Upload {
+pub struct RequestBody {
     source: Source,
     pub watchdog: Rc<Watchdog>,
     /// The memory of the whole exchange.
     pub charge: Charge,
     /// True once a part is gone, so that the request cannot be sent again.
-    pub is_touched: bool,
+    pub is_consumed: bool,
     /// The bytes that may still come.
     allowance: u64,
     /// The beginning of the body, if it was read ahead, and its share of the memory for that.
-    gathered: Vec<u8>,
+    buffered: Vec<u8>,
     pub slot: Option<Slots>,
     /// Counts the exchange against `limit-connections`.
     pub permit: Option<Permit>,
@@ -85,15 +85,15 @@ pub struct Upload {
     copy: (Vec<u8>, Vec<oneshot::Sender<Bytes>>),
 }
 
-impl Upload {
-    pub fn new(source: Source, watchdog: Rc<Watchdog>) -> Upload {
-        Upload {
+impl RequestBody {
+    pub fn new(source: Source, watchdog: Rc<Watchdog>) -> RequestBody {
+        RequestBody {
             source,
             watchdog,
             charge: Charge::default(),
-            is_touched: false,
+            is_consumed: false,
             allowance: u64::MAX,
-            gathered: Vec::new(),
+            buffered: Vec::new(),
             slot: None,
             permit: None,
             phases: None,
@@ -106,10 +106,10 @@ impl Upload {
         self.allowance = transport.max_body_size.unwrap_or(u64::MAX);
         if transport.send_timeout.or(transport.read_timeout).is_some() {
             let usual = self.watchdog.phase();
-            let send = transport.send_timeout.map_or(usual, Phase::lasting);
-            let read = transport.read_timeout.map_or(usual, Phase::lasting);
+            let send = transport.send_timeout.map_or(usual, Phase::for_idle_timeout);
+            let read = transport.read_timeout.map_or(usual, Phase::for_idle_timeout);
             // A stream that is open in both directions counts as the client's turn.
-            self.phases = Some([Phase::Patient(usual.patience().max(read.patience())), send, read]);
+            self.phases = Some([Phase::Timeout(usual.timeout_ticks().max(read.timeout_ticks())), send, read]);
         }
     }
 
@@ -121,16 +121,16 @@ impl Upload {
         }
     }
 
-    /// Reads ahead, and returns the body's length unless that exceeds [`GATHERED_SIZE`]. Trailers are then lost.
-    pub fn poll_gather(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<usize>, Failure>> {
-        while self.gathered.len() <= GATHERED_SIZE {
+    /// Reads ahead, and returns the body's length unless that exceeds [`BUFFERED_SIZE`]. Trailers are then lost.
+    pub fn poll_buffer(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<usize>, Failure>> {
+        while self.buffered.len() <= BUFFERED_SIZE {
             let Some(frame) = ready!(self.poll_source(cx)).transpose()? else {
                 self.source = Source::Whole(Bytes::new());
-                return Poll::Ready(Ok(Some(self.gathered.len())));
+                return Poll::Ready(Ok(Some(self.buffered.len())));
             };
             let data = frame.into_data().unwrap_or_default();
             self.charge.add(2 * data.len());
-            self.gathered.extend_from_slice(&data);
+            self.buffered.extend_from_slice(&data);
         }
         Poll::Ready(Ok(None))
     }
@@ -177,23 +177,23 @@ impl Upload {
     }
 }
 
-impl Body for Upload {
+impl Body for RequestBody {
     type Data = Bytes;
     type Error = Failure;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Next {
-        let next = if self.gathered.is_empty() {
+        let next = if self.buffered.is_empty() {
             ready!(self.poll_source(cx))
         } else {
-            Some(Ok(Frame::data(std::mem::take(&mut self.gathered).into())))
+            Some(Ok(Frame::data(std::mem::take(&mut self.buffered).into())))
         };
-        self.is_touched = true;
+        self.is_consumed = true;
         Poll::Ready(next)
     }
 
     fn is_end_stream(&self) -> bool {
         match &self.source {
-            _ if !self.gathered.is_empty() => false,
+            _ if !self.buffered.is_empty() => false,
             Source::Http1(body) => body.is_end_stream(),
             Source::Http2(stream) => stream.is_end_stream(),
             Source::Whole(bytes) => bytes.is_empty(),
@@ -222,7 +222,7 @@ impl Pump {
         Pump { stream, waiting: Bytes::new() }
     }
 
-    /// Tells whether the peer, and not the body, holds things up.
+    /// True if the peer, and not the body, holds things up.
     pub fn is_blocked(&self) -> bool {
         !self.waiting.is_empty()
     }

@@ -1,4 +1,4 @@
-//! Finds the rule for a request and follows it.
+//! Matches a request to a route, applies its filters and proxies it.
 
 use std::borrow::Cow;
 use std::rc::Rc;
@@ -12,34 +12,40 @@ use http::header::{CONTENT_TYPE, EXPECT, HOST, LOCATION, UPGRADE};
 use http::request::Parts;
 use http::{HeaderValue, Method, Response, StatusCode, Uri};
 
-use super::backend::{self, Answer, Inform, Reply};
-use super::body::{Failure, Source, Upload};
+use super::backend::{self, BodySource, Inform, ResponseBody};
+use super::body::{Failure, RequestBody, Source};
 use super::state::{Client, Purpose};
 use super::watchdog::Phase;
 use super::{headers, ledger, origin, policy};
 use crate::model::{Filter, Mode, NewPath, Port, Route, Transport, Upstream, path};
 
-/// The copies of requests that may be in flight, and the time that each may take.
-const MIRRORS: (usize, Duration) = (256, Duration::from_secs(30));
+/// The copies of requests that may be in flight.
+const MAX_MIRRORS: usize = 256;
+const MIRROR_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The status and the text of an answer that the gateway gives itself.
-pub type Refusal = (StatusCode, Cow<'static, str>);
-pub const NO_BACKEND: Refusal = (StatusCode::INTERNAL_SERVER_ERROR, Cow::Borrowed("the route has no valid backend"));
+pub type Rejection = (StatusCode, Cow<'static, str>);
+pub const NO_BACKEND: Rejection = (StatusCode::INTERNAL_SERVER_ERROR, Cow::Borrowed("the route has no valid backend"));
 
-pub fn draw(below: u64) -> u64 {
-    rand::random_range(0..below)
+pub fn random_below(limit: u64) -> u64 {
+    rand::random_range(0..limit)
 }
 
 /// Answers a request in any version of HTTP.
-pub async fn answer(client: &Client, mut head: Parts, mut upload: Upload, inform: Inform<'_>) -> Response<Reply> {
+pub async fn handle(
+    client: &Client,
+    mut head: Parts,
+    mut upload: RequestBody,
+    inform: Inform<'_>,
+) -> Response<ResponseBody> {
     upload.watchdog.enter(Phase::Busy);
     upload.charge = client.account.charge(ledger::REQUEST + headers::head_size(&head));
     if client.bound.purpose == Purpose::Metrics {
-        return metrics(client, &head).map(|answer| Reply::new(answer, upload, None));
+        return metrics(client, &head).map(|answer| ResponseBody::new(answer, upload, None));
     }
     let started = Instant::now();
     // A request keeps only its route. A few slow ones could otherwise keep as many whole tables alive.
-    let found = find(client, &client.bound.port(), &mut head);
+    let found = match_route(client, &client.bound.port(), &mut head);
     let is_grpc = head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
     let (mut source, mut deadline) = ("", None);
     let mut added = None;
@@ -48,7 +54,7 @@ pub async fn answer(client: &Client, mut head: Parts, mut upload: Upload, inform
         Ok(ref route) => {
             source = &route.rule.source;
             if let Some(timeout) = route.rule.timeout {
-                upload.watchdog.enter(Phase::under(timeout));
+                upload.watchdog.enter(Phase::for_request_timeout(timeout));
                 deadline = (!timeout.is_zero()).then(|| Box::pin(tokio::time::sleep(timeout)));
             } else if is_grpc {
                 // Watches are quiet for long, and neither a GRPCRoute nor an Ingress can set a timeout.
@@ -59,38 +65,38 @@ pub async fn answer(client: &Client, mut head: Parts, mut upload: Upload, inform
                 backend::Call { head: &mut head, upload: &mut upload, transport, inform, deadline: &mut deadline };
             match &route.rule.policy {
                 Some(policy) => {
-                    Box::pin(policy::follow(client, route, policy, call, added.insert(Default::default()))).await
+                    Box::pin(policy::proxy(client, route, policy, call, added.insert(Default::default()))).await
                 }
-                None => follow(client, route, call).await,
+                None => proxy(client, route, call).await,
             }
         }
     };
     let status = outcome.as_ref().map_or_else(|(status, _)| *status, Response::status);
     client.shared.metrics.count(source, status, started.elapsed());
-    let mut response = outcome.unwrap_or_else(|refusal| {
+    let mut response = outcome.unwrap_or_else(|rejection| {
         deadline = None;
         upload.watchdog.enter(Phase::Busy);
-        refuse(&refusal, is_grpc)
+        error_response(&rejection, is_grpc)
     });
     if let Some(added) = added {
         added.add_to(response.headers_mut());
     }
     upload.charge.add(2 * headers::size(response.headers()));
     if head.method == Method::HEAD {
-        *response.body_mut() = Answer::Whole(Bytes::new());
+        *response.body_mut() = BodySource::Whole(Bytes::new());
     }
-    response.map(|answer| Reply::new(answer, upload, deadline))
+    response.map(|answer| ResponseBody::new(answer, upload, deadline))
 }
 
 /// Checks a request, prepares its headers and finds its route.
-fn find(client: &Client, port: &Port, head: &mut Parts) -> Result<Arc<Route>, (StatusCode, &'static str)> {
+fn match_route(client: &Client, port: &Port, head: &mut Parts) -> Result<Arc<Route>, (StatusCode, &'static str)> {
     const NO_ROUTE: (StatusCode, &str) = (StatusCode::NOT_FOUND, "no route matches the request");
     const OVERLOADED: (StatusCode, &str) = (StatusCode::SERVICE_UNAVAILABLE, "the routes take too long to match");
     let authority = headers::authority(head)?;
     headers::prepare(head, &authority)?;
-    let claims = origin::state(&mut head.headers, &authority, &client.forwarded, port.is_tls);
+    let claims = origin::set_forwarded(&mut head.headers, &authority, &client.forwarded, port.is_tls);
     // Servers differ in their reading of `..`, so none gets to see one.
-    if path::climbs(head.uri.path()) {
+    if path::has_dot_segments(head.uri.path()) {
         head.uri = path::resolve(&head.uri).ok_or((StatusCode::BAD_REQUEST, "the path is ambiguous"))?;
     }
     let mut host = Cow::Borrowed(headers::host(&authority));
@@ -100,8 +106,8 @@ fn find(client: &Client, port: &Port, head: &mut Parts) -> Result<Arc<Route>, (S
     let listener = port.listeners.matching(&host).next().ok_or(NO_ROUTE)?;
     if port.is_tls {
         // Browsers reuse a connection for all names in its certificate. This status makes them open another.
-        let greeted = port.listeners.matching(client.server_name.as_deref().unwrap_or_default()).next();
-        if !greeted.is_some_and(|greeted| std::ptr::eq(greeted, listener)) || listener.mode != Mode::Http {
+        let by_sni = port.listeners.matching(client.server_name.as_deref().unwrap_or_default()).next();
+        if !by_sni.is_some_and(|by_sni| std::ptr::eq(by_sni, listener)) || listener.mode != Mode::Http {
             return Err((StatusCode::MISDIRECTED_REQUEST, "the host belongs to another listener"));
         }
     }
@@ -116,8 +122,8 @@ fn find(client: &Client, port: &Port, head: &mut Parts) -> Result<Arc<Route>, (S
     Ok(Arc::clone(route))
 }
 
-async fn follow(client: &Client, route: &Route, call: backend::Call<'_>) -> Result<Response<Answer>, Refusal> {
-    let backend = route.rule.backend(draw);
+async fn proxy(client: &Client, route: &Route, call: backend::Call<'_>) -> Result<Response<BodySource>, Rejection> {
+    let backend = route.rule.backend(random_below);
     let filters = || route.rule.filters.iter().chain(backend.into_iter().flat_map(|backend| &backend.filters));
     let mut redirect = None;
     for filter in filters() {
@@ -130,7 +136,7 @@ async fn follow(client: &Client, route: &Route, call: backend::Call<'_>) -> Resu
         let upstream = upstream.ok_or(NO_BACKEND)?;
         for filter in filters() {
             if let Filter::Mirror { upstream, share } = filter
-                && draw(share.1) < share.0
+                && random_below(share.1) < share.0
             {
                 mirror(client, upstream, call.head, call.upload);
             }
@@ -146,24 +152,32 @@ async fn follow(client: &Client, route: &Route, call: backend::Call<'_>) -> Resu
 }
 
 /// Passes a request to a Service, beginning with the endpoint of the index `first`.
+///
+/// # Errors
+/// Status 503 without endpoints, or the status for a [`Failure`].
 pub async fn send(
     client: &Client,
     upstream: &Upstream,
     first: Option<usize>,
     call: backend::Call<'_>,
-) -> Result<Response<Answer>, Refusal> {
+) -> Result<Response<BodySource>, Rejection> {
     if upstream.endpoints.is_empty() {
         return Err((StatusCode::SERVICE_UNAVAILABLE, "the backend has no ready endpoint".into()));
     }
-    let mut response = backend::send(&client.pool, upstream, first, call).await.map_err(failed)?;
-    if let Answer::Upgraded(connection) = response.body_mut() {
+    let mut response = backend::send(&client.pool, upstream, first, call).await.map_err(rejection_of)?;
+    if let BodySource::Upgraded(connection) = response.body_mut() {
         client.upgraded.set(connection.take());
     }
     Ok(response)
 }
 
 /// Applies a filter to a request. Returns the response if that is a redirect.
-fn apply(filter: &Filter, port: &Port, route: &Route, head: &mut Parts) -> Result<Option<Response<Answer>>, Refusal> {
+fn apply(
+    filter: &Filter,
+    port: &Port,
+    route: &Route,
+    head: &mut Parts,
+) -> Result<Option<Response<BodySource>>, Rejection> {
     let too_long = || (StatusCode::URI_TOO_LONG, "the new path is not valid".into());
     let with_query = |path: &str| head.uri.query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
     let target = |new: Option<&NewPath>| match new {
@@ -181,7 +195,7 @@ fn apply(filter: &Filter, port: &Port, route: &Route, head: &mut Parts) -> Resul
         Filter::Redirect(redirect) => {
             let host = head.headers.get(HOST).map(headers::host).unwrap_or_default();
             let location = redirect.origin(port.is_tls, host, port.number) + &target(redirect.path.as_ref());
-            let mut response = Response::new(Answer::Whole(Bytes::new()));
+            let mut response = Response::new(BodySource::Whole(Bytes::new()));
             *response.status_mut() = redirect.status;
             response.headers_mut().insert(LOCATION, HeaderValue::try_from(location).map_err(|_| too_long())?);
             return Ok(Some(response));
@@ -192,24 +206,24 @@ fn apply(filter: &Filter, port: &Port, route: &Route, head: &mut Parts) -> Resul
 }
 
 /// Sends a copy of a request in the background, unless too many are under way.
-fn mirror(client: &Client, upstream: &Arc<Upstream>, head: &Parts, upload: &mut Upload) {
-    let slot = client.shared.mirrors.take(MIRRORS.0).filter(|_| !head.headers.contains_key(UPGRADE));
+fn mirror(client: &Client, upstream: &Arc<Upstream>, head: &Parts, upload: &mut RequestBody) {
+    let slot = client.shared.mirrors.take(MAX_MIRRORS).filter(|_| !head.headers.contains_key(UPGRADE));
     let Some(slot) = slot else { return };
     let (pool, upstream, mut head, body) = (Rc::clone(&client.pool), Arc::clone(upstream), head.clone(), upload.copy());
     head.headers.remove(EXPECT);
-    tokio::task::spawn_local(task::isolated(tokio::time::timeout(MIRRORS.1, async move {
+    tokio::task::spawn_local(task::isolated(tokio::time::timeout(MIRROR_TIMEOUT, async move {
         let _slot = slot;
-        let mut upload = Upload::new(Source::Whole(body.await.ok()?), Rc::default());
+        let mut upload = RequestBody::new(Source::Whole(body.await.ok()?), Rc::default());
         let transport = &Transport::default();
         let call =
             backend::Call { head: &mut head, upload: &mut upload, transport, inform: &drop, deadline: &mut None };
         let answer = backend::send(&pool, &upstream, None, call).await.ok()?.into_body();
-        Reply::new(answer, upload, None).discard().await;
+        ResponseBody::new(answer, upload, None).discard().await;
         Some(())
     })));
 }
 
-fn failed(failure: Failure) -> Refusal {
+fn rejection_of(failure: Failure) -> Rejection {
     let status = match failure {
         Failure::Client => StatusCode::BAD_REQUEST,
         Failure::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
@@ -221,7 +235,7 @@ fn failed(failure: Failure) -> Refusal {
     (status, failure.to_string().into())
 }
 
-fn refuse((status, text): &Refusal, is_grpc: bool) -> Response<Answer> {
+fn error_response((status, text): &Rejection, is_grpc: bool) -> Response<BodySource> {
     if !is_grpc {
         return plain(*status, "text/plain; charset=utf-8", format!("{text}\n"));
     }
@@ -244,9 +258,9 @@ fn refuse((status, text): &Refusal, is_grpc: bool) -> Response<Answer> {
     response
 }
 
-fn metrics(client: &Client, head: &Parts) -> Response<Answer> {
+fn metrics(client: &Client, head: &Parts) -> Response<BodySource> {
     if head.uri.path() != "/metrics" {
-        return refuse(&(StatusCode::NOT_FOUND, "only /metrics is served here".into()), false);
+        return error_response(&(StatusCode::NOT_FOUND, "only /metrics is served here".into()), false);
     }
     plain(
         StatusCode::OK,
@@ -255,8 +269,8 @@ fn metrics(client: &Client, head: &Parts) -> Response<Answer> {
     )
 }
 
-fn plain(status: StatusCode, content_type: &'static str, text: String) -> Response<Answer> {
-    let mut response = Response::new(Answer::Whole(text.into()));
+fn plain(status: StatusCode, content_type: &'static str, text: String) -> Response<BodySource> {
+    let mut response = Response::new(BodySource::Whole(text.into()));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response

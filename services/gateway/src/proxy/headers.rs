@@ -21,7 +21,10 @@ pub fn head_size(head: &Parts) -> usize {
     size(&head.headers) + head.uri.path_and_query().map_or(0, |target| target.as_str().len())
 }
 
-/// Checks a request's head, and returns its one Host.
+/// Checks a request's head, and returns its one Host (RFC 9112, section 3.2).
+///
+/// # Errors
+/// The status and text for CONNECT, a target without a path, or a Host that is missing, repeated or malformed.
 pub fn authority(head: &Parts) -> Result<HeaderValue, (StatusCode, &'static str)> {
     let bad = |text| (StatusCode::BAD_REQUEST, text);
     if head.method == Method::CONNECT {
@@ -105,7 +108,7 @@ pub fn remove_hidden(headers: &mut HeaderMap) {
 /// Removes the trailers of a request that would do harm at a backend that merges them into the headers.
 pub fn clean_trailers(trailers: &mut HeaderMap) {
     remove_where(trailers, |name| {
-        is_hop_by_hop(name) || origin::is_claim(name) || matches!(name.as_str(), "content-length" | "host")
+        is_hop_by_hop(name) || origin::is_forwarding_header(name) || matches!(name.as_str(), "content-length" | "host")
     });
 }
 

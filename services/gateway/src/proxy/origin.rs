@@ -10,8 +10,8 @@ static ORIGINALS: [(HeaderName, HeaderName); 2] = [
     (FORWARDED_FOR, HeaderName::from_static("x-original-forwarded-for")),
     (FORWARDED_HOST, HeaderName::from_static("x-original-forwarded-host")),
 ];
-/// The headers that [`state`] fills, in its order.
-static STATED: [HeaderName; 7] = [
+/// The headers that [`set_forwarded`] fills, in its order.
+static FORWARDED: [HeaderName; 7] = [
     FORWARDED_FOR,
     HeaderName::from_static("x-real-ip"),
     FORWARDED_HOST,
@@ -21,8 +21,8 @@ static STATED: [HeaderName; 7] = [
     HeaderName::from_static("x-scheme"),
 ];
 
-/// Tells whether a backend might trust a header as the gateway's. Some servers read an underscore as a dash.
-pub fn is_claim(name: &HeaderName) -> bool {
+/// True if a backend might trust a header as the gateway's. Some servers read an underscore as a dash.
+pub fn is_forwarding_header(name: &HeaderName) -> bool {
     match name.as_str().as_bytes() {
         [b'x', b'-' | b'_', rest @ ..] => {
             rest.starts_with(b"forwarded")
@@ -36,13 +36,13 @@ pub fn is_claim(name: &HeaderName) -> bool {
 
 /// Replaces a client's claims with the facts, and returns the claims. `forwarded` has the client's address and the port
 /// that it dialled.
-pub fn state(
+pub fn set_forwarded(
     headers: &mut HeaderMap,
     authority: &HeaderValue,
     (address, port): &(HeaderValue, HeaderValue),
     is_tls: bool,
 ) -> HeaderMap {
-    let claims = headers.iter().filter(|(name, _)| is_claim(name));
+    let claims = headers.iter().filter(|(name, _)| is_forwarding_header(name));
     let claims: HeaderMap = claims.map(|(name, value)| (name.clone(), value.clone())).collect();
     claims.keys().for_each(|name| drop(headers.remove(name)));
     for (name, original) in &ORIGINALS {
@@ -55,7 +55,7 @@ pub fn state(
     }
     let scheme =
         if is_tls { const { HeaderValue::from_static("https") } } else { const { HeaderValue::from_static("http") } };
-    for (name, value) in STATED.iter().zip([address, address, authority, port, &scheme, &scheme, &scheme]) {
+    for (name, value) in FORWARDED.iter().zip([address, address, authority, port, &scheme, &scheme, &scheme]) {
         headers.insert(name, value.clone());
     }
     if headers.get(REQUEST_ID).is_none_or(HeaderValue::is_empty)
@@ -69,7 +69,7 @@ pub fn state(
 /// Puts back the claims that ingress-nginx has no opinion on, such as `X-Forwarded-Prefix`.
 pub fn restore(headers: &mut HeaderMap, claims: &HeaderMap) {
     for (name, value) in claims {
-        if name.as_str().starts_with("x-forwarded-") && !STATED.contains(name) {
+        if name.as_str().starts_with("x-forwarded-") && !FORWARDED.contains(name) {
             headers.append(name, value.clone());
         }
     }

@@ -11,8 +11,8 @@ use hyper::body::{Body, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 
-use super::backend::Reply;
-use super::body::{Source, Upload};
+use super::backend::ResponseBody;
+use super::body::{RequestBody, Source};
 use super::forward;
 use super::headers::{self, HEAD_SIZE, LINES};
 use super::socket::Socket;
@@ -23,7 +23,7 @@ pub async fn serve(socket: Socket, client: &Client) {
     let has_body = Cell::new(false);
     let service = service_fn(|request: Request<Incoming>| {
         has_body.set(!request.body().is_end_stream());
-        answer(client, &interim, request)
+        handle(client, &interim, request)
     });
     let mut builder = hyper::server::conn::http1::Builder::new();
     // The watchdog limits the time for a head. One buffer makes one system call, and one TLS record, of a response.
@@ -50,11 +50,11 @@ pub async fn serve(socket: Socket, client: &Client) {
     }
 }
 
-async fn answer(
+async fn handle(
     client: &Client,
     interim: &RefCell<Vec<u8>>,
     request: Request<Incoming>,
-) -> Result<Response<Reply>, Infallible> {
+) -> Result<Response<ResponseBody>, Infallible> {
     let (head, body) = request.into_parts();
     let understands = head.version == Version::HTTP_11;
     // hyper itself sends 100 when the body is first read, which happens once the backend has agreed.
@@ -66,8 +66,8 @@ async fn answer(
             bytes.extend_from_slice(b"\r\n");
         }
     };
-    let upload = Upload::new(Source::Http1(body), Rc::clone(&client.watchdog));
-    let response = forward::answer(client, head, upload, &inform).await;
+    let upload = RequestBody::new(Source::Http1(body), Rc::clone(&client.watchdog));
+    let response = forward::handle(client, head, upload, &inform).await;
     if !interim.borrow().is_empty() {
         // Lets hyper flush. Whatever is still there afterwards would come too late.
         tokio::task::yield_now().await;

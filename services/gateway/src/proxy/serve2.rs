@@ -14,7 +14,7 @@ use http::header::DATE;
 use http::{HeaderValue, Request, Response};
 use hyper::body::Body;
 
-use super::body::{Pump, Source, Upload};
+use super::body::{Pump, RequestBody, Source};
 use super::forward;
 use super::headers::HEAD_SIZE;
 use super::ledger::BACKLOG;
@@ -24,14 +24,15 @@ use super::watchdog::{Phase, Watchdog};
 
 const STREAMS_PER_CONNECTION: u32 = 100;
 /// The bytes that a client may send ahead, for one request and for all.
-const WINDOWS: (u32, u32) = (256 << 10, 1 << 20);
+const STREAM_WINDOW: u32 = 256 << 10;
+const CONNECTION_WINDOW: u32 = 1 << 20;
 /// The bytes of one response that wait for the connection.
 const SEND_BUFFER: usize = 64 << 10;
 
 pub async fn serve(socket: Socket, client: Rc<Client>) {
     let mut builder = h2::server::Builder::new();
     builder.max_concurrent_streams(STREAMS_PER_CONNECTION).max_send_buffer_size(SEND_BUFFER);
-    builder.initial_window_size(WINDOWS.0).initial_connection_window_size(WINDOWS.1);
+    builder.initial_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
     builder.max_header_list_size(u32::try_from(HEAD_SIZE).unwrap_or(u32::MAX));
     let watchdog = &client.watchdog;
     let Some(Ok(mut connection)) = watchdog.guard(builder.handshake::<_, Bytes>(socket)).await else { return };
@@ -63,7 +64,7 @@ pub async fn serve(socket: Socket, client: Rc<Client>) {
             let slots = (slot, streams.clone(), window);
             tokio::task::spawn_local(task::isolated(async move {
                 let watchdog = client.watchdogs.start(None);
-                watchdog.guard(answer(&client, &watchdog, request, respond)).await;
+                watchdog.guard(handle(&client, &watchdog, request, respond)).await;
                 client.watchdog.enter(Phase::Idle);
                 drop(slots);
             }));
@@ -75,7 +76,7 @@ pub async fn serve(socket: Socket, client: Rc<Client>) {
     watchdog.guard(serving).await;
 }
 
-async fn answer(
+async fn handle(
     client: &Client,
     watchdog: &Rc<Watchdog>,
     request: Request<RecvStream>,
@@ -84,11 +85,11 @@ async fn answer(
     let (head, body) = request.into_parts();
     let respond = RefCell::new(respond);
     let inform = |response: Response<()>| drop(respond.borrow_mut().send_informational(response));
-    let upload = Upload::new(Source::Http2(body), Rc::clone(watchdog));
-    let mut answering = pin!(forward::answer(client, head, upload, &inform));
+    let upload = RequestBody::new(Source::Http2(body), Rc::clone(watchdog));
+    let mut handling = pin!(forward::handle(client, head, upload, &inform));
     let response = poll_fn(|cx| {
         let is_cancelled = respond.borrow_mut().poll_reset(cx).is_ready();
-        if is_cancelled { Poll::Ready(None) } else { answering.as_mut().poll(cx).map(Some) }
+        if is_cancelled { Poll::Ready(None) } else { handling.as_mut().poll(cx).map(Some) }
     });
     let (mut head, mut reply) = response.await?.into_parts();
     // RFC 9110, section 6.6.1. For HTTP/1.1, hyper does this.

@@ -68,7 +68,7 @@ impl Socket {
 
     /// Copies between client and backend until both have closed.
     pub async fn tunnel(mut self, backend: Connection, watchdog: &Watchdog) {
-        watchdog.enter(backend.silence().map_or(Phase::Tunnel, Phase::lasting));
+        watchdog.enter(backend.idle_timeout().map_or(Phase::Tunnel, Phase::for_idle_timeout));
         let (mut backend, early) = backend.into_parts();
         let copying = async {
             self.write_all(&early).await?;

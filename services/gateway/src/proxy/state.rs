@@ -107,7 +107,7 @@ pub struct Shared {
     streams: Slots,
     pub mirrors: Slots,
     /// The requests in flight whose bodies were read ahead.
-    pub gathered: Arc<Slots>,
+    pub buffered: Arc<Slots>,
     pub metrics: Metrics,
     pub policies: policy::State,
     /// Copied for each handshake; the copies share the sessions.
@@ -125,7 +125,7 @@ impl Shared {
             clients: Mutex::default(),
             streams: Slots::default(),
             mirrors: Slots::default(),
-            gathered: Arc::default(),
+            buffered: Arc::default(),
             metrics: Metrics::default(),
             policies: policy::State::default(),
             tls: ServerConfig::builder().with_no_client_auth().with_cert_resolver(no_certificates),

@@ -22,30 +22,30 @@ pub enum Phase {
     Busy,
     /// The next bytes of an upgraded connection, of a TLSRoute, or of a request whose rule asks for no timeout.
     Tunnel,
-    /// Anything, for this many ticks.
-    Patient(u32),
+    /// Any progress, within a timeout in ticks that a rule has set.
+    Timeout(u32),
 }
 
 impl Phase {
     /// Returns the phase of a request with a timeout, which is noticed only while the client takes the response.
-    pub fn under(timeout: Duration) -> Phase {
-        let beyond = u32::try_from(timeout.as_secs()).unwrap_or(u32::MAX).saturating_add(Phase::Busy.patience());
-        if timeout.is_zero() { Phase::Tunnel } else { Phase::Patient(beyond) }
+    pub fn for_request_timeout(timeout: Duration) -> Phase {
+        let beyond = u32::try_from(timeout.as_secs()).unwrap_or(u32::MAX).saturating_add(Phase::Busy.timeout_ticks());
+        if timeout.is_zero() { Phase::Tunnel } else { Phase::Timeout(beyond) }
     }
 
-    /// Returns the phase that ends after this much silence.
-    pub fn lasting(silence: Duration) -> Phase {
-        Phase::Patient(u32::try_from(silence.as_secs()).unwrap_or(u32::MAX))
+    /// Returns the phase that ends after this long without progress.
+    pub fn for_idle_timeout(timeout: Duration) -> Phase {
+        Phase::Timeout(u32::try_from(timeout.as_secs()).unwrap_or(u32::MAX))
     }
 
     /// Returns the ticks that may pass without progress.
-    pub fn patience(self) -> u32 {
+    pub fn timeout_ticks(self) -> u32 {
         match self {
             Phase::Head => 10,
             Phase::Idle => 75,
             Phase::Busy => 300,
             Phase::Tunnel => 3600,
-            Phase::Patient(ticks) => ticks,
+            Phase::Timeout(ticks) => ticks,
         }
     }
 }
@@ -53,7 +53,7 @@ impl Phase {
 #[derive(Default)]
 pub struct Watchdog {
     phase: Cell<Phase>,
-    quiet: Cell<u32>,
+    idle_ticks: Cell<u32>,
     waker: RefCell<Option<Waker>>,
     /// Learns of each phase. The watchdog of a single stream has none.
     account: Option<Arc<Account>>,
@@ -70,7 +70,7 @@ impl Watchdog {
                 _ => Activity::Working,
             });
         }
-        self.quiet.set(0);
+        self.idle_ticks.set(0);
     }
 
     pub fn phase(&self) -> Phase {
@@ -79,15 +79,15 @@ impl Watchdog {
 
     pub fn progress(&self) {
         if self.phase() != Phase::Head {
-            self.quiet.set(0);
+            self.idle_ticks.set(0);
         }
     }
 
     pub fn is_expired(&self) -> bool {
-        self.quiet.get() > self.phase().patience()
+        self.idle_ticks.get() > self.phase().timeout_ticks()
     }
 
-    /// Runs a future until it ends or the watchdog expires. The future is asked first, and may save itself.
+    /// Runs a future until it ends or the watchdog expires. Polls the future before checking the deadline.
     pub async fn guard<T>(&self, future: impl Future<Output = T>) -> Option<T> {
         let mut future = pin!(future);
         poll_fn(|cx| self.poll_guard(cx, future.as_mut())).await
@@ -123,7 +123,7 @@ impl Watchdogs {
     pub fn tick(&self) {
         self.0.borrow_mut().retain(|watchdog| {
             let Some(watchdog) = watchdog.upgrade() else { return false };
-            watchdog.quiet.set(watchdog.quiet.get().saturating_add(1));
+            watchdog.idle_ticks.set(watchdog.idle_ticks.get().saturating_add(1));
             if watchdog.is_expired() {
                 watchdog.wake();
             }

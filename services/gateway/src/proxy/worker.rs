@@ -93,7 +93,7 @@ struct Worker {
 
 impl Worker {
     fn new(shared: Arc<Shared>) -> Worker {
-        let pool = Rc::new(Pool::new(shared.settings.threads, Arc::clone(&shared.gathered)));
+        let pool = Rc::new(Pool::new(shared.settings.threads, Arc::clone(&shared.buffered)));
         Worker { shared, pool, watchdogs: Rc::default() }
     }
 

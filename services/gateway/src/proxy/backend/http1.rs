@@ -14,8 +14,8 @@ use tokio::io::AsyncWrite;
 
 use super::parse::{self, Decoder, StatusLine};
 use super::pool::{Buffered, Connection, Pool};
-use super::{Answer, Call, Deadline, INTERIM, Peer, has_passed};
-use crate::proxy::body::{Failure, Next, Turn, Upload};
+use super::{BodySource, Call, Deadline, INTERIM, Peer, has_passed};
+use crate::proxy::body::{Failure, Next, RequestBody, Turn};
 use crate::proxy::headers;
 
 /// The time that a backend has to agree to a body, as clients give it too. Some never do.
@@ -23,8 +23,8 @@ const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The largest body that the backend's kernel takes even if the backend does not read.
 const SMALL_BODY: u64 = 16 << 10;
 /// The bytes and the time for which a response is held back, so that one that breaks at once becomes status 502.
-const PROBATION_SIZE: usize = 16 << 10;
-const PROBATION_TIME: Duration = Duration::from_millis(20);
+const PREREAD_SIZE: usize = 16 << 10;
+const PREREAD_TIME: Duration = Duration::from_millis(20);
 
 /// The part of a request's body that has not been written to the buffer yet.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,11 +55,11 @@ pub struct Exchange {
 pub async fn send(
     pool: &Rc<Pool>,
     peer: &Peer,
-    is_kept: bool,
+    is_pooled: bool,
     call: &mut Call<'_>,
-) -> Result<Response<Answer>, Failure> {
+) -> Result<Response<BodySource>, Failure> {
     let mut connection =
-        if is_kept { pool.take(peer).ok_or(Failure::Refused)? } else { super::open(peer, call).await? };
+        if is_pooled { pool.take(peer).ok_or(Failure::Refused)? } else { super::open(peer, call).await? };
     let encoder = write_head(call, &mut connection.0.output)?;
     connection.allow_pauses(!matches!(encoder, Encoder::Length(..=SMALL_BODY)));
     let expects = encoder != Encoder::Length(0) && headers::lists(&call.head.headers, &EXPECT, "100-continue");
@@ -77,11 +77,11 @@ pub async fn send(
     let StatusLine { status, reason, .. } = call.wait(|cx, call| exchange.poll_head(cx, call)).await?;
     let answer = if status == StatusCode::SWITCHING_PROTOCOLS {
         exchange.connection.iter_mut().for_each(|connection| connection.upgrade(call.transport.read_timeout));
-        Answer::Upgraded(exchange.connection.take())
+        BodySource::Upgraded(exchange.connection.take())
     } else {
         let mut end = None;
-        call.wait(|cx, call| exchange.poll_probation(cx, call.upload, &mut end)).await?;
-        Answer::Http1(exchange)
+        call.wait(|cx, call| exchange.poll_preread(cx, call.upload, &mut end)).await?;
+        BodySource::Http1(exchange)
     };
     let mut response = Response::new(answer);
     *response.status_mut() = status;
@@ -127,7 +127,7 @@ impl Exchange {
     }
 
     /// Sends as much of the request as the client has and the backend takes.
-    fn send(&mut self, cx: &mut Context<'_>, upload: &mut Upload) -> Result<(), Failure> {
+    fn send(&mut self, cx: &mut Context<'_>, upload: &mut RequestBody) -> Result<(), Failure> {
         let Some(Connection(connection)) = &mut self.connection else { return Ok(()) };
         let Buffered { stream, output, .. } = &mut **connection;
         while self.encoder != Encoder::Broken {
@@ -234,15 +234,15 @@ impl Exchange {
     }
 
     /// Reads the beginning of the body into the buffer, and fails if it is malformed or cut short.
-    fn poll_probation(
+    fn poll_preread(
         &mut self,
         cx: &mut Context<'_>,
-        upload: &mut Upload,
+        upload: &mut RequestBody,
         end: &mut Deadline,
     ) -> Poll<Result<(), Failure>> {
         while let Some(Connection(connection)) = &mut self.connection
             && !self.decoder.may_end_within(&connection.input)?
-            && connection.input.len() < PROBATION_SIZE
+            && connection.input.len() < PREREAD_SIZE
         {
             match poll_fill(connection, cx) {
                 Poll::Ready(Ok(1..)) => {}
@@ -250,7 +250,7 @@ impl Exchange {
                 Poll::Pending => {
                     self.send(cx, upload)?;
                     return end
-                        .get_or_insert_with(|| Box::pin(tokio::time::sleep(PROBATION_TIME)))
+                        .get_or_insert_with(|| Box::pin(tokio::time::sleep(PREREAD_TIME)))
                         .as_mut()
                         .poll(cx)
                         .map(Ok);
@@ -260,7 +260,7 @@ impl Exchange {
         Poll::Ready(Ok(()))
     }
 
-    pub fn poll_frame(&mut self, cx: &mut Context<'_>, upload: &mut Upload) -> Next {
+    pub fn poll_frame(&mut self, cx: &mut Context<'_>, upload: &mut RequestBody) -> Next {
         self.send(cx, upload)?;
         let Some(Connection(connection)) = &mut self.connection else { return Poll::Ready(None) };
         loop {

@@ -13,8 +13,8 @@ use http::{Request, Response, StatusCode, Uri, Version};
 use hyper::body::{Body, Frame};
 
 use super::pool::{Multiplexed, Pool, STREAMS};
-use super::{Answer, Call, INTERIM, Peer};
-use crate::proxy::body::{Failure, Next, Pump, Turn, Upload, poll_stream};
+use super::{BodySource, Call, INTERIM, Peer};
+use crate::proxy::body::{Failure, Next, Pump, RequestBody, Turn, poll_stream};
 use crate::proxy::headers::HEAD_SIZE;
 use crate::proxy::socket::Socket;
 
@@ -34,10 +34,10 @@ pub struct Exchange {
 pub async fn send(
     pool: &Rc<Pool>,
     peer: &Peer,
-    is_kept: bool,
+    is_pooled: bool,
     call: &mut Call<'_>,
-) -> Result<Response<Answer>, Failure> {
-    let connection = if is_kept { pool.share(peer).ok_or(Failure::Refused)? } else { open(pool, peer, call).await? };
+) -> Result<Response<BodySource>, Failure> {
+    let connection = if is_pooled { pool.share(peer).ok_or(Failure::Refused)? } else { open(pool, peer, call).await? };
     let is_empty = call.upload.is_end_stream();
     let sent = connection.sender.clone().send_request(request(call).ok_or(Failure::Client)?, is_empty);
     let (mut answer, stream) = sent.map_err(|_| {
@@ -66,7 +66,7 @@ pub async fn send(
     head.version = Version::HTTP_11;
     Ok(Response::from_parts(
         head,
-        Answer::Http2(Box::new(Exchange { response, first, request, _connection: connection })),
+        BodySource::Http2(Box::new(Exchange { response, first, request, _connection: connection })),
     ))
 }
 
@@ -110,7 +110,7 @@ async fn open(pool: &Pool, peer: &Peer, call: &mut Call<'_>) -> Result<Rc<Multip
     Ok(connection)
 }
 
-fn pump(request: &mut Option<Pump>, cx: &mut Context<'_>, upload: &mut Upload) -> Result<(), Failure> {
+fn pump(request: &mut Option<Pump>, cx: &mut Context<'_>, upload: &mut RequestBody) -> Result<(), Failure> {
     if let Some(Poll::Ready(outcome)) = request.as_mut().map(|pump| pump.poll(cx, upload)) {
         *request = None;
         outcome?;
@@ -124,7 +124,7 @@ impl Exchange {
         self.first.is_none() && self.response.is_end_stream()
     }
 
-    pub fn poll_frame(&mut self, cx: &mut Context<'_>, upload: &mut Upload) -> Next {
+    pub fn poll_frame(&mut self, cx: &mut Context<'_>, upload: &mut RequestBody) -> Next {
         pump(&mut self.request, cx, upload)?;
         if let Some(first) = self.first.take() {
             return Poll::Ready(Some(Ok(first)));

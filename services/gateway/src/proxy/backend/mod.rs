@@ -6,7 +6,7 @@ mod http1;
 mod http2;
 mod parse;
 mod pool;
-mod wire;
+mod stream;
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -22,8 +22,8 @@ use hyper::body::{Body, Frame, SizeHint};
 use tokio::time::Sleep;
 
 pub use self::pool::{Connection, Pool};
-use self::wire::Peer;
-use super::body::{Failure, Next, Turn, Upload};
+use self::stream::Peer;
+use super::body::{Failure, Next, RequestBody, Turn};
 use super::headers;
 use super::watchdog::Phase;
 use crate::model::{Transport, Upstream};
@@ -32,8 +32,8 @@ use crate::model::{Transport, Upstream};
 const ATTEMPTS: usize = 3;
 /// The informational responses that may precede a final one.
 const INTERIM: u8 = 8;
-/// The requests in flight whose bodies are gathered. Further ones are streamed.
-const GATHERED: usize = 128;
+/// The requests in flight whose bodies are buffered. Further ones are streamed.
+const MAX_BUFFERED: usize = 128;
 
 /// Passes an informational response on to the client.
 pub type Inform<'a> = &'a dyn Fn(Response<()>);
@@ -42,7 +42,7 @@ type Deadline = Option<Pin<Box<Sleep>>>;
 /// A request on its way to a backend.
 pub struct Call<'a> {
     pub head: &'a mut Parts,
-    pub upload: &'a mut Upload,
+    pub upload: &'a mut RequestBody,
     pub transport: &'a Transport,
     pub inform: Inform<'a>,
     pub deadline: &'a mut Deadline,
@@ -82,10 +82,10 @@ impl Call<'_> {
             (self.inform)(agreement);
         }
         if length.is_none()
-            && let Some(slot) = pool.gathered.take(GATHERED)
+            && let Some(slot) = pool.buffered.take(MAX_BUFFERED)
         {
             self.upload.slot = Some(slot);
-            if let Some(length) = self.wait(|cx, call| call.upload.poll_gather(cx)).await? {
+            if let Some(length) = self.wait(|cx, call| call.upload.poll_buffer(cx)).await? {
                 self.head.headers.insert(CONTENT_LENGTH, length.into());
             }
         }
@@ -104,12 +104,16 @@ pub fn candidates(upstream: &Upstream, first: Option<usize>) -> impl Iterator<It
     endpoints[first..].iter().chain(&endpoints[..first]).take(ATTEMPTS).copied()
 }
 
+/// Returns the response of the first endpoint that gives one, like nginx with `proxy_next_upstream error`.
+///
+/// # Errors
+/// The failure of the last attempt, or of one after which a retry is not safe (RFC 9110, section 9.2.2).
 pub async fn send(
     pool: &Rc<Pool>,
     upstream: &Upstream,
     first: Option<usize>,
     mut call: Call<'_>,
-) -> Result<Response<Answer>, Failure> {
+) -> Result<Response<BodySource>, Failure> {
     let is_http2 = (upstream.is_http2 || call.transport.is_http2) && !call.head.headers.contains_key(UPGRADE);
     call.upload.charge.add(2 * headers::head_size(call.head));
     call.prepare(pool, is_http2).await?;
@@ -117,11 +121,11 @@ pub async fn send(
     for address in candidates(upstream, first) {
         let peer = Peer { address, is_http2, tls: call.transport.tls.clone() };
         // A kept connection may close just as the request arrives. That says nothing about a new one.
-        for is_kept in [true, false] {
+        for is_pooled in [true, false] {
             let outcome = if is_http2 {
-                Box::pin(http2::send(pool, &peer, is_kept, &mut call)).await
+                Box::pin(http2::send(pool, &peer, is_pooled, &mut call)).await
             } else {
-                http1::send(pool, &peer, is_kept, &mut call).await
+                http1::send(pool, &peer, is_pooled, &mut call).await
             };
             call.upload.begin(Turn::Client);
             last = match outcome {
@@ -138,7 +142,7 @@ pub async fn send(
                 Failure::Closed => call.head.method.is_idempotent(),
                 Failure::Client | Failure::TooLarge | Failure::Backend | Failure::Timeout => false,
             };
-            if !is_safe || call.upload.is_touched {
+            if !is_safe || call.upload.is_consumed {
                 return Err(last);
             }
         }
@@ -153,7 +157,7 @@ async fn open(peer: &Peer, call: &mut Call<'_>) -> Result<Connection, Failure> {
 }
 
 /// The source of a response's body.
-pub enum Answer {
+pub enum BodySource {
     Whole(Bytes),
     Http1(Box<http1::Exchange>),
     Http2(Box<http2::Exchange>),
@@ -164,15 +168,15 @@ pub enum Answer {
 }
 
 /// The body of a response. Reading it also sends the rest of the request, since a backend may answer before that.
-pub struct Reply {
-    answer: Answer,
-    upload: Upload,
+pub struct ResponseBody {
+    answer: BodySource,
+    upload: RequestBody,
     deadline: Deadline,
 }
 
-impl Reply {
-    pub fn new(answer: Answer, upload: Upload, deadline: Deadline) -> Reply {
-        Reply { answer, upload, deadline }
+impl ResponseBody {
+    pub fn new(answer: BodySource, upload: RequestBody, deadline: Deadline) -> ResponseBody {
+        ResponseBody { answer, upload, deadline }
     }
 
     /// Reads to the end, so that the connection can be used again.
@@ -181,31 +185,31 @@ impl Reply {
     }
 }
 
-impl Drop for Reply {
+impl Drop for ResponseBody {
     fn drop(&mut self) {
         self.upload.watchdog.enter(Phase::Idle);
     }
 }
 
-impl Body for Reply {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = Failure;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Next {
-        let Reply { answer, upload, deadline } = &mut *self;
+        let ResponseBody { answer, upload, deadline } = &mut *self;
         if has_passed(deadline, cx) {
             return Poll::Ready(Some(Err(Failure::Timeout)));
         }
         let next = match answer {
-            Answer::Whole(bytes) => (!bytes.is_empty()).then(|| Ok(Frame::data(std::mem::take(bytes)))),
-            Answer::Http1(exchange) => ready!(exchange.poll_frame(cx, upload)),
-            Answer::Http2(exchange) => ready!(exchange.poll_frame(cx, upload)),
-            Answer::Upgraded(_) => None,
-            Answer::Broken(failure) => return Poll::Ready(Some(Err(*failure))),
+            BodySource::Whole(bytes) => (!bytes.is_empty()).then(|| Ok(Frame::data(std::mem::take(bytes)))),
+            BodySource::Http1(exchange) => ready!(exchange.poll_frame(cx, upload)),
+            BodySource::Http2(exchange) => ready!(exchange.poll_frame(cx, upload)),
+            BodySource::Upgraded(_) => None,
+            BodySource::Broken(failure) => return Poll::Ready(Some(Err(*failure))),
         };
         if let Some(Err(failure)) = next {
             // The server gets a turn to send what it has. On an error it would drop that, perhaps with the head.
-            *answer = Answer::Broken(failure);
+            *answer = BodySource::Broken(failure);
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -216,18 +220,18 @@ impl Body for Reply {
 
     fn is_end_stream(&self) -> bool {
         match &self.answer {
-            Answer::Whole(bytes) => bytes.is_empty(),
-            Answer::Http1(exchange) => exchange.is_complete(),
-            Answer::Http2(exchange) => exchange.is_complete(),
-            Answer::Upgraded(_) => true,
-            Answer::Broken(_) => false,
+            BodySource::Whole(bytes) => bytes.is_empty(),
+            BodySource::Http1(exchange) => exchange.is_complete(),
+            BodySource::Http2(exchange) => exchange.is_complete(),
+            BodySource::Upgraded(_) => true,
+            BodySource::Broken(_) => false,
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.answer {
-            Answer::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Answer::Http1(exchange) => exchange.length().map(SizeHint::with_exact).unwrap_or_default(),
+            BodySource::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            BodySource::Http1(exchange) => exchange.length().map(SizeHint::with_exact).unwrap_or_default(),
             _ => SizeHint::default(),
         }
     }

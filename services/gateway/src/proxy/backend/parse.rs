@@ -131,7 +131,7 @@ pub enum Decoder {
 }
 
 impl Decoder {
-    /// Tells whether the body would be complete if nothing followed this input.
+    /// True if the body would be complete if nothing followed this input.
     pub fn may_end_within(mut self, input: &[u8]) -> Result<bool, Failure> {
         match self {
             Decoder::Length(rest) => Ok(rest <= input.len() as u64),

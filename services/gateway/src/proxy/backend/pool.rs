@@ -11,7 +11,7 @@ use h2::client::SendRequest;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
-use super::wire::{Peer, Wire};
+use super::stream::{MaybeTlsStream, Peer};
 use crate::proxy::body::Failure;
 use crate::proxy::state::Slots;
 
@@ -34,13 +34,13 @@ pub const STREAMS: u32 = 100;
 pub struct Connection(pub(super) Box<Buffered>);
 
 pub struct Buffered {
-    pub(super) stream: Wire,
+    pub(super) stream: MaybeTlsStream,
     peer: Peer,
     pub(super) input: BytesMut,
     pub(super) output: Vec<u8>,
     idle: u32,
     may_pause: bool,
-    silence: Option<Duration>,
+    idle_timeout: Option<Duration>,
 }
 
 impl Connection {
@@ -54,7 +54,7 @@ impl Connection {
         let _ = stream.set_nodelay(true);
         let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
         let _ = SockRef::from(&stream).set_tcp_user_timeout(Some(USER_TIMEOUT));
-        let stream = Wire::new(stream, &peer).await.ok_or(Failure::Handshake)?;
+        let stream = MaybeTlsStream::new(stream, &peer).await.ok_or(Failure::Handshake)?;
         Ok(Connection(Box::new(Buffered {
             stream,
             peer,
@@ -62,18 +62,18 @@ impl Connection {
             output: Vec::new(),
             idle: 0,
             may_pause: false,
-            silence: None,
+            idle_timeout: None,
         })))
     }
 
-    /// Prepares for another protocol, which may have a limit of its own on silence.
-    pub(super) fn upgrade(&mut self, silence: Option<Duration>) {
+    /// Prepares for another protocol, which may have an idle timeout of its own.
+    pub(super) fn upgrade(&mut self, idle_timeout: Option<Duration>) {
         self.allow_pauses(true);
-        self.0.silence = silence;
+        self.0.idle_timeout = idle_timeout;
     }
 
-    pub fn silence(&self) -> Option<Duration> {
-        self.0.silence
+    pub fn idle_timeout(&self) -> Option<Duration> {
+        self.0.idle_timeout
     }
 
     /// Lifts [`USER_TIMEOUT`], which would also cut off a backend that merely stops reading, or puts it back.
@@ -84,7 +84,7 @@ impl Connection {
     }
 
     /// Returns the socket, and the bytes that were read from it but not used.
-    pub fn into_parts(self) -> (Wire, BytesMut) {
+    pub fn into_parts(self) -> (MaybeTlsStream, BytesMut) {
         (self.0.stream, self.0.input)
     }
 }
@@ -99,7 +99,7 @@ pub struct Multiplexed {
 /// The connections of one thread.
 pub struct Pool {
     /// The requests in flight whose bodies were read ahead, on all threads.
-    pub(super) gathered: Arc<Slots>,
+    pub(super) buffered: Arc<Slots>,
     max_idle: usize,
     http1: RefCell<BTreeMap<Peer, Vec<Connection>>>,
     kept: Cell<usize>,
@@ -108,9 +108,9 @@ pub struct Pool {
 
 impl Pool {
     /// Creates the pool for one of so many threads.
-    pub fn new(threads: usize, gathered: Arc<Slots>) -> Pool {
+    pub fn new(threads: usize, buffered: Arc<Slots>) -> Pool {
         Pool {
-            gathered,
+            buffered,
             max_idle: MAX_IDLE / threads,
             http1: RefCell::default(),
             kept: Cell::new(0),
@@ -124,7 +124,7 @@ impl Pool {
         let kept = all.get_mut(peer)?;
         std::iter::from_fn(|| kept.pop())
             .inspect(|_| self.kept.update(|count| count - 1))
-            .find(|connection| connection.0.stream.is_quiet())
+            .find(|connection| connection.0.stream.is_idle())
     }
 
     pub(super) fn keep(&self, mut connection: Connection) {
@@ -155,7 +155,7 @@ impl Pool {
         let mut http1 = self.http1.borrow_mut();
         http1.retain(|_, kept| {
             kept.iter_mut().for_each(|connection| connection.0.idle += 1);
-            kept.retain(|connection| connection.0.idle <= IDLE_TICKS && connection.0.stream.is_quiet());
+            kept.retain(|connection| connection.0.idle <= IDLE_TICKS && connection.0.stream.is_idle());
             !kept.is_empty()
         });
         self.kept.set(http1.values().map(Vec::len).sum());

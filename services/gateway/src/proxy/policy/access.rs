@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use super::external_auth;
 use super::variables::{Request, header_value};
 use crate::model::Policy;
-use crate::proxy::forward::Refusal;
+use crate::proxy::forward::Rejection;
 use crate::proxy::headers;
 use crate::proxy::state::Client;
 
@@ -40,7 +40,7 @@ pub async fn check(
     request: &Request<'_>,
     policy: &Policy,
     added: &mut HeaderMap,
-) -> Result<HeaderMap, Refusal> {
+) -> Result<HeaderMap, Rejection> {
     let access = &policy.annotations.access;
     let mut verdict = Verdict { satisfy_any: access.satisfy_any, ..Verdict::default() };
     let mut identity = HeaderMap::new();

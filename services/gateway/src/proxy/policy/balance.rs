@@ -22,7 +22,7 @@ pub fn choose<'p>(
     added: &mut HeaderMap,
 ) -> (&'p Upstream, Option<usize>) {
     let canary = policy.canary.as_ref().and_then(|(annotations, to)| Some((annotations.canary.as_ref()?, &**to)));
-    let drawn = canary.filter(|(canary, _)| takes(canary, request));
+    let drawn = canary.filter(|(canary, _)| routes_to_canary(canary, request));
     let upstream = drawn.map_or(main, |(_, upstream)| upstream);
     let Some(affinity) = &policy.annotations.affinity else {
         let key = policy.annotations.upstream_hash_by.as_ref().map(|key| hash(&request.render(key)));
@@ -48,7 +48,7 @@ pub fn choose<'p>(
 }
 
 /// Decides by header, else by cookie, else by weight (`route_to_alternative_balancer` in ingress-nginx).
-fn takes(canary: &Canary, request: &Request<'_>) -> bool {
+fn routes_to_canary(canary: &Canary, request: &Request<'_>) -> bool {
     let wish = |value: &[u8]| matches!(value, b"always" | b"never").then_some(value == b"always");
     let by_header = canary.header.as_ref().and_then(|(name, rule)| {
         let value = request.head.headers.get(name)?.as_bytes();

@@ -12,10 +12,10 @@ use sha2::{Digest, Sha256};
 use super::recent::Recent;
 use super::variables::Request;
 use crate::model::{PasswordHash, Users};
-use crate::proxy::forward::Refusal;
+use crate::proxy::forward::Rejection;
 
 /// The time for which a request waits for its check.
-const PATIENCE: Duration = Duration::from_secs(30);
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A lock that is granted in the order of arrival.
 type Queue = Arc<tokio::sync::Mutex<()>>;
@@ -32,11 +32,11 @@ pub struct Verifier {
 }
 
 impl Verifier {
-    /// Tells whether a request has the password of one of the users.
-    pub async fn check(&self, request: &Request<'_>, users: &Users) -> Result<bool, Refusal> {
+    /// True if a request has the password of one of the users.
+    pub async fn check(&self, request: &Request<'_>, users: &Users) -> Result<bool, Rejection> {
         let Some((hash, password)) = credentials(&request.header("authorization"), users) else { return Ok(false) };
         let namespace = request.route.rule.namespace();
-        let outcome = tokio::time::timeout(PATIENCE, self.verify(namespace, hash, password)).await;
+        let outcome = tokio::time::timeout(QUEUE_TIMEOUT, self.verify(namespace, hash, password)).await;
         outcome.map_err(|_| (StatusCode::SERVICE_UNAVAILABLE, "too many passwords wait for their check".into()))
     }
 

@@ -16,9 +16,9 @@ use super::recent::Recent;
 use super::variables::{Request, header_value};
 use crate::cluster::is_remote;
 use crate::model::{AuthServer, Policy, Upstream};
-use crate::proxy::backend::{self, Call, Reply};
-use crate::proxy::body::{Source, Upload};
-use crate::proxy::forward::Refusal;
+use crate::proxy::backend::{self, Call, ResponseBody};
+use crate::proxy::body::{RequestBody, Source};
+use crate::proxy::forward::Rejection;
 use crate::proxy::headers;
 use crate::proxy::state::Client;
 
@@ -28,10 +28,10 @@ const BODY_TIMEOUT: Duration = Duration::from_millis(200);
 /// The time for which the addresses of a name are kept, and the lack of any.
 const ADDRESS_LIFETIME: Duration = Duration::from_secs(30);
 const FAILURE_LIFETIME: Duration = Duration::from_secs(1);
-/// The header by which some servers recognize the form of the question.
+/// The header by which some servers recognize the form of the subrequest.
 const SENT_FROM: (&str, &str) = ("x-sent-from", "nginx-ingress-controller");
 
-fn failure(text: &'static str) -> Refusal {
+fn failure(text: &'static str) -> Rejection {
     (StatusCode::INTERNAL_SERVER_ERROR, text.into())
 }
 
@@ -41,24 +41,24 @@ pub async fn ask(
     request: &Request<'_>,
     policy: &Policy,
     auth: &ExternalAuth,
-) -> Result<(StatusCode, HeaderMap), Refusal> {
+) -> Result<(StatusCode, HeaderMap), Rejection> {
     let server = policy.auth_server.as_ref().ok_or(failure("the route has no valid server for authentication"))?;
-    // Such a question would come back here without end.
+    // Such a subrequest would come back here without end.
     if request.header(SENT_FROM.0) == SENT_FROM.1 {
         return Err(failure("the server for authentication is itself behind auth-url"));
     }
-    let mut head = question(request, policy, auth, server)?;
+    let mut head = subrequest(request, policy, auth, server)?;
     let _charge = client.account.charge(2 * headers::head_size(&head));
     let exchange = async {
         let upstream = match &server.upstream {
             Some(upstream) => Arc::clone(upstream),
             None => client.shared.policies.resolver.resolve(server.host.to_str().ok()?, auth.port).await?,
         };
-        let mut upload = Upload::new(Source::Whole(Bytes::new()), Rc::default());
+        let mut upload = RequestBody::new(Source::Whole(Bytes::new()), Rc::default());
         let transport = &server.transport;
         let call = Call { head: &mut head, upload: &mut upload, transport, inform: &drop, deadline: &mut None };
         let (answer, body) = backend::send(&client.pool, &upstream, None, call).await.ok()?.into_parts();
-        let _ = tokio::time::timeout(BODY_TIMEOUT, Reply::new(body, upload, None).discard()).await;
+        let _ = tokio::time::timeout(BODY_TIMEOUT, ResponseBody::new(body, upload, None).discard()).await;
         Some((answer.status, answer.headers))
     };
     match tokio::time::timeout(ANSWER_TIMEOUT, exchange).await {
@@ -69,12 +69,12 @@ pub async fn ask(
 }
 
 /// Makes the request for the server: the client's headers, the facts about its request, and no body.
-fn question(
+fn subrequest(
     request: &Request<'_>,
     policy: &Policy,
     auth: &ExternalAuth,
     server: &AuthServer,
-) -> Result<Parts, Refusal> {
+) -> Result<Parts, Rejection> {
     let (mut head, ()) = http::Request::new(()).into_parts();
     let uri = Uri::try_from(request.render(&auth.target));
     head.uri = uri.map_err(|_| failure("the URL for authentication is not valid"))?;

@@ -18,8 +18,8 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
 
 pub use self::limits::Permit;
 use self::variables::Request;
-use super::backend::{Answer, Call};
-use super::forward::{self, Refusal};
+use super::backend::{BodySource, Call};
+use super::forward::{self, Rejection};
 use super::state::Client;
 use crate::model::{Policy, Route};
 
@@ -53,13 +53,16 @@ impl ResponseHeaders {
 }
 
 /// Answers a request whose rule has a policy.
-pub async fn follow(
+///
+/// # Errors
+/// A limit or an access rule rejects the request, or the backend fails.
+pub async fn proxy(
     client: &Client,
     route: &Route,
     policy: &Policy,
     call: Call<'_>,
     ResponseHeaders(added): &mut ResponseHeaders,
-) -> Result<Response<Answer>, Refusal> {
+) -> Result<Response<BodySource>, Rejection> {
     let annotations = &policy.annotations;
     let request = Request {
         head: call.head,
@@ -115,8 +118,8 @@ fn add_cors(request: &Request<'_>, policy: &Policy, added: &mut HeaderMap) -> bo
     true
 }
 
-fn empty(status: StatusCode) -> Response<Answer> {
-    let mut response = Response::new(Answer::Whole(Bytes::new()));
+fn empty(status: StatusCode) -> Response<BodySource> {
+    let mut response = Response::new(BodySource::Whole(Bytes::new()));
     *response.status_mut() = status;
     response
 }

@@ -7,7 +7,7 @@ use ingress_annotations::{Part, Template};
 
 use super::variables::{Request, header_value};
 use crate::model::{Policy, path};
-use crate::proxy::forward::Refusal;
+use crate::proxy::forward::Rejection;
 
 /// Returns the status and the location, if the request is redirected.
 pub fn redirect(request: &Request<'_>, policy: &Policy) -> Option<(StatusCode, String)> {
@@ -28,14 +28,14 @@ pub struct Changes {
 }
 
 impl Changes {
-    pub fn of(request: &Request<'_>, policy: &Policy) -> Result<Changes, Refusal> {
+    pub fn of(request: &Request<'_>, policy: &Policy) -> Result<Changes, Rejection> {
         let routing = &policy.annotations.routing;
         let mut changes = Changes { target: None, headers: HeaderMap::new() };
         if let Some(template) = rewrite_target(policy) {
             let text = rewritten(request, template);
             let target = Uri::try_from(if text.starts_with('/') { text } else { format!("/{text}") }).ok();
             // A group can begin in the middle of a name, and so turn its last dots into a segment.
-            let target = target.filter(|target| !path::climbs(target.path()));
+            let target = target.filter(|target| !path::has_dot_segments(target.path()));
             changes.target = Some(target.ok_or((StatusCode::BAD_REQUEST, "the new path is not valid".into()))?);
         }
         let prefix = HeaderName::from_static("x-forwarded-prefix");

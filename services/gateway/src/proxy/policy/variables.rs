@@ -12,7 +12,7 @@ use ingress_annotations::{Part, Template};
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
 
 use crate::model::{Route, path};
-use crate::proxy::forward::Refusal;
+use crate::proxy::forward::Rejection;
 use crate::proxy::headers;
 
 /// The bytes that `ngx_escape_uri` escapes in a path, in a query, and in a component.
@@ -101,7 +101,7 @@ fn value_of<'a>(name: &str, pairs: impl Iterator<Item = &'a str>) -> Option<&'a 
     pairs.filter_map(|pair| pair.split_once('=')).find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|pair| pair.1)
 }
 
-pub fn header_value(text: String) -> Result<HeaderValue, Refusal> {
+pub fn header_value(text: String) -> Result<HeaderValue, Rejection> {
     let value = HeaderValue::try_from(text).ok().filter(|value| value.len() <= headers::HEAD_SIZE);
     value.ok_or((StatusCode::BAD_REQUEST, "the request yields an invalid header".into()))
 }

@@ -30,15 +30,15 @@ impl From<SocketAddr> for Peer {
     }
 }
 
-pub enum Wire {
+pub enum MaybeTlsStream {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-impl Wire {
+impl MaybeTlsStream {
     /// Performs the handshake that a peer needs, if any.
-    pub async fn new(stream: TcpStream, peer: &Peer) -> Option<Wire> {
-        let Some(tls) = &peer.tls else { return Some(Wire::Plain(stream)) };
+    pub async fn new(stream: TcpStream, peer: &Peer) -> Option<MaybeTlsStream> {
+        let Some(tls) = &peer.tls else { return Some(MaybeTlsStream::Plain(stream)) };
         let name = match &tls.name {
             Some(name) => ServerName::try_from(name.clone()).ok()?,
             None => peer.address.ip().into(),
@@ -46,26 +46,26 @@ impl Wire {
         let mut config = config(tls);
         config.alpn_protocols.extend(peer.is_http2.then(|| b"h2".to_vec()));
         let handshake = Box::pin(TlsConnector::from(Arc::new(config)).connect(name, stream));
-        Some(Wire::Tls(Box::new(handshake.await.ok()?)))
+        Some(MaybeTlsStream::Tls(Box::new(handshake.await.ok()?)))
     }
 
     pub fn tcp(&self) -> &TcpStream {
         match self {
-            Wire::Plain(stream) => stream,
-            Wire::Tls(stream) => stream.get_ref().0,
+            MaybeTlsStream::Plain(stream) => stream,
+            MaybeTlsStream::Tls(stream) => stream.get_ref().0,
         }
     }
 
-    /// Tells whether the peer has neither closed nor sent anything.
-    pub fn is_quiet(&self) -> bool {
-        !matches!(self, Wire::Tls(stream) if !stream.get_ref().1.wants_read())
+    /// True if the peer has neither closed nor sent anything.
+    pub fn is_idle(&self) -> bool {
+        !matches!(self, MaybeTlsStream::Tls(stream) if !stream.get_ref().1.wants_read())
             && self.tcp().try_read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
     }
 
     fn stream(&mut self) -> Pin<&mut dyn Stream> {
         match self {
-            Wire::Plain(stream) => Pin::new(stream),
-            Wire::Tls(stream) => Pin::new(stream),
+            MaybeTlsStream::Plain(stream) => Pin::new(stream),
+            MaybeTlsStream::Tls(stream) => Pin::new(stream),
         }
     }
 }
@@ -77,7 +77,7 @@ fn config(tls: &BackendTls) -> ClientConfig {
     config
 }
 
-impl AsyncRead for Wire {
+impl AsyncRead for MaybeTlsStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.stream().poll_read(cx, buffer) {
             // Many servers close without ending TLS first.
@@ -87,7 +87,7 @@ impl AsyncRead for Wire {
     }
 }
 
-impl AsyncWrite for Wire {
+impl AsyncWrite for MaybeTlsStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
         self.stream().poll_write(cx, data)
     }
