@@ -6,7 +6,8 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
 
-use http::{Request, Response, StatusCode, Version};
+use http::header::CONNECTION;
+use http::{HeaderValue, Request, Response, StatusCode, Version};
 use hyper::body::{Body, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -67,7 +68,11 @@ async fn handle(
         }
     };
     let upload = RequestBody::new(Source::Http1(body), Rc::clone(&client.watchdog));
-    let response = forward::handle(client, head, upload, &inform).await;
+    let mut response = forward::handle(client, head, upload, &inform).await;
+    // The backend's response may wake this task before the news of the drain has reached its thread.
+    if client.bound.is_draining() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
     if !interim.borrow().is_empty() {
         // Lets hyper flush. Whatever is still there afterwards would come too late.
         tokio::task::yield_now().await;
