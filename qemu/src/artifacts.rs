@@ -98,6 +98,15 @@ impl Artifacts {
         self.uefi.as_ref().context("the artifacts were built for direct kernel boot and have no boot media")
     }
 
+    /// Has new machines boot from this raw disk image, such as that of an earlier version.
+    ///
+    /// # Errors
+    /// These artifacts are for direct kernel boot.
+    pub fn with_raw_image(mut self, raw: PathBuf) -> Result<Artifacts> {
+        self.uefi.as_mut().context("a raw disk image needs UEFI")?.media.raw = raw;
+        Ok(self)
+    }
+
     pub fn cortenctl(&self) -> PathBuf {
         self.programs.join("cortenctl")
     }

@@ -204,6 +204,7 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("ipxe_install", NO_DISKS, boot::install::from_ipxe),
     own_machine("upgrade", NO_DISKS, boot::upgrade::run),
     own_machine("rollback", NO_DISKS, boot::upgrade::rollback::run),
+    own_machine("upgrade_from", NO_DISKS, boot::upgrade::earlier::run),
     own_machine("upgrade_loader", NO_DISKS, boot::upgrade::loader::run),
     own_machine("upgrade_cuts", NO_DISKS, boot::upgrade::cuts::run),
     own_machine("upgrade_cluster", NO_DISKS, boot::upgrade::cluster::run),
@@ -238,4 +239,4 @@ pub const SCENARIOS: &[Scenario] = &[
 ];
 
 /// The ignored scenarios, which a run of all leaves out. Building NVIDIA's driver means accepting its licence.
-pub const ONLY_BY_NAME: &[&str] = &["all_tasks", "ipv6_first", "hostile_tenant_long", "nvidia_layer"];
+pub const ONLY_BY_NAME: &[&str] = &["all_tasks", "ipv6_first", "hostile_tenant_long", "nvidia_layer", "upgrade_from"];

@@ -2,6 +2,8 @@
 
 pub mod cluster;
 pub mod cuts;
+pub mod earlier;
+mod earlier_build;
 pub mod images;
 pub mod loader;
 pub mod rollback;
