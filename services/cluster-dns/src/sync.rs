@@ -1,11 +1,11 @@
 //! Follows the API: the objects of the zone, and the ConfigMap.
 
-use std::io::Write;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use client::follow::follow;
 use client::{Client, EventQueue, EventRecorder, Informer, InformerParams, resource};
+use daemon::fs::{WriteOptions, write_atomic};
 use daemon::task;
 use serde::Deserialize;
 use tokio::sync::mpsc;
@@ -106,11 +106,6 @@ impl Configurator {
     }
 
     fn save(&self) -> std::io::Result<()> {
-        self.checkpoint.parent().map(std::fs::create_dir_all).transpose()?;
-        let temporary = self.checkpoint.with_extension("tmp");
-        let mut file = std::fs::File::create(&temporary)?;
-        file.write_all(&serde_json::to_vec(&self.seen)?)?;
-        file.sync_all()?;
-        std::fs::rename(temporary, &self.checkpoint)
+        write_atomic(&self.checkpoint, &serde_json::to_vec(&self.seen)?, WriteOptions::PUBLIC.durable())
     }
 }

@@ -9,6 +9,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use daemon::backoff::Backoff;
+use daemon::fs::with_path;
 use daemon::{Failure, Outcome};
 use device_api::{Device, Kind};
 use netlink::{Link, LinkMonitor, Uevents};
@@ -19,10 +20,10 @@ use tokio::io::unix::AsyncFd;
 use tokio::time::{Instant, sleep_until};
 use tracing::warn;
 
+use crate::Context;
 use crate::ledger::Ledger;
 use crate::nvidia::Nvidia;
 use crate::view::{Discovered, View};
-use crate::{Context, files};
 
 pub struct Discovery {
     scanner: Arc<Scanner>,
@@ -44,12 +45,12 @@ impl Discovery {
     pub async fn start(context: Arc<Context>) -> Result<Self, Failure> {
         let nvidia = Mutex::new(Nvidia::new(&context.flags.host_root, &context.settings.mig));
         let mounts = std::path::Path::new("/proc/self/mounts");
-        let mounts = std::fs::File::open(mounts).map_err(files::at(mounts))?;
+        let mounts = std::fs::File::open(mounts).map_err(with_path(mounts))?;
         let discovery = Discovery {
             scanner: Arc::new(Scanner { context, nvidia, firmware: Mutex::default() }),
             uevents: Uevents::new(|uevent| !is_pod_churn(uevent))?,
             links: LinkMonitor::new()?,
-            mounts: files::register(mounts.into(), Interest::PRIORITY)?,
+            mounts: daemon::fs::register(mounts.into(), Interest::PRIORITY)?,
         };
         discovery.scan(true).await?;
         Ok(discovery)

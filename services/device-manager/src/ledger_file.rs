@@ -7,6 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use daemon::fs::with_path;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use tracing::warn;
 
@@ -46,7 +47,7 @@ impl LedgerFile {
         }
         let exchanged = renameat2(AT_FDCWD, &self.previous, AT_FDCWD, &self.current, RenameFlags::RENAME_EXCHANGE);
         // The first version has nothing to be exchanged with.
-        exchanged.or_else(|_| fs::rename(&self.previous, &self.current)).map_err(files::at(&self.current))?;
+        exchanged.or_else(|_| fs::rename(&self.previous, &self.current)).map_err(with_path(&self.current))?;
         Ok(deleted)
     }
 

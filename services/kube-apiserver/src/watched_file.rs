@@ -2,12 +2,10 @@
 
 use std::fmt::Display;
 use std::io;
-use std::os::fd::OwnedFd;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
-use tokio::io::unix::AsyncFd;
+use daemon::fs::{Events, Watcher};
 
 /// Polling interval, as upstream. inotify misses changes if the whole directory is replaced.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
@@ -36,7 +34,7 @@ impl WatchedFile {
     /// Calls `load` whenever the content changes, until `shutdown`.
     pub async fn watch<E: Display>(self, shutdown: daemon::Shutdown, load: impl Fn(&str) -> Result<(), E>) {
         let description = self.description;
-        let directory = self.path.parent().and_then(|directory| DirectoryWatch::watch(directory).ok());
+        let directory = self.path.parent().and_then(|directory| Watcher::new(directory, Events::Complete).ok());
         let mut last = self.read().ok();
         loop {
             tokio::select! {
@@ -59,32 +57,10 @@ impl WatchedFile {
     }
 }
 
-/// An inotify watch for files written to or moved into a directory.
-struct DirectoryWatch(AsyncFd<OwnedFd>);
-
-impl DirectoryWatch {
-    fn watch(path: &Path) -> io::Result<Self> {
-        let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
-        // Not IN_MODIFY: a partially written file could be a valid configuration.
-        inotify.add_watch(path, AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_MOVED_TO)?;
-        #[expect(deprecated, reason = "its successor is unsafe to call; an OwnedFd meets its requirements")]
-        AsyncFd::new(OwnedFd::from(inotify)).map(Self)
-    }
-
-    /// Waits for at least one event, then drains all pending ones.
-    async fn event(&self) -> io::Result<()> {
-        let mut guard = self.0.readable().await?;
-        let mut buffer = [0; 4096];
-        while nix::unistd::read(self.0.get_ref(), &mut buffer).is_ok_and(|n| n > 0) {}
-        guard.clear_ready();
-        Ok(())
-    }
-}
-
 /// Waits for a change in the directory. Never returns if it cannot be watched.
-async fn changed(directory: Option<&DirectoryWatch>) {
+async fn changed(directory: Option<&Watcher>) {
     if let Some(directory) = directory
-        && directory.event().await.is_ok()
+        && directory.changed().await.is_ok()
     {
         return;
     }

@@ -17,7 +17,6 @@ mod cgroups;
 mod config;
 mod cpuset;
 mod downward_api;
-mod durable;
 mod eviction;
 mod exec_exits;
 mod expansion;

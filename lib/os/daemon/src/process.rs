@@ -4,7 +4,7 @@ use std::io;
 use std::os::fd::AsFd as _;
 
 use linux::process::PidFd;
-use tokio::io::unix::AsyncFd;
+use tokio::io::Interest;
 
 /// Waits for a process to exit. It need not be a child.
 ///
@@ -12,8 +12,7 @@ use tokio::io::unix::AsyncFd;
 /// The pidfd cannot be registered with the async runtime.
 pub async fn ended(process: &PidFd) -> io::Result<()> {
     let descriptor = process.as_fd().try_clone_to_owned()?;
-    #[expect(deprecated, reason = "its successor is unsafe to call; an OwnedFd meets its safety requirement")]
-    let descriptor = AsyncFd::new(descriptor)?;
+    let descriptor = crate::fs::register(descriptor, Interest::READABLE)?;
     descriptor.readable().await.map(drop)
 }
 

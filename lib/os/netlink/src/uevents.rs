@@ -30,8 +30,7 @@ impl Uevents {
                 (SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, SockProtocol::NetlinkKObjectUEvent);
             let fd = socket::socket(AddressFamily::Netlink, SockType::Datagram, flags, protocol)?;
             socket::bind(fd.as_raw_fd(), &NetlinkAddr::new(0, KERNEL_GROUP))?;
-            #[expect(deprecated, reason = "its successor is unsafe to call; an OwnedFd meets its safety requirement")]
-            AsyncFd::with_interest(fd, Interest::READABLE)
+            daemon::fs::register(fd, Interest::READABLE)
         };
         Ok(Self { socket: open().map_err(Error::Socket)?, concerns_us })
     }

@@ -13,12 +13,12 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use daemon::backoff::Backoff;
+use daemon::fs::with_path;
 use device_api::NETWORKS_ANNOTATION;
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, Interest};
 
-use crate::files;
 use crate::ledger::PodReference;
 
 /// The name under which the multi-call binary runs [`main`].
@@ -83,7 +83,7 @@ pub fn main(args: &[String]) -> ExitCode {
 fn run(socket: &Path, unit: &str) -> io::Result<Response> {
     let state: State = serde_json::from_reader(io::stdin().lock())?;
     let path = format!("/proc/{}/ns/net", state.pid);
-    let namespace = File::open(&path).map_err(files::at(path.as_ref()))?;
+    let namespace = File::open(&path).map_err(with_path(path.as_ref()))?;
     let (request, start, mut backoff) = (state.request(unit), Instant::now(), RETRY);
     loop {
         match send_request(socket, &request, &namespace) {
@@ -153,7 +153,7 @@ mod tests {
         let state: State = serde_json::from_value(json!({"id": "c", "pid": 1, "annotations": annotations})).unwrap();
         let folder = tempfile::tempdir().unwrap();
         let socket = folder.path().join("socket");
-        let listener = files::listen(&socket).unwrap();
+        let listener = crate::files::listen(&socket).unwrap();
         let own = || File::open("/proc/self/ns/net").unwrap();
         let hook = tokio::task::spawn_blocking(move || send_request(&socket, &state.request("card"), &own()));
 

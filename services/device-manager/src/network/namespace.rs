@@ -9,6 +9,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use daemon::fs::with_path;
 use linux::mount::{self, MsFlags};
 use nix::sys::statfs::{NSFS_MAGIC, statfs};
 
@@ -40,7 +41,7 @@ impl Namespace {
     }
 
     fn open(path: &Path) -> io::Result<Self> {
-        File::open(path).and_then(Self::new).map_err(files::at(path))
+        File::open(path).and_then(Self::new).map_err(with_path(path))
     }
 
     pub fn descriptor(&self) -> BorrowedFd<'_> {
@@ -63,7 +64,7 @@ impl Namespace {
 
     pub fn pin(&self, pin: &Path) -> Result<(), Error> {
         unpin(pin)?;
-        File::create(pin).map_err(files::at(pin))?;
+        File::create(pin).map_err(with_path(pin))?;
         Ok(mount::mount(self.path().to_str(), pin, None, MsFlags::MS_BIND, None)?)
     }
 

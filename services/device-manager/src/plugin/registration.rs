@@ -4,7 +4,6 @@
 //! because another plugin of the same name has ended.
 
 use std::collections::BTreeSet;
-use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +12,9 @@ use cri_api::device_plugin as api;
 use cri_api::device_plugin::device_plugin_server::DevicePluginServer;
 use cri_api::device_plugin::registration_client::RegistrationClient;
 use daemon::backoff::Backoff;
+use daemon::fs::{Events, Watcher, with_path};
 use daemon::{Failure, Outcome, task};
-use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use parking_lot::Mutex;
-use tokio::io::Interest;
 use tokio::sync::{oneshot, watch};
 use tonic::service::Routes;
 use tracing::info;
@@ -33,10 +31,8 @@ const RETRIES: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_
 /// Serves all resources. A plugin whose devices have gone stays, with an empty list.
 pub async fn serve(context: Arc<Context>) -> Outcome {
     let directory = context.flags.kubelet_root_dir.join("device-plugins");
-    files::create_directory(&directory).map_err(files::at(&directory))?;
-    let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?;
-    inotify.add_watch(&directory, AddWatchFlags::IN_CREATE)?;
-    let created = files::register(inotify.as_fd().try_clone_to_owned()?, Interest::READABLE)?;
+    files::create_directory(&directory).map_err(with_path(&directory))?;
+    let sockets = Watcher::new(&directory, Events::Entries)?;
     let (kubelet_starts, mut views, mut served) =
         (watch::Sender::new(()), context.manager.subscribe(), BTreeSet::new());
     loop {
@@ -52,12 +48,9 @@ pub async fn serve(context: Arc<Context>) -> Outcome {
         }
         tokio::select! {
             () = views.changed() => {}
-            ready = created.readable() => {
-                ready?.clear_ready();
-                let events = std::iter::from_fn(|| inotify.read_events().ok()).flatten();
-                if events.filter(|event| event.name.as_deref() == Some(KUBELET_SOCKET.as_ref())).count() > 0 {
-                    kubelet_starts.send_replace(());
-                }
+            changed = sockets.entry_changed(KUBELET_SOCKET) => {
+                changed?;
+                kubelet_starts.send_replace(());
             }
         }
     }

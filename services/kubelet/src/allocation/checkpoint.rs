@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use daemon::fs::{WriteOptions, write_atomic};
 use daemon::task;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use parking_lot::Mutex;
@@ -72,7 +73,7 @@ pub fn read(path: &Path) -> Result<Option<String>, CheckpointError> {
 
 /// Replaces the file atomically.
 pub fn write(path: &Path, text: &str) -> Result<(), CheckpointError> {
-    crate::durable::replace(path, text.as_bytes()).map_err(|e| PathError::new(path, e).into())
+    write_atomic(path, text.as_bytes(), WriteOptions::PUBLIC.durable()).map_err(|e| PathError::new(path, e).into())
 }
 
 /// A flush right away would hold up the file system's journal just when the pod's directories are made.

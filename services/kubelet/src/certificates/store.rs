@@ -1,10 +1,11 @@
 //! Certificate files: `STEM-DATE.pem` holds certificate and key, and `STEM-current.pem` links to the one in use.
 
 use std::fs;
-use std::io::{self, Write as _};
-use std::os::unix::fs::{OpenOptionsExt, symlink};
+use std::io;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use daemon::fs::{WriteOptions, sync_parent, write_atomic};
 use pki::CertInfo;
 
 pub fn current(dir: &Path, stem: &str) -> PathBuf {
@@ -20,17 +21,13 @@ pub fn load(dir: &Path, stem: &str, now: i64) -> Option<(String, CertInfo)> {
 
 /// Writes a new timestamped file and atomically makes it current.
 pub fn save(dir: &Path, stem: &str, pem: &str, timestamp: &str) -> io::Result<()> {
-    fs::create_dir_all(dir)?;
-    let name = format!("{stem}-{timestamp}.pem");
-    let path = dir.join(&name);
-    let _ = fs::remove_file(&path);
-    let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
-    file.write_all(pem.as_bytes())?;
-    file.sync_all()?;
+    let path = dir.join(format!("{stem}-{timestamp}.pem"));
+    write_atomic(&path, pem.as_bytes(), WriteOptions::PRIVATE.durable())?;
     let fresh = dir.join(format!("{stem}-current.new"));
     let _ = fs::remove_file(&fresh);
-    symlink(dir.join(name), &fresh)?;
-    fs::rename(fresh, current(dir, stem))
+    symlink(&path, &fresh)?;
+    fs::rename(fresh, current(dir, stem))?;
+    sync_parent(&path)
 }
 
 #[cfg(test)]

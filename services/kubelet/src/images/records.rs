@@ -8,10 +8,10 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
+use daemon::fs::{WriteOptions, remove_if_exists, write_atomic};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,6 @@ use super::access::{Access, PulledRecord, Secret, VerificationPolicy};
 use crate::runtime::{self, Cri};
 
 const PREFIX: &str = "sha256-";
-const TEMP_SUFFIX: &str = ".tmp";
 /// Limit on the secrets added to a record by pods that did not pull the image.
 const SECRETS_MAX: usize = 100;
 
@@ -218,24 +217,14 @@ fn list<T: DeserializeOwned>(dir: &Path) -> Vec<T> {
     whole.filter_map(|path| Some(serde_json::from_slice::<Object<T>>(&fs::read(path).ok()?).ok()?.content)).collect()
 }
 
-/// Writes the file atomically.
+/// Waits for the disk: an image without its record would count as preloaded, which any pod may use.
 fn write(dir: &Path, key: &str, kind: &str, content: impl Serialize) -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    let path = file(dir, key);
-    let fresh = PathBuf::from(format!("{}{TEMP_SUFFIX}", path.display()));
     let object = Object { kind: kind.to_owned(), api_version: "kubelet.config.k8s.io/v1beta1".to_owned(), content };
-    let mut out = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&fresh)?;
-    out.write_all(&serde_json::to_vec(&object)?)?;
-    // Without a sync, a power failure could leave the file empty.
-    out.sync_data()?;
-    fs::rename(fresh, path)
+    write_atomic(&file(dir, key), &serde_json::to_vec(&object)?, WriteOptions::PRIVATE.directory_mode(0o700).durable())
 }
 
 fn remove(dir: &Path, key: &str) -> io::Result<()> {
-    match fs::remove_file(file(dir, key)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    remove_if_exists(&file(dir, key))
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! Watches the plugin directory with inotify(7), rescans it on every change and runs one task per socket.
 
 use std::collections::BTreeMap;
-use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,9 +9,8 @@ use std::time::Duration;
 use cri_api::registration::registration_client::RegistrationClient;
 use cri_api::registration::{InfoRequest, RegistrationStatus};
 use daemon::backoff::Backoff;
+use daemon::fs::{Events, Watcher};
 use daemon::{Shutdown, task};
-use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
-use tokio::io::unix::AsyncFd;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -52,11 +50,11 @@ struct SocketTask {
 /// Keeps the directory's plugins registered until shutdown.
 pub async fn run(dir: PathBuf, table: Handlers, shutdown: Shutdown) -> daemon::Outcome {
     std::fs::create_dir_all(&dir).map_err(|e| PathError::new(&dir, e))?;
-    let watch = Watch::new().map_err(|e| PathError::new(&dir, e))?;
+    let watcher = Watcher::new(&dir, Events::Entries).map_err(|e| PathError::new(&dir, e))?;
     let mut tasks: BTreeMap<PathBuf, SocketTask> = BTreeMap::new();
     loop {
         let mut found = Sockets::new();
-        watch.scan(&dir, DEPTH, &mut found);
+        scan(&watcher, &dir, DEPTH, &mut found);
         let mut before: BTreeMap<PathBuf, JoinHandle<()>> = BTreeMap::new();
         tasks = tasks
             .into_iter()
@@ -81,7 +79,7 @@ pub async fn run(dir: PathBuf, table: Handlers, shutdown: Shutdown) -> daemon::O
         }
         tokio::select! {
             () = shutdown.wait() => return Ok(()),
-            () = watch.changed() => {}
+            changed = watcher.changed() => changed?,
         }
     }
 }
@@ -150,48 +148,21 @@ async fn register(
     outcome
 }
 
-struct Watch(Inotify, AsyncFd<OwnedFd>);
-
-impl Watch {
-    fn new() -> std::io::Result<Watch> {
-        let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
-        let descriptor = std::os::fd::AsFd::as_fd(&inotify).try_clone_to_owned()?;
-        #[expect(deprecated, reason = "the replacement is unsafe, and an OwnedFd already meets its requirement")]
-        let descriptor = AsyncFd::new(descriptor)?;
-        Ok(Watch(inotify, descriptor))
+/// Collects sockets recursively. Each directory is watched before it is read, so that no change is missed.
+fn scan(watcher: &Watcher, dir: &Path, depth: usize, found: &mut Sockets) {
+    if let Err(error) = watcher.add(dir) {
+        tracing::warn!(dir = %dir.display(), %error, "failed to watch the plugin directory");
     }
-
-    /// Collects sockets recursively. Each directory is watched before it is read, so that no change is missed.
-    fn scan(&self, dir: &Path, depth: usize, found: &mut Sockets) {
-        let flags = AddWatchFlags::IN_CREATE
-            | AddWatchFlags::IN_DELETE
-            | AddWatchFlags::IN_MOVED_TO
-            | AddWatchFlags::IN_MOVED_FROM
-            | AddWatchFlags::IN_ONLYDIR;
-        if let Err(error) = self.0.add_watch(dir, flags) {
-            tracing::warn!(dir = %dir.display(), %error, "failed to watch the plugin directory");
+    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
+        let hidden = entry.file_name().to_string_lossy().starts_with('.');
+        let Ok(meta) = entry.metadata() else { continue };
+        if hidden {
+            continue;
         }
-        for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
-            let hidden = entry.file_name().to_string_lossy().starts_with('.');
-            let Ok(meta) = entry.metadata() else { continue };
-            if hidden {
-                continue;
-            }
-            if meta.is_dir() && depth > 1 {
-                self.scan(&entry.path(), depth - 1, found);
-            } else if meta.file_type().is_socket() {
-                found.insert(entry.path(), (meta.ino(), meta.ctime(), meta.ctime_nsec()));
-            }
+        if meta.is_dir() && depth > 1 {
+            scan(watcher, &entry.path(), depth - 1, found);
+        } else if meta.file_type().is_socket() {
+            found.insert(entry.path(), (meta.ino(), meta.ctime(), meta.ctime_nsec()));
         }
-    }
-
-    async fn changed(&self) {
-        let Ok(mut guard) = self.1.readable().await else {
-            return std::future::pending().await;
-        };
-        let mut buffer = [0; 4096];
-        // Drain the events; their content is irrelevant.
-        while nix::unistd::read(&self.1, &mut buffer).is_ok_and(|n| n > 0) {}
-        guard.clear_ready();
     }
 }

@@ -6,24 +6,24 @@
 
 mod mirror;
 pub mod source;
+mod watch;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use client::Changes;
+use daemon::Shutdown;
 use daemon::backoff::Backoff;
-use daemon::{Shutdown, task};
-use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use serde_json::Value;
-use tokio::sync::mpsc;
 
 use crate::pod::{MIRROR_ANNOTATION, Pod};
 use crate::pod_workers::PodWorkers;
 use crate::shared::Shared;
 use source::Manifests;
+use watch::ManifestWatch;
 
 const RETRY_FIRST: Duration = Duration::from_millis(500);
 const RETRY_LIMIT: Duration = Duration::from_secs(30);
@@ -31,8 +31,7 @@ const RETRY_LIMIT: Duration = Duration::from_secs(30);
 /// Reconciles static pods and their mirrors until shutdown.
 pub async fn run(shared: Arc<Shared>, workers: PodWorkers, shutdown: Shutdown) {
     let path = Some(PathBuf::from(&shared.config.static_pod_path)).filter(|path| !path.as_os_str().is_empty());
-    // Without a path there is no sender, and the branch below is never taken.
-    let mut files = path.as_deref().map_or_else(|| mpsc::channel(1).1, watch);
+    let mut files = ManifestWatch::new(path.clone());
     let mut changes = shared.pods.subscribe();
     let exits = workers.exits();
     let mut static_pods = StaticPods { shared, workers, path, pods: Manifests::new(), problems: Vec::new() };
@@ -47,7 +46,7 @@ pub async fn run(shared: Arc<Shared>, workers: PodWorkers, shutdown: Shutdown) {
         let pods = static_pods.shared.pods.clone();
         tokio::select! {
             () = shutdown.wait() => return,
-            Some(()) = files.recv() => static_pods.read(),
+            () = files.changed() => static_pods.read(),
             alive = mirror_changed(&mut changes) => if !alive { return },
             () = pods.synced(), if !is_synced => {}
             () = exits.notified() => {}
@@ -141,39 +140,4 @@ impl StaticPods {
             }
         }
     }
-}
-
-/// Signals changes under `path` from a dedicated thread that blocks on inotify.
-fn watch(path: &Path) -> mpsc::Receiver<()> {
-    let (sender, receiver) = mpsc::channel(1);
-    let path = path.to_owned();
-    let follow = move |fault_point: &dyn Fn()| -> nix::Result<()> {
-        let inotify = Inotify::init(InitFlags::IN_CLOEXEC)?;
-        let flags = AddWatchFlags::IN_CLOSE_WRITE
-            | AddWatchFlags::IN_MOVED_TO
-            | AddWatchFlags::IN_MOVED_FROM
-            | AddWatchFlags::IN_DELETE;
-        std::fs::create_dir_all(&path).or_else(|e| if path.is_file() { Ok(()) } else { Err(e) }).ok();
-        inotify.add_watch(&path, flags)?;
-        // The first signal covers what has changed before the watch.
-        while sender.blocking_send(()).is_ok() {
-            inotify.read_events()?;
-            fault_point();
-        }
-        Ok(())
-    };
-    let spawned = std::thread::Builder::new().name("static-pods".into()).stack_size(64 << 10).spawn(task::thread(
-        "static pod files",
-        move |fault_point| {
-            let mut retry = Backoff::new(RETRY_FIRST, RETRY_LIMIT);
-            while let Err(error) = follow(fault_point) {
-                tracing::error!(%error, "failed to watch the static pod path");
-                std::thread::sleep(retry.next_delay());
-            }
-        },
-    ));
-    if let Err(error) = spawned {
-        tracing::error!(%error, "failed to watch the static pod path");
-    }
-    receiver
 }

@@ -4,11 +4,11 @@ use std::fs;
 use std::path::Path;
 
 use cri_api::v1;
+use daemon::fs::{WriteOptions, write_atomic};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::error::{SandboxError, UserNamespaceError};
-use crate::durable;
 use crate::path_error::PathError;
 use crate::pod::Pod;
 use crate::volumes;
@@ -56,7 +56,7 @@ impl UserNamespace {
         let own = Self { uid_mappings: mapping.clone(), gid_mappings: mapping };
         let path = volumes::pod_dir(root, &pod.metadata.uid).join(FILE);
         let text = serde_json::to_vec(&own)?;
-        durable::replace(&path, &text).map_err(|e| PathError::new(&path, e))?;
+        write_atomic(&path, &text, WriteOptions::PUBLIC.durable()).map_err(|e| PathError::new(&path, e))?;
         Ok(Some(own))
     }
 

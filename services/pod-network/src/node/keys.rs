@@ -10,9 +10,8 @@ use std::time::{Duration, Instant};
 
 use aws_lc_rs::agreement::{PrivateKey, X25519};
 use daemon::backoff::jitter;
+use daemon::fs::{WriteOptions, with_path, write_atomic};
 use netlink::wireguard::Key;
-
-use super::file::write_atomically;
 
 /// Jitter keeps machines that booted together from rotating together.
 const LIFETIME: Duration = Duration::from_hours(24);
@@ -53,7 +52,7 @@ impl Keys {
             Some(private) => KeyPair::new(private)?,
             None => {
                 let pair = KeyPair::generate()?;
-                write_atomically(&file, &pair.private, 0o600)?;
+                write_atomic(&file, &pair.private, WriteOptions::PRIVATE).map_err(with_path(&file))?;
                 pair
             }
         };
@@ -79,7 +78,7 @@ impl Keys {
     /// Ends a rotation whose key is `published`. Starts one if the key has expired or `request` has a new value.
     pub fn advance(&mut self, published: Option<Key>, request: &str, now: Instant) -> io::Result<()> {
         if let Some(next) = self.next.as_ref().filter(|next| Some(next.public) == published) {
-            write_atomically(&self.file, &next.private, 0o600)?;
+            write_atomic(&self.file, &next.private, WriteOptions::PRIVATE).map_err(with_path(&self.file))?;
             self.current = KeyPair { ..*next };
             (self.next, self.expires) = (None, now + jitter(LIFETIME, JITTER));
         }

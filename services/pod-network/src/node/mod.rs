@@ -6,7 +6,6 @@
 
 mod announcement;
 mod config;
-mod file;
 mod keys;
 mod members;
 mod network;

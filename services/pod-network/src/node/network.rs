@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use daemon::Outcome;
+use daemon::fs::{WriteOptions, with_path, write_atomic};
 use netlink::Handle;
 use netlink::nftables::{Connection, Contents, Family};
 use netlink::wireguard::Key;
@@ -10,7 +11,6 @@ use tracing::{info, warn};
 
 use super::announcement;
 use super::config::Config;
-use super::file::write_atomically;
 use super::plan::Plan;
 use super::routes::{self, RouteIndex};
 use super::rules::{TABLE, rules};
@@ -139,7 +139,8 @@ impl Network {
     fn configure(&mut self, plan: &Plan, config: &Config) -> Outcome {
         let text = plan.cni_configuration(&config.service_cluster_ip_range);
         if text != self.configuration {
-            write_atomically(Path::new(CONFIGURATION), text.as_bytes(), 0o644)?;
+            let path = Path::new(CONFIGURATION);
+            write_atomic(path, text.as_bytes(), WriteOptions::PUBLIC).map_err(with_path(path))?;
             info!(subnets = ?plan.subnets, mtu = plan.pod_mtu, peers = plan.peers.len(), "pod network configured");
             self.configuration = text;
         }

@@ -9,6 +9,7 @@ use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::path::Path;
 
+use daemon::fs::{WriteOptions, write_atomic};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,10 +36,7 @@ pub struct Attachment {
 
 /// Records the holder of an address, in place of any earlier one.
 pub fn write(dir: &Path, address: IpAddr, attachment: &Attachment) -> io::Result<()> {
-    fs::create_dir_all(dir)?;
-    let temporary = dir.join(format!("{address}.new"));
-    fs::write(&temporary, serde_json::to_vec(attachment)?)?;
-    fs::rename(temporary, dir.join(address.to_string()))
+    write_atomic(&dir.join(address.to_string()), &serde_json::to_vec(attachment)?, WriteOptions::PUBLIC)
 }
 
 pub fn remove(dir: &Path, address: IpAddr) -> io::Result<()> {

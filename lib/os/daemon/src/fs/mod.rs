@@ -12,6 +12,11 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 pub use watch::{Events, Watcher, wait_until_exists};
 
+/// Returns a function that puts the path in front of an error.
+pub fn with_path(path: &Path) -> impl Fn(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
 /// Removes a file if it exists.
 ///
 /// # Errors

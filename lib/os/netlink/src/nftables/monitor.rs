@@ -43,8 +43,7 @@ impl TableMonitor {
         let subscribe = || {
             let socket = open(GROUP)?;
             SockRef::from(&socket).attach_filter(&filter(owner.port, family, table))?;
-            #[expect(deprecated, reason = "its successor is unsafe to call; an OwnedFd meets its safety requirement")]
-            AsyncFd::new(socket)
+            daemon::fs::register(socket, Interest::READABLE)
         };
         Ok(TableMonitor { socket: subscribe().map_err(Error::Socket)?, family, table: table.to_owned() })
     }

@@ -2,14 +2,12 @@
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
-use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
-use tokio::io::unix::AsyncFd;
+use daemon::fs::{Events, Watcher};
 use tokio::sync::mpsc;
 
 use super::Options;
@@ -52,7 +50,7 @@ impl Reader {
 
     /// Streams to the end of the file or, with `follow`, until the container exits.
     pub async fn run(mut self, shared: Arc<Shared>, id: String, follow: bool, sender: mpsc::Sender<io::Result<Bytes>>) {
-        let watch = if follow { Watch::new(&self.path) } else { None };
+        let watch = self.path.parent().filter(|_| follow).and_then(|dir| Watcher::new(dir, Events::Any).ok());
         let mut events = shared.container_events.subscribe();
         // Read once more after the container exits to get its final output.
         let mut last_pass = watch.is_none();
@@ -71,7 +69,7 @@ impl Reader {
             let Some(watch) = watch.as_ref().filter(|_| !last_pass) else { return };
             tokio::select! {
                 () = sender.closed() => return,
-                () = watch.changed() => {}
+                changed = watch.changed() => last_pass = changed.is_err(),
                 _ = events.recv() => last_pass = has_ended(&shared, &id).await,
             }
         }
@@ -137,30 +135,6 @@ fn seek_tail(file: &mut File, count: usize) -> io::Result<()> {
             return Ok(());
         }
         window = window.saturating_mul(4);
-    }
-}
-
-/// An inotify watch on the log's directory.
-struct Watch(AsyncFd<OwnedFd>);
-
-impl Watch {
-    fn new(path: &std::path::Path) -> Option<Watch> {
-        let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC).ok()?;
-        let flags = AddWatchFlags::IN_MODIFY | AddWatchFlags::IN_CREATE | AddWatchFlags::IN_MOVED_FROM;
-        inotify.add_watch(path.parent()?, flags).ok()?;
-        #[expect(deprecated, reason = "the replacement is unsafe, and an OwnedFd already meets its requirement")]
-        let descriptor = AsyncFd::new(OwnedFd::from(inotify));
-        descriptor.ok().map(Watch)
-    }
-
-    async fn changed(&self) {
-        let Ok(mut guard) = self.0.readable().await else {
-            return std::future::pending().await;
-        };
-        let mut buffer = [0; 4096];
-        // Drain the events; their content is irrelevant.
-        while nix::unistd::read(&self.0, &mut buffer).is_ok_and(|n| n > 0) {}
-        guard.clear_ready();
     }
 }
 

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use cri_api::csi::node_service_capability::rpc::Type as NodeCapability;
 use cri_api::csi::{NodePublishVolumeRequest, NodeStageVolumeRequest, VolumeCapability};
+use daemon::fs::{WriteOptions, write_atomic};
 use parking_lot::Mutex;
 
 use super::driver::{Driver, path};
@@ -172,8 +173,10 @@ impl Mounter {
         for name in names(&dir) {
             let file = dir.join(&name).join(VOLUME_DATA_FILE);
             if !file.exists() {
-                // Left over from a crash during setup or teardown.
-                ignore_not_found(fs::remove_file(file.with_extension("new"))).map_err(|e| PathError::new(&dir, e))?;
+                // Left over from a crash during setup or teardown. Version 0.1 used the second name.
+                for temporary in ["json.new", "new"].map(|extension| file.with_extension(extension)) {
+                    ignore_not_found(fs::remove_file(temporary)).map_err(|e| PathError::new(&dir, e))?;
+                }
                 fs::remove_dir(dir.join(&name)).map_err(|e| PathError::new(&dir, e))?;
                 continue;
             }
@@ -295,5 +298,5 @@ fn write(path: &Path, record: &VolumeData) -> io::Result<()> {
         return Ok(());
     }
     make_parent(path)?;
-    crate::durable::replace(path, &text)
+    write_atomic(path, &text, WriteOptions::PUBLIC.durable())
 }
