@@ -7,7 +7,7 @@ use ::tests::support::hollow::{create_all, register};
 use ::tests::support::shapes::{IMPORTANT, Shape, pod};
 use ::tests::support::stack::Stack;
 use anyhow::{Context as _, Result, ensure};
-use client::follow::{Delta, Identity, PartialObject, follow};
+use client::follow::{Delta, Identity, PartialMetadata, PartialObject, follow};
 use client::resource::{NAMESPACES, PODS, SERVICEACCOUNTS};
 use client::{Client, Resource};
 use serde::Deserialize;
@@ -25,17 +25,8 @@ const PRIORITYCLASSES: Resource<'static> =
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 struct Placed {
-    metadata: Metadata,
+    metadata: Identity,
     spec: Spec,
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Metadata {
-    namespace: Box<str>,
-    name: Box<str>,
-    uid: Box<str>,
-    resource_version: Box<str>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -45,13 +36,8 @@ struct Spec {
 }
 
 impl PartialObject for Placed {
-    fn identity(&self) -> Identity {
-        let Metadata { namespace, name, uid, resource_version } = self.metadata.clone();
-        Identity { namespace, name, uid, resource_version }
-    }
-
-    fn version(&self) -> &str {
-        &self.metadata.resource_version
+    fn metadata(&self) -> &impl PartialMetadata {
+        &self.metadata
     }
 }
 

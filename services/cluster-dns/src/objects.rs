@@ -1,6 +1,6 @@
 //! The fields of Namespaces, Services and EndpointSlices that the zone is made of.
 
-use client::follow::{Identity, PartialObject};
+use client::follow::{PartialMetadata, PartialObject};
 use serde::Deserialize;
 
 /// An object of any of the three kinds. The fields of the other two stay empty.
@@ -13,14 +13,10 @@ pub struct Object {
     pub ports: Vec<Port>,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct Metadata {
-    pub namespace: Box<str>,
-    pub name: Box<str>,
-    uid: Box<str>,
-    resource_version: Box<str>,
-    pub labels: Labels,
+client::partial_metadata! {
+    pub struct Metadata {
+        pub labels: Labels,
+    }
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -66,13 +62,7 @@ pub struct Conditions {
 }
 
 impl PartialObject for Object {
-    fn identity(&self) -> Identity {
-        let Metadata { namespace, name, uid, resource_version, .. } = &self.metadata;
-        let [namespace, name, uid, resource_version] = [namespace, name, uid, resource_version].map(Clone::clone);
-        Identity { namespace, name, uid, resource_version }
-    }
-
-    fn version(&self) -> &str {
-        &self.metadata.resource_version
+    fn metadata(&self) -> &impl PartialMetadata {
+        &self.metadata
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use client::follow::{Identity, PartialObject};
+use client::follow::{PartialMetadata, PartialObject};
 use ipnet::IpNet;
 use jiff::Timestamp;
 use netlink::Protocol;
@@ -65,16 +65,12 @@ pub struct Endpoint {
     pub for_zones: Box<[Box<str>]>,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct Metadata {
-    pub namespace: Box<str>,
-    pub name: Box<str>,
-    uid: Box<str>,
-    resource_version: Box<str>,
-    creation_timestamp: String,
-    labels: Labels,
-    annotations: Annotations,
+client::partial_metadata! {
+    pub struct Metadata {
+        creation_timestamp: String,
+        labels: Labels,
+        annotations: Annotations,
+    }
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -99,16 +95,6 @@ impl Metadata {
     /// Returns whether a well-known label, with any value, keeps the object from the default service proxy.
     fn opts_out(&self) -> bool {
         self.labels.proxy_name.is_some() || self.labels.headless.is_some()
-    }
-
-    fn identity(&self) -> Identity {
-        let Metadata { namespace, name, uid, resource_version, .. } = self;
-        Identity {
-            namespace: namespace.clone(),
-            name: name.clone(),
-            uid: uid.clone(),
-            resource_version: resource_version.clone(),
-        }
     }
 }
 
@@ -300,22 +286,14 @@ impl SliceObject {
 }
 
 impl PartialObject for ServiceObject {
-    fn identity(&self) -> Identity {
-        self.metadata.identity()
-    }
-
-    fn version(&self) -> &str {
-        &self.metadata.resource_version
+    fn metadata(&self) -> &impl PartialMetadata {
+        &self.metadata
     }
 }
 
 impl PartialObject for SliceObject {
-    fn identity(&self) -> Identity {
-        self.metadata.identity()
-    }
-
-    fn version(&self) -> &str {
-        &self.metadata.resource_version
+    fn metadata(&self) -> &impl PartialMetadata {
+        &self.metadata
     }
 }
 

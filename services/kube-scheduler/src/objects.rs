@@ -1,35 +1,21 @@
 //! The parts of API objects that scheduling depends on. Parsing skips everything else.
 
-use client::follow::{Identity, PartialObject};
+use client::follow::{PartialMetadata, PartialObject};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 /// Labels or annotations as they are in an object: all values are strings.
 pub type Labels = Map<String, Value>;
 
-/// The parts of ObjectMeta that are used.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct Meta {
-    pub namespace: Box<str>,
-    pub name: Box<str>,
-    pub uid: Box<str>,
-    pub resource_version: Box<str>,
-    pub generation: i64,
-    pub labels: Labels,
-    pub annotations: Labels,
-    pub deletion_timestamp: Option<Box<str>>,
-    pub owner_references: Vec<Owner>,
-}
-
-impl Meta {
-    fn identity(&self) -> Identity {
-        Identity {
-            namespace: self.namespace.clone(),
-            name: self.name.clone(),
-            uid: self.uid.clone(),
-            resource_version: self.resource_version.clone(),
-        }
+client::partial_metadata! {
+    /// The parts of ObjectMeta that are used.
+    #[derive(Clone)]
+    pub struct Meta {
+        pub generation: i64,
+        pub labels: Labels,
+        pub annotations: Labels,
+        pub deletion_timestamp: Option<Box<str>>,
+        pub owner_references: Vec<Owner>,
     }
 }
 
@@ -54,12 +40,8 @@ macro_rules! part {
         }
 
         impl PartialObject for $name {
-            fn identity(&self) -> Identity {
-                self.metadata.identity()
-            }
-
-            fn version(&self) -> &str {
-                &self.metadata.resource_version
+            fn metadata(&self) -> &impl PartialMetadata {
+                &self.metadata
             }
         }
     };

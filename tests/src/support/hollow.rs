@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use client::follow::{Delta, Identity, PartialObject, follow};
+use client::follow::{Delta, PartialMetadata, PartialObject, follow};
 use client::resource::{LEASES, NAMESPACES, NODES, PODS};
 use client::{Client, DeleteParams, Patch};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -43,14 +43,11 @@ pub struct Bound {
     pub status: Status,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct Metadata {
-    namespace: Box<str>,
-    pub name: Box<str>,
-    uid: Box<str>,
-    resource_version: Box<str>,
-    deletion_timestamp: Option<Box<str>>,
+client::partial_metadata! {
+    #[derive(Clone)]
+    pub struct Metadata {
+        deletion_timestamp: Option<Box<str>>,
+    }
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -67,13 +64,8 @@ pub struct Status {
 }
 
 impl PartialObject for Bound {
-    fn identity(&self) -> Identity {
-        let Metadata { namespace, name, uid, resource_version, .. } = self.metadata.clone();
-        Identity { namespace, name, uid, resource_version }
-    }
-
-    fn version(&self) -> &str {
-        &self.metadata.resource_version
+    fn metadata(&self) -> &impl PartialMetadata {
+        &self.metadata
     }
 }
 

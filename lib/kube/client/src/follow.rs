@@ -25,12 +25,64 @@ pub struct Identity {
     pub resource_version: Box<str>,
 }
 
-/// A subset of an object's fields. Every field needs a default, because a bookmark has only a resource version.
-pub trait PartialObject: DeserializeOwned + Send + 'static {
+/// A subset of `metadata`: [`Identity`], or a struct of [`crate::partial_metadata`].
+pub trait PartialMetadata {
     fn identity(&self) -> Identity;
 
-    /// Returns the object's `metadata.resourceVersion`.
-    fn version(&self) -> &str;
+    fn resource_version(&self) -> &str;
+}
+
+impl PartialMetadata for Identity {
+    fn identity(&self) -> Identity {
+        self.clone()
+    }
+
+    fn resource_version(&self) -> &str {
+        &self.resource_version
+    }
+}
+
+/// Declares a [`PartialMetadata`] with the fields of [`Identity`] and the given ones.
+///
+/// `#[serde(flatten)]` would do the same, but it buffers all the fields that are skipped, such as `managedFields`.
+#[macro_export]
+macro_rules! partial_metadata {
+    ($(#[$attribute:meta])* $visibility:vis struct $name:ident { $($fields:tt)* }) => {
+        $(#[$attribute])*
+        #[derive(Debug, Default, ::serde::Deserialize)]
+        #[serde(default, rename_all = "camelCase")]
+        $visibility struct $name {
+            pub namespace: Box<str>,
+            pub name: Box<str>,
+            pub uid: Box<str>,
+            pub resource_version: Box<str>,
+            $($fields)*
+        }
+
+        impl $crate::follow::PartialMetadata for $name {
+            fn identity(&self) -> $crate::follow::Identity {
+                $crate::follow::Identity {
+                    namespace: self.namespace.clone(),
+                    name: self.name.clone(),
+                    uid: self.uid.clone(),
+                    resource_version: self.resource_version.clone(),
+                }
+            }
+
+            fn resource_version(&self) -> &str {
+                &self.resource_version
+            }
+        }
+    };
+}
+
+/// A subset of an object's fields. Every field needs a default, because a bookmark has only a resource version.
+pub trait PartialObject: DeserializeOwned + Send + 'static {
+    fn metadata(&self) -> &impl PartialMetadata;
+
+    fn identity(&self) -> Identity {
+        self.metadata().identity()
+    }
 }
 
 /// A change of a collection. Deltas arrive in the server's order.
@@ -122,7 +174,7 @@ impl<T: PartialObject, M: Send> Sink for Follower<T, M> {
     type Object = T;
 
     fn version(object: &T) -> &str {
-        object.version()
+        object.metadata().resource_version()
     }
 
     fn begin(&mut self) {

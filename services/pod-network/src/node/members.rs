@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use client::follow::{Delta, Identity, PartialObject};
+use client::follow::{Delta, PartialMetadata, PartialObject};
 use ipnet::IpNet;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -20,13 +20,10 @@ pub struct Node {
     status: Status,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Metadata {
-    name: Box<str>,
-    uid: Box<str>,
-    resource_version: Box<str>,
-    annotations: Annotations,
+client::partial_metadata! {
+    struct Metadata {
+        annotations: Annotations,
+    }
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -62,12 +59,8 @@ struct Address {
 }
 
 impl PartialObject for Node {
-    fn identity(&self) -> Identity {
-        Identity { name: self.metadata.name.clone(), uid: self.metadata.uid.clone(), ..Identity::default() }
-    }
-
-    fn version(&self) -> &str {
-        &self.metadata.resource_version
+    fn metadata(&self) -> &impl PartialMetadata {
+        &self.metadata
     }
 }
 

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-use client::follow::{Identity, PartialObject};
+use client::follow::{PartialMetadata, PartialObject};
 use netlink::Protocol;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -25,28 +25,18 @@ pub struct Object<Spec, Status = Ignored> {
 #[derive(Debug, Default, Deserialize)]
 pub struct Ignored {}
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct Metadata {
-    pub namespace: Box<str>,
-    pub name: Box<str>,
-    uid: Box<str>,
-    resource_version: Box<str>,
-    pub labels: Labels,
+client::partial_metadata! {
+    pub struct Metadata {
+        pub labels: Labels,
+    }
 }
 
 impl<Spec, Status> PartialObject for Object<Spec, Status>
 where
     Self: DeserializeOwned + Send + 'static,
 {
-    fn identity(&self) -> Identity {
-        let Metadata { namespace, name, uid, resource_version, .. } = &self.metadata;
-        let resource_version = resource_version.clone();
-        Identity { namespace: namespace.clone(), name: name.clone(), uid: uid.clone(), resource_version }
-    }
-
-    fn version(&self) -> &str {
-        &self.metadata.resource_version
+    fn metadata(&self) -> &impl PartialMetadata {
+        &self.metadata
     }
 }
 
