@@ -31,7 +31,6 @@ mod resize;
 mod resource;
 mod scheduler;
 mod selectors;
-mod server;
 pub mod simulation;
 mod spec;
 mod status;
@@ -41,11 +40,13 @@ mod topology;
 mod volumes;
 
 use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Parser;
 use client::Client;
+use client::delegated_auth::server::{Options, Server};
 use component_flags::{CommandLine, SCHEDULER};
 use daemon::Shutdown;
 
@@ -166,12 +167,13 @@ async fn serve(
     if flags.secure_port == 0 {
         return std::future::pending().await;
     }
-    let settings = server::Settings {
-        address: flags.bind_address,
-        port: flags.secure_port,
-        identity: flags.tls_cert_file.clone().zip(flags.tls_private_key_file.clone()),
-        client_ca: flags.client_ca_file.clone(),
-        tls: flags.tls.clone(),
+    let options = Options {
+        name: "kube-scheduler",
+        address: SocketAddr::new(flags.bind_address, flags.secure_port),
+        key_pair: flags.tls_cert_file.as_deref().zip(flags.tls_private_key_file.as_deref()),
+        client_ca_file: flags.client_ca_file.as_deref(),
+        tls: &flags.tls,
     };
-    server::run(settings, client.clone(), Arc::clone(metrics), shutdown.clone()).await
+    Server::bind(options).await?.run(client.clone(), Arc::clone(metrics), shutdown.clone()).await;
+    Ok(())
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use client::delegated_auth::server::Component;
 use daemon::metrics::{Histogram, Kind, Page};
 use parking_lot::Mutex;
 
@@ -46,6 +47,16 @@ struct State {
 /// All metrics of the process, and its readiness.
 #[derive(Debug, Default)]
 pub struct Metrics(Mutex<State>);
+
+impl Component for Metrics {
+    fn metrics(&self) -> String {
+        self.text()
+    }
+
+    fn failing_check(&self) -> Option<&'static str> {
+        (!self.is_synced()).then_some("sched-handler-sync")
+    }
+}
 
 impl Metrics {
     /// Makes `/readyz` succeed, once the initial lists are complete.

@@ -1,5 +1,5 @@
 //! The client side of the Kubernetes API: requests, informers, work queues, events and leader election on dynamic
-//! objects.
+//! objects, and the reviews by which a component guards its own port.
 //!
 //! Owns how Corten's processes talk to any API server, ours or upstream's. It must never contain controller logic or
 //! connect to anything but the HTTPS server in its kubeconfig. Start reading at [`Client`], then [`Informer`] and
@@ -9,6 +9,7 @@
 
 mod cached_object;
 mod connection;
+pub mod delegated_auth;
 mod error;
 mod events;
 pub mod follow;

@@ -1,25 +1,19 @@
 //! Authenticates requests by client certificate or bearer token, and authorizes them with a SubjectAccessReview on the
 //! node. A long-running request is aborted when its token becomes invalid.
 
-use std::collections::HashMap;
-use std::hash::Hash;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
 use axum::extract::{Extension, Request, State};
-use axum::http::{Method, StatusCode, header};
+use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use client::resource;
+use client::delegated_auth::{Attributes, CacheTtls, DelegatedAuth, User, bearer_token};
 use daemon::secure_serving::ClientCertificate;
 use daemon::socket::{AbortHandle, Pass, WeakAbortHandle};
 use daemon::task;
 use http_body_util::BodyExt as _;
-use parking_lot::Mutex;
-use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
-use tokio::time::Instant;
 
 use super::ErrorResponse;
 use crate::shared::Shared;
@@ -28,9 +22,6 @@ use crate::shared::Shared;
 const AUTHENTICATED_TTL: Duration = Duration::from_secs(120);
 const AUTHORIZED_TTL: Duration = Duration::from_secs(300);
 const UNAUTHORIZED_TTL: Duration = Duration::from_secs(30);
-/// Cache TTL for rejected tokens.
-const UNAUTHENTICATED_TTL: Duration = Duration::from_secs(10);
-const CACHE_SIZE: usize = 1024;
 /// Interval for rechecking the token of a long-running request, usually from the cache.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -42,94 +33,30 @@ pub struct Peer {
     pub pass: Pass,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct User {
-    name: String,
-    uid: String,
-    groups: Vec<String>,
-    extra: String,
-}
-
-type AccessKey = (User, &'static str, &'static str);
-
-#[derive(Debug)]
-struct TtlCache<K, V>(HashMap<K, (V, Instant)>);
-
-impl<K: Eq + Hash, V: Clone> TtlCache<K, V> {
-    fn get(&self, key: &K, now: Instant) -> Option<V> {
-        self.0.get(key).filter(|(_, until)| now < *until).map(|(value, _)| value.clone())
-    }
-
-    /// Inserts an entry. A full cache evicts expired entries, or everything if none has expired.
-    fn insert(&mut self, key: K, value: V, now: Instant, time: Duration) {
-        if self.0.len() >= CACHE_SIZE {
-            self.0.retain(|_, (_, until)| now < *until);
-        }
-        if self.0.len() >= CACHE_SIZE {
-            self.0.clear();
-        }
-        self.0.insert(key, (value, now + time));
-    }
-}
-
-/// Webhook authenticator and authorizer with result caches.
+/// Delegated authentication and authorization, as the kubelet's configuration sets them up.
 #[derive(Clone)]
 pub struct WebhookAuth {
     shared: Arc<Shared>,
-    /// Keyed by digest, so that tokens are not retained.
-    users: Arc<Mutex<TtlCache<[u8; 32], Option<User>>>>,
-    decisions: Arc<Mutex<TtlCache<AccessKey, bool>>>,
+    delegate: Arc<DelegatedAuth>,
 }
 
 impl WebhookAuth {
     pub fn new(shared: Arc<Shared>) -> Self {
-        let users = Arc::new(Mutex::new(TtlCache(HashMap::new())));
-        WebhookAuth { shared, users, decisions: Arc::new(Mutex::new(TtlCache(HashMap::new()))) }
+        let authorization = |field: &str| shared.config.authorization.webhook[field].as_str().and_then(duration);
+        let ttls = CacheTtls {
+            authenticated: duration(&shared.config.authentication.webhook.cache_ttl).unwrap_or(AUTHENTICATED_TTL),
+            authorized: authorization("cacheAuthorizedTTL").unwrap_or(AUTHORIZED_TTL),
+            unauthorized: authorization("cacheUnauthorizedTTL").unwrap_or(UNAUTHORIZED_TTL),
+        };
+        WebhookAuth { delegate: Arc::new(DelegatedAuth::new(shared.client.clone(), ttls)), shared }
     }
 
     async fn authenticate(&self, certificate: &ClientCertificate, token: Option<&str>) -> Option<User> {
         let config = &self.shared.config.authentication;
-        if let Some(identity) = certificate.identity() {
-            let name = identity.common_name;
-            return Some(User { name, groups: identity.organizations, ..User::default() });
-        }
-        match token {
-            Some(token) if config.webhook.enabled => {
-                let unknown = |error| tracing::warn!(%error, "TokenReview failed");
-                self.review_token(token).await.map_err(unknown).ok().flatten()
-            }
-            Some(_) => None,
-            None if certificate.refusal().is_some() => None,
-            None => config.anonymous.enabled.then(|| User {
-                name: "system:anonymous".into(),
-                groups: vec!["system:unauthenticated".into()],
-                ..User::default()
-            }),
-        }
-    }
-
-    /// Sends a review, and once more if its connection breaks, as when the node's proxy moves to another API server.
-    async fn ask(&self, kind: client::Resource<'_>, review: &Value) -> Result<Value, client::Error> {
-        match self.shared.client.create(kind, None, review).await {
-            Err(client::Error::Connection { .. }) => self.shared.client.create(kind, None, review).await,
-            outcome => outcome,
-        }
-    }
-
-    /// Returns the user that a token authenticates, `None` if it is invalid.
-    async fn review_token(&self, token: &str) -> Result<Option<User>, client::Error> {
-        let digest: [u8; 32] = Sha256::digest(token).into();
-        let known = self.users.lock().get(&digest, Instant::now());
-        if let Some(known) = known {
-            return Ok(known);
-        }
-        let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}});
-        let status = self.ask(resource::TOKENREVIEWS, &review).await?["status"].take();
-        let user = (status["authenticated"] == true).then(|| user_of(&status["user"]));
-        let ttl = duration(&self.shared.config.authentication.webhook.cache_ttl).unwrap_or(AUTHENTICATED_TTL);
-        let time = if user.is_some() { ttl } else { UNAUTHENTICATED_TTL.min(ttl) };
-        self.users.lock().insert(digest, user.clone(), Instant::now(), time);
-        Ok(user)
+        let user = self.delegate.authenticate(certificate, token.filter(|_| config.webhook.enabled)).await;
+        // Invalid credentials do not fall back to the anonymous user.
+        let is_anonymous = config.anonymous.enabled && token.is_none() && certificate.refusal().is_none();
+        user.or_else(|| is_anonymous.then(User::anonymous))
     }
 
     /// Aborts the connection if the token becomes invalid during a long-running response.
@@ -157,7 +84,7 @@ impl WebhookAuth {
     async fn recheck_token(self, token: String, connection: WeakAbortHandle, running: Option<Weak<()>>) {
         while connection.is_alive() && running.as_ref().is_none_or(|running| running.strong_count() > 0) {
             // An unreachable API server does not make a token invalid.
-            if let Ok(None) = self.review_token(&token).await
+            if let Ok(None) = self.delegate.review_token(&token).await
                 && let Some(connection) = connection.upgrade()
             {
                 return connection.abort();
@@ -173,56 +100,19 @@ impl WebhookAuth {
         verb: &'static str,
         subresources: &[&'static str],
     ) -> Result<bool, client::Error> {
-        // This group is always authorized, so skip the review.
-        if user.groups.iter().any(|g| g == "system:masters") {
-            return Ok(true);
-        }
         for subresource in subresources {
-            if self.review_access((user.clone(), verb, subresource)).await? {
+            let attributes = Attributes::Node { verb, name: self.shared.node_name.clone(), subresource };
+            if self.delegate.authorize(user, attributes).await? {
                 return Ok(true);
             }
         }
         Ok(false)
-    }
-
-    async fn review_access(&self, key: AccessKey) -> Result<bool, client::Error> {
-        let known = self.decisions.lock().get(&key, Instant::now());
-        if let Some(known) = known {
-            return Ok(known);
-        }
-        let (user, verb, subresource) = &key;
-        let extra: Value = serde_json::from_str(&user.extra).unwrap_or(Value::Null);
-        let review = json!({
-            "apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview",
-            "spec": {
-                "user": user.name, "uid": user.uid, "groups": user.groups, "extra": extra,
-                "resourceAttributes": {
-                    "verb": verb, "group": "", "version": "v1", "resource": "nodes", "subresource": subresource,
-                    "name": self.shared.node_name,
-                },
-            },
-        });
-        let response = self.ask(resource::SUBJECTACCESSREVIEWS, &review).await?;
-        let allowed = response["status"]["allowed"] == true;
-        let webhook = &self.shared.config.authorization.webhook;
-        let (field, default) =
-            if allowed { ("cacheAuthorizedTTL", AUTHORIZED_TTL) } else { ("cacheUnauthorizedTTL", UNAUTHORIZED_TTL) };
-        let time = webhook[field].as_str().and_then(duration).unwrap_or(default);
-        self.decisions.lock().insert(key, allowed, Instant::now(), time);
-        Ok(allowed)
     }
 }
 
 /// Parses a duration such as `2m0s`. Zero and empty yield `None`, meaning the default.
 fn duration(text: &str) -> Option<Duration> {
     apimachinery::duration::parse(text).ok().filter(|d| !d.is_zero())
-}
-
-fn user_of(value: &Value) -> User {
-    let text = |field: &str| value[field].as_str().unwrap_or_default().to_owned();
-    let groups = value["groups"].as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned);
-    let extra = value.get("extra").map(Value::to_string).unwrap_or_default();
-    User { name: text("username"), uid: text("uid"), groups: groups.collect(), extra }
 }
 
 /// Middleware that authenticates and authorizes every request.
@@ -234,7 +124,7 @@ pub async fn check(
 ) -> Response {
     peer.pass.count_request();
     // A certificate takes precedence, and needs no checks: the connection is closed when it expires.
-    let token = bearer(&request).filter(|_| peer.certificate.identity().is_none());
+    let token = bearer_token(request.headers()).filter(|_| peer.certificate.identity().is_none()).map(str::to_owned);
     let Some(user) = webhook_auth.authenticate(&peer.certificate, token.as_deref()).await else {
         return ErrorResponse(StatusCode::UNAUTHORIZED, "Unauthorized".into()).into_response();
     };
@@ -256,11 +146,6 @@ pub async fn check(
             ErrorResponse(StatusCode::INTERNAL_SERVER_ERROR, text).into_response()
         }
     }
-}
-
-fn bearer(request: &Request) -> Option<String> {
-    let header = request.headers().get(header::AUTHORIZATION)?.to_str().ok()?;
-    header.strip_prefix("Bearer ").map(str::to_owned)
 }
 
 fn verb(method: &Method) -> &'static str {
@@ -298,20 +183,6 @@ mod tests {
         assert_eq!((verb(&Method::POST), subresources("/exec/a/b/c")), ("create", &["proxy"][..]));
         assert_eq!(subresources("/stats/summary"), ["stats"]);
         assert_eq!(subresources("/pods"), ["pods", "proxy"]);
-    }
-
-    #[test]
-    fn the_cache_expires_entries_and_is_bounded() {
-        let start = Instant::now();
-        let mut cache = TtlCache(HashMap::new());
-        cache.insert(0, true, start, Duration::from_secs(10));
-        assert_eq!(cache.get(&0, start + Duration::from_secs(9)), Some(true));
-        assert_eq!(cache.get(&0, start + Duration::from_secs(10)), None);
-        let late = start + Duration::from_secs(60);
-        for key in 0..2 * CACHE_SIZE {
-            cache.insert(key, true, late, Duration::from_secs(10));
-            assert!(cache.0.len() <= CACHE_SIZE);
-        }
     }
 
     #[test]

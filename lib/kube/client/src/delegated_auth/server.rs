@@ -1,0 +1,142 @@
+//! The HTTPS port of the scheduler and the controller manager: `/healthz`, `/livez` and `/readyz` for everybody,
+//! `/metrics` for users that the API server authorizes.
+
+use std::convert::Infallible;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::Shutdown;
+use daemon::accept::Connection;
+use daemon::http::{HttpResponse, response};
+use daemon::secure_serving::{ClientCertificate, SecureServing};
+use daemon::socket::Pass;
+use daemon::tls::{self, ServerOptions, TlsError};
+use http::request::Parts;
+use http::{Request, StatusCode};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
+use tokio::net::TcpListener;
+
+use super::{Attributes, CacheTtls, DelegatedAuth, User, bearer_token};
+use crate::requests::Client;
+
+/// Upstream's default for all three caches.
+const TTL: Duration = Duration::from_secs(10);
+const METRICS: &str = "/metrics";
+
+/// The state that a component shows on its port.
+pub trait Component: Send + Sync + 'static {
+    /// Renders the metrics in Prometheus's text format.
+    fn metrics(&self) -> String;
+
+    /// Names a readiness check that does not pass.
+    fn failing_check(&self) -> Option<&'static str> {
+        None
+    }
+}
+
+/// The flags of the port; upstream's `SecureServingOptions`.
+pub struct Options<'a> {
+    /// The component's name, for a self-signed certificate.
+    pub name: &'a str,
+    pub address: SocketAddr,
+    /// Files with certificate and key; without them the certificate is self-signed.
+    pub key_pair: Option<(&'a Path, &'a Path)>,
+    pub client_ca_file: Option<&'a Path>,
+    pub tls: &'a ServerOptions,
+}
+
+/// A failure to open the port.
+#[derive(Debug, thiserror::Error)]
+pub enum BindError {
+    #[error("--bind-address {address}: {source}")]
+    Address { address: SocketAddr, source: std::io::Error },
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+}
+
+pub struct Server {
+    listener: TcpListener,
+    tls: SecureServing<1>,
+}
+
+impl Server {
+    /// Loads the certificates and opens the port.
+    ///
+    /// # Errors
+    /// The address is in use, or a certificate or key is unusable.
+    pub async fn bind(options: Options<'_>) -> Result<Self, BindError> {
+        let address = options.address;
+        let certificate = match options.key_pair {
+            Some((certificate, key)) => tls::key_pair(certificate, key)?,
+            None if address.ip().is_unspecified() => tls::self_signed(options.name, Ipv4Addr::LOCALHOST.into())?,
+            None => tls::self_signed(options.name, address.ip())?,
+        };
+        let tls = SecureServing::new(certificate, [options.client_ca_file], options.tls)?;
+        let listener = TcpListener::bind(address).await.map_err(|source| BindError::Address { address, source })?;
+        Ok(Self { listener, tls })
+    }
+
+    /// Serves requests until `shutdown`.
+    pub async fn run(self, client: Client, component: Arc<impl Component>, shutdown: Shutdown) {
+        let auth = DelegatedAuth::new(client, CacheTtls { authenticated: TTL, authorized: TTL, unauthorized: TTL });
+        let handler = Arc::new(Handler { auth, component });
+        self.tls
+            .accept(self.listener, shutdown, move |stream, _, [peer]| Arc::clone(&handler).serve(stream, peer))
+            .await;
+    }
+}
+
+struct Handler {
+    auth: DelegatedAuth,
+    component: Arc<dyn Component>,
+}
+
+impl Handler {
+    async fn serve(self: Arc<Self>, stream: Connection, certificate: ClientCertificate) {
+        let pass = stream.get_ref().0.pass();
+        let service = service_fn(move |request: Request<Incoming>| {
+            pass.count_request();
+            let response = Arc::clone(&self).handle(request.into_parts().0, certificate.clone(), pass.clone());
+            async move { Ok::<_, Infallible>(response.await) }
+        });
+        // A client that disconnects early is not an error.
+        let _ = auto::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await;
+    }
+
+    async fn handle(self: Arc<Self>, request: Parts, certificate: ClientCertificate, pass: Pass) -> HttpResponse {
+        match (request.uri.path(), self.component.failing_check()) {
+            ("/readyz", Some(check)) => {
+                let report = format!("[-]{check} failed: reason withheld\nreadyz check failed\n");
+                text(StatusCode::INTERNAL_SERVER_ERROR, report)
+            }
+            ("/healthz" | "/livez" | "/readyz", _) => text(StatusCode::OK, "ok"),
+            (METRICS, _) => {
+                let Some(user) = self.auth.authenticate(&certificate, bearer_token(&request.headers)).await else {
+                    return text(StatusCode::UNAUTHORIZED, "Unauthorized\n");
+                };
+                pass.admit();
+                self.metrics(&user).await
+            }
+            _ => text(StatusCode::NOT_FOUND, "404 page not found\n"),
+        }
+    }
+
+    async fn metrics(&self, user: &User) -> HttpResponse {
+        match self.auth.authorize(user, Attributes::NonResource { verb: "get", path: METRICS }).await {
+            Ok(true) => response(StatusCode::OK, daemon::metrics::CONTENT_TYPE, self.component.metrics()),
+            Ok(false) => {
+                text(StatusCode::FORBIDDEN, format!("forbidden: User {:?} cannot get path {METRICS:?}\n", user.name))
+            }
+            Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
+        }
+    }
+}
+
+fn text(status: StatusCode, body: impl Into<String>) -> HttpResponse {
+    response(status, "text/plain; charset=utf-8", body.into())
+}
