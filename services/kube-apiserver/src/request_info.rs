@@ -177,4 +177,13 @@ mod tests {
         let info = RequestInfo::resolve(&Method::GET, "/api/v1/namespaces/a/pods/p:80/proxy/x/y", &Query::default());
         assert_eq!((info.attributes.name.as_str(), info.rest.as_str()), ("p:80", "x/y"));
     }
+
+    #[test]
+    fn fuzz_request_path() {
+        let seeds = ["/api/v1/namespaces/n/pods/p%20q/log?a=b", "/apis/apps/v1/deployments?watch&fieldSelector=a%3Db"];
+        fuzzing::check_text(5000, &seeds, |target| {
+            let (path, query) = target.split_once('?').unwrap_or((target, ""));
+            resource_request(&Method::GET, path, &Query::parse(Some(query))).is_some()
+        });
+    }
 }

@@ -155,4 +155,10 @@ mod tests {
     fn costly_and_unknown_hashes_are_left_out() {
         assert_eq!(Users::parse("a:$2y$15$x\nb:$6$rounds=1000001$s$x\nc:Sq6QfEpcPWkzg\nd:\ne").unusable, 5);
     }
+
+    #[test]
+    fn fuzz_htpasswd() {
+        let seed = "a:{SSHA}IdfzURG1vYyQ1FyGVPK2qgo4BTpzYWx0:Ann\nb:$apr1$s$x\nc:$6$rounds=1000$s$x\nd:$2y$05$x\n";
+        fuzzing::check_text(5000, &[seed], |text| Users::parse(text).unusable == 0);
+    }
 }

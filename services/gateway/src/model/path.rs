@@ -117,4 +117,15 @@ mod tests {
             assert!(!super::has_dot_segments(path), "{path}");
         }
     }
+
+    #[test]
+    fn fuzz_path_normalization() {
+        fuzzing::check_text(5000, &["a/./b/../%7ec//d%2Fe;v=1/", "a/%2e%2E/b%5Cc"], |rest| {
+            let path = format!("/{rest}");
+            let normal = super::normalize(&path);
+            assert!(normal.split('/').all(|segment| segment != ".."));
+            assert!(super::decode(&path).split(|byte| *byte == b'/').all(|segment| segment != b".."));
+            path.parse().is_ok_and(|target| super::resolve(&target).is_some())
+        });
+    }
 }

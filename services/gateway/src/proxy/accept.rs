@@ -9,11 +9,11 @@ use std::task::Poll;
 use bytes::Bytes;
 use rustls::server::{Accepted, Acceptor};
 use rustls::sign::SingleCertAndKey;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::server::StartHandshake;
 
-use super::ledger::{self, Charge};
+use super::ledger;
 use super::socket::{Socket, Stream};
 use super::state::{Client, Purpose};
 use super::watchdog::Phase;
@@ -70,7 +70,8 @@ async fn serve_http(stream: Box<dyn Stream>, unread: Bytes, client: Client, is_h
 /// Serves TLS. A name that nothing serves ends the connection without an alert, as Gateway API's conformance asks.
 async fn serve_tls(mut stream: TcpStream, mut client: Client) -> Option<()> {
     let mut charge = client.account.charge(0);
-    let (accepted, hello) = client.watchdog.guard(read_client_hello(&mut stream, &mut charge)).await??;
+    let reading = read_client_hello(&mut stream, |bytes| charge.set(bytes));
+    let (accepted, hello) = client.watchdog.guard(reading).await??;
     let name = accepted.client_hello().server_name().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();
     let port = client.bound.port();
     let listener = port.listeners.matching(&name).next()?;
@@ -110,13 +111,13 @@ async fn serve_tls(mut stream: TcpStream, mut client: Client) -> Option<()> {
     Some(())
 }
 
-/// Reads a TLS ClientHello, and also returns its bytes.
-async fn read_client_hello(stream: &mut TcpStream, charge: &mut Charge) -> Option<(Accepted, Vec<u8>)> {
+/// Reads a TLS ClientHello, and also returns its bytes. `charge` gets the memory in use after each read.
+async fn read_client_hello(mut stream: impl AsyncRead + Unpin, mut charge: impl FnMut(usize)) -> Option<(Accepted, Vec<u8>)> {
     let (mut acceptor, mut bytes) = (Acceptor::default(), Vec::with_capacity(4096));
     while bytes.len() < HELLO_SIZE {
         let known = bytes.len();
         stream.read_buf(&mut bytes).await.ok().filter(|read| *read > 0)?;
-        charge.set(bytes.len() * 3);
+        charge(bytes.len() * 3);
         let mut new = &bytes[known..];
         while !new.is_empty() {
             acceptor.read_tls(&mut new).ok().filter(|read| *read > 0)?;
@@ -137,4 +138,32 @@ async fn connect(route: Arc<Route>) -> Option<backend::Connection> {
         }
     }
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_client_hello() {
+        let seed: [&[u8]; 6] = [
+            // The headers of the record and of the handshake, the version and the random.
+            b"\x16\x03\x01\x00\x4f\x01\x00\x00\x4b\x03\x03",
+            &[7; 32],
+            // No session, one cipher suite and no compression; then SNI, signature algorithms and ALPN.
+            b"\x00\x00\x02\xc0\x2b\x01\x00\x00\x20",
+            b"\x00\x00\x00\x0b\x00\x09\x00\x00\x06a.test",
+            b"\x00\x0d\x00\x04\x00\x02\x04\x03",
+            b"\x00\x10\x00\x05\x00\x03\x02h2",
+        ];
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        fuzzing::check(5000, &[seed.concat()], |input| {
+            let (first, second) = input.split_at(input.len() / 2);
+            let Some((accepted, bytes)) = runtime.block_on(read_client_hello(first.chain(second), drop)) else {
+                return false;
+            };
+            assert!(input.starts_with(&bytes), "a passthrough backend gets the bytes as they came");
+            accepted.client_hello().server_name().is_some()
+        });
+    }
 }

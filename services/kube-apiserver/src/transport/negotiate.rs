@@ -183,4 +183,10 @@ mod tests {
         assert_eq!(content(Some("application/vnd.kubernetes.protobuf")), Ok(Content::Protobuf));
         assert_eq!(content(Some("application/cbor")).map_err(|e| e.code()), Err(415));
     }
+
+    #[test]
+    fn fuzz_media_types() {
+        let seeds = ["application/json;as=Table;v=v1;g=meta.k8s.io,*/*;q=0.8", "application/json; charset=utf-8"];
+        fuzzing::check_text(5000, &seeds, |header| accept(Some(header)).is_ok() | content(Some(header)).is_ok());
+    }
 }
