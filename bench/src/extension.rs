@@ -6,6 +6,7 @@ use std::time::Instant;
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use fuzzing::Random;
 use http::Method;
 use serde_json::{Value, json};
 use tests::api::extension::corpus::servers::Servers;
@@ -14,7 +15,6 @@ use tests::api::extension::steps::CRDS;
 use tests::api::extension::templates;
 use tests::api::extension::webhook::Webhook;
 use tests::api::session::{Server, Session};
-use tests::support::random::Random;
 use tests::support::stack::{Stack, Store, resident_mib};
 
 const CONNECTIONS: usize = 16;

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
+use fuzzing::Random;
 use http::Method;
 use serde_json::json;
 
 use super::session::{Reply, Server, Session};
 use crate::runner::options;
-use crate::support::random::Random;
 use crate::support::stack::Stack;
 
 /// Number of mutated requests.

@@ -14,6 +14,5 @@ pub mod openssl;
 pub mod packages;
 pub mod plugin;
 pub mod proxy_lab;
-pub mod random;
 pub mod shapes;
 pub mod stack;

@@ -112,7 +112,10 @@ async fn serve_tls(mut stream: TcpStream, mut client: Client) -> Option<()> {
 }
 
 /// Reads a TLS ClientHello, and also returns its bytes. `charge` gets the memory in use after each read.
-async fn read_client_hello(mut stream: impl AsyncRead + Unpin, mut charge: impl FnMut(usize)) -> Option<(Accepted, Vec<u8>)> {
+async fn read_client_hello(
+    mut stream: impl AsyncRead + Unpin,
+    mut charge: impl FnMut(usize),
+) -> Option<(Accepted, Vec<u8>)> {
     let (mut acceptor, mut bytes) = (Acceptor::default(), Vec::with_capacity(4096));
     while bytes.len() < HELLO_SIZE {
         let known = bytes.len();

@@ -3,6 +3,7 @@
 
 use anyhow::{Context as _, Result};
 use apimachinery::yaml;
+use fuzzing::Random;
 use http::Method;
 use serde_json::{Value, json};
 
@@ -11,7 +12,6 @@ use super::{Differences, ServerPair};
 use crate::api::golden;
 use crate::api::session::Session;
 use crate::runner::options;
-use crate::support::random::Random;
 
 const SEED: u64 = 20;
 /// One in this many cases runs, unless `--thorough` is set.

@@ -5,12 +5,12 @@
 use std::thread;
 
 use anyhow::{Context as _, Result, ensure};
+use fuzzing::Random;
 
 use super::restarts;
 use crate::context::Context;
 use crate::runner::options;
 use crate::support::inspector;
-use crate::support::random::Random;
 
 /// Pods of one round.
 const BATCH: usize = 8;

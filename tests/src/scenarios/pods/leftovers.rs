@@ -9,13 +9,13 @@ use anyhow::{Context as _, Result, ensure};
 use client::resource::PODS;
 use client::{Change, Client, DeleteParams, Informer, InformerParams};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use fuzzing::Random;
 use serde_json::{Value, json};
 
 use super::workload;
 use crate::context::{Context, TIMEOUT};
 use crate::runner::options;
 use crate::support::inspector;
-use crate::support::random::Random;
 
 const FEW: usize = 32;
 /// Number of concurrent pods.

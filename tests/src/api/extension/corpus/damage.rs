@@ -1,9 +1,8 @@
 //! Breaks valid instances, and mends invalid ones by removal.
 
 use apimachinery::tree::{items, str_at};
+use fuzzing::Random;
 use serde_json::{Value, json};
-
-use crate::support::random::Random;
 
 /// Changes one value at random. Returns a description, which starts with its JSON pointer, and the changed object.
 pub fn variant(object: &Value, random: &mut Random) -> (String, Value) {

@@ -1,10 +1,9 @@
 //! Generates values from a structural schema. They heed everything but CEL rules and unusual combinations of schemas.
 
 use apimachinery::tree::{int_at, items, str_at};
+use fuzzing::Random;
 use regex_syntax::hir::{Class, Hir, HirKind};
 use serde_json::{Map, Value, json};
-
-use crate::support::random::Random;
 
 /// Below this depth, objects get their required fields and at most one other.
 const BROAD_LEVELS: usize = 4;

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail, ensure};
 use apimachinery::tree::{items, str_at};
 use futures_util::{StreamExt as _, stream};
+use fuzzing::Random;
 use http::Method;
 use serde_json::{Value, json};
 use tokio::process::Command;
@@ -21,7 +22,6 @@ use super::steps::CRDS;
 use super::templates::yaml;
 use crate::runner::options;
 use crate::support::packages;
-use crate::support::random::Random;
 use crate::support::stack::{Stack, Store};
 use servers::Servers;
 

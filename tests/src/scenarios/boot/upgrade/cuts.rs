@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use fuzzing::Random;
 use qemu::hardware::Boot;
 use qemu::kubectl::cortenctl;
 use qemu::wait::Deadline;
@@ -15,7 +16,6 @@ use super::images::Images;
 use super::{CLUSTER, hardware};
 use crate::context::{Context, TIMEOUT};
 use crate::runner::options;
-use crate::support::random::Random;
 
 /// Stretches of work, by the console lines that begin and end them.
 const INSTALLATION: [&str; 2] = ["partitioning /dev/", qemu::bootstrap::WAITS];

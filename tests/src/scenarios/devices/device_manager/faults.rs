@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use client::resource::PODS;
+use fuzzing::Random;
 use qemu::wait::Deadline;
 
 use super::{CLASS, GPUS, RESOURCE, clear, expect_description, expect_pending, index_of};
 use crate::runner::options;
 use crate::support::device_lab::{Lab, PATIENCE, Request, pod};
-use crate::support::random::Random;
 
 const VICTIMS: [&str; 3] = ["device-manager", "kubelet", "device-manager"];
 /// The latest moment of a kill after the first pod's creation. By then all pods have their devices.

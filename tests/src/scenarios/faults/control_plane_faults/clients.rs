@@ -9,11 +9,11 @@ use apimachinery::meta;
 use client::resource::CONFIGMAPS;
 use client::{Client, ListParams, WatchKind, WatchParams};
 use futures_util::StreamExt;
+use fuzzing::Random;
 use serde_json::{Value, json};
 use tokio::time::{Interval, MissedTickBehavior, timeout};
 
 use super::history::{History, Outcome, Read, Version, Watch, Write};
-use crate::support::random::Random;
 
 pub const KEYS: usize = 3;
 const NAMESPACE: Option<&str> = Some("default");

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use client::Client;
 use futures_util::future::try_join_all;
+use fuzzing::Random;
 use qemu::cluster::write_secret;
 use qemu::drivers::namespace::set_path;
 use qemu::{Node, Size, up};
@@ -21,7 +22,6 @@ use tokio::runtime::Runtime;
 
 use crate::context::Context;
 use crate::runner::options;
-use crate::support::random::Random;
 use clients::{Clients, KEYS};
 
 const MEMBERS: usize = 3;
@@ -100,9 +100,9 @@ impl<'a> Trial<'a> {
         self.lease_is_released()?;
         runtime.block_on(clients.create_objects())?;
         let (set_goal, goal) = tokio::sync::watch::channel(u64::MAX);
-        let writer = |n| runtime.spawn(clients.clone().run_writer(n % MEMBERS, Random(random.next())));
+        let writer = |n| runtime.spawn(clients.clone().run_writer(n % MEMBERS, Random(random.next_u64())));
         let writers: Vec<_> = (0..MEMBERS * WRITERS_PER_SERVER).map(writer).collect();
-        let watcher = |n| runtime.spawn(clients.clone().run_watcher(n, Random(random.next()), goal.clone()));
+        let watcher = |n| runtime.spawn(clients.clone().run_watcher(n, Random(random.next_u64()), goal.clone()));
         let watchers: Vec<_> = (0..MEMBERS).map(watcher).collect();
         self.cut_off_server_refuses()?;
         for round in 0..rounds {

@@ -13,12 +13,12 @@ use std::net::IpAddr;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use fuzzing::Random;
 use qemu::{DriverName, Families, up};
 use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::runner::options;
-use crate::support::random::Random;
 use grid::{Grid, NAMESPACES, container, target};
 use specification::{Generator, addresses, items};
 

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
+use fuzzing::Random;
 use node_services::budget::LABEL;
 use qemu::{DriverName, ports, up};
 use serde_json::json;
@@ -17,7 +18,6 @@ use crate::context::Context;
 use crate::runner::options;
 use crate::scenarios::config::apply::contains;
 use crate::scenarios::operations::health;
-use crate::support::random::Random;
 use bystander::{NEW, SILENCE, SITE, TARGET, node_port};
 use objects::{Fate, INGRESSES, OBJECTS, POLICIES};
 use tenant::Tenant;
