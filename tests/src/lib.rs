@@ -8,6 +8,7 @@ pub mod context;
 pub mod control;
 pub mod e2e;
 pub mod report;
+pub mod repository;
 pub mod runner;
 mod scenarios;
 pub mod support;

@@ -51,6 +51,8 @@ enum Command {
     },
     /// Build the image twice and compare the bytes.
     Image,
+    /// Check the licences and bans of dependencies, and the hosted workflows.
+    Repository,
 }
 
 fn main() -> ExitCode {
@@ -60,6 +62,7 @@ fn main() -> ExitCode {
         Command::E2e { driver, keep, selection } => e2e::run(driver, keep, &selection),
         Command::Api { peer, selection } => api::run(&selection, peer.as_deref()),
         Command::Control { every, selection } => control::run(&selection, &every),
+        Command::Repository => tests::repository::run(),
         Command::Image => {
             let test = runner::test("same_bytes", || digest::same_bytes(&qemu::Hardware::default()));
             runner::run(&Selection::default(), &["corten"], vec![test])

@@ -53,6 +53,7 @@ const STAGES: &[&[Step]] = &[
         // There are no doctests.
         ("unit", "test --workspace --tests --no-fail-fast --quiet -- --include-ignored --skip soak_ --skip bless_"),
         ("image", "run --quiet --bin tests -- image"),
+        ("repository", "run --quiet --bin tests -- repository"),
     ],
     &[("api", "api"), ("control", "control"), ("namespace", "e2e --driver namespace")],
     // Alone: an emulated machine that shares its processors slows down so much that its components lose their leases.
