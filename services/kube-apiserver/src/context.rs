@@ -9,7 +9,7 @@ use crate::transport::query::Query;
 use crate::user::UserInfo;
 use api_resources::errors::{ApiError, FieldError};
 use api_resources::strategy;
-use api_resources::strategy::pod_resources::ResourceList;
+use component_helpers::resource::ResourceList;
 use http::{HeaderMap, Method};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

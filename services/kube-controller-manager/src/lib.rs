@@ -40,7 +40,6 @@ mod namespace;
 mod node_ipam;
 mod node_lifecycle;
 mod node_ttl;
-mod nodes;
 mod object;
 mod owners;
 mod pod_control;
@@ -74,7 +73,6 @@ mod trim;
 mod ttl_after_finished;
 mod vac_protection;
 mod volume_expand;
-mod volumes;
 mod worker;
 
 use std::sync::Arc;

@@ -3,11 +3,14 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use component_helpers::host_ports::HostPort;
+use component_helpers::resource::quantity;
+use component_helpers::taints::Taint;
+
 use crate::objects::{Labels, NodeObject};
 use crate::pod::Pod;
-use crate::resource::{Resource, quantity};
-use crate::selectors::{Taint, label};
-use crate::spec::HostPort;
+use crate::resource::Resource;
+use crate::selectors::label;
 
 /// The parts of a Node object that scheduling depends on, parsed once per update.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

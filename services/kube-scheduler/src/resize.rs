@@ -1,10 +1,10 @@
 //! In-place resize of pods (KEP-1287). Until the kubelet has finished a resize, a container counts with the maximum of
 //! desired, allocated and actual requests, so that neither growing nor shrinking overcommits the node.
 
+use component_helpers::resource::quantity;
 use serde_json::{Map, Value};
 
 use crate::objects::{Container, ContainerStatus, PodSpec, PodStatus};
-use crate::resource::quantity;
 
 /// Raises the requests in a pod's spec to what its containers may still hold.
 pub fn apply_resizes(spec: &mut PodSpec, status: &PodStatus) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use apimachinery::quantity::Quantity;
+use component_helpers::resource::{Amount, InitContainer, aggregate, quantity};
 use serde_json::{Map, Value};
 
 use crate::objects::{Container, PodSpec};
@@ -71,20 +71,20 @@ impl Resource {
     }
 }
 
-/// Parses a quantity, which JSON may hold as string or number.
-pub fn quantity(value: &Value) -> Option<Quantity> {
-    match value {
-        Value::String(text) => Quantity::parse(text).ok(),
-        Value::Number(number) => Quantity::parse(&number.to_string()).ok(),
-        _ => None,
+impl Amount for Resource {
+    fn add(&mut self, other: &Self) {
+        self.merge(other, i64::saturating_add);
+    }
+
+    fn raise_to(&mut self, other: &Self) {
+        self.merge(other, i64::max);
     }
 }
 
 /// Computes the effective requests of a pod: the actual ones, and those with defaults for containers that request no
 /// cpu or memory.
 ///
-/// They are the maximum of running and starting: all containers with sidecars, or an init container with the sidecars
-/// that started before it. Pod-level requests override the result, and the overhead is added.
+/// Pod-level requests override the containers' aggregate, and the overhead is added.
 pub fn requests(spec: &PodSpec) -> (Resource, Resource) {
     (effective_requests(spec, false), effective_requests(spec, true))
 }
@@ -101,21 +101,11 @@ fn effective_requests(spec: &PodSpec, with_defaults: bool) -> Resource {
         }
         resource
     };
-    let (mut running, mut peak) = (Resource::default(), Resource::default());
-    for init in &spec.init_containers {
-        let mut starting = read(init);
-        if &*init.restart_policy == "Always" {
-            running.merge(&starting, i64::saturating_add);
-            starting = running.clone();
-        } else {
-            starting.merge(&running, i64::saturating_add);
-        }
-        peak.merge(&starting, i64::max);
-    }
-    for container in &spec.containers {
-        running.merge(&read(container), i64::saturating_add);
-    }
-    peak.merge(&running, i64::max);
+    let init = |container: &Container| InitContainer {
+        amount: read(container),
+        is_sidecar: &*container.restart_policy == "Always",
+    };
+    let mut peak = aggregate(spec.init_containers.iter().map(init), spec.containers.iter().map(read));
     let pod_level = Resource::read(&spec.resources.requests);
     peak.merge(&pod_level, |sum, pod_level| if pod_level == 0 { sum } else { pod_level });
     peak.merge(&Resource::read(&spec.overhead), i64::saturating_add);

@@ -5,35 +5,18 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
+use component_helpers::host_ports::HostPort;
+use component_helpers::node_affinity::{NodeSelectorTerm, RequiredNodeAffinity};
+use component_helpers::taints::{Taint, Toleration, tolerates_taints};
 use sha2::{Digest, Sha256};
 
 use crate::objects::{Container, Labels, Meta, PodSpec, Volume};
 use crate::resource::{self, Resource};
-use crate::selectors::{
-    NodeSelectorTerm, RequiredNodeAffinity, Taint, Toleration, read_preferred_node_affinity, tolerates_taints,
-};
+use crate::selectors::{read_preferred_node_affinity, read_required_node_affinity};
 use crate::topology::{self, PodAffinity, TopologySpreadConstraint};
 
 /// Scheduler name of pods that have no spec.schedulerName.
 pub const DEFAULT_SCHEDULER_NAME: &str = "default-scheduler";
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct HostPort {
-    pub port: i64,
-    pub protocol: String,
-    /// Address that the port is bound to; `0.0.0.0` is every address of the node.
-    pub host_ip: String,
-}
-
-impl HostPort {
-    /// Tells whether two pods with these ports cannot run on one node.
-    pub fn conflicts(&self, other: &HostPort) -> bool {
-        let any = |port: &HostPort| port.host_ip == "0.0.0.0";
-        self.port == other.port
-            && self.protocol == other.protocol
-            && (any(self) || any(other) || self.host_ip == other.host_ip)
-    }
-}
 
 /// A reference to a PersistentVolumeClaim.
 #[derive(Clone, Debug)]
@@ -78,7 +61,7 @@ impl Spec {
         let (namespace, labels) = (&*meta.namespace, &meta.labels);
         let (requests, non_zero_requests) = resource::requests(spec);
         let tolerations: Arc<[Toleration]> = spec.tolerations.iter().map(Toleration::read).collect();
-        let required_node_affinity = Arc::new(RequiredNodeAffinity::read(spec));
+        let required_node_affinity = Arc::new(read_required_node_affinity(spec));
         let containers = || spec.init_containers.iter().chain(&spec.containers);
         let mut images: Vec<Box<str>> = containers().map(|c| c.image.clone()).filter(|i| !i.is_empty()).collect();
         images.shrink_to_fit();
@@ -139,15 +122,7 @@ fn is_restricted(volume: &Volume) -> bool {
 fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
     let sidecars = spec.init_containers.iter().filter(|c| &*c.restart_policy == "Always");
     let ports = spec.containers.iter().chain(sidecars).flat_map(|c| &c.ports);
-    let or = |text: &str, default: &str| if text.is_empty() { default.to_owned() } else { text.to_owned() };
-    ports
-        .filter(|port| port.host_port > 0)
-        .map(|port| HostPort {
-            port: port.host_port,
-            protocol: or(&port.protocol, "TCP"),
-            host_ip: or(&port.host_ip, "0.0.0.0"),
-        })
-        .collect()
+    ports.filter_map(|port| HostPort::new(&port.host_ip, &port.protocol, port.host_port)).collect()
 }
 
 /// The specs of all known pods, by digest. It does not keep them alive.
@@ -207,17 +182,5 @@ mod tests {
         let id = first.id;
         drop(first);
         assert_ne!(id, read(plain("v", ""), json!({"app": "a"})).id, "forgotten with its last pod");
-    }
-
-    #[test]
-    fn host_ports_conflict_by_address() {
-        let port = |host_ip: &str, protocol: &str| HostPort {
-            port: 80,
-            protocol: protocol.to_owned(),
-            host_ip: host_ip.to_owned(),
-        };
-        assert!(port("0.0.0.0", "TCP").conflicts(&port("10.0.0.1", "TCP")));
-        assert!(!port("10.0.0.2", "TCP").conflicts(&port("10.0.0.1", "TCP")));
-        assert!(!port("0.0.0.0", "UDP").conflicts(&port("0.0.0.0", "TCP")));
     }
 }

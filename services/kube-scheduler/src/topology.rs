@@ -9,11 +9,13 @@ use std::sync::Arc;
 use apimachinery::selector::LabelSelector;
 use apimachinery::tree;
 use base64::prelude::{BASE64_STANDARD, Engine};
+use component_helpers::node_affinity::RequiredNodeAffinity;
+use component_helpers::taints::{Taint, Toleration, tolerates_taints};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use crate::objects::Labels;
-use crate::selectors::{self, RequiredNodeAffinity, Taint, Toleration, selector_id, tolerates_taints};
+use crate::selectors::{self, selector_id};
 
 /// Looks up the labels of a namespace.
 pub type NamespaceLabels<'a> = &'a dyn Fn(&str) -> Option<Arc<Labels>>;
@@ -88,7 +90,7 @@ pub struct CountQuery {
 
 impl CountQuery {
     pub fn new(topology_key: String, pods: PodMatcher, nodes: NodeMatcher) -> CountQuery {
-        let affinity = nodes.node_affinity.as_ref().map_or("", |affinity| &affinity.id);
+        let affinity = nodes.node_affinity.as_ref().map_or("", |affinity| affinity.id());
         let tolerations = nodes.tolerations.as_ref().map(|t| format!("{t:?}")).unwrap_or_default();
         let id = format!("{topology_key}|{}|{:?}|{affinity}|{tolerations}", pods.id(), nodes.topology_keys);
         CountQuery { id: digest(&id), topology_key, pods, nodes }

@@ -8,13 +8,15 @@ use std::collections::{BTreeSet, HashMap};
 
 use apimachinery::selector::LabelSelector;
 use apimachinery::tree;
+use component_helpers::node_affinity::NodeSelector;
+use component_helpers::resource::quantity;
+use component_helpers::storage;
 use serde_json::Value;
 
 use crate::node::Node;
-use crate::objects::{ClaimObject, ClassObject, CsiNodeObject, VolumeObject};
+use crate::objects::{ClaimObject, ClassObject, CsiNodeObject, Meta, VolumeObject};
 use crate::pod::Pod;
-use crate::resource::quantity;
-use crate::selectors::{NodeSelectorTerm, label};
+use crate::selectors::label;
 
 /// Annotation of claims whose binding is complete.
 const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
@@ -82,19 +84,22 @@ pub struct Volumes {
 #[derive(Debug)]
 pub struct Volume {
     pub object: VolumeObject,
-    node_affinity: Option<Vec<NodeSelectorTerm>>,
+    node_affinity: Option<NodeSelector>,
 }
 
 impl Volume {
     /// Tells whether the volume can be used on a node.
     pub fn is_available_on(&self, node: &Node) -> bool {
-        let matches = |terms: &Vec<NodeSelectorTerm>| terms.iter().any(|term| term.matches(&node.name, &node.labels));
-        self.node_affinity.as_ref().is_none_or(matches)
+        self.node_affinity.as_ref().is_none_or(|selector| selector.matches(&node.name, &node.labels))
     }
 
     fn capacity(&self) -> i64 {
         self.object.spec.capacity.get("storage").and_then(quantity).map_or(0, |q| q.value())
     }
+}
+
+fn apply_class_annotation(metadata: &Meta, class: &mut Box<str>) {
+    *class = storage::class_name(Some(&metadata.annotations), class).into();
 }
 
 impl Volumes {
@@ -104,8 +109,9 @@ impl Volumes {
     }
 
     /// Adds or updates a PersistentVolumeClaim.
-    pub fn set_claim(&mut self, object: ClaimObject) {
+    pub fn set_claim(&mut self, mut object: ClaimObject) {
         self.version += 1;
+        apply_class_annotation(&object.metadata, &mut object.spec.storage_class_name);
         let key = (object.metadata.namespace.clone(), object.metadata.name.clone());
         self.claims.insert(key, object);
     }
@@ -116,10 +122,10 @@ impl Volumes {
     }
 
     /// Adds or updates a PersistentVolume.
-    pub fn set_volume(&mut self, object: VolumeObject) {
+    pub fn set_volume(&mut self, mut object: VolumeObject) {
         self.version += 1;
-        let terms = tree::at(&object.spec.node_affinity, &["required", "nodeSelectorTerms"]).and_then(Value::as_array);
-        let node_affinity = terms.map(|terms| terms.iter().map(NodeSelectorTerm::read).collect());
+        apply_class_annotation(&object.metadata, &mut object.spec.storage_class_name);
+        let node_affinity = NodeSelector::read(&object.spec.node_affinity["required"]);
         if object.spec.claim_ref.is_some() {
             self.assumed.remove(&object.metadata.name);
         }

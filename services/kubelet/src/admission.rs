@@ -6,8 +6,13 @@
 
 use std::collections::BTreeSet;
 
+use component_helpers::host_ports::HostPort;
+use component_helpers::node_affinity::RequiredNodeAffinity;
+use component_helpers::resource::is_extended_resource;
+use component_helpers::taints::{Taint, Toleration};
+
 use crate::machine_info::Pressure;
-use crate::pod::{Container, Map, NodeSelectorTerm, Pod, QosClass, Requirement, Toleration, amount, request};
+use crate::pod::{Container, Map, Pod, QosClass, amount, request};
 use crate::status::compute::PodFailure;
 
 /// The Node object is not available to check a pod against.
@@ -21,9 +26,8 @@ pub enum NodeError {
 #[derive(Clone, Debug, Default)]
 pub struct Node {
     pub name: String,
-    pub labels: Map,
-    /// Taints as key, value and effect.
-    pub taints: Vec<(String, String, String)>,
+    pub labels: apimachinery::Map,
+    pub taints: Vec<Taint>,
     pub allocatable: Map,
     /// `allowedUnsafeSysctls`; a trailing `*` matches any suffix.
     pub unsafe_sysctls: Vec<String>,
@@ -83,8 +87,8 @@ fn pressure(pod: &Pod, node: &Node) -> Result<(), PodFailure> {
         return Ok(());
     }
     let tolerates_pressure = || {
-        let taint = "node.kubernetes.io/memory-pressure";
-        pod.spec.tolerations.iter().any(|t| tolerates(t, taint, "", "NoSchedule"))
+        let key = "node.kubernetes.io/memory-pressure".into();
+        tolerates(pod, &Taint { key, value: String::new(), effect: "NoSchedule".into() })
     };
     if !low.disk && !low.pid && (pod.qos() != QosClass::BestEffort || tolerates_pressure()) {
         return Ok(());
@@ -180,10 +184,6 @@ fn requested(pod: &Pod) -> Vec<&str> {
     ordered
 }
 
-fn is_extended(resource: &str) -> bool {
-    resource.contains('/') && !resource.contains("kubernetes.io/")
-}
-
 /// A request that does not fit the node. Amounts are in milli-units.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InsufficientResource {
@@ -221,7 +221,7 @@ pub fn insufficient_resources(pod: &Pod, others: &[&Pod], node: &Node) -> Vec<In
         capacity: amount(&node.allocatable, "pods"),
     }];
     // An extended resource unknown to the node may be cluster-level, which the scheduler accounts for.
-    let counts = |resource: &&str| !is_extended(resource) || node.allocatable.contains_key(*resource);
+    let counts = |resource: &&str| !is_extended_resource(resource) || node.allocatable.contains_key(*resource);
     for resource in requested(pod).into_iter().filter(counts) {
         all.push(InsufficientResource {
             resource: resource.to_owned(),
@@ -248,58 +248,26 @@ fn placement(pod: &Pod, others: &[&Pod], node: &Node) -> Result<(), PodFailure> 
 }
 
 fn selectors(pod: &Pod, node: &Node) -> Result<(), PodFailure> {
-    let simple = pod.spec.node_selector.iter().all(|(key, value)| node.labels.get(key) == Some(value));
-    let required = pod.spec.affinity.node_affinity.required_during_scheduling_ignored_during_execution.as_ref();
-    let terms = required.is_none_or(|r| r.node_selector_terms.iter().any(|term| term_matches(term, node)));
-    if simple && terms {
+    let required = RequiredNodeAffinity::read(&pod.spec.node_selector, &pod.spec.affinity.node_affinity);
+    if required.matches(&node.name, &node.labels) {
         Ok(())
     } else {
         Err(predicate("NodeAffinity", "node(s) didn't match Pod's node affinity/selector"))
     }
 }
 
-/// A term without requirements matches nothing.
-pub fn term_matches(term: &NodeSelectorTerm, node: &Node) -> bool {
-    let label = |r: &Requirement| requirement_matches(r, node.labels.get(&r.key).map(String::as_str));
-    let field = |r: &Requirement| r.key == "metadata.name" && requirement_matches(r, Some(&node.name));
-    !(term.match_expressions.is_empty() && term.match_fields.is_empty())
-        && term.match_expressions.iter().all(label)
-        && term.match_fields.iter().all(field)
-}
-
-pub fn requirement_matches(requirement: &Requirement, value: Option<&str>) -> bool {
-    let listed = value.is_some_and(|v| requirement.values.iter().any(|w| w == v));
-    let number = |text: &str| text.parse::<i64>().ok();
-    let bound = requirement.values.first().and_then(|text| number(text));
-    match requirement.operator.as_str() {
-        "In" => listed,
-        "NotIn" => !listed,
-        "Exists" => value.is_some(),
-        "DoesNotExist" => value.is_none(),
-        "Gt" => value.and_then(number).zip(bound).is_some_and(|(v, b)| v > b),
-        "Lt" => value.and_then(number).zip(bound).is_some_and(|(v, b)| v < b),
-        _ => false,
-    }
-}
-
-/// Lists the pod's host ports as (IP, protocol, port).
-fn host_ports(pod: &Pod) -> impl Iterator<Item = (&str, &str, i32)> + '_ {
+fn host_ports(pod: &Pod) -> impl Iterator<Item = HostPort> {
     // With hostNetwork, hostPort defaults to containerPort. Static pods may not have been defaulted.
     let number =
         |p: &crate::pod::Port| if p.host_port == 0 && pod.spec.host_network { p.container_port } else { p.host_port };
-    let ports = pod.long_running_containers().flat_map(|c| &c.ports).map(move |p| (p, number(p)));
-    ports.filter(|(_, number)| *number > 0).map(|(p, number)| {
-        let ip = if p.host_ip.is_empty() { "0.0.0.0" } else { p.host_ip.as_str() };
-        (ip, if p.protocol.is_empty() { "TCP" } else { p.protocol.as_str() }, number)
-    })
+    let ports = pod.long_running_containers().flat_map(|container| &container.ports);
+    ports.filter_map(move |port| HostPort::new(&port.host_ip, &port.protocol, number(port).into()))
 }
 
 fn ports(pod: &Pod, others: &[&Pod]) -> Result<(), PodFailure> {
-    for (ip, protocol, port) in host_ports(pod) {
-        let clash = others.iter().flat_map(|p| host_ports(p)).any(|(other, kind, number)| {
-            number == port && kind == protocol && (other == ip || other == "0.0.0.0" || ip == "0.0.0.0")
-        });
-        if clash {
+    let requested: Vec<HostPort> = host_ports(pod).collect();
+    for used in others.iter().flat_map(|other| host_ports(other)) {
+        if requested.iter().any(|port| port.conflicts(&used)) {
             return Err(predicate("NodePorts", "node(s) didn't have free ports for the requested pod ports"));
         }
     }
@@ -308,23 +276,15 @@ fn ports(pod: &Pod, others: &[&Pod]) -> Result<(), PodFailure> {
 
 /// Checks `NoExecute` taints only. Static pods are exempt.
 fn taints(pod: &Pod, node: &Node) -> Result<(), PodFailure> {
-    let refused = |(key, value, effect): &(String, String, String)| {
-        effect == "NoExecute" && !pod.spec.tolerations.iter().any(|t| tolerates(t, key, value, effect))
-    };
+    let refused = |taint: &Taint| taint.effect == "NoExecute" && !tolerates(pod, taint);
     if !pod.is_static() && node.taints.iter().any(refused) {
         return Err(predicate("TaintToleration", "node(s) had taints that the pod didn't tolerate"));
     }
     Ok(())
 }
 
-fn tolerates(toleration: &Toleration, key: &str, value: &str, effect: &str) -> bool {
-    (toleration.effect.is_empty() || toleration.effect == effect)
-        && (toleration.key.is_empty() || toleration.key == key)
-        && match toleration.operator.as_str() {
-            "Exists" => true,
-            "" | "Equal" => toleration.value == value,
-            _ => false,
-        }
+fn tolerates(pod: &Pod, taint: &Taint) -> bool {
+    pod.spec.tolerations.iter().any(|toleration| Toleration::read(toleration).tolerates(taint))
 }
 
 fn apparmor(pod: &Pod, node: &Node) -> Result<(), PodFailure> {

@@ -10,10 +10,10 @@ fn node() -> Node {
     let amounts = [("cpu", "2"), ("memory", "1Gi"), ("pods", "3"), ("example.com/gpu", "1")];
     Node {
         name: "n1".into(),
-        labels: Map::from([("zone".into(), "a".into()), ("cores".into(), "8".into())]),
+        labels: apimachinery::Map::from_iter([("zone".into(), "a".into()), ("cores".into(), "8".into())]),
         taints: vec![
-            ("gone".into(), "x".into(), "NoExecute".into()),
-            ("busy".into(), String::new(), "NoSchedule".into()),
+            Taint { key: "gone".into(), value: "x".into(), effect: "NoExecute".into() },
+            Taint { key: "busy".into(), value: String::new(), effect: "NoSchedule".into() },
         ],
         allocatable: amounts.into_iter().map(|(k, v)| (k.to_owned(), v.to_owned())).collect(),
         unsafe_sysctls: vec!["kernel.msg*".into()],
@@ -80,6 +80,7 @@ fn mismatched_node_is_rejected() {
         (json!([{"matchExpressions": [{"key": "cores", "operator": "Gt", "values": ["4"]}]}]), "ok"),
         (json!([{"matchExpressions": [{"key": "cores", "operator": "Lt", "values": ["4"]}]}]), "NodeAffinity"),
         (json!([{"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n1"]}]}]), "ok"),
+        (json!([{"matchExpressions": [{"key": "cores", "operator": "Gt", "values": ["-1"]}]}]), "NodeAffinity"),
         (json!([{}]), "NodeAffinity"),
         (
             json!([{"matchExpressions": [{"key": "none", "operator": "Exists"}]}, {"matchExpressions": [{"key": "zone", "operator": "Exists"}]}]),

@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 
 use apimachinery::config_file::without_nulls;
+pub use component_helpers::qos::QosClass;
+use component_helpers::resource::{InitContainer, aggregate};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -43,7 +45,7 @@ model! {
         node_name: String, service_account_name: String, restart_policy: RestartPolicy,
         init_containers: Vec<Container>, containers: Vec<Container>, ephemeral_containers: Vec<Container>,
         volumes: Vec<Volume>, image_pull_secrets: Vec<ObjectRef>,
-        node_selector: Map, affinity: Affinity, tolerations: Vec<Toleration>,
+        node_selector: apimachinery::Map, affinity: Affinity, tolerations: Vec<Value>,
         priority: Option<i64>, priority_class_name: String, overhead: Map, resources: Option<Resources>,
         resource_claims: Vec<PodClaim>,
         termination_grace_period_seconds: Option<i64>, active_deadline_seconds: Option<i64>,
@@ -57,14 +59,7 @@ model! {
     }
     PodOs { name: String }
     /// Only node affinity is relevant to the kubelet.
-    Affinity { node_affinity: NodeAffinity }
-    NodeAffinity { required_during_scheduling_ignored_during_execution: Option<NodeSelector> }
-    /// Terms, one of which must match.
-    NodeSelector { node_selector_terms: Vec<NodeSelectorTerm> }
-    /// Requirements that must all hold.
-    NodeSelectorTerm { match_expressions: Vec<Requirement>, match_fields: Vec<Requirement> }
-    Requirement { key: String, operator: String, values: Vec<String> }
-    Toleration { key: String, operator: String, value: String, effect: String }
+    Affinity { node_affinity: Value }
     HostAlias { ip: String, hostnames: Vec<String> }
     ReadinessGate { condition_type: String }
     DnsConfig { nameservers: Vec<String>, searches: Vec<String>, options: Vec<DnsOption> }
@@ -183,14 +178,6 @@ pub enum RestartPolicy {
     Never,
 }
 
-/// Quality of service class, which determines the cgroup and OOM score.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum QosClass {
-    Guaranteed,
-    Burstable,
-    BestEffort,
-}
-
 impl Pod {
     /// Deserializes a pod, treating nulls as missing fields.
     ///
@@ -289,26 +276,10 @@ impl Pod {
     }
 
     pub fn qos(&self) -> QosClass {
-        let mut any = false;
-        let mut guaranteed = true;
-        // Pod-level resources take precedence over container resources.
-        let pod_level = self.spec.resources.as_ref().filter(|r| !r.limits.is_empty() || !r.requests.is_empty());
-        let parts: Vec<&Resources> = match pod_level {
-            Some(pod_level) => vec![pod_level],
-            None => self.init_and_main_containers().map(|c| &c.resources).collect(),
-        };
-        for r in parts {
-            for resource in ["cpu", "memory"] {
-                let (limit, request) = (amount(&r.limits, resource), amount(&r.requests, resource));
-                any |= limit > 0 || request > 0;
-                guaranteed &= limit > 0 && (request == 0 || request == limit);
-            }
-        }
-        match (any, guaranteed) {
-            (false, _) => QosClass::BestEffort,
-            (true, true) => QosClass::Guaranteed,
-            (true, false) => QosClass::Burstable,
-        }
+        let containers = self.init_and_main_containers().map(|container| &container.resources);
+        QosClass::compute(self.spec.resources.as_ref(), containers, |resources, name| {
+            [&resources.requests, &resources.limits].map(|list| list.contains_key(name).then(|| amount(list, name)))
+        })
     }
 }
 
@@ -356,40 +327,30 @@ pub fn huge_pages(pod: &Pod) -> Vec<(String, i128)> {
 /// Returns the pod's effective request in milli-units: the peak over the init and main phases, counting sidecars
 /// (KEP-753), plus overhead. Pod-level resources take precedence.
 pub fn request(pod: &Pod, resource: &str) -> i128 {
-    total(pod, resource, &|r, name| amount(&r.requests, name)) + amount(&pod.spec.overhead, resource)
+    total(pod, resource, |resources| &resources.requests) + amount(&pod.spec.overhead, resource)
 }
 
 /// Like [`request`], but for limits.
 pub fn limit(pod: &Pod, resource: &str) -> i128 {
-    total(pod, resource, &|r, name| amount(&r.limits, name)) + amount(&pod.spec.overhead, resource)
+    total(pod, resource, |resources| &resources.limits) + amount(&pod.spec.overhead, resource)
 }
 
-fn total(pod: &Pod, resource: &str, of: &dyn Fn(&Resources, &str) -> i128) -> i128 {
-    if let Some(pod_level) = pod.spec.resources.as_ref()
-        && (pod_level.requests.contains_key(resource) || pod_level.limits.contains_key(resource))
-    {
-        return of(pod_level, resource);
+fn total(pod: &Pod, resource: &str, list: fn(&Resources) -> &Map) -> i128 {
+    match pod.spec.resources.as_ref().map(list) {
+        Some(pod_level) if pod_level.contains_key(resource) => amount(pod_level, resource),
+        _ => of_containers(pod, resource, list),
     }
-    of_containers(pod, resource, of)
 }
 
 /// Returns the aggregate container request, ignoring pod-level resources and overhead.
 pub fn request_of_containers(pod: &Pod, resource: &str) -> i128 {
-    of_containers(pod, resource, &|r, name| amount(&r.requests, name))
+    of_containers(pod, resource, |resources| &resources.requests)
 }
 
-fn of_containers(pod: &Pod, resource: &str, of: &dyn Fn(&Resources, &str) -> i128) -> i128 {
-    let of = |c: &Container| of(&c.resources, resource);
-    let (mut sidecars, mut peak) = (0, 0);
-    for container in &pod.spec.init_containers {
-        if container.is_sidecar() {
-            sidecars += of(container);
-            peak = peak.max(sidecars);
-        } else {
-            peak = peak.max(sidecars + of(container));
-        }
-    }
-    peak.max(sidecars + pod.spec.containers.iter().map(of).sum::<i128>())
+fn of_containers(pod: &Pod, resource: &str, list: fn(&Resources) -> &Map) -> i128 {
+    let of = |container: &Container| amount(list(&container.resources), resource);
+    let init = |container: &Container| InitContainer { amount: of(container), is_sidecar: container.is_sidecar() };
+    aggregate(pod.spec.init_containers.iter().map(init), pod.spec.containers.iter().map(of))
 }
 
 /// Returns the number of exclusive CPUs for a container: zero unless the pod is Guaranteed and the request is an

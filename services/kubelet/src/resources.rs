@@ -319,6 +319,13 @@ mod tests {
     }
 
     #[test]
+    fn a_pod_level_request_leaves_the_limit_to_the_containers() {
+        let containers = json!([{"resources": {"limits": {"memory": "1Gi"}}}]);
+        let spec = json!({"resources": {"requests": {"memory": "1Gi"}}, "containers": containers});
+        assert_eq!(pod_limits(&Pod::from_value(&json!({"spec": spec})).unwrap(), ALL).memory, Some(1 << 30));
+    }
+
+    #[test]
     fn exclusive_cpus_disable_cfs_quota() {
         let of = |cpu: &str| json!({"name": cpu, "resources": {"limits": {"cpu": cpu, "memory": "1Gi"}}});
         let static_policy = CpuQuotaPolicy { exempts_exclusive: true, ..ALL };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use client::{Client, EventQueue, EventRecorder, Informer};
+use component_helpers::taints::Taint;
 use cri_api::v1;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -163,7 +164,7 @@ impl Shared {
         let own = node_labels(&name, &self.node_labels);
         let mut view = admission::Node {
             name,
-            labels: own.into_iter().filter_map(|(k, v)| Some((k, v.as_str()?.to_owned()))).collect(),
+            labels: own,
             allocatable: self.machine.allocatable(&self.config),
             unsafe_sysctls: self.config.allowed_unsafe_sysctls.clone(),
             apparmor: self.machine.apparmor,
@@ -175,7 +176,7 @@ impl Shared {
         view.lacks_strict_groups = object["status"]["features"]["supplementalGroupsPolicy"] != true;
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         for (key, value) in object["metadata"]["labels"].as_object().into_iter().flatten() {
-            view.labels.insert(key.clone(), text(value));
+            view.labels.insert(key.clone(), value.clone());
         }
         for (key, value) in object["status"]["allocatable"].as_object().into_iter().flatten() {
             // Locally computed amounts are fresher than the Node's. The device manager accounts for its own resources.
@@ -184,7 +185,7 @@ impl Shared {
             }
         }
         let taints = object["spec"]["taints"].as_array().into_iter().flatten();
-        view.taints = taints.map(|t| (text(&t["key"]), text(&t["value"]), text(&t["effect"]))).collect();
+        view.taints = taints.map(Taint::read).collect();
         Ok(view)
     }
 }

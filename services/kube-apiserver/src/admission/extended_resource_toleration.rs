@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use component_helpers::resource::is_extended_resource;
 use serde_json::{Map, json};
 
 use super::{AdmissionRequest, Plugin};
@@ -28,10 +29,8 @@ impl Plugin for ExtendedResourceToleration {
         let containers = items(spec, &["containers"]).iter().chain(items(spec, &["initContainers"]));
         let requested =
             containers.filter_map(|container| map_at(container, &["resources", "requests"])).flat_map(Map::keys);
-        let mut missing: BTreeSet<&str> = requested
-            .map(String::as_str)
-            .filter(|name| name.contains('/') && !name.contains("kubernetes.io/"))
-            .collect();
+        let mut missing: BTreeSet<&str> =
+            requested.map(String::as_str).filter(|name| is_extended_resource(name)).collect();
         let own = items(spec, &["tolerations"]);
         for toleration in own.iter().filter(|own| own["operator"] == "Exists" && own["effect"] == "NoSchedule") {
             missing.remove(str_at(toleration, &["key"]));

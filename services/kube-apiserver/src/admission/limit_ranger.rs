@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 
 use apimachinery::quantity::Quantity;
+use component_helpers::resource::{ResourceList, pod_totals, resource_list};
 use serde_json::Value;
 
 use super::{AdmissionFuture, AdmissionRequest, Operation, Plugin, list_objects};
 use crate::context::Context;
-use api_resources::strategy::pod_resources::{ResourceList, pod_totals, resource_list};
 use api_resources::strategy::tree::{at, each, has, items, object, set, str_at};
 
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
@@ -134,7 +134,7 @@ impl Constraint<'_> {
     }
 
     fn bound(&self, field: &str, name: &str) -> Option<Quantity> {
-        api_resources::strategy::pod_resources::quantity(at(self.rule, &[field, name])?)
+        component_helpers::resource::quantity(at(self.rule, &[field, name])?)
     }
 
     fn check(&self, errors: &mut Vec<String>) {

@@ -34,7 +34,7 @@ mod pod_topology;
 mod policy;
 mod priority;
 pub mod quota;
-mod quota_usage;
+mod quota_constraints;
 mod reinvocation;
 mod request;
 mod runtime_class;

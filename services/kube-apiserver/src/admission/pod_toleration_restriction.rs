@@ -1,12 +1,12 @@
 //! Adds the default tolerations of a namespace to its pods, and limits the taints that they may tolerate. Upstream:
 //! `plugin/pkg/admission/podtolerationrestriction`.
 
+use component_helpers::qos::QosClass;
 use serde_json::{Value, json};
 
 use super::{AdmissionFuture, AdmissionRequest, Operation, Plugin, namespace_annotation};
 use crate::context::Context;
 use api_resources::errors::ApiError;
-use api_resources::strategy::pod_defaults::qos_class;
 use api_resources::strategy::tree::{int_at, items, object, set, str_at};
 
 const DEFAULTS: &str = "scheduler.alpha.kubernetes.io/defaultTolerations";
@@ -30,7 +30,7 @@ impl Plugin for PodTolerationRestriction {
             }
             let of_cluster = || cx.state.admission.tolerations.default.clone();
             let mut defaults = of_namespace(cx, request, DEFAULTS).await?.unwrap_or_else(of_cluster);
-            if qos_class(request.object) != "BestEffort" {
+            if QosClass::of(request.object) != QosClass::BestEffort {
                 defaults.push(
                     json!({"key": "node.kubernetes.io/memory-pressure", "operator": "Exists", "effect": "NoSchedule"}),
                 );

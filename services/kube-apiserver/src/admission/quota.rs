@@ -8,15 +8,17 @@ use crate::context::Charges;
 use std::sync::Arc;
 
 use apimachinery::quantity::Quantity;
+use component_helpers::quota::{in_scope, object_usage};
+use component_helpers::resource::{ResourceList, resource_list};
+use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::quota_usage::{in_scope, missing_requirements, object_usage};
+use super::quota_constraints::missing_requirements;
 use super::{AdmissionFuture, AdmissionRequest, Operation, Plugin};
 use crate::context::Context;
 use crate::state::State;
 use crate::storage::{Preconditions, Stored, Swap};
 use api_resources::errors::ApiError;
-use api_resources::strategy::pod_resources::{ResourceList, resource_list};
 use api_resources::strategy::tree::{at, object, set, str_at};
 
 pub struct ResourceQuota;
@@ -57,7 +59,7 @@ fn usage_delta(request: &AdmissionRequest<'_>, quota: &Value) -> ResourceList {
     let row = request.resource;
     let usage = |o: &Value| {
         if in_scope(quota, row.group(), row.plural(), o) {
-            object_usage(row.group(), row.plural(), o)
+            object_usage(row.group(), row.plural(), o, Timestamp::now())
         } else {
             ResourceList::new()
         }
@@ -236,7 +238,7 @@ mod tests {
     fn usage_is_charged_and_limited() {
         let pod = |cpu: &str| {
             let object = json!({"spec": {"containers": [{"name": "a", "resources": {"requests": {"cpu": cpu}}}]}});
-            let mut usage = object_usage("", "pods", &object);
+            let mut usage = object_usage("", "pods", &object, Timestamp::now());
             usage.retain(|n, _| matches!(n.as_str(), "pods" | "requests.cpu"));
             usage
         };
@@ -368,74 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn scope_matching() {
-        let scoped = |scope: &str| json!({"spec": {"scopes": [scope]}});
-        let best = json!({"spec": {"containers": [{"name": "a"}]}});
-        let ends = json!({"spec": {"activeDeadlineSeconds": 5, "containers": [{"name": "a", "resources": {"limits": {"cpu": "1"}}}]}});
-        for (scope, pod, want) in [
-            ("BestEffort", &best, true),
-            ("BestEffort", &ends, false),
-            ("NotBestEffort", &ends, true),
-            ("Terminating", &ends, true),
-            ("NotTerminating", &ends, false),
-            ("NotTerminating", &best, true),
-        ] {
-            assert_eq!(in_scope(&scoped(scope), "", "pods", pod), want, "{scope}");
-            assert!(!in_scope(&scoped(scope), "", "services", pod), "scopes are about pods");
-        }
-        let class = json!({"spec": {"scopeSelector": {"matchExpressions": [{"scopeName": "PriorityClass", "operator": "In", "values": ["high"]}]}}});
-        assert!(in_scope(&class, "", "pods", &json!({"spec": {"priorityClassName": "high"}})));
-        assert!(!in_scope(&class, "", "pods", &json!({"spec": {"priorityClassName": "low"}})));
-    }
-
-    #[test]
-    fn usage_per_kind() {
-        let names = |group: &str, plural: &str, o: Value| -> Vec<String> {
-            object_usage(group, plural, &o)
-                .into_iter()
-                .filter(|(_, q)| q.sign() != 0)
-                .map(|(n, q)| format!("{n}={q}"))
-                .collect()
-        };
-        let ports = json!([{"port": 1}, {"port": 2}]);
-        assert_eq!(
-            names("", "services", json!({"spec": {"type": "LoadBalancer", "ports": ports}})),
-            ["count/services=1", "services=1", "services.loadbalancers=1", "services.nodeports=2"]
-        );
-        assert_eq!(names("apps", "deployments", json!({})), ["count/deployments.apps=1"]);
-        let claim = json!({"spec": {"storageClassName": "gold", "resources": {"requests": {"storage": "1Gi"}}}});
-        assert_eq!(
-            names("", "persistentvolumeclaims", claim),
-            [
-                "count/persistentvolumeclaims=1",
-                "gold.storageclass.storage.k8s.io/persistentvolumeclaims=1",
-                "gold.storageclass.storage.k8s.io/requests.storage=1Gi",
-                "persistentvolumeclaims=1",
-                "requests.storage=1Gi"
-            ]
-        );
-        let grown = json!({"spec": {"resources": {"requests": {"storage": "1Gi"}}},
-            "status": {"allocatedResources": {"storage": "2Gi"}}});
-        assert_eq!(
-            names("", "persistentvolumeclaims", grown),
-            ["count/persistentvolumeclaims=1", "persistentvolumeclaims=1", "requests.storage=2Gi"]
-        );
-        let devices = json!({"spec": {"devices": {"requests": [
-            {"name": "a", "exactly": {"deviceClassName": "gpu", "allocationMode": "ExactCount", "count": 2}},
-            {"name": "b", "exactly": {"deviceClassName": "nic", "allocationMode": "All"}},
-            {"name": "c", "firstAvailable": [
-                {"name": "x", "deviceClassName": "gpu", "allocationMode": "ExactCount", "count": 4},
-                {"name": "y", "deviceClassName": "gpu", "allocationMode": "ExactCount", "count": 1},
-                {"name": "z", "deviceClassName": "fpga", "allocationMode": "ExactCount", "count": 1}]}]}}});
-        assert_eq!(
-            names("resource.k8s.io", "resourceclaims", devices),
-            [
-                "count/resourceclaims.resource.k8s.io=1",
-                "fpga.deviceclass.resource.k8s.io/devices=1",
-                "gpu.deviceclass.resource.k8s.io/devices=6",
-                "nic.deviceclass.resource.k8s.io/devices=32"
-            ]
-        );
+    fn containers_without_requests_are_named() {
         let hard = ResourceList::from([("requests.cpu".to_owned(), Quantity::from_value(1))]);
         let silent = json!({"spec": {"containers": [{"name": "b"}, {"name": "a"}]}});
         assert_eq!(missing_requirements(&hard, &silent).as_deref(), Some("must specify requests.cpu for: a,b"));

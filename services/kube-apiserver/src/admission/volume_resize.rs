@@ -1,6 +1,7 @@
 //! Allows a claim to grow only if its StorageClass sets `allowVolumeExpansion`.
 
 use apimachinery::quantity::Quantity;
+use component_helpers::storage::class_of;
 use serde_json::Value;
 
 use super::{AdmissionFuture, AdmissionRequest, Operation, Plugin, get_object};
@@ -24,7 +25,7 @@ impl Plugin for PersistentVolumeClaimResize {
             if str_at(old, &["status", "phase"]) != "Bound" {
                 return Err(request.forbidden("Only bound persistent volume claims can be expanded"));
             }
-            let class = str_at(old, &["spec", "storageClassName"]);
+            let class = class_of(old);
             let found = if class.is_empty() {
                 None
             } else {

@@ -5,14 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use apimachinery::intstr::{self, Round};
-use apimachinery::{meta, tree};
+use apimachinery::{Map, meta, tree};
+use component_helpers::node_affinity::RequiredNodeAffinity;
+use component_helpers::taints::tolerates;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::pod;
+use crate::clock;
 use crate::pods::{self, Availability};
 use crate::revisions::HASH_LABEL;
-use crate::{clock, nodes};
 
 pub(super) struct Observed<'a> {
     pub(super) set: &'a Value,
@@ -52,14 +54,20 @@ pub(super) struct Fit {
 pub(super) fn fit(set: &Value, node: &Value) -> Fit {
     let spec = &set["spec"]["template"]["spec"];
     let fixed = tree::str_at(spec, &["nodeName"]);
-    if (!fixed.is_empty() && fixed != meta::name(node)) || !nodes::matches_node_affinity(spec, node) {
+    let none = Map::new();
+    let node_selector = tree::map_at(spec, &["nodeSelector"]).unwrap_or(&none);
+    let affinity = RequiredNodeAffinity::read(node_selector, &spec["affinity"]["nodeAffinity"]);
+    let name = meta::name(node);
+    if (!fixed.is_empty() && fixed != name) || !affinity.matches(name, meta::labels(node).unwrap_or(&none)) {
         return Fit { should_run: false, should_continue_running: false };
     }
     let tolerations = pod::tolerations(spec);
-    Fit {
-        should_run: !nodes::has_untolerated_taint(node, &tolerations, &["NoSchedule", "NoExecute"]),
-        should_continue_running: !nodes::has_untolerated_taint(node, &tolerations, &["NoExecute"]),
-    }
+    let tolerates_all = |effect: &str| {
+        let mut taints = tree::items(node, &["spec", "taints"]).iter().filter(|taint| taint["effect"] == effect);
+        taints.all(|taint| tolerations.iter().any(|toleration| tolerates(toleration, taint)))
+    };
+    let should_continue_running = tolerates_all("NoExecute");
+    Fit { should_run: should_continue_running && tolerates_all("NoSchedule"), should_continue_running }
 }
 
 struct Planner<'a> {

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use apimachinery::tree;
+use component_helpers::taints::tolerates;
 use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::clock;
-use crate::nodes::tolerates;
 
 fn no_execute_taints(device: &Value) -> impl Iterator<Item = &Value> {
     tree::items(device, &["taints"]).iter().filter(|taint| taint["effect"] == "NoExecute")

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use apimachinery::{meta, tree};
 use client::resource::{NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES};
 use client::{Client, Informer, WorkQueue};
+use component_helpers::storage;
 use serde_json::Value;
 
 use crate::context::Context;
@@ -71,7 +72,7 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
         return controller.apply(&volume, steps).await;
     };
     let Some(claim) = controller.claims.get(namespace, name) else { return Ok(Next::Done) };
-    let class = controller.classes.get("", plan::class_of(&claim));
+    let class = controller.classes.get("", storage::class_of(&claim));
     let node = plan::selected_node(&claim).and_then(|node| controller.nodes.get("", node));
     let (volumes, classes) = (controller.volumes.list(), controller.classes.list());
     let observed = Observed {

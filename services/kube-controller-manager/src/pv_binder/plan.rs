@@ -3,22 +3,22 @@
 //! A binding takes four writes: the volume's claimRef, the volume's phase, the claim's volumeName and the claim's
 //! phase. The controller can crash after any of them, so each sync resumes at the first missing one.
 
-use std::cmp::Reverse;
 use std::sync::Arc;
 
 use apimachinery::quantity::Quantity;
 use apimachinery::selector::LabelSelector;
-use apimachinery::{meta, tree};
+use apimachinery::{Map, meta, tree};
+use component_helpers::node_affinity::NodeSelector;
+use component_helpers::storage::{class_of, has_class, is_default_class, newest_class};
 use serde_json::{Value, json};
 
-use crate::{nodes, object};
+use crate::object;
 
 const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 const PROVISIONER_BETA: &str = "volume.beta.kubernetes.io/storage-provisioner";
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 
 /// A write to the API.
@@ -34,11 +34,6 @@ pub(super) enum Step {
     ClaimEvent(&'static str, &'static str, String),
     /// Type, reason and message of an event about the volume.
     VolumeEvent(&'static str, &'static str, String),
-}
-
-/// Returns the storage class of a claim or volume, or an empty string.
-pub(super) fn class_of(object: &Value) -> &str {
-    meta::annotation(object, CLASS).or(object["spec"]["storageClassName"].as_str()).unwrap_or_default()
 }
 
 fn phase(object: &Value) -> &str {
@@ -71,11 +66,7 @@ pub(super) struct Observed<'a> {
 
 /// Returns the newest StorageClass that is annotated as the default.
 pub(super) fn default_class(classes: &[Arc<Value>]) -> Option<&str> {
-    let marks = ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
-    let is_default = |class: &&Arc<Value>| marks.iter().any(|mark| meta::annotation(class, mark) == Some("true"));
-    let newest =
-        |class: &&Arc<Value>| (meta::creation_timestamp(class).to_owned(), Reverse(meta::name(class).to_owned()));
-    classes.iter().filter(is_default).max_by_key(newest).map(|class| meta::name(class))
+    newest_class(classes.iter().map(Arc::as_ref).filter(|class| is_default_class(class)))
 }
 
 /// Reads the scheduler's selected-node annotation.
@@ -103,8 +94,7 @@ pub(super) fn claim(claim: &Value, observed: &Observed<'_>) -> Vec<Step> {
         return bind(claim, volume);
     }
     // Assign the default class retroactively if the class is unset. An empty string explicitly requests no class.
-    let names_none = claim["spec"]["storageClassName"].is_null() && meta::annotation(claim, CLASS).is_none();
-    if let Some(class) = observed.default_class.filter(|_| names_none) {
+    if let Some(class) = observed.default_class.filter(|_| !has_class(claim)) {
         let mut new = claim.clone();
         new["spec"]["storageClassName"] = class.into();
         return vec![Step::Claim(new)];
@@ -230,13 +220,13 @@ fn fits(volume: &Value, claim: &Value) -> bool {
 
 /// Finds the smallest available volume that satisfies the claim and is accessible from the selected node.
 fn smallest<'a>(claim: &Value, observed: &Observed<'a>) -> Option<&'a Arc<Value>> {
-    let reachable = |volume: &Value| match (observed.node, &volume["spec"]["nodeAffinity"]["required"]) {
-        (Some(node), required) if required.is_object() => {
-            let affinity = json!({"requiredDuringSchedulingIgnoredDuringExecution": required});
-            nodes::matches_node_affinity(&json!({"affinity": {"nodeAffinity": affinity}}), node)
-        }
-        _ => true,
-    };
+    let reachable =
+        |volume: &Value| match (observed.node, NodeSelector::read(&volume["spec"]["nodeAffinity"]["required"])) {
+            (Some(node), Some(selector)) => {
+                selector.matches(meta::name(node), meta::labels(node).unwrap_or(&Map::new()))
+            }
+            _ => true,
+        };
     let free = |v: &&Arc<Value>| v["spec"]["claimRef"].is_null() && phase(v) == "Available";
     let candidates = observed.volumes.iter().filter(free).filter(|v| fits(v, claim) && reachable(v));
     candidates.min_by_key(|v| (capacity(v), meta::name(v).to_owned()))

@@ -4,7 +4,6 @@
 mod plan;
 #[cfg(test)]
 mod tests;
-mod usage;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -12,21 +11,22 @@ use std::time::{Duration, Instant};
 
 use apimachinery::meta;
 use client::{Change, Client, Informer, WorkQueue};
+use component_helpers::resource::{Amount as _, ResourceList};
+use component_helpers::{quota, storage};
 use daemon::task;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::Value;
 
+use crate::clock;
 use crate::context::Context;
 use crate::error::Error;
 use crate::informers::Informers;
 use crate::resource::RESOURCEQUOTAS;
 use crate::resources::Resources;
 use crate::worker::{self, Next};
-use crate::{clock, volumes};
 
 use plan::Charged;
-use usage::Usage;
 
 /// Changes are coalesced for this long, so that a burst of pods causes only a few recounts.
 const COALESCE_DELAY: Duration = Duration::from_millis(200);
@@ -41,7 +41,7 @@ struct Ledger {
     /// Time of the last recount.
     counted: Timestamp,
     /// Usage released by deleted or shrunk objects.
-    released: Usage,
+    released: ResourceList,
 }
 
 struct Controller {
@@ -87,7 +87,7 @@ pub async fn run(context: Context) {
                 for quota in this.quotas.list_namespace(&namespace) {
                     let key = meta::key(&quota);
                     let released = freed(&quota, resource.group, resource.plural, &change);
-                    usage::add(&mut this.ledgers.lock().entry(key.clone()).or_default().released, released);
+                    this.ledgers.lock().entry(key.clone()).or_default().released.add(&released);
                     this.enqueue_coalesced(key);
                 }
             }
@@ -101,23 +101,23 @@ fn concerns_quotas(group: &str, plural: &str, change: &Change) -> bool {
     let Change::Applied { old: Some(old), new } = change else { return true };
     let now = Timestamp::now();
     let counts = |object: &Value| {
-        let classes = volumes::attributes_classes(object).map(str::to_owned);
+        let classes = storage::attributes_classes(object).map(str::to_owned);
         let ends = object["spec"]["activeDeadlineSeconds"].clone();
-        (usage::of(group, plural, object, now), usage::counted_until(object), ends, classes)
+        (quota::object_usage(group, plural, object, now), quota::counted_until(object), ends, classes)
     };
     counts(old) != counts(new)
 }
 
 /// Returns the usage that a change releases from a quota.
-fn freed(quota: &Value, group: &str, plural: &str, change: &Change) -> Usage {
+fn freed(quota: &Value, group: &str, plural: &str, change: &Change) -> ResourceList {
     let now = Timestamp::now();
     let uses = |object: &Value| plan::uses(quota, group, plural, object, now);
     match change {
-        Change::Applied { old: None, .. } => Usage::new(),
+        Change::Applied { old: None, .. } => ResourceList::new(),
         Change::Deleted(object) => uses(object),
         Change::Applied { old: Some(old), new } => {
             let mut freed = uses(old);
-            usage::take(&mut freed, &uses(new));
+            plan::subtract(&mut freed, &uses(new));
             freed
         }
     }
@@ -165,7 +165,7 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
         controller.client.update_sub(RESOURCEQUOTAS, Some(namespace), name, "status", &new).await?;
     }
     if let Some(ledger) = controller.ledgers.lock().get_mut(&key) {
-        usage::take(&mut ledger.released, &released);
+        plan::subtract(&mut ledger.released, &released);
         ledger.counted = now;
     }
     // The pod still counts at the deadline itself, so requeue just after it.

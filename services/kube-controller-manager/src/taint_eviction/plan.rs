@@ -1,9 +1,8 @@
 //! Computes how long a pod tolerates its node's taints. Pure.
 
 use apimachinery::tree;
+use component_helpers::taints::tolerates;
 use serde_json::Value;
-
-use crate::nodes::tolerates;
 
 pub fn no_execute_taints(node: &Value) -> Vec<Value> {
     let taints = tree::items(node, &["spec", "taints"]).iter();

@@ -3,13 +3,14 @@
 use apimachinery::meta;
 use client::resource::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES};
 use client::{Change, WorkQueue};
+use component_helpers::storage;
 use serde_json::Value;
 
 use crate::context::Context;
 use crate::error::Error;
+use crate::protection;
 use crate::resource::VOLUMEATTRIBUTESCLASSES;
 use crate::worker::{self, Next};
-use crate::{protection, volumes};
 
 const FINALIZER: &str = "kubernetes.io/vac-protection";
 
@@ -47,7 +48,7 @@ pub async fn run(context: Context) {
 
 /// Iterates over the classes that a volume or claim refers to.
 fn named(user: &Value) -> impl Iterator<Item = &str> {
-    volumes::attributes_classes(user).into_iter().filter(|name| !name.is_empty())
+    storage::attributes_classes(user).into_iter().filter(|name| !name.is_empty())
 }
 
 #[cfg(test)]

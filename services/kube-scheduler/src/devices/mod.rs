@@ -16,12 +16,12 @@ mod selectors;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use apimachinery::tree;
+use component_helpers::node_affinity::NodeSelector;
 use serde_json::{Value, json};
 
 use crate::node::Node;
 use crate::objects::{DeviceClassObject, ResourceClaimObject, SliceObject};
 use crate::pod::{Pod, PodResourceClaim};
-use crate::selectors::NodeSelectorTerm;
 use crate::volumes::ClaimKey;
 use counters::{Amount, Counters};
 use search::{AccessibleDevice, ChosenDevice, Search, node_selector, subrequests};
@@ -117,10 +117,8 @@ impl Allocation {
 
     /// Tells whether a node can use all allocated devices.
     pub fn is_available_on(&self, node: &Node) -> bool {
-        match tree::at(&self.status, &["nodeSelector", "nodeSelectorTerms"]).and_then(Value::as_array) {
-            None => true,
-            Some(terms) => terms.iter().any(|term| NodeSelectorTerm::read(term).matches(&node.name, &node.labels)),
-        }
+        NodeSelector::read(&self.status["nodeSelector"])
+            .is_none_or(|selector| selector.matches(&node.name, &node.labels))
     }
 }
 

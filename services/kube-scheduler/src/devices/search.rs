@@ -3,6 +3,8 @@
 use std::collections::HashSet;
 
 use apimachinery::tree;
+use component_helpers::node_affinity::NodeSelector;
+use component_helpers::taints::{Taint, Toleration, tolerates_taints};
 use serde_json::{Value, json};
 
 use super::counters::{Amount, Counters};
@@ -10,7 +12,6 @@ use super::selectors::{DeviceVersion, NamedSelector, SelectorError};
 use super::{AllocationError, DeviceId, Devices, IndexedSlice, ResourceClaim};
 use crate::node::Node;
 use crate::objects::{Device, SliceObject};
-use crate::selectors::{NodeSelectorTerm, Taint, Toleration, tolerates_taints};
 
 /// Limit of choices for all claims of a pod on one node. With constraints the search is exponential in the worst case.
 const MAX_CHOICES: usize = 10_000;
@@ -57,10 +58,8 @@ impl<'a> AccessibleDevice<'a> {
         } else {
             (&slice.spec.node_name, &slice.spec.node_selector, slice.spec.all_nodes)
         };
-        let is_selected = || {
-            let mut terms = tree::items(node_selector, &["nodeSelectorTerms"]).iter();
-            terms.any(|term| NodeSelectorTerm::read(term).matches(&node.name, &node.labels))
-        };
+        let is_selected =
+            || NodeSelector::read(node_selector).is_some_and(|selector| selector.matches(&node.name, &node.labels));
         let is_local = **node_name == *node.name && !node_name.is_empty();
         let node_selector = (!all_nodes && !is_local).then_some(node_selector);
         let version = (indexed.serial, index);

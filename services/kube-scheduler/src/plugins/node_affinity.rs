@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use component_helpers::node_affinity::{NodeSelectorTerm, RequiredNodeAffinity};
 use serde_json::{Map, Value};
 
 use crate::cache::Cache;
@@ -11,7 +12,7 @@ use crate::node::NodeInfo;
 use crate::objects::PodSpec;
 use crate::plugins::args::deny_unknown_fields;
 use crate::pod::Pod;
-use crate::selectors::{NodeSelectorTerm, RequiredNodeAffinity, read_preferred_node_affinity};
+use crate::selectors::{read_preferred_node_affinity, read_required_node_affinity};
 use crate::status::Status;
 
 pub struct NodeAffinity {
@@ -30,7 +31,7 @@ impl NodeAffinity {
         let affinity = Map::from_iter([("nodeAffinity".to_owned(), added.clone())]);
         let spec = PodSpec { affinity: affinity.into(), ..PodSpec::default() };
         Ok(NodeAffinity {
-            added_required: RequiredNodeAffinity::read(&spec),
+            added_required: read_required_node_affinity(&spec),
             added_preferred: read_preferred_node_affinity(&spec),
         })
     }
@@ -44,7 +45,7 @@ impl Plugin for NodeAffinity {
     /// Returns nodes only if every term selects by name, as for pods of a DaemonSet.
     fn pre_filter_nodes(&self, pod: &Pod) -> Option<BTreeSet<String>> {
         let mut names = BTreeSet::new();
-        for term in pod.spec.required_node_affinity.terms.as_ref()? {
+        for term in &pod.spec.required_node_affinity.selector.as_ref()?.terms {
             names.extend(term.names()?.iter().cloned());
         }
         Some(names)

@@ -1,9 +1,10 @@
 //! NodePorts: filters nodes on which another pod uses one of the pod's host ports.
 
+use component_helpers::host_ports::HostPort;
+
 use crate::cache::Cache;
 use crate::framework::{ClusterEvent, Cycle, Filter, Plugin};
 use crate::pod::Pod;
-use crate::spec::HostPort;
 use crate::status::Status;
 
 pub struct NodePorts;

@@ -1,9 +1,10 @@
 //! NodeUnschedulable: filters cordoned nodes unless the pod tolerates the taint `node.kubernetes.io/unschedulable`.
 
+use component_helpers::taints::Taint;
+
 use crate::cache::Cache;
 use crate::framework::{ClusterEvent, Cycle, Filter, Plugin};
 use crate::pod::Pod;
-use crate::selectors::Taint;
 use crate::status::Status;
 
 pub struct NodeUnschedulable;

@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 use super::patch;
 use super::resize::{Resize, status_resources};
 use crate::observed::{ContainerState, RuntimeContainer, RuntimePod};
-use crate::pod::{Container, Pod, QosClass, VolumeMount};
+use crate::pod::{Container, Pod, VolumeMount};
 use crate::probe_results::ProbeResults;
 use crate::resources::{self, CpuQuotaPolicy};
 use crate::restart_policy::{init_restarts, restarts};
@@ -84,11 +84,7 @@ pub fn status(input: &Input<'_>) -> Value {
     if !extra.is_empty() {
         status.insert("ephemeralContainerStatuses".into(), extra.into());
     }
-    let qos = match pod.qos() {
-        QosClass::Guaranteed => "Guaranteed",
-        QosClass::Burstable => "Burstable",
-        QosClass::BestEffort => "BestEffort",
-    };
+    let qos = pod.qos().as_str();
     status.insert("qosClass".into(), pod.status["qosClass"].as_str().unwrap_or(qos).into());
     failure_fields(input, &mut status);
     if pod.metadata.generation > 0 {

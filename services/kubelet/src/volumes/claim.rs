@@ -2,13 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
+use component_helpers::node_affinity::NodeSelector;
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::error::{ClaimError, VolumeError};
 use super::{Source, host_path, ownership};
-use crate::admission::{self, Node};
-use crate::pod::{HostPath, NodeSelector, Pod, Volume};
+use crate::admission::Node;
+use crate::pod::{HostPath, Pod, Volume};
 
 /// Returns the volume's PVC name, which is `<pod>-<volume>` for an ephemeral volume.
 pub fn name(pod: &Pod, volume: &Volume) -> Option<String> {
@@ -44,13 +45,8 @@ pub fn check(claim: &Value, pv: &Value, node: &Node) -> Result<(), ClaimError> {
     if *bound_to != claim["metadata"]["uid"] {
         return Err(ClaimError::BoundElsewhere { volume: name.to_owned(), claim_uid: bound_to.clone() });
     }
-    let required = &pv["spec"]["nodeAffinity"]["required"];
-    if required.is_null() {
-        return Ok(());
-    }
-    let selector = NodeSelector::deserialize(required)
-        .map_err(|source| ClaimError::InvalidNodeAffinity { volume: name.to_owned(), source })?;
-    if selector.node_selector_terms.iter().any(|term| admission::term_matches(term, node)) {
+    let required = NodeSelector::read(&pv["spec"]["nodeAffinity"]["required"]);
+    if required.is_none_or(|selector| selector.matches(&node.name, &node.labels)) {
         Ok(())
     } else {
         Err(ClaimError::NodeAffinityMismatch { volume: name.to_owned() })

@@ -39,8 +39,6 @@ pub enum ClaimError {
     Unbound { claim: String },
     #[error("error processing PVC: PV {volume:?} is bound to another claim ({claim_uid})")]
     BoundElsewhere { volume: String, claim_uid: serde_json::Value },
-    #[error("PV {volume:?}: nodeAffinity: {source}")]
-    InvalidNodeAffinity { volume: String, source: serde_json::Error },
     #[error("NodeAffinity check failed for volume {volume:?}: no matching NodeSelectorTerms")]
     NodeAffinityMismatch { volume: String },
 }

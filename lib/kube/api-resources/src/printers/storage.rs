@@ -1,5 +1,6 @@
 //! Volumes and their classes.
 
+use component_helpers::storage::{class_of, is_default_class};
 use serde_json::{Value, json};
 
 use super::cells::{age, name};
@@ -33,7 +34,7 @@ pub static PRINTERS: &[Printer] = &[
                 json!(str_at(v, &["spec", "persistentVolumeReclaimPolicy"])),
                 json!(phase(v)),
                 json!(claim),
-                json!(str_at(v, &["spec", "storageClassName"])),
+                json!(class_of(v)),
                 json!(or_unset(str_at(v, &["spec", "volumeAttributesClassName"]))),
                 json!(str_at(v, &["status", "reason"])),
                 age(v, now),
@@ -63,7 +64,7 @@ pub static PRINTERS: &[Printer] = &[
                 json!(str_at(c, &["spec", "volumeName"])),
                 json!(if bound { str_at(c, &["status", "capacity", "storage"]) } else { "" }),
                 if bound { modes(items(c, &["status", "accessModes"])) } else { json!("") },
-                json!(str_at(c, &["spec", "storageClassName"])),
+                json!(class_of(c)),
                 json!(or_unset(str_at(c, &["spec", "volumeAttributesClassName"]))),
                 age(c, now),
                 json!(or_unset(str_at(c, &["spec", "volumeMode"]))),
@@ -83,7 +84,7 @@ pub static PRINTERS: &[Printer] = &[
         ],
         cells: |s, now| {
             let mut shown = str_at(s, &["metadata", "name"]).to_owned();
-            if str_at(s, &["metadata", "annotations", "storageclass.kubernetes.io/is-default-class"]) == "true" {
+            if is_default_class(s) {
                 shown.push_str(" (default)");
             }
             vec![

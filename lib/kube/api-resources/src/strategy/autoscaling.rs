@@ -1,10 +1,10 @@
 //! HorizontalPodAutoscaler, stored as autoscaling/v2. v1 has only the CPU metric and keeps the rest in annotations.
 
+use component_helpers::resource::quantity;
 use serde_json::{Value, json};
 
 use super::autoscaling_annotations::{self, List};
 use super::hooks::Strategy;
-use super::pod_resources::quantity;
 use super::tree::{at, default, has, int_at, items, object, remove, set, str_at, within};
 use super::validation::{
     dns_label, non_negative, one_of, optional_one_of, path_segment, required_format, validate_format,

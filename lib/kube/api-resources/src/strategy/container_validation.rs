@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use apimachinery::quantity::Quantity;
+use component_helpers::resource::{is_extended_resource, is_native_resource};
 use serde_json::Value;
 
 use super::probe_validation::{validate_handler, validate_probe};
@@ -236,7 +237,7 @@ pub fn validate_resource_ref(errors: &mut Vec<FieldError>, path: &str, r: &Value
     } else if !huge {
         one_of(errors, &format!("{path}.resource"), name, &DOWNWARD_API_RESOURCES);
     }
-    let divisor = at(r, &["divisor"]).and_then(crate::strategy::pod_resources::quantity);
+    let divisor = at(r, &["divisor"]).and_then(component_helpers::resource::quantity);
     let Some(divisor) = divisor.filter(|d| !d.is_zero()).map(|d| d.to_string()) else { return };
     let which = name.split_once('.').map_or("", |(_, n)| n);
     let (is_valid, words) = match which {
@@ -362,11 +363,6 @@ pub fn validate_resources(errors: &mut Vec<FieldError>, path: &str, r: &Value, n
     }
 }
 
-/// Returns true for unprefixed names and those in the kubernetes.io domain.
-pub fn is_native_resource(resource: &str) -> bool {
-    !resource.contains('/') || resource.contains("kubernetes.io/")
-}
-
 /// Returns true if the resource's request may be below its limit.
 pub fn is_overcommit_allowed(resource: &str) -> bool {
     is_native_resource(resource) && !resource.starts_with("hugepages-")
@@ -392,9 +388,7 @@ pub fn validate_resource_name(errors: &mut Vec<FieldError>, path: &str, name: &s
     let own = matches!(name, "cpu" | "memory" | "ephemeral-storage") || name.starts_with("hugepages-");
     if !name.contains('/') && !own {
         errors.push(FieldError::invalid(path, name, "must be a standard resource for containers"));
-    } else if !is_native_resource(name)
-        && (name.starts_with("requests.") || !qualified_name(&format!("requests.{name}")).is_empty())
-    {
+    } else if !is_native_resource(name) && !is_extended_resource(name) {
         errors.push(FieldError::invalid(path, name, "doesn't follow extended resource name standard"));
     }
 }

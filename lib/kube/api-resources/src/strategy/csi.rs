@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use component_helpers::resource::quantity;
 use serde_json::{Value, json};
 
 use super::hooks::{Strategy, desired_state_changed};
-use super::pod_resources::quantity;
 use super::tree::{at, default, has, int_at, items, map_at, object, same, set, str_at};
 use super::validation::{
     IMMUTABLE, dns_subdomain, immutable, non_negative, one_of, path_segment, qualified_name, validate_driver_name,

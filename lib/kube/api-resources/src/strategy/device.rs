@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use cel::device::{Selector, SelectorError};
+use component_helpers::resource::is_extended_resource;
 use serde_json::Value;
 
 use super::Context;
@@ -107,12 +108,11 @@ fn validate_class(errors: &mut Vec<FieldError>, c: &Value) {
     } else {
         configs.iter().enumerate().for_each(|(i, c)| validate_configuration(errors, &format!("spec.config[{i}]"), c));
     }
-    if let Some(name) = at(c, &["spec", "extendedResourceName"]).and_then(Value::as_str) {
-        let native = super::container_validation::is_native_resource(name) || name.starts_with("requests.");
-        if native || !qualified_name(&format!("requests.{name}")).is_empty() {
-            let detail = "must be a valid extended resource name";
-            errors.push(FieldError::invalid("spec.extendedResourceName", name, detail));
-        }
+    if let Some(name) = at(c, &["spec", "extendedResourceName"]).and_then(Value::as_str)
+        && !is_extended_resource(name)
+    {
+        let detail = "must be a valid extended resource name";
+        errors.push(FieldError::invalid("spec.extendedResourceName", name, detail));
     }
 }
 

@@ -29,7 +29,6 @@ mod os_validation;
 pub(crate) mod pod;
 pub(crate) mod pod_annotations;
 pub mod pod_defaults;
-pub mod pod_resources;
 mod pod_status_validation;
 mod pod_validation;
 pub(crate) mod policy;

@@ -1,6 +1,7 @@
 //! Pods: defaulted and assigned a QoS class on create, mostly immutable afterwards, and deleted gracefully once
 //! scheduled.
 
+use component_helpers::qos::QosClass;
 use serde_json::{Value, json};
 
 use super::Context;
@@ -26,7 +27,7 @@ const IMMUTABLE_SPEC: &str = "pod updates may not change fields other than `spec
 const LISTS: [&str; 2] = ["containers", "initContainers"];
 
 fn prepare_for_create(cx: &Context<'_>, pod: &mut Value) -> Result<(), ApiError> {
-    let mut status = json!({"phase": "Pending", "qosClass": pod_defaults::qos_class(pod)});
+    let mut status = json!({"phase": "Pending", "qosClass": QosClass::of(pod).as_str()});
     if !items(pod, &["spec", "schedulingGates"]).is_empty() {
         status["conditions"] = json!([{"type": "PodScheduled", "status": "False", "reason": "SchedulingGated",
             "message": "Scheduling is blocked due to non-empty scheduling gates", "lastTransitionTime": cx.now}]);
@@ -147,7 +148,7 @@ fn validate_resize(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
         return;
     }
     validate(errors, new);
-    if pod_defaults::qos_class(new) != str_at(old, &["status", "qosClass"]) {
+    if QosClass::of(new) != QosClass::of(old) {
         let detail = "Pod QOS Class may not change as a result of resizing";
         errors.push(FieldError::invalid("spec", str_at(new, &["status", "qosClass"]), detail));
     }

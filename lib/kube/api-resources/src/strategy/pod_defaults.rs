@@ -1,12 +1,9 @@
 //! Defaults of pods and pod templates that the published schema does not contain.
 
+use component_helpers::resource::container_totals;
 use serde_json::{Map, Value, json};
 
-use super::pod_resources::container_totals;
-
-use super::tree::{
-    at, bool_at, default, default_int, each, has, int_at, items, map_at, object, remove, set, str_at, within,
-};
+use super::tree::{at, bool_at, default, default_int, each, has, int_at, map_at, object, remove, set, str_at, within};
 
 /// Applies the PodSpec defaults and those that templates do not get.
 pub fn set_defaults_pod(obj: &mut Value) {
@@ -224,39 +221,10 @@ fn fill(resources: &mut Value, which: &str, amounts: Map<String, Value>) {
     }
 }
 
-/// Computes the QoS class: Guaranteed, Burstable or BestEffort. If pod-level resources are set, only they count.
-pub fn qos_class(pod: &Value) -> &'static str {
-    let whole = at(pod, &["spec", "resources"]).map(|_| &pod["spec"]);
-    let containers = ["containers", "initContainers"].into_iter().flat_map(|list| items(pod, &["spec", list]));
-    let parts: Vec<&Value> = whole.map_or_else(|| containers.collect(), |spec| vec![spec]);
-    let mut any = false;
-    let mut guaranteed = true;
-    for part in parts {
-        for resource in ["cpu", "memory"] {
-            let request = positive(part, "requests", resource);
-            let limit = positive(part, "limits", resource);
-            any |= request.is_some() || limit.is_some();
-            guaranteed &= limit.is_some() && (request.is_none() || request == limit);
-        }
-    }
-    match (any, guaranteed) {
-        (false, _) => "BestEffort",
-        (true, true) => "Guaranteed",
-        (true, false) => "Burstable",
-    }
-}
-
-fn positive(part: &Value, kind: &str, resource: &str) -> Option<i128> {
-    let text = match at(part, &["resources", kind, resource])? {
-        Value::String(s) => s.clone(),
-        other => other.to_string(),
-    };
-    apimachinery::quantity::Quantity::parse(&text).ok().map(|q| q.milli()).filter(|m| *m > 0)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use component_helpers::qos::QosClass;
 
     #[test]
     fn pull_policies() {
@@ -304,27 +272,6 @@ mod tests {
     }
 
     #[test]
-    fn quality_of_service() {
-        let pod = |resources: Value| json!({"spec": {"containers": [{"resources": resources}]}});
-        for (resources, want) in [
-            (json!({}), "BestEffort"),
-            (json!({"requests": {"cpu": "0"}}), "BestEffort"),
-            (json!({"requests": {"cpu": "1"}}), "Burstable"),
-            (
-                json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "1000m", "memory": "1024Mi"}}),
-                "Guaranteed",
-            ),
-            (
-                json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "500m", "memory": "1Gi"}}),
-                "Burstable",
-            ),
-            (json!({"limits": {"cpu": "1"}, "requests": {"cpu": "1"}}), "Burstable"),
-        ] {
-            assert_eq!(qos_class(&pod(resources.clone())), want, "{resources}");
-        }
-    }
-
-    #[test]
     fn pod_level_resources() {
         let container =
             json!({"resources": {"requests": {"cpu": "100m"}, "limits": {"cpu": "1", "hugepages-2Mi": "4Mi"}}});
@@ -345,7 +292,7 @@ mod tests {
             let mut spec = json!({"containers": [container, container], "resources": own});
             set_defaults_pod_resources(&mut spec);
             assert_eq!(spec["resources"], want);
-            assert_eq!(qos_class(&json!({"spec": spec})), class);
+            assert_eq!(QosClass::of(&json!({"spec": spec})).as_str(), class);
         }
     }
 }

@@ -5,12 +5,12 @@
 use std::collections::BTreeSet;
 
 use apimachinery::names::dns1123_subdomain_with_underscore;
+use component_helpers::resource::{container_totals, resource_list};
 use serde_json::{Value, json};
 
 use super::container_validation::{
     PodContext, host_network, validate_container, validate_resource_name, validate_resources,
 };
-use super::pod_resources::{container_totals, resource_list};
 use super::tree::{at, bool_at, has, int_at, items, str_at};
 use super::validation::{
     Rule, dns_label, dns_subdomain, optional_format, optional_one_of, path_segment, qualified_name, required_one_of,

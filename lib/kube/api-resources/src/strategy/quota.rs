@@ -274,7 +274,7 @@ const ORDER: [(&str, &str, &str, &str, &str); 6] = [
 ];
 
 fn validate_order(errors: &mut Vec<FieldError>, path: &str, item: &Value) {
-    let of = |field: &str, name: &str| at(item, &[field, name]).and_then(crate::strategy::pod_resources::quantity);
+    let of = |field: &str, name: &str| at(item, &[field, name]).and_then(component_helpers::resource::quantity);
     let mut names: Vec<&String> = AMOUNTS.iter().filter_map(|f| map_at(item, &[f])).flat_map(Map::keys).collect();
     names.sort();
     names.dedup();

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use apimachinery::quantity::Quantity;
+use component_helpers::resource::is_native_resource;
+use component_helpers::storage::CLASS_ANNOTATION;
 use serde_json::Value;
 
-use super::container_validation::is_native_resource;
 use super::hooks::Strategy;
 use super::scheduling_validation::validate_node_selector;
 use super::source_validation::{validate_iscsi_names, validate_single_source, validate_source};
@@ -29,7 +30,6 @@ const RESIZE: [&str; 5] = [
     "NodeResizeInfeasible",
     "NodeResizePending",
 ];
-const BETA_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
 pub static STORAGE_CLASS: Strategy = Strategy {
     defaults: |s| {
@@ -196,13 +196,13 @@ pub fn validate_access_modes(errors: &mut Vec<FieldError>, path: &str, modes: &[
 }
 
 fn validate_positive(errors: &mut Vec<FieldError>, path: String, v: &Value) {
-    if let Some(q) = crate::strategy::pod_resources::quantity(v).filter(|q| q.sign() <= 0) {
+    if let Some(q) = component_helpers::resource::quantity(v).filter(|q| q.sign() <= 0) {
         errors.push(FieldError::invalid(path, q.to_string(), "must be greater than zero"));
     }
 }
 
 fn validate_non_negative(errors: &mut Vec<FieldError>, path: String, v: &Value) {
-    if let Some(q) = crate::strategy::pod_resources::quantity(v).filter(|q| q.sign() < 0) {
+    if let Some(q) = component_helpers::resource::quantity(v).filter(|q| q.sign() < 0) {
         errors.push(FieldError::invalid(path, q.value(), "must be a valid resource quantity"));
     }
 }
@@ -458,7 +458,7 @@ fn validate_claim_update(errors: &mut Vec<FieldError>, sub: Option<&str>, new: &
         validate_claim_status(errors, new);
         return;
     }
-    let annotation = |v: &Value| str_at(v, &["metadata", "annotations", BETA_CLASS]).to_owned();
+    let annotation = |v: &Value| str_at(v, &["metadata", "annotations", CLASS_ANNOTATION]).to_owned();
     let (is, was) = (str_at(new, &["spec", "storageClassName"]), annotation(old));
     let mut rest = new["spec"].clone();
     // Binding may set the volume name, and a class that was unset or given by the beta annotation.
@@ -468,7 +468,11 @@ fn validate_claim_update(errors: &mut Vec<FieldError>, sub: Option<&str>, new: &
     let fills = !has(&old["spec"], "storageClassName") && has(&new["spec"], "storageClassName");
     let moved = fills && !was.is_empty() && is == was && (annotation(new).is_empty() || annotation(new) == was);
     if !moved && annotation(new) != was {
-        errors.push(FieldError::invalid(format!("metadata.annotations.{BETA_CLASS}"), annotation(new), IMMUTABLE));
+        errors.push(FieldError::invalid(
+            format!("metadata.annotations.{CLASS_ANNOTATION}"),
+            annotation(new),
+            IMMUTABLE,
+        ));
     }
     if fills && (was.is_empty() || is == was) {
         restore(&mut rest, &old["spec"], "storageClassName");

@@ -68,7 +68,7 @@ fn validate_pod_source(
     let at_path = format!("{path}.{kind}");
     match kind {
         "emptyDir" => {
-            let limit = at(inner, &["sizeLimit"]).and_then(crate::strategy::pod_resources::quantity);
+            let limit = at(inner, &["sizeLimit"]).and_then(component_helpers::resource::quantity);
             if limit.is_some_and(|q| q.sign() < 0) {
                 let detail = "SizeLimit field must be a valid resource quantity";
                 errors.push(FieldError::forbidden(format!("{at_path}.sizeLimit"), detail));

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
+use component_helpers::resource::is_extended_resource;
 use cri_api::device_plugin as api;
 use cri_api::device_plugin::device_plugin_client::DevicePluginClient;
 use cri_api::v1;
@@ -139,7 +140,7 @@ impl DeviceManager {
         let (pool, now) = (self.pool.lock(), uptime());
         let is_early = pod.is_static() && now < FIRST_REGISTRATION;
         let is_awaited =
-            |name: &&str| pool.awaits(name, now) || is_early && registration::is_extended(name) && !pool.manages(name);
+            |name: &&str| pool.awaits(name, now) || is_early && is_extended_resource(name) && !pool.manages(name);
         let mut resources = pod.init_and_main_containers().flat_map(requested_devices).map(|(name, _)| name);
         let Some(resource) = resources.find(is_awaited) else { return Ok(()) };
         self.waiting.lock().insert(pod.metadata.uid.clone());

@@ -6,6 +6,7 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
+use component_helpers::resource::is_extended_resource;
 use cri_api::device_plugin as api;
 use cri_api::device_plugin::device_plugin_client::DevicePluginClient;
 use cri_api::device_plugin::registration_server::{Registration, RegistrationServer};
@@ -50,18 +51,6 @@ fn prepare(dir: &Path) -> io::Result<UnixListener> {
     UnixListener::bind(dir.join(SOCKET))
 }
 
-/// Checks for an extended resource name: qualified, with a domain outside `kubernetes.io`.
-pub(super) fn is_extended(name: &str) -> bool {
-    let part = |text: &str| {
-        let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-        let ends = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
-        text.len() <= 63 && text.chars().all(is_allowed) && ends(text.chars().next()) && ends(text.chars().last())
-    };
-    let Some((domain, rest)) = name.split_once('/') else { return false };
-    let native = name.contains("kubernetes.io/") || name.starts_with("requests.");
-    !native && part(rest) && domain.len() <= 253 && domain.split('.').all(part)
-}
-
 #[tonic::async_trait]
 impl Registration for RegistrationService {
     async fn register(&self, call: Request<api::RegisterRequest>) -> Result<Response<api::Empty>, Status> {
@@ -73,7 +62,7 @@ impl Registration for RegistrationService {
         if call.version != VERSION {
             return Err(refuse(DeviceError::UnsupportedVersion { version: call.version.clone(), supported: VERSION }));
         }
-        if !is_extended(&call.resource_name) {
+        if !is_extended_resource(&call.resource_name) {
             return Err(refuse(DeviceError::InvalidResourceName { resource_name: call.resource_name.clone() }));
         }
         if Path::new(&call.endpoint).components().count() != 1 || call.endpoint.contains("..") {

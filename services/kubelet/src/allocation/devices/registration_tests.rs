@@ -227,16 +227,3 @@ async fn pods_wait_for_a_plugin_that_is_expected_back() {
     assert!(devices.lacks_allocation("u", &pod.spec.containers[0]));
     let _ = fs::remove_dir_all(dir);
 }
-
-#[test]
-fn resource_names_must_be_extended_resources() {
-    for (name, is_valid) in [
-        ("example.com/gpu", true),
-        ("cpu", false),
-        ("kubernetes.io/x", false),
-        ("requests.x/y", false),
-        ("a.b/", false),
-    ] {
-        assert_eq!(is_extended(name), is_valid, "{name}");
-    }
-}

@@ -1,0 +1,14 @@
+//! Rules that several components apply to the same object and must agree on, like upstream's
+//! `k8s.io/component-helpers`. Otherwise the kubelet rejects what the scheduler has placed, or the quota controller
+//! undoes what admission has charged.
+//!
+//! Owns the meaning of these fields. Must never read a clock or do I/O. The modules stand alone, except that [`quota`]
+//! builds on the others; start reading at [`resource`].
+
+pub mod host_ports;
+pub mod node_affinity;
+pub mod qos;
+pub mod quota;
+pub mod resource;
+pub mod storage;
+pub mod taints;

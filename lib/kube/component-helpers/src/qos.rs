@@ -1,0 +1,87 @@
+//! The quality of service class of a pod; upstream's `qos.ComputePodQOS`.
+
+use apimachinery::tree::{at, items};
+use serde_json::Value;
+
+use crate::resource::quantity;
+
+/// Determines a pod's cgroup, OOM score and quota scope.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QosClass {
+    Guaranteed,
+    Burstable,
+    BestEffort,
+}
+
+impl QosClass {
+    /// Classifies a pod by its ResourceRequirements `R`. `request_and_limit` reads a resource in any unit.
+    ///
+    /// Pod-level resources hide those of init and main containers, even if they are empty.
+    pub fn compute<'a, R>(
+        pod_level: Option<&'a R>,
+        containers: impl Iterator<Item = &'a R>,
+        request_and_limit: impl Fn(&R, &str) -> [Option<i128>; 2],
+    ) -> Self {
+        let mut has_any = false;
+        let mut is_guaranteed = true;
+        for resources in containers.filter(|_| pod_level.is_none()).chain(pod_level) {
+            for [request, limit] in ["cpu", "memory"].map(|name| request_and_limit(resources, name)) {
+                has_any |= request.max(limit) > Some(0);
+                // An unset request defaults to its limit.
+                is_guaranteed &= limit > Some(0) && request.or(limit) == limit;
+            }
+        }
+        match (has_any, is_guaranteed) {
+            (false, _) => Self::BestEffort,
+            (true, true) => Self::Guaranteed,
+            (true, false) => Self::Burstable,
+        }
+    }
+
+    /// Classifies a Pod by its spec.
+    pub fn of(pod: &Value) -> Self {
+        let containers = items(pod, &["spec", "containers"]).iter().chain(items(pod, &["spec", "initContainers"]));
+        let resources = containers.map(|container| &container["resources"]);
+        Self::compute(at(pod, &["spec", "resources"]), resources, |resources, name| {
+            ["requests", "limits"].map(|which| quantity(&resources[which][name]).map(|amount| amount.milli()))
+        })
+    }
+
+    /// Returns the value of `status.qosClass`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Guaranteed => "Guaranteed",
+            Self::Burstable => "Burstable",
+            Self::BestEffort => "BestEffort",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn quality_of_service() {
+        let pod = |resources: Value| json!({"spec": {"containers": [{"resources": resources}]}});
+        for (resources, want) in [
+            (json!({}), "BestEffort"),
+            (json!({"requests": {"cpu": "0"}}), "BestEffort"),
+            (json!({"requests": {"cpu": "1"}}), "Burstable"),
+            (
+                json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "1000m", "memory": "1024Mi"}}),
+                "Guaranteed",
+            ),
+            (
+                json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "500m", "memory": "1Gi"}}),
+                "Burstable",
+            ),
+            (json!({"limits": {"cpu": "1"}, "requests": {"cpu": "1"}}), "Burstable"),
+            (json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "0", "memory": "1Gi"}}), "Burstable"),
+        ] {
+            assert_eq!(QosClass::of(&pod(resources.clone())).as_str(), want, "{resources}");
+        }
+    }
+}

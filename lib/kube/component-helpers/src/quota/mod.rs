@@ -1,0 +1,10 @@
+//! Quota evaluators, with which admission charges an object and the controller counts it again; upstream's
+//! `pkg/quota/v1/evaluator/core`.
+
+mod scopes;
+#[cfg(test)]
+mod tests;
+mod usage;
+
+pub use scopes::in_scope;
+pub use usage::{counted_resource, counted_until, object_usage};

@@ -1,0 +1,144 @@
+//! The usage of a single object.
+
+use apimachinery::quantity::Quantity;
+use apimachinery::tree::{at, int_at, items, str_at};
+use apimachinery::{meta, time};
+use jiff::{SignedDuration, Timestamp};
+use serde_json::Value;
+
+use crate::resource::{Amount as _, ResourceList, is_native_resource, pod_totals, quantity};
+use crate::storage::class_of;
+
+const CLASS_SUFFIX: &str = "storageclass.storage.k8s.io";
+/// Resources that are also counted under their plain name, which predates `count/`.
+const LEGACY_COUNT_NAMES: [&str; 7] =
+    ["configmaps", "persistentvolumeclaims", "pods", "replicationcontrollers", "resourcequotas", "secrets", "services"];
+/// Follows the DeviceClass name in a quota's resource name.
+const DEVICE_CLASS_SUFFIX: &str = "deviceclass.resource.k8s.io/devices";
+/// Maximum number of devices allocated to one claim.
+const MAX_DEVICES: i64 = 32;
+
+/// Returns the group and plural of the objects that count towards a name in `spec.hard`. Some valid names count
+/// nothing, such as `limits.example.com/gpu`. Upstream asks each evaluator's `MatchingResources`.
+pub fn counted_resource(name: &str) -> Option<(&str, &str)> {
+    if let Some(counted) = name.strip_prefix("count/") {
+        let (plural, group) = counted.split_once('.').unwrap_or((counted, ""));
+        return Some((group, plural));
+    }
+    match name {
+        "services.nodeports" | "services.loadbalancers" => Some(("", "services")),
+        _ if LEGACY_COUNT_NAMES.contains(&name) => Some(("", name)),
+        _ if name == "requests.storage" || name.contains(CLASS_SUFFIX) => Some(("", "persistentvolumeclaims")),
+        _ if name.ends_with(DEVICE_CLASS_SUFFIX) => Some(("resource.k8s.io", "resourceclaims")),
+        _ => is_pod_resource(name).then_some(("", "pods")),
+    }
+}
+
+/// Returns the object's usage by the names of `spec.hard`, whatever its scopes.
+pub fn object_usage(group: &str, plural: &str, object: &Value, now: Timestamp) -> ResourceList {
+    let one = Quantity::from_value(1);
+    let count = if group.is_empty() { format!("count/{plural}") } else { format!("count/{plural}.{group}") };
+    let mut used = ResourceList::from([(count, one)]);
+    if (group, plural) == ("resource.k8s.io", "resourceclaims") {
+        add_device_usage(&mut used, object);
+    }
+    if !group.is_empty() {
+        return used;
+    }
+    if plural == "pods" && has_ended(object, now) {
+        return used;
+    }
+    if LEGACY_COUNT_NAMES.contains(&plural) {
+        used.insert(plural.to_owned(), one);
+    }
+    match plural {
+        "pods" => add_pod_usage(&mut used, object),
+        "services" => add_service_usage(&mut used, object),
+        "persistentvolumeclaims" => add_pvc_usage(&mut used, object),
+        _ => {}
+    }
+    used
+}
+
+/// Returns the time after which a terminating pod stops counting. A pod stuck on a lost node must not block its
+/// replacement.
+pub fn counted_until(pod: &Value) -> Option<Timestamp> {
+    let deleted = time::parse_rfc3339(meta::deletion_timestamp(pod)?).ok()?;
+    deleted.checked_add(SignedDuration::from_secs(meta::deletion_grace_period_seconds(pod)?)).ok()
+}
+
+fn has_ended(pod: &Value, now: Timestamp) -> bool {
+    matches!(str_at(pod, &["status", "phase"]), "Failed" | "Succeeded")
+        || counted_until(pod).is_some_and(|end| end < now)
+}
+
+fn add_pod_usage(used: &mut ResourceList, pod: &Value) {
+    let requests = pod_totals(pod, "requests");
+    for (prefix, amounts) in [("", &requests), ("requests.", &requests), ("limits.", &pod_totals(pod, "limits"))] {
+        let named = amounts.iter().map(|(name, amount)| (format!("{prefix}{name}"), *amount));
+        used.extend(named.filter(|(name, _)| is_pod_resource(name)));
+    }
+}
+
+/// Huge pages and extended resources cannot be overcommitted, so only their requests count.
+fn is_pod_resource(name: &str) -> bool {
+    let is_compute = |name: &str| matches!(name, "cpu" | "memory" | "ephemeral-storage");
+    let is_standard = |name: &str| is_compute(name) || name.starts_with("hugepages-");
+    match name.split_once('.') {
+        Some(("limits", resource)) => is_compute(resource),
+        Some(("requests", resource)) => is_standard(resource) || !is_native_resource(resource),
+        _ => is_standard(name),
+    }
+}
+
+fn add_service_usage(used: &mut ResourceList, svc: &Value) {
+    let ports = i64::try_from(items(svc, &["spec", "ports"]).len()).unwrap_or(i64::MAX);
+    let (node_ports, balancers) = match str_at(svc, &["spec", "type"]) {
+        "NodePort" => (ports, 0),
+        "LoadBalancer" => {
+            let allocates = at(svc, &["spec", "allocateLoadBalancerNodePorts"]).is_none_or(|v| v == true);
+            let given =
+                items(svc, &["spec", "ports"]).iter().filter(|p| int_at(p, &["nodePort"]).unwrap_or(0) != 0).count();
+            (if allocates { ports } else { i64::try_from(given).unwrap_or(0) }, 1)
+        }
+        _ => (0, 0),
+    };
+    used.insert("services.nodeports".into(), Quantity::from_value(node_ports));
+    used.insert("services.loadbalancers".into(), Quantity::from_value(balancers));
+}
+
+/// Counts the larger of requested and allocated storage, which differ after an expansion was reverted.
+fn add_pvc_usage(used: &mut ResourceList, claim: &Value) {
+    let class = class_of(claim);
+    let requested = at(claim, &["spec", "resources", "requests", "storage"]).and_then(quantity);
+    let size = requested.max(at(claim, &["status", "allocatedResources", "storage"]).and_then(quantity));
+    if let Some(size) = size {
+        used.insert("requests.storage".into(), size);
+    }
+    if !class.is_empty() {
+        used.insert(format!("{class}.{CLASS_SUFFIX}/persistentvolumeclaims"), Quantity::from_value(1));
+        if let Some(size) = size {
+            used.insert(format!("{class}.{CLASS_SUFFIX}/requests.storage"), size);
+        }
+    }
+}
+
+/// Counts the worst-case number of devices per class. Mode `All` counts as the maximum per claim; among subrequests,
+/// the largest of each class counts.
+fn add_device_usage(used: &mut ResourceList, claim: &Value) {
+    let count = |request: &Value| {
+        let count = match str_at(request, &["allocationMode"]) {
+            "All" => MAX_DEVICES,
+            _ => int_at(request, &["count"]).unwrap_or(0),
+        };
+        let class = str_at(request, &["deviceClassName"]);
+        (format!("{class}.{DEVICE_CLASS_SUFFIX}"), Quantity::from_value(count))
+    };
+    for request in items(claim, &["spec", "devices", "requests"]) {
+        let mut most = ResourceList::new();
+        for alternative in at(request, &["exactly"]).into_iter().chain(items(request, &["firstAvailable"])) {
+            most.raise_to(&ResourceList::from([count(alternative)]));
+        }
+        used.add(&most);
+    }
+}

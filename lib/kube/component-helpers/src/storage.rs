@@ -1,0 +1,65 @@
+//! The classes of PersistentVolumes and their claims; upstream's `component-helpers/storage/volume`.
+
+use std::cmp::Reverse;
+
+use apimachinery::{Map, meta, tree};
+use serde_json::Value;
+
+/// The predecessor of `spec.storageClassName`. It still overrides that field, even if it is empty.
+pub const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
+
+/// Returns the StorageClass of a claim or volume with these annotations and this `spec.storageClassName`.
+pub fn class_name<'a>(annotations: Option<&'a Map>, field: &'a str) -> &'a str {
+    annotations.and_then(|annotations| annotations.get(CLASS_ANNOTATION)?.as_str()).unwrap_or(field)
+}
+
+/// Returns the StorageClass of a claim or volume, or an empty string.
+pub fn class_of(object: &Value) -> &str {
+    class_name(meta::annotations(object), tree::str_at(object, &["spec", "storageClassName"]))
+}
+
+/// Returns false if the claim is to get the default class. An empty name opts out of that.
+pub fn has_class(claim: &Value) -> bool {
+    tree::has(&claim["spec"], "storageClassName") || meta::annotation(claim, CLASS_ANNOTATION).is_some()
+}
+
+/// Returns true for a StorageClass that is marked as a default; upstream's `IsDefaultAnnotation`.
+pub fn is_default_class(class: &Value) -> bool {
+    let keys = ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
+    keys.iter().any(|key| meta::annotation(class, key) == Some("true"))
+}
+
+/// Names the one in force among several default classes: the newest, then the first by name (`GetDefaultClass`).
+pub fn newest_class<'a>(defaults: impl Iterator<Item = &'a Value>) -> Option<&'a str> {
+    defaults.min_by_key(|&class| (Reverse(meta::creation_timestamp(class)), meta::name(class))).map(meta::name)
+}
+
+/// Returns the desired, current and target VolumeAttributesClass of a claim or volume. Unset ones are empty.
+pub fn attributes_classes(object: &Value) -> [&str; 3] {
+    [
+        tree::str_at(object, &["spec", "volumeAttributesClassName"]),
+        tree::str_at(object, &["status", "currentVolumeAttributesClassName"]),
+        tree::str_at(object, &["status", "modifyVolumeStatus", "targetVolumeAttributesClassName"]),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_annotation_overrides_the_field() {
+        for (annotation, field, expected) in [
+            (None, None, None),
+            (None, Some(""), Some("")),
+            (Some("a"), Some("b"), Some("a")),
+            (Some(""), Some("b"), Some("")),
+        ] {
+            let annotations = json!({CLASS_ANNOTATION: annotation});
+            let claim = json!({"metadata": {"annotations": annotations}, "spec": {"storageClassName": field}});
+            assert_eq!(has_class(&claim).then(|| class_of(&claim)), expected, "{claim}");
+        }
+    }
+}
