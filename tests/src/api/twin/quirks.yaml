@@ -798,3 +798,8 @@ apiVersion: apiregistration.k8s.io/v1
 kind: APIService
 metadata: {name: v1beta1.metrics.example.com}
 spec: {group: metrics.example.com, version: v1beta1, groupPriorityMinimum: 100, versionPriority: 100, insecureSkipTLSVerify: true, caBundle: null, service: {name: metrics, namespace: kube-system}}
+--- # Burstable: a request of zero does not default to the limit.
+apiVersion: v1
+kind: Pod
+metadata: {name: zero-request}
+spec: {containers: [{name: c, image: i, resources: {requests: {cpu: 0}, limits: {cpu: 1, memory: 1Gi}}}]}

@@ -5,6 +5,7 @@ mod cluster;
 mod devices;
 mod nodes;
 mod services;
+mod shared_rules;
 mod storage;
 mod workloads;
 
@@ -49,6 +50,7 @@ const CASES: &[Case] = cases! {
     cluster: ring_of_owners one_owner_stays wrong_owners namespace_order root_certificate bootstrap_tokens;
     services: mirrored_endpoints address_ranges;
     storage: volumes_in_use ephemeral_volumes late_default_class device_claims;
+    shared_rules: quota_usage long_node_name annotated_class;
     devices: shared_counters device_taints;
     nodes: silent_node late_taint exact_preemption;
 };

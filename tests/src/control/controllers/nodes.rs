@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::{Fixture, PROPAGATION_TIMEOUT, node, pod_on, template, workload};
 use crate::control::bad_input::within;
 
-const QUOTAS: Resource<'static> = Resource::new("", "v1", "resourcequotas", "ResourceQuota", true);
+pub(super) const QUOTAS: Resource<'static> = Resource::new("", "v1", "resourcequotas", "ResourceQuota", true);
 const PRIORITIES: Resource<'static> =
     Resource::new("scheduling.k8s.io", "v1", "priorityclasses", "PriorityClass", false);
 /// A vanished node may come back for 40 seconds.

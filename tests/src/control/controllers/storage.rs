@@ -8,17 +8,18 @@ use serde_json::{Value, json};
 use super::{Fixture, PROPAGATION_TIMEOUT, idle_template, name_of, template};
 use crate::control::bad_input::within;
 
-const CLASSES: Resource<'static> = Resource::new("storage.k8s.io", "v1", "storageclasses", "StorageClass", false);
+pub(super) const CLASSES: Resource<'static> =
+    Resource::new("storage.k8s.io", "v1", "storageclasses", "StorageClass", false);
 const DEVICE_CLAIMS: Resource<'static> =
     Resource::new("resource.k8s.io", "v1", "resourceclaims", "ResourceClaim", true);
 const DEVICE_TEMPLATES: Resource<'static> =
     Resource::new("resource.k8s.io", "v1", "resourceclaimtemplates", "ResourceClaimTemplate", true);
 
-fn claim(class: Value) -> Value {
+pub(super) fn claim(class: Value) -> Value {
     json!({"accessModes": ["ReadWriteOnce"], "storageClassName": class, "resources": {"requests": {"storage": "1Gi"}}})
 }
 
-fn pod(mut template: Value, volume: Value) -> Value {
+pub(super) fn pod(mut template: Value, volume: Value) -> Value {
     template["metadata"]["name"] = "user".into();
     template["spec"]["volumes"] = json!([volume]);
     template
@@ -76,6 +77,18 @@ pub(super) async fn late_default_class(fixture: &Fixture) -> Result<()> {
     let provisioner = "/metadata/annotations/volume.kubernetes.io~1storage-provisioner";
     fixture.until(PERSISTENTVOLUMECLAIMS, "any", &[(provisioner, "example.com/disks".into())]).await?;
     fixture.until(PERSISTENTVOLUMECLAIMS, "none", &[("/spec/storageClassName", "".into())]).await?;
+    // Admission picks the same class as the controller, also by the older annotation.
+    let annotations = json!({"storageclass.beta.kubernetes.io/is-default-class": "true"});
+    let class = json!({"metadata": {"name": "beta", "annotations": annotations}, "provisioner": "example.com/disks"});
+    fixture.create(CLASSES, class).await?;
+    within(PROPAGATION_TIMEOUT, "a class from admission", async || {
+        let new = json!({"metadata": {"generateName": "new-"}, "spec": claim(Value::Null)});
+        let admitted = fixture.create(PERSISTENTVOLUMECLAIMS, new).await?;
+        ensure!(admitted["spec"]["storageClassName"] == "beta", "{admitted}");
+        Ok(())
+    })
+    .await?;
+    fixture.delete(CLASSES, "beta", "Background").await?;
     fixture.delete(CLASSES, "usual", "Background").await
 }
 

@@ -207,6 +207,23 @@ spec:
 ---
 apiVersion: v1
 kind: Pod
+metadata: {name: pod-level-requests}
+spec:
+  resources: {requests: {cpu: 10m, memory: 32Mi}}
+  containers:
+  - name: c
+    image: "corten.local/test-web:v1"
+    resources: {requests: {cpu: 10m, memory: 32Mi}, limits: {cpu: 1, memory: 64Mi}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: pod-level-empty}
+spec:
+  resources: {}
+  containers: [{name: c, image: "corten.local/test-web:v1", resources: {requests: {cpu: 10m}}}]
+---
+apiVersion: v1
+kind: Pod
 metadata: {name: interactive}
 spec:
   restartPolicy: Never
