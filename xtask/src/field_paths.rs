@@ -9,12 +9,19 @@ use std::path::{Path, PathBuf};
 
 use apimachinery::schema::{self, Shape};
 
-const CRATES: [&str; 5] = [
+const CRATES: &[&str] = &[
     "services/kube-apiserver",
     "services/kube-controller-manager",
     "services/kube-scheduler",
     "lib/kube/api-resources",
+    "lib/kube/client",
+    "lib/kube/component-helpers",
+    "lib/kube/gateway-class",
     "services/metal-controller-manager",
+    "services/kubelet",
+    "services/gateway",
+    "services/machined",
+    "services/device-manager",
 ];
 
 /// Names that the schema table lacks, separated by spaces, each group after its reason. The rest of a path behind such
@@ -40,6 +47,34 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("aggregated discovery documents", "freshness responseKind singularResource"),
     ("ConversionReviews are not in the table", "convertedObjects response result"),
     ("arguments of unrelated functions that are also called `has` or `object`", "nodes services upgrade websocket"),
+];
+
+/// Like [`EXCEPTIONS`], for one file or folder: its path, the reason and the names.
+const LOCAL_EXCEPTIONS: &[(&str, &str, &str)] = &[
+    ("services/kubelet/src/runtime.rs", "containerd's verbose status", "pid"),
+    ("services/kubelet/src/volumes/csi", "a key of `capacity`, which is also a struct elsewhere", "storage"),
+    ("services/kubelet/src/certificates", "kubeconfigs", "cluster context"),
+    ("services/kubelet/src/server/stats", "the Summary API", "interfaces network process_stats pvcRef rootfs"),
+    ("services/kubelet/src/config", "KubeletConfiguration", "maxParallelImagePulls serializeImagePulls"),
+    ("services/gateway/src/caches/trim.rs", "lists of sibling fields, which are no paths", "conditions port"),
+    ("services/gateway/src/frontend.rs", "Gateway API", "infrastructure"),
+    (
+        "services/gateway/src/compile",
+        "Gateway API",
+        "addresses allowedRoutes backendRefs extensionRef filters fraction frontend headers hostnames infrastructure \
+         matches method mode parametersRef parentRefs parents percent queryParams remove requestHeaderModifier \
+         requestMirror requestRedirect responseHeaderModifier statusCode timeouts type urlRewrite value",
+    ),
+    ("services/machined", "the machine configuration", "acceptedCAs ca cluster crt kubelet machine network"),
+    (
+        "services/machined",
+        "configuration files of the services",
+        "clientConnection clusterCIDR enforceNodeAllocatable failCgroupV1 providers",
+    ),
+    ("services/machined", "OCI manifests and configurations", "Labels digest layers rootfs"),
+    ("services/machined", "data of bootstrap tokens and LUKS2 tokens", "blob expiration"),
+    ("services/machined", "values for a function that is also called `set`", "0 1"),
+    ("services/device-manager/src/cdi.rs", "CDI specifications", "deviceNodes"),
 ];
 
 /// Functions with an argument `&["a", "b"]` or `"a"`, and the position of that argument.
@@ -219,9 +254,11 @@ fn production_files(path: &Path) -> Vec<PathBuf> {
 #[test]
 fn literal_field_paths_exist_in_the_schema() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask/ is in the workspace");
-    let excepted: BTreeSet<&str> = EXCEPTIONS.iter().flat_map(|(_, names)| names.split_whitespace()).collect();
     let (mut checked, mut errors) = (0, Vec::new());
     for file in CRATES.iter().flat_map(|name| production_files(&root.join(name).join("src"))) {
+        let local = LOCAL_EXCEPTIONS.iter().filter(|(scope, ..)| file.starts_with(root.join(scope)));
+        let groups = EXCEPTIONS.iter().map(|(_, names)| names).chain(local.map(|(.., names)| names));
+        let excepted: BTreeSet<&str> = groups.flat_map(|names| names.split_whitespace()).collect();
         let text = std::fs::read_to_string(&file).expect("source files are readable");
         for path in paths(text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default()) {
             checked += 1;
