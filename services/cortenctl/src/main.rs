@@ -13,6 +13,7 @@ mod listing;
 mod machines;
 mod names;
 mod output;
+mod progress;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -1,32 +1,42 @@
 //! install: puts the operating system on a disk of a machine in maintenance mode.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use anyhow::Context as _;
 use machine_api::v1::{InstallOptions, InstallRequest};
 use tonic::Code;
 
+use crate::connect::Client;
 use crate::machines::Machines;
+use crate::progress::{self, Progress};
 use crate::{Global, confirm};
 
 #[derive(Debug, clap::Args)]
+#[command(mut_group("Selector", |group| group.required(true)))]
 pub(crate) struct Install {
     #[command(flatten)]
-    selector: Selector,
-    /// Erase the disk even if it is not blank
-    #[arg(long)]
-    wipe: bool,
-    /// Unified kernel image to install [default: the one on the machine's boot medium]
-    #[arg(long, value_name = "FILE")]
-    image: Option<PathBuf>,
+    disk: DiskFlags,
     /// Stay in maintenance mode afterwards
     #[arg(long)]
     no_reboot: bool,
 }
 
-/// Conditions that exactly one disk must meet.
 #[derive(Debug, clap::Args)]
-#[group(required = true, multiple = true)]
+pub(super) struct DiskFlags {
+    #[command(flatten)]
+    selector: Selector,
+    /// Erase the disk even if it is not blank
+    #[arg(long, requires = "Selector")]
+    wipe: bool,
+    /// Unified kernel image to install [default: the one on the machine's boot medium]
+    #[arg(long, requires = "Selector", value_name = "FILE")]
+    image: Option<PathBuf>,
+}
+
+/// Conditions that exactly one disk must meet.
+#[derive(Debug, Clone, Default, PartialEq, clap::Args)]
+#[group(multiple = true)]
 struct Selector {
     /// Select the disk by its device path, such as /dev/sda
     #[arg(long, value_name = "DEVICE")]
@@ -45,29 +55,56 @@ struct Selector {
     size: Option<String>,
 }
 
+/// An installation as a machine is asked for it.
+#[derive(Clone)]
+pub(super) struct Installation {
+    pub(super) options: InstallOptions,
+    /// Empty if the machine copies its boot medium.
+    image: Arc<[u8]>,
+}
+
+impl DiskFlags {
+    /// Reads the image. Returns `None` if no disk is selected.
+    pub(super) fn read(&self) -> anyhow::Result<Option<Installation>> {
+        if self.selector == Selector::default() {
+            return Ok(None);
+        }
+        let read = |file: &PathBuf| std::fs::read(file).with_context(|| file.display().to_string());
+        let image = self.image.as_ref().map(read).transpose()?;
+        let Selector { disk: device, serial, model, wwid, size } = self.selector.clone();
+        let image_bytes = image.as_ref().map(|image| image.len() as u64);
+        let options = InstallOptions { device, size, serial, model, wwid, wipe: self.wipe, reboot: true, image_bytes };
+        Ok(Some(Installation { options, image: image.unwrap_or_default().into() }))
+    }
+}
+
+impl Installation {
+    /// Installs the machine at `address`, and reports each of its steps.
+    pub(super) async fn send(self, address: &str, client: &mut Client, report: impl Fn(&str)) -> anyhow::Result<()> {
+        let first = InstallRequest { options: Some(self.options), image: Vec::new() };
+        let rest = progress::upload(address, self.image).map(|image| InstallRequest { options: None, image });
+        let mut steps = client.install(tokio_stream::iter(std::iter::once(first).chain(rest))).await?.into_inner();
+        while let Some(step) = steps.message().await? {
+            report(&step.message);
+        }
+        Ok(())
+    }
+}
+
 pub(crate) async fn run(args: Install, global: &Global) -> anyhow::Result<()> {
     anyhow::ensure!(global.insecure, "only a machine in maintenance mode can be installed, which requires --insecure");
-    let read = |file: &PathBuf| std::fs::read(file).with_context(|| file.display().to_string());
-    let image = args.image.as_ref().map(read).transpose()?;
-    let Selector { disk: device, serial, model, wwid, size } = args.selector;
-    let image_bytes = image.as_ref().map(|image| image.len() as u64);
-    let options =
-        InstallOptions { device, size, serial, model, wwid, wipe: args.wipe, reboot: !args.no_reboot, image_bytes };
+    let mut installation = args.disk.read()?.context("no disk is selected")?;
+    installation.options.reboot = !args.no_reboot;
     let (machine, mut client) = Machines::find(global).await?.identify_one().await?;
     // Without --wipe the disk must be blank, and nothing is lost.
-    if args.wipe {
-        let disk = match client.install_target(options.clone()).await {
+    if installation.options.wipe {
+        let disk = match client.install_target(installation.options.clone()).await {
             Err(status) if status.code() == Code::Unimplemented => "the selected disk".to_owned(),
             answer => answer?.into_inner().disk,
         };
         confirm::ask(global, &format!("erase {disk} of {machine}"))?;
     }
-    let mut requests = vec![InstallRequest { options: Some(options), image: Vec::new() }];
-    let chunks = image.iter().flat_map(|image| image.chunks(machine_api::CHUNK));
-    requests.extend(chunks.map(|chunk| InstallRequest { options: None, image: chunk.to_vec() }));
-    let mut progress = client.install(tokio_stream::iter(requests)).await?.into_inner();
-    while let Some(step) = progress.message().await? {
-        println!("{}", crate::output::printable(&step.message));
-    }
-    Ok(())
+    let address = global.nodes.concat();
+    let _progress = Progress::spinner(&format!("{address}: installing"));
+    installation.send(&address, &mut client, progress::println).await
 }

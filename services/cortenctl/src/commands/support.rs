@@ -17,6 +17,7 @@ use crate::Global;
 use crate::connect::Client;
 use crate::machines::{Machines, is_not_found};
 use crate::output::{self, Rows};
+use crate::progress::Progress;
 
 /// The time limit for each file.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -163,12 +164,14 @@ struct Bundle {
     archive: RefCell<tar::Builder<GzEncoder<File>>>,
     secrets: RefCell<Vec<String>>,
     errors: RefCell<Vec<String>>,
+    progress: Progress,
 }
 
 impl Bundle {
     fn new(file: File) -> Self {
         let archive = tar::Builder::new(GzEncoder::new(file, flate2::Compression::default()));
-        Self { archive: archive.into(), secrets: RefCell::default(), errors: RefCell::default() }
+        let progress = Progress::spinner("collecting");
+        Self { archive: archive.into(), secrets: RefCell::default(), errors: RefCell::default(), progress }
     }
 
     fn conceal(&self, secrets: Vec<String>) {
@@ -185,6 +188,7 @@ impl Bundle {
 
     /// Adds a file, or records why its content is unavailable.
     async fn add(&self, path: &str, content: impl Future<Output = anyhow::Result<String>>) -> anyhow::Result<()> {
+        self.progress.status(path);
         match tokio::time::timeout(TIMEOUT, content).await.context("the machine does not answer").flatten() {
             Ok(text) => self.write(path, text)?,
             Err(error) => self.failed(path, &error),

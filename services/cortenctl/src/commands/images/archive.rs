@@ -7,6 +7,8 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use tokio::sync::Mutex;
 
+use crate::progress::Progress;
+
 type Decoder = fn(&mut dyn BufRead, &mut File) -> io::Result<u64>;
 
 /// The formats of k3s and `docker load`, by their first bytes. Parallel compressors write several streams in a row.
@@ -53,9 +55,15 @@ impl Archive {
             None if !is_input && path.is_file() => return Ok(Self(File::open(path)?.into())),
             None => |from, to| io::copy(from, to),
         };
+        let _progress = Progress::spinner(&format!("unpacking {}", path.display()));
         let mut source = BufReader::new(start.as_slice().chain(source));
         let copy = tempfile::tempfile().and_then(|mut copy| decode(&mut source, &mut copy).map(|_| copy));
         Ok(Self(copy.with_context(|| format!("cannot unpack it to {}", std::env::temp_dir().display()))?.into()))
+    }
+
+    /// Returns the size of the tar file in bytes.
+    pub(super) async fn size(&self) -> io::Result<u64> {
+        Ok(self.0.lock().await.metadata()?.len())
     }
 
     /// Reads the chunk at an offset, which is empty at the end.

@@ -12,6 +12,7 @@ use crate::Global;
 use crate::connect::Client;
 use crate::machines::Results;
 use crate::output::Rows;
+use crate::progress::{self, Progress};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Import {
@@ -34,8 +35,11 @@ impl Import {
         let work = async |address: &str, mut client: Client| {
             let mut rows = Rows::new();
             for (path, archive) in self.files.iter().zip(&archives) {
-                let response = self.send(&mut client, archive).await.with_context(|| path.display().to_string())?;
-                response.refused.iter().for_each(|reason| eprintln!("cortenctl: {address}: {reason}"));
+                let label = format!("{address}: importing {}", path.file_name().unwrap_or_default().display());
+                let progress = Progress::transfer(&label, Some(archive.size().await?));
+                let response =
+                    self.send(&mut client, archive, &progress).await.with_context(|| path.display().to_string())?;
+                response.refused.iter().for_each(|reason| progress::warn(&format!("{address}: {reason}")));
                 rows.extend(response.names.into_iter().map(|name| vec![name]));
             }
             Ok(rows)
@@ -43,13 +47,19 @@ impl Import {
         Ok(super::targets(global).await?.together(work).await)
     }
 
-    async fn send(&self, client: &mut Client, archive: &Archive) -> anyhow::Result<ImageImportResponse> {
+    async fn send(
+        &self,
+        client: &mut Client,
+        archive: &Archive,
+        progress: &Progress,
+    ) -> anyhow::Result<ImageImportResponse> {
         let (sender, receiver) = mpsc::channel(4);
         let feeding = async move {
             let mut offset = 0;
             loop {
                 let bytes = archive.chunk(offset).await?;
                 offset += bytes.len() as u64;
+                progress.advance(bytes.len());
                 let request =
                     ImageImportRequest { bytes, name: self.name.clone().unwrap_or_default(), no_keep: self.no_keep };
                 // A closed channel means that the RPC has failed; its error has the reason.

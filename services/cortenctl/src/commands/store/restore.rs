@@ -11,6 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::connect::Client;
 use crate::machines::Machines;
+use crate::progress::Progress;
 use crate::{Global, confirm, labels};
 
 /// The beginning of a snapshot, in which its label is looked for.
@@ -24,8 +25,9 @@ pub(super) async fn from_snapshot(file: &Path, force: bool, global: &Global) -> 
     (&mut source).take(HEAD_BYTES).read_to_end(&mut head).await.with_context(name)?;
     let is_archive = tar::Archive::new(head.as_slice()).entries()?.next().is_some_and(|first| first.is_ok());
     ensure!(is_archive, "{} is not a snapshot, or is a snapshot of etcd, whose format differs", name());
+    let size = source.metadata().await.ok().filter(|it| it.is_file()).map(|it| it.len());
     // A snapshot is an archive of whole blocks, followed by its SHA-256.
-    let lacks_checksum = source.metadata().await.is_ok_and(|it| it.is_file() && it.len() % 512 != 32);
+    let lacks_checksum = size.is_some_and(|size| size % 512 != 32);
     ensure!(!lacks_checksum, "{} ends without a checksum: it is truncated, or not a snapshot", name());
     let label = label_of(&head);
     eprintln!("{}", labels::describe(file, label.as_ref()));
@@ -39,7 +41,7 @@ pub(super) async fn from_snapshot(file: &Path, force: bool, global: &Global) -> 
         eprintln!("cortenctl: {}: {objection}", name());
     }
     confirm::ask_in_cluster(global, &action(&machine, &format!("those in {}", name())))?;
-    println!("{}", send(client, head.as_slice().chain(source)).await?);
+    println!("{}", send(client, head.as_slice().chain(source), size).await?);
     Ok(())
 }
 
@@ -85,13 +87,15 @@ fn choose<'a>(kept: &'a [StoreBackup], name: Option<&str>) -> anyhow::Result<&'a
     }
 }
 
-async fn send(mut client: Client, mut source: impl AsyncRead + Unpin) -> anyhow::Result<String> {
+async fn send(mut client: Client, mut source: impl AsyncRead + Unpin, size: Option<u64>) -> anyhow::Result<String> {
+    let progress = &Progress::transfer("sending the snapshot", size);
     let (sender, receiver) = mpsc::channel(4);
     let feeding = async move {
         loop {
             let mut bytes = vec![0; machine_api::CHUNK];
             let n = source.read(&mut bytes).await?;
             bytes.truncate(n);
+            progress.advance(n);
             // A closed channel means that the RPC has failed; its error has the reason.
             if n == 0 || sender.send(Data { bytes }).await.is_err() {
                 return Ok::<(), std::io::Error>(());

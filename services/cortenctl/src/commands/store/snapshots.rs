@@ -12,6 +12,7 @@ use crate::commands::create_secret;
 use crate::connect::{self, Client};
 use crate::machines::Machines;
 use crate::output::{Output, printable};
+use crate::progress::Progress;
 use crate::{Global, labels, listing};
 
 pub(super) async fn take(file: &Path, global: &Global) -> anyhow::Result<()> {
@@ -67,11 +68,13 @@ async fn save(chunks: Streaming<Data>, file: &Path) -> anyhow::Result<()> {
 
 async fn download(mut chunks: Streaming<Data>, file: &Path) -> anyhow::Result<()> {
     let mut out = create_secret(file)?;
+    let progress = Progress::transfer("receiving the snapshot", None);
     let mut digest = Sha256::new();
     // A snapshot ends with the digest of the rest.
     let mut trailer = Vec::new();
     while let Some(chunk) = chunks.message().await? {
         out.write_all(&chunk.bytes)?;
+        progress.advance(chunk.bytes.len());
         trailer.extend(chunk.bytes);
         digest.update(trailer.drain(..trailer.len().saturating_sub(Sha256::output_size())));
     }

@@ -6,6 +6,7 @@ mod plan;
 mod step;
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -15,7 +16,7 @@ use machine_api::v1::{UpgradeOptions, UpgradeStageRequest};
 use release::MANIFEST_SUFFIX;
 
 use crate::machines::Machines;
-use crate::{Global, confirm};
+use crate::{Global, confirm, progress};
 use plan::Outage;
 use step::Step;
 
@@ -60,7 +61,7 @@ pub(crate) struct Options {
 struct Image {
     options: UpgradeOptions,
     /// Empty if the machines fetch it themselves.
-    bytes: Vec<u8>,
+    bytes: Arc<[u8]>,
 }
 
 impl Image {
@@ -76,14 +77,14 @@ impl Image {
             }
         };
         let options = UpgradeOptions { source: Some(source), no_way_back, skip_missing_layers, dry_run: false };
-        Ok(Self { options, bytes })
+        Ok(Self { options, bytes: bytes.into() })
     }
 
-    fn requests(&self, dry_run: bool) -> Vec<UpgradeStageRequest> {
+    fn requests(&self, machine: &str, dry_run: bool) -> impl Iterator<Item = UpgradeStageRequest> + use<> {
         let options = UpgradeOptions { dry_run, ..self.options.clone() };
-        let chunks = self.bytes.chunks(machine_api::CHUNK).take_while(|_| !dry_run);
-        let rest = chunks.map(|chunk| UpgradeStageRequest { options: None, image: chunk.to_vec() });
-        std::iter::once(UpgradeStageRequest { options: Some(options), image: Vec::new() }).chain(rest).collect()
+        let chunks = progress::upload(machine, if dry_run { Arc::default() } else { self.bytes.clone() });
+        let rest = chunks.map(|image| UpgradeStageRequest { options: None, image });
+        std::iter::once(UpgradeStageRequest { options: Some(options), image: Vec::new() }).chain(rest)
     }
 }
 

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::plan::{self, Outage};
 use super::{Image, Options};
 use crate::connect::{self, Client, Credentials};
+use crate::progress::{self, Progress};
 use crate::{Global, output};
 
 const POLL: Duration = Duration::from_secs(1);
@@ -52,7 +53,7 @@ impl Plan {
 }
 
 fn say(hostname: &str, text: &str) {
-    println!("{}", output::printable(&format!("{hostname}: {text}")));
+    progress::println(&format!("{hostname}: {text}"));
 }
 
 impl Step<'_> {
@@ -71,7 +72,8 @@ impl Step<'_> {
         }
         let version = match self.image {
             Some(image) => {
-                let staged = client.upgrade_stage(tokio_stream::iter(image.requests(true))).await?.into_inner();
+                let requests = tokio_stream::iter(image.requests(&status.hostname, true));
+                let staged = client.upgrade_stage(requests).await?.into_inner();
                 (!staged.is_running).then_some(staged.version)
             }
             None => Some(client.upgrade_start(self.start(None, true)).await?.into_inner().version),
@@ -86,10 +88,12 @@ impl Step<'_> {
         if plan.version.is_none() {
             return self.uncordon(plan).await;
         }
+        let _progress = Progress::spinner(&plan.status.hostname);
         let mut sha256 = None;
         if let Some(image) = self.image {
             plan.say("writing and verifying the image");
-            let staged = self.connect().await?.upgrade_stage(tokio_stream::iter(image.requests(false))).await?;
+            let requests = tokio_stream::iter(image.requests(&plan.status.hostname, false));
+            let staged = self.connect().await?.upgrade_stage(requests).await?;
             sha256 = Some(staged.into_inner().sha256);
         }
         if let Err(error) = self.reboot(plan, sha256).await {
