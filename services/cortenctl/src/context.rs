@@ -121,7 +121,7 @@ fn select(text: &str, name: Option<&str>) -> anyhow::Result<(String, Entry)> {
     Ok((name.to_owned(), entry))
 }
 
-fn parse(text: &str, name: Option<&str>) -> anyhow::Result<Context> {
+pub(crate) fn parse(text: &str, name: Option<&str>) -> anyhow::Result<Context> {
     let (name, entry) = select(text, name)?;
     let pem = |field: &str, value: &str| {
         let bytes = STANDARD.decode(value.trim()).map_err(|_| anyhow!("contexts.{name}.{field} is not base64"))?;
@@ -138,8 +138,15 @@ fn parse(text: &str, name: Option<&str>) -> anyhow::Result<Context> {
 }
 
 /// Renders a cortenctl.yaml with one context.
-pub(crate) fn render(name: &str, endpoint: &str, ca: &str, identity: &pki::Issued) -> String {
-    render_with(name, &format!("endpoints: [{endpoint:?}]"), ca, identity)
+pub(crate) fn render(name: &str, endpoints: &[String], ca: &str, identity: &pki::Issued) -> String {
+    render_with(name, &format!("endpoints: {endpoints:?}"), ca, identity)
+}
+
+/// Replaces the list of endpoints, and keeps the rest of the text. Returns `None` unless `old` is there once, in the
+/// form that [`render`] gives it.
+pub(crate) fn with_endpoints(text: &str, old: &[String], new: &[String]) -> Option<String> {
+    let line = |endpoints: &[String]| format!("endpoints: {endpoints:?}");
+    (text.matches(&line(old)).count() == 1).then(|| text.replace(&line(old), &line(new)))
 }
 
 fn render_with(name: &str, machines: &str, ca: &str, identity: &pki::Issued) -> String {
@@ -160,19 +167,19 @@ mod tests {
         let identity = |age: &str| pki::Issued { cert_pem: format!("{age} cert"), key_pem: format!("{age} key") };
         // Its bundle begins with "old CA".
         let other = "  other: {ca: b2xkIENBbW9yZQ==, crt: Qw==, key: Sw==}\n";
-        let file = |age: &str| format!("# mine\n{}{other}", render("demo", "h", &format!("{age} CA"), &identity(age)));
+        let file = |age: &str| format!("# mine\n{}{other}", render("demo", &[], &format!("{age} CA"), &identity(age)));
         assert_eq!(with_credentials(file("old"), None, "new CA", &identity("new")).unwrap(), file("new"));
     }
 
     #[test]
     fn context_round_trips() {
         let identity = pki::Issued { cert_pem: "C".into(), key_pem: "K".into() };
-        let context = parse(&render("demo", "10.0.2.15", "CA", &identity), None).unwrap();
+        let context = parse(&render("demo", &["10.0.2.15".to_owned()], "CA", &identity), None).unwrap();
         assert_eq!(
             (context.endpoints[0].as_str(), context.ca.as_str(), context.crt.as_str(), context.key.as_str()),
             ("10.0.2.15", "CA", "C", "K")
         );
-        let wrong = parse(&render("demo", "h", "CA", &identity), Some("other")).unwrap_err();
+        let wrong = parse(&render("demo", &[], "CA", &identity), Some("other")).unwrap_err();
         assert_eq!(wrong.to_string(), "unknown context \"other\"");
         assert!(parse("contexts: {}\n", None).is_err());
     }

@@ -8,6 +8,7 @@ mod confirm;
 mod connect;
 mod context;
 mod documents;
+mod help;
 mod labels;
 mod listing;
 mod machines;
@@ -23,6 +24,7 @@ use clap::{Args, Parser, Subcommand};
 /// Manages machines that run Corten.
 #[derive(Debug, Parser)]
 #[command(name = "cortenctl", version = env!("CORTEN_VERSION"), disable_help_subcommand = true)]
+#[command(help_template = help::template())]
 struct Cli {
     #[command(flatten)]
     global: Global,
@@ -32,6 +34,7 @@ struct Cli {
 
 /// Flags shared by all subcommands.
 #[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Global Options")]
 struct Global {
     /// Path to the client configuration file [default: $CORTENCONFIG, else ~/.corten/config]
     #[arg(long, global = true, value_name = "FILE")]
@@ -49,10 +52,11 @@ struct Global {
     /// Control-plane machines to discover the cluster from; the first reachable one is used
     #[arg(short, long, global = true, value_delimiter = ',', value_name = "ADDR")]
     endpoints: Vec<String>,
-    /// Do not verify the certificate of the machine given with -n: one in maintenance mode, or one that cannot join
+    /// Do not verify the certificate of a machine: one in maintenance mode, or one that cannot join
     #[arg(short, long, global = true)]
     insecure: bool,
-    /// Like --insecure, but accept only the certificate whose fingerprint the machine's console shows
+    /// Like --insecure, but accept only the certificate whose fingerprint the machine's console shows. For
+    /// `cluster`, list one for each machine, separated by commas
     #[arg(long, global = true, value_name = "HEX")]
     fingerprint: Option<String>,
     /// Do not ask before a step that cannot be undone
@@ -62,6 +66,9 @@ struct Global {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Create a cluster from blank machines, or add machines to one
+    #[command(subcommand)]
+    Cluster(Box<commands::cluster::Cluster>),
     /// Generate configuration files and secrets
     #[command(subcommand)]
     Gen(commands::gen_config::Gen),
@@ -207,6 +214,7 @@ fn run(mut cli: Cli) -> anyhow::Result<()> {
 
 async fn dispatch(command: Command, global: &Global) -> anyhow::Result<()> {
     match command {
+        Command::Cluster(args) => commands::cluster::run(&args, global).await,
         Command::Gen(gen_config) => commands::gen_config::run(gen_config, global),
         Command::Version(args) => commands::version::run(args, global).await,
         Command::Dashboard => commands::dashboard::run(global).await,

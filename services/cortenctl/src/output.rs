@@ -42,7 +42,7 @@ pub(crate) fn printable(text: &str) -> String {
 }
 
 /// Detects the TLS alerts with which a server rejects a client certificate.
-fn is_refused_certificate(text: &str) -> bool {
+pub(crate) fn is_refused_certificate(text: &str) -> bool {
     ["UnknownCA", "DecryptError", "BadCertificate", "CertificateExpired", "CertificateUnknown"]
         .iter()
         .any(|alert| text.contains(&format!("alert: {alert}")))

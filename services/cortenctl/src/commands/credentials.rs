@@ -1,6 +1,6 @@
 //! credentials: people's certificates for the machine API. Their keys are made here and never leave this computer.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -11,7 +11,7 @@ use machine_api::v1::{
 };
 use pki::{Issued, KeyPair};
 
-use super::{create_secret, write_secret};
+use super::{replace_secret, write_secret};
 use crate::connect::{self, Client};
 use crate::machines::Machines;
 use crate::output::{self, Output, Rows};
@@ -102,7 +102,7 @@ async fn renew(global: &Global) -> anyhow::Result<()> {
     let request = CredentialsRenewRequest { csr: pki::csr(&key, "")? };
     let response = connect::control_plane(global).await?.credentials_renew(request).await?.into_inner();
     let (path, text) = context::renewed(global, &response.ca, &identity(&response, &key)?)?;
-    replace(&path, &text).with_context(|| path.display().to_string())?;
+    replace_secret(&path, &text).with_context(|| path.display().to_string())?;
     output::text(&format!("{}\n", path.display()))
 }
 
@@ -110,16 +110,6 @@ fn identity(response: &CredentialsResponse, key: &KeyPair) -> anyhow::Result<Iss
     let identity = Issued { cert_pem: response.certificate.clone(), key_pem: key.private_pem().to_owned() };
     identity.checked()?;
     Ok(identity)
-}
-
-/// Replaces a file atomically, since it may hold the only credentials for several clusters.
-pub(super) fn replace(path: &Path, text: &str) -> std::io::Result<()> {
-    let path = path.canonicalize()?;
-    let temporary = path.with_extension("renewed");
-    let mut file = create_secret(&temporary)?;
-    std::io::Write::write_all(&mut file, text.as_bytes())?;
-    file.sync_all()?;
-    std::fs::rename(temporary, path)
 }
 
 /// Tells each machine, so that nothing depends on the connections between them.

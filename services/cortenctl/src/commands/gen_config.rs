@@ -46,15 +46,8 @@ pub(crate) struct Config {
     /// Use the secrets from `gen secrets` instead of new ones
     #[arg(long, value_name = "FILE")]
     with_secrets: Option<PathBuf>,
-    /// Patch for both machine configurations, inline or as @FILE; can be repeated
-    #[arg(long, value_name = "PATCH")]
-    config_patch: Vec<String>,
-    /// Patch for controlplane.yaml only
-    #[arg(long, value_name = "PATCH")]
-    config_patch_control_plane: Vec<String>,
-    /// Patch for worker.yaml only
-    #[arg(long, value_name = "PATCH")]
-    config_patch_worker: Vec<String>,
+    #[command(flatten)]
+    patches: Patches,
     /// Name of the administrator in cortenctl.yaml
     #[arg(long, default_value = "admin", value_name = "NAME")]
     user: String,
@@ -64,6 +57,39 @@ pub(crate) struct Config {
     /// Overwrite files that already exist
     #[arg(long)]
     force: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, clap::Args)]
+pub(super) struct Patches {
+    /// Patch for both machine configurations, inline or as @FILE; can be repeated
+    #[arg(long, value_name = "PATCH")]
+    pub(super) config_patch: Vec<String>,
+    /// Patch for controlplane.yaml only
+    #[arg(long, value_name = "PATCH")]
+    config_patch_control_plane: Vec<String>,
+    /// Patch for worker.yaml only
+    #[arg(long, value_name = "PATCH")]
+    config_patch_worker: Vec<String>,
+}
+
+/// The machine configurations of a cluster.
+pub(super) struct Configs {
+    pub(super) controlplane: Document,
+    pub(super) worker: Document,
+}
+
+impl Configs {
+    pub(super) fn generate(cluster: &NewCluster, secrets: &Secrets, patches: &Patches) -> anyhow::Result<Self> {
+        let generated = machine_config::generate(cluster, secrets)?;
+        let patched = |file, text, own: &[String]| {
+            let patches = documents::patches(&[&patches.config_patch, own].concat())?;
+            documents::checked(Document::read(file, text)?, &patches)
+        };
+        Ok(Self {
+            controlplane: patched(CONTROLPLANE, &generated.controlplane, &patches.config_patch_control_plane)?,
+            worker: patched(WORKER, &generated.worker, &patches.config_patch_worker)?,
+        })
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -88,6 +114,10 @@ pub(crate) struct SecretsFile {
     #[arg(long)]
     force: bool,
 }
+
+pub(super) const CONTROLPLANE: &str = "controlplane.yaml";
+pub(super) const WORKER: &str = "worker.yaml";
+pub(super) const CREDENTIALS: &str = "cortenctl.yaml";
 
 /// Lifetime of the admin certificate, the same as upstream's.
 const ADMIN_DAYS: u32 = 365;
@@ -114,22 +144,13 @@ fn config(args: &Config, global: &Global) -> anyhow::Result<()> {
         cert_sans: args.additional_sans.clone(),
         install_disk: args.install_disk.clone(),
     };
-    let generated = machine_config::generate(&cluster, &secrets)?;
-    let patched = |file, text, own: &[String]| {
-        let patches = documents::patches(&[&args.config_patch, own].concat())?;
-        documents::checked(Document::read(file, text)?, &patches)
-    };
-    let controlplane = patched("controlplane.yaml", &generated.controlplane, &args.config_patch_control_plane)?;
-    let worker = patched("worker.yaml", &generated.worker, &args.config_patch_worker)?;
-    let credentials = credentials(&controlplane.check()?.cluster, &secrets.machine_ca, &args.user)?;
-    let labelled = |document: &Document| {
-        let cluster = document.cluster_identity().unwrap_or_default();
-        Label::new(Purpose::Configuration, cluster, created).prepend_to(document.text())
-    };
+    let Configs { controlplane, worker } = Configs::generate(&cluster, &secrets, &args.patches)?;
+    let cluster = controlplane.check()?.cluster;
+    let credentials = credentials(&cluster.name, &[cluster.endpoint.host], &secrets.machine_ca, &args.user)?;
     let mut files = vec![
-        (OutputType::Controlplane, args.output.join("controlplane.yaml"), labelled(&controlplane)),
-        (OutputType::Worker, args.output.join("worker.yaml"), labelled(&worker)),
-        (OutputType::Cortenctl, args.output.join("cortenctl.yaml"), credentials),
+        (OutputType::Controlplane, args.output.join(CONTROLPLANE), labelled(&controlplane, created)),
+        (OutputType::Worker, args.output.join(WORKER), labelled(&worker, created)),
+        (OutputType::Cortenctl, args.output.join(CREDENTIALS), credentials),
     ];
     files.retain(|(kind, ..)| args.output_types.contains(kind));
     std::fs::create_dir_all(&args.output).with_context(|| args.output.display().to_string())?;
@@ -145,15 +166,26 @@ fn config(args: &Config, global: &Global) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Renders the file of a configuration whose secrets were `created` at this time.
+pub(super) fn labelled(document: &Document, created: Timestamp) -> String {
+    let cluster = document.cluster_identity().unwrap_or_default();
+    Label::new(Purpose::Configuration, cluster, created).prepend_to(document.text())
+}
+
 /// Renders a cortenctl.yaml with a new admin certificate.
-fn credentials(cluster: &machine_config::Cluster, machine_ca: &Authority, user: &str) -> anyhow::Result<String> {
+pub(super) fn credentials(
+    cluster: &str,
+    endpoints: &[String],
+    machine_ca: &Authority,
+    user: &str,
+) -> anyhow::Result<String> {
     let admin = Ca::from_pem(&machine_ca.cert, &machine_ca.key)?.issue(IssueRequest {
         common_name: user.to_owned(),
         organizations: vec![machine_api::ADMIN.to_owned()],
         valid_for_days: ADMIN_DAYS,
         ..IssueRequest::default()
     })?;
-    Ok(context::render(&cluster.name, &cluster.endpoint.host, &machine_ca.cert, &admin))
+    Ok(context::render(cluster, endpoints, &machine_ca.cert, &admin))
 }
 
 /// Returns the secrets for the cluster of this name, with their time.

@@ -34,12 +34,17 @@ pub(crate) struct Kubeconfig {
     ttl: Option<Duration>,
 }
 
+pub(super) fn for_admin() -> KubeconfigRequest {
+    let groups = vec!["system:masters".to_owned()];
+    KubeconfigRequest { user: "admin".to_owned(), groups, ttl_seconds: ADMIN_TTL.as_secs() }
+}
+
 pub(crate) async fn run(args: Kubeconfig, global: &Global) -> anyhow::Result<()> {
-    let (user, groups, ttl) = match args.user {
-        Some(user) => (user, args.group, USER_TTL),
-        None => ("admin".to_owned(), vec!["system:masters".to_owned()], ADMIN_TTL),
+    let mut request = match args.user {
+        Some(user) => KubeconfigRequest { user, groups: args.group, ttl_seconds: USER_TTL.as_secs() },
+        None => for_admin(),
     };
-    let request = KubeconfigRequest { user, groups, ttl_seconds: args.ttl.unwrap_or(ttl).as_secs() };
+    request.ttl_seconds = args.ttl.map_or(request.ttl_seconds, |ttl| ttl.as_secs());
     let mut client = connect::control_plane(global).await?;
     let text = client.kubeconfig(request).await?.into_inner().kubeconfig;
     if args.file == Path::new("-") {

@@ -4,6 +4,7 @@ pub(crate) mod apply_config;
 pub(crate) mod boot_report;
 pub(crate) mod bootstrap;
 pub(crate) mod check_ingress;
+pub(crate) mod cluster;
 pub(crate) mod completion;
 pub(crate) mod credentials;
 pub(crate) mod dashboard;
@@ -44,7 +45,7 @@ pub(crate) mod version;
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 
@@ -54,6 +55,26 @@ fn write_secret(path: &Path, content: &[u8], force: bool) -> anyhow::Result<()> 
         bail!("{} already exists (use --force to overwrite it)", path.display());
     }
     create_secret(path).and_then(|mut file| file.write_all(content)).with_context(|| path.display().to_string())
+}
+
+/// Replaces a file, or the one that it links to, atomically. Only its owner can read the new one.
+fn replace_secret(path: &Path, text: &str) -> io::Result<()> {
+    let path = std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+    if path.exists() && !path.is_file() {
+        return Err(io::Error::other("not a regular file"));
+    }
+    let mut file = tempfile::NamedTempFile::new_in(create_parent(&path)?)?;
+    file.write_all(text.as_bytes())?;
+    file.as_file().sync_all()?;
+    file.persist(path)?;
+    Ok(())
+}
+
+fn create_parent(path: &Path) -> io::Result<PathBuf> {
+    let mut parent = std::path::absolute(path)?;
+    parent.pop();
+    std::fs::create_dir_all(&parent)?;
+    Ok(parent)
 }
 
 /// Creates a file that only its owner can read.

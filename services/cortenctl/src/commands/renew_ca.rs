@@ -54,7 +54,7 @@ pub(crate) async fn run(global: &Global) -> anyhow::Result<()> {
     if trusted.is_some() {
         let bundle = read(members[0].address, &credentials).await?.config.machine.trusted_cas();
         let (path, text) = context::renewed(global, &bundle, &Issued { cert_pem: context.crt, key_pem: context.key })?;
-        super::credentials::replace(&path, &text).with_context(|| path.display().to_string())?;
+        super::replace_secret(&path, &text).with_context(|| path.display().to_string())?;
         println!("updated {}", path.display());
     }
     println!("Next: download kubeconfigs again, and replace the old keys with rotate-ca.");

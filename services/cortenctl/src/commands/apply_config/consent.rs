@@ -39,7 +39,7 @@ pub(super) async fn ask(
 }
 
 /// Looks for `wipe: true` in a configuration or a patch. In doubt, it is there.
-fn mentions_wipe(text: &str) -> bool {
+pub(crate) fn mentions_wipe(text: &str) -> bool {
     text.contains("wipe") && Document::read("", text).ok().is_none_or(|document| sets_wipe(document.tree()))
 }
 

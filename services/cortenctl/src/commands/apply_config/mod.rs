@@ -1,7 +1,7 @@
 //! apply-config and patch. A file is validated locally first, so that errors are reported even if no machine is
 //! reachable.
 
-mod consent;
+pub(super) mod consent;
 mod follow;
 mod rollout;
 

@@ -310,7 +310,7 @@ fn update_context(global: &Global, new: &Authority, completed: Phase) -> anyhow:
     };
     if trusted != old.ca || identity.cert_pem != old.crt {
         let (path, text) = context::renewed(global, &trusted, &identity)?;
-        super::credentials::replace(&path, &text).with_context(|| path.display().to_string())?;
+        super::replace_secret(&path, &text).with_context(|| path.display().to_string())?;
         println!("  updated {}", path.display());
     }
     Ok(())

@@ -8,6 +8,27 @@ harmless: [
   ]
 
 mutating:
+  # Scenario one_command has blank machines for these two.
+  - command: cluster create
+    meant: e2emistakes --dir . --control-plane $AT_FIRST --kubeconfig merged
+    unaimed: true
+    call: Kubeconfig
+    misspelt: [--yes e2emistake --control-plane $AT_FIRST --kubeconfig merged, belongs to another cluster]
+    mistakes:
+      - [--yes e2emistakes --dir $OTHER --control-plane $AT_FIRST --kubeconfig merged, not to e2emistakes]
+      - [--yes e2emistakes --dir . --control-plane $AT_FIRST --kubeconfig worker.yaml, not a kubeconfig]
+    asks: create cluster e2emistakes
+
+  - command: cluster add
+    meant: e2emistakes --dir . --control-plane $AT_FIRST
+    unaimed: true
+    call: GetConfig
+    misspelt: [--yes e2emistake --control-plane $AT_FIRST, must name the cluster's directory]
+    mistakes:
+      - [--yes e2emistakes --dir . --control-plane $AT_OTHER --insecure, belongs to another cluster]
+      - [--yes e2emistakes --dir ., name the machines]
+    asks: add these machines to cluster e2emistakes
+
   - command: bootstrap
     meant: -n $FIRST
     call: Bootstrap

@@ -37,6 +37,8 @@ impl<'a> Lab<'a> {
             ("$FIRST", first.name.clone()),
             ("$SECOND", second.name.clone()),
             ("$WORKER", worker.name.clone()),
+            ("$AT_FIRST", first.machine_endpoint()),
+            ("$AT_OTHER", other.node().machine_endpoint()),
             ("$MEMBER", id.unwrap_or_default().to_owned()),
             ("$OTHER", other.cluster.folder.display().to_string()),
             ("$ARCHIVE", context.artifacts.image.test_web.display().to_string()),

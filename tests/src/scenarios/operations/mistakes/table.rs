@@ -27,6 +27,9 @@ struct Row {
     command: String,
     /// The arguments that were meant. They are also tried with another cluster's credentials and on its machine.
     meant: String,
+    /// True if it takes neither `-n` nor `--config`, so that `mistakes` has those with the other cluster.
+    #[serde(default)]
+    unaimed: bool,
     /// The RPC at whose arrival the command is interrupted.
     call: String,
     misspelt: Mistake,
@@ -57,8 +60,11 @@ pub fn is_complete(context: &Context) -> Result<()> {
 
 fn commands_below(context: &Context, path: &[&str]) -> Result<BTreeSet<String>> {
     let help = context.cortenctl(&[path, &["--help"]].concat())?;
-    let Some((_, list)) = help.split_once("\nCommands:\n") else { return Ok([path.join(" ")].into()) };
-    let names = list.lines().map_while(|line| line.strip_prefix("  ")?.split(' ').next());
+    if !help.contains("Commands:\n") {
+        return Ok([path.join(" ")].into());
+    }
+    let groups = help.split("Commands:\n").skip(1);
+    let names = groups.flat_map(|list| list.lines().map_while(|line| line.strip_prefix("  ")?.split(' ').next()));
     let mut found = BTreeSet::new();
     for name in names.filter(|name| !name.is_empty()) {
         found.extend(commands_below(context, &[path, &[name]].concat())?);
@@ -88,9 +94,10 @@ impl Row {
                 meant.strip_prefix("-n ").map_or(meant.as_str(), |rest| rest.split_once(' ').unwrap_or_default().1);
             format!("{command} --yes -n {} {rest}", node.machine_endpoint())
         };
+        let reason = if self.unaimed { "leave out -n" } else { "cannot connect to" };
         let mut answers = vec![
-            lab.refuses(&aimed_at(lab.other.node()), "cannot connect to"),
-            lab.refuses(&format!("{} --config $OTHER/cortenctl.yaml", aimed_at(lab.first)), "cannot connect to"),
+            lab.refuses(&aimed_at(lab.other.node()), reason),
+            lab.refuses(&format!("{} --config $OTHER/cortenctl.yaml", aimed_at(lab.first)), reason),
         ];
         let mistakes = self.mistakes.iter().chain([&self.misspelt]);
         answers.extend(mistakes.map(|(words, reason)| lab.refuses(&format!("{command} {words}"), reason)));

@@ -1,0 +1,138 @@
+//! cluster create and cluster add: lead blank machines to Ready nodes.
+//!
+//! No record of progress is kept. Each run [`observe`]s the machines, makes a [`plan`] from what it finds, asks, and
+//! [`perform`]s it, so an interrupted run is resumed by running it again. The keys are in the [`folder`] before any
+//! machine gets them.
+
+mod folder;
+mod kubeconfig;
+mod observe;
+mod perform;
+mod plan;
+mod session;
+mod target;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use futures_util::future::try_join_all;
+use machine_api::v1::GetConfigRequest;
+use machine_config::Document;
+
+use super::gen_config::CREDENTIALS;
+use super::install::DiskFlags;
+use crate::{Global, confirm, progress};
+use folder::{Folder, Settings};
+use plan::{Goal, Plan, State};
+use session::Session;
+use target::{MachineFlags, Target};
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Cluster {
+    /// Install and configure machines, bootstrap them, wait for their Nodes and merge the kubeconfig; run it again to
+    /// resume
+    #[command(mut_arg("control_plane", |flag| flag.required(true)))]
+    Create {
+        #[command(flatten)]
+        common: Common,
+        #[command(flatten)]
+        settings: Settings,
+        /// File to merge the kubeconfig into [default: the first in $KUBECONFIG, else ~/.kube/config]
+        #[arg(long, value_name = "FILE")]
+        kubeconfig: Option<PathBuf>,
+    },
+    /// Install and configure further machines, and wait for their Nodes; run it again to resume
+    Add(Common),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Common {
+    /// Name of the cluster
+    name: String,
+    #[command(flatten)]
+    machines: MachineFlags,
+    #[command(flatten)]
+    disk: DiskFlags,
+    /// Directory with the cluster's configurations and keys [default: NAME]
+    #[arg(long)]
+    dir: Option<PathBuf>,
+    /// Time that a machine may take for one step, such as a reboot
+    #[arg(long, default_value = "20m", value_parser = apimachinery::duration::parse, value_name = "DURATION")]
+    timeout: Duration,
+}
+
+impl Common {
+    fn dir(&self) -> &Path {
+        self.dir.as_deref().unwrap_or(Path::new(&self.name))
+    }
+}
+
+pub(crate) async fn run(command: &Cluster, global: &Global) -> anyhow::Result<()> {
+    ensure!(
+        global.nodes.is_empty() && global.endpoints.is_empty() && global.config.is_none() && global.context.is_none(),
+        "leave out -n, -e, --config and --context: this command takes --control-plane, --worker and --dir"
+    );
+    match command {
+        Cluster::Create { common, settings, kubeconfig } => {
+            create(common, settings, &kubeconfig::destination(kubeconfig.as_deref())?, global).await
+        }
+        Cluster::Add(common) => add(common, global).await,
+    }
+}
+
+async fn create(args: &Common, settings: &Settings, kubeconfig: &Path, global: &Global) -> anyhow::Result<()> {
+    let folder = Folder::open_or_generate(args, settings)?;
+    let targets = args.machines.targets(&folder.configs)?;
+    let session = Session::new(args, &folder, &targets, global)?;
+    let plan = survey(&session, &targets, Goal::Create { endpoints: &folder.context.endpoints }).await?;
+    let last = format!("merge the kubeconfig into {}, as its current context", kubeconfig.display());
+    show(&folder, plan.lines().chain([last]));
+    confirm::ask(global, &format!("create cluster {} as planned", args.name))?;
+    folder.save()?;
+    perform::all(&session, &plan).await?;
+    folder.add_endpoints(&targets)?;
+    let issued = session.control_plane().await?.kubeconfig(super::kubeconfig::for_admin()).await?.into_inner();
+    let context = kubeconfig::merge_into(kubeconfig, &issued.kubeconfig)?;
+    progress::println(&format!("cluster {} is ready: context {context} in {}", args.name, kubeconfig.display()));
+    let credentials = std::path::absolute(folder.path.join(CREDENTIALS))?;
+    println!("for cortenctl, set CORTENCONFIG={}", credentials.display());
+    Ok(())
+}
+
+async fn add(args: &Common, global: &Global) -> anyhow::Result<()> {
+    let folder = Folder::open(args).context("--dir must name the cluster's directory")?;
+    let targets = args.machines.targets(&folder.configs)?;
+    let session = Session::new(args, &folder, &targets, global)?;
+    let plan = survey(&session, &targets, Goal::Add).await?;
+    show(&folder, plan.lines());
+    confirm::ask(global, &format!("add these machines to cluster {}", args.name))?;
+    perform::all(&session, &plan).await?;
+    folder.add_endpoints(&targets)
+}
+
+/// Checks all machines and the cluster, before anything is changed.
+async fn survey<'a>(session: &Session<'_>, targets: &'a [Target], goal: Goal<'_>) -> anyhow::Result<Plan<'a>> {
+    let observe = async |target: &'a Target| {
+        let state = session.retry(target, "checking", async || observe::state(session, target).await).await;
+        anyhow::Ok((target, state.with_context(|| target.address.clone())?))
+    };
+    let machines = try_join_all(targets.iter().map(&observe)).await?;
+    let plan = plan::make(goal, &machines)?;
+    if !plan.bootstraps() {
+        let running = session.control_plane().await?.get_config(GetConfigRequest {}).await?.into_inner().running;
+        let running = Document::read("config", &running)?;
+        for (target, _) in machines.iter().filter(|(_, state)| !matches!(state, State::Member { .. })) {
+            plan::check_keys(target, running.tree()).with_context(|| session.folder.display().to_string())?;
+        }
+    }
+    Ok(plan)
+}
+
+fn show(folder: &Folder, steps: impl Iterator<Item = String>) {
+    progress::println(&format!("Plan for the cluster at {}:", folder.endpoint));
+    let first = folder.is_new.then(|| format!("write new keys and configurations to {}", folder.path.display()));
+    for step in first.into_iter().chain(steps) {
+        progress::println(&format!("  {}", step.replace('\n', "\n  ")));
+    }
+}

@@ -1,0 +1,60 @@
+//! Finds out how far a machine has come, without changing it.
+
+use anyhow::{Context as _, ensure};
+use machine_api::disk_contents::WITHOUT_DATA;
+use machine_api::v1::{ApplyConfigRequest, Disk, DisksRequest, InstallOptions, Mode};
+
+use super::plan::{InstallDisk, State};
+use super::session::{Fatal, Session};
+use super::target::{Role, Target};
+use crate::connect::Client;
+
+pub(super) async fn state(session: &Session<'_>, target: &Target) -> anyhow::Result<State> {
+    let answer = session.find(target).await?;
+    let has_store = !answer.version.store_address.is_empty();
+    Ok(match answer.version.mode() {
+        Mode::ControlPlane => State::Member { role: Role::ControlPlane, has_store },
+        Mode::Worker => State::Member { role: Role::Worker, has_store },
+        Mode::Locked => State::Locked,
+        Mode::Joining => {
+            session.trusted(&answer.address).await?;
+            State::Joining { reason: answer.version.reason }
+        }
+        Mode::Maintenance | Mode::Unspecified => in_maintenance(session, target).await?,
+    })
+}
+
+async fn in_maintenance(session: &Session<'_>, target: &Target) -> anyhow::Result<State> {
+    let mut client = session.trusted(&target.address).await?;
+    let disks = disks(&mut client).await?;
+    // The selector is not asked about a machine that runs from a disk: after a reboot it may name another one.
+    let is_installed = disks.iter().any(Disk::is_system_disk);
+    if let Some(installation) = session.installation.as_ref().filter(|_| !is_installed) {
+        return Ok(State::Uninstalled(install_disk(&mut client, &disks, &installation.options).await?));
+    }
+    let request = ApplyConfigRequest { config: target.config.text().into(), dry_run: true, ..Default::default() };
+    let hint = if is_installed { "dry run" } else { "dry run without --disk" };
+    Ok(State::Unconfigured { dry_run: client.apply_config(request).await.context(hint)?.into_inner().message })
+}
+
+/// Lists the disks. A machine that is writing to one answers when it has finished.
+pub(super) async fn disks(client: &mut Client) -> anyhow::Result<Vec<Disk>> {
+    Ok(client.disks(DisksRequest {}).await?.into_inner().disks)
+}
+
+/// Lets the machine select the disk, and fails if it would refuse to install on it.
+pub(super) async fn install_disk(
+    client: &mut Client,
+    disks: &[Disk],
+    options: &InstallOptions,
+) -> anyhow::Result<InstallDisk> {
+    let description = client.install_target(InstallOptions { wipe: true, ..options.clone() }).await?.into_inner().disk;
+    let device = description.split(' ').next().unwrap_or_default();
+    let is_leftover = disks.iter().any(|disk| disk.device == device && disk.contents == WITHOUT_DATA);
+    if !is_leftover {
+        client.install_target(options.clone()).await?;
+    }
+    let has_image = options.image_bytes.is_some() || disks.iter().any(Disk::is_boot_medium);
+    ensure!(has_image, Fatal("it has no boot medium to take the image from: pass corten.efi with --image".to_owned()));
+    Ok(InstallDisk { description, is_leftover })
+}

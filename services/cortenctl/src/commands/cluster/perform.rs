@@ -1,0 +1,116 @@
+//! Carries out a plan. Each attempt at a step first looks whether it is done, since an answer can get lost.
+
+use std::cell::Cell;
+
+use anyhow::{Context as _, bail, ensure};
+use futures_util::future::join_all;
+use machine_api::v1::{ApplyConfigRequest, BootstrapRequest, HealthRequest, HealthStatus, TokenCreateRequest};
+use serde_json::json;
+
+use super::observe;
+use super::plan::{InstallDisk, Plan, Step};
+use super::session::{Fatal, Session};
+use super::target::{Role, Target};
+use crate::machines::Results;
+use crate::progress;
+
+/// A worker uses its token at once, and gets another if the command is run again.
+const TOKEN_SECONDS: u64 = 3600;
+/// The health checks that are waited for. Others, such as that of the clock, are only reported.
+const READINESS: [&str; 3] = ["membership", "kube-apiserver", "node"];
+
+pub(super) async fn all(session: &Session<'_>, plan: &Plan<'_>) -> anyhow::Result<()> {
+    for stage in &plan.0 {
+        let steps = stage
+            .iter()
+            .map(|(target, step)| async move { (target.address.clone(), one(session, target, step).await) });
+        Results(join_all(steps).await).split().1.context("stopped (the same command goes on from here)")?;
+    }
+    Ok(())
+}
+
+async fn one(session: &Session<'_>, target: &Target, step: &Step) -> anyhow::Result<()> {
+    match step {
+        Step::Install(disk) => {
+            let is_written = Cell::new(false);
+            session.retry(target, "installing", async || install(session, target, disk, &is_written).await).await
+        }
+        Step::Configure { .. } => session.retry(target, "configuring", async || configure(session, target).await).await,
+        Step::Bootstrap => session.retry(target, "bootstrapping", async || bootstrap(session, target).await).await,
+        Step::AwaitReady => session.retry(target, "waiting", async || require_ready(session, target).await).await,
+    }
+}
+
+fn say(target: &Target, text: &str) {
+    progress::println(&format!("{}: {text}", target.address));
+}
+
+/// Succeeds once the machine runs from its disk.
+async fn install(
+    session: &Session<'_>,
+    target: &Target,
+    agreed: &InstallDisk,
+    is_written: &Cell<bool>,
+) -> anyhow::Result<()> {
+    let mut client = session.trusted(&target.address).await?;
+    let disks = observe::disks(&mut client).await?;
+    if let Some(disk) = disks.iter().find(|disk| disk.is_system_disk()) {
+        say(target, &format!("runs from {}", disk.device));
+        return Ok(());
+    }
+    if !is_written.get() {
+        let mut installation = session.installation.clone().context("no disk is selected")?;
+        let disk = observe::install_disk(&mut client, &disks, &installation.options).await?;
+        // Device names can change with a reboot.
+        ensure!(disk == *agreed || disk.is_leftover, Fatal(format!("the selected disk is now {}", disk.description)));
+        installation.options.wipe |= disk.is_leftover;
+        // The end of the stream tells nothing: the reboot can break it, and a shutdown can end it early.
+        let report = |step: &str| {
+            is_written.set(step.starts_with("installed"));
+            say(target, step);
+        };
+        installation.send(&target.address, &mut client, report).await?;
+    }
+    bail!("it has yet to boot from its disk, which must be first in its boot order")
+}
+
+async fn configure(session: &Session<'_>, target: &Target) -> anyhow::Result<()> {
+    let answer = session.find(target).await?;
+    if answer.member.is_some() {
+        return Ok(());
+    }
+    let mut config = target.config.clone();
+    // The token in worker.yaml is valid only on the cluster's first day.
+    if target.role == Role::Worker {
+        let request = TokenCreateRequest { ttl_seconds: TOKEN_SECONDS, description: format!("for {}", target.address) };
+        let token = session.control_plane().await?.token_create(request).await?.into_inner().token;
+        config = config.patch("token", &json!({"machine": {"token": token}}).to_string())?;
+    }
+    let request = ApplyConfigRequest { config: config.text().into(), ..Default::default() };
+    say(target, &session.trusted(&answer.address).await?.apply_config(request).await?.into_inner().message);
+    Ok(())
+}
+
+async fn bootstrap(session: &Session<'_>, target: &Target) -> anyhow::Result<()> {
+    let answer = session.find(target).await?;
+    let mut client = answer.member.context("it has not taken its configuration yet")?;
+    if answer.version.store_address.is_empty() {
+        client.bootstrap(BootstrapRequest {}).await?;
+    }
+    say(target, "bootstrapped");
+    Ok(())
+}
+
+async fn require_ready(session: &Session<'_>, target: &Target) -> anyhow::Result<()> {
+    let answer = session.find(target).await?;
+    let mut client = answer.member.with_context(|| format!("it has not joined: {}", answer.version.reason))?;
+    let checks = client.health(HealthRequest {}).await?.into_inner().checks;
+    let failed = || checks.iter().filter(|check| check.status() == HealthStatus::Failed);
+    if let Some(check) = failed().find(|check| READINESS.contains(&check.name.as_str())) {
+        bail!("{}: {}", check.name, check.reason);
+    }
+    let node = checks.iter().find(|check| check.name == "node").context("it does not report on its Node")?;
+    say(target, &format!("Node {}: {}", answer.version.hostname, node.reason));
+    failed().for_each(|check| progress::warn(&format!("{}: {}: {}", target.address, check.name, check.reason)));
+    Ok(())
+}

@@ -1,0 +1,248 @@
+//! Decides from the machines' states which steps are left. Pure.
+
+use anyhow::{Context as _, bail, ensure};
+use serde_json::Value;
+
+use super::target::{Role, Target};
+use crate::commands::apply_config::consent::mentions_wipe;
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Goal<'a> {
+    /// With the control planes that the cluster's directory lists.
+    Create {
+        endpoints: &'a [String],
+    },
+    Add,
+}
+
+#[derive(Debug, Clone)]
+pub(super) enum State {
+    /// In maintenance mode, booted from an ISO or the network.
+    Uninstalled(InstallDisk),
+    /// In maintenance mode, and ready for its configuration.
+    Unconfigured {
+        dry_run: String,
+    },
+    /// A worker with this cluster's configuration, but without certificates.
+    Joining {
+        reason: String,
+    },
+    /// It has a certificate of this cluster.
+    Member {
+        role: Role,
+        has_store: bool,
+    },
+    Locked,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct InstallDisk {
+    /// The machine's words, with device, size, serial number and contents.
+    pub(super) description: String,
+    /// True for Corten without data, as an interrupted installation leaves it. Erasing that loses nothing.
+    pub(super) is_leftover: bool,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    Install(InstallDisk),
+    Configure { notes: Vec<String> },
+    Bootstrap,
+    AwaitReady,
+}
+
+/// Stages that follow one another. The steps of a stage run at once.
+#[derive(Debug)]
+pub(super) struct Plan<'a>(pub(super) Vec<Vec<(&'a Target, Step)>>);
+
+pub(super) fn make<'a>(goal: Goal<'_>, machines: &[(&'a Target, State)]) -> anyhow::Result<Plan<'a>> {
+    for (target, state) in machines {
+        check(target, state)?;
+    }
+    let install = |(target, state): &(&'a Target, State)| match state {
+        State::Uninstalled(disk) => Some((*target, Step::Install(disk.clone()))),
+        _ => None,
+    };
+    let mut stages: Vec<Vec<_>> = vec![machines.iter().filter_map(install).collect()];
+    // Workers come last, since their tokens are made by the running cluster.
+    for role in [Role::ControlPlane, Role::Worker] {
+        let group = || machines.iter().filter(|(target, _)| target.role == role);
+        stages.push(group().filter_map(|(target, state)| Some((*target, configure(target, state)?))).collect());
+        if role == Role::ControlPlane {
+            stages.extend(founder(goal, machines)?.map(|target| vec![(target, Step::Bootstrap)]));
+        }
+        stages.push(group().map(|(target, _)| (*target, Step::AwaitReady)).collect());
+    }
+    stages.retain(|stage| !stage.is_empty());
+    Ok(Plan(stages))
+}
+
+fn check(target: &Target, state: &State) -> anyhow::Result<()> {
+    let role = match state {
+        State::Locked => bail!("{} has an encrypted disk that is locked: see cortenctl unlock", target.address),
+        State::Joining { .. } => Role::Worker,
+        State::Member { role, .. } => *role,
+        State::Uninstalled(_) | State::Unconfigured { .. } => target.role,
+    };
+    ensure!(role == target.role, "{} is a {} already: reset it to change its role", target.address, role.name());
+    Ok(())
+}
+
+fn configure(target: &Target, state: &State) -> Option<Step> {
+    let mut notes = match state {
+        State::Member { .. } | State::Locked => return None,
+        State::Uninstalled(_) => Vec::new(),
+        State::Unconfigured { dry_run } => vec![dry_run.clone()],
+        State::Joining { reason } => vec![format!("again and with a new token, since it has not joined: {reason}")],
+    };
+    notes.extend((target.final_address != target.address).then(|| format!("it moves to {}", target.final_address)));
+    notes.extend(mentions_wipe(target.config.text()).then(|| "this erases the disks that have `wipe`".to_owned()));
+    Some(Step::Configure { notes })
+}
+
+/// Returns the machine to bootstrap, if there is no store yet. That is certain only if all control planes were asked:
+/// a second bootstrap would make two clusters with the same keys.
+fn founder<'a>(goal: Goal<'_>, machines: &[(&'a Target, State)]) -> anyhow::Result<Option<&'a Target>> {
+    let Goal::Create { endpoints } = goal else { return Ok(None) };
+    if machines.iter().any(|(_, state)| matches!(state, State::Member { has_store: true, .. })) {
+        return Ok(None);
+    }
+    let control_planes = || machines.iter().map(|(target, _)| *target).filter(|it| it.role == Role::ControlPlane);
+    for endpoint in endpoints {
+        ensure!(
+            control_planes().flat_map(Target::addresses).any(|address| address == endpoint),
+            "the cluster may be running on {endpoint}, which cortenctl.yaml has under endpoints and --control-plane \
+             lacks: use `cluster add`, or correct one of the two"
+        );
+    }
+    control_planes().next().context("a cluster needs --control-plane").map(Some)
+}
+
+/// Fails if a machine would get other keys than the `running` configuration of a control plane has, as from files that
+/// are older than a rotation.
+pub(super) fn check_keys(target: &Target, running: &Value) -> anyhow::Result<()> {
+    let mut fields = vec!["machine.ca.crt", "cluster.ca.crt"];
+    if target.role == Role::ControlPlane {
+        fields.extend(["cluster.etcd.ca", "cluster.serviceAccount.key", "cluster.apiServer.encryptionConfiguration"]);
+    }
+    for field in fields {
+        let pointer = format!("/{}", field.replace('.', "/"));
+        ensure!(
+            target.config.tree().pointer(&pointer) == running.pointer(&pointer),
+            "{field} of a {} is out of date: take it from `cortenctl get config`",
+            target.role.name()
+        );
+    }
+    Ok(())
+}
+
+impl Plan<'_> {
+    pub(super) fn bootstraps(&self) -> bool {
+        self.0.iter().flatten().any(|(_, step)| *step == Step::Bootstrap)
+    }
+
+    /// Describes each step for the user.
+    pub(super) fn lines(&self) -> impl Iterator<Item = String> {
+        self.0.iter().flatten().map(|(target, step)| {
+            let action = match step {
+                Step::Install(disk) => format!("erase {}, install and reboot", disk.description),
+                Step::Configure { notes } => {
+                    let action = format!("configure as a {}", target.role.name());
+                    notes.iter().fold(action, |text, note| format!("{text}\n  {note}"))
+                }
+                Step::Bootstrap => "bootstrap".to_owned(),
+                Step::AwaitReady => "wait until its Node is Ready".to_owned(),
+            };
+            format!("{}: {action}", target.address)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use machine_config::Document;
+    use serde_json::json;
+
+    use super::*;
+
+    fn target(address: &str, role: Role, config: &str) -> Target {
+        Target {
+            address: address.to_owned(),
+            static_addresses: Vec::new(),
+            final_address: address.to_owned(),
+            hostname: None,
+            role,
+            config: Document::read("config", config).unwrap(),
+        }
+    }
+
+    /// Plans for the control planes `a` and `b` and the worker `w`, and returns each stage's verb and machines.
+    fn stages(goal: Goal<'_>, states: &str) -> anyhow::Result<String> {
+        let state = |word: &str| match word {
+            "blank" => State::Uninstalled(InstallDisk { description: String::new(), is_leftover: false }),
+            "installed" => State::Unconfigured { dry_run: String::new() },
+            "joining" => State::Joining { reason: String::new() },
+            "worker" => State::Member { role: Role::Worker, has_store: false },
+            "locked" => State::Locked,
+            _ => State::Member { role: Role::ControlPlane, has_store: word == "store" },
+        };
+        let roles = [("a", Role::ControlPlane), ("b", Role::ControlPlane), ("w", Role::Worker)];
+        let targets = roles.map(|(address, role)| target(address, role, "{}"));
+        let machines: Vec<_> = targets.iter().zip(states.split(' ').map(state)).collect();
+        let mut words = Vec::new();
+        for stage in make(goal, &machines)?.0 {
+            let verb = match stage[0].1 {
+                Step::Install(_) => "install",
+                Step::Configure { .. } => "apply",
+                Step::Bootstrap => "bootstrap",
+                Step::AwaitReady => "wait",
+            };
+            words.push(stage.iter().fold(format!("{verb}:"), |text, (target, _)| text + &target.address));
+        }
+        Ok(words.join(" "))
+    }
+
+    #[test]
+    fn only_the_missing_steps_are_planned() {
+        let create = Goal::Create { endpoints: &["a".to_owned(), "b".to_owned()] };
+        for (goal, states, expected) in [
+            (create, "blank blank blank", "install:abw apply:ab bootstrap:a wait:ab apply:w wait:w"),
+            (create, "installed blank", "install:b apply:ab bootstrap:a wait:ab"),
+            (create, "waiting installed", "apply:b bootstrap:a wait:ab"),
+            (create, "store waiting installed", "wait:ab apply:w wait:w"),
+            (create, "store store joining", "wait:ab apply:w wait:w"),
+            (create, "store store worker", "wait:ab wait:w"),
+            (create, "installed store", "apply:a wait:ab"),
+            (Goal::Add, "blank waiting installed", "install:a apply:a wait:ab apply:w wait:w"),
+        ] {
+            assert_eq!(stages(goal, states).unwrap(), expected, "{states}");
+        }
+        for (states, reason) in [
+            ("blank", "may be running on b"),
+            ("store locked", "b has an encrypted disk"),
+            ("store joining", "b is a worker already"),
+            ("store store store", "w is a control plane already"),
+        ] {
+            assert!(stages(create, states).unwrap_err().to_string().contains(reason), "{states}");
+        }
+    }
+
+    #[test]
+    fn a_configuration_that_erases_disks_says_so() {
+        let worker = target("w", Role::Worker, "machine: {volumes: [{wipe: true}]}");
+        let plan = make(Goal::Add, &[(&worker, State::Unconfigured { dry_run: String::new() })]).unwrap();
+        assert!(plan.lines().any(|line| line.contains("erases the disks")));
+    }
+
+    #[test]
+    fn keys_from_before_a_rotation_are_refused() {
+        let running = json!({"cluster": {"ca": {"crt": "new"}, "serviceAccount": {"key": "new"}}});
+        for (role, config, is_ok) in [
+            (Role::Worker, "cluster: {ca: {crt: new}}", true),
+            (Role::Worker, "cluster: {ca: {crt: old}}", false),
+            (Role::ControlPlane, "cluster: {ca: {crt: new}, serviceAccount: {key: old}}", false),
+        ] {
+            assert_eq!(check_keys(&target("m", role, config), &running).is_ok(), is_ok, "{config}");
+        }
+    }
+}

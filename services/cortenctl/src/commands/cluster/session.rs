@@ -1,0 +1,183 @@
+//! Connections to machines that come and go, and that change their certificates and addresses on the way.
+
+use std::path::Path;
+use std::pin::pin;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use futures_util::future::{Either, select, select_ok};
+use machine_api::v1::{Mode, VersionRequest, VersionResponse};
+use rustls::ClientConfig;
+use tonic::{Code, Status};
+
+use super::Common;
+use super::folder::Folder;
+use super::target::{self, Target};
+use crate::Global;
+use crate::commands::install::Installation;
+use crate::connect::{self, Client, Credentials};
+use crate::output::{is_refused_certificate, one_line};
+use crate::progress::Progress;
+
+/// A machine that boots or changes its mode causes no event here.
+const POLL: Duration = Duration::from_millis(250);
+/// Refusals in a row that end a step. A single one may come from a machine that is just changing its mode.
+const MAX_REFUSALS: u32 = 3;
+
+/// An error that waiting will not mend.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Fatal(pub(super) String);
+
+pub(super) struct Session<'a> {
+    pub(super) folder: &'a Path,
+    pub(super) installation: Option<Installation>,
+    credentials: Credentials,
+    /// The addresses at which the control plane may be.
+    endpoints: Vec<String>,
+    global: &'a Global,
+    timeout: Duration,
+}
+
+/// A machine's account of itself.
+pub(super) struct Answer {
+    pub(super) address: String,
+    pub(super) version: VersionResponse,
+    /// The connection, if the machine has a certificate of this cluster. Otherwise nothing here is verified.
+    pub(super) member: Option<Client>,
+}
+
+impl<'a> Session<'a> {
+    pub(super) fn new(
+        args: &Common,
+        folder: &'a Folder,
+        targets: &[Target],
+        global: &'a Global,
+    ) -> anyhow::Result<Self> {
+        Ok(Self {
+            folder: &folder.path,
+            installation: args.disk.read()?,
+            credentials: connect::credentials(&folder.context)?,
+            endpoints: [folder.context.endpoints.clone(), target::endpoints(targets)].concat(),
+            global,
+            timeout: args.timeout,
+        })
+    }
+
+    /// Repeats `attempt` until it succeeds, is refused or runs out of time, and shows what it waits for.
+    pub(super) async fn retry<T>(
+        &self,
+        target: &Target,
+        activity: &str,
+        attempt: impl AsyncFn() -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let progress = Progress::spinner(&format!("{}: {activity}", target.address));
+        let mut obstacle = "no answer".to_owned();
+        let attempts = async {
+            let mut refusals = 0;
+            loop {
+                let error = match attempt().await {
+                    Ok(value) => return Ok(value),
+                    Err(error) => error,
+                };
+                refusals = if is_refusal(&error) { refusals + 1 } else { 0 };
+                if error.is::<Fatal>() || refusals == MAX_REFUSALS {
+                    return Err(error);
+                }
+                obstacle = one_line(&error);
+                progress.status(&obstacle);
+                tokio::time::sleep(POLL).await;
+            }
+        };
+        let outcome = tokio::time::timeout(self.timeout, attempts).await;
+        outcome.ok().with_context(|| format!("timed out {activity}: {obstacle}"))?
+    }
+
+    /// Finds a machine at the address given or, failing that, at those of its configuration.
+    pub(super) async fn find(&self, target: &Target) -> anyhow::Result<Answer> {
+        let at = async |address: &String| {
+            // An address that was given up times out slowly, so it gets only a head start.
+            tokio::time::sleep(POLL).await;
+            let answer = self.ask(address).await?;
+            let has_name = target.hostname.as_ref().is_none_or(|name| *name == answer.version.hostname);
+            ensure!(has_name && answer.version.mode() != Mode::Maintenance, "another machine is at {address}");
+            Ok(answer)
+        };
+        let given = pin!(self.ask(&target.address));
+        if target.static_addresses.is_empty() {
+            return given.await;
+        }
+        match select(given, select_ok(target.static_addresses.iter().map(|address| Box::pin(at(address))))).await {
+            Either::Left((Ok(answer), _)) | Either::Right((Ok((answer, _)), _)) => Ok(answer),
+            Either::Left((Err(error), moved)) => moved.await.map(|(answer, _)| answer).map_err(|_| error),
+            Either::Right((Err(_), given)) => given.await,
+        }
+    }
+
+    async fn ask(&self, address: &str) -> anyhow::Result<Answer> {
+        let unverified = async |error: machine_client::Error| {
+            let is_certificate =
+                matches!(error, machine_client::Error::Clock { .. }) || pki::Refusal::behind(&error).is_some();
+            ensure!(is_certificate, error);
+            let version = self.open_with(address, pki::unverified_client()).await?.version(VersionRequest {}).await?;
+            ensure!(matches!(version.get_ref().mode(), Mode::Maintenance | Mode::Joining | Mode::Locked), error);
+            Ok(version)
+        };
+        let (version, member) = match self.credentials.open(address).await {
+            Ok(mut client) => (client.version(VersionRequest {}).await?, Some(client)),
+            Err(error) => (unverified(error).await?, None),
+        };
+        Ok(Answer { address: address.to_owned(), version: version.into_inner(), member })
+    }
+
+    /// Connects to a machine that has no certificate of the cluster, if the user vouches for it.
+    pub(super) async fn trusted(&self, address: &str) -> anyhow::Result<Client> {
+        const UNVERIFIED: &str = "it has no certificate of this cluster yet: give the --fingerprint that its console \
+                                  shows or, on a network that you trust, --insecure";
+        const MISMATCH: &str =
+            "its certificate has another fingerprint; each boot makes a new one, which the console shows";
+        ensure!(self.global.insecure, Fatal(UNVERIFIED.to_owned()));
+        let Some(pins) = &self.global.fingerprint else {
+            return self.open_with(address, pki::unverified_client()).await;
+        };
+        for pin in pins.split(',') {
+            match self.open_with(address, pki::pinned_client(pin)).await {
+                Err(error) if one_line(&error).contains("another fingerprint") => {}
+                outcome => return outcome,
+            }
+        }
+        bail!(Fatal(MISMATCH.to_owned()))
+    }
+
+    /// Presents the administrator's certificate, which a machine with another cluster's configuration refuses.
+    async fn open_with(&self, address: &str, mut tls: ClientConfig) -> anyhow::Result<Client> {
+        tls.client_auth_cert_resolver = self.credentials.tls.client_auth_cert_resolver.clone();
+        match machine_client::open(address, tls).await.map_err(anyhow::Error::from) {
+            Err(error) if is_refused_certificate(&one_line(&error)) => bail!(Fatal(format!(
+                "it belongs to another cluster than the one in {}: name that cluster's directory with --dir, or reset \
+                 the machine",
+                self.folder.display()
+            ))),
+            outcome => outcome,
+        }
+    }
+
+    /// Connects to any machine that has a member of the store.
+    pub(super) async fn control_plane(&self) -> anyhow::Result<Client> {
+        let open = async |address: &String| {
+            let mut client = self.credentials.open(address).await?;
+            let version = client.version(VersionRequest {}).await?.into_inner();
+            ensure!(!version.store_address.is_empty(), "{address} has no store; `cluster create` bootstraps one");
+            Ok(client)
+        };
+        let missing = || format!("no control plane of the cluster in {} answers", self.folder.display());
+        ensure!(!self.endpoints.is_empty(), missing());
+        Ok(select_ok(self.endpoints.iter().map(|address| Box::pin(open(address)))).await.with_context(missing)?.0)
+    }
+}
+
+fn is_refusal(error: &anyhow::Error) -> bool {
+    use Code::{Aborted, Cancelled, DeadlineExceeded, Unavailable, Unknown};
+    let code = error.downcast_ref::<Status>().map(Status::code);
+    code.is_some_and(|code| !matches!(code, Aborted | Cancelled | DeadlineExceeded | Unavailable | Unknown))
+}

@@ -1,0 +1,114 @@
+//! The machines that the command line names, each with its own configuration.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use anyhow::{Context as _, bail, ensure};
+use machine_config::Document;
+
+use crate::commands::gen_config::Configs;
+use crate::{documents, names};
+
+#[derive(Debug, clap::Args)]
+pub(super) struct MachineFlags {
+    /// IP addresses of control-plane machines, as their consoles show them, separated by commas
+    #[arg(long, value_delimiter = ',', value_name = "ADDR")]
+    control_plane: Vec<String>,
+    /// IP addresses of workers, separated by commas
+    #[arg(long, value_delimiter = ',', value_name = "ADDR")]
+    worker: Vec<String>,
+    /// Patch for one machine, such as its host name or static address, inline or as ADDR=@FILE; can be repeated
+    #[arg(long, value_name = "ADDR=PATCH", value_parser = address_and_patch)]
+    config_patch_for: Vec<(String, String)>,
+}
+
+fn address_and_patch(text: &str) -> anyhow::Result<(String, String)> {
+    let (address, patch) = text.split_once('=').context("expected ADDR=PATCH or ADDR=@FILE")?;
+    Ok((address.to_owned(), patch.to_owned()))
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    ControlPlane,
+    Worker,
+}
+
+impl Role {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::ControlPlane => "control plane",
+            Self::Worker => "worker",
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Target {
+    /// The address in maintenance mode, as it was given.
+    pub(super) address: String,
+    /// The other addresses that its configuration gives it.
+    pub(super) static_addresses: Vec<String>,
+    /// The one of all these at which it is expected once it is configured.
+    pub(super) final_address: String,
+    pub(super) hostname: Option<String>,
+    pub(super) role: Role,
+    pub(super) config: Document,
+}
+
+impl Target {
+    pub(super) fn addresses(&self) -> impl Iterator<Item = &String> {
+        std::iter::once(&self.address).chain(&self.static_addresses)
+    }
+}
+
+/// Lists the addresses that the control planes have once they are configured.
+pub(super) fn endpoints(targets: &[Target]) -> Vec<String> {
+    targets.iter().filter(|it| it.role == Role::ControlPlane).map(|it| it.final_address.clone()).collect()
+}
+
+impl MachineFlags {
+    /// Returns the machines in the order given, control planes first.
+    pub(super) fn targets(&self, configs: &Configs) -> anyhow::Result<Vec<Target>> {
+        let control_planes =
+            self.control_plane.iter().map(|at| self.target(at, Role::ControlPlane, &configs.controlplane));
+        let workers = self.worker.iter().map(|at| self.target(at, Role::Worker, &configs.worker));
+        let targets = control_planes.chain(workers).collect::<anyhow::Result<Vec<_>>>()?;
+        ensure!(!targets.is_empty(), "name the machines with --control-plane or --worker");
+        for (address, _) in &self.config_patch_for {
+            let is_named = targets.iter().any(|target| target.address == *address);
+            ensure!(is_named, "--config-patch-for: {address} is in neither --control-plane nor --worker");
+        }
+        let mut owners = BTreeMap::new();
+        for target in &targets {
+            for claim in target.addresses().chain(&target.hostname) {
+                match owners.insert(claim, &target.address) {
+                    Some(owner) if *owner == target.address => bail!("{claim} is named twice"),
+                    Some(owner) => bail!("{owner} and {} would both have {claim}", target.address),
+                    None => {}
+                }
+            }
+        }
+        Ok(targets)
+    }
+
+    fn target(&self, address: &str, role: Role, base: &Document) -> anyhow::Result<Target> {
+        // A machine's certificate has its addresses, but not every name that DNS may know it by.
+        let host = machine_client::split(address)?.0;
+        let ip: IpAddr = host.parse().ok().with_context(|| format!("{address:?} is not an IP address"))?;
+        let is_forwarded = ip.is_loopback() || names::is_forwarded(address);
+        ensure!(role == Role::ControlPlane || !is_forwarded, "{address}: a worker must be reached at its own address");
+        let own = self.config_patch_for.iter().filter(|(at, _)| at == address).map(|(_, patch)| patch.clone());
+        let patches = documents::patches(&own.collect::<Vec<_>>())?;
+        let config = documents::checked(base.clone(), &patches).with_context(|| address.to_owned())?;
+        let checked = config.check()?;
+        let is_worker = checked.role == machine_config::Role::Worker;
+        ensure!(is_worker == (role == Role::Worker), "{address}: machine.type is not that of a {}", role.name());
+        let network = checked.machine.network;
+        let stays = network.static_addresses().any(|it| it == ip) || network.links().any(|link| link.dhcp.ipv4);
+        let others = network.static_addresses().filter(|other| *other != ip && !is_forwarded);
+        let static_addresses: Vec<String> = others.map(|other| other.to_string()).collect();
+        let final_address = static_addresses.first().filter(|_| !stays).map_or(address, String::as_str).to_owned();
+        let hostname = network.hostname;
+        Ok(Target { address: address.to_owned(), static_addresses, final_address, hostname, role, config })
+    }
+}
