@@ -1,6 +1,8 @@
 //! The rules of the code base that a machine can check. Every list of exceptions here may only shrink: an entry that
 //! is no longer needed fails the test.
 
+mod portability;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
