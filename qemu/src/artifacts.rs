@@ -107,6 +107,15 @@ impl Artifacts {
         Ok(self)
     }
 
+    /// Puts another ISO into the drives of machines.
+    ///
+    /// # Errors
+    /// These artifacts are for direct kernel boot.
+    pub fn use_iso(&mut self, iso: PathBuf) -> Result<()> {
+        self.uefi.as_mut().context("the artifacts have no boot media")?.media.iso = iso;
+        Ok(())
+    }
+
     pub fn cortenctl(&self) -> PathBuf {
         self.programs.join("cortenctl")
     }

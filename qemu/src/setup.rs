@@ -77,7 +77,7 @@ fn complete(config: &mut Value, driver: DriverName, node: &Node) {
 
 /// Lengthens the timeouts of elections. Emulated machines that share a few processors stand still for seconds, and
 /// every needless election adds to the load.
-fn allow_for_emulation(cluster: &mut Value) {
+pub fn allow_for_emulation(cluster: &mut Value) {
     cluster["etcd"]["extraArgs"] = json!({"heartbeat-interval": "500", "election-timeout": "3000"});
     cluster["controllerManager"]["extraArgs"] = json!({
         "leader-elect-lease-duration": "40s",

@@ -23,6 +23,9 @@ pub struct Options {
     /// Published CustomResourceDefinitions for the check `corpus` or the scenario `gateway`.
     #[arg(long, global = true, value_name = "DIRECTORY")]
     pub crds: Option<PathBuf>,
+    /// A release, whose ISO and cortenctl the scenarios `guide_short` and `guide_resumed` take.
+    #[arg(long, global = true, value_name = "DIRECTORY")]
+    pub from_release: Option<PathBuf>,
     /// The system that the scenario `upgrade_from` begins with: a commit, or a directory with corten.raw and cortenctl.
     #[arg(long, global = true, value_name = "COMMIT|DIRECTORY")]
     pub from: Option<String>,

@@ -150,6 +150,10 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario { needs_cluster: false, ..everywhere("hostile_tenant", security::hostile_tenant::short) },
     Scenario { needs_cluster: false, ..everywhere("hostile_tenant_long", security::hostile_tenant::long) },
     namespace_only("rotation", "on emulated machines its restarts take minutes", security::rotation::run),
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("one_command", "scenario guide_short does it there", cluster::one_command::run)
+    },
     namespace_only("mistakes", "it watches the nodes' disks from this host", operations::mistakes::run),
     own_machine("switch", "nodes in namespaces share a bridge of the kernel", network::switch::run),
     namespace_only("storage", "its storage driver is a process of this host", pods::storage::run),
@@ -210,6 +214,8 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("upgrade_cluster", NO_DISKS, boot::upgrade::cluster::run),
     own_machine("upgrade_worker", NO_DISKS, boot::upgrade::worker::run),
     own_machine("guide", NO_DISKS, boot::install_guide::on_virtual_server),
+    own_machine("guide_short", NO_DISKS, boot::install_guide::short_way),
+    own_machine("guide_resumed", NO_DISKS, boot::install_guide::short_way_resumed),
     own_machine("guide_network", NO_DISKS, boot::install_guide::on_three_servers),
     qemu_only("modules", "a node in namespaces loads no modules", boot::modules::run),
     own_machine("layers", "scenario layer_mounts covers what needs no kernel", boot::layers::in_qemu),

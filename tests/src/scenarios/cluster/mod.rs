@@ -5,6 +5,7 @@ pub mod extension;
 pub mod five_members;
 pub mod joining;
 pub mod members;
+pub mod one_command;
 pub mod pair;
 pub mod restore;
 pub mod snapshots;

@@ -1,11 +1,13 @@
-//! Follows `docs/install.md` with the commands of the page itself, on its two paths: one virtual server, and three
-//! servers on a network. Between the commands it does only what the prose asks for, such as watching a console.
+//! Follows `docs/install.md` with the commands of the page itself, on its three paths: the short way, step by step, and
+//! a virtual server. Between the commands it does only what the prose asks for, such as watching a console.
+//!
+//! The short way follows `--from-release`.
 
 mod page;
 mod reader;
 
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
@@ -14,7 +16,7 @@ use qemu::drivers::PidFile;
 use qemu::hardware::{Boot, DEFAULT_BOARD};
 use qemu::{Hardware, up};
 
-use self::Step::{Console, Flash, PowerOn, Section, Shell};
+use self::Step::{Console, Flash, Interrupt, PowerOn, Section, Shell};
 use self::reader::Reader;
 use crate::context::Context;
 use crate::scenarios::operations::documents::IMAGE;
@@ -24,6 +26,9 @@ const CLUSTER: &str = "e2eguide";
 /// The page's board takes minutes longer to build and to boot.
 const BOARD: (&str, &str) = ("metal-x86_64", DEFAULT_BOARD);
 const WORKING_DIRECTORY: &str = "../first-cluster";
+/// The reader has no terminal to answer on.
+const AGREED: (&str, &str) = ("cortenctl cluster ", "cortenctl --yes cluster ");
+const EXAMPLE_ADDRESSES: [&str; 3] = ["192.0.2.10", "192.0.2.11", "192.0.2.12"];
 /// Console message of a machine in maintenance mode, once per boot.
 const WAITS: &str = "waiting for: cortenctl apply-config";
 
@@ -33,6 +38,8 @@ enum Step {
     Section(&'static str),
     /// Runs the commands below this heading with the disk of this machine as their target.
     Flash(&'static str, usize),
+    /// Runs the command below this heading, and kills it when it prints this text.
+    Interrupt(&'static str, &'static str),
     PowerOn(usize),
     /// Waits until this machine has entered maintenance mode so many times.
     Console(usize, usize),
@@ -40,16 +47,28 @@ enum Step {
     Shell(&'static str),
 }
 
+/// Keeps the cluster out of the kubeconfig of whoever runs the test.
+const OWN_KUBECONFIG: Step = Shell("export KUBECONFIG=$PWD/kubeconfig");
+
+/// No console is watched, since the command waits for the machines.
+const SHORT_WAY: &[Step] = &[
+    OWN_KUBECONFIG,
+    PowerOn(0),
+    PowerOn(1),
+    PowerOn(2),
+    Interrupt("The short way", "writing and verifying"),
+    Section("The short way"),
+    Section("Use it"),
+    Shell("[ $(kubectl get nodes | grep -cw Ready) = 3 ]"),
+    Shell("[ $(cortenctl disks | grep -c 'Corten with data, boot medium') = 3 ]"),
+];
+
 const VIRTUAL_SERVER: &[Step] = &[
     Section("1. Build the image"),
     Section("Make a working directory"),
+    OWN_KUBECONFIG,
     Section("A virtual server"),
-    Console(0, 1),
-    Section("From the ISO"),
-    Console(0, 2),
-    Section("4. Generate the configuration"),
-    Section("5. Apply it"),
-    Section("6. Use the cluster"),
+    Section("Use it"),
     // The stand-in for the page's image, which no registry serves here.
     Shell("cortenctl image import $IMAGES/test-web.tar"),
     Section("Run a Deployment"),
@@ -58,7 +77,7 @@ const VIRTUAL_SERVER: &[Step] = &[
 
 const THREE_SERVERS: &[Step] = &[
     Section("Make a working directory"),
-    Section("Servers on a network"),
+    Section("2. Boot a server"),
     PowerOn(0),
     Console(0, 1),
     Section("From the network"),
@@ -74,9 +93,11 @@ const THREE_SERVERS: &[Step] = &[
     Section("6. Use the cluster"),
     Shell("until cortenctl -n $WORKER version --insecure | grep joining; do sleep 5; done"),
     Section("If a worker does not join"),
-    Flash("From the raw image", 2),
     PowerOn(2),
     Console(2, 1),
+    Shell("export SERVER=10.0.2.17"),
+    Section("From the ISO"),
+    Console(2, 2),
     Section("Add a worker later"),
     Shell("until [ $(kubectl get nodes | grep -cw Ready) = 3 ]; do sleep 5; done; kubectl get nodes -o wide"),
 ];
@@ -93,7 +114,8 @@ pub fn on_virtual_server(context: &Context) -> Result<()> {
         qemu::artifacts::firmware(context.artifacts.image.board.arch)?.display().to_string(),
         work.display().to_string(),
     );
-    let reader = Reader::new(&work, &[BOARD, IMAGE, (WORKING_DIRECTORY, &directory), ("/usr/share/OVMF", &firmware)])?;
+    let reader =
+        Reader::new(&work, &[BOARD, IMAGE, AGREED, (WORKING_DIRECTORY, &directory), ("/usr/share/OVMF", &firmware)])?;
     let console = work.join("console.log");
     let outcome = reader::isolated(|| follow(context, &reader, VIRTUAL_SERVER, &[&console]));
     stop()?;
@@ -101,27 +123,75 @@ pub fn on_virtual_server(context: &Context) -> Result<()> {
     Ok(fs::remove_dir_all(&work)?)
 }
 
-/// The control plane boots from the network, and two workers from the raw image.
+/// The control plane boots from the network, one worker from the raw image and one from the ISO.
 pub fn on_three_servers(context: &Context) -> Result<()> {
     check_coverage()?;
     let hardware = Hardware { boot: Boot::Network, maintenance: true, ..Hardware::default() };
     context.on_machines(CLUSTER, 3, &hardware, |servers| {
         let mut servers = Context { cluster: servers.cluster.clone(), artifacts: servers.artifacts.clone() };
-        servers.cluster.nodes[1..].iter_mut().for_each(|worker| worker.hardware.boot = Boot::Disk);
-        let Context { cluster, artifacts } = &servers;
-        let directory = cluster.folder.join("reader").display().to_string();
-        let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.address.to_string()).collect();
+        servers.cluster.nodes[1].hardware.boot = Boot::Disk;
+        servers.cluster.nodes[2].hardware.boot = Boot::Cd;
+        let directory = servers.cluster.folder.join("reader").display().to_string();
         let serial = qemu::hardware::serial(0);
-        let mut substitutions = vec![BOARD, (WORKING_DIRECTORY, &directory), ("S4EWNX0R123456", &serial)];
-        let examples = ["192.0.2.10", "192.0.2.11", "192.0.2.12"];
-        substitutions.extend(examples.into_iter().zip(addresses.iter().map(String::as_str)));
-        let reader = Reader::new(&cluster.folder, &substitutions)?;
-        let consoles: Vec<_> = cluster.nodes.iter().map(|node| cluster.console_log(node)).collect();
-        reader::isolated(|| {
-            servers.driver().prepare(cluster, artifacts)?;
-            cluster.nodes.iter().try_for_each(reader::route_to)?;
-            follow(&servers, &reader, THREE_SERVERS, &consoles)
-        })
+        let substitutions = [BOARD, (WORKING_DIRECTORY, &directory), ("S4EWNX0R123456", &serial)];
+        on_network(&servers, &substitutions, "", THREE_SERVERS)
+    })
+}
+
+/// Three blank servers boot the ISO, and one command makes them a cluster.
+pub fn short_way(context: &Context) -> Result<()> {
+    let steps: Vec<Step> = SHORT_WAY.iter().copied().filter(|step| !matches!(step, Interrupt(..))).collect();
+    from_iso(context, &steps)
+}
+
+/// The command is killed during the installation, and run again.
+pub fn short_way_resumed(context: &Context) -> Result<()> {
+    from_iso(context, SHORT_WAY)
+}
+
+fn from_iso(context: &Context, steps: &[Step]) -> Result<()> {
+    check_coverage()?;
+    let hardware = Hardware { boot: Boot::Cd, maintenance: true, ..Hardware::default() };
+    context.on_machines(CLUSTER, 3, &hardware, |servers| {
+        let mut servers = Context { cluster: servers.cluster.clone(), artifacts: servers.artifacts.clone() };
+        let mut cortenctl = servers.artifacts.cortenctl();
+        if let Some(release) = &crate::runner::options().from_release {
+            servers.artifacts.use_iso(find(release, "corten", &format!("{}.iso", BOARD.0))?)?;
+            cortenctl = find(release, "cortenctl", "linux-x86_64")?;
+        }
+        let directory = servers.cluster.folder.join("reader");
+        fs::create_dir_all(&directory)?;
+        std::os::unix::fs::symlink(cortenctl, directory.join("cortenctl"))?;
+        let mut patch = serde_json::json!({});
+        qemu::setup::allow_for_emulation(&mut patch["cluster"]);
+        // The patch takes the place of the worker, since a fourth emulated machine is too much for a small host.
+        let patch = format!("--config-patch-control-plane '{patch}'");
+        let substitutions = [AGREED, ("--worker 192.0.2.13", &patch), ("/dev/nvme0n1", "/dev/vda")];
+        on_network(&servers, &substitutions, &format!("cd '{}'; export PATH=$PWD:$PATH", directory.display()), steps)
+    })
+}
+
+/// Finds a file of a release, whatever its version.
+fn find(release: &Path, prefix: &str, suffix: &str) -> Result<PathBuf> {
+    let entries = fs::read_dir(release).with_context(|| release.display().to_string())?;
+    let mut names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+    let name = names.find(|name| name.starts_with(prefix) && name.ends_with(suffix));
+    Ok(release.canonicalize()?.join(name.with_context(|| format!("{} has no {prefix}*{suffix}", release.display()))?))
+}
+
+/// Follows the steps on a host that reaches the servers at their own addresses, in a shell that has run `prologue`.
+fn on_network(servers: &Context, substitutions: &[(&str, &str)], prologue: &str, steps: &[Step]) -> Result<()> {
+    let Context { cluster, artifacts } = servers;
+    let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.address.to_string()).collect();
+    let mut substitutions = substitutions.to_vec();
+    substitutions.extend(EXAMPLE_ADDRESSES.into_iter().zip(addresses.iter().map(String::as_str)));
+    let reader = Reader::new(&cluster.folder, &substitutions)?;
+    let consoles: Vec<_> = cluster.nodes.iter().map(|node| cluster.console_log(node)).collect();
+    reader::isolated(|| {
+        servers.driver().prepare(cluster, artifacts)?;
+        cluster.nodes.iter().try_for_each(reader::route_to)?;
+        reader.shell(prologue)?;
+        follow(servers, &reader, steps, &consoles)
     })
 }
 
@@ -135,6 +205,10 @@ fn follow(context: &Context, reader: &Reader, steps: &[Step], consoles: &[impl A
             reader.shell(&reader.commands(heading)?.replace("/dev/DISK", &disk.display().to_string()))?;
             // Unlike a disk, a file ends with the last write.
             Ok(File::options().write(true).open(disk)?.set_len(node.hardware.disks[0].bytes)?)
+        }
+        Interrupt(heading, text) => {
+            let command = reader.commands(heading)?;
+            reader.shell(&format!("exec 3< <(exec {command}); grep -m1 '{text}' <&3; kill -9 $!; exec 3<&-"))
         }
         PowerOn(machine) => context.driver().power_on(cluster, &cluster.nodes[machine], artifacts),
         Console(machine, times) => {
@@ -157,13 +231,13 @@ fn read_page() -> Result<String> {
     fs::read_to_string(workspace().join(PAGE)).context(PAGE)
 }
 
-/// Fails unless the sections with commands are exactly those that the two paths run.
+/// Fails unless the sections with commands are exactly those that the paths run.
 fn check_coverage() -> Result<()> {
-    let steps = VIRTUAL_SERVER.iter().chain(THREE_SERVERS);
+    let steps = VIRTUAL_SERVER.iter().chain(THREE_SERVERS).chain(SHORT_WAY);
     let mut run: Vec<&str> = steps
         .filter_map(|step| match step {
             Section(heading) | Flash(heading, _) => Some(*heading),
-            PowerOn(_) | Console(..) | Shell(_) => None,
+            Interrupt(..) | PowerOn(_) | Console(..) | Shell(_) => None,
         })
         .collect();
     let page = read_page()?;

@@ -14,7 +14,7 @@ use qemu::{Node, forward};
 use super::page;
 
 /// Seconds that one section may take, since the page's loops wait forever.
-const SECTION_TIMEOUT: &str = "900";
+const SECTION_TIMEOUT: &str = "1800";
 
 pub struct Reader {
     page: String,
