@@ -70,7 +70,8 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let pools = (!config.no_load_balancer).then_some(config.load_balancer_pools.as_slice());
     let announcing = async {
         if pools.is_some() {
-            task::lasting("announcer", announce::run(&client, &config.node_name, &services, &shutdown)).await;
+            // An error ends the process.
+            let _ = task::lasting("announcer", announce::run(&client, &config.node_name, &services, &shutdown)).await;
         }
     };
     if config.announce_only {

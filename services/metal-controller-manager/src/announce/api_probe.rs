@@ -10,14 +10,14 @@ use tokio::task::AbortHandle;
 
 /// Watches cannot replace the probe, because a dead connection looks like an idle one.
 const INTERVAL: Duration = Duration::from_secs(5);
-const TIMEOUT: Duration = Duration::from_secs(2);
+/// A server that is merely busy is as slow for every other machine, and must move no address.
+const TIMEOUT: Duration = Duration::from_secs(15);
 /// Consecutive failures after which the API server counts as unreachable.
 const FAILURE_THRESHOLD: u32 = 2;
 
 /// A background probe of the API server's `/readyz`.
 #[derive(Debug)]
 pub struct ApiProbe {
-    announcing: watch::Sender<bool>,
     reachable: watch::Receiver<bool>,
     task: AbortHandle,
 }
@@ -29,17 +29,11 @@ impl Drop for ApiProbe {
 }
 
 impl ApiProbe {
-    /// Spawns the probe. The server counts as reachable until probes fail.
-    pub fn start(client: Client) -> Self {
-        let (announcing, busy) = watch::channel(false);
+    /// Probes while this machine is `announcing`, or the server unreachable. It counts as reachable at first.
+    pub fn start(client: Client, announcing: watch::Receiver<bool>) -> Self {
         let (sender, reachable) = watch::channel(true);
-        let task = tokio::spawn(task::lasting("API probe", probe(client, busy, sender)));
-        ApiProbe { announcing, reachable, task: task.abort_handle() }
-    }
-
-    /// Enables or disables probing. Once the server is unreachable, probing continues until it recovers.
-    pub fn set_announcing(&self, announcing: bool) {
-        self.announcing.send_if_modified(|before| std::mem::replace(before, announcing) != announcing);
+        let task = tokio::spawn(task::lasting("API probe", probe(client, announcing, sender)));
+        ApiProbe { reachable, task: task.abort_handle() }
     }
 
     pub fn is_reachable(&self) -> bool {

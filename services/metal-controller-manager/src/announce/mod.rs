@@ -1,7 +1,7 @@
 //! Announces load balancer addresses at layer 2. An address is never assigned to an interface: its announcer answers
 //! ARP and NDP for it, and kube-proxy translates the traffic. [`servable`] selects the addresses that this machine can
-//! serve, [`election`] picks one announcer for each, [`claims`] is the wire format between them, and [`links`] does
-//! the I/O.
+//! serve, [`election`] picks one announcer for each, [`claims`] is the wire format between them, [`speaker`] keeps
+//! the time, and [`links`] does the I/O.
 //!
 //! Every machine is a candidate, and announcers broadcast their claims four times a second. When one fails, the best
 //! remaining candidate takes over within two seconds and updates the neighbors' caches with gratuitous ARP or
@@ -14,31 +14,26 @@ mod election;
 mod groups;
 mod links;
 mod servable;
+mod speaker;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use client::{Change, Changes, Client, Informer, InformerParams, Resource, resource};
-use daemon::Shutdown;
 use daemon::backoff::Backoff;
+use daemon::{Outcome, Shutdown};
 use netlink::LinkMonitor;
-use tokio::sync::mpsc;
-use tracing::{info, warn};
+use tokio::sync::watch;
+use tracing::warn;
 
 use self::api_probe::ApiProbe;
-use self::claims::Message;
-use self::election::{Claim, Election, HEARTBEAT_INTERVAL, Outcome};
-use self::links::{Binding, SocketEvent, Sockets};
+use self::links::Binding;
+use self::speaker::Candidate;
 
-/// Number of announcements after a takeover, one per heartbeat, in case frames are lost.
-const ANNOUNCEMENT_COUNT: u32 = 4;
-/// Limits the rate of the extra heartbeats that conflicting claims trigger.
-const MIN_HEARTBEAT_GAP: Duration = Duration::from_millis(25);
 /// Backoff after an interface error. It is short, because a load balancer may be unreachable meanwhile.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(5));
 const REBIND_DELAY: Duration = Duration::from_secs(2);
-const EVENT_QUEUE_CAPACITY: usize = 256;
 
 /// An informer that runs only while it is needed.
 struct Subscription {
@@ -71,43 +66,32 @@ struct Announcer<'a> {
     nodes: Option<Subscription>,
     api_probe: ApiProbe,
     servable: BTreeSet<IpAddr>,
-    bindings: BTreeMap<IpAddr, Binding>,
-    election: Election,
-    sockets: Sockets,
-    /// Newly acquired addresses and their remaining number of announcements.
-    pending_announcements: BTreeMap<IpAddr, u32>,
-    /// `None` while this machine holds no address.
-    next_heartbeat: Option<Instant>,
-    last_heartbeat: Instant,
+    candidate: watch::Sender<Candidate>,
     /// Time at which to retry after an interface error.
     retry: Option<Instant>,
     backoff: Backoff,
 }
 
 /// Runs until `shutdown`, then releases this machine's addresses.
-pub async fn run(client: &Client, node: &str, services: &Informer, shutdown: &Shutdown) {
+pub async fn run(client: &Client, node: &str, services: &Informer, shutdown: &Shutdown) -> Outcome {
     let mut changes = services.subscribe();
-    let (sender, mut events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
+    let candidate = watch::Sender::default();
+    let mut announcing = speaker::start(candidate.subscribe())?;
     let mut announcer = Announcer {
         client,
         node,
         services,
         slices: None,
         nodes: None,
-        api_probe: ApiProbe::start(client.clone()),
+        api_probe: ApiProbe::start(client.clone(), announcing.clone()),
         servable: BTreeSet::new(),
-        bindings: BTreeMap::new(),
-        election: Election::new(),
-        sockets: Sockets::new(sender),
-        pending_announcements: BTreeMap::new(),
-        next_heartbeat: None,
-        last_heartbeat: Instant::now(),
+        candidate,
         retry: None,
         backoff: RETRY,
     };
     let mut links = LinkMonitor::new().inspect_err(|error| warn!(%error, "not following changes of links")).ok();
     loop {
-        let due = announcer.due();
+        let due = announcer.retry;
         let more = tokio::select! {
             () = shutdown.wait() => break,
             change = changes.recv() => {
@@ -131,12 +115,8 @@ pub async fn run(client: &Client, node: &str, services: &Informer, shutdown: &Sh
                 announcer.rebind_soon();
                 continue;
             }
-            Some(event) = events.recv() => {
-                announcer.receive(event).await;
-                continue;
-            }
             () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now).into()), if due.is_some() => {
-                announcer.tick(Instant::now()).await;
+                announcer.bind_addresses().await;
                 continue;
             }
         };
@@ -145,7 +125,9 @@ pub async fn run(client: &Client, node: &str, services: &Informer, shutdown: &Sh
         }
         announcer.reconcile().await;
     }
-    announcer.sockets.claim(Claim::Released).await;
+    drop(announcer);
+    while announcing.changed().await.is_ok() {}
+    Ok(())
 }
 
 impl Announcer<'_> {
@@ -171,8 +153,8 @@ impl Announcer<'_> {
     /// Recomputes this machine's health and the addresses that it can serve.
     async fn reconcile(&mut self) {
         let node = self.nodes.as_ref().and_then(|subscription| subscription.informer.get("", self.node));
-        self.election.healthy =
-            self.api_probe.is_reachable() && node.as_ref().is_some_and(|node| servable::is_ready(node));
+        let healthy = self.api_probe.is_reachable() && node.as_ref().is_some_and(|node| servable::is_ready(node));
+        self.candidate.send_if_modified(|candidate| std::mem::replace(&mut candidate.healthy, healthy) != healthy);
         let slices = self.slices.as_ref().map(|subscription| &subscription.informer);
         let near = |namespace: &str| slices.map(|slices| slices.iter_namespace(namespace)).into_iter().flatten();
         let mut servable = match node {
@@ -205,36 +187,18 @@ impl Announcer<'_> {
                     let interface = links::interface_for(*ip, &interfaces)?;
                     Some((*ip, Binding { index: interface.index, mac: interface.mac }))
                 };
-                self.bindings = self.servable.iter().filter_map(binding).collect();
+                let bindings = self.servable.iter().filter_map(binding).collect();
+                self.candidate.send_modify(|candidate| candidate.bindings = bindings);
             }
             Err(error) => warn!(%error, "failed to list interfaces"),
         }
-        if let Some(ip) = self.servable.iter().find(|ip| !self.bindings.contains_key(ip)) {
+        if let Some(ip) = self.servable.iter().find(|ip| !self.candidate.borrow().bindings.contains_key(ip)) {
             warn!(%ip, "the address is a router's, or there is no interface on which to announce it");
             self.retry_later();
         }
-        let macs = self.bindings.iter().map(|(ip, binding)| (*ip, binding.mac)).collect();
-        let before = self.election.ours();
-        self.election.set_candidacies(&macs, Instant::now());
-        self.apply_election(&before);
         if self.retry.is_none() {
             self.backoff.reset();
         }
-    }
-
-    /// Applies the election result to the sockets and timers.
-    fn apply_election(&mut self, before: &BTreeSet<IpAddr>) {
-        let ours = self.election.ours();
-        if !self.sockets.set(&self.bindings, &ours) {
-            self.retry_later();
-        }
-        if ours != *before {
-            info!(addresses = ?ours, "announced addresses changed");
-        }
-        self.pending_announcements.retain(|ip, _| ours.contains(ip));
-        self.api_probe.set_announcing(!ours.is_empty());
-        self.next_heartbeat =
-            if ours.is_empty() { None } else { Some(self.next_heartbeat.unwrap_or_else(Instant::now)) };
     }
 
     /// Follows a change of links or addresses, such as a new VLAN for a pool. Those of pods come in bursts.
@@ -246,65 +210,5 @@ impl Announcer<'_> {
 
     fn retry_later(&mut self) {
         self.retry = Some(Instant::now() + self.backoff.next_delay());
-    }
-
-    /// Returns the earliest of all timers.
-    fn due(&self) -> Option<Instant> {
-        [self.next_heartbeat, self.retry, self.election.next()].into_iter().flatten().min()
-    }
-
-    async fn tick(&mut self, now: Instant) {
-        if self.retry.is_some_and(|at| at <= now) {
-            self.bind_addresses().await;
-        }
-        let before = self.election.ours();
-        let gained = self.election.take(now);
-        if !gained.is_empty() {
-            self.pending_announcements.extend(gained.into_iter().map(|ip| (ip, ANNOUNCEMENT_COUNT)));
-            self.apply_election(&before);
-            self.next_heartbeat = Some(now);
-        }
-        if self.next_heartbeat.is_some_and(|at| at <= now) {
-            self.heartbeat(now).await;
-        }
-    }
-
-    /// Sends our claims and any outstanding announcements.
-    async fn heartbeat(&mut self, now: Instant) {
-        self.sockets.claim(Claim::Held { healthy: self.election.healthy }).await;
-        if !self.pending_announcements.is_empty() {
-            self.sockets.announce(&self.pending_announcements.keys().copied().collect()).await;
-        }
-        self.pending_announcements.retain(|_, left| {
-            *left -= 1;
-            *left > 0
-        });
-        (self.last_heartbeat, self.next_heartbeat) = (now, Some(now + HEARTBEAT_INTERVAL));
-    }
-
-    async fn receive(&mut self, event: SocketEvent) {
-        let Message { from, claim, addresses } = match event {
-            SocketEvent::Message(message) => message,
-            SocketEvent::Closed => {
-                self.retry_later();
-                return;
-            }
-        };
-        let (before, now) = (self.election.ours(), Instant::now());
-        let mut lost = false;
-        for ip in addresses {
-            match self.election.receive(ip, from, claim, now) {
-                Outcome::None => {}
-                Outcome::Lost => lost = true,
-                Outcome::Conflict => {
-                    self.pending_announcements.entry(ip).or_insert(1);
-                    self.next_heartbeat =
-                        self.next_heartbeat.map(|at| at.min(self.last_heartbeat + MIN_HEARTBEAT_GAP).max(now));
-                }
-            }
-        }
-        if lost {
-            self.apply_election(&before);
-        }
     }
 }

@@ -1,0 +1,178 @@
+//! Holds the elections and answers for the addresses, on a thread of its own.
+//!
+//! A second without a heartbeat moves an address and resets its connections. So nothing here may take time that a
+//! tenant decides, as decoding API objects does, or listing links while the kernel removes those of pods.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use daemon::task;
+use tokio::sync::{mpsc, watch};
+use tracing::info;
+
+use super::claims::Message;
+use super::election::{Claim, Election, HEARTBEAT_INTERVAL, Outcome};
+use super::links::{Binding, SocketEvent, Sockets};
+
+/// Number of announcements after a takeover, one per heartbeat, in case frames are lost.
+const ANNOUNCEMENT_COUNT: u32 = 4;
+/// Limits the rate of the extra heartbeats that conflicting claims trigger.
+const MIN_HEARTBEAT_GAP: Duration = Duration::from_millis(25);
+const REOPEN_DELAY: Duration = Duration::from_secs(1);
+const EVENT_QUEUE_CAPACITY: usize = 256;
+
+/// The addresses that this machine can serve, and its health.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Candidate {
+    pub bindings: BTreeMap<IpAddr, Binding>,
+    pub healthy: bool,
+}
+
+/// Starts the thread. The result tells if it holds any address. Once `candidate` is closed, it releases them all and
+/// closes the result.
+pub fn start(candidate: watch::Receiver<Candidate>) -> std::io::Result<watch::Receiver<bool>> {
+    let (sender, announcing) = watch::channel(false);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let thread = std::thread::Builder::new().name("speaker".to_owned());
+    thread.spawn(move || runtime.block_on(task::lasting("speaker", run(candidate, sender))))?;
+    Ok(announcing)
+}
+
+struct Speaker {
+    announcing: watch::Sender<bool>,
+    bindings: BTreeMap<IpAddr, Binding>,
+    election: Election,
+    sockets: Sockets,
+    /// Newly acquired addresses and their remaining number of announcements.
+    pending_announcements: BTreeMap<IpAddr, u32>,
+    /// `None` while this machine holds no address.
+    next_heartbeat: Option<Instant>,
+    last_heartbeat: Instant,
+    /// Time at which to retry after a socket error.
+    retry: Option<Instant>,
+}
+
+async fn run(mut candidate: watch::Receiver<Candidate>, announcing: watch::Sender<bool>) {
+    let (sender, mut events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
+    let mut speaker = Speaker {
+        announcing,
+        bindings: BTreeMap::new(),
+        election: Election::new(),
+        sockets: Sockets::new(sender),
+        pending_announcements: BTreeMap::new(),
+        next_heartbeat: None,
+        last_heartbeat: Instant::now(),
+        retry: None,
+    };
+    loop {
+        let due = speaker.due();
+        tokio::select! {
+            changed = candidate.changed() => match changed {
+                Ok(()) => speaker.update(&candidate.borrow_and_update()),
+                Err(_) => break,
+            },
+            Some(event) = events.recv() => speaker.receive(event),
+            () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now).into()), if due.is_some() => {
+                // If this machine was held up, claims may lie unread in the sockets. Their sender is not silent.
+                let now = Instant::now();
+                tokio::task::yield_now().await;
+                while let Ok(event) = events.try_recv() {
+                    speaker.receive(event);
+                }
+                speaker.tick(now).await;
+            }
+        }
+    }
+    speaker.sockets.claim(Claim::Released).await;
+}
+
+impl Speaker {
+    fn update(&mut self, candidate: &Candidate) {
+        self.election.healthy = candidate.healthy;
+        self.bindings.clone_from(&candidate.bindings);
+        let macs = self.bindings.iter().map(|(ip, binding)| (*ip, binding.mac)).collect();
+        let before = self.election.ours();
+        self.election.set_candidacies(&macs, Instant::now());
+        self.apply_election(&before);
+    }
+
+    /// Applies the election result to the sockets and timers.
+    fn apply_election(&mut self, before: &BTreeSet<IpAddr>) {
+        let ours = self.election.ours();
+        if !self.sockets.set(&self.bindings, &ours) {
+            self.retry_later();
+        }
+        if ours != *before {
+            info!(addresses = ?ours, "announced addresses changed");
+        }
+        self.pending_announcements.retain(|ip, _| ours.contains(ip));
+        self.announcing.send_replace(!ours.is_empty());
+        self.next_heartbeat =
+            if ours.is_empty() { None } else { Some(self.next_heartbeat.unwrap_or_else(Instant::now)) };
+    }
+
+    fn retry_later(&mut self) {
+        self.retry = Some(Instant::now() + REOPEN_DELAY);
+    }
+
+    /// Returns the earliest of all timers.
+    fn due(&self) -> Option<Instant> {
+        [self.next_heartbeat, self.retry, self.election.next()].into_iter().flatten().min()
+    }
+
+    async fn tick(&mut self, now: Instant) {
+        let before = self.election.ours();
+        if self.retry.take_if(|at| *at <= now).is_some() {
+            self.apply_election(&before);
+        }
+        let gained = self.election.take(now);
+        if !gained.is_empty() {
+            self.pending_announcements.extend(gained.into_iter().map(|ip| (ip, ANNOUNCEMENT_COUNT)));
+            self.apply_election(&before);
+            self.next_heartbeat = Some(now);
+        }
+        if self.next_heartbeat.is_some_and(|at| at <= now) {
+            self.heartbeat(now).await;
+        }
+    }
+
+    /// Sends our claims and any outstanding announcements.
+    async fn heartbeat(&mut self, now: Instant) {
+        self.sockets.claim(Claim::Held { healthy: self.election.healthy }).await;
+        if !self.pending_announcements.is_empty() {
+            self.sockets.announce(&self.pending_announcements.keys().copied().collect()).await;
+        }
+        self.pending_announcements.retain(|_, left| {
+            *left -= 1;
+            *left > 0
+        });
+        (self.last_heartbeat, self.next_heartbeat) = (now, Some(now + HEARTBEAT_INTERVAL));
+    }
+
+    fn receive(&mut self, event: SocketEvent) {
+        let Message { from, claim, addresses } = match event {
+            SocketEvent::Message(message) => message,
+            SocketEvent::Closed => {
+                self.retry_later();
+                return;
+            }
+        };
+        let (before, now) = (self.election.ours(), Instant::now());
+        let mut lost = false;
+        for ip in addresses {
+            match self.election.receive(ip, from, claim, now) {
+                Outcome::None => {}
+                Outcome::Lost => lost = true,
+                Outcome::Conflict => {
+                    self.pending_announcements.entry(ip).or_insert(1);
+                    self.next_heartbeat =
+                        self.next_heartbeat.map(|at| at.min(self.last_heartbeat + MIN_HEARTBEAT_GAP).max(now));
+                }
+            }
+        }
+        if lost {
+            self.apply_election(&before);
+        }
+    }
+}
