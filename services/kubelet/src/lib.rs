@@ -47,6 +47,7 @@ mod resources;
 mod restart_policy;
 mod runtime;
 mod runtime_metrics;
+mod runtime_seats;
 mod server;
 mod shared;
 mod signal;
@@ -228,6 +229,7 @@ fn build(
         network_ready,
         machine,
         cgroups,
+        seats: runtime_seats::Seats::new(std::thread::available_parallelism().map_or(1, usize::from)),
         ledger: allowance::Ledger::default(),
         probe_metrics: probe_metrics::ProbeMetrics::default(),
     })

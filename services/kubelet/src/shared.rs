@@ -45,6 +45,7 @@ pub struct Shared {
     /// Watches this node's object only.
     pub node: Informer,
     pub pod_allocations: PodAllocations,
+    pub seats: crate::runtime_seats::Seats,
     pub ledger: crate::allowance::Ledger,
     pub allocation: ResourceManagers,
     pub claims: Arc<DraManager>,

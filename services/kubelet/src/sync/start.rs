@@ -88,7 +88,8 @@ impl PodSync {
             users::supported(&self.shared.handlers.lock(), &handler).map_err(|e| refused(self, e))?;
         }
         let config = self.sandbox_config(pod, attempt).map_err(|e| refused(self, e))?;
-        let result = self.shared.cri.run_sandbox(config.clone(), handler).await;
+        let result =
+            self.shared.seats.run(&pod.metadata.namespace, self.shared.cri.run_sandbox(config.clone(), handler)).await;
         self.sandbox_failures = match result {
             Ok(_) => None,
             Err(_) => Some((self.sandbox_failures.map_or(1, |(count, _)| count.saturating_add(1)), Instant::now())),
@@ -196,7 +197,7 @@ impl PodSync {
         let id = id.map_err(|e| failed(&self.shared, "CreateContainerError", e.message))?;
         self.shared.container_event(pod, name, false, "Created", "Container created");
         self.cancel.check()?;
-        let started = self.shared.cri.start(&id).await;
+        let started = self.shared.seats.run(&pod.metadata.namespace, self.shared.cri.start(&id)).await;
         started.map_err(|e| failed(&self.shared, "RunContainerError", e.message))?;
         if let Err(error) = log_links::create(Path::new(log_links::LOG_DIR), pod, name, &id, &log) {
             tracing::warn!(pod = %pod.full_name(), container = name, %error, "failed to create the log symlink");

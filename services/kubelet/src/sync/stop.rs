@@ -86,7 +86,7 @@ impl PodSync {
     pub async fn stop(&mut self, pod: &Arc<Pod>, grace: i64) -> Result<(), SyncError> {
         let observed = self.stop_containers(pod, grace).await?;
         for sandbox in &observed.sandboxes {
-            self.shared.cri.stop_sandbox(&sandbox.id).await?;
+            self.shared.seats.run(&pod.metadata.namespace, self.shared.cri.stop_sandbox(&sandbox.id)).await?;
         }
         let after = self.shared.cri.observe(&pod.metadata.uid).await?;
         if is_anything_running(&after) {
