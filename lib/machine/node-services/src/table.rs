@@ -118,6 +118,8 @@ pub const SERVICES: &[Spec] = &[
     },
     Spec {
         is_applet: false,
+        // It does most of the work of starting a pod, in many processes.
+        cpu_weight: 400,
         grace_ms: 10_000,
         // Containers inherit its bounding set and its seccomp filter, and every pod's shim is in its cgroup.
         privileges: Privileges::All,
@@ -159,6 +161,8 @@ pub const SERVICES: &[Spec] = &[
     },
     Spec {
         is_mostly_idle: true,
+        // A late heartbeat moves a load balancer address.
+        cpu_weight: 400,
         privileges: Privileges::Only(&[Capability::NetRaw]),
         oom_score_adj: CONTROL_PLANE_OOM_SCORE,
         // On workers it only announces load balancer addresses, with an identity that has fewer permissions.
