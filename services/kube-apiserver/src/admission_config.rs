@@ -42,6 +42,7 @@ pub struct AdmissionConfiguration {
     pub tolerations: placement::Tolerations,
     pub event_limits: event_limits::EventLimits,
     pub write_rates: write_rates::WriteRates,
+    pub processor_shares: write_rates::WriteRates,
 }
 
 #[derive(Deserialize)]

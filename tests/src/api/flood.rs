@@ -20,7 +20,8 @@ const CONNECTIONS: usize = 400;
 const PROBE_WRITES: usize = 100;
 /// Maximum latency for the other user. Generous for slow machines; a starved request would wait forever.
 const MAX_LATENCY: Duration = Duration::from_secs(5);
-const PATH: &str = "/api/v1/namespaces/default/configmaps";
+/// A kind outside the rates of the namespace, which both users share.
+const PATH: &str = "/api/v1/namespaces/default/serviceaccounts";
 
 pub async fn run(stack: Stack) -> Result<()> {
     let address = stack.api_address();

@@ -33,6 +33,7 @@ mod pod_toleration_restriction;
 mod pod_topology;
 mod policy;
 mod priority;
+pub mod processor_share;
 pub mod quota;
 mod quota_constraints;
 mod reinvocation;

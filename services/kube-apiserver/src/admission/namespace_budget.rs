@@ -13,6 +13,7 @@ use serde_json::Value;
 use super::{AdmissionFuture, AdmissionRequest, Plugin, current_cache, get_object};
 use crate::context::Context;
 use crate::storage::weight;
+use crate::user::UserInfo;
 
 /// Group, resource, and the weights in MiB of one object and of all in a namespace. See `docs/budgets.md`.
 const BUDGETS: [(&str, &str, usize, usize); 8] = [
@@ -53,17 +54,22 @@ impl Plugin for NamespaceBudget {
                 return Err(request.forbidden(&format!("the label {} must be {}", budget::LABEL, Factor::SYNTAX)));
             }
             let row = BUDGETS.iter().find(|(group, plural, ..)| request.writes(group, plural));
-            let is_counted = row.is_some()
-                || request.writes("", "replicationcontrollers")
-                || PACED_GROUPS.iter().any(|group| request.writes(group, request.resource.plural()));
-            if !is_counted || request.namespace.is_empty() || cx.user.in_group("system:masters") {
+            let group = request.resource.group();
+            let plural = request.resource.plural();
+            let is_paced = request.writes(group, plural) && is_paced(cx.user, group, plural) && !cx.dry_run;
+            if (row.is_none() && !is_paced) || request.namespace.is_empty() || cx.user.in_group("system:masters") {
                 return Ok(());
             }
             let new = weigh(request.object);
-            let namespace = get_object(cx, "", "namespaces", "", request.namespace).await?;
-            let factor =
-                Factor::of(namespace.as_ref().and_then(|found| found.labels.as_ref()?.get(budget::LABEL)?.as_str()));
-            pace(cx, request.namespace, new, factor)?;
+            let factor = factor(cx, request.namespace).await?;
+            if is_paced {
+                let cost = Duration::from_secs_f64(new as f64 / factor.times(RATE) as f64);
+                cx.state
+                    .admission
+                    .write_rates
+                    .try_acquire(request.namespace, cost, Instant::now())
+                    .map_err(throttled)?;
+            }
             let Some(&(_, plural, one, all)) = row else { return Ok(()) };
             let refuse = |figures: String| Err(request.forbidden(&format!("{}: {figures}", budget::exceeded(plural))));
             if plural == "pods"
@@ -94,18 +100,25 @@ impl Plugin for NamespaceBudget {
     }
 }
 
-/// Counts a write toward the rate. The cluster's own components are exempt, since they work for all namespaces.
-fn pace(cx: &Context<'_>, namespace: &str, weight: usize, factor: Factor) -> Result<(), ApiError> {
-    let is_component = match cx.user.name.strip_prefix("system:serviceaccount:") {
+/// Whether a write counts toward the rates. The cluster's own components are exempt: they work for all namespaces.
+pub(super) fn is_paced(user: &UserInfo, group: &str, plural: &str) -> bool {
+    let is_component = match user.name.strip_prefix("system:serviceaccount:") {
         Some(account) => account.starts_with("kube-system:"),
-        None => cx.user.name.starts_with("system:"),
+        None => user.name.starts_with("system:"),
     };
-    if is_component || cx.dry_run {
-        return Ok(());
-    }
-    let cost = Duration::from_secs_f64(weight as f64 / factor.times(RATE) as f64);
-    let acquired = cx.state.admission.write_rates.try_acquire(namespace, cost, Instant::now());
-    acquired.map_err(|wait| ApiError::too_many_requests(budget::exceeded("writes"), wait.as_secs() as u32 + 1))
+    let is_counted = PACED_GROUPS.contains(&group)
+        || (group, plural) == ("", "replicationcontrollers")
+        || BUDGETS.iter().any(|row| (row.0, row.1) == (group, plural));
+    is_counted && !is_component && !user.in_group("system:masters")
+}
+
+pub(super) async fn factor(cx: &Context<'_>, namespace: &str) -> Result<Factor, ApiError> {
+    let namespace = get_object(cx, "", "namespaces", "", namespace).await?;
+    Ok(Factor::of(namespace.as_ref().and_then(|found| found.labels.as_ref()?.get(budget::LABEL)?.as_str())))
+}
+
+pub(super) fn throttled(wait: Duration) -> ApiError {
+    ApiError::too_many_requests(budget::exceeded("writes"), wait.as_secs() as u32 + 1)
 }
 
 fn weigh(object: &Value) -> usize {

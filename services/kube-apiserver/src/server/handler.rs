@@ -3,7 +3,7 @@
 
 use super::long_running::Bearer;
 use super::routes;
-use crate::admission::quota;
+use crate::admission::{processor_share, quota};
 use crate::aggregator::{Forward, Server};
 use crate::audit::{Record, RequestMetadata};
 use crate::authn::{Caller, Peer, front_proxy, impersonate};
@@ -174,6 +174,8 @@ async fn chain(
         state,
     };
     let needs_authorization = impersonate(&mut call).await?;
+    // Before it takes a seat, which other namespaces need.
+    let write = processor_share::Write::delay(&call).await;
     let Ok(seat) = acquire_seat(&call, &mut request_state.class).await else {
         request_state.terminated = true;
         return Ok(too_many_requests(request_state.class.as_ref()));
@@ -195,17 +197,32 @@ async fn chain(
     if call.attributes().path.is_some() {
         return Box::pin(routes::serve(&call)).await;
     }
-    let (state, charges) = (call.state.clone(), call.charges.clone());
-    let Ok(result) = tokio::time::timeout(limit, endpoints::dispatch(call, request)).await else {
+    dispatch(call, request, limit, write).await.unwrap_or_else(|| {
         request_state.terminated = true;
-        return Err(timed_out());
+        Err(timed_out())
+    })
+}
+
+/// Runs the endpoint, and refunds the quota of a refused write. Returns `None` after `limit`.
+async fn dispatch(
+    call: Call,
+    request: Request,
+    limit: Duration,
+    write: Option<processor_share::Write>,
+) -> Option<Result<Response, ApiError>> {
+    let state = call.state.clone();
+    let charges = call.charges.clone();
+    let endpoint = |call| endpoints::dispatch(call, request);
+    let result = match write {
+        Some(write) => tokio::time::timeout(limit, Box::pin(write.run(call, endpoint))).await.ok()?,
+        None => tokio::time::timeout(limit, endpoint(call)).await.ok()?,
     };
     let refused = result.as_ref().is_err_and(|error| error.code() < 500);
     let charges = std::mem::take(&mut *charges.lock());
     if refused && !charges.is_empty() {
         Box::pin(quota::refund(&state, charges)).await;
     }
-    result
+    Some(result)
 }
 
 /// Brings the registry up to date if the request may concern custom resources. Returns their deprecation warning.

@@ -149,14 +149,20 @@ fn budget_and_late_rules(context: &Context, hostile: &Tenant) -> Result<()> {
     health::expect(context, "rules", "OK", "none are late")
 }
 
-/// Lowers the rate, which a busy host might never reach.
+/// Lowers the limits on weight and on processor time, which a busy host might never reach.
 fn rate(context: &Context, hostile: &Tenant) -> Result<()> {
     context.kubectl(&format!("label namespace hostile {LABEL}=0.1"))?;
+    context.eventually("a throttled write", || {
+        hostile.create(POLICIES, "again", objects::policy_ports(1000))?;
+        ensure!(hostile.was_throttled.load(Ordering::Relaxed), "none was");
+        Ok(())
+    })?;
+    context.kubectl(&format!("label --overwrite namespace hostile {LABEL}=0.01"))?;
     context
-        .eventually("a throttled write", || {
-            hostile.create(POLICIES, "again", objects::policy_ports(1000))?;
-            ensure!(hostile.was_throttled.load(Ordering::Relaxed), "none was");
-            Ok(())
+        .eventually("a throttled invalid write", || {
+            // It is invalid, so it never gets as far as being weighed.
+            let policy = objects::with(objects::policy_ports(4000), "policyTypes", json!(["Sideways"]));
+            contains(&hostile.refusal(POLICIES, policy)?, "the writes of this namespace exceed")
         })
         .map(drop)
 }

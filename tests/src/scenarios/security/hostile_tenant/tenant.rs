@@ -43,7 +43,7 @@ impl Tenant {
     /// If it is throttled, it asks again without the pause that the server demands.
     pub fn create(&self, resource: Resource<'_>, name: &str, mut object: Value) -> Result<bool> {
         object["metadata"]["name"] = name.into();
-        let answer = Deadline::after(Duration::from_secs(60)).until("a turn to write", || {
+        let answer = Deadline::after(Duration::from_secs(120)).until("a turn to write", || {
             let answer = self.runtime.block_on(self.client.create(resource, Some(self.name), &object));
             let is_throttled = matches!(&answer, Err(error) if error.status().is_some_and(|status| status.code == 429));
             self.was_throttled.fetch_or(is_throttled, Ordering::Relaxed);
@@ -56,6 +56,13 @@ impl Tenant {
             Err(error) if !error.is_already_exists() => Err(error).context(name.to_owned()),
             _ => Ok(true),
         }
+    }
+
+    /// Tries once to create an object, and returns why that fails.
+    pub fn refusal(&self, resource: Resource<'_>, mut object: Value) -> Result<String> {
+        object["metadata"]["name"] = "refused".into();
+        let answer = self.runtime.block_on(self.client.create(resource, Some(self.name), &object));
+        Ok(answer.err().context("it was accepted")?.to_string())
     }
 
     pub fn delete(&self, resource: Resource<'_>, name: &str) -> Result<()> {
