@@ -32,8 +32,14 @@ pub fn up(name: &str, driver_name: DriverName, size: impl Into<Size>, hardware: 
     let start = Instant::now();
     let cluster = configure_with(name, driver_name, size, hardware, &image)?;
     boot(&cluster, &image, start)?;
-    let (kubeconfig, credentials) = (cluster.kubeconfig(), cluster.machine_credentials());
-    let (kubeconfig, credentials) = (kubeconfig.display(), credentials.display());
+    if !hardware.maintenance {
+        // So that a first Deployment needs no registry.
+        output(cortenctl(&cluster, &image.cortenctl()).args(["image", "import"]).arg(&image.image.test_web))?;
+    }
+    let kubeconfig = cluster.kubeconfig();
+    let credentials = cluster.machine_credentials();
+    let kubeconfig = kubeconfig.display();
+    let credentials = credentials.display();
     let state = if hardware.maintenance { "waits in maintenance mode" } else { "is ready" };
     println!("\ncluster {name} {state}\n  export KUBECONFIG={kubeconfig}\n  export CORTENCONFIG={credentials}");
     if hardware.maintenance {
