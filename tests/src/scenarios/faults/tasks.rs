@@ -161,15 +161,16 @@ impl Service<'_> {
         Ok(true)
     }
 
-    /// Reads the last backtrace as `docs/operations.md` says.
+    /// Reads the first backtrace as `docs/operations.md` says. Other tasks may panic in its wake.
     fn has_logged_a_backtrace(&self) -> Result<()> {
-        let line =
-            self.last_logged(linux::backtrace::PREFIX).with_context(|| format!("{}: no backtrace", self.name))?;
+        let log = self.logs().rev().collect::<String>();
+        let line = log.lines().find(|line| line.contains(linux::backtrace::PREFIX));
+        let line = line.with_context(|| format!("{}: no backtrace", self.name))?;
         let (_, addresses) = line.rsplit_once(':').context("no addresses")?;
         let mut addr2line = Command::new("addr2line");
         addr2line.arg("-Cfipe").arg(self.context.artifacts.image.symbols().join("corten.debug"));
         let functions = qemu::kubectl::output(addr2line.args(addresses.split_whitespace()))?;
-        ensure!(functions.contains("inject_fault"), "{line}{functions}");
+        ensure!(functions.contains("inject_fault"), "{line}\n{functions}");
         Ok(())
     }
 
@@ -190,9 +191,15 @@ impl Service<'_> {
 
     /// Returns the last complete line that contains `text`.
     fn last_logged(&self, text: &str) -> Option<String> {
-        ["log", "log.1"].into_iter().find_map(|extension| {
-            let log = fs::read_to_string(self.on_node(&format!("/var/log/services/{}.{extension}", self.name))).ok()?;
+        self.logs().find_map(|log| {
             log.split_inclusive('\n').rfind(|line| line.ends_with('\n') && line.contains(text)).map(str::to_owned)
+        })
+    }
+
+    /// Reads the files of the log, newest first.
+    fn logs(&self) -> impl DoubleEndedIterator<Item = String> {
+        ["log", "log.1"].into_iter().filter_map(move |extension| {
+            fs::read_to_string(self.on_node(&format!("/var/log/services/{}.{extension}", self.name))).ok()
         })
     }
 
