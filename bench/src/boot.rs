@@ -45,7 +45,8 @@ struct Times {
 fn boot(artifacts: &Artifacts, hardware: &Hardware) -> Result<Times> {
     down::down(CLUSTER)?;
     let cluster = up::configure_with(CLUSTER, DriverName::Qemu, 1, hardware, artifacts)?;
-    let (console, start) = (cluster.console_log(cluster.control_plane()), Instant::now());
+    let console = cluster.console_log(cluster.control_plane());
+    let start = Instant::now();
     let (booted, kernel_start) = thread::scope(|scope| {
         let booting = scope.spawn(|| up::boot(&cluster, artifacts, start).map(|()| start.elapsed().as_secs_f64()));
         let kernel_start = Deadline::after(TIMEOUT).until("init's first line", || {

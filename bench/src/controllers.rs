@@ -71,7 +71,8 @@ pub async fn until_available(client: &Client, expected: usize, begun: Instant) -
         ticks.tick().await;
         let all = client.list(DEPLOYMENTS, Some(NAMESPACE), &ListParams::default()).await?.items;
         let sum = |field: &str| all.iter().filter_map(|d| d["status"][field].as_u64()).sum::<u64>();
-        let (there, available) = (sum("replicas"), sum("availableReplicas"));
+        let there = sum("replicas");
+        let available = sum("availableReplicas");
         if there == expected as u64 && available == there {
             return Ok(());
         }

@@ -122,7 +122,8 @@ fn time_until(
 }
 
 fn hot_plug(lab: &Lab<'_>, rounds: usize) -> Result<()> {
-    let (nodes, mut times) = (watch(lab, NODES), Vec::new());
+    let nodes = watch(lab, NODES);
+    let mut times = Vec::new();
     let more = (GPUS + 1).to_string();
     for _ in 0..rounds {
         add_gpu(&lab.tree, GPUS)?;
@@ -141,11 +142,13 @@ fn hot_plug(lab: &Lab<'_>, rounds: usize) -> Result<()> {
 fn pod_starts(lab: &Lab<'_>, rounds: usize) -> Result<()> {
     lab.add_claim("measured", CLASS)?;
     let requests = [Request::Nothing, Request::Resource(RESOURCE, 1), Request::Claim("measured")];
-    let (pods, mut times) = (watch(lab, PODS), requests.map(|_| Vec::new()));
+    let pods = watch(lab, PODS);
+    let mut times = requests.map(|_| Vec::new());
     // The first round pays for lazy initialization.
     for round in 0..=rounds {
         for (request, times) in requests.iter().zip(&mut times) {
-            let (bound, before) = (OnceCell::new(), time_in_runtime(lab)?);
+            let bound = OnceCell::new();
+            let before = time_in_runtime(lab)?;
             let is_running = |pod: &Value| {
                 if pod["spec"]["nodeName"].is_string() {
                     bound.get_or_init(Instant::now);
@@ -191,7 +194,8 @@ fn middle_mean(mut values: Vec<f64>) -> (f64, f64) {
     values.sort_by(f64::total_cmp);
     let cut = values.len() / 10;
     let middle = &values[cut..values.len() - cut];
-    let (kept, mean) = (middle.len() as f64, middle.iter().sum::<f64>() / middle.len() as f64);
+    let kept = middle.len() as f64;
+    let mean = middle.iter().sum::<f64>() / middle.len() as f64;
     // The values that were cut off count as the nearest that was kept (Tukey and McLaughlin).
     let squares = values.iter().map(|value| (value.clamp(middle[0], middle[middle.len() - 1]) - mean).powi(2));
     (mean, squares.sum::<f64>().sqrt() / kept)
@@ -206,7 +210,8 @@ fn plugin_calls(lab: &Lab<'_>, rounds: usize) -> Result<()> {
         allocation_size: 1,
     };
     let times = lab.runtime.block_on(async {
-        let (mut plugin, mut times) = (DevicePluginClient::new(cri_api::connect_unix(socket)), Vec::new());
+        let mut plugin = DevicePluginClient::new(cri_api::connect_unix(socket));
+        let mut times = Vec::new();
         plugin.get_device_plugin_options(api::Empty {}).await?;
         for _ in 0..rounds {
             let start = Instant::now();

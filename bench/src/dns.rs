@@ -100,7 +100,8 @@ fn compare(ours: &Server, theirs: &Server, options: &Options) -> Result<()> {
     };
     println!("{:<44}{:>10}{:>10}{:>8}   target", "", "ours", "CoreDNS", "ratio");
     for (workload, burst) in WORKLOADS.into_iter().flat_map(|workload| BURSTS.map(|burst| (workload, burst))) {
-        let (mut our, mut their) = (Vec::new(), Vec::new());
+        let mut our = Vec::new();
+        let mut their = Vec::new();
         for _ in 0..ROUNDS {
             our.push(ours.measure(workload, options.queries, burst)?);
             their.push(theirs.measure(workload, options.queries, burst)?);
@@ -110,7 +111,8 @@ fn compare(ours: &Server, theirs: &Server, options: &Options) -> Result<()> {
         row("  p99, µs", median(&our, 1), median(&their, 1), "at most 0.5");
     }
     std::thread::sleep(SETTLING.saturating_sub(start.elapsed()));
-    let (our, their) = (ours.memory()?, theirs.memory()?);
+    let our = ours.memory()?;
+    let their = theirs.memory()?;
     row("resident memory (PSS), MB", our[0], their[0], "ours at most 12");
     row("  of which anonymous", our[1], their[1], "");
     row("  with all shared pages", our[2], their[2], "");
@@ -124,7 +126,8 @@ async fn cluster(services: usize, upstream: &str) -> Result<Stack> {
     let config_map = json!({"metadata": {"name": "cluster-dns"}, "data": {"forward": format!(". {upstream}")}});
     clients[0].create(resource::CONFIGMAPS, Some("kube-system"), &config_map).await?;
     create_all(&clients, 2 * services, |at| {
-        let (number, ports) = (at / 2, json!([{"name": "http", "port": 80}]));
+        let number = at / 2;
+        let ports = json!([{"name": "http", "port": 80}]);
         let name = format!("s{number}");
         if at % 2 == 0 {
             let service = json!({"metadata": {"name": name}, "spec": {"ports": ports}});
@@ -189,7 +192,9 @@ fn load(port: u16, queries: &[Vec<u8>], code: u8, count: usize, burst: usize) ->
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
     socket.connect((Ipv4Addr::LOCALHOST, port))?;
     socket.set_read_timeout(Some(TIMEOUT))?;
-    let (mut sent, mut times, mut response) = ([Instant::now(); NAMES], Vec::with_capacity(count + burst), [0; 512]);
+    let mut sent = [Instant::now(); NAMES];
+    let mut times = Vec::with_capacity(count + burst);
+    let mut response = [0; 512];
     while times.len() < count {
         for number in times.len()..times.len() + burst {
             sent[number % NAMES] = Instant::now();
@@ -198,7 +203,8 @@ fn load(port: u16, queries: &[Vec<u8>], code: u8, count: usize, burst: usize) ->
         for _ in 0..burst {
             socket.recv(&mut response)?;
             times.push(sent[usize::from(response[1]) % NAMES].elapsed());
-            let (found, answers) = (response[3] & 0x0f, response[7]);
+            let found = response[3] & 0x0f;
+            let answers = response[7];
             ensure!((found, answers) == (code, u8::from(code == 0)), "code {found} with {answers} answers");
         }
     }

@@ -59,7 +59,9 @@ pub async fn churn(corten: &Path, nodes: usize, rate: u32, length: Duration, lif
         START.as_millis()
     );
     let failed = Arc::new(AtomicUsize::new(0));
-    let (mut created, mut ran, mut number) = (HashMap::new(), Vec::new(), 0_usize);
+    let mut created = HashMap::new();
+    let mut ran = Vec::new();
+    let mut number = 0_usize;
     let mut turns = tokio::time::interval(Duration::from_secs(1) / rate.max(1));
     let mut lines = tokio::time::interval(LINE);
     lines.tick().await;
@@ -143,7 +145,10 @@ fn flat(samples: &[(f64, Memory)]) -> Result<()> {
 fn slope(points: &[(f64, f64)]) -> f64 {
     let count = points.len() as f64;
     let sum = |of: fn(&(f64, f64)) -> f64| points.iter().map(of).sum::<f64>();
-    let (x, y, xy, xx) = (sum(|p| p.0), sum(|p| p.1), sum(|p| p.0 * p.1), sum(|p| p.0 * p.0));
+    let x = sum(|p| p.0);
+    let y = sum(|p| p.1);
+    let xy = sum(|p| p.0 * p.1);
+    let xx = sum(|p| p.0 * p.0);
     let divisor = count * xx - x * x;
     if divisor == 0.0 { 0.0 } else { (count * xy - x * y) / divisor }
 }
@@ -193,7 +198,8 @@ async fn watch(client: Client, dead: usize, pods: usize, begun: Instant, done: o
         };
         let Ok(found) = client.get(DEPLOYMENTS, Some(NAMESPACE), "web-0").await else { continue };
         let available = found["status"]["availableReplicas"].as_u64().unwrap_or(0);
-        let (no_schedule, no_execute) = (tainted("NoSchedule"), tainted("NoExecute"));
+        let no_schedule = tainted("NoSchedule");
+        let no_execute = tainted("NoExecute");
         println!(
             "  {:>4} s: {no_schedule} nodes NoSchedule, {no_execute} NoExecute, {available} pods available",
             begun.elapsed().as_secs()

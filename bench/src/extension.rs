@@ -81,13 +81,15 @@ async fn measure(programs: &Path, options: &Options) -> Result<Figures> {
     let first_instance_ms = first_instance(&server).await?;
     let (policy_us, webhook_us) = admission_latencies(programs, &server, options.requests).await?;
     let config_map = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"value": "x".repeat(200)}});
-    let (mut built_in, mut custom) = (Vec::new(), Vec::new());
+    let mut built_in = Vec::new();
+    let mut custom = Vec::new();
     for round in 0..ROUNDS {
         built_in.push(rates(&server, CONFIG_MAPS, &config_map, round, options.requests).await?);
         custom.push(rates(&server, WIDGETS, &widget(GROUP), round, options.requests).await?);
     }
     let medians = |rounds: Vec<[f64; 3]>| [0, 1, 2].map(|at| median(rounds.iter().map(|rates| rates[at]).collect()));
-    let (custom, built_in) = (medians(custom), medians(built_in));
+    let custom = medians(custom);
+    let built_in = medians(built_in);
     Ok(Figures { custom, built_in, memory_mib, first_instance_ms, policy_us, webhook_us })
 }
 
@@ -122,7 +124,8 @@ fn median(mut values: Vec<f64>) -> f64 {
 /// Returns the resident memory of an API server that holds the corpus and its instances.
 async fn memory(programs: &Path, instances: usize, crds: Option<&Path>) -> Result<f64> {
     let stack = Stack::start_api_on(Store::of(programs), programs, &[], &[]).await?;
-    let (mut server, definitions) = (Servers::of(&[&stack])?, corpus::definitions(crds)?);
+    let mut server = Servers::of(&[&stack])?;
+    let definitions = corpus::definitions(crds)?;
     for definition in &definitions {
         server.install(definition).await?;
     }
@@ -139,10 +142,12 @@ async fn memory(programs: &Path, instances: usize, crds: Option<&Path>) -> Resul
 
 /// Defines widgets in several groups, and returns the median time until the first of them is accepted.
 async fn first_instance(server: &Server) -> Result<f64> {
-    let (mut session, mut times) = (server.open().await?, Vec::new());
+    let mut session = server.open().await?;
+    let mut times = Vec::new();
     for group in ["a.example.com", "b.example.com", GROUP] {
         let definition = templates::definition(group, json!({"spec": {"properties": {"value": "string"}}}));
-        let (path, body) = (WIDGETS.replace(GROUP, group) + "?dryRun=All", named(&widget(group), 0));
+        let path = WIDGETS.replace(GROUP, group) + "?dryRun=All";
+        let body = named(&widget(group), 0);
         let start = Instant::now();
         session.create(CRDS, &definition).await?;
         while let Err(error) = session.create(&path, &body).await {
@@ -161,7 +166,8 @@ async fn rates(server: &Server, path: &str, object: &Value, round: usize, reques
         server.open().await?.create("/api/v1/namespaces", &json!({"metadata": {"name": name}})).await?;
         anyhow::Ok(path.replace("default", &name))
     };
-    let (listed, created) = (collection("listed").await?, collection("created").await?);
+    let listed = collection("listed").await?;
+    let created = collection("created").await?;
     let bodies = |count: usize| (0..count).map(|number| Some(named(object, number).to_string().into())).collect();
     rate(server, &listed, bodies(LISTED.min(requests))).await?;
     let lists = rate(server, &format!("{listed}?resourceVersion=0"), vec![None; requests.div_ceil(100)]).await?;
@@ -208,7 +214,8 @@ async fn delay_with([server, control]: [&Server; 2], objects: &[(&str, Value)], 
         sessions[0].create(&format!("{ADMISSION}/{resource}"), object).await?;
     }
     tokio::time::sleep(SETTLING).await;
-    let (path, body) = (format!("{WIDGETS}?dryRun=All"), named(&widget(GROUP), usize::MAX));
+    let path = format!("{WIDGETS}?dryRun=All");
+    let body = named(&widget(GROUP), usize::MAX);
     let mut delays = Vec::new();
     for _ in 0..requests {
         let mut times = [0.0; 2];

@@ -23,8 +23,9 @@ pub async fn run(rounds: usize, requests: usize) -> Result<()> {
     // An address of its own, since the gateway opens fixed ports too.
     let ip = Ipv4Addr::new(127, 61, 0, 1);
     let listener = TcpListener::bind((ip, 0)).await?;
-    let (backend, ours, theirs) =
-        (listener.local_addr()?, SocketAddr::from((ip, 61080)), SocketAddr::from((ip, 61081)));
+    let backend = listener.local_addr()?;
+    let ours = SocketAddr::from((ip, 61080));
+    let theirs = SocketAddr::from((ip, 61081));
     tokio::spawn(serve(listener));
     let _proxy = gateway::forward_host(ours, "shop.example", backend).await?;
     let nginx = nginx(theirs, backend)?;
@@ -83,7 +84,8 @@ async fn measure(address: SocketAddr, task: &Path, requests: usize) -> Result<f6
     };
     let warm = |_| async { ask(connect(address).await?, 5).await };
     let streams = try_join_all((0..CONNECTIONS).map(warm)).await?;
-    let (each, before) = (requests.div_ceil(CONNECTIONS), seconds()?);
+    let each = requests.div_ceil(CONNECTIONS);
+    let before = seconds()?;
     for outcome in try_join_all(streams.into_iter().map(|stream| tokio::spawn(ask(stream, each)))).await? {
         outcome?;
     }

@@ -59,7 +59,8 @@ pub async fn run(kubeconfig: &Path, sequential: usize, parallel: usize, counts: 
     );
     // Warm up: the first pod pays for lazy initialization.
     stage.wave("", 1).await?;
-    let (mut rows, before) = (Vec::new(), operations(&stage.metrics().await?));
+    let mut rows = Vec::new();
+    let before = operations(&stage.metrics().await?);
     for _ in 0..sequential {
         rows.extend(stage.start(1).await?);
         stage.clear().await?;
@@ -207,7 +208,8 @@ fn report(title: &str, rows: &[Times], before: &HashMap<String, f64>, after: &Ha
     let api = mean(&|t| Some(t.answered - t.requested));
     let scheduler = mean(&|t| Some(t.bound?.saturating_duration_since(t.answered)));
     let node = mean(&|t| Some(t.running? - t.bound?));
-    let (runtime, looks) = (spent(true), spent(false));
+    let runtime = spent(true);
+    let looks = spent(false);
     let kubelet = node - runtime;
     println!(
         "{title:<20} {:>8.1} {p99:>8.1} {runtime:>8.1} {api:>8.1} {scheduler:>10.1} {kubelet:>8.1} {looks:>8.1} {:>8.1}",

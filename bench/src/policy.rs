@@ -99,7 +99,8 @@ async fn change_policy(context: &Context, client: &Client, others: usize, change
         // A selector that is new each time, so that a set of all pods has to be filled.
         let everybody = json!({"matchExpressions": [{"key": format!("absent-{change}"), "operator": "DoesNotExist"}]});
         let peers = json!([{"podSelector": everybody}, {"ipBlock": {"cidr": "10.5.0.0/24"}}]);
-        let (changed, socket) = (policy("measured", &peers, address(change).port()), socket(context, address(change))?);
+        let changed = policy("measured", &peers, address(change).port());
+        let socket = socket(context, address(change))?;
         let start = Instant::now();
         let answered = async { timeout(TIMEOUT, first_answer(socket)).await.map(|()| start.elapsed()) };
         let (updated, time) = tokio::join!(client.update(POLICIES, DEFAULT, "measured", &changed), answered);

@@ -61,7 +61,8 @@ fn cut_and_return(context: &Context) -> Result<[f64; 2]> {
 /// Returns the seconds from power-on until the kubelet has reported its Node Ready. Reads are linearizable, so a member
 /// that answers them has caught up with the store's leader.
 fn time_to_return(context: &Context, node: &Node) -> Result<f64> {
-    let (start, since) = (Instant::now(), pki::now());
+    let start = Instant::now();
+    let since = pki::now();
     context.driver().power_on(&context.cluster, node, &context.artifacts)?;
     context.eventually(&format!("the return of {}", node.name), || {
         // A lone machine's Node is still Ready from before.

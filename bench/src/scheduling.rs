@@ -73,7 +73,8 @@ pub async fn run(shape: &Shape, sizes: &Sizes, kubeconfig: Option<&Path>, progra
     let (sender, mut deltas) = mpsc::channel(256);
     let watching =
         tokio::spawn(follow(client()?, PODS, "metadata.namespace=bench", sender, |delta: Delta<Placed>| delta));
-    let (before_pod, measured_pod) = (shape.before_pod, shape.pod);
+    let before_pod = shape.before_pod;
+    let measured_pod = shape.pod;
     let bound_before = if shape.name == "Unschedulable" { 0 } else { before };
     let creating =
         create_all(&clients, before, move |n| (PODS, Some("bench"), without_uid(pod("before", n, before_pod))));

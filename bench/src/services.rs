@@ -101,7 +101,8 @@ fn measure(lab: &Lab, programs: &Path, count: u32, changes: usize) -> Result<()>
     std::thread::sleep(SETTLED.saturating_sub(start.elapsed()));
     let [pss, anonymous, rss] = memory_mb(proxy.0.id())?;
     let memory = format!("{pss:.1} {anonymous:>6.1} {rss:>6.1}");
-    let (started, first_packet) = (started.as_secs_f64(), first_packet.as_secs_f64() * 1e6);
+    let started = started.as_secs_f64();
+    let first_packet = first_packet.as_secs_f64() * 1e6;
     println!("{count:>8} {started:>8.2} {first_packet:>15.1} {alone:>21} {beside:>21} {memory:>24}");
     Ok(())
 }
@@ -145,7 +146,8 @@ fn answer_of_any(hosts: &[Host]) -> Result<Instant> {
     let start = Instant::now();
     while start.elapsed() < TIMEOUT {
         if let Ok(stream) = TcpStream::connect_timeout(&SocketAddr::new(PROBE.address(IPv4), 80), PATIENCE) {
-            let (connected, mut greeting) = (Instant::now(), String::new());
+            let connected = Instant::now();
+            let mut greeting = String::new();
             stream.set_read_timeout(Some(TIMEOUT))?;
             BufReader::new(stream).read_line(&mut greeting)?;
             if hosts.iter().any(|host| greeting.starts_with(&format!("{} ", host.address(IPv4)))) {

@@ -14,7 +14,8 @@ pub fn ensure_toolchain(arch: &Arch) -> Result<()> {
         return Ok(());
     }
     ensure_tools(&[crate::COMPILERS, &[Tool::new(arch.cross_compiler.name, arch.cross_compiler.package)]].concat())?;
-    let (target, root) = (arch.rust_target, root()?);
+    let target = arch.rust_target;
+    let root = root()?;
     // The directory selects the toolchain, through rust-toolchain.toml.
     let folder = run(Command::new("rustc").args(["--print", "target-libdir", "--target", target]).current_dir(&root))?;
     if Path::new(String::from_utf8(folder)?.trim()).is_dir() {

@@ -12,12 +12,15 @@ impl<'a> Elf<'a> {
     pub fn parse(bytes: &'a [u8]) -> Result<Elf<'a>> {
         ensure!(bytes.starts_with(b"\x7fELF\x02\x01"), "not a 64-bit little-endian ELF file");
         let headers = usize::try_from(u64_at(bytes, 0x28)?)?;
-        let (size, count, names) = (u16_at(bytes, 0x3A)?, u16_at(bytes, 0x3C)?, u16_at(bytes, 0x3E)?);
+        let size = u16_at(bytes, 0x3A)?;
+        let count = u16_at(bytes, 0x3C)?;
+        let names = u16_at(bytes, 0x3E)?;
         let section = |index: u16| -> Result<(u32, &'a [u8])> {
             let at = headers + usize::from(index) * usize::from(size);
-            let (name, kind) = (u32_at(bytes, at)?, u32_at(bytes, at + 4)?);
-            let (offset, length) =
-                (usize::try_from(u64_at(bytes, at + 0x18)?)?, usize::try_from(u64_at(bytes, at + 0x20)?)?);
+            let name = u32_at(bytes, at)?;
+            let kind = u32_at(bytes, at + 4)?;
+            let offset = usize::try_from(u64_at(bytes, at + 0x18)?)?;
+            let length = usize::try_from(u64_at(bytes, at + 0x20)?)?;
             const NO_BITS: u32 = 8;
             let content = if kind == NO_BITS {
                 &[]

@@ -129,8 +129,8 @@ fn crates(metadata: &Value) -> Result<Vec<Value>> {
 }
 
 fn crate_package(package: &Value) -> Value {
-    let (name, version) =
-        (package["name"].as_str().unwrap_or_default(), package["version"].as_str().unwrap_or_default());
+    let name = package["name"].as_str().unwrap_or_default();
+    let version = package["version"].as_str().unwrap_or_default();
     // Old manifests write a slash where SPDX has OR.
     let license = package["license"].as_str().map_or("NOASSERTION".to_owned(), |text| text.replace('/', " OR "));
     json!({

@@ -112,7 +112,8 @@ impl Keys {
             return read(file);
         }
         // Efitools reads only PEM, and vendors publish DER.
-        let (pem, list) = (self.file("entry", "pem"), self.file("entry", "esl"));
+        let pem = self.file("entry", "pem");
+        let list = self.file("entry", "esl");
         run(Command::new("openssl").args(["x509", "-in"]).arg(file).arg("-out").arg(&pem))?;
         run(Command::new("cert-to-efi-sig-list").args(["-g", OWNER]).arg(&pem).arg(&list))?;
         let entries = read(&list)?;

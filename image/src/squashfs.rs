@@ -29,7 +29,8 @@ pub fn build(tree: &Tree, folder: &Path, image: &Path) -> Result<()> {
     }
     say(&format!("compressing {}", image.file_name().unwrap_or_default().display()));
     // All files get the same timestamp.
-    let (mut command, time) = (Command::new("mksquashfs"), epoch.to_string());
+    let mut command = Command::new("mksquashfs");
+    let time = epoch.to_string();
     command.arg(folder).arg(image).args(ARGUMENTS).args(["-all-time", &time, "-mkfs-time", &time]);
     // mksquashfs refuses to take the time from both.
     run(command.env_remove("SOURCE_DATE_EPOCH"))?;
@@ -49,7 +50,8 @@ mod tests {
             tree.dir("tmp", 0o1777);
             tree.link("bin", "usr/bin");
             tree.bytes("usr/bin/program", 0o755, [7; 100_000]);
-            let (folder, image) = (base.join(name), base.join(format!("{name}.img")));
+            let folder = base.join(name);
+            let image = base.join(format!("{name}.img"));
             tree.write_to(&folder).unwrap();
             build(&tree, &folder, &image).unwrap();
             std::fs::read(image).unwrap()

@@ -124,7 +124,8 @@ fn open_synchronous(device: &str) -> io::Result<File> {
 }
 
 fn overwrite(device: &str, length: u64) -> io::Result<()> {
-    let (file, zeroes) = (File::options().write(true).open(device)?, vec![0; MIB as usize]);
+    let file = File::options().write(true).open(device)?;
+    let zeroes = vec![0; MIB as usize];
     (0..length / MIB).try_for_each(|n| file.write_all_at(&zeroes, n * MIB))?;
     file.sync_all()
 }
@@ -155,7 +156,8 @@ fn candidates<'a>(
     booted: &str,
     is_legacy: impl Fn(&str) -> bool,
 ) -> Vec<Volumes> {
-    let (mut own, mut others) = (Vec::new(), Vec::new());
+    let mut own = Vec::new();
+    let mut others = Vec::new();
     for (disk, table) in disks {
         let list = if table.as_ref().is_some_and(|table| table.has_partition(booted)) { &mut own } else { &mut others };
         list.extend(volumes_on(disk, table, &is_legacy));
@@ -299,7 +301,8 @@ mod tests {
 
     #[test]
     fn encrypted_volumes_are_locked_until_both_are_mapped() {
-        let (sys_block, mut table) = (tempfile::tempdir().unwrap(), Table::image());
+        let sys_block = tempfile::tempdir().unwrap();
+        let mut table = Table::image();
         table.set_encrypted();
         let volumes = volumes_on(&disk("vda"), Some(table.clone()), |_| false).remove(0);
         for (device, name) in [("dm-1", STATE_MAPPING), ("dm-2", DATA_MAPPING)] {

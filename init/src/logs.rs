@@ -130,7 +130,8 @@ mod tests {
     #[test]
     fn a_log_follows_its_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let (mut log, path) = (Log::new(dir.path(), "x").unwrap(), dir.path().join("x.log"));
+        let mut log = Log::new(dir.path(), "x").unwrap();
+        let path = dir.path().join("x.log");
         log.file.append(b"early\n");
         log.follow_mount();
         std::fs::remove_file(&path).unwrap();

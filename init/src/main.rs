@@ -241,7 +241,8 @@ impl Init {
     }
 
     fn on_log(&mut self, row: usize) {
-        let (all, spec) = (self.state.cmdline.echo_all, &SERVICES[row]);
+        let all = self.state.cmdline.echo_all;
+        let spec = &SERVICES[row];
         // machined reports on the whole node, so its important lines also go to the console.
         let is_machined = spec.name == "machined";
         let lines = self.logs[row].pump(|line| all || (is_machined && logs::is_important(line)));

@@ -42,7 +42,8 @@ impl Uefi {
         let files = &image.board.arch.qemu.firmware;
         let folder = firmware(image.board.arch)?;
         let code = if image.secure_boot.is_some() { files.secure_code } else { files.code };
-        let (firmware, variables) = (folder.join(code), folder.join(files.variables));
+        let firmware = folder.join(code);
+        let variables = folder.join(files.variables);
         Ok(Uefi { media: image::build_media(image)?, firmware, variables })
     }
 }

@@ -32,10 +32,12 @@ pub fn ensure(cluster: &Cluster, image: &Artifacts) -> Result<()> {
 /// Runs `wait`, and meanwhile bootstraps the first node as soon as its console asks for it. Polling the machine API
 /// alone would be late by seconds: a connection to a machine that is still booting hangs.
 pub(crate) fn promptly<T>(cluster: &Cluster, image: &Artifacts, wait: impl FnOnce() -> Result<T>) -> Result<T> {
-    let (console, is_over) = (cluster.console_log(cluster.control_plane()), AtomicBool::new(false));
+    let console = cluster.console_log(cluster.control_plane());
+    let is_over = AtomicBool::new(false);
     let size = || fs::metadata(&console).map_or(0, |metadata| metadata.len());
     let requests = || String::from_utf8_lossy(&fs::read(&console).unwrap_or_default()).matches(WAITS).count();
-    let (mut seen, earlier) = (size(), requests());
+    let mut seen = size();
+    let earlier = requests();
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !is_over.load(Ordering::Relaxed) {

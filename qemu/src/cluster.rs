@@ -137,7 +137,8 @@ impl Cluster {
         let mut list = Vec::new();
         for index in 1..=size.nodes() {
             let role = if index <= size.control_planes { Role::ControlPlane } else { Role::Worker };
-            let (kubernetes_port, machine_port) = (ports::free()?, ports::free()?);
+            let kubernetes_port = ports::free()?;
+            let machine_port = ports::free()?;
             list.push(Node {
                 name: format!("{name}-{index}"),
                 role,

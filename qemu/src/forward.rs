@@ -12,7 +12,8 @@ pub fn run(namespace: &Path, map: &[(u16, SocketAddr)]) -> Result<()> {
     let mut listeners = Vec::new();
     for (port, target) in map {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).with_context(|| format!("127.0.0.1:{port}"))?;
-        let (namespace, target) = (Arc::clone(&namespace), *target);
+        let namespace = Arc::clone(&namespace);
+        let target = *target;
         listeners.push(std::thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 let namespace = Arc::clone(&namespace);

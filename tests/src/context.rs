@@ -95,7 +95,8 @@ impl Context {
 
     /// Sends all further calls of kubectl to this control plane instead of the first.
     pub fn use_api_server_of(&self, node: &Node) -> Result<()> {
-        let (name, port) = (&self.cluster.name, node.kubernetes_port);
+        let name = &self.cluster.name;
+        let port = node.kubernetes_port;
         self.kubectl(&format!("config set-cluster {name} --server=https://127.0.0.1:{port}")).map(drop)
     }
 

@@ -143,7 +143,9 @@ fn tokenize(mut code: &str) -> Vec<&str> {
 
 /// Splits the bracketed group at the start of `tokens` at its commas. Also returns the group's length in tokens.
 fn group<'t, 'a>(tokens: &'t [&'a str]) -> (Vec<&'t [&'a str]>, usize) {
-    let (mut elements, mut start, mut depth) = (Vec::new(), 1, 0);
+    let mut elements = Vec::new();
+    let mut start = 1;
+    let mut depth = 0;
     for (at, token) in tokens.iter().enumerate() {
         match *token {
             "(" | "[" | "{" => depth += 1,
@@ -254,7 +256,8 @@ fn production_files(path: &Path) -> Vec<PathBuf> {
 #[test]
 fn literal_field_paths_exist_in_the_schema() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask/ is in the workspace");
-    let (mut checked, mut errors) = (0, Vec::new());
+    let mut checked = 0;
+    let mut errors = Vec::new();
     for file in CRATES.iter().flat_map(|name| production_files(&root.join(name).join("src"))) {
         let local = LOCAL_EXCEPTIONS.iter().filter(|(scope, ..)| file.starts_with(root.join(scope)));
         let groups = EXCEPTIONS.iter().map(|(_, names)| names).chain(local.map(|(.., names)| names));

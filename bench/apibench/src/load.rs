@@ -117,8 +117,10 @@ pub fn by_field(namespace: &str) -> Job {
 
 /// Mimics a busy cluster: 60% gets, 20% patches, 10% updates and 10% lists by label.
 pub fn mixed(namespace: &str, objects: usize) -> Job {
-    let (replace, patch, list, path) =
-        (replace(namespace), patch(namespace), by_label(namespace), collection(namespace));
+    let replace = replace(namespace);
+    let patch = patch(namespace);
+    let list = by_label(namespace);
+    let path = collection(namespace);
     Box::new(move |n| match n % 10 {
         0..6 => (Method::GET, format!("{path}/o{}", n % objects), JSON, String::new()),
         6..8 => patch(n % objects),
@@ -143,9 +145,11 @@ pub async fn run(access: &Arc<Endpoint>, connections: usize, total: usize, job: 
     let begun = Instant::now();
     let mut tasks = JoinSet::new();
     for mut connection in open {
-        let (next, job) = (next.clone(), job.clone());
+        let next = next.clone();
+        let job = job.clone();
         tasks.spawn(async move {
-            let (mut latencies, mut bytes) = (Vec::new(), 0);
+            let mut latencies = Vec::new();
+            let mut bytes = 0;
             loop {
                 let n = next.fetch_add(1, Ordering::Relaxed);
                 if n >= total {
@@ -158,7 +162,8 @@ pub async fn run(access: &Arc<Endpoint>, connections: usize, total: usize, job: 
             }
         });
     }
-    let (mut latencies, mut bytes) = (Vec::with_capacity(total), 0);
+    let mut latencies = Vec::with_capacity(total);
+    let mut bytes = 0;
     while let Some(done) = tasks.join_next().await {
         let (mine, read) = done??;
         latencies.extend(mine);
@@ -173,7 +178,9 @@ pub async fn fan_out(access: &Arc<Endpoint>, namespace: &str, watchers: usize, o
     let (ready, mut all_ready) = mpsc::channel(watchers);
     let mut tasks = JoinSet::new();
     for _ in 0..watchers {
-        let (access, path, ready) = (access.clone(), collection(namespace), ready.clone());
+        let access = access.clone();
+        let path = collection(namespace);
+        let ready = ready.clone();
         tasks.spawn(async move { watch(&access, &path, objects, begun, ready).await });
     }
     for _ in 0..watchers {
@@ -185,7 +192,8 @@ pub async fn fan_out(access: &Arc<Endpoint>, namespace: &str, watchers: usize, o
         let body = object(namespace, n, &begun.elapsed().as_nanos().to_string());
         connection.call(Method::POST, &collection(namespace), JSON, body).await?;
     }
-    let (mut latencies, mut bytes) = (Vec::new(), 0);
+    let mut latencies = Vec::new();
+    let mut bytes = 0;
     while let Some(done) = tokio::time::timeout(TIMEOUT, tasks.join_next()).await.context("watchers are behind")? {
         let (mine, read) = done??;
         latencies.extend(mine);
@@ -205,7 +213,9 @@ async fn watch(
     let mut connection = Connection::open(access).await?;
     let mut body = connection.watch(path).await?;
     ready.send(()).await?;
-    let (mut latencies, mut bytes, mut rest) = (Vec::new(), 0, Vec::new());
+    let mut latencies = Vec::new();
+    let mut bytes = 0;
+    let mut rest = Vec::new();
     while latencies.len() < expected {
         let frame = body.frame().await.context("the watch ended early")??;
         let now = begun.elapsed();

@@ -114,7 +114,8 @@ async fn measure(
     lists: &[(usize, String)],
     watched: &str,
 ) -> Result<()> {
-    let (many, objects) = (arguments.connections, arguments.objects);
+    let many = arguments.connections;
+    let objects = arguments.objects;
     let ((_, large), smaller) = lists.split_last().context("nothing to list")?;
     for (size, namespace) in smaller {
         load::run(access, many, *size, Arc::new(load::create(namespace))).await?;

@@ -21,7 +21,8 @@ const FAIL_OVER_TARGET: Duration = Duration::from_secs(1);
 /// # Errors
 /// Fails if a cluster is external or elects no new leader.
 pub async fn fail_over(targets: &mut [Target], name: &str, signal: Signal, count: usize) -> Result<(), Failure> {
-    let (mut times, start) = (vec![Vec::new(); targets.len()], Instant::now());
+    let mut times = vec![Vec::new(); targets.len()];
+    let start = Instant::now();
     for _ in 0..count {
         for (target, times) in targets.iter_mut().zip(&mut times) {
             times.push(target.fail_over(signal).await?);

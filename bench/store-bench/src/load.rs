@@ -39,7 +39,9 @@ impl Measurement {
         let at = |percent: usize| times.get(times.len().saturating_sub(1) * percent / 100).copied().unwrap_or_default();
         #[expect(clippy::cast_precision_loss, reason = "figures for people")]
         let rate = times.len() as f64 / took.as_secs_f64();
-        let (p50, p99, max) = (at(50), at(99), at(100));
+        let p50 = at(50);
+        let p99 = at(99);
+        let max = at(100);
         Measurement { name, rate, p50, p99, max, cpu_micros_per_operation: None, syncs_per_second: None }
     }
 
@@ -86,7 +88,8 @@ pub async fn run(
     clients: usize,
     time: Duration,
 ) -> Result<Measurement, Failure> {
-    let (cpu_before, syncs_before) = (target.cpu_seconds()?, target.syncs().await);
+    let cpu_before = target.cpu_seconds()?;
+    let syncs_before = target.syncs().await;
     let start = Instant::now();
     let mut tasks = JoinSet::new();
     for id in 0..clients {

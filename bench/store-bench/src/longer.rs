@@ -29,7 +29,8 @@ const COMPACT_EVERY: u64 = 50_000;
 /// Fails if a request is rejected.
 pub async fn puts(target: &Target, count: u64) -> Result<Measurement, Failure> {
     let connections = target.connect(CLIENTS).await?;
-    let (next, start) = (Arc::new(AtomicU64::new(0)), Instant::now());
+    let next = Arc::new(AtomicU64::new(0));
+    let start = Instant::now();
     let mut clients = JoinSet::new();
     for channel in connections {
         clients.spawn(put_share(channel, next.clone(), count));

@@ -237,7 +237,8 @@ impl Target {
 
 /// Writes through these members at a fixed rate until a write that began after `after` succeeds.
 async fn write_until_one_succeeds(members: &[Channel], after: Instant) -> Result<(), Failure> {
-    let (mut writes, mut ticks) = (JoinSet::new(), tokio::time::interval(WRITE_INTERVAL));
+    let mut writes = JoinSet::new();
+    let mut ticks = tokio::time::interval(WRITE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut members = members.iter().cycle();
     while after.elapsed() < LIMIT {

@@ -91,7 +91,8 @@ impl Client {
     }
 
     async fn put(&mut self) -> Result<(), Failure> {
-        let (key, value) = (self.any_key(), self.value.clone());
+        let key = self.any_key();
+        let value = self.value.clone();
         self.kv.put(pb::PutRequest { key, value, ..Default::default() }).await?;
         Ok(())
     }
@@ -105,7 +106,8 @@ impl Client {
     /// Alternates read and write transactions.
     async fn txn(&mut self) -> Result<(), Failure> {
         self.turn += 1;
-        let (key, value) = (self.any_key(), self.value.clone());
+        let key = self.any_key();
+        let value = self.value.clone();
         let request = match self.turn % 2 {
             0 => Request::RequestRange(pb::RangeRequest { key, ..Default::default() }),
             _ => Request::RequestPut(pb::PutRequest { key, value, ..Default::default() }),
@@ -118,7 +120,8 @@ impl Client {
     async fn kubernetes(&mut self) -> Result<(), Failure> {
         self.turn += 1;
         if self.turn.is_multiple_of(200) {
-            let (key, range_end) = (Bytes::from_static(b"/registry/"), Bytes::from_static(b"/registry0"));
+            let key = Bytes::from_static(b"/registry/");
+            let range_end = Bytes::from_static(b"/registry0");
             self.kv.range(pb::RangeRequest { key, range_end, limit: 500, ..Default::default() }).await?;
             return Ok(());
         }

@@ -64,7 +64,8 @@ pub fn build(dkms: &Dkms, tools: &Packages, release: &str, root: &Path) -> Resul
     command.args(["--map-root-user", "--mount", "--net", "sh", "-c", ENTER, "sh"]).arg(root).arg(BUILD);
     run(command.env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").env("RELEASE", release))?;
 
-    let (results, mut files) = (root.join("var/lib/dkms"), BTreeMap::new());
+    let results = root.join("var/lib/dkms");
+    let mut files = BTreeMap::new();
     packages::collect(&results, &results, &mut files)?;
     files.retain(|path, _| path.contains(&format!("/{release}/")) && path.contains("/module/") && path.contains(".ko"));
     ensure!(!files.is_empty(), "DKMS has built no module");
@@ -99,7 +100,8 @@ mod tests {
     #[test]
     fn an_edit_changes_one_file_and_not_the_cache() {
         let folder = tempfile::tempdir().unwrap();
-        let (cached, sources) = (folder.path().join("cached"), folder.path().join("src"));
+        let cached = folder.path().join("cached");
+        let sources = folder.path().join("src");
         let file = sources.join("driver-1.0/pci.c");
         std::fs::create_dir_all(file.parent().unwrap()).unwrap();
         std::fs::write(&cached, "f(a);").unwrap();

@@ -43,7 +43,8 @@ pub fn build(request: &Request, file: &Path) -> Result<PathBuf> {
         tree.bytes(REBIND, 0o644, recipe.rebind.join("\n").replace('-', "_"));
     }
 
-    let (folder, image) = (work.join("root"), work.join("layer.img"));
+    let folder = work.join("root");
+    let image = work.join("layer.img");
     tree.write_to(&folder)?;
     squashfs::build(&tree, &folder, &image)?;
     let suffix = release.as_deref().map_or_else(|| board.arch.name.to_owned(), release::kernel_tag);

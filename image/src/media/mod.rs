@@ -107,7 +107,8 @@ fn raw(esp: &Tree, work: &Path, raw: &Path) -> Result<()> {
 fn iso(esp: &Tree, root_hash: &str, work: &Path, iso: &Path) -> Result<()> {
     let folder = work.join("iso");
     std::fs::create_dir(&folder)?;
-    let (image, bytes) = (folder.join(esp::ISO_IMAGE), fat::size_for(esp)?);
+    let image = folder.join(esp::ISO_IMAGE);
+    let bytes = fat::size_for(esp)?;
     File::create(&image)?.set_len(bytes)?;
     fat::write(esp, work, &image, &(0..bytes))?;
     let mut command = tool("xorriso")?;

@@ -30,7 +30,8 @@ const SETTLE_LIMIT: Duration = Duration::from_secs(30);
 pub fn run() -> Result<(), Error> {
     // Subscribe before the scan, so that no device falls between the two.
     let events = Uevents::open()?;
-    let (layers, files) = (layer_directories(), read_index()?);
+    let layers = layer_directories();
+    let files = read_index()?;
     let mut drivers = Drivers::new(layers, &files);
     let mut loaded = drivers.load(uevents::scan());
     for node in read("modules.devname")?.lines().filter_map(StaticNode::parse) {
@@ -46,7 +47,8 @@ pub fn run() -> Result<(), Error> {
     let mut added = drivers.follow(&events, Vec::new())?;
     drop(files);
     loop {
-        let (layers, files) = (layer_directories(), read_index()?);
+        let layers = layer_directories();
+        let files = read_index()?;
         added = Drivers::new(layers, &files).follow(&events, added)?;
     }
 }

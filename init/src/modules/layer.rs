@@ -28,8 +28,10 @@ pub fn run(name: &str) -> Result<(), Error> {
     }
     let rebind = std::fs::read_to_string(layer.join(REBIND)).unwrap_or_default();
     let files = read_index()?;
-    let (index, inserter) = (Index::parse(&files), Inserter::new());
-    let (mut tried, mut failures) = (BTreeSet::new(), Vec::new());
+    let index = Index::parse(&files);
+    let inserter = Inserter::new();
+    let mut tried = BTreeSet::new();
+    let mut failures = Vec::new();
     for (device, modalias) in uevents::devices() {
         let drivers = index.find(&modalias);
         let retries = has_new_firmware && needs_retry(module_of(&device).as_deref(), &drivers, &rebind, is_live);
@@ -59,7 +61,8 @@ fn link(from: &Path, to: &Path) -> io::Result<()> {
     std::fs::create_dir_all(to)?;
     for entry in std::fs::read_dir(from)? {
         let entry = entry?;
-        let (source, target) = (entry.path(), to.join(entry.file_name()));
+        let source = entry.path();
+        let target = to.join(entry.file_name());
         let made = if entry.file_type()?.is_dir() && !target.is_symlink() {
             link(&source, &target)
         } else {

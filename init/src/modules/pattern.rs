@@ -2,7 +2,8 @@
 
 /// Matches a whole text against a pattern with `*`, `?` and `[0-9A]`. As in module names, `-` equals `_`.
 pub fn matches(pattern: &str, text: &str) -> bool {
-    let (mut pattern, mut text) = (pattern.as_bytes(), text.as_bytes());
+    let mut pattern = pattern.as_bytes();
+    let mut text = text.as_bytes();
     // The pattern after the last `*`, and the text that this `*` has not consumed.
     let mut retry: Option<(&[u8], &[u8])> = None;
     while let [byte, rest @ ..] = text {

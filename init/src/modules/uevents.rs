@@ -59,7 +59,8 @@ impl Uevents {
             Ok(_) | Err(Errno::EINTR) => {}
             Err(errno) => return Err(failed(errno)),
         }
-        let (mut added, mut buffer) = (Vec::new(), [0; 4096]);
+        let mut added = Vec::new();
+        let mut buffer = [0; 4096];
         loop {
             match socket::recv(self.0.as_raw_fd(), &mut buffer, MsgFlags::MSG_DONTWAIT) {
                 Ok(length) => {

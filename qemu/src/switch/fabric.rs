@@ -36,7 +36,8 @@ pub struct Status {
 impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Faults { cut, loss, delay, .. } = self.faults;
-        let (state, delay) = (if cut { "cut" } else { "connected" }, duration::to_text(delay));
+        let state = if cut { "cut" } else { "connected" };
+        let delay = duration::to_text(delay);
         write!(f, "{state}, loss {loss}, delay {delay}; frames: {} passed, {} lost", self.passed, self.lost)
     }
 }

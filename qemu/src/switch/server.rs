@@ -53,9 +53,11 @@ struct Port {
 
 /// Forwards frames until the process is killed.
 pub fn run(arguments: &Arguments) -> Result<()> {
-    let (mut ports, mut ends) = (Vec::new(), Vec::new());
+    let mut ports = Vec::new();
+    let mut ends = Vec::new();
     for (_, socket) in &arguments.ports {
-        let ((inbound, arriving), (outbound, leaving)) = (sync_channel(QUEUE_FRAMES), sync_channel(QUEUE_FRAMES));
+        let (inbound, arriving) = sync_channel(QUEUE_FRAMES);
+        let (outbound, leaving) = sync_channel(QUEUE_FRAMES);
         ends.push((listen(socket)?, arriving, leaving));
         let cable = Mutex::new(Cable::new(Faults::default()));
         ports.push(Port { socket: socket.clone(), cable, peer: Mutex::new(None), inbound, outbound });
@@ -179,7 +181,8 @@ mod tests {
         broadcast(&second, 2);
         until(&b, |status| status.lost == 2);
 
-        let (delay, start) = (Duration::from_millis(30), Instant::now());
+        let delay = Duration::from_millis(30);
+        let start = Instant::now();
         set(Faults { delay, ..Faults::default() }).unwrap();
         broadcast(&second, 3);
         assert_eq!(wire::read(&first).unwrap().last(), Some(&3));

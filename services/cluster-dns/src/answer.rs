@@ -45,7 +45,8 @@ struct SrvTarget {
 
 /// Writes what this server knows about a query, following CNAMEs.
 pub fn answer<'a>(zone: &'a Zone, own: &'a Records, request: &Request<'a>, response: &mut Response) -> Answer<'a> {
-    let (mut current, mut buffer) = (request.name, [0; name::BYTES_MAX]);
+    let mut current = request.name;
+    let mut buffer = [0; name::BYTES_MAX];
     for _ in 0..=CNAME_CHAIN_MAX {
         let text = name::text(current, &mut buffer);
         let (node, soa) = match name::below(text, zone.domain()) {
@@ -158,7 +159,8 @@ fn endpoints<'a>(zone: &Zone, key: &str, label: Option<&str>) -> Node<'a> {
 
 /// Collects the matching ports of the Service or, if it is headless, of its endpoints.
 fn targets<'a>(zone: &Zone, key: &str, service: &Service, matches: impl Fn(&Port) -> bool) -> Node<'a> {
-    let (own, mut targets) = (format!("{key}.svc.{}", zone.domain()), Vec::new());
+    let own = format!("{key}.svc.{}", zone.domain());
+    let mut targets = Vec::new();
     let numbers = |ports: &[Port]| ports.iter().filter(|p| matches(p)).map(|port| port.number).collect::<Vec<_>>();
     let mut add = |host: &str, address: IpAddr, ports: &[u16]| {
         let fitting = ports.iter().take(TARGETS_MAX - targets.len());
@@ -210,7 +212,8 @@ fn write(node: &Node<'_>, qtype: u16, response: &mut Response) -> bool {
 /// Writes SRV records, and the addresses of their targets as additional records.
 fn write_targets(targets: &[SrvTarget], response: &mut Response) {
     // A dual-stack endpoint appears in two slices, and an endpoint with several ports once for each.
-    let (mut ports, mut places) = (HashSet::new(), HashMap::new());
+    let mut ports = HashSet::new();
+    let mut places = HashMap::new();
     for SrvTarget { host, port, .. } in targets.iter().filter(|target| ports.insert((&target.host, target.port))) {
         let written = response.push(ANSWER, rtype::SRV, TTL_SECONDS, |out| {
             out.extend([0, 100, *port].into_iter().flat_map(u16::to_be_bytes));

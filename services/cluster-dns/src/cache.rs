@@ -97,7 +97,8 @@ impl Cache {
             _ if lifetime.is_zero() || reply.is_truncated || reply.size() > REPLY_BYTES_MAX => return,
             // Prefetches in the last tenth of the TTL, so that clients of a popular name never wait.
             _ => {
-                let (expires, refresh_at) = (now + lifetime, Some(now + lifetime * 9 / 10));
+                let expires = now + lifetime;
+                let refresh_at = Some(now + lifetime * 9 / 10);
                 Entry { reply, expires, served_until: expires, refresh_at }
             }
         };
@@ -157,7 +158,8 @@ mod tests {
     /// Plays steps at their seconds: `+TTL` stores a success, `-TTL` a denial and `!` a failure; any other is the
     /// expected result of a lookup.
     fn play(steps: &[(u64, &str)]) {
-        let (mut cache, start) = (Cache::default(), Instant::now());
+        let mut cache = Cache::default();
+        let start = Instant::now();
         for (second, step) in steps {
             let now = start + Duration::from_secs(*second);
             match step.split_at(1) {
@@ -204,7 +206,8 @@ mod tests {
 
     #[test]
     fn a_flood_of_names_neither_grows_it_nor_displaces_a_name_in_use() {
-        let (mut cache, now) = (Cache::default(), Instant::now());
+        let mut cache = Cache::default();
+        let now = Instant::now();
         cache.insert(b"used", reply(100, false), now);
         cache.insert(b"unused", reply(100, false), now);
         for number in 0..20_000_u32 {

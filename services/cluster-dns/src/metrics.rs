@@ -113,7 +113,8 @@ impl Metrics {
         let name = "coredns_dns_requests_total";
         page.family(name, Kind::Counter, "Queries by protocol, address family and type.");
         for ((transport, is_ipv6, rtype), count) in &self.requests {
-            let (family, rtype) = (if *is_ipv6 { "2" } else { "1" }, type_label(*rtype).unwrap_or("other"));
+            let family = if *is_ipv6 { "2" } else { "1" };
+            let rtype = type_label(*rtype).unwrap_or("other");
             let labels = [("family", family), ("proto", PROTOCOLS[*transport]), SERVER, ("type", rtype), ZONE];
             page.sample(name, &labels, count);
         }

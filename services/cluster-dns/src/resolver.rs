@@ -120,8 +120,10 @@ impl Resolver {
 
     pub fn metrics(&self) -> String {
         let state = self.state.lock();
-        let (metrics, forwarder) = (state.metrics.clone(), Arc::clone(&state.forwarder));
-        let (entries, evictions) = (state.cache.entries(), state.cache.evictions);
+        let metrics = state.metrics.clone();
+        let forwarder = Arc::clone(&state.forwarder);
+        let entries = state.cache.entries();
+        let evictions = state.cache.evictions;
         drop(state);
         let mut page = Page::default();
         metrics.write_server(&mut page);
@@ -193,7 +195,9 @@ impl Resolver {
         let permit = self.upstream_quota.acquire(client)?;
         let (sender, pending_reply) = watch::channel(None);
         state.in_flight.insert(question.key().into(), pending_reply.clone());
-        let (resolver, forwarder, question) = (Arc::clone(self), Arc::clone(&state.forwarder), question.clone());
+        let resolver = Arc::clone(self);
+        let forwarder = Arc::clone(&state.forwarder);
+        let question = question.clone();
         self.runtime.spawn(task::isolated(async move {
             let reply = Arc::new(forwarder.resolve(&question).await);
             let mut state = resolver.state.lock();

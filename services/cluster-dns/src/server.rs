@@ -60,7 +60,9 @@ impl Sockets {
 
     /// Serves until a fatal error. The thread for UDP ends only with the process.
     pub async fn serve(self, resolver: Arc<Resolver>) -> daemon::Outcome {
-        let (udp, shared, (report, ended)) = (Arc::new(self.udp), Arc::clone(&resolver), oneshot::channel());
+        let udp = Arc::new(self.udp);
+        let shared = Arc::clone(&resolver);
+        let (report, ended) = oneshot::channel();
         std::thread::Builder::new()
             .name("udp".to_owned())
             .spawn(task::thread("UDP", move |fault_point| report.send(serve_udp(&udp, &shared, fault_point))))?;
@@ -74,7 +76,8 @@ fn serve_udp(udp: &Arc<UdpSocket>, resolver: &Arc<Resolver>, fault_point: &dyn F
     let mut queries = [[0; QUERY_BYTES_MAX]; BATCH];
     let mut responses = [const { Vec::new() }; BATCH];
     let [mut incoming, mut outgoing] = [(); 2].map(|()| MultiHeaders::<SockaddrStorage>::preallocate(BATCH, None));
-    let (mut received, mut recipients) = (Vec::with_capacity(BATCH), Vec::with_capacity(BATCH));
+    let mut received = Vec::with_capacity(BATCH);
+    let mut recipients = Vec::with_capacity(BATCH);
     loop {
         fault_point();
         let mut slices = queries.each_mut().map(|query| [IoSliceMut::new(query)]);
@@ -116,7 +119,8 @@ fn send(
     let slices = responses.each_ref().map(|response| [IoSlice::new(response)]);
     let mut next = 0;
     while next < recipients.len() {
-        let (none, flags): ([ControlMessage<'_>; 0], _) = ([], MsgFlags::MSG_DONTWAIT);
+        let none: [ControlMessage<'_>; 0] = [];
+        let flags = MsgFlags::MSG_DONTWAIT;
         let sent = socket::sendmmsg(udp.as_raw_fd(), headers, &slices[next..], &recipients[next..], none, flags);
         next += sent.map_or(0, Iterator::count).max(1);
     }
@@ -128,7 +132,8 @@ fn ip(address: &SockaddrStorage) -> Option<IpAddr> {
 }
 
 async fn serve_tcp(listener: TcpListener, resolver: Arc<Resolver>) {
-    let (connections, mut backoff) = (Quota::new(CONNECTIONS_MAX, CONNECTIONS_MAX_PER_CLIENT), Backoff::default());
+    let connections = Quota::new(CONNECTIONS_MAX, CONNECTIONS_MAX_PER_CLIENT);
+    let mut backoff = Backoff::default();
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {
@@ -176,8 +181,8 @@ async fn read_query(mut reader: OwnedReadHalf) -> Option<(Vec<u8>, OwnedReadHalf
 
 /// Resolves a query that came over TCP. `None` ends the connection, since its client would not ask again.
 async fn respond(query: Vec<u8>, client: IpAddr, resolver: &Arc<Resolver>) -> Option<Vec<u8>> {
-    let (query_info, mut response) =
-        (QueryInfo { client, transport: Transport::Tcp, time: Instant::now() }, Vec::new());
+    let query_info = QueryInfo { client, transport: Transport::Tcp, time: Instant::now() };
+    let mut response = Vec::new();
     match resolver.respond(&query, query_info, &mut response) {
         Outcome::Ready => Some(response),
         Outcome::Waiting(waiting) => Some(waiting.finish().await),
@@ -197,7 +202,8 @@ mod tests {
     #[tokio::test]
     async fn a_loop_ends_and_does_not_hold_up_later_queries_of_a_connection() {
         let sockets = Sockets::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
-        let (udp, tcp) = (sockets.udp.local_addr().unwrap(), sockets.tcp.local_addr().unwrap());
+        let udp = sockets.udp.local_addr().unwrap();
+        let tcp = sockets.tcp.local_addr().unwrap();
         tokio::spawn(sockets.serve(testing::resolver(testing::zone(), &[("forward", &format!(". {udp}"))])));
         let mut stream = TcpStream::connect(tcp).await.unwrap();
         for name in ["example.org.", "ns.dns.cluster.local."] {
@@ -213,7 +219,8 @@ mod tests {
     async fn both_families_are_served_in_batches_and_over_tcp() {
         for address in ["127.0.0.1:0", "[::1]:0"] {
             let sockets = Sockets::bind(address.parse().unwrap()).await.unwrap();
-            let (udp, tcp) = (sockets.udp.local_addr().unwrap(), sockets.tcp.local_addr().unwrap());
+            let udp = sockets.udp.local_addr().unwrap();
+            let tcp = sockets.tcp.local_addr().unwrap();
             let client = tokio::net::UdpSocket::bind(address).await.unwrap();
             // They wait in the socket, so that they arrive as several batches. Outside names take the way of a task.
             for id in 0..80 {
@@ -223,7 +230,8 @@ mod tests {
                 client.send_to(&query.to_vec().unwrap(), udp).await.unwrap();
             }
             tokio::spawn(sockets.serve(testing::resolver(testing::zone(), &[])));
-            let (mut answers, mut buffer) = ([None; 80], [0; 512]);
+            let mut answers = [None; 80];
+            let mut buffer = [0; 512];
             while answers.contains(&None) {
                 let length = timeout(IDLE_TIMEOUT, client.recv(&mut buffer)).await.unwrap().unwrap();
                 let response = Message::from_vec(&buffer[..length]).unwrap();

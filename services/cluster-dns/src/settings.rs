@@ -85,7 +85,8 @@ pub enum Problem {
 
 /// Reads all keys, and fails at the first mistake.
 pub fn parse(data: &Data, identity: &Identity) -> Result<Settings, Error> {
-    let (mut settings, mut files) = (Settings::default(), Vec::new());
+    let mut settings = Settings::default();
+    let mut files = Vec::new();
     for (key, text) in data {
         let of_key = |problem| Error::Key(key.clone(), problem);
         match (key.as_str(), key.strip_suffix(".zone")) {
@@ -153,7 +154,9 @@ fn outside_cluster(text: String, identity: &Identity) -> Result<String, Problem>
 /// Reads `ZONE SERVER… [tls_servername=NAME] [ca=KEY]`.
 fn rule(words: &[&str], data: &Data, identity: &Identity) -> Result<Rule, Problem> {
     let zone = zone_name(words[0], identity)?;
-    let (mut servers, mut tls, mut has_plain) = (Vec::new(), None::<Tls>, false);
+    let mut servers = Vec::new();
+    let mut tls = None::<Tls>;
+    let mut has_plain = false;
     for word in &words[1..] {
         let invalid = |expected| Problem::Invalid((*word).to_owned(), expected);
         match (word.split_once('='), word.strip_prefix("tls://")) {

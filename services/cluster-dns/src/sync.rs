@@ -69,12 +69,14 @@ impl Configurator {
     }
 
     pub async fn follow(mut self, client: Client) {
-        let (namespace, field_selector) = (Some(NAMESPACE.to_owned()), format!("metadata.name={NAME}"));
+        let namespace = Some(NAMESPACE.to_owned());
+        let field_selector = format!("metadata.name={NAME}");
         let params = InformerParams { namespace, field_selector, ..InformerParams::default() };
         let informer = Informer::start(client.clone(), resource::CONFIGMAPS, params);
         let host = nix::unistd::gethostname().ok();
         let recorder = EventRecorder::new(client, NAME, host.as_ref().and_then(|host| host.to_str()));
-        let (events, mut changes) = (EventQueue::start(), informer.subscribe());
+        let events = EventQueue::start();
+        let mut changes = informer.subscribe();
         informer.synced().await;
         loop {
             let object = informer.get(NAMESPACE, NAME).unwrap_or_default();

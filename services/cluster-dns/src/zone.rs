@@ -94,7 +94,8 @@ impl Zone {
     pub fn new(domain: &str, addresses: &[IpAddr]) -> Option<Self> {
         let domain = domain.trim_matches('.').to_lowercase();
         let server = format!("ns.dns.{domain}");
-        let (mut fixed, soa) = (Records::default(), records::soa(&domain));
+        let mut fixed = Records::default();
+        let soa = records::soa(&domain);
         fixed.add_zone(&domain, soa.clone());
         fixed.add(&domain, Record::new(rtype::NS, TTL_SECONDS, name::encode(&server)?));
         fixed.add(&format!("dns-version.{domain}"), Record::new(rtype::TXT, TTL_SECONDS, *b"\x051.1.0"));
@@ -305,7 +306,8 @@ mod tests {
 
     #[test]
     fn reused_ip_resolves_to_current_service() {
-        let (mut zone, address) = (testing::zone(), IpAddr::from([10, 96, 0, 9]));
+        let mut zone = testing::zone();
+        let address = IpAddr::from([10, 96, 0, 9]);
         // Events of two Services may come in any order.
         zone.update(service("old", json!({"clusterIP": address})));
         zone.update(service("new", json!({"clusterIP": address})));

@@ -33,7 +33,8 @@ impl<T> Results<T> {
 
     /// Returns the values by address, and an error that lists the machines that failed.
     pub(crate) fn split(self) -> (Vec<(String, T)>, anyhow::Result<()>) {
-        let (mut done, mut failed) = (Vec::new(), Vec::new());
+        let mut done = Vec::new();
+        let mut failed = Vec::new();
         for (address, result) in self.0 {
             match result {
                 Ok(value) => done.push((address, value)),
@@ -142,7 +143,9 @@ impl Machines {
         }
         // The endpoint's own Node may not be registered yet.
         if found.list.iter().all(|machine| machine.client.is_none()) {
-            let (address, credentials, client) = (endpoint, credentials.clone(), Some(Ok(client)));
+            let address = endpoint;
+            let credentials = credentials.clone();
+            let client = Some(Ok(client));
             found.list.insert(0, Machine { address, name: String::new(), endpoint: None, credentials, client });
         }
         Ok(found)

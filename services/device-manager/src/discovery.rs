@@ -57,7 +57,8 @@ impl Discovery {
     }
 
     pub async fn follow(mut self) -> Outcome {
-        let (mut backoff, mut has_succeeded) = (Backoff::default(), true);
+        let mut backoff = Backoff::default();
+        let mut has_succeeded = true;
         let mut views = self.scanner.context.manager.subscribe();
         loop {
             let manager = &self.scanner.context.manager;

@@ -65,7 +65,8 @@ impl Manager {
     /// Replaces the devices with those of a new scan.
     pub fn set_devices(&self, devices: Vec<Discovered>) -> io::Result<()> {
         let mut found = self.found.lock();
-        let (old, view) = (self.view(), View::new(&devices, self.view().ledger.clone()));
+        let old = self.view();
+        let view = View::new(&devices, self.view().ledger.clone());
         // An empty list may mean the first scan, so the file may be left from an earlier process.
         if found.is_empty() || view.entries != old.entries {
             if view.ledger != old.ledger {
@@ -101,7 +102,8 @@ impl Manager {
             *current = Arc::new(view);
             false
         });
-        let (sender, file) = (self.view.clone(), self.ledger_file.clone());
+        let sender = self.view.clone();
+        let file = self.ledger_file.clone();
         tokio::spawn(task::finite("ledger announcement", async move {
             tokio::time::sleep(NOTIFY_DELAY).await;
             sender.send_modify(|_| ());

@@ -21,7 +21,8 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 type Kubelet = PodResourcesListerClient<tonic::transport::Channel>;
 
 pub async fn follow(context: Arc<Context>) -> Outcome {
-    let (mut views, epoch) = (context.manager.subscribe(), Instant::now());
+    let mut views = context.manager.subscribe();
+    let epoch = Instant::now();
     // The channel connects when it is first used, and again after a restart of the kubelet.
     let socket = context.flags.kubelet_root_dir.join("pod-resources/kubelet.sock");
     let mut kubelet = Kubelet::new(cri_api::connect_unix(socket));
@@ -33,7 +34,8 @@ pub async fn follow(context: Arc<Context>) -> Outcome {
         let params = InformerParams { field_selector, trim: Some(trim), compact: true, ..InformerParams::default() };
         let pods = Informer::start(context.client.clone(), resource::PODS, params);
         pods.synced().await;
-        let (mut changes, mut backoff) = (pods.subscribe(), Backoff::default());
+        let mut changes = pods.subscribe();
+        let mut backoff = Backoff::default();
         while views.latest().ledger.iter().next().is_some() {
             while changes.try_recv().is_ok() {}
             let observed = observe(&context, &mut kubelet, &pods, epoch).await;
@@ -81,7 +83,9 @@ fn trim(pod: &mut Value) {
     let container =
         |c: &Value| json!({"restartPolicy": c["restartPolicy"], "resources": {"limits": c["resources"]["limits"]}});
     let containers = |list| items(list).map(container).collect::<Value>();
-    let (metadata, spec, status) = (&pod["metadata"], &pod["spec"], &pod["status"]);
+    let metadata = &pod["metadata"];
+    let spec = &pod["spec"];
+    let status = &pod["status"];
     *pod = json!({
         "metadata": {
             "namespace": metadata["namespace"], "name": metadata["name"], "uid": metadata["uid"],
@@ -96,7 +100,8 @@ fn trim(pod: &mut Value) {
 }
 
 fn live(pod: &Value) -> Option<LivePod> {
-    let (spec, status) = (&pod["spec"], &pod["status"]);
+    let spec = &pod["spec"];
+    let status = &pod["status"];
     if status["phase"] == "Succeeded" || status["phase"] == "Failed" {
         return None;
     }

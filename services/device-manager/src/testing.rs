@@ -13,7 +13,8 @@ fn node(path: String, major: u32, minor: u32) -> Node {
 }
 
 fn on_bus(name: &str, bus: u8, kind: Kind, driver: &str) -> Device {
-    let (name, address) = (format!("{name}-{bus}"), format!("0000:{bus:02x}:00.0"));
+    let name = format!("{name}-{bus}");
+    let address = format!("0000:{bus:02x}:00.0");
     with_driver(Device { name, address, kind, ..Device::default() }, driver)
 }
 
@@ -38,7 +39,8 @@ pub fn card(bus: u8) -> Device {
 /// Returns its virtual function `card-BUS-vf-NUMBER`.
 pub fn function(bus: u8, number: u16) -> Device {
     let card = with_driver(card(bus), "igbvf");
-    let (name, address) = (format!("{}-vf-{number}", card.name), format!("0000:{bus:02x}:10.{number}"));
+    let name = format!("{}-vf-{number}", card.name);
+    let address = format!("0000:{bus:02x}:10.{number}");
     Device { name, address, parent: Some(card.name.clone()), function: Some(number), sriov: None, ..card }
 }
 
@@ -52,7 +54,8 @@ pub fn unhealthy(device: Device) -> Device {
 }
 
 pub fn class(name: &str, selector: &str) -> Class {
-    let (selector, resource_name) = (selector.to_owned().try_into().unwrap(), device_api::resource_name(name));
+    let selector = selector.to_owned().try_into().unwrap();
+    let resource_name = device_api::resource_name(name);
     Class { name: name.to_owned(), selector, resource_name, replicas: 1, network: Network::default() }
 }
 

@@ -26,7 +26,8 @@ pub fn parse_embedded<T: DeserializeOwned>(
     at: &str,
 ) -> Result<T, String> {
     let mut take = |key: &str| tree.remove(key).as_ref().and_then(Value::as_str).unwrap_or_default().to_owned();
-    let (actual_version, actual_kind) = (take("apiVersion"), take("kind"));
+    let actual_version = take("apiVersion");
+    let actual_kind = take("kind");
     if !versions.contains(&actual_version.as_str()) || actual_kind != kind {
         let reason = format!("expected {} {kind}, got {actual_version} {actual_kind}", versions.first().unwrap_or(&""));
         return Err(if at.is_empty() { reason } else { lines.place(&format!("{at}: {reason}")) });

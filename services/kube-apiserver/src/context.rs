@@ -113,7 +113,10 @@ impl Call {
     }
 
     pub fn context(&self, dry_run: bool) -> Context<'_> {
-        let (user, state, warnings, charges) = (&self.user, &self.state, &*self.warnings, &*self.charges);
+        let user = &self.user;
+        let state = &self.state;
+        let warnings = &*self.warnings;
+        let charges = &*self.charges;
         Context { user, now: self.now.clone(), dry_run, state, warnings, charges, call: Some(self) }
     }
 

@@ -398,7 +398,8 @@ mod tests {
             path.display().to_string()
         };
         let ca = Ca::generate("a").unwrap();
-        let (cert, key) = (file("a.crt", ca.cert_pem()), file("a.key", ca.key_pem()));
+        let cert = file("a.crt", ca.cert_pem());
+        let key = file("a.key", ca.key_pem());
         let parse = |args: &[String]| {
             let first = ["kube-controller-manager", "--kubeconfig=x"].map(str::to_owned);
             Config::try_parse_from(first.iter().chain(args))

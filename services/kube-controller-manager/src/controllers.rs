@@ -163,7 +163,9 @@ fn named(name: &str) -> Option<&'static Controller> {
 
 /// Returns the controllers that `--controllers` selects and whose gates are on.
 pub fn enabled(selection: &[String], gates: &[FeatureGates]) -> Result<Vec<&'static Controller>, ControllersError> {
-    let (mut all, mut added, mut left_out) = (false, Vec::new(), Vec::new());
+    let mut all = false;
+    let mut added = Vec::new();
+    let mut left_out = Vec::new();
     for item in selection {
         let list = match item.strip_prefix('-') {
             None if item == "*" => {

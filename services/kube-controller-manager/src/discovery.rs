@@ -46,7 +46,8 @@ impl Discovery {
     fn read(&mut self, list: &Value) {
         for group in tree::items(list, &["items"]) {
             for version in tree::items(group, &["versions"]) {
-                let (group, name) = (meta::name(group), tree::str_at(version, &["version"]));
+                let group = meta::name(group);
+                let name = tree::str_at(version, &["version"]);
                 if version["freshness"] == "Stale" {
                     let path = format!("{group}/{name}");
                     self.failures.insert(path.clone(), format!("stale GroupVersion discovery: {path}"));

@@ -41,7 +41,8 @@ pub fn selector_go_string(selector: &Value) -> String {
     let labels: String = labels.map(|(key, value)| format!("{key}: {},", value.as_str().unwrap_or_default())).collect();
     let requirement = |each: &Value| {
         let values: Vec<&str> = tree::items(each, &["values"]).iter().filter_map(Value::as_str).collect();
-        let (key, operator) = (tree::str_at(each, &["key"]), tree::str_at(each, &["operator"]));
+        let key = tree::str_at(each, &["key"]);
+        let operator = tree::str_at(each, &["operator"]);
         format!("LabelSelectorRequirement{{Key:{key},Operator:{operator},Values:[{}],}},", values.join(" "))
     };
     let requirements: String = tree::items(selector, &["matchExpressions"]).iter().map(requirement).collect();

@@ -56,7 +56,9 @@ impl PodControl {
         queue: &WorkQueue<String>,
         selects: fn(&Value, &Value) -> bool,
     ) {
-        let (this, owners, to) = (Arc::clone(self), owners.clone(), queue.clone());
+        let this = Arc::clone(self);
+        let owners = owners.clone();
+        let to = queue.clone();
         let enqueue_owners = move |pod: &Value| {
             let namespace = meta::namespace(pod);
             match meta::controller_of(pod) {
@@ -142,7 +144,8 @@ impl PodControl {
         let namespace = meta::namespace(owner);
         match self.client.create(PODS, Some(namespace), pod).await {
             Ok(created) => {
-                let (uid, name) = (meta::uid(&created), meta::name(&created));
+                let uid = meta::uid(&created);
+                let name = meta::name(&created);
                 self.expectations.expect_creation(meta::uid(owner), uid, Instant::now());
                 if self.pods.get(namespace, name).is_some_and(|seen| meta::uid(&seen) == uid) {
                     self.expectations.remove(uid);
@@ -171,7 +174,9 @@ impl PodControl {
     }
 
     async fn delete_one(&self, owner: &Value, pod: &Value) -> Result<(), Error> {
-        let (namespace, name, uid) = (meta::namespace(pod), meta::name(pod), meta::uid(pod));
+        let namespace = meta::namespace(pod);
+        let name = meta::name(pod);
+        let uid = meta::uid(pod);
         self.expectations.expect_deletion(meta::uid(owner), uid, Instant::now());
         let preconditions = DeleteParams { uid: Some(uid.to_owned()), ..DeleteParams::default() };
         match ignore_not_found(self.client.delete(PODS, Some(namespace), name, &preconditions).await) {
@@ -258,7 +263,8 @@ mod tests {
     #[test]
     fn event_messages_match_upstream() {
         let owner = |kind: &str| json!({"kind": kind, "metadata": {"name": "web"}});
-        let (set, other) = (owner("StatefulSet"), owner("ReplicaSet"));
+        let set = owner("StatefulSet");
+        let other = owner("ReplicaSet");
         let cases = [
             (CREATE.succeeded(&set, "web-0"), "create Pod web-0 in StatefulSet web successful"),
             (CREATE.failed(&set, "web-0", "no"), "create Pod web-0 in StatefulSet web failed error: no"),

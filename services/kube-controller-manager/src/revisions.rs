@@ -168,7 +168,8 @@ impl History {
     ) -> Result<(), Error> {
         for revision in surplus(owner, revisions, live) {
             let preconditions = DeleteParams { uid: Some(meta::uid(&revision).to_owned()), ..DeleteParams::default() };
-            let (namespace, name) = (Some(meta::namespace(owner)), meta::name(&revision));
+            let namespace = Some(meta::namespace(owner));
+            let name = meta::name(&revision);
             ignore_not_found(self.client.delete(CONTROLLERREVISIONS, namespace, name, &preconditions).await)?;
         }
         Ok(())
@@ -204,7 +205,8 @@ mod tests {
 
     #[test]
     fn names_hash_content_and_collision_count() {
-        let (first, other) = (revision("a", 1), revision("a", 7));
+        let first = revision("a", 1);
+        let other = revision("a", 7);
         assert_eq!(meta::name(&first), meta::name(&other));
         assert_eq!(meta::name(&first), meta::name(&new(&owner("a"), 1, Some(0))));
         assert_ne!(meta::name(&first), meta::name(&new(&owner("a"), 1, Some(1))));

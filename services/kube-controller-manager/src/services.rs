@@ -54,7 +54,8 @@ pub fn address_of<'a>(pod: &'a Value, family: &str) -> Option<&'a str> {
 pub fn watch(services: &Informer, pods: &Informer, queue: &WorkQueue<String>) {
     let to = queue.clone();
     worker::on_change(services, move |change| to.add(meta::key(change.object())));
-    let (services, to) = (services.clone(), queue.clone());
+    let services = services.clone();
+    let to = queue.clone();
     worker::on_change(pods, move |change| {
         let (old, new) = match &change {
             Change::Applied { old, new } => (old.as_ref(), new),

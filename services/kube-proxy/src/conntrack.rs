@@ -121,13 +121,15 @@ impl Cleaner {
 
     async fn run(&self, family: Family, status: &Status) -> Outcome {
         let mut conntrack = Conntrack::new()?;
-        let (mut retry, mut is_done) = (Backoff::default(), true);
+        let mut retry = Backoff::default();
+        let mut is_done = true;
         loop {
             tokio::select! {
                 () = self.wake.notified() => {}
                 () = retry.wait_after(is_done) => {}
             }
-            let (start, stale_flows) = (Instant::now(), std::mem::take(&mut *self.pending.lock()));
+            let start = Instant::now();
+            let stale_flows = std::mem::take(&mut *self.pending.lock());
             // A frontend that has changed again meanwhile is left to the next round.
             let is_current =
                 |flow: &Flow| !self.pending.lock().frontends.contains_key(&(flow.protocol, flow.destination));
@@ -177,7 +179,8 @@ mod tests {
             (6, "10.96.1.1:53", "10.244.0.2:53", false, "a connection ends by itself"),
             (17, "10.96.1.10:53", "10.96.1.10:53", false, "cluster DNS needs no translation"),
         ] {
-            let (destination, reply_source) = (address(destination), address(reply_source));
+            let destination = address(destination);
+            let reply_source = address(reply_source);
             let flow = Flow { protocol, destination, reply_source, key: Vec::new() };
             assert_eq!(stale_flows.is_stale(&flow), expected, "{name}");
         }

@@ -105,7 +105,9 @@ async fn watch_node_state(
     let node = Informer::start(client.clone(), resource::NODES, own);
     // Not waited for: its ranges matter only for unused addresses, and for cluster IPs with a machine's port.
     let cidrs = Informer::start(client, SERVICECIDRS, InformerParams::default());
-    let (mut node_changes, mut cidr_changes, mut retry) = (node.subscribe(), cidrs.subscribe(), Backoff::default());
+    let mut node_changes = node.subscribe();
+    let mut cidr_changes = cidrs.subscribe();
+    let mut retry = Backoff::default();
     node.synced().await;
     loop {
         let addresses = match &links {

@@ -79,7 +79,9 @@ impl Servers {
 
     fn start(&self, service: &Name, addresses: Vec<SocketAddr>) -> Running {
         let endpoints = Arc::new(AtomicUsize::new(0));
-        let (service, count, status) = (Arc::clone(service), Arc::clone(&endpoints), Arc::clone(&self.status));
+        let service = Arc::clone(service);
+        let count = Arc::clone(&endpoints);
+        let status = Arc::clone(&self.status);
         let handler = move |_: &str| respond(&service, count.load(Ordering::Relaxed), status.is_healthy());
         let tasks = addresses
             .iter()

@@ -76,7 +76,8 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         return Ok(());
     }
     let client = Client::from_kubeconfig(&config.kubeconfig)?;
-    let (status, mut tasks) = (Arc::new(Status::default()), JoinSet::new());
+    let status = Arc::new(Status::default());
+    let mut tasks = JoinSet::new();
     if let Some(address) = config.healthz_address {
         let status = Arc::clone(&status);
         tasks.spawn(task::lasting("healthz", daemon::http::serve(address, move |path| status.handle_health(path))));
@@ -94,7 +95,8 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         proxiers.push(proxier);
     }
     let cluster = Cluster::new(&config.node_name);
-    let (started, triggers) = (Timestamp::now(), Vec::new());
+    let started = Timestamp::now();
+    let triggers = Vec::new();
     let recorder = EventRecorder::new(client, NAME, Some(&config.node_name));
     let proxy = Proxy {
         recorder,
@@ -131,9 +133,11 @@ struct Proxy {
 
 impl Proxy {
     async fn run(mut self, mut events: Receiver<Event>) {
-        let (mut retry, mut is_tuned) = (RETRY, false);
+        let mut retry = RETRY;
+        let mut is_tuned = false;
         // The earliest time of the next sync, and whether one is needed.
-        let (mut earliest, mut is_due) = (None, false);
+        let mut earliest = None;
+        let mut is_due = false;
         loop {
             let mut burst = Vec::new();
             tokio::select! {
@@ -207,7 +211,8 @@ impl Proxy {
         for service in self.cluster.enforce_budgets() {
             self.report_over_budget(&service);
         }
-        let (changed, triggers) = (self.cluster.take_changed(), std::mem::take(&mut self.triggers));
+        let changed = self.cluster.take_changed();
+        let triggers = std::mem::take(&mut self.triggers);
         let mut is_done = true;
         for proxier in &mut self.proxiers {
             is_done &= proxier.sync(&self.cluster, &changed).await;

@@ -41,7 +41,8 @@ pub struct Metrics {
 
 impl Default for Metrics {
     fn default() -> Self {
-        let (now, seconds) = (Timestamp::now(), || Histogram::exponential(0.001, 2.0, 15));
+        let now = Timestamp::now();
+        let seconds = || Histogram::exponential(0.001, 2.0, 15);
         let coarse = (1..60).chain((60..120).step_by(5)).chain((120..=300).step_by(30)).map(f64::from);
         Metrics {
             is_used: false,

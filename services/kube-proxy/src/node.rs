@@ -21,7 +21,8 @@ pub struct Node {
 
 impl Node {
     pub fn new(object: &Value) -> Self {
-        let (metadata, spec) = (&object["metadata"], &object["spec"]);
+        let metadata = &object["metadata"];
+        let spec = &object["spec"];
         let addresses = |kind: &'static str| {
             let of_kind = items(&object["status"]["addresses"]).filter(move |address| address["type"] == kind);
             of_kind.filter_map(|address| address["address"].as_str()?.parse::<IpAddr>().ok())

@@ -207,7 +207,8 @@ impl PortObject {
     fn read(&self) -> Option<Port> {
         let name = self.protocol.as_deref().unwrap_or("TCP");
         let protocol: Result<_, serde::de::value::Error> = Protocol::deserialize(name.into_deserializer());
-        let (number, node_port) = (port(self.port)?, port(self.node_port));
+        let number = port(self.port)?;
+        let node_port = port(self.node_port);
         Some(Port { name: self.name.clone(), protocol: protocol.ok()?, number, node_port })
     }
 }

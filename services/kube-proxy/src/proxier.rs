@@ -71,7 +71,8 @@ impl Proxier {
 
     /// Applies the changes of these Services in one transaction. Returns true on success.
     pub async fn sync(&mut self, cluster: &Cluster, changed: &BTreeSet<Name>) -> bool {
-        let (start, family) = (Instant::now(), self.family());
+        let start = Instant::now();
+        let family = self.family();
         let replacements = if std::mem::take(&mut self.is_outdated) {
             self.update(cluster, &cluster.names().chain(changed).cloned().collect())
         } else {
@@ -109,7 +110,8 @@ impl Proxier {
     }
 
     async fn apply(&mut self, cluster: &Cluster, replacements: &[RouteChange]) -> Result<SyncKind, netlink::Error> {
-        let (family, before) = (self.family(), std::mem::replace(&mut self.kernel, KernelState::Unknown));
+        let family = self.family();
+        let before = std::mem::replace(&mut self.kernel, KernelState::Unknown);
         if !self.table.is_needed() {
             delete_table(&self.connection, family).await?;
             self.kernel = KernelState::Absent;
@@ -131,7 +133,8 @@ impl Proxier {
 
     /// Replaces the table's contents in one transaction, so that no packet misses its rules.
     async fn rewrite(&mut self, cluster: &Cluster) -> Result<(), netlink::Error> {
-        let (family, full_sync) = (self.family(), self.table.full_sync());
+        let family = self.family();
+        let full_sync = self.table.full_sync();
         let old = self.connection.contents(family, TABLE).await?;
         if let Err(error) = self.connection.commit(full_sync.batch_replacing(&old)).await {
             warn!(%error, ?family, "cannot reuse the table; replacing it, which ends session affinity");

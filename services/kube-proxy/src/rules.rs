@@ -220,7 +220,8 @@ impl RouteObjects {
         affinity: Affinity,
         (endpoints, count): (&[SocketAddr], u32),
     ) -> String {
-        let (mut known, mut new) = (Vec::new(), Vec::new());
+        let mut known = Vec::new();
+        let mut new = Vec::new();
         for (endpoint, left) in endpoints.iter().zip((1..=count).rev()) {
             let set = format!("clients-{}-{}/{}", label(affinity.port), address_label(endpoint.ip()), endpoint.port());
             let rule = |condition| vec![condition, RememberSource(set.clone(), affinity.seconds), Dnat(*endpoint)];

@@ -80,7 +80,8 @@ impl Status {
         };
         let status = if is_ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
         *state.probes.entry((probe, status.as_u16())).or_default() += 1;
-        let (now, families) = (Timestamp::now(), state.used());
+        let now = Timestamp::now();
+        let families = state.used();
         for (family, metrics) in &families {
             health["status"][*family] =
                 json!({"lastUpdated": metrics.updated.to_string(), "healthy": metrics.is_healthy()});
@@ -106,7 +107,8 @@ impl Status {
 
     /// Renders the metrics, with upstream's names.
     fn metrics(&self) -> String {
-        let (state, mut page) = (self.0.lock(), Page::default());
+        let state = self.0.lock();
+        let mut page = Page::default();
         metrics::render(&mut page, &state.used());
         for kind in [SERVICE, ENDPOINT] {
             let (all, pending) = state.changes.get(kind).copied().unwrap_or_default();

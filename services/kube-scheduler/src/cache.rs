@@ -77,7 +77,8 @@ impl Cache {
     /// Runs a simulation that adds and removes pods on a node. It must leave the node as it was; the node's generation
     /// is restored, so that cached results stay valid.
     pub fn simulate<T>(&mut self, slot: usize, simulation: impl FnOnce(&mut Cache) -> T) -> T {
-        let (generation, version) = (self.nodes[slot].generation, self.version);
+        let generation = self.nodes[slot].generation;
+        let version = self.version;
         let outcome = simulation(self);
         self.nodes[slot].generation = generation;
         self.version = version;

@@ -218,7 +218,8 @@ struct Search<'s, 't> {
 impl Search<'_, '_> {
     /// Returns the number of evaluated nodes.
     fn run(&mut self, cache: &mut Cache, slots: &[usize], start: usize, enough: usize) -> usize {
-        let (attempt, mut evaluated) = (self.attempt, 0);
+        let attempt = self.attempt;
+        let mut evaluated = 0;
         // Filters borrow the cache. Nodes with nominated pods need a simulation, which changes it, so they come after.
         while evaluated < slots.len() && self.feasible.len() < enough {
             let mut with_nominated_pods = Vec::new();

@@ -139,7 +139,8 @@ fn hard_constraints_respect_max_skew() {
         let zone = zones[chosen[1..].parse::<usize>().unwrap()];
         *counts.get_mut(zone).unwrap() += 1;
         assign(&mut cache, &replica, &chosen);
-        let (least, most) = (counts.values().min().unwrap(), counts.values().max().unwrap());
+        let least = counts.values().min().unwrap();
+        let most = counts.values().max().unwrap();
         assert!(most - least <= 1, "{counts:?}");
     }
     assert_eq!(counts.values().copied().collect::<Vec<i32>>(), [4, 4, 4]);
@@ -191,8 +192,9 @@ fn agrees_with_a_direct_check() {
         let mut cache = cluster(&nodes);
         let mut used = vec![0_i64; sizes.len()];
         for number in 0..40 {
-            let (request, tolerates, wants_ssd) =
-                (random.random_range(1..10) * 100, random.random_bool(0.5), random.random_bool(0.5));
+            let request = random.random_range(1..10) * 100;
+            let tolerates = random.random_bool(0.5);
+            let wants_ssd = random.random_bool(0.5);
             let incoming = pod(&format!("p{number}"), |p| {
                 request_cpu(p, &format!("{request}m"));
                 if tolerates {

@@ -42,7 +42,8 @@ pub fn find_candidate(
     let enough = num_candidates(attempt, slots.len());
     let start = rotation.pick(slots.len());
     let mut failure = FitError::new(num_all_nodes);
-    let (mut dry_runs, mut without_violations) = (Vec::new(), 0);
+    let mut dry_runs = Vec::new();
+    let mut without_violations = 0;
     let mut not_simulated = num_all_nodes;
     for offset in 0..slots.len() {
         let slot = slots[(start + offset) % slots.len()];

@@ -353,7 +353,8 @@ mod tests {
 
     #[test]
     fn priority_then_arrival() {
-        let (mut queue, now) = (queue(), Instant::now());
+        let mut queue = queue();
+        let now = Instant::now();
         for (name, priority) in [("a", 0), ("b", 10), ("c", 0), ("d", 10)] {
             queue.add_or_update(pod(name, priority, false), now);
         }
@@ -364,7 +365,8 @@ mod tests {
 
     #[test]
     fn a_gated_pod_waits_for_its_gates() {
-        let (mut queue, now) = (queue(), Instant::now());
+        let mut queue = queue();
+        let now = Instant::now();
         queue.add_or_update(pod("a", 0, true), now);
         assert!(queue.pop(now).is_none());
         queue.add_or_update(pod("a", 0, false), now);
@@ -373,7 +375,8 @@ mod tests {
 
     #[test]
     fn an_unschedulable_pod_waits_for_an_event_and_backs_off() {
-        let (mut queue, start) = (queue(), Instant::now());
+        let mut queue = queue();
+        let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         queue.add_or_update(pod("a", 0, false), start);
         queue.pop(start);
@@ -394,7 +397,8 @@ mod tests {
 
     #[test]
     fn an_event_during_the_attempt_is_not_lost() {
-        let (mut queue, now) = (queue(), Instant::now());
+        let mut queue = queue();
+        let now = Instant::now();
         queue.add_or_update(pod("a", 0, false), now);
         queue.pop(now);
         queue.on_event(ClusterEvent::NodeDeleted, now, &hint);
@@ -407,7 +411,8 @@ mod tests {
 
     #[test]
     fn a_changed_pod_is_retried() {
-        let (mut queue, now) = (queue(), Instant::now());
+        let mut queue = queue();
+        let now = Instant::now();
         let unchanged = pod("a", 0, false);
         queue.add_or_update(Arc::clone(&unchanged), now);
         queue.pop(now);

@@ -201,7 +201,8 @@ impl Model {
             sum
         };
         let raw: Vec<i64> = feasible.iter().map(raw).collect();
-        let (least, most) = (raw.iter().min().unwrap(), raw.iter().max().unwrap());
+        let least = raw.iter().min().unwrap();
+        let most = raw.iter().max().unwrap();
         raw.iter().map(|s| if least == most { 0 } else { (s - least) * 100 / (most - least) }).collect()
     }
 
@@ -232,7 +233,8 @@ impl Model {
         };
         let raw: Vec<i64> = feasible.iter().map(raw).collect();
         let valid: Vec<i64> = raw.iter().copied().filter(|s| *s >= 0).collect();
-        let (least, most) = (valid.iter().min().copied().unwrap_or(0), valid.iter().max().copied().unwrap_or(0));
+        let least = valid.iter().min().copied().unwrap_or(0);
+        let most = valid.iter().max().copied().unwrap_or(0);
         let scale = |s: i64| match (s, most) {
             (s, _) if s < 0 => 0,
             (_, 0) => 100,

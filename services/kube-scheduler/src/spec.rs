@@ -58,7 +58,8 @@ pub struct Spec {
 
 impl Spec {
     fn read(id: u64, meta: &Meta, spec: &PodSpec) -> Spec {
-        let (namespace, labels) = (&*meta.namespace, &meta.labels);
+        let namespace = &*meta.namespace;
+        let labels = &meta.labels;
         let (requests, non_zero_requests) = resource::requests(spec);
         let tolerations: Arc<[Toleration]> = spec.tolerations.iter().map(Toleration::read).collect();
         let required_node_affinity = Arc::new(read_required_node_affinity(spec));

@@ -148,7 +148,8 @@ pub fn read_spread_constraints(
             .map(|c| tree::str_at(c, &["topologyKey"]).to_owned())
             .collect()
     };
-    let (hard_keys, soft_keys) = (topology_keys(true), topology_keys(false));
+    let hard_keys = topology_keys(true);
+    let soft_keys = topology_keys(false);
     let read = |constraint: &Value| {
         let match_label_keys = tree::items(constraint, &["matchLabelKeys"]);
         let selector = selectors::selector_with(&constraint["labelSelector"], match_label_keys, &[], labels);
@@ -200,8 +201,8 @@ impl PodAffinityTerm {
             namespaces.push(namespace.to_owned());
         }
         namespaces.sort();
-        let (match_keys, mismatch_keys) =
-            (tree::items(term, &["matchLabelKeys"]), tree::items(term, &["mismatchLabelKeys"]));
+        let match_keys = tree::items(term, &["matchLabelKeys"]);
+        let mismatch_keys = tree::items(term, &["mismatchLabelKeys"]);
         let selector = selectors::selector_with(&term["labelSelector"], match_keys, mismatch_keys, labels);
         let topology_key = tree::str_at(term, &["topologyKey"]).to_owned();
         let mut id = format!("{topology_key}|{}|{namespaces:?}", selector_id(&selector));

@@ -203,7 +203,9 @@ impl InsufficientResource {
         let InsufficientResource { resource, requested, used, capacity } = self;
         // Upstream reports CPU in millicores and everything else in whole units.
         let unit = if resource == "cpu" { 1 } else { 1000 };
-        let (requested, used, capacity) = (requested / unit, used / unit, capacity / unit);
+        let requested = requested / unit;
+        let used = used / unit;
+        let capacity = capacity / unit;
         let message = format!(
             "Node didn't have enough resource: {resource}, requested: {requested}, used: {used}, capacity: {capacity}"
         );

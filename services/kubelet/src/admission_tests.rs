@@ -151,7 +151,8 @@ fn rejection_order_and_messages_match_upstream() {
         admit(&pod, &[], &node).map_or_else(|f| format!("{}: {}", f.reason, f.message), |()| "ok".into())
     };
     let large = || json!([{"resources": {"requests": {"memory": "9Gi", "cpu": "9", "ephemeral-storage": "9Gi"}}}]);
-    let (windows, armed) = (json!({"name": "windows"}), json!({"appArmorProfile": {"type": "RuntimeDefault"}}));
+    let windows = json!({"name": "windows"});
+    let armed = json!({"appArmorProfile": {"type": "RuntimeDefault"}});
     let strict = json!({"supplementalGroupsPolicy": "Strict"});
     let sysctl = json!({"sysctls": [{"name": "net/core/somaxconn", "value": "1"}]});
     let critical = 2_000_000_000;

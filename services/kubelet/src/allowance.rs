@@ -72,7 +72,8 @@ pub struct Ledger {
 impl Ledger {
     /// Returns the allowance for a pod's volumes, as far as its namespace has room.
     pub fn volume_allowance(&self, pod: &Pod, active: &[Arc<Pod>]) -> Allowance {
-        let (own, room) = (Allowance::for_volumes(), self.room(pod, "", active).max(VOLUMES_MIN));
+        let own = Allowance::for_volumes();
+        let room = self.room(pod, "", active).max(VOLUMES_MIN);
         if room < own.bytes { Allowance { bytes: room, refusal: NAMESPACE, ..own } } else { own }
     }
 

@@ -19,8 +19,8 @@ impl CpuSet {
         let mut set = BTreeSet::new();
         for part in text.trim().split(',').filter(|_| !text.trim().is_empty()) {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
-            let (first, last): (usize, usize) =
-                (first.parse().map_err(|_| invalid())?, last.parse().map_err(|_| invalid())?);
+            let first: usize = first.parse().map_err(|_| invalid())?;
+            let last: usize = last.parse().map_err(|_| invalid())?;
             if first > last || last - first > 1 << 16 {
                 return Err(invalid());
             }

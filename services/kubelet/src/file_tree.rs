@@ -19,7 +19,8 @@ const DEPTH_MAX: usize = 64;
 /// Returns bytes and inodes under `path` without crossing mounts or following symlinks. Hard links count once.
 pub fn usage(path: &Path) -> (u64, u64) {
     let Ok(top) = fs::symlink_metadata(path) else { return (0, 0) };
-    let (mut bytes, mut inodes) = (top.blocks() * 512, 1);
+    let mut bytes = top.blocks() * 512;
+    let mut inodes = 1;
     let mut linked = BTreeSet::new();
     // The longest path that the kernel takes bounds this stack.
     let mut listings = Vec::from_iter(fs::read_dir(path).ok().filter(|_| top.is_dir()));

@@ -117,14 +117,17 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     }
     tokio::spawn(task::finite("exec exits", Arc::clone(&shared.cri.exec_exits).watch(shared.cri.api.channel.clone())));
     spawn("log rotation", log_rotation::run(Arc::clone(&shared), shutdown.clone()));
-    let (csi, stop) = (Arc::clone(&shared.csi), shutdown.clone());
+    let csi = Arc::clone(&shared.csi);
+    let stop = shutdown.clone();
     spawn("CSI limits", async move { csi.refresh_limits(stop).await });
     spawn("slice wiping", allocation::claims::wipe::run(Arc::clone(&shared.claims), shared.node_name.clone()));
     let registry = shared.root.join("plugins_registry");
     spawn("plugin registry", plugins::registry::run(registry, plugin_table(&shared), shutdown.clone()));
     spawn("static pods", static_pods::run(Arc::clone(&shared), workers.clone(), shutdown.clone()));
-    let (shutdown_shared, shutdown_workers) = (Arc::clone(&shared), workers.clone());
-    let (pod_source, stop) = (workers.clone(), shutdown.clone());
+    let shutdown_shared = Arc::clone(&shared);
+    let shutdown_workers = workers.clone();
+    let pod_source = workers.clone();
+    let stop = shutdown.clone();
     spawn("pod source", async move { pod_source.run(stop).await });
     let waker = workers.clone();
     spawn("pod wake-ups", async move {

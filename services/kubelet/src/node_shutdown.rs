@@ -108,7 +108,8 @@ fn stages(pods: Vec<Arc<Pod>>, periods: &[ShutdownPeriod]) -> Vec<PriorityGroup>
 }
 
 async fn halt_group(workers: &PodWorkers, pods: &[Arc<Pod>], seconds: u64) {
-    let (limit, (busy, mut all_idle)) = (i64::try_from(seconds).unwrap_or(i64::MAX), mpsc::channel(1));
+    let limit = i64::try_from(seconds).unwrap_or(i64::MAX);
+    let (busy, mut all_idle) = mpsc::channel(1);
     for pod in pods {
         workers.halt(&pod.metadata.uid, pod.grace_period().min(limit), busy.clone());
     }
@@ -161,7 +162,8 @@ mod tests {
     fn critical_pods_terminate_last() {
         let pods = [("dns", 2_000_001_000), ("web", 0), ("batch", -5)];
         let config = "{shutdownGracePeriod: 25s, shutdownGracePeriodCriticalPods: 10s}";
-        let (web, dns) = (vec!["web".to_owned(), "batch".to_owned()], vec!["dns".to_owned()]);
+        let web = vec!["web".to_owned(), "batch".to_owned()];
+        let dns = vec!["dns".to_owned()];
         assert_eq!(ended(config, &pods), [(web, 15), (dns, 10)]);
         assert!(ended("{}", &pods).is_empty());
     }

@@ -86,7 +86,9 @@ impl ObjectCache {
         };
         let informer = Informer::start(self.client.clone(), resource, params);
         let mut changes = informer.subscribe();
-        let (entries, wake, key) = (Arc::clone(&self.entries), self.wake.clone(), key.clone());
+        let entries = Arc::clone(&self.entries);
+        let wake = self.wake.clone();
+        let key = key.clone();
         // The task exits when the entry and its informer are dropped.
         tokio::spawn(task::finite("object events", async move {
             while changes.recv().await.is_some() {

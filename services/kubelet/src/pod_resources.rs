@@ -87,7 +87,8 @@ fn containers(pod: &Pod, pool: &Pool, exclusive: &Exclusive<'_>) -> Vec<api::Con
             }
         }
         let (cpus, blocks, dynamic_resources) = exclusive(name);
-        let (cpu_ids, memory) = (numbers(&cpus), memory(blocks));
+        let cpu_ids = numbers(&cpus);
+        let memory = memory(blocks);
         api::ContainerResources { name: name.to_owned(), devices, cpu_ids, memory, dynamic_resources }
     };
     pod.long_running_containers().map(|c| one(&c.name)).collect()
@@ -119,7 +120,8 @@ impl Service {
     /// # Errors
     /// The holder of a device is still unknown. A caller would conclude from its absence that the device is free.
     fn active_pods(&self, pool: &Pool) -> Result<Vec<Arc<Pod>>, Status> {
-        let (is_complete, mut pods) = (self.0.knows_all_pods(), self.0.pod_allocations.pods());
+        let is_complete = self.0.knows_all_pods();
+        let mut pods = self.0.pod_allocations.pods();
         let mut holders: BTreeSet<String> = self.0.claims.uids();
         holders.extend(pool.allocations.iter().map(|allocation| allocation.uid.clone()));
         holders.retain(|uid| pods.iter().all(|pod| pod.metadata.uid != *uid));
@@ -133,7 +135,8 @@ impl Service {
     }
 
     fn describe(&self, pod: &Pod, pool: &Pool) -> api::PodResources {
-        let (given, uid) = (&self.0.allocation, &pod.metadata.uid);
+        let given = &self.0.allocation;
+        let uid = &pod.metadata.uid;
         describe(pod, pool, &|name| {
             let claimed = self.0.claims.describe(pod, name);
             (given.cpus.exclusive(uid, name), given.memory.blocks(uid, name), claimed)

@@ -20,8 +20,9 @@ pub fn victims<'a>(pod: &Pod, others: &[&'a Pod], missing: &Shortfall) -> Result
     let of = |class: QosClass| -> Vec<&'a Pod> {
         others.iter().copied().filter(|other| can_preempt(pod, other) && other.qos() == class).collect()
     };
-    let (best_effort, burstable, guaranteed) =
-        (of(QosClass::BestEffort), of(QosClass::Burstable), of(QosClass::Guaranteed));
+    let best_effort = of(QosClass::BestEffort);
+    let burstable = of(QosClass::Burstable);
+    let guaranteed = of(QosClass::Guaranteed);
     let least = without(missing, &[&best_effort[..], &burstable, &guaranteed].concat());
     if !least.is_empty() {
         return Err(least);

@@ -334,7 +334,8 @@ mod tests {
             let own: Vec<i64> = pod.spec.containers.iter().map(|c| cgroup_resources(pod, c, &node).quota).collect();
             (own, pod_limits(pod, quota_policy).quota)
         };
-        let (mixed, shared) = (pod(json!([of("2"), of("500m")])), pod(json!([of("500m")])));
+        let mixed = pod(json!([of("2"), of("500m")]));
+        let shared = pod(json!([of("500m")]));
         assert_eq!(quotas(&mixed, ALL), (vec![200_000, 50_000], Some(250_000)));
         assert_eq!(quotas(&mixed, static_policy), (vec![0, 50_000], None));
         assert_eq!(quotas(&shared, static_policy), (vec![50_000], Some(50_000)));

@@ -160,14 +160,17 @@ impl Cri {
 
     /// Lists all pod sandboxes and containers by ID.
     pub async fn list(&self) -> CriResult<HashMap<String, ListEntry>> {
-        let (sandboxes, containers) = (self.sandboxes(None).await?, self.containers(None).await?);
+        let sandboxes = self.sandboxes(None).await?;
+        let containers = self.containers(None).await?;
         let sandboxes =
             sandboxes.into_iter().map(|s| (s.id, s.labels, s.state == v1::PodSandboxState::SandboxReady as i32));
         let containers = containers.into_iter().map(|c| (c.id, c.labels, state(c.state) == ContainerState::Running));
         let mut all = HashMap::new();
         for (id, mut labels, running) in sandboxes.chain(containers) {
             let mut take = |name: &str| labels.remove(name).unwrap_or_default();
-            let (uid, name, namespace) = (take(labels::POD_UID), take(labels::POD_NAME), take(labels::POD_NAMESPACE));
+            let uid = take(labels::POD_UID);
+            let name = take(labels::POD_NAME);
+            let namespace = take(labels::POD_NAMESPACE);
             if !uid.is_empty() {
                 all.insert(id, ListEntry { uid, name, namespace, running });
             }
@@ -269,7 +272,8 @@ impl Cri {
     pub async fn exec(&self, id: &str, command: &[String], limit: Duration) -> CriResult<(i32, Vec<u8>)> {
         let seconds = i64::try_from(limit.as_secs().max(1)).unwrap_or(i64::MAX);
         let message = v1::ExecSyncRequest { container_id: id.to_owned(), cmd: command.to_vec(), timeout: seconds };
-        let (cri, call) = (self.clone(), request(message, limit + EXEC_TIMEOUT_MARGIN));
+        let cri = self.clone();
+        let call = request(message, limit + EXEC_TIMEOUT_MARGIN);
         let response = match run_detached(async move { call!(cri.runtime.exec_sync, "exec_sync", call) }).await {
             Ok(response) => response,
             Err(error) => {
@@ -284,7 +288,8 @@ impl Cri {
 
     /// Checkpoints a container to the archive `location`. `timeout` is in seconds; zero uses the runtime's default.
     pub async fn checkpoint(&self, id: String, location: String, timeout: i64) -> CriResult<()> {
-        let (cri, call) = (self.clone(), v1::CheckpointContainerRequest { container_id: id, location, timeout });
+        let cri = self.clone();
+        let call = v1::CheckpointContainerRequest { container_id: id, location, timeout };
         run_detached(async move { call!(cri.runtime.checkpoint_container, "checkpoint_container", call) })
             .await
             .map(drop)

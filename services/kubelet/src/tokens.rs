@@ -71,7 +71,8 @@ impl TokenManager {
         }
         match self.request(pod, audience, seconds).await {
             Ok(token) => {
-                let (text, expires) = (token.text.clone(), token.expires);
+                let text = token.text.clone();
+                let expires = token.expires;
                 self.cached.lock().insert(key, token);
                 Ok((text, expires))
             }

@@ -34,8 +34,9 @@ use crate::machine::Machine;
 use crate::subsystems::services::{self, args};
 
 pub(crate) fn document() -> (String, Ca) {
-    let (machine, cluster, etcd) =
-        (Ca::generate("corten").unwrap(), Ca::generate("kubernetes").unwrap(), Ca::generate("etcd").unwrap());
+    let machine = Ca::generate("corten").unwrap();
+    let cluster = Ca::generate("kubernetes").unwrap();
+    let etcd = Ca::generate("etcd").unwrap();
     let authority = |ca: &Ca| Authority { cert: ca.cert_pem().to_owned(), key: ca.key_pem().to_owned() };
     let secrets = Secrets {
         machine_ca: authority(&machine),
@@ -329,7 +330,8 @@ fn fake_init(socket: &Path) {
     let listener = UnixListener::bind(socket).unwrap();
     std::thread::spawn(move || {
         for stream in listener.incoming() {
-            let (mut stream, mut bytes) = (stream.unwrap(), Vec::new());
+            let mut stream = stream.unwrap();
+            let mut bytes = Vec::new();
             let request = loop {
                 if let Some((request, _)) = init_api::decode_request(&bytes).unwrap() {
                     break request;
@@ -395,7 +397,8 @@ impl Served {
         let identity = identity.as_ref().map(|(c, k)| (c.as_path(), k.as_path()));
         let mut tls = (*daemon::tls::client_config(&self.machine.paths.at(MACHINE_CA), identity).unwrap()).clone();
         tls.alpn_protocols = vec![b"h2".to_vec()];
-        let (connector, address) = (TlsConnector::from(Arc::new(tls)), self.address);
+        let connector = TlsConnector::from(Arc::new(tls));
+        let address = self.address;
         let connect = tower::service_fn(move |_| {
             let connector = connector.clone();
             async move {
@@ -494,7 +497,9 @@ async fn a_control_plane_without_data_waits_for_one_bootstrap() {
 async fn a_bootstrap_is_seen_from_its_beginning() {
     use crate::subsystems::membership::{admin::check_no_cluster_at, plan::Refusal};
     let served = serve().await;
-    let (paths, host, other) = (&served.machine.paths, served.address.to_string(), IpAddr::from([10, 0, 2, 16]));
+    let paths = &served.machine.paths;
+    let host = served.address.to_string();
+    let other = IpAddr::from([10, 0, 2, 16]);
     assert_eq!(check_no_cluster_at(paths, &host, other).await, Ok(()));
     let _bootstrapping = served.machine.membership.bootstrapping.write().await;
     assert_eq!(check_no_cluster_at(paths, &host, other).await, Err(Refusal::Rival("10.0.2.15".into())));

@@ -319,7 +319,8 @@ mod tests {
     fn values_parse_like_etcd() {
         type Read = fn(&Config) -> String;
         let retention: Read = |c| format!("{:?}", c.retention().unwrap());
-        let (quota, ttl): (Read, Read) = (|c| c.quota().to_string(), |c| c.min_lease_ttl().to_string());
+        let quota: Read = |c| c.quota().to_string();
+        let ttl: Read = |c| c.min_lease_ttl().to_string();
         let cases: [(&[&str], Read, &str); 17] = [
             (&["--client-cert-auth=F"], |c| c.client_cert_auth.to_string(), "false"),
             (&["--strict-reconfig-check=0"], |c| c.cluster.strict_reconfig_check.to_string(), "false"),

@@ -144,8 +144,8 @@ async fn serve(member: Arc<Member>, core: Handle, shutdown: daemon::Shutdown) ->
         ));
     }
     let compact = compactor::run(member.clone(), retention, shutdown.clone());
-    let (lead, compare) =
-        (task::lasting("leases", member.clone().lead(shutdown.clone())), corruption::run(member, shutdown));
+    let lead = task::lasting("leases", member.clone().lead(shutdown.clone()));
+    let compare = corruption::run(member, shutdown);
     tasks.spawn(task::finite("maintenance", async move {
         futures_util::future::join3(lead, compare, compact).await;
         Ok(())

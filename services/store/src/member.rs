@@ -160,7 +160,8 @@ impl Member {
     /// and disables timers if it is the only one.
     fn watch_membership(&self, discovered: BTreeMap<u64, MemberNode>, fatal: Fatal, writer: Writer) {
         let consensus = self.consensus.clone();
-        let (removed, me) = (self.state.removed.clone(), self.identity.member);
+        let removed = self.state.removed.clone();
+        let me = self.identity.member;
         let linger = std::time::Duration::from_millis(self.config.election_timeout);
         let discovered_ids: Vec<u64> = discovered.keys().copied().filter(|id| *id != me).collect();
         if !discovered.is_empty() {
@@ -168,7 +169,8 @@ impl Member {
         }
         tokio::spawn(task::lasting("membership", async move {
             let mut metrics = consensus.raft().metrics();
-            let (mut seen, mut last_check) = (None, Instant::now());
+            let mut seen = None;
+            let mut last_check = Instant::now();
             loop {
                 // The metrics change with every write and tick, the membership rarely.
                 let now = {

@@ -96,7 +96,8 @@ pub(crate) fn unseal<'v>(family: &'static str, key: &[u8], value: &'v [u8]) -> R
     let Some((stored, payload)) = value.split_first_chunk::<4>() else {
         return Err(Corruption::new(family, key, format!("{} bytes are too few", value.len())));
     };
-    let (stored, actual) = (u32::from_le_bytes(*stored), checksum(family, key, payload));
+    let stored = u32::from_le_bytes(*stored);
+    let actual = checksum(family, key, payload);
     if stored == actual {
         Ok(payload)
     } else {

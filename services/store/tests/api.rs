@@ -105,7 +105,8 @@ impl Watch {
     }
 
     async fn create(&mut self, range: pb::RangeRequest, start_revision: i64) -> pb::WatchResponse {
-        let (key, range_end) = (range.key, range.range_end);
+        let key = range.key;
+        let range_end = range.range_end;
         let create = pb::WatchCreateRequest { key, range_end, start_revision, prev_kv: true, ..Default::default() };
         self.send(RequestUnion::CreateRequest(create)).await;
         self.next().await
@@ -261,7 +262,8 @@ async fn compaction_cancels_only_compacted_watchers() {
     let mut late = Watch::open(&channel).await;
     let create = |start_revision| {
         let range = prefix("/c/");
-        let (key, range_end) = (range.key, range.range_end);
+        let key = range.key;
+        let range_end = range.range_end;
         RequestUnion::CreateRequest(pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() })
     };
     late.send(create(6)).await;
@@ -299,7 +301,8 @@ async fn lease_expiry_deletes_attached_keys() {
     let folder = tempfile::tempdir().unwrap();
     let store = Store::start(folder.path());
     let channel = connect(&store.url).await;
-    let (mut kv, mut leases) = (KvClient::new(channel.clone()), LeaseClient::new(channel.clone()));
+    let mut kv = KvClient::new(channel.clone());
+    let mut leases = LeaseClient::new(channel.clone());
     let long = leases.lease_grant(pb::LeaseGrantRequest { ttl: 3600, id: 0 }).await.unwrap().into_inner();
     assert!(long.id > 0 && long.ttl == 3600);
     let short = leases.lease_grant(pb::LeaseGrantRequest { ttl: 1, id: 77 }).await.unwrap().into_inner();
@@ -346,7 +349,8 @@ async fn snapshots_carry_their_digest() {
     let channel = connect(&store.url).await;
     KvClient::new(channel.clone()).put(put("/s", "1")).await.unwrap();
     let mut stream = MaintenanceClient::new(channel).snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
-    let (mut bytes, mut remaining) = (Vec::new(), u64::MAX);
+    let mut bytes = Vec::new();
+    let mut remaining = u64::MAX;
     while let Some(chunk) = stream.message().await.unwrap() {
         bytes.extend_from_slice(&chunk.blob);
         remaining = chunk.remaining_bytes;
@@ -368,7 +372,8 @@ async fn snapshots_carry_their_digest() {
 #[tokio::test]
 async fn quota_rejects_only_puts() {
     let folder = tempfile::tempdir().unwrap();
-    let (port, (trigger, shutdown)) = (free_port(), Shutdown::pair());
+    let port = free_port();
+    let (trigger, shutdown) = Shutdown::pair();
     let mut args = arguments(folder.path(), port);
     // Must exceed the size of empty memtables, or an empty store would be over quota.
     args.push("--quota-backend-bytes=24000000".into());
@@ -438,7 +443,8 @@ async fn http(url: &str, path: &str) -> String {
 #[tokio::test]
 async fn auto_compaction_drops_history_and_updates_metrics() {
     let folder = tempfile::tempdir().unwrap();
-    let (port, (trigger, shutdown)) = (free_port(), Shutdown::pair());
+    let port = free_port();
+    let (trigger, shutdown) = Shutdown::pair();
     let mut args = arguments(folder.path(), port);
     args.extend(["--auto-compaction-retention=0h0m1s", "--election-timeout=600"].map(String::from));
     let task = tokio::spawn(store::run(args, shutdown));
@@ -517,7 +523,8 @@ async fn low_disk_rejects_puts_and_full_disk_is_fatal() {
     let folder = disk.0.path().join("data");
     let store = Store::start(&folder);
     let channel = connect(&store.url).await;
-    let (mut kv, mut leases) = (KvClient::new(channel.clone()), LeaseClient::new(channel.clone()));
+    let mut kv = KvClient::new(channel.clone());
+    let mut leases = LeaseClient::new(channel.clone());
     for turn in 0..300 {
         kv.put(put(&format!("/s/{turn:03}"), "kept")).await.unwrap();
     }
@@ -656,10 +663,12 @@ async fn nothing_acknowledged_is_lost() {
         check_all(&channel, &acknowledged, newest).await;
         let (sender, mut receiver) = mpsc::unbounded_channel();
         for writer in 0..8 {
-            let (mut kv, sender) = (KvClient::new(channel.clone()), sender.clone());
+            let mut kv = KvClient::new(channel.clone());
+            let sender = sender.clone();
             tokio::spawn(async move {
                 for turn in 0.. {
-                    let (key, value) = (format!("/{writer}/{}", turn % 50), format!("{round}.{turn}"));
+                    let key = format!("/{writer}/{}", turn % 50);
+                    let value = format!("{round}.{turn}");
                     let Ok(response) = kv.put(put(&key, &value)).await else { return };
                     let revision = response.into_inner().header.unwrap().revision;
                     if sender.send((key, value, revision)).is_err() {

@@ -43,7 +43,8 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     let resting = open_idle(&stack).await?;
     let stalled = open_stalled_watches(&stack, &mut admin).await?;
     let all = CONNECTIONS.min(open_files()?.saturating_sub(RESERVE));
-    let (mut mute, mut slow) = (Vec::new(), Vec::new());
+    let mut mute = Vec::new();
+    let mut slow = Vec::new();
     for _ in 0..all - all / SLOW_SHARE {
         mute.push(TcpStream::connect(address).await?);
     }
@@ -98,7 +99,8 @@ struct IdleConnection {
 
 /// Opens one idle connection per HTTP version.
 async fn open_idle(stack: &Stack) -> Result<[IdleConnection; 2]> {
-    let (address, tls) = (stack.api_address(), stack.tls_of("root", &["system:masters"])?);
+    let address = stack.api_address();
+    let tls = stack.tls_of("root", &["system:masters"])?;
     let request = |uri: String| Request::get(uri).header("host", address.to_string()).body(Empty::<Bytes>::new());
     let (mut one, connection) = http1::handshake(TokioIo::new(connect(address, &tls).await?)).await?;
     let first = tokio::spawn(timed(connection));

@@ -68,7 +68,8 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     ensure!(found.status == 200 && found.json()["data"]["k"] == "dg==", "{} {}", found.status, found.json());
     let version = |v: &serde_json::Value| v["metadata"]["resourceVersion"].clone();
     // Once the file is reloaded, a no-op update rewrites an object that was encrypted with an old key.
-    let (deadline, mut written) = (Instant::now() + RELOAD_TIMEOUT, session.get(&one).await?);
+    let deadline = Instant::now() + RELOAD_TIMEOUT;
+    let mut written = session.get(&one).await?;
     while version(&written.json()) == version(&found.json()) {
         ensure!(Instant::now() < deadline, "the file was not reloaded");
         written = session.request(Method::PUT, &one, "application/json", found.body.clone()).await?;

@@ -48,7 +48,8 @@ pub async fn run(stack: Stack) -> Result<()> {
     let metrics = admin.get("/metrics").await.context("superusers are exempt")?;
     counts.stop.store(true, Ordering::Relaxed);
     flood.join_all().await.into_iter().collect::<Result<Vec<()>>>()?;
-    let (served, refused) = (counts.served.load(Ordering::Relaxed), counts.refused.load(Ordering::Relaxed));
+    let served = counts.served.load(Ordering::Relaxed);
+    let refused = counts.refused.load(Ordering::Relaxed);
     println!(
         "  a write alone: {alone:.1?} at the 99th percentile; beside a flood ({served} served, {refused} refused): {beside:.1?}"
     );

@@ -96,7 +96,8 @@ async fn check_relist_backoff(stack: &Stack) -> Result<()> {
     const MIN_BACKOFF: Duration = Duration::from_millis(700);
     let [certificate, key] = ["server.crt", "server.key"].map(|name| stack.path(name));
     let tls = daemon::tls::server_config(&certificate, &key, None, daemon::tls::ClientAuth::None, &[b"http/1.1"])?;
-    let (tls, listener) = (TlsAcceptor::from(tls), TcpListener::bind("127.0.0.1:0").await?);
+    let tls = TlsAcceptor::from(tls);
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
     let client = stack.client_of(listener.local_addr()?.port(), "forgetful.conf")?;
     let lists = Arc::new(Semaphore::new(0));
     let counter = Arc::clone(&lists);
@@ -111,7 +112,8 @@ async fn check_relist_backoff(stack: &Stack) -> Result<()> {
     };
     let server = tokio::spawn(async move {
         while let Ok((tcp, _)) = listener.accept().await {
-            let (tls, handler) = (tls.clone(), handler.clone());
+            let tls = tls.clone();
+            let handler = handler.clone();
             tokio::spawn(async move {
                 let Ok(stream) = tls.accept(tcp).await else { return };
                 let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service_fn(handler)).await;
@@ -145,7 +147,8 @@ async fn check_streaming_list(server: &Server, session: &mut Session) -> Result<
     let mut events = server.open().await?.watch(&format!("{CONFIGMAPS_PATH}?{query}")).await?;
     events.next().await?;
     let last = updates(session, UPDATES_DURING_LIST).await?;
-    let (mut seen, mut ended) = (1, false);
+    let mut seen = 1;
+    let mut ended = false;
     while !ended {
         let event = events.next().await?;
         ensure!(event["type"] == "ADDED" || event["type"] == "BOOKMARK", "{event:.200}");
@@ -157,7 +160,9 @@ async fn check_streaming_list(server: &Server, session: &mut Session) -> Result<
 }
 
 async fn check_paginated_list(server: &Server, session: &mut Session) -> Result<()> {
-    let (mut next, mut seen, mut last) = (String::new(), 0, String::new());
+    let mut next = String::new();
+    let mut seen = 0;
+    let mut last = String::new();
     let list = loop {
         let page = server.open().await?.get(&format!("{CONFIGMAPS_PATH}?limit=30&continue={next}")).await?.json();
         seen += page["items"].as_array().map_or(0, Vec::len);

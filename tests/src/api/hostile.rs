@@ -153,7 +153,8 @@ async fn ssrf(session: &mut Session) -> Result<()> {
     let merge = "application/merge-patch+json";
     let mut requests = Vec::new();
     for (i, ip) in ["127.0.0.1", "169.254.169.254", "::1", "fe80::1", "::ffff:127.0.0.1"].iter().enumerate() {
-        let (node, pod) = (format!("n{i}"), format!("p{i}"));
+        let node = format!("n{i}");
+        let pod = format!("p{i}");
         session.create("/api/v1/nodes", &json!({"metadata": {"name": node}})).await?;
         let node_status = status(json!({"addresses": [{"type": "InternalIP", "address": ip}],
             "daemonEndpoints": {"kubeletEndpoint": {"Port": port}}}));
@@ -193,10 +194,12 @@ async fn fuzz(server: &Server) -> Result<(u64, Duration)> {
     let mut session = server.open().await?;
     let seeds = seeds(&mut session).await?;
     let mut random = Random(options().seed.unwrap_or(0x5eed));
-    let (mut refused, mut slowest) = (0, Duration::ZERO);
+    let mut refused = 0;
+    let mut slowest = Duration::ZERO;
     for _ in 0..MUTANTS {
         let (method, path, media, body) = &seeds[random.below(seeds.len())];
-        let (mut path, mut body) = (path.clone(), body.clone());
+        let mut path = path.clone();
+        let mut body = body.clone();
         if body.is_empty() {
             let (own, query) = path.split_once('?').context("a query")?;
             let mut query = query.as_bytes().to_vec();

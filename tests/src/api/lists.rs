@@ -83,7 +83,8 @@ async fn check_expired_token(session: &mut Session) -> Result<()> {
     ensure!(late.status == 410 && status["reason"] == "Expired", "{status}");
     let second = session.get(&page(&token(&status)?)).await?.json();
     ensure!(names(&second) == ["b"], "after \"a\" came {second}");
-    let (old, new) = (version(&first)?, version(&second)?);
+    let old = version(&first)?;
+    let new = version(&second)?;
     ensure!(new > old, "version {new} after {old}");
     let third = session.get(&page(&token(&second)?)).await?.json();
     ensure!(names(&third) == ["c"] && version(&third)? == new, "the third page: {third}");

@@ -154,7 +154,8 @@ async fn quota(stack: &Stack, tls: &Arc<rustls::ClientConfig>, session: &mut Ses
         });
     }
     let mut created = 0;
-    let (mut twice, mut refused) = (0, 0);
+    let mut twice = 0;
+    let mut refused = 0;
     for counts in clients.join_all().await {
         let [m, t, r] = counts?;
         (created, twice, refused) = (created + m, twice + t, refused + r);

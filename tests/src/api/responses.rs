@@ -28,7 +28,8 @@ async fn check_case(session: &mut Session, request: &str, expected: &str) -> Res
     let mut words = request.splitn(4, ' ');
     let method: Method = words.next().unwrap_or_default().parse()?;
     let path = words.next().context("missing path")?;
-    let (media, body) = (words.next().unwrap_or("application/json"), words.next().unwrap_or_default());
+    let media = words.next().unwrap_or("application/json");
+    let body = words.next().unwrap_or_default();
     let (status, text) = expected.split_once(' ').context("missing status or text")?;
     // For a GET, the media type goes into Accept.
     let header = if method == Method::GET { "accept" } else { "content-type" };

@@ -70,7 +70,8 @@ async fn check_etags(session: &mut Session) -> Result<()> {
     for path in ["/api", "/apis"] {
         let first = session.request_with(Method::GET, path, &[("accept", AGGREGATED)], Bytes::new()).await?;
         let header = |name: &str| first.headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default();
-        let (tag, kept) = (header("etag"), (header("cache-control"), header("vary")));
+        let tag = header("etag");
+        let kept = (header("cache-control"), header("vary"));
         ensure!(tag.len() == 130 && kept == ("public", "Accept"), "{path}: {tag:?}, {kept:?}");
         let headers = [("accept", AGGREGATED), ("if-none-match", tag)];
         let second = session.request_with(Method::GET, path, &headers, Bytes::new()).await?;
@@ -224,7 +225,8 @@ async fn legacy(session: &mut Session, expected: &Surface) -> Result<Surface> {
     for version in versions {
         let document = session.get(&api_path(&version)).await?.json();
         ensure!(document["groupVersion"] == version.as_str(), "{version}: {document}");
-        let (all, mut subs) = (list(&document["resources"]), BTreeMap::<&str, Vec<String>>::new());
+        let all = list(&document["resources"]);
+        let mut subs = BTreeMap::<&str, Vec<String>>::new();
         let (group, number) = version.rsplit_once('/').unwrap_or(("", &version));
         let kind = |of: &Value| {
             let [its_group, its_version] = ["group", "version"].map(|key| of[key].as_str());

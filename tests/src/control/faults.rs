@@ -132,7 +132,8 @@ impl Round {
 
     /// Waits for a state, restarting the process whenever it is killed.
     async fn wait_for_state(&mut self, expected: &Snapshot) -> Result<()> {
-        let (deadline, mut ticks) = (Instant::now() + TIMEOUT, ticks());
+        let deadline = Instant::now() + TIMEOUT;
+        let mut ticks = ticks();
         let mut same = 0;
         while same < MATCHING_POLLS {
             tokio::select! {
@@ -172,8 +173,10 @@ pub async fn wait_until_stable(
     effects: &[Effect],
     take_snapshot: impl AsyncFn() -> Result<Snapshot>,
 ) -> Result<Snapshot> {
-    let (deadline, mut ticks) = (Instant::now() + TIMEOUT, ticks());
-    let (mut last, mut same) = (Snapshot::new(), 0);
+    let deadline = Instant::now() + TIMEOUT;
+    let mut ticks = ticks();
+    let mut last = Snapshot::new();
+    let mut same = 0;
     loop {
         ticks.tick().await;
         let now = take_snapshot().await?;

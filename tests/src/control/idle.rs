@@ -33,7 +33,8 @@ pub async fn run() -> Result<()> {
     for (component, proxy, child) in &watched {
         let requests = proxy.take_request_counts();
         let sum = requests.values().sum::<usize>() * WINDOWS_PER_MINUTE;
-        let (mib, own) = (resident_mib(child.0.id()), anonymous_mib(child.0.id()));
+        let mib = resident_mib(child.0.id());
+        let own = anonymous_mib(child.0.id());
         println!("  {}: {mib} MiB resident, {own} MiB anonymous", component.name());
         println!("  {}: {sum} requests a minute at rest; in half a minute:", component.name());
         most_frequent(&requests).into_iter().for_each(|(request, count)| println!("    {count:5}  {request}"));

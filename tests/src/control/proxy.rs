@@ -145,7 +145,8 @@ impl Upstream {
 
 async fn accept(listener: TcpListener, tls: TlsAcceptor, shared: Arc<Shared>) {
     while let Ok((tcp, _)) = listener.accept().await {
-        let (tls, shared) = (tls.clone(), Arc::clone(&shared));
+        let tls = tls.clone();
+        let shared = Arc::clone(&shared);
         tokio::spawn(async move {
             // A killed process may leave a handshake incomplete.
             let Ok(stream) = tls.accept(tcp).await else { return };

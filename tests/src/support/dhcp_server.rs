@@ -33,7 +33,8 @@ impl Server {
         socket.set_broadcast(true)?;
         socket.set_read_timeout(Some(Duration::from_secs(1)))?;
         let state = Arc::new(State { address: address.to_bits().into(), renewals: 0.into() });
-        let (weak, mut buffer) = (Arc::downgrade(&state), [0; 1500]);
+        let weak = Arc::downgrade(&state);
+        let mut buffer = [0; 1500];
         std::thread::spawn(move || {
             while let Some(state) = weak.upgrade() {
                 let request = socket.recv(&mut buffer).ok().and_then(|n| Message::from_bytes(&buffer[..n]).ok());

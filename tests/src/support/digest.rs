@@ -16,7 +16,8 @@ static ZEROS: [u8; BLOCK] = [0; BLOCK];
 pub fn of_file(path: &Path) -> Result<Vec<u8>> {
     let name = || path.display().to_string();
     let file = File::open(path).with_context(name)?;
-    let (mut digest, mut block) = (Context::new(&SHA256), Vec::with_capacity(BLOCK));
+    let mut digest = Context::new(&SHA256);
+    let mut block = Vec::with_capacity(BLOCK);
     while (&file).take(BLOCK as u64).read_to_end(&mut block).with_context(name)? > 0 {
         let is_zeros = block == ZEROS;
         digest.update(&[u8::from(is_zeros)]);

@@ -78,7 +78,9 @@ where
     let next = Arc::new(AtomicUsize::new(0));
     let mut workers = JoinSet::new();
     for worker in 0..CONCURRENCY {
-        let (client, create, next) = (clients[worker % clients.len()].clone(), Arc::clone(&create), Arc::clone(&next));
+        let client = clients[worker % clients.len()].clone();
+        let create = Arc::clone(&create);
+        let next = Arc::clone(&next);
         workers.spawn(async move {
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);

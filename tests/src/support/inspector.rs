@@ -99,7 +99,8 @@ pub type HostPath = (&'static str, &'static str, &'static str);
 
 /// Starts an inspector on each node of a scenario's own cluster. It has `paths` at `/host/0`, `/host/1` and so on.
 pub fn on_every_node(context: &Context, paths: &[HostPath]) -> Result<()> {
-    let (mut volumes, mut mounts) = (Vec::new(), Vec::new());
+    let mut volumes = Vec::new();
+    let mut mounts = Vec::new();
     for (index, (path, kind, propagation)) in paths.iter().enumerate() {
         let name = format!("host-{index}");
         volumes.push(json!({"name": name, "hostPath": {"path": path, "type": kind}}));

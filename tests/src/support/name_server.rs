@@ -32,7 +32,8 @@ impl NameServer {
 
     pub async fn serve_udp(self: Arc<Self>, socket: UdpSocket) -> Result<()> {
         socket.set_nonblocking(true)?;
-        let (socket, mut buffer) = (tokio::net::UdpSocket::from_std(socket)?, [0; 512]);
+        let socket = tokio::net::UdpSocket::from_std(socket)?;
+        let mut buffer = [0; 512];
         loop {
             let (length, client) = socket.recv_from(&mut buffer).await?;
             socket.send_to(&self.respond(&buffer[..length])?, client).await?;
@@ -53,8 +54,10 @@ impl NameServer {
     fn respond(&self, query: &[u8]) -> Result<Vec<u8>> {
         let query = Message::from_vec(query)?;
         let question = query.queries.first().context("no question")?;
-        let (name, is_for_address) = (question.name().to_ascii(), question.query_type() == RecordType::A);
-        let (label, is_first) = (name.split('.').next().unwrap_or_default(), name.ends_with(".first.test."));
+        let name = question.name().to_ascii();
+        let is_for_address = question.query_type() == RecordType::A;
+        let label = name.split('.').next().unwrap_or_default();
+        let is_first = name.ends_with(".first.test.");
         let mut response = Message::response(query.metadata.id, OpCode::Query);
         response.add_query(question.clone());
         response.metadata.recursion_available = true;

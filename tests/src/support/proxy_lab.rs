@@ -113,7 +113,8 @@ pub struct Lab {
 impl Lab {
     /// Runs `trial` in a new lab, and prints the log of its kube-proxy if it fails.
     pub fn run(trial: impl FnOnce(&Lab) -> Result<()> + Send) -> Result<()> {
-        let (node, corten) = (Place::new()?, Stack::corten()?);
+        let node = Place::new()?;
+        let corten = Stack::corten()?;
         Place(node.0.try_clone()?).run(|| {
             let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
             runtime.block_on(async { Handle::new()?.set_up(1).await })?;
@@ -124,7 +125,9 @@ impl Lab {
                 "--service-node-port-range=10250-32767".to_owned(),
             ];
             let stack = runtime.block_on(Stack::start_api(&corten, &flags, &[]))?;
-            let (servers, client_pod, outside) = (Place::new()?, Place::new()?, Place::new()?);
+            let servers = Place::new()?;
+            let client_pod = Place::new()?;
+            let outside = Place::new()?;
             let lab = Lab { client: stack.client()?, stack, node, servers, client_pod, outside, runtime };
             lab.runtime.block_on(lab.furnish())?;
             trial(&lab).inspect_err(|_| {
@@ -171,8 +174,10 @@ impl Lab {
 
     /// Connects a namespace with these hosts to the node. The first host names the link's network.
     async fn link(&self, place: &Place, hosts: &[Host]) -> Result<()> {
-        let (gateway, name) = (Host(hosts[0].0, 1), format!("net{}", hosts[0].0));
-        let (near, far) = (Handle::new()?, self.at(hosts[0], || Ok(Handle::new()?))?);
+        let gateway = Host(hosts[0].0, 1);
+        let name = format!("net{}", hosts[0].0);
+        let near = Handle::new()?;
+        let far = self.at(hosts[0], || Ok(Handle::new()?))?;
         near.add_veth(&name, "eth0").await?;
         near.move_to_namespace(index(&near, "eth0").await?, place.0.as_fd()).await?;
         for (handle, name, hosts) in [(&near, name.as_str(), &[gateway][..]), (&far, "eth0", hosts)] {
@@ -241,7 +246,8 @@ impl Lab {
     }
 
     pub async fn set_endpoints(&self, service: &str, family: Family, endpoints: Vec<Value>) -> Result<()> {
-        let (name, patch) = (slice_name(service, family), Patch::Merge(json!({"endpoints": endpoints})));
+        let name = slice_name(service, family);
+        let patch = Patch::Merge(json!({"endpoints": endpoints}));
         self.client.patch(resource::ENDPOINTSLICES, NAMESPACE, &name, None, &patch).await?;
         Ok(())
     }
@@ -270,10 +276,12 @@ fn default_route(gateway: Host, family: Family) -> Result<Route> {
 /// echoes.
 pub fn serve(address: SocketAddr) -> Result<()> {
     let greeting = move |client: SocketAddr| format!("{} {}\n", address.ip(), client.ip());
-    let (listener, socket) = (std::net::TcpListener::bind(address)?, std::net::UdpSocket::bind(address)?);
+    let listener = std::net::TcpListener::bind(address)?;
+    let socket = std::net::UdpSocket::bind(address)?;
     listener.set_nonblocking(true)?;
     socket.set_nonblocking(true)?;
-    let (listener, socket) = (TcpListener::from_std(listener)?, UdpSocket::from_std(socket)?);
+    let listener = TcpListener::from_std(listener)?;
+    let socket = UdpSocket::from_std(socket)?;
     tokio::spawn(async move {
         while let Ok((mut stream, client)) = listener.accept().await {
             tokio::spawn(async move {

@@ -223,7 +223,8 @@ impl Stack {
 
     /// Starts a further API server on the same store, without waiting for it.
     pub fn add_api(&mut self) -> Result<SocketAddr> {
-        let ((corten, mut arguments), port) = (self.api.clone(), ports::free()?);
+        let (corten, mut arguments) = self.api.clone();
+        let port = ports::free()?;
         arguments.retain(|argument| !argument.starts_with("--secure-port="));
         arguments.push(format!("--secure-port={port}"));
         self.run(applet(&corten, "kube-apiserver").args(arguments), "further-apiserver")?;

@@ -33,7 +33,8 @@ fn defaulting_is_idempotent() {
         assert!(!res.strategy.has_status || res.subresource("status").is_some(), "{res:?}");
         let ty = builtin().kind(res.group(), res.version(), res.kind()).expect("a schema");
         for sample in samples(Shape::Struct(ty), 12) {
-            let (mut once, mut twice) = (sample.clone(), sample.clone());
+            let mut once = sample.clone();
+            let mut twice = sample.clone();
             res.strategy.reset_status(&mut once);
             res.set_defaults(&mut once);
             res.canonicalize(&mut once);

@@ -115,7 +115,8 @@ pub fn keep_metadata(new: &mut Value, old: &Value) {
 
 /// Sets the deletionTimestamp to `seconds` after `now`. The first time, this counts as a new generation.
 pub fn mark_deleted(object: &mut Value, seconds: i64, now: &str) {
-    let (generation, pending) = (meta::generation(object), meta::deletion_timestamp(object).is_some());
+    let generation = meta::generation(object);
+    let pending = meta::deletion_timestamp(object).is_some();
     let metadata = meta::metadata_mut(object);
     let base = time::parse_rfc3339(now).ok();
     let until = base

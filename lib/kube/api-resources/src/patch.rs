@@ -55,7 +55,8 @@ impl Patch {
         let head = if kind == Kind::Strategic { "" } else { "error decoding patch: " };
         let malformed = |reason: String| ApiError::bad_request(format!("{head}{reason}"));
         let decoded = strict::parse(text).map_err(|e| malformed(e.to_string()))?;
-        let (body, strict_errors) = (decoded.object, decoded.strict_errors);
+        let body = decoded.object;
+        let strict_errors = decoded.strict_errors;
         if let Some(reason) = type_mismatch(kind, &body) {
             return Err(malformed(reason));
         }

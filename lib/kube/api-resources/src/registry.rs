@@ -133,7 +133,8 @@ pub fn custom_resources(definition: &Arc<Definition>) -> Vec<Arc<Resource>> {
 /// Describes the objects of a definition as they are in the store, whatever their version. It is not for serving.
 pub fn unconverted(crd: &Value) -> Resource {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let (group, names) = (text(&crd["spec"]["group"]), &crd["spec"]["names"]);
+    let group = text(&crd["spec"]["group"]);
+    let names = &crd["spec"]["names"];
     let plural = text(&names["plural"]);
     Resource {
         namespaced: crd["spec"]["scope"] == "Namespaced",

@@ -103,7 +103,8 @@ fn digits(text: &str) -> (&str, &str) {
 /// Multiplies a number by its unit. Fractions use floating point as in Go, so 0.3333333333333333333h is 20m.
 fn nanos(whole: &str, fraction: &str, scale: u64) -> Option<u64> {
     let whole: u64 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
-    let (mut part, mut size) = (0_u64, 1.0);
+    let mut part = 0_u64;
+    let mut size = 1.0;
     for digit in fraction.bytes().map(|byte| u64::from(byte - b'0')) {
         // Ignores digits that no longer fit.
         let Some(longer) = part.checked_mul(10).and_then(|n| n.checked_add(digit)).filter(|n| *n <= NANOS_MAX) else {
@@ -127,7 +128,8 @@ pub fn to_text(duration: Duration) -> String {
             return format!("{}{unit}", decimal(nanos, size));
         }
     }
-    let (minutes, seconds) = (duration.as_secs() / 60, nanos % 60_000_000_000);
+    let minutes = duration.as_secs() / 60;
+    let seconds = nanos % 60_000_000_000;
     let seconds = decimal(seconds, 1_000_000_000);
     match (minutes / 60, minutes % 60) {
         (0, 0) => format!("{seconds}s"),
@@ -138,7 +140,8 @@ pub fn to_text(duration: Duration) -> String {
 
 /// Formats a fraction without trailing zeros.
 fn decimal(number: u128, size: u128) -> String {
-    let (whole, rest) = (number / size, number % size);
+    let whole = number / size;
+    let rest = number % size;
     if rest == 0 {
         return whole.to_string();
     }

@@ -94,7 +94,8 @@ impl Reader<'_> {
         let unfit = || self.unfit("Z07:00");
         let [sign @ (b'+' | b'-'), h1, h2, b':', m1, m2, rest @ ..] = self.rest else { return Err(unfit()) };
         let two = |digits: [u8; 2]| number(&digits, true).map(|(number, _)| number).ok_or_else(unfit);
-        let (hours, minutes) = (two([*h1, *h2])?, two([*m1, *m2])?);
+        let hours = two([*h1, *h2])?;
+        let minutes = two([*m1, *m2])?;
         // Go accepts offsets of 24 hours and 60 minutes, because they occur in practice.
         self.within(0..=24, hours, "time zone offset hour")?;
         self.within(0..=60, minutes, "time zone offset minute")?;
@@ -112,7 +113,8 @@ impl Reader<'_> {
     }
 
     fn unfit(&self, element: &str) -> TimeError {
-        let (text, rest) = (quote(self.text.as_bytes()), quote(self.rest));
+        let text = quote(self.text.as_bytes());
+        let rest = quote(self.rest);
         TimeError(format!("{text} as {:?}: cannot parse {rest} as {element:?}", self.layout))
     }
 }

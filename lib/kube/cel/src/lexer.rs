@@ -96,7 +96,8 @@ impl<'a> Lexer<'a> {
     }
 
     fn number(&mut self) -> Result<Token, Issue> {
-        let (at, rest) = (self.at, self.rest());
+        let at = self.at;
+        let rest = self.rest();
         let digits = |from: usize| rest[from..].bytes().take_while(u8::is_ascii_digit).count();
         let unsigned = |end: usize| matches!(rest.as_bytes().get(end), Some(b'u' | b'U'));
         if rest.starts_with("0x") || rest.starts_with("0X") {
@@ -144,10 +145,12 @@ impl<'a> Lexer<'a> {
 
     /// Parses a string or bytes if the text continues with one.
     fn quoted(&mut self) -> Result<Option<Value<'static>>, Issue> {
-        let (at, rest) = (self.at, self.rest());
+        let at = self.at;
+        let rest = self.rest();
         let prefix = rest.bytes().take(2).take_while(|b| matches!(b, b'r' | b'R' | b'b' | b'B')).count();
         let is = |letters: [u8; 2]| rest.bytes().take(prefix).any(|b| letters.contains(&b));
-        let (raw, bytes) = (is([b'r', b'R']), is([b'b', b'B']));
+        let raw = is([b'r', b'R']);
+        let bytes = is([b'b', b'B']);
         let quotes = ["\"\"\"", "'''", "\"", "'"];
         let Some(quote) = quotes.iter().find(|quote| rest[prefix..].starts_with(**quote)) else { return Ok(None) };
         let mut out: Vec<u8> = Vec::new();

@@ -333,7 +333,8 @@ impl Parser<'_> {
         let at = self.at();
         self.expect("{")?;
         let fields = self.list("}", |parser| {
-            let (optional, field) = (parser.accept("?"), parser.field()?);
+            let optional = parser.accept("?");
+            let field = parser.field()?;
             let key = Expr::new(parser.at(), Node::Literal(field.into()));
             parser.expect(":")?;
             Ok(Entry { optional, key, value: parser.expression()? })

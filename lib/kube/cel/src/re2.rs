@@ -238,7 +238,8 @@ impl<'a> Translator<'a> {
         } else if self.accept("?") {
             let (given, rest) = self.rest.split_at(self.rest.bytes().take_while(|b| b"imsU-".contains(b)).count());
             self.rest = rest;
-            let (end, (on, off)) = (self.next(), given.split_once('-').unwrap_or((given, "")));
+            let end = self.next();
+            let (on, off) = given.split_once('-').unwrap_or((given, ""));
             if !matches!(end, Some(':' | ')')) || given.ends_with('-') || off.contains('-') {
                 return syntax_error("invalid or unsupported Perl syntax", self.since(start));
             }

@@ -89,7 +89,8 @@ impl Connection {
         let authorization = RwLock::new(access.token.as_deref().map(bearer).transpose()?);
         let server = access.server.trim_end_matches('/').to_owned();
         let token_pool = OnceLock::new();
-        let (access, user_agent) = (access.clone(), user_agent());
+        let access = access.clone();
+        let user_agent = user_agent();
         Ok(Connection { access, server, authorization, user_agent, http, token_pool, file: None })
     }
 

@@ -169,7 +169,8 @@ impl Candidate {
 
     /// Repeats an attempt after errors. That includes conflicts, after which only a fresh read tells who leads.
     async fn attempt_until_answered(&mut self) -> bool {
-        let (mut backoff, mut reported) = (RETRY, String::new());
+        let mut backoff = RETRY;
+        let mut reported = String::new();
         loop {
             match self.attempt().await.map_err(|error| error.to_string()) {
                 Ok(holds) => return holds,

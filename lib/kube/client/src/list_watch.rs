@@ -65,7 +65,8 @@ pub(crate) trait Sink: Send {
 
 /// Lists and watches until the sink is closed.
 pub(crate) async fn run<S: Sink>(client: &Client, resource: Resource<'_>, selection: &Selection, sink: &mut S) {
-    let (mut retry, mut absent) = (RETRY, ABSENT_RETRY);
+    let mut retry = RETRY;
+    let mut absent = ABSENT_RETRY;
     while !sink.is_closed() {
         let plural = resource.plural;
         match list_then_watch(client, resource, selection, sink, &mut retry).await {
@@ -98,7 +99,8 @@ async fn list_then_watch<S: Sink>(
     // A successful list does not reset the backoff, because its version can expire before the watch starts.
     let mut version = list(client, resource, selection, sink).await?;
     loop {
-        let (before, started) = (version.clone(), Instant::now());
+        let before = version.clone();
+        let started = Instant::now();
         let ended = watch(client, resource, selection, sink, &mut version).await;
         if started.elapsed() >= HEALTHY_WATCH_DURATION {
             retry.reset();

@@ -24,7 +24,8 @@ const BUFFER_BYTES: usize = 4096;
 pub fn with_valid_authority(mut client: UnixStream) -> DuplexStream {
     let (near, far) = tokio::io::duplex(BUFFER_BYTES);
     tokio::spawn(async move {
-        let ((requests, mut to_client), (mut responses, to_server)) = (client.split(), tokio::io::split(near));
+        let (requests, mut to_client) = client.split();
+        let (mut responses, to_server) = tokio::io::split(near);
         // The end of either direction, for whatever reason, closes the connection.
         tokio::select! {
             _ = forward(tokio::io::BufReader::with_capacity(BUFFER_BYTES, requests), to_server) => {}
@@ -72,7 +73,8 @@ fn overwrite(block: &mut [u8]) -> Option<()> {
             let length = integer(block, &mut at, 7)?;
             at += length;
         }
-        let (start, length) = (at, integer(block, &mut at, 7)?);
+        let start = at;
+        let length = integer(block, &mut at, 7)?;
         if name == AUTHORITY {
             block.get_mut(at..at + length)?.fill(b'x');
             block[start] &= !HUFFMAN;

@@ -100,8 +100,12 @@ fn use_of(node: &Node, name: Option<&str>, holders: &[String], mounts: &str, swa
 
 fn is_mount_of(node: &Node, mount: &str) -> bool {
     let Some((place, file_system)) = mount.split_once(" - ") else { return false };
-    let (mut place, mut file_system) = (place.split(' ').skip(2), file_system.split(' '));
-    let (numbers, inner_path, kind, source) = (place.next(), place.next(), file_system.next(), file_system.next());
+    let mut place = place.split(' ').skip(2);
+    let mut file_system = file_system.split(' ');
+    let numbers = place.next();
+    let inner_path = place.next();
+    let kind = file_system.next();
+    let source = file_system.next();
     let numbers = numbers.and_then(|numbers| numbers.split_once(':'));
     numbers.is_some_and(|(major, minor)| major.parse() == Ok(node.major) && minor.parse() == Ok(node.minor))
         // Some file systems, such as btrfs, have numbers of their own.

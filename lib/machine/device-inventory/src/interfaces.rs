@@ -27,7 +27,8 @@ pub(crate) fn list(sys: &Folder) -> io::Result<InterfaceList> {
 }
 
 pub(crate) fn add(root: &Path, sys: &Folder, listed: InterfaceList, inventory: &mut Inventory) -> io::Result<()> {
-    let (InterfaceList { members, interfaces }, mut uses) = (listed, Uses::new());
+    let InterfaceList { members, interfaces } = listed;
+    let mut uses = Uses::new();
     for (member, mut interface) in members.iter().zip(interfaces) {
         let device = inventory.owner(&member.path);
         let is_function = device.as_ref().is_some_and(|device| device.parent.is_some());
@@ -50,7 +51,8 @@ pub(crate) fn add(root: &Path, sys: &Folder, listed: InterfaceList, inventory: &
     if members.is_empty() {
         return Ok(());
     }
-    let (addresses, routes) = ("proc/net/if_inet6", "proc/net/ipv6_route");
+    let addresses = "proc/net/if_inet6";
+    let routes = "proc/net/ipv6_route";
     uses.extend(ipv6_uses(&sysfs::optional_table(root, addresses)?, &sysfs::optional_table(root, routes)?));
     uses.extend(ipv4_uses(&sysfs::table(root, "proc/net/route")?));
     for member in &members {

@@ -102,8 +102,10 @@ fn add_functions(folder: &Folder, position: usize, drivers: &mut Drivers, invent
 /// Extended Capability"), so the first and the last tell all. If one is missing, all are being removed.
 fn function_paths(folder: &Folder, count: u16) -> Option<Vec<String>> {
     let steps = count.checked_sub(1)?;
-    let (first, last) = (folder.link("virtfn0")?, folder.link(&format!("virtfn{steps}"))?);
-    let ((domain, first), (_, last)) = (routing_id(&first)?, routing_id(&last)?);
+    let first = folder.link("virtfn0")?;
+    let last = folder.link(&format!("virtfn{steps}"))?;
+    let (domain, first) = routing_id(&first)?;
+    let (_, last) = routing_id(&last)?;
     let stride = last.checked_sub(first)? / steps.max(1);
     let path = |id: u16| format!("{domain}:{:02x}:{:02x}.{}", id >> 8, (id >> 3) & 0x1f, id & 7);
     Some((0..count).map(|number| path(first + number * stride)).collect())
@@ -113,7 +115,9 @@ fn function_paths(folder: &Folder, count: u16) -> Option<Vec<String>> {
 fn routing_id(path: &str) -> Option<(&str, u16)> {
     let mut parts = path.rsplitn(4, [':', '.']);
     let mut next = || u8::from_str_radix(parts.next()?, 16).ok().map(u16::from);
-    let (function, device, bus) = (next()?, next()?, next()?);
+    let function = next()?;
+    let device = next()?;
+    let bus = next()?;
     Some((parts.next()?, (bus << 8) | (device << 3) | function))
 }
 
@@ -149,13 +153,15 @@ fn iommu_group(folder: &Folder, path: &str) -> Option<u32> {
 fn identify(folder: &Folder, path: &str) -> Option<(Ids, Option<String>)> {
     let uevent = folder.text(&format!("{path}/uevent"))?;
     let (vendor, product) = variable(&uevent, "PCI_ID")?.split_once(':')?;
-    let (vendor, product) = (u16::from_str_radix(vendor, 16).ok()?, u16::from_str_radix(product, 16).ok()?);
+    let vendor = u16::from_str_radix(vendor, 16).ok()?;
+    let product = u16::from_str_radix(product, 16).ok()?;
     let class = u32::from_str_radix(variable(&uevent, "PCI_CLASS")?, 16).ok()?;
     Some((Ids { vendor, product, class }, variable(&uevent, "DRIVER").map(str::to_owned)))
 }
 
 fn named(address: &str, Ids { vendor, product, class }: Ids, device: Device) -> Device {
-    let (name, kind) = (inventory::name(Bus::Pci, address), kind(class, vendor, product));
+    let name = inventory::name(Bus::Pci, address);
+    let kind = kind(class, vendor, product);
     Device { name, bus: Bus::Pci, address: address.to_owned(), kind, vendor, product, class, ..device }
 }
 

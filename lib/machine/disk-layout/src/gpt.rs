@@ -138,7 +138,11 @@ fn has_protective_mbr(disk: &mut (impl Read + Seek)) -> io::Result<bool> {
 fn read_copy(disk: &mut (impl Read + Seek), sector: u64, sector_size: u64, size: u64) -> io::Result<Option<Table>> {
     let mut header = read_at(disk, sector * sector_size, sector_size)?;
     let word = |offset| u32::from_le_bytes(get(&header, offset));
-    let (length, checksum, entries, entry_bytes, array_checksum) = (word(12), word(16), word(80), word(84), word(88));
+    let length = word(12);
+    let checksum = word(16);
+    let entries = word(80);
+    let entry_bytes = word(84);
+    let array_checksum = word(88);
     put(&mut header, 16, &[0; 4]);
     let array_start = u64::from_le_bytes(get(&header, 72)).saturating_mul(sector_size);
     let array_bytes = u64::from(entries) * u64::from(entry_bytes);

@@ -60,8 +60,10 @@ impl Table {
     /// Lays out a disk with one user volume, marked as unformatted. The name has at most 34 characters.
     pub fn for_volume(name: &str, sector_size: u64, disk_size: u64, mut new_guid: impl FnMut() -> Guid) -> Table {
         let mut table = Table { sector_size, disk_size, guid: new_guid(), partitions: Vec::new() };
-        let (name, size) = (format!("{VOLUME_PREFIX}{name}"), (table.usable_end() / MIB * MIB).saturating_sub(MIB));
-        let (guid, attributes) = (new_guid(), UNFORMATTED);
+        let name = format!("{VOLUME_PREFIX}{name}");
+        let size = (table.usable_end() / MIB * MIB).saturating_sub(MIB);
+        let guid = new_guid();
+        let attributes = UNFORMATTED;
         table.partitions.push(Partition { number: 1, kind: VOLUME, guid, start: MIB, size, attributes, name });
         table
     }

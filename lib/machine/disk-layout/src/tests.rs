@@ -12,7 +12,8 @@ fn disk(size: u64) -> File {
 }
 
 fn written(sector_size: u64) -> (File, Table) {
-    let (mut file, table) = (disk(SIZE), Table::new(sector_size, SIZE, || Guid::from_random(7)));
+    let mut file = disk(SIZE);
+    let table = Table::new(sector_size, SIZE, || Guid::from_random(7));
     table.write(&mut file).unwrap();
     (file, table)
 }
@@ -36,7 +37,8 @@ fn a_table_is_read_back_with_either_sector_size() {
 
 #[test]
 fn a_user_volume_fills_its_disk_and_keeps_its_name() {
-    let (mut file, name) = (disk(SIZE), "n".repeat(34));
+    let mut file = disk(SIZE);
+    let name = "n".repeat(34);
     Table::for_volume(&name, 4096, SIZE, || Guid::from_random(7)).write(&mut file).unwrap();
     let table = Table::read(&mut file, 4096, SIZE).unwrap().unwrap();
     assert_eq!((table.volume_name(), table.partitions[0].size), (Some(name.as_str()), (8 << 30) - 2 * MIB));

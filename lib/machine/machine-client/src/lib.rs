@@ -76,7 +76,9 @@ pub async fn open_from(
     tls.alpn_protocols = vec![b"h2".to_vec()];
     let connector = TlsConnector::from(Arc::new(tls));
     let connect = tower::service_fn(move |_| {
-        let (connector, name, host) = (connector.clone(), name.clone(), host.clone());
+        let connector = connector.clone();
+        let name = name.clone();
+        let host = host.clone();
         async move {
             let mut addresses: Vec<_> = tokio::net::lookup_host((host.as_str(), port)).await?.collect();
             // A joining machine must connect from one of its Node's addresses, which those from SLAAC usually are not.

@@ -257,7 +257,8 @@ mod tests {
     #[test]
     fn ignored_fields_have_no_effect() {
         let documents = documents();
-        let (control_plane, worker) = (&documents.controlplane, &documents.worker);
+        let control_plane = &documents.controlplane;
+        let worker = &documents.worker;
         for (old, patch, reason) in [
             (worker, "machine: {certSANs: [other.example]}", "only control-plane machines use it"),
             (worker, "cluster: {scheduler: {extraArgs: {v: '2'}}}", "only control-plane machines use it"),

@@ -239,8 +239,11 @@ pub fn split_yaml(text: &str) -> Vec<(usize, &str)> {
         line.strip_prefix(marker).is_some_and(|rest| rest.chars().next().is_none_or(char::is_whitespace))
     };
     let mut parts = Vec::new();
-    let (mut first_line, mut start, mut end) = (0, 0, 0);
-    let (mut has_begun, mut has_ended) = (false, false);
+    let mut first_line = 0;
+    let mut start = 0;
+    let mut end = 0;
+    let mut has_begun = false;
+    let mut has_ended = false;
     for (number, line) in text.split_inclusive('\n').enumerate() {
         if has_ended || (has_begun && is_marker(line, "---")) {
             parts.push((first_line, &text[start..end]));

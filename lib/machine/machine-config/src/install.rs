@@ -54,7 +54,8 @@ impl FromStr for SizeRange {
     type Err = InvalidSize;
 
     fn from_str(text: &str) -> Result<Self, InvalidSize> {
-        let (mut smallest, mut largest) = (0, u64::MAX);
+        let mut smallest = 0;
+        let mut largest = u64::MAX;
         for condition in text.split(',') {
             let (operator, size) = condition.split_at(condition.find(|c: char| c.is_ascii_digit()).ok_or(InvalidSize)?);
             let size = bytes(size).ok_or(InvalidSize)?;
@@ -111,7 +112,8 @@ impl fmt::Display for DiskSelector {
 
 pub(crate) fn read(field: &Field<'_>) -> Option<Install> {
     let map = field.map();
-    let (disk, by_properties) = (map.optional("disk"), map.optional("diskSelector"));
+    let disk = map.optional("disk");
+    let by_properties = map.optional("diskSelector");
     if disk.is_none() && by_properties.is_none() {
         field.reject("needs disk or diskSelector");
     }

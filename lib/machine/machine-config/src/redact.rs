@@ -24,7 +24,8 @@ pub struct Redacted {
 impl Document {
     #[must_use]
     pub fn redacted(&self) -> Redacted {
-        let (mut tree, mut secrets) = (self.tree().clone(), Vec::new());
+        let mut tree = self.tree().clone();
+        let mut secrets = Vec::new();
         redact(&mut tree, false, &mut secrets);
         Redacted { text: to_yaml(&tree), secrets }
     }

@@ -100,11 +100,13 @@ impl Document {
     /// Builds the merge patch that takes this machine through `phase` towards `new`; `None` if it is past that.
     #[must_use]
     pub fn rotation_patch(&self, new: &Secrets, phase: RotationPhase) -> Option<Value> {
-        let (tree, mut patch) = (self.tree(), Value::Null);
+        let tree = self.tree();
+        let mut patch = Value::Null;
         let is_worker = tree["machine"]["type"] == "worker";
         for signer in SIGNERS.iter().filter(|signer| signer.is_on_workers || !is_worker) {
             let (id, key) = (signer.of)(new);
-            let (current, before) = (signer.current(tree).unwrap_or_default(), signer.accepted(tree));
+            let current = signer.current(tree).unwrap_or_default();
+            let before = signer.accepted(tree);
             let is_pending = current != id.as_bytes();
             let mut accepted = before.clone();
             match phase {
@@ -146,7 +148,8 @@ impl Document {
 
 /// Returns true if `path` is a field of a signer that trades places with an accepted one.
 pub(crate) fn is_handover(old: &Document, new: &Document, path: &str) -> bool {
-    let (old, new) = (old.tree(), new.tree());
+    let old = old.tree();
+    let new = new.tree();
     let accepts =
         |signer: &Signer, one, other| signer.current(other).is_some_and(|id| signer.accepted(one).contains(&id));
     SIGNERS.iter().any(|signer| {
@@ -214,9 +217,11 @@ mod tests {
 
     #[test]
     fn phases_are_live_and_can_be_repeated() {
-        let (new, phases) = (new_secrets(), [Trust, Issue, Drop]);
+        let new = new_secrets();
+        let phases = [Trust, Issue, Drop];
         for (text, expected) in [(documents().controlplane, Some(new.clone())), (documents().worker, None)] {
-            let (mut document, mut bundles) = (Document::read("c", &text).unwrap(), Vec::new());
+            let mut document = Document::read("c", &text).unwrap();
+            let mut bundles = Vec::new();
             for phase in phases {
                 let next = through(&document, phase);
                 assert!(changes(&document, &next).iter().all(|change| change.effect == Effect::Live), "{phase:?}");

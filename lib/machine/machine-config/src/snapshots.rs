@@ -107,7 +107,9 @@ fn bucket(map: Map<'_>) -> Option<Bucket> {
     map.finish();
     let (uses_tls, authority, host) = endpoint?;
     let path_style = path_style.unwrap_or_else(|| host.parse::<IpAddr>().is_ok());
-    let (name, access_key, secret_key) = (name?, access_key?, secret_key?);
+    let name = name?;
+    let access_key = access_key?;
+    let secret_key = secret_key?;
     Some(Bucket { uses_tls, authority, region, name, prefix, access_key, secret_key, ca, path_style })
 }
 

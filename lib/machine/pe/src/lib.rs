@@ -132,7 +132,8 @@ impl<'a> Program<'a> {
         }
         let align = |size: usize, by| size.checked_next_multiple_of(self.field(by)?).ok_or(Error::NotAProgram);
         let address = align(self.field(IMAGE_SIZE)?, SECTION_ALIGNMENT)?;
-        let (offset, padded) = (align(self.file.len(), FILE_ALIGNMENT)?, align(contents.len(), FILE_ALIGNMENT)?);
+        let offset = align(self.file.len(), FILE_ALIGNMENT)?;
+        let padded = align(contents.len(), FILE_ALIGNMENT)?;
         let mut file = self.file.to_vec();
         file.resize(offset, 0);
         file.extend(contents);

@@ -67,7 +67,8 @@ impl Release {
     /// Describes the system that is built from this source, except for its commit and its kernel.
     pub fn of_source(board: &str) -> Self {
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        let (board, kernel) = (board.to_owned(), String::new());
+        let board = board.to_owned();
+        let kernel = String::new();
         Self { version, board, kernel, data_format: DATA_FORMAT, oldest_reader: OLDEST_READER }
     }
 

@@ -90,7 +90,8 @@ pub(crate) mod tests {
 
     #[test]
     fn only_an_unchanged_manifest_by_a_trusted_key_verifies() {
-        let ((key, public), (_, other)) = (key(), key());
+        let (_, other) = key();
+        let (key, public) = key();
         let manifest = Manifest { release: Release::of_source("board"), size: 7, sha256: "ab".repeat(32) };
         let text = key.sign(&manifest).unwrap();
         assert_eq!(Manifest::verify(&text, &[other, public]), Ok(manifest));

@@ -53,7 +53,8 @@ pub(crate) async fn handshakes<S, F>(
                     () = shutdown.wait() => return,
                     accepted = listener.accept() => accepted,
         };
-        let (acceptor, serve) = (acceptor.clone(), serve.clone());
+        let acceptor = acceptor.clone();
+        let serve = serve.clone();
         tokio::spawn(task::isolated(async move {
             match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
                 Ok(Ok(stream)) => serve(stream, peer).await,
@@ -127,11 +128,13 @@ mod tests {
 
     #[tokio::test]
     async fn both_sides_follow_their_files_but_never_use_half_a_pair() {
-        let (dir, ca) = (tempfile::tempdir().unwrap(), Ca::generate("ca").unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let ca = Ca::generate("ca").unwrap();
         let authority = dir.path().join("ca.crt");
         std::fs::write(&authority, ca.cert_pem()).unwrap();
         let [first, second] = ["a", "b"].map(|name| {
-            let (common_name, ips) = (name.to_owned(), vec!["127.0.0.1".parse().unwrap()]);
+            let common_name = name.to_owned();
+            let ips = vec!["127.0.0.1".parse().unwrap()];
             let usage = Usage::Both;
             ca.issue(pki::IssueRequest { common_name, ips, usage, valid_for_days: 1, ..Default::default() }).unwrap()
         });
@@ -160,7 +163,8 @@ mod tests {
 
     #[tokio::test]
     async fn connections_end_when_the_client_certificate_expires() {
-        let (dir, ca) = (tempfile::tempdir().unwrap(), Ca::generate("ca").unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let ca = Ca::generate("ca").unwrap();
         let authority = dir.path().join("ca.crt");
         std::fs::write(&authority, ca.cert_pem()).unwrap();
         let own = pki::IssueRequest {

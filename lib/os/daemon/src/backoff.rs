@@ -112,7 +112,8 @@ mod tests {
     proptest! {
         #[test]
         fn delays_stay_within_their_jitter(first in 1_u64..10_000, more in 0_u64..1_000_000, factor in 0.0..2.0) {
-            let (first, limit) = (Duration::from_millis(first), Duration::from_millis(first + more));
+            let limit = Duration::from_millis(first + more);
+            let first = Duration::from_millis(first);
             let mut backoff = Backoff::new(first, limit).jitter(factor);
             let mut exact = first;
             for failures in 1..40 {

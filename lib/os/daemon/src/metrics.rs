@@ -97,7 +97,9 @@ impl Page {
     /// Adds the standard `process_*` metrics from /proc, omitting those that cannot be read.
     pub fn process(&mut self) {
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-        let (stat, status, limits) = (read("/proc/self/stat"), read("/proc/self/status"), read("/proc/self/limits"));
+        let stat = read("/proc/self/stat");
+        let status = read("/proc/self/status");
+        let limits = read("/proc/self/limits");
         let kib = |key: &str| Some(field(&status, key)?.strip_suffix(" kB")?.trim().parse::<f64>().ok()? * 1024.0);
         let booted = field(&read("/proc/stat"), "btime").and_then(|text| text.parse::<f64>().ok());
         let files = std::fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as f64);

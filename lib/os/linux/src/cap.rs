@@ -42,7 +42,8 @@ pub fn restrict_to(mask: u64) -> std::io::Result<()> {
     if unsafe { libc::syscall(libc::SYS_capget, &raw mut header, own.as_mut_ptr()) } != 0 {
         return Err(std::io::Error::last_os_error());
     }
-    let (low, high) = ((mask & 0xffff_ffff) as u32, (mask >> 32) as u32);
+    let low = (mask & 0xffff_ffff) as u32;
+    let high = (mask >> 32) as u32;
     let set = |bits| Data { effective: bits, permitted: bits, inheritable: bits };
     // In a container, this process may lack some, and asking for them would fail.
     let data = [set(low & own[0].permitted), set(high & own[1].permitted)];

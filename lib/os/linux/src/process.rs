@@ -97,7 +97,8 @@ impl Spawn {
                 command.stdout(Stdio::null()).stderr(Stdio::null());
             }
         }
-        let (files, oom) = (self.open_files, self.oom_score_adj);
+        let files = self.open_files;
+        let oom = self.oom_score_adj;
         let confinement = self.capabilities.map(|mask| (mask, seccomp::filter()));
         // SAFETY: between fork and exec, `prepare` only makes system calls with data and descriptors that were
         // prepared before. It takes no locks and does not allocate, except to return an error.

@@ -99,7 +99,8 @@ impl Conntrack {
             flows.extend(reply.payload.get(FAMILY_HEADER..).and_then(flow).filter(&mut stale));
         });
         listed.map_err(|(_, source)| Error::Refused { what: "list flows".to_owned(), source })?;
-        let (mut deleted, mut refused) = (0, None);
+        let mut deleted = 0;
+        let mut refused = None;
         for Flow { destination, key, .. } in flows {
             let family = if destination.is_ipv4() { AF_INET } else { AF_INET6 };
             match exchange(&self.0, &request(DELETE, 0, family, &key), |_| {}) {
@@ -186,7 +187,9 @@ mod tests {
 
     #[test]
     fn parses_flow_tuples_and_identifiers() {
-        let (client, service, pod) = (([10, 244, 0, 9], 5353), ([10, 96, 0, 7], 53), ([10, 244, 1, 2], 8053));
+        let client = ([10, 244, 0, 9], 5353);
+        let service = ([10, 96, 0, 7], 53);
+        let pod = ([10, 244, 1, 2], 8053);
         let status = attribute(3, &[0, 0, 1, 0x8a]);
         let id = attribute(12, &[1, 2, 3, 4]);
         for protocol in [17, 132, 6, 33] {

@@ -38,7 +38,8 @@ fn parse_arp_request(arp: &[u8]) -> Option<Request> {
         return None;
     }
     let v4 = |at: usize| Ipv4Addr::new(arp[at], arp[at + 1], arp[at + 2], arp[at + 3]);
-    let (from, target) = (v4(14), v4(24));
+    let from = v4(14);
+    let target = v4(24);
     let sender_mac: Mac = arp[8..14].try_into().ok()?;
     // Gratuitous ARP needs no reply.
     (from != target).then_some(Request { target: target.into(), sender_mac, from: from.into() })

@@ -43,7 +43,8 @@ fn permanent(message: NeighbourMessage, index: u32) -> Option<(IpAddr, Vec<u8>)>
     if message.header.ifindex != index || message.header.state != NeighbourState::Permanent {
         return None;
     }
-    let (mut address, mut hardware) = (None, None);
+    let mut address = None;
+    let mut hardware = None;
     for attribute in message.attributes {
         match attribute {
             NeighbourAttribute::Destination(NeighbourAddress::Inet(ip)) => address = Some(ip.into()),

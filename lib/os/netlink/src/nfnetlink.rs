@@ -137,7 +137,8 @@ pub struct Attribute<'a> {
 pub fn parts(attributes: &[u8]) -> impl Iterator<Item = Attribute<'_>> {
     NlasIterator::new(attributes).map_while(|part| {
         let part = part.ok()?;
-        let (kind, length) = (part.kind(), usize::from(part.length()));
+        let kind = part.kind();
+        let length = usize::from(part.length());
         let rest = part.into_inner();
         let whole = &rest[..length.next_multiple_of(4).min(rest.len())];
         Some(Attribute { kind, value: rest.get(NLA_HEADER_SIZE..length)?, whole })
@@ -167,7 +168,8 @@ pub fn exchange(
 ) -> Result<(), (u32, io::Error)> {
     send(socket, request).map_err(|error| (0, error.into()))?;
     let mut datagram = vec![0; DATAGRAM_MAX];
-    let (mut first, mut has_overflowed) = (None, false);
+    let mut first = None;
+    let mut has_overflowed = false;
     loop {
         match socket::recv(socket.as_raw_fd(), &mut datagram, MsgFlags::empty()) {
             Ok(length) => {

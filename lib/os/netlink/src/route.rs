@@ -135,7 +135,11 @@ fn entry(message: &RouteMessage) -> Option<RouteEntry> {
         netlink_packet_route::AddressFamily::Inet6 => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
         _ => return None,
     };
-    let (mut destination, mut gateway, mut interface, mut source, mut metric) = (unspecified, None, None, None, 0);
+    let mut destination = unspecified;
+    let mut gateway = None;
+    let mut interface = None;
+    let mut source = None;
+    let mut metric = 0;
     for attribute in &message.attributes {
         match attribute {
             RouteAttribute::Destination(address) => destination = ip(address)?,

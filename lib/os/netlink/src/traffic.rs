@@ -41,7 +41,8 @@ impl TokenBucket {
         parameters[1] = ETHERNET;
         parameters[8..12].copy_from_slice(&u32::try_from(self.rate).unwrap_or(u32::MAX).to_ne_bytes());
         parameters[24..28].copy_from_slice(&self.limit.to_ne_bytes());
-        let (rate, burst) = (self.rate.to_ne_bytes().to_vec(), self.burst.to_ne_bytes().to_vec());
+        let rate = self.rate.to_ne_bytes().to_vec();
+        let burst = self.burst.to_ne_bytes().to_vec();
         let options = [(TBF_PARMS, parameters), (TBF_RATE64, rate), (TBF_BURST, burst)];
         options.map(|(kind, value)| TcOption::Other(DefaultNla::new(kind, value))).into()
     }

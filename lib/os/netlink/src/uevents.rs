@@ -26,8 +26,8 @@ impl Uevents {
     /// The socket has failed; the same applies to the operations below.
     pub fn new(concerns_us: fn(&str) -> bool) -> Result<Self, Error> {
         let open = || -> io::Result<_> {
-            let (flags, protocol) =
-                (SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, SockProtocol::NetlinkKObjectUEvent);
+            let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+            let protocol = SockProtocol::NetlinkKObjectUEvent;
             let fd = socket::socket(AddressFamily::Netlink, SockType::Datagram, flags, protocol)?;
             socket::bind(fd.as_raw_fd(), &NetlinkAddr::new(0, KERNEL_GROUP))?;
             daemon::fs::register(fd, Interest::READABLE)
@@ -47,7 +47,8 @@ impl Uevents {
 
     /// Takes all waiting events, and tells whether there was one. Lost events count.
     pub fn drain(&self) -> Result<bool, Error> {
-        let (mut has_changed, mut buffer) = (false, [0; 64]);
+        let mut has_changed = false;
+        let mut buffer = [0; 64];
         loop {
             match socket::recv(self.socket.as_raw_fd(), &mut buffer, MsgFlags::empty()) {
                 Ok(length) => has_changed |= (self.concerns_us)(&String::from_utf8_lossy(&buffer[..length])),

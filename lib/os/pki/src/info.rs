@@ -141,7 +141,8 @@ fn identity_of(cert: &X509Certificate<'_>) -> PeerIdentity {
 }
 
 fn alternative_names(cert: &X509Certificate<'_>) -> (Vec<String>, Vec<IpAddr>) {
-    let (mut dns, mut ips) = (Vec::new(), Vec::new());
+    let mut dns = Vec::new();
+    let mut ips = Vec::new();
     if let Ok(Some(names)) = cert.subject_alternative_name() {
         for name in &names.value.general_names {
             match name {

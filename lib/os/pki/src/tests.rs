@@ -48,7 +48,8 @@ fn renewal_is_due_in_the_last_third() {
 
 #[test]
 fn only_public_key_is_taken_from_csr() {
-    let (ca, key) = (Ca::generate("ca").unwrap(), KeyPair::generate().unwrap());
+    let ca = Ca::generate("ca").unwrap();
+    let key = KeyPair::generate().unwrap();
     let cert = ca.sign_csr(&csr(&key, "system:admin").unwrap(), &request()).unwrap();
     assert_eq!(CertInfo::from_pem(&cert).unwrap().common_name, "system:node:n1");
     assert!(matches!(ca.sign_csr("nonsense", &request()), Err(Error::Request(_))));
@@ -56,7 +57,8 @@ fn only_public_key_is_taken_from_csr() {
 
 #[test]
 fn mismatched_key_pairs_are_rejected() {
-    let (a, b) = (Ca::generate("a").unwrap(), Ca::generate("b").unwrap());
+    let a = Ca::generate("a").unwrap();
+    let b = Ca::generate("b").unwrap();
     assert!(matches!(Ca::from_pem(a.cert_pem(), b.key_pem()), Err(Error::Mismatch(n)) if n == "a"));
     let leaf = a.issue(request()).unwrap();
     assert!(matches!(Ca::from_pem(&leaf.cert_pem, &leaf.key_pem), Err(Error::NotAnAuthority(_))));

@@ -138,7 +138,8 @@ impl Driver for Namespace {
 }
 
 fn create_network(cluster: &Cluster) -> Result<()> {
-    let (path, gateways) = (segment(cluster), cluster.nodes.iter().map(gateway).collect::<BTreeSet<_>>());
+    let path = segment(cluster);
+    let gateways = cluster.nodes.iter().map(gateway).collect::<BTreeSet<_>>();
     network::create_namespace(&path)?;
     for gateway in &gateways {
         network::add_bridge(&path, *gateway, (Families::of(cluster) != Families::Ipv4).then(|| twin(*gateway)))?;

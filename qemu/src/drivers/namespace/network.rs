@@ -48,7 +48,8 @@ pub fn attach_node(segment: &Path, node: &Path, address: Ipv4Addr) -> Result<()>
     remove(node)?;
     linux::netns::create(node)?;
     let [.., number] = address.octets();
-    let (port, plug) = (format!("port{number}"), format!("plug{number}"));
+    let port = format!("port{number}");
+    let plug = format!("plug{number}");
     let namespace = std::fs::File::open(node).with_context(|| node.display().to_string())?;
     let plug_name = plug.clone();
     inside(segment, async move |handle| {
@@ -57,8 +58,9 @@ pub fn attach_node(segment: &Path, node: &Path, address: Ipv4Addr) -> Result<()>
             handle.delete_link(old.index).await?;
         }
         handle.add_veth(&port, &plug_name).await?;
-        let (bridge, port, plug) =
-            (link(&handle, &bridge(address)).await?, link(&handle, &port).await?, link(&handle, &plug_name).await?);
+        let bridge = link(&handle, &bridge(address)).await?;
+        let port = link(&handle, &port).await?;
+        let plug = link(&handle, &plug_name).await?;
         handle.set_master(port.index, Some(bridge.index)).await?;
         handle.set_up(port.index).await?;
         // Keep the MAC address stable across boots, or the neighbours' ARP entries would be stale.

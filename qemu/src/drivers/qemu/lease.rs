@@ -43,7 +43,9 @@ fn discover(mac: [u8; 6]) -> Vec<u8> {
     message[CLIENT..][..6].copy_from_slice(&mac);
     message[OPTIONS..][..DISCOVER.len()].copy_from_slice(&DISCOVER);
     // From 0.0.0.0:68 to 255.255.255.255:67. The destination adds nothing to the sum, and the rest cannot overflow.
-    let (version, length, ttl_and_udp) = (0x4500, 28 + MESSAGE_BYTES, 0x4011);
+    let version = 0x4500;
+    let length = 28 + MESSAGE_BYTES;
+    let ttl_and_udp = 0x4011;
     let ip: [u16; 10] = [version, length, 0, 0, ttl_and_udp, !(version + length + ttl_and_udp), 0, 0, 0xffff, 0xffff];
     let udp = [68, 67, 8 + MESSAGE_BYTES, 0];
     let headers = [0x0800].into_iter().chain(ip).chain(udp).flat_map(u16::to_be_bytes);

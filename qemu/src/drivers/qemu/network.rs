@@ -37,7 +37,8 @@ pub fn start(cluster: &Cluster, image: &Artifacts) -> Result<()> {
         return Ok(());
     }
     stop(cluster)?;
-    let (control, uplink) = (control_socket(cluster), cluster.folder.join("gateway.port"));
+    let control = control_socket(cluster);
+    let uplink = cluster.folder.join("gateway.port");
     let mut command = Command::new(image.helper());
     command.arg("switch").arg("--control").arg(&control).arg(format!("--port={MAIN_NETWORK}={}", uplink.display()));
     for node in &cluster.nodes {

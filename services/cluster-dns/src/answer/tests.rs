@@ -29,7 +29,8 @@ fn zone() -> Zone {
     ] {
         zone.update(service(name, spec));
     }
-    let (http, first) = (json!([{"name": "http", "port": 8080}]), json!({"addresses": ["10.244.0.2"]}));
+    let http = json!([{"name": "http", "port": 8080}]);
+    let first = json!({"addresses": ["10.244.0.2"]});
     let mut named = first.clone();
     named["hostname"] = "db-0".into();
     let unready = json!({"addresses": ["10.244.0.3"], "conditions": {"ready": false}});

@@ -47,7 +47,8 @@ impl Forwarder {
     /// question that comes back is equal to the one in flight, and only waits for it.
     pub fn new(resolv_conf: &Path, own: Vec<SocketAddr>) -> Self {
         let metrics: Arc<Mutex<ForwardMetrics>> = Arc::default();
-        let (path, shared) = (resolv_conf.to_owned(), Arc::clone(&metrics));
+        let path = resolv_conf.to_owned();
+        let shared = Arc::clone(&metrics);
         let Ok(system) = Reloading::new(&[resolv_conf], move || {
             let text = std::fs::read_to_string(&path).unwrap_or_default();
             let others = nameservers(&text).filter(|server| !own.contains(server));
@@ -83,7 +84,8 @@ impl Forwarder {
     pub async fn resolve(&self, question: &Question) -> Reply {
         let servers = self.servers(question);
         let asking = async {
-            let (mut next, mut attempts) = (servers.iter(), FuturesUnordered::new());
+            let mut next = servers.iter();
+            let mut attempts = FuturesUnordered::new();
             loop {
                 let latest = next.next();
                 attempts.extend(latest.map(|server| server.resolve(question)));

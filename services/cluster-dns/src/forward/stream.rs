@@ -76,7 +76,8 @@ impl Stream {
     fn connection(&self) -> (mpsc::Sender<Job>, bool) {
         let mut connection = self.connection.lock();
         let open = connection.clone().filter(|queue| !queue.is_closed());
-        let (is_reused, protocol) = (open.is_some(), if self.is_tls() { "tcp-tls" } else { "tcp" });
+        let is_reused = open.is_some();
+        let protocol = if self.is_tls() { "tcp-tls" } else { "tcp" };
         self.metrics.lock().connections.entry((self.address, protocol)).or_default()[usize::from(is_reused)] += 1;
         let queue = open.unwrap_or_else(|| {
             let (queue, jobs) = mpsc::channel(QUEUE_CAPACITY);
@@ -120,7 +121,8 @@ async fn multiplex(
 ) -> io::Result<()> {
     let mut messages = LengthDelimitedCodec::builder().length_field_type::<u16>().new_framed(stream);
     // A connection can die without notice, as when a firewall forgets it.
-    let (mut id, mut unanswered_since) = (0_u16, None::<Instant>);
+    let mut id = 0_u16;
+    let mut unanswered_since = None::<Instant>;
     loop {
         let deadline = unanswered_since.map_or_else(|| Instant::now() + IDLE_TIMEOUT, |since| since + TIMEOUT);
         tokio::select! {

@@ -31,7 +31,8 @@ pub struct Upstream {
 
 impl Upstream {
     pub fn new(address: SocketAddr, tls: Option<Connector>, metrics: &Arc<Mutex<ForwardMetrics>>) -> Arc<Self> {
-        let (stream, metrics) = (Stream::new(address, tls, Arc::clone(metrics)), Arc::clone(metrics));
+        let stream = Stream::new(address, tls, Arc::clone(metrics));
+        let metrics = Arc::clone(metrics);
         Arc::new(Upstream { address, stream, is_unhealthy: AtomicBool::new(false), metrics })
     }
 
@@ -89,7 +90,8 @@ async fn over_udp(server: SocketAddr, question: &Question, edns: bool) -> io::Re
     let any: IpAddr = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(server).await?;
-    let (mut query, id) = (question.message(edns), rand::random::<[u8; 2]>());
+    let mut query = question.message(edns);
+    let id = rand::random::<[u8; 2]>();
     query[..2].copy_from_slice(&id);
     let mut sending = tokio::time::interval(RETRANSMIT_INTERVAL);
     sending.reset();
@@ -119,7 +121,8 @@ async fn over_udp(server: SocketAddr, question: &Question, edns: bool) -> io::Re
 
 /// Asks until the server gives any reply, or is no longer configured.
 async fn check_health(server: Weak<Upstream>) {
-    let (mut pauses, mut has_failed) = (HEALTH_CHECKS, false);
+    let mut pauses = HEALTH_CHECKS;
+    let mut has_failed = false;
     while let Some(server) = server.upgrade() {
         let checked = timeout(TIMEOUT, server.exchange(&Question::probe(), false)).await;
         let Err(error) = checked.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) else {

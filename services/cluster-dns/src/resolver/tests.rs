@@ -74,7 +74,8 @@ impl Server {
         };
         let server =
             Server { address: udp.local_addr().unwrap(), behaviour: Arc::new(behaviour), asked: Arc::default() };
-        let (first, second) = (server.clone(), server.clone());
+        let first = server.clone();
+        let second = server.clone();
         tokio::spawn(async move {
             let mut buffer = [0; 512];
             while let Ok((length, peer)) = udp.recv_from(&mut buffer).await {
@@ -163,7 +164,8 @@ async fn responses_fit_client_size_limit() {
         if let Some(payload) = payload {
             query = with_edns(query, |edns| edns.set_max_payload(payload));
         }
-        let (resolver, query) = (with_endpoints(endpoints), query.to_vec().unwrap());
+        let resolver = with_endpoints(endpoints);
+        let query = query.to_vec().unwrap();
         let bytes = exchange(&resolver, &query, query_info(transport, 0)).await.unwrap();
         let response = Message::from_vec(&bytes).unwrap();
         assert_eq!((response.answers.len(), response.metadata.truncation), (answers, answers < 200));
@@ -197,9 +199,12 @@ async fn every_address_comes_first_at_times() {
 
 #[tokio::test]
 async fn odd_queries_are_rejected_and_damaged_ones_do_no_harm() {
-    let (resolver, now) = (with_endpoints(3), query_info(Transport::Udp, 0));
+    let resolver = with_endpoints(3);
+    let now = query_info(Transport::Udp, 0);
     let good = || query("many.n.svc.cluster.local.", A);
-    let (mut update, mut chaos, mut twice) = (good(), good(), good());
+    let mut update = good();
+    let mut chaos = good();
+    let mut twice = good();
     update.metadata.op_code = OpCode::Update;
     chaos.queries[0].set_query_class(DNSClass::CH);
     twice.add_queries(good().queries);
@@ -290,7 +295,8 @@ async fn entries_are_prefetched_and_outlive_their_servers() {
     let server =
         Server::start("127.0.0.1", move |q, _| vec![response(q, if shared.load(SeqCst) { ServFail } else { NoError })]);
     let server = server.await;
-    let (resolver, query) = (forwarding_to(&[&server]), query("example.org.", A));
+    let resolver = forwarding_to(&[&server]);
+    let query = query("example.org.", A);
     ask(&resolver, "example.org.").await;
     send(&resolver, &query, query_info(Transport::Udp, 90)).await;
     until(async || server.count() == 2 && resolver.state.lock().in_flight.is_empty()).await;
@@ -310,7 +316,8 @@ async fn forged_replies_are_ignored_and_unrelated_records_answer_no_other_questi
         }
         let mut wrong_id = response(asked, NoError);
         wrong_id.answers = vec![record(&name, 100, A, "203.0.113.1")];
-        let (mut wrong_name, mut wrong_type) = (wrong_id.clone(), wrong_id.clone());
+        let mut wrong_name = wrong_id.clone();
+        let mut wrong_type = wrong_id.clone();
         wrong_id.metadata.id ^= 1;
         wrong_name.queries = query("bank.org.", A).queries;
         wrong_type.queries = query(&name, MX).queries;
@@ -452,14 +459,18 @@ async fn nothing_of_a_client_but_its_question_goes_upstream() {
 
 #[tokio::test]
 async fn tls_checks_the_server_and_keeps_its_connection() {
-    let (ca, other) = (pki::Ca::generate("ca").unwrap(), pki::Ca::generate("ca").unwrap());
-    let (dns_names, usage) = (vec!["dns.example".to_owned()], pki::Usage::Server);
+    let ca = pki::Ca::generate("ca").unwrap();
+    let other = pki::Ca::generate("ca").unwrap();
+    let dns_names = vec!["dns.example".to_owned()];
+    let usage = pki::Usage::Server;
     let issued = ca.issue(pki::IssueRequest { dns_names, usage, valid_for_days: 1, ..Default::default() }).unwrap();
     let key = daemon::tls::certified_key(&(issued.cert_pem + &issued.key_pem)).unwrap();
     let certificate = Arc::new(rustls::sign::SingleCertAndKey::from(key));
     let config = daemon::tls::server_config_with(certificate, None, daemon::tls::ClientAuth::None, &[]).unwrap();
-    let (listener, server) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Server::saying(NoError).await);
-    let (address, connections) = (listener.local_addr().unwrap(), Arc::new(AtomicUsize::new(0)));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let server = Server::saying(NoError).await;
+    let address = listener.local_addr().unwrap();
+    let connections = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&connections);
     let (_running, shutdown) = daemon::Shutdown::pair();
     tokio::spawn(daemon::accept::tls(listener, config, shutdown, move |stream, peer| {

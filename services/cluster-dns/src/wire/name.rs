@@ -60,7 +60,8 @@ pub fn encode(text: &str) -> Option<Vec<u8>> {
 
 /// Appends the name at an offset of a message without compression, and returns the offset behind it.
 pub fn decompress(message: &[u8], mut at: usize, out: &mut Vec<u8>) -> Option<usize> {
-    let (start, mut end) = (out.len(), None);
+    let start = out.len();
+    let mut end = None;
     // Each iteration reads a label or a pointer, so this bound also ends a loop of pointers.
     for _ in 0..BYTES_MAX {
         match usize::from(*message.get(at)?) {

@@ -188,7 +188,8 @@ fn section(message: &[u8], at: &mut usize, count: u16, room: &mut usize) -> Opti
     for _ in 0..count {
         let mut owner = Vec::new();
         let fields = name::decompress(message, *at, &mut owner)?;
-        let (rtype, class) = (read_u16(message, fields)?, read_u16(message, fields + 2)?);
+        let rtype = read_u16(message, fields)?;
+        let class = read_u16(message, fields + 2)?;
         let ttl = u32::from_be_bytes(*message.get(fields + 4..)?.first_chunk()?);
         *at = fields + 10 + usize::from(read_u16(message, fields + 8)?);
         let data = decompress_rdata(message.get(..*at)?, fields + 10, rtype)?;
@@ -220,7 +221,8 @@ fn decompress_rdata(message: &[u8], start: usize, rtype: u16) -> Option<Vec<u8>>
         rtype::SRV => (6, 1, 0),
         _ => return message.get(start..).map(<[u8]>::to_vec),
     };
-    let (mut data, mut at) = (message.get(start..start + before)?.to_vec(), start + before);
+    let mut data = message.get(start..start + before)?.to_vec();
+    let mut at = start + before;
     for _ in 0..names {
         at = name::decompress(message, at, &mut data)?;
     }
@@ -230,7 +232,8 @@ fn decompress_rdata(message: &[u8], start: usize, rtype: u16) -> Option<Vec<u8>>
 
 /// Sorts answers: those for `name`, those for the CNAMEs that lead from it, and then any others.
 fn chain(mut answers: Vec<Record>, name: &[u8]) -> Vec<Record> {
-    let (mut kept, mut name) = (Vec::new(), name.to_vec());
+    let mut kept = Vec::new();
+    let mut name = name.to_vec();
     for _ in 0..CNAME_CHAIN_MAX {
         let is_current = |record: &mut Record| owner(record).eq_ignore_ascii_case(&name);
         let mut own: Vec<Record> = answers.extract_if(.., is_current).collect();

@@ -115,7 +115,9 @@ impl Response {
             Owner::At(at) => self.bytes.extend_from_slice(&pointer(at)?),
             Owner::Name(name) => self.bytes.extend_from_slice(name),
         }
-        let ([k1, k2], [c1, c2], [t1, t2, t3, t4]) = (rtype.to_be_bytes(), CLASS_IN.to_be_bytes(), ttl.to_be_bytes());
+        let [k1, k2] = rtype.to_be_bytes();
+        let [c1, c2] = CLASS_IN.to_be_bytes();
+        let [t1, t2, t3, t4] = ttl.to_be_bytes();
         self.bytes.extend_from_slice(&[k1, k2, c1, c2, t1, t2, t3, t4, 0, 0]);
         let at = self.bytes.len();
         data(&mut self.bytes);

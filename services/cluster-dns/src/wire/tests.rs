@@ -25,7 +25,8 @@ fn empty_reply() -> Message {
 /// Queries must be read as the library reads them.
 #[test]
 fn fuzz_dns_query() {
-    let (mut whole, mut compared) = (query("_http._tcp.Example.org.", SRV), 0);
+    let mut whole = query("_http._tcp.Example.org.", SRV);
+    let mut compared = 0;
     whole.metadata.id = 1;
     whole.set_edns(Edns::new());
     fuzzing::check(8000, &[whole.to_vec().unwrap()], |bytes| {
@@ -49,7 +50,8 @@ fn fuzz_dns_query() {
 /// Replies must be passed on well-formed, and without new records.
 #[test]
 fn fuzz_dns_reply() {
-    let (mut whole, mut compared) = (empty_reply(), 0);
+    let mut whole = empty_reply();
+    let mut compared = 0;
     whole.add_answer(record("example.org.", 9, CNAME, "b.org."));
     let data = [(A, "192.0.2.1"), (AAAA, "2001:db8::1"), (MX, "1 c.b.org."), (SRV, "1 2 3 c.b.org.")];
     whole.add_answers(data.map(|(rtype, data)| record("b.org.", 9, rtype, data)));
@@ -76,7 +78,8 @@ fn fuzz_dns_reply() {
 
 #[test]
 fn a_referral_is_a_failure_and_not_a_denial() {
-    let (ns, soa) = (record("org.", 9, NS, "ns.org."), record("org.", 9, SOA, "ns.org. host.org. 1 2 3 4 5"));
+    let ns = record("org.", 9, NS, "ns.org.");
+    let soa = record("org.", 9, SOA, "ns.org. host.org. 1 2 3 4 5");
     for (authorities, is_authoritative, rcode) in [
         (vec![ns.clone()], false, Rcode::ServFail),
         (vec![ns.clone()], true, Rcode::NoError),

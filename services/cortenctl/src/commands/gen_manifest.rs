@@ -41,9 +41,11 @@ pub(crate) fn key(args: &UpgradeKey) -> anyhow::Result<()> {
 }
 
 pub(crate) fn manifest(args: &Manifest) -> anyhow::Result<()> {
-    let (key, name) = (read_key(&args.key)?, args.image.display().to_string());
+    let key = read_key(&args.key)?;
+    let name = args.image.display().to_string();
     let image = std::fs::read(&args.image).with_context(|| name.clone())?;
-    let (size, sha256) = (image.len() as u64, sha256(&image));
+    let size = image.len() as u64;
+    let sha256 = sha256(&image);
     let (signed, arch, file) = if let Some(layer) = Layer::from_file(&image) {
         let arch = arch::ALL.into_iter().find(|arch| arch.name == layer.architecture);
         (LayerManifest { layer, size, sha256 }.sign(&key)?, arch, "corten.layer")

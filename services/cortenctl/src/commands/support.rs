@@ -56,7 +56,8 @@ pub(crate) async fn run(args: Support, global: &Global) -> anyhow::Result<()> {
 
 /// Adds the files of one machine. Fails if its configuration cannot be read or the archive cannot be written.
 async fn collect(bundle: &Bundle, folder: &str, client: &Client) -> anyhow::Result<()> {
-    let (at, c) = (|name: &str| format!("{folder}/{name}"), || client.clone());
+    let at = |name: &str| format!("{folder}/{name}");
+    let c = || client.clone();
     if let Some(reason) = why_unconfigured(c()).await? {
         bundle.conceal(quoted(&reason));
         collect_public(bundle, folder, client).await?;
@@ -123,7 +124,8 @@ async fn why_unconfigured(mut client: Client) -> anyhow::Result<Option<String>> 
 
 /// Adds the files that a machine in maintenance mode serves to anyone.
 async fn collect_public(bundle: &Bundle, folder: &str, client: &Client) -> anyhow::Result<()> {
-    let (at, c) = (|name: &str| format!("{folder}/{name}"), || client.clone());
+    let at = |name: &str| format!("{folder}/{name}");
+    let c = || client.clone();
     bundle.add(&at("version.txt"), table(version::HEADING, version::rows(c()))).await?;
     bundle.add(&at("disks.txt"), table(disks::HEADING, disks::rows(c()))).await?;
     bundle.add(&at("links.txt"), table(links::HEADING, links::rows(c()))).await?;
@@ -136,7 +138,8 @@ async fn table(heading: &[&str], rows: impl Future<Output = anyhow::Result<Rows>
 }
 
 async fn read(response: Result<Response<Streaming<Data>>, Status>) -> anyhow::Result<String> {
-    let (mut stream, mut bytes) = (response?.into_inner(), Vec::new());
+    let mut stream = response?.into_inner();
+    let mut bytes = Vec::new();
     while let Some(data) = stream.message().await? {
         bytes.extend(data.bytes);
     }

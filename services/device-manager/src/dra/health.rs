@@ -36,7 +36,8 @@ impl DraResourceHealth for Health {
         &self,
         _: Request<api::NodeWatchResourcesRequest>,
     ) -> Result<Response<Self::NodeWatchResourcesStream>, Status> {
-        let (mut views, pool) = (self.0.manager.subscribe(), self.0.flags.node_name.clone());
+        let mut views = self.0.manager.subscribe();
+        let pool = self.0.flags.node_name.clone();
         let first = stream::iter([views.latest()]);
         let later = stream::unfold(views, |mut views: ViewReceiver| async move {
             let _ = tokio::time::timeout(RESEND_INTERVAL, views.changed()).await;

@@ -42,7 +42,8 @@ pub async fn publish(context: &Context) {
     let features = Features { taints: true, counters: true };
     let mut publisher =
         Publisher { context, selector, features, written: Vec::new(), generation: 0, is_current: false };
-    let (mut views, mut backoff) = (context.manager.subscribe(), Backoff::default());
+    let mut views = context.manager.subscribe();
+    let mut backoff = Backoff::default();
     // A node without devices needs no watch.
     let mut watch: Option<(Informer, Changes)> = None;
     loop {
@@ -176,7 +177,8 @@ impl Publisher<'_> {
         contents: &Value,
         count: usize,
     ) -> Result<Value, client::Error> {
-        let (client, node) = (&self.context.client, &self.context.flags.node_name);
+        let client = &self.context.client;
+        let node = &self.context.flags.node_name;
         let mut spec = contents.clone();
         (spec["driver"], spec["nodeName"]) = (json!(DRIVER), json!(node));
         spec["pool"] = json!({"name": node, "generation": self.generation, "resourceSliceCount": count});

@@ -98,8 +98,11 @@ impl Ledger {
     /// Records a new allocation, in the place of any earlier one.
     pub fn insert(&mut self, unit: &str, device: &Arc<Device>, class: &Arc<DeviceClass>, owner: &Owner) {
         self.last_serial += 1;
-        let (device, class, owner) = (Arc::clone(device), Arc::clone(class), owner.clone());
-        let (nodes, serial) = (device.nodes.iter().cloned().collect(), self.last_serial);
+        let device = Arc::clone(device);
+        let class = Arc::clone(class);
+        let owner = owner.clone();
+        let nodes = device.nodes.iter().cloned().collect();
+        let serial = self.last_serial;
         let allocation = Allocation { device, nodes, class, owner, pods: Vec::new(), serial, orphaned_since: None };
         self.allocations.insert(unit.to_owned(), allocation);
     }

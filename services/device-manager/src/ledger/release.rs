@@ -157,7 +157,8 @@ mod tests {
             ("in an init container", vec![(0, seen(None, &[&init])), (500, seen(None, &[&init]))], (true, true)),
             ("allocated after the observation", vec![(0, earlier()), (500, earlier())], (true, false)),
         ] {
-            let (mut ledger, mut is_settled) = (holding(&Owner::Kubelet), false);
+            let mut ledger = holding(&Owner::Kubelet);
+            let mut is_settled = false;
             for (now, observation) in &steps {
                 is_settled = ledger.observe(observation, *now);
             }

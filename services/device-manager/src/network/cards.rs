@@ -110,7 +110,8 @@ impl Cards {
         if namespace.id == Namespace::own()?.id {
             return Err(Error::HostNetwork);
         }
-        let (unit, pod) = (&request.unit, namespace.enter(Handle::new)?);
+        let unit = &request.unit;
+        let pod = namespace.enter(Handle::new)?;
         let former = self.records.get(unit).filter(|record| record.serial == allocation.serial).cloned();
         if let Some(record) = former.as_ref().filter(|record| record.is_ready) {
             if record.namespace == namespace.id && record.find(&pod.profiles().await?, record.index).is_some() {
@@ -177,7 +178,8 @@ impl Cards {
     async fn detach(&mut self, unit: &str, device: Option<&Device>) -> Result<(), Error> {
         let Some(record) = self.records.get(unit).cloned() else { return Ok(()) };
         self.save(unit, Some(Attachment { is_ready: false, ..record.clone() }))?;
-        let (machine, original) = (Handle::new()?, &record.original);
+        let machine = Handle::new()?;
+        let original = &record.original;
         let mut index = original.index;
         if let Some(namespace) = Namespace::pinned(&self.pin(unit))? {
             let pod = namespace.enter(Handle::new)?;

@@ -84,7 +84,9 @@ fn run(socket: &Path, unit: &str) -> io::Result<Response> {
     let state: State = serde_json::from_reader(io::stdin().lock())?;
     let path = format!("/proc/{}/ns/net", state.pid);
     let namespace = File::open(&path).map_err(with_path(path.as_ref()))?;
-    let (request, start, mut backoff) = (state.request(unit), Instant::now(), RETRY);
+    let request = state.request(unit);
+    let start = Instant::now();
+    let mut backoff = RETRY;
     loop {
         match send_request(socket, &request, &namespace) {
             Ok(response) => return Ok(response),
@@ -120,7 +122,8 @@ pub(super) async fn receive(stream: &mut tokio::net::UnixStream) -> io::Result<(
 }
 
 fn receive_file(socket: RawFd) -> io::Result<File> {
-    let (mut byte, mut control) = ([0], nix::cmsg_space!(RawFd));
+    let mut byte = [0];
+    let mut control = nix::cmsg_space!(RawFd);
     let mut parts = [IoSliceMut::new(&mut byte)];
     let message = recvmsg::<()>(socket, &mut parts, Some(&mut control), MsgFlags::MSG_CMSG_CLOEXEC)?;
     let mut file = Err(io::Error::other("the request has no network namespace"));

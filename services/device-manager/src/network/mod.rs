@@ -85,13 +85,15 @@ pub async fn serve(context: Arc<Context>) -> Outcome {
 
 impl Server {
     async fn reclaim(&self) {
-        let (mut views, mut backoff) = (self.context.manager.subscribe(), RECLAIM_RETRY);
+        let mut views = self.context.manager.subscribe();
+        let mut backoff = RECLAIM_RETRY;
         loop {
             let view = views.latest();
             let units = self.cards.lock().await.released(&view.ledger);
             let mut has_succeeded = true;
             for unit in units {
-                let (context, name) = (Arc::clone(&self.context), unit.clone());
+                let context = Arc::clone(&self.context);
+                let name = unit.clone();
                 // The card may have gone to the next pod in the meantime.
                 let taken = self.with_cards(async move |cards| cards.reclaim(&name, &context.manager.view()).await);
                 has_succeeded &=
@@ -118,7 +120,8 @@ impl Server {
         if !self.cards.lock().await.is_in_pod(unit) {
             return Ok(());
         }
-        let (unit, allocation) = (unit.to_owned(), allocation.clone());
+        let unit = unit.to_owned();
+        let allocation = allocation.clone();
         match self.with_cards(async move |cards| cards.reattach_request(&unit, &allocation).await).await? {
             Some((request, namespace)) => self.attach(request, Ok(namespace)).await,
             None => Ok(()),
@@ -145,7 +148,8 @@ impl Server {
         let mut own_pools =
             view.ledger.get(&request.unit).into_iter().flat_map(|allocation| &allocation.class.network.pools);
         let node = if own_pools.any(|pool| pool.share != Share::Whole) { self.node_index().await } else { None };
-        let (context, pod) = (Arc::clone(&self.context), request.pod.clone());
+        let context = Arc::clone(&self.context);
+        let pod = request.pod.clone();
         let attach = async move |cards: &mut Cards| {
             let view = context.manager.view();
             let allocation = view.ledger.get(&request.unit).ok_or(Error::NotAllocated)?;

@@ -46,7 +46,8 @@ impl Attachment {
     /// Returns whether a card that is in neither namespace will still come back, as from a namespace that is ending.
     /// A virtual interface is deleted instead, and a driver that was bound again has made a new one.
     pub fn may_return(&self, device: Option<&Device>, on_machine: &[LinkProfile]) -> bool {
-        let (hardware, has_driver) = (&self.original.hardware, device.is_some_and(|device| device.driver.is_some()));
+        let hardware = &self.original.hardware;
+        let has_driver = device.is_some_and(|device| device.driver.is_some());
         !hardware.is_empty() && has_driver && on_machine.iter().all(|link| link.hardware != *hardware)
     }
 
@@ -128,7 +129,9 @@ mod tests {
 
     fn link(index: u32, name: &str, hardware: &str, port: u8) -> LinkProfile {
         let bus = if hardware.contains(':') { "pci" } else { "virtio" }.to_owned();
-        let (name, hardware, permanent_address) = (name.to_owned(), hardware.to_owned(), vec![port]);
+        let name = name.to_owned();
+        let hardware = hardware.to_owned();
+        let permanent_address = vec![port];
         LinkProfile { index, name, bus, hardware, permanent_address, ..LinkProfile::default() }
     }
 
@@ -151,7 +154,8 @@ mod tests {
 
     #[test]
     fn a_card_is_recognized_by_its_hardware() {
-        let (real, stand_in) = (record(link(5, "eth3", FUNCTION, 1)), record(link(5, "eth3", "", 0)));
+        let real = record(link(5, "eth3", FUNCTION, 1));
+        let stand_in = record(link(5, "eth3", "", 0));
         for (record, links, expected) in [
             (&real, vec![link(5, "eth3", "0000:01:10.2", 1), link(16, "dev16", FUNCTION, 1)], Some(16)),
             (&real, vec![link(4, "other-port", FUNCTION, 2), link(6, "net1", FUNCTION, 1)], Some(6)),

@@ -45,7 +45,8 @@ impl Allocator<'_> {
         }
         let (first, last) = block(pool, self.node)?;
         let in_family = |number| address(subnet, number);
-        let (lowest, highest) = (in_family(first), in_family(last));
+        let lowest = in_family(first);
+        let highest = in_family(last);
         let preferred = preferred.iter().map(IpNet::addr).filter(|address| (lowest..=highest).contains(address));
         let is_gateway = |address: &IpAddr| self.pools.iter().chain([pool]).any(|pool| pool.gateway == Some(*address));
         let mut candidates = preferred.chain((first..=last).map(in_family));
@@ -65,9 +66,11 @@ pub fn node_index(pod_cidr: IpNet, cluster: &[IpNet]) -> Option<u128> {
 
 /// Returns the first and last address that a node hands out. The last block of a range may be smaller.
 fn block(pool: &AddressPool, node: Option<u128>) -> Result<(u128, u128), Error> {
-    let (first, last) = (number(pool.range.0), number(pool.range.1));
+    let first = number(pool.range.0);
+    let last = number(pool.range.1);
     let Share::PerNode(size) = pool.share else { return Ok((first, last)) };
-    let (size, node) = (u128::from(size.max(1)), node.ok_or(Error::NoIndex(pool.subnet))?);
+    let size = u128::from(size.max(1));
+    let node = node.ok_or(Error::NoIndex(pool.subnet))?;
     let last_node = last.saturating_sub(first) / size;
     if node > last_node {
         return Err(Error::BeyondRange { subnet: pool.subnet, nodes: last_node + 1, number: node.saturating_add(1) });
@@ -114,7 +117,8 @@ mod tests {
 
     /// Takes from the pools in turn, and returns the addresses and the error that ends it.
     fn drain(pools: &[AddressPool], node: Option<u128>) -> String {
-        let (mut allocator, mut words) = (Allocator { pools, node, used: Vec::new() }, Vec::new());
+        let mut allocator = Allocator { pools, node, used: Vec::new() };
+        let mut words = Vec::new();
         for pool in pools.iter().cycle() {
             match allocator.allocate(pool, &[]) {
                 Ok(address) => words.push(address.to_string()),

@@ -54,7 +54,8 @@ pub fn describe(device: &mut Device, driver: &Driver) -> Result<u32, Problem> {
 impl Gpu {
     /// Initializes the GPU and gives it the configured instances. Runs no program if that has been done.
     pub fn prepare(&mut self, device: &mut Device, minor: u32, scan: &Scan<'_>) -> Result<(), Problem> {
-        let (address, present) = (device.address.clone(), scan.driver.capabilities(minor));
+        let address = device.address.clone();
+        let present = scan.driver.capabilities(minor);
         let Some((program, libraries)) = scan.layer.smi() else {
             let is_whole = present.is_empty() && wanted(scan.mig, device)?.is_empty();
             let lacking = || problem("MIG needs nvidia-smi", "add the package nvidia-smi to NVIDIA's layer");

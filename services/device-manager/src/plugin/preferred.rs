@@ -150,7 +150,8 @@ mod tests {
         let devices = |available: &[Vec<String>], size| -> Vec<String> {
             choose(&view, &available.concat(), &[], size).iter().map(|unit| unit[..5].to_owned()).collect()
         };
-        let (first, second) = (names("gpu-1-replica-", "0 1 2"), names("gpu-2-replica-", "0 1 2"));
+        let first = names("gpu-1-replica-", "0 1 2");
+        let second = names("gpu-2-replica-", "0 1 2");
         assert_eq!(devices(&[first.clone(), second[..2].to_vec()], 1), ["gpu-1"]);
         assert_eq!(devices(&[first, second], 2), ["gpu-1", "gpu-2"]);
     }

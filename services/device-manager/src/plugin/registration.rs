@@ -33,15 +33,17 @@ pub async fn serve(context: Arc<Context>) -> Outcome {
     let directory = context.flags.kubelet_root_dir.join("device-plugins");
     files::create_directory(&directory).map_err(with_path(&directory))?;
     let sockets = Watcher::new(&directory, Events::Entries)?;
-    let (kubelet_starts, mut views, mut served) =
-        (watch::Sender::new(()), context.manager.subscribe(), BTreeSet::new());
+    let kubelet_starts = watch::Sender::new(());
+    let mut views = context.manager.subscribe();
+    let mut served = BTreeSet::new();
     loop {
         let view = views.latest();
         let configured = context.settings.classes.iter().map(|class| &class.resource_name);
         for resource in configured.chain(view.entries.iter().filter_map(|e| Some(&e.class.as_ref()?.resource_name))) {
             if served.insert(resource.clone()) {
                 // The name of a resource can be too long for a socket.
-                let (directory, endpoint) = (directory.clone(), format!("corten-{}.sock", served.len()));
+                let directory = directory.clone();
+                let endpoint = format!("corten-{}.sock", served.len());
                 let server = Server { context: Arc::clone(&context), resource: resource.clone(), directory, endpoint };
                 tokio::spawn(task::lasting("plugin registration", server.stay_registered(kubelet_starts.subscribe())));
             }
@@ -85,7 +87,8 @@ impl Server {
     async fn serve_one_registration(&self) -> Result<(), Failure> {
         let listener = files::listen(&self.directory.join(&self.endpoint))?;
         let (watcher, stream) = oneshot::channel();
-        let (context, resource) = (Arc::clone(&self.context), self.resource.clone());
+        let context = Arc::clone(&self.context);
+        let resource = self.resource.clone();
         let plugin = DevicePluginServer::new(Plugin { context, resource, watcher: Mutex::new(Some(watcher)) });
         // The kubelet calls the plugin before it answers the registration.
         let conversation = async {
@@ -114,7 +117,8 @@ impl Server {
 
     /// Sends the list whenever it changes, until the kubelet stops listening.
     async fn send_lists(&self, stream: ListSender) {
-        let (mut views, mut sent) = (self.context.manager.subscribe(), None);
+        let mut views = self.context.manager.subscribe();
+        let mut sent = None;
         loop {
             let devices = list(&views.latest(), &self.resource);
             if sent.as_ref() != Some(&devices) {

@@ -25,7 +25,8 @@ pub async fn record(context: &Context) {
     let name = &context.flags.node_name;
     // `kubectl describe node` looks for the name in the place of the UID.
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "uid": name}});
-    let (mut views, mut before) = (context.manager.subscribe(), BTreeSet::new());
+    let mut views = context.manager.subscribe();
+    let mut before = BTreeSet::new();
     loop {
         let now = device_events(&views.latest());
         for event in new_events(&before, &now) {

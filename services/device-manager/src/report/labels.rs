@@ -22,8 +22,11 @@ pub async fn reconcile(context: &Context) {
     let field_selector = format!("metadata.name={}", flags.node_name);
     let params = InformerParams { field_selector, trim: Some(trim), compact: true, ..InformerParams::default() };
     let nodes = Informer::start(client.clone(), resource::NODES, params);
-    let (mut changes, mut views, mut backoff) = (nodes.subscribe(), manager.subscribe(), Backoff::default());
-    let (mut labelled, mut wanted): (Option<Vec<Arc<Device>>>, _) = (None, BTreeMap::new());
+    let mut changes = nodes.subscribe();
+    let mut views = manager.subscribe();
+    let mut backoff = Backoff::default();
+    let mut labelled: Option<Vec<Arc<Device>>> = None;
+    let mut wanted = BTreeMap::new();
     loop {
         let view = views.latest();
         let devices: Vec<_> = view.entries.iter().filter(|e| !e.is_gone).map(|e| Arc::clone(&e.device)).collect();
@@ -48,7 +51,8 @@ pub async fn reconcile(context: &Context) {
 ///
 /// A label that somebody else has set is left alone: a real node-feature-discovery would write it back without end.
 fn patch(metadata: &Value, wanted: &BTreeMap<String, String>) -> Option<Value> {
-    let (labels, recorded) = (&metadata["labels"], metadata["annotations"][ANNOTATION].as_str().unwrap_or_default());
+    let labels = &metadata["labels"];
+    let recorded = metadata["annotations"][ANNOTATION].as_str().unwrap_or_default();
     let own: Vec<String> = recorded.split_terminator(',').map(|name| format!("{PREFIX}{name}")).collect();
     let kept: Vec<_> = wanted.iter().filter(|(key, _)| labels[*key].is_null() || own.contains(key)).collect();
     let mut changes: Map<String, Value> =

@@ -221,7 +221,8 @@ fn check(ledger: &Ledger, unit: Unit<'_>, owner: &Owner) -> Result<(), Allocatio
         return Err(AllocationError::InUse { unit: name, holder, is_bound: allocation.is_bound() });
     }
     if let Some(allocation) = ledger.overlapping(unit.device()) {
-        let (other, holder) = (allocation.device.name.clone(), allocation.status().to_string());
+        let other = allocation.device.name.clone();
+        let holder = allocation.status().to_string();
         return Err(AllocationError::Overlaps { unit: name, other, holder, is_bound: allocation.is_bound() });
     }
     if unit.entry.is_draining { Err(AllocationError::Draining(name)) } else { Ok(()) }

@@ -93,7 +93,8 @@ fn acquire(
     let own = || device.nodes.iter().filter(|node| is_exclusive(node));
     for node in own() {
         if let Some((other, is_in_pod)) = owners.get(&number(node)).filter(|(name, _)| name != owner(device, node)) {
-            let (path, other) = (node.path.clone(), other.clone());
+            let path = node.path.clone();
+            let other = other.clone();
             return Some(if *is_in_pod {
                 Withheld::AllocatedNode { path, other }
             } else {

@@ -33,7 +33,8 @@ fn neither_allocator_gets_what_the_other_has() {
 
 #[test]
 fn a_card_and_its_functions_exclude_each_other() {
-    let (settings, devices) = (settings(vec![class("cards", "virtualFunction < 0")]), [card(2), function(2, 0)]);
+    let settings = settings(vec![class("cards", "virtualFunction < 0")]);
+    let devices = [card(2), function(2, 0)];
     let view = view_of(&settings, &devices, &[("card-2-vf-0", claim("a"))]);
     let expected = "device card-2 overlaps card-2-vf-0, which is in use by claim default/a";
     assert_eq!(refusal(&view, "card-2", &Owner::Kubelet), expected);
@@ -70,7 +71,8 @@ fn a_held_device_keeps_its_class_and_outlasts_its_removal() {
 
 #[test]
 fn an_iommu_group_is_offered_once() {
-    let (settings, devices) = (Settings::default(), [vfio(gpu(1), 7), vfio(gpu(2), 7), vfio(gpu(3), 8)]);
+    let settings = Settings::default();
+    let devices = [vfio(gpu(1), 7), vfio(gpu(2), 7), vfio(gpu(3), 8)];
     assert_eq!(names(&view_of(&settings, &devices, &[])), ["gpu-1", "gpu-3"]);
     let ledger = view_of(&settings, &devices[1..], &[("gpu-2", Owner::Kubelet)]).ledger;
     assert_eq!(names(&View::new(&found(&settings, &devices), ledger)), ["gpu-2", "gpu-3"]);
@@ -119,7 +121,8 @@ fn nodes_that_are_meant_to_be_shared_withhold_nothing() {
     let whole = |bus: u8| Device { nodes: vec![node("nvidia", bus.into()), node("nvidiactl", 255)], ..gpu(bus) };
     let instance = |id: u32| {
         let nodes = [whole(1).nodes, vec![node("nvidia-caps/nvidia-cap", 100 + id)]].concat();
-        let (name, parent) = (format!("gpu-1-mig-{id}"), Some("gpu-1".to_owned()));
+        let name = format!("gpu-1-mig-{id}");
+        let parent = Some("gpu-1".to_owned());
         Device { name, parent, profile: Some("1g.5gb".into()), nodes, ..gpu(1) }
     };
     let devices = [instance(1), instance(2), whole(2)];
@@ -245,8 +248,8 @@ impl World {
     fn admit(&mut self, name: String) {
         let view = self.view();
         let Some(unit) = view.units().choose(&mut self.random) else { return };
-        let (owner, resource) =
-            (if self.random.random() { Owner::Kubelet } else { claim(&name) }, &unit.class.resource_name);
+        let owner = if self.random.random() { Owner::Kubelet } else { claim(&name) };
+        let resource = &unit.class.resource_name;
         if owner == Owner::Kubelet {
             // The kubelet's own accounting is correct within each resource.
             if self.pods.iter().any(|pod| pod.owner == owner && pod.unit == unit.name && pod.resource == *resource) {
@@ -255,14 +258,18 @@ impl World {
             let Ok(ledger) = reserve(&view, unit.name, &owner, RequestKind::Allocate) else { return };
             self.ledger = ledger;
         }
-        let (device, is_shared) = (Arc::clone(&unit.entry.device), unit.class.replicas > 1);
-        let (unit, resource, is_init) = (unit.name.to_owned(), resource.clone(), self.random.random_bool(0.2));
+        let device = Arc::clone(&unit.entry.device);
+        let is_shared = unit.class.replicas > 1;
+        let unit = unit.name.to_owned();
+        let resource = resource.clone();
+        let is_init = self.random.random_bool(0.2);
         let nodes = Vec::new();
         self.pods.push(Pod { name, owner, unit, resource, device, is_shared, is_running: false, nodes, is_init });
     }
 
     fn start(&mut self, index: usize) {
-        let (view, pod) = (self.view(), &mut self.pods[index]);
+        let view = self.view();
+        let pod = &mut self.pods[index];
         let units = [pod.unit.clone()];
         let described = view.unit(&pod.unit).filter(|unit| unit.entry.is_accessible());
         let taken = match pod.owner {
@@ -290,8 +297,8 @@ impl World {
         let has_restarted = self.random.random_bool(0.3);
         let mut observation = Observation { last_serial: self.ledger.last_serial(), ..Observation::default() };
         for pod in &self.pods {
-            let (mut live, resources): (LivePod, BTreeSet<_>) =
-                (live_pod(&pod.name, &pod.name), [pod.resource.clone()].into());
+            let mut live: LivePod = live_pod(&pod.name, &pod.name);
+            let resources: BTreeSet<_> = [pod.resource.clone()].into();
             match pod.owner {
                 Owner::Claim { .. } => live.claims = [pod.name.clone()].into(),
                 Owner::Kubelet if pod.is_init => live.init_resources = resources,

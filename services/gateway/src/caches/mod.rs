@@ -98,7 +98,9 @@ impl Caches {
 
     fn watch(&self, client: &Client, resource: Resource<'static>, params: InformerParams) -> Watched {
         let informer = Informer::start(client.clone(), resource, params);
-        let (listing, mut changes, sender) = (informer.clone(), informer.subscribe(), self.sender.clone());
+        let listing = informer.clone();
+        let mut changes = informer.subscribe();
+        let sender = self.sender.clone();
         let events = tokio::spawn(task::lasting("cache events", async move {
             listing.synced().await;
             while changes.try_recv().is_ok() {}

@@ -97,7 +97,9 @@ impl Compiler<'_> {
         let mut ports: BTreeMap<u16, Port> = BTreeMap::new();
         // A listener without a certificate keeps its host name, which must not fall to a wildcard's listener.
         for mut draft in listeners.into_iter().filter(|draft| draft.refusal.is_none()) {
-            let (frontend, number, is_tls) = (wanted.name.clone(), draft.port, draft.is_tls);
+            let frontend = wanted.name.clone();
+            let number = draft.port;
+            let is_tls = draft.is_tls;
             let port = ports.entry(number).or_insert(Port { frontend, number, is_tls, ..Port::default() });
             draft.model.routes.values_mut().for_each(|routes| Route::sort(routes));
             *port.listeners.entry(draft.hostname) = draft.model;

@@ -50,7 +50,8 @@ impl Compiler<'_> {
             let shown = tree::items(&ingress, &["status", "loadBalancer", "ingress"]);
             if let Some(class) = gateway_class::our_class(&ingress, classes.iter().map(|class| &**class)) {
                 if service.is_some() && points.is_empty() {
-                    let (namespace, name) = (frontend::NAMESPACE, frontend::INGRESS);
+                    let namespace = frontend::NAMESPACE;
+                    let name = frontend::INGRESS;
                     let message = format!("Service {namespace}/{name} has no address yet; see its Events");
                     self.warn(&ingress, problem(NO_ADDRESS, message));
                 }

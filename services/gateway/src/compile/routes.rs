@@ -23,7 +23,9 @@ pub(super) type Parents<'a> = BTreeMap<Key, (&'a Value, Vec<Draft<'a>>)>;
 impl Compiler<'_> {
     pub(super) fn route(&mut self, route: &Arc<Value>, parents: &mut Parents<'_>) {
         let old = tree::items(route, &["status", "parents"]);
-        let (mut entries, mut compiled, mut attached) = (Vec::new(), None, BTreeSet::new());
+        let mut entries = Vec::new();
+        let mut compiled = None;
+        let mut attached = BTreeSet::new();
         for reference in tree::items(route, &["spec", "parentRefs"]) {
             let namespace = reference["namespace"].as_str().unwrap_or(meta::namespace(route));
             let key = (namespace.to_owned(), tree::str_at(reference, &["name"]).to_owned());

@@ -31,7 +31,9 @@ pub(super) struct Rules {
 
 impl Compiler<'_> {
     pub(super) fn rules(&mut self, route: &Value) -> Rules {
-        let (mut rules, source, mut patterns) = (Rules::default(), self.source(route), 0);
+        let mut rules = Rules::default();
+        let source = self.source(route);
+        let mut patterns = 0;
         for (index, spec) in tree::items(route, &["spec", "rules"]).iter().enumerate() {
             let mut fault = None;
             // A rule that cannot be followed still takes its requests, and fails them. They might otherwise reach a
@@ -75,14 +77,15 @@ impl Compiler<'_> {
         let mut backends = Vec::new();
         for reference in tree::items(spec, &["backendRefs"]) {
             let upstream = self.backend(route, reference).map_err(|problem| unresolved.get_or_insert(problem)).ok();
-            let (weight, filters) =
-                (reference["weight"].as_u64().unwrap_or(1), self.filters(route, reference, unresolved)?);
+            let weight = reference["weight"].as_u64().unwrap_or(1);
+            let filters = self.filters(route, reference, unresolved)?;
             if weight > 0 {
                 let upstream = upstream.filter(|_| filters.is_some());
                 backends.push(Backend { weight, filters: filters.unwrap_or_default(), upstream });
             }
         }
-        let (source, timeout) = (Arc::clone(source), timeout(&spec["timeouts"])?);
+        let source = Arc::clone(source);
+        let timeout = timeout(&spec["timeouts"])?;
         Ok(match self.filters(route, spec, unresolved)? {
             Some(filters) => Rule { filters, backends, timeout, ..Rule::to(source, None) },
             None => Rule::to(source, None),

@@ -80,7 +80,8 @@ async fn withdraw(client: &Client, resource: Resource<'static>, addresses: &BTre
     let Some(list) = found(client.list(resource, None, &ListParams::default()).await)? else { return Ok(()) };
     for object in &list.items {
         let Some(status) = withdrawal(object, addresses) else { continue };
-        let (namespace, patch) = (Some(meta::namespace(object)), Patch::Merge(json!({"status": status})));
+        let namespace = Some(meta::namespace(object));
+        let patch = Patch::Merge(json!({"status": status}));
         found(client.patch(resource, namespace, meta::name(object), Some("status"), &patch).await)?;
     }
     Ok(())

@@ -70,7 +70,8 @@ async fn lead(client: &Client, work: &mut watch::Receiver<Option<Work>>) {
         informer.synced().await;
     }
     let [services, slices, classes, nodes] = &informers;
-    let (mut presence, mut retry) = (Presence::default(), RETRY);
+    let mut presence = Presence::default();
+    let mut retry = RETRY;
     let mut writer =
         Writer { client, events: EventRecorder::new(client.clone(), NAME, None), reports: Reports::default() };
     loop {
@@ -119,7 +120,8 @@ struct Writer<'a> {
 impl Writer<'_> {
     /// Returns false if the write must be tried again.
     async fn write(&self, write: Write) -> bool {
-        let (client, namespace) = (self.client, Some(NAMESPACE));
+        let client = self.client;
+        let namespace = Some(NAMESPACE);
         match write {
             Write::Create(resource, object) => {
                 is_settled(meta::name(&object), client.create(resource, namespace, &object).await)

@@ -35,7 +35,8 @@ pub struct Node {
 
 /// Reduces a Node to the fields that [`ready_nodes`] reads.
 pub fn trim_node(node: &mut Value) {
-    let (addresses, ready) = (node["status"]["addresses"].take(), meta::is_condition_true(node, "Ready"));
+    let addresses = node["status"]["addresses"].take();
+    let ready = meta::is_condition_true(node, "Ready");
     node["status"] = json!({"addresses": if ready { addresses } else { Value::Null }});
     node["spec"].take();
 }
@@ -58,9 +59,11 @@ pub fn ready_nodes(nodes: &[Arc<Value>]) -> Vec<Node> {
 
 /// Compares the wanted Services with our existing ones and their slices.
 pub fn plan(compiled: &Compiled, services: Vec<Arc<Value>>, slices: &[Arc<Value>], nodes: &[Node]) -> Vec<Write> {
-    let (wanted, services) = (&compiled.frontends, oldest_first(services));
+    let wanted = &compiled.frontends;
+    let services = oldest_first(services);
     let mut ports = allocate(wanted, &services);
-    let (mut writes, mut kept) = (Vec::new(), BTreeSet::new());
+    let mut writes = Vec::new();
+    let mut kept = BTreeSet::new();
     for frontend in wanted {
         let ports = ports.remove(frontend.name.as_str()).unwrap_or_default();
         let existing = services.iter().find(|service| meta::name(service) == frontend.name);

@@ -41,7 +41,8 @@ impl PathMatch {
             return matches;
         }
         let mut starts: BTreeMap<usize, BTreeSet<String>> = BTreeMap::new();
-        let (mut merged, mut exact) = (Vec::new(), BTreeSet::new());
+        let mut merged = Vec::new();
+        let mut exact = BTreeSet::new();
         let mut prefixes: BTreeMap<usize, BTreeSet<String>> = BTreeMap::new();
         for each in matches {
             match each {

@@ -116,7 +116,8 @@ async fn read_client_hello(
     mut stream: impl AsyncRead + Unpin,
     mut charge: impl FnMut(usize),
 ) -> Option<(Accepted, Vec<u8>)> {
-    let (mut acceptor, mut bytes) = (Acceptor::default(), Vec::with_capacity(4096));
+    let mut acceptor = Acceptor::default();
+    let mut bytes = Vec::with_capacity(4096);
     while bytes.len() < HELLO_SIZE {
         let known = bytes.len();
         stream.read_buf(&mut bytes).await.ok().filter(|read| *read > 0)?;

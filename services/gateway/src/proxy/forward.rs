@@ -47,7 +47,8 @@ pub async fn handle(
     // A request keeps only its route. A few slow ones could otherwise keep as many whole tables alive.
     let found = match_route(client, &client.bound.port(), &mut head);
     let is_grpc = head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
-    let (mut source, mut deadline) = ("", None);
+    let mut source = "";
+    let mut deadline = None;
     let mut added = None;
     let outcome = match found {
         Err((status, text)) => Err((status, text.into())),
@@ -209,7 +210,10 @@ fn apply(
 fn mirror(client: &Client, upstream: &Arc<Upstream>, head: &Parts, upload: &mut RequestBody) {
     let slot = client.shared.mirrors.take(MAX_MIRRORS).filter(|_| !head.headers.contains_key(UPGRADE));
     let Some(slot) = slot else { return };
-    let (pool, upstream, mut head, body) = (Rc::clone(&client.pool), Arc::clone(upstream), head.clone(), upload.copy());
+    let pool = Rc::clone(&client.pool);
+    let upstream = Arc::clone(upstream);
+    let mut head = head.clone();
+    let body = upload.copy();
     head.headers.remove(EXPECT);
     tokio::task::spawn_local(task::isolated(tokio::time::timeout(MIRROR_TIMEOUT, async move {
         let _slot = slot;

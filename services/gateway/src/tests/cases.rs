@@ -115,7 +115,10 @@ pub async fn run(text: &str) {
 }
 
 async fn run_on(mut rig: Rig, text: &str) {
-    let (start, mut case, mut failures, mut settled) = (rig.world.clone(), "", Vec::new(), None);
+    let start = rig.world.clone();
+    let mut case = "";
+    let mut failures = Vec::new();
+    let mut settled = None;
     let text = text.replace("\n  ", " ");
     let text = regex::Regex::new(r"@([a-z0-9]+)").unwrap().replace_all(&text, "backendRefs: [{name: $1, port: 80}]");
     for (mark, line) in text.lines().filter_map(|line| line.split_once(' ')).filter(|(mark, _)| *mark != "#") {
@@ -160,7 +163,8 @@ async fn shares(rig: &Rig, request: &str, expected: &str) -> Vec<String> {
     }
     let judge = |wanted: &str| {
         let (word, percent) = wanted.rsplit_once('=').unwrap();
-        let (percent, found) = (percent.parse::<usize>().unwrap(), all.iter().filter(|other| *other == word).count());
+        let percent = percent.parse::<usize>().unwrap();
+        let found = all.iter().filter(|other| *other == word).count();
         let margin = if percent == 0 { 0 } else { 65 };
         format!("{word}={}", if found.abs_diff(percent * 5) <= margin { percent } else { found / 5 })
     };
@@ -169,7 +173,8 @@ async fn shares(rig: &Rig, request: &str, expected: &str) -> Vec<String> {
 
 /// Describes a status. A condition is `PLACE:TYPE` if it is true, else `PLACE:not-TYPE`, and again with `=REASON`.
 fn status(object: &Value, compiled: &Compiled) -> Vec<String> {
-    let (status, mut words) = (&object["status"], Vec::new());
+    let status = &object["status"];
+    let mut words = Vec::new();
     let mut places = vec![(String::new(), status)];
     for listener in tree::items(status, &["listeners"]) {
         let name = tree::str_at(listener, &["name"]);

@@ -46,7 +46,8 @@ impl Rig {
     /// Starts with the Gateway `edge/web` on port 80, and the Services `a`, `b`, `c` and `h2` in `edge` and in `shop`.
     pub async fn with(adjust: impl FnOnce(&mut Settings)) -> Rig {
         let ip = Ipv4Addr::new(127, rand::random_range(1..255), rand::random(), rand::random_range(1..255)).into();
-        let (mut world, mut settings) = (World::new(ip), Settings::new(ip));
+        let mut world = World::new(ip);
+        let mut settings = Settings::new(ip);
         adjust(&mut settings);
         for key in ["edge/a", "edge/b", "edge/c", "edge/h2", "shop/a", "shop/b"] {
             let listener = TcpListener::bind((ip, 0)).await.unwrap();
@@ -104,8 +105,10 @@ impl Rig {
     async fn try_ask(&self, line: &str) -> Option<Vec<String>> {
         let [gateway, method, url, headers @ ..] = &line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
         let uri: Uri = url.parse().unwrap();
-        let (scheme, mut words) = (uri.scheme_str().unwrap(), Vec::new());
-        let (is_tls, is_http2) = (matches!(scheme, "https" | "tls"), !matches!(scheme, "http" | "tls"));
+        let scheme = uri.scheme_str().unwrap();
+        let mut words = Vec::new();
+        let is_tls = matches!(scheme, "https" | "tls");
+        let is_http2 = !matches!(scheme, "http" | "tls");
         let address = self.address(gateway, uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 }))?;
         let mut stream: Box<dyn Io> = Box::new(TcpStream::connect(address).await.ok()?);
         if is_tls {
@@ -116,7 +119,8 @@ impl Rig {
         }
         let mut headers: Vec<(&str, &str)> = headers.iter().map(|header| header.split_once(':').unwrap()).collect();
         let host = headers.extract_if(.., |(name, _)| *name == "host").next();
-        let (host, target) = (host.map_or(uri.authority().unwrap().as_str(), |h| h.1), uri.path_and_query().unwrap());
+        let host = host.map_or(uri.authority().unwrap().as_str(), |h| h.1);
+        let target = uri.path_and_query().unwrap();
         let mut request = Request::builder().method(*method);
         request = if is_http2 { request.uri(format!("http://{host}{target}")) } else { request.uri(target.as_str()) };
         headers.extend((!is_http2).then_some(("host", host)));

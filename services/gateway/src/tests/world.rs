@@ -19,7 +19,8 @@ use crate::model::Certificate;
 pub static CA: LazyLock<pki::Ca> = LazyLock::new(|| pki::Ca::generate("ca").unwrap());
 
 pub fn issue(common_name: &str, names: &[&str]) -> pki::Issued {
-    let (common_name, dns_names) = (common_name.to_owned(), names.iter().map(|name| (*name).to_owned()).collect());
+    let common_name = common_name.to_owned();
+    let dns_names = names.iter().map(|name| (*name).to_owned()).collect();
     let usage = pki::Usage::Server;
     CA.issue(pki::IssueRequest { common_name, dns_names, usage, valid_for_days: 1, ..Default::default() }).unwrap()
 }
@@ -147,8 +148,8 @@ impl World {
         for _ in 0..6 {
             self.clock += 1;
             let compiled = compile(self, self.host_ownership, &self.clock.to_string(), &mut memos);
-            let (services, slices) =
-                (self.list("Service", Some(NAMESPACE)), self.list("EndpointSlice", Some(NAMESPACE)));
+            let services = self.list("Service", Some(NAMESPACE));
+            let slices = self.list("EndpointSlice", Some(NAMESPACE));
             let writes = plan(&compiled, services, &slices, &self.nodes);
             if writes.is_empty() && compiled.statuses.is_empty() {
                 return compiled;

@@ -76,7 +76,8 @@ fn check_role(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<(), Ap
 }
 
 async fn check_binding(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<(), ApiError> {
-    let (kind, name) = (str_at(request.object, &["roleRef", "kind"]), str_at(request.object, &["roleRef", "name"]));
+    let kind = str_at(request.object, &["roleRef", "kind"]);
+    let name = str_at(request.object, &["roleRef", "name"]);
     let (plural, namespace) = if kind == "Role" { ("roles", request.namespace) } else { ("clusterroles", "") };
     if is_authorized(cx, request, "bind", plural, name) {
         return Ok(());

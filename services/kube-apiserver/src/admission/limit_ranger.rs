@@ -139,7 +139,8 @@ impl Constraint<'_> {
 
     fn check(&self, errors: &mut Vec<String>) {
         for name in self.names() {
-            let (request, limit) = (self.requests.get(name), self.limits.get(name));
+            let request = self.requests.get(name);
+            let limit = self.limits.get(name);
             let min = self.bound("min", name).and_then(|min| self.check_min(name, min, request, limit));
             let max = self.bound("max", name).and_then(|max| self.check_max(name, max, request, limit));
             let ratio =

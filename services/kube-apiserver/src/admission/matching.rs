@@ -204,10 +204,12 @@ mod tests {
             (" v1 events *", "events.k8s.io v1 events", Some("v1")),
         ];
         for (rule, path, want) in table {
-            let (r, p): (Vec<_>, Vec<_>) = (rule.split(' ').collect(), path.split([' ', '/']).collect());
+            let r: Vec<_> = rule.split(' ').collect();
+            let p: Vec<_> = path.split([' ', '/']).collect();
             let rules = json!([{"operations": ["CREATE"], "apiGroups": [r[0]], "apiVersions": [r[1]],
                 "resources": [r[2]], "scope": r[3]}]);
-            let (resource, object) = (lookup(p[0], p[1], p[2]).expect("in the table"), &mut Value::Null);
+            let resource = lookup(p[0], p[1], p[2]).expect("in the table");
+            let object = &mut Value::Null;
             let request = AdmissionRequest::new(Operation::Create, resource, "n", "o", object);
             let request = AdmissionRequest { subresource: p.get(3).copied(), ..request };
             let version =

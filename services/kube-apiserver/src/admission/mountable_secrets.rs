@@ -25,7 +25,9 @@ pub fn forbidden_reference(pod: &Value, account: &Value, lists: &[(&str, &str)])
     let named = |list: &str| -> BTreeSet<String> {
         items(account, &[list]).iter().map(|s| str_at(s, &["name"]).to_owned()).collect()
     };
-    let (secrets, pulls, owner) = (named("secrets"), named("imagePullSecrets"), meta::name(account));
+    let secrets = named("secrets");
+    let pulls = named("imagePullSecrets");
+    let owner = meta::name(account);
     let not = |subject: String, kind: &str| {
         Some(format!("{subject} is not allowed because service account {owner} does not reference that {kind}"))
     };

@@ -127,7 +127,8 @@ fn weigh(object: &Value) -> usize {
 
 fn excess_parts(pod: &Value, old: Option<&Value>, factor: Factor) -> Option<String> {
     POD_PARTS.into_iter().find_map(|(name, count, limit)| {
-        let (found, most) = (count(pod), factor.times(limit));
+        let found = count(pod);
+        let most = factor.times(limit);
         (found > most.max(old.map_or(0, count))).then(|| format!("it has {found} {name} of {most}"))
     })
 }

@@ -81,7 +81,8 @@ fn usage_delta(request: &AdmissionRequest<'_>, quota: &Value) -> ResourceList {
 /// The usage has not been calculated yet, or `enforced` is set and a hard limit would be exceeded.
 fn add_usage(quota: &Value, delta: &ResourceList, enforced: bool) -> Result<Value, String> {
     let name = str_at(quota, &["metadata", "name"]);
-    let (hard, used) = (resource_list(at(quota, &["status", "hard"])), resource_list(at(quota, &["status", "used"])));
+    let hard = resource_list(at(quota, &["status", "hard"]));
+    let used = resource_list(at(quota, &["status", "used"]));
     let unknown: Vec<&str> = delta.keys().filter(|n| !used.contains_key(*n)).map(String::as_str).collect();
     if !unknown.is_empty() {
         return Err(format!("status unknown for quota: {name}, resources: {}", unknown.join(",")));
@@ -103,7 +104,9 @@ fn add_usage(quota: &Value, delta: &ResourceList, enforced: bool) -> Result<Valu
             let parts: Vec<String> = over.iter().filter_map(|n| Some(format!("{n}={}", map.get(*n)?))).collect();
             parts.join(",")
         };
-        let (requested, used, limited) = (render(delta), render(&used), render(&hard));
+        let requested = render(delta);
+        let used = render(&used);
+        let limited = render(&hard);
         return Err(format!("exceeded quota: {name}, requested: {requested}, used: {used}, limited: {limited}"));
     }
     let next: serde_json::Map<String, Value> = next.into_iter().map(|(n, q)| (n, json!(q.to_string()))).collect();
@@ -268,7 +271,8 @@ mod tests {
             json!({"services.nodeports": "2", "services": "1"}),
         );
         let service = |ports: usize| json!({"spec": {"type": "NodePort", "ports": vec![json!({"port": 1}); ports]}});
-        let (old, mut new) = (service(2), service(4));
+        let old = service(2);
+        let mut new = service(4);
         let resource = crate::testing::lookup("", "v1", "services").expect("in the table");
         let mut request = AdmissionRequest {
             old: Some(&old),
@@ -334,7 +338,8 @@ mod tests {
         for (plural, subresource, quota, old, new, want) in table {
             let resource = crate::testing::lookup("", "v1", plural).expect("in the table");
             let mut object = new.clone();
-            let (operation, old) = (Operation::Update, Some(old));
+            let operation = Operation::Update;
+            let old = Some(old);
             let request = AdmissionRequest {
                 subresource,
                 old,

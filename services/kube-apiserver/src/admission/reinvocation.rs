@@ -71,7 +71,9 @@ mod tests {
             ("-0 a1 B", "aBB"),
         ];
         for (steps, want) in table {
-            let (mut reinvocation, mut object, mut calls) = (Reinvocation::default(), json!(""), String::new());
+            let mut reinvocation = Reinvocation::default();
+            let mut object = json!("");
+            let mut calls = String::new();
             loop {
                 for (id, value) in steps.split(' ').map(|step| step.split_at(1)) {
                     if id == "-" {

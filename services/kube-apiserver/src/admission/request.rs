@@ -78,7 +78,8 @@ impl<'a> AdmissionRequest<'a> {
 
     /// Converts both objects for `resource`, the request's own or an equivalent one.
     pub async fn versioned(&self, resource: &Resource) -> Result<VersionedObjects<'_>, ApiError> {
-        let (mut object, mut old) = (Cow::Borrowed(&*self.object), Cow::Borrowed(self.old.unwrap_or(&Value::Null)));
+        let mut object = Cow::Borrowed(&*self.object);
+        let mut old = Cow::Borrowed(self.old.unwrap_or(&Value::Null));
         if self.kind(resource) != self.kind(self.resource) {
             for value in [&mut object, &mut old].into_iter().filter(|value| !value.is_null()) {
                 *value = Cow::Owned(self.resource.convert(value.as_ref().clone(), resource).await?);

@@ -30,7 +30,8 @@ impl Plugin for RuntimeClass {
                 return Ok(());
             }
             let class = class(cx, request).await?;
-            let (expected, given) = (at(&class, &["overhead", "podFixed"]), at(request.object, &["spec", "overhead"]));
+            let expected = at(&class, &["overhead", "podFixed"]);
+            let given = at(request.object, &["spec", "overhead"]);
             if expected.is_none() && given.is_some() {
                 return Err(request
                     .forbidden("pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead"));
@@ -69,7 +70,8 @@ pub fn apply(pod: &mut Value, class: &Value) -> Result<(), String> {
     for (key, value) in map_at(class, &["scheduling", "nodeSelector"]).into_iter().flatten() {
         let selector = object(object(pod, "spec"), "nodeSelector");
         if has(selector, key) && selector[key.as_str()] != *value {
-            let (theirs, own) = (str_at(class, &["scheduling", "nodeSelector", key]), str_at(selector, &[key]));
+            let theirs = str_at(class, &["scheduling", "nodeSelector", key]);
+            let own = str_at(selector, &[key]);
             return Err(format!(
                 "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {theirs}; pod.spec.nodeSelector[{key}] = {own}"
             ));

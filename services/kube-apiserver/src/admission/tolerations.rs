@@ -33,7 +33,8 @@ pub fn apply(pod: &mut Value, seconds: [i64; 2]) {
     let before = list.len();
     for (taint, seconds) in TAINTS.into_iter().zip(seconds) {
         let covered = list.iter().any(|t| {
-            let (key, effect) = (str_at(t, &["key"]), str_at(t, &["effect"]));
+            let key = str_at(t, &["key"]);
+            let effect = str_at(t, &["effect"]);
             (key.is_empty() || key == taint) && (effect.is_empty() || effect == "NoExecute")
         });
         if !covered {

@@ -46,7 +46,8 @@ mod tests {
 
     #[test]
     fn a_namespace_waits_after_its_burst_and_saves_nothing_up() {
-        let (rates, start) = (WriteRates::default(), Instant::now());
+        let rates = WriteRates::default();
+        let start = Instant::now();
         for (second, namespace, cost, expected) in [
             (0, "a", 10, Ok(())),
             (0, "a", 10, Ok(())),

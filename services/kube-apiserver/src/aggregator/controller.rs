@@ -87,7 +87,8 @@ impl Controller {
             previous => {
                 let server =
                     Arc::new(Server::new(object, &self.flags, previous.as_ref().map(|(server, _)| &**server))?);
-                let (aggregator, storage) = (self.aggregator.clone(), self.storage.clone());
+                let aggregator = self.aggregator.clone();
+                let storage = self.storage.clone();
                 let mut task = JoinSet::new();
                 task.spawn(task::lasting(
                     "APIService monitor",

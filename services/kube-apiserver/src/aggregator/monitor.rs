@@ -123,7 +123,8 @@ impl Monitor {
     async fn service_changed(&self, known: &[Arc<Stored>]) -> Result<(), ApiError> {
         let subscribe =
             |group, plural| self.storage.require(group, plural).map(|res| self.storage.cache(res).subscribe());
-        let (mut services, mut slices) = (subscribe("", "services")?, subscribe("discovery.k8s.io", "endpointslices")?);
+        let mut services = subscribe("", "services")?;
+        let mut slices = subscribe("discovery.k8s.io", "endpointslices")?;
         loop {
             let current = service::objects(&self.storage, &self.server.service).await?;
             if current.iter().map(|one| one.revision).ne(known.iter().map(|one| one.revision)) {
@@ -137,7 +138,8 @@ impl Monitor {
 
     /// Reads the APIResourceList of the group version. `host` only names the server in messages.
     async fn probe(&self, host: &str) -> Result<Bytes, Verdict> {
-        let (path, port) = (format!("/{}", self.name()), self.server.service.port);
+        let path = format!("/{}", self.name());
+        let port = self.server.service.port;
         let origin =
             if host.contains(':') { format!("https://[{host}]:{port}") } else { format!("https://{host}:{port}") };
         let attempt = || Box::pin(self.get(&origin, &path, None, PROBE_TIMEOUT));
@@ -167,7 +169,8 @@ impl Monitor {
             Err(FetchError::Status(_, 304)) => return Ok(()),
             Err(FetchError::Status(_, 404)) => (None, None),
             response => {
-                let ((mut head, text), name) = (response?.into_parts(), self.name());
+                let (mut head, text) = response?.into_parts();
+                let name = self.name();
                 let excerpt = tokio::task::spawn_blocking(move || aggregated::excerpt(&text, &name)).await??;
                 (Some(excerpt), head.headers.remove(ETAG))
             }

@@ -55,7 +55,8 @@ pub async fn any(cx: &Context<'_>, svc: &Value, ranges: &[Range]) -> Result<Valu
 async fn try_claim(cx: &Context<'_>, svc: &Value, ip: IpAddr) -> Result<bool, ApiError> {
     let res = cx.storage.require(GROUP, "ipaddresses")?;
     let storage = cx.storage;
-    let (namespace, name) = (str_at(svc, &["metadata", "namespace"]), str_at(svc, &["metadata", "name"]));
+    let namespace = str_at(svc, &["metadata", "namespace"]);
+    let name = str_at(svc, &["metadata", "name"]);
     if cx.dry_run {
         return Ok(storage.get(res, "", &ip.to_string()).await?.is_none());
     }
@@ -83,7 +84,8 @@ async fn is_free(
 ) -> Result<bool, ApiError> {
     let claim = found.object();
     let parent = &claim["spec"]["parentRef"];
-    let (home, owner) = (str_at(parent, &["namespace"]), str_at(parent, &["name"]));
+    let home = str_at(parent, &["namespace"]);
+    let owner = str_at(parent, &["name"]);
     if str_at(parent, &["resource"]) != "services" {
         return Ok(false);
     }

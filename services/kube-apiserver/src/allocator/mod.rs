@@ -171,7 +171,8 @@ pub fn release(cx: &Context<'_>, svc: &Value) {
 
 /// Releases the IPs and ports that an update removed.
 pub fn release_dropped(cx: &Context<'_>, new: &Value, old: &Value) {
-    let (addresses, ports) = (addresses_of(new), node_ports(new));
+    let addresses = addresses_of(new);
+    let ports = node_ports(new);
     let dropped = addresses_of(old).into_iter().filter(|ip| !addresses.contains(ip)).collect();
     addresses::release(cx, old, dropped);
     ports::release(cx, node_ports(old).into_iter().filter(|p| !ports.contains(p)).collect());
@@ -180,7 +181,8 @@ pub fn release_dropped(cx: &Context<'_>, new: &Value, old: &Value) {
 /// Lets the retry of an update that lost a race claim the same ports. Releasing them in the background could undo
 /// that claim.
 pub fn abandon_ports(allocators: &Allocators, unwritten: &Value, old: &Value) {
-    let (ports, held) = (node_ports(unwritten), node_ports(old));
+    let ports = node_ports(unwritten);
+    let held = node_ports(old);
     allocators.pending.lock().retain(|(port, _)| !ports.contains(port) || held.contains(port));
 }
 

@@ -239,7 +239,8 @@ pub fn release(cx: &Context<'_>, ports: Vec<u16>) {
         return;
     }
     cx.allocators.pending.lock().retain(|(p, _)| !ports.contains(p));
-    let (storage, range) = (cx.storage.clone(), cx.allocators.ports);
+    let storage = cx.storage.clone();
+    let range = cx.allocators.ports;
     tokio::spawn(task::isolated(async move {
         if let Err(error) = drop_claims(&storage, range, ports).await {
             tracing::warn!(%error, "failed to release node ports; they will be repaired at the next start");

@@ -16,7 +16,9 @@ type Finalizers = HashMap<String, DropGuard>;
 pub async fn run(definitions: Arc<Definitions>, shutdown: daemon::Shutdown) {
     let Ok(resource) = definitions.resource() else { return };
     let cacher = definitions.storage.cache(resource);
-    let (mut changes, mut backoff, mut finalizers) = (cacher.subscribe(), Backoff::default(), Finalizers::new());
+    let mut changes = cacher.subscribe();
+    let mut backoff = Backoff::default();
+    let mut finalizers = Finalizers::new();
     cacher.synced().await;
     loop {
         changes.borrow_and_update();

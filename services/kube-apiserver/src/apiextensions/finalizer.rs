@@ -27,7 +27,8 @@ struct Finalizer {
 
 /// Retries until the definition no longer waits for its objects.
 pub async fn run(definitions: Arc<Definitions>, name: String, uid: String) {
-    let (finalizer, mut backoff) = (Finalizer { definitions, name, uid }, Backoff::default());
+    let finalizer = Finalizer { definitions, name, uid };
+    let mut backoff = Backoff::default();
     while let Err(error) = finalizer.finalize().await {
         tracing::warn!(%error, name = finalizer.name, "failed to delete custom resources; retrying");
         tokio::time::sleep(backoff.next_delay()).await;
@@ -44,7 +45,8 @@ impl Finalizer {
         }
         storage.fence_off(&self.uid).await?;
         let (cacher, _running) = storage.private_cache(res.clone());
-        let (mut changes, mut reported) = (cacher.subscribe(), false);
+        let mut changes = cacher.subscribe();
+        let mut reported = false;
         loop {
             cacher.wait_until_fresh().await?;
             let (mut objects, _, cursor) = cacher.snapshot_and_cursor("");
@@ -74,7 +76,8 @@ impl Finalizer {
 
     /// Sets the condition Terminating. If that is false, also removes the finalizer, and with the last one the object.
     async fn report(&self, condition: Condition<'_>) -> Result<(), ApiError> {
-        let (storage, res) = (&self.definitions.storage, self.definitions.resource()?);
+        let storage = &self.definitions.storage;
+        let res = self.definitions.resource()?;
         while let Some(stored) = self.current().await? {
             let mut crd = Outline::parse(&stored.json).object;
             let done = condition.status == "False";

@@ -13,7 +13,8 @@ pub fn line(event: &Value) -> String {
         Some(list.map(|group| format!("{group:?}")).collect::<Vec<_>>().join(","))
     };
     let none = || "<none>".to_owned();
-    let (user, user_groups) = (or("/user/username", "<none>"), groups("/user/groups").filter(|g| !g.is_empty()));
+    let user = or("/user/username", "<none>");
+    let user_groups = groups("/user/groups").filter(|g| !g.is_empty());
     let (other, other_groups) = match event.get("impersonatedUser") {
         Some(_) => (text("/impersonatedUser/username"), groups("/impersonatedUser/groups")),
         None => ("<self>", None),

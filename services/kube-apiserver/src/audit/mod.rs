@@ -318,16 +318,14 @@ mod tests {
             format: AuditFormat::Json,
             events: AtomicU64::new(0),
         });
-        let (who, attributes) = (
-            UserInfo::authenticated("alice", []),
-            Attributes {
-                verb: "create".into(),
-                version: "v1".into(),
-                resource: "pods".into(),
-                namespace: "n".into(),
-                ..Attributes::default()
-            },
-        );
+        let who = UserInfo::authenticated("alice", []);
+        let attributes = Attributes {
+            verb: "create".into(),
+            version: "v1".into(),
+            resource: "pods".into(),
+            namespace: "n".into(),
+            ..Attributes::default()
+        };
         let request = RequestMetadata {
             id: "1",
             attributes: &attributes,

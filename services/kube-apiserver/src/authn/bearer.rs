@@ -149,7 +149,8 @@ async fn track_legacy_token(
     if !is_legacy(&object) || object["metadata"]["labels"][LAST_USED] == *today {
         return Ok(());
     }
-    let (namespace, name) = (meta::namespace(&object), meta::name(&object));
+    let namespace = meta::namespace(&object);
+    let name = meta::name(&object);
     let note = |mut secret: Value| {
         secret["metadata"]["labels"][LAST_USED] = today.into();
         Ok(secret)

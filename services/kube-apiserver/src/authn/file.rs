@@ -182,7 +182,8 @@ fn check_url(errors: &mut Vec<FieldError>, path: &str, url: &str) {
 }
 
 fn parse_provider(errors: &mut Vec<FieldError>, path: &str, jwt: Jwt) -> Provider {
-    let (issuer, at) = (jwt.issuer, format!("{path}.issuer"));
+    let issuer = jwt.issuer;
+    let at = format!("{path}.issuer");
     if let Some(url) = &issuer.discovery_url {
         let field = format!("{at}.discoveryURL");
         if url.trim_end_matches('/') == issuer.url.trim_end_matches('/') {
@@ -202,7 +203,8 @@ fn parse_provider(errors: &mut Vec<FieldError>, path: &str, jwt: Jwt) -> Provide
     if !jwt.user_validation_rules.is_empty() {
         reject_expression(errors, &format!("{path}.userValidationRules[0].expression"));
     }
-    let (maps, at) = (jwt.claim_mappings, format!("{path}.claimMappings"));
+    let maps = jwt.claim_mappings;
+    let at = format!("{path}.claimMappings");
     if !maps.extra.is_empty() {
         reject_expression(errors, &format!("{at}.extra[0].valueExpression"));
     }
@@ -235,7 +237,8 @@ fn check_audiences(errors: &mut Vec<FieldError>, path: &str, issuer: &Issuer) {
             errors.push(FieldError::duplicate(format!("{at}[{i}]"), audience.as_str()));
         }
     }
-    let (policy, at) = (issuer.audience_match_policy.as_str(), format!("{path}.audienceMatchPolicy"));
+    let policy = issuer.audience_match_policy.as_str();
+    let at = format!("{path}.audienceMatchPolicy");
     if issuer.audiences.len() > 1 && policy != "MatchAny" {
         errors.push(FieldError::invalid(at, policy, "audienceMatchPolicy must be MatchAny for multiple audiences"));
     } else if !matches!(policy, "" | "MatchAny") {

@@ -18,7 +18,8 @@ pub fn requested(headers: &HeaderMap) -> Result<Option<Impersonation>, String> {
         headers.get_all(name).iter().filter_map(|v| v.to_str().ok()).map(str::to_string).collect()
     };
     let user = all("impersonate-user").pop().unwrap_or_default();
-    let (uid, groups) = (all("impersonate-uid").pop().unwrap_or_default(), all("impersonate-group"));
+    let uid = all("impersonate-uid").pop().unwrap_or_default();
+    let groups = all("impersonate-group");
     let extras: Vec<(String, String)> = headers
         .iter()
         .filter_map(|(name, value)| {

@@ -125,7 +125,10 @@ mod tests {
         ] {
             let (namespace, name) = meta::split_key(key);
             let field_selector = FieldSelector::parse(&format!("metadata.name={name}{more}")).expect("a selector");
-            let (verb, resource, namespace, name) = (verb.into(), "secrets".into(), namespace.into(), name.into());
+            let verb = verb.into();
+            let resource = "secrets".into();
+            let namespace = namespace.into();
+            let name = name.into();
             let a = Attributes { verb, resource, namespace, name, field_selector, ..Default::default() };
             assert_eq!(allows(&a, &list), expected, "{} {key}{more}", a.verb);
         }

@@ -204,7 +204,8 @@ pub fn edges(pod: &Value) -> Box<[String]> {
 fn mounts(node: &str, volume: &str, cluster: &impl Cluster) -> bool {
     let Some(volume) = cluster.object("", "persistentvolumes", "", volume) else { return false };
     let claim = |field: &str| volume["spec"]["claimRef"][field].as_str().unwrap_or_default().to_owned();
-    let (namespace, name) = (claim("namespace"), claim("name"));
+    let namespace = claim("namespace");
+    let name = claim("name");
     !name.is_empty() && cluster.is_used_on(node, "persistentvolumeclaims", &namespace, &name)
 }
 

@@ -9,8 +9,8 @@ use api_resources::strategy::validation::{qualified_name, validate_format};
 /// Validates a SubjectAccessReview, a SelfSubjectAccessReview, or a LocalSubjectAccessReview in `namespace`.
 pub fn validate_review(kind: &str, namespace: &str, review: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let (resource, path) =
-        (at(review, &["spec", "resourceAttributes"]), at(review, &["spec", "nonResourceAttributes"]));
+    let resource = at(review, &["spec", "resourceAttributes"]);
+    let path = at(review, &["spec", "nonResourceAttributes"]);
     match (resource, path) {
         (Some(_), Some(path)) => {
             let detail = "cannot be specified in combination with resourceAttributes";
@@ -46,7 +46,8 @@ pub fn validate_review(kind: &str, namespace: &str, review: &Value) -> Vec<Field
 
 fn validate_selector(errors: &mut Vec<FieldError>, field: &str, selector: &Value) {
     let path = format!("spec.resourceAttributes.{field}");
-    let (raw, list) = (str_at(selector, &["rawSelector"]), items(selector, &["requirements"]));
+    let raw = str_at(selector, &["rawSelector"]);
+    let list = items(selector, &["requirements"]);
     if !raw.is_empty() && !list.is_empty() {
         let detail = "may not specified at the same time as requirements";
         errors.push(FieldError::invalid(format!("{path}.rawSelector"), raw, detail));
@@ -57,7 +58,8 @@ fn validate_selector(errors: &mut Vec<FieldError>, field: &str, selector: &Value
     }
     for (i, requirement) in list.iter().enumerate() {
         let path = format!("{path}.requirements[{i}]");
-        let (key, values) = (str_at(requirement, &["key"]), items(requirement, &["values"]));
+        let key = str_at(requirement, &["key"]);
+        let values = items(requirement, &["values"]);
         if field == "labelSelector" {
             validate_format(errors, &format!("{path}.key"), key, qualified_name);
         } else if key.is_empty() {
@@ -115,7 +117,9 @@ mod tests {
             json!({"metadata": {"namespace": "a"}, "spec": {"user": "u", "nonResourceAttributes": {"path": "/x"}}});
         let mut called = review_with(json!({}));
         called["metadata"]["name"] = json!("n");
-        let (any, local, own) = ("SubjectAccessReview", "LocalSubjectAccessReview", "SelfSubjectAccessReview");
+        let any = "SubjectAccessReview";
+        let local = "LocalSubjectAccessReview";
+        let own = "SelfSubjectAccessReview";
         let table = [
             (any, review_with(json!({})), &[][..]),
             (any, labels(json!({"requirements": [{"key": "k", "operator": "new", "values": ["v"]}]})), &[]),

@@ -67,7 +67,8 @@ fn subject(spec: &Value) -> UserInfo {
 
 /// Converts a review's spec to request attributes.
 fn attributes(spec: &Value) -> Attributes {
-    let (resource, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
+    let resource = &spec["resourceAttributes"];
+    let path = &spec["nonResourceAttributes"];
     if path.is_object() {
         return Attributes { verb: text(path, "verb"), path: Some(text(path, "path")), ..Attributes::default() };
     }

@@ -42,7 +42,8 @@ pub async fn create_builtin(writer: &Writer<'_>) -> Result<(), ApiError> {
 pub async fn run(state: Shared) {
     let Ok(res) = state.storage.require(GROUP, PLURAL) else { return };
     let cache = state.storage.cache(res);
-    let (mut changes, mut registry_changes) = (cache.subscribe(), state.storage.registry_changes());
+    let mut changes = cache.subscribe();
+    let mut registry_changes = state.storage.registry_changes();
     let mut backoff = Backoff::default();
     loop {
         let (stored, _, cursor) = cache.snapshot_and_cursor("");
@@ -83,7 +84,8 @@ fn is_managed(object: &Value) -> bool {
 fn plan(mut desired: BTreeMap<String, Value>, existing: Vec<Value>) -> Vec<Action> {
     let mut actions = Vec::new();
     for object in existing {
-        let (name, resource_version) = (meta::name(&object).to_owned(), meta::resource_version(&object).to_owned());
+        let name = meta::name(&object).to_owned();
+        let resource_version = meta::resource_version(&object).to_owned();
         match desired.remove(&name) {
             _ if !is_managed(&object) => {}
             Some(wanted) if wanted["spec"] == object["spec"] => {}
@@ -135,8 +137,8 @@ mod tests {
         let object =
             |label: &str, spec: u8| json!({"metadata": {"name": "a", "labels": {AUTOMANAGED: label}}, "spec": spec});
         let wanted = object("true", 1);
-        let (write, delete) =
-            (Action::Write(wanted.clone()), Action::Delete { name: "a".into(), resource_version: "".into() });
+        let write = Action::Write(wanted.clone());
+        let delete = Action::Delete { name: "a".into(), resource_version: "".into() };
         for (is_served, existing, want) in [
             (true, None, Some(&write)),
             (true, Some(object("true", 1)), None),

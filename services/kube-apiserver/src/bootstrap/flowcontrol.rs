@@ -105,7 +105,9 @@ pub async fn run(state: Shared) {
     }
     let mut adjust = tokio::time::interval(ADJUST_INTERVAL);
     adjust.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut seen, mut backoff, mut retry) = (None, Backoff::default(), None);
+    let mut seen = None;
+    let mut backoff = Backoff::default();
+    let mut retry = None;
     loop {
         let ends = [caches[0].end_cursor(), caches[1].end_cursor()];
         if seen != Some(ends) || retry.is_some_and(|at| tokio::time::Instant::now() >= at) {
@@ -132,7 +134,8 @@ pub async fn run(state: Shared) {
 
 async fn sync(state: &Shared, control: &FlowControl, levels: &Resource, schemas: &Resource) -> Result<(), ApiError> {
     let read = |res| -> Vec<Value> { state.storage.cached(res).iter().map(|o: &Arc<Stored>| o.object()).collect() };
-    let (found_levels, found_schemas) = (read(levels), read(schemas));
+    let found_levels = read(levels);
+    let found_schemas = read(schemas);
     control.configure(&found_levels, &found_schemas);
     let writer = Writer::new(state);
     for action in plan(levels.kind(), &found_levels, &flow_defaults::priority_levels()) {

@@ -114,7 +114,10 @@ impl<'a> Writer<'a> {
     }
 
     fn context(&self) -> Context<'_> {
-        let (user, state, warnings, charges) = (&self.user, self.state, &self.warnings, &self.charges);
+        let user = &self.user;
+        let state = self.state;
+        let warnings = &self.warnings;
+        let charges = &self.charges;
         Context { user, now: self.now.clone(), dry_run: false, state, warnings, charges, call: None }
     }
 

@@ -20,7 +20,8 @@ pub async fn run(state: Shared) {
     for res in rows {
         state.storage.cache(res).synced().await;
     }
-    let (mut backoff, mut last_error) = (Backoff::default(), String::new());
+    let mut backoff = Backoff::default();
+    let mut last_error = String::new();
     loop {
         let outcome = restore(&state, rows).await;
         let mut retry = None;

@@ -30,7 +30,8 @@ pub async fn post(call: &Call, target: &Target, request: Request) -> Result<Resp
     if target.res.backend == Backend::Review {
         let request = AdmissionRequest::new(Operation::Create, &target.res, &target.namespace, "", &mut decoded.object);
         admission::admit_and_validate(&call.context(dry_run), request).await?;
-        let (authenticator, authorizer) = (call.state.authenticator(), &call.state.authorizer);
+        let authenticator = call.state.authenticator();
+        let authorizer = &call.state.authorizer;
         let reviewer = reviews::Reviewer { authenticator, authorizer, user: &call.user };
         let review = reviews::evaluate(&reviewer, &target.res, &target.namespace, decoded.object).await?;
         return encode::value(call, 201, &review);

@@ -252,7 +252,8 @@ fn finish(
         return Err(cannot_be_handled(version, kind, "the body is not an object"));
     }
     let api_version = if group.is_empty() { version.to_string() } else { format!("{group}/{version}") };
-    let (body_version, body_kind) = (meta::api_version(&object), meta::kind(&object));
+    let body_version = meta::api_version(&object);
+    let body_kind = meta::kind(&object);
     if !body_version.is_empty() && body_version != api_version {
         let message = format!(
             "the API version in the data ({body_version}) does not match the expected API version ({api_version})"
@@ -336,7 +337,8 @@ mod tests {
             ("CustomResourceDefinition", "anyOf", 40_000, None),
         ];
         for (kind, field, count, code) in cases {
-            let (expected, object) = (Expected::builtin("", "v1", kind), json!({field: vec![json!({}); count]}));
+            let expected = Expected::builtin("", "v1", kind);
+            let object = json!({field: vec![json!({}); count]});
             assert_eq!(expected.check_items(&object, None).err().map(|error| error.code()), code, "{field}");
             assert!(expected.check_items(&object, Some(&object)).is_ok());
         }

@@ -150,12 +150,14 @@ pub async fn remove(
     name: &str,
     options: &DeleteOptions,
 ) -> Result<Deletion, ApiError> {
-    let (storage, cx) = (&call.state.storage, call.context(options.dry_run));
+    let storage = &call.state.storage;
+    let cx = call.context(options.dry_run);
     let mut current = storage.get(res, namespace, name).await?;
     loop {
         let Some(stored) = current else { return Err(ApiError::not_found(res.group(), res.plural(), name)) };
         options.preconditions.check(res, &stored)?;
-        let (old, mut none) = (stored.object(), Value::Null);
+        let old = stored.object();
+        let mut none = Value::Null;
         if let delete_options @ Some(_) = options.sent.as_ref() {
             let request = AdmissionRequest::new(Operation::Delete, res, namespace, name, &mut none);
             admission::admit_and_validate(&cx, AdmissionRequest { old: Some(&old), delete_options, ..request }).await?;

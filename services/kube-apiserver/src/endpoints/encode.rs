@@ -226,7 +226,8 @@ fn list_tree(call: &Call, res: &Resource, form: Form, items: Vec<Arc<Stored>>, m
         }
         Form::Metadata(version) => {
             let items: Vec<Value> = items.iter().map(|i| partial(&i.object(), version)).collect();
-            let (kind, api_version) = ("PartialObjectMetadataList", version.api_version());
+            let kind = "PartialObjectMetadataList";
+            let api_version = version.api_version();
             json!({"kind": kind, "apiVersion": api_version, "metadata": meta.to_value(), "items": items})
         }
     }

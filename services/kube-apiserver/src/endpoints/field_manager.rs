@@ -170,7 +170,8 @@ fn has_null(value: &Value) -> bool {
 
 /// Returns upstream's error for a configuration that violates the schema: a 500 without a reason.
 pub fn schema_error(config: &Value, reason: &str) -> ApiError {
-    let (namespace, name) = (meta::namespace(config), meta::name(config));
+    let namespace = meta::namespace(config);
+    let name = meta::name(config);
     let ty = type_of(config);
     ApiError::new(500, "", format!("failed to create typed patch object ({namespace}/{name}; {ty}): {reason}"))
 }

@@ -212,7 +212,9 @@ async fn from_store(
     let store = call.state.storage.store();
     let own = store.prefix(&target.res);
     let prefix = format!("{own}{}", namespace_prefix(target));
-    let (mut start, mut revision, mut total) = (start.to_string(), revision, None);
+    let mut start = start.to_string();
+    let mut revision = revision;
+    let mut total = None;
     let mut page = Page::new(options.limit);
     let chunk = if options.limit == 0 { CHUNK } else { CHUNK.min(i64::try_from(options.limit).unwrap_or(CHUNK) + 1) };
     loop {

@@ -48,7 +48,8 @@ pub fn initial_frame(pod: &Stored) -> Frame {
 
 /// Encodes an event, unless it changes nothing in the view, like most updates of a status.
 pub fn event_frame(event: &Event, kind: EventKind) -> Option<Frame> {
-    let (old, new) = (event.previous.as_deref(), event.object.as_deref());
+    let old = event.previous.as_deref();
+    let new = event.object.as_deref();
     if kind == EventKind::Modified && old.map(cached) == new.map(cached) {
         return None;
     }

@@ -15,7 +15,8 @@ pub async fn get(call: &Call, target: &Target) -> Result<Response, ApiError> {
 
 /// Reads the latest state, or from the watch cache if the request has a resourceVersion.
 pub async fn find(call: &Call, target: &Target) -> Result<Arc<Stored>, ApiError> {
-    let (res, storage) = (&target.res, &call.state.storage);
+    let res = &target.res;
+    let storage = &call.state.storage;
     let found = match call.query.get("resourceVersion") {
         "" => storage.get(res, &target.namespace, &target.name).await?,
         text => {

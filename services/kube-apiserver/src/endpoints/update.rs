@@ -254,7 +254,8 @@ impl<'a> Change<'a> {
 
     /// Checks UID and resourceVersion against the stored object. Returns true if the client pinned the version.
     fn check_version(&self, new: &Value, old: &Value) -> Result<bool, ApiError> {
-        let (version, uid) = (meta::resource_version(new), meta::uid(new));
+        let version = meta::resource_version(new);
+        let uid = meta::uid(new);
         let put = self.call.method == http::Method::PUT;
         if !uid.is_empty() && uid != meta::uid(old) {
             if !put {

@@ -57,7 +57,8 @@ impl Options {
     fn parse(call: &Call, target: &Target) -> Result<Self, ApiError> {
         let query = &call.query;
         let selection = ListOptions::parse_selection(&target.res, query)?;
-        let (version, matching) = (query.get("resourceVersion"), query.get("resourceVersionMatch"));
+        let version = query.get("resourceVersion");
+        let matching = query.get("resourceVersionMatch");
         let initial = query.has("sendInitialEvents").then(|| query.flag("sendInitialEvents"));
         let reject = |error: FieldError| Err(ApiError::invalid("meta.k8s.io", "ListOptions", "", &[error]));
         match initial {
@@ -323,7 +324,8 @@ impl Watcher {
     }
 
     fn initial_chunks(&mut self) -> Option<Vec<Bytes>> {
-        let (mut parts, mut size) = (Vec::new(), 0);
+        let mut parts = Vec::new();
+        let mut size = 0;
         while size < CHUNK_SIZE
             && let Some(object) = self.initial.next()
         {

@@ -273,9 +273,13 @@ mod tests {
                 &serde_json::json!({"metadata": {"name": "f"}, "spec": {"distinguisherMethod": {"type": kind}}}),
             )
         };
-        let (a, b) = (UserInfo::authenticated("a", []), UserInfo::authenticated("b", []));
-        let (x, y) = (resource("get", "", "pods", "x"), resource("get", "", "pods", "y"));
-        let (user, namespace, none) = (by("ByUser"), by("ByNamespace"), by(""));
+        let a = UserInfo::authenticated("a", []);
+        let b = UserInfo::authenticated("b", []);
+        let x = resource("get", "", "pods", "x");
+        let y = resource("get", "", "pods", "y");
+        let user = by("ByUser");
+        let namespace = by("ByNamespace");
+        let none = by("");
         assert!(user.flow(&a, &x) == user.flow(&a, &y) && user.flow(&a, &x) != user.flow(&b, &x));
         assert!(namespace.flow(&a, &x) == namespace.flow(&b, &x) && namespace.flow(&a, &x) != namespace.flow(&a, &y));
         assert_eq!(none.flow(&a, &x), none.flow(&b, &y));

@@ -66,8 +66,9 @@ fn levels(configuration: &Configuration) -> Vec<Row> {
             reasons.iter().flat_map(|r| classes().map(|class| class.counts.rejections(*r))).sum()
         };
         let state = configured.level.state.lock();
-        let (active, waiting, running) =
-            (state.queues().filter(|queue| !queue.waiting.is_empty()).count(), state.waiting(), state.running());
+        let active = state.queues().filter(|queue| !queue.waiting.is_empty()).count();
+        let waiting = state.waiting();
+        let running = state.running();
         vec![
             name.clone(),
             active.to_string(),

@@ -66,7 +66,8 @@ pub enum Seat {
 impl RequestLimiter {
     /// Reads the max-in-flight flags. Priority and fairness uses their sum as the server's seats.
     pub fn new(config: &Config) -> Result<Self, String> {
-        let (reads, writes) = (config.max_requests_inflight, config.max_mutating_requests_inflight);
+        let reads = config.max_requests_inflight;
+        let writes = config.max_mutating_requests_inflight;
         if !config.enable_priority_and_fairness {
             return Ok(Self::MaxInFlight(inflight::InFlight::new(reads, writes)));
         }
@@ -279,7 +280,8 @@ impl Classification {
     pub async fn acquire(self: Arc<Self>, user: &UserInfo, a: &Attributes, work: Work) -> Result<Ticket, RejectReason> {
         let flow = self.schema.flow(user, a);
         let WorkEstimate { seats, additional_latency } = work.estimate(self.max_seats);
-        let (class, mut ticket) = (self.clone(), None);
+        let class = self.clone();
+        let mut ticket = None;
         let token = || {
             let (send, receive) = oneshot::channel();
             ticket = Some(receive);
@@ -342,7 +344,8 @@ impl Drop for Ticket {
     fn drop(&mut self) {
         let Some(grant) = self.grant.take() else { return };
         self.class.counts.finished(grant.seats());
-        let (class, additional_latency) = (self.class.clone(), self.additional_latency);
+        let class = self.class.clone();
+        let additional_latency = self.additional_latency;
         let release = move || {
             let started = class.level.state.lock().finish(class.start.elapsed(), &grant);
             wake(started);

@@ -501,7 +501,9 @@ mod tests {
     fn a_flood_does_not_starve_others() {
         let mut q: QueueSet<(&str, u64)> = QueueSet::new(Queuing { queues: 128, hand: 6, length: 50 }, 10);
         let mut running: Vec<(u64, Grant)> = Vec::new();
-        let (mut refused, mut worst, mut served) = (0, 0, [0u64; 2]);
+        let mut refused = 0;
+        let mut worst = 0;
+        let mut served = [0u64; 2];
         for now in 0..10_000u64 {
             running.sort_by_key(|(end, _)| *end);
             while running.first().is_some_and(|(end, _)| *end <= now) {

@@ -26,11 +26,13 @@ async fn saturated_level_queues_until_seats_are_released() {
     class.level.state.lock().resize(Duration::ZERO, 1);
     let first = class.clone().acquire(&user("joe"), &a, Work::Plain).await.expect("free");
     let second = tokio::spawn({
-        let (class, a) = (class.clone(), a.clone());
+        let class = class.clone();
+        let a = a.clone();
         async move { class.acquire(&user("jane"), &a, Work::Plain).await.map(drop) }
     });
     let third = tokio::spawn({
-        let (class, a) = (class.clone(), a.clone());
+        let class = class.clone();
+        let a = a.clone();
         async move { class.acquire(&user("jim"), &a, Work::Plain).await.map(drop) }
     });
     tokio::task::yield_now().await;

@@ -68,7 +68,8 @@ mod tests {
     #[test]
     fn histograms_add_up() {
         let bounds = [1.0, 2.0];
-        let (mut one, mut other) = (Histogram::default(), Histogram::default());
+        let mut one = Histogram::default();
+        let mut other = Histogram::default();
         [0.5, 1.0, 5.0].into_iter().for_each(|value| one.observe(&bounds, value));
         other.observe(&bounds, 1.5);
         one.add(&other);

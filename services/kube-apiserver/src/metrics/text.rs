@@ -214,7 +214,8 @@ mod tests {
         metrics.record_admission(PLUGINS.len() - 1, Phase::Validate, Operation::Delete, false, elapsed);
         let mut out = String::new();
         admission(&mut out, &metrics);
-        let (first, last) = (PLUGINS[0].name(), PLUGINS[PLUGINS.len() - 1].name());
+        let first = PLUGINS[0].name();
+        let last = PLUGINS[PLUGINS.len() - 1].name();
         for labels in [
             format!("name=\"{first}\",operation=\"CREATE\",rejected=\"false\",type=\"admit\""),
             format!("name=\"{first}\",operation=\"CONNECT\",rejected=\"true\",type=\"validate\""),

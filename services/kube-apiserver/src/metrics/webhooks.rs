@@ -103,7 +103,8 @@ impl Call {
     }
 
     fn labels(&self) -> String {
-        let (Self { name, phase, operation, .. }, rejected) = (self, self.error_type().is_some());
+        let Self { name, phase, operation, .. } = self;
+        let rejected = self.error_type().is_some();
         format!("name={name:?},operation={operation:?},rejected=\"{rejected}\",type={phase:?}")
     }
 }

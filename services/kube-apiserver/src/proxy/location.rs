@@ -246,7 +246,8 @@ mod tests {
             service(&object, &endpoints, id, &requested(id))
                 .map(|c| c.iter().map(|c| c.endpoint.clone()).collect::<Vec<_>>())
         };
-        let (one, two) = (endpoint(Scheme::Http, "10.0.0.1", 8080), endpoint(Scheme::Http, "10.0.0.2", 8081));
+        let one = endpoint(Scheme::Http, "10.0.0.1", 8080);
+        let two = endpoint(Scheme::Http, "10.0.0.2", 8081);
         assert_eq!(get("s:web"), Ok(vec![one, two]), "pods only, ready ones only");
         assert_eq!(get("s:80"), get("s:web"));
         assert_eq!(get("https:s:443"), Ok(vec![endpoint(Scheme::Https, "10.0.0.2", 8443)]));

@@ -20,7 +20,9 @@ pub fn container<'a>(pod: &'a Value, requested: &'a str) -> Result<&'a str, ApiE
     let names = |field: &str| -> Vec<&'a str> {
         pod["spec"][field].as_array().into_iter().flatten().filter_map(|c| c["name"].as_str()).collect()
     };
-    let (main, init, ephemeral) = (names("containers"), names("initContainers"), names("ephemeralContainers"));
+    let main = names("containers");
+    let init = names("initContainers");
+    let ephemeral = names("ephemeralContainers");
     let pod_name = meta::name(pod);
     if !requested.is_empty() {
         let known = main.iter().chain(&init).chain(&ephemeral).any(|n| *n == requested);

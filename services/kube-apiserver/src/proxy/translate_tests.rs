@@ -77,7 +77,8 @@ async fn next(kubelet: &mut tokio::io::DuplexStream, decoder: &mut Decoder) -> F
 #[tokio::test]
 async fn exec_closes_stdin_and_reports_exit_code() {
     let (mut client, mut kubelet) = pair(SHELL).await;
-    let (mut decoder, mut encoder) = (Decoder::default(), Encoder::default());
+    let mut decoder = Decoder::default();
+    let mut encoder = Encoder::default();
     client.send(Message::Binary(Bytes::from_static(b"\x00early"))).await.expect("send");
     for want in [1, 3, 5, 7] {
         let Frame::SynStream { stream, headers } = next(&mut kubelet, &mut decoder).await else { panic!("no stream") };
@@ -112,7 +113,8 @@ async fn kubelet_disconnect_is_an_error() {
 #[tokio::test]
 async fn client_disconnect_closes_kubelet_connection() {
     let (client, mut kubelet) = pair(SHELL).await;
-    let (mut decoder, mut encoder) = (Decoder::default(), Encoder::default());
+    let mut decoder = Decoder::default();
+    let mut encoder = Encoder::default();
     for stream in [1, 3, 5, 7] {
         next(&mut kubelet, &mut decoder).await;
         kubelet.write_all(&encoder.accept(stream)).await.expect("write");

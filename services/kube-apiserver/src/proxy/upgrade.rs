@@ -60,7 +60,8 @@ async fn join(client: OnUpgrade, server: OnUpgrade) {
         Ok(pair) => pair,
         Err(error) => return tracing::debug!(%error, "connection upgrade failed"),
     };
-    let (mut client, mut server) = (TokioIo::new(client), TokioIo::new(server));
+    let mut client = TokioIo::new(client);
+    let mut server = TokioIo::new(server);
     if let Err(error) = tokio::io::copy_bidirectional_with_sizes(&mut client, &mut server, BUFFER, BUFFER).await {
         tracing::debug!(%error, "a stream ended");
     }

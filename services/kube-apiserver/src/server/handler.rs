@@ -63,7 +63,8 @@ pub async fn handle(state: Shared, peer: Peer, request: Request) -> Response {
     let pretty = negotiate::is_pretty(&query, request.headers());
     let labels = Labels::of(&state.storage.registry(), &info.attributes, is_apply(request.headers()));
     metrics.in_flight(&labels).fetch_add(1, Ordering::Relaxed);
-    let (id, mut request_state) = (audit_id(request.headers()), RequestState::default());
+    let id = audit_id(request.headers());
+    let mut request_state = RequestState::default();
     let handling = chain(state, peer, request, query, info, &id, &mut request_state);
     let guarded = AssertUnwindSafe(handling).catch_unwind().await;
     let mut response = match guarded {
@@ -83,7 +84,8 @@ pub async fn handle(state: Shared, peer: Peer, request: Request) -> Response {
             respond::error(accept.as_ref(), pretty, &ApiError::internal("this request caused the server to panic"))
         }
     };
-    let (code, size) = (response.status().as_u16(), response.body().size_hint().exact());
+    let code = response.status().as_u16();
+    let size = response.body().size_hint().exact();
     metrics.in_flight(&labels).fetch_sub(1, Ordering::Relaxed);
     metrics.record(&labels, code, started.elapsed(), size);
     if request_state.terminated {
@@ -227,7 +229,8 @@ async fn dispatch(
 
 /// Brings the registry up to date if the request may concern custom resources. Returns their deprecation warning.
 async fn load_definitions(call: &Call) -> Result<Option<String>, ApiError> {
-    let (a, definitions) = (call.attributes(), &call.state.definitions);
+    let a = call.attributes();
+    let definitions = &call.state.definitions;
     match &a.path {
         Some(path) => Box::pin(definitions.prepare_path(path)).await.map(|()| None),
         // The group of a definition has a dot.
@@ -249,7 +252,9 @@ async fn forward(
     limit: Option<Duration>,
 ) -> Result<Response, ApiError> {
     let closing = limit.is_none().then(|| call.state.closing.clone());
-    let (storage, user, attributes) = (&call.state.storage, &call.user, call.attributes());
+    let storage = &call.state.storage;
+    let user = &call.user;
+    let attributes = call.attributes();
     let forward = Forward { storage, user, attributes, client: call.peer.ip(), audit_id, closing };
     let response = tokio::time::timeout(limit.unwrap_or(Duration::MAX), forward.to(server, request)).await;
     response.unwrap_or_else(|_| Err(timed_out()))
@@ -269,7 +274,8 @@ async fn acquire_seat(
 
 /// Describes the request for the work estimator.
 fn work(call: &Call) -> Work {
-    let (a, query) = (call.attributes(), &call.query);
+    let a = call.attributes();
+    let query = &call.query;
     let begins_with_list = a.verb == "list" || (a.verb == "watch" && query.flag("sendInitialEvents"));
     let writes = matches!(a.verb.as_str(), "create" | "update" | "patch" | "delete");
     let registry = call.state.storage.registry();
@@ -281,7 +287,8 @@ fn work(call: &Call) -> Work {
         return Work::Write(call.state.watchers.interested(&res.gvr, &a.namespace, &a.name));
     }
     let Some(stats) = call.state.storage.stats(res) else { return Work::Plain };
-    let (version, limit) = (query.get("resourceVersion"), query.get("limit").parse().unwrap_or(0));
+    let version = query.get("resourceVersion");
+    let limit = query.get("limit").parse().unwrap_or(0);
     let exact = query.get("resourceVersionMatch") == "Exact"
         || !query.get("continue").is_empty()
         || (limit > 0 && !matches!(version, "" | "0") && query.get("resourceVersionMatch").is_empty());

@@ -74,8 +74,12 @@ async fn connection(state: Shared, long_running: Arc<LongRunning>, stream: Conne
     let refused = Arc::new(Notify::new());
     let retired = refused.clone();
     let service = service_fn(move |request: Request| {
-        let (state, peer, activity, abort) = (state.clone(), peer.clone(), requests.clone(), abort.clone());
-        let (long_running, refused) = (long_running.clone(), refused.clone());
+        let state = state.clone();
+        let peer = peer.clone();
+        let activity = requests.clone();
+        let abort = abort.clone();
+        let long_running = long_running.clone();
+        let refused = refused.clone();
         let running = activity.begin(request.version());
         async move {
             let pass = peer.pass.clone();

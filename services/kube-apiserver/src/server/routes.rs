@@ -34,7 +34,8 @@ pub async fn serve(call: &Call) -> Result<Response, ApiError> {
     let path = call.path.trim_end_matches('/');
     let parts: Vec<&str> = path.trim_start_matches('/').split('/').collect();
     let registry = Arc::clone(&call.state.storage.registry());
-    let (served, view) = (registry.resources(), call.state.aggregator.view());
+    let served = registry.resources();
+    let view = call.state.aggregator.view();
     match parts.as_slice() {
         ["livez", single @ ..] => health::serve(call, "livez", &single.join("/")).await,
         ["healthz", single @ ..] => health::serve(call, "healthz", &single.join("/")).await,

@@ -132,8 +132,10 @@ fn build(config: Config, shutdown: daemon::Shutdown) -> Result<Shared, daemon::F
 /// Load balancers have to see /readyz fail before connections end, and the Service has to turn to the other servers.
 fn delayed(shutdown: &daemon::Shutdown, config: &Config, storage: &Storage) -> daemon::Shutdown {
     let (close, closing) = daemon::Shutdown::pair();
-    let (shutdown, storage) = (shutdown.clone(), storage.clone());
-    let (delay, own) = (config.shutdown_delay_duration, config.address().map(|address| address.ip().to_string()));
+    let shutdown = shutdown.clone();
+    let storage = storage.clone();
+    let delay = config.shutdown_delay_duration;
+    let own = config.address().map(|address| address.ip().to_string());
     tokio::spawn(task::finite("shutdown delay", async move {
         shutdown.wait().await;
         let endpoints =

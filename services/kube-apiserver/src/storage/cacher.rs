@@ -79,7 +79,8 @@ impl Cacher {
             ended: AtomicBool::new(false),
             progress: RwLock::default(),
         });
-        let (weak, stopped) = (Arc::downgrade(&cacher), cacher.stopped.clone());
+        let weak = Arc::downgrade(&cacher);
+        let stopped = cacher.stopped.clone();
         let name = format!("watch cache: {}", cacher.resource().plural());
         tokio::spawn(task::finite(&name, async move {
             stopped.run_until_cancelled(list_and_watch(weak.clone())).await;
@@ -301,7 +302,9 @@ impl Cacher {
 
     async fn relist(&self) -> Result<i64, StoreError> {
         let prefix = self.store.prefix(&self.res);
-        let (mut items, mut start, mut revision) = (Vec::new(), String::new(), 0);
+        let mut items = Vec::new();
+        let mut start = String::new();
+        let mut revision = 0;
         loop {
             let page =
                 self.store.timed("list", &self.res, self.store.page(&prefix, &start, PAGE_SIZE, revision)).await?;
@@ -357,7 +360,8 @@ impl Cacher {
             changes.push((relative(prefix, &kv.key), kv.mod_revision, state));
         }
         {
-            let (mut cache, now) = (self.cache.write(), Instant::now());
+            let mut cache = self.cache.write();
+            let now = Instant::now();
             for (key, revision, state) in changes {
                 match state {
                     Some(stored) => cache.put(key, stored, now),
@@ -401,7 +405,8 @@ fn create_request(prefix: &str, start: i64) -> pb::WatchRequest {
 
 /// Lists, then watches. Resumes after a broken stream and relists after a compaction.
 async fn list_and_watch(cacher: Weak<Cacher>) {
-    let (mut backoff, mut reconnect) = (Backoff::default(), RECONNECT);
+    let mut backoff = Backoff::default();
+    let mut reconnect = RECONNECT;
     let mut position: Option<i64> = None;
     loop {
         let Some(strong) = cacher.upgrade() else { return };

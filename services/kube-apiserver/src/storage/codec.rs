@@ -105,8 +105,10 @@ impl Stored {
         if self.metadata_offset == 0 || revision == self.revision {
             return self.json.clone();
         }
-        let (old, new) = (version(self.revision), version(revision));
-        let (before, after) = (&self.json[..self.metadata_offset], &self.json[self.metadata_offset + old.len()..]);
+        let old = version(self.revision);
+        let new = version(revision);
+        let before = &self.json[..self.metadata_offset];
+        let after = &self.json[self.metadata_offset + old.len()..];
         [before, new.as_bytes(), after].concat().into()
     }
 
@@ -125,7 +127,8 @@ const TYPE_META: [&str; 2] = ["kind", "apiVersion"];
 
 /// Serializes an object with the `leading` fields first and the others sorted. Also returns the metadata offset.
 fn text(object: &Map<String, Value>, leading: &[&str]) -> (Vec<u8>, usize) {
-    let (mut out, mut metadata_offset) = (vec![b'{'], 0);
+    let mut out = vec![b'{'];
+    let mut metadata_offset = 0;
     let first = leading.iter().filter_map(|field| Some((*field, object.get(*field)?)));
     let others =
         object.iter().map(|(field, value)| (field.as_str(), value)).filter(|(field, _)| !leading.contains(field));

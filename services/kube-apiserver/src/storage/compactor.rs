@@ -11,7 +11,8 @@ pub async fn run(store: Store, interval: Duration, shutdown: daemon::Shutdown) {
     if interval.is_zero() {
         return shutdown.wait().await;
     }
-    let (mut version, mut revision) = (0, 0);
+    let mut version = 0;
+    let mut revision = 0;
     loop {
         tokio::select! {
             () = shutdown.wait() => return,

@@ -74,7 +74,8 @@ impl Storage {
                 let (group, version, plural) = T::RESOURCE;
                 let Some(res) = self.builtin(group, version, plural) else { return Ok(Arc::default()) };
                 let current = Mutex::new(Snapshot { cursor: None, sources: Vec::new(), items: Arc::default() });
-                let (cacher, latest_write) = (self.cache(res), self.latest_write(res).await?);
+                let cacher = self.cache(res);
+                let latest_write = self.latest_write(res).await?;
                 let compiled = Arc::new(Compiled { cacher, latest_write, current });
                 append(&self.0.configurations.compiled, compiled.clone());
                 compiled

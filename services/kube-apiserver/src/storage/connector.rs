@@ -154,7 +154,8 @@ mod tests {
 
     #[test]
     fn calls_share_one_deadline_once_the_store_is_lost() {
-        let (first, second) = (Instant::now(), Instant::now() + Duration::from_secs(3));
+        let first = Instant::now();
+        let second = Instant::now() + Duration::from_secs(3);
         for (mut contact, expected) in [(Contact::Never, second), (Contact::Made, first)] {
             assert_eq!(contact.fail(first), first + CONNECT_DEADLINE);
             assert_eq!(contact.fail(second), expected + CONNECT_DEADLINE);

@@ -112,7 +112,8 @@ impl Store {
             None => None,
         };
         let connector = Connector::new(members, tls)?;
-        let (calls, streams) = (channel(connector.clone()), channel(connector));
+        let calls = channel(connector.clone());
+        let streams = channel(connector);
         let kv = KvClient::new(calls.clone()).max_decoding_message_size(usize::MAX);
         Ok(Self {
             revisions: RevisionReader::new(kv.clone()),

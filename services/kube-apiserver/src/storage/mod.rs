@@ -79,7 +79,8 @@ impl Preconditions {
 
 /// Returns the 409 of upstream's storage layer for a failed precondition. `field` is `UID` or `ResourceVersion`.
 pub fn precondition_failed(res: &Resource, object: &Value, field: &str, want: &str, have: &str) -> ApiError {
-    let (namespace, name) = (meta::namespace(object), meta::name(object));
+    let namespace = meta::namespace(object);
+    let name = meta::name(object);
     let place = if namespace.is_empty() { String::new() } else { format!("{namespace}/") };
     let reason = format!(
         "StorageError: invalid object, Code: 4, Key: /registry/{}/{place}{name}, ResourceVersion: 0, AdditionalErrorMsg: \
@@ -204,7 +205,8 @@ impl Storage {
             self.0.configurations.record_write(res, revision);
             return Ok(write.commit(revision));
         }
-        let (namespace, name) = (meta::namespace(object), meta::name(object));
+        let namespace = meta::namespace(object);
+        let name = meta::name(object);
         if let Some((custom, fence)) = res.custom.as_ref().zip(fence)
             && Box::pin(self.0.store.mod_revision(fence)).await?.is_some()
         {
@@ -413,7 +415,8 @@ impl Storage {
 /// Decrypts and decodes an entry.
 async fn decode(encryption: &Encryption, res: &Resource, entry: &etcd::Entry) -> Result<Arc<Stored>, ApiError> {
     let decrypted = encryption.open(res, &entry.key, &entry.value).await?;
-    let (text, revision) = (&decrypted.text, entry.mod_revision);
+    let text = &decrypted.text;
+    let revision = entry.mod_revision;
     let stored = match &res.custom {
         Some(custom) => Box::pin(codec::decode_custom(res, custom, codec::parse(res, text)?, revision)).await?,
         None => codec::decode(res, text, revision)?,

@@ -86,7 +86,8 @@ mod tests {
         let widgets = lookup().expect("served");
         let cacher = storage.cache(&widgets);
         assert!(Arc::ptr_eq(&cacher, &storage.cache(&widgets)));
-        let (mut watch, position) = (cacher.subscribe(), cacher.end_cursor());
+        let mut watch = cacher.subscribe();
+        let position = cacher.end_cursor();
         tokio::task::yield_now().await;
         assert!(cacher.events(position, 1).is_ok());
 

@@ -118,7 +118,9 @@ pub fn check(claims: &Value, issuers: &[String], audiences: &[String], now: i64)
     if str_at(claims, &["sub"]) != name || namespace.is_empty() || service_account.is_empty() {
         return Err("the token's subject does not match its service account".into());
     }
-    let (pod, node, secret) = (target("pod"), target("node"), target("secret"));
+    let pod = target("pod");
+    let node = target("node");
+    let secret = target("secret");
     let groups = ["system:serviceaccounts".to_owned(), format!("system:serviceaccounts:{namespace}")];
     let mut user = UserInfo::authenticated(name, groups);
     user.uid.clone_from(&sa_uid);

@@ -81,7 +81,10 @@ fn clause(text: &str) -> Option<Clause> {
         MEDIA_TYPE => Encoding::Protobuf,
         _ => return None,
     };
-    let (mut kind, mut version, mut group, mut weight) = ("", "v1", "meta.k8s.io", 1000);
+    let mut kind = "";
+    let mut version = "v1";
+    let mut group = "meta.k8s.io";
+    let mut weight = 1000;
     for parameter in parts {
         match parameter.split_once('=') {
             Some(("as", value)) => kind = value,

@@ -95,7 +95,8 @@ pub fn limit_warnings(warnings: &[String]) -> Vec<&str> {
     }) else {
         return warnings.iter().map(String::as_str).collect();
     };
-    let (mut kept, mut total) = (Vec::new(), 0);
+    let mut kept = Vec::new();
+    let mut total = 0;
     for text in warnings {
         if kept.len() > excess && total >= TOTAL {
             break;

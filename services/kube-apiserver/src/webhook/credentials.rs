@@ -123,7 +123,8 @@ impl Users {
     /// last that of the current context. A `*` may stand for the first labels of the host.
     pub fn find(&self, server: &Server) -> Credentials {
         let url = server.url().parse::<http::Uri>().unwrap_or_default();
-        let (host, port) = (url.host().unwrap_or_default(), url.port_u16().unwrap_or(443));
+        let host = url.host().unwrap_or_default();
+        let port = url.port_u16().unwrap_or(443);
         let hosts = || {
             let wildcards = host.match_indices('.').map(|(dot, _)| format!("*{}", &host[dot..]));
             std::iter::once(host.to_owned()).chain(wildcards)
@@ -168,7 +169,8 @@ mod tests {
     #[test]
     fn a_certificate_is_inline_or_beside_the_kubeconfig() {
         let request = pki::IssueRequest { common_name: "a".into(), valid_for_days: 1, ..Default::default() };
-        let (issued, folder) = (pki::self_signed(&request).expect("issued"), tempfile::tempdir().expect("a folder"));
+        let issued = pki::self_signed(&request).expect("issued");
+        let folder = tempfile::tempdir().expect("a folder");
         let user = json!({"client-certificate-data": STANDARD.encode(issued.cert_pem), "client-key": "key"});
         let kubeconfig = json!({"users": [{"name": "*", "user": user}]});
         std::fs::write(folder.path().join("config"), kubeconfig.to_string()).expect("written");

@@ -63,7 +63,8 @@ mod tests {
             json!({"addressType": family, "ports": [{"name": "metrics", "port": 80}, {"name": "https", "port": 8443}],
                 "endpoints": [{"addresses": [address], "conditions": conditions}]})
         };
-        let (ready, other_family) = (slice("IPv4", "10.0.0.1", json!({})), slice("IPv6", "fd00::1", json!({})));
+        let ready = slice("IPv4", "10.0.0.1", json!({}));
+        let other_family = slice("IPv6", "fd00::1", json!({}));
         let leaving = slice("IPv4", "10.0.0.2", json!({"ready": false, "serving": true}));
         let starting = slice("IPv4", "10.0.0.3", json!({"ready": false, "serving": false}));
         let external = json!({"spec": {"type": "ExternalName", "externalName": "example.com"}});

@@ -87,7 +87,8 @@ pub async fn run(context: Context) {
 
 /// Watches the desired state: pods, claims, volumes and drivers.
 fn watch_users(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
-    let (this, to) = (Arc::clone(controller), queue.clone());
+    let this = Arc::clone(controller);
+    let to = queue.clone();
     worker::on_change(&controller.pods, move |change| {
         let pod = change.object();
         for claim in pods::claims(pod) {
@@ -107,7 +108,8 @@ fn watch_users(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
     worker::on_change(&controller.volumes, move |change| {
         to.add(format!("{VOLUME}{}", meta::name(change.object())));
     });
-    let (this, to) = (Arc::clone(controller), queue.clone());
+    let this = Arc::clone(controller);
+    let to = queue.clone();
     worker::on_change(&controller.drivers, move |_| {
         this.volumes.list().iter().for_each(|volume| to.add(format!("{VOLUME}{}", meta::name(volume))));
     });
@@ -115,7 +117,8 @@ fn watch_users(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
 
 /// Watches the actual state: attachments and nodes.
 fn watch_attachments(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
-    let (this, to) = (Arc::clone(controller), queue.clone());
+    let this = Arc::clone(controller);
+    let to = queue.clone();
     worker::on_change(&controller.attachments, move |change| {
         let attachment = change.object();
         match &change {
@@ -129,7 +132,8 @@ fn watch_attachments(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
         to.add(format!("{VOLUME}{}", plan::volume_of(attachment)));
         to.add(format!("{NODE}{}", tree::str_at(attachment, &["spec", "nodeName"])));
     });
-    let (this, to) = (Arc::clone(controller), queue.clone());
+    let this = Arc::clone(controller);
+    let to = queue.clone();
     worker::on_change(&controller.nodes, move |change| {
         if let Change::Applied { old: Some(old), new } = &change
             && !plan::is_relevant_update(old, new)
@@ -194,7 +198,8 @@ impl Controller {
     /// Returns the pods that use a volume, oldest first.
     fn users(&self, volume: &Value) -> Vec<Arc<Value>> {
         let claim = &volume["spec"]["claimRef"];
-        let (namespace, name) = (tree::str_at(claim, &["namespace"]), tree::str_at(claim, &["name"]));
+        let namespace = tree::str_at(claim, &["namespace"]);
+        let name = tree::str_at(claim, &["name"]);
         let bound = self.claims.get(namespace, name).filter(|found| {
             found["metadata"]["uid"] == claim["uid"]
                 && tree::str_at(found, &["spec", "volumeName"]) == meta::name(volume)

@@ -43,7 +43,8 @@ fn attach(node: &str) -> Action {
 #[test]
 fn volume_attaches_to_nodes_of_its_pods() {
     let here = || Some(node(true, false, false));
-    let (a, b) = (user("a", "p"), user("b", "q"));
+    let a = user("a", "p");
+    let b = user("b", "q");
     assert_eq!(decide(&["ReadWriteOnce"], &[a, user("a", "r")], &[], here(), 0), [attach("a")]);
     assert_eq!(decide(&["ReadWriteOnce"], &[a], &["a"], here(), 0), []);
     assert_eq!(decide(&["ReadWriteMany"], &[a, b], &["a"], here(), 0), [attach("b")]);
@@ -55,7 +56,8 @@ fn volume_attaches_to_nodes_of_its_pods() {
 #[test]
 fn single_node_volumes_are_not_multi_attached() {
     let here = || Some(node(true, false, false));
-    let (a, b) = (user("a", "p"), user("b", "q"));
+    let a = user("a", "p");
+    let b = user("b", "q");
     let multi_attach_reported =
         |message: &str| Action::MultiAttachError { node: "b".to_owned(), message: message.to_owned() };
     let used = "Multi-Attach error for volume \"pv\" Volume is already used by pod(s) p";
@@ -137,7 +139,8 @@ fn names_match_kubelet() {
 #[test]
 fn attach_events_are_emitted_once() {
     let status = |status: Value| json!({"spec": {"source": {"persistentVolumeName": "pv"}}, "status": status});
-    let (fresh, done) = (status(json!({"attached": false})), status(json!({"attached": true})));
+    let fresh = status(json!({"attached": false}));
+    let done = status(json!({"attached": true}));
     let failed = status(json!({"attached": false, "attachError": {"message": "no"}}));
     assert_eq!(outcome(Some(&fresh), &done).map(|o| o.1), Some("SuccessfulAttachVolume"));
     assert_eq!(outcome(None, &done), None);

@@ -22,7 +22,8 @@ const NAME: &str = "cluster-info";
 const SIGNATURE: &str = "jws-kubeconfig-";
 
 pub async fn run(context: Context) {
-    let (maps, secrets) = (context.informers.get(CONFIGMAPS), context.informers.get(SECRETS));
+    let maps = context.informers.get(CONFIGMAPS);
+    let secrets = context.informers.get(SECRETS);
     maps.synced().await;
     secrets.synced().await;
     let queue = WorkQueue::new();

@@ -16,7 +16,8 @@ pub async fn run(context: Context) {
     let roles = context.informers.get(CLUSTERROLES);
     roles.synced().await;
     let queue = WorkQueue::new();
-    let (all, to) = (roles.clone(), queue.clone());
+    let all = roles.clone();
+    let to = queue.clone();
     worker::on_change(&roles, move |_| {
         // Any role can contribute to any aggregated role, and there are few of those.
         all.list().iter().filter(|role| is_aggregated(role)).for_each(|role| to.add(meta::name(role).to_owned()));

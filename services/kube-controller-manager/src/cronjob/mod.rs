@@ -92,7 +92,8 @@ impl Controller {
     /// Creates the Job, or returns the one that an interrupted sync created. Returns `None` if the name belongs to a
     /// Job with another owner.
     async fn create(&self, cron: &Value, job: &Value) -> Result<Option<Value>, Error> {
-        let (namespace, name) = (meta::namespace(cron), meta::name(job));
+        let namespace = meta::namespace(cron);
+        let name = meta::name(job);
         match self.client.create(JOBS, Some(namespace), job).await {
             Ok(created) => {
                 self.events.record(cron, "Normal", "SuccessfulCreate", format!("Created job {name}"));

@@ -31,7 +31,8 @@ pub async fn run(context: Context) {
     let requests = context.informers.get(CERTIFICATESIGNINGREQUESTS);
     requests.synced().await;
     let queue = WorkQueue::new();
-    let (this, to) = (Arc::clone(&signing), queue.clone());
+    let this = Arc::clone(&signing);
+    let to = queue.clone();
     worker::on_change(&requests, move |change| {
         if plan::needs_signing(change.object()) && this.authority(change.object()).is_some() {
             to.add(meta::name(change.object()).to_owned());

@@ -60,7 +60,8 @@ pub async fn run(context: Context) {
     for informer in [&controller.sets, &controller.nodes, &controller.history.revisions, controller.pods.pods()] {
         informer.synced().await;
     }
-    let (this, to) = (Arc::clone(&controller), queue.clone());
+    let this = Arc::clone(&controller);
+    let to = queue.clone();
     worker::on_change(&controller.sets, move |change| {
         if let Change::Deleted(set) = &change {
             this.pods.forget(set);
@@ -68,7 +69,8 @@ pub async fn run(context: Context) {
         }
         to.add(meta::key(change.object()));
     });
-    let (sets, to) = (controller.sets.clone(), queue.clone());
+    let sets = controller.sets.clone();
+    let to = queue.clone();
     worker::on_change(&controller.nodes, move |change| {
         for set in sets.list() {
             let concerned = match &change {

@@ -136,7 +136,8 @@ impl Planner<'_> {
                 self.plan.delete.extend(here.iter().filter(|pod| !pods::is_terminating(pod)).cloned());
                 continue;
             }
-            let (mut running, mut leaving) = (Vec::new(), 0);
+            let mut running = Vec::new();
+            let mut leaving = 0;
             for pod in here {
                 if pods::is_terminating(pod) {
                     leaving += 1;
@@ -185,7 +186,9 @@ impl Planner<'_> {
     fn rolling_update(&mut self) {
         let (surge, unavailable) = self.surge_and_unavailable();
         let names: Vec<&str> = self.fits.iter().filter(|(_, fit)| fit.should_run).map(|(name, _)| *name).collect();
-        let (mut at_once, mut in_turn, mut busy) = (Vec::new(), Vec::new(), 0);
+        let mut at_once = Vec::new();
+        let mut in_turn = Vec::new();
+        let mut busy = 0;
         for name in names {
             match self.pair(name) {
                 (old, Some(new)) => busy += i64::from(!self.is_available(&new) && (surge == 0 || old.is_some())),
@@ -218,7 +221,12 @@ impl Planner<'_> {
     }
 
     fn status(&self) -> Value {
-        let (mut desired, mut current, mut ready, mut available, mut updated, mut misscheduled) = (0, 0, 0, 0, 0, 0);
+        let mut desired = 0;
+        let mut current = 0;
+        let mut ready = 0;
+        let mut available = 0;
+        let mut updated = 0;
+        let mut misscheduled = 0;
         for (name, fit) in &self.fits {
             let here = self.by_node.get(name).map(Vec::as_slice).unwrap_or_default();
             if !fit.should_run {

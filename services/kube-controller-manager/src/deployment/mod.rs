@@ -56,7 +56,8 @@ pub async fn run(context: Context) {
 fn watch(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
     let to = queue.clone();
     worker::on_change(&controller.deployments, move |change| to.add(meta::key(change.object())));
-    let (this, to) = (Arc::clone(controller), queue.clone());
+    let this = Arc::clone(controller);
+    let to = queue.clone();
     worker::on_change(&controller.sets, move |change| {
         if let client::Change::Applied { old: Some(old), .. } = &change {
             this.set_changed(old, &to);
@@ -64,7 +65,8 @@ fn watch(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
         this.set_changed(change.object(), &to);
     });
     // Only a Recreate rollout depends on pods: it waits until all old ones have terminated.
-    let (this, to) = (Arc::clone(controller), queue.clone());
+    let this = Arc::clone(controller);
+    let to = queue.clone();
     worker::on_change(&controller.pods, move |change| {
         let pod = change.object();
         let ended = matches!(change, client::Change::Deleted(_)) || crate::pods::is_finished(pod);
@@ -131,7 +133,8 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
 
 impl Controller {
     async fn apply(&self, deployment: &Value, plan: Plan) -> Result<Next, Error> {
-        let (namespace, name) = (meta::namespace(deployment), meta::name(deployment));
+        let namespace = meta::namespace(deployment);
+        let name = meta::name(deployment);
         for step in plan.steps {
             match step {
                 Step::Create(set) => self.create(deployment, &set).await?,
@@ -180,7 +183,8 @@ impl Controller {
 
     async fn report_create_error(&self, deployment: &Value, message: &str) -> Result<(), Error> {
         if let Some(status) = status::after_create_error(deployment, message, Timestamp::now()) {
-            let (namespace, name) = (Some(meta::namespace(deployment)), meta::name(deployment));
+            let namespace = Some(meta::namespace(deployment));
+            let name = meta::name(deployment);
             let mut update = deployment.clone();
             update["status"] = status;
             self.client.update_sub(DEPLOYMENTS, namespace, name, "status", &update).await?;

@@ -255,7 +255,8 @@ impl<'a> Rollout<'a> {
             if set.fresh {
                 steps.push(Step::Create(set.object.clone()));
             } else if let Some(patch) = set.patch() {
-                let (from, to) = (set.replicas_before(), set.replicas());
+                let from = set.replicas_before();
+                let to = set.replicas();
                 steps.push(Step::Patch { name: set.name().to_owned(), patch, from, to });
             }
         }

@@ -100,7 +100,8 @@ impl Rollout<'_> {
         let difference = allowed - active.iter().map(|i| self.sets[*i].replicas()).sum::<i64>();
         // Largest first. On a tie, scale up the newer one first and scale down the older one first.
         active.sort_by(|a, b| {
-            let (x, y) = (&self.sets[*a], &self.sets[*b]);
+            let x = &self.sets[*a];
+            let y = &self.sets[*b];
             let age = x.created().cmp(&y.created());
             y.replicas().cmp(&x.replicas()).then(if difference > 0 { age.reverse() } else { age })
         });

@@ -90,7 +90,8 @@ fn update_progressing(rollout: &mut Rollout<'_>, counts: &Counts) {
 /// Tells whether there are more updated, ready or available pods, or fewer old ones, than in the previous status.
 fn is_progressing(old: &Value, counts: &Counts) -> bool {
     let was = |field: &str| tree::int_at(old, &[field]).unwrap_or(0);
-    let (updated, replicas) = (was("updatedReplicas"), was("replicas"));
+    let updated = was("updatedReplicas");
+    let replicas = was("replicas");
     counts.updated > updated
         || counts.replicas - counts.updated < replicas - updated
         || counts.ready > was("readyReplicas")

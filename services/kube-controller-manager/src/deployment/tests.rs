@@ -177,7 +177,8 @@ fn condition<'a>(deployment: &'a Value, kind: &str) -> &'a Value {
 
 #[test]
 fn a_rolling_update_respects_its_limits_and_completes() {
-    let (mut web, mut sets) = (deployment(10), Vec::new());
+    let mut web = deployment(10);
+    let mut sets = Vec::new();
     roll(&mut web, &mut sets, 20, |total, _| assert!(total <= 13));
     assert_eq!(condition(&web, "Progressing")["reason"], "NewReplicaSetAvailable");
     assert_eq!(web["metadata"]["annotations"]["deployment.kubernetes.io/revision"], "1");

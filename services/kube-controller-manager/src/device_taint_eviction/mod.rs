@@ -47,7 +47,8 @@ pub async fn run(context: Context) {
         informer.synced().await;
     }
     let queue = WorkQueue::new();
-    let (this, to) = (Arc::clone(&controller), queue.clone());
+    let this = Arc::clone(&controller);
+    let to = queue.clone();
     worker::on_change(&controller.slices, move |change| {
         let was_evicting = matches!(&change, Change::Applied { old: Some(old), .. } if plan::is_evicting(old));
         if was_evicting || plan::is_evicting(change.object()) {
@@ -57,7 +58,8 @@ pub async fn run(context: Context) {
     });
     let to = queue.clone();
     worker::on_change(&controller.claims, move |change| enqueue_consumers(&to, change.object()));
-    let (this, to) = (Arc::clone(&controller), queue.clone());
+    let this = Arc::clone(&controller);
+    let to = queue.clone();
     worker::on_change(&controller.pods, move |change| match &change {
         Change::Deleted(pod) => {
             this.scheduled.lock().remove(meta::uid(pod));
@@ -83,7 +85,9 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     if pods::is_terminating(&pod) || pods::is_finished(&pod) || tree::str_at(&pod, &["spec", "nodeName"]).is_empty() {
         return Ok(Next::Done);
     }
-    let (uid, slices, now) = (meta::uid(&pod), controller.slices.list(), Timestamp::now());
+    let uid = meta::uid(&pod);
+    let slices = controller.slices.list();
+    let now = Timestamp::now();
     let claims = resource_claim::claims_of(&pod).filter_map(|claim| controller.claims.get(namespace, claim));
     let reserved = claims.filter(|claim| plan::consumers(claim).any(|consumer| consumer["uid"] == uid));
     let Some(due) = reserved.filter_map(|claim| plan::eviction_time(&claim, &slices, now)).min() else {

@@ -86,7 +86,8 @@ mod tests {
     fn tolerations_count_from_the_time_of_the_taint() {
         let bears =
             |key: &str, seconds: Option<i64>| json!({"key": key, "operator": "Exists", "tolerationSeconds": seconds});
-        let (a, b) = (taint("a", "NoExecute"), taint("b", "NoExecute"));
+        let a = taint("a", "NoExecute");
+        let b = taint("b", "NoExecute");
         for (case, taints, tolerations, expected) in [
             ("no taint", json!([]), json!([]), None),
             ("other effects", json!([taint("a", "NoSchedule"), taint("b", "None")]), json!([]), None),
@@ -105,7 +106,8 @@ mod tests {
 
     #[test]
     fn only_the_newest_generation_of_the_pool_counts() {
-        let (tainted, clean) = (json!([taint("a", "NoExecute")]), json!([]));
+        let tainted = json!([taint("a", "NoExecute")]);
+        let clean = json!([]);
         assert_eq!(due(&[slice("p", 1, &tainted), slice("p", 2, &clean)], &clean), None);
         assert_eq!(due(&[slice("p", 1, &clean), slice("p", 2, &tainted), slice("q", 3, &clean)], &clean), Some(100));
         assert_eq!(due(&[slice("q", 1, &tainted)], &clean), None);

@@ -58,10 +58,13 @@ pub async fn run(context: Context) {
     for informer in [&controller.budgets, &controller.pods].into_iter().chain(workloads) {
         informer.synced().await;
     }
-    let (queue, stale) = (WorkQueue::new(), WorkQueue::new());
+    let queue = WorkQueue::new();
+    let stale = WorkQueue::new();
     let to = queue.clone();
     worker::on_change(&controller.budgets, move |change| to.add(meta::key(change.object())));
-    let (this, to, to_stale) = (Arc::clone(&controller), queue.clone(), stale.clone());
+    let this = Arc::clone(&controller);
+    let to = queue.clone();
+    let to_stale = stale.clone();
     worker::on_change(&controller.pods, move |change| {
         if plan::stale_in(change.object(), Timestamp::now()).is_some() {
             to_stale.add(meta::key(change.object()));
@@ -81,7 +84,8 @@ pub async fn run(context: Context) {
     });
     // Percentages and maxUnavailable depend on the scale of the workload.
     for informer in workloads {
-        let (budgets, to) = (controller.budgets.clone(), queue.clone());
+        let budgets = controller.budgets.clone();
+        let to = queue.clone();
         worker::on_change(informer, move |change| {
             let Change::Applied { old: Some(old), new } = &change else { return };
             if old["spec"]["replicas"] != new["spec"]["replicas"] {
@@ -194,7 +198,8 @@ impl Controller {
 
     /// Returns the scale of a pod's controller. A ReplicaSet that belongs to a Deployment yields the Deployment's.
     async fn controller_scale(&self, namespace: &str, owner: &Value) -> Result<ControllerScale, Error> {
-        let (kind, name) = (tree::str_at(owner, &["kind"]), tree::str_at(owner, &["name"]));
+        let kind = tree::str_at(owner, &["kind"]);
+        let name = tree::str_at(owner, &["name"]);
         let found = match (meta::group_version(tree::str_at(owner, &["apiVersion"])).0, kind) {
             ("apps", "ReplicaSet") => {
                 let set = self.replica_sets.get(namespace, name);
@@ -217,7 +222,8 @@ impl Controller {
     }
 
     async fn scale_from_subresource(&self, namespace: &str, owner: &Value) -> Result<ControllerScale, Error> {
-        let (version, name) = (tree::str_at(owner, &["apiVersion"]), tree::str_at(owner, &["name"]));
+        let version = tree::str_at(owner, &["apiVersion"]);
+        let name = tree::str_at(owner, &["name"]);
         let resource = self.resources.of_kind(version, tree::str_at(owner, &["kind"])).await?;
         let Some(resource) = resource else { return Ok(ControllerScale::Gone) };
         match self.client.get_raw(&resource.path(Some(namespace), Some(name), Some("scale"))).await {

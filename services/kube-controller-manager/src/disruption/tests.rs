@@ -105,7 +105,8 @@ fn stale_disruption_conditions() {
         }
         pod
     };
-    let (long_ago, just_now) = ("2026-01-01T23:00:00Z", "2026-01-01T23:59:30Z");
+    let long_ago = "2026-01-01T23:00:00Z";
+    let just_now = "2026-01-01T23:59:30Z";
     let going = json!({"metadata": {"deletionTimestamp": long_ago}});
     let cases = [
         ("left alone", pod("True", "EvictionByEvictionAPI", long_ago, json!({})), Some(0)),

@@ -13,8 +13,9 @@ use crate::services;
 use crate::worker::{self, Next};
 
 pub async fn run(context: Context) {
-    let (all, pods, endpoints) =
-        (context.informers.get(SERVICES), context.informers.get(PODS), context.informers.get(ENDPOINTS));
+    let all = context.informers.get(SERVICES);
+    let pods = context.informers.get(PODS);
+    let endpoints = context.informers.get(ENDPOINTS);
     for informer in [&all, &pods, &endpoints] {
         informer.synced().await;
     }
@@ -23,7 +24,8 @@ pub async fn run(context: Context) {
     // Clean up after Services deleted while the controller was down. Do this only at startup, because users can create
     // Endpoints before their Service.
     endpoints.iter().filter(|found| !plan::is_lock(found)).for_each(|found| queue.add(meta::key(&found)));
-    let (services, to) = (all.clone(), queue.clone());
+    let services = all.clone();
+    let to = queue.clone();
     worker::on_change(&endpoints, move |change| {
         let found = change.object();
         if plan::is_managed(found) || services.get(meta::namespace(found), meta::name(found)).is_some() {

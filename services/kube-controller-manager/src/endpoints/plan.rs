@@ -31,7 +31,8 @@ pub fn endpoints(service: &Value, pods: &[Arc<Value>], found: Option<&Value>, no
     let members = members(service, pods);
     let mut groups = groups(service, &members);
     let truncated = truncate(&mut groups, ADDRESSES_MAX).then_some("truncated");
-    let (subsets, labels) = (groups.into_iter().map(subset).collect::<Vec<_>>(), labels(service));
+    let subsets = groups.into_iter().map(subset).collect::<Vec<_>>();
+    let labels = labels(service);
     let is_new = found.is_none();
     let mut desired = found.cloned().unwrap_or_else(|| {
         json!({"apiVersion": "v1", "kind": "Endpoints",

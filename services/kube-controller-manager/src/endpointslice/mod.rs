@@ -46,7 +46,8 @@ pub async fn run(context: Context) {
     }
     let queue = WorkQueue::new();
     services::watch(&controller.services, &controller.pods, &queue);
-    let (this, to) = (Arc::clone(&controller), queue.clone());
+    let this = Arc::clone(&controller);
+    let to = queue.clone();
     worker::on_change(&controller.slices, move |change| {
         match &change {
             Change::Applied { new, .. } => this.expectations.observe(new),

@@ -85,7 +85,8 @@ fn identity(endpoint: &Value) -> String {
 }
 
 fn endpoint(service: &Value, pod: &Value, address: &str, zones: &BTreeMap<String, String>) -> Value {
-    let (serving, terminating) = (pods::is_ready(pod), pods::is_terminating(pod));
+    let serving = pods::is_ready(pod);
+    let terminating = pods::is_terminating(pod);
     let ready = services::publishes_unready(service) || serving && !terminating;
     let mut endpoint = json!({
         "addresses": [address],

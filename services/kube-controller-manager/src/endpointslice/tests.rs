@@ -63,7 +63,8 @@ fn pods_may_share_an_address() {
 
 #[test]
 fn slices_cap_at_100_endpoints_with_minimal_churn() {
-    let (service, mut slices) = (service(), Vec::new());
+    let service = service();
+    let mut slices = Vec::new();
     let mut pods: Vec<_> = (0..150).map(|n| pod(n, true)).collect();
     apply(&mut slices, decide(&service, &pods, &[]));
     assert_eq!(sizes(&slices), [100, 50]);
@@ -151,6 +152,7 @@ fn resolved_ports_are_bounded() {
         let spec = json!({"containers": [{"ports": [{"name": "http", "containerPort": n}]}]});
         Arc::new(json!({"spec": spec, "status": {"podIP": "10.0.0.1", "podIPs": [{"ip": "10.0.0.1"}]}}))
     };
-    let (service, pods) = (json!({"spec": {"ports": ports}}), (1..30).map(pod).collect::<Vec<_>>());
+    let service = json!({"spec": {"ports": ports}});
+    let pods = (1..30).map(pod).collect::<Vec<_>>();
     assert_eq!(super::plan::plan(&service, &pods, &[], &Default::default(), "now").len(), 20);
 }

@@ -148,7 +148,8 @@ mod tests {
     fn subsets_are_mirrored_idempotently() {
         let subset = json!({"addresses": [{"ip": "10.0.0.1"}, {"ip": "fd00::1"}],
             "notReadyAddresses": [{"ip": "10.0.0.2", "hostname": "h"}], "ports": [{"port": 5432}]});
-        let (ours, service) = (endpoints(json!([subset])), json!({"spec": {}}));
+        let ours = endpoints(json!([subset]));
+        let service = json!({"spec": {}});
         let changes = plan(Some(&ours), Some(&service), &[]);
         let created: Vec<Arc<Value>> = changes
             .into_iter()

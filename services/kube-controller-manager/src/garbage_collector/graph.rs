@@ -229,7 +229,8 @@ impl Graph {
                 }
             }
         }
-        let (mut links, mut work) = (Vec::with_capacity(owners.len()), Vec::new());
+        let mut links = Vec::with_capacity(owners.len());
+        let mut work = Vec::new();
         for owner in owners {
             let named = owner.identity(&dependent.namespace);
             let owner_uid = self.names.intern(&owner.uid);
@@ -278,7 +279,8 @@ impl Graph {
     pub(super) fn missing(&mut self, named: &Identity) -> Vec<Work> {
         self.mark_absent(Arc::new(named.clone()));
         let Some(node) = self.nodes.get(&named.uid) else { return Vec::new() };
-        let (seen, is_this) = (node.seen, named.matches_reference(&node.identity));
+        let seen = node.seen;
+        let is_this = named.matches_reference(&node.identity);
         let next = self.references_to(node).map(|(_, other)| other).filter(|other| !self.is_absent(other)).min();
         let is_gone = if seen { is_this } else { next.is_none() };
         if is_gone {

@@ -73,7 +73,8 @@ impl History {
     /// Applies the stabilization windows, the policies, and minReplicas and maxReplicas to a proposal.
     pub(super) fn limit(&mut self, hpa: &Value, current: i64, proposed: i64, now: Timestamp) -> Limited {
         self.forget(now);
-        let (up, down) = (rules(hpa, true, self.window), rules(hpa, false, self.window));
+        let up = rules(hpa, true, self.window);
+        let down = rules(hpa, false, self.window);
         let stable = self.stabilize(&up, &down, current, proposed, now);
         let stabilized = match stable.cmp(&proposed) {
             std::cmp::Ordering::Equal => None,

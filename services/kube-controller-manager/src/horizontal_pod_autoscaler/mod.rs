@@ -56,7 +56,8 @@ pub async fn run(context: Context) {
     controller.autoscalers.synced().await;
     controller.pods.synced().await;
     let queue = WorkQueue::new();
-    let (this, to) = (Arc::clone(&controller), queue.clone());
+    let this = Arc::clone(&controller);
+    let to = queue.clone();
     worker::on_change(&controller.autoscalers, move |change| match &change {
         Change::Deleted(hpa) => drop(this.histories.lock().remove(meta::uid(hpa))),
         // Ignore status updates, so that our own writes do not shorten the sync period.
@@ -96,7 +97,8 @@ impl Controller {
     /// Resolves `spec.scaleTargetRef` and reads its scale subresource.
     async fn scale(&self, hpa: &Value) -> Result<(Resource<'static>, Value), String> {
         let target = &hpa["spec"]["scaleTargetRef"];
-        let (version, kind) = (tree::str_at(target, &["apiVersion"]), tree::str_at(target, &["kind"]));
+        let version = tree::str_at(target, &["apiVersion"]);
+        let kind = tree::str_at(target, &["kind"]);
         let resource = self.resources.of_kind(version, kind).await.map_err(|e| e.to_string())?;
         let group = meta::group_version(version).0;
         let resource = resource.ok_or_else(|| format!("no matches for kind {kind:?} in group {group:?}"))?;
@@ -129,7 +131,8 @@ impl Controller {
         if let Some((desired, cause)) = &decision.rescale {
             let mut new = scale.clone();
             new["spec"]["replicas"] = (*desired).into();
-            let (namespace, name) = (Some(meta::namespace(hpa)), meta::name(scale));
+            let namespace = Some(meta::namespace(hpa));
+            let name = meta::name(scale);
             self.client.update_sub(resource, namespace, name, "scale", &new).await?;
             if let Some(history) = self.histories.lock().get_mut(meta::uid(hpa)) {
                 history.changed(now, desired - current);
@@ -202,7 +205,8 @@ impl Controller {
         current: i64,
         parameters: &Parameters,
     ) -> Result<Proposal, String> {
-        let (name, container) = (tree::str_at(source, &["name"]), source["container"].as_str());
+        let name = tree::str_at(source, &["name"]);
+        let container = source["container"].as_str();
         let path = metrics::resource_path(meta::namespace(hpa), selector);
         let list = self.client.get_raw(&path).await.map_err(|e| {
             format!(
@@ -249,8 +253,10 @@ impl Controller {
         current: i64,
         parameters: &Parameters,
     ) -> Result<Proposal, String> {
-        let (metric, about) = (tree::str_at(source, &["metric", "name"]), &source["describedObject"]);
-        let (version, kind) = (tree::str_at(about, &["apiVersion"]), tree::str_at(about, &["kind"]));
+        let metric = tree::str_at(source, &["metric", "name"]);
+        let about = &source["describedObject"];
+        let version = tree::str_at(about, &["apiVersion"]);
+        let kind = tree::str_at(about, &["kind"]);
         let resource = self.resources.of_kind(version, kind).await.map_err(|e| e.to_string())?;
         let resource = resource.ok_or_else(|| format!("no matches for kind {kind:?} in version {version:?}"))?;
         let plural = match resource.group {
@@ -278,7 +284,8 @@ impl Controller {
         parameters: &Parameters,
     ) -> Result<Proposal, String> {
         let metric = tree::str_at(source, &["metric", "name"]);
-        let (namespace, labels) = (meta::namespace(hpa), selector_of(source)?);
+        let namespace = meta::namespace(hpa);
+        let labels = selector_of(source)?;
         let path = metrics::external_path(namespace, metric, &labels);
         let failed_to_compute = |cause: String| {
             let selector = object::selector_go_string(&source["metric"]["selector"]);

@@ -111,8 +111,8 @@ pub(super) fn decide(
         };
         return rescaled(desired, cause.to_owned(), Vec::new(), Vec::new());
     }
-    let (metrics, failures): (usize, Vec<Failure>) =
-        (outcomes.len(), outcomes.iter().filter_map(|o| o.as_ref().err()).cloned().collect());
+    let metrics: usize = outcomes.len();
+    let failures: Vec<Failure> = outcomes.iter().filter_map(|o| o.as_ref().err()).cloned().collect();
     let failed = failures.first();
     let warnings: Vec<_> = failures.iter().map(|failure| (failure.reason, failure.cause.clone())).collect();
     let proposed = outcomes.iter().enumerate().filter_map(|(at, found)| Some((at, found.as_ref().ok()?.0.replicas)));
@@ -151,7 +151,8 @@ fn failed_to_compute(
         failed.map_or(("InvalidMetricSourceType", "no metrics"), |failure| (failure.reason, failure.cause.as_str()));
     let message = format!("the HPA was unable to compute the replica count: {cause}");
     let conditions = vec![able, condition("ScalingActive", "False", reason, &message)];
-    let (invalid, subject) = (failures.len(), failed.map_or("metric value", |failure| failure.subject.as_str()));
+    let invalid = failures.len();
+    let subject = failed.map_or("metric value", |failure| failure.subject.as_str());
     let all = format!(
         "invalid metrics ({invalid} invalid out of {metrics}), first error is: failed to get {subject}: {cause}"
     );

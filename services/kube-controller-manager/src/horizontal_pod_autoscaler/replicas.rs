@@ -112,7 +112,8 @@ fn request(pod: &Value, resource: &str, container: Option<&str>) -> Result<i128,
     for each in all.filter(|c| container.is_none_or(|name| c["name"] == name)) {
         let text = tree::str_at(each, &["resources", "requests", resource]);
         let Ok(amount) = Quantity::parse(text) else {
-            let (name, pod) = (tree::str_at(each, &["name"]), meta::name(pod));
+            let name = tree::str_at(each, &["name"]);
+            let pod = meta::name(pod);
             return Err(format!("missing request for {resource} in container {name} of Pod {pod}"));
         };
         sum += amount.milli();
@@ -179,7 +180,8 @@ fn rebalance(
         return if parameters.is_within_tolerance(now) { current } else { ceil(now * as_f64(ready)) };
     }
     let mut counted = ready + groups.missing.len();
-    let (mut all_used, mut all_baseline) = (used, baseline(&groups.ready) + baseline(&groups.missing));
+    let mut all_used = used;
+    let mut all_baseline = baseline(&groups.ready) + baseline(&groups.missing);
     if now < 1.0 {
         all_used += baseline(&groups.missing) * target.max(100) / 100;
     }

@@ -126,7 +126,8 @@ fn bounds_windows_and_policies() {
 
 #[test]
 fn scale_down_waits_for_stabilization_window() {
-    let (hpa, mut history) = (hpa(1, 10, json!({})), history());
+    let hpa = hpa(1, 10, json!({}));
+    let mut history = history();
     assert_eq!(history.limit(&hpa, 8, 8, now()).replicas, 8);
     let held = history.limit(&hpa, 8, 3, after(15));
     assert_eq!((held.replicas, held.stabilized.map(|s| s.0)), (8, Some("ScaleDownStabilized")));
@@ -135,7 +136,8 @@ fn scale_down_waits_for_stabilization_window() {
 
 #[test]
 fn stabilization_survives_a_restart() {
-    let (hpa, mut history) = (hpa(1, 10, json!({})), History::begin(300, 8, now()));
+    let hpa = hpa(1, 10, json!({}));
+    let mut history = History::begin(300, 8, now());
     assert_eq!(history.limit(&hpa, 8, 3, now()).replicas, 8);
     assert_eq!(history.limit(&hpa, 8, 3, after(299)).replicas, 8);
     assert_eq!(history.limit(&hpa, 8, 3, after(301)).replicas, 3);
@@ -159,7 +161,8 @@ fn per_hpa_tolerances() {
 #[test]
 fn scaling_policy_counts_earlier_changes_in_period() {
     let slowly = json!({"scaleUp": {"policies": [{"type": "Pods", "value": 2, "periodSeconds": 60}]}});
-    let (hpa, mut history) = (hpa(1, 100, slowly), history());
+    let hpa = hpa(1, 100, slowly);
+    let mut history = history();
     assert_eq!(history.limit(&hpa, 10, 50, now()).replicas, 12);
     history.changed(now(), 2);
     assert_eq!(history.limit(&hpa, 12, 50, after(15)).replicas, 12);
@@ -174,8 +177,9 @@ fn decisions_and_conditions() {
         Ok((proposal, plan::metric_status(&metric, "resource", &proposal, false)))
     };
     let missing = || {
-        let (reason, cause, subject) =
-            ("FailedGetResourceMetric", "no metrics API".to_owned(), "cpu resource metric value".to_owned());
+        let reason = "FailedGetResourceMetric";
+        let cause = "no metrics API".to_owned();
+        let subject = "cpu resource metric value".to_owned();
         Err(plan::Failure { reason, cause, subject })
     };
     let reason = |decision: &plan::Decision, kind: &str| {

@@ -70,7 +70,8 @@ pub(super) fn parse(text: &str, completions: i64) -> Indexes {
 pub(super) fn format(indexes: &Indexes) -> String {
     let mut text = String::new();
     for range in &indexes.0 {
-        let (first, last) = (range.start, range.end - 1);
+        let first = range.start;
+        let last = range.end - 1;
         if !text.is_empty() {
             text.push(',');
         }

@@ -47,10 +47,13 @@ pub async fn run(context: Context) {
         events: context.events,
         written: Mutex::default(),
     });
-    let (queue, orphans) = (WorkQueue::new(), WorkQueue::new());
+    let queue = WorkQueue::new();
+    let orphans = WorkQueue::new();
     controller.jobs.synced().await;
     controller.pods.pods().synced().await;
-    let (this, to, lost) = (Arc::clone(&controller), queue.clone(), orphans.clone());
+    let this = Arc::clone(&controller);
+    let to = queue.clone();
+    let lost = orphans.clone();
     worker::on_change(&controller.jobs, move |change| {
         if let Change::Deleted(job) = &change {
             this.pods.forget(job);
@@ -61,7 +64,8 @@ pub async fn run(context: Context) {
         }
         to.add(meta::key(change.object()));
     });
-    let (this, lost) = (Arc::clone(&controller), orphans.clone());
+    let this = Arc::clone(&controller);
+    let lost = orphans.clone();
     worker::on_change(controller.pods.pods(), move |change| {
         if let Change::Applied { new, .. } = &change
             && pod::is_tracked(new)
@@ -153,7 +157,8 @@ impl Controller {
     async fn release(&self, pod: &Value) -> Result<(), Error> {
         let metadata = json!({"uid": meta::uid(pod), "$deleteFromPrimitiveList/finalizers": [pod::FINALIZER]});
         let patch = Patch::Strategic(json!({"metadata": metadata}));
-        let (namespace, name) = (Some(meta::namespace(pod)), meta::name(pod));
+        let namespace = Some(meta::namespace(pod));
+        let name = meta::name(pod);
         ignore_not_found(self.client.patch(PODS, namespace, name, None, &patch).await)?;
         Ok(())
     }

@@ -83,7 +83,8 @@ pub(super) fn build(job: &Value, index: Option<i64>, earlier: Option<&Value>) ->
     meta::set_label(&mut pod, INDEX, &text);
     pod["spec"]["hostname"] = host.into();
     if tree::has(&job["spec"], "backoffLimitPerIndex") {
-        let (mut counted, mut ignored) = (0, 0);
+        let mut counted = 0;
+        let mut ignored = 0;
         if let Some(earlier) = earlier {
             let ignore = policy::match_failure_policy(job, earlier) == FailureAction::Ignore;
             counted = number(earlier, FAILURES) + i64::from(!ignore);

@@ -36,7 +36,8 @@ fn indexed(spec: Value) -> Value {
 /// means that the finalizer is gone.
 fn pods(job: &Value, all: &str) -> Vec<Arc<Value>> {
     let one = |text: &str| {
-        let (text, tracked) = (text.trim_start_matches('.'), !text.starts_with('.'));
+        let tracked = !text.starts_with('.');
+        let text = text.trim_start_matches('.');
         let (name, state) = text.split_at(text.len() - 1);
         let index = name.split_once('/').map(|(_, index)| index.parse().unwrap());
         let mut pod = pod::build(job, index, None);

@@ -48,7 +48,8 @@ pub async fn run(context: Context) {
             to.add(meta::key(change.object()));
         }
     });
-    let (this, to) = (Arc::clone(&controller), queue.clone());
+    let this = Arc::clone(&controller);
+    let to = queue.clone();
     worker::on_change(&controller.config_maps, move |change| {
         if meta::name(change.object()) == LEGACY_TOKEN_TRACKING && meta::namespace(change.object()) == plan::NAMESPACE {
             this.secrets.iter().filter(|secret| plan::is_token(secret)).for_each(|secret| to.add(meta::key(&secret)));

@@ -62,7 +62,8 @@ pub fn plan(secret: &Value, account: Option<&Value>, tracking: &Value, period: i
     if meta::deletion_timestamp(secret).is_some() || !account.is_some_and(listed) {
         return Step::Nothing;
     }
-    let (labels, created) = (&secret["metadata"]["labels"], clock::parse(meta::creation_timestamp(secret)));
+    let labels = &secret["metadata"]["labels"];
+    let created = clock::parse(meta::creation_timestamp(secret));
     // Tracking can have begun at any time of that day, so assume its end.
     let tracked = day(&tracking["data"]["since"]).map(|since| clock::plus(since, DAY));
     let (Some(created), Some(tracked)) = (created, tracked) else { return Step::Nothing };

@@ -48,8 +48,9 @@ pub async fn run(context: Context) {
         }
     });
     // Any deleted object can be the last one in a terminating namespace.
-    let (mut removals, namespaces, to) =
-        (controller.resources.subscribe(), controller.namespaces.clone(), queue.clone());
+    let mut removals = controller.resources.subscribe();
+    let namespaces = controller.namespaces.clone();
+    let to = queue.clone();
     tokio::spawn(task::lasting("namespace content", async move {
         while let Some((_, change)) = removals.recv().await {
             let Change::Deleted(object) = change else { continue };

@@ -80,7 +80,8 @@ fn conditions_of(found: &DeletionResult) -> [Value; 5] {
         json!({"type": kind, "status": state, "reason": reason, "message": message})
     };
     let undiscovered = (!found.undiscovered.is_empty()).then(|| {
-        let (count, groups) = (found.undiscovered.len(), found.undiscovered.join(", "));
+        let count = found.undiscovered.len();
+        let groups = found.undiscovered.join(", ");
         let cause = format!("unable to retrieve the complete list of server APIs: {groups}");
         ("DiscoveryFailed", format!("Discovery failed for some groups, {count} failing: {cause}"))
     });

@@ -11,7 +11,8 @@ fn lowest_free(cidr: &ClusterCidr, taken: &[IpNet]) -> Option<IpNet> {
     let mut subnets = cidr.network.subnets(cidr.node_mask_size).ok()?;
     let taken: Vec<_> = taken.iter().map(|cidr| (cidr.network(), cidr.broadcast())).collect();
     subnets.find(|subnet| {
-        let (first, last) = (subnet.network(), subnet.broadcast());
+        let first = subnet.network();
+        let last = subnet.broadcast();
         taken.iter().all(|(start, end)| *end < first || last < *start)
     })
 }

@@ -60,7 +60,8 @@ pub async fn run(context: Context) {
         controller.zones.lock().observe(meta::name(&node), Some(&node));
     }
     let queue = WorkQueue::new();
-    let (this, to) = (Arc::clone(&controller), queue.clone());
+    let this = Arc::clone(&controller);
+    let to = queue.clone();
     worker::on_change(&controller.nodes, move |change| {
         let name = meta::name(change.object()).to_owned();
         if let Some((reason, text)) = plan::registration_event(&change) {
@@ -78,7 +79,8 @@ pub async fn run(context: Context) {
         not_ready.into_iter().for_each(|node| to.add(node));
         to.add(name);
     });
-    let (this, to) = (Arc::clone(&controller), queue.clone());
+    let this = Arc::clone(&controller);
+    let to = queue.clone();
     worker::on_change(&leases, move |change| {
         if let Change::Applied { new, .. } = &change
             && meta::namespace(new) == NODE_LEASE_NAMESPACE

@@ -157,7 +157,8 @@ mod tests {
 
     #[test]
     fn eviction_is_rate_limited_and_stops_on_full_disruption() {
-        let (start, not_ready) = (Instant::now(), node("a", "Unknown"));
+        let start = Instant::now();
+        let not_ready = node("a", "Unknown");
         let cases = [
             ("one of two", zones(&[("a", 1, 1)]), Eviction::Now),
             ("the only one", zones(&[("a", 0, 1)]), Eviction::Never),

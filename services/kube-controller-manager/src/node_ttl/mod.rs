@@ -22,7 +22,9 @@ pub async fn run(context: Context) {
     nodes.synced().await;
     let queue = WorkQueue::new();
     let step = Arc::new(Mutex::new(plan::Step::default()));
-    let (all, to, now) = (nodes.clone(), queue.clone(), Arc::clone(&step));
+    let all = nodes.clone();
+    let to = queue.clone();
+    let now = Arc::clone(&step);
     worker::on_change(&nodes, move |change| {
         if now.lock().follow(all.list().len()) {
             all.list().iter().for_each(|node| to.add(meta::name(node).to_owned()));

@@ -46,7 +46,8 @@ pub async fn run(context: Context) {
     controller.nodes.synced().await;
     controller.pods.synced().await;
     let queue = WorkQueue::new();
-    let (this, to) = (Arc::clone(&controller), queue.clone());
+    let this = Arc::clone(&controller);
+    let to = queue.clone();
     worker::on_change(&controller.nodes, move |change| {
         let name = meta::name(change.object());
         let stays = matches!(change, Change::Applied { .. });
@@ -57,7 +58,8 @@ pub async fn run(context: Context) {
             pods::on_node(&this.pods, name).for_each(|pod| to.add(meta::key(&pod)));
         }
     });
-    let (this, to) = (Arc::clone(&controller), queue.clone());
+    let this = Arc::clone(&controller);
+    let to = queue.clone();
     worker::on_change(&controller.pods, move |change| {
         let Change::Applied { old, new } = &change else { return };
         let node = tree::str_at(new, &["spec", "nodeName"]);

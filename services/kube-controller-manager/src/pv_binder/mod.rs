@@ -74,7 +74,8 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     let Some(claim) = controller.claims.get(namespace, name) else { return Ok(Next::Done) };
     let class = controller.classes.get("", storage::class_of(&claim));
     let node = plan::selected_node(&claim).and_then(|node| controller.nodes.get("", node));
-    let (volumes, classes) = (controller.volumes.list(), controller.classes.list());
+    let volumes = controller.volumes.list();
+    let classes = controller.classes.list();
     let observed = Observed {
         volumes: &volumes,
         class: class.as_deref(),
@@ -100,11 +101,13 @@ impl Controller {
         for step in steps {
             match step {
                 Step::Claim(claim) => {
-                    let (namespace, name) = (Some(meta::namespace(&claim)), meta::name(&claim));
+                    let namespace = Some(meta::namespace(&claim));
+                    let name = meta::name(&claim);
                     self.client.update(PERSISTENTVOLUMECLAIMS, namespace, name, &claim).await?;
                 }
                 Step::ClaimStatus(claim) => {
-                    let (namespace, name) = (Some(meta::namespace(&claim)), meta::name(&claim));
+                    let namespace = Some(meta::namespace(&claim));
+                    let name = meta::name(&claim);
                     self.client.update_sub(PERSISTENTVOLUMECLAIMS, namespace, name, "status", &claim).await?;
                 }
                 Step::Volume(volume) => {

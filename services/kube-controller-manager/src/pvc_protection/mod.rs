@@ -13,7 +13,8 @@ use crate::{pods, protection};
 const FINALIZER: &str = "kubernetes.io/pvc-protection";
 
 pub async fn run(context: Context) {
-    let (claims, all) = (context.informers.get(PERSISTENTVOLUMECLAIMS), context.informers.get(PODS));
+    let claims = context.informers.get(PERSISTENTVOLUMECLAIMS);
+    let all = context.informers.get(PODS);
     claims.synced().await;
     all.synced().await;
     let queue = WorkQueue::new();

@@ -47,7 +47,8 @@ pub async fn run_for(context: Context, resource: Resource<'static>) {
     let queue = WorkQueue::new();
     controller.sets.synced().await;
     controller.pods.pods().synced().await;
-    let (pods, to) = (Arc::clone(&controller.pods), queue.clone());
+    let pods = Arc::clone(&controller.pods);
+    let to = queue.clone();
     worker::on_change(&controller.sets, move |change| {
         if let Change::Deleted(set) = &change {
             pods.forget(set);

@@ -48,7 +48,11 @@ pub(super) fn status(set: &Value, owned: &[Arc<Value>], failure: Option<(&str, S
     let min_ready = tree::int_at(set, &["spec", "minReadySeconds"]).unwrap_or(0);
     let template =
         LabelSelector::from_map(tree::map_at(set, &["spec", "template", "metadata", "labels"]).unwrap_or(&NO_LABELS));
-    let (mut active, mut labelled, mut ready, mut available, mut terminating) = (0, 0, 0, 0, 0);
+    let mut active = 0;
+    let mut labelled = 0;
+    let mut ready = 0;
+    let mut available = 0;
+    let mut terminating = 0;
     let mut next: Option<Timestamp> = None;
     for pod in owned.iter().filter(|pod| !pods::is_finished(pod)) {
         if pods::is_terminating(pod) {

@@ -108,7 +108,8 @@ fn status_counts_replicas_and_requeues_for_availability() {
 
 #[test]
 fn expectations_are_exact() {
-    let (expected, start) = (Expectations::default(), Instant::now());
+    let expected = Expectations::default();
+    let start = Instant::now();
     expected.expect_creation("set", "a", start);
     expected.expect_deletion("set", "b", start);
     assert!(expected.pending("set", start).is_some());

@@ -60,7 +60,8 @@ pub async fn run(context: Context) {
             to.add(format!("{CLAIM}{}/{claim}", meta::namespace(pod)));
         }
     });
-    let (this, to) = (Arc::clone(&controller), queue.clone());
+    let this = Arc::clone(&controller);
+    let to = queue.clone();
     worker::on_change(&controller.claims, move |change| {
         let claim = change.object();
         this.expectations.remove(meta::uid(claim));
@@ -69,7 +70,8 @@ pub async fn run(context: Context) {
             to.add(format!("{POD}{}/{}", meta::namespace(claim), tree::str_at(owner, &["name"])));
         }
     });
-    let (this, to) = (Arc::clone(&controller), queue.clone());
+    let this = Arc::clone(&controller);
+    let to = queue.clone();
     worker::on_change(&controller.templates, move |change| {
         let template = change.object();
         for pod in this.pods.iter_namespace(meta::namespace(template)) {

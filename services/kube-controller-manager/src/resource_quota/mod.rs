@@ -79,7 +79,8 @@ pub async fn run(context: Context) {
         Change::Deleted(quota) => drop(this.ledgers.lock().remove(&meta::key(&quota))),
         Change::Applied { new, .. } => this.queue.add(meta::key(&new)),
     });
-    let (mut changes, this) = (controller.resources.subscribe(), Arc::clone(&controller));
+    let mut changes = controller.resources.subscribe();
+    let this = Arc::clone(&controller);
     tokio::spawn(task::lasting("quota usage", async move {
         while let Some((resource, change)) = changes.recv().await {
             let namespace = meta::namespace(change.object()).to_owned();

@@ -55,7 +55,9 @@ pub(super) fn count<Objects>(
 where
     Objects: IntoIterator<Item = Arc<Value>>,
 {
-    let (mut sum, mut next, mut charged) = (ResourceList::new(), None, charged);
+    let mut sum = ResourceList::new();
+    let mut next = None;
+    let mut charged = charged;
     for ((group, plural), all) in objects {
         for object in all {
             let uses = uses(quota, &group, &plural, &object, now);

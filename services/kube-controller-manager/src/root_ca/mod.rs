@@ -22,7 +22,8 @@ pub async fn run(context: Context) {
         warn!("no --root-ca-file: kube-root-ca.crt is not published, so no pod with a token volume can start");
         return context.shutdown.wait().await;
     }
-    let (namespaces, maps) = (context.informers.get(NAMESPACES), context.informers.get(CONFIGMAPS));
+    let namespaces = context.informers.get(NAMESPACES);
+    let maps = context.informers.get(CONFIGMAPS);
     namespaces.synced().await;
     maps.synced().await;
     let queue = WorkQueue::new();

@@ -13,7 +13,8 @@ use crate::worker::{self, Next};
 const NAME: &str = "default";
 
 pub async fn run(context: Context) {
-    let (namespaces, accounts) = (context.informers.get(NAMESPACES), context.informers.get(SERVICEACCOUNTS));
+    let namespaces = context.informers.get(NAMESPACES);
+    let accounts = context.informers.get(SERVICEACCOUNTS);
     namespaces.synced().await;
     accounts.synced().await;
     let queue = WorkQueue::new();

@@ -45,7 +45,8 @@ pub async fn run(context: Context) {
             to.add(meta::key(change.object()));
         }
     });
-    let (this, to) = (Arc::clone(&controller), queue.clone());
+    let this = Arc::clone(&controller);
+    let to = queue.clone();
     worker::on_change(&controller.accounts, move |change| {
         // Only the creation or deletion of an account affects its tokens.
         if matches!(&change, Change::Applied { old: Some(_), .. }) {

@@ -32,7 +32,8 @@ pub async fn run(context: Context) {
     let queue = WorkQueue::new();
     // ServiceCIDRs are few and can overlap, so enqueue all of them. IPAddresses affect only terminating ones.
     for (informer, all) in [(&controller.ranges, true), (&controller.addresses, false)] {
-        let (ranges, to) = (controller.ranges.clone(), queue.clone());
+        let ranges = controller.ranges.clone();
+        let to = queue.clone();
         worker::on_change(informer, move |_| {
             let concerned = ranges.list().into_iter().filter(|r| all || meta::deletion_timestamp(r).is_some());
             concerned.for_each(|range| to.add(meta::name(&range).to_owned()));

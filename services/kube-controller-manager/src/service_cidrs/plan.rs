@@ -73,7 +73,8 @@ mod tests {
 
     #[test]
     fn cidr_in_use_is_not_deleted() {
-        let (used, now) = (["10.96.0.1", "fd00::1"], "2026-01-01T00:00:10Z".parse().unwrap());
+        let used = ["10.96.0.1", "fd00::1"];
+        let now = "2026-01-01T00:00:10Z".parse().unwrap();
         let terminating = range("a", "10.96.0.0/16", true);
         let alone = plan(&terminating, std::slice::from_ref(&terminating), &used, now);
         assert_eq!(alone.finalizers, None);

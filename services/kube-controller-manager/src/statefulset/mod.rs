@@ -51,7 +51,8 @@ pub async fn run(context: Context) {
     for informer in [&controller.sets, &controller.claims, &controller.history.revisions, controller.pods.pods()] {
         informer.synced().await;
     }
-    let (pods, to) = (Arc::clone(&controller.pods), queue.clone());
+    let pods = Arc::clone(&controller.pods);
+    let to = queue.clone();
     worker::on_change(&controller.sets, move |change| {
         if let Change::Deleted(set) = &change {
             pods.forget(set);
@@ -131,13 +132,15 @@ impl Controller {
                 Some(_) => {}
                 None => match self.client.create(PERSISTENTVOLUMECLAIMS, Some(namespace), &claim).await {
                     Ok(_) => {
-                        let (pod, set_name) = (meta::name(pod), meta::name(set));
+                        let pod = meta::name(pod);
+                        let set_name = meta::name(set);
                         let message = format!("create Claim {name} Pod {pod} in StatefulSet {set_name} success");
                         self.events.record(set, "Normal", "SuccessfulCreate", message);
                     }
                     Err(error) if error.is_already_exists() => {}
                     Err(error) => {
-                        let (pod, set_name) = (meta::name(pod), meta::name(set));
+                        let pod = meta::name(pod);
+                        let set_name = meta::name(set);
                         let message = format!(
                             "create Claim {name} for Pod {pod} in StatefulSet {set_name} failed error: {error}"
                         );
@@ -164,7 +167,8 @@ impl Controller {
                 let Some(owners) = pod::claim_owners(set, &claim, pod, scaled_down) else { continue };
                 let mut new = Value::clone(&claim);
                 new["metadata"]["ownerReferences"] = owners.into();
-                let (namespace, name) = (Some(meta::namespace(set)), meta::name(&claim));
+                let namespace = Some(meta::namespace(set));
+                let name = meta::name(&claim);
                 ignore_not_found(self.client.update(PERSISTENTVOLUMECLAIMS, namespace, name, &new).await)?;
             }
         }

@@ -225,13 +225,15 @@ impl Planner<'_> {
 
     fn status(&self) -> Value {
         let observed = self.observed;
-        let (current, update) = (meta::name(observed.current), meta::name(observed.update));
+        let current = meta::name(observed.current);
+        let update = meta::name(observed.update);
         let count = |matches: &dyn Fn(&Value) -> bool| {
             self.by_ordinal.values().filter(|pod| pods::is_created(pod) && matches(pod)).count()
         };
         let of =
             |pod: &Value, revision: &str| !pods::is_terminating(pod) && meta::label(pod, HASH_LABEL) == Some(revision);
-        let (replicas, ready) = (count(&|_| true), count(&pods::is_running_and_ready));
+        let replicas = count(&|_| true);
+        let ready = count(&pods::is_running_and_ready);
         let mut status = json!({
             "observedGeneration": meta::generation(observed.set),
             "replicas": replicas, "readyReplicas": ready, "availableReplicas": count(&|pod| self.is_available(pod)),

@@ -68,7 +68,8 @@ pub(super) fn claim(set: &Value, template: &Value, pod: &str) -> Value {
 /// whenDeleted, and a condemned pod for whenScaled. Other owners are kept.
 pub(super) fn claim_owners(set: &Value, claim: &Value, pod: &Value, scaled_down: bool) -> Option<Vec<Value>> {
     let policy = |field: &str| set["spec"]["persistentVolumeClaimRetentionPolicy"][field] == "Delete";
-    let (with_set, with_scale) = (policy("whenDeleted"), policy("whenScaled"));
+    let with_set = policy("whenDeleted");
+    let with_scale = policy("whenScaled");
     let by_pod = with_scale && scaled_down;
     let by_set = with_set && !by_pod;
     let reference = |owner: &Value, kind: &str| {

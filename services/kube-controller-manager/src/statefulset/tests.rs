@@ -57,7 +57,8 @@ fn pods(all: &[(i64, &str)]) -> Vec<Arc<Value>> {
 }
 
 fn decide(set: &Value, all: &[(i64, &str)]) -> Plan {
-    let (current, update) = (revision("old"), revision("new"));
+    let current = revision("old");
+    let update = revision("new");
     let pods = pods(all);
     plan(&Observed { set, pods: &pods, current: &current, update: &update, collisions: None, now: now() })
 }

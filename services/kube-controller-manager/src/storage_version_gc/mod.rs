@@ -22,13 +22,15 @@ const NAMESPACE: &str = "kube-system";
 pub async fn run(context: Context) {
     context.resources.start().await;
     let Some(resource) = context.resources.of_plural(GROUP, PLURAL) else { return context.shutdown.wait().await };
-    let (versions, leases) = (context.informers.get(resource), context.informers.get(LEASES));
+    let versions = context.informers.get(resource);
+    let leases = context.informers.get(LEASES);
     versions.synced().await;
     leases.synced().await;
     let queue = WorkQueue::new();
     let to = queue.clone();
     worker::on_change(&versions, move |change| to.add(meta::name(change.object()).to_owned()));
-    let (all, to) = (versions.clone(), queue.clone());
+    let all = versions.clone();
+    let to = queue.clone();
     worker::on_change(&leases, move |change| {
         if let Change::Deleted(lease) = &change
             && plan::is_identity(lease)

@@ -56,7 +56,9 @@ mod tests {
     fn entries_of_removed_servers_are_pruned() {
         let entry = |server: &str, version: &str| json!({"apiServerID": server, "encodingVersion": version});
         let version = |entries: &[Value]| json!({"metadata": {"name": "apps.deployments"}, "status": {"storageVersions": entries}});
-        let (a, b, c) = (entry("a", "v1"), entry("b", "v2"), entry("c", "v1"));
+        let a = entry("a", "v1");
+        let b = entry("b", "v2");
+        let c = entry("c", "v1");
         let is_alive = |server: &str| server != "b";
         assert_eq!(plan(&version(std::slice::from_ref(&a)), is_alive, NOW), None);
         assert_eq!(plan(&version(std::slice::from_ref(&b)), is_alive, NOW), Some(Step::Delete));

@@ -42,7 +42,8 @@ pub async fn run(context: Context) {
     controller.nodes.synced().await;
     controller.pods.synced().await;
     let queue = WorkQueue::new();
-    let (this, to) = (Arc::clone(&controller), queue.clone());
+    let this = Arc::clone(&controller);
+    let to = queue.clone();
     worker::on_change(&controller.nodes, move |change| {
         let Change::Applied { old, new } = &change else { return };
         let before = old.as_ref().map(|old| plan::no_execute_taints(old)).unwrap_or_default();
@@ -50,7 +51,8 @@ pub async fn run(context: Context) {
             pods::on_node(&this.pods, meta::name(new)).for_each(|pod| to.add(meta::key(&pod)));
         }
     });
-    let (this, to) = (Arc::clone(&controller), queue.clone());
+    let this = Arc::clone(&controller);
+    let to = queue.clone();
     worker::on_change(&controller.pods, move |change| match &change {
         Change::Deleted(pod) => {
             this.scheduled.lock().remove(meta::uid(pod));
@@ -97,7 +99,8 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
 
 /// Gives a pod its DisruptionTarget condition and deletes it.
 pub async fn evict(client: &Client, pod: &Value, condition: Value) -> Result<(), Error> {
-    let (namespace, name) = (meta::namespace(pod), meta::name(pod));
+    let namespace = meta::namespace(pod);
+    let name = meta::name(pod);
     let patch = Patch::Strategic(json!({"metadata": {"uid": meta::uid(pod)}, "status": {"conditions": [condition]}}));
     ignore_not_found(client.patch(PODS, Some(namespace), name, Some("status"), &patch).await)?;
     let preconditions = DeleteParams { uid: Some(meta::uid(pod).to_owned()), ..DeleteParams::default() };

@@ -12,7 +12,8 @@ use crate::error::Error;
 use crate::worker::{self, Next};
 
 pub async fn run(context: Context) {
-    let (claims, volumes) = (context.informers.get(PERSISTENTVOLUMECLAIMS), context.informers.get(PERSISTENTVOLUMES));
+    let claims = context.informers.get(PERSISTENTVOLUMECLAIMS);
+    let volumes = context.informers.get(PERSISTENTVOLUMES);
     claims.synced().await;
     volumes.synced().await;
     let queue = WorkQueue::new();

@@ -56,7 +56,8 @@ impl<'a> Kernel<'a> {
 
     /// Tries all random numbers, and returns each outcome with its probability.
     pub fn outcomes(&self, packet: Packet) -> BTreeMap<Outcome, f64> {
-        let (mut outcomes, mut choices) = (BTreeMap::new(), Vec::new());
+        let mut outcomes = BTreeMap::new();
+        let mut choices = Vec::new();
         loop {
             let (outcome, trace) = self.trace(packet, choices);
             choices = trace.choices;

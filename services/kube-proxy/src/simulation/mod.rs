@@ -120,7 +120,10 @@ fn soak_packets() {
 }
 
 fn check_packets(seeds: u64) {
-    let (mut seen, mut spread, mut widest, nothing) = (HashSet::new(), 0, 0, BTreeSet::new());
+    let mut seen = HashSet::new();
+    let mut spread = 0;
+    let mut widest = 0;
+    let nothing = BTreeSet::new();
     for seed in 0..seeds {
         let mut history = History::new(seed);
         for step in 0..30 {
@@ -134,8 +137,8 @@ fn check_packets(seeds: u64) {
             for _ in 0..40 {
                 let packet = history.random.packet();
                 let kernel = &mut kernels[usize::from(packet.source.is_ipv6())];
-                let (found, (expected, is_sticky)) =
-                    (kernel.outcomes(packet), specification::outcomes(&history.world, packet));
+                let found = kernel.outcomes(packet);
+                let (expected, is_sticky) = specification::outcomes(&history.world, packet);
                 let case = || format!("seed {seed}, step {step}: {packet:?} in {:?}", history.world);
                 assert_eq!(found.keys().copied().collect::<BTreeSet<_>>(), expected, "{}", case());
                 assert!(found.values().all(|p| (p * found.len() as f64 - 1.0).abs() < 1e-9), "{found:?}: {}", case());

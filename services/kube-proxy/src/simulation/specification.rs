@@ -21,7 +21,8 @@ enum FrontendKind {
 pub fn outcomes(world: &World, packet: Packet) -> (BTreeSet<Outcome>, bool) {
     let only = |outcome| (BTreeSet::from([outcome]), false);
     let refused = if packet.protocol == 6 { Outcome::Reset } else { Outcome::Unreachable };
-    let (to, is_ipv6) = (packet.destination.ip(), packet.source.is_ipv6());
+    let to = packet.destination.ip();
+    let is_ipv6 = packet.source.is_ipv6();
     let mut services: Vec<&Value> = world.services.values().filter(|service| is_proxied(service)).collect();
     services.retain(|service| list(&service["spec"]["clusterIPs"]).any(|own| ip(own).is_ipv6() == is_ipv6));
     services.sort_by_key(|service| service["metadata"]["creationTimestamp"].as_str());

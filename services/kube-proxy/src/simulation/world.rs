@@ -115,7 +115,8 @@ impl Generator {
         };
         let ports: Vec<Value> = (0..2).map(port).collect();
         let source_range = |random: &mut Generator| {
-            let (is_ipv6, network) = (random.chance(50), random.pick(&[OUTSIDE, OUTSIDE, PODS, NODES]));
+            let is_ipv6 = random.chance(50);
+            let network = random.pick(&[OUTSIDE, OUTSIDE, PODS, NODES]);
             let host = IpNet::from(address(is_ipv6, network, 1));
             format!(" {}", random.pick(&[range(is_ipv6, network), host]))
         };
@@ -139,7 +140,8 @@ impl Generator {
     }
 
     pub fn slice(&mut self) -> Value {
-        let (number, is_ipv6) = (self.below(4 * SERVICES), self.chance(50));
+        let number = self.below(4 * SERVICES);
+        let is_ipv6 = self.chance(50);
         let mut metadata = self.metadata(&format!("e{number}"));
         let service = if self.chance(90) { number % SERVICES } else { self.below(SERVICES) };
         metadata["labels"]["kubernetes.io/service-name"] = format!("s{service}").into();
@@ -158,7 +160,8 @@ impl Generator {
         };
         let endpoints = self.some(5, endpoint);
         let port = |name| json!({"name": name, "port": self.pick(&[8080, 8080, 9090]), "protocol": self.protocol()});
-        let (ports, family) = (["p0", "p1"].map(port), if is_ipv6 { "IPv6" } else { "IPv4" });
+        let ports = ["p0", "p1"].map(port);
+        let family = if is_ipv6 { "IPv6" } else { "IPv4" };
         json!({"metadata": metadata, "addressType": family, "ports": ports, "endpoints": endpoints})
     }
 

@@ -27,7 +27,8 @@ impl Amount {
             for (name, counter) in set["counters"].as_object().into_iter().flatten() {
                 // The API accepts negative values, which must not make room for other devices.
                 let value = Quantity::parse(tree::str_at(counter, &["value"])).unwrap_or(Quantity::ZERO);
-                let (set, counter) = (tree::str_at(set, &[set_field]).into(), name.as_str().into());
+                let set = tree::str_at(set, &[set_field]).into();
+                let counter = name.as_str().into();
                 amounts.push(Amount { set, counter, value: value.max(Quantity::ZERO) });
             }
         }

@@ -96,7 +96,8 @@ fn partitions_exclude_each_other() {
 
 #[test]
 fn counters_come_from_the_newest_complete_generation() {
-    let (mut cache, one) = (card(), [request("", 1)]);
+    let mut cache = card();
+    let one = [request("", 1)];
     publish(&mut cache, "shared-2", 2, shared(&[4]));
     assert_eq!(granted(&mut cache, &one), None, "the new generation is incomplete");
     let devices = [partition("whole", "whole", &[8]), partition("odd", "half", &[1, 1]), partition("h0", "half", &[4])];
@@ -150,9 +151,11 @@ impl Model {
 
     /// Schedules a pod with random claims, which must succeed exactly if there is room.
     fn add_pod(&mut self, cache: &mut Cache, pod: usize, random: &mut SmallRng) {
-        let (mut names, mut kinds) = (Vec::new(), Vec::new());
+        let mut names = Vec::new();
+        let mut kinds = Vec::new();
         for number in 0..random.random_range(1..=3) {
-            let (kind, count) = (["", KINDS[0], KINDS[1]][random.random_range(0..3)], random.random_range(1..=2));
+            let kind = ["", KINDS[0], KINDS[1]][random.random_range(0..3)];
+            let count = random.random_range(1..=2);
             let name = format!("{pod}-{number}");
             cache.devices.set_claim(claim(&name, request(kind, count), json!({})));
             names.push(name);

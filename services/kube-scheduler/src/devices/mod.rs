@@ -349,7 +349,8 @@ impl Devices {
     /// Computes the remainders of the counters that these devices draw on. All allocated devices of a pool count, also
     /// those that only other nodes can use.
     fn counters<'a>(&'a self, accessible: &[AccessibleDevice<'a>]) -> Counters<'a> {
-        let (mut counters, mut seen) = (Counters::default(), HashSet::new());
+        let mut counters = Counters::default();
+        let mut seen = HashSet::new();
         let consumers = accessible.iter().filter(|device| !device.consumption.is_empty()).map(|device| device.slice);
         for of_pool in consumers.filter(|slice| seen.insert((&slice.spec.driver, &slice.spec.pool.name))) {
             let names = self.latest_generation(of_pool).into_iter().flat_map(|(_, names)| names);

@@ -48,7 +48,8 @@ impl<'a> AccessibleDevice<'a> {
     /// Returns a device of a slice, if the node can use it and it needs no feature that is unsupported here.
     pub fn new(indexed: &'a IndexedSlice, index: usize, node: &Node) -> Option<AccessibleDevice<'a>> {
         let slice = &indexed.slice;
-        let (device, cel_value) = (slice.spec.devices.get(index)?, indexed.cel_values.get(index)?);
+        let device = slice.spec.devices.get(index)?;
+        let cel_value = indexed.cel_values.get(index)?;
         let consumption = indexed.consumptions.get(index)?;
         if device.binding_conditions.is_some() || device.allow_multiple_allocations {
             return None;
@@ -284,7 +285,8 @@ impl<'a, 'c> Search<'a, 'c> {
             }
             self.choices_left -= 1;
             let DeviceRequest { claim, subrequest, .. } = *request;
-            let (name, class) = (request.name.clone(), request.class.clone());
+            let name = request.name.clone();
+            let class = request.class.clone();
             self.chosen.push(ChosenDevice { request: name, class, device, index, claim, subrequest });
             if is_exclusive {
                 self.in_use.insert(id.clone());

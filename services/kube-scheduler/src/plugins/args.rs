@@ -21,7 +21,8 @@ pub fn number(args: &Value, name: &str, default: i64, range: std::ops::RangeIncl
         return Ok(default);
     }
     value.as_i64().filter(|number| range.contains(number)).ok_or_else(|| {
-        let (min, max) = (range.start(), range.end());
+        let min = range.start();
+        let max = range.end();
         FieldError::new(format!("{name}: Invalid value: {value}: not in valid range [{min}-{max}]"))
     })
 }

@@ -32,7 +32,9 @@ impl BalancedAllocation {
             let (allocatable, requested) = allocatable_and_requested(name, false, &pod.spec, info)?;
             Some((requested as f64 / allocatable as f64).min(1.0))
         };
-        let (mut sum, mut squares, mut count) = (0.0, 0.0, 0.0);
+        let mut sum = 0.0;
+        let mut squares = 0.0;
+        let mut count = 0.0;
         for fraction in self.resources.iter().filter_map(fraction) {
             sum += fraction;
             squares += fraction * fraction;

@@ -28,7 +28,8 @@ impl Plugin for DynamicResources {
     }
 
     fn pre_filter(&self, cycle: &Cycle<'_>) -> Result<(), Status> {
-        let (pod, devices) = (cycle.pod, &cycle.cache.devices);
+        let pod = cycle.pod;
+        let devices = &cycle.cache.devices;
         for entry in pod.resource_claims() {
             let name = match entry {
                 PodResourceClaim::Named(name) | PodResourceClaim::Generated(name) => name,

@@ -65,7 +65,8 @@ impl Fit {
 
     /// Lists what the node lacks; upstream's `fitsRequest`.
     fn insufficient_resources(&self, requests: &Resource, info: &NodeInfo) -> Option<Status> {
-        let (allocatable, requested) = (&info.node.allocatable, &info.requested);
+        let allocatable = &info.node.allocatable;
+        let requested = &info.requested;
         let mut status = Status::default();
         if i64::try_from(info.pods.len()).unwrap_or(i64::MAX) >= info.node.allowed_pod_number {
             status.reasons.push("Too many pods".into());
@@ -95,7 +96,8 @@ impl Fit {
 
     /// Computes the weighted mean of the scores of all resources that matter for the pod.
     fn score_node(&self, pod: &Pod, info: &NodeInfo) -> i64 {
-        let (mut sum, mut weights) = (0, 0);
+        let mut sum = 0;
+        let mut weights = 0;
         for (name, weight) in &self.resources {
             let Some((allocatable, requested)) = allocatable_and_requested(name, true, &pod.spec, info) else {
                 continue;

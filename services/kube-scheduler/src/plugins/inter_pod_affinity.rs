@@ -65,7 +65,8 @@ impl Plugin for InterPodAffinity {
     }
 
     fn count_queries(&self, pod: &Pod, _: &[TopologySpreadConstraint]) -> Vec<Arc<CountQuery>> {
-        let (affinity, anti_affinity) = (&pod.spec.pod_affinity, &pod.spec.pod_anti_affinity);
+        let affinity = &pod.spec.pod_affinity;
+        let anti_affinity = &pod.spec.pod_anti_affinity;
         let preferred = affinity.preferred.iter().chain(&anti_affinity.preferred).map(|(_, term)| term);
         let terms = anti_affinity.required.iter().chain(preferred).filter_map(|term| term.count.as_ref());
         affinity.all_required.iter().chain(terms).map(Arc::clone).collect()
@@ -73,7 +74,8 @@ impl Plugin for InterPodAffinity {
 
     fn filter<'a>(&'a self, cycle: &Cycle<'a>) -> Option<Filter<'a>> {
         let cycle = *cycle;
-        let (affinity, anti_affinity) = (&cycle.pod.spec.pod_affinity, &cycle.pod.spec.pod_anti_affinity);
+        let affinity = &cycle.pod.spec.pod_affinity;
+        let anti_affinity = &cycle.pod.spec.pod_anti_affinity;
         let existing = cycle.cache.index().terms.of_kind(TermKind::RequiredAntiAffinity);
         let existing: Vec<_> = existing.filter(|existing| cycle.is_matched_by(&existing.term)).collect();
         if existing.is_empty() && affinity.required.is_empty() && anti_affinity.required.is_empty() {

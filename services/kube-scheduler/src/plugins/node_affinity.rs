@@ -57,7 +57,8 @@ impl Plugin for NodeAffinity {
             return None;
         }
         Some(Box::new(move |info| {
-            let (name, labels) = (&info.node.name, &info.node.labels);
+            let name = &info.node.name;
+            let labels = &info.node.labels;
             if !self.added_required.matches(name, labels) {
                 return Some(Status::unresolvable("node(s) didn't match scheduler-enforced node affinity"));
             }
@@ -67,12 +68,14 @@ impl Plugin for NodeAffinity {
     }
 
     fn score<'a>(&'a self, cycle: &Cycle<'a>, _: &[&'a NodeInfo]) -> Option<Score<'a>> {
-        let (preferred, added) = (&cycle.pod.spec.preferred_node_affinity, &self.added_preferred);
+        let preferred = &cycle.pod.spec.preferred_node_affinity;
+        let added = &self.added_preferred;
         if preferred.is_empty() && added.is_empty() {
             return None;
         }
         let of = move |info: &NodeInfo| {
-            let (name, labels) = (&info.node.name, &info.node.labels);
+            let name = &info.node.name;
+            let labels = &info.node.labels;
             let matching = preferred.iter().chain(added).filter(|(_, term)| term.matches(name, labels));
             matching.map(|(weight, _)| weight).sum()
         };

@@ -26,7 +26,8 @@ impl Plugin for VolumeBinding {
     }
 
     fn pre_filter(&self, cycle: &Cycle<'_>) -> Result<(), Status> {
-        let (pod, volumes) = (cycle.pod, &cycle.cache.volumes);
+        let pod = cycle.pod;
+        let volumes = &cycle.cache.volumes;
         for (name, is_ephemeral) in pod.volume_claims() {
             let Some(claim) = volumes.claim(&pod.spec.namespace, &name) else {
                 return Err(Status::unresolvable(if is_ephemeral {
@@ -47,7 +48,8 @@ impl Plugin for VolumeBinding {
             }
             let is_owned = || meta.owner_references.iter().any(|o| o.controller && *o.uid == *pod.uid);
             if is_ephemeral && !is_owned() {
-                let (claim, pod) = (format!("{}/{}", meta.namespace, meta.name), pod.key());
+                let claim = format!("{}/{}", meta.namespace, meta.name);
+                let pod = pod.key();
                 let reason = format!("PVC {claim:?} was not created for pod {pod:?} (pod is not owner)");
                 return Err(Status::unresolvable(reason));
             }

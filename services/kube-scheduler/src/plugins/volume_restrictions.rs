@@ -19,7 +19,8 @@ impl Plugin for VolumeRestrictions {
 
     fn filter<'a>(&'a self, cycle: &Cycle<'a>) -> Option<Filter<'a>> {
         let pod = cycle.pod;
-        let (namespace, volumes) = (&pod.spec.namespace, &pod.spec.restricted_volumes);
+        let namespace = &pod.spec.namespace;
+        let volumes = &pod.spec.restricted_volumes;
         let is_in_use = |(name, _): (String, bool)| {
             let claim = cycle.cache.volumes.claim(namespace, &name);
             let is_once = claim.is_some_and(|c| c.spec.access_modes.iter().any(|mode| &**mode == "ReadWriteOncePod"));

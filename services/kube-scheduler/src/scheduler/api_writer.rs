@@ -189,7 +189,8 @@ impl ApiWriter {
     fn report_failure_after(&self, delay: Duration, pod: &Arc<Pod>, failure: SchedulingFailure) -> AbortHandle {
         let patch = status_patch(pod, &failure);
         self.record_event(&pod.spec.scheduler_name, pod, "Warning", "FailedScheduling", failure.message);
-        let (this, pod) = (self.clone(), Arc::clone(pod));
+        let this = self.clone();
+        let pod = Arc::clone(pod);
         let write = async move {
             let Some(patch) = patch else { return };
             if !delay.is_zero() {
@@ -216,7 +217,8 @@ impl ApiWriter {
         unschedulable_plugins: BTreeSet<&'static str>,
         failure: SchedulingFailure,
     ) {
-        let (this, pod) = (self.clone(), Arc::clone(pod));
+        let this = self.clone();
+        let pod = Arc::clone(pod);
         tokio::spawn(task::finite("preemption", async move {
             let deleted = with_permit(&this.preemptions, || this.delete_victims(&pod, &candidate)).await;
             let uid = Arc::clone(&pod.uid);
@@ -263,7 +265,9 @@ impl ApiWriter {
 
     /// Writes the volumes that were selected for a pod's claims.
     pub fn write_volumes(&self, pod: &Arc<Pod>, pod_volumes: &PodVolumes) {
-        let (this, pod, pod_volumes) = (self.clone(), Arc::clone(pod), pod_volumes.clone());
+        let this = self.clone();
+        let pod = Arc::clone(pod);
+        let pod_volumes = pod_volumes.clone();
         tokio::spawn(task::finite("volume binding", async move {
             match with_permit(&this.requests, || this.patch_volumes(&pod, &pod_volumes)).await {
                 Ok(()) => this.complete(Completion::VolumesWritten { uid: Arc::clone(&pod.uid) }),
@@ -296,7 +300,9 @@ impl ApiWriter {
 
     /// Writes the allocations of a pod's resource claims and reserves the claims for the pod.
     pub fn write_claims(&self, pod: &Arc<Pod>, reservations: &[Reservation]) {
-        let (this, pod, reservations) = (self.clone(), Arc::clone(pod), reservations.to_vec());
+        let this = self.clone();
+        let pod = Arc::clone(pod);
+        let reservations = reservations.to_vec();
         tokio::spawn(task::finite("claim reservation", async move {
             for reservation in &reservations {
                 if let Err(error) = with_permit(&this.requests, || this.reserve(&pod, reservation)).await {
@@ -309,7 +315,8 @@ impl ApiWriter {
     }
 
     async fn reserve(&self, pod: &Pod, reservation: &Reservation) -> Result<(), ReservationError> {
-        let (namespace, name) = (Some(&*reservation.key.0), &*reservation.key.1);
+        let namespace = Some(&*reservation.key.0);
+        let name = &*reservation.key.1;
         // The finalizer has to be there before the allocation: the claim must not be deleted while it is allocated.
         let finalizer = json!({"metadata": {"uid": &*reservation.uid, "finalizers": [FINALIZER]}});
         let mut claim = match &reservation.allocation {
@@ -326,7 +333,8 @@ impl ApiWriter {
 
     /// Deallocates claims that no other pod uses.
     pub fn deallocate_claims(&self, pod: &Arc<Pod>, claims: Vec<ClaimKey>) {
-        let (this, pod) = (self.clone(), Arc::clone(pod));
+        let this = self.clone();
+        let pod = Arc::clone(pod);
         tokio::spawn(task::isolated(async move {
             for (namespace, name) in &claims {
                 match with_permit(&this.requests, || this.deallocate(&pod, namespace, name)).await {

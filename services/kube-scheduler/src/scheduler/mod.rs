@@ -132,13 +132,15 @@ impl Scheduler {
     }
 
     fn update_metrics(&self) {
-        let (nodes, pods) = (self.cache.nodes().count(), self.cache.num_assigned_pods());
+        let nodes = self.cache.nodes().count();
+        let pods = self.cache.num_assigned_pods();
         self.metrics.set_sizes(self.queue.pending_pods(), nodes, pods);
     }
 
     /// Retries unschedulable pods that an event may help, according to the queueing hints of their profile.
     fn requeue_pods(&mut self, event: ClusterEvent) {
-        let (profiles, cache) = (&self.profiles, &self.cache);
+        let profiles = &self.profiles;
+        let cache = &self.cache;
         self.queue.on_event(event, Instant::now(), &|pod, unschedulable_plugins, event| {
             let profile = profiles.get(&pod.spec.scheduler_name);
             profile.is_some_and(|profile| profile.is_worth_requeuing(pod, unschedulable_plugins, event, cache))
@@ -148,7 +150,8 @@ impl Scheduler {
     /// Puts a pod back into the queue after a failed attempt. Without rejecting plugins it is retried after its
     /// back-off.
     fn requeue(&mut self, uid: &str, unschedulable_plugins: BTreeSet<&'static str>) {
-        let (profiles, cache) = (&self.profiles, &self.cache);
+        let profiles = &self.profiles;
+        let cache = &self.cache;
         self.queue.add_unschedulable(uid, unschedulable_plugins, Instant::now(), &|pod, plugins, event| {
             let profile = profiles.get(&pod.spec.scheduler_name);
             profile.is_some_and(|profile| profile.is_worth_requeuing(pod, plugins, event, cache))
@@ -182,7 +185,8 @@ impl Scheduler {
         let mut feasible = match cycle::find_nodes_that_fit(&attempt, &mut self.cache, &mut self.rotation) {
             Ok(feasible) => feasible,
             Err(error) => {
-                let (spec_id, cache_version) = (pod.spec.id, self.cache.version());
+                let spec_id = pod.spec.id;
+                let cache_version = self.cache.version();
                 self.last_fit_error = Some(CachedFitError { spec_id, cache_version, error: error.clone() });
                 return Err(error);
             }
@@ -193,7 +197,8 @@ impl Scheduler {
                 Ok(result) if result.feasible.is_empty() => return Err(result.fit_error),
                 Ok(result) => (feasible, extender_scores) = (result.feasible, result.scores),
                 Err(error) => {
-                    let (reason, message) = ("SchedulerError", error.to_string());
+                    let reason = "SchedulerError";
+                    let message = error.to_string();
                     self.report_failure(pod, SchedulingFailure { reason, message, nominated_node_name: None });
                     self.requeue(&pod.uid, BTreeSet::new());
                     return Ok(None);
@@ -218,7 +223,8 @@ impl Scheduler {
 
     /// Tries preemption for a pod that fits on no node, reports the failure and puts the pod back into the queue.
     fn handle_fit_error(&mut self, pod: &Arc<Pod>, fit_error: &FitError) {
-        let (reason, mut message) = ("Unschedulable", fit_error.message());
+        let reason = "Unschedulable";
+        let mut message = fit_error.message();
         let mut unschedulable_plugins = fit_error.unschedulable_plugins.clone();
         if unschedulable_plugins.is_empty() {
             // There are no nodes. The queueing hint of this plugin retries the pod when a suitable one is added.
@@ -352,7 +358,8 @@ impl Scheduler {
         let queued = self.queue.get(&pod.uid).cloned();
         self.requeue(&pod.uid, BTreeSet::new());
         if let Some(queued) = queued {
-            let (reason, message) = ("SchedulerError", format!("binding rejected: {reason}"));
+            let message = format!("binding rejected: {reason}");
+            let reason = "SchedulerError";
             self.report_failure(&queued, SchedulingFailure { reason, message, nominated_node_name: None });
         }
     }

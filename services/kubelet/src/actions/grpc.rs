@@ -44,7 +44,8 @@ fn to_result(status: i32) -> Result<(), GrpcError> {
 pub async fn check(ip: &str, port: u16, service: &str, limit: Duration) -> Result<(), GrpcError> {
     let address = address(ip, port);
     let endpoint = Endpoint::from_shared(format!("http://{address}")).and_then(|e| e.user_agent(PROBE_AGENT))?;
-    let (deadline, limit) = (Instant::now() + limit, to_text(limit));
+    let deadline = Instant::now() + limit;
+    let limit = to_text(limit);
     loop {
         let received = RecordedPrefix::default();
         let response = timeout_at(deadline, connect_and_check(&endpoint, &received, (ip, port), service)).await;
@@ -65,9 +66,11 @@ async fn connect_and_check(
     (ip, port): (&str, u16),
     service: &str,
 ) -> Result<(), GrpcError> {
-    let (ip, received) = (ip.to_owned(), received.clone());
+    let ip = ip.to_owned();
+    let received = received.clone();
     let connector = tower::service_fn(move |_| {
-        let (ip, received) = (ip.clone(), received.clone());
+        let ip = ip.clone();
+        let received = received.clone();
         async move {
             Ok::<_, io::Error>(TokioIo::new(RecordingStream::new(
                 connect(&ip, port).await.map_err(io::Error::other)?,

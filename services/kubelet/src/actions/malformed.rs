@@ -17,7 +17,8 @@ fn status_line(line: &[u8]) -> Option<String> {
     let Some(space) = line.iter().position(|byte| *byte == b' ') else {
         return Some(format!("malformed HTTP response {}", quoted(line)));
     };
-    let (version, status) = (&line[..space], line[space..].trim_ascii_start());
+    let version = &line[..space];
+    let status = line[space..].trim_ascii_start();
     let code = status.split(|byte| *byte == b' ').next().unwrap_or_default();
     if code.len() != 3 || !code.iter().all(u8::is_ascii_digit) {
         return Some(format!("malformed HTTP status code {}", quoted(code)));

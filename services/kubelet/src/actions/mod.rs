@@ -61,7 +61,8 @@ pub async fn run_hook(
     if let Some(exec) = &handler.exec {
         return match cri.exec(&target.id, &exec.command, limit).await {
             Ok((code, output)) if code != 0 => {
-                let (line, output) = (exec.command.join(" "), String::from_utf8_lossy(&output));
+                let line = exec.command.join(" ");
+                let output = String::from_utf8_lossy(&output);
                 Err(HandlerFailure::Failed(format!("command '{line}' exited with {code}: {output}")))
             }
             response => to_result(response, &exec.command, limit).map(|()| None),
@@ -142,7 +143,8 @@ fn to_result(
             Err(HandlerFailure::Failed(String::from_utf8_lossy(output).into_owned()))
         }
         Err(error) if error.code == Code::DeadlineExceeded => {
-            let (line, limit) = (command.join(" "), apimachinery::duration::to_text(limit));
+            let line = command.join(" ");
+            let limit = apimachinery::duration::to_text(limit);
             Err(HandlerFailure::Failed(format!("command timed out: {line:?} timed out after {limit}")))
         }
         Err(error) => Err(HandlerFailure::Unknown(error.to_string())),
@@ -199,7 +201,8 @@ mod tests {
     /// Uses the errors that containerd 1.7 and tonic return.
     #[test]
     fn runtime_errors_are_not_probe_failures() {
-        let (limit, command) = (Duration::from_secs(1), ["sh".to_owned(), "-c".to_owned(), "sleep 9".to_owned()]);
+        let limit = Duration::from_secs(1);
+        let command = ["sh".to_owned(), "-c".to_owned(), "sleep 9".to_owned()];
         let to_result = |response| to_result(response, &command, limit);
         let failed = |code, message: &str| to_result(Err(runtime::Error { code, message: message.to_owned() }));
         assert_eq!(to_result(Ok((0, vec![]))), Ok(()));

@@ -111,7 +111,9 @@ impl WriteBehind {
     /// Stores the result of `encode`, which runs under the lock so that an older state cannot overtake a newer one.
     pub fn write(&self, encode: impl FnOnce() -> Result<String, CheckpointError>) -> Result<(), CheckpointError> {
         let mut writes = self.writes.lock();
-        let (text, fresh, pending) = (encode()?, self.path.with_extension("new"), self.pending());
+        let text = encode()?;
+        let fresh = self.path.with_extension("new");
+        let pending = self.pending();
         let made = fs::write(&fresh, text).and_then(|()| move_without_flush(&fresh, &pending));
         made.map_err(|e| PathError::new(&self.path, e))?;
         *writes += 1;

@@ -106,7 +106,9 @@ impl ResourceManagers {
     }
 
     async fn allocate(&self, pod: &Pod) -> Result<(), PodFailure> {
-        let (mut devices, mut cpus, mut memory) = (Reusable::new(), CpuSet::default(), memory::Reusable::new());
+        let mut devices = Reusable::new();
+        let mut cpus = CpuSet::default();
+        let mut memory = memory::Reusable::new();
         let whole = if self.pod_scope { Some(self.merge_hints(&self.pod_hints(pod))?) } else { None };
         for container in pod.init_and_main_containers() {
             let hint = match whole {

@@ -94,7 +94,8 @@ async fn cpus_and_memory_are_numa_aligned() {
 #[tokio::test]
 async fn rejected_and_removed_pods_free_their_resources() {
     let (allocated, base) = machine("again", "single-numa-node", "pod");
-    let (first, second) = (pod("a", &[(4, 8)]), pod("b", &[(4, 8)]));
+    let first = pod("a", &[(4, 8)]);
+    let second = pod("b", &[(4, 8)]);
     assert_eq!(outcome(&allocated, &first).await, "4-7 on 1");
     assert_eq!(outcome(&allocated, &second).await, "TopologyAffinityError");
     assert_eq!(allocated.cpus.exclusive("b", "c0").to_string(), "");

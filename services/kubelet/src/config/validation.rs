@@ -160,10 +160,8 @@ fn images(config: &KubeletConfiguration) -> Result<(), ValidationError> {
     if config.image_gc_low_threshold_percent >= config.image_gc_high_threshold_percent {
         return Err(ValidationError::GcThresholdsInverted);
     }
-    let (policy, list) = (
-        &config.options.image_pull_credentials_verification_policy,
-        &config.options.preloaded_images_verification_allowlist,
-    );
+    let policy = &config.options.image_pull_credentials_verification_policy;
+    let list = &config.options.preloaded_images_verification_allowlist;
     let policies = ["", "NeverVerify", "NeverVerifyPreloadedImages", "NeverVerifyAllowlistedImages", "AlwaysVerify"];
     one_of("imagePullCredentialsVerificationPolicy", policy, &policies)?;
     if !list.is_empty() && policy != "NeverVerifyAllowlistedImages" {

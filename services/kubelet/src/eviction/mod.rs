@@ -111,7 +111,8 @@ impl Manager {
     /// Removes unused images down to the low threshold, or every one if `all` is set.
     async fn collect_images(&mut self, observations: &Observations, all: bool) {
         let config = &self.shared.config;
-        let (high, low) = (config.image_gc_high_threshold_percent, config.image_gc_low_threshold_percent);
+        let high = config.image_gc_high_threshold_percent;
+        let low = config.image_gc_low_threshold_percent;
         let over = observations
             .get(&Signal::ImageFsAvailable)
             .and_then(|(free, all)| gc::bytes_to_free(*free, *all, high, low));
@@ -212,7 +213,8 @@ impl Manager {
             let bytes = one.writable_layer.as_ref().and_then(|l| l.used_bytes).map_or(0, |v| i128::from(v.value));
             *layers.entry(name.unwrap_or_default()).or_default() += bytes;
         }
-        let (root, pod) = (self.shared.root.clone(), Arc::clone(pod));
+        let root = self.shared.root.clone();
+        let pod = Arc::clone(pod);
         tokio::task::spawn_blocking(move || observe::disk(&root, &pod, &layers)).await.unwrap_or_default()
     }
 }

@@ -167,7 +167,10 @@ mod tests {
     #[test]
     fn matching_secrets_grant_access() {
         let mut record = PulledRecord::default();
-        let (own, twin, renewed, other) = (secret("a", "1"), secret("b", "1"), secret("a", "2"), secret("c", "3"));
+        let own = secret("a", "1");
+        let twin = secret("b", "1");
+        let renewed = secret("a", "2");
+        let other = secret("c", "3");
         assert!(record.note("host.io/x:v1", Some(&own)) && !record.note("host.io/x:v2", Some(&own)));
         for good in [&own, &twin, &renewed] {
             assert_eq!(record.entry("host.io/x", std::slice::from_ref(good)), Access::ViaSecret(good));

@@ -244,7 +244,8 @@ mod tests {
     #[test]
     fn a_pulled_image_requires_its_credentials() {
         let (root, records) = records("use");
-        let (own, other) = ([secret("own")], [secret("other")]);
+        let own = [secret("own")];
+        let other = [secret("other")];
         assert!(records.may_use("host.io/a", "id", &[]), "preloaded images need no credentials");
         let pull = records.begin("host.io/a").unwrap();
         assert!(!records.may_use("host.io/a", "id", &other), "these credentials are not verified yet");

@@ -17,7 +17,8 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_s
 
 /// Renews the Lease until the kubelet exits, so that the node does not look lost while it terminates its pods.
 pub async fn renew(shared: Arc<Shared>) {
-    let (mut held, mut retry): (Option<Value>, _) = (None, RETRY);
+    let mut held: Option<Value> = None;
+    let mut retry = RETRY;
     loop {
         let pause = match renew_once(&shared, held.take()).await {
             Ok(lease) => {

@@ -139,7 +139,8 @@ impl Reporter {
             self.record_event(reason);
         }
         let boot = |status: &Value| status["nodeInfo"]["bootID"].as_str().unwrap_or_default().to_owned();
-        let (before, now) = (boot(old), boot(new));
+        let before = boot(old);
+        let now = boot(new);
         if !before.is_empty() && before != now {
             let message = format!("Node {} has been rebooted, boot id: {now}", self.shared.node_name);
             self.shared.node_event(true, "Rebooted", message);
@@ -164,7 +165,8 @@ impl Reporter {
                 None => Err(ReadinessError::NotReported { condition: kind.to_owned() }),
             }
         };
-        let (runtime, network) = (find("RuntimeReady"), find("NetworkReady"));
+        let runtime = find("RuntimeReady");
+        let network = find("NetworkReady");
         let images = if runtime.is_ok() { cri.images().await.unwrap_or_default() } else { Vec::new() };
         let response = response.unwrap_or_default();
         self.shared.handlers.lock().clone_from(&response.runtime_handlers);

@@ -190,7 +190,8 @@ fn conditions(snapshot: &NodeSnapshot) -> Value {
 /// Mirrors extended resources that others added to or removed from capacity into allocatable.
 pub fn merge_extended_resources(desired: &mut Value, current: &Value) {
     let amounts = |status: &Value, field: &str| status[field].as_object().cloned().unwrap_or_default();
-    let (own, given) = (amounts(desired, "capacity"), amounts(current, "capacity"));
+    let own = amounts(desired, "capacity");
+    let given = amounts(current, "capacity");
     let gone = amounts(current, "allocatable").into_iter().map(|(name, _)| (name, Value::Null));
     for (name, amount) in gone.chain(given).filter(|(name, _)| !own.contains_key(name)) {
         desired["allocatable"][name] = amount;
@@ -212,7 +213,8 @@ pub fn transitions(old: &Value, new: &Value) -> Vec<&'static str> {
         conditions.find(|c| c["type"] == kind).and_then(|c| c["status"].as_str()).map(str::to_owned)
     };
     let changes = TRANSITIONS.into_iter().filter_map(|(kind, when_true, when_false)| {
-        let (before, now) = (find(old, kind), find(new, kind)?);
+        let before = find(old, kind);
+        let now = find(new, kind)?;
         let reason = if now == "True" { when_true } else { when_false };
         (before.as_ref() != Some(&now) && (before.is_some() || reason != "NodeNotReady")).then_some(reason)
     });
@@ -319,7 +321,8 @@ mod tests {
 
     #[test]
     fn every_transition_has_an_event() {
-        let (well, mut ill) = (status(&snapshot()), snapshot());
+        let well = status(&snapshot());
+        let mut ill = snapshot();
         ill.network = Err(ReadinessError::NotReported { condition: "NetworkReady".into() });
         ill.pressure.disk = true;
         let ill = status(&ill);

@@ -196,7 +196,8 @@ impl PodWorkers {
             lifecycle: PodLifecycle { state: PodState::default(), pod, known: false, failure: None, busy: None },
             backoff: retry(),
         };
-        let (workers, exits) = (Arc::clone(&self.workers), Arc::clone(&self.exits));
+        let workers = Arc::clone(&self.workers);
+        let exits = Arc::clone(&self.exits);
         tokio::spawn(task::finite("pod worker", async move {
             worker.run(receiver, workers).await;
             exits.notify_one();

@@ -194,7 +194,8 @@ impl World {
             assert!(self.observed.sandboxes.iter().all(|s| s.attempt < attempt), "attempts only grow");
             assert_eq!(self.running(), 0, "a new sandbox beside running containers");
             self.clock += 1;
-            let (id, ips) = (format!("s{attempt}"), vec!["10.0.0.1".into()]);
+            let id = format!("s{attempt}");
+            let ips = vec!["10.0.0.1".into()];
             self.observed.sandboxes.push(Sandbox { id, attempt, ready: true, ips, created_at: self.clock });
         }
         self.observed.sort();
@@ -244,7 +245,9 @@ impl World {
     }
 
     fn publish(&mut self, terminal: bool) -> bool {
-        let (waiting, messages, resize) = (HashMap::new(), HashMap::new(), Resize::default());
+        let waiting = HashMap::new();
+        let messages = HashMap::new();
+        let resize = Resize::default();
         let input = Input {
             pod: &self.pod,
             observed: &self.observed,
@@ -262,7 +265,8 @@ impl World {
         let mut status = compute::status(&input);
         let over = compute::is_terminal(&status);
         compute::delay_terminal_phase(&mut status, &input);
-        let (old, new) = (self.pod.phase().to_owned(), status["phase"].as_str().unwrap().to_owned());
+        let old = self.pod.phase().to_owned();
+        let new = status["phase"].as_str().unwrap().to_owned();
         if matches!(old.as_str(), "Succeeded" | "Failed") {
             assert_eq!(old, new, "a terminal state must not change");
         } else if compute::is_terminal(&status) {

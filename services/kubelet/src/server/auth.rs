@@ -128,7 +128,8 @@ pub async fn check(
     let Some(user) = webhook_auth.authenticate(&peer.certificate, token.as_deref()).await else {
         return ErrorResponse(StatusCode::UNAUTHORIZED, "Unauthorized".into()).into_response();
     };
-    let (verb, subresources) = (verb(request.method()), subresources(request.uri().path()));
+    let verb = verb(request.method());
+    let subresources = subresources(request.uri().path());
     let attributes =
         format!("(user={}, verb={verb}, resource=nodes, subresource(s)=[{}])", user.name, subresources.join(" "));
     match webhook_auth.authorize(&user, verb, subresources).await {

@@ -185,7 +185,8 @@ mod tests {
 
     #[test]
     fn disabled_endpoints_are_rejected() {
-        let (all, off) = (PolicyOptions::default(), Some(false));
+        let all = PolicyOptions::default();
+        let off = Some(false);
         let no_debugging = PolicyOptions { enable_debugging_handlers: off, ..all.clone() };
         let no_logs = PolicyOptions { enable_system_log_handler: off, ..all.clone() };
         let no_queries = PolicyOptions { enable_system_log_query: off, ..all.clone() };

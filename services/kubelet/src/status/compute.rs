@@ -393,7 +393,11 @@ pub fn phase(pod: &Pod, init: &[Value], main: &[Value], terminal: bool) -> &'sta
             _ => return "Pending",
         }
     }
-    let (mut running, mut waiting, mut stopped, mut succeeded, mut again) = (0, 0, 0, 0, false);
+    let mut running = 0;
+    let mut waiting = 0;
+    let mut stopped = 0;
+    let mut succeeded = 0;
+    let mut again = false;
     for (container, status) in pod.spec.containers.iter().zip(main) {
         if status["state"]["running"].is_object() {
             running += 1;

@@ -260,7 +260,8 @@ fn pod_is_not_terminal_while_sidecar_runs() {
         0,
     );
     case.pod.status = json!({"phase": "Running"});
-    let (resize, messages) = (Resize::default(), HashMap::new());
+    let resize = Resize::default();
+    let messages = HashMap::new();
     let input = Input {
         pod: &case.pod,
         observed: &case.observed,
@@ -297,7 +298,8 @@ fn ephemeral_containers_have_statuses_of_their_own() {
 fn kubelet_initiated_termination_sets_disruption_target() {
     let case = Case::new(json!({"containers": [{"name": "c"}]}));
     let failure = PodFailure { reason: "Evicted".into(), message: "low".into(), disruption: true };
-    let (resize, messages) = (Resize::default(), HashMap::new());
+    let resize = Resize::default();
+    let messages = HashMap::new();
     let status = status(&Input {
         pod: &case.pod,
         observed: &case.observed,

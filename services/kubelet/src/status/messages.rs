@@ -39,7 +39,8 @@ fn read_tail(path: &Path, limit: u64) -> Option<Vec<u8>> {
 /// The last lines of a log, without their prefixes.
 fn log_tail(path: &Path) -> Option<String> {
     let data = read_tail(path, LOG_PART)?;
-    let (mut text, mut formatter) = (Vec::new(), Formatter::default());
+    let mut text = Vec::new();
+    let mut formatter = Formatter::default();
     data[tail_start(&data, LOG_LINES)..].split(|b| *b == b'\n').for_each(|line| formatter.line(line, &mut text));
     let mut text = String::from_utf8_lossy(&text).into_owned();
     let excess = text.len().saturating_sub(LOG_LIMIT);
@@ -61,7 +62,8 @@ mod tests {
             base.join(name).to_string_lossy().into_owned()
         };
         let long = file("long", &format!("{}end", "x".repeat(5000)));
-        let (short, empty) = (file("short", "done"), file("empty", ""));
+        let short = file("short", "done");
+        let empty = file("empty", "");
         let log = file(
             "log",
             "2026-01-01T00:00:00Z stdout F one\n2026-01-01T00:00:01Z stderr F two\n2026-01-01T00:00:02Z stdout P end\n",

@@ -48,7 +48,8 @@ impl PodSync {
             return self.prepare(pod).await.map(|()| None);
         }
         // In a task of its own, since directories and volumes are made by calls that block.
-        let (claims, own) = (Arc::clone(&self.shared.claims), Arc::clone(pod));
+        let claims = Arc::clone(&self.shared.claims);
+        let own = Arc::clone(pod);
         let claims =
             AbortOnDropHandle::new(tokio::spawn(task::isolated(async move { claims.prepare(&own, fetched).await })));
         // The runtime would otherwise keep the new task for this thread, until after those calls.

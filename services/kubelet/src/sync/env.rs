@@ -167,7 +167,8 @@ pub fn service_variables(services: &[Arc<Value>], namespace: &str, links: bool) 
         if variables.len() > SERVICE_VARIABLES_MAX {
             break;
         }
-        let (name, own) = (text(service, "name"), text(service, "namespace") == namespace);
+        let name = text(service, "name");
+        let own = text(service, "namespace") == namespace;
         let master = name == "kubernetes" && text(service, "namespace") == "default";
         if !(master || (links && own)) {
             continue;

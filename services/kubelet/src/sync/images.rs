@@ -80,7 +80,8 @@ pub async fn ensure(
         let message = format!("Failed to apply default image tag {image:?}: couldn't parse image name {image:?}: {e}");
         unseen("InvalidImageName", message)
     })?;
-    let (policy, records) = (effective_policy(image, policy), &shared.images.records);
+    let policy = effective_policy(image, policy);
+    let records = &shared.images.records;
     let uninspected = |e: InspectError| unseen("ImageInspectError", format!("Failed to inspect image {image:?}: {e}"));
     records.recover_intents(&shared.cri).await.map_err(uninspected)?;
     let found = shared.cri.image(image).await.map_err(|e| uninspected(e.into()))?;
@@ -121,7 +122,8 @@ fn pulled_message(image: &str, (alone, all): PullTimes, size: u64) -> String {
         let whole = Duration::from_millis(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
         apimachinery::duration::to_text(whole)
     };
-    let (alone, all) = (text(alone), text(all));
+    let alone = text(alone);
+    let all = text(all);
     format!("Successfully pulled image {image:?} in {alone} ({all} including waiting). Image size: {size} bytes.")
 }
 
@@ -167,7 +169,8 @@ async fn pull(
 
 /// Looks up credentials for the image and reports unusable ones.
 fn credentials(shared: &Arc<Shared>, pod: &Pod, image: &str) -> Vec<Credential> {
-    let (mut secrets, mut unavailable) = (Vec::new(), Vec::new());
+    let mut secrets = Vec::new();
+    let mut unavailable = Vec::new();
     // Charts leave an empty name where no Secret is configured.
     for reference in pod.spec.image_pull_secrets.iter().filter(|reference| !reference.name.is_empty()) {
         match shared.objects.get(Kind::Secret, &pod.metadata.namespace, &reference.name) {

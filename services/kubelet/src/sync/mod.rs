@@ -201,7 +201,8 @@ impl PodSync {
 
     /// Preempts lower-priority pods for a critical pod and admits it once they are gone.
     async fn preempt(&self, pod: &Arc<Pod>, node: &Node, refused: Result<(), PodFailure>) -> Result<(), PodFailure> {
-        let (admitted, listed) = (&self.shared.pod_allocations, || self.shared.pods.list());
+        let admitted = &self.shared.pod_allocations;
+        let listed = || self.shared.pods.list();
         let victims = admitted.preemption_victims(pod, &listed(), node)?;
         let mut admission = refused;
         for victim in &victims {

@@ -297,7 +297,8 @@ fn start(pod: &Pod, container: &Container, observed: &RuntimePod, plan: &mut Pla
     let ended_at =
         observed.instances(&container.name).find(|c| c.state == ContainerState::Exited).map(|c| c.finished_at);
     let target = observed.latest(&container.target_container_name).filter(|c| c.state == ContainerState::Running);
-    let (name, attempt) = (container.name.clone(), next_attempt(pod, container, observed));
+    let name = container.name.clone();
+    let attempt = next_attempt(pod, container, observed);
     plan.start.push(Start { name, attempt, ended_at, target: target.map(|c| c.id.clone()) });
 }
 

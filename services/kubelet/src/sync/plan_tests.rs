@@ -252,7 +252,8 @@ fn status_is_delayed_for_new_run_once_containers() {
             "ephemeralContainers": [{"name": "e"}]})
     };
     let state = |name, state| observed(vec![sandbox("s", 0, true)], vec![instance("1", name, "s", 0, state, 0)]);
-    let (fresh, later) = (10 + 100_000_000, 10 + 1_000_000_000);
+    let fresh = 10 + 100_000_000;
+    let later = 10 + 1_000_000_000;
     let left = Some(Duration::from_millis(900));
     for (policy, name, life, now, expected) in [
         ("Never", "c", ContainerState::Running, fresh, left),

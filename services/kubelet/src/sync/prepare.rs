@@ -64,7 +64,8 @@ impl PodSync {
             if !self.shared.csi.is_node_full(pod, volume, pv).await {
                 continue;
             }
-            let (reason, name) = ("VolumeAttachmentLimitExceeded", &volume.name);
+            let reason = "VolumeAttachmentLimitExceeded";
+            let name = &volume.name;
             let message = format!(
                 "Node has reached its volume attachment limit, rejecting pod. unmounted volumes=[{name}], \
                  unattached volumes=[{name}], failed to process volumes=[]: timed out waiting for the condition"
@@ -140,7 +141,8 @@ impl PodSync {
     }
 
     async fn mount_csi_volumes(&self, pod: &Arc<Pod>) -> Result<volumes::Mounted, SyncError> {
-        let (csi, tokens) = (&self.shared.csi, &self.shared.tokens);
+        let csi = &self.shared.csi;
+        let tokens = &self.shared.tokens;
         let mut mounted = volumes::Mounted::new();
         for volume in &pod.spec.volumes {
             self.cancel.check()?;

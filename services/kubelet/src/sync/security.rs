@@ -123,7 +123,8 @@ pub struct ImageUser {
 
 /// Rejects a container that would violate `runAsNonRoot`.
 pub fn check_non_root(pod: &Pod, container: &Container, image: &ImageUser) -> Result<(), ContainerConfigError> {
-    let (own, shared) = (&container.security_context, &pod.spec.security_context);
+    let own = &container.security_context;
+    let shared = &pod.spec.security_context;
     if own.run_as_non_root.or(shared.run_as_non_root) != Some(true) {
         return Ok(());
     }
@@ -155,7 +156,8 @@ pub fn context(
         namespace_options.pid = v1::NamespaceMode::Target.into();
         target.clone_into(&mut namespace_options.target_id);
     }
-    let (own, shared) = (&container.security_context, &pod.spec.security_context);
+    let own = &container.security_context;
+    let shared = &pod.spec.security_context;
     let privileged = own.privileged == Some(true);
     let list = |paths: &[&str], more: &[String]| -> Vec<String> {
         if privileged || own.proc_mount.as_deref() == Some("Unmasked") {

@@ -168,7 +168,8 @@ impl PodSync {
         self.shared.allocation.forget(uid);
         self.shared.pod_allocations.remove(uid);
         self.shared.csi.release(uid).await.map_err(SyncError::ReleaseCsiVolumes)?;
-        let (root, gone) = (self.shared.root.clone(), uid.clone());
+        let root = self.shared.root.clone();
+        let gone = uid.clone();
         let removed = tokio::task::spawn_blocking(move || volumes::teardown(&root, &gone)).await;
         removed?.map_err(SyncError::RemoveVolumes)?;
         self.mounted = None;
@@ -218,7 +219,8 @@ impl ContainerStopper {
     async fn stop(&self, id: &str, name: &str, grace: i64, hook_due: bool) -> Result<(), SyncError> {
         // The API allows periods that no clock can reach.
         let grace = grace.min(i32::MAX.into());
-        let (pod, clock) = (&self.pod, Instant::now());
+        let pod = &self.pod;
+        let clock = Instant::now();
         let hook = pod.container(name).and_then(|c| c.lifecycle.as_ref()?.pre_stop.as_ref().map(|h| (c, h)));
         if let Some((container, hook)) = hook.filter(|_| hook_due && grace > 0) {
             let limit = Duration::from_secs(u64::try_from(grace).unwrap_or(0));

@@ -113,7 +113,8 @@ fn read(root: &Path, uid: &str) -> Result<Option<UserNamespace>, UserNamespaceEr
 /// Finds the first free range. The lowest one is reserved for the host.
 fn free(taken: &[Mapping]) -> Option<u32> {
     let overlaps = |start: u32, other: &Mapping| {
-        let (start, other_start) = (u64::from(start), u64::from(other.host_id));
+        let start = u64::from(start);
+        let other_start = u64::from(other.host_id);
         start < other_start + u64::from(other.length) && other_start < start + u64::from(LENGTH)
     };
     (1..u32::MAX / LENGTH).map(|range| range * LENGTH).find(|start| !taken.iter().any(|other| overlaps(*start, other)))

@@ -152,12 +152,14 @@ mod tests {
     fn fs_group_is_applied_to_local_volume_once_per_pod() {
         use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
         let base = std::env::temp_dir().join(format!("kubelet-local-{}", std::process::id()));
-        let (path, marker) = (base.join("disk"), base.join("given"));
+        let path = base.join("disk");
+        let marker = base.join("given");
         std::fs::create_dir_all(&path).unwrap();
         let file = path.join("f");
         std::fs::write(&file, "").unwrap();
         let private = || std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o600)).unwrap();
-        let (pod, pv) = (pod(json!({"name": "v"})), json!({"spec": {"local": {"path": path}}}));
+        let pod = pod(json!({"name": "v"}));
+        let pv = json!({"spec": {"local": {"path": path}}});
         let group = std::fs::metadata(&base).unwrap().gid();
         let modes = [(), ()].map(|()| {
             private();

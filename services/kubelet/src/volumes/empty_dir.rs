@@ -94,7 +94,8 @@ mod tests {
     #[test]
     fn the_mode_is_set_only_at_creation() {
         let base = std::env::temp_dir().join(format!("kubelet-emptydir-{}", std::process::id()));
-        let (path, pod) = (base.join("scratch"), Pod::default());
+        let path = base.join("scratch");
+        let pod = Pod::default();
         // Left over from a kubelet crash.
         fs::create_dir_all(base.join("scratch.new")).unwrap();
         let mode = || fs::metadata(&path).unwrap().permissions().mode() & 0o7777;

@@ -36,7 +36,8 @@ pub fn apply_fs_group(path: &Path, group: u32, only_if_root_differs: bool) -> io
 pub fn set_ownership(path: &Path, group: u32, access: Access) -> io::Result<()> {
     let root = PathFd::open(path).map_err(|e| e.source)?;
     // Use an explicit stack: a volume can be deep enough to overflow the call stack.
-    let (mut here, mut open) = (PathBuf::new(), vec![root.read_dir().map_err(|e| e.source)?]);
+    let mut here = PathBuf::new();
+    let mut open = vec![root.read_dir().map_err(|e| e.source)?];
     while let Some(entries) = open.last_mut() {
         let Some(entry) = entries.next() else {
             open.pop();
@@ -98,12 +99,14 @@ mod tests {
     #[test]
     fn ownership_change_is_safe_from_symlink_race() {
         let base = std::env::temp_dir().join(format!("kubelet-owner-race-{}", std::process::id()));
-        let (volume, victim) = (base.join("volume"), base.join("victim"));
+        let volume = base.join("volume");
+        let victim = base.join("victim");
         fs::create_dir_all(&volume).unwrap();
         fs::create_dir_all(&victim).unwrap();
         fs::write(victim.join("secret"), "").unwrap();
         fs::set_permissions(victim.join("secret"), fs::Permissions::from_mode(0o600)).unwrap();
-        let (dir, link) = (volume.join("folder"), volume.join("link"));
+        let dir = volume.join("folder");
+        let link = volume.join("link");
         fs::create_dir(&dir).unwrap();
         std::os::unix::fs::symlink(&victim, &link).unwrap();
         let group = fs::metadata(&base).unwrap().gid();

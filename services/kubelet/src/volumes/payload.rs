@@ -211,7 +211,8 @@ mod tests {
             _ => None,
         };
         let tokens = HashMap::from([((String::new(), 3600), "TOKEN".to_owned())]);
-        let (context, volumes) = (DownwardContext::default(), HashMap::new());
+        let context = DownwardContext::default();
+        let volumes = HashMap::new();
         let prepared = Mounted::new();
         let sources = Sources {
             allowance: Allowance::for_volumes(),

@@ -54,7 +54,8 @@ fn find(volume: &Path, sub: &Path) -> linux::Result<PathFd> {
         return found;
     }
     let mode = root.metadata()?.permissions().mode();
-    let (mut path, mut parent) = (PathBuf::new(), root.beneath(Path::new("."))?);
+    let mut path = PathBuf::new();
+    let mut parent = root.beneath(Path::new("."))?;
     for part in sub.components() {
         path.push(part);
         let found = root.beneath(&path);
@@ -98,13 +99,15 @@ mod tests {
     #[test]
     fn a_symlink_race_changes_no_other_file() {
         let base = std::env::temp_dir().join(format!("kubelet-subpath-race-{}", std::process::id()));
-        let (volume, victim) = (base.join("volume"), base.join("victim"));
+        let volume = base.join("volume");
+        let victim = base.join("victim");
         fs::create_dir_all(&volume).unwrap();
         fs::write(&victim, "").unwrap();
         let private = fs::Permissions::from_mode(0o600);
         fs::set_permissions(&victim, private.clone()).unwrap();
         fs::set_permissions(&volume, fs::Permissions::from_mode(0o777)).unwrap();
-        let (new, bait) = (volume.join("new"), volume.join("bait"));
+        let new = volume.join("new");
+        let bait = volume.join("bait");
         let swap = || crate::volumes::tests::exchange(&new, &bait);
         crate::volumes::tests::while_repeating(swap, || {
             for _ in 0..1000 {

@@ -78,7 +78,8 @@ impl TrustBundles {
         }
         let informer = Informer::start(self.client.clone(), BUNDLES, InformerParams::default());
         let mut changes = informer.subscribe();
-        let (users, wake) = (Arc::clone(&self.users), self.wake.clone());
+        let users = Arc::clone(&self.users);
+        let wake = self.wake.clone();
         tokio::spawn(task::finite("trust bundle events", async move {
             while changes.recv().await.is_some() {
                 for uid in users.lock().iter() {
@@ -122,7 +123,8 @@ fn select(bundles: &[Arc<Value>], projection: &TrustProjection) -> Result<Vec<u8
         });
     }
     chosen.sort_by_key(|b| name_of(b));
-    let (mut seen, mut text) = (HashSet::new(), String::new());
+    let mut seen = HashSet::new();
+    let mut text = String::new();
     for bundle in chosen {
         for certificate in
             CertificateDer::pem_slice_iter(bundle["spec"]["trustBundle"].as_str().unwrap_or_default().as_bytes())
@@ -166,7 +168,9 @@ mod tests {
 
     #[test]
     fn projections_choose_bundles_by_name_or_by_signer_and_labels() {
-        let (a, b, c) = (vec![1u8; 60], vec![2u8; 3], vec![3u8; 3]);
+        let a = vec![1u8; 60];
+        let b = vec![2u8; 3];
+        let c = vec![3u8; 3];
         let bundles = [
             bundle("z", "e.com/s", "gold", &[&b, &a]),
             bundle("y", "e.com/s", "gold", &[&a, &c]),

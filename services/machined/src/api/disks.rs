@@ -36,7 +36,8 @@ pub(super) async fn target(machine: &Arc<Machine>, options: InstallOptions) -> R
 /// Starts an installation. Once the image has arrived, it goes on even if the client disconnects.
 pub(super) fn install(machine: Arc<Machine>, requests: Streaming<InstallRequest>) -> Progress {
     let (sender, receiver) = mpsc::unbounded_channel();
-    let (console, progress) = (machine.clone(), sender.clone());
+    let console = machine.clone();
+    let progress = sender.clone();
     let report = move |message: &str| {
         console.console_info(message);
         let _ = progress.send(Ok(InstallProgress { message: message.to_owned() }));
@@ -58,7 +59,8 @@ async fn run(
     let options = requests.message().await?.and_then(|first| first.options);
     let options = options.ok_or_else(|| Status::invalid_argument("the first message has no options"))?;
     super::require_maintenance(machine)?;
-    let (image_bytes, reboot) = (options.image_bytes, options.reboot);
+    let image_bytes = options.image_bytes;
+    let reboot = options.reboot;
     let request = request(options)?;
     // Before the upload, which may take minutes.
     let target = disks::target(machine, &request).await?;

@@ -21,7 +21,8 @@ pub(super) fn call(running: &Running, request: &KubeconfigRequest) -> Result<Kub
 }
 
 fn issue(cluster: &Cluster, keys: &ControlPlane, grant: &Grant) -> Result<String, pki::Error> {
-    let (ca, key) = (Ca::from_pem(&cluster.ca_cert, &keys.cluster_ca_key)?, KeyPair::generate()?);
+    let ca = Ca::from_pem(&cluster.ca_cert, &keys.cluster_ca_key)?;
+    let key = KeyPair::generate()?;
     let cert_pem = grant.sign(&ca, &pki::csr(&key, &grant.user)?)?;
     let identity = Issued { cert_pem, key_pem: key.private_pem().to_owned() };
     Ok(kubeconfig::render(&cluster.name, &grant.user, &cluster.endpoint.to_string(), &cluster.trusted_cas(), &identity))

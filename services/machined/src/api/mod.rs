@@ -432,7 +432,8 @@ impl MachineService for Api {
         request: Request<UpgradeStartRequest>,
     ) -> Result<Response<UpgradeStartResponse>, Status> {
         // In a task of its own, so that a client that hangs up cannot leave the trial armed without the reboot.
-        let (machine, running) = (self.machine.clone(), self.member()?);
+        let machine = self.machine.clone();
+        let running = self.member()?;
         let starting =
             tokio::spawn(task::isolated(async move { upgrade::start(&machine, &running, request.get_ref()).await }));
         starting.await.map_err(|error| Status::internal(error.to_string()))?.map(Response::new)

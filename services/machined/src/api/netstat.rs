@@ -117,7 +117,8 @@ mod tests {
 
     #[test]
     fn lines_become_sockets() {
-        let (any, mapped) = ("0".repeat(32), "0000000000000000FFFF00000100000A");
+        let any = "0".repeat(32);
+        let mapped = "0000000000000000FFFF00000100000A";
         for (protocol, start, expected) in [
             ("tcp", "0100007F:094B 00000000:0000 0A".to_owned(), Some("127.0.0.1:2379  LISTEN")),
             ("tcp", "0F02000A:0016 0202000A:D431 06".to_owned(), Some("10.0.2.15:22 10.0.2.2:54321 TIME_WAIT")),

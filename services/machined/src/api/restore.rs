@@ -155,7 +155,8 @@ mod tests {
     #[test]
     fn directory_swap_is_all_or_nothing() {
         let dir = tempfile::tempdir().unwrap();
-        let (one, other) = (dir.path().join("one"), dir.path().join("other"));
+        let one = dir.path().join("one");
+        let other = dir.path().join("other");
         for path in [&one, &other] {
             std::fs::create_dir(path).unwrap();
             std::fs::write(path.join("name"), path.file_name().unwrap().as_encoded_bytes()).unwrap();

@@ -83,7 +83,8 @@ pub(super) fn end_when_distrusted(
     applier: &Applier,
     stream: &daemon::accept::Connection,
 ) -> impl Future<Output = ()> + use<> {
-    let (chain, abort) = (daemon::accept::peer_chain(stream), stream.get_ref().0.abort_handle());
+    let chain = daemon::accept::peer_chain(stream);
+    let abort = stream.get_ref().0.abort_handle();
     let mut running = applier.watch_running();
     async move {
         let is_distrusted = |running: &Arc<Running>| !daemon::tls::is_good(running.verifier.as_ref(), &chain);
@@ -123,7 +124,8 @@ fn self_signed(
         valid_for_days: 365,
         ..IssueRequest::default()
     };
-    let (issued, paths) = (pki::self_signed(&request)?, &machine.paths);
+    let issued = pki::self_signed(&request)?;
+    let paths = &machine.paths;
     let pin = pki::pin(&CertificateDer::from_pem_slice(issued.cert_pem.as_bytes())?);
     machine.console_info(&format!("to verify this machine, give cortenctl --fingerprint {pin}"));
     files::write_all(

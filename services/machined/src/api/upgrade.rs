@@ -58,7 +58,8 @@ pub(super) async fn stage(
     };
     let manifest = Manifest::verify(&manifest, &running.config.machine.settings.upgrade_keys).map_err(Error::from)?;
     let is_running = upgrade.check(&manifest, !options.no_way_back)?;
-    let (version, sha256) = (manifest.release.version.clone(), manifest.sha256.clone());
+    let version = manifest.release.version.clone();
+    let sha256 = manifest.sha256.clone();
     let next = manifest.release.clone();
     if !is_running {
         with_layers(machine, &options, layers::prepare(machine, &running.config, &next, true).await)?;
@@ -114,7 +115,8 @@ pub(super) async fn drain(
     running: &Running,
     request: &DrainRequest,
 ) -> Result<DrainResponse, Status> {
-    let (api, timeout) = (api_client(machine, running)?, Duration::from_secs(request.timeout_seconds.into()));
+    let api = api_client(machine, running)?;
+    let timeout = Duration::from_secs(request.timeout_seconds.into());
     let message = drain::drain(&api, node_name(&request.node)?, timeout).await;
     Ok(DrainResponse { message: message.map_err(|error| Status::unavailable(error.to_string()))? })
 }

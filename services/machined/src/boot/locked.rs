@@ -54,7 +54,9 @@ async fn attempt(machine: &Arc<Machine>, is_online: bool) -> Result<(), Locked> 
 }
 
 async fn retry(machine: &Arc<Machine>, network: &Network) {
-    let (mut backoff, mut status, mut last) = (RETRIES, network.status(), None);
+    let mut backoff = RETRIES;
+    let mut status = network.status();
+    let mut last = None;
     loop {
         let address = status.borrow_and_update().node.as_ref().map(|node| node.ip);
         let Err(reason) = attempt(machine, address.is_some()).await else { return };

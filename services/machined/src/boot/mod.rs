@@ -169,7 +169,8 @@ async fn listen(port: u16) -> std::io::Result<TcpListener> {
 
 /// Returns the machine ID (machine-id(5)), generating and storing it if necessary.
 fn machine_id(machine: &Machine) -> Result<String, files::FileError> {
-    let (stored, current) = ("/var/lib/corten/machine-id", "/run/machine-id");
+    let stored = "/var/lib/corten/machine-id";
+    let current = "/run/machine-id";
     let read = |path: &str| {
         std::fs::read_to_string(machine.paths.at(path)).ok().map(|t| t.trim().to_owned()).filter(|t| t.len() == 32)
     };

@@ -115,7 +115,8 @@ impl Variables {
     /// Puts an entry into the boot order, first or after another. It replaces the one with the same description.
     fn enter(&self, description: &str, entry: &[u8], after: Option<u16>) -> Result<(), Error> {
         let free = || (0..u16::MAX).find(|number| self.read(&entry_name(*number), GLOBAL).is_none());
-        let (number, mut order) = (self.find(description).or_else(free).unwrap_or(u16::MAX), self.order());
+        let number = self.find(description).or_else(free).unwrap_or(u16::MAX);
+        let mut order = self.order();
         order.retain(|other| *other != number);
         order.insert(order.iter().position(|other| Some(*other) == after).map_or(0, |at| at + 1), number);
         self.write(&entry_name(number), entry)?;

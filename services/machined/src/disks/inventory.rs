@@ -271,7 +271,8 @@ mod tests {
 
     /// Adds a blank disk at `location` in /sys/devices, with these files in its directory.
     fn add(paths: &Paths, location: &str, files: &[(&str, &str)]) -> File {
-        let (dir, name) = (paths.at("/sys/devices/pci0").join(location), location.rsplit('/').next().unwrap());
+        let dir = paths.at("/sys/devices/pci0").join(location);
+        let name = location.rsplit('/').next().unwrap();
         for (file, text) in [("size", "8388608\n"), ("queue/logical_block_size", "512\n")].iter().chain(files) {
             fs::create_dir_all(dir.join(file).parent().unwrap()).unwrap();
             fs::write(dir.join(file), text).unwrap();

@@ -130,8 +130,10 @@ pub(crate) async fn write_spare(
     exclusively(machine, move |machine| {
         let esp = Esp::find(machine)?;
         esp.keep_running()?;
-        let (spare, mut folder) = (esp.running.other(), esp.mount()?);
-        let (name, path) = (spare.file(UNVERIFIED), folder.path(&spare.file(UNVERIFIED)));
+        let spare = esp.running.other();
+        let mut folder = esp.mount()?;
+        let name = spare.file(UNVERIFIED);
+        let path = folder.path(&spare.file(UNVERIFIED));
         let remove_old = |folder: &Folder| {
             replacing(machine)?;
             let old = folder.files()?.into_iter().filter(|file| Slot::of(file) == Some(spare) && *file != name);
@@ -196,14 +198,19 @@ pub(crate) async fn arm(machine: &Arc<Machine>, length: Duration) -> Result<(), 
 
 /// Lists the renames after which `running` is the only good slot, in an order that always leaves one that is.
 fn renames(files: &[String], running: Slot) -> Option<[Option<(String, String)>; 2]> {
-    let (image, good, other) = (running.image(files)?, running.file(GOOD), running.other().file(GOOD));
+    let image = running.image(files)?;
+    let good = running.file(GOOD);
+    let other = running.other().file(GOOD);
     let demotion = files.contains(&other).then(|| (other, running.other().file(SPARE)));
     Some([(*image != good).then(|| (image.clone(), good)), demotion])
 }
 
 /// Returns the size and the SHA-256 of a file.
 fn hash(path: &Path) -> io::Result<(u64, String)> {
-    let (mut file, mut hasher, mut buffer, mut size) = (File::open(path)?, Sha256::new(), vec![0; 1 << 16], 0);
+    let mut file = File::open(path)?;
+    let mut hasher = Sha256::new();
+    let mut buffer = vec![0; 1 << 16];
+    let mut size = 0;
     loop {
         match file.read(&mut buffer)? {
             0 => return Ok((size, format!("{:x}", hasher.finalize()))),

@@ -34,7 +34,8 @@ pub(super) fn read(paths: &Paths, label: &str, name: &str) -> Result<Option<(Str
         [(first, _), (second, _), ..] => return Err(Error::SameLabel(first.clone(), second.clone(), label.to_owned())),
     };
     let mounted = Mounted::new(paths, &paths.at(device), fstype, MsFlags::MS_RDONLY | MsFlags::MS_NODEV)?;
-    let (place, mut text) = (format!("{device}:{name}"), String::new());
+    let place = format!("{device}:{name}");
+    let mut text = String::new();
     let read =
         File::open(mounted.0.join(name)).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_string(&mut text));
     let read = read

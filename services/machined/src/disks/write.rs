@@ -42,7 +42,8 @@ impl Writer<'_> {
 
     fn erase_for(&self, table: Table) -> Result<Table, Error> {
         (self.report)(&format!("partitioning {}", self.disk.device));
-        let (path, zeroes) = (self.paths.at(&self.disk.device), vec![0; MIB as usize]);
+        let path = self.paths.at(&self.disk.device);
+        let zeroes = vec![0; MIB as usize];
         let file = self.open()?;
         // The second MiB is the start of the ESP, where firmware might find an earlier system.
         for offset in [self.disk.size - MIB, MIB, 0] {

@@ -53,8 +53,10 @@ pub(crate) struct Conflicts(Vec<String>);
 
 /// Checks the classes against the machine's devices and addresses. `old` is `None` for a first configuration.
 pub(crate) async fn review(machine: &Machine, old: Option<&Config>, new: &Config) -> Result<Vec<String>, Conflicts> {
-    let (former_rivals, rivals) = (old.map(competing_classes).unwrap_or_default(), competing_classes(new));
-    let (old, new) = (old.map(|old| &old.machine.devices).filter(|old| old.enabled), &new.machine.devices);
+    let former_rivals = old.map(competing_classes).unwrap_or_default();
+    let rivals = competing_classes(new);
+    let old = old.map(|old| &old.machine.devices).filter(|old| old.enabled);
+    let new = &new.machine.devices;
     let classes = &new.settings.classes;
     let is_changed = |class: &&Class| old.is_none_or(|old| !old.settings.classes.contains(class));
     let changed: Vec<&Class> = classes.iter().filter(is_changed).collect();
@@ -173,7 +175,8 @@ mod tests {
         tree.add_card("0000:02:00.0", "eth1", &[]).unwrap();
         let machine = Machine::new(dir.path().to_owned());
         let class = |selector: &str| format!("devices: {{classes: [{{name: fast, selector: '{selector}'}}]}}");
-        let (one, all) = (config(&class(r#"address == "0000:02:00.0""#)), config(&class("sriov")));
+        let one = config(&class(r#"address == "0000:02:00.0""#));
+        let all = config(&class("sriov"));
         let functions = config(&class("virtualFunction >= 0"));
         let listed = config(&(class("sriov") + ", network: {interfaces: [{interface: eth0, dhcp: true}]}"));
         let mut off = all.clone();
@@ -208,7 +211,8 @@ mod tests {
         let with = |classes: &str, rest: &str| {
             config(&format!("devices: {{extraArgs: {{host-root: /made}}, classes: [{classes}]{rest}}}"))
         };
-        let (all, none) = ("{name: a, selector: 'true'}", "{name: b, selector: rdma}");
+        let all = "{name: a, selector: 'true'}";
+        let none = "{name: b, selector: rdma}";
         let both = format!("{all}, {{name: b, selector: 'numaNode == 0'}}");
         let pool =
             |rest: &str| format!("{{name: a, selector: 'true', network: {{pools: [{{subnet: 10.0.2.0/24{rest}}}]}}}}");

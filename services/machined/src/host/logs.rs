@@ -103,7 +103,8 @@ fn rotated(path: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 fn same(a: &File, b: &File) -> io::Result<bool> {
-    let (a, b) = (a.metadata()?, b.metadata()?);
+    let a = a.metadata()?;
+    let b = b.metadata()?;
     Ok(a.ino() == b.ino() && a.dev() == b.dev())
 }
 

@@ -118,7 +118,8 @@ mod tests {
     fn renewal_begins_long_before_the_warning_and_that_long_before_the_end() {
         let config = configuration();
         let files = own_files(&config, keys(&config), &node(), "").unwrap();
-        let (own, authorities) = (leaves(&config, &files), authorities(&config));
+        let own = leaves(&config, &files);
+        let authorities = authorities(&config);
         assert!(own.iter().any(|one| one.name.ends_with("kubelet.conf")) && authorities.len() == 3);
         for (day, is_due, of_leaves, of_authorities) in [
             (-2, true, Status::Failed, Status::Failed),

@@ -129,7 +129,8 @@ async fn broadcast_address(own: IpAddr) -> std::io::Result<SocketAddr> {
 
 /// Asks the segment for the other control-plane machines, in the family of the node IP.
 pub(crate) async fn broadcast(config: &Config, node: &Node, window: Duration) -> Vec<IpAddr> {
-    let (deadline, mut found) = (Instant::now() + window, Vec::new());
+    let deadline = Instant::now() + window;
+    let mut found = Vec::new();
     let asked = async {
         let socket = UdpSocket::bind((node.ip, 0)).await?;
         socket.set_broadcast(true)?;

@@ -129,7 +129,8 @@ async fn request_certificates(paths: &Paths, config: &Config, node: &Node) -> Re
             granted => granted.ok_or(JoinError::Missing(identity.name))?,
         };
         let one = Issued { cert_pem, key_pem: key.private_pem().to_owned() };
-        let (info, now) = (one.checked()?, pki::now());
+        let info = one.checked()?;
+        let now = pki::now();
         if now < info.not_before {
             return Err(JoinError::Clock { now: time(now), from: time(info.not_before) });
         }
@@ -200,7 +201,8 @@ async fn connect(paths: &Paths, config: &Config, node: &Node, host: &str) -> Res
     let name = Some(discovery::CONTROL_PLANE_NAME);
     // The request must come from one of the Node's addresses, and the kernel may prefer another one from SLAAC.
     let source = node.ips().find(IpAddr::is_ipv6);
-    let (cert, key) = (file(paths, MACHINE, "crt"), file(paths, MACHINE, "key"));
+    let cert = file(paths, MACHINE, "crt");
+    let key = file(paths, MACHINE, "key");
     if let Ok(tls) = daemon::tls::client_config(&authority, Some((&cert, &key)))
         && let Ok(client) = machine_client::open_from(source, host, name, (*tls).clone()).await
     {
@@ -268,7 +270,9 @@ mod tests {
     fn certificates_are_stored_for_one_cluster_and_one_name() {
         let dir = tempfile::tempdir().unwrap();
         let machine = Machine::new(dir.path().to_owned());
-        let (paths, config, node) = (&machine.paths, crate::tests::configuration(), crate::tests::node());
+        let paths = &machine.paths;
+        let config = crate::tests::configuration();
+        let node = crate::tests::node();
         let key = machine_key(paths).unwrap();
         assert_eq!(machine_key(paths).unwrap().private_pem(), key.private_pem(), "it is kept");
         let keys = node_requests("", &[], &[]).into_iter().map(|(identity, _)| {

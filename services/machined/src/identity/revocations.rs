@@ -94,7 +94,8 @@ async fn follow_all(machine: &Machine, peers: impl Fn() -> BTreeSet<String>) {
 async fn catch_up(machine: &Machine, hosts: &BTreeSet<String>) -> bool {
     let has_quorum = *machine.membership.state.borrow() == MemberState::Member;
     let ask = |host| timeout(CATCH_UP_TIMEOUT, subscribe(machine, host));
-    let (mut answers, mut has_all) = (hosts.iter().map(String::as_str).map(ask).collect::<FuturesUnordered<_>>(), true);
+    let mut answers = hosts.iter().map(String::as_str).map(ask).collect::<FuturesUnordered<_>>();
+    let mut has_all = true;
     while let Some(answer) = answers.next().await {
         match answer {
             Ok(Ok(Subscription { is_stale: false, .. })) => return true,
@@ -171,7 +172,8 @@ mod tests {
     #[tokio::test]
     async fn only_a_quorum_makes_up_for_a_silent_control_plane() {
         let dir = tempfile::tempdir().unwrap();
-        let (machine, silent) = (Machine::new(dir.path().to_owned()), BTreeSet::from(["127.0.0.1:1".to_owned()]));
+        let machine = Machine::new(dir.path().to_owned());
+        let silent = BTreeSet::from(["127.0.0.1:1".to_owned()]);
         assert!(catch_up(&machine, &BTreeSet::new()).await);
         assert!(!catch_up(&machine, &silent).await);
         machine.membership.state.send_replace(MemberState::Member);

@@ -37,7 +37,8 @@ pub(super) async fn unpack(channel: &Channel, root: &RootFs, lease: &str) -> Res
 }
 
 async fn extract(channel: &Channel, layer: &Layer, parent: &str, lease: &str) -> Result<(), Status> {
-    let (mut snapshots, name) = (SnapshotsClient::new(channel.clone()), layer.chain_id.clone());
+    let mut snapshots = SnapshotsClient::new(channel.clone());
+    let name = layer.chain_id.clone();
     let stat = StatSnapshotRequest { snapshotter: SNAPSHOTTER.into(), key: name.clone() };
     match snapshots.stat(in_namespace(stat)).await {
         Err(status) if status.code() == Code::NotFound => {}

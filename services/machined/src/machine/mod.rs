@@ -164,7 +164,8 @@ impl Machine {
         let owns_kernel = root == Path::new("/") && !in_namespace();
         let paths = Paths { root };
         let init = Init::new(paths.at(init_api::SOCKET));
-        let (events, phase) = (Events::default(), watch::Sender::new(Phase::Booting));
+        let events = Events::default();
+        let phase = watch::Sender::new(Phase::Booting);
         let (revoked, revocation_sync) = Default::default();
         let stages = Stages::new(events.clone());
         let (network, membership, time, clock_jump) = Default::default();

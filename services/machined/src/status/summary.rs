@@ -103,7 +103,8 @@ fn data(path: &Path) -> Option<Usage> {
 
 /// Reads the whole lines near the end of a file.
 fn tail(path: &Path) -> std::io::Result<String> {
-    let (mut file, mut bytes) = (File::open(path)?, Vec::new());
+    let mut file = File::open(path)?;
+    let mut bytes = Vec::new();
     let start = file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(LOG_BYTES)))?;
     file.take(LOG_BYTES).read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).split_inclusive('\n').skip(usize::from(start > 0)).collect())
@@ -119,7 +120,8 @@ fn log_lines(text: &str, log: Log) -> Vec<String> {
             Log::Warnings => matches!(level, "WARN" | "ERROR"),
             Log::Everything => true,
         };
-        let (time, message) = (time.split_once('T')?.1.get(..8)?, rest.split_once(": ")?.1);
+        let time = time.split_once('T')?.1.get(..8)?;
+        let message = rest.split_once(": ")?.1;
         is_shown.then(|| format!("{time} {level} {message}"))
     };
     let other = |line: &str| (log == Log::Everything).then(|| line.to_owned());

@@ -92,12 +92,13 @@ async fn choose(
     mut running: watch::Receiver<Arc<Running>>,
     order: watch::Sender<Servers>,
 ) -> Infallible {
-    let (mut member_state, mut seen) =
-        (machine.membership.state.subscribe(), machine.membership.api_servers.subscribe());
+    let mut member_state = machine.membership.state.subscribe();
+    let mut seen = machine.membership.api_servers.subscribe();
     let mut probe: Option<(String, Client)> = None;
     loop {
         let current = running.borrow_and_update().clone();
-        let (now, remembered) = (member_state.borrow_and_update().clone(), discovery::remembered(&machine.paths));
+        let now = member_state.borrow_and_update().clone();
+        let remembered = discovery::remembered(&machine.paths);
         let all = match now {
             MemberState::Waiting(_) => Servers::new(),
             _ => candidates(&current.config, current.node.ip, &remembered, now == MemberState::Member),

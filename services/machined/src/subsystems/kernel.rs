@@ -87,7 +87,8 @@ pub(crate) async fn load(machine: &Machine, module: &Module) -> Result<(), Error
 pub(crate) async fn load_layer(machine: &Machine, config: &Config, name: &str, root: &Path) -> Result<(), Error> {
     // A driver that is still loading would miss the firmware of another layer, and get no second try either.
     static LOADING: Mutex<()> = Mutex::const_new(());
-    let (_guard, mut outcome) = (LOADING.lock().await, Ok(()));
+    let _guard = LOADING.lock().await;
+    let mut outcome = Ok(());
     let index = std::fs::read_to_string(root.join("usr/lib/modules/corten/modules.dep")).unwrap_or_default();
     for module in config.machine.settings.kernel.modules.iter().filter(|module| lists(&index, &module.name)) {
         outcome = outcome.and(load(machine, module).await);

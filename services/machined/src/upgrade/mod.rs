@@ -119,7 +119,8 @@ impl<'a> Upgrade<'a> {
     /// # Errors
     /// Those of [`slots::write_spare`], or the record cannot be written.
     pub(crate) async fn stage(&self, manifest: Manifest, download: Download) -> Result<(), Error> {
-        let (Manifest { release, size, sha256 }, spare) = (manifest, self.spare);
+        let Manifest { release, size, sha256 } = manifest;
+        let spare = self.spare;
         self.machine.console_info(&format!("upgrade: writing version {} to slot {}", release.version, spare.name()));
         let forget = move |machine: &Machine| {
             Record::update(machine, |record| {
@@ -152,7 +153,8 @@ impl<'a> Upgrade<'a> {
     /// # Errors
     /// Those of [`slots::arm`], or the record cannot be written.
     pub(crate) async fn arm(&self, image: &Image, length: Duration, excused: Vec<String>) -> Result<(), Error> {
-        let (slot, version) = (self.spare, image.release.version.clone());
+        let slot = self.spare;
+        let version = image.release.version.clone();
         self.machine.console_info(&format!("upgrade: the next boot tries version {version} in slot {}", slot.name()));
         let boot_id = boot_id(self.machine);
         let attempt =

@@ -64,7 +64,8 @@ impl Record {
     pub(crate) fn update(machine: &Machine, change: impl FnOnce(&mut Record)) -> Result<(), FileError> {
         static WRITING: Mutex<()> = Mutex::new(());
         let _guard = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
-        let (path, before) = (machine.paths.at(PATH), Record::load(machine));
+        let path = machine.paths.at(PATH);
+        let before = Record::load(machine);
         let mut record = before.clone();
         change(&mut record);
         if record == before {
@@ -93,7 +94,8 @@ pub(super) fn state(attempt: Option<&Attempt>, boot_id: &str, is_on_trial: bool)
     let Some(attempt) = attempt else {
         return if is_on_trial { (UpgradeState::Trial, "on trial".to_owned()) } else { Default::default() };
     };
-    let (image, reason) = (format!("version {} in slot {}", attempt.version, attempt.slot.name()), &attempt.reason);
+    let image = format!("version {} in slot {}", attempt.version, attempt.slot.name());
+    let reason = &attempt.reason;
     let loader = attempt.loader.as_ref().map(|phrase| format!("; {phrase}")).unwrap_or_default();
     match attempt.outcome {
         _ if attempt.boot_id == boot_id => (UpgradeState::Rebooting, format!("rebooting into {image}")),
@@ -109,7 +111,9 @@ mod tests {
     use super::*;
 
     fn attempt(reason: &str) -> Attempt {
-        let (version, boot_id, reason) = ("2".to_owned(), "first".to_owned(), reason.to_owned());
+        let version = "2".to_owned();
+        let boot_id = "first".to_owned();
+        let reason = reason.to_owned();
         Attempt { slot: Slot::B, version, boot_id, excused: Vec::new(), reason, outcome: Outcome::Open, loader: None }
     }
 

@@ -127,7 +127,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_image_is_copied_from_a_stream_or_a_layer_up_to_its_size() {
-        let (mut header, mut builder) = (tar::Header::new_ustar(), tar::Builder::new(Vec::new()));
+        let mut header = tar::Header::new_ustar();
+        let mut builder = tar::Builder::new(Vec::new());
         header.set_size(9);
         builder.append_data(&mut header, "corten.efi", &b"the image"[..]).unwrap();
         let layer = builder.into_inner().unwrap();

@@ -27,7 +27,8 @@ pub(crate) async fn guard(machine: Arc<Machine>) {
     let marker = machine.paths.at(MARKER);
     let Ok(seconds) = std::fs::read_to_string(&marker) else { return };
     let length = Duration::from_secs(seconds.parse().unwrap_or_default());
-    let (mut trial, mut hardware) = (machine.trial.subscribe(), None);
+    let mut trial = machine.trial.subscribe();
+    let mut hardware = None;
     tokio::select! {
         biased;
         _ = async { trial.wait_for(|trial| *trial == TrialBoot::Passed).await.map(drop) } => {}
@@ -107,7 +108,8 @@ pub(crate) async fn judge<F: Future<Output = Vec<String>>>(machine: Arc<Machine>
         };
         return settled.unwrap_or_else(|error| machine.console_warn(&format!("upgrade: {error}")));
     }
-    let (excused, mut healthy) = (attempt.map(|attempt| attempt.excused).unwrap_or_default(), 0);
+    let excused = attempt.map(|attempt| attempt.excused).unwrap_or_default();
+    let mut healthy = 0;
     let loader = loop {
         let blockers = check(excused.clone()).await;
         healthy = if blockers.is_empty() { healthy + 1 } else { 0 };
@@ -152,7 +154,8 @@ fn note(machine: &Machine, reason: &str) {
 }
 
 fn close(machine: &Machine, loader: Option<String>) -> Result<(), Error> {
-    let (running, refused) = (slots::running(machine), slots::refused(machine));
+    let running = slots::running(machine);
+    let refused = slots::refused(machine);
     Ok(Record::update(machine, |record| {
         if let Some(attempt) = &mut record.attempt {
             attempt.close(running, refused);

@@ -162,7 +162,8 @@ mod tests {
         }
 
         fn say(&mut self, speaker: usize, ips: BTreeSet<IpAddr>, claim: Claim) {
-            let (from, now) = (mac(u8::try_from(speaker).unwrap()), self.start + Duration::from_millis(self.ms));
+            let from = mac(u8::try_from(speaker).unwrap());
+            let now = self.start + Duration::from_millis(self.ms);
             let mut answers = Vec::new();
             for ip in ips {
                 for (listener, (election, _)) in self.machines.iter_mut().enumerate().filter(|(_, (_, lives))| *lives) {
@@ -184,8 +185,9 @@ mod tests {
                 let now = self.start + Duration::from_millis(self.ms);
                 for number in 0..self.machines.len() {
                     let (election, lives) = &mut self.machines[number];
-                    let (healthy, pending_announcements, ours) =
-                        (election.healthy, election.take(now), election.ours());
+                    let healthy = election.healthy;
+                    let pending_announcements = election.take(now);
+                    let ours = election.ours();
                     if *lives {
                         let message = if self.ms.is_multiple_of(250) { ours } else { pending_announcements };
                         self.say(number, message, Claim::Held { healthy });
@@ -270,7 +272,8 @@ mod tests {
 
     #[test]
     fn unserved_address_is_released() {
-        let (start, mut election) = (Instant::now(), Election::new());
+        let start = Instant::now();
+        let mut election = Election::new();
         election.set_candidacies(&BTreeMap::from([(ip(1), mac(1)), (ip(2), mac(1))]), start);
         assert_eq!(election.take(start + FAILOVER_TIMEOUT + MAX_TAKEOVER_DELAY).len(), 2);
         election.set_candidacies(&BTreeMap::from([(ip(1), mac(1)), (ip(2), mac(9))]), start);

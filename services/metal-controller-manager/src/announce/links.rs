@@ -200,8 +200,10 @@ fn start(
     // Tokio's UdpSocket works for any datagram socket as long as only send and recv are used.
     let socket = UdpSocket::from_std(std::net::UdpSocket::from(socket))
         .map_err(|e| linux::Error::new("epoll", format!("interface {index}"), e))?;
-    let (socket, owned) = (Arc::new(socket), Owned::default());
-    let (receiver, known) = (Arc::clone(&socket), Arc::clone(&owned));
+    let socket = Arc::new(socket);
+    let owned = Owned::default();
+    let receiver = Arc::clone(&socket);
+    let known = Arc::clone(&owned);
     let task = tokio::spawn(task::finite("packet socket", async move {
         let ended = match protocol {
             Protocol::Arp | Protocol::Ndp => respond(&receiver, mac, &known).await,

@@ -158,7 +158,8 @@ impl Speaker {
                 return;
             }
         };
-        let (before, now) = (self.election.ours(), Instant::now());
+        let before = self.election.ours();
+        let now = Instant::now();
         let mut lost = false;
         for ip in addresses {
             match self.election.receive(ip, from, claim, now) {

@@ -25,8 +25,10 @@ pub async fn run(client: &Client) {
     let params = InformerParams { trim: Some(plan::keep_identity), ..InformerParams::default() };
     let classes = Informer::start(client.clone(), CLASSES, params);
     classes.synced().await;
-    let (mut slice_changes, mut class_changes) = (slices.subscribe(), classes.subscribe());
-    let (mut retry, mut was_full) = (RETRY, false);
+    let mut slice_changes = slices.subscribe();
+    let mut class_changes = classes.subscribe();
+    let mut retry = RETRY;
+    let mut was_full = false;
     loop {
         // Coalesce a burst of changes into one pass.
         while slice_changes.try_recv().is_ok() || class_changes.try_recv().is_ok() {}

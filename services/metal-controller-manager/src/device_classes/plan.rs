@@ -12,7 +12,9 @@ pub(super) const MAX_CLASSES: usize = 256;
 
 /// Drops all that an informer does not need to tell objects and their versions apart.
 pub(super) fn keep_identity(object: &mut Value) {
-    let (name, uid, version) = (meta::name(object), meta::uid(object), meta::resource_version(object));
+    let name = meta::name(object);
+    let uid = meta::uid(object);
+    let version = meta::resource_version(object);
     *object = json!({"metadata": {"name": name, "uid": uid, "resourceVersion": version}});
 }
 

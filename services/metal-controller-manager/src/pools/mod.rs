@@ -106,7 +106,8 @@ async fn write(client: &Client, service: &Value, ingress: Option<Vec<Value>>) ->
     let patch = json!({"metadata": {"uid": meta::uid(service)},
         "status": {"loadBalancer": balancer, "conditions": [condition]}});
     let patch = Patch::Strategic(patch);
-    let (namespace, name) = (Some(meta::namespace(service)), meta::name(service));
+    let namespace = Some(meta::namespace(service));
+    let name = meta::name(service);
     match client.patch(resource::SERVICES, namespace, name, Some("status"), &patch).await {
         Ok(_) => Ok(()),
         Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),

@@ -77,6 +77,7 @@ fn range(text: &str) -> Option<(IpAddr, IpAddr)> {
         return Some((net.network(), net.broadcast()));
     }
     let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let (first, last): (IpAddr, IpAddr) = (first.parse().ok()?, last.parse().ok()?);
+    let first: IpAddr = first.parse().ok()?;
+    let last: IpAddr = last.parse().ok()?;
     (first.is_ipv4() == last.is_ipv4() && first <= last).then_some((first, last))
 }

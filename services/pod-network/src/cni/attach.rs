@@ -201,7 +201,8 @@ impl PodSide {
         pod.set_up(link.index).await?;
         let routes = pod.routes().await?;
         for address in self.addresses {
-            let (gateway, default_route) = (Family::of(address).gateway(), Family::of(address).default_route());
+            let gateway = Family::of(address).gateway();
+            let default_route = Family::of(address).default_route();
             // A further interface leaves the default route to the first; it serves sockets that are bound to it.
             let is_further = routes.iter().any(|route| route.destination == default_route);
             let metric = if is_further { FALLBACK_METRIC + link.index } else { 0 };
@@ -223,7 +224,9 @@ pub async fn delete(request: &Request) -> Result<(), Error> {
 
 /// Removes what is left of an attachment. Its addresses go last, since another pod may reuse them immediately.
 pub(super) async fn detach(owner: &str, config: &Network) -> Result<(), Error> {
-    let (node, host, addresses) = (Handle::new()?, host_interface(owner), allocator()?);
+    let node = Handle::new()?;
+    let host = host_interface(owner);
+    let addresses = allocator()?;
     // Deleting one end of the pair deletes the other and all routes through either.
     for name in [&host, &bandwidth::ifb(&host)] {
         if let Some(link) = node.link_by_name(name).await? {

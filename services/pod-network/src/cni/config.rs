@@ -155,7 +155,8 @@ mod tests {
     use super::*;
 
     fn environment(command: &str, namespace: &str) -> impl Fn(&str) -> Option<String> {
-        let (command, namespace) = (command.to_owned(), namespace.to_owned());
+        let command = command.to_owned();
+        let namespace = namespace.to_owned();
         move |name| match name {
             "CNI_COMMAND" => Some(command.clone()),
             "CNI_CONTAINERID" => Some("abc".to_owned()),

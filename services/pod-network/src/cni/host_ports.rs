@@ -140,10 +140,14 @@ fn rules(family: Family, pods: &[Pod], service_range: Option<IpNet>) -> String {
         let target = SocketAddr::new(pod.address, mapping.container_port);
         targets.insert((host, mapping.protocol, mapping.host_port), target);
     }
-    let (ip, address_type) = (family.keyword(), family.address_type());
-    let (mut chains, mut own, mut any) = (String::new(), Vec::new(), Vec::new());
+    let ip = family.keyword();
+    let address_type = family.address_type();
+    let mut chains = String::new();
+    let mut own = Vec::new();
+    let mut any = Vec::new();
     for (number, ((host, protocol, port), target)) in targets.into_iter().enumerate() {
-        let (protocol, pod) = (protocol.name(), target.ip());
+        let protocol = protocol.name();
+        let pod = target.ip();
         // Hairpin traffic needs masquerading, or the pod would see its own address as the source.
         chains.push_str(&format!(
             "\tchain port-{number} {{\n\
@@ -269,7 +273,8 @@ mod tests {
             ("127.0.0.1", 17, "192.0.2.1:53", "192.0.2.1:53", false, "another address of the node"),
             ("127.0.0.1", 17, "127.0.0.1:53", "127.0.0.1:53", true, "the port's own address"),
         ] {
-            let (destination, reply_source) = (destination.parse().unwrap(), reply_source.parse().unwrap());
+            let destination = destination.parse().unwrap();
+            let reply_source = reply_source.parse().unwrap();
             let flow = Flow { protocol, destination, reply_source, key: Vec::new() };
             assert_eq!(is_stale(&flow, [10, 244, 0, 9].into(), &mapping(host_ip), &own), expected, "{name}");
         }

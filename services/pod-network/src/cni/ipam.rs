@@ -119,7 +119,8 @@ mod tests {
     #[test]
     fn address_rotation_ownership_and_exhaustion() {
         for subnet in ["10.0.0.0/29", "fd00::/125"] {
-            let (addresses, subnet) = (allocator("rotation"), subnet.parse().unwrap());
+            let addresses = allocator("rotation");
+            let subnet = subnet.parse().unwrap();
             let allocate = |owner: &str| addresses.allocate(subnet, owner).unwrap().map(|a| family::number(a) & 7);
             assert_eq!(["a", "b", "a"].map(allocate), [2, 3, 2].map(Some));
             addresses.release("a").unwrap();

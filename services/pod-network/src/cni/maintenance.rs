@@ -15,7 +15,8 @@ pub async fn check(request: &Request) -> Result<(), Error> {
     let config = &request.network;
     let added = config.prev_result.as_ref().ok_or_else(|| Error::new(code::INVALID_CONFIG, "prevResult is missing"))?;
     let owner = attach::owner(request);
-    let (addresses, reported) = (attach::allocator()?.of(&owner)?, result::addresses(added, &request.interface));
+    let addresses = attach::allocator()?.of(&owner)?;
+    let reported = result::addresses(added, &request.interface);
     let agree = !addresses.is_empty() && addresses.iter().all(|address| reported.contains(address));
     require(agree, || format!("container {} owns {addresses:?}, but prevResult has {reported:?}", request.container))?;
 
@@ -42,7 +43,8 @@ pub async fn check(request: &Request) -> Result<(), Error> {
 async fn check_pod_side(interface: String, addresses: Vec<IpAddr>, gateways: Vec<IpAddr>) -> Result<(), Error> {
     let pod = Handle::new()?;
     let link = existing(&pod, &interface).await?;
-    let (present, routes) = (pod.addresses(link.index).await?, pod.routes().await?);
+    let present = pod.addresses(link.index).await?;
+    let routes = pod.routes().await?;
     for address in addresses {
         require(present.iter().any(|net| net.addr() == address), || format!("{interface} lacks {address}"))?;
     }
@@ -90,7 +92,8 @@ fn garbage(mut owners: BTreeSet<String>, config: &Network) -> Result<BTreeSet<St
     }
     owners.retain(|owner| {
         let mut parts = owner.split(' ');
-        let (container, interface) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+        let container = parts.next().unwrap_or_default();
+        let interface = parts.next().unwrap_or_default();
         *owner == attach::key(container, interface, config)
     });
     Ok(owners)

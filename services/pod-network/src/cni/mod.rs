@@ -62,7 +62,8 @@ impl From<netlink::Error> for Error {
 
 /// Handles one invocation of `corten-cni` or `loopback`.
 pub fn main(plugin: &str) -> ExitCode {
-    let (mut stdin, mut version) = (Vec::new(), config::LATEST.to_owned());
+    let mut stdin = Vec::new();
+    let mut version = config::LATEST.to_owned();
     let outcome = std::io::stdin()
         .read_to_end(&mut stdin)
         .map_err(Error::from)

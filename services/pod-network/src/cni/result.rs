@@ -79,7 +79,8 @@ mod tests {
         let earlier = json!({"interfaces": [{"name": "net1", "sandbox": "/x"}], "dns": {"domain": "example"},
                              "ips": [{"address": "192.0.2.9/24", "interface": 0}]});
         let network = Network { cni_version: "0.4.0".into(), prev_result: Some(earlier), ..Network::default() };
-        let (container, interface) = ("c".to_owned(), "eth0".to_owned());
+        let container = "c".to_owned();
+        let interface = "eth0".to_owned();
         let request = Request { command: Command::Add, container, namespace: "/x".into(), interface, network };
         let own = ["fd00::2", "10.244.0.2"].map(|address| address.parse().unwrap());
         let result = attached(&request, &Link::default(), &Link::default(), &own);

@@ -109,13 +109,15 @@ mod tests {
     #[test]
     fn a_key_is_used_only_after_it_is_published_and_outlasts_a_restart() {
         let file = std::env::temp_dir().join(format!("wireguard-{}.key", std::process::id()));
-        let (mut keys, start) = (Keys::open(file.clone()).unwrap(), Instant::now());
+        let mut keys = Keys::open(file.clone()).unwrap();
+        let start = Instant::now();
         let restarted = || Keys::open(file.clone()).unwrap().announced();
         let first = keys.announced();
         keys.advance(None, "before the start", start).unwrap();
         assert_eq!(keys.announced(), first);
         for (request, now) in [("new", start), ("new", start + 2 * LIFETIME)] {
-            let (private, public) = (*keys.private(), keys.announced());
+            let private = *keys.private();
+            let public = keys.announced();
             for _ in 0..2 {
                 keys.advance(Some(public), request, now).unwrap();
             }

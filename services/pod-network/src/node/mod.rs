@@ -112,7 +112,8 @@ impl Process {
         while !self.members.is_synced {
             self.changed().await;
         }
-        let (mut backoff, mut retry) = (RETRY, None);
+        let mut backoff = RETRY;
+        let mut retry = None;
         loop {
             let is_retry = retry.take_if(|at| *at <= Instant::now()).is_some();
             let mut failures = Failures::default();
@@ -169,7 +170,8 @@ impl Process {
         failures.record("rotate the WireGuard key", advanced.map_err(Into::into));
         let kernel = self.network.observe().await?;
         self.underlay.update(&own.addresses, &kernel);
-        let (segments, public_key) = (self.underlay.segments.clone(), self.keys.announced());
+        let segments = self.underlay.segments.clone();
+        let public_key = self.keys.announced();
         let announcement = &Announcement { encapsulation: *encapsulation, segments, public_key };
         self.unpublished.send_replace((published != Some(announcement)).then(|| announcement.clone()));
         let local = plan::Local { name, cluster, announcement, link_mtu: self.underlay.mtu, mtu: *mtu };

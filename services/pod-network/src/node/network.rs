@@ -115,7 +115,9 @@ impl Network {
     /// Compares with the kernel's table, from which routes vanish silently along with an address or a link.
     async fn sync_routes(&self, plan: &Plan, config: &Config, failures: &mut Failures) -> Outcome {
         let kernel = self.observe().await?;
-        let (present, desired, mut outcome) = (RouteIndex::new(&kernel), routes::desired(plan, &kernel), Ok(()));
+        let present = RouteIndex::new(&kernel);
+        let desired = routes::desired(plan, &kernel);
+        let mut outcome = Ok(());
         let marking = self.handle.with_route_protocol(routes::PROTOCOL);
         for missing in desired.iter().filter(|each| !present.has(&each.route)) {
             let added = if missing.is_onlink() {

@@ -81,7 +81,8 @@ pub fn plan(members: &NodeCache, local: Local<'_>) -> Option<Plan> {
     let endpoint = primary.pick(&own.addresses);
     let mut plan = Plan { subnets: own.subnets.clone(), addresses: own.addresses.clone(), endpoint, ..Plan::default() };
     let mut taken: BTreeMap<IpAddr, IpNet> = own.subnets.iter().map(|net| (net.network(), *net)).collect();
-    let (holders, is_published) = (key_holders(members, local), own.announcement.is_some());
+    let holders = key_holders(members, local);
+    let is_published = own.announcement.is_some();
     let here = NodeSide { addresses: &own.addresses, announcement: Some(local.announcement), is_published };
     for (name, member) in members.by_name.iter().filter(|(name, _)| ***name != *local.name) {
         if member.subnets.is_empty() || member.addresses.is_empty() {
@@ -109,7 +110,9 @@ pub fn plan(members: &NodeCache, local: Local<'_>) -> Option<Plan> {
             }
             (Transport::Wireguard, Some(endpoint), Some(public_key)) => Ok(NextHop::Wireguard { endpoint, public_key }),
         };
-        let (name, subnets, addresses) = (name.clone(), member.subnets.clone(), member.addresses.clone());
+        let name = name.clone();
+        let subnets = member.subnets.clone();
+        let addresses = member.addresses.clone();
         match next_hop {
             Ok(next_hop) => plan.peers.push(Peer { name, subnets, addresses, next_hop }),
             Err(reason) => plan.refused.push((name, reason)),
@@ -215,7 +218,8 @@ pub mod tests {
 
     /// Plans for the first row, which sees the rows in their order.
     pub fn planned(cluster: &str, rows: &[Row], link_mtu: u32, mtu: Option<u32>) -> Plan {
-        let (cluster, mut members) = (networks(cluster), NodeCache::default());
+        let cluster = networks(cluster);
+        let mut members = NodeCache::default();
         let announce = |&(_, _, addresses, encapsulation, key): &Row| {
             let segments = networks(addresses).iter().map(IpNet::trunc).collect();
             Announcement { encapsulation, segments, public_key: [key; 32] }

@@ -105,7 +105,8 @@ mod tests {
         let plan = planned(DUAL, &MIXED, 1500, None);
         let describe = |each: &NodeRoute<'_>| {
             let Route { destination, gateway, interface, source, .. } = each.route;
-            let (gateway, source) = (gateway.map(|ip| ip.to_string()).unwrap_or_default(), source.unwrap());
+            let gateway = gateway.map(|ip| ip.to_string()).unwrap_or_default();
+            let source = source.unwrap();
             format!("{destination} via {gateway} dev {interface:?} src {source} {}", each.is_onlink())
         };
         let expected = [

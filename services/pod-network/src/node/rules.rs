@@ -19,7 +19,8 @@ pub const TABLE: &str = "corten-pod-network";
 pub fn rules(plan: &Plan, cluster: &[IpNet], non_masquerade: &[IpNet]) -> String {
     let mut text = String::new();
     for family in [Family::Ipv4, Family::Ipv6] {
-        let (mut table, range) = (Table { family, body: String::new() }, family.network(cluster));
+        let mut table = Table { family, body: String::new() };
+        let range = family.network(cluster);
         if family == Family::Ipv6 && range.is_none() {
             continue;
         }
@@ -68,11 +69,14 @@ impl Table {
     /// The port alone does not distinguish such a connection from a translated one, so a set records the clients that
     /// connected directly. A client that does not fit into the set, or expires from it, is tracked as usual.
     fn untrack_machine_ports(&mut self, pods: Option<IpNet>) {
-        let (ip, kind, ports) = (self.family.keyword(), self.family.address_type(), machine_ports("tcp"));
+        let ip = self.family.keyword();
+        let kind = self.family.address_type();
+        let ports = machine_ports("tcp");
         for (name, key) in [("direct-clients", format!("{kind} . inet_service")), ("direct-rates", kind.to_owned())] {
             self.body += &format!("\tset {name} {{ type {key}; size 65535; flags dynamic, timeout; timeout 2m; }}\n");
         }
-        let (sender, receiver) = (format!("{ip} saddr . tcp sport"), format!("{ip} daddr . tcp dport"));
+        let sender = format!("{ip} saddr . tcp sport");
+        let receiver = format!("{ip} daddr . tcp dport");
         let no_pod = pods.map_or_else(String::new, |pods| format!("{ip} saddr != {}", pods.trunc()));
         let arriving = format!("tcp dport {ports} iifname != \"lo\" {no_pod} fib daddr type local");
         // The pods of another node arrive from its address, and must not fill the set.
@@ -114,11 +118,12 @@ impl Table {
         });
         let peers: BTreeSet<IpAddr> = peers.collect();
         let Some(own) = plan.endpoint.filter(|_| !peers.is_empty()) else { return };
-        let (ip, port) = (self.family.keyword(), format!("udp dport {VXLAN_PORT}"));
+        let ip = self.family.keyword();
+        let port = format!("udp dport {VXLAN_PORT}");
         self.set("vxlan-peers", "", peers);
         let outside = format!("iifname != \"{INTERFACE_PREFIX}*\" iifname != {{ \"{VXLAN}\", \"{WIREGUARD}\" }}");
-        let (from_peer, to_peer) =
-            (format!("{ip} saddr @vxlan-peers {ip} daddr {own}"), format!("{ip} daddr @vxlan-peers"));
+        let from_peer = format!("{ip} saddr @vxlan-peers {ip} daddr {own}");
+        let to_peer = format!("{ip} daddr @vxlan-peers");
         for (hook, priority, rule) in [
             ("prerouting", "raw", format!("{from_peer} {outside} notrack")),
             ("input", "filter", "ct state != untracked counter drop".to_owned()),
@@ -152,7 +157,8 @@ impl Table {
     /// their requests, so it also masquerades what enters a tunnel from outside, and what goes around a tunnel to the
     /// node at its end.
     fn masquerade(&mut self, plan: &Plan, range: IpNet, non_masquerade: &[IpNet]) {
-        let (ip, range) = (self.family.keyword(), range.trunc());
+        let ip = self.family.keyword();
+        let range = range.trunc();
         let multicast = if self.family == Family::Ipv4 { "224.0.0.0/4" } else { "ff00::/8" };
         let mut rules = vec![
             format!("oifname {{ \"{VXLAN}\", \"{WIREGUARD}\" }} {ip} saddr != {range} masquerade"),

@@ -82,7 +82,9 @@ impl Tunnels {
         let known = known.filter(|(link, _)| *link == index).map(|(_, known)| known).unwrap_or_default();
         // Every forwarding entry has a neighbour entry, so listing these finds all stale peers.
         let mut leftovers: HashMap<IpAddr, Vec<u8>> = handle.permanent_neighbours(index).await?.into_iter().collect();
-        let (mut set, mut wanted, mut outcome) = (HashSet::new(), HashSet::new(), Ok(()));
+        let mut set = HashSet::new();
+        let mut wanted = HashSet::new();
+        let mut outcome = Ok(());
         for peer in &plan.peers {
             let NextHop::Vxlan { endpoint } = peer.next_hop else { continue };
             let mac = vtep_mac(&peer.subnets);
@@ -127,7 +129,8 @@ impl Tunnels {
 fn wireguard_peers(plan: &Plan) -> WireguardPeers {
     let peers = plan.peers.iter().filter_map(|peer| {
         let NextHop::Wireguard { endpoint, public_key } = peer.next_hop else { return None };
-        let (endpoint, allowed_ips) = (SocketAddr::new(endpoint, WIREGUARD_PORT), peer.subnets.clone());
+        let endpoint = SocketAddr::new(endpoint, WIREGUARD_PORT);
+        let allowed_ips = peer.subnets.clone();
         Some((public_key, wireguard::Peer { public_key, endpoint, allowed_ips, keepalive_seconds: KEEPALIVE_SECONDS }))
     });
     peers.collect()

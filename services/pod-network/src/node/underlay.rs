@@ -99,7 +99,8 @@ mod tests {
         for (ip, segment) in
             [("192.0.2.1", "192.0.2.0/24"), ("fd00::1", "fd00::/64"), ("198.51.100.1", "198.51.100.1/32")]
         {
-            let (mut underlay, own) = (Underlay::default(), [ip.parse().unwrap()]);
+            let mut underlay = Underlay::default();
+            let own = [ip.parse().unwrap()];
             let expected = Underlay { segments: vec![segment.parse().unwrap()], mtu: 9000 };
             for kernel in [&kernel, &KernelState::default()] {
                 underlay.update(&own, kernel);

@@ -21,7 +21,8 @@ impl IpBlock {
         let bounds = |text: &String| text.parse().map(|net: IpNet| (net.network(), net.broadcast()));
         let (first, last) = bounds(&self.cidr)?;
         let holes = self.except.iter().map(bounds).collect::<Result<Vec<Range>, _>>()?;
-        let (mut ranges, mut start) = (Vec::new(), Some(first));
+        let mut ranges = Vec::new();
+        let mut start = Some(first);
         for (low, high) in merge(holes).into_iter().filter(|(low, high)| *low <= last && *high >= first) {
             ranges.extend(start.zip(step(low, -1)).filter(|(start, end)| start <= end));
             start = step(high, 1);

@@ -45,7 +45,8 @@ impl Cluster {
     pub fn update_policy(&mut self, delta: Delta<PolicyObject>) {
         match delta {
             Delta::Applied(object) => {
-                let (namespace, name) = (object.metadata.namespace.clone(), object.metadata.name.clone());
+                let namespace = object.metadata.namespace.clone();
+                let name = object.metadata.name.clone();
                 put(&mut self.policies, &namespace, name, Some(Policy::of(object)));
             }
             Delta::Deleted(id) => put(&mut self.policies, &id.namespace, id.name, None),

@@ -203,7 +203,9 @@ impl<'a> Compiler<'a> {
                 Port::Named(name) => {
                     let set = self.set(&SetDefinition { pods: &servers, port: Some((*protocol, name)) })?;
                     conditions.extend(FAMILIES.map(|family| {
-                        let (protocol, ip, set) = (protocol.name(), family.keyword(), set.name(family));
+                        let protocol = protocol.name();
+                        let ip = family.keyword();
+                        let set = set.name(family);
                         let text = format!("meta l4proto {protocol} {SERVER} {ip} saddr . {SERVER_PORT} @{set} ");
                         Condition(Some(family), text)
                     }));
@@ -216,8 +218,8 @@ impl<'a> Compiler<'a> {
     /// Lists the alternatives for cluster DNS, if an egress rule would allow upstream's. Its address is in no set of
     /// pods, because on other ports it leads to the node's own services.
     fn dns(&self, rule: &Rule) -> Vec<String> {
-        let (labels, namespace) =
-            (Labels::one(DNS_LABEL_KEY, DNS_LABEL_VALUE), self.cluster.namespaces.get(DNS_NAMESPACE));
+        let labels = Labels::one(DNS_LABEL_KEY, DNS_LABEL_VALUE);
+        let namespace = self.cluster.namespaces.get(DNS_NAMESPACE);
         let selects = |pods: &Pods| pods.scope.contains(DNS_NAMESPACE, namespace) && pods.selector.matches(&labels);
         let is_selected = rule.peers.as_ref().is_none_or(|peers| peers.pods.iter().any(selects));
         let mut alternatives = Vec::new();
@@ -232,7 +234,8 @@ impl<'a> Compiler<'a> {
             for address in &self.cluster.dns {
                 let has = |peers: &Peers| peers.ranges.iter().any(|(first, last)| (first..=last).contains(&address));
                 if is_selected || rule.peers.as_ref().is_some_and(has) {
-                    let (ip, port) = (Family::of(*address).keyword(), port_is(protocol, &(DNS_PORT..=DNS_PORT)));
+                    let ip = Family::of(*address).keyword();
+                    let port = port_is(protocol, &(DNS_PORT..=DNS_PORT));
                     alternatives.push(format!("{SERVER} {ip} saddr {address} {port}"));
                 }
             }
@@ -319,7 +322,8 @@ fn rule_cost(rule: &str) -> usize {
 }
 
 fn port_is(protocol: Protocol, numbers: &RangeInclusive<u16>) -> String {
-    let (first, last) = (numbers.start(), numbers.end());
+    let first = numbers.start();
+    let last = numbers.end();
     let numbers = if first == last { first.to_string() } else { format!("{first}-{last}") };
     format!("meta l4proto {} {SERVER_PORT} {numbers} ", protocol.name())
 }

@@ -71,7 +71,8 @@ impl Enforcer {
         ));
         // A node that never sees a policy never runs nft for it.
         self.reset_if_table_missing().await;
-        let (mut retry, mut has_succeeded) = (RETRY, true);
+        let mut retry = RETRY;
+        let mut has_succeeded = true;
         loop {
             tokio::select! {
                 Some(first) = policies.recv() => {

@@ -77,7 +77,8 @@ pub async fn admit(interface: &str, addresses: &[IpAddr]) -> io::Result<()> {
     let attachment = Attachment { interface: interface.to_owned(), pod };
     addresses.iter().try_for_each(|address| attachments::write(Path::new(ATTACHMENTS), *address, &attachment))?;
     let request = Request { pod: attachment.pod };
-    let (deadline, mut retry) = (Instant::now() + PLUGIN_TIMEOUT, RETRY);
+    let deadline = Instant::now() + PLUGIN_TIMEOUT;
+    let mut retry = RETRY;
     let mut reason_to_wait = None;
     loop {
         let not_ready = match timeout(RESPONSE_TIMEOUT, send_request(&request)).await {

@@ -209,7 +209,8 @@ impl Policy {
             let isolates = spec.policy_types.iter().any(|listed| listed == kind);
             isolates.then(|| rules.into_iter().map(|rule| Rule::of(rule, &metadata)).collect())
         };
-        let (ingress, egress) = (rules("Ingress", spec.ingress), rules("Egress", spec.egress));
+        let ingress = rules("Ingress", spec.ingress);
+        let egress = rules("Egress", spec.egress);
         Policy { uid: metadata.uid, version: metadata.resource_version, pods: spec.pod_selector, ingress, egress }
     }
 
@@ -234,10 +235,12 @@ impl Rule {
 
 impl Peers {
     fn of(specs: Vec<PeerSpec>, policy: &Metadata) -> Peers {
-        let (mut pods, mut ranges) = (Vec::new(), Vec::new());
+        let mut pods = Vec::new();
+        let mut ranges = Vec::new();
         for PeerSpec { pod_selector, namespace_selector, ip_block } in specs {
             if let Some(block) = ip_block {
-                let (namespace, name) = (&policy.namespace, &policy.name);
+                let namespace = &policy.namespace;
+                let name = &policy.name;
                 match block.ranges() {
                     Ok(found) => ranges.extend(found),
                     Err(error) => warn!(%namespace, %name, cidr = block.cidr, %error, "an ipBlock allows nothing"),

@@ -216,7 +216,8 @@ impl Ruleset {
 /// chain of its own, because `accept` ends only one of them. Every packet is evaluated, so a connection lasts only as
 /// long as a policy allows it. Nothing hooks into `output`: a node may always reach its pods.
 fn fixed_part() -> Vec<String> {
-    let (ingress, egress) = (map(Direction::Ingress), map(Direction::Egress));
+    let ingress = map(Direction::Ingress);
+    let egress = map(Direction::Egress);
     let mut commands = vec![command("add table", "")];
     commands.extend([ingress, egress].map(|map| command("add map", &format!("{map} {{ type ifname : verdict; }}"))));
     commands.push(command("add set", &format!("{HAIRPIN} {{ type ifname . ifname; }}")));

@@ -78,7 +78,8 @@ impl PeerWatches {
 /// Chooses the resource from which to read pods. Upstream's API server lacks the view, so there the administrator
 /// grants access to the pods themselves.
 async fn pod_resource(client: &Client) -> Resource<'static> {
-    let (one, mut retry) = (ListParams { limit: 1, ..ListParams::default() }, RETRY);
+    let one = ListParams { limit: 1, ..ListParams::default() };
+    let mut retry = RETRY;
     loop {
         let error = match client.list(POD_VIEW, None, &one).await {
             Ok(_) => return POD_VIEW,

@@ -25,7 +25,8 @@ fn role(name: &str) -> ChangeKind {
 }
 
 fn permit(name: &str, kind: Type, key: &str, end: &str) -> ChangeKind {
-    let (key, range_end) = (Bytes::copy_from_slice(key.as_bytes()), Bytes::copy_from_slice(end.as_bytes()));
+    let key = Bytes::copy_from_slice(key.as_bytes());
+    let range_end = Bytes::copy_from_slice(end.as_bytes());
     let perm = Some(Permission { perm_type: kind.into(), key, range_end });
     ChangeKind::RoleGrantPermission(pb::AuthRoleGrantPermissionRequest { name: name.into(), perm })
 }
@@ -113,8 +114,9 @@ fn authorization_depends_on_caller() {
         let caller = caller.as_ref();
         [auth_store.check_read(caller, b"a", b""), auth_store.check_admin(caller), auth_store.check_user(caller)]
     };
-    let (denied, empty, old) =
-        (Err(Rejection::PermissionDenied), Err(Rejection::UserEmpty), Err(Rejection::AuthOldRevision));
+    let denied = Err(Rejection::PermissionDenied);
+    let empty = Err(Rejection::UserEmpty);
+    let old = Err(Rejection::AuthOldRevision);
     let earlier = CallingUser { name: "root".into(), revision: auth_store.revision() - 1 };
     let cases = [
         (calling(&auth_store, "root"), [Ok(()), Ok(()), Ok(())]),
@@ -138,7 +140,8 @@ fn authorization_depends_on_caller() {
 #[test]
 fn auth_change_errors_match_etcd() {
     let revoke = |role: &str, key: &'static str| {
-        let (role, key) = (role.into(), Bytes::from_static(key.as_bytes()));
+        let role = role.into();
+        let key = Bytes::from_static(key.as_bytes());
         ChangeKind::RoleRevokePermission(pb::AuthRoleRevokePermissionRequest { role, key, range_end: Bytes::new() })
     };
     let login = |name: &str, revision| ChangeKind::Login(Login { name: name.into(), token: "t".into(), revision });

@@ -46,7 +46,8 @@ mod tests {
 
     #[test]
     fn token_ttl_is_refreshed_on_use() {
-        let (mut tokens, start) = (Tokens::default(), Instant::now());
+        let mut tokens = Tokens::default();
+        let start = Instant::now();
         tokens.insert("t", "ann", start);
         tokens.insert("u", "bob", start);
         let nearly = TTL - Duration::from_secs(1);

@@ -196,8 +196,10 @@ mod tests {
     proptest! {
         #[test]
         fn agrees_with_the_model(steps in steps()) {
-            let (mut index, mut model) = (Index::default(), Model::default());
-            let (mut now, mut compacted) = (1, 0);
+            let mut index = Index::default();
+            let mut model = Model::default();
+            let mut now = 1;
+            let mut compacted = 0;
             let mut gone = BTreeSet::new();
             for step in steps {
                 match step {

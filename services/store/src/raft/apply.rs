@@ -152,7 +152,8 @@ struct Compaction {
 }
 
 fn unfinished(state: &State) -> Option<Compaction> {
-    let (wanted, done) = (state.mvcc.compacted(), *state.compacted.borrow());
+    let wanted = state.mvcc.compacted();
+    let done = *state.compacted.borrow();
     (wanted > done).then_some(Compaction { to: wanted, cursor: None })
 }
 
@@ -370,7 +371,8 @@ impl Applier {
         round: &mut ApplyBatch,
         request: &pb::LeaseGrantRequest,
     ) -> Result<pb::LeaseGrantResponse, Error> {
-        let (id, ttl) = (request.id, request.ttl);
+        let id = request.id;
+        let ttl = request.ttl;
         self.state.leases.lock().grant(id, ttl, Instant::now())?;
         self.engine.put(&mut round.batch, schema::LEASE, &id.to_be_bytes(), &ttl.to_be_bytes());
         round.leases_changed = true;

@@ -123,14 +123,16 @@ type Callers = Vec<(usize, oneshot::Sender<Result<Applied, Error>>)>;
 
 /// Takes the proposals for one entry from the front of the queue; those of cancelled callers are dropped.
 fn take_batch(waiting: &mut VecDeque<PendingProposal>) -> (Vec<Proposal>, Callers) {
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     let fits = |proposed: &&PendingProposal| {
         count += proposed.changes.len();
         bytes += proposed.changes.iter().map(Message::encoded_len).sum::<usize>();
         count <= MAX_BATCH_PROPOSALS && bytes <= MAX_BATCH_BYTES
     };
     let share = waiting.iter().take_while(fits).count().max(1).min(waiting.len());
-    let (mut changes, mut callers) = (Vec::new(), Vec::new());
+    let mut changes = Vec::new();
+    let mut callers = Vec::new();
     for proposed in waiting.drain(..share).filter(|proposed| !proposed.answer.is_closed()) {
         callers.push((proposed.changes.len(), proposed.answer));
         changes.extend(proposed.changes);
@@ -181,7 +183,8 @@ mod tests {
     #[tokio::test]
     async fn pending_proposals_are_batched_with_separate_responses() {
         let sizes = Arc::new(Mutex::new(Vec::new()));
-        let (gate, seen) = (Arc::new(tokio::sync::Semaphore::new(0)), sizes.clone());
+        let gate = Arc::new(tokio::sync::Semaphore::new(0));
+        let seen = sizes.clone();
         let opened = gate.clone();
         let (proposer, queue) = queue();
         tokio::spawn(queue.collect(
@@ -200,7 +203,8 @@ mod tests {
         let waiting: Vec<_> = calls
             .iter()
             .map(|id| {
-                let (proposer, id) = (proposer.clone(), *id);
+                let proposer = proposer.clone();
+                let id = *id;
                 tokio::spawn(async move { proposer.propose(vec![revoke(id)]).await })
             })
             .collect();

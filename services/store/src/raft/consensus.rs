@@ -528,7 +528,8 @@ impl Consensus {
     fn successor(&self) -> Option<u64> {
         let voters = self.voters();
         let metrics = self.metrics.borrow_watched();
-        let (matched, answered) = (metrics.replication.as_ref()?, metrics.heartbeat.as_ref()?);
+        let matched = metrics.replication.as_ref()?;
+        let answered = metrics.heartbeat.as_ref()?;
         voters.into_iter().filter(|id| *id != self.id).max_by_key(|id| (matched.get(id), answered.get(id)))
     }
 

@@ -55,7 +55,8 @@ impl Turn {
     fn decide(self, silence: Duration, election_timeout: Duration) -> (bool, Duration) {
         let lease = lease(election_timeout);
         // The others may have heard the leader a moment later. A turn lasts for two rounds of messages and a sync.
-        let (margin, length) = (election_timeout / 50, election_timeout * 2 / 25);
+        let margin = election_timeout / 50;
+        let length = election_timeout * 2 / 25;
         let due = lease + margin + length * self.place;
         match () {
             () if silence < due => (false, due - silence),
@@ -89,8 +90,10 @@ async fn campaign(raft: Raft, id: u64, election_timeout: Duration) {
 
 /// Counts checks instead of measuring time, so that a stall of this process is not blamed on the leader.
 async fn watch_contact(raft: Raft, id: u64, interval: Duration, leaderless: watch::Sender<bool>) {
-    let (mut roles, metrics) = (raft.server_metrics(), raft.metrics());
-    let (mut last, mut missed) = ((None, None), 0);
+    let mut roles = raft.server_metrics();
+    let metrics = raft.metrics();
+    let mut last = (None, None);
+    let mut missed = 0;
     let publish = |now: bool| leaderless.send_if_modified(|before| std::mem::replace(before, now) != now);
     loop {
         let is_only_voter = roles.borrow_and_update().membership_config.voter_ids().eq([id]);

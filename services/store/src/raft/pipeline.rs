@@ -99,7 +99,9 @@ where
         feed: mpsc::Sender<pb::AppendRequest>,
         responses: Streaming<pb::AppendResponse>,
     ) -> Self {
-        let (open, in_flight, lingering) = (Some((input, feed)), VecDeque::new(), Lingering::default());
+        let open = Some((input, feed));
+        let in_flight = VecDeque::new();
+        let lingering = Lingering::default();
         Pipeline { member, transport, limit, open, responses, in_flight, lingering, held: None }
     }
 
@@ -193,7 +195,8 @@ mod tests {
 
     #[test]
     fn a_commit_waits_only_while_entries_follow_closely() {
-        let (mut lingering, start) = (Lingering::default(), Instant::now());
+        let mut lingering = Lingering::default();
+        let start = Instant::now();
         // Microseconds, whether the request has entries, and whether it waits.
         for (time, has_entries, waits) in [
             (0, true, false),

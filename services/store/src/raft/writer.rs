@@ -280,7 +280,9 @@ impl Acknowledgement {
 pub fn start(disk: Disk, tail: Arc<Mutex<Tail>>, applier: Applier, fatal: Fatal) -> io::Result<(Writer, Thread)> {
     let Disk { engine, wal, metrics, faults } = disk;
     let (to_sync, syncer) = {
-        let (fatal, metrics, faults) = (fatal.clone(), metrics.clone(), faults.clone());
+        let fatal = fatal.clone();
+        let metrics = metrics.clone();
+        let faults = faults.clone();
         thread::worker("store-sync", move |first, waiting| sync(first, waiting, &faults, &metrics, &fatal))?
     };
     let work = Mutex::new(Some(Work { engine, wal, metrics, faults, tail, applier, to_sync, fatal, grown: 0 }));
@@ -401,7 +403,9 @@ impl Work {
 
     /// Flushes the database on a dedicated thread, since that is slow and no caller waits for it.
     fn flush(&self, done: Done) {
-        let (engine, fatal, metrics) = (self.engine.clone(), self.fatal.clone(), self.metrics.clone());
+        let engine = self.engine.clone();
+        let fatal = self.fatal.clone();
+        let metrics = self.metrics.clone();
         let flush = move || {
             let start = Instant::now();
             let result = engine.sync();

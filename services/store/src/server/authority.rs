@@ -51,7 +51,9 @@ const fn code(character: u8) -> (u64, u32) {
 
 /// Packs text into the upper bits of 64, and returns the number of bits.
 const fn pack(text: &[u8], huffman: bool) -> (u64, u32) {
-    let (mut all, mut bits, mut place) = (0, 0, 0);
+    let mut all = 0;
+    let mut bits = 0;
+    let mut place = 0;
     while place < text.len() {
         let (code, length) = if huffman { code(text[place]) } else { (text[place] as u64, 8) };
         bits += length;
@@ -62,7 +64,8 @@ const fn pack(text: &[u8], huffman: bool) -> (u64, u32) {
 }
 
 const fn rewrite(from: &[u8], to: &[u8], huffman: bool) -> Rewrite {
-    let ((from, bits), (to, same)) = (pack(from, huffman), pack(to, huffman));
+    let (from, bits) = pack(from, huffman);
+    let (to, same) = pack(to, huffman);
     assert!(bits == same, "the sizes differ");
     Rewrite { huffman, bits, from, to }
 }
@@ -125,7 +128,8 @@ impl<S> CorrectedStream<S> {
                         continue;
                     }
                     let size = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
-                    let (kind, flags) = (header[3], header[4]);
+                    let kind = header[3];
+                    let flags = header[4];
                     self.state = State::Header([0; FRAME_HEADER], 0);
                     if kind != HEADERS || size > FRAME_LIMIT {
                         self.state = State::Payload(size);

@@ -91,7 +91,8 @@ impl lease_server::Lease for Lease {
         auth::check(&self.0, &request, AuthStore::check_user).await?;
         let (out, responses) = mpsc::channel(4);
         let forwarded = super::is_forwarded(&request);
-        let (member, mut requests) = (self.0.clone(), request.into_inner());
+        let member = self.0.clone();
+        let mut requests = request.into_inner();
         tokio::spawn(task::isolated(async move {
             while let Ok(Some(request)) = requests.message().await {
                 let id = request.id;

@@ -111,7 +111,8 @@ impl maintenance_server::Maintenance for Maintenance {
         let (out, responses) = mpsc::channel(4);
         let member = self.0.clone();
         tokio::task::spawn_blocking(move || {
-            let (dir, header) = (member.checkpoint_dir(), member.header(member.state.mvcc.revision()));
+            let dir = member.checkpoint_dir();
+            let header = member.header(member.state.mvcc.revision());
             snapshot::send(&member.engine, &dir, header, VERSION, &out);
         });
         Ok(Response::new(ReceiverStream::new(responses)))

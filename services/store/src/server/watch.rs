@@ -33,8 +33,10 @@ impl watch_server::Watch for Watch {
         let (out, responses) = mpsc::channel(IN_FLIGHT);
         let failure = out.clone();
         let requires_leader = request.metadata().get(store_api::REQUIRE_LEADER).is_some_and(|value| value == "true");
-        let (state, consensus) = (&self.member.state, self.member.consensus.clone());
-        let (auth, credentials) = (state.auth.clone(), credentials(&request));
+        let state = &self.member.state;
+        let consensus = self.member.consensus.clone();
+        let auth = state.auth.clone();
+        let credentials = credentials(&request);
         let allowed = Box::new(move |key: &[u8], end: &[u8]| {
             let caller = auth.caller(&credentials)?;
             auth.store().check_read(caller.as_ref(), key, end)

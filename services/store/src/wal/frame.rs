@@ -158,7 +158,8 @@ mod tests {
 
     /// A file of three frames of `size` bytes; the third knows that the first was synced.
     fn file(size: usize) -> (Vec<u8>, Vec<usize>) {
-        let (mut bytes, mut starts) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut starts = Vec::new();
         for (kind, durable) in [(1, 0), (2, 0), (3, 1)] {
             let offset = bytes.len();
             starts.push(offset);

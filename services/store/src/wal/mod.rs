@@ -233,7 +233,8 @@ impl Wal {
     fn locate(&self, index: u64, position: Position) -> Option<Stored> {
         let oldest = self.segments.front()?.number;
         let segment = self.segments.get(usize::try_from(position.file - oldest).ok()?)?;
-        let (path, file) = (segment.path.clone(), segment.file.clone());
+        let path = segment.path.clone();
+        let file = segment.file.clone();
         Some(Stored { index, path, file, number: segment.number, position })
     }
 
@@ -274,7 +275,9 @@ impl Wal {
     /// Writes the buffer to the current file.
     fn write(&mut self) -> Result<Pending, WalError> {
         let Segment { number, path, file } = self.current();
-        let (number, path, file) = (*number, path.clone(), file.clone());
+        let number = *number;
+        let path = path.clone();
+        let file = file.clone();
         let end = self.offset + self.buffer.len();
         if end > self.zeroed {
             let zeros = vec![0; (end - self.zeroed).next_multiple_of(ZEROS)];
@@ -315,7 +318,8 @@ impl Wal {
         };
         self.segments.push_back(Segment { number, path: path.into(), file: Arc::new(file) });
         (self.offset, self.zeroed) = (0, zeroed);
-        let (vote, (next, mark)) = (self.vote.clone(), self.purged.clone());
+        let vote = self.vote.clone();
+        let (next, mark) = self.purged.clone();
         let length = u32::try_from(vote.len()).unwrap_or(u32::MAX);
         self.put(Kind::Start, &[&length.to_be_bytes(), &vote, &next.to_be_bytes(), &mark]);
         self.write()?.sync()?;

@@ -179,7 +179,8 @@ impl Wal {
             return Err(InvalidRecord(format!("entry {next} is missing before entry {index}")));
         }
         self.forget_from(index);
-        let (offset, length) = (u32::try_from(offset), u32::try_from(end - offset));
+        let length = u32::try_from(end - offset);
+        let offset = u32::try_from(offset);
         let (Ok(offset), Ok(length)) = (offset, length) else { return Err("the file is too long".into()) };
         self.positions.push_back(Position { file, offset, length });
         Ok(())

@@ -117,7 +117,8 @@ mod tests {
     #[test]
     fn failed_preallocation_is_retried() {
         let dir = tempfile::tempdir().unwrap();
-        let (spare, log) = (Spare::default(), dir.path().join("log"));
+        let spare = Spare::default();
+        let log = dir.path().join("log");
         drop(spare.preallocation(dir.path(), 4096).unwrap());
         let lost = spare.preallocation(&dir.path().join("missing"), 4096).unwrap();
         assert!(spare.preallocation(dir.path(), 4096).is_none(), "a preallocation is in progress");

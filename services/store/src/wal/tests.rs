@@ -54,7 +54,9 @@ proptest! {
         let dir = tempfile::tempdir().unwrap();
         let mut log = open(dir.path());
         let mut model = BTreeMap::new();
-        let (mut next, mut vote, mut mark) = (0, Vec::new(), Vec::new());
+        let mut next = 0;
+        let mut vote = Vec::new();
+        let mut mark = Vec::new();
         for (turn, step) in steps.into_iter().enumerate() {
             match step {
                 Step::Append(count, size) => {

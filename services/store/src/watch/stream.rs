@@ -309,8 +309,10 @@ impl Session {
 
     async fn read_from_disk(&self, id: i64, from: i64, to: i64) -> Result<Step, Error> {
         let Some(watcher) = self.watchers.get(&id) else { return Ok(Step { events: Vec::new(), through: to }) };
-        let (mvcc, range, prev_kv, filters) =
-            (self.mvcc.clone(), watcher.range.clone(), watcher.prev_kv, watcher.filters.clone());
+        let mvcc = self.mvcc.clone();
+        let range = watcher.range.clone();
+        let prev_kv = watcher.prev_kv;
+        let filters = watcher.filters.clone();
         let read = move || read_history(&mvcc, &range, prev_kv, &filters, from, to);
         tokio::task::spawn_blocking(read).await.unwrap_or_else(|e| Err(Error::Consensus(e.to_string())))
     }
@@ -379,7 +381,9 @@ fn read_history(
     to: i64,
 ) -> Result<Step, Error> {
     let mut step = Step { events: Vec::new(), through: to };
-    let (mut bytes, mut records, mut last) = (0, 0, from);
+    let mut bytes = 0;
+    let mut records = 0;
+    let mut last = from;
     mvcc.history(from, to, |revision, tombstone, kv| {
         if revision.main != last && (bytes > RESPONSE_BYTES || records >= HISTORY_RECORDS) {
             // A step ends only between revisions.

@@ -87,7 +87,9 @@ async fn progress_does_not_overtake_events() {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     });
-    let (mut seen, mut promised, mut notified) = (1, 0, 0);
+    let mut seen = 1;
+    let mut promised = 0;
+    let mut notified = 0;
     while seen < WRITES + 1 || notified < 2 {
         let response = next(&mut responses).await;
         let events: Vec<i64> = response.events.iter().map(|event| event.kv.as_ref().unwrap().mod_revision).collect();

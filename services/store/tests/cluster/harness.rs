@@ -133,7 +133,8 @@ impl Cluster {
         let mut nodes = Vec::new();
         for member in 0..first + later {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let (proxy, port) = (listener.local_addr().unwrap().port(), free_port());
+            let proxy = listener.local_addr().unwrap().port();
+            let port = free_port();
             tokio::spawn(network.clone().serve(listener, member, port, member as u64));
             nodes.push(Node {
                 name: format!("m{member}"),

@@ -55,7 +55,8 @@ async fn every_member_serves_everything() {
 
     // Leadership transfers to the requested member, and only the leader accepts the request.
     let leader = cluster.leader().await;
-    let (to, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let to = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     let target_id = cluster.id(to).await;
     let refused =
         cluster.clients(other).maintenance.move_leader(pb::MoveLeaderRequest { target_id }).await.unwrap_err();

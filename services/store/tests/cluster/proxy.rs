@@ -76,13 +76,15 @@ impl Network {
         let mut random = SmallRng::seed_from_u64(seed);
         let proxy = listener.local_addr().unwrap().port();
         while let Ok((incoming, from)) = listener.accept().await {
-            let (network, seed) = (self.clone(), random.random());
+            let network = self.clone();
+            let seed = random.random();
             tokio::spawn(async move {
                 // A process that was just killed no longer owns the socket.
                 let Some(source) = network.owner(from.port(), proxy) else { return };
                 let Ok(outgoing) = TcpStream::connect(("127.0.0.1", port)).await else { return };
                 let (Ok(()), Ok(())) = (incoming.set_nodelay(true), outgoing.set_nodelay(true)) else { return };
-                let ((from_read, from_write), (to_read, to_write)) = (incoming.into_split(), outgoing.into_split());
+                let (from_read, from_write) = incoming.into_split();
+                let (to_read, to_write) = outgoing.into_split();
                 let there = pump(from_read, to_write, network.rules[source][member].subscribe(), seed);
                 let back = pump(to_read, from_write, network.rules[member][source].subscribe(), seed ^ 1);
                 // When one direction ends, so does the other.
@@ -98,7 +100,8 @@ impl Network {
     fn owner(&self, port: u16, to: u16) -> Option<usize> {
         const ESTABLISHED: &str = "01";
         let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
-        let (local, remote) = (format!("0100007F:{port:04X}"), format!("0100007F:{to:04X}"));
+        let local = format!("0100007F:{port:04X}");
+        let remote = format!("0100007F:{to:04X}");
         let rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
         // The same local port may belong to several connections.
         let mut own = rows.filter(|row| row.len() > 9 && row[1] == local && row[2] == remote && row[3] == ESTABLISHED);

@@ -94,7 +94,8 @@ fn answer_streams(listener: &TcpListener, name: &str) {
 
 /// Tries every `PROTOCOL:ADDRESS:PORT` at once and returns a line for each. Options come before the targets.
 pub fn probe(mut words: &[&str]) -> io::Result<Vec<String>> {
-    let (mut size, mut timeout) = (1, TIMEOUT);
+    let mut size = 1;
+    let mut timeout = TIMEOUT;
     while let [option @ ("--size" | "--timeout"), value, rest @ ..] = words {
         let value: u32 = value.parse().map_err(|_| invalid(value))?;
         match *option {

@@ -80,7 +80,9 @@ fn forged(source: &str) -> io::Result<UdpSocket> {
 pub fn hear(port: u16) -> Result<BTreeSet<String>, String> {
     let socket = listen(port)?;
     socket.set_read_timeout(Some(30 * TIMEOUT)).map_err(|e| e.to_string())?;
-    let (mut received, mut begun, mut text) = (BTreeSet::new(), false, [0; 512]);
+    let mut received = BTreeSet::new();
+    let mut begun = false;
+    let mut text = [0; 512];
     loop {
         let length = socket.recv(&mut text).map_err(|e| format!("UDP port {port}: {e}"))?;
         if &text[..length] != END {
@@ -105,7 +107,8 @@ mod tests {
     #[test]
     fn a_server_answers_the_same_port_twice() {
         let free = || UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-        let (server, client) = (free(), free());
+        let server = free();
+        let client = free();
         serve(server, "pod-1").unwrap();
         for _ in 0..2 {
             assert_eq!(ask(client, &format!("127.0.0.1:{server}")).unwrap(), "pod-1\n");

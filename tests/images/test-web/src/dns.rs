@@ -144,7 +144,8 @@ fn parse_answer(id: u16, message: &[u8], wanted: u16) -> Option<Result<Vec<Range
         3 => return Some(Ok(Vec::new())),
         code => return Some(Err(format!("response code {code}"))),
     }
-    let (questions, answers) = (number(4)?, number(6)?);
+    let questions = number(4)?;
+    let answers = number(6)?;
     let mut at = 12;
     for _ in 0..questions {
         at = skip_name(message, at)? + 4;
@@ -152,7 +153,8 @@ fn parse_answer(id: u16, message: &[u8], wanted: u16) -> Option<Result<Vec<Range
     let mut records = Vec::new();
     for _ in 0..answers {
         at = skip_name(message, at)?;
-        let (kind, length) = (number(at)?, usize::from(number(at + 8)?));
+        let kind = number(at)?;
+        let length = usize::from(number(at + 8)?);
         let data = at + 10..at + 10 + length;
         message.get(data.clone())?;
         at = data.end;

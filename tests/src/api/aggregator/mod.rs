@@ -67,8 +67,8 @@ fn wardle(discovery: &Value) -> &Value {
 impl Scene {
     /// Restarts the API server with a front proxy certificate made as on a machine.
     async fn start(mut stack: Stack) -> Result<Self> {
-        let (front, ca) =
-            (Ca::derive("front-proxy-ca", pki::KeyPair::generate()?.private_pem())?, Ca::generate("sample")?);
+        let front = Ca::derive("front-proxy-ca", pki::KeyPair::generate()?.private_pem())?;
+        let ca = Ca::generate("sample")?;
         let request = IssueRequest { common_name: "front".into(), valid_for_days: 2, ..IssueRequest::default() };
         let dns_names = vec!["wardle.default.svc".into(), "metrics.default.svc".into()];
         let serving = ca.issue(IssueRequest { dns_names, usage: Usage::Server, ..request.clone() })?;
@@ -156,7 +156,8 @@ impl Scene {
         self.admin.create(SERVICES, &json!({"metadata": {"name": "wardle"}, "spec": spec})).await?;
         self.expect_condition(NAME, "Passed", "all checks passed").await?;
 
-        let (path, stranger) = (format!("{API_SERVICES}/{NAME}"), Ca::generate("stranger")?);
+        let path = format!("{API_SERVICES}/{NAME}");
+        let stranger = Ca::generate("stranger")?;
         self.patch(&path, json!({"spec": {"caBundle": BASE64_STANDARD.encode(stranger.cert_pem())}})).await?;
         let refused = |reply: &Reply| reply.status == 503;
         self.until(FLUNDERS, "*/*", refused).await.context("a certificate of another CA")?;
@@ -244,7 +245,8 @@ impl Scene {
     }
 
     async fn streams(&mut self) -> Result<()> {
-        let (mut watcher, mut upgrader) = (self.api.open().await?, self.api.open().await?);
+        let mut watcher = self.api.open().await?;
+        let mut upgrader = self.api.open().await?;
         let mut events = watcher.watch(&format!("{FLUNDERS}?watch=true")).await?;
         let flunder = json!({"apiVersion": "wardle.example.com/v1", "kind": "Flunder", "metadata": {"name": "first"}});
         self.admin.create(FLUNDERS, &flunder).await?;
@@ -254,7 +256,8 @@ impl Scene {
         let headers = [("connection", "Upgrade"), ("upgrade", "echo")];
         let response = upgrader.send(Method::GET, &format!("{FLUNDERS}/a/echo"), &headers, Bytes::new()).await?;
         ensure!(response.status() == 101, "an upgrade: {}", response.status());
-        let (mut stream, mut echo) = (TokioIo::new(hyper::upgrade::on(response).await?), [0; 4]);
+        let mut stream = TokioIo::new(hyper::upgrade::on(response).await?);
+        let mut echo = [0; 4];
         stream.write_all(b"ping").await?;
         tokio::time::timeout(TIMEOUT, stream.read_exact(&mut echo)).await??;
         ensure!(&echo == b"ping", "{echo:?}");

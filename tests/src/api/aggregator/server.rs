@@ -51,9 +51,12 @@ pub struct Sample {
 impl Sample {
     /// Serves on a listener. `identity` holds the certificate and its key.
     pub fn on(listener: TcpListener, identity: &Path, front_proxy_ca: &Path) -> Result<Self> {
-        let (required, protocols): (_, [&[u8]; 2]) = (daemon::tls::ClientAuth::Required, [b"h2", b"http/1.1"]);
+        let required = daemon::tls::ClientAuth::Required;
+        let protocols: [&[u8]; 2] = [b"h2", b"http/1.1"];
         let tls = daemon::tls::server_config(identity, identity, Some(front_proxy_ca), required, &protocols)?;
-        let (port, state, mut task) = (listener.local_addr()?.port(), State::default(), JoinSet::new());
+        let port = listener.local_addr()?.port();
+        let state = State::default();
+        let mut task = JoinSet::new();
         task.spawn(serve(listener, tls.into(), state.clone()));
         Ok(Self { port, state, _task: task })
     }
@@ -66,7 +69,9 @@ impl Sample {
 async fn serve(listener: TcpListener, tls: TlsAcceptor, state: State) {
     let mut connections = JoinSet::new();
     while let Ok((tcp, _)) = listener.accept().await {
-        let (tls, state, mut health) = (tls.clone(), state.clone(), state.health.subscribe());
+        let tls = tls.clone();
+        let mut health = state.health.subscribe();
+        let state = state.clone();
         let serving = async move {
             let Ok(stream) = tls.accept(tcp).await else { return };
             let service = service_fn(move |request| handle(request, state.clone()));

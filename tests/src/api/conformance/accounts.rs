@@ -93,7 +93,8 @@ async fn access_review(fixture: Fixture) -> Result<()> {
 
 /// Covers the approval subresource and the signer field selector of CSRs.
 async fn csr_approval(fixture: Fixture) -> Result<()> {
-    let (name, signer) = (&fixture.namespace, format!("example.com/{}", fixture.namespace));
+    let name = &fixture.namespace;
+    let signer = format!("example.com/{}", fixture.namespace);
     let mut request = lifecycle::object_of(CSRS.plural)?;
     request["metadata"] = json!({"name": name});
     request["spec"]["signerName"] = json!(signer);

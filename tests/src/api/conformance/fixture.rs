@@ -231,7 +231,8 @@ pub fn expect_newer(old: &Value, new: &Value) -> Result<()> {
         let text = meta::resource_version(object);
         text.parse::<u128>().ok().filter(|_| !text.starts_with('0')).with_context(|| format!("the version {text:?}"))
     };
-    let (old, new) = (version(old)?, version(new)?);
+    let old = version(old)?;
+    let new = version(new)?;
     ensure!(new > old, "version {new} is not newer than {old}");
     Ok(())
 }

@@ -159,7 +159,9 @@ impl Lifecycle<'_> {
     }
 
     async fn check_update(&mut self) -> Result<()> {
-        let (fixture, resource, name) = (self.fixture, self.resource, self.names[0].clone());
+        let fixture = self.fixture;
+        let resource = self.resource;
+        let name = self.names[0].clone();
         let before = fixture.get(resource, &name).await?;
         let expected = patch::merge(json!({"metadata": {"labels": {"patched": "true"}}}), &or_empty(&self.row.patch))?;
         let patched = fixture.patch(resource, &name, None, Patch::Strategic(expected.clone())).await?;
@@ -191,7 +193,9 @@ impl Lifecycle<'_> {
     }
 
     async fn status(&mut self, [first, second]: &[Value; 2]) -> Result<()> {
-        let (fixture, resource, name) = (self.fixture, self.resource, self.names[0].clone());
+        let fixture = self.fixture;
+        let resource = self.resource;
+        let name = self.names[0].clone();
         let whole = fixture.get(resource, &name).await?;
         let read = fixture.client.get_raw(&resource.path(fixture.scope(), Some(&name), Some("status"))).await?;
         let same = json!({"kind": resource.kind, "metadata": {"uid": meta::uid(&whole)}});
@@ -236,7 +240,9 @@ impl Lifecycle<'_> {
 
     /// A watch delivers each change once, in order, with the object that the write returned.
     async fn check_watch(&self, watch: &mut Watch) -> Result<()> {
-        let (mut last, mut seen, mut ends) = (json!({"metadata": {"resourceVersion": "1"}}), BTreeMap::new(), 0);
+        let mut last = json!({"metadata": {"resourceVersion": "1"}});
+        let mut seen = BTreeMap::new();
+        let mut ends = 0;
         while ends < 3 {
             let event = watch.next().await?;
             expect_newer(&last, &event.object)?;

@@ -47,7 +47,8 @@ impl<'a> Pages<'a> {
     /// Reads a page and returns whether another follows.
     async fn next(&mut self) -> Result<bool> {
         let page = self.fixture.client.get_raw(&self.path()).await?;
-        let (metadata, items) = (&page["metadata"], page["items"].as_array().context("no items")?);
+        let metadata = &page["metadata"];
+        let items = page["items"].as_array().context("no items")?;
         ensure!(items.len() <= self.limit, "{} items", items.len());
         for item in items {
             ensure!(item["metadata"]["name"] == name(self.found), "{} as number {}", item["metadata"], self.found);

@@ -53,7 +53,8 @@ async fn status(fixture: Fixture) -> Result<()> {
 }
 
 async fn update_and_patch(fixture: Fixture) -> Result<()> {
-    let (name, before) = (&fixture.namespace, fixture.get(NAMESPACES, &fixture.namespace).await?);
+    let name = &fixture.namespace;
+    let before = fixture.get(NAMESPACES, &fixture.namespace).await?;
     let expected = json!({"metadata": {"labels": {"test": "patched"}}});
     let patched = fixture.patch(NAMESPACES, name, None, Patch::Strategic(expected.clone())).await?;
     expect_subset(&patched, &expected)?;

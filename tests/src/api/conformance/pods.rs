@@ -99,7 +99,8 @@ fn amounts([cpu, memory, storage]: [&str; 3]) -> Value {
 }
 
 async fn limits(fixture: Fixture) -> Result<()> {
-    let (most, usual) = (amounts(["500m", "500Mi", "500Gi"]), amounts(["100m", "200Mi", "200Gi"]));
+    let most = amounts(["500m", "500Mi", "500Gi"]);
+    let usual = amounts(["100m", "200Mi", "200Gi"]);
     let mut watch = fixture.watch(LIMITS, "", "").await?;
     let limit = json!({"type": "Container", "min": amounts(["50m", "100Mi", "100Gi"]), "max": most, "default": most,
                        "defaultRequest": usual});

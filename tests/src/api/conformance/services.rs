@@ -40,14 +40,16 @@ async fn selector_creates_endpoints(fixture: Fixture) -> Result<()> {
 }
 
 async fn api_server_endpoints(fixture: Fixture) -> Result<()> {
-    let (client, default) = (&fixture.client, Some("default"));
+    let client = &fixture.client;
+    let default = Some("default");
     let everywhere = client.list(SERVICES, None, &ListParams::default()).await?.items;
     let is_it = |service: &Value| meta::key(service) == "default/kubernetes";
     ensure!(everywhere.iter().any(is_it), "{} Services, but not the kubernetes Service", everywhere.len());
     client.get(SERVICES, default, "kubernetes").await?;
     let endpoints = client.get(ENDPOINTS, default, "kubernetes").await?;
     let slices = client.list(ENDPOINTSLICES, default, &slices_of("kubernetes")).await?.items;
-    let (subset, slice) = (&endpoints["subsets"][0], slices.first().context("no slice")?);
+    let subset = &endpoints["subsets"][0];
+    let slice = slices.first().context("no slice")?;
     ensure!(subset["addresses"][0]["ip"].is_string(), "{endpoints}");
     ensure!(subset["addresses"][0]["ip"] == slice["endpoints"][0]["addresses"][0], "{endpoints} but {slice}");
     ensure!(subset["ports"][0]["port"] == slice["ports"][0]["port"], "{endpoints} but {slice}");

@@ -103,7 +103,8 @@ async fn leaving_selector(fixture: Fixture) -> Result<()> {
 /// Watches started at each version of the first watch deliver the same subsequent events.
 async fn same_order(fixture: Fixture) -> Result<()> {
     let watching = async {
-        let (mut watches, mut version) = (Vec::new(), "0".to_owned());
+        let mut watches = Vec::new();
+        let mut version = "0".to_owned();
         for _ in 0..WATCHES {
             watches.push(fixture.watch(CONFIGMAPS, "", &version).await?);
             let mut first_seen = None;
@@ -125,7 +126,8 @@ async fn same_order(fixture: Fixture) -> Result<()> {
 
 /// Creates, updates and deletes ConfigMaps until dropped or a request fails.
 async fn write_forever(fixture: &Fixture) -> Error {
-    let (mut pace, client) = (interval(PACE), &fixture.client);
+    let mut pace = interval(PACE);
+    let client = &fixture.client;
     for number in 0.. {
         let name = format!("map-{number}");
         let changed = json!({"metadata": {"name": name}, "data": {"a": "b"}});

@@ -81,7 +81,8 @@ impl Outcome {
                 }
                 (_, (pointer, wanted)) => {
                     let (pointer, wanted) = if pointer.starts_with('/') { (pointer, wanted) } else { ("", rest) };
-                    let (actual, wanted) = (self.json.pointer(pointer).unwrap_or(&Value::Null), yaml(wanted)?);
+                    let actual = self.json.pointer(pointer).unwrap_or(&Value::Null);
+                    let wanted = yaml(wanted)?;
                     let shown = if actual.is_null() { self.summary() } else { shorten(&actual.to_string()) };
                     (if mark == "=" { *actual == wanted } else { includes(actual, &wanted) }, shown)
                 }

@@ -75,7 +75,8 @@ async fn judged(server: &Server, name: &str) -> Result<bool> {
 /// Defines a kind, uses it on every server without delay and deletes it. The next round must not find its objects.
 async fn is_served_everywhere(server: &Server, sessions: &mut [Session]) -> Result<Duration> {
     const WIDGETS: &str = "/apis/example.com/v1/namespaces/default/widgets";
-    let (mut own, path) = (server.open().await?, format!("{CRDS}/widgets.example.com"));
+    let mut own = server.open().await?;
+    let path = format!("{CRDS}/widgets.example.com");
     let start = Instant::now();
     own.create(CRDS, &templates::definition("example.com", json!({}))).await?;
     ensure!(judged(server, "widgets.example.com").await?, "the definition was not established");

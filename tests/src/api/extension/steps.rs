@@ -101,7 +101,8 @@ impl<'a> Runner<'a> {
         match verb {
             "GET" | "DELETE" | "POST" | "PUT" | "PATCH" | "APPLY" | "EDIT" => return self.request(verb, rest).await,
             "create" => {
-                let (path, body) = (self.variables.expand("$widgets"), object(more)?);
+                let path = self.variables.expand("$widgets");
+                let body = object(more)?;
                 let body = templates::widget(&path, overlay(json!({"metadata": {"name": first}}), &body));
                 return self.send("POST", &path, vec![], body.to_string()).await;
             }

@@ -82,7 +82,8 @@ impl Webhook {
         let protocols: [&[u8]; 2] = [b"h2", b"http/1.1"];
         let tls =
             daemon::tls::server_config(file.path(), file.path(), None, daemon::tls::ClientAuth::None, &protocols)?;
-        let (port, state) = (listener.local_addr()?.port(), Arc::default());
+        let port = listener.local_addr()?.port();
+        let state = Arc::default();
         let mut task = JoinSet::new();
         let serving = serve(listener, TlsAcceptor::from(tls), Arc::clone(&state));
         task.spawn(async move {
@@ -107,7 +108,9 @@ impl Webhook {
 async fn serve(listener: TcpListener, tls: TlsAcceptor, state: Arc<Mutex<State>>) {
     let mut connections = JoinSet::new();
     while let Ok((tcp, _)) = listener.accept().await {
-        let (tls, state, connection) = (tls.clone(), Arc::clone(&state), connections.len());
+        let tls = tls.clone();
+        let state = Arc::clone(&state);
+        let connection = connections.len();
         connections.spawn(async move {
             let _ = tcp.set_nodelay(true);
             let Ok(stream) = tls.accept(tcp).await else { return };

@@ -97,7 +97,8 @@ impl Lifecycle<'_> {
     }
 
     async fn check_create(&mut self) -> Result<()> {
-        let (at, body) = (&self.row.path, Bytes::from(self.row.object.to_string()));
+        let at = &self.row.path;
+        let body = Bytes::from(self.row.object.to_string());
         expect_status(
             &self.session.request(Method::POST, &format!("{at}?dryRun=All"), JSON, body.clone()).await?,
             201,
@@ -205,7 +206,8 @@ impl Lifecycle<'_> {
     }
 
     async fn check_apply(&mut self) -> Result<()> {
-        let (object_path, second) = (self.object_path.clone(), format!("{}?fieldManager=second", self.object_path));
+        let object_path = self.object_path.clone();
+        let second = format!("{}?fieldManager=second", self.object_path);
         let mut config = json!({"apiVersion": self.known.group_version, "kind": self.known.kind,
             "metadata": {"name": self.name, "labels": {"golden": "no"}}});
         expect_error(
@@ -233,7 +235,8 @@ impl Lifecycle<'_> {
         expect_status(&without, 200, "an empty apply")?;
         let labels = &without.json()["metadata"]["labels"];
         ensure!(labels.get("golden").is_none() && labels["part"] == "golden", "labels {labels}");
-        let (other, path) = (self.other.clone(), format!("{}?fieldManager=second", self.other_path));
+        let other = self.other.clone();
+        let path = format!("{}?fieldManager=second", self.other_path);
         let created = self.patch(&path, APPLY, &other).await?;
         expect_status(&created, 201, "create by apply")?;
         let object_path = self.other_path.clone();
@@ -341,7 +344,8 @@ impl Lifecycle<'_> {
             && !had_finalizers
             && !DELETE_RETURNS_OBJECT.contains(&self.resource.as_str())
         {
-            let (plural, details) = (self.row.path.rsplit('/').next().unwrap_or_default(), &response["details"]);
+            let plural = self.row.path.rsplit('/').next().unwrap_or_default();
+            let details = &response["details"];
             ensure!(response["kind"] == "Status" && response["status"] == "Success", "{response}");
             ensure!(
                 details["name"] == self.name.as_str() && details["kind"] == plural && details["uid"] == uid,
@@ -388,7 +392,8 @@ impl Lifecycle<'_> {
     }
 
     async fn check_delete_collection(&mut self) -> Result<()> {
-        let (at, other) = (format!("{}?labelSelector=part%3Dgolden", self.row.path), self.other_path.clone());
+        let at = format!("{}?labelSelector=part%3Dgolden", self.row.path);
+        let other = self.other_path.clone();
         if !self.known.can("deletecollection") {
             expect_status(&self.delete(&at, &json!({})).await?, 405, "without the verb")?;
             expect_status(&self.delete(&other, &json!({})).await?, 200, "one by one")?;
@@ -427,7 +432,8 @@ async fn check_watch(server: &Server, lifecycle: &Lifecycle<'_>, from: &str) -> 
     let selector = format!("fieldSelector=metadata.name%3D{}", lifecycle.name);
     let path = format!("{}?watch=true&resourceVersion={from}&{selector}", lifecycle.row.path);
     let mut watcher = server.open().await?;
-    let (mut events, mut last) = (watcher.watch(&path).await?, 0);
+    let mut events = watcher.watch(&path).await?;
+    let mut last = 0;
     let mut seen: Vec<String> = Vec::new();
     while seen.last().is_none_or(|kind| kind != "DELETED") {
         let event = events.next().await?;

@@ -147,7 +147,8 @@ pub async fn run(stack: Stack) -> Result<()> {
     session.create("/api/v1/namespaces/default/serviceaccounts", &json!({"metadata": {"name": "default"}})).await?;
     let rows = rows()?;
     let mut surface = discover(&mut session).await?;
-    let (mut failures, mut requests) = (Vec::new(), 0);
+    let mut failures = Vec::new();
+    let mut requests = 0;
     for row in &rows {
         let (path, plural) = split_path(&row.path);
         let Some(known) = surface.remove(&(path.to_owned(), plural.to_owned())) else {

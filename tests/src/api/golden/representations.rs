@@ -62,8 +62,8 @@ async fn lists(lifecycle: &mut Lifecycle<'_>) -> Result<()> {
 }
 
 async fn tables(lifecycle: &mut Lifecycle<'_>) -> Result<()> {
-    let (object_path, at) =
-        (lifecycle.object_path.clone(), format!("{}?labelSelector=part%3Dgolden", lifecycle.row.path));
+    let object_path = lifecycle.object_path.clone();
+    let at = format!("{}?labelSelector=part%3Dgolden", lifecycle.row.path);
     for (path, rows) in [(&object_path, 1), (&at, 2)] {
         let table = get_as(lifecycle, path, TABLE).await?;
         expect_status(&table, 200, "a table")?;

@@ -41,7 +41,8 @@ async fn certificate(stack: &Stack) -> Result<()> {
     let end = Instant::now() + CERT_LIFETIME;
     let tls = stack.tls_expiring("root", &["system:masters"], CERT_LIFETIME)?;
     let open = || Session::open(stack.api_address(), &tls);
-    let (mut resting, mut watching) = (open().await?, open().await?);
+    let mut resting = open().await?;
+    let mut watching = open().await?;
     ensure!(resting.get(DEFAULT).await?.status == 200, "a certificate that is still good");
     let events = watching.watch(WATCH).await?;
     timeout_at(end + PROPAGATION_TIMEOUT, wait_for_end(events)).await.context("a watch outlives its certificate")?;

@@ -107,7 +107,8 @@ impl Issuer {
     /// An unknown key ID triggers a refetch, and a withdrawn key is no longer trusted.
     pub async fn check_rotation(&self, anonymous: &mut Client) -> Result<()> {
         self.rotate("two")?;
-        let (old, new) = (self.token(0, "one", &json!({}))?, self.token(1, "two", &json!({}))?);
+        let old = self.token(0, "one", &json!({}))?;
+        let new = self.token(1, "two", &json!({}))?;
         anonymous.bearer(&old).await?;
         let before = lock(&self.published).fetches;
         anonymous.until(201, &[("authorization", &format!("Bearer {new}"))]).await?;
@@ -120,7 +121,9 @@ impl Issuer {
 
 async fn serve(listener: TcpListener, tls: TlsAcceptor, url: String, published: Arc<Mutex<Published>>) {
     while let Ok((tcp, _)) = listener.accept().await {
-        let (tls, url, published) = (tls.clone(), url.clone(), Arc::clone(&published));
+        let tls = tls.clone();
+        let url = url.clone();
+        let published = Arc::clone(&published);
         tokio::spawn(async move {
             let Ok(stream) = tls.accept(tcp).await else { return };
             let service = service_fn(move |request: Request<Incoming>| {

@@ -265,12 +265,14 @@ async fn impersonation_on_public_paths(jim: &mut Client, admin: &mut Client) -> 
     for path in ["/version", "/healthz", "/livez", "/readyz"] {
         let refused = get(jim, path, "root").await?;
         ensure!(refused.status == 403, "{path} as a user that jim may not impersonate: {}", refused.status);
-        let (own, others) = (get(admin, path, "").await?, get(admin, path, "jane").await?);
+        let own = get(admin, path, "").await?;
+        let others = get(admin, path, "jane").await?;
         let schema = |response: &Reply| response.headers.get("x-kubernetes-pf-flowschema-uid").cloned();
         ensure!((own.status, others.status) == (200, 200), "{path}: {}, as jane {}", own.status, others.status);
         ensure!(schema(&own) != schema(&others), "{path} as jane counts as the administrator's request");
     }
-    let (own, others) = (get(admin, "/livez/ping", "").await?, get(admin, "/livez/ping", "jane").await?);
+    let own = get(admin, "/livez/ping", "").await?;
+    let others = get(admin, "/livez/ping", "jane").await?;
     ensure!((own.status, others.status) == (200, 403), "a single check: {}, as jane {}", own.status, others.status);
     Ok(())
 }

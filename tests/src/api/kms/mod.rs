@@ -38,7 +38,8 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     stack.write("encryption.yaml", &PLAIN.replace("  - identity", &format!("{provider}  - identity")))?;
     let files = stack.store_folder();
     // Keep writing until the configuration has been reloaded.
-    let (deadline, mut created) = (Instant::now() + RELOAD_TIMEOUT, 0);
+    let deadline = Instant::now() + RELOAD_TIMEOUT;
+    let mut created = 0;
     while !files_contain(&files, b"k8s:enc:kms:v2:vault:")? {
         ensure!(Instant::now() < deadline, "no value has the prefix of the key service");
         created += 1;

@@ -89,7 +89,8 @@ fn kubelet_attempts() -> Vec<Attempt> {
 fn service_attempts() -> Vec<Attempt> {
     let label = || json!({"metadata": {"labels": {"a": "b"}}}).to_string();
     let announcement = || json!({"metadata": {"annotations": {"corten.dev/pod-network": "{}"}}}).to_string();
-    let (get, none) = (Method::GET, String::new);
+    let get = Method::GET;
+    let none = String::new;
     let refused = "at the cluster scope";
     vec![
         ("system:pod-network", get.clone(), "/api/v1/nodes", none(), ""),

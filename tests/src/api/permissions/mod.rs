@@ -79,7 +79,8 @@ fn compare(found: &BTreeSet<String>) -> Result<()> {
         }
     }
     let lines = |sign: &str, lines: Vec<&String>| lines.iter().map(|l| format!("{sign} {l}\n")).collect::<String>();
-    let (new, gone) = (found.difference(&listed).collect::<Vec<_>>(), listed.difference(found).collect::<Vec<_>>());
+    let new = found.difference(&listed).collect::<Vec<_>>();
+    let gone = listed.difference(found).collect::<Vec<_>>();
     let differ = lines("+", new) + &lines("-", gone);
     ensure!(differ.is_empty(), "permissions.txt does not match the actual permissions:\n{differ}");
     Ok(())
@@ -201,7 +202,8 @@ async fn add_node_permissions(
 fn resource_attributes(group: &str, resource: &str, namespaced: bool, verb: &str, name: &str) -> Value {
     let (plural, sub) = resource.split_once('/').unwrap_or((resource, ""));
     let mut attributes = json!({"group": group, "version": "v1", "resource": plural, "subresource": sub, "verb": verb});
-    let (own, collection) = (name == "n1", matches!(verb, "list" | "watch" | "deletecollection"));
+    let own = name == "n1";
+    let collection = matches!(verb, "list" | "watch" | "deletecollection");
     if namespaced && (own || !collection) {
         attributes["namespace"] = if plural == "leases" { "kube-node-lease" } else { "default" }.into();
     }

@@ -159,7 +159,8 @@ impl ServerPair {
             ours.request(method.clone(), path, media, body.clone().into()),
             theirs.request(method, path, media, body.into())
         )?;
-        let (a, b) = (ours.json(), theirs.json());
+        let a = ours.json();
+        let b = theirs.json();
         Ok(match (ours.status < 400, theirs.status < 400) {
             (true, true) => difference(&comparable(a), &comparable(b), String::new())
                 .map(|(path, ours, theirs)| format!("{path} is {ours}, upstream has {theirs}")),

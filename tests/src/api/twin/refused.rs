@@ -15,7 +15,9 @@ pub async fn run(both: &mut ServerPair, found: &mut Differences) -> Result<()> {
     for line in TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let mut words = line.splitn(4, ' ');
         let mut word = || words.next().with_context(|| format!("incomplete line: {line}"));
-        let (method, path, media) = (word()?.parse::<Method>()?, word()?, word()?);
+        let method = word()?.parse::<Method>()?;
+        let path = word()?;
+        let media = word()?;
         let body = Bytes::copy_from_slice(word()?.as_bytes());
         let media = match media {
             "merge" => "application/merge-patch+json",
@@ -26,7 +28,8 @@ pub async fn run(both: &mut ServerPair, found: &mut Differences) -> Result<()> {
             session.request(method.clone(), path, media, body.clone()).await.map(|response| summarize(&response))
         };
         let [ours, theirs] = &mut both.0;
-        let (ours, theirs) = (ask(ours).await?, ask(theirs).await?);
+        let ours = ask(ours).await?;
+        let theirs = ask(theirs).await?;
         let differs = (ours != theirs)
             .then(|| format!("\n    {}\n  upstream\n    {}", ours.join("\n    "), theirs.join("\n    ")));
         found.note(format!("refused {line}"), differs);

@@ -145,7 +145,8 @@ impl Node for Driver {
         let target = request.target_path.as_str();
         let inline = request.volume_context.get("csi.storage.k8s.io/ephemeral").is_some_and(|e| e == "true");
         if is_block(request.volume_capability.as_ref()) {
-            let (kind, mode) = (SFlag::S_IFBLK, Mode::from_bits_truncate(0o660));
+            let kind = SFlag::S_IFBLK;
+            let mode = Mode::from_bits_truncate(0o660);
             match mknod(target, kind, mode, self.disk.number) {
                 Err(Errno::EEXIST) => {}
                 other => other.map_err(failed)?,

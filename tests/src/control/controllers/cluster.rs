@@ -120,7 +120,8 @@ pub(super) async fn root_certificate(fixture: &Fixture) -> Result<()> {
 
 /// A bootstrap token signs cluster-info and is deleted when it expires.
 pub(super) async fn bootstrap_tokens(fixture: &Fixture) -> Result<()> {
-    let (component, public) = (Some("kube-system"), Some("kube-public"));
+    let component = Some("kube-system");
+    let public = Some("kube-public");
     let info = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "cluster-info"},
                       "data": {"kubeconfig": "a text to sign"}});
     fixture.client.create(CONFIGMAPS, public, &info).await?;

@@ -67,7 +67,8 @@ pub async fn run() -> Result<()> {
     let lost = Arc::new(AtomicUsize::new(0));
     let hollow_nodes =
         tokio::spawn(hollow::simulate_with_failures(stack.client()?, HOLLOW_NODES, POD_START_DELAY, Arc::clone(&lost)));
-    let (port, grace) = (stack.api_address().port(), "--node-monitor-grace-period=20s");
+    let port = stack.api_address().port();
+    let grace = "--node-monitor-grace-period=20s";
     let mut children = vec![
         stack.spawn_component(Component::ControllerManager, port, &["--leader-elect=false", grace])?,
         stack.spawn_component(Component::Scheduler, port, &["--leader-elect=false"])?,

@@ -61,7 +61,8 @@ pub(super) async fn silent_node(fixture: &Fixture) -> Result<()> {
 /// A toleration period counts from the pod's arrival, not from the taint's creation. Removing the taint cancels pending
 /// evictions.
 pub(super) async fn late_taint(fixture: &Fixture) -> Result<()> {
-    let (key, old) = ("example.com/old", "2026-01-01T00:00:00Z");
+    let key = "example.com/old";
+    let old = "2026-01-01T00:00:00Z";
     let taints = json!([{"key": key, "effect": "NoExecute", "timeAdded": old}]);
     let apart = fixture.get(NODES, &node(1)).await?["spec"]["taints"].clone();
     fixture.merge(NODES, &node(1), json!({"spec": {"taints": taints}})).await?;

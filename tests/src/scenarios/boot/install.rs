@@ -97,7 +97,8 @@ pub fn from_network(context: &Context) -> Result<()> {
     let disks = vec![Disk { sector_size: 4096, ..Disk::new(Controller::Virtio) }, Disk::new(Controller::Virtio)];
     let hardware = Hardware { boot: Boot::Network, disks, maintenance: true, ..Hardware::default() };
     context.on_machine("e2einstall", &hardware, |machine| {
-        let (_erased, foreign) = (Foreign::make(machine, 0)?, Foreign::make(machine, 1)?);
+        let _erased = Foreign::make(machine, 0)?;
+        let foreign = Foreign::make(machine, 1)?;
         up::boot(&machine.cluster, &machine.artifacts, Instant::now())?;
         refuses(machine, &["install", "--disk", "/dev/vda", "--wipe"], "pass corten.efi with --image")?;
         let image = machine.artifacts.uefi()?.media.pxe.join(image::UKI_NAME).display().to_string();

@@ -53,7 +53,8 @@ pub fn in_qemu(context: &Context) -> Result<()> {
     let hardware = Hardware { boot: Boot::Disk, secure_boot: true, ..Hardware::default() };
     context.on_machine("e2elayers", &hardware, |machine| {
         // Before the boot, which must not compete with the compiler.
-        let (stock, driver) = (build(machine, "stock")?, build(machine, "driver")?);
+        let stock = build(machine, "stock")?;
+        let driver = build(machine, "driver")?;
         up::boot(&machine.cluster, &machine.artifacts, Instant::now())?;
         let site = Site::open(machine)?;
         refusals(&site, &stock)?;
@@ -128,7 +129,8 @@ fn refusals(site: &Site, stock: &[u8]) -> Result<()> {
     let source = site.publish("refused", stock)?;
     refuse(&source.replace("refused", "missing"), "404")?;
 
-    let (file, key) = (site.file("refused", &site.kernel), site.machine.cluster.folder.join("foreign.key"));
+    let file = site.file("refused", &site.kernel);
+    let key = site.machine.cluster.folder.join("foreign.key");
     let key = key.display().to_string();
     site.machine.cortenctl(&["gen", "upgrade-key", "--key", &key])?;
     site.machine.cortenctl(&["gen", "manifest", &file.display().to_string(), "--key", &key])?;
@@ -250,7 +252,8 @@ fn flip(file: &Path) -> Result<()> {
 
 /// Changes the first digit of the kernel release that a layer names.
 fn for_next_kernel(layer: &[u8]) -> Result<Vec<u8>> {
-    let (field, mut layer) = (b"\"kernel\":\"", layer.to_vec());
+    let field = b"\"kernel\":\"";
+    let mut layer = layer.to_vec();
     let at = find(&layer, field, layer.len() - TRAILER)? + field.len();
     layer[at] = b'9';
     Ok(layer)
@@ -258,7 +261,8 @@ fn for_next_kernel(layer: &[u8]) -> Result<Vec<u8>> {
 
 fn build(machine: &Context, recipe: &str) -> Result<Vec<u8>> {
     let image = &machine.artifacts.image;
-    let (board, secure_boot) = (image.board.name.clone(), image.secure_boot.clone());
+    let board = image.board.name.clone();
+    let secure_boot = image.secure_boot.clone();
     let recipe = image::workspace_root()?.join(format!("tests/layers/{recipe}.toml"));
     Ok(fs::read(image::build_layer(&image::Request { board, corten: None, refresh: false, secure_boot }, &recipe)?)?)
 }
@@ -275,7 +279,8 @@ struct Site<'a> {
 
 impl<'a> Site<'a> {
     fn open(machine: &'a Context) -> Result<Self> {
-        let (images, folder) = (Images::new(machine)?, machine.cluster.folder.join("site"));
+        let images = Images::new(machine)?;
+        let folder = machine.cluster.folder.join("site");
         images.trust()?;
         fs::create_dir(&folder)?;
         let (listener, url) = listen(machine)?;

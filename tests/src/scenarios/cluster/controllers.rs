@@ -179,8 +179,8 @@ fn jobs(context: &Context) -> Result<()> {
     ensure!(status["succeeded"] == 3 && status["completedIndexes"] == "0-2", "status: {status}");
     let pods = context.get("pods -l batch.kubernetes.io/job-name=counted")?;
     for pod in pods["items"].as_array().into_iter().flatten() {
-        let (name, index) =
-            (&pod["metadata"]["name"], &pod["metadata"]["annotations"]["batch.kubernetes.io/job-completion-index"]);
+        let name = &pod["metadata"]["name"];
+        let index = &pod["metadata"]["annotations"]["batch.kubernetes.io/job-completion-index"];
         let log = context.kubectl(&format!("logs {}", name.as_str().unwrap_or_default()))?;
         ensure!(*index == log.trim(), "{name} has index {index} but logged {log:?}");
         ensure!(pod["metadata"]["finalizers"].is_null(), "{name} is still held");

@@ -81,7 +81,8 @@ impl Compromised<'_> {
     fn gets_nothing(&self, token: &str) -> Result<()> {
         let new = Call { name: NEW, token, ..Call::default() };
         let control_plane = self.pair.node();
-        let (its_address, own_address) = (control_plane.address.to_string(), self.worker.address.to_string());
+        let its_address = control_plane.address.to_string();
+        let own_address = self.worker.address.to_string();
         for (call, refusal) in [
             (Call { name: &self.worker.name, from_worker: true, ..new }, "kubectl delete node"),
             (Call { name: &control_plane.name, ..new }, "reserved for the control plane"),

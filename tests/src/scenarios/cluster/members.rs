@@ -27,7 +27,8 @@ struct Trial<'a> {
 pub fn run(context: &Context) -> Result<()> {
     context.on_cluster("e2emembers", Size { control_planes: 3, workers: 1 }, |context| {
         let [a, b, c, worker] = &context.cluster.nodes[..] else { return Err(anyhow!("not four nodes")) };
-        let (trial, start) = (Trial { context, members: [a, b, c], worker }, Instant::now());
+        let trial = Trial { context, members: [a, b, c], worker };
+        let start = Instant::now();
         let step = |text| up::progress(start, text);
         step("no machine founds a cluster by itself; of two bootstraps at most one succeeds, and the others join");
         trial.found()?;
@@ -56,7 +57,8 @@ pub fn run(context: &Context) -> Result<()> {
 
 impl Trial<'_> {
     fn found(&self) -> Result<()> {
-        let (Context { cluster, artifacts }, [a, b, _]) = (self.context, self.members);
+        let Context { cluster, artifacts } = self.context;
+        let [a, b, _] = self.members;
         self.context.driver().prepare(cluster, artifacts)?;
         cluster.nodes.iter().try_for_each(|node| self.power_on(node))?;
         self.members.iter().try_for_each(|node| self.console_says(node, bootstrap::WAITS))?;
@@ -83,7 +85,8 @@ impl Trial<'_> {
     fn cut_under_load(&self) -> Result<Vec<String>> {
         let [a, b, _] = self.members;
         self.context.use_api_server_of(b)?;
-        let (count, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
+        let count = AtomicUsize::new(0);
+        let stop = AtomicBool::new(false);
         let write = |name: &String| {
             let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
             let created = self.context.create_raw("/api/v1/namespaces/default/configmaps", &object.to_string());
@@ -123,7 +126,8 @@ impl Trial<'_> {
 
     /// The new machine has the old one's name and address, so the endpoint leads it only to itself.
     fn replace(&self) -> Result<()> {
-        let ([a, b, _], cluster) = (self.members, &self.context.cluster);
+        let [a, b, _] = self.members;
+        let cluster = &self.context.cluster;
         self.context.use_api_server_of(b)?;
         let old = self.uid(a)?;
         self.power_off(a)?;

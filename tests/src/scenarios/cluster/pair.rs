@@ -169,7 +169,8 @@ fn wait_until_off(pair: &Context, node: &Node) -> Result<()> {
 fn reset(pair: &Context) -> Result<()> {
     let worker = pair.cluster.nodes.last().context("a second machine")?;
     let uid = || pair.kubectl(&format!("get node {} -o jsonpath={{.metadata.uid}}", worker.name));
-    let (first, machine) = (uid()?, format!("127.0.0.1:{}", worker.machine_port));
+    let first = uid()?;
+    let machine = format!("127.0.0.1:{}", worker.machine_port);
     let keys = Keys::of(pair, worker)?;
     pair.cortenctl(&["-n", &machine, "reset"])?;
     keys.expect_revoked(pair)?;

@@ -118,7 +118,8 @@ fn with_minio(context: &Context, minio: &Path) -> Result<()> {
 
 /// Starts an S3 server with a private CA, and returns the settings for it.
 fn serve(context: &Context, rclone: &Path) -> Result<(Server, Value)> {
-    let (folder, ca) = (&context.cluster.folder, Ca::generate("s3")?);
+    let folder = &context.cluster.folder;
+    let ca = Ca::generate("s3")?;
     let request = IssueRequest { common_name: "s3".into(), valid_for_days: 1, ..IssueRequest::default() };
     let issued = ca.issue(IssueRequest { ips: vec![BRIDGE_ADDRESS.into()], usage: Usage::Server, ..request })?;
     fs::write(folder.join("s3.crt"), &issued.cert_pem)?;

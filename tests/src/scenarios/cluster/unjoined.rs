@@ -13,7 +13,8 @@ use crate::scenarios::operations::inspect;
 
 /// Steps of scenario `pair`, for a worker in maintenance mode. They end when it has a configuration that works.
 pub fn run(pair: &Context, worker: &Node) -> Result<()> {
-    let (address, config) = (worker.machine_endpoint(), pair.cluster.machine_config(worker).display().to_string());
+    let address = worker.machine_endpoint();
+    let config = pair.cluster.machine_config(worker).display().to_string();
     let admin = |words: &[&str]| pair.cortenctl(&[&["-n", &address, "--insecure"], words].concat());
     let shows = |words: &[&str], expected: &[&str]| {
         pair.eventually(&format!("{expected:?} from {words:?}"), || {

@@ -80,7 +80,8 @@ fn from_url(node: &Context) -> Result<()> {
 
 /// A dry run and a refusal change nothing, and a kubelet setting restarts only the kubelet.
 fn live(node: &Context) -> Result<()> {
-    let (config, before) = (node.cortenctl(&["get", "config"])?, processes(node)?);
+    let config = node.cortenctl(&["get", "config"])?;
+    let before = processes(node)?;
     let expected = "\n  machine.kubelet.extraConfig.maxPods: added\n  restarts: kubelet\n";
     contains(&patch(node, &max_pods(77), &["--dry-run"])?, expected)?;
     let login = "machine: {registries: {config: {r.example: {auth: {username: u, password: hunter2}}}}}";

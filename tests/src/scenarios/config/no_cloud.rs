@@ -31,7 +31,8 @@ pub fn run(context: &Context) -> Result<()> {
 pub fn with_late_disks(context: &Context) -> Result<()> {
     let hardware = Hardware { disks: Vec::new(), slots: vec![None; 2], maintenance: true, ..Hardware::default() };
     context.on_machine(CLUSTER, &hardware, |machine| {
-        let (cluster, node) = (&machine.cluster, machine.node());
+        let cluster = &machine.cluster;
+        let node = machine.node();
         let [volume, system] = ["volume.iso", "system.raw"].map(|name| cluster.folder.join(name));
         make_volume(machine, "corten-config", "config.yaml", &volume)?;
         File::create(&system)?.set_len(SYSTEM.bytes)?;

@@ -14,7 +14,9 @@ use crate::context::Context;
 use crate::scenarios::cluster::unjoined;
 
 pub fn run(context: &Context) -> Result<()> {
-    let (cluster, node, driver) = (&context.cluster, context.node(), context.driver());
+    let cluster = &context.cluster;
+    let node = context.node();
+    let driver = context.driver();
     context.kubectl("create configmap before-repair")?;
     let former = cluster.folder.join("former-admin.yaml").display().to_string();
     context.cortenctl(&["credentials", "create", "former-admin", &former, "--roles", "admin"])?;

@@ -87,7 +87,8 @@ fn two_pods(lab: &Lab) -> Result<()> {
     lab.create(&lab.claiming("claiming", "fast"))?;
     let refusal = context.apply(&lab.pod("bad", 0, "fast@eth0").to_string()).err().context("eth0 was accepted")?;
     ensure!(format!("{refusal:#}").contains(&format!("metadata.annotations[{NETWORKS_ANNOTATION}]")), "{refusal:#}");
-    let (near, far) = (lab.addresses("annotated", "net1")?, lab.addresses("claiming", "data")?);
+    let near = lab.addresses("annotated", "net1")?;
+    let far = lab.addresses("claiming", "data")?;
     ensure!(near.len() == 2 && near.iter().all(|address| !far.contains(address)), "{near:?} and {far:?}");
     lab.reaches("annotated", "claiming")?;
     let state = context.kubectl("exec annotated -- /test-web cat /sys/class/net/net1/mtu /proc/net/route")?;
@@ -172,7 +173,8 @@ fn whole_cards(lab: &Lab) -> Result<()> {
 /// Creates two pods with claims, of which the second must stay pending. device-manager is stopped meanwhile, or it
 /// would take the overlapping devices out of its slices, and the scheduler would not need their shared counter.
 fn compete(lab: &Lab, pods: &[String; 2], classes: [&str; 2]) -> Result<()> {
-    let (context, node) = (lab.context, &lab.context.cluster.nodes[1]);
+    let context = lab.context;
+    let node = &lab.context.cluster.nodes[1];
     lab.until("the card and its functions in the slices", || {
         let names = "jsonpath={.items[*].spec.devices[*].name}";
         let names =
@@ -272,7 +274,8 @@ impl Lab<'_> {
     }
 
     fn has_clean_cards(&self, node: usize) -> Result<()> {
-        let (cluster, before) = (&self.context.cluster, &self.before[node]);
+        let cluster = &self.context.cluster;
+        let before = &self.before[node];
         self.until("the cards as they were", || {
             let now = inside(&node_namespace(cluster, &cluster.nodes[node]), idle_cards)?;
             ensure!(now == *before, "they were {before:?}, and are {now:?}");
@@ -305,7 +308,8 @@ fn plug(context: &Context, node: &Node) -> Result<Vec<LinkProfile>> {
 
 /// Lists the stand-ins that are down and have no address.
 async fn idle_cards(node: Handle) -> Result<Vec<LinkProfile>> {
-    let (profiles, mut idle) = (node.profiles().await?, Vec::new());
+    let profiles = node.profiles().await?;
+    let mut idle = Vec::new();
     for name in INTERFACES {
         let Some(link) = node.link_by_name(name).await? else { continue };
         if !link.up && node.addresses(link.index).await?.is_empty() {

@@ -35,7 +35,8 @@ pub fn with_tpm(context: &Context) -> Result<()> {
     image::ensure_tools(&[CRYPTSETUP])?;
     let hardware = Hardware { disks: vec![SYSTEM], tpm: true, ..Hardware::default() };
     context.on_machine("e2etpm", &hardware, |machine| {
-        let (cluster, node) = (&machine.cluster, machine.node());
+        let cluster = &machine.cluster;
+        let node = machine.node();
         set_keys(machine, json!({"tpm": true, "recoveryPassphrase": PASSPHRASE}))?;
         println!("  the power fails during the first format");
         machine.driver().prepare(cluster, &machine.artifacts)?;
@@ -90,7 +91,8 @@ pub fn with_key_server(context: &Context) -> Result<()> {
     image::ensure_tools(&[CRYPTSETUP, Tool::new("tang-show-keys", "tang-common")])?;
     let hardware = Hardware { disks: vec![SYSTEM], maintenance: true, ..Hardware::default() };
     context.on_machine("e2etang", &hardware, |machine| {
-        let (cluster, node) = (&machine.cluster, machine.node());
+        let cluster = &machine.cluster;
+        let node = machine.node();
         let is_up = Arc::new(AtomicBool::new(true));
         let (url, thumbprint) = serve_tang(&cluster.folder.join("tang"), is_up.clone())?;
         let keys = |pin: &str| json!({"keyServer": {"url": url, "thumbprint": pin}, "recoveryPassphrase": PASSPHRASE});
@@ -137,7 +139,8 @@ fn serve_tang(keys: &Path, is_up: Arc<AtomicBool>) -> Result<(String, String)> {
     let keys = keys.to_owned();
     std::thread::spawn(move || -> Result<()> {
         for connection in listener.incoming().flatten().filter(|_| is_up.load(Ordering::Relaxed)) {
-            let (input, output) = (OwnedFd::from(connection.try_clone()?), OwnedFd::from(connection));
+            let input = OwnedFd::from(connection.try_clone()?);
+            let output = OwnedFd::from(connection);
             Command::new("/usr/libexec/tangd").arg(&keys).stdin(input).stdout(output).stderr(Stdio::null()).status()?;
         }
         Ok(())
@@ -166,7 +169,8 @@ fn apply_config(machine: &Context) -> Result<String> {
 fn unlock(machine: &Context, passphrase: &str) -> Result<String> {
     let file = machine.cluster.folder.join("given");
     fs::write(&file, format!("{passphrase}\n"))?;
-    let (console, file) = (machine.console(), file.display().to_string());
+    let console = machine.console();
+    let file = file.display().to_string();
     let (_, rest) = console.rsplit_once("--fingerprint ").context("the console shows no fingerprint")?;
     let unlock = |pin| {
         machine.cortenctl_on(machine.node(), &["unlock", "--fingerprint", pin, "--reseal", "--passphrase-file", &file])
@@ -212,7 +216,8 @@ fn examine_disk(machine: &Context, token: &str) -> Result<()> {
     // The token is in the clear, which shows that the search works.
     let found = search(machine, &[token, MARKER, PASSPHRASE, ca_key, "lost+found"])?;
     ensure!(found == [token], "expected only {token} on the disk, found {found:?}");
-    let (volume, key_file) = (machine.cluster.folder.join("header"), machine.cluster.folder.join("passphrase"));
+    let volume = machine.cluster.folder.join("header");
+    let key_file = machine.cluster.folder.join("passphrase");
     fs::write(&key_file, PASSPHRASE)?;
     for header in headers(machine)? {
         fs::write(&volume, header)?;
@@ -226,7 +231,9 @@ fn examine_disk(machine: &Context, token: &str) -> Result<()> {
 /// Returns the texts that occur in the disk image.
 fn search<'a>(machine: &Context, texts: &[&'a str]) -> Result<Vec<&'a str>> {
     let disk = File::open(machine.cluster.disk_image(machine.node(), 0))?;
-    let (mut found, mut chunk, blank) = (Vec::new(), vec![0; MIB as usize], vec![0; MIB as usize]);
+    let mut found = Vec::new();
+    let mut chunk = vec![0; MIB as usize];
+    let blank = vec![0; MIB as usize];
     for offset in (0..SYSTEM.bytes).step_by(MIB as usize) {
         disk.read_exact_at(&mut chunk, offset)?;
         if chunk != blank {

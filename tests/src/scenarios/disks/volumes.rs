@@ -99,7 +99,8 @@ fn unsigned_addon_is_refused(machine: &Context) -> Result<()> {
 /// Returns the path of a new, unsigned addon with these arguments.
 pub fn gen_addon(machine: &Context, arguments: &[&str]) -> Result<PathBuf> {
     let stub = machine.artifacts.image.root_folder.join(esp::ADDON_STUB.trim_start_matches('/'));
-    let (config, addon) = (machine.cluster.machine_config(machine.node()), machine.cluster.folder.join("addon.efi"));
+    let config = machine.cluster.machine_config(machine.node());
+    let addon = machine.cluster.folder.join("addon.efi");
     let files = [("--file", &config), ("--stub", &stub), ("--output", &addon)];
     let [config, stub, out] = files.map(|(flag, file)| format!("{flag}={}", file.display()));
     let settings = json!({"machine": {"kernel": {"args": arguments}}}).to_string();
@@ -110,7 +111,8 @@ pub fn gen_addon(machine: &Context, arguments: &[&str]) -> Result<PathBuf> {
 fn reboot_with_more_arguments(machine: &Context) -> Result<()> {
     let kernel = json!({"kernel": {"args": ARGUMENTS}});
     contains(&patch(machine, &kernel, &["--dry-run"])?, "a reboot is needed to change machine.kernel.args")?;
-    let (before, start) = (node_status(machine, "nodeInfo.bootID")?, Instant::now());
+    let before = node_status(machine, "nodeInfo.bootID")?;
+    let start = Instant::now();
     patch(machine, &kernel, &["--mode", "reboot"])?;
     machine.eventually("another boot", || {
         ensure!(node_status(machine, "nodeInfo.bootID")? != before, "still boot {before}");

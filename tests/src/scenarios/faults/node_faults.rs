@@ -103,7 +103,8 @@ fn run_round(context: &Context, random: &mut Random, round: usize) -> Result<()>
 /// Does the work while something is killed at a random moment.
 fn during(context: &Context, random: &mut Random, work: impl FnOnce() -> Result<()>) -> Result<()> {
     let victim = ["kubelet", "containerd", "shim"][random.below(3)];
-    let (delay, which) = (random.below(LATEST_MS), random.below(BATCH));
+    let delay = random.below(LATEST_MS);
+    let which = random.below(BATCH);
     let done = thread::scope(|scope| {
         // The victim may be relaying this exec, so only the node's recovery is checked.
         let killer = scope.spawn(|| inspector::strike(context, victim, delay, which));

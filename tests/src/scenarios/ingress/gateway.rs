@@ -172,7 +172,8 @@ fn switch_off(context: &Context) -> Result<()> {
 }
 
 fn boot_without_certificate(context: &Context, worker: &Node) -> Result<()> {
-    let (cluster, driver) = (&context.cluster, context.driver());
+    let cluster = &context.cluster;
+    let driver = context.driver();
     driver.power_off(cluster, worker)?;
     let file = cluster.folder.join(format!("{}.var/lib/corten/pki/gateway-proxy.crt", worker.name));
     std::fs::remove_file(&file).with_context(|| file.display().to_string())?;
@@ -203,7 +204,9 @@ fn wait_for_nodes(context: &Context) -> Result<()> {
 /// Stores a certificate in a Secret, and its new CA in a file of the same name.
 fn issue(context: &Context, name: &str) -> Result<()> {
     let ca = pki::Ca::generate(name)?;
-    let (common_name, dns_names, usage) = (name.to_owned(), vec![HOST.to_owned()], pki::Usage::Server);
+    let common_name = name.to_owned();
+    let dns_names = vec![HOST.to_owned()];
+    let usage = pki::Usage::Server;
     let issued =
         ca.issue(pki::IssueRequest { common_name, dns_names, usage, valid_for_days: 1, ..Default::default() })?;
     std::fs::write(context.cluster.folder.join(format!("{name}.ca")), ca.cert_pem())?;
@@ -223,7 +226,8 @@ fn readable(context: &Context, name: &str) -> Result<Vec<String>> {
 }
 
 fn ingress(context: &Context) -> Result<()> {
-    let (mut addresses, clients) = (Vec::<IpAddr>::new(), FAMILIES.select("\n10.5.0.1\n", "\nfd00:5::1\n"));
+    let mut addresses = Vec::<IpAddr>::new();
+    let clients = FAMILIES.select("\n10.5.0.1\n", "\nfd00:5::1\n");
     context.eventually("an address of each family", || {
         let status = context.get("ingress shop")?["status"].take();
         let points = status["loadBalancer"]["ingress"].as_array().into_iter().flatten();
@@ -235,7 +239,8 @@ fn ingress(context: &Context) -> Result<()> {
         let path = "/header/x-forwarded-for";
         context.eventually("the client's address", || expect(context, (*address, 80).into(), None, path, client))?;
     }
-    let (secure, mut pods) = (SocketAddr::new(addresses[0], 443), BTreeSet::new());
+    let secure = SocketAddr::new(addresses[0], 443);
+    let mut pods = BTreeSet::new();
     context.eventually("answers of both pods over TLS", || {
         let answer = ask(context, secure, Some("shop"), "/")?;
         pods.extend(answer.lines().find(|line| line.starts_with("web-")).map(str::to_owned));
@@ -244,7 +249,8 @@ fn ingress(context: &Context) -> Result<()> {
     })?;
     issue(context, "shop")?;
     context.eventually("the renewed certificate", || expect(context, secure, Some("shop"), "/healthz", "ok"))?;
-    let (referred, opaque) = (readable(context, "shop")?, readable(context, "password")?);
+    let referred = readable(context, "shop")?;
+    let opaque = readable(context, "password")?;
     ensure!(referred.len() == 2 && opaque.is_empty(), "the gateway can {referred:?} and {opaque:?}");
     context.get("ingressclass corten")?;
     let warned = context.eventually("an Event about the Secret of the wrong type", || {

@@ -107,7 +107,8 @@ impl Trial<'_> {
         self.context.apply(&list(&pods))?;
         self.context.kubectl("wait --for=condition=Ready pod --all --timeout=120s")?;
         for (node, name) in self.places {
-            let (own, host) = (self.pod_ips(name)?, self.families.addresses(node.address));
+            let own = self.pod_ips(name)?;
+            let host = self.families.addresses(node.address);
             ensure!(family_names(&own) == self.names(), "{name} has {own:?}");
             let variables = self.exec(name, "env")?;
             for expected in [format!("POD_IPS={}", joined(&own)), format!("HOST_IPS={}", joined(&host))] {
@@ -122,7 +123,8 @@ impl Trial<'_> {
     }
 
     fn traffic(&self) -> Result<()> {
-        let (near, far) = (self.pod_ips("web-near")?, self.pod_ips("web-far")?);
+        let near = self.pod_ips("web-near")?;
+        let far = self.pod_ips("web-far")?;
         for (near, far) in near.into_iter().zip(far) {
             for (name, from, to) in [("web-near", near, far), ("web-far", far, near)] {
                 self.until("a pod on the other node", || {

@@ -81,7 +81,8 @@ fn apply(machine: &Context, interfaces: Value, flags: &[&str]) -> Result<()> {
     config["machine"]["network"]["interfaces"] = interfaces;
     config["machine"]["kubelet"]["nodeIP"] = "10.0.2.15".into();
     fs::write(&file, config.to_string())?;
-    let (node, file) = (machine.node().machine_endpoint(), file.display().to_string());
+    let node = machine.node().machine_endpoint();
+    let file = file.display().to_string();
     machine.cortenctl(&[&["-n", &node, "apply-config", "-f", &file], flags].concat()).map(drop)
 }
 

@@ -202,8 +202,10 @@ fn settle(context: &Context, hosts: &[Host<'_>]) -> Result<()> {
         ensure!(table.lines().all(|line| line.contains(" 1/1 ") && line.contains(" Running ")), "{table}");
         Ok(())
     })?;
-    let (pods, services) = (context.get("pods")?, context.get("services")?);
-    let (pods, mut services) = (items(&pods, &["items"]), items(&services, &["items"]).to_vec());
+    let pods = context.get("pods")?;
+    let services = context.get("services")?;
+    let pods = items(&pods, &["items"]);
+    let mut services = items(&services, &["items"]).to_vec();
     services.push(context.get(&format!("service {GATEWAY_SERVICE}"))?);
     for (node, host) in context.cluster.nodes.iter().zip(hosts) {
         context.within(Duration::from_secs(120), &format!("{} to agree with the API", node.name), || {
@@ -254,7 +256,8 @@ fn traffic(context: &Context, host: &Host<'_>, node: &Node, pods: &[Value], serv
     let socket = linux::netns::run_in(&node_namespace(&context.cluster, node), bind)??;
     socket.set_read_timeout(Some(load_balancer::TIMEOUT))?;
     for service in churned {
-        let (address, mut answer) = (cluster_ip(service).context("no cluster IP")?, [0; 256]);
+        let address = cluster_ip(service).context("no cluster IP")?;
+        let mut answer = [0; 256];
         socket.send_to(b"?", (address, PORT))?;
         let length = socket.recv(&mut answer).with_context(|| format!("an answer from {address}"))?;
         let answer = String::from_utf8_lossy(&answer[..length]);

@@ -19,7 +19,8 @@ const CLUSTER: &str = "e2eswitch";
 const BONDS: [&str; 2] = ["192.0.2.1", "192.0.2.2"];
 
 pub fn run(context: &Context) -> Result<()> {
-    let (card, storage) = (Card::new(VIRTIO_CARD), Card::new(VIRTIO_CARD).on("storage"));
+    let card = Card::new(VIRTIO_CARD);
+    let storage = Card::new(VIRTIO_CARD).on("storage");
     let hardware = Hardware { cards: vec![card, storage.clone(), storage], ..Hardware::default() };
     context.on_machines(CLUSTER, 2, &hardware, |pair| {
         pair.cluster.nodes.iter().zip(BONDS).try_for_each(|(node, address)| add_bond(pair, node, address))?;

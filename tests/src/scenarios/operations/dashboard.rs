@@ -43,7 +43,8 @@ fn shows_machine(context: &Context, picture: &str) -> Result<()> {
 /// It follows the terminal's size, and restores the terminal when it quits.
 fn in_terminal(context: &Context) -> Result<()> {
     let pty = openpty(None, None)?;
-    let (mut terminal, before) = (File::from(pty.master), tcgetattr(&pty.slave)?);
+    let mut terminal = File::from(pty.master);
+    let before = tcgetattr(&pty.slave)?;
     let mut command = qemu::kubectl::cortenctl(&context.cluster, &context.artifacts.cortenctl());
     let mut child = command.arg("dashboard").stdin(pty.slave.try_clone()?).stdout(pty.slave.try_clone()?).spawn()?;
     let pid = Pid::from_raw(child.id().try_into()?);
@@ -69,7 +70,9 @@ fn in_terminal(context: &Context) -> Result<()> {
 
 /// Reads until all of the texts have appeared.
 fn expect(terminal: &mut File, texts: &[&str]) -> Result<()> {
-    let (mut seen, mut chunk, deadline) = (String::new(), [0; 4096], Deadline::after(TIMEOUT));
+    let mut seen = String::new();
+    let mut chunk = [0; 4096];
+    let deadline = Deadline::after(TIMEOUT);
     while !texts.iter().all(|text| seen.contains(text)) {
         let left = PollTimeout::try_from(TIMEOUT.saturating_sub(deadline.elapsed()))?;
         let ready = poll(&mut [PollFd::new(terminal.as_fd(), PollFlags::POLLIN)], left)?;

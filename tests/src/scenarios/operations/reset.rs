@@ -9,7 +9,8 @@ use crate::context::Context;
 pub fn run(context: &Context) -> Result<()> {
     context.kubectl("create configmap kept")?;
     let uid = || context.kubectl("get namespace kube-system --request-timeout=10s -o jsonpath={.metadata.uid}");
-    let (before, machine) = (uid()?, format!("127.0.0.1:{}", context.node().machine_port));
+    let before = uid()?;
+    let machine = format!("127.0.0.1:{}", context.node().machine_port);
     let refused = context.cortenctl(&["-n", &machine, "reset"]).err().map(|e| format!("{e:#}")).unwrap_or_default();
     ensure!(refused.contains("the cluster's store"), "reset without confirmation: {refused:?}");
     let requests = || context.console().matches(qemu::bootstrap::WAITS).count();

@@ -160,7 +160,8 @@ pub fn run(context: &Context) -> Result<()> {
 
 /// Containers start in order; the sidecar starts before the main container and keeps running.
 fn order(pod: &Value) -> Result<()> {
-    let (inits, mains) = (&pod["status"]["initContainerStatuses"], &pod["status"]["containerStatuses"]);
+    let inits = &pod["status"]["initContainerStatuses"];
+    let mains = &pod["status"]["containerStatuses"];
     let first = inits[0]["state"]["terminated"]["finishedAt"].as_str().context("the init container has not ended")?;
     let side = inits[1]["state"]["running"]["startedAt"].as_str().context("the sidecar does not run")?;
     let main = mains[0]["state"]["running"]["startedAt"].as_str().context("the main container does not run")?;

@@ -67,7 +67,8 @@ async fn short_lived_pods(context: &Context, pods: usize) -> Result<()> {
     let lives: Vec<_> = (0..pods).map(|n| (n, Duration::from_millis(random.below(LATEST_MS) as u64))).collect();
     let all = stream::iter(lives).map(|(n, lifetime)| {
         let pod = pod(&format!("fleeting-{n}"), &context.node().name);
-        let (client, seen) = (&client, &seen);
+        let client = &client;
+        let seen = &seen;
         async move {
             let gone = tokio::time::timeout(TIMEOUT, live(client, seen, &pod, lifetime)).await;
             gone.context("the pod is still there")

@@ -184,7 +184,8 @@ pub fn run(context: &Context) -> Result<()> {
 /// The runtime leaves each failed sandbox behind, and the events of its removal must not bring the next attempt
 /// forward. The pod's Event names the annotation, and the pod starts once that is corrected.
 fn bad_bandwidth(context: &Context) -> Result<()> {
-    let (key, image) = ("kubernetes.io/egress-bandwidth", "corten.local/test-web:v1");
+    let key = "kubernetes.io/egress-bandwidth";
+    let image = "corten.local/test-web:v1";
     context.kubectl(&format!("run limited --image={image} -l app=verdict --annotations={key}=10Mbps"))?;
     let waited = context.eventually("five attempts", || {
         let attempts =

@@ -121,9 +121,11 @@ fn pinned(node: &Context) -> Result<()> {
         let line = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix("_allowed_list:"));
         Ok(line.with_context(|| format!("no list of {field}"))?.trim().to_owned())
     };
-    let (pinned, shared) = (allowed("pinned", "Cpus")?, allowed("shared", "Cpus")?);
+    let pinned = allowed("pinned", "Cpus")?;
+    let shared = allowed("shared", "Cpus")?;
     ensure!((pinned.as_str(), shared.as_str()) == ("1", "0"), "pinned runs on {pinned}, shared on {shared}");
-    let (pinned, shared) = (allowed("pinned", "Mems")?, allowed("shared", "Mems")?);
+    let pinned = allowed("pinned", "Mems")?;
+    let shared = allowed("shared", "Mems")?;
     ensure!((pinned.as_str(), shared.as_str()) == ("1", "0-1"), "pinned has memory of {pinned}, shared of {shared}");
     node.kubectl("delete pod pinned --timeout=60s").map(drop)
 }
@@ -167,7 +169,8 @@ fn swap(node: &Context) -> Result<()> {
     })?;
     let capacity = node.get(&format!("node {}", node.node().name))?["status"]["capacity"]["memory"].clone();
     let kib: u64 = capacity.as_str().unwrap_or_default().trim_end_matches("Ki").parse().context("capacity")?;
-    let (found, whole) = (limit("shared")?.parse::<u64>().context("memory.swap.max")?, u64::from(SWAP_MIB) << 20);
+    let found = limit("shared")?.parse::<u64>().context("memory.swap.max")?;
+    let whole = u64::from(SWAP_MIB) << 20;
     let share = (128 << 10) * whole / kib;
     ensure!(found.abs_diff(share) <= 2 * 4096, "it may swap {found} bytes, its share is {share}");
     Ok(())

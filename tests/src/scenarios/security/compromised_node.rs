@@ -26,7 +26,8 @@ pub fn run(context: &Context) -> Result<()> {
         }
     }
     let worker = context.cluster.nodes.last().context("a worker")?;
-    let (own, other) = (worker.name.as_str(), context.node());
+    let own = worker.name.as_str();
+    let other = context.node();
     let owner = r#"{"metadata":{"ownerReferences":[{"apiVersion":"v1","kind":"Node","name":"gone","uid":"gone"}]}}"#;
     let label = format!("label node {} taken=yes", other.name);
     let attempts = [

@@ -47,8 +47,10 @@ fn steps(context: &Context) -> Result<()> {
     up::boot(&context.cluster, &context.artifacts, Instant::now())?;
     let worker = context.cluster.nodes.last().context("a second machine")?;
     let person = |role| Person::create(context, &format!("our-{role}"), &["--roles", role]);
-    let (admin, operator, reader, backup) =
-        (person("admin")?, person("operator")?, person("reader")?, person("backup")?);
+    let admin = person("admin")?;
+    let operator = person("operator")?;
+    let reader = person("reader")?;
+    let backup = person("backup")?;
     let pki = context.cluster.folder.join(format!("{}.var/lib/corten/pki", worker.name));
     let everything = rpcs().collect::<Vec<_>>().join(" ");
     println!("  every role against {} calls", rpcs().count());
@@ -278,7 +280,8 @@ fn revocation(context: &Context, worker: &Node, reader: &Person) -> Result<()> {
 }
 
 fn revocation_in_an_outage(context: &Context, worker: &Node, operator: &Person, backup: &Person) -> Result<()> {
-    let (driver, cluster) = (context.driver(), &context.cluster);
+    let driver = context.driver();
+    let cluster = &context.cluster;
     for service in ["kube-apiserver", "store"] {
         context.cortenctl(&["-n", &context.node().machine_endpoint(), "services", "stop", service])?;
     }

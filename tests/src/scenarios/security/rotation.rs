@@ -26,8 +26,8 @@ fn on_it(context: &Context) -> Result<()> {
     up::boot(&context.cluster, &context.artifacts, Instant::now())?;
     context.prepare()?;
     workload::bring_up(context)?;
-    let (old_context, old_kubeconfig) =
-        (read(&context.cluster.machine_credentials())?, read(&context.cluster.kubeconfig())?);
+    let old_context = read(&context.cluster.machine_credentials())?;
+    let old_kubeconfig = read(&context.cluster.kubeconfig())?;
     let token = context.kubectl("create token default")?;
     let secrets = context.cluster.folder.join("new-secrets.yaml");
     let file = secrets.display().to_string();
@@ -112,7 +112,8 @@ fn read(file: &Path) -> Result<Value> {
 
 /// Calls all machines with the old certificate. It trusts the current CAs, so only a machine can refuse.
 fn as_former_administrator(context: &Context, old: &Value) -> Result<String> {
-    let (name, mut config) = (&context.cluster.name, old.clone());
+    let name = &context.cluster.name;
+    let mut config = old.clone();
     let current = read(&context.cluster.machine_credentials())?;
     let trusted = current["contexts"][name]["ca"].as_str().context("the context's ca")?;
     config["contexts"][name]["ca"] = trusted.into();

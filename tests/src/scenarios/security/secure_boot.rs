@@ -129,7 +129,8 @@ fn boot_until(machine: &Context, image: &[u8], refusal: &str) -> Result<()> {
     fs::write(&file, image)?;
     output(mcopy(machine)?.arg(&file).arg(format!("::{}", esp::SLOT_A)))?;
     let count = |text: &str| machine.console().matches(text).count();
-    let (refusals, boots) = (count(refusal), count("boot done"));
+    let refusals = count(refusal);
+    let boots = count("boot done");
     machine.driver().power_on(&machine.cluster, machine.node(), &machine.artifacts)?;
     Deadline::after(REFUSAL_LIMIT).until(refusal, || {
         ensure!(count("boot done") == boots, "the image has booted");

@@ -73,7 +73,8 @@ fn record_storage_version(definition: &mut Value) {
 
 fn validate(errors: &mut Vec<FieldError>, new: &Value, old: Option<&Value>) {
     let spec = &new["spec"];
-    let (group, name) = (str_at(spec, &["group"]), meta::name(new));
+    let group = str_at(spec, &["group"]);
+    let name = meta::name(new);
     if old.is_none() && !name.is_empty() && name != format!("{}.{group}", str_at(spec, &["names", "plural"])) {
         errors.push(FieldError::invalid("metadata.name", name, "must be spec.names.plural+\".\"+spec.group"));
     }
@@ -161,7 +162,8 @@ fn validate_names(errors: &mut Vec<FieldError>, path: &str, names: &Value) {
 fn validate_conversion(errors: &mut Vec<FieldError>, spec: &Value, old: Option<&Value>) {
     const CONFIG: &str = "spec.conversion.webhookClientConfig";
     const VERSIONS: &str = "spec.conversion.conversionReviewVersions";
-    let (strategy, webhook) = (str_at(spec, &["conversion", "strategy"]), &spec["conversion"]["webhook"]);
+    let strategy = str_at(spec, &["conversion", "strategy"]);
+    let webhook = &spec["conversion"]["webhook"];
     if strategy != "None" && bool_at(spec, &["preserveUnknownFields"]) {
         let detail = "must be None if spec.preserveUnknownFields is true";
         errors.push(FieldError::invalid("spec.conversion.strategy", strategy, detail));
@@ -203,8 +205,8 @@ fn invalid_bundle(spec: &Value) -> Option<&str> {
 
 fn validate_stored_versions(errors: &mut Vec<FieldError>, definition: &Value) {
     const PATH: &str = "status.storedVersions";
-    let (stored, versions) =
-        (items(definition, &["status", "storedVersions"]), items(definition, &["spec", "versions"]));
+    let stored = items(definition, &["status", "storedVersions"]);
+    let versions = items(definition, &["spec", "versions"]);
     if stored.is_empty() {
         errors.push(FieldError::invalid(PATH, Value::Null, "must have at least one stored version"));
         return;

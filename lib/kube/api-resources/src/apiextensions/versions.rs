@@ -137,7 +137,8 @@ fn validate_scale(errors: &mut Vec<FieldError>, path: &str, scale: &Value) {
         ("labelSelectorPath", &[".spec.", ".status."], "either .spec or .status"),
     ];
     for (field, prefixes, place) in fields {
-        let (path, text) = (format!("{path}.scale.{field}"), str_at(scale, &[field]));
+        let path = format!("{path}.scale.{field}");
+        let text = str_at(scale, &[field]);
         if field == "labelSelectorPath" && text.is_empty() {
             continue;
         }
@@ -154,7 +155,8 @@ fn validate_scale(errors: &mut Vec<FieldError>, path: &str, scale: &Value) {
 fn validate_column(errors: &mut Vec<FieldError>, path: &str, column: &Value) {
     required(errors, &format!("{path}.name"), str_at(column, &["name"]));
     for (field, allowed) in [("type", COLUMN_TYPES), ("format", COLUMN_FORMATS)] {
-        let (path, detail) = (format!("{path}.{field}"), format!("must be one of {allowed}"));
+        let path = format!("{path}.{field}");
+        let detail = format!("must be one of {allowed}");
         match str_at(column, &[field]) {
             "" if field == "type" => errors.push(FieldError::required(path, detail)),
             text if text.is_empty() || allowed.split(',').any(|known| known == text) => {}

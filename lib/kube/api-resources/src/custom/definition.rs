@@ -182,7 +182,8 @@ fn deprecation_warning(crd: &Value, version: &Value) -> String {
     if let Some(text) = version["deprecationWarning"].as_str() {
         return text.into();
     }
-    let (group, kind) = (str_at(crd, &["spec", "group"]), str_at(crd, &["spec", "names", "kind"]));
+    let group = str_at(crd, &["spec", "group"]);
+    let kind = str_at(crd, &["spec", "names", "kind"]);
     let own = str_at(version, &["name"]);
     let successor = items(crd, &["spec", "versions"])
         .iter()

@@ -74,7 +74,8 @@ impl Review<'_> {
 
     /// Builds the 500 for the client, which upstream sends without a reason.
     pub fn error(&self, failure: &Failure) -> ApiError {
-        let (api_version, kind) = (meta::api_version(self.object), meta::kind(self.object));
+        let api_version = meta::api_version(self.object);
+        let kind = meta::kind(self.object);
         ApiError::new(500, "", format!("conversion webhook for {api_version}, Kind={kind} {failure}"))
     }
 
@@ -82,7 +83,8 @@ impl Review<'_> {
         let failed = |reason: String| Err(Failure::Call(reason));
         // Webhooks for v1beta1 never had to name the type or repeat the UID.
         let strict = self.version == "v1";
-        let (api_version, kind) = (meta::api_version(reply), meta::kind(reply));
+        let api_version = meta::api_version(reply);
+        let kind = meta::kind(reply);
         if strict && (api_version, kind) != (V1, KIND) {
             let received = if api_version.is_empty() { "/" } else { api_version };
             return failed(format!("expected webhook response of {V1}, Kind={KIND}, got {received}, Kind={kind}"));

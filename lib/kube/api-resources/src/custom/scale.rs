@@ -86,7 +86,8 @@ fn integer<'a>(object: &'a Value, path: &'a str) -> Result<Option<i64>, Accessor
 }
 
 fn nested<'a>(object: &'a Value, path: &'a str) -> Result<Option<&'a Value>, AccessorError<'a>> {
-    let (mut found, mut end) = (Some(object), 0);
+    let mut found = Some(object);
+    let mut end = 0;
     for name in path.split('.').skip(1) {
         end += 1 + name.len();
         found = match found {

@@ -92,7 +92,8 @@ pub fn observe_generation(crd: &mut Value) {
 
 /// Returns the reason and message of a conflict, if there is one.
 fn accept_names(crd: &mut Value, taken: &[&Claim]) -> Option<(&'static str, String)> {
-    let (requested, own) = (crd["spec"]["names"].clone(), claims(crd));
+    let requested = crd["spec"]["names"].clone();
+    let own = claims(crd);
     let accepted = object(object(crd, "status"), "acceptedNames");
     restore(accepted, &requested, "categories");
     let mut conflict = None;
@@ -164,7 +165,8 @@ mod tests {
 
     #[test]
     fn an_established_definition_keeps_its_names_in_a_conflict() {
-        let (mut first, mut second) = (crd("widgets", "Widget", &["w"]), crd("gadgets", "Gadget", &["g"]));
+        let mut first = crd("widgets", "Widget", &["w"]);
+        let mut second = crd("gadgets", "Gadget", &["g"]);
         reasons(&mut first, &[]);
         reasons(&mut second, &[]);
         second["spec"]["names"]["shortNames"] = json!(["w"]);

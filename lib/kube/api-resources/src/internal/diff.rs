@@ -20,7 +20,8 @@ struct Run {
 
 /// Returns the hunks of a unified diff, without file headers.
 pub fn unified(old: &str, new: &str) -> String {
-    let (old, new): (Vec<&str>, Vec<&str>) = (old.split('\n').collect(), new.split('\n').collect());
+    let old: Vec<&str> = old.split('\n').collect();
+    let new: Vec<&str> = new.split('\n').collect();
     let mut out = String::new();
     for hunk in hunks(&changes(&matching_blocks(&old, &new), &old, &new)) {
         let (Some((first, _)), Some((last, _))) = (hunk.first(), hunk.last()) else { continue };
@@ -68,7 +69,8 @@ type Change = (Range<usize>, Range<usize>);
 /// Returns the gaps between matching blocks.
 fn changes(common: &[Run], old: &[&str], new: &[&str]) -> Vec<Change> {
     let end = Run { old: old.len(), new: new.len(), length: 0 };
-    let (mut at, mut changes) = ((0, 0), Vec::new());
+    let mut at = (0, 0);
+    let mut changes = Vec::new();
     for run in common.iter().chain([&end]) {
         if at != (run.old, run.new) {
             changes.push((at.0..run.old, at.1..run.new));
@@ -92,7 +94,8 @@ fn matching_blocks(old: &[&str], new: &[&str]) -> Vec<Run> {
     if new.len() >= AUTOJUNK_MIN_LINES {
         places.retain(|_, places| places.len() <= new.len() / 100 + 1);
     }
-    let (mut runs, mut rest) = (Vec::new(), vec![(0..old.len(), 0..new.len())]);
+    let mut runs = Vec::new();
+    let mut rest = vec![(0..old.len(), 0..new.len())];
     while let Some((a, b)) = rest.pop() {
         let run = longest_match(&places, old, new, &a, &b);
         if run.length > 0 {

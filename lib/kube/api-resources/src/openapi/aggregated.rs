@@ -40,7 +40,8 @@ impl Contributions {
     /// Merges the excerpts, since servers share definitions. Of those with one name, the last is kept.
     pub(super) fn part(&self, base: &Part) -> &Part {
         self.v2.get_or_init(|| {
-            let (mut definitions, mut paths) = (Map::new(), Map::new());
+            let mut definitions = Map::new();
+            let mut paths = Map::new();
             for excerpt in self.by_name.values().filter_map(|contribution| contribution.v2.as_ref()) {
                 let text = excerpt.unpacked().unwrap_or_default();
                 let (more_definitions, more_paths): (Map<_, _>, Map<_, _>) =
@@ -60,7 +61,8 @@ pub fn excerpt(text: &[u8], name: &str) -> Result<Document, ExcerptError> {
     let own = document["paths"].as_object().into_iter().flatten().filter(|(path, _)| path.starts_with(&prefix));
     let mut paths: Value = own.map(|(path, item)| (path.clone(), item.clone())).collect();
     inline_parameters(&mut paths, &document["parameters"]);
-    let (mut definitions, mut pending) = (Map::new(), Vec::new());
+    let mut definitions = Map::new();
+    let mut pending = Vec::new();
     references(&paths, &mut pending);
     while let Some(reference) = pending.pop() {
         let name = reference.strip_prefix("#/definitions/").unwrap_or_default();

@@ -22,8 +22,11 @@ pub(super) fn name(group: &str, version: &str, kind: &str) -> String {
 /// Builds the named definitions of the kind and of its list. `object` and `list` hold the properties `apiVersion`,
 /// `kind` and `metadata` for each.
 pub(super) fn definitions(custom: &Custom, dialect: Dialect, object: &Value, list: Value) -> [(String, Value); 2] {
-    let (definition, version) = (&custom.definition, custom.version());
-    let (group, kind, list_kind) = (&definition.group, &definition.kind, &definition.list_kind);
+    let definition = &custom.definition;
+    let version = custom.version();
+    let group = &definition.group;
+    let kind = &definition.kind;
+    let list_kind = &definition.list_kind;
     let mut list = json!({
         "type": "object", "description": format!("{list_kind} is a list of {kind}"), "required": ["items"],
         "properties": list,
@@ -143,7 +146,8 @@ mod tests {
     fn schemas_are_converted_for_each_dialect() {
         let either = json!([{"type": "integer"}, {"type": "string"}]);
         let text = json!({"type": "string"});
-        let (nullable, flexible) = (json!({"type": "string", "nullable": true}), "x-kubernetes-int-or-string");
+        let nullable = json!({"type": "string", "nullable": true});
+        let flexible = "x-kubernetes-int-or-string";
         // The schema as written, then in 2.0, then in 3.0 if that differs from the first.
         let table = [
             (json!({"type": "string", "default": "a", "not": {"enum": ["b"]}}), text.clone(), None),

@@ -62,13 +62,15 @@ impl<'a> Definitions<'a> {
 
     /// Defines a custom kind and its list.
     pub(super) fn add_custom(&mut self, custom: &Custom) {
-        let (object, list) = (self.header("ConfigMap", "ObjectMeta"), self.header("PodList", "ListMeta"));
+        let object = self.header("ConfigMap", "ObjectMeta");
+        let list = self.header("PodList", "ListMeta");
         self.custom.extend(custom::definitions(custom, self.dialect, &object, list));
     }
 
     /// Builds the properties that all objects or all lists have, described as those of the core kind `model`.
     fn header(&mut self, model: &str, metadata: &str) -> Value {
-        let (model, texts) = (format!("io.k8s.api.core.v1.{model}"), self.texts);
+        let model = format!("io.k8s.api.core.v1.{model}");
+        let texts = self.texts;
         let metadata = self.schemas.named(&format!("{META}.{metadata}")).map_or(Shape::Object(None), Shape::Struct);
         let property = |(name, shape): (&'static str, Shape<'a>)| {
             let description = texts.of_field(&model, name).map(|text| ("description".to_owned(), text.into()));

@@ -51,7 +51,8 @@ impl Document {
     pub(super) fn join(segments: &[&Segment]) -> Self {
         let size: usize = segments.iter().map(|segment| segment.blocks.len()).sum();
         let mut packed = Vec::with_capacity(GZIP_HEADER.len() + size + LAST_BLOCK.len() + 8);
-        let (mut checksum, mut digest) = (Crc::new(), Sha256::new());
+        let mut checksum = Crc::new();
+        let mut digest = Sha256::new();
         packed.extend(GZIP_HEADER);
         for segment in segments {
             packed.extend(&segment.blocks);

@@ -80,7 +80,8 @@ impl Documents {
 
     /// Returns the OpenAPI 3.0 document with a name from the index. Both encodings have the same hash.
     pub fn v3(&self, name: &str, protobuf: bool) -> Option<Document> {
-        let (one, texts) = (self.group_versions.get(name)?, Texts::new(Descriptions::unpack));
+        let one = self.group_versions.get(name)?;
+        let texts = Texts::new(Descriptions::unpack);
         let binary = || Document::new(&binary3::document(&openapi(&texts, &rows(&one.resources))));
         let document = if protobuf { one.v3_binary.get_or_init(binary) } else { one.v3(&texts) };
         Some(Document { packed: document.packed.clone(), hash: one.hash(&texts).to_owned() })
@@ -142,7 +143,8 @@ mod tests {
 
     #[test]
     fn a_change_regenerates_only_its_group_version() {
-        let (same, none) = (kind("a.example", "same"), Contributions::default());
+        let same = kind("a.example", "same");
+        let none = Contributions::default();
         let before = Documents::default().updated(&[same.clone(), kind("b.example", "old")].concat());
         let after = before.updated(&[same, kind("b.example", "new")].concat());
         let indexes = [&before, &after].map(|documents| parse(&documents.v3_index(&none)));

@@ -49,7 +49,10 @@ pub struct Row<'a> {
 impl<'a> From<&'a Resource> for Row<'a> {
     fn from(resource: &'a Resource) -> Self {
         let Resource { namespaced, verbs, subresources, return_deleted_object, .. } = *resource;
-        let (group, version, plural, kind) = (resource.group(), resource.version(), resource.plural(), resource.kind());
+        let group = resource.group();
+        let version = resource.version();
+        let plural = resource.plural();
+        let kind = resource.kind();
         let custom = resource.custom.as_ref();
         Self { group, version, plural, kind, namespaced, verbs, subresources, return_deleted_object, custom }
     }

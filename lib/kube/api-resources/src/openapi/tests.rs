@@ -37,7 +37,8 @@ fn sample() -> Vec<Row<'static>> {
 }
 
 fn documents() -> BTreeMap<String, Value> {
-    let (texts, rows) = (Descriptions::unpack(), sample());
+    let texts = Descriptions::unpack();
+    let rows = sample();
     let chunks = rows.chunk_by(|a, b| a.group == b.group);
     chunks.map(|rows| (group_version(rows[0].group, rows[0].version), openapi(&texts, rows))).collect()
 }

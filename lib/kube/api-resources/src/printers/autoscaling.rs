@@ -55,7 +55,8 @@ fn target(spec: &Value, status: Option<&Value>) -> String {
         "Pods" => "pods",
         _ => "resource",
     };
-    let (target, current) = (at(spec, &[source, "target"]), status.and_then(|s| at(s, &[source, "current"])));
+    let target = at(spec, &[source, "target"]);
+    let current = status.and_then(|s| at(s, &[source, "current"]));
     let read = |v: Option<&Value>, field: &str| v.map_or("", |v| str_at(v, &[field])).to_owned();
     let percent = |v: Option<&Value>| v.and_then(|v| int_at(v, &["averageUtilization"])).map(|n| format!("{n}%"));
     let field = if read(target, "averageValue").is_empty() { "value" } else { "averageValue" };

@@ -32,7 +32,8 @@ pub fn human_duration(seconds: i64) -> String {
     let pair = |big: i64, unit: &str, small: i64, sub: &str| {
         if small == 0 { format!("{big}{unit}") } else { format!("{big}{unit}{small}{sub}") }
     };
-    let (minutes, hours) = (seconds / 60, seconds / 3600);
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
     let days = hours / 24;
     match seconds {
         i64::MIN..=-2 => "<invalid>".to_owned(),

@@ -235,7 +235,8 @@ fn event(e: &Value, now: Timestamp) -> Vec<Value> {
 }
 
 fn quota(q: &Value, now: Timestamp) -> Vec<Value> {
-    let (mut requests, mut limits) = (Vec::new(), Vec::new());
+    let mut requests = Vec::new();
+    let mut limits = Vec::new();
     for (resource, hard) in map_at(q, &["status", "hard"]).into_iter().flatten() {
         let used = str_at(q, &["status", "used", resource]);
         let text = format!("{resource}: {used}/{}", hard.as_str().unwrap_or_default());

@@ -20,8 +20,8 @@ pub static PRINTERS: &[Printer] = &[
             if meta::deletion_timestamp(c).is_some() {
                 states.push("deleted");
             }
-            let (allocated, reserved) =
-                (at(c, &["status", "allocation"]).is_some(), !items(c, &["status", "reservedFor"]).is_empty());
+            let allocated = at(c, &["status", "allocation"]).is_some();
+            let reserved = !items(c, &["status", "reservedFor"]).is_empty();
             states.push(if allocated { "allocated" } else { "pending" });
             if reserved {
                 states.push("reserved");

@@ -83,7 +83,8 @@ impl JsonPath {
 }
 
 fn field(text: &str) -> (Step, &str) {
-    let (mut name, mut characters) = (String::new(), text.char_indices());
+    let mut name = String::new();
+    let mut characters = text.char_indices();
     let end = loop {
         match characters.next() {
             None => break text.len(),
@@ -124,7 +125,8 @@ fn filter(text: &str) -> Option<(Step, &str)> {
         }
         character == ')' && quote.is_none()
     })?;
-    let (condition, rest) = (&text[..end], text[end..].strip_prefix(")]")?);
+    let condition = &text[..end];
+    let rest = text[end..].strip_prefix(")]")?;
     // Filters do not nest.
     let path = |text: &str| if text.contains("[?(") { None } else { JsonPath::parse(text) };
     let Some(at) = condition.find(['=', '!', '<', '>']) else {

@@ -146,7 +146,8 @@ fn ports(s: &Value) -> String {
     let list: Vec<String> = items(s, &["spec", "ports"])
         .iter()
         .map(|p| {
-            let (port, protocol) = (int_at(p, &["port"]).unwrap_or(0), str_at(p, &["protocol"]));
+            let port = int_at(p, &["port"]).unwrap_or(0);
+            let protocol = str_at(p, &["protocol"]);
             match int_at(p, &["nodePort"]).unwrap_or(0) {
                 0 => format!("{port}/{protocol}"),
                 node => format!("{port}:{node}/{protocol}"),

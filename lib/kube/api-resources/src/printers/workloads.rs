@@ -197,7 +197,8 @@ fn job(j: &Value, now: Timestamp) -> Vec<Value> {
         (None, p) if p > 1 => format!("{done}/1 of {p}"),
         (None, _) => format!("{done}/1"),
     };
-    let (start, end) = (str_at(j, &["status", "startTime"]), str_at(j, &["status", "completionTime"]));
+    let start = str_at(j, &["status", "startTime"]);
+    let end = str_at(j, &["status", "completionTime"]);
     let duration = match (time::parse_rfc3339(start), time::parse_rfc3339(end)) {
         (Err(_), _) => String::new(),
         (Ok(s), Ok(e)) => human_duration(e.as_second() - s.as_second()),

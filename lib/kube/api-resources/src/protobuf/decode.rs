@@ -106,7 +106,8 @@ fn is_zero(value: &Value) -> bool {
 }
 
 fn map_entry(entry: &[u8], shape: Shape<'_>, depth: usize) -> Result<(String, Value), Error> {
-    let (mut key, mut found) = (String::new(), None);
+    let mut key = String::new();
+    let mut found = None;
     for field in wire::fields(entry) {
         match field? {
             (1, Field::Bytes(text)) => key = String::from_utf8_lossy(text).into_owned(),
@@ -162,7 +163,8 @@ fn text_field(bytes: &[u8], number: u32) -> Result<Option<String>, Error> {
 
 /// Decodes seconds and nanoseconds; an empty message is null.
 fn timestamp(bytes: &[u8], micro: bool) -> Result<Value, Error> {
-    let (mut seconds, mut nanos) = (0i64, 0i64);
+    let mut seconds = 0i64;
+    let mut nanos = 0i64;
     for field in wire::fields(bytes) {
         match field? {
             (1, Field::Varint(n)) => seconds = n.cast_signed(),
@@ -179,7 +181,9 @@ fn timestamp(bytes: &[u8], micro: bool) -> Result<Value, Error> {
 }
 
 fn int_or_string(bytes: &[u8]) -> Result<Value, Error> {
-    let (mut is_text, mut number, mut text) = (false, 0i64, String::new());
+    let mut is_text = false;
+    let mut number = 0i64;
+    let mut text = String::new();
     for field in wire::fields(bytes) {
         match field? {
             (1, Field::Varint(kind)) => is_text = kind == 1,

@@ -60,7 +60,8 @@ impl Either {
 
     /// Decodes the message; `depth` is as in [`decode::nested`].
     pub fn read(self, bytes: &[u8], depth: usize) -> Result<Value, Error> {
-        let (mut allowed, mut list) = (false, Vec::new());
+        let mut allowed = false;
+        let mut list = Vec::new();
         for field in wire::fields(bytes) {
             match (self, field?) {
                 (Self::Allowed, (1, Field::Varint(n))) => allowed = n != 0,

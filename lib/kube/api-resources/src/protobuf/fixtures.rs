@@ -82,7 +82,8 @@ fn wire_fixtures() {
         let name = entry.expect("an entry").file_name().into_string().expect("a name");
         stems.extend(name.strip_suffix(".pb").filter(|n| !n.ends_with("after_roundtrip")).map(str::to_owned));
     }
-    let (mut seen, mut failures) = (0, Vec::new());
+    let mut seen = 0;
+    let mut failures = Vec::new();
     for outcome in stems.iter().filter_map(|stem| check_kind(&folder.join(stem))) {
         seen += 1;
         failures.extend(outcome.err());

@@ -48,7 +48,9 @@ pub enum Error {
 /// Decodes a body as type `ty`, taking apiVersion and kind from the envelope.
 pub fn decode(body: &[u8], ty: TypeRef<'_>) -> Result<Value, Error> {
     let unknown = body.strip_prefix(MAGIC).ok_or(Error::Magic)?;
-    let (mut raw, mut api_version, mut kind): (&[u8], String, String) = (&[], String::new(), String::new());
+    let mut raw: &[u8] = &[];
+    let mut api_version: String = String::new();
+    let mut kind: String = String::new();
     for field in wire::fields(unknown) {
         match field? {
             (1, wire::Field::Bytes(meta)) => {
@@ -84,7 +86,8 @@ pub fn message(object: &Value, ty: TypeRef<'_>) -> Result<Vec<u8>, Error> {
 
 /// Encodes an object with its envelope, choosing the type by its apiVersion and kind.
 pub fn object(object: &Value) -> Result<Vec<u8>, Error> {
-    let (api_version, kind) = (meta::api_version(object), meta::kind(object));
+    let api_version = meta::api_version(object);
+    let kind = meta::kind(object);
     let ty = builtin().of(api_version, kind).ok_or_else(|| Error::UnknownType(format!("{api_version} {kind}")))?;
     Ok(envelope(api_version, kind, &[&message(object, ty)?]))
 }
@@ -152,7 +155,8 @@ pub fn watch_frame(kind: &str, enveloped: &[u8]) -> Vec<u8> {
 
 /// Returns the bytes that [`watch_frame`] and [`envelope`] put before and after a message of `size` bytes.
 pub fn watch_framing(event: &str, api_version: &str, kind: &str, size: usize) -> [Vec<u8>; 2] {
-    let (mut head, mut tail) = (wire::Writer::default(), wire::Writer::default());
+    let mut head = wire::Writer::default();
+    let mut tail = wire::Writer::default();
     open(&mut head, api_version, kind, size);
     close(&mut tail);
     let enveloped = head.len() + size + tail.len();

@@ -139,8 +139,10 @@ pub fn to_v2(h: &mut Value) {
         let text = remove(h.pointer_mut("/metadata/annotations")?, name)?;
         serde_json::from_str(text.as_str()?).ok()
     };
-    let (metrics, current, conditions, behavior) =
-        (take(METRICS), take(CURRENT_METRICS), take(CONDITIONS), take(BEHAVIOR));
+    let metrics = take(METRICS);
+    let current = take(CURRENT_METRICS);
+    let conditions = take(CONDITIONS);
+    let behavior = take(BEHAVIOR);
     if h.pointer("/metadata/annotations").and_then(Value::as_object).is_some_and(serde_json::Map::is_empty) {
         remove(&mut h["metadata"], "annotations");
     }
@@ -184,7 +186,8 @@ fn validate_update(errors: &mut Vec<FieldError>, sub: Option<&str>, new: &Value,
 
 fn validate(errors: &mut Vec<FieldError>, h: &Value) {
     let spec = at(h, &["spec"]).unwrap_or(&Value::Null);
-    let (min, max) = (int_at(spec, &["minReplicas"]).unwrap_or(1), int_at(spec, &["maxReplicas"]).unwrap_or(0));
+    let min = int_at(spec, &["minReplicas"]).unwrap_or(1);
+    let max = int_at(spec, &["maxReplicas"]).unwrap_or(0);
     if min < 1 {
         errors.push(FieldError::invalid("spec.minReplicas", min, "must be greater than or equal to 1"));
     }
@@ -282,7 +285,8 @@ fn validate_metric_source(errors: &mut Vec<FieldError>, path: &str, field: &str,
                 let about = at(source, &["describedObject"]).unwrap_or(&Value::Null);
                 validate_reference(errors, &format!("{path}.describedObject"), about);
             }
-            let (path, name) = (format!("{path}.metric.name"), str_at(source, &["metric", "name"]));
+            let path = format!("{path}.metric.name");
+            let name = str_at(source, &["metric", "name"]);
             if name.is_empty() {
                 errors.push(FieldError::required(path, "must specify a metric name"));
             } else {
@@ -310,7 +314,9 @@ fn validate_target(errors: &mut Vec<FieldError>, path: &str, t: &Value, source: 
     if let Some(n) = int_at(t, &["averageUtilization"]).filter(|n| *n < 1) {
         errors.push(FieldError::invalid(format!("{path}.averageUtilization"), n, "must be greater than 0"));
     }
-    let (value, average, share) = (has(t, "value"), has(t, "averageValue"), has(t, "averageUtilization"));
+    let value = has(t, "value");
+    let average = has(t, "averageValue");
+    let share = has(t, "averageUtilization");
     let (field, detail, missing) = match source {
         "resource" | "containerResource" if !share && !average => {
             ("averageUtilization", "must set either a target raw value or a target utilization", true)

@@ -102,7 +102,8 @@ fn label_from_template(job: &mut Value) {
 
 fn generate_selector(job: &mut Value) {
     set(&mut job["spec"], "manualSelector", false);
-    let (uid, name) = (str_at(job, &["metadata", "uid"]).to_owned(), str_at(job, &["metadata", "name"]).to_owned());
+    let uid = str_at(job, &["metadata", "uid"]).to_owned();
+    let name = str_at(job, &["metadata", "name"]).to_owned();
     let labels = object(object(object(&mut job["spec"], "template"), "metadata"), "labels");
     // Conflicting values from the client are kept, and rejected by validation.
     for (key, value) in [(LEGACY_UID_LABEL, &uid), ("job-name", &name), (UID_LABEL, &uid), (NAME_LABEL, &name)] {
@@ -156,7 +157,8 @@ fn validate_spec(errors: &mut Vec<FieldError>, path: &str, spec: &Value) {
 
 /// Pods of an indexed Job get the hostname `NAME-INDEX`, which must be a DNS label.
 fn validate_job_create(errors: &mut Vec<FieldError>, job: &Value) {
-    let (name, spec) = (str_at(job, &["metadata", "name"]), at(job, &["spec"]).unwrap_or(&Value::Null));
+    let name = str_at(job, &["metadata", "name"]);
+    let spec = at(job, &["spec"]).unwrap_or(&Value::Null);
     let completions = int_at(spec, &["completions"]).unwrap_or(0);
     let host = format!("{name}-{}", completions - 1);
     if str_at(spec, &["completionMode"]) == "Indexed" && completions > 0 && !dns_label(&host).is_empty() {
@@ -172,7 +174,8 @@ fn validate_generated_selector(errors: &mut Vec<FieldError>, job: &Value) {
     if bool_at(job, &["spec", "manualSelector"]) {
         return;
     }
-    let (name, uid) = (str_at(job, &["metadata", "name"]), str_at(job, &["metadata", "uid"]));
+    let name = str_at(job, &["metadata", "name"]);
+    let uid = str_at(job, &["metadata", "uid"]);
     let own = [(LEGACY_UID_LABEL, uid), ("job-name", name), (UID_LABEL, uid), (NAME_LABEL, name)];
     let labels = at(job, &["spec", "template", "metadata", "labels"]).unwrap_or(&Value::Null);
     for (key, want) in own {
@@ -210,7 +213,8 @@ fn validate_indexes(errors: &mut Vec<FieldError>, path: &str, spec: &Value) {
         let detail = "when maxFailedIndexes is specified";
         errors.push(FieldError::required(format!("{path}.backoffLimitPerIndex"), detail));
     }
-    let (failed, completions) = (int_at(spec, &["maxFailedIndexes"]), int_at(spec, &["completions"]).unwrap_or(0));
+    let failed = int_at(spec, &["maxFailedIndexes"]);
+    let completions = int_at(spec, &["completions"]).unwrap_or(0);
     let mut too_many = |field: &str, n: i64, detail: String| {
         errors.push(FieldError::invalid(format!("{path}.{field}"), n, detail));
     };
@@ -262,7 +266,8 @@ fn validate_failure_policy(errors: &mut Vec<FieldError>, path: &str, policy: &Va
             let detail = "requires the backoffLimitPerIndex to be set";
             errors.push(FieldError::invalid(format!("{path}.action"), action, detail));
         }
-        let (codes, conditions) = (at(rule, &["onExitCodes"]), items(rule, &["onPodConditions"]));
+        let codes = at(rule, &["onExitCodes"]);
+        let conditions = items(rule, &["onPodConditions"]);
         match (codes, conditions.is_empty()) {
             (Some(_), false) => {
                 let detail = "specifying both OnExitCodes and OnPodConditions is not supported";
@@ -347,7 +352,8 @@ fn validate_success_policy(errors: &mut Vec<FieldError>, path: &str, policy: &Va
     let completions = int_at(spec, &["completions"]).unwrap_or(0);
     for (i, rule) in rules.iter().enumerate() {
         let path = format!("{path}.rules[{i}]");
-        let (count, chosen) = (int_at(rule, &["succeededCount"]), at(rule, &["succeededIndexes"]));
+        let count = int_at(rule, &["succeededCount"]);
+        let chosen = at(rule, &["succeededIndexes"]);
         if count.is_none() && chosen.is_none() {
             let detail = "at least one of succeededCount or succeededIndexes must be specified";
             errors.push(FieldError::required(path.clone(), detail));
@@ -390,7 +396,8 @@ pub fn count_indexes(text: &str, completions: i64) -> Result<i64, String> {
         Ok(n) => Ok(n),
     };
     let disorder = |before: i64, now: i64| format!("non-increasing order, previous: {before}, current: {now}");
-    let (mut last, mut total) = (None, 0);
+    let mut last = None;
+    let mut total = 0;
     for part in text.split(',') {
         let limits: Vec<&str> = part.split('-').collect();
         let (from, to) = match limits.as_slice() {
@@ -447,7 +454,8 @@ fn validate_job_update(errors: &mut Vec<FieldError>, sub: Option<&str>, new: &Va
         validate_generated_selector(errors, new);
     }
     let indexed = str_at(new, &["spec", "completionMode"]) == "Indexed";
-    let (is, was) = (at(new, &["spec", "completions"]), at(old, &["spec", "completions"]));
+    let is = at(new, &["spec", "completions"]);
+    let was = at(old, &["spec", "completions"]);
     if !indexed {
         immutable(errors, "spec.completions", is, was);
     } else if !same(is, was) && is.is_some() && int_at(new, &["spec", "parallelism"]) != is.and_then(Value::as_i64) {
@@ -535,7 +543,8 @@ fn validate_cron_job_update(errors: &mut Vec<FieldError>, sub: Option<&str>, new
         return;
     }
     let schedule = str_at(new, &["spec", "schedule"]);
-    let (is, was) = (at(new, &["spec", "timeZone"]), at(old, &["spec", "timeZone"]));
+    let is = at(new, &["spec", "timeZone"]);
+    let was = at(old, &["spec", "timeZone"]);
     let tolerated = str_at(old, &["spec", "schedule"]).contains("TZ");
     let detail = match (schedule.contains("TZ"), tolerated, is.is_some()) {
         (true, true, true) => "cannot use both timeZone field and TZ or CRON_TZ in schedule",

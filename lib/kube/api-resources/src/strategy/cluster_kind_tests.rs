@@ -120,7 +120,8 @@ fn storage_classes_and_drivers() {
 fn ingresses() {
     let ingress = json!({"metadata": {"name": "i"}, "spec": {"rules": [{"host": "a.example.com", "http": {"paths": [
         {"path": "/x", "pathType": "Prefix", "backend": {"service": {"name": "s", "port": {"number": 80}}}}]}}]}});
-    let (path, backend) = ("/spec/rules/0/http/paths/0/path", "/spec/rules/0/http/paths/0/backend");
+    let path = "/spec/rules/0/http/paths/0/path";
+    let backend = "/spec/rules/0/http/paths/0/backend";
     check(
         &network::INGRESS,
         ingress.clone(),
@@ -160,7 +161,8 @@ fn ingresses() {
 #[test]
 fn policies_and_ranges() {
     let policy = json!({"metadata": {"name": "p"}, "spec": {"podSelector": {}, "ingress": [{"ports": [{"port": 80}], "from": [{"podSelector": {}}]}]}});
-    let (port, peer) = ("/spec/ingress/0/ports/0/endPort", "/spec/ingress/0/from/0");
+    let port = "/spec/ingress/0/ports/0/endPort";
+    let peer = "/spec/ingress/0/from/0";
     check(
         &network::NETWORK_POLICY,
         policy,

@@ -63,7 +63,8 @@ fn validate_claims(errors: &mut Vec<FieldError>, path: &str, c: &Value, known: &
     let mut before: Vec<(&str, &str)> = Vec::new();
     for (i, claim) in items(c, &["resources", "claims"]).iter().enumerate() {
         let path = format!("{path}.resources.claims[{i}]");
-        let (name, request) = (str_at(claim, &["name"]), str_at(claim, &["request"]));
+        let name = str_at(claim, &["name"]);
+        let request = str_at(claim, &["request"]);
         if name.is_empty() {
             errors.push(FieldError::required(path, ""));
             continue;
@@ -90,7 +91,8 @@ fn validate_resize_policy(errors: &mut Vec<FieldError>, path: &str, c: &Value, n
     let list = items(c, &["resizePolicy"]);
     let path = format!("{path}.resizePolicy");
     for (i, p) in list.iter().enumerate() {
-        let (name, restart) = (str_at(p, &["resourceName"]), str_at(p, &["restartPolicy"]));
+        let name = str_at(p, &["resourceName"]);
+        let restart = str_at(p, &["restartPolicy"]);
         if list[..i].iter().any(|o| str_at(o, &["resourceName"]) == name) {
             errors.push(FieldError::duplicate(format!("{path}[{i}]"), name));
         }
@@ -274,7 +276,8 @@ const ENV_FIELDS: [&str; 9] = [
 
 /// The downward API's field paths; single labels and annotations are always possible, as in `metadata.labels['x']`.
 pub fn validate_field_ref(errors: &mut Vec<FieldError>, path: &str, r: &Value, allowed: &[&str]) {
-    let (version, field) = (str_at(r, &["apiVersion"]), str_at(r, &["fieldPath"]));
+    let version = str_at(r, &["apiVersion"]);
+    let field = str_at(r, &["fieldPath"]);
     let place = format!("{path}.fieldPath");
     if version.is_empty() {
         errors.push(FieldError::required(format!("{path}.apiVersion"), ""));

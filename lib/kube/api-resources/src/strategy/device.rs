@@ -148,7 +148,8 @@ pub fn validate_selectors(errors: &mut Vec<FieldError>, path: &str, list: &[Valu
             errors.push(FieldError::required(format!("{path}[{i}].cel"), ""));
             continue;
         };
-        let (path, text) = (format!("{path}[{i}].cel.expression"), str_at(cel, &["expression"]));
+        let path = format!("{path}[{i}].cel.expression");
+        let text = str_at(cel, &["expression"]);
         if text.len() > EXPRESSION_MAX {
             errors.push(FieldError::too_long(path, EXPRESSION_MAX));
             continue;
@@ -360,7 +361,8 @@ fn shortened(key: &str) -> String {
         return key.to_owned();
     }
     let rest = KEY_MAX - "...".len();
-    let (head, tail) = (key.get(..rest.div_ceil(2)), key.get(key.len() - rest / 2..));
+    let head = key.get(..rest.div_ceil(2));
+    let tail = key.get(key.len() - rest / 2..);
     format!("{}...{}", head.unwrap_or_default(), tail.unwrap_or_default())
 }
 

@@ -106,7 +106,8 @@ fn validate_request(errors: &mut Vec<FieldError>, path: &str, r: &Value) {
     if let Some(exact) = at(r, &["exactly"]) {
         validate_exact_request(errors, &format!("{path}.exactly"), exact);
     }
-    let (path, name) = (format!("{path}.firstAvailable"), |s: &Value| str_at(s, &["name"]).to_owned());
+    let path = format!("{path}.firstAvailable");
+    let name = |s: &Value| str_at(s, &["name"]).to_owned();
     validate_set(errors, &path, alternatives, ALTERNATIVES_MAX, name, |errors, path, sub| {
         validate_format(errors, &format!("{path}.name"), str_at(sub, &["name"]), dns_label);
         validate_exact_request(errors, path, sub);
@@ -119,7 +120,8 @@ fn validate_exact_request(errors: &mut Vec<FieldError>, path: &str, r: &Value) {
         name => validate_format(errors, &format!("{path}.deviceClassName"), name, dns_subdomain),
     }
     validate_selectors(errors, &format!("{path}.selectors"), items(r, &["selectors"]));
-    let (mode, count) = (str_at(r, &["allocationMode"]), int_at(r, &["count"]).unwrap_or(0));
+    let mode = str_at(r, &["allocationMode"]);
+    let count = int_at(r, &["count"]).unwrap_or(0);
     match mode {
         "All" if count != 0 => {
             let detail = "must not be specified when allocationMode is 'All'";
@@ -136,7 +138,9 @@ fn validate_exact_request(errors: &mut Vec<FieldError>, path: &str, r: &Value) {
 }
 
 fn validate_toleration(errors: &mut Vec<FieldError>, path: &str, t: &Value) {
-    let (key, operator, value) = (str_at(t, &["key"]), str_at(t, &["operator"]), str_at(t, &["value"]));
+    let key = str_at(t, &["key"]);
+    let operator = str_at(t, &["operator"]);
+    let value = str_at(t, &["value"]);
     super::validation::optional_format(errors, &format!("{path}.key"), key, super::validation::qualified_name);
     match operator {
         "Exists" if !value.is_empty() => {
@@ -190,7 +194,8 @@ pub fn validate_status(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
             }
         },
     );
-    let (now, before) = (at(new, &["status", "allocation"]), at(old, &["status", "allocation"]));
+    let now = at(new, &["status", "allocation"]);
+    let before = at(old, &["status", "allocation"]);
     validate_device_statuses(errors, new, now);
     if !reserved.is_empty() && now.is_none() {
         errors.push(FieldError::forbidden(path, "may not be specified when `allocated` is not set"));
@@ -301,7 +306,8 @@ pub(super) fn validate_conditions(errors: &mut Vec<FieldError>, path: &str, list
     let mut types = BTreeSet::new();
     for (i, c) in list.iter().enumerate() {
         let path = format!("{path}[{i}]");
-        let (kind, reason) = (str_at(c, &["type"]), str_at(c, &["reason"]));
+        let kind = str_at(c, &["type"]);
+        let reason = str_at(c, &["reason"]);
         validate_format(errors, &format!("{path}.type"), kind, qualified_name);
         if !types.insert(kind) {
             errors.push(FieldError::duplicate(format!("{path}.type"), kind));

@@ -36,7 +36,8 @@ pub fn validate_counter_sets(errors: &mut Vec<FieldError>, spec: &Value) {
 
 /// Validates a device's `consumesCounters`.
 pub fn validate_consumptions(errors: &mut Vec<FieldError>, path: &str, device: &Value) {
-    let (list, name) = (items(device, &["consumesCounters"]), |c: &Value| str_at(c, &["counterSet"]).to_owned());
+    let list = items(device, &["consumesCounters"]);
+    let name = |c: &Value| str_at(c, &["counterSet"]).to_owned();
     validate_set(errors, &format!("{path}.consumesCounters"), list, CONSUMPTIONS_MAX, name, |errors, path, taken| {
         validate_counters(errors, path, taken, "counterSet");
     });
@@ -64,7 +65,8 @@ pub fn validate_capacity(errors: &mut Vec<FieldError>, path: &str, capacity: &Va
         errors.push(FieldError::forbidden(path, "allowMultipleAllocations must be true"));
         return;
     }
-    let (values, range) = (items(policy, &["validValues"]), at(policy, &["validRange"]));
+    let values = items(policy, &["validValues"]);
+    let range = at(policy, &["validRange"]);
     if !values.is_empty() && range.is_some() {
         let detail =
             "exactly one policy can be specified, cannot specify \"validValues\" and \"validRange\" at the same time";
@@ -133,7 +135,8 @@ impl Range {
     }
 
     fn check(&self, errors: &mut Vec<FieldError>, path: &str) {
-        let (most, default) = (self.most, self.default);
+        let most = self.most;
+        let default = self.default;
         let Some(min) = self.min else {
             errors.push(FieldError::required(format!("{path}.min"), "required when validRange is defined"));
             return;

@@ -133,7 +133,8 @@ fn validate_slice(errors: &mut Vec<FieldError>, e: &Value) {
     }
     let mut names = BTreeSet::new();
     for (i, p) in ports.iter().enumerate() {
-        let (path, name) = (format!("ports[{i}]"), str_at(p, &["name"]));
+        let path = format!("ports[{i}]");
+        let name = str_at(p, &["name"]);
         optional_format(errors, &format!("{path}.name"), name, dns_label);
         if !names.insert(name) {
             errors.push(FieldError::duplicate(format!("{path}.name"), name));
@@ -152,7 +153,8 @@ fn validate_endpoint(errors: &mut Vec<FieldError>, path: &str, kind: &str, ep: &
         errors.push(FieldError::too_many(list.clone(), addresses.len(), ADDRESSES_MAX));
     }
     for (j, a) in addresses.iter().enumerate() {
-        let (path, text) = (format!("{list}[{j}]"), a.as_str().unwrap_or_default());
+        let path = format!("{list}[{j}]");
+        let text = a.as_str().unwrap_or_default();
         match (kind, text.parse::<IpAddr>()) {
             ("IPv4" | "IPv6", Err(_)) => errors.push(FieldError::invalid(path, text, super::validation::IP)),
             ("IPv4", Ok(IpAddr::V6(_))) => {
@@ -190,7 +192,8 @@ fn validate_hints(errors: &mut Vec<FieldError>, path: &str, ep: &Value) {
         }
         let mut seen = BTreeSet::new();
         for (i, hint) in list.iter().enumerate() {
-            let (path, name) = (format!("{path}[{i}].name"), str_at(hint, &["name"]));
+            let path = format!("{path}[{i}].name");
+            let name = str_at(hint, &["name"]);
             if !seen.insert(name) {
                 errors.push(FieldError::duplicate(path.clone(), name));
             }

@@ -111,7 +111,8 @@ fn validate_v1_update(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
     if !same(new.get("series"), old.get("series")) {
         validate_series(errors, new);
     }
-    let (mut n, mut o) = (new.clone(), old.clone());
+    let mut n = new.clone();
+    let mut o = old.clone();
     from_events_v1(&mut n);
     from_events_v1(&mut o);
     let fields = [
@@ -155,7 +156,8 @@ fn validate(errors: &mut Vec<FieldError>, e: &Value) {
 /// Validates an event of either group in core form. One with `eventTime` must also name its reporter, action and
 /// reason.
 fn validate_common(errors: &mut Vec<FieldError>, e: &Value, controller: &str) {
-    let (own, about) = (str_at(e, &["metadata", "namespace"]), str_at(e, &["involvedObject", "namespace"]));
+    let own = str_at(e, &["metadata", "namespace"]);
+    let about = str_at(e, &["involvedObject", "namespace"]);
     let newer = at(e, &["eventTime"]).is_some();
     // Events about cluster-scoped objects belong in default; those with `eventTime` may also be in kube-system.
     let is_valid = match (about.is_empty(), newer) {

@@ -105,7 +105,8 @@ pub(crate) fn validate_review_versions(errors: &mut Vec<FieldError>, path: &str,
         return;
     }
     for (i, version) in list.iter().enumerate() {
-        let (path, text) = (format!("{path}[{i}]"), version.as_str().unwrap_or_default());
+        let path = format!("{path}[{i}]");
+        let text = version.as_str().unwrap_or_default();
         if list[..i].contains(version) {
             errors.push(FieldError::invalid(path, text, "duplicate version"));
         } else {
@@ -159,7 +160,8 @@ fn validate_service(errors: &mut Vec<FieldError>, path: &str, s: &Value) {
         let detail = "port is not valid: must be between 1 and 65535, inclusive";
         errors.push(FieldError::invalid(format!("{path}.port"), number, detail));
     }
-    let (path, text) = (format!("{path}.path"), str_at(s, &["path"]));
+    let path = format!("{path}.path");
+    let text = str_at(s, &["path"]);
     if matches!(text, "" | "/") {
         return;
     }
@@ -207,7 +209,8 @@ fn validate_rule_resources(errors: &mut Vec<FieldError>, path: &str, list: &[Val
         errors.push(FieldError::required(path, ""));
     }
     let names: Vec<&str> = list.iter().map(|r| r.as_str().unwrap_or_default()).collect();
-    let (mut all_subs, mut all_resources) = (BTreeSet::new(), BTreeSet::new());
+    let mut all_subs = BTreeSet::new();
+    let mut all_resources = BTreeSet::new();
     for (i, name) in names.iter().enumerate() {
         let path = format!("{path}[{i}]");
         let Some((resource, sub)) = name.split_once('/') else {
@@ -261,8 +264,10 @@ pub static API_SERVICE: Strategy = Strategy {
 
 fn validate_api_service(errors: &mut Vec<FieldError>, a: &Value) {
     let spec = at(a, &["spec"]).unwrap_or(&Value::Null);
-    let (group, version) = (str_at(spec, &["group"]), str_at(spec, &["version"]));
-    let (name, expected) = (str_at(a, &["metadata", "name"]), format!("{version}.{group}"));
+    let group = str_at(spec, &["group"]);
+    let version = str_at(spec, &["version"]);
+    let name = str_at(a, &["metadata", "name"]);
+    let expected = format!("{version}.{group}");
     if name != expected {
         let detail = format!("must be `spec.version+\".\"+spec.group`: {expected:?}");
         errors.push(FieldError::invalid("metadata.name", name, detail));
@@ -281,7 +286,8 @@ fn validate_api_service(errors: &mut Vec<FieldError>, a: &Value) {
             errors.push(FieldError::invalid(format!("spec.{field}"), n, detail));
         }
     }
-    let (insecure, bundle) = (bool_at(spec, &["insecureSkipTLSVerify"]), str_at(spec, &["caBundle"]));
+    let insecure = bool_at(spec, &["insecureSkipTLSVerify"]);
+    let bundle = str_at(spec, &["caBundle"]);
     let Some(s) = at(spec, &["service"]) else {
         if !bundle.is_empty() {
             let detail = "local APIServices may not have a caBundle";

@@ -46,7 +46,8 @@ pub static PRIORITY_LEVEL: Strategy = Strategy {
 
 /// Rejects changes to the spec of mandatory objects, which the server relies on.
 fn validate_mandatory(errors: &mut Vec<FieldError>, kind: &str, object: &Value) {
-    let (name, spec) = (str_at(object, &["metadata", "name"]), at(object, &["spec"]).unwrap_or(&Value::Null));
+    let name = str_at(object, &["metadata", "name"]);
+    let spec = at(object, &["spec"]).unwrap_or(&Value::Null);
     if defaults::fixed_spec(kind, name, spec).is_some_and(|fixed| *spec != fixed) {
         let detail = format!("spec of '{name}' must equal the fixed value");
         errors.push(FieldError::invalid("spec", spec.clone(), detail));
@@ -122,7 +123,8 @@ fn validate_policy(errors: &mut Vec<FieldError>, path: &str, rule: &Value) {
             }
         }
     }
-    let (resources, urls) = (items(rule, &["resourceRules"]), items(rule, &["nonResourceRules"]));
+    let resources = items(rule, &["resourceRules"]);
+    let urls = items(rule, &["nonResourceRules"]);
     if resources.is_empty() && urls.is_empty() {
         let detail = "at least one of resourceRules and nonResourceRules has to be non-empty";
         errors.push(FieldError::required(path, detail));
@@ -266,7 +268,8 @@ fn validate_queuing(errors: &mut Vec<FieldError>, path: &str, q: &Value) {
             errors.push(FieldError::invalid(format!("{path}.{field}"), n, "must be positive"));
         }
     }
-    let (queues, hand) = (int_at(q, &["queues"]).unwrap_or(0), int_at(q, &["handSize"]).unwrap_or(0));
+    let queues = int_at(q, &["queues"]).unwrap_or(0);
+    let hand = int_at(q, &["handSize"]).unwrap_or(0);
     if queues > MAX_QUEUES {
         let detail = format!("must not be greater than {MAX_QUEUES}");
         errors.push(FieldError::invalid(format!("{path}.queues"), queues, detail));

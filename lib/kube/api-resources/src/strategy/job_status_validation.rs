@@ -40,7 +40,8 @@ fn validate_uncounted(errors: &mut Vec<FieldError>, job: &Value) {
     let mut seen = BTreeSet::new();
     for list in ["succeeded", "failed"] {
         for (i, uid) in items(job, &["status", "uncountedTerminatedPods", list]).iter().enumerate() {
-            let (path, uid) = (format!("status.uncountedTerminatedPods.{list}[{i}]"), uid.as_str().unwrap_or_default());
+            let path = format!("status.uncountedTerminatedPods.{list}[{i}]");
+            let uid = uid.as_str().unwrap_or_default();
             if uid.is_empty() {
                 errors.push(FieldError::invalid(path, uid, "must not be empty"));
             } else if !seen.insert(uid) {
@@ -97,11 +98,14 @@ fn validate_conditions(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
 
 fn validate_times(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
     let time = |job: &Value, field: &str| at(job, &["status", field]).cloned();
-    let (start, end) = (time(new, "startTime"), time(new, "completionTime"));
-    let (was_start, was_end) = (time(old, "startTime"), time(old, "completionTime"));
+    let start = time(new, "startTime");
+    let end = time(new, "completionTime");
+    let was_start = time(old, "startTime");
+    let was_end = time(old, "completionTime");
     let path = "status.completionTime";
     let completes = has_condition(new, "Complete") != has_condition(old, "Complete");
-    let (started, stopped) = (start != was_start, end != was_end);
+    let started = start != was_start;
+    let stopped = end != was_end;
     if let Some(end) = end.clone().filter(|_| (completes || stopped) && !has_condition(new, "Complete")) {
         let detail = "cannot set completionTime when there is no Complete=True condition";
         errors.push(FieldError::invalid(path, end, detail));
@@ -164,7 +168,8 @@ fn validate_indexes(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
     let text = |job: &Value, field: &str| str_at(job, &["status", field]).to_owned();
     let limited = has(&new["spec"], "backoffLimitPerIndex");
     for (field, applies) in [("completedIndexes", indexed), ("failedIndexes", limited)] {
-        let (path, value) = (format!("status.{field}"), text(new, field));
+        let path = format!("status.{field}");
+        let value = text(new, field);
         if value == text(old, field) || !has(&new["status"], field) {
             continue;
         }
@@ -179,7 +184,8 @@ fn validate_indexes(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
             errors.push(FieldError::invalid(path, value, detail));
         }
     }
-    let (done, failed) = (text(new, "completedIndexes"), text(new, "failedIndexes"));
+    let done = text(new, "completedIndexes");
+    let failed = text(new, "failedIndexes");
     if let Some(n) = overlap(&done, &failed)
         .filter(|_| failed != text(old, "failedIndexes") || done != text(old, "completedIndexes"))
     {
@@ -197,7 +203,8 @@ fn overlap(a: &str, b: &str) -> Option<i64> {
         };
         text.split(',').filter_map(span).collect()
     };
-    let (left, right) = (spans(a), spans(b));
+    let left = spans(a);
+    let right = spans(b);
     let common = left.iter().flat_map(|l| right.iter().map(move |r| (l.0.max(r.0), l.1.min(r.1))));
     common.filter(|(from, to)| from <= to).map(|(from, _)| from).min()
 }

@@ -98,10 +98,12 @@ fn what_pods_and_containers_use() {
 
 #[test]
 fn pods() {
-    let (env, mount) = ("/spec/containers/0/env/0", "/spec/containers/0/volumeMounts/0");
-    let (probe, port) =
-        ("/spec/containers/0/readinessProbe/terminationGracePeriodSeconds", "/spec/containers/0/ports/0/hostPort");
-    let (context, limits) = ("/spec/containers/0/securityContext", "/spec/containers/0/resources");
+    let env = "/spec/containers/0/env/0";
+    let mount = "/spec/containers/0/volumeMounts/0";
+    let probe = "/spec/containers/0/readinessProbe/terminationGracePeriodSeconds";
+    let port = "/spec/containers/0/ports/0/hostPort";
+    let context = "/spec/containers/0/securityContext";
+    let limits = "/spec/containers/0/resources";
     let sleep = "/spec/containers/0/lifecycle/preStop/sleep/seconds";
     check(
         &pod::POD,

@@ -27,7 +27,8 @@ pub static STORAGE_VERSION_MIGRATION: Strategy = Strategy {
 };
 
 fn validate_status(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
-    let (version, before) = (str_at(new, &["resourceVersion"]), str_at(old, &["resourceVersion"]));
+    let version = str_at(new, &["resourceVersion"]);
+    let before = str_at(old, &["resourceVersion"]);
     if !version.is_empty() && version.parse::<u64>().is_err() {
         let detail = format!("resource version is not well formed: {version}");
         errors.push(FieldError::invalid("status.resourceVersion", version, detail));
@@ -41,7 +42,8 @@ fn validate_status(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
         let is_true = |kind| items(status, &["conditions"]).iter().any(|c| c["type"] == kind && c["status"] == "True");
         ["Running", "Succeeded", "Failed"].map(is_true)
     };
-    let ([running, succeeded, failed], [_, had_succeeded, had_failed]) = (state(new), state(old));
+    let [running, succeeded, failed] = state(new);
+    let [_, had_succeeded, had_failed] = state(old);
     for (is_wrong, detail) in [
         (succeeded && failed, "Both success and failed conditions cannot be true at the same time"),
         (succeeded && running, "Running condition cannot be true when success condition is true"),

@@ -66,7 +66,8 @@ pub static PRIORITY_CLASS: Strategy = Strategy {
 };
 
 fn validate_priority(errors: &mut Vec<FieldError>, p: &Value) {
-    let (name, value) = (str_at(p, &["metadata", "name"]), int_at(p, &["value"]).unwrap_or(0));
+    let name = str_at(p, &["metadata", "name"]);
+    let value = int_at(p, &["value"]).unwrap_or(0);
     if name.starts_with(SYSTEM_PREFIX) {
         let known = SYSTEM_PRIORITIES.iter().any(|(n, v, _)| *n == name && *v == value);
         if !known {

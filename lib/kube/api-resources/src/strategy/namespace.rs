@@ -78,7 +78,8 @@ fn validate_update(errors: &mut Vec<FieldError>, sub: Option<&str>, new: &Value,
             }
         }
         Some("status") => {
-            let (phase, deleting) = (str_at(new, &["status", "phase"]), has(&new["metadata"], "deletionTimestamp"));
+            let phase = str_at(new, &["status", "phase"]);
+            let deleting = has(&new["metadata"], "deletionTimestamp");
             let (expected, when) = if deleting { ("Terminating", "not empty") } else { ("Active", "empty") };
             if phase != expected {
                 let detail = format!("may only be '{expected}' if `deletionTimestamp` is {when}");

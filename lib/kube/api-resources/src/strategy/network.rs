@@ -94,7 +94,8 @@ const INVALID_PATH_SEQUENCES: [&str; 5] = ["//", "/./", "/../", "%2f", "%2F"];
 const INVALID_PATH_SUFFIXES: [&str; 2] = ["/..", "/."];
 
 fn validate_http_path(errors: &mut Vec<FieldError>, at_path: &str, entry: &Value) {
-    let (path, kind) = (str_at(entry, &["path"]), str_at(entry, &["pathType"]));
+    let path = str_at(entry, &["path"]);
+    let kind = str_at(entry, &["pathType"]);
     let field = format!("{at_path}.path");
     match kind {
         "Exact" | "Prefix" => {
@@ -353,7 +354,8 @@ pub static SERVICE_CIDR: Strategy = Strategy {
             .iter()
             .enumerate()
             .filter_map(|(i, t)| {
-                let (path, text) = (format!("spec.cidrs[{i}]"), t.as_str().unwrap_or_default());
+                let path = format!("spec.cidrs[{i}]");
+                let text = t.as_str().unwrap_or_default();
                 let net = validate_cidr(errors, &path, text)?;
                 if net.trunc().to_string() != text {
                     let detail = format!("must be in canonical form ({:?})", net.trunc().to_string());
@@ -370,7 +372,8 @@ pub static SERVICE_CIDR: Strategy = Strategy {
         }
     },
     validate_update: |errors, sub, new, old| {
-        let (n, o) = (items(new, &["spec", "cidrs"]), items(old, &["spec", "cidrs"]));
+        let n = items(new, &["spec", "cidrs"]);
+        let o = items(old, &["spec", "cidrs"]);
         if sub.is_some() {
             return;
         }

@@ -25,7 +25,8 @@ fn defaults(node: &mut Value) {
     let spec = object(node, "spec");
     remove(spec, "configSource");
     // Keep podCIDR equal to the first of podCIDRs.
-    let (one, many) = (str_at(spec, &["podCIDR"]).to_owned(), items(spec, &["podCIDRs"]).to_vec());
+    let one = str_at(spec, &["podCIDR"]).to_owned();
+    let many = items(spec, &["podCIDRs"]).to_vec();
     match (one.is_empty(), many.first()) {
         (true, Some(first)) => set(spec, "podCIDR", first.clone()),
         // If they differ, podCIDR wins, for clients that know only that field.
@@ -46,7 +47,9 @@ fn validate(errors: &mut Vec<FieldError>, node: &Value) {
     let mut seen = BTreeSet::new();
     for (i, t) in items(node, &["spec", "taints"]).iter().enumerate() {
         let path = format!("metadata.taints[{i}]");
-        let (key, value, effect) = (str_at(t, &["key"]), str_at(t, &["value"]), str_at(t, &["effect"]));
+        let key = str_at(t, &["key"]);
+        let value = str_at(t, &["value"]);
+        let effect = str_at(t, &["effect"]);
         validate_format(errors, &format!("{path}.key"), key, qualified_name);
         let problems = label_value(value);
         if !problems.is_empty() {

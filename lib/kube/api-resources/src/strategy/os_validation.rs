@@ -102,7 +102,8 @@ fn validate_windows(errors: &mut Vec<FieldError>, path: &str, spec: &Value, cont
 fn validate_host_process(errors: &mut Vec<FieldError>, path: &str, spec: &Value) {
     let of = |context: &Value| at(context, &["windowsOptions", "hostProcess"]).and_then(Value::as_bool);
     let pod = at(spec, &["securityContext"]).and_then(of);
-    let (mut all, mut on) = (0, 0);
+    let mut all = 0;
+    let mut on = 0;
     for list in LISTS {
         for (i, c) in items(spec, &[list]).iter().enumerate() {
             let own = at(c, &["securityContext"]).and_then(of);

@@ -102,7 +102,8 @@ fn drop_non_resize_changes(new: &mut Value, old: &Value) {
 }
 
 fn validate(errors: &mut Vec<FieldError>, pod: &Value) {
-    let (metadata, spec) = (&pod["metadata"], at(pod, &["spec"]).unwrap_or(&Value::Null));
+    let metadata = &pod["metadata"];
+    let spec = at(pod, &["spec"]).unwrap_or(&Value::Null);
     pod_annotations::validate(errors, "metadata.annotations", metadata, spec);
     pod_validation::validate_pod_spec(errors, "spec", spec, Some(metadata));
 }
@@ -162,7 +163,8 @@ fn validate_resize(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
         return;
     }
     for list in ["initContainers", "containers"] {
-        let (mine, theirs) = (items(new, &["spec", list]), items(old, &["spec", list]));
+        let mine = items(new, &["spec", list]);
+        let theirs = items(old, &["spec", list]);
         for (i, (n, o)) in mine.iter().zip(theirs).enumerate() {
             let stays = list == "containers" || str_at(o, &["restartPolicy"]) == "Always";
             validate_resized_container(errors, &format!("spec.{list}[{i}].resources"), n, o, stays, list);
@@ -194,7 +196,8 @@ fn validate_resized_container(errors: &mut Vec<FieldError>, path: &str, n: &Valu
     }
     for kind in ["requests", "limits"] {
         let all = |c: &Value| map_at(c, &["resources", kind]).cloned().unwrap_or_default();
-        let (is, was) = (all(n), all(o));
+        let is = all(n);
+        let was = all(o);
         if was.keys().any(|name| !is.contains_key(name)) {
             let detail = format!("resource {kind} cannot be removed");
             errors.push(FieldError::forbidden(format!("{path}.{kind}"), detail));
@@ -220,7 +223,8 @@ fn validate_spec_update(errors: &mut Vec<FieldError>, new: &Value, old: &Value) 
         }
     }
     validate_deadline(errors, new, old);
-    let (mine, theirs) = (items(new, &["spec", "tolerations"]), items(old, &["spec", "tolerations"]));
+    let mine = items(new, &["spec", "tolerations"]);
+    let theirs = items(old, &["spec", "tolerations"]);
     if !theirs.iter().all(|t| mine.iter().any(|m| same_toleration(m, t))) {
         errors.push(FieldError::forbidden(
             "spec.tolerations",
@@ -260,7 +264,8 @@ fn validate_spec_update(errors: &mut Vec<FieldError>, new: &Value, old: &Value) 
 
 /// Allows the node selector and node affinity of a gated pod to be narrowed.
 fn validate_gated_update(errors: &mut Vec<FieldError>, rest: &mut Value, before: &Value) {
-    let (is, was) = (map_at(rest, &["nodeSelector"]).cloned().unwrap_or_default(), map_at(before, &["nodeSelector"]));
+    let is = map_at(rest, &["nodeSelector"]).cloned().unwrap_or_default();
+    let was = map_at(before, &["nodeSelector"]);
     let kept = was.into_iter().flatten().all(|(k, v)| is.get(k) == Some(v));
     if !kept {
         let detail = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
@@ -268,7 +273,8 @@ fn validate_gated_update(errors: &mut Vec<FieldError>, rest: &mut Value, before:
     }
     restore(rest, before, "nodeSelector");
     let terms = ["affinity", "nodeAffinity", "requiredDuringSchedulingIgnoredDuringExecution", "nodeSelectorTerms"];
-    let (mine, theirs) = (items(rest, &terms), items(before, &terms));
+    let mine = items(rest, &terms);
+    let theirs = items(before, &terms);
     let path = format!("spec.{}", terms.join("."));
     if !theirs.is_empty() && mine.len() != theirs.len() {
         let detail = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
@@ -301,7 +307,8 @@ fn has_only_additions(n: &Value, o: &Value) -> bool {
 }
 
 fn validate_deadline(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
-    let (n, o) = (int_at(new, &["spec", "activeDeadlineSeconds"]), int_at(old, &["spec", "activeDeadlineSeconds"]));
+    let n = int_at(new, &["spec", "activeDeadlineSeconds"]);
+    let o = int_at(old, &["spec", "activeDeadlineSeconds"]);
     match (n, o) {
         (Some(n), Some(o)) if n > o => {
             errors.push(FieldError::invalid(

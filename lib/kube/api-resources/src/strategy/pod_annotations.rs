@@ -20,7 +20,8 @@ const LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"]
 /// Validates the annotations of a pod or template against its spec.
 pub fn validate(errors: &mut Vec<FieldError>, path: &str, metadata: &Value, spec: &Value) {
     for (key, value) in map_at(metadata, &["annotations"]).into_iter().flatten() {
-        let (value, at_key) = (value.as_str().unwrap_or_default(), format!("{path}[{key}]"));
+        let value = value.as_str().unwrap_or_default();
+        let at_key = format!("{path}[{key}]");
         if key == MIRROR && str_at(spec, &["nodeName"]).is_empty() {
             let detail = "must set spec.nodeName if mirror pod annotation is set";
             errors.push(FieldError::invalid(at_key.clone(), value, detail));
@@ -155,7 +156,8 @@ fn validate_profile_match(errors: &mut Vec<FieldError>, path: &str, profile: &Va
 
 /// Forbids changes to the mirror and AppArmor annotations.
 pub fn validate_update(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
-    let (is, was) = (&new["metadata"]["annotations"], &old["metadata"]["annotations"]);
+    let is = &new["metadata"]["annotations"];
+    let was = &old["metadata"]["annotations"];
     let fixed = |key: &str| match key {
         MIRROR => Some("mirror pod annotation"),
         _ if key.starts_with(APPARMOR) => Some("AppArmor annotations"),

@@ -202,8 +202,10 @@ fn set_defaults_pod_resources(spec: &mut Value) {
     if !given("requests") && !given("limits") {
         return;
     }
-    let (requests, limits) = (container_totals(spec, "requests"), container_totals(spec, "limits"));
-    let (huge, shared) = (|name: &str| name.starts_with("hugepages-"), |name: &str| matches!(name, "cpu" | "memory"));
+    let requests = container_totals(spec, "requests");
+    let limits = container_totals(spec, "limits");
+    let huge = |name: &str| name.starts_with("hugepages-");
+    let shared = |name: &str| matches!(name, "cpu" | "memory");
     let own = object(spec, "resources");
     let pages = limits.iter().filter(|(name, _)| huge(name) && at(own, &["requests", name.as_str()]).is_none());
     let pages: Map<String, Value> = pages.map(|(name, amount)| (name.clone(), amount.to_string().into())).collect();

@@ -79,7 +79,8 @@ fn validate_state_transitions(errors: &mut Vec<FieldError>, new: &Value, old: &V
 fn validate_claims(errors: &mut Vec<FieldError>, pod: &Value) {
     let mut seen = BTreeSet::new();
     for (i, status) in items(pod, &["status", "resourceClaimStatuses"]).iter().enumerate() {
-        let (path, name) = (format!("status.resourceClaimStatuses[{i}].name"), str_at(status, &["name"]));
+        let path = format!("status.resourceClaimStatuses[{i}].name");
+        let name = str_at(status, &["name"]);
         if !items(pod, &["spec", "resourceClaims"]).iter().any(|c| str_at(c, &["name"]) == name) {
             let detail = "must match the name of an entry in `spec.resourceClaims`";
             errors.push(FieldError::invalid(path.clone(), name, detail));
@@ -95,7 +96,8 @@ fn validate_claims(errors: &mut Vec<FieldError>, pod: &Value) {
 
 /// Allows at most one address per IP family.
 fn validate_addresses(errors: &mut Vec<FieldError>, pod: &Value, field: &str) {
-    let (path, list) = (format!("status.{field}"), items(pod, &["status", field]));
+    let path = format!("status.{field}");
+    let list = items(pod, &["status", field]);
     let mut seen = BTreeSet::new();
     for (i, entry) in list.iter().enumerate() {
         let text = str_at(entry, &["ip"]);

@@ -72,7 +72,8 @@ const CONDITIONS_MAX: usize = 64;
 
 /// Validates the `matchConditions` of a webhook or of a policy's spec, which cannot read `variables`.
 pub(super) fn validate_match_conditions(errors: &mut Vec<FieldError>, path: &str, owner: &Value) {
-    let (path, list) = (format!("{path}.matchConditions"), items(owner, &["matchConditions"]));
+    let path = format!("{path}.matchConditions");
+    let list = items(owner, &["matchConditions"]);
     let compiler = Compiler::new(has(owner, "paramKind"));
     if list.len() > CONDITIONS_MAX {
         errors.push(FieldError::too_many(&path, list.len(), CONDITIONS_MAX));
@@ -81,7 +82,8 @@ pub(super) fn validate_match_conditions(errors: &mut Vec<FieldError>, path: &str
     for (i, c) in list.iter().enumerate() {
         let path = format!("{path}[{i}]");
         let name = str_at(c, &["name"]);
-        let (at, text) = (format!("{path}.expression"), str_at(c, &["expression"]).trim());
+        let at = format!("{path}.expression");
+        let text = str_at(c, &["expression"]).trim();
         validate_expression(errors, at, text, "", compiler.compile(Role::Condition, text));
         if name.is_empty() {
             errors.push(FieldError::required(format!("{path}.name"), ""));
@@ -120,7 +122,8 @@ fn validate_match_resources(errors: &mut Vec<FieldError>, path: &str, m: &Value)
             let path = format!("{path}.{list}[{i}]");
             let names = items(rule, &["resourceNames"]);
             for (j, name) in names.iter().enumerate() {
-                let (path, text) = (format!("{path}.resourceNames[{j}]"), name.as_str().unwrap_or_default());
+                let path = format!("{path}.resourceNames[{j}]");
+                let text = name.as_str().unwrap_or_default();
                 validate_format(errors, &path, text, path_segment);
                 if names[..j].contains(name) {
                     errors.push(FieldError::duplicate(path, text));
@@ -203,7 +206,8 @@ fn validate_mutation(errors: &mut Vec<FieldError>, compiler: &Compiler, path: &s
 fn validate_validating_policy(errors: &mut Vec<FieldError>, p: &Value) {
     let spec = &p["spec"];
     let compiler = validate_policy(errors, spec);
-    let (validations, annotations) = (items(spec, &["validations"]), items(spec, &["auditAnnotations"]));
+    let validations = items(spec, &["validations"]);
+    let annotations = items(spec, &["auditAnnotations"]);
     if validations.is_empty() && annotations.is_empty() {
         for field in ["validations", "auditAnnotations"] {
             let detail = "validations or auditAnnotations must contain at least one item";
@@ -220,10 +224,12 @@ fn validate_validating_policy(errors: &mut Vec<FieldError>, p: &Value) {
     }
     let owner = str_at(p, &["metadata", "name"]);
     for (i, a) in annotations.iter().enumerate() {
-        let (path, key) = (format!("spec.auditAnnotations[{i}]"), str_at(a, &["key"]));
+        let path = format!("spec.auditAnnotations[{i}]");
+        let key = str_at(a, &["key"]);
         let full = if owner.is_empty() { key.to_owned() } else { format!("{owner}/{key}") };
         validate_format(errors, &format!("{path}.key"), &full, qualified_name);
-        let (at, text) = (format!("{path}.valueExpression"), str_at(a, &["valueExpression"]).trim());
+        let at = format!("{path}.valueExpression");
+        let text = str_at(a, &["valueExpression"]).trim();
         if text.len() > VALUE_EXPRESSION_MAX {
             errors.push(FieldError::required(at, format!("must not exceed {VALUE_EXPRESSION_MAX} bytes in length")));
         } else {
@@ -255,7 +261,8 @@ fn validate_param_kind(errors: &mut Vec<FieldError>, kind: &Value) {
             errors.push(FieldError::invalid(path, version, detail));
         }
     }
-    let (path, name) = ("spec.paramKind.kind", str_at(kind, &["kind"]));
+    let path = "spec.paramKind.kind";
+    let name = str_at(kind, &["kind"]);
     if name.is_empty() {
         errors.push(FieldError::required(path, ""));
         return;
@@ -316,7 +323,8 @@ fn validate_policy_rule(errors: &mut Vec<FieldError>, compiler: &Compiler, path:
         NO_EXPRESSION,
         compiler.compile(Role::Condition, text),
     );
-    let (text, message) = (str_at(v, &["messageExpression"]), str_at(v, &["message"]));
+    let text = str_at(v, &["messageExpression"]);
+    let message = str_at(v, &["message"]);
     if !text.is_empty() && text.trim().is_empty() {
         let detail = "must be non-empty if specified";
         errors.push(FieldError::invalid(format!("{path}.messageExpression"), text, detail));
@@ -360,7 +368,8 @@ fn validate_actions(errors: &mut Vec<FieldError>, spec: &Value) {
         errors.push(FieldError::required("spec.validationActions", ""));
     }
     for (i, a) in actions.iter().enumerate() {
-        let (path, text) = (format!("spec.validationActions[{i}]"), a.as_str().unwrap_or_default());
+        let path = format!("spec.validationActions[{i}]");
+        let text = a.as_str().unwrap_or_default();
         one_of(errors, &path, text, &["Audit", "Deny", "Warn"]);
         if actions[..i].contains(a) {
             errors.push(FieldError::duplicate(path, text));
@@ -374,7 +383,8 @@ fn validate_actions(errors: &mut Vec<FieldError>, spec: &Value) {
 
 /// Requires exactly one of name and selector.
 fn validate_param_ref(errors: &mut Vec<FieldError>, r: &Value) {
-    let (name, selector) = (str_at(r, &["name"]), at(r, &["selector"]));
+    let name = str_at(r, &["name"]);
+    let selector = at(r, &["selector"]);
     match (name, selector) {
         ("", None) => {
             errors.push(FieldError::required("spec.paramRef", "one of name or selector must be specified"));
@@ -388,7 +398,8 @@ fn validate_param_ref(errors: &mut Vec<FieldError>, r: &Value) {
             }
         }
     }
-    let (path, action) = ("spec.paramRef.parameterNotFoundAction", str_at(r, &["parameterNotFoundAction"]));
+    let path = "spec.paramRef.parameterNotFoundAction";
+    let action = str_at(r, &["parameterNotFoundAction"]);
     if action.is_empty() {
         errors.push(FieldError::required(path, ""));
     } else {

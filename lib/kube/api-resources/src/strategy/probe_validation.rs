@@ -35,7 +35,8 @@ pub fn validate_handler(errors: &mut Vec<FieldError>, path: &str, h: &Value, kin
         errors.push(FieldError::required(path, "must specify a handler type"));
         return;
     };
-    let (own, action) = (format!("{path}.{kind}"), &h[*kind]);
+    let own = format!("{path}.{kind}");
+    let action = &h[*kind];
     match *kind {
         "exec" if items(action, &["command"]).is_empty() => {
             errors.push(FieldError::required(format!("{own}.command"), ""));

@@ -119,7 +119,9 @@ fn validate_scopes(errors: &mut Vec<FieldError>, q: &Value) {
     let path = "spec.scopeSelector.matchExpressions";
     let list = items(q, &["spec", "scopeSelector", "matchExpressions"]);
     for e in list {
-        let (scope, operator, values) = (str_at(e, &["scopeName"]), str_at(e, &["operator"]), items(e, &["values"]));
+        let scope = str_at(e, &["scopeName"]);
+        let operator = str_at(e, &["operator"]);
+        let values = items(e, &["values"]);
         if !SCOPES.contains(&scope) {
             errors.push(FieldError::invalid(format!("{path}.scopeName"), scope, "unsupported scope"));
         }
@@ -289,7 +291,8 @@ fn validate_order(errors: &mut Vec<FieldError>, path: &str, item: &Value) {
             }
         }
         validate_ratio(errors, path, name, &of);
-        let (default, request) = (of("default", name), of("defaultRequest", name));
+        let default = of("default", name);
+        let request = of("defaultRequest", name);
         if let (Some(d), Some(r)) = (default, request)
             && !is_overcommit_allowed(name)
             && d.milli() != r.milli()

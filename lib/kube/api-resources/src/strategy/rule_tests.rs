@@ -76,7 +76,9 @@ fn put(object: &mut Value, pointer: &str, value: Value) {
 fn run_row(kind: &Strategy, valid: &Value, row: &str) -> Option<String> {
     let (case, want) = row.split_once(" => ").expect("an arrow");
     let mut parts = case.splitn(3, ' ');
-    let (verb, pointer, value) = (parts.next()?, parts.next()?, parts.next()?.trim());
+    let verb = parts.next()?;
+    let pointer = parts.next()?;
+    let value = parts.next()?.trim();
     let mut object = valid.clone();
     if pointer != "-" {
         put(&mut object, pointer, serde_json::from_str(value).unwrap_or_else(|e| panic!("{row}: {e}")));
@@ -96,10 +98,12 @@ fn run_row(kind: &Strategy, valid: &Value, row: &str) -> Option<String> {
 #[test]
 fn validation_rule_table() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/strategy/rules");
-    let (mut rows, mut failures) = (0, String::new());
+    let mut rows = 0;
+    let mut failures = String::new();
     for file in std::fs::read_dir(folder).expect("the tables") {
         let path = file.expect("a file").path();
-        let (mut of, mut valid) = (&pod::POD, Value::Null);
+        let mut of = &pod::POD;
+        let mut valid = Value::Null;
         for line in std::fs::read_to_string(&path).expect("text").lines().map(str::trim) {
             if line.is_empty() {
                 continue;

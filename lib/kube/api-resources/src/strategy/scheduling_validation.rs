@@ -15,7 +15,9 @@ const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 pub fn validate_tolerations(errors: &mut Vec<FieldError>, path: &str, spec: &Value) {
     for (i, t) in items(spec, &["tolerations"]).iter().enumerate() {
         let path = format!("{path}[{i}]");
-        let (key, operator, effect) = (str_at(t, &["key"]), str_at(t, &["operator"]), str_at(t, &["effect"]));
+        let key = str_at(t, &["key"]);
+        let operator = str_at(t, &["operator"]);
+        let effect = str_at(t, &["effect"]);
         if !key.is_empty() {
             validate_format(errors, &format!("{path}.key"), key, qualified_name);
         } else if operator != "Exists" {
@@ -58,7 +60,8 @@ pub fn validate_topology_spread(errors: &mut Vec<FieldError>, path: &str, spec: 
         if skew <= 0 {
             errors.push(FieldError::invalid(format!("{path}.maxSkew"), skew, "must be greater than zero"));
         }
-        let (key, when) = (str_at(c, &["topologyKey"]), str_at(c, &["whenUnsatisfiable"]));
+        let key = str_at(c, &["topologyKey"]);
+        let when = str_at(c, &["whenUnsatisfiable"]);
         if key.is_empty() {
             errors.push(FieldError::required(format!("{path}.topologyKey"), "can not be empty"));
         }

@@ -84,7 +84,8 @@ fn validate_profiles(errors: &mut Vec<FieldError>, path: &str, context: &Value) 
     for (field, other) in [("seccompProfile", "seccomp"), ("appArmorProfile", "AppArmor")] {
         let Some(profile) = at(context, &[field]) else { continue };
         let path = format!("{path}.{field}");
-        let (kind, file) = (str_at(profile, &["type"]), str_at(profile, &["localhostProfile"]));
+        let kind = str_at(profile, &["type"]);
+        let file = str_at(profile, &["localhostProfile"]);
         if kind.is_empty() {
             errors.push(FieldError::required(format!("{path}.type"), format!("type is required when {field} is set")));
             continue;

@@ -134,7 +134,8 @@ fn keep_allocated(new: &mut Value, old: &Value) {
             }
         }
         // A client that knows only clusterIP implicitly changes clusterIPs too.
-        let (was, is) = (str_at(old, &["spec", "clusterIP"]), str_at(new, &["spec", "clusterIP"]).to_owned());
+        let was = str_at(old, &["spec", "clusterIP"]);
+        let is = str_at(new, &["spec", "clusterIP"]).to_owned();
         if was != is && same(at(new, &["spec", "clusterIPs"]), at(old, &["spec", "clusterIPs"])) {
             set(&mut new["spec"], "clusterIPs", json!([is]));
         }
@@ -235,7 +236,8 @@ fn validate(errors: &mut Vec<FieldError>, svc: &Value) {
 /// Validates external IPs, load balancer fields and traffic policies.
 fn validate_exposure(errors: &mut Vec<FieldError>, svc: &Value, spec: &Value) {
     for (i, address) in items(spec, &["externalIPs"]).iter().enumerate() {
-        let (path, text) = (format!("spec.externalIPs[{i}]"), address.as_str().unwrap_or_default());
+        let path = format!("spec.externalIPs[{i}]");
+        let text = address.as_str().unwrap_or_default();
         match text.parse::<IpAddr>() {
             Err(_) => errors.push(FieldError::invalid(path, text, IP)),
             Ok(ip) => super::endpoints::validate_non_special_ip(errors, &path, text, ip),
@@ -319,7 +321,8 @@ fn validate_cluster_ips(errors: &mut Vec<FieldError>, svc: &Value, spec: &Value)
     if service_type(svc) == "ExternalName" {
         return;
     }
-    let (list, path) = (items(spec, &["clusterIPs"]), "spec.clusterIPs");
+    let list = items(spec, &["clusterIPs"]);
+    let path = "spec.clusterIPs";
     match (str_at(spec, &["clusterIP"]), list.first().and_then(Value::as_str)) {
         ("", Some(_)) => {
             let detail = "must be empty when `clusterIP` is not specified";
@@ -359,7 +362,8 @@ fn validate_cluster_ips(errors: &mut Vec<FieldError>, svc: &Value, spec: &Value)
 fn validate_ip_families(errors: &mut Vec<FieldError>, spec: &Value) {
     let families = items(spec, &["ipFamilies"]);
     for (i, family) in families.iter().enumerate() {
-        let (path, text) = (format!("spec.ipFamilies[{i}]"), family.as_str().unwrap_or_default());
+        let path = format!("spec.ipFamilies[{i}]");
+        let text = family.as_str().unwrap_or_default();
         one_of(errors, &path, text, &["IPv4", "IPv6"]);
         if families[..i].contains(family) {
             errors.push(FieldError::duplicate(path, text));
@@ -374,7 +378,9 @@ fn validate_ports(errors: &mut Vec<FieldError>, svc: &Value, spec: &Value) {
     if list.is_empty() && !is_headless(svc) && service_type(svc) != "ExternalName" {
         errors.push(FieldError::required("spec.ports", ""));
     }
-    let (mut names, mut numbers, mut node_ports) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut names = BTreeSet::new();
+    let mut numbers = BTreeSet::new();
+    let mut node_ports = BTreeSet::new();
     for (i, p) in list.iter().enumerate() {
         let path = format!("spec.ports[{i}]");
         let name = str_at(p, &["name"]);
@@ -445,7 +451,8 @@ fn validate_dual_stack_update(
     one: &str,
     free: bool,
 ) {
-    let (was, is) = (items(old, &["spec", field]), items(new, &["spec", field]));
+    let was = items(old, &["spec", field]);
+    let is = items(new, &["spec", field]);
     if free {
         return;
     }
@@ -587,7 +594,8 @@ mod tests {
     #[test]
     fn dual_stack_downgrades_to_single_stack() {
         let service = |policy: &str| json!({"spec": {"ipFamilyPolicy": policy, "clusterIPs": ["10.0.0.1", "fd00::1"], "ipFamilies": ["IPv4", "IPv6"]}});
-        let (both, mut one) = (service("PreferDualStack"), service("SingleStack"));
+        let both = service("PreferDualStack");
+        let mut one = service("SingleStack");
         keep_first_family(&mut one, &both);
         assert_eq!((&one["spec"]["clusterIPs"], &one["spec"]["ipFamilies"]), (&json!(["10.0.0.1"]), &json!(["IPv4"])));
         let mut same = both.clone();

@@ -203,7 +203,8 @@ fn validate_lun(errors: &mut Vec<FieldError>, path: &str, n: i64) {
 }
 
 fn validate_flocker(errors: &mut Vec<FieldError>, path: &str, source: &Value) {
-    let (name, uuid) = (str_at(source, &["datasetName"]), str_at(source, &["datasetUUID"]));
+    let name = str_at(source, &["datasetName"]);
+    let uuid = str_at(source, &["datasetUUID"]);
     if name.is_empty() && uuid.is_empty() {
         errors.push(FieldError::required(path, "one of datasetName and datasetUUID is required"));
     }
@@ -217,8 +218,8 @@ fn validate_flocker(errors: &mut Vec<FieldError>, path: &str, source: &Value) {
 }
 
 fn validate_quobyte(errors: &mut Vec<FieldError>, path: &str, source: &Value) {
-    let (registry, detail) =
-        (str_at(source, &["registry"]), "must be a host:port pair or multiple pairs separated by commas");
+    let registry = str_at(source, &["registry"]);
+    let detail = "must be a host:port pair or multiple pairs separated by commas";
     let path = format!("{path}.registry");
     if registry.is_empty() {
         errors.push(FieldError::required(path, detail));
@@ -232,7 +233,8 @@ fn validate_quobyte(errors: &mut Vec<FieldError>, path: &str, source: &Value) {
 }
 
 fn validate_fibre_channel(errors: &mut Vec<FieldError>, path: &str, source: &Value) {
-    let (targets, wwids) = (items(source, &["targetWWNs"]), items(source, &["wwids"]));
+    let targets = items(source, &["targetWWNs"]);
+    let wwids = items(source, &["wwids"]);
     if targets.is_empty() && wwids.is_empty() {
         let detail = "must specify either targetWWNs or wwids, but not both";
         errors.push(FieldError::required(format!("{path}.targetWWNs"), detail));
@@ -261,7 +263,8 @@ fn validate_flex(errors: &mut Vec<FieldError>, path: &str, source: &Value) {
 }
 
 fn validate_azure_disk(errors: &mut Vec<FieldError>, path: &str, source: &Value) {
-    let (kind, uri) = (str_at(source, &["kind"]), str_at(source, &["diskURI"]));
+    let kind = str_at(source, &["kind"]);
+    let uri = str_at(source, &["diskURI"]);
     for (field, known) in
         [("cachingMode", ["None", "ReadOnly", "ReadWrite"]), ("kind", ["Dedicated", "Managed", "Shared"])]
     {

@@ -149,7 +149,8 @@ fn validate_owner_references(errors: &mut Vec<FieldError>, obj: &Value) {
     let owners = items(obj, &["metadata", "ownerReferences"]);
     let mut controllers = Vec::new();
     for r in owners {
-        let (version, kind) = (str_at(r, &["apiVersion"]), str_at(r, &["kind"]));
+        let version = str_at(r, &["apiVersion"]);
+        let kind = str_at(r, &["kind"]);
         if version.is_empty() || version.matches('/').count() > 1 {
             errors.push(FieldError::invalid(format!("{path}.apiVersion"), version, "version must not be empty"));
         }
@@ -175,7 +176,8 @@ fn validate_owner_references(errors: &mut Vec<FieldError>, obj: &Value) {
 /// Validates updated metadata, including its immutable fields.
 pub fn validate_metadata_update(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let (n, o) = (&new["metadata"], &old["metadata"]);
+    let n = &new["metadata"];
+    let o = &old["metadata"];
     for field in ["name", "namespace", "uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds"] {
         // A client that leaves them out gets the stored ones; only a different value is a change.
         if has(n, field) {

@@ -151,7 +151,8 @@ fn validate_topologies(errors: &mut Vec<FieldError>, terms: &[Value]) {
         let list = items(term, &["matchLabelExpressions"]);
         for (j, e) in list.iter().enumerate() {
             let path = format!("allowedTopologies[{i}].matchLabelExpressions[{j}]");
-            let (key, values) = (str_at(e, &["key"]), items(e, &["values"]));
+            let key = str_at(e, &["key"]);
+            let values = items(e, &["values"]);
             if values.is_empty() {
                 errors.push(FieldError::required(format!("{path}.values"), ""));
             }
@@ -279,7 +280,8 @@ fn validate_volume(errors: &mut Vec<FieldError>, v: &Value) {
         errors.push(FieldError::required("spec.nodeAffinity", "Local volume requires node affinity"));
     }
     if let Some(iscsi) = at(spec, &["iscsi"]) {
-        let (name, portal) = (str_at(v, &["metadata", "name"]), str_at(iscsi, &["targetPortal"]));
+        let name = str_at(v, &["metadata", "name"]);
+        let portal = str_at(iscsi, &["targetPortal"]);
         validate_iscsi_names(errors, "spec.iscsi.targetportal", portal, name, iscsi);
     }
     let root = |path: &str| path.starts_with('/') && path.split('/').all(|part| part.is_empty() || part == ".");
@@ -346,10 +348,12 @@ fn validate_volume_update(errors: &mut Vec<FieldError>, sub: Option<&str>, new: 
     if sub.is_some() {
         return;
     }
-    let (n, o) = (&new["spec"], &old["spec"]);
+    let n = &new["spec"];
+    let o = &old["spec"];
     let place =
         |spec: &Value| -> Value { sources(spec).into_iter().map(|k| (k.to_owned(), spec[k].clone())).collect() };
-    let (mut is, was) = (place(n), place(o));
+    let mut is = place(n);
+    let was = place(o);
     // The expansion secret may be added later, when a driver gains support for expansion.
     if at(&was, &["csi"]).is_some() && at(&was, &["csi", "controllerExpandSecretRef"]).is_none() {
         within(&mut is, "csi", |csi| {
@@ -395,7 +399,8 @@ pub fn validate_claim_spec(errors: &mut Vec<FieldError>, path: &str, spec: &Valu
             validate_data_source(errors, &format!("{path}.{field}"), source);
         }
     }
-    let (old, new) = (at(spec, &["dataSource"]), at(spec, &["dataSourceRef"]));
+    let old = at(spec, &["dataSource"]);
+    let new = at(spec, &["dataSourceRef"]);
     let source_path = format!("{path}.dataSource");
     let cross_namespace = new.is_some_and(|r| !str_at(r, &["namespace"]).is_empty());
     if old.is_some() && cross_namespace {
@@ -416,7 +421,8 @@ fn validate_data_source(errors: &mut Vec<FieldError>, path: &str, source: &Value
     for part in ["name", "kind"] {
         required(errors, &format!("{path}.{part}"), str_at(source, &[part]));
     }
-    let (group, kind) = (str_at(source, &["apiGroup"]), str_at(source, &["kind"]));
+    let group = str_at(source, &["apiGroup"]);
+    let kind = str_at(source, &["kind"]);
     if group.is_empty() && kind != "PersistentVolumeClaim" {
         let detail = "must be 'PersistentVolumeClaim' when referencing the default apiGroup";
         errors.push(FieldError::invalid(path, kind, detail));
@@ -459,7 +465,8 @@ fn validate_claim_update(errors: &mut Vec<FieldError>, sub: Option<&str>, new: &
         return;
     }
     let annotation = |v: &Value| str_at(v, &["metadata", "annotations", CLASS_ANNOTATION]).to_owned();
-    let (is, was) = (str_at(new, &["spec", "storageClassName"]), annotation(old));
+    let is = str_at(new, &["spec", "storageClassName"]);
+    let was = annotation(old);
     let mut rest = new["spec"].clone();
     // Binding may set the volume name, and a class that was unset or given by the beta annotation.
     if str_at(old, &["spec", "volumeName"]).is_empty() {

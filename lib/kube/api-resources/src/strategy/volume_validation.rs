@@ -63,7 +63,8 @@ fn validate_pod_source(
     spec: &Value,
     pod: Option<&Value>,
 ) {
-    let (name, inner) = (str_at(v, &["name"]), &v[kind]);
+    let name = str_at(v, &["name"]);
+    let inner = &v[kind];
     validate_source(errors, path, kind, inner, false);
     let at_path = format!("{path}.{kind}");
     match kind {
@@ -100,7 +101,8 @@ fn validate_pod_source(
             if pod.is_some() {
                 required(errors, &format!("{at_path}.reference"), str_at(inner, &["reference"]));
             }
-            let (policy, known) = (str_at(inner, &["pullPolicy"]), ["Always", "IfNotPresent", "Never"]);
+            let policy = str_at(inner, &["pullPolicy"]);
+            let known = ["Always", "IfNotPresent", "Never"];
             super::validation::required_one_of(errors, &format!("{at_path}.pullPolicy"), policy, &known);
         }
         _ => {}
@@ -285,7 +287,8 @@ pub fn validate_mounts(errors: &mut Vec<FieldError>, path: &str, c: &Value, know
     let devices = items(c, &["volumeDevices"]);
     for (i, m) in list.iter().enumerate() {
         let at_mount = format!("{path}.volumeMounts[{i}]");
-        let (name, place) = (str_at(m, &["name"]), str_at(m, &["mountPath"]));
+        let name = str_at(m, &["name"]);
+        let place = str_at(m, &["mountPath"]);
         if name.is_empty() {
             errors.push(FieldError::required(format!("{at_mount}.name"), ""));
         }
@@ -319,8 +322,10 @@ fn validate_device(
     mounts: &[Value],
     known: &Volumes<'_>,
 ) {
-    let (name, place) = (str_at(d, &["name"]), str_at(d, &["devicePath"]));
-    let (at_name, at_place) = (format!("{path}.name"), format!("{path}.devicePath"));
+    let name = str_at(d, &["name"]);
+    let place = str_at(d, &["devicePath"]);
+    let at_name = format!("{path}.name");
+    let at_place = format!("{path}.devicePath");
     if name.is_empty() {
         errors.push(FieldError::required(at_name.clone(), ""));
     } else if before.iter().any(|o| str_at(o, &["name"]) == name) {
@@ -352,21 +357,24 @@ fn validate_device(
 
 /// Validates mount options. Most errors are reported on the list, as upstream does.
 fn validate_mount(errors: &mut Vec<FieldError>, list: &str, path: &str, m: &Value, c: &Value) {
-    let (sub, expr) = (str_at(m, &["subPath"]), str_at(m, &["subPathExpr"]));
+    let sub = str_at(m, &["subPath"]);
+    let expr = str_at(m, &["subPathExpr"]);
     validate_local_path(errors, &format!("{list}.subPath"), sub);
     if !sub.is_empty() && !expr.is_empty() {
         let detail = "subPathExpr and subPath are mutually exclusive";
         errors.push(FieldError::invalid(format!("{path}.subPathExpr"), expr, detail));
     }
     validate_local_path(errors, &format!("{list}.subPathExpr"), expr);
-    let (propagation, place) = (str_at(m, &["mountPropagation"]), format!("{list}.mountPropagation"));
+    let propagation = str_at(m, &["mountPropagation"]);
+    let place = format!("{list}.mountPropagation");
     let modes = ["Bidirectional", "HostToContainer", "None"];
     super::validation::optional_one_of(errors, list, m, "mountPropagation", &modes);
     if propagation == "Bidirectional" && !bool_at(c, &["securityContext", "privileged"]) {
         let detail = "Bidirectional mount propagation is available only to privileged containers";
         errors.push(FieldError::forbidden(place, detail));
     }
-    let (recursive, place) = (str_at(m, &["recursiveReadOnly"]), format!("{list}.recursiveReadOnly"));
+    let recursive = str_at(m, &["recursiveReadOnly"]);
+    let place = format!("{list}.recursiveReadOnly");
     if matches!(recursive, "Enabled" | "IfPossible") {
         if !bool_at(m, &["readOnly"]) {
             errors.push(FieldError::forbidden(place.clone(), "may only be specified when readOnly is true"));

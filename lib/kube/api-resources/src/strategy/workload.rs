@@ -223,8 +223,8 @@ fn validate_deployment(errors: &mut Vec<FieldError>, d: &Value) {
     }
     non_negative(errors, "spec.revisionHistoryLimit", spec.get("revisionHistoryLimit"));
     non_negative(errors, "spec.progressDeadlineSeconds", spec.get("progressDeadlineSeconds"));
-    let (deadline, ready) =
-        (int_at(spec, &["progressDeadlineSeconds"]), int_at(spec, &["minReadySeconds"]).unwrap_or(0));
+    let deadline = int_at(spec, &["progressDeadlineSeconds"]);
+    let ready = int_at(spec, &["minReadySeconds"]).unwrap_or(0);
     if let Some(n) = deadline.filter(|n| *n <= ready) {
         errors.push(FieldError::invalid("spec.progressDeadlineSeconds", n, "must be greater than minReadySeconds"));
     }
@@ -396,7 +396,8 @@ pub fn validate_template(errors: &mut Vec<FieldError>, spec: &Value, restart: &[
 
 /// Validates a PodTemplateSpec independently of its workload.
 pub fn validate_template_spec(errors: &mut Vec<FieldError>, path: &str, template: &Value) {
-    let (metadata, pod) = (&template["metadata"], at(template, &["spec"]).unwrap_or(&Value::Null));
+    let metadata = &template["metadata"];
+    let pod = at(template, &["spec"]).unwrap_or(&Value::Null);
     validate_labels(errors, &format!("{path}.labels"), metadata.get("labels"));
     super::validation::validate_annotations(errors, &format!("{path}.annotations"), metadata.get("annotations"));
     pod_annotations::validate(errors, &format!("{path}.annotations"), metadata, pod);

@@ -39,7 +39,8 @@ fn prune(node: &Node, value: &mut Value, preserve: bool) -> bool {
 }
 
 fn prune_fields(node: &Node, map: &mut Map, preserve: bool) -> bool {
-    let (before, mut changed) = (map.len(), false);
+    let before = map.len();
+    let mut changed = false;
     map.retain(|name, value| match node.field(name) {
         Some(field) if value.is_null() => field.nullable || field.default.is_some(),
         _ if node.resource && RESOURCE_FIELDS.contains(&name.as_str()) => true,

@@ -83,7 +83,8 @@ fn object(node: &Node) -> (Decl, u64) {
     // The name only has to be unique. Upstream takes the time for it.
     let name = format!("selfType{}", std::ptr::from_ref(node).addr());
     let implicit = node.resource && !declares_identity(node);
-    let (mut fields, mut min_size) = (Vec::new(), 2);
+    let mut fields = Vec::new();
+    let mut min_size = 2;
     for (field, child) in node.properties.iter().filter(|(field, _)| !implicit || !RESOURCE_FIELDS.contains(&&**field))
     {
         let Some(declaration) = child.declaration() else { continue };

@@ -19,7 +19,8 @@ pub enum FieldPathError {
 
 /// Follows a path, and returns it in the notation of field errors with the schema that it leads to.
 pub fn resolve<'a>(mut node: &'a Node, text: &str, brackets: bool) -> Result<(String, &'a Node), FieldPathError> {
-    let (mut path, mut rest) = (String::new(), text);
+    let mut path = String::new();
+    let mut rest = text;
     while !rest.is_empty() {
         let (name, after) = match rest.split_at_checked(1) {
             Some((".", "")) => return Err(FieldPathError::End),
@@ -41,7 +42,8 @@ fn word(text: &str) -> &str {
 
 /// Reads `'name']`, and returns the name with the remaining text.
 fn quoted(text: &str) -> Option<(String, &str)> {
-    let (mut name, mut chars) = (String::new(), text.strip_prefix('\'')?.chars());
+    let mut name = String::new();
+    let mut chars = text.strip_prefix('\'')?.chars();
     loop {
         name.push(match chars.next()? {
             '\'' => return Some((name, chars.as_str().strip_prefix(']')?)),

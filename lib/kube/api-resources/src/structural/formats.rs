@@ -165,7 +165,8 @@ fn is_authority(text: &str) -> bool {
 
 /// Returns the digits for the version and the variant. Each dash is optional.
 fn uuid(text: &str) -> Option<(u32, u32)> {
-    let (mut rest, mut firsts) = (text, [0; 5]);
+    let mut rest = text;
+    let mut firsts = [0; 5];
     for (index, length) in [8, 4, 4, 4, 12].into_iter().enumerate() {
         let (group, after) = rest.strip_prefix('-').filter(|_| index > 0).unwrap_or(rest).split_at_checked(length)?;
         firsts[index] = group.chars().next().filter(|_| is_hex(group, length))?.to_digit(16)?;

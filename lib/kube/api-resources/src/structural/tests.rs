@@ -44,7 +44,8 @@ fn definition(version: &Value, change: &Value) -> Value {
 
 /// Returns the errors and warnings for a definition, and the form in which it would be stored.
 fn submit(definition: Value, old: Option<&Value>) -> (Vec<String>, Value) {
-    let (group, kind) = ("apiextensions.k8s.io", "CustomResourceDefinition");
+    let group = "apiextensions.k8s.io";
+    let kind = "CustomResourceDefinition";
     let ty = apimachinery::schema::builtin().kind(group, "v1", kind).unwrap();
     let mut new = strict::decode_value(definition, ty).unwrap().object;
     apimachinery::defaults::apply(ty, &mut new);

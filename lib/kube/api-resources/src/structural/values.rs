@@ -170,7 +170,8 @@ impl Walk<'_> {
         value: &Value,
         enough: usize,
     ) -> (usize, Vec<FieldError>) {
-        let (mut valid, mut closest) = (0, Attempt { errors: Vec::new(), matches: 0 });
+        let mut valid = 0;
+        let mut closest = Attempt { errors: Vec::new(), matches: 0 };
         for node in nodes {
             let attempt = self.attempt(node, path, value);
             if attempt.errors.is_empty() {
@@ -200,7 +201,8 @@ impl Walk<'_> {
 
     fn string(&mut self, constraints: &Constraints, path: &Path<'_>, text: &str) {
         self.steps += text.len() / 16;
-        let (Size { min, max }, length) = (constraints.length, text.chars().count());
+        let Size { min, max } = constraints.length;
+        let length = text.chars().count();
         if let Some(max) = max.filter(|max| length > *max) {
             self.report(FieldError::too_long(self.field(path), max));
         } else if length < min {

@@ -203,7 +203,8 @@ fn services(out: &mut Vec<String>, service: &Value) {
     if at(service, &["metadata", "annotations", HINTS]).is_some() {
         out.push(format!("annotation {HINTS} is deprecated, please use service.kubernetes.io/topology-mode instead"));
     }
-    let (kind, cluster_ip) = (str_at(spec, &["type"]), str_at(spec, &["clusterIP"]));
+    let kind = str_at(spec, &["type"]);
+    let cluster_ip = str_at(spec, &["clusterIP"]);
     if kind != "ExternalName" && !matches!(cluster_ip, "" | "None") {
         addresses(out, "spec.clusterIPs", items(spec, &["clusterIPs"]));
     }

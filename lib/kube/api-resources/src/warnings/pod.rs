@@ -113,7 +113,8 @@ fn nodes(out: &mut Vec<String>, path: &str, spec: &Value) {
         terms(out, format!("{path}.affinity.nodeAffinity.{PREFERRED}[{i}].preference"), &preferred["preference"]);
     }
     for (i, spread) in items(spec, &["topologySpreadConstraints"]).iter().enumerate() {
-        let (path, key) = (format!("{path}.topologySpreadConstraints[{i}]"), str_at(spread, &["topologyKey"]));
+        let path = format!("{path}.topologySpreadConstraints[{i}]");
+        let key = str_at(spread, &["topologyKey"]);
         out.extend(node_label_deprecation(key).map(|message| format!("{path}.topologyKey: {key} is {message}")));
         if at(spread, &["labelSelector"]).is_none() {
             out.push(format!("{path}.labelSelector: {NO_MATCH}"));
@@ -171,7 +172,8 @@ fn container(out: &mut Vec<String>, path: &str, c: &Value) {
     }
     let mut seen = BTreeSet::new();
     for (i, variable) in items(c, &["env"]).iter().enumerate() {
-        let (name, value) = (str_at(variable, &["name"]), str_at(variable, &["value"]));
+        let name = str_at(variable, &["name"]);
+        let value = str_at(variable, &["value"]);
         // A redefinition that references the previous value is intentional.
         let own = format!("$({name})");
         let hides = at(variable, &["valueFrom"]).is_some() || value == own || !value.contains(&own);
@@ -190,10 +192,12 @@ fn ports(out: &mut Vec<String>, path: &str, spec: &Value) {
     for (path, c) in containers(path, spec) {
         for (i, port) in items(c, &["ports"]).iter().enumerate() {
             let here = format!("{path}.ports[{i}]");
-            let (ip, host) = (str_at(port, &["hostIP"]), number(port, "hostPort"));
+            let ip = str_at(port, &["hostIP"]);
+            let host = number(port, "hostPort");
             let others = known.entry((number(port, "containerPort"), str_at(port, &["protocol"]))).or_default();
             for (there, other) in others.iter() {
-                let (other_ip, other_host) = (str_at(other, &["hostIP"]), number(other, "hostPort"));
+                let other_ip = str_at(other, &["hostIP"]);
+                let other_host = number(other, "hostPort");
                 let description = match () {
                     () if ip == other_ip && host == other_host => "duplicate",
                     () if host == 0 || other_host == 0 => "overlapping",

@@ -151,7 +151,8 @@ impl Bounds {
             Some(step) if step.contains('/') => return Err(CronError(format!("too many slashes: {text}"))),
             Some(step) => integer(step)?,
         };
-        let (low, high) = (self.low, self.high);
+        let low = self.low;
+        let high = self.high;
         let wrong = if first < low {
             format!("beginning of range ({first}) below minimum ({low}): {text}")
         } else if last > high {
@@ -245,7 +246,8 @@ impl Calendar {
         let year_max = zone.to_datetime(time).year().saturating_add(YEARS_MAX);
         loop {
             let local = zone.to_datetime(time);
-            let (minute, second) = (i64::from(local.minute()), i64::from(local.second()));
+            let minute = i64::from(local.minute());
+            let second = i64::from(local.second());
             if local.year() > year_max {
                 return None;
             }

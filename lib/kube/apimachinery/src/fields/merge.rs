@@ -64,7 +64,8 @@ fn maps<'a>(live: &Map, config: &Map, slot: impl Fn(&str) -> Slot<'a>) -> Value 
 /// Merges associative lists. Live elements and configured elements both keep their order; if the two orders contradict
 /// each other, the configuration's wins. Elements that are only in the live list come as early as possible.
 fn lists(list: List<'_>, live: &[Value], config: &[Value]) -> Value {
-    let (live, config) = (list.steps(live), list.steps(config));
+    let live = list.steps(live);
+    let config = list.steps(config);
     let mut found: HashMap<&str, &Value> = HashMap::new();
     for (step, item) in &live {
         found.entry(step).or_insert(item);

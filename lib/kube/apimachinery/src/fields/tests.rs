@@ -141,9 +141,12 @@ fn removing() {
 
 #[test]
 fn the_fields_of_a_map_go_with_it() {
-    let (revision, data) = (ty("apps/v1", "ControllerRevision"), |free: Value| json!({"data": {"free": free}}));
-    let (map, list) = (data(json!({"a": 1})), data(json!([1])));
-    let (there, back) = (compare(revision, &map, &list), compare(revision, &list, &map));
+    let revision = ty("apps/v1", "ControllerRevision");
+    let data = |free: Value| json!({"data": {"free": free}});
+    let map = data(json!({"a": 1}));
+    let list = data(json!([1]));
+    let there = compare(revision, &map, &list);
+    let back = compare(revision, &list, &map);
     assert_eq!([there.modified.paths(), back.modified.paths()], [[".data.free"]; 2]);
     assert_eq!([there.removed.paths(), back.added.paths()], [[".data.free.a"]; 2]);
 }

@@ -96,7 +96,9 @@ fn excess_update_managers_are_merged() {
     let mut object = stored(deployment(Some(1), json!([{"name": "c"}])));
     update(&writer("m0", "t00"), &json!({}), &mut object);
     for i in 1..15 {
-        let (mut next, manager, now) = (object.clone(), format!("m{i}"), format!("t{i:02}"));
+        let mut next = object.clone();
+        let manager = format!("m{i}");
+        let now = format!("t{i:02}");
         next["metadata"]["labels"][&manager] = json!("x");
         update(&writer(&manager, &now), &object, &mut next);
         object = next;

@@ -70,7 +70,8 @@ impl Changes {
     /// interpreted.
     pub fn between(writer: &Writer<'_>, old: &Value, new: &Value, managers: &mut Managers) -> Self {
         let compared = |version: &str| {
-            let ((ty, old), (_, new)) = (writer.in_version(old, version)?, writer.in_version(new, version)?);
+            let (ty, old) = writer.in_version(old, version)?;
+            let (_, new) = writer.in_version(new, version)?;
             let mut changes = fields::compare(ty, &old, &new);
             changes.each(|set| writer.limit(set));
             Some(changes)

@@ -169,12 +169,16 @@ fn quantities_are_read_exactly_and_printed_canonically() {
 #[test]
 fn quantities_compare_and_add_as_numbers() {
     times(TRIES, |random| {
-        let (a, b) = (text(random), text(random));
+        let a = text(random);
+        let b = text(random);
         let b = if random.below(4) == 0 { Quantity::parse(&a).expect("one").to_string() } else { b };
-        let (one, two) = (Quantity::parse(&a).expect("one"), Quantity::parse(&b).expect("one"));
-        let (exact_one, exact_two) = (reference(&a), reference(&b));
+        let one = Quantity::parse(&a).expect("one");
+        let two = Quantity::parse(&b).expect("one");
+        let exact_one = reference(&a);
+        let exact_two = reference(&b);
         assert_eq!(one.cmp(&two), exact_one.cmp(&exact_two), "{a} and {b}");
-        let (sum, difference) = (exact_one.nanos() + exact_two.nanos(), exact_one.nanos() - exact_two.nanos());
+        let sum = exact_one.nanos() + exact_two.nanos();
+        let difference = exact_one.nanos() - exact_two.nanos();
         assert_eq!(Exact::read(&one.add(two).to_string()).nanos(), sum, "{a} + {b}");
         assert_eq!(Exact::read(&one.sub(two).to_string()).nanos(), difference, "{a} - {b}");
         assert_eq!(one.add(two).sub(two), one, "{a} + {b} - {b}");
@@ -210,9 +214,16 @@ fn days(year: u64, month: u64, day: u64) -> i64 {
 fn times_normalize_to_utc() {
     times(TRIES, |random| {
         let mut below = |n: usize| random.below(n) as u64;
-        let (year, month, day) = (1900 + below(300), 1 + below(12), 1 + below(28));
-        let (hour, minute, second, micros) = (below(24), below(60), below(60), below(1_000_000));
-        let (east, zone_hour, zone_minute) = (below(2) == 0, below(15), below(60));
+        let year = 1900 + below(300);
+        let month = 1 + below(12);
+        let day = 1 + below(28);
+        let hour = below(24);
+        let minute = below(60);
+        let second = below(60);
+        let micros = below(1_000_000);
+        let east = below(2) == 0;
+        let zone_hour = below(15);
+        let zone_minute = below(60);
         let head = format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{micros:06}");
         let sign = if east { '+' } else { '-' };
         let text = format!("{head}{sign}{zone_hour:02}:{zone_minute:02}");

@@ -174,7 +174,8 @@ fn change_list(random: &mut Random, field: Field<'_>, items: &mut Vec<Value>, de
 
 #[test]
 fn generated_pairs_are_nontrivial() {
-    let (mut differ, mut leaves) = (0, 0);
+    let mut differ = 0;
+    let mut leaves = 0;
     times(200, |random| {
         let (_, from, to) = pair(random);
         assert!(from.is_object() && to.is_object());

@@ -121,7 +121,8 @@ fn list_difference(field: Field<'_>, old: &[Value], new: &[Value], out: &mut Map
 }
 
 fn strategic(ty: TypeRef<'_>, from: &Value, to: &Value) -> Value {
-    let (from, to) = (from.as_object().expect("an object"), to.as_object().expect("an object"));
+    let from = from.as_object().expect("an object");
+    let to = to.as_object().expect("an object");
     Value::Object(strategic_difference(Shape::Struct(ty), from, to))
 }
 

@@ -35,7 +35,8 @@ impl Term {
     /// Formats the selector with optional spaces.
     fn text(&self, random: &mut Random) -> String {
         let mut gap = || *one(random, &["", " ", "\t "]);
-        let (key, operator) = (self.key, self.operator);
+        let key = self.key;
+        let operator = self.operator;
         match operator {
             "" => format!("{}{key}{}", gap(), gap()),
             "!" => format!("{}!{}{key}", gap(), gap()),

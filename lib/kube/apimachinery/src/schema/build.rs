@@ -57,9 +57,11 @@ impl Builder {
     /// Adds a struct. Other fields have the shape `additional`, and are pruned without one.
     pub fn structure(&mut self, mut fields: Vec<FieldDefinition<'_>>, additional: Option<ShapeId>) -> ShapeId {
         fields.sort_by_key(|field| field.name);
-        let (first, count) = (self.0.fields.len() as u32, fields.len() as u32);
+        let first = self.0.fields.len() as u32;
+        let count = fields.len() as u32;
         fields.into_iter().for_each(|field| self.field(field));
-        let (name, additional) = (Box::default(), additional.map(|shape| shape.0));
+        let name = Box::default();
+        let additional = additional.map(|shape| shape.0);
         self.0.types.push(TypeData { name, gvk: None, opaque: None, additional, atomic: false, first, count });
         ShapeId(RawShape::Type(self.0.types.len() as u32 - 1))
     }

@@ -106,7 +106,8 @@ fn build(table: Table) -> Result<Schemas, LoadError> {
         for key in definition.g {
             schemas.kinds.insert(key, index);
         }
-        let (count, atomic) = (schemas.fields.len() as u32 - first, definition.a != 0);
+        let count = schemas.fields.len() as u32 - first;
+        let atomic = definition.a != 0;
         schemas.types.push(TypeData { name: name.into(), gvk, opaque, additional: None, atomic, first, count });
     }
     Ok(schemas)

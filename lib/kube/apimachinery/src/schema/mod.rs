@@ -305,7 +305,8 @@ impl<'a> TypeRef<'a> {
 
     /// Finds a field by its JSON name.
     pub fn field(self, name: &str) -> Option<Field<'a>> {
-        let (beginnings, wanted) = (&self.schemas.beginnings[self.range()], beginning(name));
+        let beginnings = &self.schemas.beginnings[self.range()];
+        let wanted = beginning(name);
         let first = beginnings.partition_point(|beginning| *beginning < wanted);
         let alike = beginnings[first..].iter().take_while(|beginning| **beginning == wanted).count();
         let data = self.field_data()[first..first + alike].iter().find(|field| *field.name == *name)?;

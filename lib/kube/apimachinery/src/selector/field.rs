@@ -63,7 +63,9 @@ impl From<Vec<FieldRequirement>> for FieldSelector {
 }
 
 fn split_terms(text: &str) -> Vec<&str> {
-    let (mut terms, mut start, mut escaped) = (Vec::new(), 0, false);
+    let mut terms = Vec::new();
+    let mut start = 0;
+    let mut escaped = false;
     for (index, c) in text.char_indices() {
         match c {
             _ if escaped => escaped = false,

@@ -156,7 +156,8 @@ impl<'a> Builder<'a> {
     fn count(&mut self, references: usize) -> Result<(), String> {
         self.nodes += 1;
         self.repeated += u64::from(references > 0);
-        let (nodes, repeated) = (self.nodes as f64, self.repeated as f64);
+        let nodes = self.nodes as f64;
+        let repeated = self.repeated as f64;
         let place = ((nodes - LARGE.0) / (LARGE.1 - LARGE.0)).clamp(0.0, 1.0);
         let allowed = REPEATED.0 - (REPEATED.0 - REPEATED.1) * place;
         if self.repeated > 100 && self.nodes > 1000 && repeated / nodes > allowed {

@@ -34,7 +34,8 @@ impl Checker<'_> {
     }
 
     pub(super) fn map(&mut self, entries: &mut [Entry]) -> Type {
-        let (mut keys, mut values) = (Type::Free, Type::Free);
+        let mut keys = Type::Free;
+        let mut values = Type::Free;
         for Entry { optional, key, value } in entries {
             keys = self.join(&keys, false, key);
             values = self.join(&values, *optional, value);

@@ -145,12 +145,14 @@ impl<'a> Estimator<'a> {
             }
             Node::If(parts) => {
                 let [condition, yes, no] = parts.each_ref().map(|part| self.expr(part));
-                let (size, contents) = (yes.size().union(no.size()), Contents::union(yes.contents, no.contents));
+                let size = yes.size().union(no.size());
+                let contents = Contents::union(yes.contents, no.contents);
                 Estimate { size: Some(size), contents, ..Estimate::with_cost(condition.cost + yes.cost.union(no.cost)) }
             }
             Node::List(parts) => {
                 let (cost, values) = total(&self.all(parts.iter().map(|(_, part)| part)));
-                let (size, contents) = (Bounds::exactly(parts.len() as u64), Contents { keys: one, values });
+                let size = Bounds::exactly(parts.len() as u64);
+                let contents = Contents { keys: one, values };
                 Estimate { size: Some(size), contents: Some(contents), ..Estimate::with_cost(cost + LIST_COST) }
             }
             Node::Map { message, entries } => self.map(message.is_some(), entries),
@@ -174,7 +176,8 @@ impl<'a> Estimator<'a> {
         if is_message {
             return Estimate::with_cost(cost + MESSAGE_COST);
         }
-        let (size, contents) = (Bounds::exactly(entries.len() as u64), Contents { keys, values });
+        let size = Bounds::exactly(entries.len() as u64);
+        let contents = Contents { keys, values };
         Estimate { size: Some(size), contents: Some(contents), ..Estimate::with_cost(key_cost + cost + MAP_COST) }
     }
 
@@ -190,7 +193,8 @@ impl<'a> Estimator<'a> {
             },
         };
         let args: Vec<Argument> = call.args.iter().zip(&parts).map(argument).collect();
-        let (mut found, mut cost) = (Estimate::default(), None);
+        let mut found = Estimate::default();
+        let mut cost = None;
         for overload in &call.overloads {
             let (own, size) = estimate_call(overload.cost_class, call, &args);
             cost = cost.into_iter().chain([own]).reduce(Bounds::union);
@@ -217,11 +221,12 @@ impl<'a> Estimator<'a> {
         let first = if each.second.is_none() && matches!(each.range.of, Type::List(_)) { value } else { key };
         let outer = self.locals.len();
         self.locals.extend([first].into_iter().chain(each.second.as_ref().map(|_| value)));
-        let (predicate, body) =
-            (each.predicate.as_ref().map(|predicate| self.expr(predicate).cost), self.expr(&each.body));
+        let predicate = each.predicate.as_ref().map(|predicate| self.expr(predicate).cost);
+        let body = self.expr(&each.body);
         self.locals.truncate(outer);
 
-        let (one, count) = (Bounds::exactly(1), range.size());
+        let one = Bounds::exactly(1);
+        let count = range.size();
         let either = |condition: Bounds, step: Bounds| condition + step.union(one);
         let kept = |step: Bounds| predicate.map_or(step, |predicate| either(predicate, step));
         let (fixed, step) = match each.kind {

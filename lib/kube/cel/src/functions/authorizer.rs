@@ -58,7 +58,9 @@ fn refine<'a>(v: &[Value<'a>], field: Field) -> EvalResult<'a> {
 }
 
 fn service_account<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
-    let (mut check, namespace, name) = (receiver(v)?, v[1].text()?, v[2].text()?);
+    let mut check = receiver(v)?;
+    let namespace = v[1].text()?;
+    let name = v[2].text()?;
     if !dns1123_subdomain(name).is_empty() {
         return fail("Invalid service account name");
     }

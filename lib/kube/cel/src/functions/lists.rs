@@ -26,11 +26,13 @@ pub const ROWS: &[Row] = &[
     ("list<A>.lastIndexOf(A): int", Traverse, |v| Ok(position(v[0].list()?.iter().rposition(|item| item == v[1])))),
     ("sets.contains(list<A>, list<A>): bool", Sets(1), |v| Ok(includes(v[0].list()?, v[1].list()?).into())),
     ("sets.equivalent(list<A>, list<A>): bool", Sets(2), |v| {
-        let (a, b) = (v[0].list()?, v[1].list()?);
+        let a = v[0].list()?;
+        let b = v[1].list()?;
         Ok((includes(a, b) && includes(b, a)).into())
     }),
     ("sets.intersects(list<A>, list<A>): bool", Sets(1), |v| {
-        let (a, b) = (v[0].list()?, v[1].list()?);
+        let a = v[0].list()?;
+        let b = v[1].list()?;
         Ok(a.iter().any(|item| b.contains(&item)).into())
     }),
     ("lists.range(int): list<int>", Range, |v| Ok((0..v[0].int()?).map(Value::Int).collect())),
@@ -65,7 +67,9 @@ fn extreme<'a>(v: &[Value<'a>], name: &str, better: Ordering) -> EvalResult<'a> 
 }
 
 fn slice<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
-    let (list, start, end) = (v[0].list()?, v[1].int()?, v[2].int()?);
+    let list = v[0].list()?;
+    let start = v[1].int()?;
+    let end = v[2].int()?;
     let problem = match (usize::try_from(start), usize::try_from(end)) {
         (Ok(start), Ok(end)) if start > end => "start index must be less than or equal to end index".to_owned(),
         (Ok(_), Ok(end)) if end > list.len() => format!("list is length {}", list.len()),

@@ -98,7 +98,8 @@ pub fn check_format(mut format: &str, args: &[&Type]) -> Option<(Option<usize>, 
 }
 
 pub fn format(mut format: &str, args: &List<'_>) -> Result<String, RunError> {
-    let (mut out, mut index) = (String::new(), 0);
+    let mut out = String::new();
+    let mut index = 0;
     while let Some(clause) = next_clause(&mut format, &mut out)? {
         let Some(arg) = args.get(index) else { return fail(format!("index {index} out of range")) };
         check(clause.verb, &arg.plain_type(), arg.type_name())?;
@@ -157,7 +158,8 @@ fn localized(n: f64, verb: char, precision: usize) -> String {
         return format!("{digits}×10{}", padded.chars().filter_map(raise).collect::<String>());
     }
     let mut text = format!("{n:.precision$}");
-    let (first, mut place) = (usize::from(text.starts_with('-')), text.find('.').unwrap_or(text.len()));
+    let first = usize::from(text.starts_with('-'));
+    let mut place = text.find('.').unwrap_or(text.len());
     while place > first + 3 {
         place -= 3;
         text.insert(place, ',');

@@ -78,20 +78,23 @@ fn start(v: &[Value<'_>], default: usize) -> Result<Option<usize>, RunError> {
 }
 
 fn index_of<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
-    let (text, part) = (v[0].text()?, v[1].text()?);
+    let text = v[0].text()?;
+    let part = v[1].text()?;
     let found = start(v, 0)?.and_then(|start| Some(start + text[start..].find(part)?));
     Ok(position(found.map(|found| text[..found].chars().count())))
 }
 
 fn last_index_of<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
-    let (text, part) = (v[0].text()?, v[1].text()?);
+    let text = v[0].text()?;
+    let part = v[1].text()?;
     let found =
         start(v, text.len())?.and_then(|start| text[..text.floor_char_boundary(start + part.len())].rfind(part));
     Ok(position(found.map(|found| text[..found].chars().count())))
 }
 
 fn substring<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
-    let (text, start) = (v[0].text()?, v[1].int()?);
+    let text = v[0].text()?;
+    let start = v[1].int()?;
     match v.get(2).map(Value::int).transpose()? {
         Some(end) if start > end => fail(format!("invalid substring range. start: {start}, end: {end}")),
         Some(end) => Ok(owned(&text[offset(text, start)?..offset(text, end)?])),
@@ -104,7 +107,9 @@ fn replace<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
 }
 
 fn split<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
-    let (text, separator, limit) = (v[0].text()?, v[1].text()?, limit(v.get(2)));
+    let text = v[0].text()?;
+    let separator = v[1].text()?;
+    let limit = limit(v.get(2));
     if !separator.is_empty() {
         return Ok(text.splitn(limit, separator).map(owned).collect());
     }
@@ -113,7 +118,8 @@ fn split<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
 }
 
 fn join<'a>(v: &[Value<'a>]) -> EvalResult<'a> {
-    let (mut out, separator) = (String::new(), v.get(1).map_or(Ok(""), Value::text)?);
+    let mut out = String::new();
+    let separator = v.get(1).map_or(Ok(""), Value::text)?;
     for (i, item) in v[0].list()?.iter().enumerate() {
         out.extend([if i == 0 { "" } else { separator }, item.text()?]);
     }

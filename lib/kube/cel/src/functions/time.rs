@@ -82,7 +82,8 @@ fn zone(name: &str) -> Result<TimeZone, RunError> {
     let Some((hours, minutes)) = name.split_once(':') else { return load_location(name).map_err(RunError::failed) };
     let number =
         |text: &str| text.parse::<i16>().or_else(|_| fail(format!("strconv.Atoi: parsing {text:?}: invalid syntax")));
-    let (hours, minutes) = (i32::from(number(hours)?), i32::from(number(minutes)?));
+    let hours = i32::from(number(hours)?);
+    let minutes = i32::from(number(minutes)?);
     let minutes = hours * 60 + if name.starts_with('-') { -minutes } else { minutes };
     Offset::from_seconds(minutes * 60).map(TimeZone::fixed).or_else(|_| fail(format!("unknown time zone {name}")))
 }

@@ -123,7 +123,8 @@ fn is_alphanumeric_or(byte: u8, others: &[u8]) -> bool {
 }
 
 fn unescape(text: &str) -> Result<Vec<u8>, RunError> {
-    let (mut out, mut rest) = (Vec::new(), text);
+    let mut out = Vec::new();
+    let mut rest = text;
     while let Some(at) = rest.find('%') {
         let escape = &rest[at..rest.floor_char_boundary(at + 3)];
         match u8::from_str_radix(&escape[1..], 16) {

@@ -46,7 +46,8 @@ fn object() -> Json {
 
 /// Evaluates an expression and formats the result or the first error.
 fn run(text: &str) -> String {
-    let (decl, object) = (declaration(), object());
+    let decl = declaration();
+    let object = object();
     match Env::new([("self", decl.to_type())]).compile(text) {
         Err(error) => error.to_string().lines().next().unwrap().splitn(3, ": ").last().unwrap().to_owned(),
         Ok(program) => match Activation::new(&[("self", Value::typed(&object, &decl))], u64::MAX).run(&program) {

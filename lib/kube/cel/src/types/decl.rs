@@ -124,7 +124,8 @@ pub fn unescape(name: &str) -> Cow<'_, str> {
     {
         return word.into();
     }
-    let (mut out, mut rest) = (String::new(), name);
+    let mut out = String::new();
+    let mut rest = name;
     while let Some(next) = rest.chars().next() {
         let same = &rest[..next.len_utf8()];
         let (plain, escaped) = ESCAPES.into_iter().find(|(_, it)| rest.starts_with(it)).unwrap_or((same, same));

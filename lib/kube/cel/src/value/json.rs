@@ -96,7 +96,8 @@ fn parse_openapi_duration(text: &str) -> Option<jiff::SignedDuration> {
         (&["d"], "day", 86400 * SECOND),
         (&["w", "wk"], "week", 604_800 * SECOND),
     ];
-    let (mut total, mut rest) = (None, text);
+    let mut total = None;
+    let mut rest = text;
     while let Some(start) = rest.find(|c: char| c.is_ascii_digit()) {
         let end = rest[start..].find(|c: char| !c.is_ascii_digit()).map_or(rest.len(), |end| start + end);
         let count: i64 = rest[start..end].parse().ok()?;

@@ -105,7 +105,8 @@ fn scopes_match_claims() {
         json!({"spec": {"scopeSelector": {"matchExpressions": [
             {"scopeName": "VolumeAttributesClass", "operator": operator, "values": values}]}}})
     };
-    let (none, gold) = (json!({}), json!({"spec": {"volumeAttributesClassName": "gold"}}));
+    let none = json!({});
+    let gold = json!({"spec": {"volumeAttributesClassName": "gold"}});
     let mut changing = gold.clone();
     changing["status"]["currentVolumeAttributesClassName"] = "silver".into();
     for (quota, expected) in [

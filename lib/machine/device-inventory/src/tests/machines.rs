@@ -12,11 +12,13 @@ use crate::{labels, scan, sensors};
 
 /// Describes devices, sensors and labels, without the fields that are empty.
 fn describe(root: &Path) -> String {
-    let (devices, mut text) = (scan(root), String::new());
+    let devices = scan(root);
+    let mut text = String::new();
     for device in &devices {
         let is_valid = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
         assert!(device.name.len() <= 40 && device.name.chars().all(is_valid), "{}", device.name);
-        let (name, kind) = (&device.name, device.kind.as_str());
+        let name = &device.name;
+        let kind = device.kind.as_str();
         writeln!(text, "{name} {kind} {:04x}:{:04x} class {:06x}", device.vendor, device.product, device.class)
             .unwrap();
         for node in &device.nodes {
@@ -56,7 +58,8 @@ fn each_machine_has_its_expected_inventory() {
     for (path, text) in fixtures() {
         let has_origin = text.starts_with("# Captured") || text.starts_with("# Written by hand");
         assert!(has_origin, "the first line of {} must say where it is from", path.display());
-        let (found, expected) = (describe(written(&text).path()), path.with_extension("expected"));
+        let found = describe(written(&text).path());
+        let expected = path.with_extension("expected");
         let is_same = fs::read_to_string(&expected).is_ok_and(|expected| expected == found);
         assert!(is_same, "{} differs; `cargo bless` replaces it with:\n{found}", expected.display());
     }

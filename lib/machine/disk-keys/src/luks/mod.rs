@@ -94,7 +94,8 @@ pub fn format(device: File, label: &str, key: &VolumeKey, slots: &[Slot]) -> io:
     let mut area = vec![0; LUKS_HEADER_BYTES as usize];
     let mut json = metadata(key, slots.len());
     for (number, slot) in slots.iter().enumerate() {
-        let (name, offset) = (number.to_string(), 2 * COPY_BYTES + number * SLOT_BYTES);
+        let name = number.to_string();
+        let offset = 2 * COPY_BYTES + number * SLOT_BYTES;
         let iterations = if slot.token.is_some() { MIN_ITERATIONS } else { PASSPHRASE_ITERATIONS };
         let kdf = new_kdf("sha512", iterations);
         let mut stripes = Secret::zeroed(STRIPES * KEY_BYTES);

@@ -49,7 +49,8 @@ fn entry(name: &str) -> Entry {
 #[test]
 fn a_cluster_has_a_list_and_details() {
     let silent = Entry { address: "192.0.2.9".into(), summary: None, error: "timed out".into() };
-    let (entries, size) = ([entry("w1"), silent], Size { columns: 52, rows: 17 });
+    let entries = [entry("w1"), silent];
+    let size = Size { columns: 52, rows: 17 };
     let expected = "   NODE       ROLE    STAGE      UP    CPU  MEM  DATA
 >  w1         worker  running    1h2m  12%  25%
    192.0.2.9          no answer

@@ -32,7 +32,8 @@ pub(super) struct Network {
 
 pub(super) fn network(cluster: &Map<'_>) -> Option<Network> {
     let Some(field) = cluster.optional("network") else {
-        let (pod_subnets, service_subnets) = (vec![PODS.parse().ok()?], vec![SERVICES.parse().ok()?]);
+        let pod_subnets = vec![PODS.parse().ok()?];
+        let service_subnets = vec![SERVICES.parse().ok()?];
         return Some(Network { pod_subnets, service_subnets, dns_domain: DOMAIN.into(), cni: Some(Cni::default()) });
     };
     let map = field.map();
@@ -42,8 +43,10 @@ pub(super) fn network(cluster: &Map<'_>) -> Option<Network> {
     let has_ipv6 = pods.iter().flatten().any(|net| net.addr().is_ipv6());
     let cni = map.optional("cni").map_or_else(|| Some(Cni::default()), |f| cni(f.map(), has_ipv6));
     map.finish();
-    let (pod_subnets, service_subnets) = (pods?, services?);
-    let (of_pods, of_services) = (families(&pod_subnets), families(&service_subnets));
+    let pod_subnets = pods?;
+    let service_subnets = services?;
+    let of_pods = families(&pod_subnets);
+    let of_services = families(&service_subnets);
     if of_pods != of_services {
         field.reject(format!(
             "podSubnets ({of_pods}) and serviceSubnets ({of_services}) must have the same families in the same order"

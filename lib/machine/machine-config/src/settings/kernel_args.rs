@@ -38,7 +38,8 @@ impl KernelArgs {
 }
 
 pub(super) fn read(kernel: &Map<'_>) -> KernelArgs {
-    let (field, addon) = (kernel.optional("args"), kernel.optional("signedAddon"));
+    let field = kernel.optional("args");
+    let addon = kernel.optional("signedAddon");
     let items = field.as_ref().map(|f| f.list()).unwrap_or_default();
     let args = KernelArgs {
         list: items.iter().filter_map(|f| f.parse(argument)).collect(),

@@ -151,7 +151,8 @@ pub fn client_config(ca: &Path, identity: Option<(&Path, &Path)>) -> Result<Arc<
 /// the previous certificate.
 pub fn client_tls(ca: &Path, identity: Option<(&Path, &Path)>, alpn: &[&[u8]]) -> Result<ClientTls, TlsError> {
     let paths: Vec<&Path> = identity.into_iter().flat_map(<[&Path; 2]>::from).chain([ca]).collect();
-    let (ca, identity) = (ca.to_owned(), identity.map(|(cert, key)| (cert.to_owned(), key.to_owned())));
+    let ca = ca.to_owned();
+    let identity = identity.map(|(cert, key)| (cert.to_owned(), key.to_owned()));
     let alpn: Vec<Vec<u8>> = alpn.iter().map(|p| p.to_vec()).collect();
     Reloading::new(&paths, move || {
         let mut config = client_config(&ca, identity.as_ref().map(|(cert, key)| (cert.as_path(), key.as_path())))?;

@@ -325,7 +325,8 @@ impl Expressions<'_> {
 
     fn dnat(&mut self) {
         // Type: destination; family; registers of address and port.
-        let (family, port) = (Number(self.family.number().into()), Number(self.port_register()));
+        let family = Number(self.family.number().into());
+        let port = Number(self.port_register());
         self.expression("nat", [(1, Number(1)), (2, family), (3, Number(REGISTER)), (5, port)]);
     }
 

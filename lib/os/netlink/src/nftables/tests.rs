@@ -67,7 +67,8 @@ fn elements_match_packets_in_a_table_that_nft_has_loaded() {
     }";
     in_namespace(async |connection| {
         crate::nft(TABLE).await.expect("nft, of the package nftables, loads the table");
-        let (key, denied) = (Key::new, Some(Verdict::Jump("denied".to_owned()).into()));
+        let key = Key::new;
+        let denied = Some(Verdict::Jump("denied".to_owned()).into());
         let ranges = key().address(address("::1")).ports(20..=29);
         let network = key().network("127.1.0.0/16".parse().unwrap());
         for (set, key, value, inside, outside) in [

@@ -28,14 +28,17 @@ pub(super) fn is_present() -> bool {
 
 pub(super) async fn run(sources: Vec<Source>) -> anyhow::Result<()> {
     let mut resized = signal(SignalKind::window_change())?;
-    let (mut terminated, mut interrupted) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut terminated = signal(SignalKind::terminate())?;
+    let mut interrupted = signal(SignalKind::interrupt())?;
     let waiting =
         |source: &Source| Entry { address: source.address.clone(), summary: None, error: "connecting".into() };
     let mut entries: Vec<Entry> = sources.iter().map(waiting).collect();
     let (_polling, mut answers) = poll(sources);
     let _raw = RawMode::enter()?;
     let mut inputs = read_input();
-    let (mut size, mut selected, mut shown) = (Size { columns: 80, rows: 24 }, 0, Vec::new());
+    let mut size = Size { columns: 80, rows: 24 };
+    let mut selected = 0;
+    let mut shown = Vec::new();
     write(ASK_SIZE)?;
     loop {
         let lines = frame(&entries, selected, size);
@@ -69,7 +72,8 @@ fn frame(entries: &[Entry], selected: usize, size: Size) -> Vec<String> {
 
 /// Asks each machine in a task of its own, so that a silent one delays no other. The tasks end with the returned set.
 fn poll(sources: Vec<Source>) -> (JoinSet<()>, mpsc::Receiver<(usize, Entry)>) {
-    let (mut tasks, (sender, receiver)) = (JoinSet::new(), mpsc::channel(1));
+    let mut tasks = JoinSet::new();
+    let (sender, receiver) = mpsc::channel(1);
     for (index, mut source) in sources.into_iter().enumerate() {
         let sender = sender.clone();
         tasks.spawn(async move {

@@ -145,7 +145,8 @@ pub(crate) async fn run(args: RotateCa, global: &Global) -> anyhow::Result<()> {
 
 /// Reads the configuration of every machine. Control planes come first, as workers get their certificates from them.
 async fn members(global: &Global) -> anyhow::Result<Vec<Member>> {
-    let (mut members, mut nodes) = (Vec::new(), None);
+    let mut members = Vec::new();
+    let mut nodes = None;
     for (address, credentials) in Machines::find(global).await?.targets() {
         let read = async {
             let mut client = credentials.open(&address).await?;
@@ -318,8 +319,8 @@ fn update_context(global: &Global, new: &Authority, completed: Phase) -> anyhow:
 
 /// Repeats the name, the roles and the end of a certificate, for a new key and from another CA.
 fn reissue(certificate: &str, ca: &Authority) -> Result<Issued, pki::Error> {
-    let (CertInfo { common_name, organizations, not_after, .. }, key) =
-        (CertInfo::from_pem(certificate)?, KeyPair::generate()?);
+    let CertInfo { common_name, organizations, not_after, .. } = CertInfo::from_pem(certificate)?;
+    let key = KeyPair::generate()?;
     let requested = Requested { common_name, organizations, ..Requested::from_pem(&pki::csr(&key, "")?)? };
     let uses = Uses { digital_signature: true, client_auth: true, ..Uses::default() };
     let cert_pem = Ca::from_pem(&ca.cert, &ca.key)?.grant(&requested, uses, not_after)?;

@@ -127,7 +127,8 @@ fn member_row(member: StoreMember) -> Vec<String> {
     let name = if member.name.is_empty() { "(not started)".to_owned() } else { member.name };
     let votes = if member.learner { "no" } else { "yes" };
     let healthy = if member.healthy { "yes" } else { "no" };
-    let (peer_urls, client_urls) = (member.peer_urls.join(","), member.client_urls.join(","));
+    let peer_urls = member.peer_urls.join(",");
+    let client_urls = member.client_urls.join(",");
     vec![format!("{:x}", member.id), name, votes.into(), healthy.into(), peer_urls, client_urls]
 }
 
@@ -151,7 +152,8 @@ async fn status(output: Output, global: &Global) -> anyhow::Result<()> {
         };
         let numbers = [s.term, s.applied_index].map(|number| number.to_string());
         let [term, index] = numbers;
-        let (revision, size) = (s.revision.to_string(), s.size_bytes.to_string());
+        let revision = s.revision.to_string();
+        let size = s.size_bytes.to_string();
         rows.push(vec![node, format!("{:x}", s.id), role.into(), term, index, revision, size, s.errors.join("; ")]);
     }
     let heading = ["NODE", "ID", "ROLE", "TERM", "APPLIED INDEX", "REVISION", "SIZE BYTES", "ERRORS"];

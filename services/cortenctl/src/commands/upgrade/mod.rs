@@ -66,7 +66,8 @@ struct Image {
 
 impl Image {
     fn open(args: &Upgrade) -> anyhow::Result<Self> {
-        let (name, &Upgrade { no_way_back, skip_missing_layers, .. }) = (args.image.as_str(), args);
+        let name = args.image.as_str();
+        let &Upgrade { no_way_back, skip_missing_layers, .. } = args;
         let (source, bytes) = match name.split_once("://") {
             Some(("oci", reference)) => (Source::Reference(reference.to_owned()), Vec::new()),
             Some(("http" | "https", _)) => (Source::Url(name.to_owned()), Vec::new()),

@@ -32,7 +32,8 @@ pub(super) fn rank(machine: &UpgradeStatusResponse, next: Option<&str>) -> (Orde
 /// Fails if the store would have no quorum while this machine reboots.
 pub(super) fn check_quorum(machine: &UpgradeStatusResponse, outage: Outage) -> anyhow::Result<()> {
     let Some(quorum) = &machine.quorum else { return Ok(()) };
-    let (voters, name) = (quorum.voters as usize, &machine.hostname);
+    let voters = quorum.voters as usize;
+    let name = &machine.hostname;
     let remaining = voters.saturating_sub(1 + quorum.down.len());
     if remaining > voters / 2 || outage == Outage::Accepted || (outage == Outage::OfOnlyMember && voters == 1) {
         return Ok(());
@@ -58,7 +59,8 @@ mod tests {
     #[test]
     fn followers_come_before_the_leader_and_no_worker_is_ever_newer() {
         let worker = UpgradeStatusResponse { version: "0.9.0+b".to_owned(), ..UpgradeStatusResponse::default() };
-        let (follower, leader) = (voter(3, 0, false), voter(3, 0, true));
+        let follower = voter(3, 0, false);
+        let leader = voter(3, 0, true);
         for (next, order) in [
             ("0.10.0", [&follower, &leader, &worker]),
             ("0.9.0", [&follower, &leader, &worker]),

@@ -64,7 +64,8 @@ impl Step<'_> {
         if matches!(state, UpgradeState::Rebooting | UpgradeState::Trial) && self.image.is_some() {
             self.outcome().await?;
         }
-        let (status, mut client) = (self.status(true).await?, self.connect().await?);
+        let status = self.status(true).await?;
+        let mut client = self.connect().await?;
         // The Node of this name will be drained, so the machine's word is not enough.
         if !self.options.no_drain {
             let proved = self.credentials.open_as(&self.address, &status.hostname).await;
@@ -138,7 +139,8 @@ impl Step<'_> {
             return Ok(());
         }
         let uncordon = async || {
-            let (mut client, node) = (self.control_plane().await?, plan.status.hostname.clone());
+            let mut client = self.control_plane().await?;
+            let node = plan.status.hostname.clone();
             Ok(timeout(CALL_TIMEOUT, client.uncordon(UncordonRequest { node })).await??.into_inner().lifted)
         };
         if retry(uncordon).await.context("its Node may still be cordoned")? {
@@ -149,7 +151,8 @@ impl Step<'_> {
 
     /// Follows the machine through its reboots until its trial has ended, and prints each change.
     async fn outcome(&self) -> anyhow::Result<UpgradeStatusResponse> {
-        let (deadline, mut last) = (Instant::now() + self.options.health_timeout * 2 + REBOOTS, String::new());
+        let deadline = Instant::now() + self.options.health_timeout * 2 + REBOOTS;
+        let mut last = String::new();
         loop {
             match self.status(false).await {
                 Ok(status) => {

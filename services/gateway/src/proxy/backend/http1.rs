@@ -222,7 +222,8 @@ impl Exchange {
                 }
                 return Poll::Ready(Ok(line));
             }
-            let (mut response, mut headers) = (Response::new(()), HeaderMap::new());
+            let mut response = Response::new(());
+            let mut headers = HeaderMap::new();
             parse::head(&block, &line, false, &mut headers)?;
             (*response.status_mut(), *response.headers_mut()) = (line.status, headers);
             (call.inform)(response);

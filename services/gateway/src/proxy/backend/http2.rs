@@ -44,7 +44,8 @@ pub async fn send(
         connection.is_usable.set(false);
         Failure::Refused
     })?;
-    let (mut request, mut interim) = ((!is_empty).then(|| Pump::new(stream)), 0);
+    let mut request = (!is_empty).then(|| Pump::new(stream));
+    let mut interim = 0;
     let response = call.wait(|cx, call| {
         pump(&mut request, cx, call.upload)?;
         while let Poll::Ready(Some(Ok(response))) = answer.poll_informational(cx) {

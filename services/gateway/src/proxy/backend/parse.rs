@@ -87,7 +87,8 @@ pub fn head(
 ) -> Result<(Decoder, bool), Failure> {
     fields(block, block.get(line_length(block) + 1..).unwrap_or_default(), headers)?;
     let length = headers::length(headers).map_err(|_| MALFORMED)?;
-    let (mut is_chunked, mut is_reusable) = (false, line.is_http11);
+    let mut is_chunked = false;
+    let mut is_reusable = line.is_http11;
     if headers.keys().any(headers::is_hop_by_hop) {
         is_chunked = headers.contains_key(TRANSFER_ENCODING);
         let is_plain = headers::elements(headers, &TRANSFER_ENCODING).map(<[u8]>::len).eq([7])
@@ -204,13 +205,17 @@ mod tests {
 
     /// Reads a response that arrives `step` bytes at a time, and describes it.
     fn read(response: &str, step: usize) -> Result<String, Failure> {
-        let (mut input, mut searched, mut decoder, mut seen) = (BytesMut::new(), 0, None, String::new());
+        let mut input = BytesMut::new();
+        let mut searched = 0;
+        let mut decoder = None;
+        let mut seen = String::new();
         for piece in response.as_bytes().chunks(step) {
             input.extend_from_slice(piece);
             if decoder.is_none()
                 && let Some(block) = block(&mut input, &mut searched)?
             {
-                let (line, mut headers) = (status_line(&block)?, HeaderMap::new());
+                let line = status_line(&block)?;
+                let mut headers = HeaderMap::new();
                 let (framing, is_reusable) = head(&block, &line, false, &mut headers)?;
                 seen = format!("{} {headers:?} {} ", line.status.as_u16(), if is_reusable { "keep" } else { "close" });
                 decoder = Some(framing);

@@ -198,7 +198,8 @@ mod tests {
     #[tokio::test(flavor = "local")]
     async fn a_connection_is_kept_for_a_while_after_each_use() {
         let (mut connection, _backend) = connect().await;
-        let (pool, peer) = (Pool::new(1, Arc::default()), connection.0.peer.clone());
+        let pool = Pool::new(1, Arc::default());
+        let peer = connection.0.peer.clone();
         for _ in 0..2 {
             pool.keep(connection);
             (0..IDLE_TICKS).for_each(|_| pool.tick());
@@ -212,7 +213,8 @@ mod tests {
     #[tokio::test(flavor = "local")]
     async fn a_connection_that_the_backend_has_closed_is_not_reused() {
         let (mut connection, backend) = connect().await;
-        let (pool, peer) = (Pool::new(1, Arc::default()), connection.0.peer.clone());
+        let pool = Pool::new(1, Arc::default());
+        let peer = connection.0.peer.clone();
         drop(backend);
         soon(connection.0.stream.read_u8()).await.unwrap_err();
         pool.keep(connection);

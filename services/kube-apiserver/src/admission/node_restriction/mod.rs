@@ -94,7 +94,8 @@ fn check_node(node: &str, request: &AdmissionRequest<'_>) -> Option<String> {
         return None;
     }
     let created = request.operation == Operation::Create;
-    let (new, old) = (&*request.object, request.old.unwrap_or(&Value::Null));
+    let new = &*request.object;
+    let old = request.old.unwrap_or(&Value::Null);
     let changes = |path: &[&str]| !same(at(new, path), at(old, path));
     let configures = at(new, &["spec", "configSource"]).is_some() && changes(&["spec", "configSource"]);
     let table = [

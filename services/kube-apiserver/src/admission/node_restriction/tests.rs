@@ -171,7 +171,8 @@ fn other_rows() -> Vec<Row> {
 fn nodes_modify_only_their_own_objects() {
     for (case, name, operation, mut object, old, want) in [node_rows(), pod_rows(), other_rows()].concat() {
         let mut parts = case.split('/');
-        let (group, plural) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+        let group = parts.next().unwrap_or_default();
+        let plural = parts.next().unwrap_or_default();
         let request = AdmissionRequest {
             subresource: parts.next(),
             old: Some(&old),
@@ -200,7 +201,8 @@ fn a_node_does_not_claim_the_api_servers_addresses() {
         ("cp", "192.0.2.1", Value::Null, ""),
     ];
     for (node, ip, old, want) in table {
-        let (nodes, mut object) = (lookup("", "v1", "nodes").expect("in the table"), at(ip));
+        let nodes = lookup("", "v1", "nodes").expect("in the table");
+        let mut object = at(ip);
         let request = AdmissionRequest {
             subresource: Some("status"),
             old: Some(&old),

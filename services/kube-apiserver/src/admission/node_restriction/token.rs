@@ -19,7 +19,8 @@ pub async fn check_token_request(
     if (field_of("apiVersion"), field_of("kind")) != ("v1", "Pod") || field_of("name").is_empty() {
         return Ok(Some("node requested token not bound to a pod".into()));
     }
-    let (name, uid) = (field_of("name"), field_of("uid"));
+    let name = field_of("name");
+    let uid = field_of("uid");
     if uid.is_empty() {
         return Ok(Some("node requested token with a pod binding without a uid".into()));
     }

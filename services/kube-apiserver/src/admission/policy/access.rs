@@ -10,7 +10,8 @@ use apimachinery::tree::{at, str_at};
 
 /// Checks a write of a policy or binding of either kind. Other requests pass.
 pub async fn authorize(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<(), ApiError> {
-    let (spec, res) = (&request.object["spec"], request.resource);
+    let spec = &request.object["spec"];
+    let res = request.resource;
     let is_changed = |field: &str| request.old.is_none_or(|old| old["spec"][field] != spec[field]);
     let error = if at(spec, &["paramRef"]).is_some() && (is_changed("paramRef") || is_changed("policyName")) {
         deny_binding(cx, request).await?.map(|detail| FieldError::forbidden("spec.paramRef", detail))
@@ -31,7 +32,8 @@ pub async fn authorize(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Resu
 
 /// Returns the reason why the user may not write this binding, if there is one.
 async fn deny_binding(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<Option<String>, ApiError> {
-    let (spec, res) = (&request.object["spec"], request.resource);
+    let spec = &request.object["spec"];
+    let res = request.resource;
     let policy_name = str_at(spec, &["policyName"]);
     let policy = match cx.state.resource(res.group(), res.version(), &res.plural().replace("ybindings", "ies")) {
         Some(policies) => cx.state.storage.get(policies, "", policy_name).await?.map(|stored| stored.object()),

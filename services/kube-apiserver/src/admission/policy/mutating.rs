@@ -40,7 +40,8 @@ impl Configuration for MutatingPolicy {
     const RESOURCE: (&str, &str, &str) = (GROUP, "v1beta1", "mutatingadmissionpolicies");
 
     fn compile(object: &Value) -> Self {
-        let ((policy, compiler), spec) = (Policy::compile(object), &object["spec"]);
+        let (policy, compiler) = Policy::compile(object);
+        let spec = &object["spec"];
         let mutations = items(spec, &["mutations"]).iter().map(|it| Mutation::compile(&compiler, it)).collect();
         Self { policy, mutations, if_needed: spec["reinvocationPolicy"] == "IfNeeded" }
     }
@@ -124,7 +125,8 @@ impl Invocation<'_> {
         let namespace = policy.namespace(cx, request).await?;
         let mut changed = false;
         for mutation in mutations {
-            let (begun, inputs) = (Instant::now(), Inputs::new(cx, request, resource, &objects));
+            let begun = Instant::now();
+            let inputs = Inputs::new(cx, request, resource, &objects);
             let patch = mutation.evaluate(policy.activation(&inputs.bindings(params, &namespace)));
             let patched = patch.and_then(|patch| patch.apply(resource, request.kind(resource), &objects.object));
             let error_type = patched.as_ref().err().map_or("no_error", MutationError::label);

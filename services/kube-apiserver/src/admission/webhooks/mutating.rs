@@ -67,8 +67,10 @@ async fn invoke(
     index: usize,
 ) -> Result<Option<bool>, ApiError> {
     let Some(invocation) = webhook.select(cx, request).await? else { return Ok(None) };
-    let (begun, answer) = (Instant::now(), webhook.call(cx, request, &invocation).await);
-    let (kind, object) = (request.kind(&invocation.resource), &*invocation.objects.object);
+    let begun = Instant::now();
+    let answer = webhook.call(cx, request, &invocation).await;
+    let kind = request.kind(&invocation.resource);
+    let object = &*invocation.objects.object;
     let mutation = answer.and_then(|patch| {
         Mutation::new(&webhook.name, &patch, kind, object).map_err(|error| Failure::Internal(ApiError::internal(error)))
     });

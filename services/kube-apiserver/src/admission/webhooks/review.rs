@@ -104,7 +104,8 @@ impl Review {
         if response.uid.as_deref() != Some(uid) {
             return Err(InvalidResponse::Uid(uid.to_owned(), response.uid.unwrap_or_default()));
         }
-        let (api_version, kind) = (self.api_version.unwrap_or_default(), self.kind.unwrap_or_default());
+        let api_version = self.api_version.unwrap_or_default();
+        let kind = self.kind.unwrap_or_default();
         if api_version != version.api_version() || kind != KIND {
             let (group, version) = meta::group_version(&api_version);
             return Err(InvalidResponse::Kind(format!("{group}/{version}, Kind={kind}")));
@@ -127,7 +128,8 @@ impl Response {
             return None;
         }
         let status = &self.status;
-        let (message, reason) = (str_at(status, &["message"]), str_at(status, &["reason"]));
+        let message = str_at(status, &["message"]);
+        let reason = str_at(status, &["reason"]);
         let explanation = [message, reason].into_iter().find(|text| !text.is_empty());
         let explanation = explanation.map_or_else(|| " without explanation".to_owned(), |text| format!(": {text}"));
         let code = int_at(status, &["code"]).and_then(|code| u16::try_from(code).ok());

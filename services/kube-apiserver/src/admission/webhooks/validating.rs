@@ -50,7 +50,8 @@ async fn dispatch(cx: &Context<'_>, request: &AdmissionRequest<'_>, all: &[Arc<W
     let mut calls = Vec::new();
     for (index, (webhook, invocation)) in selected.iter().enumerate() {
         calls.push(async move {
-            let (begun, result) = (Instant::now(), webhook.call(cx, request, invocation).await);
+            let begun = Instant::now();
+            let result = webhook.call(cx, request, invocation).await;
             if webhook.conclude(cx, request, begun, result)?.is_none() {
                 let key = format!("failed-open.validating.webhook.admission.k8s.io/round_0_index_{index}");
                 cx.annotate(&key, &webhook.name);

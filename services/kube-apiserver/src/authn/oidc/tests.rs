@@ -47,7 +47,8 @@ impl Server {
         );
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("port");
         let issuer = format!("https://{}", listener.local_addr().expect("address"));
-        let (newest, fetches) = (Arc::new(Mutex::new(signer())), Arc::new(AtomicUsize::new(0)));
+        let newest = Arc::new(Mutex::new(signer()));
+        let fetches = Arc::new(AtomicUsize::new(0));
         let (trigger, shutdown) = daemon::Shutdown::pair();
         let state = (issuer.clone(), newest.clone(), fetches.clone());
         tokio::spawn(daemon::accept::tls(listener, tls.expect("tls"), shutdown, move |stream, _| {

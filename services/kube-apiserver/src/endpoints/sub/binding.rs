@@ -22,7 +22,8 @@ pub async fn create(call: &Call, target: &Target, request: Request) -> Result<Re
     let admission = AdmissionRequest::new(Operation::Create, &target.res, &pod.namespace, &pod.name, &mut binding);
     let admission = AdmissionRequest { subresource: target.sub.map(|sub| sub.name), ..admission };
     admission::admit_and_validate(&call.context(dry_run), admission).await?;
-    let (target, node) = (&pod, node_of(&binding)?);
+    let target = &pod;
+    let node = node_of(&binding)?;
     let bind = |pod: Value| bound(&target.res, pod, &binding, &node, &call.now);
     if dry_run {
         bind(super::super::read::find(call, target).await?.object())?;
@@ -71,7 +72,8 @@ fn node_of(binding: &Value) -> Result<String, ApiError> {
 /// Assigns the pod to the node; 409 if it is already bound, terminating or gated.
 fn bound(res: &Resource, mut pod: Value, binding: &Value, node: &str, now: &str) -> Result<Value, ApiError> {
     for (field, label) in [("uid", "UID"), ("resourceVersion", "ResourceVersion")] {
-        let (want, have) = (str_at(binding, &["metadata", field]), str_at(&pod, &["metadata", field]));
+        let want = str_at(binding, &["metadata", field]);
+        let have = str_at(&pod, &["metadata", field]);
         if !want.is_empty() && want != have {
             return Err(storage::precondition_failed(res, &pod, label, want, have));
         }

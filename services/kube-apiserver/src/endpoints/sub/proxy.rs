@@ -85,7 +85,9 @@ fn redirect_with_slash(path: &str, query: Option<&str>) -> Result<Response, ApiE
 }
 
 async fn locate(call: &Call, target: &Target) -> Result<Endpoint, ApiError> {
-    let (id, namespace, state) = (target.name.as_str(), target.namespace.as_str(), &call.state);
+    let id = target.name.as_str();
+    let namespace = target.namespace.as_str();
+    let state = &call.state;
     let machine = Machine::current(&state.config.service_cluster_ip_range);
     match target.res.plural() {
         "pods" => {

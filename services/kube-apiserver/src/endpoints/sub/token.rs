@@ -27,7 +27,8 @@ pub async fn token_request(
         return Err(ApiError::invalid("authentication.k8s.io", "TokenRequest", name, &[error]));
     }
     let account = get_object(cx, "serviceaccounts", namespace, name).await?;
-    let (uid, own) = (str_at(&request, &["metadata", "uid"]), meta::uid(&account));
+    let uid = str_at(&request, &["metadata", "uid"]);
+    let own = meta::uid(&account);
     if !uid.is_empty() && uid != own {
         let reason =
             format!("the UID in the token request ({uid}) does not match the UID of the service account ({own})");
@@ -125,7 +126,9 @@ async fn bind(
     bound: &mut Bound,
 ) -> Result<(), ApiError> {
     let Some(requested) = at(request, &["spec", "boundObjectRef"]) else { return Ok(()) };
-    let (kind, name, uid) = (str_at(requested, &["kind"]), str_at(requested, &["name"]), str_at(requested, &["uid"]));
+    let kind = str_at(requested, &["kind"]);
+    let name = str_at(requested, &["name"]);
+    let uid = str_at(requested, &["uid"]);
     let api_version = str_at(requested, &["apiVersion"]);
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     let (plural, home) = match kind {

@@ -190,7 +190,8 @@ fn inflate_block(inflate: &mut Decompress, block: &[u8]) -> Result<Vec<u8>, Erro
     let mut chunk = [0; 4096];
     let mut read = 0;
     loop {
-        let (before_in, before_out) = (inflate.total_in(), inflate.total_out());
+        let before_in = inflate.total_in();
+        let before_out = inflate.total_out();
         let status = inflate
             .decompress(&block[read..], &mut chunk, FlushDecompress::Sync)
             .map_err(|_| Error::Headers("cannot be decompressed"))?;
@@ -260,7 +261,8 @@ mod tests {
 
     #[test]
     fn header_blocks_round_trip() {
-        let (mut writer, mut reader) = (Writer::default(), Reader::default());
+        let mut writer = Writer::default();
+        let mut reader = Reader::default();
         for headers in [&[("streamType", "stdin")][..], &[], &[("a", ""), ("b", "c")]] {
             let mut out = Vec::new();
             writer.write(headers, &mut out);
@@ -272,7 +274,8 @@ mod tests {
 
     #[test]
     fn dictionary_matches_its_checksum() {
-        let (mut a, mut b) = (1u32, 0u32);
+        let mut a = 1u32;
+        let mut b = 0u32;
         for byte in dictionary() {
             a = (a + u32::from(byte)) % 65521;
             b = (b + a) % 65521;

@@ -139,7 +139,8 @@ impl Configuration {
 }
 
 fn validate_rule(errors: &mut Vec<FieldError>, services: &mut BTreeSet<String>, path: &str, rule: RuleFile) -> Rule {
-    let (resources, providers) = (format!("{path}.resources"), format!("{path}.providers"));
+    let resources = format!("{path}.resources");
+    let providers = format!("{path}.providers");
     for (empty, path) in [(rule.resources.is_empty(), &resources), (rule.providers.is_empty(), &providers)] {
         if empty {
             errors.push(FieldError::required(path, format!("at least one {path} is required")));

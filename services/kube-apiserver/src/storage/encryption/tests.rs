@@ -124,7 +124,9 @@ async fn rules_decide_by_resource_and_providers_are_tried_in_turn() {
         "- resources: [secrets]\n  providers:\n  - identity: {{}}\n  - secretbox: {{keys: [{{name: k, secret: {secret}}}]}}\n"
     ));
     let row = |group, plural| lookup(group, "v1", plural).expect("in the table");
-    let (secrets, maps, deployments) = (row("", "secrets"), row("", "configmaps"), row("apps", "deployments"));
+    let secrets = row("", "secrets");
+    let maps = row("", "configmaps");
+    let deployments = row("apps", "deployments");
     let plain = Bytes::from_static(TEXT);
     let sealed = on.seal(secrets, PATH, plain.clone()).await.expect("seals");
     assert!(sealed.starts_with(b"k8s:enc:secretbox:v1:k:"));

@@ -87,7 +87,8 @@ impl Driver {
     }
 
     pub async fn prepare(&self, claim: &ClaimInfo) -> Result<Vec<Device>, DraError> {
-        let (method, claims) = ("NodePrepareResources", vec![message(claim)]);
+        let method = "NodePrepareResources";
+        let claims = vec![message(claim)];
         let mut response: dra::NodePrepareResourcesResponse =
             self.call(method, dra::NodePrepareResourcesRequest { claims }).await?;
         let result = response.claims.remove(&claim.uid).ok_or(DraError::Skipped { method })?;
@@ -104,7 +105,8 @@ impl Driver {
     }
 
     pub async fn unprepare(&self, claim: &ClaimInfo) -> Result<(), DraError> {
-        let (method, claims) = ("NodeUnprepareResources", vec![message(claim)]);
+        let method = "NodeUnprepareResources";
+        let claims = vec![message(claim)];
         let mut response: dra::NodeUnprepareResourcesResponse =
             self.call(method, dra::NodeUnprepareResourcesRequest { claims }).await?;
         let result = response.claims.remove(&claim.uid).ok_or(DraError::Skipped { method })?;

@@ -241,7 +241,8 @@ impl DraManager {
 
     /// Returns the health of the container's devices by claim. Claims that are not prepared yet are left out.
     pub fn health(&self, pod: &Pod, name: &str) -> ContainerHealth {
-        let (mut all, cache) = (ContainerHealth::new(), self.cache.lock());
+        let mut all = ContainerHealth::new();
+        let cache = self.cache.lock();
         for part in pod.container(name).into_iter().flat_map(|container| &container.resources.claims) {
             let devices = plan::part_devices(pod, part, &cache).ok().flatten().map(|(_, devices)| devices);
             for (driver, device) in devices.into_iter().flatten() {
@@ -292,7 +293,8 @@ impl DraManager {
         for uid in std::mem::take(&mut *self.waiting.lock()) {
             let _ = self.wake.send(uid);
         }
-        let (this, name) = (Arc::clone(self), plugin.name.clone());
+        let this = Arc::clone(self);
+        let name = plugin.name.clone();
         tokio::spawn(task::finite("DRA driver", async move {
             let changed = |devices: &[DeviceName]| this.wake_holders(&name, devices);
             let connected = || this.schedule_wipe(&name);

@@ -41,7 +41,8 @@ pub fn has_lost_own_claim(pod: &Pod, error: &DraError) -> bool {
 /// Builds the state for a ResourceClaim, which must be allocated and reserved for the pod.
 pub fn claim_info(pod: &Pod, object: &Value) -> Result<ClaimInfo, DraError> {
     let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
-    let (uid, name) = (text("uid"), text("name"));
+    let uid = text("uid");
+    let name = text("name");
     let status = &object["status"];
     let mut holders = status["reservedFor"].as_array().into_iter().flatten();
     if !holders.any(|h| h["resource"] == "pods" && h["uid"] == pod.metadata.uid.as_str()) {

@@ -69,8 +69,10 @@ mod tests {
             last_updated_time: 0,
             health_check_timeout_seconds: timeout,
         };
-        let (mut reports, start) = (Reports::default(), Instant::now());
-        let (good, bad) = (HealthStatus::Healthy, HealthStatus::Unhealthy);
+        let mut reports = Reports::default();
+        let start = Instant::now();
+        let good = HealthStatus::Healthy;
+        let bad = HealthStatus::Unhealthy;
         for (second, sent, changed, health) in [
             (0, vec![report("a", good, 0), report("b", good, i64::MAX)], "ab", Health::Healthy),
             (20, vec![report("a", good, -1)], "", Health::Healthy),

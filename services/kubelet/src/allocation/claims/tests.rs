@@ -110,7 +110,8 @@ fn claims(root: &Path) -> Arc<DraManager> {
 async fn pods_are_woken_with_the_health_of_their_devices() {
     let root = std::env::temp_dir().join(format!("kubelet-claim-health-{}", std::process::id()));
     std::fs::create_dir_all(&root).unwrap();
-    let ((reports, monitor), endpoint) = (watch::channel(HealthStatus::Unknown), root.join("dra.sock"));
+    let (reports, monitor) = watch::channel(HealthStatus::Unknown);
+    let endpoint = root.join("dra.sock");
     let server = tonic::transport::Server::builder().add_service(DraPluginServer::new(Fake::default()));
     let server = server.add_service(DraResourceHealthServer::new(Monitor(monitor)));
     tokio::spawn(server.serve_with_incoming(UnixListenerStream::new(UnixListener::bind(&endpoint).unwrap())));
@@ -138,7 +139,8 @@ async fn pods_are_woken_with_the_health_of_their_devices() {
 async fn the_slices_of_a_killed_driver_are_due_unless_it_returns() {
     let root = std::env::temp_dir().join(format!("kubelet-claim-kill-{}", std::process::id()));
     std::fs::create_dir_all(&root).unwrap();
-    let (manager, socket) = (claims(&root), root.join("dra.sock"));
+    let manager = claims(&root);
+    let socket = root.join("dra.sock");
     let versions = vec!["v1.DRAPlugin".into()];
     let plugin = Plugin { kind: "DRAPlugin".into(), name: "d".into(), endpoint: socket.clone(), versions };
     let mut wipes = manager.wipes.subscribe();
@@ -205,7 +207,8 @@ async fn the_old_endpoint_serves_again_when_an_update_fails() {
 async fn a_claim_is_prepared_once_and_unprepared_after_its_last_pod() {
     let root = std::env::temp_dir().join(format!("kubelet-claims-{}", std::process::id()));
     std::fs::create_dir_all(&root).unwrap();
-    let (fake, endpoint) = (Fake::default(), root.join("dra.sock"));
+    let fake = Fake::default();
+    let endpoint = root.join("dra.sock");
     let listener = UnixListenerStream::new(UnixListener::bind(&endpoint).unwrap());
     let server = DraPluginServer::new(fake.clone());
     tokio::spawn(tonic::transport::Server::builder().add_service(server).serve_with_incoming(listener));

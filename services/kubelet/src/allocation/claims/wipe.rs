@@ -59,7 +59,8 @@ impl Schedule {
 
 /// Follows the schedule for as long as the kubelet runs.
 pub async fn run(claims: Arc<DraManager>, node: String) {
-    let (mut schedule, mut backoff) = (claims.wipes.subscribe(), RETRY);
+    let mut schedule = claims.wipes.subscribe();
+    let mut backoff = RETRY;
     loop {
         let earliest = schedule.borrow_and_update().earliest();
         let now = Instant::now();

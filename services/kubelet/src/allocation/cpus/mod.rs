@@ -67,7 +67,8 @@ impl StaticPolicy {
             }
             named
         };
-        let (align_by_socket, strict) = (is("align-by-socket"), is("strict-cpu-reservation"));
+        let align_by_socket = is("align-by-socket");
+        let strict = is("strict-cpu-reservation");
         Ok(StaticPolicy { topology, reserved, options, align_by_socket, strict })
     }
 
@@ -274,7 +275,8 @@ impl CpuManager {
 
 /// Returns the pod's peak number of exclusive CPUs over the init and main phases, counting sidecars.
 fn pod_guaranteed_cpus(pod: &Pod) -> usize {
-    let (mut sidecars, mut peak) = (0, 0);
+    let mut sidecars = 0;
+    let mut peak = 0;
     for container in &pod.spec.init_containers {
         let count = guaranteed_cpus(pod, container);
         peak = peak.max(sidecars + count);
@@ -286,7 +288,8 @@ fn pod_guaranteed_cpus(pod: &Pod) -> usize {
 /// Validates a restored state against the topology and the reserved CPUs.
 fn check(policy: Option<&StaticPolicy>, state: State) -> Result<State, CheckpointError> {
     let Some(policy) = policy else { return Ok(state) };
-    let (all, shared) = (policy.everything(), &state.shared);
+    let all = policy.everything();
+    let shared = &state.shared;
     if !policy.strict && !policy.reserved.difference(shared).is_empty() {
         let reserved = &policy.reserved;
         return Err(CheckpointError::ReservedCpusMissing { reserved: reserved.clone(), default: shared.clone() });
@@ -294,7 +297,8 @@ fn check(policy: Option<&StaticPolicy>, state: State) -> Result<State, Checkpoin
     let given = state.entries.values().flat_map(|containers| containers.values());
     let known = given.fold(shared.clone(), |sum, set| sum.union(set));
     if known != all {
-        let (all, known) = (all.to_string(), known.to_string());
+        let all = all.to_string();
+        let known = known.to_string();
         return Err(CheckpointError::CpusChanged { available: all, stored: known });
     }
     Ok(state)

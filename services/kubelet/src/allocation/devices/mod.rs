@@ -79,7 +79,8 @@ impl DeviceManager {
     /// Restores the checkpoint. Like upstream, logs and ignores an unusable one: running containers keep their devices,
     /// but these are no longer tracked. `wake` receives the UIDs of pods that a plugin has news for.
     pub fn restore(dir: &Path, wake: mpsc::UnboundedSender<String>) -> Self {
-        let (file, now) = (WriteBehind::new(dir.join(checkpoint::FILE)), uptime());
+        let file = WriteBehind::new(dir.join(checkpoint::FILE));
+        let now = uptime();
         let pool = match file.read(|text| checkpoint::decode(text, now)) {
             Ok(pool) => pool.unwrap_or_default(),
             Err(error) => {
@@ -137,7 +138,8 @@ impl DeviceManager {
 
     /// Checks that the pod needs no plugin that is expected soon. If it does, the plugin's return wakes the pod.
     pub fn check_plugins(&self, pod: &Pod) -> Result<(), DeviceError> {
-        let (pool, now) = (self.pool.lock(), uptime());
+        let pool = self.pool.lock();
+        let now = uptime();
         let is_early = pod.is_static() && now < FIRST_REGISTRATION;
         let is_awaited =
             |name: &&str| pool.awaits(name, now) || is_early && is_extended_resource(name) && !pool.manages(name);

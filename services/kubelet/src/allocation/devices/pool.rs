@@ -159,7 +159,8 @@ impl Pool {
 
     /// Returns capacity and allocatable. Both are zero once a disconnected plugin's grace period has expired.
     pub fn amounts(&self, now: i64) -> (Map, Map) {
-        let (mut capacity, mut allocatable) = (Map::new(), Map::new());
+        let mut capacity = Map::new();
+        let mut allocatable = Map::new();
         for (name, resource) in &self.resources {
             let expired = resource.disconnected_at.is_some_and(|at| now - at >= GRACE);
             let all = if expired { 0 } else { resource.devices.len() };
@@ -238,8 +239,9 @@ impl Pool {
         }
         let alignment = |id: &String| known.devices.get(id).map_or(Alignment::NoAffinity, |d| alignment(d, nodes));
         let of = |wanted: Alignment| free.iter().filter(|id| alignment(id) == wanted).cloned().collect();
-        let (aligned, unaligned, no_affinity) =
-            (of(Alignment::Aligned), of(Alignment::Unaligned), of(Alignment::NoAffinity));
+        let aligned = of(Alignment::Aligned);
+        let unaligned = of(Alignment::Unaligned);
+        let no_affinity = of(Alignment::NoAffinity);
         Ok(Some(Candidates { reused, missing, aligned, unaligned, no_affinity }))
     }
 

@@ -101,7 +101,8 @@ fn kubelet(dir: &Path) -> (Arc<DeviceManager>, mpsc::UnboundedReceiver<String>) 
 
 /// Starts a plugin, and returns the sender of its lists and the record of its calls.
 fn plugin(dir: &Path, endpoint: &str, list: List) -> (watch::Sender<List>, Arc<Mutex<Vec<String>>>) {
-    let ((lists, devices), calls) = (watch::channel(list), Arc::default());
+    let (lists, devices) = watch::channel(list);
+    let calls = Arc::default();
     let server = Server::builder().add_service(DevicePluginServer::new(Fake { devices, calls: Arc::clone(&calls) }));
     tokio::spawn(server.serve_with_incoming(UnixListenerStream::new(UnixListener::bind(dir.join(endpoint)).unwrap())));
     (lists, calls)
@@ -151,7 +152,8 @@ async fn a_plugin_registers_serves_and_leaves() {
     until(&devices, ("3", "2")).await;
 
     // The main container reuses the init container's device.
-    let (pod, mut reusable) = (pod(1), Reusable::new());
+    let pod = pod(1);
+    let mut reusable = Reusable::new();
     for container in pod.init_and_main_containers() {
         devices.allocate(&pod, container, None, &mut reusable).await.unwrap();
     }
@@ -196,7 +198,8 @@ async fn a_replaced_plugin_neither_lists_nor_disconnects() {
         until(&devices, (count, count)).await;
     }
     // One sends a list and the other ends its stream. Each then loses the task that holds the manager.
-    let (tasks, mut changes) = (Arc::strong_count(&devices), devices.changes());
+    let tasks = Arc::strong_count(&devices);
+    let mut changes = devices.changes();
     lists[0].send(Vec::new()).unwrap();
     drop(lists.remove(1));
     while Arc::strong_count(&devices) > tasks - 2 {
@@ -208,7 +211,8 @@ async fn a_replaced_plugin_neither_lists_nor_disconnects() {
 
 #[tokio::test]
 async fn pods_wait_for_a_plugin_that_is_expected_back() {
-    let (dir, pod) = (dir("wait"), pod(1));
+    let dir = dir("wait");
+    let pod = pod(1);
     let (before, _) = kubelet(&dir);
     before.check_plugins(&pod).expect("the resource may not be a plugin's");
     let _old = plugin(&dir, "fake.sock", vec![("a", true)]);

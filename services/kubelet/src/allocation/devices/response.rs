@@ -18,7 +18,8 @@ pub fn apply(config: &mut v1::ContainerConfig, responses: &[api::ContainerAlloca
             config.envs.push(v1::KeyValue { key: key.clone(), value: value.clone() });
         }
         for m in response.mounts.iter().filter(|m| mounts.insert(m.container_path.clone())) {
-            let (container_path, host_path) = (m.container_path.clone(), m.host_path.clone());
+            let container_path = m.container_path.clone();
+            let host_path = m.host_path.clone();
             config.mounts.push(v1::Mount { container_path, host_path, readonly: m.read_only, ..Default::default() });
         }
         for d in response.devices.iter().filter(|d| devices.insert(d.container_path.clone())) {

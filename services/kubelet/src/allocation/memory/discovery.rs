@@ -19,7 +19,8 @@ pub fn read(system: &Path) -> Result<Sizes, AllocationError> {
     let mut sizes = Sizes::new();
     for id in numa::read(&dir, false).all.ids() {
         let node = dir.join(format!("node{id}"));
-        let (file, pages) = (node.join("meminfo"), node.join("hugepages"));
+        let file = node.join("meminfo");
+        let pages = node.join("hugepages");
         // A kernel without NUMA support has no per-node directory.
         let (file, pages) =
             if file.exists() { (file, pages) } else { ("/proc/meminfo".into(), "/sys/kernel/mm/hugepages".into()) };

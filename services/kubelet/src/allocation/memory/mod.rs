@@ -39,7 +39,8 @@ fn is_eligible(pod: &Pod) -> bool {
 }
 
 fn container_requests(container: &Container) -> MemoryRequests {
-    let (requests, limits) = (&container.resources.requests, &container.resources.limits);
+    let requests = &container.resources.requests;
+    let limits = &container.resources.limits;
     let names: BTreeSet<&String> = requests.keys().chain(limits.keys()).filter(|name| is_memory(name)).collect();
     let size = |name: &str| {
         let from = if requests.contains_key(name) { requests } else { limits };
@@ -50,7 +51,8 @@ fn container_requests(container: &Container) -> MemoryRequests {
 
 /// Returns the pod's peak requests over the init and main phases, counting sidecars.
 fn pod_requests(pod: &Pod) -> MemoryRequests {
-    let (mut peak, mut lasting) = (MemoryRequests::new(), MemoryRequests::new());
+    let mut peak = MemoryRequests::new();
+    let mut lasting = MemoryRequests::new();
     let add = |to: &mut MemoryRequests, requests: MemoryRequests| {
         requests.into_iter().for_each(|(kind, size)| *to.entry(kind).or_default() += size)
     };
@@ -157,7 +159,8 @@ impl MemoryManager {
         if !self.pinned || !is_eligible(pod) {
             return Ok(());
         }
-        let (uid, mut blocks) = (&pod.metadata.uid, self.blocks(&pod.metadata.uid, &container.name));
+        let uid = &pod.metadata.uid;
+        let mut blocks = self.blocks(&pod.metadata.uid, &container.name);
         if blocks.is_empty() {
             let requested = container_requests(container);
             let mut state = self.state.lock();

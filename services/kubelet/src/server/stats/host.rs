@@ -52,7 +52,9 @@ pub struct NodeStats {
 impl NodeStats {
     pub fn read() -> NodeStats {
         let file = |path: &str| fs::read_to_string(path).unwrap_or_default();
-        let (stat, memory, vm) = (file("/proc/stat"), file("/proc/meminfo"), file("/proc/vmstat"));
+        let stat = file("/proc/stat");
+        let memory = file("/proc/meminfo");
+        let vm = file("/proc/vmstat");
         let kib = |name: &str| field(&memory, &format!("{name}:")) * 1024;
         let available = available_memory().and_then(|bytes| u64::try_from(bytes).ok()).unwrap_or(0);
         NodeStats {

@@ -131,7 +131,8 @@ fn value(number: Option<v1::UInt64Value>) -> Option<u64> {
 }
 
 fn usage(cpu: Option<v1::CpuUsage>, memory: Option<v1::MemoryUsage>, swap: Option<v1::SwapUsage>) -> Usage {
-    let (cpu, memory) = (cpu.unwrap_or_default(), memory.unwrap_or_default());
+    let cpu = cpu.unwrap_or_default();
+    let memory = memory.unwrap_or_default();
     Usage {
         time: cpu.timestamp.max(memory.timestamp),
         cpu: value(cpu.usage_core_nano_seconds),

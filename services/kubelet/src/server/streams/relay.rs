@@ -43,7 +43,8 @@ pub async fn proxy(mut request: Request, url: &str) -> Result<Response, ErrorRes
         tokio::spawn(task::isolated(async move {
             match tokio::try_join!(client, server) {
                 Ok((client, server)) => {
-                    let (mut client, mut server) = (TokioIo::new(client), TokioIo::new(server));
+                    let mut client = TokioIo::new(client);
+                    let mut server = TokioIo::new(server);
                     if let Err(error) = tokio::io::copy_bidirectional(&mut client, &mut server).await {
                         tracing::debug!(%error, "stream closed with an error");
                     }

@@ -66,7 +66,8 @@ impl CsiManager {
         };
         let informer = Informer::start(self.client.clone(), resource::PERSISTENTVOLUMECLAIMS, params);
         let mut changes = informer.subscribe();
-        let (wake, uid) = (self.wake.clone(), uid.to_owned());
+        let wake = self.wake.clone();
+        let uid = uid.to_owned();
         // The task exits when the informer is dropped with the pod's volumes.
         tokio::spawn(task::finite("claim events", async move {
             while let Some(change) = changes.recv().await {

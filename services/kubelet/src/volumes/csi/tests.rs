@@ -228,7 +228,8 @@ impl World {
         let root = std::env::temp_dir().join(format!("kubelet-csi-{name}-{}", std::process::id()));
         let _ = std::fs::remove_dir_all(&root);
         std::fs::create_dir_all(&root).unwrap();
-        let (fake, endpoint) = (Fake::default(), root.join("csi.sock"));
+        let fake = Fake::default();
+        let endpoint = root.join("csi.sock");
         let listener = UnixListenerStream::new(UnixListener::bind(&endpoint).unwrap());
         let server = NodeServer::new(fake.clone());
         tokio::spawn(tonic::transport::Server::builder().add_service(server).serve_with_incoming(listener));
@@ -294,7 +295,8 @@ fn mount_args(volume_spec: &VolumeSpec) -> MountArgs {
 #[tokio::test]
 async fn a_volume_is_staged_once_and_unstaged_after_a_restart() {
     let world = World::new("shared").await;
-    let (mounter, volume_spec) = (world.mounter(), persistent());
+    let mounter = world.mounter();
+    let volume_spec = persistent();
     let paths = mounter.mount(&world.driver, "u1", mount_args(&volume_spec)).await.unwrap();
     mounter.mount(&world.driver, "u2", mount_args(&volume_spec)).await.unwrap();
     assert_eq!(world.fake.calls(), ["stage h", "publish h", "publish h"]);
@@ -340,7 +342,8 @@ async fn inline_and_block_volumes_leave_nothing_behind() {
 #[tokio::test]
 async fn driver_failures_are_reported_and_leak_nothing() {
     let world = World::new("refuses").await;
-    let (mounter, mut volume_spec) = (world.mounter(), persistent());
+    let mounter = world.mounter();
+    let mut volume_spec = persistent();
     volume_spec.attributes.insert("refuse".into(), "yes".into());
     let error = mounter.mount(&world.driver, "u1", mount_args(&volume_spec)).await.unwrap_err().to_string();
     assert_eq!(error, "rpc error: code = Internal desc = not now");

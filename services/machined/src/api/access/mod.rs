@@ -178,7 +178,8 @@ impl Call {
     /// Logs the calls that the table marks, and the refusals of callers who have a certificate.
     fn log(&self, verdict: &Result<(), Status>) {
         let Some(peer) = &self.peer else { return };
-        let (rpc, from) = (self.rule.rpc, peer.address.ip());
+        let rpc = self.rule.rpc;
+        let from = peer.address.ip();
         let caller = || match &peer.identity {
             Some(identity) => format!("{:?} ({})", identity.common_name, identity.organizations.join(", ")),
             None => "an anonymous client".to_owned(),

@@ -94,7 +94,8 @@ fn ip(packet: &[u8]) -> Option<Summary> {
 
 fn ipv6(packet: &[u8]) -> Option<Summary> {
     let hosts = [address::<16>(packet, 8)?, address::<16>(packet, 24)?];
-    let (mut next, mut rest) = (packet[6], &packet[40..]);
+    let mut next = packet[6];
+    let mut rest = &packet[40..];
     loop {
         let length = match next {
             // Hop-by-hop options, routing and destination options.

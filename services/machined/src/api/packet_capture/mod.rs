@@ -80,7 +80,8 @@ struct Received {
 }
 
 pub(super) async fn call(client: SocketAddr, request: &PacketCaptureRequest) -> Result<Stream, Status> {
-    let (name, filter) = (&request.interface, Filter::new(request)?);
+    let name = &request.interface;
+    let filter = Filter::new(request)?;
     let link = async { netlink::Handle::new()?.link_by_name(name).await };
     let link = link.await.map_err(|error| Status::internal(format!("link {name:?}: {error}")))?;
     let link = link.ok_or_else(|| Status::not_found(format!("link {name:?} not found: see cortenctl links")))?;
@@ -152,7 +153,8 @@ impl Capture {
 }
 
 fn receive(socket: &OwnedFd, buffer: &mut [u8]) -> io::Result<Received> {
-    let (mut control, mut parts) = (nix::cmsg_space!(TimeVal, u32), [IoSliceMut::new(buffer)]);
+    let mut control = nix::cmsg_space!(TimeVal, u32);
+    let mut parts = [IoSliceMut::new(buffer)];
     let message = recvmsg::<LinkAddr>(socket.as_raw_fd(), &mut parts, Some(&mut control), MsgFlags::MSG_TRUNC)?;
     let is_outgoing = message.address.is_some_and(|address| address.pkttype() == libc::PACKET_OUTGOING);
     let mut received = Received { time: TimeVal::new(0, 0), length: message.bytes, is_outgoing, dropped: 0 };

@@ -92,7 +92,8 @@ pub(crate) async fn adopt_late(
     id: &str,
     found: Option<Checked>,
 ) -> Result<Checked, disks::Error> {
-    let (mut changes, mut last) = (disks::Changes::since(&machine.paths, Vec::new())?, String::new());
+    let mut changes = disks::Changes::since(&machine.paths, Vec::new())?;
+    let mut last = String::new();
     let attempt = async || {
         let found = if let Some(found) = &found { found.clone() } else { first_of(machine, id, &VOLUMES).await? };
         review::unattended(machine, &found).await?;
@@ -144,7 +145,8 @@ async fn first_of(machine: &Arc<Machine>, id: &str, sources: &[Source]) -> Resul
 async fn download(machine: &Machine, id: &str, url: &Uri, sha256: Option<&str>) -> Checked {
     let network = Network::bring_up(machine, Desired::default(), id).await;
     let network = network.inspect_err(|error| machine.console_warn(&format!("network: {error}")));
-    let (mut backoff, mut last) = (Backoff::default(), String::new());
+    let mut backoff = Backoff::default();
+    let mut last = String::new();
     let mut knows_time = false;
     // The path and the query may be all that protects the configuration's secrets.
     let host = url.host().unwrap_or_default();

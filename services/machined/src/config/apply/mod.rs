@@ -266,7 +266,8 @@ impl Applier {
     /// # Errors
     /// There is no such trial, or a file cannot be written.
     pub(crate) fn confirm(&self, revision: Option<u64>) -> Result<(), Error> {
-        let (mut state, paths) = (self.lock(), &self.machine.paths);
+        let mut state = self.lock();
+        let paths = &self.machine.paths;
         match (revision.map(|revision| revision == state.revision), &state.trial) {
             (Some(false), _) | (None, None) => return Err(Error::NoTrial),
             (Some(true), None) => return Ok(()),

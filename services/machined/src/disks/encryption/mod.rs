@@ -97,7 +97,8 @@ impl Prepared {
     /// Formats both volumes and leaves them open. STATE is created with the configuration in it, so that no power cut
     /// leaves an encrypted machine without one.
     pub(super) fn format(&self, writer: &Writer<'_>, table: &mut Table) -> Result<(), Error> {
-        let (paths, seed) = (writer.paths, writer.paths.at(SEED));
+        let paths = writer.paths;
+        let seed = writer.paths.at(SEED);
         let config = seed.join(paths.stored_config().file_name().unwrap_or_default());
         files::replace(&config, self.config.as_bytes(), WriteOptions::PRIVATE)?;
         let partitions = partitions(writer.disk, table)?;

@@ -101,7 +101,8 @@ async fn steps<'a>(
 /// # Errors
 /// The disks cannot be read, or a new volume selects one that it may not use.
 pub(crate) async fn preview(machine: &Arc<Machine>, old: Option<&Config>, new: &Config) -> Result<Preview, Error> {
-    let (before, volumes) = (old.map_or(&[][..], |old| &old.machine.volumes), &new.machine.volumes);
+    let before = old.map_or(&[][..], |old| &old.machine.volumes);
+    let volumes = &new.machine.volumes;
     let removed = before.iter().filter(|old| !volumes.iter().any(|volume| volume.name == old.name));
     let notes: Vec<_> =
         removed.map(|volume| format!("volume {}: is unmounted and keeps its data", volume.name)).collect();
@@ -109,7 +110,8 @@ pub(crate) async fn preview(machine: &Arc<Machine>, old: Option<&Config>, new: &
     if volumes.iter().all(|volume| before.contains(volume)) {
         return Ok(preview);
     }
-    let (disks, known) = (super::list(machine).await?, read_known(&machine.paths)?);
+    let disks = super::list(machine).await?;
+    let known = read_known(&machine.paths)?;
     let system = super::plan::for_configuration(&disks, new.machine.install.as_ref(), String::new());
     let reserved = system.ok().map(|(disk, _)| disk);
     let steps = steps(&machine.paths, old, volumes, &disks, reserved, &known).await;
@@ -130,7 +132,9 @@ pub(crate) async fn preview(machine: &Arc<Machine>, old: Option<&Config>, new: &
 }
 
 fn apply(machine: &Machine, config: &Config) -> Result<Outcome, Error> {
-    let (paths, root, volumes) = (&machine.paths, machine.paths.at(ROOT), &config.machine.volumes);
+    let paths = &machine.paths;
+    let root = machine.paths.at(ROOT);
+    let volumes = &config.machine.volumes;
     let mut known = read_known(paths)?;
     if volumes.is_empty() && known.is_empty() {
         return Ok(Outcome::default());
@@ -166,7 +170,8 @@ fn apply(machine: &Machine, config: &Config) -> Result<Outcome, Error> {
 }
 
 fn set_up(machine: &Machine, name: &str, step: &Step<'_>, known: &mut BTreeSet<String>) -> Result<(), Error> {
-    let (paths, root) = (&machine.paths, machine.paths.at(ROOT));
+    let paths = &machine.paths;
+    let root = machine.paths.at(ROOT);
     let (Step::Create(disk) | Step::Reuse(disk, _)) = step;
     let writer = Writer { paths, disk: &disk.block, report: &|step| machine.console_info(step) };
     let mut table = match step {
@@ -183,7 +188,8 @@ fn set_up(machine: &Machine, name: &str, step: &Step<'_>, known: &mut BTreeSet<S
     if known.insert(name.to_owned()) {
         write_known(paths, known)?;
     }
-    let (device, target) = (writer.device_of(&table, VOLUME)?, root.join(name));
+    let device = writer.device_of(&table, VOLUME)?;
+    let target = root.join(name);
     write::repair_ext4(&device)?;
     edit(&root, || fs::create_dir_all(&target))?;
     let flags = NO_DEVICES | MsFlags::MS_NOATIME;

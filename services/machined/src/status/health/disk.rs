@@ -53,7 +53,8 @@ fn judge_space(bytes: Free, inodes: Free) -> Verdict {
 pub(super) async fn latency(machine: &Machine) -> Option<Verdict> {
     // Held by the thread, so that a disk that hangs costs only one.
     static PROBING: Mutex<()> = Mutex::const_new(());
-    let (guard, path) = (PROBING.lock().await, machine.paths.at(PROBE));
+    let guard = PROBING.lock().await;
+    let path = machine.paths.at(PROBE);
     let probing = tokio::task::spawn_blocking(move || {
         let _guard = guard;
         probe(&path)

@@ -8,7 +8,8 @@ use crate::disks::{self, encryption};
 use crate::machine::Machine;
 
 pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdict> {
-    let (keys, paths) = (running.config.machine.encryption.as_ref()?, &machine.paths);
+    let keys = running.config.machine.encryption.as_ref()?;
+    let paths = &machine.paths;
     if !encryption::is_used(paths) {
         return Some((Status::Failed, "the disk was formatted without encryption: reset the machine".to_owned()));
     }

@@ -69,7 +69,8 @@ fn judge_node(node: &Value, boot_id: &str) -> Verdict {
         return (Status::Failed, "the kubelet has not reported since the machine booted".to_owned());
     }
     let problem = |condition: &Value| {
-        let (kind, message) = (condition["type"].as_str()?, condition["message"].as_str().unwrap_or_default());
+        let kind = condition["type"].as_str()?;
+        let message = condition["message"].as_str().unwrap_or_default();
         match (kind, condition["status"] == "True") {
             ("Ready", false) => Some((Status::Failed, format!("not Ready: {message}"))),
             ("MemoryPressure" | "DiskPressure" | "PIDPressure" | "NetworkUnavailable", true) => {

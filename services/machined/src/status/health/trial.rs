@@ -77,7 +77,8 @@ mod tests {
     #[test]
     fn a_failing_service_excuses_no_other() {
         let failing = |service: &str| {
-            let (subject, reason) = (Some(service.to_owned()), format!("{service} keeps ending"));
+            let subject = Some(service.to_owned());
+            let reason = format!("{service} keeps ending");
             Check { name: SERVICES, subject, status: Status::Failed, reason }
         };
         let excused = excuses(&[failing("kube-proxy")]);

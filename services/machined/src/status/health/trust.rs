@@ -20,7 +20,8 @@ pub(super) async fn check(machine: &Machine) -> Option<Verdict> {
 /// Running without either is the owner's choice. Secure Boot without dm-verity is not an image that Corten builds.
 fn judge(is_secure: bool, is_verified: bool) -> Verdict {
     let status = if is_secure && !is_verified { Status::Warning } else { Status::Ok };
-    let (secure, verified) = (if is_secure { "on" } else { "off" }, if is_verified { "is" } else { "is not" });
+    let secure = if is_secure { "on" } else { "off" };
+    let verified = if is_verified { "is" } else { "is not" };
     (status, format!("Secure Boot is {secure}, and the root file system {verified} verified"))
 }
 

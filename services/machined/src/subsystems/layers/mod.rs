@@ -111,21 +111,24 @@ async fn provide(
     layer: &Layer,
     may_fetch: bool,
 ) -> Result<Option<LayerManifest>, Failure> {
-    let (system, keys) = (upgrade::release(machine)?, &config.machine.settings.upgrade_keys);
+    let system = upgrade::release(machine)?;
+    let keys = &config.machine.settings.upgrade_keys;
     let store = Store::of(&machine.paths, layer);
     let stored = match store.find(&system, keys) {
         Ok(None) | Err(_) if may_fetch => Some(fetch(machine, config, layer, &system).await?),
         found => found?,
     };
     let Some(stored) = stored else { return Ok(None) };
-    let (paths, manifest) = (machine.paths.clone(), stored.manifest.clone());
+    let paths = machine.paths.clone();
+    let manifest = stored.manifest.clone();
     tokio::task::spawn_blocking(move || mount::once(&paths, &stored)).await??;
     Ok(Some(manifest))
 }
 
 /// Mounts the image of an earlier source, unless one of its name is mounted. Returns `None` if there is no usable one.
 async fn mount_fallback(machine: &Machine, config: &Config, layer: &Layer) -> Option<()> {
-    let (system, paths) = (upgrade::release(machine).ok()?, machine.paths.clone());
+    let system = upgrade::release(machine).ok()?;
+    let paths = machine.paths.clone();
     let stored = Store::of(&paths, layer).fallback_image(&system, &config.machine.settings.upgrade_keys)?;
     let mounted = tokio::task::spawn_blocking(move || mount::once(&paths, &stored)).await.ok()?;
     mounted.inspect_err(|error| tracing::warn!("layer {}: its earlier image: {error}", layer.name)).ok()
@@ -134,7 +137,8 @@ async fn mount_fallback(machine: &Machine, config: &Config, layer: &Layer) -> Op
 /// Downloads and stores the layer's image for `system`.
 async fn fetch(machine: &Machine, config: &Config, layer: &Layer, system: &Release) -> Result<store::Stored, Failure> {
     let (signed, manifest, download) = open(machine, config, layer, system).await?;
-    let (store, kernel) = (Store::of(&machine.paths, layer), system.kernel.clone());
+    let store = Store::of(&machine.paths, layer);
+    let kernel = system.kernel.clone();
     Ok(tokio::task::spawn_blocking(move || store.add(&kernel, &signed, manifest, download)).await??)
 }
 
@@ -216,7 +220,8 @@ pub(crate) fn collect(machine: &Machine, config: &Config) {
 
 /// Describes the configured layers, and then those that are still mounted.
 pub(crate) fn list(machine: &Machine, config: &Config) -> Vec<v1::Layer> {
-    let (reports, layers) = (machine.reports.layers.borrow().clone(), &config.machine.settings.layers);
+    let reports = machine.reports.layers.borrow().clone();
+    let layers = &config.machine.settings.layers;
     let current = |layer: &Layer| {
         let report = reports.get(&layer.name).filter(|report| report.source == layer.source).cloned();
         report.unwrap_or_else(|| plan::report(layer, Ok(None), None, None, false))

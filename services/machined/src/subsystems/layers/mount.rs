@@ -46,7 +46,8 @@ pub(super) fn once(paths: &Paths, stored: &Stored) -> Result<(), Failure> {
     }
     stored.verify()?;
     files::replace(&paths.at(RECORDS).join(name), &serde_json::to_vec(&stored.manifest)?, WriteOptions::PUBLIC)?;
-    let (device, target) = (linux::loopdev::attach_read_only(&stored.image, false)?, point(paths, name));
+    let device = linux::loopdev::attach_read_only(&stored.image, false)?;
+    let target = point(paths, name);
     let flags = MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     let mounted = mount::mount_dir(&device.path.display().to_string(), &target, "squashfs", flags, None);
     // Others take every directory here for a layer.

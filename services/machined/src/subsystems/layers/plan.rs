@@ -54,7 +54,8 @@ pub(super) fn report(
         (Ok(None), Some(_), None) => (LayerState::Outdated, "the new image is being fetched".to_owned()),
         (Ok(Some(_)), Some(_), None) => (LayerState::Mounted, String::new()),
     };
-    let (name, source) = (layer.name.clone(), layer.source.clone());
+    let name = layer.name.clone();
+    let source = layer.source.clone();
     v1::Layer { name, source, state: state.into(), message, ..mounted.map(describe).unwrap_or_default() }
 }
 
@@ -65,7 +66,8 @@ pub(super) fn removed(mounted: &LayerManifest) -> v1::Layer {
 }
 
 fn describe(LayerManifest { layer, size, sha256 }: &LayerManifest) -> v1::Layer {
-    let (name, kernel) = (layer.name.clone(), layer.kernel.clone().unwrap_or_default());
+    let name = layer.name.clone();
+    let kernel = layer.kernel.clone().unwrap_or_default();
     v1::Layer { name, kernel, size_bytes: *size, sha256: sha256.clone(), ..v1::Layer::default() }
 }
 
@@ -87,8 +89,11 @@ pub(super) mod tests {
     }
 
     pub(in crate::subsystems::layers) fn manifest(kernel: Option<&str>, bytes: &[u8]) -> LayerManifest {
-        let (name, architecture, kernel) = ("gpu".to_owned(), "arm64".to_owned(), kernel.map(str::to_owned));
-        let (size, sha256) = (bytes.len() as u64, format!("{:x}", Sha256::digest(bytes)));
+        let name = "gpu".to_owned();
+        let architecture = "arm64".to_owned();
+        let kernel = kernel.map(str::to_owned);
+        let size = bytes.len() as u64;
+        let sha256 = format!("{:x}", Sha256::digest(bytes));
         LayerManifest { layer: release::Layer { name, architecture, kernel }, size, sha256 }
     }
 
@@ -107,7 +112,8 @@ pub(super) mod tests {
     #[test]
     fn a_layer_fails_only_if_it_does_not_work_now() {
         use LayerState::{Failed, Fetching, Mounted, Outdated};
-        let (old, new) = (manifest(None, b"old"), manifest(None, b"new"));
+        let old = manifest(None, b"old");
+        let new = manifest(None, b"new");
         for (stored, mounted, drivers, state, text) in [
             (Ok(None), None, None, Fetching, "gpu: not fetched yet"),
             (Err("404"), None, None, Failed, "gpu: 404"),

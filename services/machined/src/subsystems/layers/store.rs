@@ -195,7 +195,8 @@ mod tests {
         }
 
         async fn add(&self, source: &str, kernel: Option<&'static str>, bytes: &[u8]) -> Result<Stored, Error> {
-            let (store, manifest) = (Store::of(&self.paths(), &layer(source)), manifest(kernel, b"image"));
+            let store = Store::of(&self.paths(), &layer(source));
+            let manifest = manifest(kernel, b"image");
             let signed = manifest.sign(&self.key).unwrap();
             let download = Download::new(futures_util::stream::iter([Ok(bytes.to_vec())]));
             let add = move || store.add(kernel.unwrap_or("1"), &signed, manifest, download);

@@ -53,7 +53,9 @@ pub(crate) async fn bootstrap(machine: &Machine, running: &Running) -> Result<()
 
 /// Fails if an API server or a store presents a certificate of this cluster, or another machine is founding it.
 async fn check_no_cluster(machine: &Machine, running: &Running) -> Result<(), Refusal> {
-    let (paths, endpoint, node) = (&machine.paths, &running.config.cluster.endpoint, &running.node);
+    let paths = &machine.paths;
+    let endpoint = &running.config.cluster.endpoint;
+    let node = &running.node;
     let machines = async {
         let nearby = discovery::broadcast(&running.config, node, DISCOVERY_WINDOW).await;
         // A busy machine may miss the window, but one that waits for the cluster has been asking for it.
@@ -178,7 +180,8 @@ pub(super) async fn notice_removal(
     let was_connected = *machine.membership.state.borrow() == MemberState::Member;
     decommission(machine).await?;
     // Until now the kubelet could register the Node again. A successor of the same name keeps it.
-    let (name, members) = (&running.node.hostname, cluster.unwrap_or_default().members);
+    let name = &running.node.hostname;
+    let members = cluster.unwrap_or_default().members;
     let via = members.iter().find(|member| member.healthy).and_then(peers::host);
     match via.filter(|_| was_connected && members.iter().all(|member| member.name != *name)) {
         Some(via) => delete_node(machine, &via, name).await,
@@ -199,7 +202,8 @@ async fn delete_node(machine: &Machine, via: &str, name: &str) -> Result<(), Sta
         return Ok(());
     }
     let client = api_client(&machine.paths, via)?;
-    let (mut backoff, mut reason) = (RETRY, "no answer".to_owned());
+    let mut backoff = RETRY;
+    let mut reason = "no answer".to_owned();
     // A successor may be waiting with its certificates, so time decides only if the holder is unknown.
     let vacate = |tenure: &mut Tenure| tenure.vacate(if *tenure == Tenure::default() { pki::now() } else { 0 });
     let deleted = async {

@@ -64,12 +64,14 @@ pub(crate) fn first_target(machine: &Machine, running: &Running) -> Target {
 }
 
 fn announce(machine: &Machine, running: &Running) {
-    let (node, cluster) = (&running.node, &running.config.cluster.name);
+    let node = &running.node;
+    let cluster = &running.config.cluster.name;
     machine.console_info(&format!("{} ({}) is a member of cluster {cluster}", node.hostname, node.ip));
 }
 
 fn waiting(running: &Running) -> MemberState {
-    let (ip, endpoint) = (running.node.ip, &running.config.cluster.endpoint);
+    let ip = running.node.ip;
+    let endpoint = &running.config.cluster.endpoint;
     MemberState::Waiting(format!(
         "waiting for: cortenctl bootstrap -n {ip} (first machine only), or a cluster at {endpoint}"
     ))
@@ -115,7 +117,8 @@ pub(crate) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Runn
 }
 
 async fn reconcile_loop(machine: &Machine, mut running: watch::Receiver<Arc<Running>>) {
-    let (mut backoff, mut api_servers) = (RETRY, machine.membership.api_servers.subscribe());
+    let mut backoff = RETRY;
+    let mut api_servers = machine.membership.api_servers.subscribe();
     let mut last_error = String::new();
     loop {
         let current = running.borrow_and_update().clone();
@@ -176,7 +179,8 @@ async fn step(machine: &Machine, running: &Running) -> Result<Next, Status> {
 
 /// Asks this machine's member and its peers, and returns the record as it should be.
 async fn observe(machine: &Machine, running: &Running) -> (Option<Record>, Vec<View>) {
-    let (old, own) = (data::record(&machine.paths), running.node.ip.to_string());
+    let old = data::record(&machine.paths);
+    let own = running.node.ip.to_string();
     let asked: BTreeSet<String> = old.iter().flat_map(|old| old.peers.clone()).chain([own.clone()]).collect();
     let mut views = peers::survey(&machine.paths, &asked).await;
     let record = plan::record(old.as_ref(), &own, &views);
@@ -197,7 +201,8 @@ async fn discover_members(
     record: Option<&Record>,
     views: &mut Vec<View>,
 ) -> bool {
-    let (paths, config) = (&machine.paths, &running.config);
+    let paths = &machine.paths;
+    let config = &running.config;
     let (named, nearby) = tokio::join!(
         discovery::through_endpoint(paths, config, peers::ANSWER_TIMEOUT),
         discovery::broadcast(config, &running.node, discovery::BROADCAST_WINDOW),
@@ -232,7 +237,8 @@ async fn join(machine: &Machine, running: &Running, views: &[View], endpoint_ans
 
 /// Adds this machine as a learner, and prepares the data directory.
 async fn add(machine: &Machine, running: &Running, views: &[View]) -> Result<(), Status> {
-    let (paths, url) = (&machine.paths, peers::url(running.node.ip));
+    let paths = &machine.paths;
+    let url = peers::url(running.node.ip);
     let plan::Entry { via, leftover } = plan::join(&running.node.hostname, &url, views)?;
     check_name(paths, &running.node.hostname, views).await?;
     if let Some(id) = leftover {
@@ -262,7 +268,8 @@ async fn check_name(paths: &Paths, name: &str, views: &[View]) -> Result<(), Sta
 }
 
 async fn reconcile(machine: &Machine, running: &Running, record: &Record, views: &[View]) -> Result<Next, Status> {
-    let (paths, url) = (&machine.paths, peers::url(running.node.ip));
+    let paths = &machine.paths;
+    let url = peers::url(running.node.ip);
     if data::record(paths).as_ref() != Some(record) {
         data::keep(paths, record).map_err(internal)?;
     }

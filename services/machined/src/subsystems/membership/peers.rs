@@ -54,11 +54,14 @@ fn unavailable(error: impl std::fmt::Display) -> Status {
 /// Connects to a member with the API server's client certificate.
 pub(crate) async fn connect(paths: &Paths, host: &str, port: u16) -> Result<Channel, Status> {
     let file = |name: &str| paths.at(format!("/etc/kubernetes/pki/{name}"));
-    let (cert, key) = (file("apiserver-etcd-client.crt"), file("apiserver-etcd-client.key"));
+    let cert = file("apiserver-etcd-client.crt");
+    let key = file("apiserver-etcd-client.key");
     let tls = daemon::tls::client_config(&file("etcd/ca.crt"), Some((&cert, &key))).map_err(unavailable)?;
-    let (connector, host) = (TlsConnector::from(tls), host.to_owned());
+    let connector = TlsConnector::from(tls);
+    let host = host.to_owned();
     let service = tower::service_fn(move |_: tonic::codegen::http::Uri| {
-        let (connector, host) = (connector.clone(), host.clone());
+        let connector = connector.clone();
+        let host = host.clone();
         async move {
             let tcp = TcpStream::connect((host.as_str(), port)).await?;
             tcp.set_nodelay(true)?;

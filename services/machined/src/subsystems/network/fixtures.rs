@@ -22,8 +22,10 @@ pub(super) fn desired(interfaces: &str) -> Desired {
 pub(super) fn machine(cards: u8) -> Snapshot {
     let mut snapshot = Snapshot::default();
     for n in 0..cards {
-        let (index, address) = (u32::from(n) + 1, vec![2, 0, 0, 0, 0, n]);
-        let (driver, bus_path) = (if n < 2 { "igb" } else { "ice" }.to_owned(), format!("0000:03:00.{n}"));
+        let index = u32::from(n) + 1;
+        let address = vec![2, 0, 0, 0, 0, n];
+        let driver = if n < 2 { "igb" } else { "ice" }.to_owned();
+        let bus_path = format!("0000:03:00.{n}");
         snapshot
             .cards
             .insert(index, Card { hardware_address: mac_text(&address), driver, bus_path, ..Card::default() });

@@ -75,7 +75,8 @@ mod tests {
 
     #[test]
     fn offered_search_domains_are_checked_and_bounded() {
-        let (a, b) = ("a".repeat(63), "b".repeat(63));
+        let a = "a".repeat(63);
+        let b = "b".repeat(63);
         for (offered, expected) in [
             ("A.example.,a.example,b".to_owned(), "search a.example b\n".to_owned()),
             (format!(",.,a..b,-a,a b,a\\.b,a\nnameserver 192.0.2.1,{a}a"), String::new()),

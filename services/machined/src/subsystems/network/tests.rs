@@ -91,8 +91,8 @@ impl Lab {
 
     /// Adds a card with the driver `igb` to the machine, and connects it to the switch.
     async fn plug(&self, name: &str, bus_path: &str) {
-        let (device, class) =
-            (self.paths.at("/sys/devices").join(bus_path), self.paths.at("/sys/class/net").join(name));
+        let device = self.paths.at("/sys/devices").join(bus_path);
+        let class = self.paths.at("/sys/class/net").join(name);
         [&device, &class].iter().for_each(|folder| fs::create_dir_all(folder).unwrap());
         symlink("../drivers/igb", device.join("driver")).unwrap();
         symlink(device, class.join("device")).unwrap();
@@ -214,7 +214,8 @@ fn a_dual_stack_machine_waits_for_both_families_and_finds_its_peers_over_ipv6() 
         // A machine hears its own multicast, so it can stand in for a peer.
         let mut config = crate::tests::configuration();
         config.cluster.pod_subnets = vec!["fd00:1::/56".parse().unwrap()];
-        let (config, machine) = (Arc::new(config), Machine::new(lab.paths.at("/")));
+        let config = Arc::new(config);
+        let machine = Machine::new(lab.paths.at("/"));
         let peer = "fd00:a::7".parse().ok();
         let asking =
             async { while discovery::broadcast(&config, &node, discovery::BROADCAST_WINDOW).await.is_empty() {} };

@@ -13,7 +13,8 @@ const TWO_MEMBERS: &str = "warning: if one of only two members changes its addre
                            has the old one back: add a third member first";
 
 pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
-    let (new, own) = (&proposal.new.config, machine.network.borrow().node_address.parse::<IpAddr>());
+    let new = &proposal.new.config;
+    let own = machine.network.borrow().node_address.parse::<IpAddr>();
     let old = proposal.old.as_ref().filter(|old| proposal.is_member && old.role != Role::Worker);
     let (Some(old), Ok(own)) = (old, own) else { return Ok(Vec::new()) };
     let virtual_ip = |config: &Config| config.cluster.virtual_ip.map(|shared| shared.address.to_string());

@@ -15,7 +15,8 @@ fn is_dynamic(link: &Settings, ip: IpAddr) -> bool {
 
 /// `own` has the machine's present addresses, with their prefix lengths.
 pub(crate) fn node_ips(own: &[String], proposal: &Proposal) -> Verdict {
-    let (old, new) = (proposal.old.as_ref().map(|old| &old.machine), &proposal.new.config.machine);
+    let old = proposal.old.as_ref().map(|old| &old.machine);
+    let new = &proposal.new.config.machine;
     for &ip in &new.kubelet.node_ips {
         let has_it = own.iter().any(|net| net.parse().is_ok_and(|net: IpNet| net.addr() == ip));
         let may_have_it = if old.is_some_and(|old| old.network.interfaces == new.network.interfaces) {
@@ -70,7 +71,8 @@ mod tests {
 
     #[test]
     fn the_node_ip_is_an_address_of_the_machine() {
-        let (own, other) = ("nodeIP: 10.0.0.5", "nodeIP: 10.0.0.6");
+        let own = "nodeIP: 10.0.0.5";
+        let other = "nodeIP: 10.0.0.6";
         for (before, after, expected) in [
             (("dhcp: true", ""), ("dhcp: true", own), ""),
             (("dhcp: true", ""), ("dhcp: true", other), "10.0.0.6"),

@@ -30,7 +30,8 @@ type Subject = (&'static str, &'static str, &'static str);
 
 /// Lists the services for which the configuration has settings that only they can judge.
 fn subjects(config: &Config) -> Vec<Subject> {
-    let (kubelet, devices) = (&config.machine.kubelet, &config.machine.devices);
+    let kubelet = &config.machine.kubelet;
+    let devices = &config.machine.devices;
     let proxy = config.cluster.proxy.as_ref();
     let mut all = vec![
         (("kubelet", "machine.kubelet", FILES), !kubelet.extra_args.is_empty() || !kubelet.extra_config.is_empty()),
@@ -38,7 +39,8 @@ fn subjects(config: &Config) -> Vec<Subject> {
         (("device-manager", "machine.devices", FLAGS), !devices.extra_args.is_empty()),
     ];
     if let Role::ControlPlane(own) = &config.role {
-        let (server, scheduler) = (&own.api_server, &own.scheduler);
+        let server = &own.api_server;
+        let scheduler = &own.scheduler;
         let documents = [&server.audit_policy, &server.authentication_config, &server.encryption_configuration];
         let has_files = !server.admission_control.is_empty() || documents.iter().any(|document| document.is_some());
         all.extend([
@@ -92,7 +94,8 @@ async fn ask(
     scratch: &Path,
 ) -> Result<(), Status> {
     let [arguments, named @ ..] = inputs else { return Ok(()) };
-    let (mut arguments, prefix) = (arguments.content.clone(), scratch.display().to_string());
+    let mut arguments = arguments.content.clone();
+    let prefix = scratch.display().to_string();
     let failed = |error: &dyn std::error::Error| Status::internal(format!("{service}: {error}"));
     for file in named {
         let copy = format!("{prefix}{}", file.path);

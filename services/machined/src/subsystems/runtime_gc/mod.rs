@@ -46,7 +46,8 @@ const MIN_SOCKET_AGE: Duration = Duration::from_secs(1);
 
 /// Collects garbage after each runtime start and after container changes.
 pub(crate) async fn run(machine: Arc<Machine>) {
-    let (socket, bundles) = (machine.paths.containerd(), machine.paths.at(BUNDLES).join(cri_api::NAMESPACE));
+    let socket = machine.paths.containerd();
+    let bundles = machine.paths.at(BUNDLES).join(cri_api::NAMESPACE);
     let starts =
         crate::host::retry::until_ok("the cleanup after runtime restarts", || watch_restarts(&machine, &socket));
     let tasks = crate::host::retry::until_ok("the cleanup of orphaned shims", || watch_tasks(&machine, &bundles));

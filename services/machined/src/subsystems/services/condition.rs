@@ -19,10 +19,12 @@ const KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
 
 /// Keeps the condition up to date, writing only when it changes.
 pub(crate) async fn run(machine: Arc<Machine>, mut running: watch::Receiver<Arc<Running>>) {
-    let (mut backoff, mut time) = (Backoff::new(FIRST_CHECK, CHECK_INTERVAL), machine.time.subscribe());
+    let mut backoff = Backoff::new(FIRST_CHECK, CHECK_INTERVAL);
+    let mut time = machine.time.subscribe();
     tokio::time::sleep(FIRST_CHECK).await;
     loop {
-        let (current, steps) = (running.borrow_and_update().clone(), time.borrow().steps);
+        let current = running.borrow_and_update().clone();
+        let steps = time.borrow().steps;
         let reported = report(&machine, &current).await;
         let is_reported = reported.inspect_err(|error| tracing::info!("cannot report {TYPE} yet: {error}")).is_ok();
         tokio::select! {
@@ -35,7 +37,8 @@ pub(crate) async fn run(machine: Arc<Machine>, mut running: watch::Receiver<Arc<
 }
 
 async fn report(machine: &Machine, running: &Running) -> Result<(), client::Error> {
-    let (api, name) = (Client::from_kubeconfig(&machine.paths.at(KUBECONFIG))?, &running.node.hostname);
+    let api = Client::from_kubeconfig(&machine.paths.at(KUBECONFIG))?;
+    let name = &running.node.hostname;
     let node = api.get(NODES, None, name).await?;
     let now = pki::now();
     let verdicts = [judge_leaves(&running.leaves(), now), judge_authorities(&authorities(&running.config), now)];

@@ -110,7 +110,8 @@ pub(crate) async fn run(
     let mut addresses =
         Addresses { status: network.status(), previous_addresses: running.borrow().node.addresses.clone() };
     let mut task = Task { machine, network, config, running, is_network_settled: true };
-    let (mut time, mut steps) = (task.machine.time.subscribe(), 0);
+    let mut time = task.machine.time.subscribe();
+    let mut steps = 0;
     let mut renewal = Backoff::new(FIRST_CHECK, CHECK_INTERVAL);
     let mut pause = FIRST_CHECK;
     loop {
@@ -213,7 +214,8 @@ impl Task {
             () = superseded(&self.config) => return Ok(()),
             new = prepare => new?,
         };
-        let (before, after) = (old.files(&self.machine), new.files(&self.machine));
+        let before = old.files(&self.machine);
+        let after = new.files(&self.machine);
         let restarts = if old.leaves().iter().all(|leaf| leaf.is_valid(pki::now())) {
             plan::restarts(&old.restart_triggers(&self.machine), &new.restart_triggers(&self.machine))
         } else {

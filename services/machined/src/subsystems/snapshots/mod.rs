@@ -64,7 +64,8 @@ enum Error {
 /// Follows the configuration. A change of the section abandons a snapshot that is being written.
 pub(crate) async fn run(machine: Arc<Machine>, mut running: watch::Receiver<Arc<Running>>) {
     let of = |running: &Running| {
-        let (cluster, role) = (&running.config.cluster, &running.config.role);
+        let cluster = &running.config.cluster;
+        let role = &running.config.role;
         Some((running.config.cluster_identity(), cluster.snapshots.clone().filter(|_| *role != Role::Worker)?))
     };
     loop {
@@ -136,7 +137,8 @@ impl Job<'_> {
 
     /// Ensures that the destination has a snapshot from `period`, and no more old ones than it should.
     async fn serve(&self, period: &Range<Timestamp>, newest: &mut Option<Timestamp>) -> Result<(), Error> {
-        let (paths, destination) = (&self.machine.paths, self.destination);
+        let paths = &self.machine.paths;
+        let destination = self.destination;
         let names = destination.list(paths, self.cluster).await.map_err(Error::Destination)?;
         let founded = tokio::time::timeout(STORE_TIMEOUT, founded(paths)).await.ok().flatten().ok_or(Error::Api)?;
         let own = plan::since(plan::own(self.cluster, &names), founded, period);

@@ -32,7 +32,8 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Lists the names in the bucket's folder that begin with `start`.
 pub(super) async fn list(paths: &Paths, bucket: &Bucket, start: &str) -> Result<Vec<String>, Failure> {
     let first = format!("list-type=2&prefix={}", utf8_percent_encode(&format!("{}{start}", bucket.prefix), ESCAPED));
-    let (mut names, mut query) = (Vec::new(), first.clone());
+    let mut names = Vec::new();
+    let mut query = first.clone();
     loop {
         let request = signed(bucket, &Method::GET, None, &query, Timestamp::now()).body(Body::default())?;
         let page = send(paths, bucket, request, TIMEOUT).await?;
@@ -88,7 +89,8 @@ fn signed(bucket: &Bucket, method: &Method, name: Option<&str>, query: &str, now
     let payload = if method == Method::PUT { UNSIGNED } else { EMPTY_SHA256 };
     let time = now.strftime(TIME_FORMAT).to_string();
     let parts = Parts { method: method.as_str(), host: &host, path: &path, query, payload, time: &time };
-    let (scheme, mark) = (if bucket.uses_tls { "https" } else { "http" }, if query.is_empty() { "" } else { "?" });
+    let scheme = if bucket.uses_tls { "https" } else { "http" };
+    let mark = if query.is_empty() { "" } else { "?" };
     Request::builder()
         .method(method)
         .uri(format!("{scheme}://{host}{path}{mark}{query}"))

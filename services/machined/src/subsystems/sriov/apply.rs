@@ -41,7 +41,8 @@ pub(super) async fn apply(machine: &Machine, handle: &Handle, card: &Card, step:
 }
 
 async fn bind(machine: &Machine, address: &str, driver: Option<&str>) -> Result<(), Error> {
-    let (bus, folder) = (machine.paths.at(BUS), card::folder(&machine.paths, address));
+    let bus = machine.paths.at(BUS);
+    let folder = card::folder(&machine.paths, address);
     // Writing succeeds even if no driver takes the device.
     let probe = async || {
         write(bus.join("drivers_probe"), address.to_owned()).await?;

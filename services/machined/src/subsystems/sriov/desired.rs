@@ -37,7 +37,8 @@ impl Job {
 
 impl DesiredFunction {
     fn of(entry: &SriovCard, number: u16) -> Self {
-        let (own, all) = (entry.functions.get(&number).unwrap_or(&entry.defaults), &entry.defaults);
+        let own = entry.functions.get(&number).unwrap_or(&entry.defaults);
+        let all = &entry.defaults;
         // Some cards refuse a spoof check while the function has no address.
         let settings = [
             own.mac.map(FunctionSetting::Mac),
@@ -64,10 +65,13 @@ impl DesiredFunction {
 /// Lists the cards to converge. A card without an entry is among them only if the record has it, and one whose entry is
 /// in doubt stays as it is.
 pub(super) fn jobs(entries: &[SriovCard], devices: &[Device], record: &Record) -> (Vec<Job>, Vec<Problem>) {
-    let (mut jobs, mut problems, mut is_used) = (Vec::new(), Vec::new(), vec![false; entries.len()]);
+    let mut jobs = Vec::new();
+    let mut problems = Vec::new();
+    let mut is_used = vec![false; entries.len()];
     for device in devices.iter().filter(|device| device.sriov.is_some()) {
         let problem = |entry, fault| Problem { entry: Some(entry), card: Some(device.address.clone()), fault };
-        let (mut chosen, known_problems) = (None, problems.len());
+        let mut chosen = None;
+        let known_problems = problems.len();
         for (index, entry) in entries.iter().enumerate() {
             match (entry.selector.matches(device), chosen) {
                 (Ok(false), _) => continue,

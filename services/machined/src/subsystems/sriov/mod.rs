@@ -58,7 +58,9 @@ pub(crate) async fn review(machine: &Machine, old: &Config, new: &Config) -> Res
     if *entries == old.machine.devices.sriov || !machine.owns_kernel {
         return Ok(Vec::new());
     }
-    let (handle, record, holders) = (Handle::new()?, read_record(&machine.paths), holders(machine).await);
+    let handle = Handle::new()?;
+    let record = read_record(&machine.paths);
+    let holders = holders(machine).await;
     let (jobs, mut problems) = desired::jobs(entries, &scan(&machine.paths).await, &record);
     for job in jobs {
         let card = Card::read(&handle, &machine.paths, &job.address).await?;

@@ -98,7 +98,8 @@ pub(super) fn plan(card: &Card, wanted: &[DesiredFunction], earlier: &[DesiredFu
         }
         return plan;
     }
-    let (mut binds, nothing) = (Vec::new(), DesiredFunction::default());
+    let mut binds = Vec::new();
+    let nothing = DesiredFunction::default();
     for (number, (function, wanted)) in (0..).zip(card.functions.iter().zip(wanted)) {
         let change = Change::of(function, wanted, earlier.get(usize::from(number)).unwrap_or(&nothing));
         match (change.disruptive_field(), holders.of(function)) {

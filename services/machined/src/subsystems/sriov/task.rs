@@ -83,8 +83,10 @@ impl Task {
 
     /// Plans and applies until no step is left. Returns what is not in effect then.
     async fn converge_card(&mut self, job: &Job) -> Result<Vec<Fault>, netlink::Error> {
-        let (handle, mut retry) = (Handle::new()?, RETRY);
-        let (mut round, mut failure) = (0, None);
+        let handle = Handle::new()?;
+        let mut retry = RETRY;
+        let mut round = 0;
+        let mut failure = None;
         loop {
             let card = Card::read(&handle, &self.machine.paths, &job.address).await?;
             let earlier = self.record.get(&job.address).cloned().unwrap_or_default();
@@ -120,7 +122,8 @@ impl Task {
 
     /// Returns the first failure. A step whose function has got a holder is left out, and the next plan says why.
     async fn perform(&self, handle: &Handle, card: &Card, steps: Vec<Step>) -> Result<Option<Fault>, netlink::Error> {
-        let (mut steps, mut failure) = (VecDeque::from(steps), None);
+        let mut steps = VecDeque::from(steps);
+        let mut failure = None;
         while let Some(step) = steps.pop_front() {
             if executor::is_disruptive(card, &step) {
                 let now = Card::read(handle, &self.machine.paths, &card.address).await?;

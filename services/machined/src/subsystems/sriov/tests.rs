@@ -51,7 +51,8 @@ impl Model {
     fn settle(&mut self, fields: &str) -> String {
         let item = if fields.is_empty() { String::new() } else { format!("{{selector: sriov, {fields}}}") };
         let Some(job) = jobs(&entries(&item), &[device(CARD)], &self.record).0.pop() else { return String::new() };
-        let (earlier, mut log) = (self.record.get(CARD).cloned().unwrap_or_default(), Vec::new());
+        let earlier = self.record.get(CARD).cloned().unwrap_or_default();
+        let mut log = Vec::new();
         for _ in 0..3 {
             let plan = plan(&self.card, &job.functions, &earlier, &self.holders);
             if plan.steps.is_empty() {
@@ -71,7 +72,8 @@ impl Model {
 
     /// Returns false if a step has failed.
     fn perform(&mut self, mut steps: VecDeque<Step>, log: &mut Vec<String>) -> bool {
-        let (planned, mut has_succeeded) = (self.card.clone(), true);
+        let planned = self.card.clone();
+        let mut has_succeeded = true;
         while let Some(step) = steps.pop_front() {
             let text = step.to_string().replace("function ", "");
             if executor::is_disruptive(&planned, &step) && executor::is_held(&self.card, &step, &self.holders) {
@@ -353,7 +355,8 @@ fn a_card_needs_exactly_one_entry() {
 fn functions_are_found_by_their_links() {
     let root = tempfile::tempdir().unwrap();
     let paths = Machine::new(root.path().to_owned()).paths;
-    let (first, second) = ("0000:01:10.0", "0000:01:10.2");
+    let first = "0000:01:10.0";
+    let second = "0000:01:10.2";
     for (address, name, content) in [
         (CARD, "sriov_totalvfs", "7\n"),
         (CARD, "net/eth1/ifindex", "3\n"),

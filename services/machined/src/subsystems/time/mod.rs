@@ -118,7 +118,8 @@ async fn synchronize(machine: &Machine, servers: &[HostPort], limit: Option<&Lim
         return std::future::pending().await;
     }
     let mut sources: Vec<Source> = servers.iter().cloned().map(Source::new).collect();
-    let (mut discipline, mut retry) = (Discipline::new(), RETRY);
+    let mut discipline = Discipline::new();
+    let mut retry = RETRY;
     loop {
         let best = measure(&mut sources).await;
         let delay = match best.and_then(|best| correct(machine, &mut discipline, limit, &best)) {
@@ -138,7 +139,9 @@ async fn synchronize(machine: &Machine, servers: &[HostPort], limit: Option<&Lim
 /// Queries all sources at once.
 async fn measure(sources: &mut [Source]) -> Result<Measurement, Error> {
     let outcomes = join_all(sources.iter_mut().map(Source::poll)).await;
-    let (mut servers, mut samples, mut failures) = (Vec::new(), Vec::new(), Vec::new());
+    let mut servers = Vec::new();
+    let mut samples = Vec::new();
+    let mut failures = Vec::new();
     for (source, outcome) in sources.iter().zip(outcomes) {
         match outcome {
             Ok(sample) => {

@@ -62,11 +62,15 @@ pub(super) fn evaluate(
     round_trip: SignedDuration,
 ) -> Result<Sample, Rejection> {
     let number = |at: usize, length: usize| reply[at..at + length].iter().fold(0, |n, b| (n << 8) | u64::from(*b));
-    let (leap, version, mode, stratum) = (reply[0] >> 6, (reply[0] >> 3) & 7, reply[0] & 7, reply[1]);
+    let leap = reply[0] >> 6;
+    let version = (reply[0] >> 3) & 7;
+    let mode = reply[0] & 7;
+    let stratum = reply[1];
     if mode != SERVER || !(3..=4).contains(&version) || number(ORIGIN, 8) != nonce {
         return Err(Rejection::Unrelated);
     }
-    let (received, transmitted) = (number(RECEIVE, 8), number(TRANSMIT, 8));
+    let received = number(RECEIVE, 8);
+    let transmitted = number(TRANSMIT, 8);
     // With stratum 0, the reference ID is a kiss code.
     match (stratum, &reply[12..16]) {
         (0, b"DENY" | b"RSTR") => return Err(Rejection::Denied),

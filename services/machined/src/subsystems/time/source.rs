@@ -80,7 +80,8 @@ async fn query(server: &HostPort) -> Result<Sample, Error> {
 async fn exchange(address: SocketAddr) -> Result<Sample, Error> {
     let socket = udp::connect(address).await?;
     let nonce = rand::random();
-    let (sent, start) = (Timestamp::now(), Instant::now());
+    let sent = Timestamp::now();
+    let start = Instant::now();
     socket.send(&packet::request(nonce)).await?;
     loop {
         let mut reply = [0; packet::LENGTH];

@@ -27,7 +27,8 @@ fn the_offset_is_right_in_any_era() {
         ("2036-02-07T06:28:00Z", "2036-02-07T06:29:00Z"),
         ("2060-01-01T00:00:00Z", "2026-01-01T00:00:00Z"),
     ] {
-        let (local, server): (Timestamp, Timestamp) = (local.parse().unwrap(), server.parse().unwrap());
+        let local: Timestamp = local.parse().unwrap();
+        let server: Timestamp = server.parse().unwrap();
         let sample = evaluate(&reply(&request(7), server + millis(20)), 7, local, millis(40)).unwrap();
         let error = sample.offset - server.duration_since(local);
         assert!(error.abs() < SignedDuration::from_micros(1), "{local} {server}: {error}");

@@ -78,7 +78,8 @@ async fn route(
     mut priority: watch::Receiver<Priority>,
     slot: &mut Option<Port>,
 ) -> Result<Infallible, Error> {
-    let (handle, mut network) = (Handle::new()?, machine.network.subscribe());
+    let handle = Handle::new()?;
+    let mut network = machine.network.subscribe();
     let interface = Interface::find(&handle, shared.address).await?;
     let port = slot.insert(Port::open(handle.clone(), shared, interface.clone()).await?);
     let mut router = Router::new(interface.own, *priority.borrow_and_update() as u8, Instant::now());

@@ -51,7 +51,8 @@ fn judge(previous: Probe, probe: Probe, is_member: bool) -> Priority {
 /// Keeps `priority` up to date.
 pub(super) async fn follow(machine: &Machine, priority: &watch::Sender<Priority>) -> Infallible {
     let probing = async {
-        let (mut client, mut previous) = (None, Probe::Refused);
+        let mut client = None;
+        let mut previous = Probe::Refused;
         loop {
             let probe = probe(machine, &mut client).await;
             let new = judge(previous, probe, data::exists(&machine.paths) && !data::is_removed(&machine.paths));

@@ -210,7 +210,8 @@ fn check_random_clusters(seeds: u64) {
         let random = &mut Generator { below: &mut |limit| numbers.random_range(0..limit), addresses: &all };
         let namespaces = NAMESPACES.map(|name| namespace(name, &random_labels(random, "ns", ["x", "y", "z"]))).into();
         let pods = (0..PODS).map(|slot| random_pod(random, slot)).collect();
-        let (mut world, mut nodes) = (World { namespaces, pods, policies: Vec::new() }, NODES.map(Node::new));
+        let mut world = World { namespaces, pods, policies: Vec::new() };
+        let mut nodes = NODES.map(Node::new);
         for step in 0..25 {
             (0..random.pick(&[1, 1, 3])).for_each(|_| change(&mut world, random));
             nodes.iter_mut().for_each(|node| drop(node.follow(&world)));

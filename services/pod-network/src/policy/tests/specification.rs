@@ -57,7 +57,8 @@ impl World {
         };
         let policies: Vec<&Value> = self.policies.iter().filter(applies).collect();
         let allows = |rule: &Value| {
-            let (peers, ports) = (items(&rule[peers]), items(&rule["ports"]));
+            let peers = items(&rule[peers]);
+            let ports = items(&rule["ports"]);
             (peers.is_empty() || peers.iter().any(|peer| self.is_peer(peer, namespace, other)))
                 && (ports.is_empty() || ports.iter().any(|port| self.is_port(port, connection)))
         };
@@ -143,7 +144,8 @@ impl Generator<'_> {
     }
 
     fn selector(&mut self, key: &str, values: [&str; 3]) -> Value {
-        let (one, other) = (self.pick(&values), self.pick(&values));
+        let one = self.pick(&values);
+        let other = self.pick(&values);
         let listing = json!({"key": key, "operator": self.pick(&["In", "NotIn"]), "values": [one, other]});
         let presence = json!({"key": self.pick(&[key, "extra"]), "operator": self.pick(&["Exists", "DoesNotExist"])});
         self.pick(&[
@@ -157,7 +159,8 @@ impl Generator<'_> {
     }
 
     fn peer(&mut self) -> Value {
-        let (pods, namespaces) = (self.selector("pod", ["a", "b", "c"]), self.selector("ns", ["x", "y", "z"]));
+        let pods = self.selector("pod", ["a", "b", "c"]);
+        let namespaces = self.selector("ns", ["x", "y", "z"]);
         match (self.below)(4) {
             0 => json!({"podSelector": pods}),
             1 => json!({"namespaceSelector": namespaces}),
@@ -179,7 +182,8 @@ impl Generator<'_> {
     }
 
     fn port(&mut self) -> Value {
-        let (protocol, number) = (self.pick(&["TCP", "TCP", "UDP", "UDP", "SCTP"]), self.pick(&[53, 79, 80, 81]));
+        let protocol = self.pick(&["TCP", "TCP", "UDP", "UDP", "SCTP"]);
+        let number = self.pick(&[53, 79, 80, 81]);
         match (self.below)(6) {
             0 => json!({"protocol": protocol}),
             1 => json!({"protocol": protocol, "port": number, "endPort": number + self.pick(&[0, 1, 27])}),

@@ -76,7 +76,8 @@ fn delete(key: &str, number: u64) -> Operation {
 }
 
 async fn write(cluster: &Cluster, at: Serving, operation: impl FnOnce(u64) -> Operation) -> bool {
-    let (world, number) = (&cluster.world, cluster.number());
+    let world = &cluster.world;
+    let number = cluster.number();
     let known = world.checks.lock().known;
     world.note(|| format!("request {number} to {}", at.name));
     let outcome = at.member.propose(operation(number), None).await;

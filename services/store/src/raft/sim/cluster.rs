@@ -171,7 +171,9 @@ impl Cluster {
         let (trigger, shutdown) = Shutdown::pair();
         let server = Server::for_peers(member.clone(), shutdown.clone());
         self.world.network.lock().listen(&name, &url(&name), server.clone());
-        let (cluster, running, mine) = (self.clone(), member.clone(), name.clone());
+        let cluster = self.clone();
+        let running = member.clone();
+        let mine = name.clone();
         let serve = tokio::spawn(async move {
             let _trigger = trigger;
             match running.join().await {
@@ -180,7 +182,8 @@ impl Cluster {
             }
             running.lead(shutdown).await;
         });
-        let (cluster, mine) = (self.clone(), name.clone());
+        let cluster = self.clone();
+        let mine = name.clone();
         let end = tokio::spawn(async move {
             let reason = fatal.wait().await;
             match reason == REMOVED {

@@ -245,7 +245,8 @@ impl Delivery {
     /// Performs a bidirectional streaming call; losing a message breaks both directions.
     async fn stream(self, body: Body) -> Option<Response<Body>> {
         let broken = Arc::new(Notify::new());
-        let (there, back) = (self.clone(), self.clone().turned());
+        let there = self.clone();
+        let back = self.clone().turned();
         let (forward, pieces) = mpsc::channel(1);
         tokio::spawn(there.pump(body, forward, broken.clone()));
         let request = Request::from_parts(self.head.clone(), Body::new(StreamBody::new(ReceiverStream::new(pieces))));
@@ -332,7 +333,10 @@ impl Delivery {
     }
 
     fn note(&self, way: &str, body: &Bytes) {
-        let (from, to, kind, sum) = (&self.from.name, &self.to.name, &self.kind, crc32fast::hash(body));
+        let from = &self.from.name;
+        let to = &self.to.name;
+        let kind = &self.kind;
+        let sum = crc32fast::hash(body);
         self.world.note(|| format!("{from} {way} {to} {kind} {} {sum:08x}", body.len()));
     }
 

@@ -152,7 +152,8 @@ fn check_seeds(first: u64, seeds: u64) {
 #[test]
 fn same_seed_is_deterministic() {
     for seed in [7, 8] {
-        let (one, other) = (run_faults(seed, None, &ALL), run_faults(seed, None, &ALL));
+        let one = run_faults(seed, None, &ALL);
+        let other = run_faults(seed, None, &ALL);
         let different = one.trace.iter().zip(&other.trace).position(|(one, other)| one != other);
         if let Some(place) = different {
             let from = place.saturating_sub(5);
@@ -214,8 +215,10 @@ fn membership_changes_survive_leader_changes() {
             let cluster = found(&world, &dir, 3, None).await;
             let serving = cluster.serving();
             for _ in 0..20 {
-                let (at, next) = (world.pick(&serving).unwrap(), world.pick(&serving).unwrap());
-                let (name, id) = (&next.name, next.member.identity.member);
+                let at = world.pick(&serving).unwrap();
+                let next = world.pick(&serving).unwrap();
+                let name = &next.name;
+                let id = next.member.identity.member;
                 let leader =
                     serving.iter().find(|serving| serving.member.consensus.is_leader()).unwrap_or(next).clone();
                 let transfer = tokio::spawn(async move { leader.member.consensus.transfer(id).await });
@@ -258,7 +261,8 @@ fn a_leader_is_replaced_only_when_it_is_lost() {
         settle().await;
         let (leaders, followers): (Vec<_>, Vec<_>) =
             cluster.serving().into_iter().partition(|one| one.member.consensus.is_leader());
-        let (leader, follower) = (&leaders[0], &followers[0].name);
+        let leader = &leaders[0];
+        let follower = &followers[0].name;
         let term = leader.member.consensus.leading_term();
         assert_eq!(isolate_for(&cluster, follower, 5000).await, (vec![leader.name.clone()], vec![follower.clone()]));
         settle().await;

@@ -152,15 +152,18 @@ impl Load {
         for member in 0..size {
             let (sender, receiver) = watch::channel(0);
             load.got.push(receiver);
-            let (record, stop) = (load.record.clone(), load.stop_watchers.subscribe());
+            let record = load.record.clone();
+            let stop = load.stop_watchers.subscribe();
             load.watchers.spawn(workload::collector(cluster.clients(member), record, stop, sender));
         }
         for number in 0..2 {
-            let (record, stop) = (load.record.clone(), load.stop_watchers.subscribe());
+            let record = load.record.clone();
+            let stop = load.stop_watchers.subscribe();
             load.watchers.spawn(workload::watcher(seed ^ (1000 + number), all(), record, stop));
         }
         for number in 0..CLIENTS {
-            let (record, stop) = (load.record.clone(), load.stop_clients.subscribe());
+            let record = load.record.clone();
+            let stop = load.stop_clients.subscribe();
             load.clients.spawn(workload::client(number, seed ^ number as u64, all(), record, stop, PACE));
         }
         load
@@ -197,7 +200,8 @@ async fn last_write(cluster: &Cluster) -> i64 {
 
 fn check(record: &Record, end: i64, seed: u64) {
     let started = Instant::now();
-    let (watches, operations) = (record.watches.lock(), record.operations.lock());
+    let watches = record.watches.lock();
+    let operations = record.operations.lock();
     // A single-key watcher sees only part of a multi-key revision.
     let collectors: Vec<_> = watches.iter().filter(|watch| watch.prefix.is_empty()).cloned().collect();
     let mut history = guarantees::merge(&collectors).unwrap_or_else(|error| panic!("seed {seed}: {error}"));

@@ -29,7 +29,9 @@ pub fn check(reads: &[LocalRead], history: &History) -> Result<(), String> {
                     held.remove(event.key.as_str());
                     continue;
                 }
-                let (modified, create, version) = (event.modified, event.create, event.version);
+                let modified = event.modified;
+                let create = event.create;
+                let version = event.version;
                 held.insert(&event.key, Value { value: event.value.clone(), create, modified, version, lease: 0 });
             }
         }

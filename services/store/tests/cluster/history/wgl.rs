@@ -76,7 +76,8 @@ impl List {
     }
 
     fn unlink(&mut self, place: usize) {
-        let (before, after) = (self.previous[place], self.next[place]);
+        let before = self.previous[place];
+        let after = self.next[place];
         self.next[before] = after;
         if let Some(previous) = self.previous.get_mut(after) {
             *previous = before;
@@ -84,7 +85,8 @@ impl List {
     }
 
     fn link(&mut self, place: usize) {
-        let (before, after) = (self.previous[place], self.next[place]);
+        let before = self.previous[place];
+        let after = self.next[place];
         self.next[before] = place;
         if let Some(previous) = self.previous.get_mut(after) {
             *previous = place;

@@ -41,7 +41,9 @@ pub async fn run(stack: Stack) -> Result<()> {
     let twin = Stack::start_api_on(Store::Etcd, &upstream, &[], &[]).await?;
     let seed = options().seed.unwrap_or(25);
     let definitions = definitions(options().crds.as_deref())?;
-    let (mut runs, mut failures, mut requests) = (Vec::new(), Vec::new(), 0);
+    let mut runs = Vec::new();
+    let mut failures = Vec::new();
+    let mut requests = 0;
     for definition in &definitions {
         let mut servers = Servers::of(&[&stack, &twin])?;
         // Installing them all first hides upstream's delay for the first instances.

@@ -91,12 +91,14 @@ async fn established(server: &Server, path: &str) -> Result<()> {
 }
 
 fn compare(ours: &Reply, theirs: &Reply) -> Option<String> {
-    let (a, b) = (remarks(ours), remarks(theirs));
+    let a = remarks(ours);
+    let b = remarks(theirs);
     if a != b {
         let only = |a: &BTreeSet<String>, b| a.difference(b).take(3).cloned().collect::<Vec<_>>().join("\n      ");
         return Some(format!("\n    ours\n      {}\n    upstream\n      {}", only(&a, &b), only(&b, &a)));
     }
-    let (mut a, b) = (comparable(ours.json()), comparable(theirs.json()));
+    let mut a = comparable(ours.json());
+    let b = comparable(theirs.json());
     // Upstream tracks no fields of an object with a wrong type, even in a status that it drops.
     if b["metadata"]["managedFields"].is_null() {
         a.get_mut("metadata").and_then(Value::as_object_mut).map(|metadata| metadata.remove("managedFields"));

@@ -110,10 +110,8 @@ pub fn on_virtual_server(context: &Context) -> Result<()> {
     stop()?;
     let _ = fs::remove_dir_all(&work);
     fs::create_dir_all(&work)?;
-    let (firmware, directory) = (
-        qemu::artifacts::firmware(context.artifacts.image.board.arch)?.display().to_string(),
-        work.display().to_string(),
-    );
+    let firmware = qemu::artifacts::firmware(context.artifacts.image.board.arch)?.display().to_string();
+    let directory = work.display().to_string();
     let reader =
         Reader::new(&work, &[BOARD, IMAGE, AGREED, (WORKING_DIRECTORY, &directory), ("/usr/share/OVMF", &firmware)])?;
     let console = work.join("console.log");
@@ -196,7 +194,8 @@ fn on_network(servers: &Context, substitutions: &[(&str, &str)], prologue: &str,
 }
 
 fn follow(context: &Context, reader: &Reader, steps: &[Step], consoles: &[impl AsRef<Path>]) -> Result<()> {
-    let (Context { cluster, artifacts }, start) = (context, Instant::now());
+    let Context { cluster, artifacts } = context;
+    let start = Instant::now();
     let take = |step| match step {
         Section(heading) => reader.shell(&reader.commands(heading)?),
         Flash(heading, machine) => {

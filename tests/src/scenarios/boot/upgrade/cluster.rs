@@ -57,7 +57,8 @@ pub fn run(context: &Context) -> Result<()> {
             is_done.store(true, Ordering::Relaxed);
             (said, load.join().map_err(|_| anyhow!("the load panicked")))
         });
-        let (said, requests) = (said?, requests??);
+        let said = said?;
+        let requests = requests??;
         println!("{said}  {requests} writes succeeded meanwhile");
         for line in ["cordoned and drained", "in slot b is marked good", "uncordoned"] {
             ensure!(said.matches(line).count() == 3, "each machine should report {line:?}");
@@ -79,7 +80,8 @@ fn refusals(cluster: &Context, image: &str) -> Result<()> {
     is_schedulable(cluster)?;
 
     println!("  a member that is down");
-    let (first, last) = (cluster.node().machine_endpoint(), &cluster.cluster.nodes[2]);
+    let first = cluster.node().machine_endpoint();
+    let last = &cluster.cluster.nodes[2];
     cluster.cortenctl_on(last, &["services", "stop", "store"])?;
     let dry_run = ["-n", &first, "upgrade", "--image", image, "--dry-run"];
     cluster.eventually("a refusal", || fails(cluster, &dry_run, "would lose its quorum"))?;
@@ -112,7 +114,8 @@ fn load(cluster: &Context, is_done: &AtomicBool) -> Result<usize> {
         let path = "/api/v1/namespaces/default/configmaps";
         cluster.kubectl_with_stdin(&["create", &server, "--request-timeout=10s", "--raw", path, "-f", "-"], &object)
     };
-    let (nodes, mut count) = (&cluster.cluster.nodes, 0);
+    let nodes = &cluster.cluster.nodes;
+    let mut count = 0;
     Deadline::after(TIMEOUT * 6).until("the end of the upgrade", || {
         if let Err(first) = write(&nodes[count % nodes.len()]) {
             write(&nodes[(count + 1) % nodes.len()]).with_context(|| format!("write {count}, after {first:#}"))?;

@@ -96,7 +96,8 @@ pub fn program_in(archive: &[u8]) -> Result<Vec<u8>> {
 pub(super) fn unpack(archive: &[u8]) -> Result<Vec<(String, Vec<u8>)>> {
     let mut files = Vec::new();
     for entry in tar::Archive::new(archive).entries()? {
-        let (mut entry, mut bytes) = (entry?, Vec::new());
+        let mut entry = entry?;
+        let mut bytes = Vec::new();
         entry.read_to_end(&mut bytes)?;
         files.push((entry.path()?.display().to_string(), bytes));
     }

@@ -82,7 +82,8 @@ pub fn run(context: &Context) -> Result<()> {
 fn survives(machine: &Context, images: &Images, fault: &Fault) -> Result<()> {
     println!("  fault {}", fault.name);
     let url = server::files(&images.sign("faulty", &(fault.image)(images)?)?)?;
-    let (start, before) = (Instant::now(), machine.console().matches(fault.console).count());
+    let start = Instant::now();
+    let before = machine.console().matches(fault.console).count();
     std::thread::scope(|scope| {
         let meanwhile = scope.spawn(|| (fault.meanwhile)(machine));
         let upgrade = ["upgrade", "--image", &url, "--health-timeout", fault.health_timeout];

@@ -26,7 +26,8 @@ pub fn run(context: &Context) -> Result<()> {
 }
 
 fn on_it(context: &Context) -> Result<()> {
-    let (runtime, server) = (Runtime::new()?, UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?);
+    let runtime = Runtime::new()?;
+    let server = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
     let machine = json!({
         "time": {"disabled": false, "servers": [format!("{HOST}:{}", server.local_addr()?.port())]},
         "sysctls": {"vm.swappiness": "10"},

@@ -67,8 +67,8 @@ fn configure(context: &Context, patch: &Value) -> Result<()> {
 fn on_it(context: &Context) -> Result<()> {
     context.driver().prepare(&context.cluster, &context.artifacts)?;
     let bind = || -> std::io::Result<_> {
-        let (tcp, udp) =
-            (|port| TcpListener::bind((BRIDGE_ADDRESS, port)), |port| UdpSocket::bind((BRIDGE_ADDRESS, port)));
+        let tcp = |port| TcpListener::bind((BRIDGE_ADDRESS, port));
+        let udp = |port| UdpSocket::bind((BRIDGE_ADDRESS, port));
         Ok((tcp(MIRROR)?, tcp(STRANGER)?, tcp(LOGS)?, udp(NTP)?))
     };
     let (mirror, stranger, logs, time) = linux::netns::run_in(&namespace::segment(&context.cluster), bind)??;

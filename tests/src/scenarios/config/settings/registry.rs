@@ -42,7 +42,8 @@ impl Registry {
     pub fn new(url: String, archive: &Path) -> Result<Self> {
         let mut files = HashMap::new();
         for entry in tar::Archive::new(std::fs::File::open(archive)?).entries()? {
-            let (mut entry, mut bytes) = (entry?, Vec::new());
+            let mut entry = entry?;
+            let mut bytes = Vec::new();
             entry.read_to_end(&mut bytes)?;
             files.insert(entry.path()?.display().to_string(), Bytes::from(bytes));
         }
@@ -52,7 +53,8 @@ impl Registry {
     }
 
     pub async fn serve(self, listener: TcpListener, tls: TlsAcceptor) -> Result<()> {
-        let (registry, listener) = (Arc::new(self), asynchronous(listener)?);
+        let registry = Arc::new(self);
+        let listener = asynchronous(listener)?;
         loop {
             let handshake = tls.accept(listener.accept().await?.0);
             let registry = Arc::clone(&registry);

@@ -72,21 +72,24 @@ pub fn after_expiry(context: &Context) -> Result<()> {
 fn on_machines(context: &Context, size: Size, trial: impl AsyncFnOnce(&Trial<'_>) -> Result<()>) -> Result<()> {
     context.on_machines("e2erenewal", size, &Hardware::default(), |context| {
         up::boot(&context.cluster, &context.artifacts, Instant::now())?;
-        let (runtime, clock) = (Runtime::new()?, Arc::new(Clock::default()));
+        let runtime = Runtime::new()?;
+        let clock = Arc::new(Clock::default());
         let serve = || -> Result<u16> {
             let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
             let port = socket.local_addr()?.port();
             runtime.spawn(ntp::serve_ahead(socket, clock.0.clone()));
             Ok(port)
         };
-        let (time_ports, administrator) = ([serve()?, serve()?], administrator(context, &clock)?);
+        let time_ports = [serve()?, serve()?];
+        let administrator = administrator(context, &clock)?;
         runtime.block_on(trial(&Trial { context, clock, time_ports, administrator }))
     })
 }
 
 impl Trial<'_> {
     async fn run(&self) -> Result<()> {
-        let (before, user) = (self.processes().await?, watch::Sender::new(self.user().await?));
+        let before = self.processes().await?;
+        let user = watch::Sender::new(self.user().await?);
         let is_over = AtomicBool::new(false);
         let ageing = async {
             for day in (0..=DAYS).step_by(STEP_DAYS).skip(1) {
@@ -186,7 +189,8 @@ impl Trial<'_> {
     /// Writes to the store and calls kubelets through the API server, on new connections and without retries. It leaves
     /// out the other control planes, whose clocks are ten days ahead of this one's for a moment.
     async fn load(&self, user: watch::Receiver<Arc<ClientConfig>>, is_over: &AtomicBool) -> Result<usize> {
-        let (mut requests, mut pace) = (0, tokio::time::interval(PACE));
+        let mut requests = 0;
+        let mut pace = tokio::time::interval(PACE);
         while !is_over.load(Ordering::SeqCst) {
             pace.tick().await;
             let tls = user.borrow().clone();
@@ -249,11 +253,13 @@ impl Trial<'_> {
     /// Fetches a new kubeconfig.
     async fn user(&self) -> Result<Arc<ClientConfig>> {
         let mut machine = self.machine(self.context.node()).await?;
-        let (user, groups) = ("admin".to_owned(), vec!["system:masters".to_owned()]);
+        let user = "admin".to_owned();
+        let groups = vec!["system:masters".to_owned()];
         let request = KubeconfigRequest { user, groups, ttl_seconds: 365 * DAY };
         let text = String::from_utf8(machine.kubeconfig(request).await?.into_inner().kubeconfig)?;
         let config: Value = apimachinery::config_file::parse_lenient(&text).map_err(Error::msg)?;
-        let (ca, user) = (&config["clusters"][0]["cluster"]["certificate-authority-data"], &config["users"][0]["user"]);
+        let ca = &config["clusters"][0]["cluster"]["certificate-authority-data"];
+        let user = &config["users"][0]["user"];
         let pems = [pem(ca)?, pem(&user["client-certificate-data"])?, pem(&user["client-key-data"])?];
         client(&pems, &self.clock).map(Arc::new)
     }
@@ -267,9 +273,11 @@ fn patch(patch: &Value) -> ApplyConfigRequest {
 /// Makes a client of the machine API whose certificate outlasts the scenario.
 fn administrator(context: &Context, clock: &Arc<Clock>) -> Result<ClientConfig> {
     let config: Value = serde_json::from_slice(&std::fs::read(context.cluster.machine_config(context.node()))?)?;
-    let (ca, key) = (&config["machine"]["ca"], pki::KeyPair::generate()?);
+    let ca = &config["machine"]["ca"];
+    let key = pki::KeyPair::generate()?;
     let ca = pki::Ca::from_pem(&pem(&ca["crt"])?, &pem(&ca["key"])?)?;
-    let (common_name, organizations) = ("admin".to_owned(), vec![machine_api::ADMIN.to_owned()]);
+    let common_name = "admin".to_owned();
+    let organizations = vec![machine_api::ADMIN.to_owned()];
     let csr = pki::csr_for(&key, &pki::IssueRequest { common_name, organizations, ..Default::default() })?;
     let uses = pki::Uses { digital_signature: true, client_auth: true, ..Default::default() };
     let certificate =
@@ -300,7 +308,8 @@ async fn get(api: &mut Session, path: &str) -> Result<Value> {
 }
 
 async fn until(what: &str, mut check: impl AsyncFnMut() -> Result<()>) -> Result<()> {
-    let (start, mut pace) = (Instant::now(), tokio::time::interval(PACE));
+    let start = Instant::now();
+    let mut pace = tokio::time::interval(PACE);
     loop {
         pace.tick().await;
         match check().await {

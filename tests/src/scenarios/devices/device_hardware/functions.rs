@@ -209,7 +209,8 @@ pub fn without_carrier(pair: &Context) -> Result<()> {
 }
 
 pub fn on_new_card(pair: &Context) -> Result<()> {
-    let (node, (slot, address)) = (worker(pair), NEW_CARD);
+    let node = worker(pair);
+    let (slot, address) = NEW_CARD;
     let has_functions = |drivers: &[&str]| {
         until(pair, &format!("functions with {drivers:?}"), || {
             let card = Some(device(pair, node, address)?.device.name);

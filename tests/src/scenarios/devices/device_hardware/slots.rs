@@ -33,7 +33,8 @@ pub fn gpu(pair: &Context) -> Result<()> {
 pub fn gpu_drivers(pair: &Context) -> Result<()> {
     let root = &pair.artifacts.image.root_folder;
     let read = |name: &str| std::fs::read_to_string(root.join("usr/lib/modules/corten").join(name));
-    let (modules, aliases) = (read("modules.dep")?, read("modules.alias")?);
+    let modules = read("modules.dep")?;
+    let aliases = read("modules.alias")?;
     for driver in ["amdgpu", "i915", "xe"] {
         let mut files = modules.lines().filter_map(|line| line.split(':').next());
         ensure!(files.any(|file| file.contains(&format!("/{driver}.ko"))), "the image has no module {driver}");
@@ -58,7 +59,8 @@ pub fn system_disk(pair: &Context) -> Result<()> {
 }
 
 pub fn hot_plug(pair: &Context) -> Result<()> {
-    let (node, (slot, address)) = (worker(pair), NEW_DISK);
+    let node = worker(pair);
+    let (slot, address) = NEW_DISK;
     Qemu::plug(&pair.cluster, node, slot, Expansion::Nvme)?;
     wait_for_allocatable(pair, node, "disk", 2)?;
     create_pod(pair, "disks", node, "disk", Ask::Resource(2))?;
@@ -73,7 +75,8 @@ pub fn hot_plug(pair: &Context) -> Result<()> {
 }
 
 pub fn usb(pair: &Context) -> Result<()> {
-    let (node, model) = (worker(pair), "usb-tablet");
+    let node = worker(pair);
+    let model = "usb-tablet";
     Qemu::plug_usb(&pair.cluster, node, model)?;
     wait_for_allocatable(pair, node, "tablet", 1)?;
     create_pod(pair, "tablet", node, "tablet", Ask::Resource(1))?;
@@ -91,7 +94,8 @@ pub fn usb(pair: &Context) -> Result<()> {
 
 /// Checks that the pod is told of its unplugged device, which is listed as unhealthy until the pod is removed.
 fn has_lost(pair: &Context, pod: &str, lost: &Device) -> Result<()> {
-    let (node, address) = (worker(pair), lost.address.as_str());
+    let node = worker(pair);
+    let address = lost.address.as_str();
     until(pair, "the pod's Event", || {
         let selector = format!("involvedObject.name={pod},reason=DeviceUnhealthy");
         contains(&pair.kubectl(&format!("get events --field-selector {selector}"))?, &lost.name)

@@ -23,7 +23,8 @@ pub fn conflict(lab: &Lab<'_>) -> Result<()> {
 
 /// The kubelet keeps separate books for each resource, so it would give away a device in use under its new name.
 pub fn change_in_use(lab: &Lab<'_>) -> Result<()> {
-    let (class, resource) = ("renamed", "corten.dev/renamed");
+    let class = "renamed";
+    let resource = "corten.dev/renamed";
     let claimant = lab.start("claimant", Request::Claim("first"))?;
     let single = lab.start("single", Request::Resource(RESOURCE, 1))?;
     let selector = "driver == 'amdgpu' && vendor == '1002' && device == '740f' && class == '0380'";

@@ -63,8 +63,8 @@ fn listing(lab: &Lab<'_>) -> Result<()> {
 
 fn metrics(lab: &Lab<'_>) -> Result<String> {
     let network = node_namespace(&lab.context.cluster, lab.context.node());
-    let (mut stream, mut page) =
-        (linux::netns::run_in(&network, || TcpStream::connect("127.0.0.1:9400"))??, String::new());
+    let mut stream = linux::netns::run_in(&network, || TcpStream::connect("127.0.0.1:9400"))??;
+    let mut page = String::new();
     stream.set_read_timeout(Some(PATIENCE))?;
     stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
     stream.read_to_string(&mut page)?;
@@ -86,7 +86,8 @@ pub fn both_ways(lab: &Lab<'_>) -> Result<()> {
     lab.add_claim("first", CLASS)?;
     let claimant = lab.start("claimant", Request::Claim("first"))?;
     expect_own_nodes(&claimant)?;
-    let (by_resource, by_claim) = (index_of(&single.units())?, index_of(&claimant.units())?);
+    let by_resource = index_of(&single.units())?;
+    let by_claim = index_of(&claimant.units())?;
     ensure!(matches!((by_resource, by_claim), (0, 3) | (3, 0)), "the pods have {single:?} and {claimant:?}");
     expect_description(lab, GPUS[by_resource].1, &["Allocated to: pod default/single"])?;
     expect_description(lab, GPUS[by_claim].1, &["Allocated to: claim default/first for default/claimant"])?;
@@ -134,7 +135,9 @@ pub fn slow_link(lab: &Lab<'_>) -> Result<()> {
 
 /// A device that is no GPU has a class without configuration too.
 pub fn accelerator(lab: &Lab<'_>) -> Result<()> {
-    let (address, class, resource) = ("0000:06:00.0", "accelerator", "corten.dev/accelerator");
+    let address = "0000:06:00.0";
+    let class = "accelerator";
+    let resource = "corten.dev/accelerator";
     lab.change(|tree| tree.add_accelerator(address, 0))?;
     lab.expect_offer(class, resource, 1)?;
     let inside = lab.start("accelerated", Request::Resource(resource, 1))?;

@@ -34,7 +34,8 @@ pub fn run(context: &Context) -> Result<()> {
     let (their_version, theirs) = converse(artifacts)?;
     let (our_version, ours) = converse(context.artifacts.clone())?;
     ensure!(their_version != our_version, "both kubelets are {our_version}");
-    let (theirs, ours) = (theirs.join("\n"), ours.join("\n"));
+    let theirs = theirs.join("\n");
+    let ours = ours.join("\n");
     ensure!(theirs == ours, "the conversations differ.\n--- {their_version}\n{theirs}\n--- {our_version}\n{ours}");
     let count = ours.matches("call=").count();
     ensure!(
@@ -54,7 +55,8 @@ fn converse(artifacts: Artifacts) -> Result<(String, Vec<String>)> {
         Ok(add_gpus(tree)?)
     };
     with_lab("e2ekubelet", artifacts, equip, |lab| {
-        let (mut transcript, mut heard) = (Vec::new(), 0);
+        let mut transcript = Vec::new();
+        let mut heard = 0;
         for (name, step) in STEPS {
             transcript.push(format!("{name}: {}", step(lab)?));
             let mut calls = calls(lab)?.split_off(heard);

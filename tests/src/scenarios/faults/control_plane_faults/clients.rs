@@ -78,7 +78,9 @@ impl Clients {
 
     /// Reads with GET, or with a LIST, which the watch cache serves.
     pub async fn read(&self, server: usize, key: usize, by_list: bool) -> Result<Version> {
-        let (client, name, start) = (&self.servers[server], name(key), self.now());
+        let client = &self.servers[server];
+        let name = name(key);
+        let start = self.now();
         let object = if by_list {
             let params = ListParams { field_selector: format!("metadata.name={name}"), ..ListParams::default() };
             timeout(PATIENCE, client.list(CONFIGMAPS, NAMESPACE, &params)).await??.items.pop().unwrap_or_default()
@@ -96,11 +98,13 @@ impl Clients {
     async fn write(&self, server: usize, key: usize, base: u64) -> Result<()> {
         let index = {
             // The clock is read under the lock, so that the writes are sorted by their start.
-            let (mut history, start) = (self.history(), self.now());
+            let mut history = self.history();
+            let start = self.now();
             history.writes.push(Write { server, key, base, outcome: Outcome::Unknown, start, end: start });
             history.writes.len() - 1
         };
-        let (client, name) = (&self.servers[server], name(key));
+        let client = &self.servers[server];
+        let name = name(key);
         let mut object = json!({
             "apiVersion": "v1", "kind": "ConfigMap",
             "metadata": {"name": name, "labels": {LABEL: "true"}},
@@ -129,7 +133,8 @@ impl Clients {
         mut random: Random,
         goal: tokio::sync::watch::Receiver<u64>,
     ) {
-        let (mut position, mut pace) = (None, pace());
+        let mut position = None;
+        let mut pace = pace();
         for server in (0..self.servers.len()).cycle().skip(first) {
             pace.tick().await;
             let stay = Duration::from_millis(random.below(WATCH_MS) as u64);
@@ -147,7 +152,8 @@ impl Clients {
     }
 
     async fn watch(&self, server: usize, position: &mut Option<u64>, goal: u64) -> Result<()> {
-        let (client, label_selector) = (&self.servers[server], LABEL.to_owned());
+        let client = &self.servers[server];
+        let label_selector = LABEL.to_owned();
         let after = match *position {
             Some(after) => after,
             None => *position.insert(self.revision(server).await?),

@@ -92,7 +92,8 @@ impl<'a> Trial<'a> {
     }
 
     fn run(&self, rounds: usize, mut random: Random) -> Result<()> {
-        let (clients, runtime) = (&self.clients, &self.runtime);
+        let clients = &self.clients;
+        let runtime = &self.runtime;
         self.leader()?;
         for server in 0..MEMBERS {
             self.context.within(LIMIT, "every API server", || runtime.block_on(clients.revision(server)).map(drop))?;
@@ -128,7 +129,9 @@ impl<'a> Trial<'a> {
         let history = self.clients.history();
         history.check()?;
         let events: usize = history.watches.iter().map(|watch| watch.events.len()).sum();
-        let (reads, writes, acknowledged) = (history.reads.len(), history.writes.len(), history.acknowledged().count());
+        let reads = history.reads.len();
+        let writes = history.writes.len();
+        let acknowledged = history.acknowledged().count();
         println!("  consistent: {reads} reads, {writes} writes ({acknowledged} acknowledged), {events} watch events");
         ensure!(events >= acknowledged, "the watchers saw too little to be judged");
         Ok(())
@@ -166,7 +169,8 @@ impl<'a> Trial<'a> {
         })?;
         let repaired = self.repair(fault, victim)?;
         let back = self.first_write("a write through the victim", repaired, |server| server == victim)?;
-        let (name, role) = (&self.node(victim).name, if offset == 0 { "leader" } else { "follower" });
+        let name = &self.node(victim).name;
+        let role = if offset == 0 { "leader" } else { "follower" };
         let after = if matches!(fault, Fault::PowerCut) { "its boot (target: 5 s)" } else { "the repair" };
         println!(
             "  round {round}: {fault:?}, {role} {name}: writes after {resumed:.2?}; back {back:.2?} after {after}"
@@ -181,7 +185,8 @@ impl<'a> Trial<'a> {
 
     /// Returns the time at which the fault began.
     fn inject(&self, fault: Fault, victim: usize) -> Result<Duration> {
-        let (context, node) = (self.context, self.node(victim));
+        let context = self.context;
+        let node = self.node(victim);
         self.set_paths(fault, victim, false)?;
         let began = self.clients.now();
         match fault {
@@ -194,7 +199,8 @@ impl<'a> Trial<'a> {
 
     /// Returns the time at which the fault ended. A boot ends when the machine API answers, which needs no cluster.
     fn repair(&self, fault: Fault, victim: usize) -> Result<Duration> {
-        let (context, node) = (self.context, self.node(victim));
+        let context = self.context;
+        let node = self.node(victim);
         match fault {
             Fault::PowerCut => {
                 context.driver().power_on(&context.cluster, node, &context.artifacts)?;
@@ -208,7 +214,8 @@ impl<'a> Trial<'a> {
 
     /// Opens or closes the paths between machines that a fault concerns. The clients always reach every machine.
     fn set_paths(&self, fault: Fault, victim: usize, open: bool) -> Result<()> {
-        let (cluster, node) = (&self.context.cluster, self.node(victim));
+        let cluster = &self.context.cluster;
+        let node = self.node(victim);
         for other in cluster.nodes.iter().filter(|other| other.name != node.name) {
             let is_next = other.name == self.node(victim + 1).name;
             let (outbound, inbound) = match fault {

@@ -131,15 +131,19 @@ impl Servers {
     fn start(context: &Context) -> Result<Servers> {
         let bind = || (UdpSocket::bind((BRIDGE_ADDRESS, 53)), TcpListener::bind((BRIDGE_ADDRESS, 853)));
         let (udp, tcp) = linux::netns::run_in(&namespace::segment(&context.cluster), bind)?;
-        let (ca, dns_names) = (Ca::generate("dns")?, vec!["dns.test".to_owned()]);
+        let ca = Ca::generate("dns")?;
+        let dns_names = vec!["dns.test".to_owned()];
         let issued =
             ca.issue(IssueRequest { dns_names, usage: Usage::Server, valid_for_days: 1, ..IssueRequest::default() })?;
         let certificate = SingleCertAndKey::from(certified_key(&(issued.cert_pem + &issued.key_pem))?);
         let config = server_config_with(Arc::new(certificate), None, ClientAuth::None, &[])?;
-        let (runtime, (trigger, shutdown)) = (Runtime::new()?, daemon::Shutdown::pair());
+        let runtime = Runtime::new()?;
+        let (trigger, shutdown) = daemon::Shutdown::pair();
         let (plain, encrypted, handshakes): (Arc<NameServer>, Arc<NameServer>, Arc<AtomicUsize>) = Default::default();
         runtime.spawn(Arc::clone(&plain).serve_udp(udp?));
-        let (tcp, server, counted) = (tcp?, Arc::clone(&encrypted), Arc::clone(&handshakes));
+        let tcp = tcp?;
+        let server = Arc::clone(&encrypted);
+        let counted = Arc::clone(&handshakes);
         tcp.set_nonblocking(true)?;
         let listener = runtime.block_on(async { tokio::net::TcpListener::from_std(tcp) })?;
         runtime.spawn(daemon::accept::tls(listener, config, shutdown, move |stream, _| {
@@ -183,8 +187,8 @@ fn eventually(context: &Context, name: &str, expected: &str) -> Result<()> {
 /// Adds up the samples of the node's metrics that begin with `prefix`.
 fn metric(context: &Context, prefix: &str) -> Result<f64> {
     let node = namespace::node_namespace(&context.cluster, context.node());
-    let (mut stream, mut page) =
-        (linux::netns::run_in(&node, || TcpStream::connect("127.0.0.1:9153"))??, String::new());
+    let mut stream = linux::netns::run_in(&node, || TcpStream::connect("127.0.0.1:9153"))??;
+    let mut page = String::new();
     stream.set_read_timeout(Some(LIMIT))?;
     stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
     stream.read_to_string(&mut page)?;

@@ -16,8 +16,10 @@ use crate::context::Context;
 
 /// The worker's IPv4 range has room for one more pod, so all new pods get the same address.
 pub fn run(grid: &mut Grid<'_>) -> Result<()> {
-    let (context, worker) = (grid.context, &grid.context.cluster.nodes[1]);
-    let (guarded, open) = (grid.address("x/b")?, grid.address("y/a")?);
+    let context = grid.context;
+    let worker = &grid.context.cluster.nodes[1];
+    let guarded = grid.address("x/b")?;
+    let open = grid.address("y/a")?;
     let targets = [target("tcp", guarded, 80), target("tcp", open, 80), target("tcp", open, 81)];
     let is_new = json!({"matchExpressions": [{"key": "extra", "operator": "In", "values": ["trusted", "stranger"]}]});
     let trusted = json!({"podSelector": {"matchLabels": {"extra": "trusted"}}});
@@ -34,7 +36,8 @@ pub fn run(grid: &mut Grid<'_>) -> Result<()> {
     context.kubectl("delete pod trusted -n x --timeout=120s")?;
     create(context, "stranger", &targets)?;
     plugin_waits(context)?;
-    let (prober, is_done) = (grid.prober("y/a")?, AtomicBool::new(false));
+    let prober = grid.prober("y/a")?;
+    let is_done = AtomicBool::new(false);
     let reused = std::thread::scope(|scope| {
         let flood = scope.spawn(|| -> Result<()> {
             while !is_done.load(Ordering::Relaxed) {

@@ -60,7 +60,8 @@ fn pods(context: &Context, ports: &[(&str, u16)]) -> Vec<Value> {
     let server = container("main", &["listen"].into_iter().chain(ports.iter().map(String::as_str)).collect::<Vec<_>>());
     let node = |index: usize| context.cluster.nodes[index % 2].name.as_str();
     let one = |index: usize| {
-        let (name, mut server) = (PODS[index % 3], server.clone());
+        let name = PODS[index % 3];
+        let mut server = server.clone();
         let web = json!({"name": if name == "c" { "other" } else { "web" }, "containerPort": 80 + index % 3});
         server["ports"] = json!([web, {"name": "stream", "containerPort": 81, "protocol": "UDP"}]);
         pod(NAMESPACES[index / 3], name, &json!({"pod": name}), node(index), &server)
@@ -116,10 +117,12 @@ impl<'a> Grid<'a> {
 
     /// Replaces all policies with a list of specs for each namespace. A policy whose name stays is updated.
     pub fn set_policies(&mut self, specs: &Value) -> Result<()> {
-        let (client, old) = (&self.client, std::mem::take(&mut self.world.policies));
+        let client = &self.client;
+        let old = std::mem::take(&mut self.world.policies);
         for namespace in NAMESPACES {
             let existing = old.iter().filter(|policy| policy["metadata"]["namespace"] == namespace).count();
-            let (specs, place) = (items(&specs[namespace]), Some(namespace));
+            let specs = items(&specs[namespace]);
+            let place = Some(namespace);
             for (index, spec) in specs.iter().enumerate() {
                 let name = format!("p{index}");
                 let policy = json!({"metadata": {"name": name}, "spec": spec});
@@ -146,7 +149,8 @@ impl<'a> Grid<'a> {
     /// numbers of blocked and of allowed connections.
     pub fn check(&mut self, case: &str) -> Result<[usize; 2]> {
         let table: Vec<(Vec<String>, Vec<bool>)> = self.world.pods.iter().map(|pod| self.expected(pod)).collect();
-        let (mut timeout, Grid { context, probers, world, .. }) = (FIRST_TIMEOUT, self);
+        let mut timeout = FIRST_TIMEOUT;
+        let Grid { context, probers, world, .. } = self;
         let compared = context.within(CONVERGENCE, case, || {
             probers.iter_mut().zip(&table).try_for_each(|(prober, (targets, _))| prober.send(targets, timeout))?;
             timeout = (timeout * 2).min(LAST_TIMEOUT);
@@ -188,7 +192,8 @@ impl<'a> Grid<'a> {
     /// Waits until a pod's probes have these outcomes.
     pub fn expect(&mut self, pod: &str, expected: &[(String, &str)]) -> Result<()> {
         let (targets, outcomes): (Vec<String>, Vec<&str>) = expected.iter().cloned().unzip();
-        let (context, mut timeout) = (self.context, FIRST_TIMEOUT);
+        let context = self.context;
+        let mut timeout = FIRST_TIMEOUT;
         let prober = self.prober(pod)?;
         let waited = context.within(CONVERGENCE, &format!("probes of {pod}"), || {
             let found = prober.probe(&targets, timeout)?;

@@ -63,7 +63,8 @@ fn on_both(pair: &Context) -> Result<()> {
 
 /// Without enforcement, the rules of a policy go, and new pods do not wait for theirs.
 fn switched_off(grid: &mut Grid<'_>) -> Result<()> {
-    let (context, server) = (grid.context, target("tcp", grid.address("y/a")?, 80));
+    let context = grid.context;
+    let server = target("tcp", grid.address("y/a")?, 80);
     grid.set_policies(&json!({"y": [{"podSelector": {}, "policyTypes": ["Ingress"]}]}))?;
     grid.expect("z/a", &[(server.clone(), "timeout")])?;
     for node in &context.cluster.nodes {
@@ -89,13 +90,17 @@ fn tables(grid: &mut Grid<'_>) -> Result<()> {
             NAMESPACES.map(|name| (name, (0..random.pick(&[1, 1, 2])).map(|_| random.policy()).collect::<Value>()));
         cases.push((format!("random case {index}"), specs.into_iter().collect()));
     }
-    let (start, mut policies, mut blocked, mut allowed) = (Instant::now(), 0, 0, 0);
+    let start = Instant::now();
+    let mut policies = 0;
+    let mut blocked = 0;
+    let mut allowed = 0;
     for (name, specs) in &cases {
         grid.set_policies(specs)?;
         let counts = grid.check(name)?;
         (policies, blocked, allowed) = (policies + grid.world.policies.len(), blocked + counts[0], allowed + counts[1]);
     }
-    let (tables, seconds) = (cases.len(), start.elapsed().as_secs());
+    let tables = cases.len();
+    let seconds = start.elapsed().as_secs();
     println!(
         "  {tables} tables of {policies} policies in {seconds} s: {blocked} connections blocked, {allowed} allowed"
     );
@@ -148,7 +153,8 @@ fn services(grid: &mut Grid<'_>) -> Result<()> {
 
 /// A flow ends with the policy that allowed it.
 fn open_connections(grid: &mut Grid<'_>) -> Result<()> {
-    let (context, server) = (grid.context, grid.address("y/a")?);
+    let context = grid.context;
+    let server = grid.address("y/a")?;
     let ask = format!("exec a -n z -- /test-web datagram 7000 {server}:80");
     let only =
         |port: u16| json!({"y": [{"podSelector": {}, "ingress": [{"ports": [{"protocol": "UDP", "port": port}]}]}]});

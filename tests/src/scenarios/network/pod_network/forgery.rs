@@ -19,7 +19,8 @@ const GENUINE: &str = "peer";
 /// Sends the same frame to the last node from everywhere, and at last from a peer.
 pub fn run(pods: &Pods) -> Result<()> {
     let cluster = &pods.context.cluster;
-    let (peer, victim) = (&cluster.nodes[0], &cluster.nodes[2]);
+    let peer = &cluster.nodes[0];
+    let victim = &cluster.nodes[2];
     let mac = pods.run("host-3", &format!("cat /sys/class/net/{VXLAN}/address"))?;
     let mac = mac.trim().split(':').map(|byte| u8::from_str_radix(byte, 16)).collect::<Result<Vec<_>, _>>()?;
     let [IpAddr::V4(source), IpAddr::V4(beside)] = [0, 2].map(|index| pods.all[index].addresses[0]) else {

@@ -42,7 +42,8 @@ pub fn boot(machines: &Context, start: Instant) -> Result<Context> {
 /// second, and its routes to the other nodes lead through the router.
 fn configure(cluster: &Cluster) -> Result<()> {
     let near = [&cluster.nodes[0], &cluster.nodes[2]];
-    let (distant, router) = (&cluster.nodes[DISTANT], &cluster.nodes[ROUTER]);
+    let distant = &cluster.nodes[DISTANT];
+    let router = &cluster.nodes[ROUTER];
     let links = |interfaces: Value| json!({"machine": {"network": {"interfaces": interfaces}}});
     let there = json!([{"network": SEGMENT, "gateway": router.address}]);
     for node in near {

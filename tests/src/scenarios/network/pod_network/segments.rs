@@ -80,7 +80,8 @@ fn pairs(pods: &Pods) -> Result<()> {
     }
     pods.all_reach_all(1450)?;
     for address in &pods.all[2].addresses {
-        let (size, far) = (pods::payload(1500, *address), target("udp", *address, PORT));
+        let size = pods::payload(1500, *address);
+        let far = target("udp", *address, PORT);
         let first = pods.run("pod-1", &format!("probe --timeout 10000 --size {size} {far}"))?;
         ensure!(first.contains("Message too long"), "the pod did not learn the MTU of the tunnel: {first}");
         pods.expect("pod-1", size, &[(far, "pod-3".to_owned())])?;
@@ -123,7 +124,8 @@ fn load_balancer(pods: &Pods) -> Result<()> {
 fn deleted_tables(pods: &Pods) -> Result<()> {
     const OWN: &str = "corten-pod-network";
     const HOST_PORTS: &str = "corten-host-ports";
-    let (trio, far) = (pods.context, &pods.context.cluster.nodes[2]);
+    let trio = pods.context;
+    let far = &pods.context.cluster.nodes[2];
     let tables = [(Family::Ip, HOST_PORTS), (Family::Ip6, HOST_PORTS), (Family::Ip6, OWN)];
     for (family, table) in tables {
         let mut batch = Batch::new(family, table);
@@ -153,7 +155,8 @@ fn ask_from_outside(trio: &Context, door: SocketAddr) -> Result<()> {
 
 /// Sends a probe of this size from the calling thread's network, and expects the answer of `pod`.
 pub(super) fn ask(door: SocketAddr, bytes: u32, pod: &str) -> Result<()> {
-    let (mut stream, mut answer) = (TcpStream::connect_timeout(&door, PATIENCE)?, String::new());
+    let mut stream = TcpStream::connect_timeout(&door, PATIENCE)?;
+    let mut answer = String::new();
     stream.set_read_timeout(Some(PATIENCE))?;
     stream.set_write_timeout(Some(PATIENCE))?;
     stream.write_all(&bytes.to_be_bytes())?;
@@ -165,7 +168,8 @@ pub(super) fn ask(door: SocketAddr, bytes: u32, pod: &str) -> Result<()> {
 
 /// A megabyte takes two seconds to and from a pod of four megabits, less its burst. Load can only make it longer.
 pub(super) fn bandwidth(pods: &Pods) -> Result<()> {
-    let (context, other) = (pods.context, &pods.all[0]);
+    let context = pods.context;
+    let other = &pods.all[0];
     let mut slow = pods::manifest("slow", context.node(), &["listen".to_owned(), format!("tcp:{PORT}")]);
     slow["metadata"]["annotations"] =
         json!({"kubernetes.io/ingress-bandwidth": "4M", "kubernetes.io/egress-bandwidth": "4M"});
@@ -210,7 +214,8 @@ fn route_change(pods: &Pods) -> Result<()> {
         })
     };
     // Load on the host can only make it longer, so the best of three counts.
-    let (mut came, mut went) = (Duration::MAX, Duration::MAX);
+    let mut came = Duration::MAX;
+    let mut went = Duration::MAX;
     for _ in 0..3 {
         trio.apply(&list.to_string())?;
         came = came.min(everywhere(Some(VXLAN))?);
@@ -225,7 +230,8 @@ fn route_change(pods: &Pods) -> Result<()> {
 /// One node's wish changes the path at both ends, and back. An administrator's route into the pod range stays.
 fn encapsulation(pods: &Pods) -> Result<()> {
     let second = &pods.context.cluster.nodes[1];
-    let (from, to) = (&pods.all[0], &pods.all[1]);
+    let from = &pods.all[0];
+    let to = &pods.all[1];
     let targets = to.addresses.iter().zip(&from.addresses);
     let targets: Vec<_> = targets.map(|(ip, own)| (target("tcp", *ip, PORT), format!("pod-2 {own}\n"))).collect();
     let router = IpAddr::from(pods.context.node().address);

@@ -64,7 +64,8 @@ fn steps(trio: &Context, start: Instant) -> Result<()> {
     up::progress(start, "a policy across nodes");
     policy(&pods)?;
 
-    let (near, far) = (&pods.all[0], &pods.all[1]);
+    let near = &pods.all[0];
+    let far = &pods.all[1];
     for node in &trio.cluster.nodes[..2] {
         up::progress(start, &format!("a new key for {}", node.name));
         pods::rotate_key(trio, node)?;
@@ -108,7 +109,8 @@ fn from_outside(trio: &Context, bytes: u32) -> Result<()> {
 /// The distant pod admits one port of one pod, in every protocol.
 fn policy(pods: &Pods) -> Result<()> {
     const PROTOCOLS: [&str; 3] = ["tcp", "udp", "sctp"];
-    let (trio, server) = (pods.context, &pods.all[1]);
+    let trio = pods.context;
+    let server = &pods.all[1];
     let ports: Value = PROTOCOLS.iter().map(|kind| json!({"protocol": kind.to_uppercase(), "port": PORT})).collect();
     let rule = json!({"from": [{"podSelector": {"matchLabels": {"app": "pod-1"}}}], "ports": ports});
     let spec = json!({"podSelector": {"matchLabels": {"app": server.name}}, "ingress": [rule]});

@@ -78,7 +78,8 @@ impl Caller<'_> {
     /// Waits until a TCP connection has this result.
     pub fn expect(self, what: &str, to: Target, expected: Seen<Host>) -> Result<()> {
         let expected = expected.addresses(self.family);
-        let (from, address) = (self.host.address(self.family), self.socket_address(to));
+        let from = self.host.address(self.family);
+        let address = self.socket_address(to);
         eventually(&format!("{what}: {expected:?} from {from} to {address}"), || {
             let found = self.call(to, SILENCE)?;
             ensure!(found == expected, "{found:?}");

@@ -15,7 +15,8 @@ const HEADER: usize = 20;
 /// Sends a segment from far outside the window. Untranslated, it would make the client send a reset that the server
 /// accepts.
 pub fn check(lab: &Lab, client: Host, service: Target, server: Host) -> Result<()> {
-    let (tap, injector) = (raw_socket(lab, client)?, raw_socket(lab, server)?);
+    let tap = raw_socket(lab, client)?;
+    let injector = raw_socket(lab, server)?;
     let mut stream = Caller { lab, host: client, family: Family::IPv4 }.connect(service, PATIENCE)?;
     greeting(&stream)?;
     let port = stream.local_addr()?.port();

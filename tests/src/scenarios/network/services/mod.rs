@@ -77,7 +77,8 @@ impl<'a> Service<'a> {
         spec["clusterIP"] = json!(cluster_ip.address(Family::IPv4));
         spec["clusterIPs"] = json!(both(cluster_ip));
         spec["externalIPs"] = json!(both(external_ip));
-        let (name, slices) = (format!("s{number}"), FAMILIES.map(|family| (family, endpoints(hosts, family))));
+        let name = format!("s{number}");
+        let slices = FAMILIES.map(|family| (family, endpoints(hosts, family)));
         let object = lab.runtime.block_on(lab.create_service(&name, spec, &["TCP", "UDP"], &slices))?;
         let ingress = both(load_balancer).map(|ip| json!({"ip": ip}));
         lab.patch_service(&name, Some("status"), json!({"status": {"loadBalancer": {"ingress": ingress}}}))?;
@@ -308,7 +309,8 @@ fn restarts(web: &Service<'_>, mut proxy: Proxy) -> Result<()> {
 
 /// Node ports follow the selected addresses, also one that appears later.
 fn node_port_addresses(web: &Service<'_>) -> Result<()> {
-    let (lab, later) = (web.lab, Host(9, 1));
+    let lab = web.lab;
+    let later = Host(9, 1);
     let ranges = [GATEWAY, later].into_iter().flat_map(|host| FAMILIES.map(|family| Ok(host.on_link(family)?.trunc())));
     let _proxy = start(lab, json!({"nodePortAddresses": ranges.collect::<Result<Vec<_>>>()?}))?;
     let at = |host| (host, web.node_port.1);

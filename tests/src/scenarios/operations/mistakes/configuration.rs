@@ -56,7 +56,9 @@ pub(super) fn misspelt_values(context: &Context) -> Result<()> {
 }
 
 pub(super) fn shared_address(context: &Context) -> Result<()> {
-    let (node, worker, moved) = (context.node(), worker(context)?, move_to("10.50.0.3"));
+    let node = context.node();
+    let worker = worker(context)?;
+    let moved = move_to("10.50.0.3");
     contains(&patch(context, node, &moved, &["--dry-run"])?, "add a third member first")?;
     let both = format!("{},{}", node.name, worker.name);
     refused(context.cortenctl(&["-n", &both, "patch", "-p", &moved, "--dry-run"]), "would both get 10.50.0.3")?;

@@ -41,7 +41,8 @@ fn find_executables(folder: &Path, found: &mut Vec<PathBuf>) -> Result<()> {
         if about.is_dir() {
             find_executables(&path, found)?;
         } else if about.is_file() {
-            let (mode, mut start) = (about.permissions().mode(), Vec::new());
+            let mode = about.permissions().mode();
+            let mut start = Vec::new();
             ensure!(mode & 0o6000 == 0, "{} is set-uid or set-gid", path.display());
             fs::File::open(&path)?.take(4).read_to_end(&mut start)?;
             // The dynamic linker and the firmware run files that lack the permission. Drivers are the board's choice.

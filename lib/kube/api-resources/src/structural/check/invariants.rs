@@ -181,7 +181,8 @@ fn complete(errors: &mut Vec<FieldError>, outer: (&Path<'_>, Option<&Value>), pa
         let outer = (&Path::Field(outer_path, "items"), subschema(schema, "items"));
         complete(errors, outer, &Path::Field(path, "items"), items);
     }
-    let (outer_parent, parent) = (Path::Field(outer_path, "properties"), Path::Field(path, "properties"));
+    let outer_parent = Path::Field(outer_path, "properties");
+    let parent = Path::Field(path, "properties");
     for (name, below) in properties(nested) {
         complete(
             errors,

@@ -60,8 +60,8 @@ impl Walk<'_> {
         self.subschemas(path, schema, place);
         extensions(&mut self.errors, path, schema);
         let Some(node) = place.node.filter(|node| !node.rules.is_empty()) else { return };
-        let (path, list) =
-            (Path::Field(path, "x-kubernetes-validations"), items(schema, &["x-kubernetes-validations"]));
+        let path = Path::Field(path, "x-kubernetes-validations");
+        let list = items(schema, &["x-kubernetes-validations"]);
         for (index, rule) in list.iter().enumerate() {
             rules::validate_fields(&mut self.errors, &Path::Index(&path, index), rule, node);
         }
@@ -182,7 +182,8 @@ fn set(errors: &mut Vec<FieldError>, path: &Path<'_>, item: &Value) {
 }
 
 fn map_list(errors: &mut Vec<FieldError>, path: &Path<'_>, schema: &Value) {
-    let (keys, item) = (items(schema, &[MAP_KEYS]), &schema["items"]);
+    let keys = items(schema, &[MAP_KEYS]);
+    let item = &schema["items"];
     if keys.is_empty() {
         errors.push(FieldError::required(path.child(MAP_KEYS), format!("must not be empty if {LIST_TYPE} is map")));
     }

@@ -29,7 +29,8 @@ const ALLOWED_WITH_STATUS: &str = "Description Type Format Title Maximum Exclusi
 
 /// Validates the `openAPIV3Schema` at `path`.
 pub fn validate(errors: &mut Vec<FieldError>, path: &str, schema: &Value) {
-    let (root, before) = (Path::Root(path), errors.len());
+    let root = Path::Root(path);
+    let before = errors.len();
     if bool_at(schema, &["nullable"]) {
         errors.push(FieldError::forbidden(root.child("nullable"), "nullable cannot be true at the root"));
     }
@@ -76,7 +77,8 @@ pub fn validate_selectable_fields(errors: &mut Vec<FieldError>, path: &str, fiel
     let root = Compiler::default().root(schema);
     let mut seen = HashSet::new();
     for (index, field) in fields.iter().enumerate() {
-        let (path, text) = (format!("{path}[{index}].jsonPath"), str_at(field, &["jsonPath"]));
+        let path = format!("{path}[{index}].jsonPath");
+        let text = str_at(field, &["jsonPath"]);
         let invalid = |detail: &str| FieldError::invalid(&path, text, detail);
         match field_path::resolve(&root, text, false) {
             _ if text.is_empty() => errors.push(FieldError::required(&path, "")),

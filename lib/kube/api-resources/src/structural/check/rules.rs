@@ -82,9 +82,11 @@ impl Costs {
             errors.push(FieldError { reason: FieldReason::Internal, ..FieldError::forbidden(path.text(), detail) });
             return;
         };
-        let (decl, cardinality) = (&declaration.decl, position.cardinality.unwrap_or(declaration.max_cardinality()));
+        let decl = &declaration.decl;
+        let cardinality = position.cardinality.unwrap_or(declaration.max_cardinality());
         for (index, (rule, json)) in node.rules.iter().zip(list).enumerate() {
-            let (path, compiled) = (Path::Index(path, index), rule.compiled(decl));
+            let path = Path::Index(path, index);
+            let compiled = rule.compiled(decl);
             let expressions =
                 [("rule", Some(&compiled.program), cardinality), ("messageExpression", compiled.message.as_ref(), 1)];
             for (name, program, runs) in expressions {

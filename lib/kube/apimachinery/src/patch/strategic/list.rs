@@ -152,7 +152,8 @@ fn arrange(merged: Vec<Value>, first: &[Value], before: &[Value], key: Option<&s
     named.sort_by_key(|(place, _, _)| *place);
     others.sort_by_key(|(old, _)| old.unwrap_or(usize::MAX));
     let mut result = Vec::with_capacity(named.len() + others.len());
-    let (mut named, mut others) = (named.into_iter().peekable(), others.into_iter().peekable());
+    let mut named = named.into_iter().peekable();
+    let mut others = others.into_iter().peekable();
     loop {
         let take_other = match (named.peek(), others.peek()) {
             (None, None) => return Ok(result),

@@ -59,7 +59,8 @@ fn class(field: &Field<'_>, earlier: &[Class]) -> Option<Class> {
     let map = field.map();
     let name = map.required("name").and_then(|f| f.parse(class_name));
     let selector = map.required("selector").and_then(|f| f.parse(selector));
-    let (resource_field, replicas_field) = (map.optional("resourceName"), map.optional("replicas"));
+    let resource_field = map.optional("resourceName");
+    let replicas_field = map.optional("replicas");
     let resource_name = resource_field.as_ref().and_then(|f| f.parse(extended_resource));
     let replicas = replicas_field.as_ref().and_then(|f| small(f, 1, MAX_REPLICAS)).unwrap_or(1);
     let network = map.optional("network").map(|f| network::read(f.map(), earlier));

@@ -46,7 +46,9 @@ fn pool(field: &Field<'_>) -> Option<AddressPool> {
     let share = map.optional("addressesPerNode").map_or(Some(DEFAULT_SHARE), |f| share(&f));
     let gateway = map.optional("gateway").and_then(|f| f.parse(|text| host(text, subnet)));
     map.finish();
-    let (subnet, range, share) = (subnet?, range?, share?);
+    let subnet = subnet?;
+    let range = range?;
+    let share = share?;
     let size = bits(range.1) - bits(range.0) + 1;
     if let Share::PerNode(count) = share
         && u128::from(count) > size
@@ -82,7 +84,8 @@ fn subnet(text: &str) -> Result<IpNet, Invalid> {
 fn hosts(subnet: IpNet) -> Range {
     match subnet {
         IpNet::V4(net) => {
-            let (first, last) = (net.network().to_bits() + 1, net.broadcast().to_bits() - 1);
+            let first = net.network().to_bits() + 1;
+            let last = net.broadcast().to_bits() - 1;
             (Ipv4Addr::from_bits(first).into(), Ipv4Addr::from_bits(last).into())
         }
         IpNet::V6(net) => (Ipv6Addr::from_bits(net.network().to_bits() + 1).into(), net.broadcast().into()),

@@ -11,7 +11,8 @@ use crate::values::{self, Invalid};
 const MAX_VLAN: u16 = 4094;
 
 pub(super) fn read(fields: &[Field<'_>]) -> Vec<SriovCard> {
-    let (mut cards, mut macs) = (Vec::<SriovCard>::new(), BTreeSet::new());
+    let mut cards = Vec::<SriovCard>::new();
+    let mut macs = BTreeSet::new();
     for field in fields {
         let map = field.map();
         let selector = unique_selector(&map, cards.iter().map(|card| &card.selector));

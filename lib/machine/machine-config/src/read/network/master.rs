@@ -28,7 +28,8 @@ pub(super) fn read<'a>(interface: &Map<'a>, device: Option<&Device>) -> Option<(
         field.reject("needs a name in interface, not a deviceSelector");
     }
     let map = field.map();
-    let (names, selectors) = (map.items("interfaces"), map.items("deviceSelectors"));
+    let names = map.items("interfaces");
+    let selectors = map.items("deviceSelectors");
     if names.is_empty() && selectors.is_empty() {
         field.reject("has no members (list them in interfaces or deviceSelectors)");
     }

@@ -75,7 +75,8 @@ async fn dispatch(
     bindings: &[Arc<ValidatingBinding>],
 ) -> Result<(), ApiError> {
     let policies = cx.state.storage.configurations::<ValidatingPolicy>().await?;
-    let (mut verdict, mut running_since) = (Verdict::new(cx), Instant::now());
+    let mut verdict = Verdict::new(cx);
+    let mut running_since = Instant::now();
     for ValidatingPolicy { policy, rules } in policies.iter().map(Arc::as_ref) {
         let Some(matched) = policy.matcher.matches(cx, request).await.transpose() else { continue };
         // The objects are converted once for all bindings, and only if one applies.
@@ -97,8 +98,8 @@ async fn dispatch(
                 }
             };
             let Some(objects) = versioned.as_ref().filter(|_| !all_params.is_empty()) else { continue };
-            let (namespace, inputs) =
-                (policy.namespace(cx, request).await?, Inputs::new(cx, request, resource, objects));
+            let namespace = policy.namespace(cx, request).await?;
+            let inputs = Inputs::new(cx, request, resource, objects);
             for params in &all_params {
                 if running_since.elapsed() > TIME_SLICE {
                     tokio::task::yield_now().await;

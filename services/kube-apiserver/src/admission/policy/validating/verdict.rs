@@ -46,7 +46,8 @@ impl<'a> Verdict<'a> {
     }
 
     pub fn add(&mut self, policy: &'a Policy, bound: &'a ValidatingBinding, outcome: Outcome<'_>, elapsed: Duration) {
-        let (ValidatingBinding { binding, actions }, cx) = (bound, self.cx);
+        let ValidatingBinding { binding, actions } = bound;
+        let cx = self.cx;
         let record = |action, error_type| {
             cx.state.metrics.policies.record_validation(&policy.name, &binding.name, action, error_type, elapsed);
         };

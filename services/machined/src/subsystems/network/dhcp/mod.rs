@@ -303,7 +303,8 @@ impl Client {
     /// Renews or rebinds. Retransmits after half of the phase's remaining time, but at least a minute (RFC 2131,
     /// 4.4.5).
     fn extend(&mut self, lease: Lease, since: Millis, now: Millis) -> Vec<Action> {
-        let (rebind, end) = (since + seconds(lease.t2), since + seconds(lease.lifetime));
+        let rebind = since + seconds(lease.t2);
+        let end = since + seconds(lease.lifetime);
         if now >= end {
             return self.lost(lease, now);
         }

@@ -168,8 +168,11 @@ fn lease(message: &Message) -> Option<Lease> {
         }
         _ => Vec::new(),
     };
-    let (nameservers, time_servers) = (servers(OptionCode::DomainNameServer), servers(OptionCode::NtpServers));
-    let (address, routes, search_domains) = (address.into(), routes(message), search_domains(message));
+    let nameservers = servers(OptionCode::DomainNameServer);
+    let time_servers = servers(OptionCode::NtpServers);
+    let address = address.into();
+    let routes = routes(message);
+    let search_domains = search_domains(message);
     Some(Lease { address, server, routes, nameservers, search_domains, time_servers, hostname, mtu, t1, t2, lifetime })
 }
 

@@ -53,7 +53,9 @@ pub(super) fn encode(message: &Outgoing, identity: Identity, elapsed: Millis) ->
 
 pub(super) fn decode(packet: &[u8], identity: Identity) -> Option<Incoming> {
     let message = Message::from_bytes(packet).ok()?;
-    let (mut client, mut server, mut association) = (None, None, None);
+    let mut client = None;
+    let mut server = None;
+    let mut association = None;
     let mut settings = Lease::default();
     for option in message.opts().iter() {
         match option {
@@ -127,7 +129,8 @@ mod tests {
 
     #[test]
     fn messages_name_the_server_and_address_that_the_rfc_requires() {
-        let (address, server) = ("fd00::5".parse().unwrap(), vec![7]);
+        let address = "fd00::5".parse().unwrap();
+        let server = vec![7];
         for (message, kind, has_server) in [
             (Outgoing::Discover, MessageType::Solicit, false),
             (Outgoing::Select { address, server: server.clone() }, MessageType::Request, true),

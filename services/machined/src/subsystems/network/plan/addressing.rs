@@ -36,7 +36,8 @@ impl Planner<'_> {
     }
 
     pub(super) fn configure_addresses(&mut self, managed: &[Managed<'_>]) {
-        let (snapshot, old) = (self.snapshot, self.old);
+        let snapshot = self.snapshot;
+        let old = self.old;
         let fixed = managed.iter().flat_map(|(link, w)| w.settings.addresses.iter().map(|net| (link.index, *net)));
         let leased = self.plan.record.bindings.iter().map(|binding| (binding.port.interface, binding.lease.address));
         let wanted: Vec<(u32, IpNet)> = fixed.chain(leased).collect();
@@ -55,7 +56,8 @@ impl Planner<'_> {
     }
 
     pub(super) fn configure_routes(&mut self, managed: &[Managed<'_>]) {
-        let (snapshot, old) = (self.snapshot, self.old);
+        let snapshot = self.snapshot;
+        let old = self.old;
         // The kernel keeps one route for each destination and metric: take the first whose link has a carrier.
         let mut by_carrier = managed.to_vec();
         by_carrier.sort_by_key(|(link, _)| !link.carrier);
@@ -81,7 +83,8 @@ impl Planner<'_> {
 
     /// Lists the static and leased routes of a link as the kernel reports them.
     fn routes_of(&self, managed: Managed<'_>) -> Vec<Route> {
-        let (link, settings) = (managed.0, &managed.1.settings);
+        let link = managed.0;
+        let settings = &managed.1.settings;
         let route = |destination: IpNet, gateway: Option<IpAddr>, source, metric| Route {
             destination: destination.trunc(),
             gateway: gateway.filter(|gateway| !gateway.is_unspecified()),
@@ -98,7 +101,8 @@ impl Planner<'_> {
 
     /// Recognizes a static route that the kernel would refuse only because an address is still to come.
     fn is_premature(&self, route: &Route, (link, wanted): Managed<'_>) -> bool {
-        let (settings, is_ipv4) = (&wanted.settings, route.destination.addr().is_ipv4());
+        let settings = &wanted.settings;
+        let is_ipv4 = route.destination.addr().is_ipv4();
         let is_dynamic = if is_ipv4 { settings.dhcp.ipv4 } else { settings.dhcp.ipv6 || settings.slaac };
         let has_address = self.snapshot.global_addresses(link.index).any(|net| net.addr().is_ipv4() == is_ipv4);
         let source = self.snapshot.addresses.iter().find(|entry| Some(entry.address.addr()) == route.source);

@@ -10,7 +10,8 @@ impl<'a> Planner<'a> {
     /// Returns the wanted links that exist and stay. One whose options have changed is deleted and created anew, since
     /// the kernel changes few of them on a link in use.
     pub(super) fn create_and_delete(&mut self, wanted: &'a [DesiredLink]) -> Vec<Managed<'a>> {
-        let (snapshot, old) = (self.snapshot, self.old);
+        let snapshot = self.snapshot;
+        let old = self.old;
         for (name, created) in &old.created {
             let Some(link) = snapshot.named(name) else { continue };
             self.plan.record.created.insert(name.clone(), *created);
@@ -37,7 +38,8 @@ impl<'a> Planner<'a> {
 
     /// Configures the managed links, and undoes our changes to all others.
     pub(super) fn configure_links(&mut self, managed: &[Managed<'a>]) {
-        let (snapshot, old) = (self.snapshot, self.old);
+        let snapshot = self.snapshot;
+        let old = self.old;
         for link in &snapshot.links {
             if managed.iter().all(|(other, _)| other.index != link.index) && !old.created.contains_key(&link.name) {
                 self.mtu(link, None);

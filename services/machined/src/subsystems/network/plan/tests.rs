@@ -67,7 +67,9 @@ impl Model {
     fn create(&mut self, name: &str, kind: VirtualLink) {
         self.next_index += 1;
         let kind = matches!(kind, VirtualLink::Bond { .. }).then(|| "bond".to_owned());
-        let (index, name, address) = (self.next_index, name.to_owned(), vec![6; 6]);
+        let index = self.next_index;
+        let name = name.to_owned();
+        let address = vec![6; 6];
         self.kernel.links.push(Link { index, name, kind, address, mtu: 1500, ..Link::default() });
     }
 

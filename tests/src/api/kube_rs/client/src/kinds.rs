@@ -38,7 +38,8 @@ pub async fn all(client: &Client, corpus: &BTreeMap<String, Value>) -> (usize, V
         node::v1 as node, policy::v1 as policy, rbac::v1 as rbac, resource::v1 as resource,
         scheduling::v1 as scheduling, storage::v1 as storage,
     };
-    let (mut created, mut failures) = (0, Vec::new());
+    let mut created = 0;
+    let mut failures = Vec::new();
     each! { client, corpus, created, failures;
         cluster admission::MutatingWebhookConfiguration, cluster admission::ValidatingWebhookConfiguration,
         cluster admission::ValidatingAdmissionPolicy, cluster admission::ValidatingAdmissionPolicyBinding,

@@ -33,7 +33,8 @@ where
     K: Resource<DynamicType = ()> + Clone + Debug + Serialize + DeserializeOwned,
 {
     let label = |key: &str, value: &str| json!({"metadata": {"labels": {key: value}}});
-    let (merge, strategic) = (label("kube", "rs"), label("strategic", "yes"));
+    let merge = label("kube", "rs");
+    let strategic = label("strategic", "yes");
     let plain = PatchParams::default();
     let one = api.patch(name, &plain, &Patch::Merge(&merge)).await.context("merge patch")?;
     ensure!(one.labels()["kube"] == "rs", "{one:?}");

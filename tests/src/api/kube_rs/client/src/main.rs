@@ -84,7 +84,8 @@ async fn check_discovery(client: &Client) -> Result<()> {
         ensure!(kinds.1.subresources.iter().any(|(r, _)| r.plural.ends_with("scale")), "{kinds:?}");
     }
     let groups = |d: &Discovery| d.groups().map(|g| g.name().to_owned()).collect::<Vec<_>>();
-    let (mut a, mut b) = (groups(&found), groups(&one_by_one));
+    let mut a = groups(&found);
+    let mut b = groups(&one_by_one);
     a.sort();
     b.sort();
     ensure!(a == b && a.len() > 15, "{a:?} {b:?}");

@@ -61,7 +61,8 @@ async fn install(client: &Client) -> Result<()> {
 }
 
 async fn reconcile(widget: Arc<DynamicObject>, apis: Arc<Apis>) -> Result<Action, kube::Error> {
-    let (name, manager) = (widget.name_any(), PatchParams::apply("operator").force());
+    let name = widget.name_any();
+    let manager = PatchParams::apply("operator").force();
     let metadata = json!({"name": name, "ownerReferences": [widget.controller_owner_ref(&apis.resource)]});
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": widget.data["spec"]});
     apis.maps.patch(&name, &manager, &Patch::Apply(&map)).await?;
