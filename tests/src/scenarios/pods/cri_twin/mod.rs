@@ -23,7 +23,7 @@ use fields::Fields;
 /// Commands of kubectl for the running pods.
 const CHANGES: &[&str] = &[
     "exec plain -- /test-web exit 0",
-    "exec -i plain -- /test-web echo",
+    "exec -i plain -- /test-web cat /etc/hostname",
     "debug plain --profile=general --image=corten.local/test-web:v1 -c debugger --target=c -- /test-web sleep",
     r#"patch pod sized --subresource=resize -p {"spec":{"containers":[{"name":"live","resources":{"limits":{"cpu":"1500m"}}},{"name":"restarted","resources":{"requests":{"memory":"48Mi"}}}]}}"#,
 ];
