@@ -1,6 +1,7 @@
 //! The environment of a scenario: a running cluster and its clients.
 
 use std::io::Write;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
@@ -77,7 +78,8 @@ impl Context {
 
     /// Runs `trial` on this cluster, prints the consoles if it fails, and removes the cluster.
     pub fn run_and_remove(self, trial: impl FnOnce(&Context) -> Result<()>) -> Result<()> {
-        let outcome = trial(&self);
+        let outcome =
+            catch_unwind(AssertUnwindSafe(|| trial(&self))).unwrap_or_else(|_| bail!("the scenario panicked"));
         if outcome.is_err() {
             for node in &self.cluster.nodes {
                 println!("--- console of {}\n{}", node.name, tail(&self.console_of(node)));

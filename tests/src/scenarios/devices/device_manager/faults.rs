@@ -88,7 +88,7 @@ pub fn power_cut(lab: &mut Lab<'_>) -> Result<()> {
     lab.cut_power_and_boot()?;
     for (name, had) in before {
         let has = lab.until(&format!("a new container of {name}"), || {
-            let container = lab.get(PODS, name)?["status"]["containerStatuses"][0].take();
+            let container = lab.get(PODS, name)?["status"]["containerStatuses"][0].clone();
             ensure!(container["restartCount"] != 0 && container["state"]["running"].is_object(), "{container}");
             lab.inside(name)
         })?;

@@ -61,7 +61,7 @@ pub fn removal_in_use(lab: &Lab<'_>) -> Result<()> {
         lab.expect_event(name, "DeviceHealthy", &[])?;
         expect_health_in_status(lab, name, "Healthy")?;
         expect_gauges(lab, GPUS[index].1, &[("healthy", "1")])?;
-        let container = lab.get(PODS, name)?["status"]["containerStatuses"][0].take();
+        let container = lab.get(PODS, name)?["status"]["containerStatuses"][0].clone();
         ensure!(container["ready"] == true && container["restartCount"] == 0, "{name} has {container}");
     }
     Ok(())
@@ -70,7 +70,7 @@ pub fn removal_in_use(lab: &Lab<'_>) -> Result<()> {
 /// Waits until the kubelet reports this health for the device of a pod.
 fn expect_health_in_status(lab: &Lab<'_>, name: &str, health: &str) -> Result<()> {
     lab.until(&format!("the health in the status of {name}"), || {
-        let container = lab.get(PODS, name)?["status"]["containerStatuses"][0].take();
+        let container = lab.get(PODS, name)?["status"]["containerStatuses"][0].clone();
         ensure!(container["allocatedResourcesStatus"][0]["resources"][0]["health"] == health, "{container}");
         Ok(())
     })

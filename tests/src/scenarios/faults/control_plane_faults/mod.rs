@@ -148,7 +148,7 @@ impl<'a> Trial<'a> {
             let mut roles = Vec::new();
             for member in 0..MEMBERS {
                 let status = self.context.cortenctl_on(self.node(member), &["store", "status", "-o", "json"])?;
-                roles.push(serde_json::from_str::<Value>(&status)?[0]["role"].take());
+                roles.push(serde_json::from_str::<Value>(&status)?[0]["role"].clone());
             }
             ensure!(roles.iter().filter(|role| *role == "follower").count() == MEMBERS - 1, "{roles:?}");
             leader = roles.iter().position(|role| role == "leader").with_context(|| format!("{roles:?}"))?;

@@ -68,7 +68,7 @@ fn live(lab: &Lab<'_>) -> Result<()> {
     }
     lab.until("a forwarded port", || port_forward(lab.context))?;
     lab.until("the changes", || {
-        let debugger = lab.get(PODS, "plain")?["status"]["ephemeralContainerStatuses"][0].take();
+        let debugger = lab.get(PODS, "plain")?["status"]["ephemeralContainerStatuses"][0].clone();
         ensure!(debugger["state"]["running"].is_object(), "{debugger}");
         let sized = lab.get(PODS, "sized")?["status"]["containerStatuses"].take();
         let is_restarted = sized[1]["restartCount"] == 1 && sized[1]["ready"] == true;
@@ -78,7 +78,7 @@ fn live(lab: &Lab<'_>) -> Result<()> {
     // The container ends with its input.
     lab.context.kubectl_with_stdin(&["attach", "-i", "interactive", "-c", "once"], "text")?;
     lab.until("the end of the attached container", || {
-        let status = lab.get(PODS, "interactive")?["status"]["containerStatuses"][0].take();
+        let status = lab.get(PODS, "interactive")?["status"]["containerStatuses"][0].clone();
         ensure!(status["state"]["terminated"].is_object(), "{status}");
         Ok(())
     })?;
