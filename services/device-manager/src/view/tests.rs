@@ -355,7 +355,7 @@ fn no_history_gives_a_device_twice() {
 }
 
 #[test]
-#[ignore = "a long run"]
+#[ignore = "too slow for cargo verify; cargo long-runs runs it"]
 fn soak_no_history_gives_a_device_twice() {
     check_histories(10_000);
 }

@@ -114,7 +114,7 @@ fn packets_fare_as_the_specification_says_after_every_change() {
 }
 
 #[test]
-#[ignore = "a long run"]
+#[ignore = "too slow for cargo verify; cargo long-runs runs it"]
 fn soak_packets() {
     check_packets(1000);
 }

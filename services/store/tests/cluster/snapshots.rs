@@ -75,7 +75,7 @@ async fn large_snapshot_save_restore_and_transfer_use_bounded_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a long run"]
+#[ignore = "too slow for cargo verify; cargo long-runs runs it"]
 async fn soak_large_snapshot() {
     check_large_snapshot(1024).await;
 }

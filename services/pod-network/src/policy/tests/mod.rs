@@ -196,7 +196,7 @@ fn random_clusters_behave_as_specified_after_every_change() {
 }
 
 #[test]
-#[ignore = "a long run"]
+#[ignore = "too slow for cargo verify; cargo long-runs runs it"]
 fn soak_random_clusters() {
     check_random_clusters(1000);
 }

@@ -131,7 +131,7 @@ fn raft_safety_holds_under_faults() {
 }
 
 #[test]
-#[ignore = "a long run"]
+#[ignore = "too slow for cargo verify; cargo long-runs runs it"]
 fn soak_raft_safety() {
     check_seeds(rand::random::<u64>() >> 1, 1000);
 }

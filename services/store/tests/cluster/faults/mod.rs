@@ -260,7 +260,7 @@ async fn histories_under_faults() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a long run"]
+#[ignore = "too slow for cargo verify; cargo long-runs runs it"]
 async fn soak_histories_under_faults() {
     check_histories(200, rand::random::<u64>() >> 1).await;
 }
