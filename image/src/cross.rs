@@ -23,14 +23,14 @@ pub fn ensure_toolchain(arch: &Arch) -> Result<()> {
 /// rustup is missing, or cannot download it.
 pub fn ensure_standard_library(arch: &Arch) -> Result<()> {
     let target = arch.rust_target;
-    let root = root()?;
+    let root = root();
     // The directory selects the toolchain, through rust-toolchain.toml.
-    let folder = run(Command::new("rustc").args(["--print", "target-libdir", "--target", target]).current_dir(&root))?;
+    let folder = run(Command::new("rustc").args(["--print", "target-libdir", "--target", target]).current_dir(root))?;
     if Path::new(String::from_utf8(folder)?.trim()).is_dir() {
         return Ok(());
     }
     say(&format!("rustup target add {target}"));
-    let added = run(Command::new("rustup").args(["target", "add", target]).current_dir(&root));
+    let added = run(Command::new("rustup").args(["target", "add", target]).current_dir(root));
     added.map(drop).with_context(|| format!("Rust's standard library for {target} is missing and cannot be installed"))
 }
 
@@ -42,7 +42,7 @@ pub fn tool(arch: &Arch, name: &str) -> Command {
 /// Returns `cargo rustc` for `arch`. Naming the target, even the host's, keeps the result apart from other builds.
 pub fn cargo_rustc(arch: &Arch) -> Result<Command> {
     let mut command = cargo();
-    command.args(["rustc", "--target", arch.rust_target]).current_dir(root()?);
+    command.args(["rustc", "--target", arch.rust_target]).current_dir(root());
     if arch != arch::NATIVE {
         let target = arch.rust_target.to_uppercase().replace('-', "_");
         command.env(format!("CARGO_TARGET_{target}_LINKER"), prefix(arch) + "gcc");

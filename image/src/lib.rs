@@ -127,7 +127,7 @@ pub fn build(request: &Request) -> Result<Built> {
 /// # Errors
 /// A tool is missing and cannot be installed, Debian is out of reach, or the build fails.
 pub fn build_named(request: &Request, name: &str) -> Result<Built> {
-    build_in(request, &workspace_root()?.join(".corten/image").join(name), &[])
+    build_in(request, &workspace_root().join(".corten/image").join(name), &[])
 }
 
 /// Builds only the UKI of an image in whose root file system these programs are replaced, as `out/corten.efi`.
@@ -220,7 +220,7 @@ fn fetch_packages(board: &boards::Board, refresh: bool) -> Result<packages::Pack
 }
 
 fn package_cache() -> Result<PathBuf> {
-    Ok(workspace_root()?.join(".corten/cache/packages"))
+    Ok(workspace_root().join(".corten/cache/packages"))
 }
 
 /// Lists the source packages of an image, without their dependencies.

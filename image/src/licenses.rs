@@ -26,7 +26,7 @@ const STATIC_LIBRARIES: [&str; 2] = ["libc.a", "libgcc_eh.a"];
 pub fn write(images: &[Built], folder: &Path) -> Result<()> {
     let mut tree = Tree::default();
     for name in ["LICENSE", "NOTICE"] {
-        tree.file(name, 0o644, &root()?.join(name));
+        tree.file(name, 0o644, &root().join(name));
     }
     for image in images {
         for package in &image.shipped {
@@ -37,7 +37,7 @@ pub fn write(images: &[Built], folder: &Path) -> Result<()> {
     for (path, file) in files_below(Path::new("/usr/share/common-licenses"))? {
         tree.file(&format!("debian/common-licenses/{path}"), 0o644, &file);
     }
-    let sysroot = text(Command::new("rustc").args(["--print", "sysroot"]).current_dir(root()?))?;
+    let sysroot = text(Command::new("rustc").args(["--print", "sysroot"]).current_dir(root()))?;
     tree.file("rust/COPYRIGHT.html", 0o644, &Path::new(&sysroot).join("share/doc/rust/COPYRIGHT-library.html"));
     add_crates(&mut tree)?;
     tree.write_to(folder)

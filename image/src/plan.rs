@@ -150,7 +150,7 @@ pub fn root(parts: &Parts) -> Result<Tree> {
     tree.bytes(pci_ids::PATH, 0o644, pci_ids::trim(&String::from_utf8_lossy(&names), parts.is_virtual));
     tree.bytes("usr/share/corten/images/pause.tar", 0o644, parts.pause);
     let release = release::Release {
-        version: crate::workspace::version()?,
+        version: crate::workspace::version(),
         kernel: parts.kernel.to_owned(),
         ..release::Release::of_source(parts.board)
     };

@@ -68,5 +68,5 @@ fn files_of_suite(suite: Archive, packages: &[&str], paths: &[&str]) -> Result<V
 
 fn fetch(from: Archive, names: &[&str]) -> Result<packages::Packages> {
     let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-    packages::fetch(&workspace_root()?.join(".corten/cache/programs"), from, arch::NATIVE, &names, false)
+    packages::fetch(&workspace_root().join(".corten/cache/programs"), from, arch::NATIVE, &names, false)
 }

@@ -19,7 +19,7 @@ pub fn document(board: &Board, packages: &[Package]) -> Result<Vec<u8>> {
     let mut parts: Vec<Value> = packages.iter().map(|p| debian_package(board, p)).collect::<Result<_>>()?;
     parts.extend(crates(&metadata(false)?, PROGRAMS)?.iter().map(crate_package));
     let describes: Vec<Value> = parts.iter().map(|part| relationship("SPDXRef-DOCUMENT", part)).collect();
-    let version = version()?;
+    let version = version();
     let document = json!({
         "spdxVersion": "SPDX-2.3",
         "dataLicense": "CC0-1.0",

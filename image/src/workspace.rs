@@ -1,18 +1,17 @@
 //! Access to the cargo workspace, and the fixed timestamp of an image's files.
 
 use anyhow::{Context, Result, ensure};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The root of the workspace this program was built from.
-pub fn root() -> Result<PathBuf> {
-    let here = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
-    here.parent().map(PathBuf::from).context("the image crate lies in the workspace's root")
+pub fn root() -> &'static Path {
+    Path::new(env!("CARGO_WORKSPACE_DIR").trim_end_matches('/'))
 }
 
 /// Returns the version and commit of an image that is built now, such as `0.2.0+1a2b3c4d`.
-pub fn version() -> Result<String> {
-    Ok(build_version::of_checkout(&root()?))
+pub fn version() -> String {
+    build_version::of_checkout(root())
 }
 
 /// Returns a command for the cargo that started this program, or else the one in `PATH`.
@@ -40,7 +39,7 @@ pub fn host_binaries(names: &[&str]) -> Result<PathBuf> {
     crate::ensure_tools(crate::COMPILERS)?;
     let mut command = cargo();
     command.args(["build", "--workspace"]).args(names.iter().flat_map(|name| ["--bin", name]));
-    let status = command.current_dir(root()?).status().context("run cargo")?;
+    let status = command.current_dir(root()).status().context("run cargo")?;
     ensure!(status.success(), "cargo build of the programs failed");
     Ok(target_dir()?.join("debug"))
 }
@@ -48,7 +47,7 @@ pub fn host_binaries(names: &[&str]) -> Result<PathBuf> {
 /// `cargo metadata` as JSON.
 pub fn metadata(no_deps: bool) -> Result<serde_json::Value> {
     let mut command = cargo();
-    command.args(["metadata", "--format-version=1"]).current_dir(root()?);
+    command.args(["metadata", "--format-version=1"]).current_dir(root());
     if no_deps {
         command.arg("--no-deps");
     }

@@ -99,15 +99,9 @@ const FILE: &str = "cluster.json";
 /// QEMU's DHCP server has this many leases.
 const QEMU_NODES_MAX: u8 = 16;
 
-/// Returns the root of the Cargo workspace.
-pub fn workspace() -> PathBuf {
-    let crate_folder = Path::new(env!("CARGO_MANIFEST_DIR"));
-    crate_folder.parent().unwrap_or(crate_folder).to_owned()
-}
-
 /// Returns the state directory of the named cluster.
 pub fn folder(name: &str) -> PathBuf {
-    workspace().join(".corten").join(name)
+    image::workspace_root().join(".corten").join(name)
 }
 
 impl Cluster {

@@ -26,7 +26,7 @@ pub fn run() -> Result<()> {
 fn check(program: &'static str, version: &str, words: &str) -> Result<()> {
     let Some(folder) = packages::programs(&[&format!("{program}={version}")])? else { return Ok(()) };
     let mut command = Command::new(folder.join(program));
-    let status = command.args(words.split(' ')).current_dir(image::workspace_root()?).status().context(program)?;
+    let status = command.args(words.split(' ')).current_dir(image::workspace_root()).status().context(program)?;
     ensure!(status.success(), "{program} {words}: {status}");
     Ok(())
 }

@@ -255,7 +255,7 @@ fn production_files(path: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn literal_field_paths_exist_in_the_schema() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask/ is in the workspace");
+    let root = image::workspace_root();
     let mut checked = 0;
     let mut errors = Vec::new();
     for file in CRATES.iter().flat_map(|name| production_files(&root.join(name).join("src"))) {

@@ -9,7 +9,6 @@ mod step;
 #[cfg(test)]
 mod tidy;
 mod verify;
-mod workspace;
 
 use std::process::ExitCode;
 

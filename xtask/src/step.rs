@@ -5,8 +5,6 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use crate::workspace;
-
 /// How long output may still arrive after the command has ended. A process that a failed test has left behind can keep
 /// the pipe open for ever.
 const LINGER: Duration = Duration::from_secs(2);
@@ -69,7 +67,7 @@ impl Outcome {
 /// Returns cargo with these arguments, which are separated by single spaces.
 pub fn cargo(words: &str) -> Command {
     let mut command = image::cargo();
-    command.args(words.split(' ')).current_dir(workspace::root());
+    command.args(words.split(' ')).current_dir(image::workspace_root());
     // Escape sequences would hide the counts.
     command.env_remove("CLICOLOR_FORCE");
     command

@@ -4,9 +4,10 @@
 mod portability;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
+use image::workspace_root as root;
 use serde_json::Value;
 
 const FILE_LINES_MAX: usize = 800;
@@ -37,10 +38,6 @@ const FAULTS: [&str; 3] = [
     "top modules in an import cycle",
 ];
 
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask/ is inside the workspace").to_owned()
-}
-
 fn metadata() -> Value {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--format-version=1", "--no-deps", "--offline"])
@@ -62,7 +59,7 @@ fn files(patterns: &[&str]) -> Vec<(String, String)> {
     let output = Command::new("git")
         .args(["ls-files", "--cached", "--others", "--exclude-standard"])
         .args(patterns)
-        .current_dir(&root)
+        .current_dir(root)
         .output()
         .expect("git lists the files");
     let names = String::from_utf8(output.stdout).expect("file names are UTF-8");

@@ -9,7 +9,6 @@ use anyhow::{Result, ensure};
 use image::Tool;
 
 use crate::step::{self, Outcome};
-use crate::workspace;
 
 /// Host tools for the checks: git lists the files, etcd is the store's peer, faketime moves clocks, nbdkit drops
 /// unflushed writes, and pip installs the official Python client. The package names are the same in Debian 12 and 13.
@@ -104,7 +103,7 @@ pub fn run() -> Result<()> {
 pub fn install() -> Result<()> {
     image::ensure_tools(TOOLS)?;
     let fixtures = image::package_folder("golang-k8s-api-dev", "usr/share/gocode/src/k8s.io/api/testdata/HEAD")?;
-    let link = workspace::root().join(".corten/wire-fixtures");
+    let link = image::workspace_root().join(".corten/wire-fixtures");
     if link.is_symlink() {
         fs::remove_file(&link)?;
     }

@@ -1,7 +1,7 @@
 //! Load generation: a job defines the n-th request, and connections take indices until none is left.
 
 use super::connection::{Connection, Endpoint};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use http::Method;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
@@ -225,6 +225,7 @@ async fn watch(
         while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
             let line: Vec<u8> = rest.drain(..=end).collect();
             let event: Value = serde_json::from_slice(&line)?;
+            ensure!(event["type"] != "ERROR", "the watch failed: {}", event["object"]["message"]);
             if let Some(sent) = event["object"]["data"]["value"].as_str().and_then(|text| text.parse().ok()) {
                 latencies.push(now.saturating_sub(Duration::from_nanos(sent)));
             }

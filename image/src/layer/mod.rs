@@ -22,7 +22,7 @@ pub fn build(request: &Request, file: &Path) -> Result<PathBuf> {
     let board = boards::board(&request.board)?;
     let recipe = Recipe::read(file, board.arch).with_context(|| file.display().to_string())?;
     ensure_tools(crate::TOOLS)?;
-    let out = workspace_root()?.join(".corten/layers");
+    let out = workspace_root().join(".corten/layers");
     let work = out.join(format!("{}.work", recipe.name));
     tree::remove(&work)?;
     std::fs::create_dir_all(&work)?;

@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn the_shipped_recipes_are_valid() {
-        for entry in std::fs::read_dir(crate::workspace_root().unwrap().join("layers")).unwrap() {
+        for entry in std::fs::read_dir(crate::workspace_root().join("layers")).unwrap() {
             let recipe = Recipe::read(&entry.unwrap().path(), arch::NATIVE).unwrap();
             assert!(recipe.files.keys().all(|path| !path.contains('{')), "{recipe:?}");
         }

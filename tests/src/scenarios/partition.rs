@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn verify_runs_each_partition_once() {
-        let steps = std::fs::read_to_string(qemu::cluster::workspace().join("xtask/src/verify.rs")).unwrap();
+        let steps = std::fs::read_to_string(image::workspace_root().join("xtask/src/verify.rs")).unwrap();
         for partition in Partition::value_variants() {
             let flag = format!("--partition {}\"", partition.to_possible_value().unwrap().get_name());
             assert_eq!(steps.matches(flag.as_str()).count(), 1, "{flag}");

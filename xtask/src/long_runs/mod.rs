@@ -5,7 +5,7 @@ mod table;
 
 use anyhow::{Result, ensure};
 
-use crate::{step, verify, workspace};
+use crate::{step, verify};
 use record::{FILE, Record};
 
 #[derive(clap::Args)]
@@ -25,7 +25,7 @@ pub fn run(options: &Options) -> Result<()> {
     if options.check {
         return ensure_passed();
     }
-    let mut record = Record::read(workspace::root())?;
+    let mut record = Record::read(image::workspace_root())?;
     let mut runs = table::runs()?;
     for filter in &options.filter {
         ensure!(runs.iter().any(|run| run.contains(filter)), "no run matches {filter:?}; --list shows them");
@@ -58,7 +58,7 @@ pub fn run(options: &Options) -> Result<()> {
 /// # Errors
 /// Names the runs that have not passed on the code of this checkout.
 pub fn ensure_passed() -> Result<()> {
-    let record = Record::read(workspace::root())?;
+    let record = Record::read(image::workspace_root())?;
     // This answer needs no build.
     let has_any = record.passes.keys().any(|run| record.is_current(run));
     ensure!(has_any, "no long run has passed on this code; run `cargo long-runs`");

@@ -111,6 +111,6 @@ mod tests {
 
     #[test]
     fn the_committed_record_is_valid() {
-        Record::read(crate::workspace::root()).unwrap();
+        Record::read(image::workspace_root()).unwrap();
     }
 }

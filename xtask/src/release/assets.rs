@@ -9,7 +9,6 @@ use arch::Arch;
 use image::{Built, Tool, run};
 
 use super::VERSION;
-use crate::workspace;
 
 /// The directory of the result, in the checkout.
 pub const FOLDER: &str = ".corten/assets";
@@ -39,7 +38,7 @@ pub fn architectures(boards: &[String]) -> Result<Vec<&'static Arch>> {
 /// A tool cannot be installed, Debian is out of reach, or a build fails.
 pub fn write(boards: &[String]) -> Result<()> {
     image::ensure_tools(TOOLS)?;
-    let folder = workspace::root().join(FOLDER);
+    let folder = image::workspace_root().join(FOLDER);
     image::remove(&folder)?;
     fs::create_dir_all(&folder)?;
     let images: Vec<Built> = boards.iter().map(|board| write_board(board, &folder)).collect::<Result<_>>()?;

@@ -12,7 +12,6 @@ use arch::Arch;
 use image::{Tool, remove, run};
 
 use super::{assets, git};
-use crate::workspace;
 
 const TOOLS: &[Tool] = &[Tool::new("mmdebstrap", "mmdebstrap"), Tool::new("unshare", "util-linux")];
 
@@ -59,7 +58,7 @@ impl BuildRoot {
 
     /// Uses git without the host's settings, which could convert line ends.
     fn copy_commit(&self) -> Result<()> {
-        let source = workspace::root().to_string_lossy();
+        let source = image::workspace_root().to_string_lossy();
         let steps: [&[&str]; _] = [
             &["init", "--template="],
             &["fetch", "--depth=1", &source, "HEAD"],
@@ -79,7 +78,7 @@ impl BuildRoot {
     fn copy_crates(&self) -> Result<()> {
         let mut command = image::cargo();
         command.args(["vendor", "--locked", "--versioned-dirs", "--respect-source-config"]);
-        run(command.arg(self.folder.join(VENDOR)).current_dir(workspace::root()))?;
+        run(command.arg(self.folder.join(VENDOR)).current_dir(image::workspace_root()))?;
         let home = self.folder.join(CARGO_HOME);
         fs::create_dir_all(&home)?;
         let config = format!("source.crates-io.replace-with = 'vendor'\nsource.vendor.directory = '/{VENDOR}'\n");
@@ -89,7 +88,7 @@ impl BuildRoot {
     /// Leaves out optional components: `rust-src` changes the paths in panics, and `rustfmt` the lines of bindings.
     fn copy_rust(&self, architectures: &[&Arch]) -> Result<()> {
         architectures.iter().try_for_each(|arch| image::ensure_standard_library(arch))?;
-        let sysroot = run(Command::new("rustc").args(["--print", "sysroot"]).current_dir(workspace::root()))?;
+        let sysroot = run(Command::new("rustc").args(["--print", "sysroot"]).current_dir(image::workspace_root()))?;
         let sysroot = PathBuf::from(String::from_utf8(sysroot)?.trim());
         let rust = self.folder.join(RUST);
         remove(&rust)?;

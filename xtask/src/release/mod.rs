@@ -14,7 +14,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use image::run as output;
 use nix::sys::stat::{Mode, umask};
 
-use crate::{long_runs, workspace};
+use crate::long_runs;
 use build_root::BuildRoot;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -50,8 +50,8 @@ pub fn run(options: &Options) -> Result<()> {
     ensure!(!folder.exists(), "{} exists; remove it, or choose another --output", folder.display());
     let changes = git(&["status", "--porcelain"])?;
     ensure!(changes.is_empty(), "a release is made from a commit, but these files differ from it:\n{changes}");
-    let changelog = fs::read_to_string(workspace::root().join("CHANGELOG.md")).context("CHANGELOG.md")?;
-    let notes = notes::from_changelog(&changelog, &image::version()?, *draft)?;
+    let changelog = fs::read_to_string(image::workspace_root().join("CHANGELOG.md")).context("CHANGELOG.md")?;
+    let notes = notes::from_changelog(&changelog, &image::version(), *draft)?;
     if !draft {
         long_runs::ensure_passed().map_err(|error| anyhow!("{error:#}\n--draft does without them"))?;
     }
@@ -90,5 +90,5 @@ fn write_checksums(folder: &Path) -> Result<()> {
 }
 
 fn git(words: &[&str]) -> Result<String> {
-    Ok(String::from_utf8(output(Command::new("git").args(words).current_dir(workspace::root()))?)?)
+    Ok(String::from_utf8(output(Command::new("git").args(words).current_dir(image::workspace_root()))?)?)
 }

@@ -101,7 +101,7 @@ pub async fn run(stack: Stack) -> Result<()> {
 
 /// Parses the files that `selection` names, or all if it is empty.
 fn selected(selection: &[String], upstream: bool) -> Result<Vec<(String, File)>> {
-    let folder = qemu::cluster::workspace().join("tests/src/api/extension/cases");
+    let folder = image::workspace_root().join("tests/src/api/extension/cases");
     let mut names = selection.to_vec();
     if names.is_empty() {
         let paths = fs::read_dir(&folder)?.flatten().map(|entry| entry.path());

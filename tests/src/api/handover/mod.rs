@@ -29,7 +29,7 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     let Some(upstream) = packages::programs(packages::KUBERNETES)? else { return Ok(()) };
     let modules = packages::python(PROVIDER)?;
     let own = stack.components.clone();
-    let script = qemu::cluster::workspace().join("tests/src/api/handover/openid.py");
+    let script = image::workspace_root().join("tests/src/api/handover/openid.py");
     let python = format!("PYTHONPATH='{}' python3 '{}'", modules.display(), script.display());
     let write = |name: &str| WRITE.replace("OWN", name).replace("OPENID", &python);
     let mut provider = start_provider(&stack, &python)?;

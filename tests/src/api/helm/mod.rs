@@ -20,7 +20,7 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     let Some(helm) = packages::programs(&[HELM])? else { return Ok(()) };
     let hollow_nodes = hollow::start_with_controllers(&mut stack, NODES, POD_START_DELAY).await?;
     for chart in ["chart", "widget"] {
-        symlink(qemu::cluster::workspace().join("tests/src/api/helm").join(chart), stack.path(chart))?;
+        symlink(image::workspace_root().join("tests/src/api/helm").join(chart), stack.path(chart))?;
     }
     let output = shell::run(&stack, include_str!("session.txt"), Some(&helm));
     hollow_nodes.abort();

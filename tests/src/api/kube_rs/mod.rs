@@ -18,7 +18,7 @@ fn build() -> Result<PathBuf> {
     let target = image::target_dir()?.join("kube-rs");
     let status = image::cargo()
         .args(["build", "--quiet", "--locked", "--manifest-path"])
-        .arg(qemu::cluster::workspace().join("tests/src/api/kube_rs/client/Cargo.toml"))
+        .arg(image::workspace_root().join("tests/src/api/kube_rs/client/Cargo.toml"))
         .arg("--target-dir")
         .arg(&target)
         .status()
@@ -31,7 +31,7 @@ fn drive(stack: &Stack, program: &Path) -> Result<()> {
     let status = Command::new(program)
         .arg(format!("https://{}", stack.api_address()))
         .args(["ca.crt", "admin.crt", "admin.key"].map(|name| stack.path(name)))
-        .arg(qemu::cluster::workspace().join("tests/src/api/golden"))
+        .arg(image::workspace_root().join("tests/src/api/golden"))
         .status()
         .with_context(|| program.display().to_string())?;
     ensure!(status.success(), "kube-rs-check: {status}");

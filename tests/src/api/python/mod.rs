@@ -21,7 +21,7 @@ pub async fn with_kopf(stack: Stack) -> Result<()> {
     let mut kopf = Command::new("python3");
     kopf.env("PYTHONPATH", modules).env("KUBECONFIG", stack.path("admin.conf")).current_dir(stack.path(""));
     kopf.args(["-B", "-m", "kopf", "run", "--all-namespaces", "--peering=default", "--verbose"]);
-    kopf.arg(qemu::cluster::workspace().join("tests/src/api/python/kopf_operator.py"));
+    kopf.arg(image::workspace_root().join("tests/src/api/python/kopf_operator.py"));
     kopf.env("WEBHOOK_PORT", qemu::ports::free()?.to_string()).stderr(File::create(stack.path("kopf.log"))?);
     let mut operator = kopf.spawn().context("python3")?;
     let outcome = shell::run(&stack, include_str!("kopf.txt"), None);
@@ -37,7 +37,7 @@ pub async fn run(stack: Stack) -> Result<()> {
 }
 
 fn drive(stack: &Stack, modules: &Path, script: &str) -> Result<()> {
-    let own = qemu::cluster::workspace().join("tests/src/api");
+    let own = image::workspace_root().join("tests/src/api");
     let status = Command::new("python3")
         .env("PYTHONPATH", modules)
         .arg("-B")

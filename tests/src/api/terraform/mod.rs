@@ -17,7 +17,7 @@ const POD_START_DELAY: Duration = Duration::from_millis(20);
 
 pub async fn run(mut stack: Stack) -> Result<()> {
     let Some(programs) = packages::programs(TERRAFORM)? else { return Ok(()) };
-    let own = qemu::cluster::workspace().join("tests/src/api/terraform/main.tf");
+    let own = image::workspace_root().join("tests/src/api/terraform/main.tf");
     symlink(own, stack.path("main.tf"))?;
     symlink(programs.with_file_name("plugins"), stack.path("plugins"))?;
     let hollow_nodes = hollow::start_with_controllers(&mut stack, 1, POD_START_DELAY).await?;

@@ -90,7 +90,7 @@ pub fn nvidia(context: &Context) -> Result<()> {
         println!("  compiling NVIDIA's driver, which takes minutes");
         let mut command = Command::new(image::host_binaries(&["image"])?.join("image"));
         command.args([board, "--layer", "layers/nvidia.toml", "--secure-boot", ".corten/test-keys"]);
-        let printed = output(command.current_dir(image::workspace_root()?))?;
+        let printed = output(command.current_dir(image::workspace_root()))?;
         let layer = fs::read(printed.trim()).with_context(|| format!("the layer {printed:?}"))?;
         up::boot(&machine.cluster, &machine.artifacts, Instant::now())?;
 
@@ -265,7 +265,7 @@ fn build(machine: &Context, recipe: &str) -> Result<Vec<u8>> {
     let image = &machine.artifacts.image;
     let board = image.board.name.clone();
     let secure_boot = image.secure_boot.clone();
-    let recipe = image::workspace_root()?.join(format!("tests/layers/{recipe}.toml"));
+    let recipe = image::workspace_root().join(format!("tests/layers/{recipe}.toml"));
     Ok(fs::read(image::build_layer(&image::Request { board, secure_boot, ..Default::default() }, &recipe)?)?)
 }
 

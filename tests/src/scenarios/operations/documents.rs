@@ -13,7 +13,7 @@ pub const IMAGE: (&str, &str) = ("image=nginx", "image=corten.local/test-web:v1"
 const IMAGE_FIELD: (&str, &str) = ("image: nginx", "image: corten.local/test-web:v1");
 
 pub fn run(context: &Context) -> Result<()> {
-    let root = qemu::cluster::workspace();
+    let root = image::workspace_root();
     let mut pages = vec![root.join("README.md")];
     for entry in fs::read_dir(root.join("docs")).context("docs")? {
         pages.push(entry?.path());

@@ -71,7 +71,7 @@ pub async fn run(stack: Stack) -> Result<()> {
 
 /// Reads the definitions below `folder`, or our own.
 pub fn definitions(folder: Option<&Path>) -> Result<Vec<Value>> {
-    let own = || qemu::cluster::workspace().join("tests/src/api/extension/corpus");
+    let own = || image::workspace_root().join("tests/src/api/extension/corpus");
     let mut found = Vec::new();
     read(&folder.map_or_else(own, PathBuf::from), &mut found)?;
     found.retain(|document| document["kind"] == "CustomResourceDefinition");

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
-use qemu::cluster::{folder, workspace};
+use qemu::cluster::folder;
 use qemu::drivers::PidFile;
 use qemu::hardware::{Boot, DEFAULT_BOARD};
 use qemu::{Hardware, up};
@@ -230,7 +230,7 @@ fn follow(context: &Context, reader: &Reader, steps: &[Step], consoles: &[impl A
 }
 
 fn read_page() -> Result<String> {
-    fs::read_to_string(workspace().join(PAGE)).context(PAGE)
+    fs::read_to_string(image::workspace_root().join(PAGE)).context(PAGE)
 }
 
 /// Fails unless the sections with commands are exactly those that the paths run.

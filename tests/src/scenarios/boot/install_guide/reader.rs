@@ -8,7 +8,6 @@ use std::thread;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use nix::sched::{CloneFlags, unshare};
-use qemu::cluster::workspace;
 use qemu::{Node, forward};
 
 use super::page;
@@ -50,7 +49,10 @@ impl Reader {
         for (name, _) in image::cargo().get_envs() {
             command.env_remove(name);
         }
-        command.args([SECTION_TIMEOUT, "bash", "-c", &script]).current_dir(workspace()).stdin(Stdio::null());
+        command
+            .args([SECTION_TIMEOUT, "bash", "-c", &script])
+            .current_dir(image::workspace_root())
+            .stdin(Stdio::null());
         let status = command.env_remove("KUBECONFIG").env_remove("CORTENCONFIG").status().context("timeout")?;
         ensure!(status.success(), "the shell ended with {status}");
         Ok(())

@@ -25,9 +25,9 @@ impl EarlierBuild {
 }
 
 fn build(name: &str, board: &str) -> Result<PathBuf> {
-    let root = image::workspace_root()?;
+    let root = image::workspace_root();
     let git = |folder: &Path, arguments: &[&str]| output(Command::new("git").current_dir(folder).args(arguments));
-    let commit = git(&root, &["rev-parse", "--verify", &format!("{name}^{{commit}}")]);
+    let commit = git(root, &["rev-parse", "--verify", &format!("{name}^{{commit}}")]);
     let commit = commit.with_context(|| format!("{name} is neither a directory nor a commit of this clone"))?;
     let folder = root.join(".corten/earlier").join(commit.trim()).join(board);
     if folder.exists() {

@@ -25,7 +25,7 @@ pub fn run(context: &Context) -> Result<()> {
         ("CORTENCONFIG", context.cluster.machine_credentials()),
         ("KUBECONFIG", context.cluster.kubeconfig()),
         ("SBOM", context.artifacts.image.sbom.clone()),
-        ("SOURCE", qemu::cluster::workspace()),
+        ("SOURCE", image::workspace_root().to_owned()),
         ("UPSTREAM", upstream),
     ];
     shell::run_in(tempfile::tempdir()?.path(), include_str!("session.txt"), &variables)
