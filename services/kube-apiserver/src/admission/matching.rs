@@ -112,7 +112,7 @@ impl Matcher {
         if request.is("", "namespaces") && request.operation != Operation::Delete {
             return Ok(selector.matches(meta::labels(request.object)));
         }
-        Ok(selector.is_empty() || name.is_empty() || selector.matches(namespace(cx, name).await?.labels.as_ref()))
+        Ok(selector.is_empty() || name.is_empty() || namespace(cx, name).await?.labels.are_selected_by(selector))
     }
 }
 

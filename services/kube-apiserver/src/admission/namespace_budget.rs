@@ -114,7 +114,7 @@ pub(super) fn is_paced(user: &UserInfo, group: &str, plural: &str) -> bool {
 
 pub(super) async fn factor(cx: &Context<'_>, namespace: &str) -> Result<Factor, ApiError> {
     let namespace = get_object(cx, "", "namespaces", "", namespace).await?;
-    Ok(Factor::of(namespace.as_ref().and_then(|found| found.labels.as_ref()?.get(budget::LABEL)?.as_str())))
+    Ok(Factor::of(namespace.as_ref().and_then(|found| found.labels.get(budget::LABEL))))
 }
 
 pub(super) fn throttled(wait: Duration) -> ApiError {

@@ -1,9 +1,10 @@
 //! Copies the node's zone and region labels to its pods, so that the downward API can expose them (KEP-4742).
 
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use super::{AdmissionFuture, AdmissionRequest, Operation, Plugin, get_object};
 use crate::context::Context;
+use crate::storage::labels::Labels;
 use api_resources::strategy::tree::{object, set, str_at};
 
 const LABELS: [&str; 2] = ["topology.kubernetes.io/region", "topology.kubernetes.io/zone"];
@@ -19,7 +20,7 @@ impl Plugin for PodTopologyLabels {
         Box::pin(async move {
             let Some(node) = node_of(request).map(str::to_owned) else { return Ok(()) };
             if let Some(found) = get_object(cx, "", "nodes", "", &node).await? {
-                copy_topology_labels(request.object, found.labels.as_ref());
+                copy_topology_labels(request.object, &found.labels);
             }
             Ok(())
         })
@@ -41,9 +42,9 @@ fn node_of<'a>(request: &'a AdmissionRequest<'_>) -> Option<&'a str> {
     Some(name).filter(|name| !name.is_empty())
 }
 
-fn copy_topology_labels(obj: &mut Value, node: Option<&Map<String, Value>>) {
-    for (key, value) in node.into_iter().flatten().filter(|(key, _)| LABELS.contains(&key.as_str())) {
-        set(object(object(obj, "metadata"), "labels"), key, value.clone());
+fn copy_topology_labels(obj: &mut Value, node: &Labels) {
+    for (key, value) in LABELS.into_iter().filter_map(|key| Some((key, node.get(key)?))) {
+        set(object(object(obj, "metadata"), "labels"), key, value);
     }
 }
 
@@ -56,10 +57,10 @@ mod tests {
     fn pod_inherits_node_topology_labels() {
         let node = json!({"topology.kubernetes.io/zone": "a", "kubernetes.io/hostname": "n"});
         let mut pod = json!({"metadata": {"labels": {"app": "x", "topology.kubernetes.io/zone": "b"}}});
-        copy_topology_labels(&mut pod, node.as_object());
+        copy_topology_labels(&mut pod, &Labels::new(node.as_object()));
         assert_eq!(pod["metadata"]["labels"], json!({"app": "x", "topology.kubernetes.io/zone": "a"}));
         let mut binding = json!({"metadata": {}});
-        copy_topology_labels(&mut binding, None);
+        copy_topology_labels(&mut binding, &Labels::default());
         assert_eq!(binding, json!({"metadata": {}}));
     }
 }

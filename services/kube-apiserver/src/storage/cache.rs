@@ -292,12 +292,13 @@ impl Cache {
         self.weights.of(namespace)
     }
 
-    /// The objects whose key starts with `prefix`, in key order.
-    pub fn range<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Arc<Stored>> {
-        self.items
-            .range::<str, _>((Bound::Included(prefix), Bound::Unbounded))
-            .take_while(move |(key, _)| key.starts_with(prefix))
-            .map(|(_, object)| object)
+    /// The objects whose key starts with `prefix`, in key order. It is empty, or a namespace and a slash.
+    pub fn range(&self, prefix: &str) -> impl Iterator<Item = &Arc<Stored>> {
+        // '0' follows '/'. With both ends known, the keys between them need not be read.
+        let end = prefix.strip_suffix('/').map(|namespace| format!("{namespace}0"));
+        debug_assert!(end.is_some() || prefix.is_empty(), "{prefix:?}");
+        let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        self.items.range::<str, _>((Bound::Included(prefix), end)).map(|(_, object)| object)
     }
 
     /// Returns the cursor after the newest event.
@@ -482,12 +483,14 @@ mod tests {
             [
                 ("a/x".into(), object("x", 1, "")),
                 ("a/y".into(), object("y", 2, "")),
+                ("a-b/z".into(), object("z", 3, "")),
+                ("a0/z".into(), object("z", 3, "")),
                 ("ab/z".into(), object("z", 3, "")),
             ],
             3,
         );
         assert_eq!(cache.range("a/").map(|o| o.name.as_str()).collect::<Vec<_>>(), ["x", "y"]);
-        assert_eq!(cache.range("").count(), 3);
+        assert_eq!(cache.range("").count(), 5);
         cache.advance(9);
         cache.advance(4);
         assert_eq!(cache.revision(), 9);

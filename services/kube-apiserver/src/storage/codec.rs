@@ -1,6 +1,7 @@
 //! Serialization of stored objects. One JSON text serves both clients and the store. It is stored without a
 //! resourceVersion; the key's revision is spliced in for clients.
 
+use super::labels::Labels;
 use api_resources::custom::Custom;
 use api_resources::errors::ApiError;
 use api_resources::protobuf;
@@ -25,7 +26,7 @@ pub struct Stored {
     pub(super) uid: Option<Uuid>,
     /// The object has a deletionTimestamp.
     pub terminating: bool,
-    pub labels: Option<Map<String, Value>>,
+    pub labels: Labels,
     /// The kind's selectable fields besides name and namespace. Those of a custom kind are nameless, in its order.
     pub fields: Vec<(&'static str, String)>,
     /// The JSON text, resourceVersion included.
@@ -212,7 +213,7 @@ pub fn draft(res: &Resource, object: &mut Value) -> Stored {
         name: meta::name(object).to_string(),
         uid: uuid(meta::uid(object)),
         terminating: meta::deletion_timestamp(object).is_some(),
-        labels: meta::labels(object).filter(|l| !l.is_empty()).cloned(),
+        labels: Labels::new(meta::labels(object)),
         fields: match &res.custom {
             Some(custom) => custom.field_values(object).map(|value| ("", value)).collect(),
             None => (res.strategy.selectable_fields)(object),

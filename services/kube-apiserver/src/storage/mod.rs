@@ -16,6 +16,7 @@ pub mod connector;
 pub mod encryption;
 pub mod etcd;
 pub mod keys;
+pub mod labels;
 mod metrics;
 mod pending_writes;
 mod resources;

@@ -56,7 +56,7 @@ impl Selection {
     pub fn matches(&self, object: &Stored) -> bool {
         self.name.as_ref().is_none_or(|n| *n == object.name)
             && self.fields.matches(|name| self.field(object, name))
-            && self.labels.as_ref().is_none_or(|l| l.matches(object.labels.as_ref()))
+            && self.labels.as_ref().is_none_or(|selector| object.labels.are_selected_by(selector))
     }
 
     /// The single name the selection allows, if it is limited to one.

@@ -17,8 +17,7 @@ pub async fn objects(storage: &Storage, reference: &ServiceReference) -> Result<
     let services = storage.cache_with_own_writes(storage.require("", "services")?).await?;
     let Some(service) = services.get(&format!("{namespace}/{name}")) else { return Ok(Vec::new()) };
     let slices = storage.cache_with_own_writes(storage.require("discovery.k8s.io", "endpointslices")?).await?;
-    let is_own =
-        |slice: &Arc<Stored>| slice.labels.as_ref().and_then(|l| l.get(SERVICE_NAME)).is_some_and(|n| n == name);
+    let is_own = |slice: &Arc<Stored>| slice.labels.get(SERVICE_NAME).is_some_and(|n| n == name);
     Ok(std::iter::once(service).chain(slices.snapshot(&format!("{namespace}/")).0.into_iter().filter(is_own)).collect())
 }
 

@@ -101,7 +101,11 @@ impl Requirement {
 
     /// Tells whether labels satisfy the requirement.
     pub fn matches(&self, labels: Option<&Map>) -> bool {
-        let value = labels.and_then(|l| l.get(&self.key)).and_then(Value::as_str);
+        self.admits(labels.and_then(|l| l.get(&self.key)).and_then(Value::as_str))
+    }
+
+    /// `value` is that of the requirement's label, if the object has it.
+    fn admits(&self, value: Option<&str>) -> bool {
         let among = |value: &str| self.values.iter().any(|v| v == value);
         match self.operator {
             Operator::In | Operator::Equals | Operator::DoubleEquals => value.is_some_and(among),
@@ -223,7 +227,12 @@ impl LabelSelector {
 
     /// Tells whether labels satisfy all requirements.
     pub fn matches(&self, labels: Option<&Map>) -> bool {
-        self.requirements.as_ref().is_some_and(|list| list.iter().all(|r| r.matches(labels)))
+        self.matches_by(|key| labels?.get(key)?.as_str())
+    }
+
+    /// Like [`Self::matches`], for labels that `get` looks up by key.
+    pub fn matches_by<'a>(&self, get: impl Fn(&str) -> Option<&'a str>) -> bool {
+        self.requirements.as_ref().is_some_and(|list| list.iter().all(|r| r.admits(get(&r.key))))
     }
 
     /// Tells whether the selector matches everything.

@@ -97,7 +97,7 @@ impl ParamRef {
         let key = keys::relative(res, namespace, &self.name);
         let params: Vec<Value> = if self.name.is_empty() {
             let all = cache.snapshot(&key).0;
-            all.iter().filter(|param| self.selector.matches(param.labels.as_ref())).map(|it| it.object()).collect()
+            all.iter().filter(|param| param.labels.are_selected_by(&self.selector)).map(|it| it.object()).collect()
         } else {
             cache.get(&key).iter().map(|param| param.object()).collect()
         };

@@ -120,7 +120,7 @@ async fn budget_of(call: &Call, pod: &Stored) -> Result<Option<Arc<Stored>>, Api
     let (budgets, _) = call.state.storage.list(res, Some(&pod.namespace)).await?;
     let mut matching = budgets.into_iter().filter(|b| {
         LabelSelector::from_object(&b.object()["spec"]["selector"])
-            .is_ok_and(|selector| selector.matches(pod.labels.as_ref()))
+            .is_ok_and(|selector| pod.labels.are_selected_by(&selector))
     });
     let first = matching.next();
     if matching.next().is_some() {
