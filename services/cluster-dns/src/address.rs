@@ -4,13 +4,14 @@
 //! and nftables rewrites it, last on the way in and first on the way out. Unlike with DNAT, connection tracking and all
 //! policies see port 53 only.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use daemon::Outcome;
 use netlink::Protocol;
 use netlink::nftables::{
-    BaseChain, Batch, Chain, Connection, Family, Hook, Key, Selector, Set, SetKind, Statement, TableMonitor, Type,
+    BaseChain, Batch, Chain, Connection, Family, Field, Hook, Key, Selector, Set, SetKind, Statement, TableMonitor,
+    Type, Verdict,
 };
 
 /// The port of our sockets, the same as kube-dns uses.
@@ -71,5 +72,20 @@ fn table(address: SocketAddr) -> Batch {
         batch.add_chain(&chain);
         batch.add_rules(&chain);
     }
+    let chain = sctp_chain(address.ip());
+    batch.add_chain(&chain);
+    batch.add_rules(&chain);
     batch
+}
+
+/// An unbound SCTP socket of the host announces this address as one of its paths. A peer on another node would probe it,
+/// reach its own node, and get an ABORT that ends the association. A path that never answers is just not used.
+fn sctp_chain(address: IpAddr) -> Chain {
+    let rule = vec![
+        Statement::HasProtocol(Protocol::Sctp),
+        Statement::Matches(Selector::Destination, Field::Address(address)),
+        Statement::Verdict(Verdict::Drop),
+    ];
+    let base = BaseChain { hook: Hook::Input, priority: LAST_PRIORITY, is_nat: false };
+    Chain { name: "sctp".to_owned(), base: Some(base), rules: vec![rule] }
 }

@@ -96,15 +96,17 @@ fn answer_streams(listener: &TcpListener, name: &str) {
 pub fn probe(mut words: &[&str]) -> io::Result<Vec<String>> {
     let mut size = 1;
     let mut timeout = TIMEOUT;
-    while let [option @ ("--size" | "--timeout"), value, rest @ ..] = words {
+    let mut pause = Duration::ZERO;
+    while let [option @ ("--size" | "--timeout" | "--pause"), value, rest @ ..] = words {
         let value: u32 = value.parse().map_err(|_| invalid(value))?;
         match *option {
             "--size" => size = value,
+            "--pause" => pause = Duration::from_millis(value.into()),
             _ => timeout = Duration::from_millis(value.into()),
         }
         words = rest;
     }
-    let line = |target: &str| match exchange(target, size, timeout) {
+    let line = |target: &str| match exchange(target, size, timeout, pause) {
         Ok(answer) => format!("{target} ok {answer}"),
         Err(error) => match error.kind() {
             ErrorKind::ConnectionRefused => format!("{target} refused"),
@@ -118,11 +120,13 @@ pub fn probe(mut words: &[&str]) -> io::Result<Vec<String>> {
     })
 }
 
-fn exchange(target: &str, size: u32, timeout: Duration) -> io::Result<String> {
+/// The connection is idle for `pause` before the request.
+fn exchange(target: &str, size: u32, timeout: Duration, pause: Duration) -> io::Result<String> {
     let (protocol, address) = target.split_once(':').ok_or_else(|| invalid(target))?;
     let address: SocketAddr = address.parse().map_err(|_| invalid(address))?;
     let mut socket = open(protocol, address)?;
     socket.connect_timeout(&address.into(), timeout)?;
+    thread::sleep(pause);
     socket.set_read_timeout(Some(timeout))?;
     socket.set_write_timeout(Some(timeout))?;
     let header = size.to_be_bytes().into_iter().filter(|_| protocol != "udp");

@@ -21,7 +21,7 @@ const USAGE: &str = "usage: test-web serve [--port N] [--text TEXT]   answer GET
        test-web grpc PORT                        serve gRPC health checks; all services are healthy except \"ill\"
        test-web relay PORT ADDRESS:PORT          forward TCP connections
        test-web listen PROTOCOL:PORT...          answer probes (tcp, udp, sctp) with host name and client address
-       test-web probe [--size N] [--timeout MS] PROTOCOL:ADDRESS:PORT...
+       test-web probe [--size N] [--timeout MS] [--pause MS] PROTOCOL:ADDRESS:PORT...
                                                  try all at once; print ok and the answer, refused, timeout or error
        test-web probe -                          do so for each line of arguments on the input
        test-web get URL                          print the body; exit code 1 unless the status is 2xx

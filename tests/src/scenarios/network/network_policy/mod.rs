@@ -51,6 +51,9 @@ fn on_both(pair: &Context) -> Result<()> {
     }
     let mut grid = Grid::start(pair, has_sctp)?;
     grid.check("no policy")?;
+    if has_sctp {
+        idle_associations(&grid)?;
+    }
     first_packet::run(&mut grid)?;
     tables(&mut grid)?;
     labels(&mut grid)?;
@@ -59,6 +62,16 @@ fn on_both(pair: &Context) -> Result<()> {
     grid.set_policies(&json!({}))?;
     grid.check("no policy any more")?;
     switched_off(&mut grid)
+}
+
+/// SCTP between a host's network and another node outlasts the probes of all addresses that the host announces.
+fn idle_associations(grid: &Grid<'_>) -> Result<()> {
+    for (from, to) in [("host", "x/a"), ("a", "x/host")] {
+        let probe = format!("probe --timeout 10000 --pause 10000 {}", target("sctp", grid.address(to)?, 80));
+        let line = grid.context.kubectl(&format!("exec {from} -n x -- /test-web {probe}"))?;
+        ensure!(line.split_whitespace().nth(1) == Some("ok"), "from {from}: {line}");
+    }
+    Ok(())
 }
 
 /// Without enforcement, the rules of a policy go, and new pods do not wait for theirs.
