@@ -24,8 +24,9 @@ const VARIATIONS: &[&str] = &[
 /// Commands with a selection of scenarios. Each scenario is a run, so a new one cannot be forgotten.
 const SCENARIOS: &[(&str, &str)] = &[
     ("e2e --driver namespace", "--ignored"),
-    // Only a person can accept NVIDIA's licence.
-    ("e2e --driver qemu", "--include-ignored --skip nvidia_layer"),
+    // Only a person can accept NVIDIA's licence. The hostile tenant's times are judged in namespaces; on one emulated
+    // processor they are a known miss (docs/budgets.md).
+    ("e2e --driver qemu", "--include-ignored --skip nvidia_layer --skip hostile_tenant_long"),
 ];
 
 /// Returns all runs. Builds the program `tests`, to ask it for its scenarios.
