@@ -7,6 +7,8 @@ use arch::Arch;
 use std::path::{Path, PathBuf};
 
 const STATIC: &str = "-Ctarget-feature=+crt-static";
+/// For a static program that runs on other systems than ours. The linker's driver compiles the file.
+const STATIC_NSS: &str = concat!("-Clink-arg=", env!("CARGO_WORKSPACE_DIR"), "image/src/static_nss.c");
 
 #[derive(Debug, Clone)]
 pub struct Binaries {
@@ -39,7 +41,7 @@ pub fn build(arch: &Arch, release: bool, corten: Option<&Path>) -> Result<Binari
 pub fn static_cortenctl(arch: &Arch) -> Result<PathBuf> {
     cross::ensure_toolchain(arch)?;
     // The names of functions stay, for backtraces.
-    compile(arch, true, "cortenctl", &[STATIC, "-Cstrip=debuginfo"])
+    compile(arch, true, "cortenctl", &[STATIC, STATIC_NSS, "-Cstrip=debuginfo"])
 }
 
 /// Compiles one package alone, so that it gets no features that only tests ask for. The flags do not reach its
@@ -76,5 +78,26 @@ impl Binaries {
             pause: strip(&self.pause, "pause")?,
             test_web: strip(&self.test_web, "test-web")?,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn a_static_program_ignores_the_name_services_of_its_host() {
+        let folder = tempfile::tempdir().unwrap();
+        let main = r#"fn main() { print!("{}", std::net::ToSocketAddrs::to_socket_addrs("localhost:1").is_ok()) }"#;
+        std::fs::write(folder.path().join("main.rs"), main).unwrap();
+        std::fs::write(folder.path().join("nsswitch.conf"), "hosts: absent\n").unwrap();
+        for (flags, resolves) in [(&[STATIC][..], "false"), (&[STATIC, STATIC_NSS], "true")] {
+            run(Command::new("rustc").arg("main.rs").args(flags).current_dir(&folder)).unwrap();
+            let mut command = Command::new("unshare");
+            command.args(["--mount", "sh", "-c", "mount --bind nsswitch.conf /etc/nsswitch.conf && ./main"]);
+            assert_eq!(String::from_utf8_lossy(&run(command.current_dir(&folder)).unwrap()), resolves);
+        }
     }
 }
