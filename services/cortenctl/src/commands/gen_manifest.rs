@@ -37,7 +37,9 @@ pub(crate) fn key(args: &UpgradeKey) -> anyhow::Result<()> {
         write_secret(&args.key, label.prepend_to(&SigningKey::generate()?).as_bytes(), false)?;
         eprintln!("wrote {}; whoever has it can choose the system that your machines run", args.key.display());
     }
-    output::text(&format!("machine:\n  upgrade:\n    trustedKeys: [\"{}\"]\n", read_key(&args.key)?.public_base64()))
+    let warning = "# This replaces the list of trusted keys. Add those that still sign your images or layers.";
+    let key = read_key(&args.key)?.public_base64();
+    output::text(&format!("{warning}\nmachine:\n  upgrade:\n    trustedKeys: [\"{key}\"]\n"))
 }
 
 pub(crate) fn manifest(args: &Manifest) -> anyhow::Result<()> {
