@@ -45,6 +45,8 @@ pub fn run(options: &Options) -> Result<()> {
         outcome.succeeded &= outcome.passed > 0 && outcome.skipped == 0;
         if outcome.succeeded {
             record.add(run, &commit)?;
+        } else {
+            record.withdraw(run)?;
         }
         outcomes.push(outcome);
     }

@@ -60,15 +60,33 @@ impl<'a> Record<'a> {
         ensure!(self.has_code_of(commit), "the checkout has changed during `cargo {run}`, so that is not recorded");
         let pass = Pass { time: format!("{:.0}", jiff::Timestamp::now()), commit: commit.to_owned() };
         self.passes.insert(run.to_owned(), pass);
+        self.write()
+    }
+
+    /// Withdraws a pass on this code, after the run has failed on it.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn withdraw(&mut self, run: &str) -> Result<()> {
+        if self.is_current(run) {
+            self.passes.remove(run);
+            self.write()?;
+        }
+        Ok(())
+    }
+
+    fn write(&self) -> Result<()> {
         let rows: Vec<String> =
-            self.passes.iter().map(|(run, pass)| format!("{}\t{}\t{run}", pass.time, pass.commit)).collect();
-        fs::write(self.checkout.join(FILE), format!("{HEADER}\n{}\n", rows.join("\n"))).context(FILE)
+            self.passes.iter().map(|(run, pass)| format!("{}\t{}\t{run}\n", pass.time, pass.commit)).collect();
+        fs::write(self.checkout.join(FILE), format!("{HEADER}\n{}", rows.concat())).context(FILE)
     }
 
     /// The record and the changelog may differ, since they are committed between the runs and the release.
+    /// A commit that was rewritten does not count, because no other clone has it.
     fn has_code_of(&self, commit: &str) -> bool {
         let is_empty = |words: &str| self.git(words).is_ok_and(|files| files.is_empty());
-        is_empty(&format!("diff --name-only {commit} -- :!{FILE} :!CHANGELOG.md"))
+        is_empty(&format!("merge-base --is-ancestor {commit} HEAD"))
+            && is_empty(&format!("diff --name-only {commit} -- :!{FILE} :!CHANGELOG.md"))
             && is_empty("ls-files --others --exclude-standard")
     }
 
@@ -99,6 +117,15 @@ mod tests {
         let first = record().head().unwrap();
         record().add("api twin", &first).unwrap();
         write("CHANGELOG.md");
+        commit();
+        assert!(record().is_current("api twin") && !record().is_current("api history"));
+
+        let second = record().head().unwrap();
+        record().add("api history", &second).unwrap();
+        record().withdraw("api history").unwrap();
+        assert!(record().is_current("api twin") && !record().is_current("api history"));
+        record().add("api history", &second).unwrap();
+        record().git("reset --soft HEAD~").unwrap();
         commit();
         assert!(record().is_current("api twin") && !record().is_current("api history"));
 
