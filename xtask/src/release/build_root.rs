@@ -26,17 +26,19 @@ const RUST: &str = "build/rust";
 
 pub struct BuildRoot {
     folder: PathBuf,
+    commit: String,
     _lock: fs::File,
 }
 
 impl BuildRoot {
     /// Makes the root in cargo's target directory, or brings the last one to this commit.
-    pub fn prepare(architectures: &[&Arch], resume: bool) -> Result<BuildRoot> {
+    pub fn prepare(commit: &str, architectures: &[&Arch], resume: bool) -> Result<BuildRoot> {
+        check_compiler()?;
         image::ensure_tools(TOOLS)?;
         let folder = image::target_dir()?.join("build-root");
         let lock = fs::File::create(folder.with_extension("lock"))?;
         lock.try_lock().with_context(|| format!("another release is being built in {}", folder.display()))?;
-        let root = BuildRoot { folder, _lock: lock };
+        let root = BuildRoot { folder, commit: commit.to_owned(), _lock: lock };
         if !resume || !root.folder.join(CHECKOUT).exists() {
             root.bootstrap()?;
         }
@@ -61,7 +63,7 @@ impl BuildRoot {
         let source = image::workspace_root().to_string_lossy();
         let steps: [&[&str]; _] = [
             &["init", "--template="],
-            &["fetch", "--depth=1", &source, "HEAD"],
+            &["fetch", "--depth=1", &source, &self.commit],
             &["checkout", "--force", "FETCH_HEAD"],
         ];
         for words in steps {
@@ -112,11 +114,21 @@ impl BuildRoot {
         command.env_clear().envs(std::env::vars_os().filter(|(name, _)| name == "http_proxy"));
         command.env("PATH", format!("/{RUST}/bin:/usr/sbin:/usr/bin:/sbin:/bin")).env("HOME", "/root");
         command.env("CARGO_HOME", format!("/{CARGO_HOME}"));
-        command.env("SOURCE_DATE_EPOCH", git(&["log", "-1", "--no-show-signature", "--format=%ct"])?.trim());
+        command
+            .env("SOURCE_DATE_EPOCH", git(&["log", "-1", "--no-show-signature", "--format=%ct", &self.commit])?.trim());
         command.args(["--mount", "--pid", "--kill-child", "--mount-proc", "--root"]).arg(&self.folder);
         command.args(["--wd", &format!("/{CHECKOUT}"), "cargo", "run", "--package", "xtask", "--", "release-assets"]);
         let status = command.args(boards).status().context("unshare")?;
-        ensure!(status.success(), "the build in {} failed; --resume keeps what it has compiled", self.folder.display());
+        ensure!(status.success(), "the build in {} failed", self.folder.display());
         Ok(self.folder.join(CHECKOUT).join(assets::FOLDER))
     }
+}
+
+/// rustup prefers `cargo +TOOLCHAIN`, `RUSTUP_TOOLCHAIN` and its overrides to the pinned compiler.
+fn check_compiler() -> Result<()> {
+    let found = String::from_utf8(run(Command::new("rustc").arg("--version").current_dir(image::workspace_root()))?)?;
+    let pin = format!("channel = \"{}\"", found.split(' ').nth(1).unwrap_or_default());
+    let is_pinned = include_str!("../../../rust-toolchain.toml").lines().any(|line| line == pin);
+    ensure!(is_pinned, "{} is not the compiler of rust-toolchain.toml", found.trim());
+    Ok(())
 }

@@ -1,6 +1,6 @@
 //! `cargo release`: the files that users download, made from one commit in a [build root](build_root).
 //!
-//! The key stays outside that root, where no build script sees it.
+//! The key stays outside that root. The root is no sandbox: this program and the new `cortenctl` run with the key.
 
 pub mod assets;
 mod build_root;
@@ -18,6 +18,7 @@ use crate::long_runs;
 use build_root::BuildRoot;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+const OUTPUT: &str = concat!(env!("CARGO_WORKSPACE_DIR"), ".corten/release/", env!("CARGO_PKG_VERSION"));
 const CHECKSUMS: &str = "SHA256SUMS";
 
 #[derive(clap::Args)]
@@ -26,7 +27,7 @@ pub struct Options {
     #[arg(long, value_name = "FILE")]
     key: PathBuf,
     /// The directory to make.
-    #[arg(long, value_name = "DIRECTORY", default_value = concat!(".corten/release/", env!("CARGO_PKG_VERSION")))]
+    #[arg(long, value_name = "DIRECTORY", default_value = OUTPUT)]
     output: PathBuf,
     /// Build this board instead of all; can be repeated.
     #[arg(long = "board", value_name = "BOARD", value_parser = boards::names(), default_values = boards::names())]
@@ -39,14 +40,15 @@ pub struct Options {
     resume: bool,
 }
 
-/// Checks all that it can before the build, which takes long. The checksums are written last.
+/// Checks all that it can before the build, which takes long. The output appears only when it is complete.
 ///
 /// # Errors
-/// The key, the checkout, the changelog or the record of long runs is unfit, the output exists, or a build fails.
+/// The key, the checkout, the compiler, the changelog or the record of long runs is unfit, the output exists or cannot
+/// be written, or a build fails.
 pub fn run(options: &Options) -> Result<()> {
     let Options { key, output: folder, boards, draft, resume } = options;
-    let pem = fs::read_to_string(key).with_context(|| format!("--key {}", key.display()))?;
-    ::release::SigningKey::from_pem(&pem).map_err(|error| anyhow!("--key {} {error}", key.display()))?;
+    let commit = git(&["rev-parse", "HEAD"])?;
+    check_key(key).with_context(|| format!("--key {}", key.display()))?;
     ensure!(!folder.exists(), "{} exists; remove it, or choose another --output", folder.display());
     let changes = git(&["status", "--porcelain"])?;
     ensure!(changes.is_empty(), "a release is made from a commit, but these files differ from it:\n{changes}");
@@ -55,17 +57,31 @@ pub fn run(options: &Options) -> Result<()> {
     if !draft {
         long_runs::ensure_passed().map_err(|error| anyhow!("{error:#}\n--draft does without them"))?;
     }
+    ensure!(git(&["rev-parse", "HEAD"])? == commit, "another commit was checked out during the checks");
     ensure!(nix::unistd::geteuid().is_root(), "cargo release needs root: it builds in a chroot");
 
     umask(Mode::from_bits_truncate(0o022));
-    let root = BuildRoot::prepare(&assets::architectures(boards)?, *resume)?;
-    let built = root.build(boards)?;
-    fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
-    output(Command::new("cp").arg("--recursive").arg(built.join(".")).arg(folder))?;
-    fs::write(folder.join("NOTES.md"), notes)?;
-    sign(folder, boards, key)?;
-    write_checksums(folder)?;
+    let parent = std::path::absolute(folder)?.with_file_name("");
+    let partial = fs::create_dir_all(&parent).and_then(|()| tempfile::tempdir_in(&parent));
+    let partial = partial.with_context(|| format!("--output {}", folder.display()))?;
+    let root = BuildRoot::prepare(commit.trim(), &assets::architectures(boards)?, *resume)?;
+    let build = || -> Result<()> {
+        output(Command::new("cp").arg("--recursive").arg(root.build(boards)?.join(".")).arg(partial.path()))?;
+        fs::write(partial.path().join("NOTES.md"), notes)?;
+        sign(partial.path(), boards, key)?;
+        write_checksums(partial.path())?;
+        fs::rename(partial.path(), folder).with_context(|| folder.display().to_string())
+    };
+    build().map_err(|error| anyhow!("{error:#}\n--resume keeps what has been compiled"))?;
     println!("{}", folder.display());
+    Ok(())
+}
+
+fn check_key(key: &Path) -> Result<()> {
+    ensure!(fs::metadata(key)?.is_file(), "it must be a regular file, since it is read again after the build");
+    ::release::SigningKey::from_pem(&fs::read_to_string(key)?).map_err(|error| anyhow!("it {error}"))?;
+    let is_tracked = git(&["ls-files", "--error-unmatch", &fs::canonicalize(key)?.to_string_lossy()]).is_ok();
+    ensure!(!is_tracked, "git tracks it, so it would be published with the commit");
     Ok(())
 }
 
@@ -91,4 +107,18 @@ fn write_checksums(folder: &Path) -> Result<()> {
 
 fn git(words: &[&str]) -> Result<String> {
     Ok(String::from_utf8(output(Command::new("git").args(words).current_dir(image::workspace_root()))?)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_must_last_until_the_build_ends() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        assert!(check_key(file.path()).is_err());
+        fs::write(&file, ::release::SigningKey::generate().unwrap()).unwrap();
+        check_key(file.path()).unwrap();
+        assert!(check_key(Path::new("/dev/null")).unwrap_err().to_string().contains("regular file"));
+    }
 }
