@@ -75,7 +75,7 @@ fn write(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
     output::text(&format!("{}\n", path.display()))
 }
 
-fn sha256(bytes: &[u8]) -> String {
+pub(super) fn sha256(bytes: &[u8]) -> String {
     format!("{:x}", Sha256::digest(bytes))
 }
 

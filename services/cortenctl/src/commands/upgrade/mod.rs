@@ -40,7 +40,7 @@ pub(crate) struct Options {
     /// Take all machines in turn, and stop at the first that fails; not for a rollback
     #[arg(long)]
     cluster: bool,
-    /// Check everything and show the order, without changing a machine
+    /// Check the machines, the manifest and a local image, and show the order; changes nothing
     #[arg(long)]
     dry_run: bool,
     /// Time from boot in which the new system must become healthy
@@ -74,7 +74,12 @@ impl Image {
             _ => {
                 let bytes = std::fs::read(name).with_context(|| name.to_owned())?;
                 let manifest = crate::documents::read(Path::new(&format!("{name}{MANIFEST_SUFFIX}")));
-                (Source::Manifest(manifest.context("sign the image with `cortenctl gen manifest`")?), bytes)
+                let manifest = manifest.context("sign the image with `cortenctl gen manifest`")?;
+                ensure!(
+                    !contradicts(&manifest, &bytes),
+                    "{name} does not have the size and SHA-256 that its manifest names"
+                );
+                (Source::Manifest(manifest), bytes)
             }
         };
         let options = UpgradeOptions { source: Some(source), no_way_back, skip_missing_layers, dry_run: false };
@@ -87,6 +92,13 @@ impl Image {
         let rest = chunks.map(|image| UpgradeStageRequest { options: None, image });
         std::iter::once(UpgradeStageRequest { options: Some(options), image: Vec::new() }).chain(rest)
     }
+}
+
+/// A machine finds that out only when it has overwritten its spare slot, and never in a dry run. All else about the
+/// manifest is left to the machine, which has the keys.
+fn contradicts(manifest: &str, image: &[u8]) -> bool {
+    let unverified = serde_json::from_str::<release::Manifest>(manifest.lines().next().unwrap_or_default());
+    unverified.is_ok_and(|manifest| manifest.sha256 != super::gen_manifest::sha256(image))
 }
 
 pub(crate) async fn upgrade(args: &Upgrade, global: &Global) -> anyhow::Result<()> {
@@ -129,6 +141,9 @@ async fn run(image: Option<&Image>, options: &Options, global: &Global) -> anyho
     }
     for (step, plan) in steps.iter().filter(|_| !options.dry_run) {
         step.perform(plan).await.with_context(|| plan.status.hostname.clone())?;
+    }
+    if options.dry_run {
+        progress::println("the checks have passed; nothing was changed");
     }
     Ok(())
 }

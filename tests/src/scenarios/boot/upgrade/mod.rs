@@ -101,6 +101,9 @@ fn refusals(machine: &Context, images: &Images, good: &str) -> Result<()> {
     for image in [bad.clone(), server::files(&bad)?] {
         fails(machine, &["upgrade", "--image", &image], "does not have the size and SHA-256")?;
     }
+    fails(machine, &["upgrade", "--image", &bad, "--dry-run"], "does not have the size and SHA-256")?;
+    bytes[middle] ^= 1;
+    std::fs::write(&bad, &bytes)?;
     let manifest = format!("{bad}.manifest");
     std::fs::write(&manifest, std::fs::read_to_string(&manifest)?.replace("\"8.", "\"7."))?;
     fails(machine, &["upgrade", "--image", &bad], "no valid signature")?;
