@@ -44,7 +44,8 @@ pub fn write(images: &[Built], folder: &Path) -> Result<()> {
 }
 
 fn add_crates(tree: &mut Tree) -> Result<()> {
-    let crates = sbom::crates(&metadata(false)?, &[sbom::PROGRAMS, &["cortenctl"]].concat())?;
+    // Of all platforms, since a release has cortenctl for macOS and Windows too.
+    let crates = sbom::crates(&metadata(&[])?, &[sbom::PROGRAMS, &["cortenctl"]].concat())?;
     // Some crates are published without a text, so the index has what each declares.
     let mut index = String::from("crate\tlicence\tauthors\n");
     for package in crates.iter().filter(|package| !package["source"].is_null()) {

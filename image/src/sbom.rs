@@ -17,7 +17,8 @@ pub const PROGRAMS: &[&str] = &["corten", "init", "pause"];
 pub fn document(board: &Board, packages: &[Package]) -> Result<Vec<u8>> {
     let created = jiff::Timestamp::from_second(source_date_epoch()).context("SOURCE_DATE_EPOCH")?.to_string();
     let mut parts: Vec<Value> = packages.iter().map(|p| debian_package(board, p)).collect::<Result<_>>()?;
-    parts.extend(crates(&metadata(false)?, PROGRAMS)?.iter().map(crate_package));
+    let metadata = metadata(&["--filter-platform", board.arch.rust_target])?;
+    parts.extend(crates(&metadata, PROGRAMS)?.iter().map(crate_package));
     let describes: Vec<Value> = parts.iter().map(|part| relationship("SPDXRef-DOCUMENT", part)).collect();
     let version = version();
     let document = json!({
@@ -131,6 +132,8 @@ fn crate_package(package: &Value) -> Value {
     let version = package["version"].as_str().unwrap_or_default();
     // Old manifests write a slash where SPDX has OR.
     let license = package["license"].as_str().map_or("NOASSERTION".to_owned(), |text| text.replace('/', " OR "));
+    // Scanners would take our crates for the published ones of the same names.
+    let origin = if package["source"].is_null() { "generic/corten" } else { "cargo" };
     json!({
         "SPDXID": format!("SPDXRef-crate-{}-{}", spdx_id(name), spdx_id(version)),
         "name": name,
@@ -138,7 +141,7 @@ fn crate_package(package: &Value) -> Value {
         "downloadLocation": "NOASSERTION",
         "licenseDeclared": license,
         "filesAnalyzed": false,
-        "externalRefs": [purl(&format!("pkg:cargo/{name}@{}", escape(version)))],
+        "externalRefs": [purl(&format!("pkg:{origin}/{name}@{}", escape(version)))],
     })
 }
 
@@ -162,6 +165,8 @@ mod tests {
         let names: Vec<&str> = listed.iter().filter_map(|part| part["name"].as_str()).collect();
         assert_eq!(names, ["a", "corten", "k8s-openapi"]);
         assert_eq!(crate_package(&listed[0])["licenseDeclared"], "MIT OR Apache-2.0");
+        let locator = |index: usize| crate_package(&listed[index])["externalRefs"][0]["referenceLocator"].clone();
+        assert_eq!([locator(0), locator(1)], ["pkg:cargo/a@1.0.0", "pkg:generic/corten/corten@1.0.0"]);
         assert_eq!(spdx_id("libstdc++6"), "libstdc--6");
     }
 }

@@ -28,7 +28,9 @@ pub fn cargo() -> Command {
 
 /// The folder cargo builds into.
 pub fn target_dir() -> Result<PathBuf> {
-    Ok(PathBuf::from(metadata(true)?["target_directory"].as_str().context("cargo metadata names no target folder")?))
+    Ok(PathBuf::from(
+        metadata(&["--no-deps"])?["target_directory"].as_str().context("cargo metadata names no target folder")?,
+    ))
 }
 
 /// Builds the named programs for the host, or all if none is named, and returns their directory.
@@ -45,12 +47,9 @@ pub fn host_binaries(names: &[&str]) -> Result<PathBuf> {
 }
 
 /// `cargo metadata` as JSON.
-pub fn metadata(no_deps: bool) -> Result<serde_json::Value> {
+pub fn metadata(flags: &[&str]) -> Result<serde_json::Value> {
     let mut command = cargo();
-    command.args(["metadata", "--format-version=1"]).current_dir(root());
-    if no_deps {
-        command.arg("--no-deps");
-    }
+    command.args(["metadata", "--format-version=1"]).args(flags).current_dir(root());
     Ok(serde_json::from_slice(&crate::run(&mut command)?)?)
 }
 

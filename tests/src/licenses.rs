@@ -30,6 +30,11 @@ pub fn run() -> Result<()> {
         let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
         ensure!(text.contains(words), "{} lacks {words:?}", path.display());
     }
+    let sbom = fs::read_to_string(&images[0].sbom)?;
+    ensure!(
+        sbom.contains("pkg:cargo/tokio@") && !sbom.contains("windows-sys"),
+        "the SBOM is not that of a Linux program"
+    );
     let sources = image::source_packages(&images)?;
     for prefix in SOURCES {
         ensure!(sources.iter().any(|source| source.starts_with(prefix)), "{prefix} is not among {sources:?}");
