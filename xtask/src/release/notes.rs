@@ -3,6 +3,8 @@
 use anyhow::{Context as _, Result, ensure};
 
 const DRAFT: &str = "**This is a draft. The long runs were not required to pass on this commit.**\n\n";
+const WHERE_TO_BEGIN: &str = "To install, take your board's ISO and `cortenctl`, and follow `docs/install.md`. That and the \
+    other linked files are in the repository at this commit; `RELEASING.md` describes every file of the release.";
 
 /// Renders the notes of a version such as `0.2.0+1a2b3c4d`.
 ///
@@ -13,7 +15,7 @@ pub fn from_changelog(changelog: &str, version: &str, is_draft: bool) -> Result<
     let (title, changes) = newest.context("the newest section of CHANGELOG.md is empty")?;
     let (number, _) = version.split_once('+').unwrap_or((version, ""));
     ensure!(is_draft || title == number, "CHANGELOG.md begins with \"## {title}\", but the version is {number}");
-    Ok(format!("# Corten {version}\n\n{}{}\n", if is_draft { DRAFT } else { "" }, changes.trim()))
+    Ok(format!("# Corten {version}\n\n{WHERE_TO_BEGIN}\n\n{}{}\n", if is_draft { DRAFT } else { "" }, changes.trim()))
 }
 
 #[cfg(test)]
@@ -28,7 +30,7 @@ mod tests {
         };
         assert_eq!(
             notes("0.2.0\n\n### Added\n- New.", false).unwrap(),
-            "# Corten 0.2.0+1a2b3c4d\n\n### Added\n- New.\n"
+            format!("# Corten 0.2.0+1a2b3c4d\n\n{WHERE_TO_BEGIN}\n\n### Added\n- New.\n")
         );
         assert!(notes("Unreleased\n\n- New.", false).unwrap_err().contains("the version is 0.2.0"));
         assert!(notes("Unreleased\n\n- New.", true).unwrap().ends_with(&format!("{DRAFT}- New.\n")));
