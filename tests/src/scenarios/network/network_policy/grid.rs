@@ -19,10 +19,11 @@ const POLICIES: Resource = Resource::new("networking.k8s.io", "v1", "networkpoli
 const PORTS: [(&str, u16); 5] = [("TCP", 80), ("TCP", 81), ("UDP", 80), ("UDP", 81), ("SCTP", 80)];
 /// The wait for an answer doubles with every table that does not match, as the machine may be busy.
 const FIRST_TIMEOUT: Duration = Duration::from_millis(150);
-/// An emulated processor takes seconds for the 500 probes of its pods.
-const FIRST_TIMEOUT_EMULATED: Duration = Duration::from_secs(5);
 const LAST_TIMEOUT: Duration = Duration::from_secs(10);
 const CONVERGENCE: Duration = Duration::from_secs(60);
+/// An emulated processor takes up to 20 s for the 500 probes of its pods, and some then miss their turn.
+const FIRST_TIMEOUT_EMULATED: Duration = Duration::from_secs(5);
+const CONVERGENCE_EMULATED: Duration = Duration::from_secs(240);
 
 pub struct Grid<'a> {
     pub context: &'a Context,
@@ -153,11 +154,11 @@ impl<'a> Grid<'a> {
     pub fn check(&mut self, case: &str) -> Result<[usize; 2]> {
         let table: Vec<(Vec<String>, Vec<bool>)> = self.world.pods.iter().map(|pod| self.expected(pod)).collect();
         let Grid { context, probers, world, .. } = self;
-        let mut timeout = match context.cluster.driver {
-            DriverName::Namespace => FIRST_TIMEOUT,
-            DriverName::Qemu => FIRST_TIMEOUT_EMULATED,
+        let (mut timeout, convergence) = match context.cluster.driver {
+            DriverName::Namespace => (FIRST_TIMEOUT, CONVERGENCE),
+            DriverName::Qemu => (FIRST_TIMEOUT_EMULATED, CONVERGENCE_EMULATED),
         };
-        let compared = context.within(CONVERGENCE, case, || {
+        let compared = context.within(convergence, case, || {
             probers.iter_mut().zip(&table).try_for_each(|(prober, (targets, _))| prober.send(targets, timeout))?;
             timeout = (timeout * 2).min(LAST_TIMEOUT);
             let mut wrong = Vec::new();
