@@ -78,8 +78,8 @@ fn table(address: SocketAddr) -> Batch {
     batch
 }
 
-/// An unbound SCTP socket of the host announces this address as one of its paths. A peer on another node would probe it,
-/// reach its own node, and get an ABORT that ends the association. A path that never answers is just not used.
+/// An unbound SCTP socket of the host announces this address as a path. A peer on another node would probe it, reach
+/// its own node, and get an ABORT that ends the association. A path that never answers is just not used.
 fn sctp_chain(address: IpAddr) -> Chain {
     let rule = vec![
         Statement::HasProtocol(Protocol::Sctp),
