@@ -52,6 +52,13 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
     let Some(cron) = controller.crons.get(namespace, name) else { return Ok(Next::Done) };
     let mut jobs = controller.jobs.by_owner_uid(meta::uid(&cron));
+    // An active Job that the cache lacks may just be new. Taking it for deleted would defeat the concurrency policy.
+    for active in tree::items(&cron, &["status", "active"]) {
+        let name = tree::str_at(active, &["name"]);
+        if !name.is_empty() && !jobs.iter().any(|job| meta::name(job) == name) {
+            jobs.extend(ignore_not_found(controller.client.get(JOBS, Some(namespace), name).await)?.map(Arc::new));
+        }
+    }
     jobs.retain(|job| meta::is_controlled_by(job, &cron));
     let plan = plan::plan(&cron, &jobs, Timestamp::now());
     for (kind, reason, message) in plan.events {

@@ -3,9 +3,10 @@
 mod plan;
 
 use apimachinery::{meta, time};
-use client::WorkQueue;
 use client::resource::{ENDPOINTS, PODS, SERVICES};
+use client::{Client, DeleteParams, WorkQueue};
 use jiff::Timestamp;
+use serde_json::Value;
 
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
@@ -23,7 +24,11 @@ pub async fn run(context: Context) {
     services::watch(&all, &pods, &queue);
     // Clean up after Services deleted while the controller was down. Do this only at startup, because users can create
     // Endpoints before their Service.
-    endpoints.iter().filter(|found| !plan::is_lock(found)).for_each(|found| queue.add(meta::key(&found)));
+    let start = Timestamp::now();
+    endpoints
+        .iter()
+        .filter(|found| plan::may_be_left_over(found, start))
+        .for_each(|found| queue.add(meta::key(&found)));
     let services = all.clone();
     let to = queue.clone();
     worker::on_change(&endpoints, move |change| {
@@ -36,9 +41,8 @@ pub async fn run(context: Context) {
         let (namespace, name) = meta::split_key(&key);
         let found = endpoints.get(namespace, name);
         let Some(service) = all.get(namespace, name) else {
-            // Endpoints have no owner reference. They are deleted with their Service regardless of who created them.
-            if found.is_some() {
-                ignore_not_found(context.client.delete(ENDPOINTS, Some(namespace), name, &Default::default()).await)?;
+            if let Some(found) = found {
+                delete_without_service(&context.client, &found).await?;
             }
             return Ok(Next::Done);
         };
@@ -59,4 +63,16 @@ pub async fn run(context: Context) {
         Ok(Next::Done)
     };
     worker::run("endpoints", queue, 5, sync).await;
+}
+
+/// Endpoints have no owner reference. They are deleted with their Service regardless of who created them. Nobody would
+/// restore a user's, so the server is asked whether the Service is only missing from the cache.
+async fn delete_without_service(client: &Client, endpoints: &Value) -> Result<(), Error> {
+    let namespace = Some(meta::namespace(endpoints));
+    let name = meta::name(endpoints);
+    if ignore_not_found(client.get(SERVICES, namespace, name).await)?.is_none() {
+        let preconditions = DeleteParams { uid: Some(meta::uid(endpoints).to_owned()), ..DeleteParams::default() };
+        ignore_not_found(client.delete(ENDPOINTS, namespace, name, &preconditions).await)?;
+    }
+    Ok(())
 }

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use apimachinery::{meta, tree};
+use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
-use crate::{object, pods, services};
+use crate::{clock, object, pods, services};
 
 const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 const CONTROLLER: &str = "endpoint-controller";
@@ -15,15 +16,20 @@ const TRIGGER_TIME: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 /// Endpoints are truncated at this size to protect watchers. EndpointSlices still have all addresses.
 const ADDRESSES_MAX: usize = 1000;
+/// Seconds that a user has to create the Service after its Endpoints, if the controller starts in between.
+const SERVICE_GRACE_PERIOD: i64 = 300;
 
 /// Tells whether the managed-by label names this controller.
 pub fn is_managed(endpoints: &Value) -> bool {
     meta::label(endpoints, MANAGED_BY) == Some(CONTROLLER)
 }
 
-/// Tells whether the object is a legacy leader election lock.
-pub fn is_lock(endpoints: &Value) -> bool {
-    meta::annotation(endpoints, LEADER).is_some()
+/// Tells whether Endpoints are to be deleted at startup if they have no Service. Legacy leader election locks never
+/// have one, and a user's new Endpoints may be about to get one.
+pub fn may_be_left_over(endpoints: &Value, now: Timestamp) -> bool {
+    let created = clock::parse(meta::creation_timestamp(endpoints));
+    let is_new = created.is_some_and(|created| now < clock::plus(created, SERVICE_GRACE_PERIOD));
+    meta::annotation(endpoints, LEADER).is_none() && (is_managed(endpoints) || !is_new)
 }
 
 /// Returns the desired Endpoints, or `None` if `found` is up to date.
@@ -198,6 +204,20 @@ mod tests {
             "spec": {"nodeName": "a", "containers": [{"ports": [{"name": "http", "containerPort": port}]}]},
             "status": {"podIP": name, "conditions": [{"type": "Ready", "status": ready}]},
         }))
+    }
+
+    #[test]
+    fn a_users_new_endpoints_are_no_leftover() {
+        let now = clock::parse("2026-01-01T12:00:00Z").unwrap();
+        let (new, old) = ("2026-01-01T11:59:59Z", "2026-01-01T11:00:00Z");
+        for (metadata, expected) in [
+            (json!({"creationTimestamp": new}), false),
+            (json!({"creationTimestamp": old}), true),
+            (json!({"creationTimestamp": new, "labels": {MANAGED_BY: CONTROLLER}}), true),
+            (json!({"creationTimestamp": old, "annotations": {LEADER: "{}"}}), false),
+        ] {
+            assert_eq!(may_be_left_over(&json!({"metadata": metadata}), now), expected, "{metadata}");
+        }
     }
 
     #[test]

@@ -70,8 +70,9 @@ pub(super) async fn late_taint(fixture: &Fixture) -> Result<()> {
         |seconds: u32| json!([{"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds}]);
     let mut brief = pod_on(1, "brief", bears(3));
     brief["metadata"]["finalizers"] = json!(["example.com/to-be-read"]);
-    fixture.create(PODS, brief).await?;
+    // In this order, the eviction of the second shows that the controller knows the first.
     fixture.create(PODS, pod_on(1, "patient", bears(600))).await?;
+    fixture.create(PODS, brief).await?;
     let gone = fixture.condition(PODS, "brief", ["DisruptionTarget", "True", "DeletionByTaintManager"]).await?;
     ensure_current(&gone, "DisruptionTarget")?;
     let at = |object: &Value, field: &str| {
@@ -129,6 +130,7 @@ pub(super) async fn exact_preemption(fixture: &Fixture) -> Result<()> {
     };
     let pods = Informer::start(fixture.client.clone(), PODS, InformerParams::default());
     let mut changes = pods.subscribe();
+    tokio::time::timeout(PROPAGATION_TIMEOUT, pods.synced()).await.context("the list of pods")?;
     for (name, class, amount) in [("one", "p1", "200"), ("two", "p2", "300"), ("three", "p3", "450")] {
         fixture.create(REPLICASETS, workload(name, 1, asks(name, class, amount))).await?;
         fixture.until(REPLICASETS, name, &[("/status/readyReplicas", 1.into())]).await?;
