@@ -13,6 +13,7 @@ use crate::node::{Node, NodeInfo};
 use crate::pod::Pod;
 use crate::status::Status;
 use crate::topology::{CountQuery, PodAffinityTerm, TopologySpreadConstraint};
+use crate::volumes::ClaimKey;
 
 /// Upper bound of a plugin's normalized score.
 pub const MAX_NODE_SCORE: i64 = 100;
@@ -100,8 +101,11 @@ pub enum ClusterEvent {
         old: Option<Arc<Pod>>,
     },
     AssignedPodDeleted(Arc<Pod>),
-    /// Add or update of a PersistentVolumeClaim, PersistentVolume, StorageClass or CSINode.
-    Storage,
+    /// A change of a PersistentVolumeClaim, PersistentVolume, StorageClass, CSINode, CSIDriver or CSIStorageCapacity.
+    Storage {
+        /// Set if the object is this claim, or a volume that no other claim can get.
+        claim: Option<ClaimKey>,
+    },
     /// Any change of a ResourceSlice, DeviceClass or ResourceClaim.
     Devices,
 }

@@ -34,6 +34,7 @@ mod selectors;
 pub mod simulation;
 mod spec;
 mod status;
+mod storage_capacity;
 #[cfg(test)]
 mod testing;
 mod topology;

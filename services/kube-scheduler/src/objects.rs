@@ -228,6 +228,7 @@ pub struct ClaimSpec {
     pub storage_class_name: Box<str>,
     pub access_modes: Vec<Box<str>>,
     pub volume_mode: Box<str>,
+    pub volume_attributes_class_name: Box<str>,
     pub resources: ResourceRequirements,
     pub selector: Value,
 }
@@ -249,6 +250,7 @@ pub struct VolumeSpec {
     pub access_modes: Vec<Box<str>>,
     pub volume_mode: Box<str>,
     pub storage_class_name: Box<str>,
+    pub volume_attributes_class_name: Box<str>,
     pub claim_ref: Option<ClaimRef>,
     pub node_affinity: Value,
     pub csi: Option<CsiSource>,
@@ -275,6 +277,26 @@ part! {
         provisioner: Box<str>,
         volume_binding_mode: Box<str>,
         allowed_topologies: Vec<Value>,
+    }
+}
+
+part! {
+    CsiDriverObject { spec: CsiDriverSpec, }
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct CsiDriverSpec {
+    pub storage_capacity: bool,
+}
+
+part! {
+    /// A CSIStorageCapacity.
+    CapacityObject {
+        storage_class_name: Box<str>,
+        node_topology: Value,
+        capacity: Value,
+        maximum_volume_size: Value,
     }
 }
 

@@ -7,6 +7,9 @@
 //!            ├─ back-off ◀─ unschedulable        moved on by an event with a positive queueing hint, or after five
 //!            └────────────────────┘              minutes; through back-off if its last attempt is recent
 //! ```
+//!
+//! A pod that waited for its volumes leaves back-off early if no other pod is active, as with upstream's
+//! `SchedulerPopFromBackoffQ`: a claim is often created a moment after its pod.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -16,6 +19,7 @@ use std::time::{Duration, Instant};
 use daemon::backoff::Backoff;
 
 use crate::framework::ClusterEvent;
+use crate::plugins::VOLUME_BINDING;
 use crate::pod::Pod;
 
 /// Time after which an unschedulable pod is retried without an event; it covers events that hints misjudge. Upstream's
@@ -74,6 +78,8 @@ pub struct SchedulingQueue {
     entries: HashMap<String, Entry>,
     active: BTreeSet<ActiveKey>,
     backoff: BTreeSet<(Instant, String)>,
+    /// Those in `backoff` that may leave it early.
+    impatient: BTreeSet<(Instant, String)>,
     unschedulable: BTreeSet<(Instant, String)>,
     /// The unschedulable pods by spec and rejecting plugins, so that replicas share one call of the queueing hint.
     unschedulable_groups: HashMap<(u64, PluginNames), BTreeSet<String>>,
@@ -94,6 +100,7 @@ impl SchedulingQueue {
             entries: HashMap::new(),
             active: BTreeSet::new(),
             backoff: BTreeSet::new(),
+            impatient: BTreeSet::new(),
             unschedulable: BTreeSet::new(),
             unschedulable_groups: HashMap::new(),
             in_flight_events: VecDeque::new(),
@@ -149,6 +156,11 @@ impl SchedulingQueue {
     /// [`SchedulingQueue::add_unschedulable`].
     pub fn pop(&mut self, now: Instant) -> Option<Arc<Pod>> {
         self.flush(now);
+        if self.active.is_empty()
+            && let Some((_, uid)) = self.impatient.first().cloned()
+        {
+            self.activate(&uid);
+        }
         let (_, _, uid) = self.active.pop_first()?;
         let next_event = self.first_event + self.in_flight_events.len() as u64;
         let entry = self.entries.get_mut(&uid)?;
@@ -234,6 +246,13 @@ impl SchedulingQueue {
         }
     }
 
+    /// Makes a pod active that is backing off.
+    pub fn end_backoff(&mut self, uid: &str) {
+        if self.entries.get(uid).is_some_and(|entry| matches!(entry.state, State::Backoff(_))) {
+            self.activate(uid);
+        }
+    }
+
     /// Returns the time when the next pod becomes active without an event.
     pub fn next_deadline(&self) -> Option<Instant> {
         let backoff = self.backoff.first().map(|(due, _)| *due);
@@ -271,6 +290,9 @@ impl SchedulingQueue {
         self.backoff.insert((due, uid.to_owned()));
         if let Some(entry) = self.entries.get_mut(uid) {
             entry.state = State::Backoff(due);
+            if entry.unschedulable_plugins.contains(VOLUME_BINDING) {
+                self.impatient.insert((due, uid.to_owned()));
+            }
         }
     }
 
@@ -288,7 +310,11 @@ impl SchedulingQueue {
         let Some(entry) = self.entries.get_mut(uid) else { return };
         match std::mem::replace(&mut entry.state, State::Binding) {
             State::Active(key) => drop(self.active.remove(&key)),
-            State::Backoff(due) => drop(self.backoff.remove(&(due, uid.to_owned()))),
+            State::Backoff(due) => {
+                let key = (due, uid.to_owned());
+                self.backoff.remove(&key);
+                self.impatient.remove(&key);
+            }
             State::Unschedulable(since) => {
                 self.unschedulable.remove(&(since, uid.to_owned()));
                 let group = (entry.pod.spec.id, entry.unschedulable_plugins.clone());
@@ -393,6 +419,20 @@ mod tests {
         assert!(queue.pop(at(3)).is_some());
         queue.add_unschedulable("a", plugins(), at(3), &hint);
         assert!(queue.pop(at(303)).is_some(), "five minutes without an event");
+    }
+
+    #[test]
+    fn a_pod_that_waited_for_volumes_backs_off_only_behind_others() {
+        let mut queue = queue();
+        let now = Instant::now();
+        queue.add_or_update(pod("a", 10, false), now);
+        queue.pop(now);
+        queue.add_unschedulable("a", BTreeSet::from([VOLUME_BINDING]), now, &hint);
+        assert!(queue.pop(now).is_none(), "no event");
+        queue.on_event(ClusterEvent::NodeDeleted, now, &hint);
+        queue.add_or_update(pod("b", 0, false), now);
+        let order: Vec<String> = std::iter::from_fn(|| name(queue.pop(now))).collect();
+        assert_eq!(order, ["b", "a"]);
     }
 
     #[test]

@@ -4,22 +4,21 @@
 //! existing volume that the node can reach (*static binding*), or to one that is provisioned for the node (*dynamic
 //! provisioning*). Selected volumes are assumed to be bound until the informers confirm it.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{HashMap, HashSet};
 
 use apimachinery::selector::LabelSelector;
 use apimachinery::tree;
 use component_helpers::node_affinity::NodeSelector;
 use component_helpers::resource::quantity;
-use component_helpers::storage;
+use component_helpers::storage::{self, BIND_COMPLETED};
 use serde_json::Value;
 
 use crate::node::Node;
-use crate::objects::{ClaimObject, ClassObject, CsiNodeObject, Meta, VolumeObject};
+use crate::objects::{CapacityObject, ClaimObject, ClassObject, CsiNodeObject, Meta, VolumeObject};
 use crate::pod::Pod;
 use crate::selectors::label;
+use crate::storage_capacity::StorageCapacities;
 
-/// Annotation of claims whose binding is complete.
-const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 /// Annotation of claims that tells provisioners for which node to create the volume.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
@@ -40,7 +39,25 @@ pub enum ClaimState {
 pub struct PodVolumeClaims<'a> {
     /// Volumes of the bound claims; `None` if the volume does not exist.
     pub bound: Vec<Option<&'a Volume>>,
-    pub delay_binding: Vec<&'a ClaimObject>,
+    /// The smallest first.
+    pub delay_binding: Vec<UnboundClaim<'a>>,
+}
+
+/// A claim that waits for a node, with all that is the same on every node.
+pub struct UnboundClaim<'a> {
+    key: ClaimKey,
+    object: &'a ClaimObject,
+    bytes: i64,
+    selected_node: Option<&'a str>,
+    /// The existing volumes that it could get, the smallest first.
+    matching: Vec<&'a Volume>,
+}
+
+/// The reason why a node has no volume for an unbound claim.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Conflict {
+    NoVolume,
+    NotEnoughSpace,
 }
 
 /// Decisions about a pod's unbound claims, to be written before the pod is bound; upstream's `PodVolumes`.
@@ -52,11 +69,23 @@ pub struct PodVolumes {
     pub dynamic_provisions: Vec<ClaimKey>,
 }
 
+/// The resource versions that the writes of [`PodVolumes`] resulted in, in the same order. An older object in the cache
+/// says nothing about their outcome.
+#[derive(Clone, Debug, Default)]
+pub struct WrittenVersions {
+    pub volumes: Vec<u64>,
+    pub claims: Vec<u64>,
+}
+
 /// A reason why claims will not be bound on the selected node, in upstream's words.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BindingError {
     #[error("persistentvolumeclaim {0:?} not found")]
     ClaimNotFound(Box<str>),
+    #[error("persistentvolume {0:?} not found")]
+    VolumeNotFound(Box<str>),
+    #[error("ClaimRef got reset for pv {0:?}")]
+    ClaimRefReset(Box<str>),
     #[error("provisioning failed for PVC {0:?}")]
     ProvisioningFailed(Box<str>),
     #[error("pv {volume:?} node affinity doesn't match node {node:?}")]
@@ -77,6 +106,11 @@ pub struct Volumes {
     limits: HashMap<Box<str>, HashMap<Box<str>, i64>>,
     /// Static bindings that the informers have not confirmed yet, by volume.
     assumed: HashMap<Box<str>, ClaimKey>,
+    /// The same for selected nodes, by claim: all pods of a claim have to go to one node.
+    assumed_nodes: HashMap<ClaimKey, Box<str>>,
+    /// The CSI drivers whose CSIDriver has `storageCapacity`.
+    drivers_with_capacity: HashSet<Box<str>>,
+    capacities: StorageCapacities,
     version: u64,
 }
 
@@ -98,6 +132,23 @@ impl Volume {
     }
 }
 
+fn is_reserved_for(volume: &Volume, claim: &Meta) -> bool {
+    volume.object.spec.claim_ref.as_ref().is_some_and(|held| {
+        held.namespace == claim.namespace && held.name == claim.name && (held.uid.is_empty() || held.uid == claim.uid)
+    })
+}
+
+fn is_older(metadata: &Meta, version: u64) -> bool {
+    metadata.resource_version.parse().is_ok_and(|own: u64| own < version)
+}
+
+fn check_node_affinity(volume: &Volume, node: &Node) -> Result<(), BindingError> {
+    if volume.is_available_on(node) {
+        return Ok(());
+    }
+    Err(BindingError::NodeAffinity { volume: volume.object.metadata.name.clone(), node: (&*node.name).into() })
+}
+
 fn apply_class_annotation(metadata: &Meta, class: &mut Box<str>) {
     *class = storage::class_name(Some(&metadata.annotations), class).into();
 }
@@ -113,19 +164,24 @@ impl Volumes {
         self.version += 1;
         apply_class_annotation(&object.metadata, &mut object.spec.storage_class_name);
         let key = (object.metadata.namespace.clone(), object.metadata.name.clone());
+        if object.metadata.annotations.contains_key(SELECTED_NODE) || !object.spec.volume_name.is_empty() {
+            self.assumed_nodes.remove(&key);
+        }
         self.claims.insert(key, object);
     }
 
     pub fn remove_claim(&mut self, namespace: &str, name: &str) {
         self.version += 1;
-        self.claims.remove(&(namespace.into(), name.into()));
+        let key = (namespace.into(), name.into());
+        self.assumed_nodes.remove(&key);
+        self.claims.remove(&key);
     }
 
     /// Adds or updates a PersistentVolume.
     pub fn set_volume(&mut self, mut object: VolumeObject) {
         self.version += 1;
         apply_class_annotation(&object.metadata, &mut object.spec.storage_class_name);
-        let node_affinity = NodeSelector::read(&object.spec.node_affinity["required"]);
+        let node_affinity = storage::node_affinity(&object.spec.node_affinity);
         if object.spec.claim_ref.is_some() {
             self.assumed.remove(&object.metadata.name);
         }
@@ -145,6 +201,27 @@ impl Volumes {
             Some(class) => drop(self.classes.insert(name.into(), class)),
             None => drop(self.classes.remove(name)),
         }
+    }
+
+    /// Stores whether the volumes of a CSI driver need room in a CSIStorageCapacity.
+    pub fn set_driver(&mut self, name: &str, storage_capacity: bool) {
+        self.version += 1;
+        if storage_capacity {
+            self.drivers_with_capacity.insert(name.into());
+        } else {
+            self.drivers_with_capacity.remove(name);
+        }
+    }
+
+    /// Adds or updates a CSIStorageCapacity. Returns true if a volume may fit now that did not before.
+    pub fn set_capacity(&mut self, object: &CapacityObject) -> bool {
+        self.version += 1;
+        self.capacities.set(object)
+    }
+
+    pub fn remove_capacity(&mut self, namespace: &str, name: &str) {
+        self.version += 1;
+        self.capacities.remove(namespace, name);
     }
 
     /// Stores the volume limits of a CSINode; `None` deletes them.
@@ -186,73 +263,86 @@ impl Volumes {
     /// Sorts the claims of a pod by state. [`ClaimState::Immediate`] is treated as delayed: the pre-filter rejects it.
     pub fn pod_volume_claims(&self, pod: &Pod) -> PodVolumeClaims<'_> {
         let claims = pod.volume_claims().filter_map(|(name, _)| self.claim(&pod.spec.namespace, &name));
-        let (bound, delay_binding): (Vec<_>, Vec<_>) =
-            claims.partition(|claim| self.claim_state(claim) == ClaimState::Bound);
+        let (bound, unbound): (Vec<_>, Vec<_>) = claims.partition(|claim| self.claim_state(claim) == ClaimState::Bound);
         let bound = bound.iter().map(|claim| self.volume(&claim.spec.volume_name)).collect();
+        let mut delay_binding: Vec<_> = unbound.into_iter().map(|claim| self.unbound_claim(claim)).collect();
+        delay_binding.sort_by(|a, b| (a.bytes, &a.key).cmp(&(b.bytes, &b.key)));
+        // A pod may name a claim twice.
+        delay_binding.dedup_by(|a, b| a.key == b.key);
         PodVolumeClaims { bound, delay_binding }
     }
 
-    /// Finds volumes for unbound claims on a node. `None` if a claim can neither be bound nor provisioned there.
-    pub fn find_pod_volumes(&self, delay_binding: &[&ClaimObject], node: &Node) -> Option<PodVolumes> {
-        let mut pod_volumes = PodVolumes::default();
-        let mut chosen = BTreeSet::new();
-        for claim in delay_binding {
-            let key = (claim.metadata.namespace.clone(), claim.metadata.name.clone());
-            if let Some(selected_node) = label(&claim.metadata.annotations, SELECTED_NODE) {
-                if selected_node != &*node.name {
-                    return None;
-                }
-                pod_volumes.dynamic_provisions.push(key);
-            } else if let Some(volume) = self.find_matching_volume(claim, node, &chosen) {
-                chosen.insert(volume);
-                pod_volumes.static_bindings.push((volume.into(), key));
-            } else if self.can_provision(claim, node) {
-                pod_volumes.dynamic_provisions.push(key);
-            } else {
-                return None;
-            }
-        }
-        Some(pod_volumes)
+    fn unbound_claim<'a>(&'a self, object: &'a ClaimObject) -> UnboundClaim<'a> {
+        let key = (object.metadata.namespace.clone(), object.metadata.name.clone());
+        let bytes = object.spec.resources.requests.get("storage").and_then(quantity).map_or(0, |q| q.value());
+        let assumed_node = self.assumed_nodes.get(&key).map(|node| &**node);
+        let selected_node = assumed_node.or_else(|| label(&object.metadata.annotations, SELECTED_NODE));
+        let matching = if selected_node.is_some() { Vec::new() } else { self.matching_volumes(object, &key, bytes) };
+        UnboundClaim { key, object, bytes, selected_node, matching }
     }
 
-    /// Finds the smallest available volume that satisfies a claim. Volumes that are reserved for the claim come first.
-    fn find_matching_volume(&self, claim: &ClaimObject, node: &Node, chosen: &BTreeSet<&str>) -> Option<&str> {
-        let size = claim.spec.resources.requests.get("storage").and_then(quantity).map_or(0, |q| q.value());
+    /// Lists the volumes that satisfy a claim, the smallest first. If some are reserved for it, it gets no other.
+    fn matching_volumes(&self, claim: &ClaimObject, key: &ClaimKey, bytes: i64) -> Vec<&Volume> {
         let selector = match &claim.spec.selector {
             Value::Null => LabelSelector::everything(),
             selector => LabelSelector::from_object(selector).unwrap_or_else(|_| LabelSelector::nothing()),
         };
-        let or_filesystem = |mode: &str| if mode.is_empty() { "Filesystem".to_owned() } else { mode.to_owned() };
-        let matches = |(name, volume): &(&str, &Volume)| {
-            let spec = &volume.object.spec;
-            !chosen.contains(*name)
-                && spec.storage_class_name == claim.spec.storage_class_name
-                && or_filesystem(&spec.volume_mode) == or_filesystem(&claim.spec.volume_mode)
+        let assumed_for = |volume: &Volume| self.assumed.get(&volume.object.metadata.name);
+        let is_reserved =
+            |volume: &Volume| is_reserved_for(volume, &claim.metadata) || assumed_for(volume) == Some(key);
+        let is_available = |volume: &Volume| {
+            let VolumeObject { metadata, spec, status } = &volume.object;
+            spec.claim_ref.is_none()
+                && assumed_for(volume).is_none()
+                && &*status.phase == "Available"
                 && claim.spec.access_modes.iter().all(|mode| spec.access_modes.contains(mode))
-                && volume.object.metadata.deletion_timestamp.is_none()
-                && volume.capacity() >= size
-                && volume.is_available_on(node)
-                && self.is_free_for(name, volume, claim)
-                && selector.matches(Some(&volume.object.metadata.labels))
+                && selector.matches(Some(&metadata.labels))
         };
-        let matching = self.volumes.iter().map(|(name, volume)| (&**name, volume)).filter(matches);
-        matching.min_by_key(|(name, v)| (v.object.spec.claim_ref.is_none(), v.capacity(), *name)).map(|(name, _)| name)
+        let is_usable = |volume: &Volume| {
+            let VolumeObject { metadata, spec, .. } = &volume.object;
+            spec.storage_class_name == claim.spec.storage_class_name
+                && spec.volume_attributes_class_name == claim.spec.volume_attributes_class_name
+                && (&*spec.volume_mode == "Block") == (&*claim.spec.volume_mode == "Block")
+                && metadata.deletion_timestamp.is_none()
+                && volume.capacity() >= bytes
+        };
+        let all = self.volumes.values();
+        let mut matching: Vec<&Volume> = all.filter(|v| (is_reserved(v) || is_available(v)) && is_usable(v)).collect();
+        if matching.iter().any(|volume| is_reserved(volume)) {
+            matching.retain(|volume| is_reserved(volume));
+        }
+        matching.sort_by_cached_key(|&volume| (volume.capacity(), &volume.object.metadata.name));
+        matching
     }
 
-    /// Tells whether a volume is neither bound to, nor reserved or assumed for, another claim.
-    fn is_free_for(&self, name: &str, volume: &Volume, claim: &ClaimObject) -> bool {
-        let meta = &claim.metadata;
-        let is_same = |(namespace, name): &ClaimKey| *namespace == meta.namespace && *name == meta.name;
-        match &volume.object.spec.claim_ref {
-            Some(reserved_for) => {
-                reserved_for.namespace == meta.namespace
-                    && reserved_for.name == meta.name
-                    && (reserved_for.uid.is_empty() || reserved_for.uid == meta.uid)
-            }
-            None => {
-                self.assumed.get(name).is_none_or(is_same) && matches!(&*volume.object.status.phase, "" | "Available")
+    /// Finds volumes for unbound claims on a node.
+    ///
+    /// # Errors
+    /// A claim can neither be bound nor provisioned there.
+    pub fn find_pod_volumes(&self, delay_binding: &[UnboundClaim<'_>], node: &Node) -> Result<PodVolumes, Conflict> {
+        if delay_binding.iter().any(|claim| claim.selected_node.is_some_and(|selected| selected != &*node.name)) {
+            return Err(Conflict::NoVolume);
+        }
+        let mut pod_volumes = PodVolumes::default();
+        for claim in delay_binding {
+            let usable = claim.matching.iter().filter(|volume| volume.is_available_on(node));
+            let mut names = usable.map(|volume| &volume.object.metadata.name);
+            let class = &claim.object.spec.storage_class_name;
+            if let Some(name) = names.find(|name| pod_volumes.static_bindings.iter().all(|(taken, _)| taken != *name)) {
+                pod_volumes.static_bindings.push((name.clone(), claim.key.clone()));
+            } else if !self.can_provision(claim.object, node) {
+                return Err(Conflict::NoVolume);
+            } else if self.needs_capacity(class) && !self.capacities.has_room(class, claim.bytes, &node.labels) {
+                return Err(Conflict::NotEnoughSpace);
+            } else {
+                pod_volumes.dynamic_provisions.push(claim.key.clone());
             }
         }
+        Ok(pod_volumes)
+    }
+
+    fn needs_capacity(&self, class: &str) -> bool {
+        self.classes.get(class).is_some_and(|class| self.drivers_with_capacity.contains(&class.provisioner))
     }
 
     /// Tells whether the claim's class has a provisioner whose allowed topologies include the node.
@@ -269,42 +359,59 @@ impl Volumes {
             && (class.allowed_topologies.is_empty() || class.allowed_topologies.iter().any(matches))
     }
 
-    /// Reserves the volumes of static bindings until the informers show them bound.
-    pub fn assume(&mut self, pod_volumes: &PodVolumes) {
+    /// Reserves the volumes of static bindings, and ties the other claims to the node, until the informers show that.
+    pub fn assume(&mut self, pod_volumes: &PodVolumes, node: &str) {
         self.version += 1;
-        self.assumed.extend(pod_volumes.static_bindings.iter().cloned());
+        let is_free = |name: &str| self.volumes.get(name).is_some_and(|volume| volume.object.spec.claim_ref.is_none());
+        self.assumed.extend(pod_volumes.static_bindings.iter().filter(|(volume, _)| is_free(volume)).cloned());
+        self.assumed_nodes.extend(pod_volumes.dynamic_provisions.iter().map(|key| (key.clone(), node.into())));
     }
 
-    /// Reverts [`Volumes::assume`] after a failure.
+    /// Reverts [`Volumes::assume`] when the binding has ended, in either way.
     pub fn forget(&mut self, pod_volumes: &PodVolumes) {
         self.version += 1;
         pod_volumes.static_bindings.iter().for_each(|(volume, _)| drop(self.assumed.remove(volume)));
+        pod_volumes.dynamic_provisions.iter().for_each(|key| drop(self.assumed_nodes.remove(key)));
     }
 
     /// Tells whether all claims are bound by now; upstream's `checkBindings`.
     ///
     /// # Errors
     /// A claim will not be bound to a volume that the node can use.
-    pub fn check_bindings(&self, pod_volumes: &PodVolumes, node: &Node) -> Result<bool, BindingError> {
-        let static_claims = pod_volumes.static_bindings.iter().map(|(_, key)| key);
+    pub fn check_bindings(
+        &self,
+        pod_volumes: &PodVolumes,
+        written: &WrittenVersions,
+        node: &Node,
+    ) -> Result<bool, BindingError> {
+        let find = |key: &ClaimKey| self.claims.get(key).ok_or_else(|| BindingError::ClaimNotFound(key.1.clone()));
         let mut all_bound = true;
-        for key in static_claims.chain(&pod_volumes.dynamic_provisions) {
-            let Some(claim) = self.claims.get(key) else {
-                return Err(BindingError::ClaimNotFound(key.1.clone()));
-            };
-            if self.claim_state(claim) != ClaimState::Bound {
-                // A provisioner that fails removes the annotation, so that another node can be selected.
-                let is_given_up = label(&claim.metadata.annotations, SELECTED_NODE).is_none();
-                if is_given_up && pod_volumes.dynamic_provisions.contains(key) && claim.spec.volume_name.is_empty() {
-                    return Err(BindingError::ProvisioningFailed(key.1.clone()));
-                }
-                all_bound = false;
-            } else if self.volume(&claim.spec.volume_name).is_some_and(|volume| !volume.is_available_on(node)) {
-                let volume = claim.spec.volume_name.clone();
-                return Err(BindingError::NodeAffinity { volume, node: (&*node.name).into() });
+        for ((name, key), version) in pod_volumes.static_bindings.iter().zip(&written.volumes) {
+            let claim = find(key)?;
+            let volume = self.volume(name).ok_or_else(|| BindingError::VolumeNotFound(name.clone()))?;
+            let is_current = !is_older(&volume.object.metadata, *version);
+            if is_current && !is_reserved_for(volume, &claim.metadata) {
+                return Err(BindingError::ClaimRefReset(name.clone()));
             }
+            all_bound &= is_current && self.is_bound_for(claim, node)?;
+        }
+        for (key, version) in pod_volumes.dynamic_provisions.iter().zip(&written.claims) {
+            let claim = find(key)?;
+            let is_current = !is_older(&claim.metadata, *version);
+            // A provisioner that fails removes the annotation, so that another node can be selected.
+            if is_current && label(&claim.metadata.annotations, SELECTED_NODE) != Some(&node.name) {
+                return Err(BindingError::ProvisioningFailed(key.1.clone()));
+            }
+            all_bound &= is_current && self.is_bound_for(claim, node)?;
         }
         Ok(all_bound)
+    }
+
+    /// Tells whether a claim is bound to a volume that is in the cache. A provisioner may have put it on another node.
+    fn is_bound_for(&self, claim: &ClaimObject, node: &Node) -> Result<bool, BindingError> {
+        let Some(volume) = self.volume(&claim.spec.volume_name) else { return Ok(false) };
+        check_node_affinity(volume, node)?;
+        Ok(self.claim_state(claim) == ClaimState::Bound)
     }
 }
 

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::PodVolumes;
+use super::{BindingError, PodVolumes, SELECTED_NODE, WrittenVersions};
 use crate::cache::Cache;
 use crate::pod::Pod;
 use crate::testing::{assign, cluster, node, pod, schedule};
@@ -49,7 +49,7 @@ fn bound_to(volume: &'static str) -> impl Fn(&mut Value) {
 fn volume(cache: &mut Cache, name: &str, size: &str, on: &str, change: impl Fn(&mut Value)) {
     let terms = json!([{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [on]}]}]);
     let mut volume = json!({
-        "metadata": {"name": name}, "status": {"phase": "Available"},
+        "metadata": {"name": name, "resourceVersion": "1"}, "status": {"phase": "Available"},
         "spec": {"storageClassName": "local", "capacity": {"storage": size}, "accessModes": ["ReadWriteOnce"],
                  "nodeAffinity": {"required": {"nodeSelectorTerms": terms}}},
     });
@@ -81,7 +81,7 @@ fn volume_messages_match_upstream() {
     let lost = "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
     assert_eq!(message(&mut cache, "away"), format!("{head} 2 {lost}."));
     volume(&mut cache, "away", "5Gi", "n9", |_| {});
-    assert_eq!(message(&mut cache, "away"), format!("{head} 2 node(s) had volume node affinity conflict."));
+    assert_eq!(message(&mut cache, "away"), format!("{head} 2 node(s) didn't match PersistentVolume's node affinity."));
 }
 
 #[test]
@@ -99,6 +99,7 @@ fn unbound_claims_get_the_smallest_volume_or_a_new_one() {
     volume(&mut cache, "large", "50Gi", "n2", |_| {});
     volume(&mut cache, "right", "6Gi", "n2", |_| {});
     volume(&mut cache, "kept", "5Gi", "n2", |v| v["spec"]["claimRef"] = json!({"namespace": "n", "name": "other"}));
+    volume(&mut cache, "gold", "5Gi", "n2", |v| v["spec"]["volumeAttributesClassName"] = "gold".into());
     claim(&mut cache, "data", "local", |_| {});
     claim(&mut cache, "new", "made", |_| {});
     assert_eq!(schedule(&mut cache, &user("p", "data"), &[]).as_deref(), Ok("n2"));
@@ -106,8 +107,8 @@ fn unbound_claims_get_the_smallest_volume_or_a_new_one() {
 
     let pod_volumes = |cache: &Cache, name: &str, on: &str| {
         let slot = cache.slot(on).unwrap();
-        let claim = cache.volumes.claim("n", name).unwrap();
-        cache.volumes.find_pod_volumes(&[claim], &cache.node_info(slot).node)
+        let claims = cache.volumes.pod_volume_claims(&user("p", name));
+        cache.volumes.find_pod_volumes(&claims.delay_binding, &cache.node_info(slot).node)
     };
     let key = |name: &str| ("n".into(), name.into());
     let chosen = pod_volumes(&cache, "data", "n2").unwrap();
@@ -118,7 +119,7 @@ fn unbound_claims_get_the_smallest_volume_or_a_new_one() {
     );
 
     // An assumed volume is not bound to another claim.
-    cache.volumes.assume(&chosen);
+    cache.volumes.assume(&chosen, "n2");
     claim(&mut cache, "second", "local", |_| {});
     let second = pod_volumes(&cache, "second", "n2").unwrap();
     assert_eq!(
@@ -126,9 +127,80 @@ fn unbound_claims_get_the_smallest_volume_or_a_new_one() {
         PodVolumes { static_bindings: vec![("large".into(), key("second"))], dynamic_provisions: vec![] }
     );
     let n2 = Arc::clone(&cache.node_info(cache.slot("n2").unwrap()).node);
-    assert_eq!(cache.volumes.check_bindings(&chosen, &n2), Ok(false));
+    let written = WrittenVersions { volumes: vec![7], claims: vec![] };
+    let held_by = |claim: Value| {
+        move |v: &mut Value| (v["metadata"]["resourceVersion"], v["spec"]["claimRef"]) = ("7".into(), claim.clone())
+    };
+    assert_eq!(cache.volumes.check_bindings(&chosen, &written, &n2), Ok(false));
+    volume(&mut cache, "right", "6Gi", "n2", held_by(json!({"namespace": "n", "name": "data", "uid": "data"})));
+    assert_eq!(cache.volumes.check_bindings(&chosen, &written, &n2), Ok(false));
     claim(&mut cache, "data", "local", bound_to("right"));
-    assert_eq!(cache.volumes.check_bindings(&chosen, &n2), Ok(true));
+    assert_eq!(cache.volumes.check_bindings(&chosen, &written, &n2), Ok(true));
+    volume(&mut cache, "right", "6Gi", "n2", held_by(Value::Null));
+    assert_eq!(cache.volumes.check_bindings(&chosen, &written, &n2), Err(BindingError::ClaimRefReset("right".into())));
+}
+
+#[test]
+fn provisioning_is_judged_only_after_the_write_is_seen() {
+    let mut cache = storage();
+    let n1 = Arc::clone(&cache.node_info(cache.slot("n1").unwrap()).node);
+    let chosen = PodVolumes { static_bindings: vec![], dynamic_provisions: vec![("n".into(), "new".into())] };
+    let written = WrittenVersions { volumes: vec![], claims: vec![10] };
+    volume(&mut cache, "here", "5Gi", "n1", |_| {});
+    volume(&mut cache, "there", "5Gi", "n2", |_| {});
+    let failed = || Err(BindingError::ProvisioningFailed("new".into()));
+    for (version, selected, bound, expected) in [
+        ("9", None, None, Ok(false)),
+        ("10", Some("n1"), None, Ok(false)),
+        ("11", None, None, failed()),
+        ("11", Some("n2"), None, failed()),
+        ("11", Some("n1"), Some("unseen"), Ok(false)),
+        (
+            "11",
+            Some("n1"),
+            Some("there"),
+            Err(BindingError::NodeAffinity { volume: "there".into(), node: "n1".into() }),
+        ),
+        ("11", Some("n1"), Some("here"), Ok(true)),
+    ] {
+        claim(&mut cache, "new", "made", |c| {
+            bound.into_iter().for_each(|volume| bound_to(volume)(c));
+            selected.into_iter().for_each(|node| c["metadata"]["annotations"][SELECTED_NODE] = node.into());
+            c["metadata"]["resourceVersion"] = version.into();
+        });
+        assert_eq!(cache.volumes.check_bindings(&chosen, &written, &n1), expected, "{version} {selected:?} {bound:?}");
+    }
+}
+
+#[test]
+fn new_volumes_need_room_if_their_driver_says_so() {
+    let mut cache = storage();
+    let class = json!({"provisioner": "example.com/csi", "volumeBindingMode": "WaitForFirstConsumer"});
+    cache.volumes.set_class("any", Some(read(class)));
+    claim(&mut cache, "new", "any", |_| {});
+    // One spec throughout, so that a cached verdict would show.
+    let pod = user("p", "new");
+    let outcome = |cache: &mut Cache| schedule(cache, &pod, &[]).unwrap_or_else(|error| error.message());
+    let offer = |cache: &mut Cache, node: &str, size: &str| {
+        cache.volumes.set_capacity(&read(json!({"metadata": {"name": node}, "storageClassName": "any",
+            "nodeTopology": {"matchLabels": {"kubernetes.io/hostname": node}}, "capacity": size})));
+    };
+    assert!(outcome(&mut cache).starts_with('n'));
+    cache.volumes.set_driver("example.com/csi", true);
+    assert_eq!(outcome(&mut cache), "0/2 nodes are available: 2 node(s) did not have enough free storage.");
+    offer(&mut cache, "n2", "5Gi");
+    assert_eq!(outcome(&mut cache), "n2");
+    offer(&mut cache, "n1", "5Gi");
+    offer(&mut cache, "n2", "4Gi");
+    assert_eq!(outcome(&mut cache), "n1");
+
+    // Another pod of the claim goes to the same node, even before the informer shows it.
+    offer(&mut cache, "n2", "9Gi");
+    let chosen = PodVolumes { static_bindings: vec![], dynamic_provisions: vec![("n".into(), "new".into())] };
+    for node in ["n1", "n2"] {
+        cache.volumes.assume(&chosen, node);
+        assert_eq!(outcome(&mut cache), node);
+    }
 }
 
 #[test]

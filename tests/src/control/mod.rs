@@ -11,6 +11,7 @@ mod rollouts;
 mod script;
 mod snapshot;
 mod swapped;
+mod volumes;
 
 use anyhow::Result;
 use futures_util::future::LocalBoxFuture;
@@ -28,6 +29,7 @@ const CHECKS: &[Check] = &[
     Check { name: "bad_input", run: |_| Box::pin(bad_input::run()) },
     Check { name: "placement", run: |_| Box::pin(placement::run()) },
     Check { name: "swapped", run: |_| Box::pin(swapped::run()) },
+    Check { name: "volumes", run: |_| Box::pin(volumes::run()) },
     Check { name: "idle", run: |_| Box::pin(idle::run()) },
 ];
 

@@ -3,10 +3,14 @@
 use std::cmp::Reverse;
 
 use apimachinery::{Map, meta, tree};
-use serde_json::Value;
+use serde_json::{Value, json};
+
+use crate::node_affinity::NodeSelector;
 
 /// The predecessor of `spec.storageClassName`. It still overrides that field, even if it is empty.
 pub const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
+/// Annotation of claims whose binding is complete. Their phase follows in a later write.
+pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 
 /// Returns the StorageClass of a claim or volume with these annotations and this `spec.storageClassName`.
 pub fn class_name<'a>(annotations: Option<&'a Map>, field: &'a str) -> &'a str {
@@ -43,11 +47,39 @@ pub fn attributes_classes(object: &Value) -> [&str; 3] {
     ]
 }
 
+/// Reads a volume's `spec.nodeAffinity`; `None` if every node can use the volume. Upstream's `CheckNodeAffinity` sees
+/// only a node's labels, so `matchFields` always holds.
+pub fn node_affinity(affinity: &Value) -> Option<NodeSelector> {
+    let required = tree::at(affinity, &["required"])?;
+    let mut terms = Vec::new();
+    for term in tree::items(required, &["nodeSelectorTerms"]) {
+        let expressions = tree::items(term, &["matchExpressions"]);
+        if expressions.is_empty() && !tree::items(term, &["matchFields"]).is_empty() {
+            return None;
+        }
+        terms.push(json!({"matchExpressions": expressions}));
+    }
+    NodeSelector::read(&json!({"nodeSelectorTerms": terms}))
+}
+
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
+
+    #[test]
+    fn a_volume_is_pinned_only_by_labels() {
+        let is = |key: &str, value: &str| json!([{"key": key, "operator": "In", "values": [value]}]);
+        let labels = Map::from_iter([("zone".to_owned(), json!("a"))]);
+        for (term, expected) in [
+            (json!({"matchFields": is("metadata.name", "other")}), true),
+            (json!({"matchFields": is("metadata.name", "other"), "matchExpressions": is("zone", "a")}), true),
+            (json!({"matchFields": is("metadata.name", "node"), "matchExpressions": is("zone", "b")}), false),
+            (json!({}), false),
+        ] {
+            let selector = node_affinity(&json!({"required": {"nodeSelectorTerms": [term]}}));
+            assert_eq!(selector.is_none_or(|selector| selector.matches("node", &labels)), expected, "{term}");
+        }
+    }
 
     #[test]
     fn the_annotation_overrides_the_field() {

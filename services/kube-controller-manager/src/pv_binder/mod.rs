@@ -7,13 +7,13 @@ mod tests;
 use std::sync::Arc;
 
 use apimachinery::{meta, tree};
-use client::resource::{NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES};
-use client::{Client, Informer, WorkQueue};
+use client::resource::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES};
+use client::{Change, Client, Informer, WorkQueue};
 use component_helpers::storage;
 use serde_json::Value;
 
 use crate::context::Context;
-use crate::error::Error;
+use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
 use crate::resource::STORAGECLASSES;
 use crate::worker::{self, Next};
@@ -26,7 +26,6 @@ struct Controller {
     claims: Informer,
     volumes: Informer,
     classes: Informer,
-    nodes: Informer,
     /// Claim keys contain a slash and volume names do not. A single worker keeps claims from racing for a volume.
     queue: WorkQueue<String>,
 }
@@ -36,65 +35,79 @@ pub async fn run(context: Context) {
         claims: context.informers.get(PERSISTENTVOLUMECLAIMS),
         volumes: context.informers.get(PERSISTENTVOLUMES),
         classes: context.informers.get(STORAGECLASSES),
-        nodes: context.informers.get(NODES),
         client: context.client,
         events: context.events,
         queue: WorkQueue::new(),
     });
-    for informer in [&controller.claims, &controller.volumes, &controller.classes, &controller.nodes] {
+    for informer in [&controller.claims, &controller.volumes, &controller.classes] {
         informer.synced().await;
     }
     let this = Arc::clone(&controller);
     worker::on_change(&controller.claims, move |change| {
         let claim = change.object();
         this.queue.add(meta::key(claim));
-        let volume = tree::str_at(claim, &["spec", "volumeName"]);
+        let volume = plan::volume_name(claim);
         if !volume.is_empty() {
             this.queue.add(volume.to_owned());
+        }
+        // A volume may have been made for the claim that the claim does not name.
+        if strands_volumes(&change) {
+            let held = this.volumes.iter().filter(|volume| volume["spec"]["claimRef"]["uid"] == meta::uid(claim));
+            held.for_each(|volume| this.queue.add(meta::name(&volume).to_owned()));
         }
     });
     let this = Arc::clone(&controller);
     worker::on_change(&controller.volumes, move |change| {
-        this.queue.add(meta::name(change.object()).to_owned());
-        this.enqueue_waiting_claims(meta::name(change.object()));
+        let volume = change.object();
+        this.queue.add(meta::name(volume).to_owned());
+        this.enqueue_claims(|claim| plan::concerns(volume, claim));
     });
     let this = Arc::clone(&controller);
-    worker::on_change(&controller.classes, move |_| this.enqueue_waiting_claims(""));
+    worker::on_change(&controller.classes, move |_| this.enqueue_claims(|claim| plan::volume_name(claim).is_empty()));
     worker::run("persistentvolume-binder", controller.queue.clone(), 1, |key| sync(&controller, key)).await;
 }
 
 async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     let Some((namespace, name)) = key.split_once('/') else {
         let Some(volume) = controller.volumes.get("", &key) else { return Ok(Next::Done) };
-        let held = &volume["spec"]["claimRef"];
-        let holder = controller.claims.get(tree::str_at(held, &["namespace"]), tree::str_at(held, &["name"]));
+        let holder = controller.holder(&volume).await?;
         let steps = plan::volume(&volume, holder.as_deref());
         return controller.apply(&volume, steps).await;
     };
     let Some(claim) = controller.claims.get(namespace, name) else { return Ok(Next::Done) };
     let class = controller.classes.get("", storage::class_of(&claim));
-    let node = plan::selected_node(&claim).and_then(|node| controller.nodes.get("", node));
     let volumes = controller.volumes.list();
     let classes = controller.classes.list();
-    let observed = Observed {
-        volumes: &volumes,
-        class: class.as_deref(),
-        default_class: plan::default_class(&classes),
-        node: node.as_deref(),
-    };
+    let observed =
+        Observed { volumes: &volumes, class: class.as_deref(), default_class: plan::default_class(&classes) };
     let steps = plan::claim(&claim, &observed);
     controller.apply(&claim, steps).await
 }
 
+/// Tells whether a claim is gone or has just got its volume, so that it will take no other.
+fn strands_volumes(change: &Change) -> bool {
+    match change {
+        Change::Deleted(_) => true,
+        Change::Applied { old: None, .. } => false,
+        Change::Applied { old: Some(old), new } => plan::volume_name(old) != plan::volume_name(new),
+    }
+}
+
 impl Controller {
-    /// Enqueues the claims that have no volume or refer to this one.
-    fn enqueue_waiting_claims(&self, volume: &str) {
-        for claim in self.claims.list() {
-            let named = tree::str_at(&claim, &["spec", "volumeName"]);
-            if named.is_empty() || named == volume {
-                self.queue.add(meta::key(&claim));
-            }
+    fn enqueue_claims(&self, is_concerned: impl Fn(&Value) -> bool) {
+        self.claims.iter().filter(|claim| is_concerned(claim)).for_each(|claim| self.queue.add(meta::key(&claim)));
+    }
+
+    /// Finds the claim in a volume's claimRef. A released volume may be deleted with its data, so only the server can
+    /// say that the claim is gone: the cache may not have it yet.
+    async fn holder(&self, volume: &Value) -> Result<Option<Arc<Value>>, Error> {
+        let [namespace, name, uid] =
+            ["namespace", "name", "uid"].map(|field| tree::str_at(volume, &["spec", "claimRef", field]));
+        let cached = self.claims.get(namespace, name).filter(|claim| meta::uid(claim) == uid);
+        if cached.is_some() || [namespace, name, uid].contains(&"") || plan::is_released(volume) {
+            return Ok(cached);
         }
+        Ok(ignore_not_found(self.client.get(PERSISTENTVOLUMECLAIMS, Some(namespace), name).await)?.map(Arc::new))
     }
 
     async fn apply(&self, about: &Value, steps: Vec<Step>) -> Result<Next, Error> {

@@ -7,15 +7,16 @@ use std::sync::Arc;
 
 use apimachinery::quantity::Quantity;
 use apimachinery::selector::LabelSelector;
-use apimachinery::{Map, meta, tree};
-use component_helpers::node_affinity::NodeSelector;
-use component_helpers::storage::{class_of, has_class, is_default_class, newest_class};
+use apimachinery::{meta, tree};
+use component_helpers::storage::{BIND_COMPLETED, class_of, has_class, is_default_class, newest_class};
 use serde_json::{Value, json};
 
 use crate::object;
 
-const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
+const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+/// Annotation of a volume that a resizer has grown, while its file system still has this size.
+const PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
 const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 const PROVISIONER_BETA: &str = "volume.beta.kubernetes.io/storage-provisioner";
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
@@ -49,8 +50,28 @@ fn with_status(object: &Value, change: impl FnOnce(&mut Value)) -> Option<Value>
     (new["status"] != object["status"]).then_some(new)
 }
 
-fn with_phase(object: &Value, phase: &str) -> Option<Value> {
-    with_status(object, |status| status["phase"] = phase.into())
+/// Sets a volume's phase, and drops the message about the previous one.
+fn with_phase(volume: &Value, new: &str) -> Option<Value> {
+    let changed = with_status(volume, |status| {
+        status["phase"] = new.into();
+        drop_fields(status, &["message"]);
+    });
+    changed.filter(|_| phase(volume) != new)
+}
+
+/// Sets the phase of a claim that has no volume, and drops what its status says about one.
+fn without_volume(claim: &Value, phase: &str) -> Option<Step> {
+    let changed = with_status(claim, |status| {
+        status["phase"] = phase.into();
+        drop_fields(status, &["accessModes", "capacity", "currentVolumeAttributesClassName"]);
+    });
+    changed.map(Step::ClaimStatus)
+}
+
+fn drop_fields(object: &mut Value, fields: &[&str]) {
+    if let Some(object) = object.as_object_mut() {
+        object.retain(|field, _| !fields.contains(&field.as_str()));
+    }
 }
 
 /// The cluster state needed to bind a claim.
@@ -60,8 +81,6 @@ pub(super) struct Observed<'a> {
     pub(super) class: Option<&'a Value>,
     /// The name of the default StorageClass.
     pub(super) default_class: Option<&'a str>,
-    /// The node that the scheduler chose for the claim's first pod.
-    pub(super) node: Option<&'a Value>,
 }
 
 /// Returns the newest StorageClass that is annotated as the default.
@@ -69,9 +88,21 @@ pub(super) fn default_class(classes: &[Arc<Value>]) -> Option<&str> {
     newest_class(classes.iter().map(Arc::as_ref).filter(|class| is_default_class(class)))
 }
 
-/// Reads the scheduler's selected-node annotation.
-pub(super) fn selected_node(claim: &Value) -> Option<&str> {
-    meta::annotation(claim, SELECTED_NODE)
+pub(super) fn volume_name(claim: &Value) -> &str {
+    tree::str_at(claim, &["spec", "volumeName"])
+}
+
+/// Tells whether the volume's claim is known to be gone.
+pub(super) fn is_released(volume: &Value) -> bool {
+    matches!(phase(volume), "Released" | "Failed")
+}
+
+/// Tells whether a change of the volume can change the plan for the claim.
+pub(super) fn concerns(volume: &Value, claim: &Value) -> bool {
+    match volume_name(claim) {
+        "" => volume["spec"]["claimRef"].is_null() || is_bound_to(volume, claim),
+        named => named == meta::name(volume),
+    }
 }
 
 /// Plans one sync of a claim.
@@ -79,18 +110,14 @@ pub(super) fn claim(claim: &Value, observed: &Observed<'_>) -> Vec<Step> {
     if meta::annotation(claim, BIND_COMPLETED).is_some() {
         return bound_claim(claim, observed);
     }
-    let named = tree::str_at(claim, &["spec", "volumeName"]);
+    let named = volume_name(claim);
     if !named.is_empty() {
         return prebound_claim(claim, named, observed);
     }
     let waits = observed.class.is_some_and(|c| c["volumeBindingMode"] == "WaitForFirstConsumer");
-    let held = observed.volumes.iter().find(|v| is_bound_to(v, claim) && fits(v, claim));
-    let found = match held {
-        Some(volume) => Some(volume),
-        None if waits && observed.node.is_none() => None,
-        None => smallest(claim, observed),
-    };
-    if let Some(volume) = found {
+    let held = observed.volumes.iter().find(|v| is_bound_to(v, claim) && check_usable(v, claim).is_ok());
+    // With delayed binding, only the scheduler or a provisioner chooses the volume, even after a node is selected.
+    if let Some(volume) = held.or_else(|| if waits { None } else { smallest(claim, observed) }) {
         return bind(claim, volume);
     }
     // Assign the default class retroactively if the class is unset. An empty string explicitly requests no class.
@@ -99,25 +126,26 @@ pub(super) fn claim(claim: &Value, observed: &Observed<'_>) -> Vec<Step> {
         new["spec"]["storageClassName"] = class.into();
         return vec![Step::Claim(new)];
     }
-    let mut steps: Vec<Step> = with_phase(claim, "Pending").map(Step::ClaimStatus).into_iter().collect();
+    let mut steps: Vec<Step> = without_volume(claim, "Pending").into_iter().collect();
     steps.extend(why_pending(claim, observed, waits));
     steps
 }
 
 fn why_pending(claim: &Value, observed: &Observed<'_>, waits: bool) -> Vec<Step> {
     let event = |reason, message: &str| vec![Step::ClaimEvent("Normal", reason, message.to_owned())];
-    if waits && observed.node.is_none() {
+    if waits && meta::annotation(claim, SELECTED_NODE).is_none() {
         return event("WaitForFirstConsumer", "waiting for first consumer to be created before binding");
     }
-    let provisioner = observed.class.map(|class| tree::str_at(class, &["provisioner"])).unwrap_or_default();
-    if provisioner.is_empty() || provisioner == NO_PROVISIONER {
-        let class = class_of(claim);
-        if !class.is_empty() && observed.class.is_none() {
-            let message = format!("storageclass.storage.k8s.io {class:?} not found");
-            return vec![Step::ClaimEvent("Warning", "ProvisioningFailed", message)];
-        }
+    let name = class_of(claim);
+    if name.is_empty() {
         return event("FailedBinding", "no persistent volumes available for this claim and no storage class is set");
     }
+    let failed = |message: String| vec![Step::ClaimEvent("Warning", "ProvisioningFailed", message)];
+    let provisioner = match observed.class.map(|class| tree::str_at(class, &["provisioner"])) {
+        None => return failed(format!("storageclass.storage.k8s.io {name:?} not found")),
+        Some(NO_PROVISIONER) => return failed(format!("no volume plugin matched name: {NO_PROVISIONER}")),
+        Some(provisioner) => provisioner,
+    };
     let mut steps = Vec::new();
     if meta::annotation(claim, PROVISIONER) != Some(provisioner) {
         let mut new = claim.clone();
@@ -134,7 +162,7 @@ fn why_pending(claim: &Value, observed: &Observed<'_>, waits: bool) -> Vec<Step>
 }
 
 fn prebound_claim(claim: &Value, named: &str, observed: &Observed<'_>) -> Vec<Step> {
-    let pending = || with_phase(claim, "Pending").map(Step::ClaimStatus).into_iter().collect::<Vec<_>>();
+    let pending = || without_volume(claim, "Pending").into_iter().collect::<Vec<_>>();
     let Some(volume) = observed.volumes.iter().find(|v| meta::name(v) == named) else { return pending() };
     let free = volume["spec"]["claimRef"].is_null();
     if free && let Err(reason) = check_satisfies(volume, claim) {
@@ -154,11 +182,11 @@ fn prebound_claim(claim: &Value, named: &str, observed: &Observed<'_>) -> Vec<St
 
 fn bound_claim(claim: &Value, observed: &Observed<'_>) -> Vec<Step> {
     let lost = |reason, message: &str| {
-        let lost = with_phase(claim, "Lost").map(Step::ClaimStatus);
+        let lost = without_volume(claim, "Lost");
         let event = lost.is_some().then(|| Step::ClaimEvent("Warning", reason, message.to_owned()));
         lost.into_iter().chain(event).collect()
     };
-    let named = tree::str_at(claim, &["spec", "volumeName"]);
+    let named = volume_name(claim);
     let Some(volume) = observed.volumes.iter().find(|v| meta::name(v) == named) else {
         return lost("ClaimLost", "Bound claim has lost its PersistentVolume. Data on the volume is lost!");
     };
@@ -189,47 +217,58 @@ fn mode(object: &Value) -> &str {
     object["spec"]["volumeMode"].as_str().unwrap_or("Filesystem")
 }
 
-/// Checks capacity, class, volume mode and access modes. The error is upstream's message.
-fn check_satisfies(volume: &Value, claim: &Value) -> Result<(), &'static str> {
+/// The reason that a volume does not satisfy a claim, in upstream's words.
+#[derive(Debug, thiserror::Error)]
+enum Mismatch {
+    #[error("the volume is marked for deletion {0:?}")]
+    Deleted(String),
+    #[error("requested PV is too small")]
+    Capacity,
+    #[error("storageClassName does not match")]
+    Class,
+    #[error("volumeAttributesClassName does not match")]
+    AttributesClass,
+    #[error("incompatible volumeMode")]
+    VolumeMode,
+    #[error("incompatible accessMode")]
+    AccessMode,
+}
+
+/// Checks what even a volume that is reserved for the claim must satisfy.
+fn check_usable(volume: &Value, claim: &Value) -> Result<(), Mismatch> {
     let requested = tree::items(claim, &["spec", "accessModes"]);
     let offered = tree::items(volume, &["spec", "accessModes"]);
-    if capacity(volume) < requested_storage(claim) {
-        return Err("requested PV is too small");
+    let attributes = |object| tree::str_at(object, &["spec", "volumeAttributesClassName"]);
+    if meta::deletion_timestamp(volume).is_some() {
+        Err(Mismatch::Deleted(meta::name(volume).to_owned()))
+    } else if capacity(volume) < requested_storage(claim) {
+        Err(Mismatch::Capacity)
+    } else if attributes(volume) != attributes(claim) {
+        Err(Mismatch::AttributesClass)
+    } else if mode(volume) != mode(claim) {
+        Err(Mismatch::VolumeMode)
+    } else if !requested.iter().all(|mode| offered.contains(mode)) {
+        Err(Mismatch::AccessMode)
+    } else {
+        Ok(())
     }
-    if class_of(volume) != class_of(claim) {
-        return Err("storageClassName does not match");
-    }
-    if mode(volume) != mode(claim) {
-        return Err("incompatible volumeMode");
-    }
-    if !requested.iter().all(|mode| offered.contains(mode)) {
-        return Err("incompatible accessMode");
-    }
-    Ok(())
 }
 
-fn fits(volume: &Value, claim: &Value) -> bool {
-    let selector = match &claim["spec"]["selector"] {
-        Value::Null => Ok(LabelSelector::everything()),
-        selector => LabelSelector::from_object(selector),
-    };
-    meta::deletion_timestamp(volume).is_none()
-        && check_satisfies(volume, claim).is_ok()
-        && selector.is_ok_and(|s| s.matches(meta::labels(volume)))
+/// Checks a volume that is not reserved for the claim, which must also have its class.
+fn check_satisfies(volume: &Value, claim: &Value) -> Result<(), Mismatch> {
+    check_usable(volume, claim)?;
+    if class_of(volume) == class_of(claim) { Ok(()) } else { Err(Mismatch::Class) }
 }
 
-/// Finds the smallest available volume that satisfies the claim and is accessible from the selected node.
+/// Finds the smallest available volume that satisfies the claim, among those with the fewest access modes.
 fn smallest<'a>(claim: &Value, observed: &Observed<'a>) -> Option<&'a Arc<Value>> {
-    let reachable =
-        |volume: &Value| match (observed.node, NodeSelector::read(&volume["spec"]["nodeAffinity"]["required"])) {
-            (Some(node), Some(selector)) => {
-                selector.matches(meta::name(node), meta::labels(node).unwrap_or(&Map::new()))
-            }
-            _ => true,
-        };
-    let free = |v: &&Arc<Value>| v["spec"]["claimRef"].is_null() && phase(v) == "Available";
-    let candidates = observed.volumes.iter().filter(free).filter(|v| fits(v, claim) && reachable(v));
-    candidates.min_by_key(|v| (capacity(v), meta::name(v).to_owned()))
+    let selector = match &claim["spec"]["selector"] {
+        Value::Null => LabelSelector::everything(),
+        selector => LabelSelector::from_object(selector).ok()?,
+    };
+    let free = observed.volumes.iter().filter(|v| v["spec"]["claimRef"].is_null() && phase(v) == "Available");
+    let candidates = free.filter(|v| check_satisfies(v, claim).is_ok() && selector.matches(meta::labels(v)));
+    candidates.min_by_key(|&v| (tree::items(v, &["spec", "accessModes"]).len(), capacity(v), meta::name(v)))
 }
 
 /// Returns the first missing write of a binding, plus those that do not depend on it.
@@ -249,9 +288,9 @@ fn bind(claim: &Value, volume: &Value) -> Vec<Step> {
     let mut steps: Vec<Step> = with_phase(volume, "Bound").map(Step::VolumeStatus).into_iter().collect();
     let name = meta::name(volume);
     let completed = meta::annotation(claim, BIND_COMPLETED).is_some();
-    if tree::str_at(claim, &["spec", "volumeName"]) != name || !completed {
+    if volume_name(claim) != name || !completed {
         let mut new = claim.clone();
-        if tree::str_at(claim, &["spec", "volumeName"]).is_empty() {
+        if volume_name(claim).is_empty() {
             meta::set_annotation(&mut new, BOUND_BY_CONTROLLER, "yes");
         }
         meta::set_annotation(&mut new, BIND_COMPLETED, "yes");
@@ -262,9 +301,16 @@ fn bind(claim: &Value, volume: &Value) -> Vec<Step> {
     let bound = with_status(claim, |status| {
         status["phase"] = "Bound".into();
         status["accessModes"] = volume["spec"]["accessModes"].clone();
-        // Set the capacity only once. Later changes belong to volume expansion.
-        if status["capacity"].is_null() {
+        // Later changes of capacity and attributes belong to the resizer.
+        if phase(claim) != "Bound" {
             status["capacity"] = volume["spec"]["capacity"].clone();
+            let before = meta::annotation(volume, PRE_RESIZE_CAPACITY);
+            if let Some(before) = before.filter(|text| Quantity::parse(text).is_ok()) {
+                status["capacity"]["storage"] = before.into();
+            }
+        }
+        if let ("Pending", Some(class)) = (phase(claim), tree::at(volume, &["spec", "volumeAttributesClassName"])) {
+            status["currentVolumeAttributesClassName"] = class.clone();
         }
     });
     steps.extend(bound.map(Step::ClaimStatus));
@@ -287,9 +333,12 @@ pub(super) fn volume(volume: &Value, holder: Option<&Value>) -> Vec<Step> {
     }
     match holder.filter(|claim| meta::uid(claim) == uid) {
         None => released(volume),
-        Some(claim) if tree::str_at(claim, &["spec", "volumeName"]) == meta::name(volume) => to("Bound"),
-        Some(claim) if tree::str_at(claim, &["spec", "volumeName"]).is_empty() => vec![Step::EnqueueClaim(key)],
-        // The claim is bound to another volume, so unbind this one.
+        Some(claim) if volume_name(claim) == meta::name(volume) => to("Bound"),
+        Some(claim) if volume_name(claim).is_empty() => vec![Step::EnqueueClaim(key)],
+        // The claim has taken another volume. Nobody else should get one that was made for it, so it is deleted.
+        Some(_) if meta::annotation(volume, PROVISIONED_BY).is_some() && reclaim_policy(volume) == "Delete" => {
+            released(volume)
+        }
         Some(_) => {
             let mut new = volume.clone();
             if meta::annotation(volume, BOUND_BY_CONTROLLER).is_some() {
@@ -305,13 +354,17 @@ pub(super) fn volume(volume: &Value, holder: Option<&Value>) -> Vec<Step> {
     }
 }
 
+fn reclaim_policy(volume: &Value) -> &str {
+    tree::str_at(volume, &["spec", "persistentVolumeReclaimPolicy"])
+}
+
 /// Applies the reclaim policy after the claim is deleted. Deleting the volume is left to the external provisioner.
 fn released(volume: &Value) -> Vec<Step> {
-    let external =
-        meta::annotation(volume, "pv.kubernetes.io/provisioned-by").is_some() || volume["spec"]["csi"].is_object();
-    let policy = tree::str_at(volume, &["spec", "persistentVolumeReclaimPolicy"]);
+    let external = meta::annotation(volume, PROVISIONED_BY).is_some() || volume["spec"]["csi"].is_object();
+    let policy = reclaim_policy(volume);
     if policy == "Retain" || policy.is_empty() || external {
-        return with_phase(volume, "Released").map(Step::VolumeStatus).into_iter().collect();
+        let released = with_phase(volume, "Released").filter(|_| !is_released(volume));
+        return released.map(Step::VolumeStatus).into_iter().collect();
     }
     let message = match policy {
         "Delete" => "error getting deleter volume plugin for volume: no volume plugin matched",

@@ -25,8 +25,8 @@ fn a_claim(change: impl Fn(&mut Value)) -> Value {
     claim
 }
 
-fn decide(of: &Value, volumes: &[Arc<Value>], class: Option<Value>, node: Option<Value>) -> Vec<Step> {
-    claim(of, &Observed { volumes, class: class.as_ref(), default_class: None, node: node.as_ref() })
+fn decide(of: &Value, volumes: &[Arc<Value>], class: Option<Value>) -> Vec<Step> {
+    claim(of, &Observed { volumes, class: class.as_ref(), default_class: None })
 }
 
 /// The volume that the first step binds, or the reason of the event.
@@ -51,42 +51,48 @@ fn selects_smallest_matching_volume() {
     let cases = [
         ("smallest", vec![a_volume("big", "5Gi", |_| {}), a_volume("small", "2Gi", |_| {})], "small"),
         ("held for it", vec![a_volume("small", "2Gi", |_| {}), a_volume("held", "5Gi", held(""))], "held"),
-        ("held for an earlier one", one(a_volume("v", "2Gi", held("earlier"))), "FailedBinding"),
-        ("too small", one(a_volume("v", "1Mi", |_| {})), "FailedBinding"),
-        ("other class", one(a_volume("v", "2Gi", other("storageClassName", json!("fast")))), "FailedBinding"),
-        ("other mode", one(a_volume("v", "2Gi", other("volumeMode", json!("Block")))), "FailedBinding"),
-        ("other access", one(a_volume("v", "2Gi", other("accessModes", json!(["ReadOnlyMany"])))), "FailedBinding"),
-        ("released", one(a_volume("v", "2Gi", |v| v["status"]["phase"] = "Released".into())), "FailedBinding"),
-        ("going", one(a_volume("v", "2Gi", |v| v["metadata"]["deletionTimestamp"] = "t".into())), "FailedBinding"),
+        ("held for an earlier one", one(a_volume("v", "2Gi", held("earlier"))), "ProvisioningFailed"),
+        ("too small", one(a_volume("v", "1Mi", |_| {})), "ProvisioningFailed"),
+        ("other class", one(a_volume("v", "2Gi", other("storageClassName", json!("fast")))), "ProvisioningFailed"),
+        ("other mode", one(a_volume("v", "2Gi", other("volumeMode", json!("Block")))), "ProvisioningFailed"),
+        (
+            "other access",
+            one(a_volume("v", "2Gi", other("accessModes", json!(["ReadOnlyMany"])))),
+            "ProvisioningFailed",
+        ),
+        (
+            "other attributes",
+            one(a_volume("v", "2Gi", other("volumeAttributesClassName", json!("a")))),
+            "ProvisioningFailed",
+        ),
+        ("held, but too small", one(a_volume("v", "1Mi", held("claim"))), "ProvisioningFailed"),
+        ("released", one(a_volume("v", "2Gi", |v| v["status"]["phase"] = "Released".into())), "ProvisioningFailed"),
+        ("going", one(a_volume("v", "2Gi", |v| v["metadata"]["deletionTimestamp"] = "t".into())), "ProvisioningFailed"),
     ];
     let class = json!({"provisioner": "kubernetes.io/no-provisioner"});
     for (case, volumes, expected) in cases {
-        assert_eq!(outcome(&decide(&a_claim(|_| {}), &volumes, Some(class.clone()), None)), expected, "{case}");
+        assert_eq!(outcome(&decide(&a_claim(|_| {}), &volumes, Some(class.clone()))), expected, "{case}");
     }
     let picky = a_claim(|c| c["spec"]["selector"] = json!({"matchLabels": {"disk": "ssd"}}));
-    assert_eq!(outcome(&decide(&picky, &[a_volume("v", "2Gi", |_| {})], Some(class), None)), "FailedBinding");
+    assert_eq!(outcome(&decide(&picky, &[a_volume("v", "2Gi", |_| {})], Some(class))), "ProvisioningFailed");
 }
 
 #[test]
 fn delayed_binding_and_provisioning() {
-    let waits = json!({"provisioner": "kubernetes.io/no-provisioner", "volumeBindingMode": "WaitForFirstConsumer"});
-    let here =
-        json!({"nodeSelectorTerms": [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["a"]}]}]});
-    let local = [a_volume("local", "2Gi", |v| v["spec"]["nodeAffinity"]["required"] = here.clone())];
-    let node = |name: &str| Some(json!({"metadata": {"name": name}}));
-    let chosen = |node| outcome(&decide(&a_claim(|_| {}), &local, Some(waits.clone()), node));
-    assert_eq!(chosen(None), "WaitForFirstConsumer");
-    assert_eq!(chosen(node("a")), "local");
-    assert_eq!(chosen(node("b")), "FailedBinding");
+    let waits = json!({"provisioner": "example.com/disk", "volumeBindingMode": "WaitForFirstConsumer"});
+    let free = [a_volume("free", "2Gi", |_| {})];
+    let selected = a_claim(|c| c["metadata"]["annotations"] = json!({"volume.kubernetes.io/selected-node": "a"}));
+    assert_eq!(outcome(&decide(&a_claim(|_| {}), &free, Some(waits.clone()))), "WaitForFirstConsumer");
+    assert_eq!(outcome(&decide(&selected, &free, Some(waits))), "ExternalProvisioning", "its volume is being made");
 
-    let steps = decide(&a_claim(|_| {}), &[], Some(json!({"provisioner": "example.com/disk"})), None);
+    let steps = decide(&a_claim(|_| {}), &[], Some(json!({"provisioner": "example.com/disk"})));
     let annotated = |s: &Step| {
         matches!(s, Step::Claim(c)
         if c["metadata"]["annotations"]["volume.kubernetes.io/storage-provisioner"] == "example.com/disk")
     };
     assert!(steps.iter().any(annotated));
     assert_eq!(outcome(&steps), "ExternalProvisioning");
-    assert_eq!(outcome(&decide(&a_claim(|_| {}), &[], None, None)), "ProvisioningFailed");
+    assert_eq!(outcome(&decide(&a_claim(|_| {}), &[], None)), "ProvisioningFailed");
 }
 
 #[test]
@@ -96,7 +102,7 @@ fn partial_bindings_are_completed() {
     let class = json!({"provisioner": "kubernetes.io/no-provisioner"});
     let mut writes = Vec::new();
     for _ in 0..10 {
-        let steps = decide(&pvc, &volumes, Some(class.clone()), None);
+        let steps = decide(&pvc, &volumes, Some(class.clone()));
         // Crash after every single write: only the first step is done.
         let Some(step) = steps.into_iter().find(|s| !matches!(s, Step::EnqueueClaim(_))) else { break };
         match step {
@@ -112,9 +118,16 @@ fn partial_bindings_are_completed() {
     assert_eq!(volumes[0]["spec"]["claimRef"]["uid"], "claim");
     assert!(volume(&volumes[0], Some(&pvc)).is_empty(), "settled");
 
-    let lost = decide(&pvc, &[], Some(class.clone()), None);
+    let lost = decide(&pvc, &[], Some(class.clone()));
     assert_eq!(outcome(&lost), "ClaimLost");
-    assert!(matches!(&lost[0], Step::ClaimStatus(c) if c["status"]["phase"] == "Lost"));
+    let Step::ClaimStatus(lost) = &lost[0] else { panic!("{lost:?}") };
+    assert_eq!(lost["status"], json!({"phase": "Lost"}));
+
+    // A volume of the same name takes its place.
+    let again = a_volume("v", "3Gi", |v| v["spec"]["claimRef"] = volumes[0]["spec"]["claimRef"].clone());
+    let steps = decide(lost, &[again], Some(class));
+    let Some(Step::ClaimStatus(found)) = steps.last() else { panic!("{steps:?}") };
+    assert_eq!((&found["status"]["phase"], &found["status"]["capacity"]["storage"]), (&json!("Bound"), &json!("3Gi")));
 }
 
 #[test]
@@ -145,6 +158,8 @@ fn volumes_follow_their_claims() {
     assert_eq!(phase(volume(&gone, None)).as_deref(), Some("Failed"));
     gone["spec"]["csi"] = json!({});
     assert_eq!(phase(volume(&gone, None)).as_deref(), Some("Released"));
+    gone["metadata"]["annotations"] = json!({"pv.kubernetes.io/provisioned-by": "example.com/disk"});
+    assert_eq!(phase(volume(&gone, Some(&named("other")))).as_deref(), Some("Released"), "a surplus volume");
 }
 
 #[test]
@@ -161,7 +176,7 @@ fn default_class_is_assigned_retroactively() {
 
     let without = |value: Value| a_claim(|c| c["spec"]["storageClassName"] = value.clone());
     let given = |of: &Value, volumes: &[Arc<Value>]| {
-        let steps = claim(of, &Observed { volumes, class: None, default_class: default, node: None });
+        let steps = claim(of, &Observed { volumes, class: None, default_class: default });
         steps.into_iter().find_map(|step| match step {
             Step::Claim(claim) => Some(claim["spec"]["storageClassName"].clone()),
             _ => None,

@@ -78,7 +78,7 @@ impl Plugin for DynamicResources {
             ClusterEvent::NodeDeleted
             | ClusterEvent::AssignedPod { .. }
             | ClusterEvent::AssignedPodDeleted(_)
-            | ClusterEvent::Storage => false,
+            | ClusterEvent::Storage { .. } => false,
         }
     }
 }

@@ -198,7 +198,7 @@ impl Plugin for Fit {
             ClusterEvent::AssignedPod { pod: new, old: Some(old) } => old.spec.requests.exceeds(&new.spec.requests),
             ClusterEvent::NodeDeleted
             | ClusterEvent::AssignedPod { old: None, .. }
-            | ClusterEvent::Storage
+            | ClusterEvent::Storage { .. }
             | ClusterEvent::Devices => false,
         }
     }

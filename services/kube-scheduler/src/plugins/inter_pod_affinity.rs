@@ -152,7 +152,7 @@ impl Plugin for InterPodAffinity {
                 matches(&pod.spec.pod_anti_affinity.required, deleted)
                     || matches(&deleted.spec.pod_anti_affinity.required, pod)
             }
-            ClusterEvent::NodeDeleted | ClusterEvent::Storage | ClusterEvent::Devices => false,
+            ClusterEvent::NodeDeleted | ClusterEvent::Storage { .. } | ClusterEvent::Devices => false,
         }
     }
 }

@@ -25,6 +25,7 @@ use crate::field_error::FieldError;
 use crate::framework::Plugin;
 
 pub use dynamic_resources::NAME as DYNAMIC_RESOURCES;
+pub use volume_binding::NAME as VOLUME_BINDING;
 
 /// A plugin that profiles can enable.
 pub struct Entry {

@@ -35,7 +35,7 @@ impl Plugin for NodePorts {
             ClusterEvent::AssignedPodDeleted(deleted) => have_conflict(&pod.spec.host_ports, &deleted.spec.host_ports),
             ClusterEvent::NodeDeleted
             | ClusterEvent::AssignedPod { .. }
-            | ClusterEvent::Storage
+            | ClusterEvent::Storage { .. }
             | ClusterEvent::Devices => false,
         }
     }

@@ -45,7 +45,7 @@ impl Plugin for NodeVolumeLimits {
         match event {
             ClusterEvent::AssignedPodDeleted(deleted) => !deleted.spec.volume_claims.is_empty(),
             ClusterEvent::Node { old, .. } => old.is_none(),
-            ClusterEvent::Storage => true,
+            ClusterEvent::Storage { .. } => true,
             ClusterEvent::NodeDeleted | ClusterEvent::AssignedPod { .. } | ClusterEvent::Devices => false,
         }
     }

@@ -171,7 +171,7 @@ impl Plugin for PodTopologySpread {
             ClusterEvent::AssignedPod { pod: other, .. } | ClusterEvent::AssignedPodDeleted(other) => {
                 changes_skew(other)
             }
-            ClusterEvent::Storage | ClusterEvent::Devices => false,
+            ClusterEvent::Storage { .. } | ClusterEvent::Devices => false,
         }
     }
 }

@@ -7,8 +7,11 @@ use crate::field_error::FieldError;
 use crate::framework::{ClusterEvent, Cycle, Filter, Plugin};
 use crate::plugins::args::{deny_unknown_fields, number};
 use crate::pod::Pod;
-use crate::status::Status;
-use crate::volumes::{ClaimState, PodVolumeClaims};
+use crate::spec::VolumeClaim;
+use crate::status::{Code, Status};
+use crate::volumes::{ClaimKey, ClaimState, Conflict, PodVolumeClaims};
+
+pub const NAME: &str = "VolumeBinding";
 
 pub struct VolumeBinding;
 
@@ -22,7 +25,7 @@ impl VolumeBinding {
 
 impl Plugin for VolumeBinding {
     fn name(&self) -> &'static str {
-        "VolumeBinding"
+        NAME
     }
 
     fn pre_filter(&self, cycle: &Cycle<'_>) -> Result<(), Status> {
@@ -67,23 +70,24 @@ impl Plugin for VolumeBinding {
         let volumes = &cycle.cache.volumes;
         let PodVolumeClaims { bound, delay_binding } = volumes.pod_volume_claims(cycle.pod);
         Some(Box::new(move |info| {
-            if bound.iter().any(Option::is_none) {
-                let reason = "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
-                return Some(Status::unresolvable(reason));
-            }
-            if !bound.iter().flatten().all(|volume| volume.is_available_on(&info.node)) {
-                return Some(Status::unresolvable("node(s) had volume node affinity conflict"));
-            }
-            if volumes.find_pod_volumes(&delay_binding, &info.node).is_none() {
-                return Some(Status::unresolvable("node(s) didn't find available persistent volumes to bind"));
-            }
-            None
+            let bound = bound.iter().find_map(|volume| match volume {
+                None => Some("node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)"),
+                Some(volume) if volume.is_available_on(&info.node) => None,
+                Some(_) => Some("node(s) didn't match PersistentVolume's node affinity"),
+            });
+            let unbound = volumes.find_pod_volumes(&delay_binding, &info.node).err().map(|conflict| match conflict {
+                Conflict::NoVolume => "node(s) didn't find available persistent volumes to bind",
+                Conflict::NotEnoughSpace => "node(s) did not have enough free storage",
+            });
+            let reasons: Vec<_> = bound.into_iter().chain(unbound).map(Into::into).collect();
+            (!reasons.is_empty()).then_some(Status { code: Code::UnschedulableAndUnresolvable, reasons })
         }))
     }
 
-    fn queueing_hint(&self, _: &Pod, event: &ClusterEvent, _: &Cache) -> bool {
+    fn queueing_hint(&self, pod: &Pod, event: &ClusterEvent, _: &Cache) -> bool {
         match event {
-            ClusterEvent::Node { old: None, .. } | ClusterEvent::Storage => true,
+            ClusterEvent::Node { old: None, .. } | ClusterEvent::Storage { claim: None } => true,
+            ClusterEvent::Storage { claim: Some(claim) } => may_use(pod, claim),
             ClusterEvent::Node { old: Some(old), new } => old.labels != new.labels,
             ClusterEvent::NodeDeleted
             | ClusterEvent::AssignedPod { .. }
@@ -91,4 +95,13 @@ impl Plugin for VolumeBinding {
             | ClusterEvent::Devices => false,
         }
     }
+}
+
+/// Tells whether the pod or one of its replicas, which share a hint, may use the claim.
+fn may_use(pod: &Pod, (namespace, name): &ClaimKey) -> bool {
+    let matches = |claim: &VolumeClaim| match claim {
+        VolumeClaim::Named(own) => own == name,
+        VolumeClaim::Ephemeral(_) => true,
+    };
+    pod.spec.namespace == **namespace && pod.spec.volume_claims.iter().any(matches)
 }

@@ -43,7 +43,7 @@ impl Plugin for VolumeRestrictions {
     fn queueing_hint(&self, _: &Pod, event: &ClusterEvent, _: &Cache) -> bool {
         matches!(
             event,
-            ClusterEvent::AssignedPodDeleted(_) | ClusterEvent::Node { old: None, .. } | ClusterEvent::Storage
+            ClusterEvent::AssignedPodDeleted(_) | ClusterEvent::Node { old: None, .. } | ClusterEvent::Storage { .. }
         )
     }
 }

@@ -39,7 +39,7 @@ impl Plugin for VolumeZone {
     }
 
     fn queueing_hint(&self, _: &Pod, event: &ClusterEvent, _: &Cache) -> bool {
-        matches!(event, ClusterEvent::Node { .. } | ClusterEvent::Storage)
+        matches!(event, ClusterEvent::Node { .. } | ClusterEvent::Storage { .. })
     }
 }
 

@@ -8,13 +8,13 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use apimachinery::time;
+use apimachinery::{meta, time};
 use client::resource::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS};
 use client::{Client, DeleteParams, Error, EventQueue, EventRecorder, Patch};
 use daemon::task;
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, mpsc};
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, JoinHandle};
 use tracing::warn;
 
 use super::informers::RESOURCECLAIMS;
@@ -23,7 +23,7 @@ use crate::devices::{MAX_RESERVED_FOR, Reservation};
 use crate::extender::{self, Extender, ExtenderError};
 use crate::objects::Condition;
 use crate::pod::Pod;
-use crate::volumes::{ClaimKey, PodVolumes, SELECTED_NODE};
+use crate::volumes::{ClaimKey, PodVolumes, SELECTED_NODE, WrittenVersions};
 
 /// Limit of concurrent requests, which share few connections.
 const MAX_REQUESTS: usize = 128;
@@ -55,6 +55,7 @@ pub enum Completion {
     /// The selected volumes are in the API; the volume controller has to bind them.
     VolumesWritten {
         uid: Arc<str>,
+        versions: WrittenVersions,
     },
     /// All resource claims are allocated and reserved for the pod.
     ClaimsWritten {
@@ -77,6 +78,14 @@ enum BindError {
     Extender(ExtenderError),
     #[error(transparent)]
     Api(Error),
+}
+
+#[derive(Debug, thiserror::Error)]
+enum VolumeWriteError {
+    #[error(transparent)]
+    Api(#[from] Error),
+    #[error("persistentvolume {0:?} is bound to another claim")]
+    Taken(Box<str>),
 }
 
 /// A claim could not be reserved for a pod; the texts are upstream's.
@@ -109,6 +118,17 @@ async fn with_permit<F: Future>(semaphore: &Semaphore, start: impl FnOnce() -> F
     Box::pin(start()).await
 }
 
+/// Waits until an earlier write about the same pod has ended, in whichever way.
+async fn wait_for(earlier: Option<JoinHandle<()>>) {
+    if let Some(earlier) = earlier {
+        let _ = earlier.await;
+    }
+}
+
+fn version_of(object: &Value) -> u64 {
+    meta::resource_version(object).parse().unwrap_or(0)
+}
+
 impl ApiWriter {
     /// Creates a writer with one event recorder for each scheduler name.
     pub fn new(
@@ -133,10 +153,11 @@ impl ApiWriter {
         let _ = self.completions.send(completion);
     }
 
-    /// Binds a pod to the node that it names.
-    pub fn bind(&self, pod: Arc<Pod>) {
+    /// Binds a pod to the node that it names, after an earlier report of a failure.
+    pub fn bind(&self, pod: Arc<Pod>, earlier: Option<JoinHandle<()>>) {
         let this = self.clone();
         tokio::spawn(task::finite("binding", async move {
+            wait_for(earlier).await;
             match with_permit(&this.requests, || this.run_bind(&pod)).await {
                 Ok(()) => {
                     this.complete(Completion::Bound { pod: Arc::clone(&pod) });
@@ -176,29 +197,41 @@ impl ApiWriter {
     }
 
     /// Records an event and writes the pod's status after a failed attempt.
-    pub fn report_failure(&self, pod: &Arc<Pod>, failure: SchedulingFailure) {
-        self.report_failure_after(Duration::ZERO, pod, failure);
+    pub fn report_failure(
+        &self,
+        pod: &Arc<Pod>,
+        failure: SchedulingFailure,
+        earlier: Option<JoinHandle<()>>,
+    ) -> JoinHandle<()> {
+        self.report_failure_after(Duration::ZERO, pod, failure, earlier)
     }
 
     /// Does the same for a pod that has preempted others. The status follows after a delay and can be cancelled until
     /// then.
     pub fn report_nomination(&self, pod: &Arc<Pod>, failure: SchedulingFailure) -> AbortHandle {
-        self.report_failure_after(NOMINATION_DELAY, pod, failure)
+        self.report_failure_after(NOMINATION_DELAY, pod, failure, None).abort_handle()
     }
 
-    fn report_failure_after(&self, delay: Duration, pod: &Arc<Pod>, failure: SchedulingFailure) -> AbortHandle {
+    fn report_failure_after(
+        &self,
+        delay: Duration,
+        pod: &Arc<Pod>,
+        failure: SchedulingFailure,
+        earlier: Option<JoinHandle<()>>,
+    ) -> JoinHandle<()> {
         let patch = status_patch(pod, &failure);
         self.record_event(&pod.spec.scheduler_name, pod, "Warning", "FailedScheduling", failure.message);
         let this = self.clone();
         let pod = Arc::clone(pod);
         let write = async move {
+            wait_for(earlier).await;
             let Some(patch) = patch else { return };
             if !delay.is_zero() {
                 tokio::time::sleep(delay).await;
             }
             with_permit(&this.requests, || this.patch_status(&pod, &patch)).await;
         };
-        tokio::spawn(task::isolated(write)).abort_handle()
+        tokio::spawn(task::isolated(write))
     }
 
     async fn patch_status(&self, pod: &Pod, patch: &Patch) {
@@ -270,7 +303,7 @@ impl ApiWriter {
         let pod_volumes = pod_volumes.clone();
         tokio::spawn(task::finite("volume binding", async move {
             match with_permit(&this.requests, || this.patch_volumes(&pod, &pod_volumes)).await {
-                Ok(()) => this.complete(Completion::VolumesWritten { uid: Arc::clone(&pod.uid) }),
+                Ok(versions) => this.complete(Completion::VolumesWritten { uid: Arc::clone(&pod.uid), versions }),
                 Err(error) => {
                     let reason = format!("binding volumes: {error}");
                     this.complete(Completion::BindingFailed { pod, reason, is_pod_deleted: false });
@@ -279,23 +312,39 @@ impl ApiWriter {
         }));
     }
 
-    async fn patch_volumes(&self, pod: &Pod, pod_volumes: &PodVolumes) -> Result<(), Error> {
-        for (volume, (namespace, claim)) in &pod_volumes.static_bindings {
-            let current = self.client.get(PERSISTENTVOLUMECLAIMS, Some(namespace), claim).await?;
-            let claim_ref = json!({
-                "apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": namespace, "name": claim,
-                "uid": current["metadata"]["uid"], "resourceVersion": current["metadata"]["resourceVersion"],
-            });
-            let patch = json!({"metadata": {"annotations": {"pv.kubernetes.io/bound-by-controller": "yes"}},
-                               "spec": {"claimRef": claim_ref}});
-            self.client.patch(PERSISTENTVOLUMES, None, volume, None, &Patch::Merge(patch)).await?;
+    async fn patch_volumes(&self, pod: &Pod, pod_volumes: &PodVolumes) -> Result<WrittenVersions, VolumeWriteError> {
+        let mut versions = WrittenVersions::default();
+        for (volume, claim) in &pod_volumes.static_bindings {
+            versions.volumes.push(version_of(&self.reserve_volume(volume, claim).await?));
         }
         for (namespace, claim) in &pod_volumes.dynamic_provisions {
-            let patch = json!({"metadata": {"annotations": {SELECTED_NODE: &*pod.node_name}}});
-            let namespace = Some(&**namespace);
-            self.client.patch(PERSISTENTVOLUMECLAIMS, namespace, claim, None, &Patch::Merge(patch)).await?;
+            let patch = Patch::Merge(json!({"metadata": {"annotations": {SELECTED_NODE: &*pod.node_name}}}));
+            let written = self.client.patch(PERSISTENTVOLUMECLAIMS, Some(namespace), claim, None, &patch).await?;
+            versions.claims.push(version_of(&written));
         }
-        Ok(())
+        Ok(versions)
+    }
+
+    /// Writes a volume's claimRef, unless the cache was behind and another claim has it.
+    async fn reserve_volume(&self, name: &str, (namespace, claim): &ClaimKey) -> Result<Value, VolumeWriteError> {
+        let current = self.client.get(PERSISTENTVOLUMECLAIMS, Some(namespace), claim).await?;
+        let volume = self.client.get(PERSISTENTVOLUMES, None, name).await?;
+        let held = &volume["spec"]["claimRef"];
+        if held["uid"] == meta::uid(&current) {
+            return Ok(volume);
+        }
+        let mut metadata = json!({"resourceVersion": meta::resource_version(&volume)});
+        if held.is_null() {
+            metadata["annotations"] = json!({"pv.kubernetes.io/bound-by-controller": "yes"});
+        } else if held["namespace"] != **namespace || held["name"] != **claim || !held["uid"].is_null() {
+            return Err(VolumeWriteError::Taken(name.into()));
+        }
+        let claim_ref = json!({
+            "apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": namespace, "name": claim,
+            "uid": meta::uid(&current), "resourceVersion": meta::resource_version(&current),
+        });
+        let patch = Patch::Merge(json!({"metadata": metadata, "spec": {"claimRef": claim_ref}}));
+        Ok(self.client.patch(PERSISTENTVOLUMES, None, name, None, &patch).await?)
     }
 
     /// Writes the allocations of a pod's resource claims and reserves the claims for the pod.

@@ -50,6 +50,7 @@ impl Scheduler {
             Delta::Deleted(id) => {
                 self.cache.remove_node(&id.name);
                 self.requeue_pods(ClusterEvent::NodeDeleted);
+                self.check_volume_binds();
             }
             Delta::Synced => {}
         }
@@ -103,6 +104,8 @@ impl Scheduler {
     fn handle_pod_deletion(&mut self, uid: &str) {
         self.queue.remove(uid);
         self.cancel_nomination_report(uid);
+        self.failure_reports.remove(uid);
+        self.forget_volumes(uid);
         self.cache.remove_nomination(uid);
         if let Some(pod) = self.cache.forget_pod(uid) {
             self.requeue_pods(ClusterEvent::AssignedPodDeleted(pod));

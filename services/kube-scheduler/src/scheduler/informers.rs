@@ -10,8 +10,8 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::objects::{
-    BudgetObject, ClaimObject, ClassObject, CsiNodeObject, DeviceClassObject, NamespaceObject, NodeObject, PodObject,
-    ResourceClaimObject, SelectingObject, SliceObject, VolumeObject,
+    BudgetObject, CapacityObject, ClaimObject, ClassObject, CsiDriverObject, CsiNodeObject, DeviceClassObject,
+    NamespaceObject, NodeObject, PodObject, ResourceClaimObject, SelectingObject, SliceObject, VolumeObject,
 };
 
 /// Capacity of the stream. When it is full, the watches stop reading, so that updates stay on the server.
@@ -21,6 +21,8 @@ const NOT_FINISHED: &str = "status.phase!=Succeeded,status.phase!=Failed";
 const BUDGETS: Resource = Resource::new("policy", "v1", "poddisruptionbudgets", "PodDisruptionBudget", true);
 const STORAGECLASSES: Resource = Resource::new("storage.k8s.io", "v1", "storageclasses", "StorageClass", false);
 const CSINODES: Resource = Resource::new("storage.k8s.io", "v1", "csinodes", "CSINode", false);
+const CSIDRIVERS: Resource = Resource::new("storage.k8s.io", "v1", "csidrivers", "CSIDriver", false);
+const CAPACITIES: Resource = Resource::new("storage.k8s.io", "v1", "csistoragecapacities", "CSIStorageCapacity", true);
 const STATEFULSETS: Resource = Resource::new("apps", "v1", "statefulsets", "StatefulSet", true);
 const RESOURCESLICES: Resource = Resource::new("resource.k8s.io", "v1", "resourceslices", "ResourceSlice", false);
 const DEVICECLASSES: Resource = Resource::new("resource.k8s.io", "v1", "deviceclasses", "DeviceClass", false);
@@ -43,6 +45,8 @@ pub enum Update {
     PersistentVolume(Delta<VolumeObject>),
     StorageClass(Delta<ClassObject>),
     CsiNode(Delta<CsiNodeObject>),
+    CsiDriver(Delta<CsiDriverObject>),
+    StorageCapacity(Delta<CapacityObject>),
     ResourceSlice(Delta<SliceObject>),
     DeviceClass(Delta<DeviceClassObject>),
     ResourceClaim(Delta<ResourceClaimObject>),
@@ -67,6 +71,8 @@ impl Update {
                 | Update::PersistentVolume(Delta::Synced)
                 | Update::StorageClass(Delta::Synced)
                 | Update::CsiNode(Delta::Synced)
+                | Update::CsiDriver(Delta::Synced)
+                | Update::StorageCapacity(Delta::Synced)
                 | Update::ResourceSlice(Delta::Synced)
                 | Update::DeviceClass(Delta::Synced)
                 | Update::ResourceClaim(Delta::Synced)
@@ -97,6 +103,8 @@ pub fn start(client: &Client) -> (mpsc::Receiver<Update>, JoinSet<()>, usize) {
         PERSISTENTVOLUMES, "", Update::PersistentVolume;
         STORAGECLASSES, "", Update::StorageClass;
         CSINODES, "", Update::CsiNode;
+        CSIDRIVERS, "", Update::CsiDriver;
+        CAPACITIES, "", Update::StorageCapacity;
         RESOURCESLICES, "", Update::ResourceSlice;
         DEVICECLASSES, "", Update::DeviceClass;
         RESOURCECLAIMS, "", Update::ResourceClaim;

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use client::{Client, EventRecorder};
 use daemon::backoff::Backoff;
 use tokio::sync::mpsc;
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, JoinHandle};
 use tracing::{debug, info, warn};
 
 use crate::cache::Cache;
@@ -54,6 +54,9 @@ struct Scheduler {
     metrics: Arc<Metrics>,
     /// Delayed status updates of pods that have preempted others, by uid. They are cancelled when the pod gets a node.
     nomination_reports: HashMap<Arc<str>, AbortHandle>,
+    /// The last status updates of pods with volume claims, by uid. Such a pod may be retried without a back-off, and
+    /// its next write must not overtake this one.
+    failure_reports: HashMap<Arc<str>, JoinHandle<()>>,
     /// The last failure, for replicas that follow while nothing has changed.
     last_fit_error: Option<CachedFitError>,
 }
@@ -87,6 +90,7 @@ pub async fn run(client: Client, settings: Settings, metrics: Arc<Metrics>) {
         claim_writes: ClaimWrites::default(),
         metrics,
         nomination_reports: HashMap::new(),
+        failure_reports: HashMap::new(),
         last_fit_error: None,
     };
     // Before all initial lists are complete, pods would be called unschedulable for lack of nodes.
@@ -266,7 +270,10 @@ impl Scheduler {
         if self.cancel_nomination_report(&pod.uid) && failure.nominated_node_name.is_none() {
             failure.nominated_node_name = self.cache.nominated_node(&pod.uid).map(|node| node.to_string());
         }
-        self.writer.report_failure(pod, failure);
+        let report = self.writer.report_failure(pod, failure, self.failure_reports.remove(&pod.uid));
+        if !pod.spec.volume_claims.is_empty() {
+            self.failure_reports.insert(Arc::clone(&pod.uid), report);
+        }
     }
 
     /// Returns whether there was a report to cancel.
@@ -318,7 +325,10 @@ impl Scheduler {
 
     fn bind(&mut self, assumed: Arc<Pod>, pod_volumes: Option<PodVolumes>) {
         match pod_volumes {
-            None => self.writer.bind(assumed),
+            None => {
+                let report = self.failure_reports.remove(&assumed.uid);
+                self.writer.bind(assumed, report);
+            }
             Some(pod_volumes) => self.bind_volumes(assumed, pod_volumes),
         }
     }
@@ -338,7 +348,7 @@ impl Scheduler {
             Completion::VictimsDeleted { uid, unschedulable_plugins, failure } => {
                 self.victims_deleted(&uid, unschedulable_plugins, failure);
             }
-            Completion::VolumesWritten { uid } => self.volumes_written(&uid),
+            Completion::VolumesWritten { uid, versions } => self.volumes_written(&uid, versions),
             Completion::ClaimsWritten { uid } => self.claims_written(&uid),
         }
     }
@@ -346,6 +356,7 @@ impl Scheduler {
     /// Forgets an assumed pod and retries it, unless it is deleted or the informer shows it on a node after all.
     fn binding_failed(&mut self, pod: &Arc<Pod>, reason: &str, is_pod_deleted: bool) {
         self.forget_claims(&pod.uid);
+        self.forget_volumes(&pod.uid);
         if !self.cache.is_assumed(&pod.uid) {
             return self.queue.remove(&pod.uid);
         }

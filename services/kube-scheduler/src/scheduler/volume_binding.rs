@@ -12,7 +12,7 @@ use super::informers::Update;
 use crate::framework::ClusterEvent;
 use crate::node::Node;
 use crate::pod::Pod;
-use crate::volumes::{BindingError, PodVolumes, Volumes};
+use crate::volumes::{BindingError, PodVolumes, Volumes, WrittenVersions};
 
 /// A pod whose volumes are being bound.
 #[derive(Debug)]
@@ -21,7 +21,7 @@ struct VolumeBind {
     pod_volumes: PodVolumes,
     deadline: Instant,
     /// Set once the selection is in the API.
-    is_written: bool,
+    written: Option<WrittenVersions>,
 }
 
 /// All pods whose volumes are being bound, by uid.
@@ -41,11 +41,21 @@ pub fn select_volumes(volumes: &Volumes, pod: &Pod, node: &Node) -> Option<PodVo
         return None;
     }
     let claims = volumes.pod_volume_claims(pod);
-    volumes.find_pod_volumes(&claims.delay_binding, node).filter(|selected| *selected != PodVolumes::default())
+    volumes.find_pod_volumes(&claims.delay_binding, node).ok().filter(|selected| *selected != PodVolumes::default())
 }
 
 impl Scheduler {
     pub(super) fn handle_storage_update(&mut self, update: Update) {
+        let claim = match &update {
+            Update::PersistentVolumeClaim(Delta::Applied(claim)) => {
+                Some((claim.metadata.namespace.clone(), claim.metadata.name.clone()))
+            }
+            Update::PersistentVolumeClaim(Delta::Deleted(id)) => Some((id.namespace.clone(), id.name.clone())),
+            Update::PersistentVolume(Delta::Applied(volume)) => {
+                volume.spec.claim_ref.as_ref().map(|claim| (claim.namespace.clone(), claim.name.clone()))
+            }
+            _ => None,
+        };
         let volumes = &mut self.cache.volumes;
         match update {
             Update::PersistentVolumeClaim(Delta::Applied(claim)) => volumes.set_claim(claim),
@@ -56,34 +66,47 @@ impl Scheduler {
             Update::StorageClass(Delta::Deleted(id)) => volumes.set_class(&id.name, None),
             Update::CsiNode(Delta::Applied(node)) => volumes.set_limits(&node.metadata.name, Some(&node)),
             Update::CsiNode(Delta::Deleted(id)) => volumes.set_limits(&id.name, None),
+            Update::CsiDriver(Delta::Applied(driver)) => {
+                volumes.set_driver(&driver.metadata.name, driver.spec.storage_capacity);
+            }
+            Update::CsiDriver(Delta::Deleted(id)) => volumes.set_driver(&id.name, false),
+            Update::StorageCapacity(Delta::Applied(capacity)) => {
+                if !volumes.set_capacity(&capacity) {
+                    return;
+                }
+            }
+            Update::StorageCapacity(Delta::Deleted(id)) => return volumes.remove_capacity(&id.namespace, &id.name),
             _ => return,
         }
-        self.requeue_pods(ClusterEvent::Storage);
+        self.requeue_pods(ClusterEvent::Storage { claim });
         self.check_volume_binds();
     }
 
     /// Assumes the selected volumes and writes them; the pod is bound when its claims are.
     pub(super) fn bind_volumes(&mut self, pod: Arc<Pod>, pod_volumes: PodVolumes) {
-        self.cache.volumes.assume(&pod_volumes);
+        self.cache.volumes.assume(&pod_volumes, &pod.node_name);
         self.writer.write_volumes(&pod, &pod_volumes);
         let deadline = Instant::now() + self.bind_timeout(&pod);
-        let bind = VolumeBind { pod: Arc::clone(&pod), pod_volumes, deadline, is_written: false };
+        let bind = VolumeBind { pod: Arc::clone(&pod), pod_volumes, deadline, written: None };
         self.volume_binds.0.insert(Arc::clone(&pod.uid), bind);
     }
 
-    pub(super) fn volumes_written(&mut self, uid: &str) {
+    pub(super) fn volumes_written(&mut self, uid: &str, versions: WrittenVersions) {
         if let Some(bind) = self.volume_binds.0.get_mut(uid) {
-            bind.is_written = true;
+            bind.written = Some(versions);
         }
         self.check_volume_binds();
     }
 
     /// Binds the pods whose claims are all bound, and gives up on those whose claims cannot be bound any more.
-    fn check_volume_binds(&mut self) {
+    pub(super) fn check_volume_binds(&mut self) {
         let mut finished = Vec::new();
-        for (uid, bind) in self.volume_binds.0.iter().filter(|(_, bind)| bind.is_written) {
+        for (uid, bind) in &self.volume_binds.0 {
+            let Some(written) = &bind.written else { continue };
             let result = match self.cache.slot(&bind.pod.node_name) {
-                Some(slot) => self.cache.volumes.check_bindings(&bind.pod_volumes, &self.cache.node_info(slot).node),
+                Some(slot) => {
+                    self.cache.volumes.check_bindings(&bind.pod_volumes, written, &self.cache.node_info(slot).node)
+                }
                 None => Err(BindingError::NodeNotFound((&*bind.pod.node_name).into())),
             };
             match result {
@@ -97,7 +120,8 @@ impl Scheduler {
                 Some(error) => self.fail_volume_bind(&uid, &error),
                 None => {
                     if let Some(bind) = self.volume_binds.0.remove(&uid) {
-                        self.writer.bind(bind.pod);
+                        self.cache.volumes.forget(&bind.pod_volumes);
+                        self.bind(bind.pod, None);
                     }
                 }
             }
@@ -112,9 +136,20 @@ impl Scheduler {
     }
 
     fn fail_volume_bind(&mut self, uid: &str, error: &BindingError) {
+        let Some(pod) = self.volume_binds.0.get(uid).map(|bind| Arc::clone(&bind.pod)) else { return };
+        self.binding_failed(&pod, &format!("binding volumes: {error}"), false);
+        // The claim has its volume, so the next attempt knows the right node. After a provisioner's refusal, in
+        // contrast, the back-off lets it correct its capacity first.
+        if matches!(error, BindingError::NodeAffinity { .. }) {
+            self.queue.end_backoff(uid);
+        }
+    }
+
+    /// Drops the assumed volumes of a pod that is deleted or whose binding failed. Other pods may wait for them.
+    pub(super) fn forget_volumes(&mut self, uid: &str) {
         if let Some(bind) = self.volume_binds.0.remove(uid) {
             self.cache.volumes.forget(&bind.pod_volumes);
-            self.binding_failed(&bind.pod, &format!("binding volumes: {error}"), false);
+            self.requeue_pods(ClusterEvent::Storage { claim: None });
         }
     }
 }

@@ -86,6 +86,25 @@ fn claims() {
 }
 
 #[test]
+fn an_attributes_class_can_be_unset_until_one_is_applied() {
+    let field = "/spec/volumeAttributesClassName";
+    let mut claim = json!({"metadata": {"name": "c"}, "status": {"phase": "Bound"}, "spec": {
+        "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}},
+        "volumeAttributesClassName": "gold"}});
+    let allowed = vec![(field, Value::Null, ""), (field, json!(""), ""), (field, json!("silver"), "")];
+    changes(&volume::PERSISTENT_VOLUME_CLAIM, claim.clone(), None, allowed);
+    claim["status"]["currentVolumeAttributesClassName"] = "gold".into();
+    let [nil, empty] = ["nil", "empty string"].map(|unset| {
+        format!(
+            "spec.volumeAttributesClassName: Forbidden: update to {unset} is forbidden when \
+             status.currentVolumeAttributesClassName is not nil"
+        )
+    });
+    let rows = vec![(field, Value::Null, &*nil), (field, json!(""), &*empty), (field, json!("silver"), "")];
+    changes(&volume::PERSISTENT_VOLUME_CLAIM, claim, None, rows);
+}
+
+#[test]
 fn storage_classes_and_drivers() {
     let class = json!({"metadata": {"name": "c"}, "provisioner": "example.com/p"});
     changes(

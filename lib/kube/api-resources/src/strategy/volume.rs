@@ -488,9 +488,7 @@ fn validate_claim_update(errors: &mut Vec<FieldError>, sub: Option<&str>, new: &
         if let Some(had) = at(old, &["spec", "resources", "requests", "storage"]).cloned() {
             set(object(object(&mut rest, "resources"), "requests"), "storage", had);
         }
-        if has(&rest, "volumeAttributesClassName") {
-            restore(&mut rest, &old["spec"], "volumeAttributesClassName");
-        }
+        restore(&mut rest, &old["spec"], "volumeAttributesClassName");
     }
     if !same(Some(&rest), old.get("spec")) {
         let name = "core.v1.PersistentVolumeClaimSpec";
@@ -510,15 +508,22 @@ fn validate_claim_update(errors: &mut Vec<FieldError>, sub: Option<&str>, new: &
         }
     }
     immutable(errors, "volumeMode", at(new, &["spec", "volumeMode"]), at(old, &["spec", "volumeMode"]));
-    let class = |v: &Value| at(v, &["spec", "volumeAttributesClassName"]).cloned();
-    let lost = match (class(old), class(new)) {
-        (Some(_), None) => "update from non-nil value to nil is forbidden",
-        (Some(before), Some(now)) if before != now && now == "" => {
-            "update from non-nil value to an empty string is forbidden"
-        }
-        _ => return,
+    validate_attributes_class_update(errors, new, old);
+}
+
+/// A claim can drop its attributes class until one has been applied to the volume.
+fn validate_attributes_class_update(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
+    let path = ["spec", "volumeAttributesClassName"];
+    if at(new, &path) == at(old, &path) || at(old, &["status", "currentVolumeAttributesClassName"]).is_none() {
+        return;
+    }
+    let unset = match at(new, &path) {
+        None => "nil",
+        Some(class) if class == "" => "empty string",
+        Some(_) => return,
     };
-    errors.push(FieldError::forbidden("spec.volumeAttributesClassName", lost));
+    let detail = format!("update to {unset} is forbidden when status.currentVolumeAttributesClassName is not nil");
+    errors.push(FieldError::forbidden("spec.volumeAttributesClassName", detail));
 }
 
 /// Defaults a StatefulSet's `volumeClaimTemplates`.

@@ -1,0 +1,146 @@
+//! The room for new volumes that CSI drivers publish as CSIStorageCapacity objects. Pure.
+//!
+//! As upstream, each claim is checked alone and nothing is deducted: a driver that runs out of room refuses the node.
+
+use std::collections::{BTreeSet, HashMap};
+
+use apimachinery::selector::{LabelSelector, Operator};
+use component_helpers::resource::quantity;
+
+use crate::objects::{CapacityObject, Labels};
+use crate::selectors::label;
+
+/// Namespace and name of a CSIStorageCapacity.
+type Key = (Box<str>, Box<str>);
+/// The objects of a class by the key and the value of a label that they require. Both are empty for those that require
+/// no single value.
+type ByLabel = HashMap<Box<str>, HashMap<Box<str>, BTreeSet<Key>>>;
+
+#[derive(Debug, PartialEq)]
+struct Capacity {
+    class: Box<str>,
+    nodes: LabelSelector,
+    /// Size of the largest volume that can be made, in bytes.
+    largest: i64,
+}
+
+impl Capacity {
+    /// Returns `None` for an object without nodes or without a size, which offers nothing.
+    fn read(object: &CapacityObject) -> Option<Capacity> {
+        let largest = quantity(&object.maximum_volume_size).or_else(|| quantity(&object.capacity))?.value();
+        let nodes =
+            object.node_topology.is_object().then(|| LabelSelector::from_object(&object.node_topology))?.ok()?;
+        Some(Capacity { class: object.storage_class_name.clone(), nodes, largest })
+    }
+
+    /// Returns the label under which the object is indexed.
+    fn required_label(&self) -> (&str, &str) {
+        let mut requirements = self.nodes.requirements().into_iter().flatten();
+        let single = requirements.find_map(|requirement| match (requirement.operator(), requirement.values()) {
+            (Operator::Equals | Operator::In, [value]) => Some((requirement.key(), value.as_str())),
+            _ => None,
+        });
+        single.unwrap_or_default()
+    }
+}
+
+/// All capacities. A local driver has one for each node and class, so a node finds its own without a search.
+#[derive(Debug, Default)]
+pub struct StorageCapacities {
+    all: HashMap<Key, Capacity>,
+    by_class: HashMap<Box<str>, ByLabel>,
+}
+
+impl StorageCapacities {
+    /// Adds or updates an object. Returns true if a volume may fit now that did not before.
+    pub fn set(&mut self, object: &CapacityObject) -> bool {
+        let key = (object.metadata.namespace.clone(), object.metadata.name.clone());
+        let old = self.take(&key);
+        let Some(new) = Capacity::read(object) else { return false };
+        let is_gain =
+            old.is_none_or(|old| new.largest > old.largest || old.class != new.class || old.nodes != new.nodes);
+        let (name, value) = new.required_label();
+        let by_value = self.by_class.entry(new.class.clone()).or_default().entry(name.into()).or_default();
+        by_value.entry(value.into()).or_default().insert(key.clone());
+        self.all.insert(key, new);
+        is_gain
+    }
+
+    pub fn remove(&mut self, namespace: &str, name: &str) {
+        self.take(&(namespace.into(), name.into()));
+    }
+
+    fn take(&mut self, key: &Key) -> Option<Capacity> {
+        let old = self.all.remove(key)?;
+        let (name, value) = old.required_label();
+        let by_label = self.by_class.get_mut(&old.class)?;
+        let by_value = by_label.get_mut(name)?;
+        let keys = by_value.get_mut(value)?;
+        keys.remove(key);
+        if keys.is_empty() {
+            by_value.remove(value);
+        }
+        if by_value.is_empty() {
+            by_label.remove(name);
+        }
+        if by_label.is_empty() {
+            self.by_class.remove(&old.class);
+        }
+        Some(old)
+    }
+
+    /// Tells whether a volume of this class and size can be made for the node with these labels.
+    pub fn has_room(&self, class: &str, bytes: i64, labels: &Labels) -> bool {
+        let by_label = self.by_class.get(class).into_iter().flatten();
+        let keys = by_label.filter_map(|(name, by_value)| by_value.get(label(labels, name).unwrap_or_default()));
+        let mut candidates = keys.flatten().filter_map(|key| self.all.get(key));
+        candidates.any(|capacity| capacity.largest >= bytes && capacity.nodes.matches(Some(labels)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn object(mut fields: Value) -> CapacityObject {
+        fields["metadata"] = json!({"namespace": "n", "name": "c"});
+        fields["storageClassName"] = "fast".into();
+        serde_json::from_value(fields).unwrap()
+    }
+
+    #[test]
+    fn room_is_found_by_size_and_topology() {
+        let labels = Labels::from_iter([("zone".to_owned(), json!("a"))]);
+        let here = json!({"matchLabels": {"zone": "a"}});
+        let several = json!({"matchExpressions": [{"key": "zone", "operator": "In", "values": ["a", "b"]}]});
+        let mut capacities = StorageCapacities::default();
+        for (fields, expected) in [
+            (json!({"nodeTopology": here, "capacity": "5"}), true),
+            (json!({"nodeTopology": here, "capacity": "4"}), false),
+            (json!({"nodeTopology": here, "capacity": "9", "maximumVolumeSize": "4"}), false),
+            (json!({"nodeTopology": here, "capacity": "1", "maximumVolumeSize": "5"}), true),
+            (json!({"nodeTopology": here}), false),
+            (json!({"nodeTopology": {"matchLabels": {"zone": "b"}}, "capacity": "9"}), false),
+            (json!({"nodeTopology": {"matchLabels": {"zone": "a", "rack": "1"}}, "capacity": "9"}), false),
+            (json!({"nodeTopology": several, "capacity": "9"}), true),
+            (json!({"capacity": "9"}), false),
+            (json!({"nodeTopology": {}, "capacity": "9"}), true),
+        ] {
+            capacities.set(&object(fields.clone()));
+            assert_eq!(capacities.has_room("fast", 5, &labels), expected, "{fields}");
+            assert!(!capacities.has_room("slow", 5, &labels));
+        }
+        capacities.remove("n", "c");
+        assert!(capacities.all.is_empty() && capacities.by_class.is_empty());
+    }
+
+    #[test]
+    fn only_more_room_is_a_gain() {
+        let mut capacities = StorageCapacities::default();
+        let gains =
+            ["5", "5", "4", "6"].map(|size| capacities.set(&object(json!({"nodeTopology": {}, "capacity": size}))));
+        assert_eq!(gains, [true, false, false, true]);
+    }
+}
