@@ -16,6 +16,7 @@ mod rejoin;
 mod scheduling;
 mod services;
 mod sizes;
+mod storage;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -152,6 +153,8 @@ enum Bench {
         #[arg(long)]
         peer: Option<PathBuf>,
     },
+    /// Measure local volumes beside emptyDir, a plain directory and restic, on a cluster in namespaces; needs root.
+    Storage(storage::Options),
     /// Measure scaling Deployments up and down on hollow nodes.
     Controllers {
         /// Number of hollow nodes.
@@ -261,6 +264,7 @@ fn main() -> Result<()> {
         Bench::Extension(options) => extension::run(&options),
         Bench::Policy { pods, policies, changes } => policy::run(&runtime, pods, policies, changes),
         Bench::Services { counts, changes, peer } => services::run(&counts, changes, peer.as_deref()),
+        Bench::Storage(options) => storage::run(&runtime, &options),
         Bench::Controllers { nodes, pods, deployments } => {
             runtime.block_on(controllers::run(&Stack::corten()?, nodes, pods, deployments))
         }

@@ -3,7 +3,7 @@
 
 use crate::tree::Tree;
 use crate::workspace::{metadata, root};
-use crate::{Built, cross, packages, run, sbom};
+use crate::{Built, BuiltLayer, cross, packages, run, sbom};
 use anyhow::{Context, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -23,14 +23,15 @@ const STATIC_LIBRARIES: [&str; 2] = ["libc.a", "libgcc_eh.a"];
 ///
 /// # Errors
 /// A package has no copyright file, or a crate declares no licence.
-pub fn write(images: &[Built], folder: &Path) -> Result<()> {
+pub fn write(images: &[Built], layers: &[BuiltLayer], folder: &Path) -> Result<()> {
     let mut tree = Tree::default();
     for name in ["LICENSE", "NOTICE"] {
         tree.file(name, 0o644, &root().join(name));
     }
-    for image in images {
-        for package in &image.shipped {
-            tree.file(&format!("debian/{}/copyright", package.name), 0o644, &image.fetched.copyright(package)?);
+    let of_layers = layers.iter().map(|layer| (&layer.fetched, &layer.shipped));
+    for (fetched, shipped) in of_layers.chain(images.iter().map(|image| (&image.fetched, &image.shipped))) {
+        for package in shipped {
+            tree.file(&format!("debian/{}/copyright", package.name), 0o644, &fetched.copyright(package)?);
         }
     }
     // Copyright files refer to these instead of repeating them.
@@ -72,12 +73,13 @@ fn files_below(folder: &Path) -> Result<BTreeMap<String, PathBuf>> {
     packages::collect(folder, folder, &mut files).map(|()| files)
 }
 
-/// Lists Debian's source packages of all that is in the images, each as `NAME=VERSION`, which `apt-get source` takes.
+/// Lists Debian's source packages of all that is in images and layers, each as `NAME=VERSION`, for `apt-get source`.
 ///
 /// # Errors
 /// The host's C library is not from a Debian package.
-pub fn source_packages(images: &[Built]) -> Result<BTreeSet<String>> {
-    let mut fields = Vec::new();
+pub fn source_packages(images: &[Built], layers: &[BuiltLayer]) -> Result<BTreeSet<String>> {
+    let of_layers = layers.iter().flat_map(|layer| &layer.shipped);
+    let mut fields: Vec<String> = of_layers.map(|package| package.show(SOURCE_FIELDS)).collect::<Result<_>>()?;
     for image in images {
         for package in &image.shipped {
             fields.push(package.show(SOURCE_FIELDS)?);

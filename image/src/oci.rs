@@ -1,5 +1,5 @@
-//! Writes OCI image archives with a single layer that contains one static binary. The output is deterministic, so the
-//! image digest depends only on the input.
+//! Writes OCI image archives with a single layer. The output is deterministic, so the image digest depends only on the
+//! input.
 
 use crate::workspace::source_date_epoch;
 use anyhow::{Context, Result};
@@ -27,15 +27,27 @@ pub fn archive(arch: &Arch, image: &Image) -> Result<Vec<u8>> {
 }
 
 fn assemble(arch: &Arch, image: &Image, program: &[u8]) -> Result<Vec<u8>> {
+    let files = [(image.program_path.trim_start_matches('/').to_owned(), 0o755, program.to_vec())];
+    of_files(arch, image.name, image.program_path, image.arguments, &files)
+}
+
+/// Returns the archive of an image with these files, each as its relative path, mode and content.
+pub fn of_files(
+    arch: &Arch,
+    name: &str,
+    entry_point: &str,
+    arguments: &[&str],
+    files: &[(String, u32, Vec<u8>)],
+) -> Result<Vec<u8>> {
     // Uncompressed: the enclosing root file system is compressed already, and decompressing costs time on the node.
-    let layer = tar_of(&[(image.program_path.trim_start_matches('/').to_owned(), 0o755, program.to_vec())])?;
+    let layer = tar_of(files)?;
     let layer_digest = digest(&layer);
     let created = jiff::Timestamp::from_second(source_date_epoch()).context("SOURCE_DATE_EPOCH")?.to_string();
     let config = to_bytes(&json!({
         "architecture": arch.oci,
         "os": "linux",
         "created": created,
-        "config": { "Entrypoint": [image.program_path], "Cmd": image.arguments, "WorkingDir": "/", "User": "65535:65535" },
+        "config": { "Entrypoint": [entry_point], "Cmd": arguments, "WorkingDir": "/", "User": "65535:65535" },
         "rootfs": { "type": "layers", "diff_ids": [layer_digest] },
         "history": [{ "created": created, "created_by": "corten image" }],
     }))?;
@@ -48,8 +60,8 @@ fn assemble(arch: &Arch, image: &Image, program: &[u8]) -> Result<Vec<u8>> {
     let mut entry = descriptor("application/vnd.oci.image.manifest.v1+json", &manifest);
     entry["platform"] = json!({ "architecture": arch.oci, "os": "linux" });
     entry["annotations"] = json!({
-        "io.containerd.image.name": image.name,
-        "org.opencontainers.image.ref.name": image.name.rsplit(':').next().unwrap_or("latest"),
+        "io.containerd.image.name": name,
+        "org.opencontainers.image.ref.name": name.rsplit(':').next().unwrap_or("latest"),
     });
     let index = to_bytes(
         &json!({ "schemaVersion": 2, "mediaType": "application/vnd.oci.image.index.v1+json", "manifests": [entry] }),

@@ -20,6 +20,7 @@ pub const PACKAGES: &[&str] = &[
     "pci.ids",
     "runc",
     "systemd-boot-efi",
+    "xfsprogs",
 ];
 
 /// The sandbox image. It has upstream's name, which kubelet and containerd expect by default.
@@ -35,6 +36,8 @@ const PROGRAMS: &[(&str, &str)] = &[
     ("usr/sbin/nft", "usr/sbin/nft"),
     ("usr/sbin/mke2fs", "usr/sbin/mke2fs"),
     ("usr/sbin/e2fsck", "usr/sbin/e2fsck"),
+    ("usr/sbin/mkfs.xfs", "usr/sbin/mkfs.xfs"),
+    ("usr/sbin/xfs_repair", "usr/sbin/xfs_repair"),
     ("usr/sbin/mkfs.fat", "usr/sbin/mkfs.fat"),
 ];
 
@@ -144,6 +147,7 @@ pub fn root(parts: &Parts) -> Result<Tree> {
         programs.push(file);
     }
     libraries(&mut tree, parts.packages, &programs)?;
+    crate::layer::storage::add_links(&mut tree, parts.packages.arch)?;
     tree.extend(parts.modules);
     tree.bytes("etc/ssl/certs/ca-certificates.crt", 0o644, certificates(parts.packages)?);
     let names = crate::read(&parts.packages.file(pci_ids::PATH)?)?;

@@ -3,7 +3,7 @@
 //! Works only for programs that need at most the C library, such as those written in Go.
 
 use crate::packages::{self, Archive};
-use crate::{say, workspace_root};
+use crate::{elf, say, workspace_root};
 use anyhow::{Context, Result, bail};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -53,6 +53,25 @@ pub fn unpack_packages(packages: &[&str], root: &Path) -> Result<()> {
 /// Fetches files from the image's Debian suite by their installed paths.
 pub fn files_of(packages: &[&str], paths: &[&str]) -> Result<Vec<(String, PathBuf)>> {
     files_of_suite(Archive::IMAGE, packages, paths)
+}
+
+/// As [`files_of`], for programs that are to run in a root of their own: adds their libraries, the dynamic linker and
+/// all that is below `folder`.
+pub fn with_libraries(packages: &[&str], programs: &[&str], folder: &str) -> Result<Vec<(String, PathBuf)>> {
+    let mut files = files_of(packages, programs)?;
+    let fetched = fetch(Archive::IMAGE, packages)?;
+    let paths: Vec<&Path> = files.iter().map(|(_, file)| file.as_path()).collect();
+    let libraries = elf::closure(&paths, |name| fetched.library(name))?;
+    let first = crate::read(paths.first().context("no programs")?)?;
+    if let Some(linker) = elf::Elf::parse(&first)?.interpreter()? {
+        let name = linker.rsplit('/').next().unwrap_or(linker);
+        let file = fetched.library(name).with_context(|| format!("no package has {linker}"))?;
+        files.push((linker.trim_start_matches('/').to_owned(), file));
+    }
+    let library_folder = packages::library_folder(fetched.arch);
+    files.extend(libraries.into_iter().map(|(name, file)| (format!("{library_folder}/{name}"), file)));
+    files.extend(fetched.below(folder)?.into_iter().filter(|(_, file)| file.is_file()));
+    Ok(files)
 }
 
 /// Fetches files from the next Debian suite by their installed paths. Their dependencies must already be in the image.

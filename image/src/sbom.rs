@@ -15,18 +15,26 @@ pub const PROGRAMS: &[&str] = &["corten", "init", "pause"];
 
 /// Renders the SBOM as JSON.
 pub fn document(board: &Board, packages: &[Package]) -> Result<Vec<u8>> {
+    let metadata = metadata(&["--filter-platform", board.arch.rust_target])?;
+    render(board, &board.name, packages, &crates(&metadata, PROGRAMS)?)
+}
+
+pub fn of_layer(board: &Board, layer: &str, packages: &[Package]) -> Result<Vec<u8>> {
+    render(board, &format!("{}-{layer}", board.name), packages, &[])
+}
+
+fn render(board: &Board, name: &str, packages: &[Package], crates: &[Value]) -> Result<Vec<u8>> {
     let created = jiff::Timestamp::from_second(source_date_epoch()).context("SOURCE_DATE_EPOCH")?.to_string();
     let mut parts: Vec<Value> = packages.iter().map(|p| debian_package(board, p)).collect::<Result<_>>()?;
-    let metadata = metadata(&["--filter-platform", board.arch.rust_target])?;
-    parts.extend(crates(&metadata, PROGRAMS)?.iter().map(crate_package));
+    parts.extend(crates.iter().map(crate_package));
     let describes: Vec<Value> = parts.iter().map(|part| relationship("SPDXRef-DOCUMENT", part)).collect();
     let version = version();
     let document = json!({
         "spdxVersion": "SPDX-2.3",
         "dataLicense": "CC0-1.0",
         "SPDXID": "SPDXRef-DOCUMENT",
-        "name": format!("corten-{}-{version}", board.name),
-        "documentNamespace": format!("urn:corten:{}:{version}", board.name),
+        "name": format!("corten-{name}-{version}"),
+        "documentNamespace": format!("urn:corten:{name}:{version}"),
         "creationInfo": { "created": created, "creators": ["Tool: corten-image"] },
         "packages": parts,
         "relationships": describes,
@@ -40,15 +48,24 @@ fn relationship(from: &str, to: &Value) -> Value {
 
 /// Returns the packages that contribute at least one file.
 pub fn debian(board: &Board, packages: &Packages, root: &Tree, kernel: &Kernel) -> Vec<Package> {
-    let from_tree = root.entries().filter_map(|(_, node)| match node {
-        Node::File { source: Source::Path(path), .. } => packages.owner(path),
-        _ => None,
-    });
     // Some sources are not visible in the tree: kernel and microcode are outside it, the others are rewritten.
     let is_hidden = |p: &&Package| {
         ["ca-certificates", "pci.ids"].contains(&p.name.as_str()) || board.firmware_packages.contains(&p.name)
     };
     let hidden = packages.owner(&kernel.image).into_iter().chain(packages.all.iter().filter(is_hidden));
+    contributors(packages, root, hidden)
+}
+
+/// Returns the packages of a tree's files together with `hidden`, by name.
+pub fn contributors<'a>(
+    packages: &'a Packages,
+    root: &Tree,
+    hidden: impl IntoIterator<Item = &'a Package>,
+) -> Vec<Package> {
+    let from_tree = root.entries().filter_map(|(_, node)| match node {
+        Node::File { source: Source::Path(path), .. } => packages.owner(path),
+        _ => None,
+    });
     let by_name: BTreeMap<&str, &Package> =
         from_tree.chain(hidden).map(|package| (package.name.as_str(), package)).collect();
     by_name.into_values().cloned().collect()

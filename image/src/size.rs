@@ -10,8 +10,8 @@ use std::path::Path;
 /// Files of at least this many bytes are listed individually.
 const LISTED_SIZE: u64 = 4 << 20;
 
-/// Targets for the size of one slot, in megabytes. A board for metal has firmware for real devices.
-const VIRTUAL_TARGET: u64 = 80;
+/// Targets for the size of one slot, in megabytes; the first is 100 MiB. A board for metal also has firmware.
+const VIRTUAL_TARGET: u64 = 104;
 const METAL_TARGET: u64 = 200;
 
 /// Directories that are listed as one part each, with their names.

@@ -8,8 +8,9 @@ use crate::cmdline::Cmdline;
 use crate::console::Console;
 use crate::disks::Storage;
 use crate::step::{Error, Outcome};
-use crate::{emulation, host_paths, hostfiles, modules, mounts, now_ms, root, trial};
+use crate::{emulation, host_paths, hostfiles, modules, mounts, now_ms, reserve, root, trial};
 use init_api::Stage;
+use linux::process::Spawn;
 
 struct Step {
     name: &'static str,
@@ -42,6 +43,7 @@ const NODE: &[Step] = &[
     everywhere("control groups", |state| mounts::cgroups(state.cmdline.in_namespace)),
     machine_only("drivers", BootState::wait_for_drivers),
     machine_only("data disk", |state| state.storage.mount(&state.cmdline)),
+    machine_only("reserve", |_| reserve::keep()),
     everywhere("data directories", |_| mounts::data_dirs()),
     everywhere("host files", |_| hostfiles::write()),
 ];
@@ -127,6 +129,9 @@ impl BootState {
     }
 
     fn start_module_loader(&mut self) -> Outcome {
+        // XFS takes seconds to load on an emulated processor, so it gets a process of its own while the disks are being
+        // found. Should that fail, the kernel asks for the module again when DATA is mounted.
+        let _ = Spawn { argv: vec!["/usr/sbin/modprobe".into(), "xfs".into()], ..Spawn::default() }.start();
         self.loader = Some(modules::load_in_background()?);
         Ok("started".to_owned())
     }
@@ -135,10 +140,14 @@ impl BootState {
     pub fn mount_late(&mut self) {
         let before = self.storage.missing().map(str::to_owned);
         let mounted = self.storage.mount(&self.cmdline);
+        let reserved = self.storage.missing().is_none().then(reserve::keep);
         // Even a failed attempt may have replaced the tmpfs.
         let outcome = mounts::data_dirs().and_then(|_| hostfiles::write()).and(mounted);
         if self.storage.missing() != before.as_deref() {
             self.record("data disk", outcome);
+        }
+        if let Some(outcome) = reserved {
+            self.record("reserve", outcome);
         }
     }
 

@@ -6,10 +6,11 @@
 
 use crate::cmdline::Cmdline;
 use crate::step::{Error, Outcome};
-use disk_layout::{DATA, DATA_MAPPING, LUKS_HEADER_BYTES, MIB, STATE, STATE_MAPPING, Table, ext4, variables};
+use disk_layout::{DATA, DATA_MAPPING, LUKS_HEADER_BYTES, MIB, STATE, STATE_MAPPING, Table, ext4, variables, xfs};
 use linux::block::{self, Disk};
 use linux::mount::{self, MsFlags};
 use linux::process::{Exit, run_tool};
+use nix::errno::Errno;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -17,6 +18,8 @@ use std::path::Path;
 
 const DATA_TARGET: &str = "/var";
 const STATE_TARGET: &str = "/var/lib/corten";
+const DATA_FLAGS: MsFlags = MsFlags::MS_NOATIME.union(MsFlags::MS_NODEV);
+const REPAIR_LOG: &str = "/var/log/xfs_repair.log";
 const NO_DEVICES: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV);
 
 /// The file systems of one installation, by device path.
@@ -193,12 +196,14 @@ fn mount_volumes(volumes: Volumes) -> Result<(Storage, String), Error> {
         let summary = format!("{} is encrypted and locked", volumes.data());
         return Ok((Storage::Missing(summary.clone()), summary));
     };
-    let mut checked = "";
-    for device in state.iter().chain([&data]) {
+    let is_xfs = xfs::is_xfs(&head(&data));
+    let mut checked = String::new();
+    // XFS has no check before a mount, which replays its log.
+    for device in state.iter().chain((!is_xfs).then_some(&data)) {
         // Saves running e2fsck, which would look at the same fields and exit.
         if !ext4::is_clean(&head(device)) {
             check(device)?;
-            checked = ", checked";
+            checked = ", checked".to_owned();
         }
     }
     let target = Path::new(DATA_TARGET);
@@ -206,10 +211,13 @@ fn mount_volumes(volumes: Volumes) -> Result<(Storage, String), Error> {
         // Log files are still open on the tmpfs.
         mount::unmount(target, true)?;
     }
-    // By default the reserved blocks are root's, and so any pod's. With a user that `runAsUser` cannot name, they are
-    // left to the store and the other holders of CAP_SYS_RESOURCE.
-    let options = Some("resuid=4294967294");
-    mount::mount_dir(&data, target, "ext4", MsFlags::MS_NOATIME | MsFlags::MS_NODEV, options)?;
+    if !is_xfs {
+        // By default the reserved blocks are root's, and so any pod's. With a user that `runAsUser` cannot name, they
+        // are left to the store and the other holders of CAP_SYS_RESOURCE.
+        mount::mount_dir(&data, target, "ext4", DATA_FLAGS, Some("resuid=4294967294"))?;
+    } else if mount_xfs(&data, target)? {
+        checked += &format!(", repaired: files may be damaged or in /var/lost+found, see {REPAIR_LOG}");
+    }
     if let Some(state) = &state {
         let flags = NO_DEVICES | MsFlags::MS_NOATIME | MsFlags::MS_NOEXEC;
         if let Err(error) = mount::mount_dir(state, Path::new(STATE_TARGET), "ext4", flags, None) {
@@ -219,6 +227,26 @@ fn mount_volumes(volumes: Volumes) -> Result<(Storage, String), Error> {
     }
     let summary = format!("{}{checked}", volumes.data());
     Ok((Storage::Mounted(volumes), summary))
+}
+
+/// Mounts an XFS, with the quota that [`crate::reserve`] needs. Returns true if it had to be repaired first.
+fn mount_xfs(device: &str, target: &Path) -> Result<bool, Error> {
+    let mount = || mount::mount_dir(device, target, "xfs", DATA_FLAGS, Some("prjquota"));
+    match mount() {
+        // The kernel's codes for damaged metadata and for a wrong checksum.
+        Err(error) if error.is(Errno::EUCLEAN) || error.is(Errno::EBADMSG) => {}
+        mounted => return Ok(mounted.map(|()| false)?),
+    }
+    // It refuses if the log has changes that could not be replayed. Its option -L would throw them away.
+    let (exit, output) = run_tool(&["/usr/sbin/xfs_repair", device])?;
+    if exit != Exit::Code(0) {
+        let end = output.lines().rev().take(8).collect::<Vec<_>>().into_iter().rev().collect::<Vec<_>>().join(" ");
+        return Err(Error::Other(format!("xfs_repair {device} failed to repair the file system: {exit}: {end}")));
+    }
+    mount()?;
+    // The console and the boot report tell of the repair even if this fails.
+    let _ = std::fs::write(REPAIR_LOG, output);
+    Ok(true)
 }
 
 fn check(device: &str) -> Result<(), Error> {

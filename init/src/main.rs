@@ -17,6 +17,7 @@ mod hostfiles;
 mod logs;
 mod modules;
 mod mounts;
+mod reserve;
 mod root;
 mod shutdown;
 mod signals;

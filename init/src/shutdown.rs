@@ -4,7 +4,7 @@
 use crate::boot::BootState;
 use crate::disks::Storage;
 use crate::{now_ms, signals};
-use linux::mount;
+use linux::{filesystem, loopdev, mount};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::reboot::{RebootMode, reboot};
@@ -39,6 +39,7 @@ const KILL_TIMEOUT_MS: u64 = 2_000;
 pub fn finish(power_action: PowerAction, state: &mut BootState) -> ! {
     // Unless this is PID 1, kill(-1) would signal every process on the host.
     if nix::unistd::getpid() == Pid::from_raw(1) {
+        thaw_volumes(state);
         kill_processes(state);
     }
     nix::unistd::sync();
@@ -51,6 +52,7 @@ pub fn finish(power_action: PowerAction, state: &mut BootState) -> ! {
         state.console.line(&format!("{power_action} now"));
         std::process::exit(0);
     }
+    detach_loop_devices(state);
     unmount_all(state);
     if power_action == PowerAction::Reset
         && let Storage::Mounted(volumes) = &state.storage
@@ -66,6 +68,31 @@ pub fn finish(power_action: PowerAction, state: &mut BootState) -> ! {
     let Err(errno) = reboot(mode);
     state.console.line(&format!("{power_action}: {errno}"));
     std::process::exit(1);
+}
+
+/// A process that writes to a frozen file system cannot be killed, and the file system keeps its loop device even after
+/// it is unmounted.
+fn thaw_volumes(state: &mut BootState) {
+    for entry in mount::mounted().unwrap_or_default().iter().filter(|entry| is_volume(&entry.source, &entry.target)) {
+        if let Err(error) = filesystem::thaw(&entry.target) {
+            state.console.line(&error.to_string());
+        }
+    }
+}
+
+/// Under the namespace driver, /var itself may be a part of the host's file system.
+fn is_volume(source: &str, target: &Path) -> bool {
+    source.starts_with("/dev/loop") && target.parent().is_some_and(|parent| parent.starts_with("/var"))
+}
+
+/// A loop device keeps the disk of its file busy. One without a mount, as that of a block volume, is detached at once,
+/// and the others when they are unmounted. Not for the namespace driver, where the list has the host's devices too.
+fn detach_loop_devices(state: &mut BootState) {
+    for (device, _) in loopdev::attached() {
+        if let Err(error) = loopdev::detach(&device) {
+            state.console.line(&error.to_string());
+        }
+    }
 }
 
 fn kill_processes(state: &mut BootState) {
@@ -113,4 +140,21 @@ fn unmount_all(state: &mut BootState) {
         }
     }
     nix::unistd::sync();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_loop_devices_below_var_are_thawed() {
+        for (source, target, want) in [
+            ("/dev/loop1024", "/var/lib/kubelet/plugins/a", true),
+            ("/dev/loop3", "/var", false),
+            ("/dev/loop0", "/", false),
+            ("/dev/vda", "/var/lib/kubelet/pods/a", false),
+        ] {
+            assert_eq!(is_volume(source, Path::new(target)), want, "{target}");
+        }
+    }
 }

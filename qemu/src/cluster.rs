@@ -90,6 +90,9 @@ pub struct Cluster {
     /// Further loopback ports of this host, each with the TCP address on QEMU's main network that it leads to.
     #[serde(default)]
     pub forwards: Vec<(u16, SocketAddrV4)>,
+    /// Under the namespace driver, gives each node an XFS of this many GiB as /var. Set it before the first boot.
+    #[serde(default)]
+    pub xfs_data: Option<u64>,
     /// `.corten/<name>` below the workspace.
     #[serde(skip)]
     pub folder: PathBuf,
@@ -142,8 +145,15 @@ impl Cluster {
                 hardware: Hardware::default(),
             });
         }
-        let cluster =
-            Cluster { name: name.to_owned(), driver, nodes: list, config_argument: None, forwards: Vec::new(), folder };
+        let cluster = Cluster {
+            name: name.to_owned(),
+            driver,
+            nodes: list,
+            config_argument: None,
+            forwards: Vec::new(),
+            xfs_data: None,
+            folder,
+        };
         cluster.save()?;
         Ok(cluster)
     }

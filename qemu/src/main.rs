@@ -100,6 +100,9 @@ struct Up {
     /// Give each machine a further card on this network, which has no DHCP; may be repeated.
     #[arg(long, value_name = "NAME")]
     network: Vec<String>,
+    /// Give each node of the namespace driver an XFS of this size as /var, instead of a directory of this host.
+    #[arg(long, value_name = "GIB", value_parser = clap::value_parser!(u64).range(1..=16384))]
+    xfs_data: Option<u64>,
 }
 
 impl Up {
@@ -128,7 +131,7 @@ fn parse_forward(text: &str) -> Result<(u16, SocketAddr), String> {
 
 fn main() -> ExitCode {
     let outcome = match Arguments::parse().command {
-        Command::Up(up) => qemu::up::up(&up.name, up.driver, up.size(), &up.hardware()).map(drop),
+        Command::Up(up) => qemu::up::up(&up.name, up.driver, up.size(), &up.hardware(), up.xfs_data).map(drop),
         Command::Down { name } => qemu::down::down(&name).map(|removed| {
             println!(
                 "{}",

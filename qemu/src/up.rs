@@ -18,19 +18,29 @@ const MACHINE_API_LIMIT: Duration = Duration::from_secs(240);
 const READY_LIMIT: Duration = Duration::from_secs(600);
 
 /// Starts a cluster, or reports that it is already running.
-pub fn up(name: &str, driver_name: DriverName, size: impl Into<Size>, hardware: &Hardware) -> Result<Cluster> {
+pub fn up(
+    name: &str,
+    driver_name: DriverName,
+    size: impl Into<Size>,
+    hardware: &Hardware,
+    xfs_data: Option<u64>,
+) -> Result<Cluster> {
     let size: Size = size.into();
     // Validate before the build, which takes minutes and replaces the image of running clusters.
     cluster::check(name, driver_name, size)?;
     if driver_name != DriverName::Qemu && *hardware != Hardware::default() {
         bail!("--uefi, --secure-boot, --tpm, --maintenance, --network and --board need --driver qemu");
     }
+    if driver_name != DriverName::Namespace && xfs_data.is_some() {
+        bail!("--xfs-data needs --driver namespace; a machine in QEMU has XFS anyway");
+    }
     if let Some(running) = already_running(name)? {
         return Ok(running);
     }
     let image = Artifacts::build(hardware)?;
     let start = Instant::now();
-    let cluster = configure_with(name, driver_name, size, hardware, &image)?;
+    let cluster = Cluster { xfs_data, ..configure_with(name, driver_name, size, hardware, &image)? };
+    cluster.save()?;
     boot(&cluster, &image, start)?;
     if !hardware.maintenance {
         // So that a first Deployment needs no registry.

@@ -17,12 +17,13 @@ const TEXTS: [(&str, &str, &str, &str); 5] = [
 ];
 
 /// Copyleft parts. The package of the kernel names `linux-signed-amd64` as its source, which has no kernel in it.
-const SOURCES: [&str; 4] = ["linux=", "glibc=", "nftables=", "e2fsprogs="];
+const SOURCES: [&str; 7] = ["linux=", "glibc=", "nftables=", "e2fsprogs=", "xfsprogs=", "lvm2=", "open-iscsi="];
 
 pub fn run() -> Result<()> {
     let images = [Artifacts::build(&Hardware::default())?.image];
+    let layers = [image::build_storage_layer(&images[0].board.name)?];
     let folder = tempfile::tempdir()?;
-    image::write_licenses(&images, folder.path())?;
+    image::write_licenses(&images, &layers, folder.path())?;
     for (origin, prefix, file, words) in TEXTS {
         let mut parts = fs::read_dir(folder.path().join(origin))?.flatten();
         let part = parts.find(|part| part.file_name().to_string_lossy().starts_with(prefix)).context(prefix)?;
@@ -35,7 +36,8 @@ pub fn run() -> Result<()> {
         sbom.contains("pkg:cargo/tokio@") && !sbom.contains("windows-sys"),
         "the SBOM is not that of a Linux program"
     );
-    let sources = image::source_packages(&images)?;
+    ensure!(String::from_utf8(layers[0].sbom()?)?.contains("pkg:deb/debian/lvm2@"), "the layer's SBOM lacks LVM");
+    let sources = image::source_packages(&images, &layers)?;
     for prefix in SOURCES {
         ensure!(sources.iter().any(|source| source.starts_with(prefix)), "{prefix} is not among {sources:?}");
     }

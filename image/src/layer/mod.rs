@@ -2,11 +2,12 @@
 
 mod dkms;
 mod recipe;
+pub mod storage;
 
 use crate::kernel::{self, Kernel};
-use crate::packages::{self, Archive, Packages};
+use crate::packages::{self, Archive, Package, Packages};
 use crate::tree::{self, Tree};
-use crate::{Request, ensure_tools, squashfs, workspace_root};
+use crate::{Request, elf, ensure_tools, sbom, squashfs, workspace_root};
 use anyhow::{Context, Result, ensure};
 use boards::Board;
 use recipe::Recipe;
@@ -17,8 +18,31 @@ use std::path::{Path, PathBuf};
 /// The file in which init looks for [`Recipe::rebind`].
 const REBIND: &str = "usr/lib/modules/rebind";
 
+/// Every image has these.
+const C_LIBRARY: [&str; 3] = ["ld-linux", "libc.so", "libm.so"];
+
+/// A layer with the packages that its files are from. Its modules are not accounted for.
+#[derive(Debug)]
+pub struct BuiltLayer {
+    pub file: PathBuf,
+    name: String,
+    board: Board,
+    pub(crate) fetched: Packages,
+    pub(crate) shipped: Vec<Package>,
+}
+
+impl BuiltLayer {
+    pub fn sbom(&self) -> Result<Vec<u8>> {
+        sbom::of_layer(&self.board, &self.name, &self.shipped)
+    }
+}
+
 /// Builds the layer of the recipe in this file for the request's board, into `.corten/layers`, and returns its path.
 pub fn build(request: &Request, file: &Path) -> Result<PathBuf> {
+    Ok(build_with_packages(request, file)?.file)
+}
+
+fn build_with_packages(request: &Request, file: &Path) -> Result<BuiltLayer> {
     let board = boards::board(&request.board)?;
     let recipe = Recipe::read(file, board.arch).with_context(|| file.display().to_string())?;
     ensure_tools(crate::TOOLS)?;
@@ -49,10 +73,12 @@ pub fn build(request: &Request, file: &Path) -> Result<PathBuf> {
     squashfs::build(&tree, &folder, &image)?;
     let suffix = release.as_deref().map_or_else(|| board.arch.name.to_owned(), release::kernel_tag);
     let path = out.join(format!("{}-{suffix}.layer", recipe.name));
-    let about = release::Layer { name: recipe.name, architecture: board.arch.name.to_owned(), kernel: release };
+    let about = release::Layer { name: recipe.name.clone(), architecture: board.arch.name.to_owned(), kernel: release };
     let written = std::fs::write(&path, [crate::read(&image)?, about.to_trailer()?].concat());
     written.with_context(|| format!("write {}", path.display()))?;
-    tree::remove(&work).map(|()| path)
+    tree::remove(&work)?;
+    let shipped = sbom::contributors(&packages, &tree, []);
+    Ok(BuiltLayer { file: path, name: recipe.name, board, fetched: packages, shipped })
 }
 
 fn fetch(board: &Board, names: &[String], refresh: bool) -> Result<Packages> {
@@ -83,7 +109,7 @@ fn own_modules(
 
 /// Collects the files that the recipe names, from its packages and its own directory.
 fn files(recipe: &Recipe, packages: &Packages) -> Result<Tree> {
-    let mut tree = Tree::default();
+    let mut tree = programs(recipe, packages)?;
     for (from, to) in &recipe.files {
         let mut found = if from.ends_with('/') { packages.below(from)? } else { BTreeMap::new() };
         found.extend(packages.find(from).map(|file| (from.clone(), file)));
@@ -97,6 +123,24 @@ fn files(recipe: &Recipe, packages: &Packages) -> Result<Tree> {
         packages::collect(folder, folder, &mut found)?;
         ensure!(!found.is_empty(), "{} has no files", folder.display());
         found.iter().try_for_each(|(path, file)| add(&mut tree, path, file))?;
+    }
+    Ok(tree)
+}
+
+/// Collects the recipe's programs and libraries, and checks that no library is missing.
+fn programs(recipe: &Recipe, packages: &Packages) -> Result<Tree> {
+    let mut tree = Tree::default();
+    let find = |path: &str| packages.find(path).with_context(|| format!("no package of the recipe has {path}"));
+    for path in recipe.library_paths(packages.arch) {
+        tree.file(&path, 0o755, &find(&path)?);
+    }
+    for (path, links) in &recipe.programs {
+        let file = find(path)?;
+        let mut lacking: Vec<String> = elf::closure(&[&file], |name| packages.library(name))?.into_keys().collect();
+        lacking.retain(|name| !recipe.libraries.contains(name) && !C_LIBRARY.iter().any(|own| name.starts_with(own)));
+        ensure!(lacking.is_empty(), "libraries: add {}, which {path} needs", lacking.join(", "));
+        tree.file(path, 0o755, &file);
+        links.iter().for_each(|link| tree.link(link, &relative(link, &format!("/{path}"))));
     }
     Ok(tree)
 }

@@ -1,5 +1,6 @@
 //! The TOML file that says what a layer holds. `docs/layers.md` describes it for its authors.
 
+use crate::packages::library_folder;
 use anyhow::{Context, Result, ensure};
 use arch::Arch;
 use serde::Deserialize;
@@ -24,6 +25,10 @@ pub struct Recipe {
     pub tree: Option<PathBuf>,
     /// The path in the layer for each path in the packages. Directories end with a slash.
     pub files: BTreeMap<String, String>,
+    /// Programs of the packages, each with the paths of links to it.
+    pub programs: BTreeMap<String, Vec<String>>,
+    /// Shared libraries of the packages by name. They must be all that `programs` need besides the C library.
+    pub libraries: Vec<String>,
     pub dkms: Dkms,
 }
 
@@ -64,8 +69,11 @@ impl Recipe {
         recipe.name = file.file_stem().context("it has no name")?.to_string_lossy().into_owned();
         let is_name = recipe.name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
         ensure!(is_name, "the file's name is the layer's, and may have only lower-case letters, digits and dashes");
+        let is_inside = |path: &str| path.trim_end_matches('/').split('/').all(|part| !matches!(part, "" | ".."));
+        for path in recipe.programs.iter().flat_map(|(path, links)| links.iter().chain([path])) {
+            ensure!(is_inside(path), "programs: {path}: paths have neither a leading slash nor `..`");
+        }
         for (from, to) in &recipe.files {
-            let is_inside = |path: &str| path.trim_end_matches('/').split('/').all(|part| !matches!(part, "" | ".."));
             ensure!(is_inside(from) && is_inside(to), "files: {from}: paths have neither a leading slash nor `..`");
             ensure!(from.ends_with('/') == to.ends_with('/'), "files: {from}: both or neither must end with a slash");
         }
@@ -74,6 +82,10 @@ impl Recipe {
             *folder = file.parent().unwrap_or(file).join(&folder);
         }
         Ok(recipe)
+    }
+
+    pub fn library_paths(&self, arch: &Arch) -> Vec<String> {
+        self.libraries.iter().map(|name| format!("{}/{name}", library_folder(arch))).collect()
     }
 
     pub fn has_modules(&self) -> bool {
@@ -87,8 +99,9 @@ mod tests {
 
     #[test]
     fn the_shipped_recipes_are_valid() {
-        for entry in std::fs::read_dir(crate::workspace_root().join("layers")).unwrap() {
-            let recipe = Recipe::read(&entry.unwrap().path(), arch::NATIVE).unwrap();
+        let entries = std::fs::read_dir(crate::workspace_root().join("layers")).unwrap().flatten();
+        for file in entries.map(|entry| entry.path()).filter(|path| path.is_file()) {
+            let recipe = Recipe::read(&file, arch::NATIVE).unwrap();
             assert!(recipe.files.keys().all(|path| !path.contains('{')), "{recipe:?}");
         }
     }
@@ -99,6 +112,7 @@ mod tests {
             ("My.toml", "", "lower-case letters"),
             ("a.toml", "module = []", "unknown field `module`"),
             ("a.toml", "dkms.edits = [{file = 'a.c', old = 'a'}]", "missing field `new`"),
+            ("a.toml", "programs = {'usr/a' = ['/b']}", "leading slash"),
             ("a.toml", "softdeps = ['a post: b']", "needs modules"),
             ("a.toml", "files = {'usr/a/' = 'usr/b'}", "both or neither"),
             ("a.toml", "files = {'/usr/a' = 'usr/b'}", "leading slash"),

@@ -9,7 +9,8 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Status", &["dashboard", "health", "version", "events", "services"]),
     ("Hardware", &["disks", "mounts", "memory", "links", "describe", "time"]),
     ("Troubleshooting", &["logs", "dmesg", "processes", "netstat", "pcap", "boot-report", "support"]),
-    ("Maintenance", &["upgrade", "rollback", "reboot", "shutdown", "reset", "remove-worker", "images", "store"]),
+    ("Maintenance", &["upgrade", "rollback", "reboot", "shutdown", "reset", "remove-worker"]),
+    ("Data", &["volumes", "images", "store"]),
     ("Security", &["credentials", "token", "rotate-ca", "renew-ca", "unlock"]),
     ("Other", &["check-ingress", "completion"]),
 ];

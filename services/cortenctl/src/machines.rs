@@ -168,6 +168,19 @@ impl Machines {
         }
     }
 
+    /// Runs `look` on each machine that can be reached, and keeps the connections for the step that follows.
+    pub(crate) async fn preview(mut self, look: impl AsyncFn(&str, Client)) -> Self {
+        let one = async |machine: &mut Machine| {
+            let client = machine.connect().await;
+            if let Ok(client) = &client {
+                look(&machine.address, client.clone()).await;
+            }
+            machine.client = Some(client);
+        };
+        join_all(self.list.iter_mut().map(&one)).await;
+        self
+    }
+
     /// Asks before a step that cannot be undone; the machines' names follow `action`. One that does not tell its name
     /// now is left out of the step, and counts as failed.
     pub(crate) async fn confirm(mut self, global: &Global, action: &str) -> anyhow::Result<Self> {

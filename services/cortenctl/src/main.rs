@@ -159,6 +159,9 @@ enum Command {
     /// Manage the cluster's etcd-compatible store
     #[command(subcommand)]
     Store(commands::store::Store),
+    /// List, back up, restore or move the volumes of claims
+    #[command(subcommand, alias = "volume")]
+    Volumes(commands::volumes::Volumes),
 }
 
 impl Command {
@@ -256,5 +259,6 @@ async fn dispatch(command: Command, global: &Global) -> anyhow::Result<()> {
         Command::RotateCa(args) => commands::rotate_ca::run(args, global).await,
         Command::Token(args) => commands::token::run(args, global).await,
         Command::Store(args) => commands::store::run(args, global).await,
+        Command::Volumes(args) => commands::volumes::run(args, global).await,
     }
 }

@@ -10,7 +10,6 @@ mod classes;
 mod discovery;
 mod dra;
 mod files;
-mod grpc;
 mod ledger;
 mod ledger_file;
 mod manager;

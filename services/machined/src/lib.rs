@@ -14,6 +14,7 @@
 //! | `status/` | health checks and the dashboard |
 //! | `subsystems/` | network, time, services and whatever else follows the configuration |
 //! | `upgrade/`, `images/` | system images and their trial boot; container images |
+//! | `storage/` | listing, backing up, restoring and moving the volumes of `local-storage` |
 //! | `config/` | the stored configuration and its changes: try mode, staging, fallback |
 //! | `identity/`, `disks/` | certificates and joining; partitions, encryption and the ESP |
 //! | `host/`, `machine/` | files, logs and sockets; the state that all share |
@@ -27,6 +28,7 @@ mod identity;
 mod images;
 mod machine;
 mod status;
+mod storage;
 mod subsystems;
 #[cfg(test)]
 mod tests;

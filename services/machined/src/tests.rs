@@ -110,6 +110,7 @@ fn required_files_exist_with_correct_identity() {
         ("kube-scheduler", "system:kube-scheduler", ""),
         ("metal-controller-manager", "system:metal-controller-manager", ""),
         ("machined", "system:machined", ""),
+        ("local-storage", "system:local-storage", ""),
         ("kube-proxy", "system:kube-proxy:n1", "system:kube-proxy"),
         ("pod-network", "system:pod-network:n1", "system:pod-network"),
         ("cluster-dns", "system:cluster-dns:n1", "system:cluster-dns"),
@@ -179,7 +180,7 @@ fn every_service_of_the_role_gets_its_arguments() {
     for (config, target) in [(control_plane, Target::ControlPlane), (worker, Target::Worker)] {
         let files = args::files(&config, &node(), true);
         for spec in node_services::SERVICES {
-            let is_on = spec.target <= target && spec.switch != Some(node_services::Switch::Gateway);
+            let is_on = spec.target <= target && spec.switch.is_none_or(node_services::Switch::is_on_by_default);
             let expected = is_on && !matches!(spec.args, node_services::Args::None);
             let found = files.iter().any(|file| file.path == spec.args_file());
             assert_eq!(found, expected, "{} on {target:?}", spec.name);

@@ -160,6 +160,11 @@ pub const SCENARIOS: &[Scenario] = &[
     namespace_only("mistakes", "it watches the nodes' disks from this host", operations::mistakes::run),
     own_machine("switch", "nodes in namespaces share a bridge of the kernel", network::switch::run),
     namespace_only("storage", "its storage driver is a process of this host", pods::storage::run),
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("local_storage", "scenario postgres does its part there", pods::local_storage::run)
+    },
+    Scenario { needs_cluster: false, ..everywhere("postgres", pods::postgres::run) },
     namespace_only("devices", "its device plugin is a process of this host", devices::device_plugins::run),
     Scenario {
         needs_cluster: false,
@@ -227,6 +232,7 @@ pub const SCENARIOS: &[Scenario] = &[
         ..namespace_only("layer_mounts", "it edits the node's disk from this host", boot::layers::in_namespaces)
     },
     own_machine("nvidia_layer", "a node in namespaces loads no modules", boot::layers::nvidia),
+    own_machine("storage_host", "a node in namespaces has no block devices", disks::storage_host::run),
     own_machine("hardware", "it needs emulated devices", boot::hardware::run),
     own_machine("metal_image", "it builds the image of another board", boot::hardware::same_bytes),
     own_machine("device_hardware", "it needs emulated devices", devices::device_hardware::run),

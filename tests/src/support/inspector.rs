@@ -77,7 +77,8 @@ pub fn strike(context: &Context, victim: &str, delay_ms: usize, which: usize) ->
 
 /// Fills the data disk completely for `seconds`.
 pub fn fill(context: &Context, seconds: u32) -> Result<()> {
-    inspect(context, &format!("fill /var {seconds}")).map(drop)
+    // On XFS, only a few directories reach the reserve.
+    inspect(context, &format!("fill /var/lib/containerd {seconds}")).map(drop)
 }
 
 /// Gives the node swap.

@@ -16,6 +16,7 @@ const VARIATIONS: &[&str] = &[
     "e2e --driver namespace device_manager --rounds 30 --seed 7",
     "e2e --driver namespace leftovers --rounds 1000",
     "e2e --driver namespace limits --rounds 110",
+    "e2e --driver namespace local_storage --rounds 30 --seed 7",
     "e2e --driver namespace network_churn --rounds 500",
     "e2e --driver namespace network_policy --rounds 500 --seed 7",
     "e2e --driver namespace node_faults --rounds 200 --seed 7",

@@ -6,12 +6,14 @@ use std::process::Command;
 
 use anyhow::Result;
 use arch::Arch;
-use image::{Built, Tool, run};
+use image::{Built, BuiltLayer, Tool, run};
 
 use super::VERSION;
 
 /// The directory of the result, in the checkout.
 pub const FOLDER: &str = ".corten/assets";
+
+pub const STORAGE_LAYER: &str = "-storage.layer";
 
 const TOOLS: &[Tool] = &[Tool::new("tar", "tar"), Tool::new("zstd", "zstd")];
 
@@ -42,15 +44,17 @@ pub fn write(boards: &[String]) -> Result<()> {
     image::remove(&folder)?;
     fs::create_dir_all(&folder)?;
     let images: Vec<Built> = boards.iter().map(|board| write_board(board, &folder)).collect::<Result<_>>()?;
+    let layers: Vec<_> = boards.iter().map(|board| write_storage_layer(board, &folder)).collect::<Result<_>>()?;
     for arch in architectures(boards)? {
         fs::copy(image::static_cortenctl(arch)?, folder.join(cortenctl(arch)))?;
     }
 
     let licenses = folder.with_file_name("licenses");
     image::remove(&licenses)?;
-    image::write_licenses(&images, &licenses)?;
+    image::write_licenses(&images, &layers, &licenses)?;
     archive(&licenses, &folder.join(format!("corten-{VERSION}-licenses.tar.zst")))?;
-    let sources: String = image::source_packages(&images)?.iter().map(|source| format!("    {source}\n")).collect();
+    let sources: String =
+        image::source_packages(&images, &layers)?.iter().map(|source| format!("    {source}\n")).collect();
     fs::write(folder.join("SOURCE_OFFER.md"), format!("{}\n{sources}", include_str!("source_offer.md")))?;
 
     let compiler = run(Command::new("rustc").arg("--version"))?;
@@ -69,6 +73,13 @@ fn write_board(board: &str, folder: &Path) -> Result<Built> {
     archive(&media.pxe, &asset("-pxe.tar"))?;
     archive(&built.symbols(), &asset("-symbols.tar.zst"))?;
     Ok(built)
+}
+
+fn write_storage_layer(board: &str, folder: &Path) -> Result<BuiltLayer> {
+    let layer = image::build_storage_layer(board)?;
+    fs::copy(&layer.file, folder.join(of_board(board, STORAGE_LAYER)))?;
+    fs::write(folder.join(of_board(board, "-storage.spdx.json")), layer.sbom()?)?;
+    Ok(layer)
 }
 
 /// Packs a directory in a fixed order and with the time of the commit. The ending of `to` chooses the compression.

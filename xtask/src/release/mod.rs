@@ -85,7 +85,7 @@ fn check_key(key: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Writes a manifest for each kernel image, and the patch with which machines trust them.
+/// Writes a manifest for each kernel image and layer, and the patch with which machines trust them.
 fn sign(folder: &Path, boards: &[String], key: &Path) -> Result<()> {
     let generate = |what: &str| {
         let mut command = Command::new(folder.join(assets::cortenctl(arch::NATIVE)));
@@ -93,7 +93,9 @@ fn sign(folder: &Path, boards: &[String], key: &Path) -> Result<()> {
         command
     };
     for board in boards {
-        output(generate("manifest").arg(folder.join(assets::of_board(board, ".efi"))))?;
+        for suffix in [".efi", assets::STORAGE_LAYER] {
+            output(generate("manifest").arg(folder.join(assets::of_board(board, suffix))))?;
+        }
     }
     Ok(fs::write(folder.join("trust.yaml"), output(&mut generate("upgrade-key"))?)?)
 }

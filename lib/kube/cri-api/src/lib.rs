@@ -2,16 +2,19 @@
 //! covers kubelet plugins ([`registration`], [`csi`], [`device_plugin`], [`dra`], [`dra_health`]) and
 //! [`pod_resources`].
 //!
-//! Owns the messages and one way to connect to a Unix socket. It must never decide anything about pods or images, and
-//! it must never hold state. Start reading at [`Runtime`].
+//! Owns the messages and one way to connect to a Unix socket or to serve one. It must never decide anything about pods
+//! or images, and it must never hold state. Start reading at [`Runtime`].
 
 mod authority;
 
 use std::path::{Path, PathBuf};
 
 use hyper_util::rt::TokioIo;
-use tokio::net::UnixStream;
-use tonic::transport::{Channel, Endpoint};
+use tokio::net::{UnixListener, UnixStream};
+use tokio_stream::StreamExt as _;
+use tokio_stream::wrappers::UnixListenerStream;
+use tonic::service::Routes;
+use tonic::transport::{Channel, Endpoint, Server};
 
 pub use authority::with_valid_authority;
 
@@ -91,7 +94,7 @@ pub mod containerd {
     }
 }
 
-/// The Container Storage Interface's node service.
+/// The Container Storage Interface.
 #[allow(missing_docs, clippy::all, clippy::pedantic, clippy::unwrap_used, clippy::expect_used)]
 pub mod csi {
     tonic::include_proto!("csi.v1");
@@ -122,6 +125,15 @@ pub fn connect_unix(path: impl AsRef<Path>) -> Channel {
         let path = path.clone();
         async move { UnixStream::connect(path).await.map(TokioIo::new) }
     }))
+}
+
+/// Serves a plugin's socket, also to upstream's kubelet. One concrete type for all keeps the code small.
+///
+/// # Errors
+/// The server cannot go on.
+pub async fn serve(routes: Routes, listener: UnixListener) -> Result<(), tonic::transport::Error> {
+    let incoming = UnixListenerStream::new(listener).map(|accepted| accepted.map(with_valid_authority));
+    Server::builder().serve_with_incoming(routes, incoming).await
 }
 
 /// Strips the `unix://` that `--container-runtime-endpoint` carries.

@@ -1,5 +1,7 @@
 //! The fields of an ext4 superblock that are needed before mounting. Functions take the start of a device.
 
+use crate::xfs;
+
 /// Number of bytes from the start of a device to the end of its superblock.
 pub const HEAD_BYTES: usize = 2048;
 
@@ -14,7 +16,8 @@ pub const LEGACY_RESET_LABEL: &str = "CORTEN-RESET";
 
 /// Returns the label, or `None` if there is no ext2, ext3 or ext4 file system.
 pub fn label(head: &[u8]) -> Option<&str> {
-    let head = head.get(..HEAD_BYTES).filter(|head| head[1024 + 56..][..2] == [0x53, 0xEF])?;
+    // XFS keeps inode numbers at the place of the magic number.
+    let head = head.get(..HEAD_BYTES).filter(|head| head[1024 + 56..][..2] == [0x53, 0xEF] && !xfs::is_xfs(head))?;
     let name = head[LABEL_OFFSET..][..16].split(|byte| *byte == 0).next()?;
     Some(std::str::from_utf8(name).unwrap_or_default())
 }

@@ -139,6 +139,12 @@ impl Table {
     }
 }
 
+/// Returns how much of a DATA partition of `size` bytes is kept from pods, in percent: the default quota of the store,
+/// within 1 to 5 percent.
+pub fn reserved_percent(size: u64) -> u64 {
+    (2048 * MIB * 100 / size.max(1)).clamp(1, 5)
+}
+
 /// Formats a size as disks are labelled: in decimal units, with three significant digits.
 pub fn format_size(bytes: u64) -> String {
     let units = [("TB", 1e12), ("GB", 1e9), ("MB", 1e6)].map(|(unit, scale)| (unit, bytes as f64 / scale));

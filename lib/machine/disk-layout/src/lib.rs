@@ -13,12 +13,13 @@ mod layout;
 mod tests;
 pub mod variables;
 pub mod verity;
+pub mod xfs;
 
 pub use gpt::{Partition, Table};
 pub use guid::Guid;
 pub use layout::{
     DATA, DATA_MAPPING, ESP, IMAGE_BYTES, LUKS_HEADER_BYTES, MIB, MIN_DISK_BYTES, STATE, STATE_MAPPING, VOLUME,
-    format_size,
+    format_size, reserved_percent,
 };
 
 /// The kernel argument with which a boot uses no disk and no configuration, so that a machine can be installed again.

@@ -1,7 +1,7 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 
-use crate::{DATA, ESP, Guid, IMAGE_BYTES, MIB, STATE, Table, ext4};
+use crate::{DATA, ESP, Guid, IMAGE_BYTES, MIB, STATE, Table, ext4, xfs};
 
 const SIZE: u64 = (8 << 30) + 3 * 4096;
 
@@ -94,6 +94,24 @@ fn label_and_state_are_read_from_the_superblock() {
     assert!(ext4::is_clean(&head));
     head[1024 + 96] = 4;
     assert!(!ext4::is_clean(&head));
+}
+
+#[test]
+fn mkfs_makes_the_smallest_xfs_with_the_known_features() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    file.as_file().set_len(xfs::MIN_BYTES).unwrap();
+    // `cargo verify` installs xfsprogs.
+    let mut mkfs = std::process::Command::new("/usr/sbin/mkfs.xfs");
+    let output = mkfs.args(xfs::MKFS_ARGUMENTS).arg(file.path()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let mut head = vec![0; ext4::HEAD_BYTES];
+    std::io::Read::read_exact(&mut file.as_file(), &mut head).unwrap();
+    assert!(xfs::has_known_features(&head));
+    head[1024 + 56..][..2].copy_from_slice(&[0x53, 0xEF]);
+    assert_eq!(ext4::label(&head), None);
+    // Parent pointers.
+    head[219] |= 0x80;
+    assert!(xfs::is_xfs(&head) && !xfs::has_known_features(&head));
 }
 
 #[test]

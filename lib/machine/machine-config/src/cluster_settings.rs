@@ -11,6 +11,8 @@ use crate::redact::redact;
 /// Sections with the keys of the control plane. These are random, so a digest does not give them away.
 const KEYS: [&str; 4] =
     ["cluster.ca.key", "cluster.etcd", "cluster.serviceAccount", "cluster.apiServer.encryptionConfiguration"];
+/// Like [`KEYS`], on workers too. A machine with another one could not restore the backups of the others.
+const BACKUP_KEY: &str = "cluster.storage.backups.encryptionKey";
 
 /// Returns true for a path, such as `cluster.scheduler.config`, that workers do not use.
 #[must_use]
@@ -29,7 +31,7 @@ impl Document {
         let mut redacted = tree["cluster"].clone();
         redact(&mut redacted, false, &mut Vec::new());
         let mut keys = leaves("cluster", &tree["cluster"]);
-        keys.retain(|(path, _)| KEYS.iter().any(|field| covers(field, path)));
+        keys.retain(|(path, _)| path == BACKUP_KEY || KEYS.iter().any(|field| covers(field, path)));
         let mut settings = BTreeMap::from_iter(leaves("cluster", &redacted));
         settings.extend(keys);
         let is_worker = tree["machine"]["type"] == "worker";
@@ -49,6 +51,7 @@ fn leaves(path: &str, value: &Value) -> Vec<(String, String)> {
         Value::Array(items) if items.is_empty() => return Vec::new(),
         // The switches of services, such as `cluster.dns.disabled`, are false by default.
         Value::Bool(false) if matches!(path.splitn(3, '.').last(), Some("disabled" | "enabled")) => return Vec::new(),
+        Value::Bool(true) if path == "cluster.storage.snapshotController" => return Vec::new(),
         Value::String(text) => text.clone(),
         other => {
             let mut sorted = other.clone();

@@ -10,6 +10,7 @@ use crate::encryption::Encryption;
 use crate::install::Install;
 use crate::settings::Settings;
 use crate::snapshots::Snapshots;
+use crate::storage::Storage;
 use crate::values::Endpoint;
 use crate::virtual_ip::VirtualIp;
 use crate::volumes::Volume;
@@ -163,6 +164,7 @@ pub struct Cluster {
     pub load_balancer_pools: Option<Vec<Pool>>,
     pub virtual_ip: Option<VirtualIp>,
     pub snapshots: Option<Snapshots>,
+    pub storage: Storage,
 }
 
 /// A named set of addresses.

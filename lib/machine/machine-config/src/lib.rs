@@ -23,6 +23,7 @@ mod rotation;
 mod secrets;
 mod settings;
 mod snapshots;
+mod storage;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -50,7 +51,9 @@ pub use settings::{
     ClientIdentity, Credentials, HostPort, Kernel, KernelArgs, Layer, LogDestination, Mirror, MirrorEndpoint, Module,
     Registries, Registry, RegistryTls, Settings, Time, Transport, Watchdog,
 };
-pub use snapshots::{Bucket, Snapshots};
+pub use snapshots::Snapshots;
+pub use storage::Storage;
+pub use storage_api::Bucket;
 pub use values::{Endpoint, is_token};
 pub use virtual_ip::VirtualIp;
 pub use volumes::Volume;

@@ -15,6 +15,7 @@ use crate::install;
 use crate::reader::{Field, Map};
 use crate::settings;
 use crate::snapshots;
+use crate::storage;
 use crate::values::{self, Invalid};
 use crate::virtual_ip;
 use crate::volumes;
@@ -206,6 +207,7 @@ fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<
     let volumes = machine.filter(|_| needs_keys).map(|own| own.volumes.as_slice());
     let virtual_ip = map.optional("virtualIP").and_then(|f| virtual_ip::read(&f, &own_addresses));
     let snapshots = map.optional("snapshots").map_or_else(snapshots::by_default, |f| snapshots::read(&f, volumes));
+    let storage = map.optional("storage").map(|f| storage::read(f.map())).unwrap_or_default();
     map.finish();
     let (ca_cert, cluster_ca) = ca?;
     let cluster_network::Network { pod_subnets, service_subnets, dns_domain, cni } = network?;
@@ -226,6 +228,7 @@ fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<
         load_balancer_pools,
         virtual_ip,
         snapshots,
+        storage,
     };
     Some((
         cluster,

@@ -10,6 +10,7 @@ mod network;
 mod schema;
 mod settings;
 mod snapshots;
+mod storage;
 mod virtual_ip;
 mod volumes;
 #[cfg(test)]
@@ -152,6 +153,7 @@ const SECTIONS: &[(&str, &str, &[Row])] = &[
     ),
     ("The virtual IP", virtual_ip::ABOUT, virtual_ip::ROWS),
     ("Scheduled snapshots", snapshots::ABOUT, snapshots::ROWS),
+    ("Storage", storage::ABOUT, storage::ROWS),
 ];
 
 const PEM: &str = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURS0tLS0tCg==";

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use apimachinery::cron::{self, Schedule};
+use storage_api::Bucket;
 
 use crate::reader::{Field, Map};
 use crate::settings::HostPort;
@@ -26,24 +27,6 @@ pub struct Snapshots {
 
 impl Eq for Snapshots {}
 
-/// A bucket of a server that speaks Amazon's S3 API.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Bucket {
-    pub uses_tls: bool,
-    /// The endpoint's `host` or `host:port`, as written.
-    pub authority: String,
-    pub region: String,
-    pub name: String,
-    /// Empty, or a path that ends in a slash. It needs no escaping in URLs or XML.
-    pub prefix: String,
-    pub access_key: String,
-    pub secret_key: String,
-    /// PEM-encoded certificates that are trusted instead of the public ones.
-    pub ca: Option<String>,
-    /// Names the bucket in the URL's path instead of its host.
-    pub path_style: bool,
-}
-
 /// Returns the settings of a configuration without the section.
 pub(crate) fn by_default() -> Option<Snapshots> {
     let schedule = schedule(SCHEDULE).ok()?;
@@ -64,7 +47,7 @@ pub(crate) fn read(field: &Field<'_>, volumes: Option<&[Volume]>) -> Option<Snap
     (!is_disabled).then_some(Snapshots { schedule, retention, directory, s3 })
 }
 
-fn schedule(text: &str) -> Result<Schedule, Invalid> {
+pub(crate) fn schedule(text: &str) -> Result<Schedule, Invalid> {
     let schedule = cron::parse(text).map_err(|error| format!("is not a cron schedule: {error}"))?;
     // The five years that are searched from 1970 include a leap year.
     if schedule.next(Default::default()).is_none() { Err("never occurs".into()) } else { Ok(schedule) }
@@ -95,7 +78,7 @@ fn folders(text: &str) -> Result<String, Invalid> {
     Err("is not a path of names with letters, digits, dots, dashes and underscores".into())
 }
 
-fn bucket(map: Map<'_>) -> Option<Bucket> {
+pub(crate) fn bucket(map: Map<'_>) -> Option<Bucket> {
     let endpoint = map.required("endpoint").and_then(|f| f.parse_secret(endpoint));
     let region = map.optional("region").and_then(|f| f.parse(word)).unwrap_or_else(|| REGION.to_owned());
     let name = map.required("bucket").and_then(|f| f.parse(values::dns_name));

@@ -7,7 +7,7 @@ use crate::values::{self, Invalid};
 /// The name of a GPT partition has 36 characters, two of which are the prefix `u-`.
 const MAX_NAME_BYTES: usize = 34;
 
-/// A disk with one ext4 file system, mounted at `/var/mnt/NAME`.
+/// A disk with one file system, mounted at `/var/mnt/NAME`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Volume {
     pub name: String,

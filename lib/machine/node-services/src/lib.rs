@@ -110,8 +110,16 @@ pub enum Switch {
     Dns,
     LoadBalancer,
     Devices,
-    /// The only one that is off by default.
+    Storage,
     Gateway,
+    /// On from the moment that the layer `storage`, which has the program, is mounted.
+    StorageLayer,
+}
+
+impl Switch {
+    pub fn is_on_by_default(self) -> bool {
+        !matches!(self, Switch::Gateway | Switch::StorageLayer)
+    }
 }
 
 /// The capabilities of root that a service keeps.
@@ -145,6 +153,7 @@ pub enum Capability {
     NetBindService = 10,
     NetAdmin = 12,
     NetRaw = 13,
+    IpcLock = 14,
     SysModule = 16,
     SysRawio = 17,
     SysPtrace = 19,

@@ -76,6 +76,29 @@ const DEVICE_MANAGER: &[Capability] = &[
     Capability::SysModule,
 ];
 
+const LOCAL_STORAGE: &[Capability] = &[
+    // The contents of volumes, which belong to pods.
+    Capability::Chown,
+    Capability::DacOverride,
+    Capability::DacReadSearch,
+    Capability::Fowner,
+    // Mounts, loop devices and freezing; the reserved source port of NFS.
+    Capability::SysAdmin,
+    Capability::NetBindService,
+    // Growing ext4.
+    Capability::SysResource,
+];
+
+const ISCSID: &[Capability] = &[
+    // The kernel's sessions, and the cards that they are bound to.
+    Capability::SysAdmin,
+    Capability::NetAdmin,
+    Capability::NetRaw,
+    // It must reconnect even when memory waits to be written to its disks.
+    Capability::IpcLock,
+    Capability::SysResource,
+];
+
 const fn watch(groups: &'static [&'static str], resources: &'static [&'static str]) -> PolicyRule {
     PolicyRule { verbs: &["list", "watch"], groups, resources, names: &[] }
 }
@@ -276,5 +299,23 @@ pub const SERVICES: &[Spec] = &[
         args: Args::Computed,
         switch: Some(Switch::Devices),
         ..Spec::new("device-manager")
+    },
+    Spec {
+        is_mostly_idle: true,
+        privileges: Privileges::Only(LOCAL_STORAGE),
+        // On control planes it also serves the claims of the whole cluster.
+        control_plane_client: true,
+        args: Args::Computed,
+        switch: Some(Switch::Storage),
+        outlives: &["kubelet"],
+        ..Spec::new("local-storage")
+    },
+    Spec {
+        is_applet: false,
+        privileges: Privileges::Only(ISCSID),
+        args: Args::Computed,
+        switch: Some(Switch::StorageLayer),
+        outlives: &["kubelet", "containerd"],
+        ..Spec::new("iscsid")
     },
 ];

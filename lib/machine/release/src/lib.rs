@@ -13,9 +13,11 @@ pub use layer::{KERNEL_PLACEHOLDER, Layer, LayerManifest, kernel_tag};
 pub use manifest::{MANIFEST_SUFFIX, MAX_MANIFEST_BYTES, Manifest, OCI_LABEL, PublicKey, SigningKey};
 
 /// The format of all that this system keeps on STATE and DATA. Raise it with any change to what is stored.
-const DATA_FORMAT: u32 = 2;
+const DATA_FORMAT: u32 = 3;
 /// The oldest format whose systems can still read what this one writes. Raising it ends rollbacks to earlier ones.
 const OLDEST_READER: u32 = 1;
+/// The first format whose systems can mount a DATA partition with XFS.
+const OLDEST_XFS_READER: u32 = 3;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -70,6 +72,12 @@ impl Release {
         let board = board.to_owned();
         let kernel = String::new();
         Self { version, board, kernel, data_format: DATA_FORMAT, oldest_reader: OLDEST_READER }
+    }
+
+    /// Describes this system on a machine whose DATA is XFS, which fewer systems can read.
+    #[must_use]
+    pub fn on_xfs(self) -> Self {
+        Self { oldest_reader: self.oldest_reader.max(OLDEST_XFS_READER), ..self }
     }
 
     /// Renders the text of os-release(5).
@@ -143,6 +151,16 @@ mod tests {
         assert_eq!(Release::from_os_release(&text), Ok(release));
         let older = text.replace("BUILD_ID=1a2b3c4d.dirty\n", "");
         assert_eq!(Release::from_os_release(&older).unwrap().version, "0.2.0");
+    }
+
+    #[test]
+    fn only_a_machine_with_ext4_goes_back_to_before_xfs() {
+        let this = Release::of_source("board");
+        let earlier = Release { data_format: 2, ..this.clone() };
+        assert_eq!(earlier.admits(&this, true), Ok(()));
+        assert_eq!(this.admits(&earlier, true), Ok(()));
+        assert_eq!(this.clone().on_xfs().admits(&this, true), Ok(()));
+        assert!(matches!(this.on_xfs().admits(&earlier, false), Err(Error::Unreadable(_))));
     }
 
     #[test]

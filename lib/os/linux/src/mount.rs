@@ -3,7 +3,9 @@
 use crate::{Error, Result};
 pub use nix::mount::MsFlags;
 use nix::mount::{MntFlags, umount2};
-use std::ffi::OsString;
+use nix::{NixPath as _, errno::Errno};
+use std::ffi::{CStr, OsString};
+use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
@@ -47,6 +49,49 @@ pub fn move_mount(from: &Path, to: &Path) -> Result<()> {
 pub fn bind(from: &Path, to: &Path) -> Result<()> {
     nix::mount::mount(Some(from), to, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)
         .map_err(|e| Error::at("bind mount", to, e))
+}
+
+/// The flags that belong to one mount and not to its file system, each with its `MOUNT_ATTR_` in linux/mount.h.
+const ATTRIBUTES: [(MsFlags, u64); 8] = [
+    (MsFlags::MS_RDONLY, 0x1),
+    (MsFlags::MS_NOSUID, 0x2),
+    (MsFlags::MS_NODEV, 0x4),
+    (MsFlags::MS_NOEXEC, 0x8),
+    (MsFlags::MS_RELATIME, 0),
+    (MsFlags::MS_NOATIME, 0x10),
+    (MsFlags::MS_STRICTATIME, 0x20),
+    (MsFlags::MS_NODIRATIME, 0x80),
+];
+
+/// Creates a bind mount with those of `flags` added that a single mount can have, such as MS_RDONLY. Unlike with a
+/// remount, it is never seen without them. Not recursive.
+///
+/// # Errors
+/// ENOENT if a path is missing, EINVAL if only one of them is a directory or if the flags contradict each other.
+#[allow(unsafe_code)]
+pub fn bind_with(from: &Path, to: &Path, flags: MsFlags) -> Result<()> {
+    const OPEN_TREE_CLONE: libc::c_int = 1;
+    const MOVE_MOUNT_F_EMPTY_PATH: libc::c_int = 4;
+    const MOUNT_ATTR_ATIME: u64 = 0x70;
+    let set = ATTRIBUTES.iter().filter(|(flag, _)| flags.contains(*flag)).fold(0, |all, (_, bit)| all | bit);
+    let has_atime = flags.intersects(MsFlags::MS_RELATIME | MsFlags::MS_NOATIME | MsFlags::MS_STRICTATIME);
+    // The layout of struct mount_attr.
+    let attributes: [u64; 4] = [set, if has_atime { MOUNT_ATTR_ATIME } else { 0 }, 0, 0];
+    let (here, empty) = (libc::AT_FDCWD, c"".as_ptr());
+    let bind = |from: &CStr, to: &CStr| {
+        // SAFETY: the strings and `attributes` outlive the calls, which only read them. open_tree returns a descriptor
+        // that nobody else owns.
+        unsafe {
+            let tree = libc::syscall(libc::SYS_open_tree, here, from.as_ptr(), OPEN_TREE_CLONE | libc::O_CLOEXEC);
+            let tree = OwnedFd::from_raw_fd(Errno::result(tree)? as RawFd);
+            let (fd, size) = (tree.as_raw_fd(), size_of_val(&attributes));
+            let set = libc::syscall(libc::SYS_mount_setattr, fd, empty, libc::AT_EMPTY_PATH, attributes.as_ptr(), size);
+            Errno::result(set)?;
+            Errno::result(libc::syscall(libc::SYS_move_mount, fd, empty, here, to.as_ptr(), MOVE_MOUNT_F_EMPTY_PATH))
+        }
+    };
+    let result = from.with_nix_path(|from| to.with_nix_path(|to| bind(from, to))).flatten().flatten();
+    result.map(drop).map_err(|e| Error::at("bind mount", to, e))
 }
 
 /// Sets the propagation of `target` and the mounts below it: MS_SHARED, MS_PRIVATE or MS_SLAVE.
@@ -111,6 +156,8 @@ pub struct Mounted {
     pub fstype: String,
     /// The device, or another source such as `tmpfs`.
     pub source: String,
+    /// The path within its file system that is mounted: `/`, except for a bind mount.
+    pub root: PathBuf,
 }
 
 /// Lists the mounts of this namespace, oldest first.
@@ -134,12 +181,13 @@ pub fn is_mount_point(target: &Path) -> Result<bool> {
 /// Takes bytes, because a pod with mount propagation can add a path that is not UTF-8.
 fn parse_mountinfo(line: &[u8]) -> Option<Mounted> {
     let mut fields = line.split(|byte| *byte == b' ');
-    let target = fields.nth(4)?;
+    let (root, target) = (fields.nth(3)?, fields.next()?);
     fields.find(|field| matches!(field, [b'-']))?;
     Some(Mounted {
         target: PathBuf::from(OsString::from_vec(unescape(target))),
         fstype: String::from_utf8_lossy(fields.next()?).into_owned(),
         source: String::from_utf8_lossy(&unescape(fields.next()?)).into_owned(),
+        root: PathBuf::from(OsString::from_vec(unescape(root))),
     })
 }
 
@@ -174,7 +222,12 @@ mod tests {
     #[test]
     fn mountinfo_lines() {
         let line = br"36 35 98:0 /mnt1 /mnt\0402 rw,noatime master:1 - ext3 /dev/root rw,errors=continue";
-        let want = Mounted { target: "/mnt 2".into(), fstype: "ext3".into(), source: "/dev/root".into() };
+        let want = Mounted {
+            target: "/mnt 2".into(),
+            fstype: "ext3".into(),
+            source: "/dev/root".into(),
+            root: "/mnt1".into(),
+        };
         assert_eq!(parse_mountinfo(line), Some(want));
         assert_eq!(parse_mountinfo(b"nonsense"), None);
         let not_utf8 = parse_mountinfo(b"36 35 0:9 / /mnt/\xff rw - tmpfs \xfe rw").unwrap();

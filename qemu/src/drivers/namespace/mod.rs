@@ -7,6 +7,8 @@
 //! Nodes with an address [`behind_router`] get a second bridge, and the cluster's namespace routes between the two.
 
 mod cgroups;
+mod data;
+mod loop_devices;
 mod network;
 pub mod node;
 
@@ -98,11 +100,10 @@ impl Driver for Namespace {
             .append(true)
             .open(&console)
             .with_context(|| console.display().to_string())?;
-        let var = cluster.folder.join(format!("{}.var", node.name));
-        if var.join(init_api::RESET.trim_start_matches("/var/")).exists() {
-            fs::remove_dir_all(&var).with_context(|| var.display().to_string())?;
-        }
-        fs::create_dir_all(&var).with_context(|| var.display().to_string())?;
+        let var = data::folder(cluster, node);
+        // A node that has shut itself down has left them.
+        loop_devices::release(&var)?;
+        data::prepare(cluster, node)?;
         let mut command = Command::new(image.helper());
         command.arg("namespace-node").arg("--namespace").arg(&namespace);
         command.arg("--root-image").arg(&image.image.root_image).arg("--var").arg(&var);
@@ -120,9 +121,13 @@ impl Driver for Namespace {
     }
 
     fn power_off(&self, cluster: &Cluster, node: &Node) -> Result<()> {
+        let var = data::folder(cluster, node);
         // The node's init dies with it (PR_SET_PDEATHSIG), and with init everything in its process namespace.
         node_process(cluster, node).kill()?;
+        loop_devices::release(&var)?;
         cgroups::remove(&cgroup(cluster, node))?;
+        // Those that it attached in its last moment.
+        loop_devices::release(&var)?;
         // A machine without power has no interfaces: the next boot starts with an empty namespace.
         network::remove(&node_namespace(cluster, node))
     }
@@ -133,6 +138,7 @@ impl Driver for Namespace {
 
     fn clean_up(&self, cluster: &Cluster) -> Result<()> {
         forward_process(cluster).kill()?;
+        cluster.nodes.iter().try_for_each(|node| data::release(cluster, node))?;
         network::remove(&segment(cluster))
     }
 }

@@ -48,8 +48,8 @@ const CONFIG_INSIDE: &str = "run/corten-config/config.yaml";
 /// Devices shared with the host.
 const DEVICES: [&str; 10] =
     ["null", "zero", "full", "random", "urandom", "tty", "kmsg", "fuse", "net/tun", "loop-control"];
-/// Nodes for the loop devices of layers, which the host makes when they are needed. Each node takes one itself.
-const LOOP_DEVICES: u64 = 64;
+/// Nodes for the loop devices of layers and volumes, which the host makes when they are needed.
+const LOOP_DEVICES: u64 = 2048;
 const LOOP_MAJOR: u64 = 7;
 /// The parameters of the whole kernel that upstream's kubelet sets at its start, with its values.
 const KUBELET_SYSCTLS: [(&str, &str); 6] = [
@@ -145,8 +145,9 @@ fn devices(root: &Path) -> Result<()> {
             mount::bind(&host, &target)?;
         }
     }
+    let mode = Mode::S_IRUSR | Mode::S_IWUSR;
     for minor in 0..LOOP_DEVICES {
-        mknod(&dev.join(format!("loop{minor}")), SFlag::S_IFBLK, Mode::S_IRUSR, makedev(LOOP_MAJOR, minor))?;
+        mknod(&dev.join(format!("loop{minor}")), SFlag::S_IFBLK, mode, makedev(LOOP_MAJOR, minor))?;
     }
     std::os::unix::fs::symlink("pts/ptmx", dev.join("ptmx"))?;
     Ok(())

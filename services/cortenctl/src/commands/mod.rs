@@ -42,6 +42,7 @@ pub(crate) mod unlock;
 pub(crate) mod upgrade;
 pub(crate) mod validate;
 pub(crate) mod version;
+pub(crate) mod volumes;
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};

@@ -67,7 +67,8 @@ pub(crate) async fn reset(args: &Reset, global: &Global) -> anyhow::Result<()> {
     } else {
         "erase the data and the configuration of"
     };
-    Machines::find(global).await?.confirm(global, action).await?.each(work).await.1
+    let machines = super::volumes::warn_of_erasure(Machines::find(global).await?).await;
+    machines.confirm(global, action).await?.each(work).await.1
 }
 
 pub(crate) async fn remove_worker(name: String, global: &Global) -> anyhow::Result<()> {

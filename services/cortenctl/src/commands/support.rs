@@ -12,7 +12,7 @@ use machine_config::{Document, REDACTED};
 use tonic::{Response, Status, Streaming};
 
 use super::{boot_report, create_new_secret, disks, events, health, images, links, memory, mounts, netstat, processes};
-use super::{devices, layers, services, time, version};
+use super::{devices, layers, services, time, version, volumes};
 use crate::Global;
 use crate::connect::Client;
 use crate::machines::{Machines, is_not_found};
@@ -94,6 +94,7 @@ async fn collect(bundle: &Bundle, folder: &str, client: &Client) -> anyhow::Resu
     bundle.add(&at("health.txt"), table(health::HEADING, health::rows(c()))).await?;
     bundle.add(&at("time.txt"), table(time::HEADING, time::rows(c()))).await?;
     bundle.add(&at("images.txt"), table(images::HEADING, images::rows(c()))).await?;
+    bundle.add(&at("volumes.txt"), table(volumes::HEADING, volumes::rows(c()))).await?;
     let mut names = Vec::new();
     let listed = async {
         let rows = services::rows(c()).await?;

@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status};
 use tracing::{info, warn};
 
 use crate::view::{AllocationError, RequestKind};
-use crate::{CALL_LOG, Context, cdi, classes, files, grpc, manager};
+use crate::{CALL_LOG, Context, cdi, classes, files, manager};
 pub use publisher::withdraw;
 
 const CLAIMS: Resource = Resource::new("resource.k8s.io", "v1", "resourceclaims", "ResourceClaim", true);
@@ -33,9 +33,9 @@ pub async fn serve(context: Arc<Context>) -> Outcome {
     let registry = root.join("plugins_registry").join(format!("{DRIVER}-reg.sock"));
     let driver = DraPluginServer::new(Driver(Arc::clone(&context)));
     let health = DraResourceHealthServer::new(health::Health(Arc::clone(&context)));
-    let driver = grpc::serve(Routes::new(driver).add_service(health), files::listen(&endpoint)?);
+    let driver = cri_api::serve(Routes::new(driver).add_service(health), files::listen(&endpoint)?);
     let registrar = RegistrationServer::new(Registrar { endpoint: endpoint.display().to_string() });
-    let registrar = grpc::serve(Routes::new(registrar), files::listen(&registry)?);
+    let registrar = cri_api::serve(Routes::new(registrar), files::listen(&registry)?);
     tokio::select! {
         ended = driver => Ok(ended?),
         ended = registrar => Ok(ended?),

@@ -20,7 +20,7 @@ use tonic::service::Routes;
 use tracing::info;
 
 use super::{ListSender, OPTIONS, Plugin, list};
-use crate::{Context, files, grpc};
+use crate::{Context, files};
 
 const KUBELET_SOCKET: &str = "kubelet.sock";
 /// From the request until the kubelet has opened its stream.
@@ -101,7 +101,7 @@ impl Server {
         };
         tokio::select! {
             ended = conversation => ended,
-            ended = grpc::serve(Routes::new(plugin), listener) => Ok(ended?),
+            ended = cri_api::serve(Routes::new(plugin), listener) => Ok(ended?),
         }
     }
 

@@ -83,6 +83,10 @@ fn authorize_kubelet(node: &str, a: &Attributes, cluster: &impl Cluster) -> Resu
             require(is_own_name(node, a), "can only access CSINode with the same name as the requesting node")
         }
         ("resource.k8s.io", "resourceslices", _) => authorize_slices(node, a, cluster),
+        (storage_api::GROUP, ..) => require(
+            is_own_storage(node, a),
+            "can only list/watch with a spec.nodeName field selector, and patch a status",
+        ),
         ("", "nodes", _) => authorize_nodes(node, a),
         ("", "pods", _) => authorize_pods(node, a, cluster),
         (group, ..) => {
@@ -136,6 +140,12 @@ fn authorize_slices(node: &str, a: &Attributes, cluster: &impl Cluster) -> Resul
             "only the following verbs are allowed for a ResourceSlice: get, watch, list, create, update, patch, delete, deletecollection",
         ),
     }
+}
+
+/// local-storage acts with the kubelet's identity. NodeRestriction checks whose status it writes.
+fn is_own_storage(node: &str, a: &Attributes) -> bool {
+    let is_own = a.field_selector.exact("spec.nodeName") == Some(node);
+    matches!((a.subresource.as_str(), verb(a), is_own), ("", "list" | "watch", true) | ("status", "patch", _))
 }
 
 fn authorize_nodes(node: &str, a: &Attributes) -> Result<(), String> {
@@ -214,11 +224,12 @@ fn is_volume_secret(node: &str, a: &Attributes, cluster: &impl Cluster) -> bool 
     cluster.volumes_with_secret(&a.namespace, &a.name).iter().any(|volume| mounts(node, volume, cluster))
 }
 
-/// Returns true if the PersistentVolume passes the secret to a CSI node operation.
+/// Returns true if the PersistentVolume passes the secret to a CSI node operation or an iSCSI login.
 pub fn needs_secret(volume: &Value, namespace: &str, name: &str) -> bool {
     let csi = &volume["spec"]["csi"];
     let fields = ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
-    fields.iter().any(|f| csi[*f]["name"] == name && csi[*f]["namespace"] == namespace)
+    let mut references = fields.iter().map(|field| &csi[*field]).chain([&volume["spec"]["iscsi"]["secretRef"]]);
+    references.any(|reference| reference["name"] == name && reference["namespace"] == namespace)
 }
 
 /// Returns the names that a pod spec references. `kind` is secrets, configmaps, persistentvolumeclaims or

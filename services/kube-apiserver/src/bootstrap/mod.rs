@@ -12,6 +12,7 @@ mod objects;
 pub mod restore;
 pub mod roles;
 mod rules;
+mod storage_roles;
 
 pub use rules::HEALTH;
 

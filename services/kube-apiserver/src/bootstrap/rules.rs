@@ -38,12 +38,12 @@ const fn paths(paths: &'static [&'static str]) -> PolicyRule {
     r(&["get"], &[], paths)
 }
 
-const fn role(name: &'static str, rules: &'static [PolicyRule]) -> Role {
+pub const fn role(name: &'static str, rules: &'static [PolicyRule]) -> Role {
     Role { name, part_of: None, rules, users: &[], groups: &[] }
 }
 
 impl Role {
-    const fn bound_to_users(self, users: &'static [&'static str]) -> Self {
+    pub const fn bound_to_users(self, users: &'static [&'static str]) -> Self {
         Self { users, ..self }
     }
 
@@ -51,7 +51,7 @@ impl Role {
         Self { groups, ..self }
     }
 
-    const fn in_role(self, name: &'static str) -> Self {
+    pub const fn in_role(self, name: &'static str) -> Self {
         Self { part_of: Some(name), ..self }
     }
 }
@@ -234,8 +234,12 @@ pub const SERVICES: &[Role] = &[
         "system:machined",
         &[
             r(&["delete", "get", "list", "patch", "watch"], CORE, &["nodes"]),
-            r(&["list"], CORE, &["pods"]),
+            r(&["delete", "list"], CORE, &["pods"]),
             r(&["create"], CORE, &["pods/eviction"]),
+            r(&["create", "get", "patch"], CORE, &["persistentvolumeclaims"]),
+            r(&["get", "list"], CORE, &["persistentvolumes"]),
+            r(&["list"], STORAGE, &["storageclasses"]),
+            r(&["create", "delete", "get", "list", "patch"], &["storage.corten.dev"], &["localvolumes"]),
         ],
     )
     .bound_to_users(&["system:machined"]),

@@ -1,6 +1,9 @@
 //! persistentvolume-attach-detach-controller: creates VolumeAttachments for the nodes whose pods use a CSI volume, and
 //! deletes them when no pod does. It skips drivers that do not require attachment.
 //!
+//! An iSCSI volume gets one too, which nobody acts on: it only records the node that may log in. Upstream keeps that in
+//! memory.
+//!
 //! A volume is removed from the node's `status.volumesAttached` before its VolumeAttachment is deleted, so that the
 //! kubelet never mounts a volume that is being detached. A single worker keeps status updates from racing with
 //! detaches.
@@ -158,7 +161,7 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
 
 impl Controller {
     async fn volume(&self, name: &str) -> Result<Next, Error> {
-        let Some(volume) = self.volumes.get("", name).filter(|volume| volume["spec"]["csi"].is_object()) else {
+        let Some(volume) = self.volumes.get("", name).filter(|volume| plan::is_attachable(volume)) else {
             return Ok(Next::Done);
         };
         let attachments: Vec<Arc<Value>> =

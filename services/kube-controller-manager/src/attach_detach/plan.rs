@@ -16,6 +16,8 @@ pub(super) const MAX_WAIT_FOR_UNMOUNT: Duration = Duration::from_secs(360);
 /// The taint that declares a node shut down, so that detaching is safe (KEP-2268).
 pub(super) const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
+const ISCSI_ATTACHER: &str = "iscsi.corten.dev";
+
 /// A pod that uses the volume.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct User<'a> {
@@ -150,16 +152,28 @@ pub(super) fn is_relevant_update(old: &Value, new: &Value) -> bool {
         || ready(old) != ready(new)
 }
 
+pub(super) fn is_attachable(volume: &Value) -> bool {
+    volume["spec"]["csi"].is_object() || volume["spec"]["iscsi"].is_object()
+}
+
+fn attacher(volume: &Value) -> &str {
+    if volume["spec"]["iscsi"].is_object() { ISCSI_ATTACHER } else { tree::str_at(volume, &["spec", "csi", "driver"]) }
+}
+
 /// Returns the volume's name in node statuses. It must match the kubelet's.
 fn unique_name(volume: &Value) -> String {
+    if let Some(iscsi) = volume["spec"].get("iscsi") {
+        let [portal, iqn] = ["targetPortal", "iqn"].map(|field| tree::str_at(iscsi, &[field]));
+        return format!("kubernetes.io/iscsi/{portal}:{iqn}:{}", iscsi["lun"].as_u64().unwrap_or_default());
+    }
     let csi = &volume["spec"]["csi"];
     format!("kubernetes.io/csi/{}^{}", tree::str_at(csi, &["driver"]), tree::str_at(csi, &["volumeHandle"]))
 }
 
 /// Returns the name of a VolumeAttachment. It must match the kubelet's.
 pub(super) fn attachment_name(volume: &Value, node: &str) -> String {
-    let csi = &volume["spec"]["csi"];
-    let text = format!("{}{}{node}", tree::str_at(csi, &["volumeHandle"]), tree::str_at(csi, &["driver"]));
+    let handle = volume["spec"]["csi"]["volumeHandle"].as_str().unwrap_or_else(|| meta::name(volume));
+    let text = format!("{handle}{}{node}", attacher(volume));
     format!("csi-{:x}", Sha256::digest(text))
 }
 
@@ -167,7 +181,7 @@ pub(super) fn attachment(volume: &Value, node: &str) -> Value {
     json!({
         "apiVersion": "storage.k8s.io/v1", "kind": "VolumeAttachment",
         "metadata": {"name": attachment_name(volume, node)},
-        "spec": {"attacher": tree::str_at(volume, &["spec", "csi", "driver"]), "nodeName": node,
+        "spec": {"attacher": attacher(volume), "nodeName": node,
                  "source": {"persistentVolumeName": meta::name(volume)}},
     })
 }
@@ -200,10 +214,11 @@ pub(super) fn attached<'a>(
 ) -> Vec<Value> {
     let mut by_name = BTreeMap::new();
     for attachment in attachments {
-        if attachment["status"]["attached"] != true || meta::deletion_timestamp(attachment).is_some() {
+        let is_attached = attachment["status"]["attached"] == true || attachment["spec"]["attacher"] == ISCSI_ATTACHER;
+        if !is_attached || meta::deletion_timestamp(attachment).is_some() {
             continue;
         }
-        let Some(volume) = volume(volume_of(attachment)).filter(|volume| volume["spec"]["csi"].is_object()) else {
+        let Some(volume) = volume(volume_of(attachment)).filter(|volume| is_attachable(volume)) else {
             continue;
         };
         let name = unique_name(&volume);

@@ -54,6 +54,14 @@ fn volume_attaches_to_nodes_of_its_pods() {
 }
 
 #[test]
+fn an_iscsi_volume_is_attached_by_its_attachment_alone() {
+    let iscsi = json!({"targetPortal": "p", "iqn": "q", "lun": 1});
+    let volume = Arc::new(json!({"metadata": {"name": "pv"}, "spec": {"iscsi": iscsi}}));
+    let listed = attached([Arc::new(attachment(&volume, "a"))].iter(), |_| Some(volume.clone()));
+    assert_eq!(listed, [json!({"devicePath": "", "name": "kubernetes.io/iscsi/p:q:1"})]);
+}
+
+#[test]
 fn single_node_volumes_are_not_multi_attached() {
     let here = || Some(node(true, false, false));
     let a = user("a", "p");

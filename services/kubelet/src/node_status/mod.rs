@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use crate::config::Flags;
 use crate::shared::Shared;
+use crate::volumes::iscsi;
 pub use lease::renew;
 use object::ReadinessError;
 
@@ -184,7 +185,7 @@ impl Reporter {
             allocatable,
             machine: self.shared.machine.clone(),
             pressure,
-            volumes_in_use: self.shared.csi.in_use(),
+            volumes_in_use: self.shared.csi.in_use().into_iter().chain(iscsi::in_use(&self.shared.root)).collect(),
             shutting_down,
             port: config.port,
             runtime_version: cri.version().await.unwrap_or_default(),

@@ -12,9 +12,10 @@ use super::users::UserNamespace;
 use super::{dns, sandbox};
 use crate::objects::{self, Kind};
 use crate::path_error::PathError;
-use crate::pod::Pod;
+use crate::pod::{Pod, Volume};
 use crate::resources::CpuQuotaPolicy;
 use crate::status::compute::PodFailure;
+use crate::volumes::csi::Expanded;
 use crate::volumes::error::{ClaimError, MountError};
 use crate::volumes::{self, claim, payload};
 
@@ -51,6 +52,8 @@ impl PodSync {
             }
             (Err(error), None) => {
                 self.reject_if_node_full(pod).await;
+                // A volume may be replaced by one of the same name, as when it is moved to another node.
+                self.claims.clear();
                 Err(self.failed(pod, "FailedMount", error))
             }
         }
@@ -82,7 +85,7 @@ impl PodSync {
         error
     }
 
-    /// Resolves claims to PersistentVolumes. Results are cached because a binding never changes.
+    /// Resolves claims to PersistentVolumes. Results are kept from when the volumes are set up.
     async fn resolve_claims(&mut self, pod: &Arc<Pod>) -> Result<(), SyncError> {
         for volume in &pod.spec.volumes {
             let Some(name) = claim::name(pod, volume) else { continue };
@@ -120,6 +123,7 @@ impl PodSync {
         let mut prepared = self.mount_csi_volumes(pod).await?;
         // Safe to abandon: a hung NFS mount fails once the pod directory is removed.
         prepared.extend(cancel.or_cancelled(volumes::mount_remote(&self.shared.root, pod, &self.claims)).await??);
+        prepared.extend(cancel.or_cancelled(self.mount_iscsi_volumes(pod)).await??);
         let context = self.shared.downward_context(pod, &[]);
         let namespace = &pod.metadata.namespace;
         let lookup = |kind: Kind, name: &str| self.shared.objects.get(kind, namespace, name);
@@ -140,6 +144,18 @@ impl PodSync {
         Ok(mounted?)
     }
 
+    async fn mount_iscsi_volumes(&self, pod: &Pod) -> Result<volumes::Mounted, MountError> {
+        let shared = &self.shared;
+        let node = (&shared.node, shared.node_name.as_str());
+        let initiator = volumes::iscsi::Initiator { root: &shared.root, client: &shared.client, node };
+        let mut mounted = volumes::Mounted::new();
+        for volume in &pod.spec.volumes {
+            let source = initiator.mount(pod, volume, self.claims.get(&volume.name).map(|pv| &**pv)).await;
+            mounted.extend(source.map_err(|e| MountError::set_up(volume, e))?.map(|it| (volume.name.clone(), it)));
+        }
+        Ok(mounted)
+    }
+
     async fn mount_csi_volumes(&self, pod: &Arc<Pod>) -> Result<volumes::Mounted, SyncError> {
         let csi = &self.shared.csi;
         let tokens = &self.shared.tokens;
@@ -151,12 +167,24 @@ impl PodSync {
             let source = source.map_err(|e| MountError::set_up(volume, e))?;
             if let Some(source) = source {
                 mounted.insert(volume.name.clone(), source);
-                if let Err(error) = csi.expand(pod, volume).await {
-                    self.shared.event(pod, true, "VolumeResizeFailed", error.to_string());
-                }
+                self.expand_csi_volume(pod, volume).await;
             }
         }
         Ok(mounted)
+    }
+
+    /// Finishes a pending resize and records the outcome. A pod also starts if that fails.
+    async fn expand_csi_volume(&self, pod: &Pod, volume: &Volume) {
+        let shared = &self.shared;
+        match shared.csi.expand(pod, volume).await {
+            Ok(None) => {}
+            Ok(Some(Expanded { claim, message })) => {
+                let reason = "FileSystemResizeSuccessful";
+                shared.event(pod, false, reason, message.clone());
+                shared.events.note(&shared.recorder, &claim, "Normal", reason, message);
+            }
+            Err(error) => shared.event(pod, true, "VolumeResizeFailed", error.to_string()),
+        }
     }
 
     pub(super) fn sandbox_config(

@@ -247,7 +247,7 @@ impl PodSync {
             },
             target: start.target.as_deref(),
             recursive_read_only: self.shared.recursive_read_only(),
-            sub_paths: &volumes::pod_dir(&self.shared.root, &pod.metadata.uid).join("volume-subpaths"),
+            sub_paths: &volumes::sub_paths_dir(&self.shared.root, &pod.metadata.uid),
         };
         // Resolving a subPath can hang on a network volume, which must not stall other pods.
         let mut config = tokio::task::block_in_place(|| container::config(pod, container, &parts))?;

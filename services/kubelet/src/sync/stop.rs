@@ -167,8 +167,14 @@ impl PodSync {
         self.shared.trust_bundles.forget(uid);
         self.shared.allocation.forget(uid);
         self.shared.pod_allocations.remove(uid);
-        self.shared.csi.release(uid).await.map_err(SyncError::ReleaseCsiVolumes)?;
         let root = self.shared.root.clone();
+        let sub_paths = volumes::sub_paths_dir(&root, uid);
+        if sub_paths.exists() {
+            // They would keep a volume mounted that its driver is about to detach.
+            let unmounted = tokio::task::spawn_blocking(move || volumes::unmount_below(&sub_paths)).await;
+            unmounted?.map_err(SyncError::RemoveVolumes)?;
+        }
+        self.shared.csi.release(uid).await.map_err(SyncError::ReleaseCsiVolumes)?;
         let gone = uid.clone();
         let removed = tokio::task::spawn_blocking(move || volumes::teardown(&root, &gone)).await;
         removed?.map_err(SyncError::RemoveVolumes)?;

@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use component_helpers::node_affinity::NodeSelector;
+use apimachinery::meta;
+use component_helpers::storage;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -32,7 +33,11 @@ pub fn bound(pod: &Pod, volume: &Volume, claim: &Value) -> Result<String, ClaimE
     if volume.ephemeral.is_some() && !mine {
         return Err(ClaimError::NotOwned { claim: full, pod: pod.metadata.name.clone() });
     }
-    match claim["spec"]["volumeName"].as_str().filter(|n| !n.is_empty() && claim["status"]["phase"] == "Bound") {
+    // The scheduler goes by the annotation, so a pod can arrive before the phase is written.
+    let phase = &claim["status"]["phase"];
+    let is_bound =
+        phase == "Bound" || (phase == "Pending" && meta::annotation(claim, storage::BIND_COMPLETED).is_some());
+    match claim["spec"]["volumeName"].as_str().filter(|name| !name.is_empty() && is_bound) {
         Some(name) => Ok(name.to_owned()),
         None => Err(ClaimError::Unbound { claim: full }),
     }
@@ -45,7 +50,7 @@ pub fn check(claim: &Value, pv: &Value, node: &Node) -> Result<(), ClaimError> {
     if *bound_to != claim["metadata"]["uid"] {
         return Err(ClaimError::BoundElsewhere { volume: name.to_owned(), claim_uid: bound_to.clone() });
     }
-    let required = NodeSelector::read(&pv["spec"]["nodeAffinity"]["required"]);
+    let required = storage::node_affinity(&pv["spec"]["nodeAffinity"]);
     if required.is_none_or(|selector| selector.matches(&node.name, &node.labels)) {
         Ok(())
     } else {
@@ -80,7 +85,7 @@ pub fn setup(pod: &Pod, volume: &Volume, pv: &Value, group: Option<u32>, marker:
 }
 
 /// Other PV source types, listed for error messages.
-const OTHER_TYPES: &[&str] = &["csi", "iscsi", "fc", "rbd", "cephfs", "azureFile", "portworxVolume", "flexVolume"];
+const OTHER_TYPES: &[&str] = &["csi", "fc", "rbd", "cephfs", "azureFile", "portworxVolume", "flexVolume"];
 
 fn local(path: &Path, block: bool) -> Result<Source, VolumeError> {
     let meta =
@@ -113,6 +118,10 @@ mod tests {
         let mut claim = json!({"metadata": {"name": "c"}, "spec": {}, "status": {"phase": "Pending"}});
         assert!(bound(&plain, &plain.spec.volumes[0], &claim).unwrap_err().to_string().ends_with("PVC is not bound"));
         claim["spec"]["volumeName"] = "pv".into();
+        claim["metadata"]["annotations"][storage::BIND_COMPLETED] = "yes".into();
+        assert_eq!(bound(&plain, &plain.spec.volumes[0], &claim).unwrap(), "pv");
+        claim["status"]["phase"] = "Lost".into();
+        bound(&plain, &plain.spec.volumes[0], &claim).unwrap_err();
         claim["status"]["phase"] = "Bound".into();
         assert_eq!(bound(&plain, &plain.spec.volumes[0], &claim).unwrap(), "pv");
         let own = pod(json!({"name": "v", "ephemeral": {}}));
@@ -141,8 +150,6 @@ mod tests {
         let setup = |pv: Value| setup(&pod, &pod.spec.volumes[0], &pv, None, Path::new("/nonexistent"));
         let error = setup(json!({"spec": {"capacity": {}, "csi": {"driver": "d"}}})).unwrap_err().to_string();
         assert!(error.contains("type csi"), "{error}");
-        let error = setup(json!({"spec": {"iscsi": {"targetPortal": "s"}}})).unwrap_err().to_string();
-        assert_eq!(error, "volume type iscsi: this node has no iSCSI initiator");
         let here = std::env::temp_dir();
         let local = setup(json!({"spec": {"local": {"path": here}}})).unwrap();
         assert_eq!(local, Source::Path(here));

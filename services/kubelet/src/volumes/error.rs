@@ -3,10 +3,11 @@
 use std::io;
 use std::path::PathBuf;
 
-use super::nfs::NfsError;
 use crate::downward_api::FieldError;
 use crate::pod::Volume;
 use crate::volumes::csi::error::CsiError;
+use crate::volumes::iscsi::IscsiError;
+use linux::nfs::NfsError;
 
 /// The cause of a `FailedMount` event.
 #[derive(Debug, thiserror::Error)]
@@ -50,8 +51,8 @@ pub enum VolumeError {
     TooLarge(#[from] crate::allowance::TooLarge),
     #[error("volume type {volume_type}: not supported by this kubelet")]
     Unsupported { volume_type: String },
-    #[error("volume type iscsi: this node has no iSCSI initiator")]
-    NoIscsiInitiator,
+    #[error("volume type iscsi: {0}")]
+    Iscsi(#[from] IscsiError),
     #[error("mounting {export} failed: {source}")]
     Nfs { export: String, source: NfsError },
     #[error("hostPath: {0}")]

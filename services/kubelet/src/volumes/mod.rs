@@ -1,7 +1,7 @@
 //! Pod volumes: set up before containers start, updated while they run and torn down afterwards.
 //!
-//! Each type has a module: [`empty_dir`], [`host_path`], [`claim`], [`nfs`] and [`csi`]. For generated volumes,
-//! [`payload`] computes the files and [`atomic`] writes them. [`sub_path`] applies to all types.
+//! Each type has a module: [`empty_dir`], [`host_path`], [`claim`], [`nfs`], [`iscsi`] and [`csi`]. For generated
+//! volumes, [`payload`] computes the files and [`atomic`] writes them. [`sub_path`] applies to all types.
 //!
 //! # Adding a volume type
 //!
@@ -28,6 +28,7 @@ pub mod csi;
 mod empty_dir;
 pub mod error;
 mod host_path;
+pub mod iscsi;
 pub mod mounts;
 mod nested;
 mod nfs;
@@ -44,6 +45,7 @@ use serde_json::Value;
 
 use crate::pod::{EmptyDir, Pod, Volume, amount};
 use error::{MountError, VolumeError};
+pub use mounts::unmount_below;
 use payload::Sources;
 
 /// The host side of a volume mount.
@@ -61,6 +63,11 @@ pub type Mounted = HashMap<String, Source>;
 
 pub fn pod_dir(root: &Path, uid: &str) -> PathBuf {
     root.join("pods").join(uid)
+}
+
+/// Returns the directory of the bind mounts that give a pod's containers their `subPath`s.
+pub fn sub_paths_dir(root: &Path, uid: &str) -> PathBuf {
+    pod_dir(root, uid).join("volume-subpaths")
 }
 
 /// Returns `pods/<uid>/volumes/kubernetes.io~<plugin>/<name>` under the root.
@@ -86,7 +93,7 @@ pub async fn mount_remote(root: &Path, pod: &Pod, claims: &HashMap<String, Arc<V
     let mut mounted = Mounted::new();
     for volume in &pod.spec.volumes {
         let pv = claims.get(&volume.name).map(|pv| &**pv);
-        if let Some(share) = nfs::Share::of(volume, pv) {
+        if let Some(share) = nfs::share(volume, pv) {
             let target = volume_dir(root, &pod.metadata.uid, "nfs", &volume.name);
             // Never touch an existing mount: the call would hang if the server is unresponsive.
             if !linux::mount::is_mount_point(&target)? {
@@ -104,7 +111,8 @@ pub fn is_read_only(pod: &Pod, name: &str) -> bool {
     pod.spec.volumes.iter().any(|v| {
         let generated =
             v.config_map.is_some() || v.secret.is_some() || v.projected.is_some() || v.downward_api.is_some();
-        let requested = v.persistent_volume_claim.as_ref().is_some_and(|c| c.read_only);
+        let requested = v.persistent_volume_claim.as_ref().is_some_and(|c| c.read_only)
+            || v.other.get("iscsi").is_some_and(|source| source["readOnly"] == true);
         v.name == name && (generated || requested)
     })
 }
@@ -158,17 +166,14 @@ fn setup_volume(
 }
 
 fn unsupported(volume_type: &str) -> VolumeError {
-    if volume_type == "iscsi" {
-        VolumeError::NoIscsiInitiator
-    } else {
-        VolumeError::Unsupported { volume_type: volume_type.to_owned() }
-    }
+    VolumeError::Unsupported { volume_type: volume_type.to_owned() }
 }
 
 /// Unmounts all volumes and removes the pod directory. Safe to retry.
 pub fn teardown(root: &Path, uid: &str) -> std::io::Result<()> {
     let dir = pod_dir(root, uid);
-    mounts::unmount_below(&dir)?;
+    unmount_below(&dir)?;
+    iscsi::release(root, uid).map_err(std::io::Error::other)?;
     // An abandoned NFS mount may still be in flight. Removing its mount point first makes it fail, so the recursive
     // removal below can never reach files on the server.
     for mount_point in std::fs::read_dir(dir.join("volumes/kubernetes.io~nfs")).into_iter().flatten().flatten() {
@@ -251,10 +256,6 @@ mod tests {
             };
             setup(Path::new("/nonexistent"), &pod, &sources).unwrap_err().to_string()
         };
-        assert_eq!(
-            of(json!({"name": "v", "iscsi": {"targetPortal": "s"}})),
-            "MountVolume.SetUp failed for volume \"v\" : volume type iscsi: this node has no iSCSI initiator"
-        );
         assert!(of(json!({"name": "v", "fc": {}})).ends_with("volume type fc: not supported by this kubelet"));
     }
 }

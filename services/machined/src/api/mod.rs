@@ -31,6 +31,7 @@ mod tokens;
 mod unlock;
 mod upgrade;
 mod version;
+mod volumes;
 
 use std::sync::Arc;
 
@@ -194,6 +195,9 @@ impl MachineService for Api {
     type ImageCatalogStream = images::Catalogs;
     type ImageExportStream = DataStream;
     type InstallStream = disks::Progress;
+    type VolumeBackUpStream = volumes::Progress;
+    type VolumeRestoreStream = volumes::Progress;
+    type VolumeMoveStream = volumes::Progress;
     type StoreSnapshotStream = store::SnapshotStream;
     type StoreFetchStream = store::SnapshotStream;
 
@@ -470,6 +474,36 @@ impl MachineService for Api {
 
     async fn time(&self, _: Request<TimeRequest>) -> Result<Response<TimeResponse>, Status> {
         Ok(Response::new(time::call(&self.machine)))
+    }
+
+    async fn volume_records(&self, _: Request<VolumesRequest>) -> Result<Response<VolumesResponse>, Status> {
+        Ok(Response::new(crate::storage::records::read(&self.machine.paths).await))
+    }
+
+    async fn volumes(&self, _: Request<VolumesRequest>) -> Result<Response<VolumesResponse>, Status> {
+        volumes::list(&self.machine, &*self.member()?).await.map(Response::new)
+    }
+
+    async fn volume_backups(
+        &self,
+        request: Request<VolumeBackupsRequest>,
+    ) -> Result<Response<VolumeBackupsResponse>, Status> {
+        volumes::backups(&*self.member()?, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn volume_back_up(&self, request: Request<VolumeClaim>) -> Result<Response<volumes::Progress>, Status> {
+        volumes::back_up(&self.machine, &*self.member()?, request.into_inner()).map(Response::new)
+    }
+
+    async fn volume_restore(
+        &self,
+        request: Request<VolumeRestoreRequest>,
+    ) -> Result<Response<volumes::Progress>, Status> {
+        volumes::restore(&self.machine, &*self.member()?, request.into_inner()).map(Response::new)
+    }
+
+    async fn volume_move(&self, request: Request<VolumeMoveRequest>) -> Result<Response<volumes::Progress>, Status> {
+        volumes::move_to(&self.machine, &*self.member()?, request.into_inner()).map(Response::new)
     }
 
     async fn store_members(&self, _: Request<StoreRequest>) -> Result<Response<StoreMembersResponse>, Status> {

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     fn mounted(target: &str, source: &str) -> Mounted {
-        Mounted { target: target.into(), fstype: "nfs".into(), source: source.into() }
+        Mounted { target: target.into(), fstype: "nfs".into(), source: source.into(), root: "/".into() }
     }
 
     #[test]

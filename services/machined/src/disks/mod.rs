@@ -13,6 +13,7 @@ mod loader;
 mod plan;
 mod signature;
 pub(crate) mod slots;
+pub(crate) mod udev;
 mod uki;
 pub(crate) mod user_volumes;
 mod volume;

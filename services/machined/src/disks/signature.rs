@@ -42,17 +42,22 @@ impl Ends {
         self.head.chunks(ZEROES.len()).chain(self.tail.chunks(ZEROES.len())).all(|chunk| ZEROES.starts_with(chunk))
     }
 
-    /// Names the format, with its label if it has one.
-    pub(super) fn describe(&self) -> Option<String> {
+    pub(super) fn format(&self) -> Option<&'static str> {
         // RAID metadata 0.90 and 1.0 is on a 4 KiB boundary near the end; the device size is a multiple of 512.
         if self.tail.chunks(512).any(|sector| sector.starts_with(RAID_MAGIC)) {
-            return Some(RAID.to_owned());
+            return Some(RAID);
         }
         let has = |offset: usize, magic| self.head.get(offset..).is_some_and(|rest| rest.starts_with(magic));
-        let (name, ..) = AT_START.iter().find(|(_, offset, magic)| has(*offset, magic))?;
-        Some(match self.iso_label().or_else(|| ext4::label(&self.head)).filter(|label| !label.is_empty()) {
+        AT_START.iter().find(|(_, offset, magic)| has(*offset, magic)).map(|(name, ..)| *name)
+    }
+
+    /// Names the format, with its label if it has one.
+    pub(super) fn describe(&self) -> Option<String> {
+        let name = self.format()?;
+        let label = self.iso_label().or_else(|| ext4::label(&self.head));
+        Some(match label.filter(|label| !label.is_empty() && name != RAID) {
             Some(label) => format!("{name} {label:?}"),
-            None => (*name).to_owned(),
+            None => name.to_owned(),
         })
     }
 

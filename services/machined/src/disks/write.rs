@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use disk_layout::{DATA, ESP, Guid, MIB, STATE, Table, VOLUME, ext4, format_size};
+use disk_layout::{DATA, ESP, Guid, MIB, STATE, Table, VOLUME, ext4, format_size, reserved_percent, xfs};
 use linux::block;
 use nix::libc::{O_DSYNC, O_EXCL};
 
@@ -96,7 +96,7 @@ impl Writer<'_> {
             if !table.is_formatted(kind) {
                 let device = self.device_of(table, kind)?;
                 (self.report)(&format!("formatting {} as {label}", device.display()));
-                make_ext4(label, &device)?;
+                make_file_system(kind, label, &device, None)?;
             }
         }
         table.set_formatted(&kinds, true);
@@ -105,7 +105,7 @@ impl Writer<'_> {
 
     pub(super) fn format_legacy(&self, device: &str) -> Result<(), Error> {
         (self.report)(&format!("formatting {device}, which was reset"));
-        make_ext4(ext4::LEGACY_LABEL, &self.paths.at(device))
+        make_ext4(ext4::LEGACY_LABEL, &self.paths.at(device), None)
     }
 
     /// A failure is only reported: the disk is complete, and can be chosen in the firmware's menu.
@@ -141,41 +141,51 @@ impl Writer<'_> {
     }
 }
 
-/// The bytes of DATA to reserve for the store, within 1 to 5 percent: its default quota.
-const STORE_ROOM: u64 = 2 << 30;
-
 fn random_guid() -> Guid {
     Guid::from_random(rand::random())
 }
 
-fn make_ext4(label: &str, device: &Path) -> Result<(), Error> {
-    make_ext4_from(label, device, None)
+fn size_of(device: &Path) -> Result<u64, Error> {
+    File::open(device).and_then(|mut file| file.seek(SeekFrom::End(0))).map_err(Error::at(device))
 }
 
-/// Makes a file system that starts with a copy of the files in `contents`.
-pub(super) fn make_ext4_from(label: &str, device: &Path, contents: Option<&Path>) -> Result<(), Error> {
+/// Formats a partition of this type: with XFS, unless it is too small or has to start with the files in `contents`.
+pub(super) fn make_file_system(kind: Guid, label: &str, device: &Path, contents: Option<&Path>) -> Result<(), Error> {
+    if kind == STATE || contents.is_some() || size_of(device)? < xfs::MIN_BYTES {
+        return make_ext4(label, device, contents);
+    }
+    // A volume is found by the name of its partition, which is not shortened.
+    let label = label.get(..xfs::LABEL_BYTES).unwrap_or(label);
+    run("/usr/sbin/mkfs.xfs", &[&["-q", "-f", "-L", label], xfs::MKFS_ARGUMENTS].concat(), device)
+}
+
+fn make_ext4(label: &str, device: &Path, contents: Option<&Path>) -> Result<(), Error> {
     // Lazy initialization of the inode tables and the journal keeps the first boot fast.
     let lazy = "lazy_itable_init=1,lazy_journal_init=1";
-    let size = File::open(device).and_then(|mut file| file.seek(SeekFrom::End(0))).map_err(Error::at(device))?;
-    let reserved = if label == "DATA" { (STORE_ROOM * 100 / size.max(1)).clamp(1, 5) } else { 1 }.to_string();
+    let reserved = if label == "DATA" { reserved_percent(size_of(device)?) } else { 1 }.to_string();
     let mut arguments = vec!["-q", "-F", "-t", "ext4", "-b", "4096", "-m", &reserved, "-L", label, "-E", lazy];
     let contents = contents.map(Path::to_string_lossy);
     arguments.extend(contents.iter().flat_map(|directory| ["-d", directory.as_ref()]));
     run("/usr/sbin/mke2fs", &arguments, device)
 }
 
-/// Runs e2fsck on a file system that was not unmounted cleanly.
-pub(super) fn repair_ext4(device: &Path) -> Result<(), Error> {
+/// Returns the type of a volume's file system, after running e2fsck on an ext4 that was not unmounted cleanly. XFS
+/// replays its log when it is mounted; any further repair could lose files, and is left to their owner.
+pub(super) fn prepare_mount(device: &Path) -> Result<&'static str, Error> {
     let mut head = vec![0; ext4::HEAD_BYTES];
-    let file = File::options().read(true).custom_flags(O_EXCL).open(device);
-    match file.and_then(|file| file.read_exact_at(&mut head, 0)) {
-        // A pod still has it mounted.
-        Err(error) if error.kind() == ErrorKind::ResourceBusy => Ok(()),
-        Err(error) => Err(Error::at(device)(error)),
-        Ok(()) if ext4::is_clean(&head) => Ok(()),
-        // Exit codes 1 and 2 report a repair.
-        Ok(()) => run_up_to(2, "/usr/sbin/e2fsck", &["-p"], device),
+    File::open(device).and_then(|file| file.read_exact_at(&mut head, 0)).map_err(Error::at(device))?;
+    if xfs::is_xfs(&head) {
+        return Ok("xfs");
     }
+    match File::options().read(true).custom_flags(O_EXCL).open(device).map(drop) {
+        // A pod still has it mounted.
+        Err(error) if error.kind() == ErrorKind::ResourceBusy => {}
+        Err(error) => return Err(Error::at(device)(error)),
+        Ok(()) if ext4::is_clean(&head) => {}
+        // Exit codes 1 and 2 report a repair.
+        Ok(()) => run_up_to(2, "/usr/sbin/e2fsck", &["-p"], device)?,
+    }
+    Ok("ext4")
 }
 
 pub(super) fn run(program: &'static str, arguments: &[&str], device: &Path) -> Result<(), Error> {

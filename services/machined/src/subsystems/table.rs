@@ -13,6 +13,7 @@ use super::{
 };
 use crate::config::apply::fallback;
 use crate::config::kernel_args;
+use crate::disks::udev;
 use crate::identity::{revocations, tenure, tokens};
 use crate::images;
 
@@ -78,6 +79,11 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
         name: volumes::NAME,
         checks: &[strict(|machine, new| Box::pin(hardware::volumes(machine, new)))],
         tasks: &[lasting("user volumes", Stage::Drivers, |it| run(volumes::run(it.machine(), it.subscribe())))],
+    },
+    Subsystem {
+        name: "block devices",
+        checks: &[],
+        tasks: &[lasting("block devices", Stage::Volumes, |it| run(udev::run(it.machine())))],
     },
     Subsystem {
         name: sriov::NAME,

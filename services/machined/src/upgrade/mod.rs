@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use machine_api::v1::UpgradeState;
+use nix::sys::statfs::{XFS_SUPER_MAGIC, statfs};
 use release::{Manifest, Release};
 use tokio::sync::{Mutex, MutexGuard};
 
@@ -102,7 +103,9 @@ impl<'a> Upgrade<'a> {
         if state(machine).0 == UpgradeState::Trial {
             return Err(Error::OnTrial);
         }
-        Ok(Self { machine, spare: slots::spare(machine).await?, release: release(machine)?, _busy })
+        let is_xfs = statfs(&machine.paths.at("/var")).is_ok_and(|data| data.filesystem_type() == XFS_SUPER_MAGIC);
+        let release = if is_xfs { release(machine)?.on_xfs() } else { release(machine)? };
+        Ok(Self { machine, spare: slots::spare(machine).await?, release, _busy })
     }
 
     /// Checks that the machine may run this image. Returns true if it does so already.

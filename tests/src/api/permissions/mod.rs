@@ -21,6 +21,7 @@ const USERS: &[(&str, &[&str])] = &[
     ("system:kube-controller-manager", &[]),
     ("system:kube-scheduler", &[]),
     ("system:gateway", &[]),
+    ("system:local-storage", &[]),
     ("system:machined", &[]),
     ("system:metal-controller-manager", &[]),
     ("admin", &["system:masters"]),

@@ -1,5 +1,5 @@
 //! A disk with a copy of the raw image becomes a Ready node, is upgraded and rolled back. A second disk with foreign
-//! data stays as it was.
+//! data stays as it was, and the shutdown leaves DATA clean.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -15,6 +15,7 @@ use qemu::{Hardware, up};
 
 use super::upgrade;
 use crate::context::Context;
+use crate::scenarios::disks::data;
 use crate::scenarios::operations::inspect;
 use crate::support::digest;
 
@@ -37,7 +38,7 @@ pub fn run(context: &Context) -> Result<()> {
         let mut system = File::open(machine.cluster.disk_image(machine.node(), 0))?;
         let table = Table::read(&mut system, 512, SYSTEM.bytes)?.context("the system disk has no partition table")?;
         ensure!(!table.is_image(), "the system disk still has the GUIDs of the raw image");
-        Ok(())
+        data::is_clean_xfs(machine)
     })
 }
 

@@ -261,7 +261,7 @@ fn for_next_kernel(layer: &[u8]) -> Result<Vec<u8>> {
     Ok(layer)
 }
 
-fn build(machine: &Context, recipe: &str) -> Result<Vec<u8>> {
+pub fn build(machine: &Context, recipe: &str) -> Result<Vec<u8>> {
     let image = &machine.artifacts.image;
     let board = image.board.name.clone();
     let secure_boot = image.secure_boot.clone();
@@ -270,7 +270,7 @@ fn build(machine: &Context, recipe: &str) -> Result<Vec<u8>> {
 }
 
 /// A web server with signed layers, and the machine that trusts their key.
-struct Site<'a> {
+pub struct Site<'a> {
     machine: &'a Context,
     images: Images<'a>,
     folder: PathBuf,
@@ -280,7 +280,7 @@ struct Site<'a> {
 }
 
 impl<'a> Site<'a> {
-    fn open(machine: &'a Context) -> Result<Self> {
+    pub fn open(machine: &'a Context) -> Result<Self> {
         let images = Images::new(machine)?;
         let folder = machine.cluster.folder.join("site");
         images.trust()?;
@@ -300,7 +300,7 @@ impl<'a> Site<'a> {
     }
 
     /// Offers a layer for the machine's kernel, and returns its source.
-    fn publish(&self, name: &str, layer: &[u8]) -> Result<String> {
+    pub fn publish(&self, name: &str, layer: &[u8]) -> Result<String> {
         self.sign(&self.file(name, &self.kernel), layer)?;
         Ok(format!("{}/{name}-{{kernel}}.layer", self.url))
     }
@@ -319,7 +319,7 @@ impl<'a> Site<'a> {
         fs::read_dir(&self.folder)?.try_for_each(|entry| Ok(fs::remove_file(entry?.path())?))
     }
 
-    fn configure(&self, layers: &[(&str, String)]) -> Result<()> {
+    pub fn configure(&self, layers: &[(&str, String)]) -> Result<()> {
         let layers: Vec<_> = layers.iter().map(|(name, source)| json!({"name": name, "source": source})).collect();
         patch(self.machine, &json!({"layers": layers}), &["--mode", "no-reboot"]).map(drop)
     }
@@ -334,7 +334,7 @@ impl<'a> Site<'a> {
         found.map(drop)
     }
 
-    fn all_are_mounted(&self, layers: &[(&str, String)]) -> Result<()> {
+    pub fn all_are_mounted(&self, layers: &[(&str, String)]) -> Result<()> {
         layers.iter().try_for_each(|(name, _)| self.expect(name, "mounted", ""))
     }
 }

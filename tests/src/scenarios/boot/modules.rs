@@ -6,8 +6,7 @@ use serde_json::{Value, json};
 use crate::context::Context;
 
 /// Names that the kernel requests for a mount, an interface, a socket or a rule, each with the module behind it.
-const ALIASES: [(&str, &str); 12] = [
-    ("fs-xfs", "xfs"),
+const ALIASES: [(&str, &str); 11] = [
     ("fs-vfat", "vfat"),
     ("fs-iso9660", "isofs"),
     ("rtnl-link-bond", "bonding"),

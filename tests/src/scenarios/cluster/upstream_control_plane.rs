@@ -42,6 +42,8 @@ pub fn run(context: &Context) -> Result<()> {
     down::down(CLUSTER)?;
     let cluster = up::configure(CLUSTER, context.cluster.driver, 1, &artifacts)?;
     let upstream = Context { cluster, artifacts };
+    // Upstream's Node authorizer would not let a node see its LocalVolumes.
+    upstream.patch_configs(&json!({"cluster": {"storage": {"disabled": true}}}))?;
     let outcome = std::thread::scope(|scope| {
         // The node does not get Ready without them.
         let granted = scope

@@ -117,6 +117,7 @@ pub fn with_key_server(context: &Context) -> Result<()> {
         up::wait_until_ready(cluster, &machine.artifacts, Instant::now())?;
         opened_by(machine, "the key server's key")?;
         ensure!(!machine.console().contains(", checked"), "the shutdown has left a file system unclean");
+        ensure!(!machine.cortenctl(&["dmesg"])?.contains("Starting recovery"), "the shutdown has left DATA unclean");
 
         println!("  a reset destroys the keys");
         machine.cortenctl(&["-n", &node.machine_endpoint(), "reset", "--destroy-cluster"])?;

@@ -1,6 +1,8 @@
 //! A machine's disks: volumes, encryption, and disks that are full or slow.
 
+pub mod data;
 pub mod encryption;
 pub mod full_disk;
 pub mod slow_disk;
+pub mod storage_host;
 pub mod volumes;

@@ -9,7 +9,7 @@ use std::time::Instant;
 use anyhow::{Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use disk_layout::{MIB, esp, ext4};
+use disk_layout::{MIB, esp, ext4, xfs};
 use qemu::hardware::{Boot, Controller, Disk, serial};
 use qemu::kubectl::output;
 use qemu::{Hardware, up};
@@ -18,10 +18,13 @@ use serde_json::{Value, json};
 use crate::context::Context;
 use crate::scenarios::boot::flash::{node_status, switch_off};
 use crate::scenarios::config::apply::{contains, refused};
+use crate::scenarios::pods::local_storage;
 use crate::support::digest;
 
 const SYSTEM: Disk = Disk { bytes: 8 << 30, ..Disk::new(Controller::Virtio) };
+/// Too small for XFS.
 const OTHER: Disk = Disk { bytes: 128 * MIB, ..SYSTEM };
+const LARGER: Disk = Disk { bytes: 320 * MIB, ..SYSTEM };
 /// Indexes of the disks after the system disk. The last two start with foreign data.
 const BLANK: usize = 1;
 const WIPED: usize = 2;
@@ -29,25 +32,31 @@ const FOREIGN: usize = 3;
 const ARGUMENTS: [&str; 2] = ["hugepages=2", "transparent_hugepage=madvise"];
 
 pub fn run(context: &Context) -> Result<()> {
-    let disks = vec![SYSTEM, OTHER, OTHER, OTHER];
+    let disks = vec![SYSTEM, OTHER, LARGER, OTHER];
     let hardware = Hardware { boot: Boot::Disk, disks, maintenance: true, ..Hardware::default() };
     context.on_machine("e2evolumes", &hardware, |machine| {
         let image = |index| machine.cluster.disk_image(machine.node(), index);
-        for index in [WIPED, FOREIGN] {
+        for (index, disk) in [(WIPED, LARGER), (FOREIGN, OTHER)] {
             fs::write(image(index), b"XFSB")?;
-            File::options().write(true).open(image(index))?.set_len(OTHER.bytes)?;
+            File::options().write(true).open(image(index))?.set_len(disk.bytes)?;
         }
         let before = digest::of_file(&image(FOREIGN))?;
         first_configuration(machine)?;
         more_volumes(machine)?;
         unsigned_addon_is_refused(machine)?;
+        local_storage::start_on_user_volume(machine, "data")?;
         reboot_with_more_arguments(machine)?;
+        local_storage::are_on_user_volume(machine, "data")?;
         removal(machine)?;
         switch_off(machine)?;
         ensure!(digest::of_file(&image(FOREIGN))? == before, "the foreign disk has changed");
+        // Both disks had volumes of claims in use.
+        super::data::is_clean_xfs(machine)?;
         let mut head = vec![0; ext4::HEAD_BYTES];
         File::open(image(BLANK))?.read_exact_at(&mut head, MIB)?;
         ensure!(ext4::is_clean(&head), "the volume was not unmounted at shutdown");
+        File::open(image(WIPED))?.read_exact_at(&mut head, MIB)?;
+        ensure!(xfs::has_known_features(&head), "the larger volume is no XFS with the known features");
         let addons =
             output(Command::new("mdir").arg("-i").arg(format!("{}@@1M", image(0).display())).arg("::loader/addons"))?;
         ensure!(!addons.contains("corten"), "the ESP still has the addon:\n{addons}");

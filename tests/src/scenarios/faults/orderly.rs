@@ -64,5 +64,7 @@ fn comes_back(context: &Context) -> Result<()> {
     let disk = report.as_array().into_iter().flatten().find(|stage| stage["stage"] == "data disk");
     let detail = disk.and_then(|stage| stage["detail"].as_str()).unwrap_or_default();
     ensure!(detail.starts_with("/dev/") && !detail.contains("checked"), "the data disk: {detail:?}");
+    let log = context.cortenctl(&["dmesg"])?;
+    ensure!(!log.contains("Starting recovery"), "XFS had to replay its log:\n{log}");
     Ok(())
 }

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::context::{Context, TIMEOUT};
 
-const TABLES: [&str; 17] = [
+const TABLES: [&str; 18] = [
     "version",
     "services",
     "services list",
@@ -31,6 +31,7 @@ const TABLES: [&str; 17] = [
     "events",
     "store alarm",
     "token list",
+    "volumes list",
 ];
 
 pub fn run(context: &Context) -> Result<()> {
@@ -263,6 +264,7 @@ pub fn support(context: &Context) -> Result<()> {
         ("mounts.txt", "/etc/kubernetes"),
         ("netstat.txt", ":50000"),
         ("images.txt", "/pause:"),
+        ("volumes.txt", "LAST BACKUP"),
     ] {
         ensure!(files.get(name).is_some_and(|text| text.contains(part)), "{name} lacks {part}: {:?}", files.get(name));
     }

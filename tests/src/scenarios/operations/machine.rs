@@ -7,7 +7,8 @@ use crate::support::docker_save;
 
 /// Lists the services that a control-plane node runs by default, except machined.
 pub fn service_names() -> impl Iterator<Item = &'static str> {
-    let services = node_services::SERVICES.iter().filter(|spec| spec.switch != Some(node_services::Switch::Gateway));
+    let services =
+        node_services::SERVICES.iter().filter(|spec| spec.switch.is_none_or(node_services::Switch::is_on_by_default));
     services.map(|service| service.name).filter(|name| *name != "machined")
 }
 

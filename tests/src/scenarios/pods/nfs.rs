@@ -50,6 +50,36 @@ spec:
   volumes: [{name: share, persistentVolumeClaim: {claimName: NAME, readOnly: READ_ONLY}}]
 "#;
 
+const BY_CLASS: &str = r#"
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: nfs}
+provisioner: nfs.corten.dev
+parameters: {server: HOST, share: /share}
+mountOptions: [nfsvers=4.1]
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: shared}
+spec: {storageClassName: nfs, accessModes: [ReadWriteMany], resources: {requests: {storage: 1Gi}}}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: shared}
+spec:
+  replicas: 2
+  podManagementPolicy: Parallel
+  selector: {matchLabels: {app: shared}}
+  template:
+    metadata: {labels: {app: shared}}
+    spec:
+      terminationGracePeriodSeconds: 0
+      securityContext: {runAsUser: 1000}
+      containers:
+      - {name: main, image: "corten.local/test-web:v1", args: [sleep], volumeMounts: [{name: share, mountPath: /share}]}
+      volumes: [{name: share, persistentVolumeClaim: {claimName: shared}}]
+"#;
+
 /// A pod with an inline NFS volume, whose containers cannot start unless the server responds.
 const INLINE: &str = r#"
 apiVersion: v1
@@ -70,7 +100,6 @@ spec:
 const INLINE_PODS: usize = 3;
 
 pub fn run(context: &Context) -> Result<()> {
-    image::ensure_tools(&[SERVER])?;
     let server = Server::start(context)?;
     for (name, version, read_only) in [("writer", "4.0", "false"), ("reader", "4.1", "true")] {
         let pod = BY_CLAIM.replace("NAME", name).replace("HOST", HOST).replace("VERSION", version);
@@ -83,10 +112,32 @@ pub fn run(context: &Context) -> Result<()> {
     let refused = context.kubectl_fails("exec reader -- /test-web write /share/greeting changed")?;
     ensure!(refused.contains("Read-only file system"), "{refused}");
     context.kubectl("delete pod/reader --timeout=60s")?;
+    by_class(context)?;
     inspector::with_inspector(context, || silence(context, &server))?;
     drop(server);
     context.kubectl("delete pod/writer --timeout=300s")?;
     context.kubectl("delete pvc/writer pvc/reader pv/writer pv/reader --timeout=60s").map(drop)
+}
+
+/// A class makes a folder for the claim, which its pods share, and removes it with the claim.
+fn by_class(context: &Context) -> Result<()> {
+    let folders = || -> Result<Vec<String>> {
+        let entries = fs::read_dir(context.cluster.folder.join("nfs/share"))?.flatten();
+        let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
+        Ok(names.filter(|name| name.starts_with("default-shared-pvc-")).collect())
+    };
+    context.apply(&BY_CLASS.replace("HOST", HOST))?;
+    context.kubectl("rollout status statefulset/shared --timeout=300s")?;
+    context.kubectl("exec shared-0 -- /test-web write /share/greeting hello")?;
+    let found = context.kubectl("exec shared-1 -- /test-web cat /share/greeting")?;
+    ensure!(found == "hello" && folders()?.len() == 1, "the other pod reads {found:?}, in {:?}", folders()?);
+    context.kubectl("delete statefulset/shared pvc/shared storageclass/nfs --timeout=120s")?;
+    context.eventually("the removal of the folder", || {
+        let volumes = context.kubectl("get pv -o name")?;
+        ensure!(folders()?.is_empty() && !volumes.contains("pvc-"), "{:?} {volumes}", folders()?);
+        Ok(())
+    })?;
+    Ok(())
 }
 
 /// While the server is unresponsive, only the containers that need it wait.
@@ -108,10 +159,11 @@ fn silence(context: &Context, server: &Server) -> Result<()> {
 }
 
 /// An NFS server that exports a host directory, killed on drop.
-struct Server(Child);
+pub struct Server(Child);
 
 impl Server {
-    fn start(context: &Context) -> Result<Server> {
+    pub fn start(context: &Context) -> Result<Server> {
+        image::ensure_tools(&[SERVER])?;
         let folder = context.cluster.folder.join("nfs");
         let share = folder.join("share");
         fs::create_dir_all(&share)?;

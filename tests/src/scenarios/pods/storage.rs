@@ -211,17 +211,39 @@ fn volume_stats(context: &Context) -> Result<()> {
     let mut volumes = pods.filter_map(|p| p["volume"].as_array()).flatten();
     let claimed = volumes.find(|v| v["pvcRef"]["name"] == "storage-csi").context("the claim has no statistics")?;
     ensure!(claimed["capacityBytes"] == 16 << 20, "{claimed}");
+    let metrics = context.kubectl(&format!("get --raw /api/v1/nodes/{node}/proxy/metrics"))?;
+    let is_sample =
+        |line: &str| line.starts_with("kubelet_volume_stats_capacity_bytes{") && line.contains("\"storage-csi\"");
+    ensure!(metrics.lines().any(is_sample), "/metrics lacks the claim's capacity");
     Ok(())
 }
 
-/// The node completes a volume expansion after the controller's part.
+/// The node completes a volume expansion after the controller's part, with and without a state from that.
 fn expansion(context: &Context) -> Result<()> {
-    context.kubectl_args(&["patch", "pv", "storage-csi", "-p", r#"{"spec":{"capacity":{"storage":"32Mi"}}}"#])?;
-    let status = r#"{"status":{"conditions":[{"type":"FileSystemResizePending","status":"True"}]}}"#;
-    context.kubectl_args(&["patch", "pvc", "storage-csi", "--subresource=status", "--type=merge", "-p", status])?;
-    context.eventually("the claim's new size", || {
-        let claim = context.get("pvc storage-csi")?;
-        ensure!(claim["status"]["capacity"]["storage"] == "32Mi", "{}", claim["status"]);
+    for (size, states) in [("24Mi", "null"), ("32Mi", r#"{"storage":"NodeResizePending"}"#)] {
+        let capacity = format!(r#"{{"spec":{{"capacity":{{"storage":"{size}"}}}}}}"#);
+        context.kubectl_args(&["patch", "pv", "storage-csi", "-p", &capacity])?;
+        let conditions = r#"[{"type":"FileSystemResizePending","status":"True"}]"#;
+        let status = format!(r#"{{"status":{{"conditions":{conditions},"allocatedResourceStatuses":{states}}}}}"#);
+        context.kubectl_args(&[
+            "patch",
+            "pvc",
+            "storage-csi",
+            "--subresource=status",
+            "--type=merge",
+            "-p",
+            &status,
+        ])?;
+        context.eventually("the claim's new size", || {
+            let status = context.get("pvc storage-csi")?["status"].take();
+            ensure!(status["capacity"]["storage"] == size && status["allocatedResourceStatuses"].is_null(), "{status}");
+            Ok(())
+        })?;
+    }
+    context.eventually("an event about the claim", || {
+        let selector = "involvedObject.name=storage-csi,reason=FileSystemResizeSuccessful";
+        let events = context.get(&format!("events --field-selector={selector}"))?;
+        ensure!(events["items"].as_array().is_some_and(|e| !e.is_empty()), "there is none");
         Ok(())
     })?;
     Ok(())

@@ -9,7 +9,7 @@ pub(super) const ROWS: &[Row] = &[
         "machine.volumes",
         "list",
         Some("none"),
-        "Whole disks to format with ext4 and mount for pods. A removed one is unmounted and keeps its data.",
+        "Whole disks to format with XFS and mount for pods. A removed one is unmounted and keeps its data.",
         "[{name: data, diskSelector: {type: hdd}}]",
     ),
     row(

@@ -77,6 +77,9 @@ fn check_request(node: &str, request: &AdmissionRequest<'_>) -> Option<String> {
             check_csr(node, request.object)
         }
         ("resource.k8s.io", "resourceslices") => check_resource_slice(node, request),
+        (storage_api::GROUP, _) if request.old.is_none_or(|old| old["spec"]["nodeName"] != node) => {
+            Some("can only report on the storage of the requesting node".into())
+        }
         _ => None,
     }
 }

@@ -70,14 +70,15 @@ fn volumes(page: &mut Page, pods: &[PodStats]) {
         ("inodes_free", "Number of free inodes in the volume", |v| v.disk.inodes_free),
         ("inodes_used", "Number of used inodes in the volume", |v| v.used.1),
     ];
-    let claims: Vec<_> = pods
+    // Several pods may share a claim, but a series must appear once.
+    let claims: BTreeMap<_, _> = pods
         .iter()
-        .flat_map(|p| p.volumes.iter().filter_map(move |v| Some((p.namespace.as_str(), v.claim.as_deref()?, v))))
+        .flat_map(|p| p.volumes.iter().filter_map(move |v| Some(((p.namespace.as_str(), v.claim.as_deref()?), v))))
         .collect();
     for (suffix, help, read) in families {
         let name = format!("kubelet_volume_stats_{suffix}");
         page.family(&name, Gauge, help);
-        for (namespace, claim, volume) in &claims {
+        for ((namespace, claim), volume) in &claims {
             page.sample(&name, &[("namespace", namespace), ("persistentvolumeclaim", claim)], read(volume));
         }
     }

@@ -224,6 +224,8 @@ fn complete(pod: &mut PodStats, object: &Value) {
     for volume in object["spec"]["volumes"].as_array().into_iter().flatten() {
         let ephemeral = ["emptyDir", "configMap", "secret", "downwardAPI", "projected"];
         let claim = volume["persistentVolumeClaim"]["claimName"].as_str().map(str::to_owned);
+        let claim =
+            claim.or_else(|| volume.get("ephemeral").map(|_| format!("{}-{}", pod.name, text(&volume["name"]))));
         let ephemeral =
             ephemeral.iter().any(|kind| volume.get(kind).is_some()) && volume["emptyDir"]["medium"] != "Memory";
         if ephemeral || claim.is_some() || volume.get("csi").is_some() {
@@ -249,9 +251,11 @@ fn measure(pod: &mut PodStats, shared: &Shared, csi_stats: &HashMap<String, csi:
         }
     }
     let dir = shared.root.join("pods").join(&pod.uid).join("volumes");
-    // Volumes are grouped by plugin directory. Skip NFS, which may be huge or unresponsive.
+    // Volumes are grouped by plugin directory. Skip those on the network, which may be huge or unresponsive.
     let plugin_dirs = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.path());
-    let plugin_dirs: Vec<_> = plugin_dirs.filter(|dir| !dir.ends_with("kubernetes.io~nfs")).collect();
+    let is_remote =
+        |dir: &std::path::PathBuf| dir.ends_with("kubernetes.io~nfs") || dir.ends_with("kubernetes.io~iscsi");
+    let plugin_dirs: Vec<_> = plugin_dirs.filter(|dir| !is_remote(dir)).collect();
     pod.volumes.retain_mut(|volume| {
         if let Some(csi::Stats { bytes, inodes }) = csi_stats.get(&volume.name) {
             volume.used = (bytes[2], inodes[2]);
@@ -293,7 +297,8 @@ mod tests {
             &mut pod,
             &json!({
                 "spec": {"volumes": [{"name": "e", "emptyDir": {}}, {"name": "m", "emptyDir": {"medium": "Memory"}},
-                    {"name": "d", "persistentVolumeClaim": {"claimName": "data"}}, {"name": "h", "hostPath": {}}]},
+                    {"name": "d", "persistentVolumeClaim": {"claimName": "data"}}, {"name": "h", "hostPath": {}},
+                    {"name": "g", "ephemeral": {}}]},
                 "status": {"startTime": "t0", "containerStatuses": [{"name": "c", "image": "i", "state": {"running": {"startedAt": "t1"}}}]},
             }),
         );
@@ -304,7 +309,8 @@ mod tests {
         );
         assert_eq!(container.usage.time, 5);
         let volumes: Vec<_> = pod.volumes.iter().map(|v| (v.name.as_str(), v.ephemeral)).collect();
-        assert_eq!(volumes, [("e", true), ("d", false)]);
+        assert_eq!(volumes, [("e", true), ("d", false), ("g", false)]);
+        assert_eq!(pod.volumes[2].claim.as_deref(), Some("p-g"));
     }
 
     #[test]

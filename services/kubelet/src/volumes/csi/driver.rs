@@ -7,10 +7,12 @@ use cri_api::csi::node_client::NodeClient;
 use cri_api::csi::node_service_capability::Type;
 use cri_api::csi::node_service_capability::rpc::Type as NodeCapability;
 use cri_api::csi::{self, volume_usage::Unit};
+use tonic::Code;
 use tonic::transport::Channel;
 
 use super::error::CsiError;
 use crate::plugins::Plugin;
+use crate::runtime;
 
 /// Timeout for calls that may format, copy or attach.
 const LONG_TIMEOUT: Duration = Duration::from_secs(120);
@@ -35,6 +37,14 @@ fn with_timeout<T>(message: T, limit: Duration) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     request.set_timeout(limit);
     request
+}
+
+/// A volume that no longer exists needs no teardown. If it is mounted after all, its directory cannot be removed.
+fn torn_down<T>(response: Result<T, tonic::Status>) -> Result<(), CsiError> {
+    match response {
+        Err(status) if status.code() != Code::NotFound => Err(status.into()),
+        _ => Ok(()),
+    }
 }
 
 impl Driver {
@@ -81,12 +91,7 @@ impl Driver {
     pub async fn unstage(&self, handle: &str, staging: &Path) -> Result<(), CsiError> {
         let request =
             csi::NodeUnstageVolumeRequest { volume_id: handle.to_owned(), staging_target_path: path(staging) };
-        self.client
-            .clone()
-            .node_unstage_volume(with_timeout(request, LONG_TIMEOUT))
-            .await
-            .map(drop)
-            .map_err(CsiError::from)
+        torn_down(self.client.clone().node_unstage_volume(with_timeout(request, LONG_TIMEOUT)).await)
     }
 
     /// Calls `NodePublishVolume`, which is needed once per pod.
@@ -101,18 +106,13 @@ impl Driver {
 
     pub async fn unpublish(&self, handle: &str, target: &Path) -> Result<(), CsiError> {
         let request = csi::NodeUnpublishVolumeRequest { volume_id: handle.to_owned(), target_path: path(target) };
-        self.client
-            .clone()
-            .node_unpublish_volume(with_timeout(request, LONG_TIMEOUT))
-            .await
-            .map(drop)
-            .map_err(CsiError::from)
+        torn_down(self.client.clone().node_unpublish_volume(with_timeout(request, LONG_TIMEOUT)).await)
     }
 
     /// Calls `NodeExpandVolume` and returns the new capacity in bytes.
-    pub async fn expand(&self, request: csi::NodeExpandVolumeRequest) -> Result<i64, CsiError> {
+    pub async fn expand(&self, request: csi::NodeExpandVolumeRequest) -> Result<i64, runtime::Error> {
         let response = self.client.clone().node_expand_volume(with_timeout(request, LONG_TIMEOUT)).await;
-        response.map(|a| a.into_inner().capacity_bytes).map_err(CsiError::from)
+        response.map(|a| a.into_inner().capacity_bytes).map_err(Into::into)
     }
 
     pub async fn stats(&self, handle: &str, target: &Path, staging: &Path) -> Result<Stats, CsiError> {

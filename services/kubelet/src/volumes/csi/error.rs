@@ -19,8 +19,15 @@ pub enum CsiError {
     EmptyNodeId,
     #[error("error getting PV {name:?}: {source}")]
     GetVolume { name: String, source: client::Error },
-    #[error("NodeExpandVolume failed for volume {volume:?}: {source}")]
-    Expand { volume: String, source: Box<CsiError> },
+    #[error("error getting PVC \"{namespace}/{name}\": {source}")]
+    GetClaim { namespace: String, name: String, source: Box<client::Error> },
+    #[error(
+        "NodeExpandVolume.NodeExpandVolume failed for volume {volume:?} : Expander.NodeExpand failed to expand the \
+         volume : {source}"
+    )]
+    Expand { volume: String, source: runtime::Error },
+    #[error("MountVolume.NodeExpandVolume failed for volume {volume:?} requested read-only file system")]
+    ExpandReadOnly { volume: String },
     #[error("error updating PVC \"{namespace}/{name}\": {source}")]
     UpdateClaim { namespace: String, name: String, source: Box<client::Error> },
     #[error("driver name {name} not found in the list of registered CSI drivers")]

@@ -10,6 +10,7 @@ mod limits;
 mod mounter;
 mod node;
 mod plan;
+mod resize;
 #[cfg(test)]
 mod tests;
 
@@ -34,6 +35,8 @@ use crate::tokens::TokenManager;
 pub use driver::Stats;
 use driver::{Driver, path};
 use error::{CsiError, SecretError};
+use expand::ClaimWatch;
+pub use expand::Expanded;
 use mounter::{MountArgs, Mounter};
 use plan::{DriverSpec, VolumeSpec};
 
@@ -62,7 +65,7 @@ pub struct CsiManager {
     /// Keyed by pod UID and volume name.
     mounted: Mutex<HashMap<(String, String), Mounted>>,
     /// PVC watches for expandable volumes.
-    claims: Mutex<HashMap<(String, String), Informer>>,
+    claims: Mutex<HashMap<(String, String), ClaimWatch>>,
     /// Pods waiting for a driver to register.
     waiting: Mutex<BTreeSet<String>>,
     wake: mpsc::UnboundedSender<String>,
@@ -102,7 +105,7 @@ impl CsiManager {
         let driver_spec = self.driver_spec(&volume_spec.driver).await?;
         driver_spec.check(&volume_spec)?;
         let key = (pod.metadata.uid.clone(), volume.name.clone());
-        let before = self.mounted.lock().get(&key).cloned();
+        let before = self.mounted.lock().get(&key).filter(|m| m.volume_spec.handle == volume_spec.handle).cloned();
         if let Some(before) = before.as_ref().filter(|_| !driver_spec.republish) {
             return Ok(Some(before.source.clone()));
         }

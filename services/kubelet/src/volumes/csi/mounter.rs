@@ -100,8 +100,12 @@ impl Mounter {
 
     /// Stages and publishes a volume for a pod. Idempotent.
     pub async fn mount(&self, driver: &Driver, uid: &str, mount_args: MountArgs) -> Result<VolumePaths, CsiError> {
-        let _guard = self.lock(&mount_args.record).await;
         let paths = self.paths(uid, &mount_args.record, mount_args.block);
+        // The PersistentVolume was replaced after an earlier attempt, whose record is about to be overwritten.
+        if let Some(old) = read(&paths.record).ok().filter(|old| old.handle != mount_args.record.handle) {
+            self.unmount(uid, &old, mount_args.block).await?;
+        }
+        let _guard = self.lock(&mount_args.record).await;
         let io = |e: io::Error| PathError::new(&paths.record, e);
         // Persist first, or a crash could leak the mount.
         write(&paths.record, &mount_args.record).map_err(io)?;

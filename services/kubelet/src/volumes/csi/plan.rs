@@ -83,8 +83,13 @@ fn persistent(volume: &Volume, pv: &Value, spec: &Value) -> Option<VolumeSpec> {
         inline: false,
         attributes: Map::deserialize(&csi["volumeAttributes"]).unwrap_or_default(),
         secrets: [secret("nodeStageSecretRef"), secret("nodePublishSecretRef"), secret("nodeExpandSecretRef")],
-        capacity: super::super::payload::size_limit(spec["capacity"].get("storage")).unwrap_or(0),
+        capacity: capacity(pv),
     })
+}
+
+/// Returns a PV's capacity in bytes.
+pub fn capacity(pv: &Value) -> i64 {
+    super::super::payload::size_limit(pv["spec"]["capacity"].get("storage")).unwrap_or(0)
 }
 
 /// The CSIDriver spec, with defaults for drivers that have no such object.

@@ -181,6 +181,9 @@ impl Node for Fake {
         request: Request<NodeUnpublishVolumeRequest>,
     ) -> Result<Response<NodeUnpublishVolumeResponse>, Status> {
         let request = request.into_inner();
+        if request.volume_id == "moved" {
+            return Err(Status::not_found("no such volume"));
+        }
         let path = Path::new(&request.target_path);
         let _ = if path.is_dir() { std::fs::remove_dir(path) } else { std::fs::remove_file(path) };
         self.note("unpublish", &request.volume_id)
@@ -357,6 +360,23 @@ async fn driver_failures_are_reported_and_leak_nothing() {
     mounter.release("u1").await.unwrap();
     assert_eq!(world.fake.calls(), ["stage h", "unpublish h", "unpublish h", "unstage h"]);
     assert_eq!(world.left(), Vec::<PathBuf>::new());
+    std::fs::remove_dir_all(&world.root).unwrap();
+}
+
+#[tokio::test]
+async fn a_replaced_volume_is_torn_down_before_its_successor_is_mounted() {
+    let world = World::new("replaced").await;
+    let mounter = world.mounter();
+    for block in [false, true] {
+        let mut old = VolumeSpec { handle: "moved".into(), block, ..persistent() };
+        old.attributes.insert("refuse".into(), "yes".into());
+        mounter.mount(&world.driver, "u1", mount_args(&old)).await.unwrap_err();
+        mounter.mount(&world.driver, "u1", mount_args(&VolumeSpec { block, ..persistent() })).await.unwrap();
+        assert_eq!(world.fake.calls(), ["stage moved", "unstage moved", "stage h", "publish h"]);
+        mounter.release("u1").await.unwrap();
+        assert_eq!(world.fake.calls(), ["unpublish h", "unstage h"]);
+        assert_eq!(world.left(), Vec::<PathBuf>::new());
+    }
     std::fs::remove_dir_all(&world.root).unwrap();
 }
 

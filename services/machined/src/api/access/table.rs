@@ -118,6 +118,13 @@ pub(super) const RULES: &[Rule] = &[
     logged("TokenCreate", ADMINS, RUNNING),
     logged("TokenList", ADMINS, RUNNING),
     logged("TokenDelete", ADMINS, RUNNING),
+    // Volumes. A backup prunes the oldest, so whoever may repeat it can do away with all the earlier ones.
+    quiet("VolumeRecords", READERS, CONFIGURED),
+    quiet("Volumes", READERS, RUNNING),
+    quiet("VolumeBackups", READERS, RUNNING),
+    logged("VolumeBackUp", ADMINS, RUNNING),
+    logged("VolumeRestore", ADMINS, RUNNING),
+    logged("VolumeMove", ADMINS, RUNNING),
     // The store.
     quiet("StoreMembers", EVERY_ROLE, RUNNING),
     quiet("StoreStatus", EVERY_ROLE, RUNNING),

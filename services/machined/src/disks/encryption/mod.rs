@@ -22,7 +22,7 @@ use linux::{block, dm};
 use machine_config::{Encryption, KeyServer};
 use serde_json::{Value, json};
 
-use super::write::{Writer, make_ext4_from, run};
+use super::write::{Writer, make_file_system, run};
 use super::{Error, efi, exclusively, inventory};
 use crate::host::files;
 use crate::machine::{Machine, Paths};
@@ -106,7 +106,7 @@ impl Prepared {
             (writer.report)(&format!("formatting {} as {label}, encrypted", partition.device));
             let path = paths.at(&partition.device);
             luks::format(open_device(&path)?, label, key, &self.slots).map_err(Error::at(&path))?;
-            let made = make_ext4_from(label, &map(name, partition, key)?, (kind == STATE).then_some(&*seed));
+            let made = make_file_system(kind, label, &map(name, partition, key)?, (kind == STATE).then_some(&*seed));
             // The table can be written only while nothing claims a partition.
             dm::remove(name)?;
             made?;

@@ -190,10 +190,10 @@ fn set_up(machine: &Machine, name: &str, step: &Step<'_>, known: &mut BTreeSet<S
     }
     let device = writer.device_of(&table, VOLUME)?;
     let target = root.join(name);
-    write::repair_ext4(&device)?;
+    let file_system = write::prepare_mount(&device)?;
     edit(&root, || fs::create_dir_all(&target))?;
     let flags = NO_DEVICES | MsFlags::MS_NOATIME;
-    if let Err(error) = mount::mount_dir(&device.to_string_lossy(), &target, "ext4", flags, None) {
+    if let Err(error) = mount::mount_dir(&device.to_string_lossy(), &target, file_system, flags, None) {
         edit(&root, || fs::remove_dir(&target))?;
         return Err(error.into());
     }

@@ -19,6 +19,7 @@ pub(crate) mod trial;
 mod trust;
 mod upgrade;
 mod virtual_ip;
+mod volumes;
 
 use std::time::Duration;
 
@@ -81,6 +82,7 @@ pub(crate) async fn check(machine: &Machine, running: &Running) -> Vec<Check> {
         (LAYERS, Box::pin(layers::check(machine, running))),
         ("virtual-ip", whole(virtual_ip::check(machine))),
         ("snapshots", whole(snapshots::check(machine))),
+        ("volumes", whole(volumes::check(machine, running))),
     ];
     let in_time = checks.into_iter().map(|(name, check)| async move {
         let late = |_| vec![(None, (Status::Failed, format!("no answer within {} s", TIMEOUT.as_secs())))];

@@ -6,6 +6,7 @@
 
 mod mount;
 mod plan;
+mod storage;
 mod store;
 
 use std::collections::BTreeMap;
@@ -120,10 +121,8 @@ async fn converge(machine: &Machine, config: &Config, layer: &Layer, may_fetch: 
     let provided = provide(machine, config, layer, may_fetch).await.map_err(|error| daemon::chain(&*error));
     let has_fallback = !matches!(provided, Ok(Some(_))) && mount_fallback(machine, config, layer).await.is_some();
     let mounted = mount::manifest(&machine.paths, &layer.name);
-    let mut drivers = Ok(());
-    if mounted.is_some() && machine.owns_kernel {
-        drivers = kernel::load_layer(machine, config, &layer.name, &mount::point(&machine.paths, &layer.name)).await;
-    }
+    let drivers =
+        if mounted.is_some() && machine.owns_kernel { activate(machine, config, layer).await } else { Ok(()) };
     let drivers = drivers.err().map(|error| error.to_string());
     let stored = provided.as_ref().map(Option::as_ref).map_err(String::as_str);
     let report = plan::report(layer, stored, mounted.as_ref(), drivers.as_deref(), has_fallback);
@@ -134,6 +133,13 @@ async fn converge(machine: &Machine, config: &Config, layer: &Layer, may_fetch: 
         say(machine, &format!("layer {}", sentence(&report)));
     }
     provided.is_ok()
+}
+
+/// Puts a mounted layer to use.
+async fn activate(machine: &Machine, config: &Config, layer: &Layer) -> Result<(), Failure> {
+    let root = mount::point(&machine.paths, &layer.name);
+    kernel::load_layer(machine, config, &layer.name, &root).await?;
+    if layer.name == storage::NAME { storage::prepare(machine, &root).await } else { Ok(()) }
 }
 
 /// Ensures that the layer is stored and that one of its name is mounted. Returns the stored one's manifest.

@@ -83,10 +83,11 @@ pub(super) fn set_aside(paths: &Paths) -> Result<PathBuf, FileError> {
     create(&data).map(|()| old)
 }
 
-/// Creates a private directory durably, unless it exists.
+/// Creates a private directory durably, unless it exists. Its files may use the reserve of DATA.
 pub(crate) fn create(path: &Path) -> Result<(), FileError> {
     let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
-    let synced = created.and_then(|()| daemon::fs::sync_parent(path));
+    let exempt = created.and_then(|()| linux::quota::stop_inheriting(path).map_err(|error| error.source));
+    let synced = exempt.and_then(|()| daemon::fs::sync_parent(path));
     synced.map_err(|error| FileError::new(path, error))
 }
 

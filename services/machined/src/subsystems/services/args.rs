@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::host::files::Entry;
 use crate::identity::credentials::{FRONT_PROXY_CLIENT, GATEWAY_PROXY_FILE, Node};
-use crate::subsystems::services::containerd;
+use crate::subsystems::services::{containerd, local_storage};
 
 /// Flags whose values in `extraArgs` add to ours.
 const ADDITIVE_FLAGS: [&str; 3] = ["disable-admission-plugins", "enable-admission-plugins", "register-with-taints"];
@@ -46,6 +46,7 @@ pub(crate) fn files(config: &Config, node: &Node, cgroup_v2: bool) -> Vec<Entry>
     files.extend(proxy_configuration(config, node));
     let devices = &config.machine.devices;
     files.extend(devices.enabled.then(|| Entry::secret(DEVICES, format!("{:#}\n", json!(devices.settings)))));
+    files.extend(local_storage::file(config));
     if let Role::ControlPlane(own) = &config.role {
         files.extend(api_server_files(&own.api_server));
         if let Some(fields) = &own.scheduler.config {
@@ -70,7 +71,10 @@ pub(crate) fn is_enabled(spec: &Spec, config: &Config) -> bool {
         Switch::Dns => cluster.dns_enabled,
         Switch::LoadBalancer => cluster.load_balancer_pools.is_some() || config.role != Role::Worker,
         Switch::Devices => config.machine.devices.enabled,
+        Switch::Storage => cluster.storage.enabled,
         Switch::Gateway => cluster.gateway_enabled,
+        // The subsystem of layers writes its arguments, and a layer stays until the next boot.
+        Switch::StorageLayer => true,
     })
 }
 
@@ -158,6 +162,7 @@ fn computed(service: &str, config: &Config, node: &Node) -> Option<Vec<String>> 
         ("gateway", _) => gateway(config),
         ("kubelet", _) => kubelet(config, node),
         ("device-manager", _) => with_extra(device_manager(config, node), &config.machine.devices.extra_args),
+        ("local-storage", _) => local_storage::args(config, node),
         _ => return None,
     })
 }

@@ -121,6 +121,10 @@ mod tests {
             ("machine: {devices: {extraArgs: {host-root: /var/tree}}}", &["device-manager"]),
             ("machine: {devices: {sriov: [{selector: sriov, count: 2}]}}", &[]),
             ("machine: {devices: {disabled: true}}", &[]),
+            ("machine: {volumes: [{name: a, diskSelector: {serial: s}}]}", &["local-storage"]),
+            ("machine: {kubelet: {extraArgs: {eviction-hard: ''}}}", &["kubelet", "local-storage"]),
+            ("cluster: {storage: {snapshotController: false}}", &["local-storage"]),
+            ("cluster: {storage: {disabled: true}}", &[]),
         ];
         for (patch, expected) in table {
             assert_eq!(restarts(&old, &render(patch, &node())), *expected, "{patch}");

@@ -34,8 +34,16 @@ pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
                     tracing::warn!(%error, "the gateway's Services may be left");
                 }
             }
-            // The pod network changes only with a reboot, and the others leave nothing.
-            Some(Switch::PodNetwork | Switch::LoadBalancer | Switch::Gateway) | None => {}
+            Some(Switch::Storage) if !matches!(config.role, Role::Worker) => {
+                if let Err(error) = clean_up(machine, spec).await {
+                    tracing::warn!(%error, "the storage classes may be left");
+                }
+            }
+            // The pod network changes only with a reboot, volumes keep their data, and the others leave nothing.
+            Some(
+                Switch::PodNetwork | Switch::LoadBalancer | Switch::StorageLayer | Switch::Gateway | Switch::Storage,
+            )
+            | None => {}
         }
         files::remove(&machine.paths.at(spec.args_file()))?;
         // This only lifts the stop: the service starts once it has arguments again.

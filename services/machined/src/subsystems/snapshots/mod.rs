@@ -3,12 +3,11 @@
 //! The only state is the destination itself: a snapshot is due if it has none from the current period of the schedule.
 //! That covers restarts, missed times and changes of the leader, who alone writes to the bucket.
 
+mod bucket;
 mod directory;
 pub(crate) mod fetch;
 mod plan;
 mod quota;
-mod s3;
-mod signature;
 mod take;
 
 use std::collections::BTreeMap;
@@ -214,7 +213,7 @@ impl<'a> Destination<'a> {
     async fn get(self, paths: &Paths, name: &str) -> Result<Chunks, Failure> {
         match self {
             Self::Directory(path) => Ok(directory::get(&paths.at(path).join(name)).await?),
-            Self::Bucket(bucket) => s3::get(paths, bucket, name).await,
+            Self::Bucket(bucket) => bucket::get(paths, bucket, name).await,
         }
     }
 
@@ -222,21 +221,21 @@ impl<'a> Destination<'a> {
     async fn list(self, paths: &Paths, cluster: &str) -> Result<Vec<String>, Failure> {
         match self {
             Self::Directory(path) => Ok(directory::list(&paths.at(path)).await?),
-            Self::Bucket(bucket) => s3::list(paths, bucket, cluster).await,
+            Self::Bucket(bucket) => bucket::list(paths, bucket, cluster).await,
         }
     }
 
     async fn put(self, paths: &Paths, name: &str, snapshot: Snapshot) -> Result<(), Failure> {
         match self {
             Self::Directory(path) => Ok(directory::put(&paths.at(path), name, snapshot).await?),
-            Self::Bucket(bucket) => s3::put(paths, bucket, name, snapshot).await,
+            Self::Bucket(bucket) => bucket::put(paths, bucket, name, snapshot).await,
         }
     }
 
     async fn delete(self, paths: &Paths, name: &str) -> Result<(), Failure> {
         match self {
             Self::Directory(path) => Ok(directory::delete(&paths.at(path).join(name)).await?),
-            Self::Bucket(bucket) => s3::delete(paths, bucket, name).await,
+            Self::Bucket(bucket) => bucket::delete(paths, bucket, name).await,
         }
     }
 }

@@ -8,7 +8,7 @@ use jiff::civil::DateTime;
 use jiff::tz::Offset;
 
 /// The basic format of ISO 8601, which sorts by time and has no character that needs escaping.
-pub(super) const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
+const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
 pub(super) fn name(cluster: &str, time: Timestamp) -> String {
     format!("{cluster}-{}.snapshot", time.strftime(TIME_FORMAT))

@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::{CLASS, GPUS, RESOURCE, add_gpu, add_gpus, clear, index_of};
 use crate::context::Context;
+use crate::scenarios::pods::local_storage;
 use crate::support::device_lab::{Inside, Lab, Request, pod, with_lab};
 use crate::support::packages;
 
@@ -65,6 +66,8 @@ fn converse(artifacts: Artifacts) -> Result<(String, Vec<String>)> {
             calls.sort_by_key(|call| call.contains("resource="));
             transcript.extend(calls.iter().map(|call| format!("  {call}")));
         }
+        // The other built-in plugin, while this kubelet runs.
+        local_storage::with_any_kubelet(lab.context)?;
         Ok((lab.node()?["status"]["nodeInfo"]["kubeletVersion"].to_string(), transcript))
     })
 }

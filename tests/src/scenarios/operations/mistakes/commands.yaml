@@ -4,7 +4,8 @@ harmless: [
   boot-report, check-ingress, completion, credentials revoked, dashboard, describe device, disks, dmesg, events,
   gen addon, gen config, gen manifest, gen schema, gen secrets, gen upgrade-key, get config, get devices, get layers,
   health, images list, kubeconfig, links, logs, memory, mounts, netstat, pcap, processes, services list, store backups,
-  store fetch, store members, store snapshot, store status, support, time, token list, validate, version
+  store fetch, store members, store snapshot, store status, support, time, token list, validate, version,
+  volumes backups, volumes list
   ]
 
 mutating:
@@ -124,6 +125,29 @@ mutating:
     call: ImagePull
     misspelt: [-n $FIRST 127.0.0.1:1/App::v1, invalid]
     again: refused
+
+  # The cluster has no bucket, so only the refusals of these three are here.
+  - command: volumes backup
+    meant: -n $FIRST default/data
+    call: VolumeBackUp
+    misspelt: [data, with its namespace]
+    mistakes: [[-n $WORKER default/data, control-plane], [default/Data, not the name of a claim]]
+    again: needs cluster.storage.backups
+
+  - command: volumes restore
+    meant: -n $FIRST default/data --backup $WORKER/default/data/pvc-1/20260102T030405Z
+    call: VolumeRestore
+    misspelt: [--yes default/data --backup 20260102T030405Z, is not of the form]
+    mistakes: [[--yes default/data, needs cluster.storage.backups]]
+    asks: replace any content of default/data by the backup
+    again: needs cluster.storage.backups
+
+  - command: volumes move
+    meant: -n $FIRST default/data --to $WORKER
+    call: VolumeMove
+    misspelt: [default/data $WORKER, unexpected argument]
+    mistakes: [[-n $WORKER default/data --to $FIRST, control-plane]]
+    again: needs cluster.storage.backups
 
   - command: token create
     meant: --ttl 1h

@@ -74,7 +74,7 @@ def plain(name):
 
 def differences(name, their_name, seen):
     """Compares two types and all that they contain. The names of types are not on the wire."""
-    if (name, their_name) in seen:
+    if (name, their_name) in seen or (name == their_name and name.startswith(".google.protobuf.")):
         return
     seen.add((name, their_name))
     ours, theirs = our_types[name], their_types[their_name]

@@ -1,0 +1,152 @@
+//! Snapshots and backups of a volume with one large file of random bytes, which this process writes through the root
+//! directory of the volume's pod.
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, anyhow};
+use fuzzing::Random;
+use serde_json::Value;
+use tests::context::Context;
+use tests::report::line;
+use tests::support::{postgres, volumes};
+
+use super::{CLUSTER, IDLE, wait_for_pods, wait_until_gone};
+
+const TARGET_STALL_MILLISECONDS: f64 = 100.0;
+const TARGET_PERCENT_OF_RESTIC: f64 = 5.0;
+/// As in PostgreSQL.
+const PAGE: usize = 8192;
+const MIB: usize = 1 << 20;
+const SNAPSHOTS: usize = 3;
+/// The time for which writes are watched before each snapshot.
+const QUIET: Duration = Duration::from_secs(2);
+const BACKUP_MIB: usize = 512;
+
+pub fn stall(context: &Context, gibibytes: usize) -> Result<()> {
+    let name = format!("{CLUSTER}-stall");
+    let mut random = Random(1);
+    let (_, file) = filled_volume(context, &name, "10Gi", gibibytes * 1024, &mut random)?;
+    let pages = gibibytes * 1024 * MIB / PAGE;
+    let (mut quiet, mut during) = (Vec::new(), Vec::new());
+    for number in 0..SNAPSHOTS {
+        quiet.push(longest_write(&file, pages, &mut random, || {
+            std::thread::sleep(QUIET);
+            Ok(())
+        })?);
+        let snapshot = format!("stall-{number}");
+        during.push(longest_write(&file, pages, &mut random, || {
+            volumes::create(context, &[volumes::snapshot(&snapshot, &name)])?;
+            volumes::wait_for_snapshot(context, &snapshot)
+        })?);
+        context.kubectl(&format!("delete volumesnapshot {snapshot} --wait=false"))?;
+        wait_until_gone(context, "localsnapshots")?;
+    }
+    println!("synced writes of random pages to a volume of 10 GiB with {gibibytes} GiB of data");
+    println!("  the longest, in ms: {quiet:.1?} before the snapshots, {during:.1?} during them");
+    line("longest during a snapshot, ms", during.into_iter().fold(0.0, f64::max), TARGET_STALL_MILLISECONDS);
+    Ok(())
+}
+
+/// Overwrites and syncs pages while `work` runs, and returns the milliseconds of the slowest.
+fn longest_write(file: &File, pages: usize, random: &mut Random, work: impl FnOnce() -> Result<()>) -> Result<f64> {
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            let mut longest = Duration::ZERO;
+            while !is_done.load(Ordering::Relaxed) {
+                let start = Instant::now();
+                overwrite(file, random.below(pages), random)?;
+                file.sync_data()?;
+                longest = longest.max(start.elapsed());
+            }
+            anyhow::Ok(longest.as_secs_f64() * 1e3)
+        });
+        let outcome = work();
+        is_done.store(true, Ordering::Relaxed);
+        outcome.and(writer.join().map_err(|_| anyhow!("the writer panicked"))?)
+    })
+}
+
+pub fn backup(context: &Context) -> Result<()> {
+    let (_, restic) = image::files_of(&["restic"], &["usr/bin/restic"])?.pop().context("restic")?;
+    let restic = || {
+        let mut command = Command::new(&restic);
+        command.env("RESTIC_PASSWORD", "of-the-benchmark").args(["--no-cache", "--quiet", "--repo"]);
+        command.arg(context.cluster.folder.join("restic"));
+        command
+    };
+    image::run(restic().arg("init"))?;
+    let name = format!("{CLUSTER}-backup");
+    let mut random = Random(2);
+    let (path, file) = filled_volume(context, &name, "1Gi", BACKUP_MIB, &mut random)?;
+    let both = || -> Result<[f64; 2]> {
+        volumes::cortenctl(context, &format!("backup default/{name}"))?;
+        let status = &volumes::local_volume(context, &name)?["status"];
+        let ours = status["backup"]["sentBytes"].as_f64().with_context(|| format!("no bytes in {status}"))?;
+        let said = restic().args(["backup", "--json", "--stdin"]).stdin(File::open(&path)?).output()?;
+        let failure = || format!("restic says: {}", String::from_utf8_lossy(&said.stderr));
+        let summary: Value = serde_json::from_slice(&said.stdout).with_context(failure)?;
+        Ok([ours / 1e6, summary["data_added_packed"].as_f64().with_context(failure)? / 1e6])
+    };
+    let [ours_first, theirs_first] = both()?;
+    let pages = BACKUP_MIB * MIB / PAGE;
+    for hundred in 0..pages / 100 {
+        overwrite(&file, hundred * 100 + random.below(100), &mut random)?;
+    }
+    file.sync_all()?;
+    let [ours, theirs] = both()?;
+    println!("backups of a file of {BACKUP_MIB} MiB send {ours_first:.1} MB, and with restic {theirs_first:.1} MB");
+    println!("  after 1 % of its pages have changed: {ours:.1} MB, and with restic {theirs:.1} MB");
+    line("second backup, % of restic's", 100.0 * ours / theirs, TARGET_PERCENT_OF_RESTIC);
+    Ok(())
+}
+
+/// Starts a pod with a new claim of the default class, and writes the file.
+fn filled_volume(
+    context: &Context,
+    name: &str,
+    size: &str,
+    mebibytes: usize,
+    random: &mut Random,
+) -> Result<(PathBuf, File)> {
+    volumes::create(context, &[volumes::claim(name, None, size), postgres::pod(name, IDLE)])?;
+    wait_for_pods(context)?;
+    let path = process_of(name)?.join("root/data/file");
+    let mut file = File::create(&path).with_context(|| path.display().to_string())?;
+    let mut buffer = vec![0; MIB];
+    for _ in 0..mebibytes {
+        fill(&mut buffer, random);
+        file.write_all(&buffer)?;
+    }
+    file.sync_all()?;
+    Ok((path, file))
+}
+
+/// Returns the directory in /proc of a pod's container.
+fn process_of(pod: &str) -> Result<PathBuf> {
+    let variable = format!("HOSTNAME={pod}");
+    let has_variable = |process: &Path| {
+        let environment = fs::read(process.join("environ")).unwrap_or_default();
+        environment.split(|byte| *byte == 0).any(|entry| entry == variable.as_bytes())
+    };
+    let mut processes = fs::read_dir("/proc")?.flatten().map(|entry| entry.path());
+    processes.find(|process| has_variable(process)).with_context(|| format!("no process has {variable}"))
+}
+
+fn overwrite(file: &File, page: usize, random: &mut Random) -> Result<()> {
+    let mut content = [0; PAGE];
+    fill(&mut content, random);
+    Ok(file.write_all_at(&content, u64::try_from(page * PAGE)?)?)
+}
+
+fn fill(buffer: &mut [u8], random: &mut Random) {
+    for word in buffer.chunks_exact_mut(8) {
+        word.copy_from_slice(&random.next_u64().to_le_bytes());
+    }
+}

@@ -1,0 +1,121 @@
+//! The targets of `local-storage`, each beside its peer, on the worker of a cluster in namespaces whose DATA is XFS.
+
+mod files;
+mod pgbench;
+mod pods;
+
+use std::path::PathBuf;
+use std::time::Instant;
+
+use anyhow::{Context as _, Result, ensure};
+use clap::ValueEnum;
+use qemu::{Artifacts, DriverName, Hardware, down, up};
+use serde_json::json;
+use tests::context::Context;
+use tests::support::seaweedfs::SeaweedFs;
+use tests::support::{postgres, volumes};
+use tokio::runtime::Runtime;
+
+const CLUSTER: &str = "storagebench";
+/// A snapshot counts in full beside its volume, and a part of the disk is never offered. The file is sparse.
+const DATA_GIB: u64 = 32;
+/// The script of a pod that only holds its volumes.
+const IDLE: &str = "exec sleep infinity";
+
+#[derive(clap::Args)]
+pub struct Options {
+    /// The program `corten` to measure, such as a release build; by default this checkout's development build.
+    #[arg(long)]
+    corten: Option<PathBuf>,
+    /// GiB of data in the volume of 10 GiB whose snapshots are taken. This host needs that much free disk.
+    #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u8).range(1..=9))]
+    filled: u8,
+    /// Parts to run; all by default.
+    #[arg(value_enum)]
+    parts: Vec<Part>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Part {
+    /// The time until a pod with a new claim runs, beside one with an emptyDir.
+    Start,
+    /// The memory of the service with 100 volumes.
+    Memory,
+    /// pgbench on images with ext4 and XFS, beside a directory.
+    Pgbench,
+    /// The longest write during a snapshot of 10 GiB.
+    Stall,
+    /// The bytes of a second backup, beside restic.
+    Backup,
+}
+
+pub fn run(runtime: &Runtime, options: &Options) -> Result<()> {
+    let parts = if options.parts.is_empty() { Part::value_variants() } else { &options.parts[..] };
+    let weed = parts.contains(&Part::Backup).then(|| SeaweedFs::program()?.context("backups need micromamba"));
+    let weed = weed.transpose()?;
+    let artifacts = Artifacts::build_named(&Hardware::default(), CLUSTER, options.corten.clone())?;
+    down::down(CLUSTER)?;
+    let mut cluster = up::configure(CLUSTER, DriverName::Namespace, 2, &artifacts)?;
+    cluster.xfs_data = Some(DATA_GIB);
+    cluster.save()?;
+    let mut failed = Vec::new();
+    Context { cluster, artifacts }.run_and_remove(|context| {
+        let s3 = weed.as_deref().map(|weed| SeaweedFs::start(context, weed)).transpose()?;
+        boot(context, s3.as_ref()).inspect_err(|_| volumes::explain(context))?;
+        for part in parts {
+            let outcome = match part {
+                Part::Start => pods::start(runtime, context),
+                Part::Memory => pods::memory(context),
+                Part::Pgbench => pgbench::run(context),
+                Part::Stall => files::stall(context, options.filled.into()),
+                Part::Backup => files::backup(context),
+            };
+            if let Err(error) = outcome {
+                volumes::explain(context);
+                println!("{part:?} has failed: {error:#}");
+                failed.push(part);
+            }
+            clear(context).inspect_err(|_| volumes::explain(context))?;
+        }
+        Ok(())
+    })?;
+    ensure!(failed.is_empty(), "these parts have failed: {failed:?}");
+    Ok(())
+}
+
+fn boot(context: &Context, s3: Option<&SeaweedFs>) -> Result<()> {
+    if let Some(s3) = s3 {
+        context.patch_configs(&json!({"cluster": {"storage": {"backups": s3.settings("@yearly", 2)}}}))?;
+    }
+    up::boot(&context.cluster, &context.artifacts, Instant::now())?;
+    postgres::import(context)?;
+    volumes::wait_for_classes(context)?;
+    context.kubectl(&format!("cordon {}", context.node().name))?;
+    volumes::create(context, &[volumes::xfs_class()])
+}
+
+/// Waits until the worker has erased all volumes, which would disturb the next part.
+fn clear(context: &Context) -> Result<()> {
+    for resource in ["pods", "persistentvolumeclaims"] {
+        context.kubectl(&format!("delete --raw /api/v1/namespaces/default/{resource}"))?;
+    }
+    context.kubectl("delete volumesnapshots --all --wait=false")?;
+    wait_until_gone(context, "pods,persistentvolumeclaims,localvolumes,localsnapshots")
+}
+
+fn wait_until_gone(context: &Context, resources: &str) -> Result<()> {
+    volumes::wait(context, &format!("the end of all {resources}"), || {
+        let left = context.kubectl(&format!("get {resources} -o name"))?;
+        ensure!(left.is_empty(), "{left}");
+        Ok(())
+    })
+}
+
+fn wait_for_pods(context: &Context) -> Result<()> {
+    context.kubectl("wait --for=condition=Ready pods --all --timeout=120s").map(drop)
+}
+
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
+}

@@ -1,0 +1,96 @@
+//! What volumes cost a pod at its start, and the service in memory.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+use client::resource::{PERSISTENTVOLUMECLAIMS, PODS};
+use client::{Changes, Client, Informer, InformerParams};
+use serde_json::{Value, json};
+use tests::context::Context;
+use tests::report::line;
+use tests::support::{postgres, volumes};
+use tokio::runtime::Runtime;
+
+use super::{IDLE, median, wait_for_pods};
+
+const TARGET_LATER_MILLISECONDS: f64 = 250.0;
+const TARGET_ANONYMOUS_MB: f64 = 5.0;
+const ROUNDS: usize = 15;
+const PODS_WITH_VOLUMES: usize = 10;
+const VOLUMES_PER_POD: usize = 10;
+const START_LIMIT: Duration = Duration::from_secs(60);
+/// Time for the last statuses to be written.
+const REST: Duration = Duration::from_secs(10);
+const DEFAULT: Option<&str> = Some("default");
+
+pub fn start(runtime: &Runtime, context: &Context) -> Result<()> {
+    let [plain, claimed] = runtime.block_on(start_in_turn(context))?.map(median);
+    println!("a pod runs after {plain:.0} ms with an emptyDir, {claimed:.0} ms with a new claim; medians of {ROUNDS}");
+    line("later with a new claim of 1 GiB, ms", claimed - plain, TARGET_LATER_MILLISECONDS);
+    Ok(())
+}
+
+async fn start_in_turn(context: &Context) -> Result<[Vec<f64>; 2]> {
+    let client = Client::from_kubeconfig(&context.cluster.kubeconfig())?;
+    let informer = Informer::start(client.clone(), PODS, InformerParams::default());
+    tokio::time::timeout(START_LIMIT, informer.synced()).await.context("the list of pods")?;
+    let mut changes = informer.subscribe();
+    let mut times = [Vec::new(), Vec::new()];
+    for number in 0..2 * (ROUNDS + 1) {
+        let name = format!("start-{number}");
+        let started = time_to_running(&client, &mut changes, &name, number % 2 == 1);
+        let time =
+            tokio::time::timeout(START_LIMIT, started).await.with_context(|| format!("{name} does not run"))??;
+        // The first of each kind pays for lazy initialization.
+        if number >= 2 {
+            times[number % 2].push(time.as_secs_f64() * 1e3);
+        }
+    }
+    Ok(times)
+}
+
+async fn time_to_running(client: &Client, changes: &mut Changes, name: &str, has_claim: bool) -> Result<Duration> {
+    let mut pod = postgres::pod(name, IDLE);
+    let start = Instant::now();
+    if has_claim {
+        client.create(PERSISTENTVOLUMECLAIMS, DEFAULT, &volumes::claim(name, None, "1Gi")).await?;
+    } else {
+        pod["spec"]["volumes"] = json!([{"name": "data", "emptyDir": {}}]);
+    }
+    client.create(PODS, DEFAULT, &pod).await?;
+    loop {
+        let change = changes.recv().await.context("the watch ended")?;
+        if change.object()["metadata"]["name"] == name && change.object()["status"]["phase"] == "Running" {
+            return Ok(start.elapsed());
+        }
+    }
+}
+
+pub fn memory(context: &Context) -> Result<()> {
+    let before = anonymous_megabytes(context)?;
+    let mut objects = Vec::new();
+    for number in 0..PODS_WITH_VOLUMES {
+        let claims: Vec<String> = (0..VOLUMES_PER_POD).map(|index| format!("memory-{number}-{index}")).collect();
+        let mut pod = postgres::pod(&format!("memory-{number}"), IDLE);
+        let volume = |name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
+        pod["spec"]["volumes"] = claims.iter().map(volume).collect();
+        let mount = |name| json!({"name": name, "mountPath": format!("/{name}")});
+        pod["spec"]["containers"][0]["volumeMounts"] = claims.iter().map(mount).collect();
+        objects.extend(claims.iter().map(|name| volumes::claim(name, None, "16Mi")));
+        objects.push(pod);
+    }
+    volumes::create(context, &objects)?;
+    wait_for_pods(context)?;
+    std::thread::sleep(REST);
+    println!("local-storage on the worker has {before:.1} MB of anonymous memory without volumes");
+    let what = format!("with {} mounted volumes, MB", PODS_WITH_VOLUMES * VOLUMES_PER_POD);
+    line(&what, anonymous_megabytes(context)?, TARGET_ANONYMOUS_MB);
+    Ok(())
+}
+
+fn anonymous_megabytes(context: &Context) -> Result<f64> {
+    let worker = context.cluster.nodes.last().context("a worker")?;
+    let processes: Vec<Value> = serde_json::from_str(&context.cortenctl_on(worker, &["processes", "-o", "json"])?)?;
+    let service = processes.iter().find(|process| process["name"] == "local-storage");
+    Ok(service.and_then(|service| service["anonymousBytes"].as_f64()).context("local-storage does not run")? / 1e6)
+}

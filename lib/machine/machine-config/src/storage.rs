@@ -1,0 +1,105 @@
+//! The section `cluster.storage`: the built-in storage driver and the backups of its volumes.
+
+use storage_api::Backups;
+
+use crate::reader::Map;
+use crate::snapshots;
+use crate::values::{self, Invalid};
+
+const SCHEDULE: &str = "@daily";
+const RETENTION: u32 = 7;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Storage {
+    pub enabled: bool,
+    pub snapshot_controller: bool,
+    pub backups: Option<Backups>,
+}
+
+impl Default for Storage {
+    fn default() -> Self {
+        Storage { enabled: true, snapshot_controller: true, backups: None }
+    }
+}
+
+pub(crate) fn read(map: Map<'_>) -> Storage {
+    let enabled = !map.optional("disabled").and_then(|f| f.boolean()).unwrap_or(false);
+    let snapshot_controller = map.optional("snapshotController").and_then(|f| f.boolean()).unwrap_or(true);
+    let backups = map.optional("backups").and_then(|f| backups(f.map()));
+    map.finish();
+    Storage { enabled, snapshot_controller, backups }
+}
+
+fn backups(map: Map<'_>) -> Option<Backups> {
+    let checked = |text: &str| snapshots::schedule(text).map(|_| text.to_owned());
+    let schedule = map.optional("schedule").and_then(|f| f.parse(checked)).unwrap_or_else(|| SCHEDULE.to_owned());
+    let retention = map.optional("retention").and_then(|f| f.number(1, 10_000)).unwrap_or(RETENTION);
+    let encryption_key = map.required("encryptionKey").and_then(|f| f.parse_secret(encryption_key));
+    let s3 = map.required("s3").and_then(|f| snapshots::bucket(f.map()));
+    map.finish();
+    Some(Backups { schedule, retention, encryption_key: encryption_key?, s3: s3? })
+}
+
+fn encryption_key(text: &str) -> Result<[u8; 32], Invalid> {
+    let key = values::base64(text).ok().and_then(|bytes| bytes.try_into().ok());
+    key.ok_or_else(|| "must be 32 random bytes in base64, as from `head -c 32 /dev/urandom | base64`".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Document;
+    use crate::tests::documents;
+
+    const KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=";
+
+    fn with(section: &str) -> Document {
+        let patch = format!("cluster: {{storage: {{{section}}}}}");
+        Document::read("c", &documents().worker).unwrap().patch("p", &patch).unwrap()
+    }
+
+    fn backups_with(key: &str, account: &str) -> Document {
+        let s3 = format!("endpoint: 'https://s3.example', bucket: b, accessKey: id-{account}, secretKey: s-{account}");
+        with(&format!("backups: {{encryptionKey: '{key}', s3: {{{s3}}}}}"))
+    }
+
+    #[test]
+    fn storage_is_on_and_backups_have_defaults() {
+        let of = |document: Document| crate::parse("c", document.text()).unwrap().cluster.storage;
+        assert_eq!(of(with("")), Storage::default());
+        let off = Storage { enabled: false, snapshot_controller: false, backups: None };
+        assert_eq!(of(with("disabled: true, snapshotController: false")), off);
+        let backups = of(backups_with(KEY, "73")).backups.unwrap();
+        assert_eq!((&*backups.schedule, backups.retention), ("@daily", 7));
+        assert_eq!(&backups.encryption_key, b"0123456789abcdef0123456789abcdef");
+    }
+
+    #[test]
+    fn mistakes_are_named_without_the_key() {
+        for (backups, reason) in [
+            ("encryptionKey: c2hvcnQ=", "head -c 32 /dev/urandom"),
+            ("encryptionKey: c2hvcnQ=!", "head -c 32 /dev/urandom"),
+            ("schedule: daily", "is not a cron schedule"),
+            ("retention: 0", "from 1 to"),
+            ("retention: 1", "cluster.storage.backups.s3: is required"),
+        ] {
+            let problems = with(&format!("backups: {{{backups}}}")).check().unwrap_err().to_string();
+            assert!(problems.contains(reason) && !problems.contains("c2hvcnQ"), "{backups}: {problems}");
+        }
+    }
+
+    #[test]
+    fn keys_are_secret_and_only_the_access_keys_may_differ() {
+        let redacted = backups_with(KEY, "73").redacted().text;
+        assert!([KEY, "id-73", "s-73"].iter().all(|secret| !redacted.contains(secret)), "{redacted}");
+        let of = |key, account| {
+            backups_with(key, account)
+                .cluster_settings()
+                .into_iter()
+                .filter(|(path, _)| path.starts_with("cluster.storage"))
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(of(KEY, "1"), of(KEY, "2"));
+        assert_ne!(of(KEY, "1"), of("ODEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=", "1"));
+    }
+}

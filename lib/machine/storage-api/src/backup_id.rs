@@ -1,0 +1,88 @@
+//! The name of a backup.
+
+use std::fmt;
+use std::str::FromStr;
+
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
+use serde::{Deserialize, Serialize};
+
+/// `NODE/NAMESPACE/CLAIM/VOLUME/TIME`, which is also its path in the bucket. The node comes first, so that a server can
+/// confine each to its own folder.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct BackupId {
+    pub node: String,
+    pub namespace: String,
+    pub claim: String,
+    pub volume: String,
+    /// The moment of its snapshot, in whole seconds.
+    pub time: Timestamp,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("is not of the form NODE/NAMESPACE/CLAIM/VOLUME/TIME, which `cortenctl volumes backups` lists")]
+pub struct InvalidBackupId;
+
+impl fmt::Display for BackupId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let BackupId { node, namespace, claim, volume, time } = self;
+        write!(f, "{node}/{namespace}/{claim}/{volume}/{}", time.strftime("%Y%m%dT%H%M%SZ"))
+    }
+}
+
+impl FromStr for BackupId {
+    type Err = InvalidBackupId;
+
+    fn from_str(text: &str) -> Result<Self, InvalidBackupId> {
+        let parts: Vec<&str> = text.split('/').collect();
+        let [node, namespace, claim, volume, time] = parts[..] else { return Err(InvalidBackupId) };
+        let time = time.strip_suffix('Z').and_then(|time| time.parse::<DateTime>().ok()).ok_or(InvalidBackupId)?;
+        let time = Offset::UTC.to_timestamp(time).map_err(|_| InvalidBackupId)?;
+        let [node, namespace, claim, volume] = [node, namespace, claim, volume].map(str::to_owned);
+        let id = BackupId { node, namespace, claim, volume, time };
+        // A tenant may write one, and its namespace decides who may have the data.
+        let is_valid = parts.iter().all(|part| is_name(part)) && id.to_string() == text;
+        if is_valid { Ok(id) } else { Err(InvalidBackupId) }
+    }
+}
+
+fn is_name(text: &str) -> bool {
+    text.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && text.len() <= 253
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+}
+
+impl TryFrom<String> for BackupId {
+    type Error = InvalidBackupId;
+
+    fn try_from(text: String) -> Result<Self, InvalidBackupId> {
+        text.parse()
+    }
+}
+
+impl From<BackupId> for String {
+    fn from(id: BackupId) -> String {
+        id.to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_plain_names_and_one_form_of_time_are_read() {
+        for (text, is_valid) in [
+            ("n1/shop/data.db-0/pvc-1/20260102T030405Z", true),
+            ("n1/shop/data/pvc-1/2026-01-02T03:04:05Z", false),
+            ("n1/shop/../pvc-1/20260102T030405Z", false),
+            ("n1/shop//pvc-1/20260102T030405Z", false),
+            ("n1/shop/a?b/pvc-1/20260102T030405Z", false),
+            ("shop/data/pvc-1/20260102T030405Z", false),
+        ] {
+            assert_eq!(text.parse::<BackupId>().ok().map(String::from).as_deref(), is_valid.then_some(text));
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Makes a backup, one segment at a time.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use s3::Payload;
+use storage_api::BackupId;
+use tokio::task::spawn_blocking;
+
+use crate::error::Error;
+use crate::image::Image;
+use crate::index::Index;
+use crate::keys::Keys;
+use crate::manifest::{self, About, Manifest};
+use crate::pack::{self, BLOCK_BYTES, BLOCKS, Pack, SEGMENT_BYTES};
+use crate::repository::Repository;
+use crate::segment::{Segment, ZEROS};
+
+impl Repository {
+    /// Backs up `image`, which must not change meanwhile, and returns the bytes sent. `index` is a file that stays with
+    /// the volume; it is made if it is missing. The volume must not be pruned at the same time.
+    ///
+    /// # Errors
+    /// The ID is taken, the image is unreadable or smaller than `about` says, or the bucket fails or does not keep what
+    /// it was given. The next backup goes on from there.
+    pub async fn back_up(&self, id: &BackupId, about: &About, image: &Path, index: &Path) -> Result<u64, Error> {
+        let folder = manifest::folder(id);
+        if self.backups_in(&folder).await?.iter().any(|old| manifest::name(old) == manifest::name(id)) {
+            return Err(Error::Exists(id.to_string()));
+        }
+        let (manifest, sent) = self.send_packs(&folder, *about, image, index).await?;
+        // Hours may have passed since the first listing.
+        let listed = self.packs_in(&folder).await?;
+        if let Some(lost) = manifest.packs.iter().find(|pack| listed.binary_search(pack).is_err()) {
+            return Err(Error::Lost(lost.name(&folder)));
+        }
+        let (keys, name) = (self.keys.clone(), manifest::name(id));
+        let payload = spawn_blocking(move || keys.seal(&name, &manifest.encode())).await??;
+        let name = manifest::name(id);
+        let stored = self.store(&name, &payload).await;
+        if matches!(stored, Err(Error::Changed(_))) {
+            self.bucket.delete(&name).await?;
+        }
+        Ok(sent + stored?)
+    }
+
+    async fn send_packs(
+        &self,
+        folder: &str,
+        about: About,
+        image: &Path,
+        index: &Path,
+    ) -> Result<(Manifest, u64), Error> {
+        let listed = self.packs_in(folder).await?;
+        let (keys, owned, image, index) = (self.keys.clone(), folder.to_owned(), image.to_owned(), index.to_owned());
+        let mut scanner = spawn_blocking(move || {
+            let image = Image::open(&image, false, about.bytes)?;
+            let index = Index::open(&index, keys.clone(), owned.clone()).map_err(Error::file(&index))?;
+            let buffer = vec![0; BLOCKS + SEGMENT_BYTES];
+            let run = rand::random();
+            Ok::<_, Error>(Scanner { keys, folder: owned, run, listed, image, index, buffer, pending: None })
+        })
+        .await??;
+        // An image that is being grown is larger than its volume. None of it is left out.
+        let mut manifest = Manifest { about: About { bytes: scanner.image.bytes, ..about }, packs: Vec::new() };
+        let mut sent = 0;
+        loop {
+            let step;
+            (step, scanner) = spawn_blocking(move || (scanner.step(), scanner)).await?;
+            let Some(Step { packs, upload }) = step? else { return Ok((manifest, sent)) };
+            if let Some((name, payload)) = upload {
+                sent += self.store(&name, &payload).await?;
+            }
+            manifest.packs.extend(packs);
+        }
+    }
+
+    /// Uploads an object and reads it back. Returns its size.
+    async fn store(&self, name: &str, payload: &Payload) -> Result<u64, Error> {
+        self.bucket.put(name, payload).await?;
+        match self.bucket.get(name, payload.bytes().len()).await {
+            Ok(object) if object == payload.bytes() => Ok(object.len() as u64),
+            Ok(_) | Err(s3::Error::TooLarge(_)) => Err(Error::Changed(name.to_owned())),
+            Err(error) if error.is_not_found() => Err(Error::Lost(name.to_owned())),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+/// The part of a backup that needs the disk and the processor.
+struct Scanner {
+    keys: Arc<Keys>,
+    folder: String,
+    run: u64,
+    /// The packs in the bucket, sorted.
+    listed: Vec<Pack>,
+    image: Image,
+    index: Index,
+    /// As [`pack::encode`] wants it.
+    buffer: Vec<u8>,
+    /// The record of the last step. It must not be in the index before its pack has been read back.
+    pending: Option<(u32, Segment)>,
+}
+
+/// What one segment needs.
+struct Step {
+    packs: Vec<Pack>,
+    upload: Option<(String, Payload)>,
+}
+
+impl Scanner {
+    /// Looks at the next segment. The upload of the last step must have succeeded.
+    fn step(&mut self) -> Result<Option<Step>, Error> {
+        // A full disk is no reason to go without a backup.
+        if let Some((number, segment)) = self.pending.take()
+            && let Err(error) = self.index.write(number, &segment)
+        {
+            tracing::warn!("the index of {}: {error}; segment {number} will be sent again", self.folder);
+        }
+        let data = &mut self.buffer[BLOCKS..];
+        let Some(number) = self.image.read_next(data)? else { return Ok(None) };
+        let hash = |block| if pack::is_zeros(block) { ZEROS } else { self.keys.hash(block) };
+        let hashes = data.chunks_exact(BLOCK_BYTES).map(hash).collect();
+        let old = self.index.read(number).unwrap_or_default();
+        let (mut new, entries) = old.next(hashes, |pack| self.listed.binary_search(&pack).is_ok());
+        let mut upload = None;
+        if let Some((entries, layer)) = entries.zip(new.layers.last_mut()) {
+            layer.pack = Pack { segment: number, run: self.run, bytes: 0 };
+            let name = layer.pack.name(&self.folder);
+            let payload = self.keys.seal(&name, pack::encode(&entries, &mut self.buffer))?;
+            layer.pack.bytes = payload.bytes().len() as u32;
+            upload = Some((name, payload));
+        }
+        let packs = new.layers.iter().map(|layer| layer.pack).collect();
+        self.pending = (new != old).then_some((number, new));
+        Ok(Some(Step { packs, upload }))
+    }
+}

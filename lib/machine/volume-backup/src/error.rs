@@ -1,0 +1,44 @@
+//! What can go wrong.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("the bucket: {0}")]
+    Bucket(#[from] s3::Error),
+    #[error("the bucket has no backup {0}; `cortenctl volumes backups` lists them")]
+    NotFound(String),
+    #[error("the bucket has a backup {0} already; try again in a second")]
+    Exists(String),
+    #[error("{0} is missing from the bucket; the next backup will not need it")]
+    Lost(String),
+    #[error("{0} was written with another encryptionKey")]
+    WrongKey(String),
+    #[error("{0} is damaged, or was written under another name")]
+    Damaged(String),
+    #[error("{0} is damaged, or was written by a newer version of Corten")]
+    Version(String),
+    #[error("{0} came back from the bucket changed; check the server")]
+    Changed(String),
+    #[error("{0} could not be compressed and encrypted")]
+    Seal(String),
+    #[error("{}: {source}", .path.display())]
+    File { path: PathBuf, source: io::Error },
+    #[error("{} has {bytes} bytes, and the volume has {needed}", .path.display())]
+    ShortImage { path: PathBuf, bytes: u64, needed: u64 },
+    #[error("a thread has failed: {0}")]
+    Thread(#[from] tokio::task::JoinError),
+}
+
+impl Error {
+    /// Returns true if there is no such backup. One that lacks a part is another error.
+    #[must_use]
+    pub fn is_not_found(&self) -> bool {
+        matches!(self, Error::NotFound(_))
+    }
+
+    pub(crate) fn file(path: &Path) -> impl Fn(io::Error) -> Error {
+        |source| Error::File { path: path.to_owned(), source }
+    }
+}

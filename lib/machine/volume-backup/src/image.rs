@@ -1,0 +1,98 @@
+//! Reads and writes an image by segments, around its holes and without filling the page cache. All of it blocks.
+
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use nix::errno::Errno;
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+use nix::unistd::{Whence, lseek};
+
+use crate::error::Error;
+use crate::pack::{BLOCK_BYTES, SEGMENT_BYTES, is_zeros};
+
+pub(crate) struct Image {
+    file: File,
+    path: PathBuf,
+    pub(crate) bytes: u64,
+    /// What is left to read of the current range of data. Finding its end takes long in a fragmented file.
+    data: Range<u64>,
+}
+
+impl Image {
+    pub(crate) fn open(path: &Path, is_writable: bool, needed: u64) -> Result<Image, Error> {
+        let file = File::options().read(true).write(is_writable).open(path).map_err(Error::file(path))?;
+        let bytes = file.metadata().map_err(Error::file(path))?.len();
+        if bytes < needed {
+            return Err(Error::ShortImage { path: path.to_owned(), bytes, needed });
+        }
+        // Reading ahead would bring reserved ranges into the cache, where SEEK_DATA takes them for data.
+        let _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_RANDOM);
+        Ok(Image { file, path: path.to_owned(), bytes, data: 0..0 })
+    }
+
+    /// Fills `segment` with the next one that is not all holes, and returns its number.
+    pub(crate) fn read_next(&mut self, segment: &mut [u8]) -> Result<Option<u32>, Error> {
+        self.try_read_next(segment).map_err(Error::file(&self.path))
+    }
+
+    fn try_read_next(&mut self, segment: &mut [u8]) -> io::Result<Option<u32>> {
+        if !self.find_data()? {
+            return Ok(None);
+        }
+        let number = self.data.start / SEGMENT_BYTES as u64;
+        let start = number * SEGMENT_BYTES as u64;
+        let end = start + SEGMENT_BYTES as u64;
+        segment.fill(0);
+        while self.find_data()? && self.data.start < end {
+            let part = self.data.start..self.data.end.min(end);
+            let target = &mut segment[(part.start - start) as usize..(part.end - start) as usize];
+            self.file.read_exact_at(target, part.start)?;
+            self.data.start = part.end;
+        }
+        uncache(&self.file, start..end);
+        Ok(Some(number as u32))
+    }
+
+    /// Moves on to the next range of data if the current one is used up. Returns false at the end.
+    fn find_data(&mut self) -> io::Result<bool> {
+        if self.data.is_empty() {
+            let start = match lseek(&self.file, self.data.end.cast_signed(), Whence::SeekData) {
+                Err(Errno::ENXIO) => return Ok(false),
+                start => start?,
+            };
+            self.data = start.cast_unsigned()..lseek(&self.file, start, Whence::SeekHole)?.cast_unsigned();
+        }
+        Ok(true)
+    }
+
+    /// Writes the blocks of a segment that are not zeros.
+    pub(crate) fn write(&self, number: u32, segment: &[u8]) -> Result<(), Error> {
+        let start = u64::from(number) * SEGMENT_BYTES as u64;
+        let mut offset = start;
+        for run in segment.as_chunks::<BLOCK_BYTES>().0.chunk_by(|one, other| is_zeros(one) == is_zeros(other)) {
+            let bytes = run.as_flattened();
+            if !is_zeros(&run[0]) {
+                let inside = self.bytes.saturating_sub(offset).min(bytes.len() as u64) as usize;
+                self.file.write_all_at(&bytes[..inside], offset).map_err(Error::file(&self.path))?;
+            }
+            offset += bytes.len() as u64;
+        }
+        uncache(&self.file, 0..offset);
+        Ok(())
+    }
+
+    pub(crate) fn sync(&self) -> Result<(), Error> {
+        self.file.sync_all().map_err(Error::file(&self.path))?;
+        uncache(&self.file, 0..self.bytes);
+        Ok(())
+    }
+}
+
+/// Drops the clean pages of a range from the cache, and starts writing the others. It is only advice.
+pub(crate) fn uncache(file: &File, range: Range<u64>) {
+    let bytes = (range.end - range.start).cast_signed();
+    let _ = posix_fadvise(file, range.start.cast_signed(), bytes, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+}

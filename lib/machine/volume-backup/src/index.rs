@@ -1,0 +1,72 @@
+//! The local file that remembers what the bucket has: a record of fixed size for each segment, at its place.
+//!
+//! Each record is true by itself and has its own checksum. So it is replaced in place as soon as its pack is stored,
+//! and never synced: one that is torn, old or foreign only costs an upload.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::Path;
+use std::sync::Arc;
+
+use crate::image::uncache;
+use crate::keys::{HASH_BYTES, Keys};
+use crate::pack::{BLOCKS, Pack};
+use crate::segment::{Layer, MAX_PACKS, Segment};
+
+const LAYER_BYTES: usize = Pack::ENCODED_BYTES + 2;
+const RECORD_BYTES: usize = HASH_BYTES + MAX_PACKS * LAYER_BYTES + BLOCKS + BLOCKS * HASH_BYTES;
+const NO_OWNER: u8 = u8::MAX;
+
+pub(crate) struct Index {
+    file: File,
+    keys: Arc<Keys>,
+    folder: String,
+}
+
+impl Index {
+    pub(crate) fn open(path: &Path, keys: Arc<Keys>, folder: String) -> io::Result<Index> {
+        let file = File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)?;
+        Ok(Index { file, keys, folder })
+    }
+
+    /// Returns `None` unless the record is authentic.
+    pub(crate) fn read(&self, number: u32) -> Option<Segment> {
+        let mut record = vec![0; RECORD_BYTES];
+        self.file.read_exact_at(&mut record, offset(number)).ok()?;
+        uncache(&self.file, 0..offset(number));
+        let (content, checksum) = record.split_last_chunk()?;
+        if *checksum != self.keys.checksum(&self.folder, number, content) {
+            return None;
+        }
+        let (layers, rest) = content.split_at(MAX_PACKS * LAYER_BYTES);
+        let (owners, hashes) = rest.split_at(BLOCKS);
+        let layer = |&[pack @ .., low, high]: &[u8; LAYER_BYTES]| Layer {
+            pack: Pack::decode(pack),
+            entries: u16::from_le_bytes([low, high]),
+        };
+        Some(Segment {
+            layers: layers.as_chunks().0.iter().map(layer).filter(|layer| layer.entries > 0).collect(),
+            owners: owners.iter().map(|owner| Some(*owner).filter(|owner| *owner != NO_OWNER)).collect(),
+            hashes: hashes.as_chunks().0.to_vec(),
+        })
+    }
+
+    pub(crate) fn write(&self, number: u32, segment: &Segment) -> io::Result<()> {
+        let mut record = Vec::with_capacity(RECORD_BYTES);
+        for layer in &segment.layers {
+            record.extend(layer.pack.encode().into_iter().chain(layer.entries.to_le_bytes()));
+        }
+        record.resize(MAX_PACKS * LAYER_BYTES, 0);
+        record.extend(segment.owners.iter().map(|owner| owner.unwrap_or(NO_OWNER)));
+        record.extend_from_slice(segment.hashes.as_flattened());
+        record.extend(self.keys.checksum(&self.folder, number, &record));
+        self.file.write_all_at(&record, offset(number))?;
+        uncache(&self.file, 0..offset(number));
+        Ok(())
+    }
+}
+
+fn offset(number: u32) -> u64 {
+    u64::from(number) * RECORD_BYTES as u64
+}

@@ -1,0 +1,50 @@
+//! Incremental, encrypted backups of volume images in an S3 bucket. Start reading at [`Repository`].
+//!
+//! # Format
+//! An image consists of segments of 16 MiB, and those of blocks of 4 KiB. Below the bucket's prefix lie:
+//!
+//! | object | content |
+//! |---|---|
+//! | `packs/NODE/NAMESPACE/CLAIM/VOLUME/SEGMENT-RUN` | some blocks of one segment |
+//! | `manifests/NODE/NAMESPACE/CLAIM/VOLUME/TIME` | the packs that make up one backup |
+//!
+//! SEGMENT and RUN have 8 and 16 hexadecimal digits. RUN is random for each attempt, so no name is used twice. The
+//! manifest is written last, and its existence is the backup. Numbers are little-endian.
+//!
+//! - A **pack** has a byte for each block of its segment (0 absent, 1 data, 2 zeros), then the blocks of data in order.
+//! - A **manifest** has the image's size (8 bytes) and format (1: ext4, xfs, block, directory, from 0), then for each
+//!   pack its segment (4), run (8) and stored size (4). They are ordered by segment, and then from old to new. A
+//!   segment is restored by laying its packs over zeros in that order.
+//! - Both are stored as a version (1 byte, 1), the key's fingerprint (8), a salt (32), and one frame of zstd under
+//!   AES-256-GCM with a nonce of zeros and those 41 bytes as associated data. The object's key is
+//!   `HMAC(HMAC(encryption_key, "object"), salt + name)`, with SHA-256, so it cannot be read under another name. The
+//!   fingerprint begins `HMAC(encryption_key, "fingerprint")`. Names and sizes are not hidden.
+//!
+//! # Increments
+//! A backup reads all data of the image, and compares keyed hashes of its blocks with a local index, which takes 0.4 %
+//! of that data. Only a cache, the index is believed for a segment if its record is authentic, and for a pack if the
+//! bucket lists it with the right size. All else is sent again. A broken-off backup is resumed in the same way.
+//!
+//! A segment has at most eight packs, each at least half alive: a new pack takes over from those that break the rule.
+//!
+//! New objects are read back. Old packs are not, so damage that keeps their size shows only in a restore.
+//!
+//! Memory is three segments and some 16 bytes for each pack of the volume.
+
+mod back_up;
+mod error;
+mod image;
+mod index;
+mod keys;
+mod manifest;
+mod pack;
+mod prune;
+mod repository;
+mod restore;
+mod segment;
+#[cfg(test)]
+mod tests;
+
+pub use error::Error;
+pub use manifest::About;
+pub use repository::Repository;

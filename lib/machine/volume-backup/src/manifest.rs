@@ -1,0 +1,71 @@
+//! The name and content of a manifest. Pure.
+
+use storage_api::{BackupId, Format};
+
+use crate::pack::Pack;
+
+pub(crate) const TREE: &str = "manifests/";
+/// More than eight packs for each segment of the largest volume need.
+pub(crate) const MAX_OBJECT_BYTES: usize = 160 << 20;
+
+/// What a new volume must be like to take a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct About {
+    pub format: Format,
+    pub bytes: u64,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Manifest {
+    pub(crate) about: About,
+    /// By segment, and then from old to new.
+    pub(crate) packs: Vec<Pack>,
+}
+
+pub(crate) fn name(id: &BackupId) -> String {
+    format!("{TREE}{id}")
+}
+
+/// Returns the folder of the backup's volume in both trees, with a final slash.
+pub(crate) fn folder(id: &BackupId) -> String {
+    format!("{}/{}/{}/{}/", id.node, id.namespace, id.claim, id.volume)
+}
+
+impl Manifest {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let format = match self.about.format {
+            Format::Ext4 => 0,
+            Format::Xfs => 1,
+            Format::Block => 2,
+            Format::Directory => 3,
+        };
+        let packs = self.packs.iter().flat_map(|pack| pack.encode());
+        self.about.bytes.to_le_bytes().into_iter().chain([format]).chain(packs).collect()
+    }
+
+    pub(crate) fn decode(content: &[u8]) -> Option<Manifest> {
+        let (bytes, rest) = content.split_first_chunk()?;
+        let (format, rest) = rest.split_first()?;
+        let format = *[Format::Ext4, Format::Xfs, Format::Block, Format::Directory].get(usize::from(*format))?;
+        let (packs, []) = rest.as_chunks() else { return None };
+        let about = About { format, bytes: u64::from_le_bytes(*bytes) };
+        Some(Manifest { about, packs: packs.iter().copied().map(Pack::decode).collect() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_encoding_is_the_documented_one() {
+        for (format, number) in [(Format::Ext4, 0), (Format::Xfs, 1), (Format::Block, 2), (Format::Directory, 3)] {
+            let packs = vec![Pack { segment: 5, run: 6, bytes: 7 }];
+            let manifest = Manifest { about: About { format, bytes: 256 }, packs };
+            let content = [0, 1, 0, 0, 0, 0, 0, 0, number, 5, 0, 0, 0, 6, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0];
+            assert_eq!(manifest.encode(), content);
+            assert_eq!(Manifest::decode(&content), Some(manifest));
+            assert_eq!(Manifest::decode(&content[..24]), None);
+        }
+    }
+}

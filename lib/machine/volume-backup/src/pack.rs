@@ -1,0 +1,101 @@
+//! The name and content of a pack. Pure.
+
+pub(crate) const BLOCK_BYTES: usize = 4096;
+/// The blocks of a segment.
+pub(crate) const BLOCKS: usize = 4096;
+pub(crate) const SEGMENT_BYTES: usize = BLOCKS * BLOCK_BYTES;
+/// Data that does not compress grows a little.
+pub(crate) const MAX_OBJECT_BYTES: usize = SEGMENT_BYTES + (1 << 20);
+
+/// What a pack says about a block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Entry {
+    Absent = 0,
+    Data = 1,
+    /// Hides the data of an older pack.
+    Zeros = 2,
+}
+
+/// A pack in the folder of a volume.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Pack {
+    pub(crate) segment: u32,
+    pub(crate) run: u64,
+    /// The size of the object.
+    pub(crate) bytes: u32,
+}
+
+impl Pack {
+    pub(crate) const ENCODED_BYTES: usize = 16;
+
+    pub(crate) fn name(self, folder: &str) -> String {
+        format!("packs/{folder}{:08x}-{:016x}", self.segment, self.run)
+    }
+
+    /// Reads an entry of a listing. Returns `None` for any name that [`Self::name`] does not make.
+    pub(crate) fn listed(folder: &str, name: &str, bytes: u64) -> Option<Pack> {
+        let (segment, run) = name.rsplit_once('/')?.1.split_once('-')?;
+        let (segment, run) = (u32::from_str_radix(segment, 16).ok()?, u64::from_str_radix(run, 16).ok()?);
+        Some(Pack { segment, run, bytes: bytes.try_into().ok()? }).filter(|pack| pack.name(folder) == name)
+    }
+
+    pub(crate) fn encode(self) -> [u8; Self::ENCODED_BYTES] {
+        (u128::from(self.segment) | u128::from(self.run) << 32 | u128::from(self.bytes) << 96).to_le_bytes()
+    }
+
+    pub(crate) fn decode(bytes: [u8; Self::ENCODED_BYTES]) -> Pack {
+        let all = u128::from_le_bytes(bytes);
+        Pack { segment: all as u32, run: (all >> 32) as u64, bytes: (all >> 96) as u32 }
+    }
+}
+
+pub(crate) fn is_zeros(block: &[u8]) -> bool {
+    block == [0; BLOCK_BYTES]
+}
+
+/// Makes a pack's content in place. `buffer` has room for the entries, followed by the segment.
+pub(crate) fn encode<'a>(entries: &[Entry], buffer: &'a mut [u8]) -> &'a [u8] {
+    let mut end = BLOCKS;
+    for (block, entry) in entries.iter().enumerate() {
+        buffer[block] = *entry as u8;
+        if *entry == Entry::Data {
+            let start = BLOCKS + block * BLOCK_BYTES;
+            buffer.copy_within(start..start + BLOCK_BYTES, end);
+            end += BLOCK_BYTES;
+        }
+    }
+    &buffer[..end]
+}
+
+/// Lays a pack's content over a segment. Returns `None` if it is malformed.
+pub(crate) fn apply(content: &[u8], segment: &mut [u8]) -> Option<()> {
+    let (entries, data) = content.split_at_checked(BLOCKS)?;
+    let mut data = data.chunks_exact(BLOCK_BYTES);
+    for (entry, block) in entries.iter().zip(segment.chunks_exact_mut(BLOCK_BYTES)) {
+        match [Entry::Absent, Entry::Data, Entry::Zeros].get(usize::from(*entry))? {
+            Entry::Absent => {}
+            Entry::Data => block.copy_from_slice(data.next()?),
+            Entry::Zeros => block.fill(0),
+        }
+    }
+    Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_own_names_are_packs() {
+        let pack = Pack { segment: 10, run: 255, bytes: 7 };
+        assert_eq!(Pack::decode(pack.encode()), pack);
+        for (name, expected) in [
+            ("packs/v/0000000a-00000000000000ff", Some(pack)),
+            ("packs/v/a-ff", None),
+            ("packs/v/x/0000000a-00000000000000ff", None),
+            ("packs/v/notes", None),
+        ] {
+            assert_eq!(Pack::listed("v/", name, 7), expected, "{name}");
+        }
+    }
+}

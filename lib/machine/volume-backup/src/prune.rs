@@ -1,0 +1,69 @@
+//! Deletes old backups of a volume, and the packs that none needs.
+
+use storage_api::BackupId;
+
+use crate::error::Error;
+use crate::manifest;
+use crate::repository::Repository;
+
+impl Repository {
+    /// Keeps `newest` and the backups of its volume before it, `retention` in all, and deletes the older ones and every
+    /// pack that is not needed. The volume must not be backed up at the same time.
+    ///
+    /// Backups that are dated later, by a clock that was or is wrong, are neither counted nor deleted. Those that
+    /// cannot be read, as after a change of the key, expire like others; while one is kept, no pack is deleted.
+    ///
+    /// # Errors
+    /// The bucket fails, or does not list `newest`.
+    pub async fn prune(&self, newest: &BackupId, retention: u32) -> Result<(), Error> {
+        let folder = manifest::folder(newest);
+        let all = self.backups_in(&folder).await?;
+        let (expired, kept) = split(&all, newest, retention).ok_or_else(|| Error::NotFound(newest.to_string()))?;
+        // Manifests go first, so that an interruption leaves no backup without its packs.
+        for id in expired {
+            self.bucket.delete(&manifest::name(id)).await?;
+        }
+        let mut unused = self.packs_in(&folder).await?;
+        for id in kept {
+            let mut needed = match self.manifest(id).await {
+                Err(error @ (Error::WrongKey(_) | Error::Damaged(_) | Error::Version(_))) => {
+                    tracing::warn!("no pack of {folder} is deleted until this backup expires: {error}");
+                    return Ok(());
+                }
+                manifest => manifest?.packs,
+            };
+            // By name: a listing with a wrong size is no reason to delete.
+            needed.sort_unstable();
+            unused.retain(|pack| {
+                needed.binary_search_by_key(&(pack.segment, pack.run), |one| (one.segment, one.run)).is_err()
+            });
+        }
+        for pack in unused {
+            self.bucket.delete(&pack.name(&folder)).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Splits the backups of a volume, oldest first, into expired and kept ones. Returns `None` if they lack `newest`.
+fn split<'a>(all: &'a [BackupId], newest: &BackupId, retention: u32) -> Option<(&'a [BackupId], &'a [BackupId])> {
+    let older = all.iter().position(|id| id.time.as_second() == newest.time.as_second())?;
+    Some(all.split_at(older.saturating_sub(retention.saturating_sub(1) as usize)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::id;
+
+    #[test]
+    fn the_newest_and_later_ones_never_expire() {
+        let all = [10, 20, 30, 40].map(id);
+        for (newest, retention, expired) in
+            [(40, 2, Some(2)), (40, 9, Some(0)), (40, 0, Some(3)), (30, 2, Some(1)), (10, 1, Some(0)), (35, 1, None)]
+        {
+            let found = split(&all, &id(newest), retention).map(|(expired, _)| expired.len());
+            assert_eq!(found, expired, "{newest} {retention}");
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! The bucket and the key, and the steps that backing up, restoring and pruning share.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use daemon::tls::SYSTEM_CA_BUNDLE;
+use storage_api::{BackupId, Backups};
+use tokio::task::spawn_blocking;
+
+use crate::error::Error;
+use crate::keys::Keys;
+use crate::manifest::{self, About, Manifest};
+use crate::pack::Pack;
+
+/// Bridges an outage of 15 to 20 seconds, such as a restart of the server.
+const RETRIES: u32 = 6;
+
+/// The backups in one bucket. Any of its futures may be dropped at any point.
+#[derive(Clone)]
+pub struct Repository {
+    pub(crate) bucket: s3::Client,
+    pub(crate) keys: Arc<Keys>,
+}
+
+impl Repository {
+    /// # Errors
+    /// The bucket's `ca` is invalid.
+    pub fn new(settings: &Backups) -> Result<Self, Error> {
+        let bucket = s3::Client::new(&settings.s3, Path::new(SYSTEM_CA_BUNDLE))?.with_retries(RETRIES);
+        Ok(Repository { bucket, keys: Arc::new(Keys::new(&settings.encryption_key)) })
+    }
+
+    /// Returns all backups, oldest first, whatever their key. Someone waits for it, so it is not repeated for long.
+    ///
+    /// # Errors
+    /// The bucket fails.
+    pub async fn list(&self) -> Result<Vec<BackupId>, Error> {
+        Repository { bucket: self.bucket.clone().with_retries(1), keys: self.keys.clone() }.backups_in("").await
+    }
+
+    /// # Errors
+    /// The bucket fails, or the backup is missing, damaged or of another key.
+    pub async fn about(&self, id: &BackupId) -> Result<About, Error> {
+        Ok(self.manifest(id).await?.about)
+    }
+
+    /// Returns the backups in a folder, oldest first.
+    pub(crate) async fn backups_in(&self, folder: &str) -> Result<Vec<BackupId>, Error> {
+        let id = |name: &str, _| name.strip_prefix(manifest::TREE)?.parse::<BackupId>().ok();
+        let mut ids = self.bucket.list(&format!("{}{folder}", manifest::TREE), id).await?;
+        ids.retain(|id| manifest::folder(id).starts_with(folder));
+        ids.sort_by_key(|id| id.time);
+        Ok(ids)
+    }
+
+    /// Returns the packs in the folder of a volume, sorted.
+    pub(crate) async fn packs_in(&self, folder: &str) -> Result<Vec<Pack>, Error> {
+        let pack = |name: &str, bytes| Pack::listed(folder, name, bytes);
+        let mut packs = self.bucket.list(&format!("packs/{folder}"), pack).await?;
+        packs.sort_unstable();
+        Ok(packs)
+    }
+
+    pub(crate) async fn manifest(&self, id: &BackupId) -> Result<Manifest, Error> {
+        let name = manifest::name(id);
+        let object = match self.bucket.get(&name, manifest::MAX_OBJECT_BYTES).await {
+            Err(error) if error.is_not_found() => return Err(Error::NotFound(id.to_string())),
+            object => object?,
+        };
+        let keys = self.keys.clone();
+        spawn_blocking(move || Manifest::decode(&keys.open(&name, object)?).ok_or(Error::Damaged(name))).await?
+    }
+}

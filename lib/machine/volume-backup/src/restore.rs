@@ -1,0 +1,47 @@
+//! Restores a backup, one segment at a time.
+
+use std::path::Path;
+
+use storage_api::BackupId;
+use tokio::task::spawn_blocking;
+
+use crate::error::Error;
+use crate::image::Image;
+use crate::manifest::{self, Manifest};
+use crate::pack::{self, Pack, SEGMENT_BYTES};
+use crate::repository::Repository;
+
+impl Repository {
+    /// Writes a backup into an existing file of zeros, and syncs it. Blocks of zeros are not written.
+    ///
+    /// # Errors
+    /// The bucket fails; the backup is missing, incomplete, damaged or of another key; or the file is smaller than
+    /// [`Self::about`] says, or cannot be written. The file may then hold a part of the backup.
+    pub async fn restore(&self, id: &BackupId, image: &Path) -> Result<(), Error> {
+        let Manifest { about, packs } = self.manifest(id).await?;
+        let (folder, path) = (manifest::folder(id), image.to_owned());
+        let mut image = spawn_blocking(move || Image::open(&path, true, about.bytes)).await??;
+        for packs in packs.chunk_by(|one, other| one.segment == other.segment) {
+            let (number, segment) = (packs[0].segment, self.assemble(&folder, packs).await?);
+            image = spawn_blocking(move || image.write(number, &segment).map(|()| image)).await??;
+        }
+        spawn_blocking(move || image.sync()).await?
+    }
+
+    /// Puts a segment together in memory, so that each block is written once and in order.
+    async fn assemble(&self, folder: &str, packs: &[Pack]) -> Result<Vec<u8>, Error> {
+        let mut segment = vec![0; SEGMENT_BYTES];
+        for pack in packs {
+            let (keys, name) = (self.keys.clone(), pack.name(folder));
+            let object = match self.bucket.get(&name, pack::MAX_OBJECT_BYTES).await {
+                Err(error) if error.is_not_found() => return Err(Error::Lost(name)),
+                object => object?,
+            };
+            segment = spawn_blocking(move || {
+                pack::apply(&keys.open(&name, object)?, &mut segment).map(|()| segment).ok_or(Error::Damaged(name))
+            })
+            .await??;
+        }
+        Ok(segment)
+    }
+}

@@ -1,0 +1,153 @@
+//! Decides what the next pack of a segment holds, and which older packs it replaces. Pure.
+
+use crate::keys::{HASH_BYTES, Hash};
+use crate::pack::{BLOCKS, Entry, Pack};
+
+/// Bounds the requests of a restore. With fewer, the same blocks would be sent again more often.
+pub(crate) const MAX_PACKS: usize = 8;
+/// Stands for the hash of a block of zeros.
+pub(crate) const ZEROS: Hash = [0; HASH_BYTES];
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Layer {
+    pub(crate) pack: Pack,
+    /// The number of blocks that are not absent from the pack.
+    pub(crate) entries: u16,
+}
+
+/// Says that these packs restore to blocks with these hashes. That stays true, whatever becomes of the image.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Segment {
+    /// From old to new.
+    pub(crate) layers: Vec<Layer>,
+    /// For each block, the newest layer that has an entry for it.
+    pub(crate) owners: Vec<Option<u8>>,
+    pub(crate) hashes: Vec<Hash>,
+}
+
+impl Default for Segment {
+    fn default() -> Self {
+        Segment { layers: Vec::new(), owners: vec![None; BLOCKS], hashes: vec![ZEROS; BLOCKS] }
+    }
+}
+
+impl Segment {
+    /// Returns the segment with these `hashes`, and the entries of its last layer if that is new. The caller then
+    /// fills in its `pack`.
+    pub(crate) fn next(&self, hashes: Vec<Hash>, exists: impl Fn(Pack) -> bool) -> (Segment, Option<Vec<Entry>>) {
+        let is_same = |block: usize| hashes[block] == self.hashes[block];
+        let mut alive = vec![0; self.layers.len()];
+        let mut changed = 0;
+        for (block, owner) in self.owners.iter().enumerate() {
+            match owner {
+                _ if !is_same(block) => changed += 1,
+                Some(owner) => alive[usize::from(*owner)] += 1,
+                None => {}
+            }
+        }
+        let kept = keep(&self.layers, &alive, changed, exists);
+        let mut layers: Vec<Layer> = kept.iter().map(|layer| self.layers[*layer]).collect();
+        let mut owners = vec![None; BLOCKS];
+        let mut entries = vec![Entry::Absent; BLOCKS];
+        for (block, old) in self.owners.iter().enumerate() {
+            let stays = old.filter(|_| is_same(block)).and_then(|old| kept.binary_search(&old.into()).ok());
+            (owners[block], entries[block]) = match stays {
+                Some(layer) => (Some(layer as u8), Entry::Absent),
+                None if hashes[block] != ZEROS => (Some(kept.len() as u8), Entry::Data),
+                None if old.is_some() && !kept.is_empty() => (Some(kept.len() as u8), Entry::Zeros),
+                None => (None, Entry::Absent),
+            };
+        }
+        let count = entries.iter().filter(|entry| **entry != Entry::Absent).count() as u16;
+        layers.extend((count > 0).then_some(Layer { pack: Pack::default(), entries: count }));
+        (Segment { layers, owners, hashes }, (count > 0).then_some(entries))
+    }
+}
+
+/// Returns the positions of the layers that stay, in order. The living blocks of the others go into the new pack.
+fn keep(layers: &[Layer], alive: &[usize], changed: usize, exists: impl Fn(Pack) -> bool) -> Vec<usize> {
+    let (mut kept, replaced): (Vec<usize>, Vec<usize>) =
+        (0..layers.len()).partition(|at| exists(layers[*at].pack) && 2 * alive[*at] >= layers[*at].entries.into());
+    let mut new = changed + replaced.iter().map(|at| alive[*at]).sum::<usize>();
+    if new > 0 && kept.len() == MAX_PACKS {
+        // Taking only the smallest would send it again in every backup. Taking all that are no larger than what has
+        // come together at least doubles a block's pack each time that it moves.
+        kept.sort_by_key(|at| std::cmp::Reverse(alive[*at]));
+        while let Some(smallest) = kept.last().filter(|at| kept.len() == MAX_PACKS || alive[**at] <= new) {
+            new += alive[*smallest];
+            kept.pop();
+        }
+        kept.sort_unstable();
+    }
+    kept
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use rand::rngs::SmallRng;
+    use rand::{Rng as _, SeedableRng as _};
+
+    use super::*;
+
+    #[test]
+    fn packs_are_replaced_if_lost_mostly_dead_or_too_many() {
+        let table: &[(&[usize], usize, &[usize])] = &[
+            (&[100, 50, 49], 5, &[0, 1]),
+            (&[100, 60, 60, 60, 60, 60, 60, 60], 0, &[0, 1, 2, 3, 4, 5, 6, 7]),
+            (&[100, 90, 60, 90, 90, 90, 90, 90], 5, &[0, 1, 3, 4, 5, 6, 7]),
+            (&[900, 60, 60, 60, 60, 60, 60, 60], 5, &[0]),
+        ];
+        let layers = [Layer { pack: Pack::default(), entries: 100 }; MAX_PACKS];
+        for &(alive, changed, expected) in table {
+            assert_eq!(keep(&layers[..alive.len()], alive, changed, |_| true), expected, "{alive:?}");
+            assert!(keep(&layers[..alive.len()], alive, changed, |_| false).is_empty());
+        }
+    }
+
+    /// Changes 1 % of the blocks for each of many backups, and restores each. Returns the blocks sent after the first.
+    fn simulate(backups: u64, with_faults: bool) -> usize {
+        let mut random = SmallRng::seed_from_u64(1);
+        let mut hashes = vec![[1; HASH_BYTES]; BLOCKS];
+        let mut bucket = BTreeMap::new();
+        let (mut segment, mut sent) = (Segment::default(), 0);
+        for run in 0..backups {
+            for _ in 0..BLOCKS / 100 {
+                let is_zeros = with_faults && random.random_bool(0.5);
+                hashes[random.random_range(0..BLOCKS)] = if is_zeros { ZEROS } else { random.random() };
+            }
+            if with_faults {
+                bucket.retain(|_, _| random.random_bool(0.98));
+            }
+            let entries;
+            (segment, entries) = segment.next(hashes.clone(), |pack| bucket.contains_key(&pack.run));
+            segment.layers.last_mut().unwrap().pack.run = run;
+            let stored = |(block, entry)| match entry {
+                Entry::Absent => None,
+                Entry::Data => Some((block, hashes[block])),
+                Entry::Zeros => Some((block, ZEROS)),
+            };
+            let pack: Vec<_> = entries.unwrap().into_iter().enumerate().filter_map(stored).collect();
+            sent += pack.len();
+            bucket.insert(run, pack);
+            let mut restored = vec![ZEROS; BLOCKS];
+            let all: Vec<_> = segment.layers.iter().flat_map(|layer| &bucket[&layer.pack.run]).collect();
+            all.iter().for_each(|(block, hash)| restored[*block] = *hash);
+            assert!(restored == hashes, "{run}");
+            assert!(segment.layers.len() <= MAX_PACKS && all.len() <= 2 * BLOCKS, "{run}");
+        }
+        sent - BLOCKS
+    }
+
+    #[test]
+    fn hundreds_of_backups_stay_small() {
+        let percent = simulate(500, false) as f64 * 100.0 / (499 * BLOCKS) as f64;
+        assert!(percent < 5.0, "{percent} % on average");
+    }
+
+    #[test]
+    fn zeros_and_lost_packs_never_bring_old_data_back() {
+        simulate(300, true);
+    }
+}

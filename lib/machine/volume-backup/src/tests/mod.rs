@@ -1,0 +1,278 @@
+//! The life of a volume's backups, with faults.
+//!
+//! Debian has no small S3 server, so these tests bring their own. `S3_SERVER=HOST:PORT` runs them against a real one
+//! that has a bucket `backups` for the access key `corten` and the secret `corten-secret`, over plain HTTP.
+
+mod server;
+
+use std::fs::{self, File};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use nix::fcntl::{FallocateFlags, fallocate};
+use s3::Payload;
+use storage_api::{BackupId, Backups, Bucket, Format};
+
+use crate::pack::{BLOCK_BYTES, SEGMENT_BYTES};
+use crate::{About, Error, Repository};
+use server::Relay;
+
+const SEGMENT: u64 = SEGMENT_BYTES as u64;
+const BLOCK: u64 = BLOCK_BYTES as u64;
+/// The data at the start of each of a new volume's two segments.
+const PART: u64 = 256 << 10;
+
+pub(crate) fn id(second: i64) -> BackupId {
+    let [node, namespace, claim, volume] = ["n1", "shop", "data", "pvc-1"].map(str::to_owned);
+    BackupId { node, namespace, claim, volume, time: Timestamp::from_second(second).unwrap() }
+}
+
+struct Volume {
+    folder: tempfile::TempDir,
+    image: File,
+    settings: Backups,
+    relay: Arc<Relay>,
+    repository: Repository,
+}
+
+impl Volume {
+    async fn new() -> Volume {
+        let server = match std::env::var("S3_SERVER") {
+            Ok(server) => server,
+            Err(_) => server::serve().await,
+        };
+        let (relay, authority) = Relay::to(server).await;
+        let s3 = Bucket {
+            uses_tls: false,
+            authority,
+            region: "us-east-1".to_owned(),
+            name: "backups".to_owned(),
+            prefix: format!("{:x}/", rand::random::<u64>()),
+            access_key: "corten".to_owned(),
+            secret_key: "corten-secret".to_owned(),
+            ca: None,
+            path_style: true,
+        };
+        let settings = Backups { schedule: String::new(), retention: 1, encryption_key: [1; 32], s3 };
+        let folder = tempfile::tempdir().unwrap();
+        let image = File::create(folder.path().join("image")).unwrap();
+        let volume = Volume { folder, image, repository: Repository::new(&settings).unwrap(), settings, relay };
+        volume.scramble(0, PART);
+        volume.scramble(SEGMENT, PART);
+        volume
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    fn scramble(&self, offset: u64, bytes: u64) {
+        let mut data = vec![0; bytes as usize];
+        aws_lc_rs::rand::fill(&mut data).unwrap();
+        self.image.write_all_at(&data, offset).unwrap();
+    }
+
+    fn content(&self) -> Vec<u8> {
+        fs::read(self.path("image")).unwrap()
+    }
+
+    async fn back_up(&self, id: &BackupId) -> Result<u64, Error> {
+        let about = About { format: Format::Xfs, bytes: self.image.metadata().unwrap().len() };
+        self.repository.back_up(id, &about, &self.path("image"), &self.path("index")).await
+    }
+
+    /// Backs up, expects about this much to be sent, and checks the result.
+    async fn round_trip(&self, second: i64, expected: u64) {
+        let sent = self.back_up(&id(second)).await.unwrap();
+        assert!(
+            (expected..expected + expected / 1000 + 2048).contains(&sent),
+            "backup {second} sent {sent} for {expected}"
+        );
+        assert!(self.restore(second).await.unwrap() == self.content(), "backup {second}");
+    }
+
+    async fn restore(&self, second: i64) -> Result<Vec<u8>, Error> {
+        let about = self.repository.about(&id(second)).await?;
+        assert_eq!(about.format, Format::Xfs);
+        File::create(self.path("restored")).unwrap().set_len(about.bytes).unwrap();
+        self.repository.restore(&id(second), &self.path("restored")).await?;
+        Ok(fs::read(self.path("restored")).unwrap())
+    }
+
+    async fn packs(&self) -> Vec<String> {
+        let mut names = self.repository.bucket.list("packs/", |name, _| Some(name.to_owned())).await.unwrap();
+        names.sort();
+        names
+    }
+
+    async fn times(&self) -> Vec<i64> {
+        self.repository.list().await.unwrap().iter().map(|id| id.time.as_second()).collect()
+    }
+
+    /// Stores a changed copy of an object.
+    async fn copy(&self, from: &str, to: &str, change: impl FnOnce(&mut Vec<u8>)) {
+        let mut object = self.repository.bucket.get(from, usize::MAX).await.unwrap();
+        change(&mut object);
+        self.repository.bucket.put(to, &Payload::new(object)).await.unwrap();
+    }
+
+    fn set_retries(&mut self, retries: u32) {
+        self.repository.bucket = self.repository.bucket.clone().with_retries(retries);
+    }
+}
+
+#[tokio::test]
+async fn only_changed_data_is_sent() {
+    let volume = Volume::new().await;
+    // Once read, a reserved range passes for data.
+    fallocate(&volume.image, FallocateFlags::empty(), PART as i64, 1 << 20).unwrap();
+    let first = volume.content();
+    volume.round_trip(1, 2 * PART).await;
+    assert!(fs::metadata(volume.path("restored")).unwrap().blocks() * 512 < 3 * PART);
+    volume.round_trip(2, 0).await;
+    volume.scramble(BLOCK + 7, 1);
+    volume.scramble(BLOCK + 8, 16);
+    volume.scramble(SEGMENT - BLOCK, 2 * BLOCK);
+    volume.round_trip(3, 3 * BLOCK).await;
+    volume.image.write_all_at(&[0; BLOCK_BYTES], 0).unwrap();
+    let punch = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
+    fallocate(&volume.image, punch, SEGMENT as i64, SEGMENT as i64).unwrap();
+    volume.round_trip(4, 0).await;
+    // It grows, and no longer ends with a whole block.
+    volume.scramble(3 * SEGMENT, BLOCK + 100);
+    volume.round_trip(5, BLOCK + 100).await;
+    assert!(volume.restore(1).await.unwrap() == first);
+    assert!(matches!(volume.repository.restore(&id(5), &volume.path("restored")).await, Err(Error::ShortImage { .. })));
+    assert!(matches!(volume.back_up(&id(5)).await, Err(Error::Exists(_))));
+    assert!(volume.restore(6).await.unwrap_err().is_not_found());
+}
+
+#[tokio::test]
+async fn a_whole_segment_that_does_not_compress_fits_into_a_pack() {
+    let volume = Volume::new().await;
+    volume.scramble(0, SEGMENT);
+    volume.round_trip(1, SEGMENT + PART).await;
+}
+
+#[tokio::test]
+async fn a_bad_index_costs_only_an_upload() {
+    let volume = Volume::new().await;
+    volume.round_trip(1, 2 * PART).await;
+    let mut index = fs::read(volume.path("index")).unwrap();
+    volume.scramble(0, PART);
+    volume.round_trip(2, PART).await;
+    volume.repository.prune(&id(2), 1).await.unwrap();
+    fs::write(volume.path("index"), &index).unwrap();
+    volume.round_trip(3, PART).await;
+    index = fs::read(volume.path("index")).unwrap();
+    index[5000] ^= 1;
+    fs::write(volume.path("index"), &index).unwrap();
+    volume.round_trip(4, PART).await;
+    fs::remove_file(volume.path("index")).unwrap();
+    volume.round_trip(5, 2 * PART).await;
+}
+
+#[tokio::test]
+async fn damage_in_the_bucket_is_named_and_lost_packs_are_sent_again() {
+    let volume = Volume::new().await;
+    volume.round_trip(1, 2 * PART).await;
+    let packs = volume.packs().await;
+    let flip = |object: &mut Vec<u8>| object[1000] ^= 1;
+    volume.copy(&packs[0], &packs[0], flip).await;
+    assert!(matches!(volume.restore(1).await, Err(Error::Damaged(name)) if name == packs[0]));
+    volume.copy(&packs[0], &packs[0], flip).await;
+    volume.copy(&packs[0], &packs[1], |_| {}).await;
+    assert!(matches!(volume.restore(1).await, Err(Error::Damaged(name)) if name == packs[1]));
+    volume.repository.bucket.delete(&packs[1]).await.unwrap();
+    assert!(matches!(volume.restore(1).await, Err(Error::Lost(name)) if name == packs[1]));
+    volume.round_trip(2, PART).await;
+    volume.copy(&packs[0], &packs[0], |object| object.truncate(100)).await;
+    volume.round_trip(3, PART).await;
+    volume.copy(&format!("manifests/{}", id(3)), &format!("manifests/{}", id(4)), |_| {}).await;
+    assert!(matches!(volume.restore(4).await, Err(Error::Damaged(_))));
+}
+
+#[tokio::test]
+async fn what_comes_back_changed_is_no_backup() {
+    let mut volume = Volume::new().await;
+    volume.settings.s3.authority = server::serve().await;
+    volume.repository = Repository::new(&volume.settings).unwrap();
+    let rotten = BackupId { claim: "rotten".to_owned(), ..id(1) };
+    for tree in ["packs/", "packs/", "manifests/"] {
+        if tree == "manifests/" {
+            volume.image.set_len(0).unwrap();
+        }
+        assert!(matches!(volume.back_up(&rotten).await, Err(Error::Changed(name)) if name.starts_with(tree)));
+        assert!(volume.times().await.is_empty());
+    }
+}
+
+#[tokio::test]
+async fn pruning_leaves_what_the_kept_backups_of_all_volumes_need() {
+    let volume = Volume::new().await;
+    volume.back_up(&BackupId { volume: "pvc-10".to_owned(), ..id(0) }).await.unwrap();
+    let mut before = Vec::new();
+    for second in 1..=12 {
+        volume.scramble(second as u64 * BLOCK, BLOCK);
+        volume.back_up(&id(second)).await.unwrap();
+        volume.repository.prune(&id(second), 2).await.unwrap();
+        assert!(second == 1 || volume.restore(second - 1).await.unwrap() == before, "{second}");
+        before = volume.content();
+    }
+    assert_eq!(volume.times().await, [0, 11, 12]);
+    // The first segment has its first pack, a merged one and three new ones; the second and the other volume's, one.
+    assert_eq!(volume.packs().await.len(), 5 + 3);
+    assert!(volume.repository.prune(&id(13), 1).await.unwrap_err().is_not_found());
+    // The clock is set back.
+    volume.scramble(0, PART);
+    volume.round_trip(5, PART).await;
+    volume.repository.prune(&id(5), 1).await.unwrap();
+    assert!(volume.restore(12).await.unwrap() == before && volume.restore(5).await.unwrap() == volume.content());
+}
+
+#[tokio::test]
+async fn backups_of_a_former_key_stay_whole_until_they_expire() {
+    let mut volume = Volume::new().await;
+    volume.round_trip(1, 2 * PART).await;
+    let former = volume.repository.clone();
+    volume.repository = Repository::new(&Backups { encryption_key: [2; 32], ..volume.settings.clone() }).unwrap();
+    assert!(matches!(volume.restore(1).await, Err(Error::WrongKey(_))));
+    volume.round_trip(2, 2 * PART).await;
+    volume.repository.prune(&id(2), 2).await.unwrap();
+    former.restore(&id(1), &volume.path("restored")).await.unwrap();
+    volume.repository.prune(&id(2), 1).await.unwrap();
+    assert_eq!((volume.times().await, volume.packs().await.len()), (vec![2], 2));
+}
+
+#[tokio::test]
+async fn a_backup_outlasts_a_short_outage_and_is_resumed_after_a_long_one() {
+    let mut volume = Volume::new().await;
+    volume.relay.fail(PART as i64 / 2, 2);
+    volume.round_trip(1, 2 * PART).await;
+    volume.set_retries(1);
+    for second in [2, 3] {
+        volume.scramble(0, PART);
+        volume.scramble(SEGMENT, PART);
+        volume.relay.fail(PART as i64 * 3 / 2, i64::MAX);
+        assert!(matches!(volume.back_up(&id(second)).await, Err(Error::Bucket(_))));
+        volume.relay.fail(0, 0);
+    }
+    assert_eq!(volume.times().await, [1]);
+    volume.round_trip(4, PART).await;
+    // A prune breaks off at each of its requests in turn.
+    volume.set_retries(0);
+    for bytes in (0..20_000).step_by(400) {
+        volume.relay.fail(bytes, i64::MAX);
+        let pruned = volume.repository.prune(&id(4), 1).await;
+        volume.relay.fail(0, 0);
+        for second in volume.times().await {
+            volume.restore(second).await.unwrap();
+        }
+        if pruned.is_ok() {
+            break;
+        }
+    }
+    assert_eq!((volume.times().await, volume.packs().await.len()), (vec![4], 2));
+}

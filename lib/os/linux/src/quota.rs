@@ -1,0 +1,106 @@
+//! Project quotas, which limit the space of all files that carry a project's number.
+#![allow(unsafe_code)]
+
+use crate::{Error, Result};
+use nix::errno::Errno;
+use std::fs::File;
+use std::os::fd::AsRawFd;
+use std::path::Path;
+
+/// The project of files that belong to none. It is never limited.
+pub const NO_PROJECT: u32 = 0;
+
+const FS_IOC_FSGETXATTR: libc::Ioctl = 0x801C_581F_u32 as libc::Ioctl;
+const FS_IOC_FSSETXATTR: libc::Ioctl = 0x401C_5820;
+const FS_XFLAG_PROJINHERIT: u32 = 0x200;
+const PRJQUOTA: libc::c_int = 2;
+/// The unit of the limits in struct if_dqblk.
+const LIMIT_UNIT: u64 = 1024;
+
+/// The layout of struct fsxattr (linux/fs.h).
+#[repr(C)]
+#[derive(Clone, Copy, Default, PartialEq)]
+struct Attributes {
+    flags: u32,
+    extent_size: u32,
+    extents: u32,
+    project: u32,
+    cow_extent_size: u32,
+    padding: [u8; 8],
+}
+
+/// The layout of struct if_dqblk (linux/quota.h).
+#[repr(C)]
+#[derive(Default)]
+struct Quota {
+    hard_limit: u64,
+    soft_limit: u64,
+    used_bytes: u64,
+    inodes_and_times: [u64; 5],
+    valid: u32,
+}
+
+/// Moves a file or directory into a project. What is created in the directory from now on belongs to it too. A file of
+/// another project cannot be renamed or linked into the directory (EXDEV), unless `project` is [`NO_PROJECT`].
+///
+/// # Errors
+/// The file cannot be opened, its file system has no projects, or the project has no room for it.
+pub fn set_project(path: &Path, project: u32) -> Result<()> {
+    let inherit = if path.is_dir() && project != NO_PROJECT { FS_XFLAG_PROJINHERIT } else { 0 };
+    change(path, |old| Attributes { flags: old.flags & !FS_XFLAG_PROJINHERIT | inherit, project, ..old })
+}
+
+/// Has what is created in a directory from now on belong to no project. The directory itself stays in its own, so it
+/// can still be renamed. Does nothing on a file system without projects.
+///
+/// # Errors
+/// The directory cannot be opened or changed.
+pub fn stop_inheriting(path: &Path) -> Result<()> {
+    match change(path, |old| Attributes { flags: old.flags & !FS_XFLAG_PROJINHERIT, ..old }) {
+        Err(error) if error.is(Errno::ENOTTY) || error.is(Errno::EOPNOTSUPP) => Ok(()),
+        changed => changed,
+    }
+}
+
+fn change(path: &Path, edit: impl FnOnce(Attributes) -> Attributes) -> Result<()> {
+    let file = File::open(path).map_err(|e| Error::at("open", path, e))?;
+    let mut old = Attributes::default();
+    // SAFETY: the request writes one struct fsxattr, which outlives the call.
+    if unsafe { libc::ioctl(file.as_raw_fd(), FS_IOC_FSGETXATTR, &raw mut old) } == -1 {
+        return Err(Error::last("FS_IOC_FSGETXATTR", path.display().to_string()));
+    }
+    let new = edit(old);
+    // SAFETY: the request reads one struct fsxattr, which outlives the call.
+    if new != old && unsafe { libc::ioctl(file.as_raw_fd(), FS_IOC_FSSETXATTR, &raw const new) } == -1 {
+        return Err(Error::last("FS_IOC_FSSETXATTR", path.display().to_string()));
+    }
+    Ok(())
+}
+
+/// Returns the bytes that are charged to a project on the file system of `path`.
+///
+/// # Errors
+/// The file system is not mounted with project quotas, or the project has neither files nor a limit (ENOENT).
+pub fn used_bytes(path: &Path, project: u32) -> Result<u64> {
+    let mut quota = Quota::default();
+    control(path, libc::Q_GETQUOTA, project, &mut quota).map(|()| quota.used_bytes)
+}
+
+/// Sets the hard limit of a project on the file system of `path`, which keeps it. Zero lifts the limit.
+///
+/// # Errors
+/// The file system is not mounted with project quotas, or CAP_SYS_ADMIN is missing.
+pub fn set_limit(path: &Path, project: u32, bytes: u64) -> Result<()> {
+    let mut quota = Quota { hard_limit: bytes.div_ceil(LIMIT_UNIT), valid: libc::QIF_BLIMITS, ..Quota::default() };
+    control(path, libc::Q_SETQUOTA, project, &mut quota)
+}
+
+fn control(path: &Path, command: libc::c_int, project: u32, quota: &mut Quota) -> Result<()> {
+    let file = File::open(path).map_err(|e| Error::at("open", path, e))?;
+    let command = libc::QCMD(command, PRJQUOTA);
+    // SAFETY: both commands read or write one struct if_dqblk, which outlives the call.
+    match unsafe { libc::syscall(libc::SYS_quotactl_fd, file.as_raw_fd(), command, project, &raw mut *quota) } {
+        -1 => Err(Error::last("quotactl", path.display().to_string())),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,69 @@
+//! The failures of a call.
+
+use daemon::web;
+use http::{Method, StatusCode};
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("s3.ca: {0}")]
+    Ca(#[from] pki::Error),
+    #[error("the bucket's settings do not make a request: {0}")]
+    Request(#[from] http::Error),
+    #[error(transparent)]
+    Connection(#[from] web::Error),
+    #[error("the answer broke off: {}", daemon::chain(.0))]
+    BrokenOff(hyper::Error),
+    #[error("{0} timed out")]
+    Timeout(Method),
+    #[error("the server answered {method} with {status} {}", reason(.code, .message))]
+    Refused { method: Method, status: StatusCode, code: String, message: String },
+    #[error("the answer is larger than {0} bytes")]
+    TooLarge(usize),
+    #[error("the answer is not a whole list of objects: check s3.pathStyle")]
+    NotAList,
+}
+
+fn reason(code: &str, message: &str) -> String {
+    if message.is_empty() { code.to_owned() } else { format!("{code}: {message}") }
+}
+
+impl Error {
+    /// Returns true if the bucket exists and lacks the object.
+    #[must_use]
+    pub fn is_not_found(&self) -> bool {
+        matches!(self, Error::Refused { status: StatusCode::NOT_FOUND, code, .. } if code != "NoSuchBucket")
+    }
+
+    /// Returns true if the same request may well succeed a moment later.
+    pub(crate) fn is_transient(&self) -> bool {
+        match self {
+            Error::Connection(web::Error::Exchange(_)) | Error::BrokenOff(_) | Error::Timeout(_) => true,
+            Error::Refused { status, code, .. } => {
+                matches!(status.as_u16(), 408 | 429 | 500 | 502..=504)
+                    || ["BadDigest", "IncompleteBody", "RequestTimeout"].contains(&code.as_str())
+            }
+            _ => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusals_are_told_apart() {
+        for (status, code, is_not_found, is_transient) in [
+            (404, "NoSuchKey", true, false),
+            (404, "NoSuchBucket", false, false),
+            (403, "SignatureDoesNotMatch", false, false),
+            (400, "BadDigest", false, true),
+            (503, "SlowDown", false, true),
+            (501, "NotImplemented", false, false),
+        ] {
+            let status = StatusCode::from_u16(status).unwrap();
+            let error = Error::Refused { method: Method::GET, status, code: code.to_owned(), message: String::new() };
+            assert_eq!((error.is_not_found(), error.is_transient()), (is_not_found, is_transient), "{error}");
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! volumes: lists, backs up, restores and moves the volumes of the built-in storage driver.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use disk_layout::format_size;
+use machine_api::v1::*;
+use storage_api::{BackupId, DATA};
+use tonic::{Code, Streaming};
+
+use crate::connect::{self, Client};
+use crate::machines::Machines;
+use crate::output::{self, Output, Rows, one_line, printable};
+use crate::{Global, confirm, labels, listing};
+
+pub(super) const HEADING: &[&str] =
+    &["CLAIM", "NAME", "DISK", "FORMAT", "SIZE BYTES", "STATE", "LAST BACKUP", "MESSAGE"];
+/// The limit for information without which a command can go on.
+const EXTRA_TIMEOUT: Duration = Duration::from_secs(10);
+const CLAIM: &str = "NAMESPACE/CLAIM";
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Volumes {
+    /// List the cluster's volumes or, with -n, those that are on the disks of these machines
+    List {
+        #[command(flatten)]
+        output: Output,
+    },
+    /// List the backups in the bucket, oldest first
+    Backups {
+        /// List only those of a namespace or of a claim
+        #[arg(value_name = "NAMESPACE[/CLAIM]")]
+        of: Option<String>,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Back up a claim's volume now
+    Backup {
+        #[arg(value_name = CLAIM, value_parser = claim)]
+        claim: VolumeClaim,
+    },
+    /// Give a claim the content of a backup, creating the claim if it does not exist
+    Restore(Restore),
+    /// Move a claim's volume to another node, by way of a backup
+    Move {
+        #[arg(value_name = CLAIM, value_parser = claim)]
+        claim: VolumeClaim,
+        /// Name of the Node
+        #[arg(long, value_name = "NODE")]
+        to: String,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Restore {
+    #[arg(value_name = CLAIM, value_parser = claim)]
+    claim: VolumeClaim,
+    /// A backup that `volumes backups` lists [default: the claim's newest]
+    #[arg(long, value_name = "ID")]
+    backup: Option<BackupId>,
+    /// Name of the Node [default: that of the claim's volume, else that of its first pod]
+    #[arg(long, value_name = "NODE")]
+    to: Option<String>,
+    /// Class of a claim that is created [default: the cluster's default]
+    #[arg(long, value_name = "CLASS")]
+    storage_class: Option<String>,
+    /// Fill this claim of the same namespace instead
+    #[arg(long = "as", value_name = "NEWCLAIM")]
+    as_claim: Option<String>,
+}
+
+fn claim(text: &str) -> anyhow::Result<VolumeClaim> {
+    match text.split('/').collect::<Vec<_>>()[..] {
+        [namespace, name] if !namespace.is_empty() && !name.is_empty() => {
+            Ok(VolumeClaim { namespace: namespace.to_owned(), name: name.to_owned() })
+        }
+        _ => bail!("name the claim with its namespace, as in default/data"),
+    }
+}
+
+fn path(claim: Option<&VolumeClaim>) -> String {
+    claim.map(|claim| format!("{}/{}", claim.namespace, claim.name)).unwrap_or_default()
+}
+
+pub(crate) async fn run(args: Volumes, global: &Global) -> anyhow::Result<()> {
+    let connect = || connect::control_plane(global);
+    match args {
+        Volumes::List { output } if global.nodes.is_empty() => {
+            let rows = of_cluster(global).await?.into_iter().map(|it| listing::of_node(&it.node.clone(), row(it)));
+            output::print(output, &listing::with_node(HEADING), &rows.collect::<Rows>())
+        }
+        Volumes::List { output } => list_disks(output, global).await,
+        Volumes::Backups { of, output } => {
+            let of = of.unwrap_or_default();
+            let (namespace, claim) = of.split_once('/').unwrap_or((&of, ""));
+            let backups = backups(&mut connect().await?, namespace, claim).await?;
+            let rows: Rows = backups.into_iter().map(|it| vec![path(it.claim.as_ref()), it.time, it.id]).collect();
+            output::print(output, &["CLAIM", "TIME", "ID"], &rows)
+        }
+        Volumes::Backup { claim } => {
+            follow(&claim, connect().await?.volume_back_up(claim.clone()).await?.into_inner()).await
+        }
+        Volumes::Restore(args) => restore(args, connect().await?, global).await,
+        Volumes::Move { claim, to } => {
+            let request = VolumeMoveRequest { claim: Some(claim.clone()), node: to };
+            follow(&claim, connect().await?.volume_move(request).await?.into_inner()).await
+        }
+    }
+}
+
+async fn of_cluster(global: &Global) -> anyhow::Result<Vec<Volume>> {
+    let mut client = connect::control_plane(&Global { nodes: Vec::new(), ..global.clone() }).await?;
+    let mut volumes = client.volumes(VolumesRequest {}).await?.into_inner().volumes;
+    volumes.sort_by_cached_key(|volume| path(volume.claim.as_ref()));
+    Ok(volumes)
+}
+
+async fn list_disks(output: Output, global: &Global) -> anyhow::Result<()> {
+    let known = async { tokio::time::timeout(EXTRA_TIMEOUT, of_cluster(global)).await? }.await;
+    let known = known.inspect_err(|error| eprintln!("cortenctl: the states are left out: {}", one_line(error))).ok();
+    let rows = async |client| {
+        let volumes = on_disks(client).await?.into_iter();
+        Ok(volumes.map(|volume| row(with_state(volume, known.as_deref()))).collect())
+    };
+    listing::print(global, output, HEADING, rows).await
+}
+
+/// Lists the volumes on a machine's disks, without their states.
+pub(super) async fn rows(client: Client) -> anyhow::Result<Rows> {
+    Ok(on_disks(client).await?.into_iter().map(row).collect())
+}
+
+async fn on_disks(mut client: Client) -> Result<Vec<Volume>, tonic::Status> {
+    let found = client.volume_records(VolumesRequest {}).await?.into_inner();
+    for failure in &found.failures {
+        eprintln!("cortenctl: volumes may be left out: {}", printable(failure));
+    }
+    Ok(found.volumes)
+}
+
+/// Adds what the cluster says about a volume on a disk, if it could be asked.
+fn with_state(volume: Volume, known: Option<&[Volume]>) -> Volume {
+    match known.map(|known| known.iter().find(|it| it.name == volume.name)) {
+        Some(Some(known)) => Volume { state: known.state.clone(), problem: known.problem.clone(), ..volume },
+        Some(None) => Volume { state: "not in the cluster".to_owned(), ..volume },
+        None => volume,
+    }
+}
+
+fn row(volume: Volume) -> Vec<String> {
+    let Volume { name, claim, disk, format, size_bytes, state, last_backup_time, backup_failure, problem, .. } = volume;
+    let failure = (!backup_failure.is_empty()).then(|| format!("the last backup has failed: {backup_failure}"));
+    let messages: Vec<String> = Some(problem).filter(|text| !text.is_empty()).into_iter().chain(failure).collect();
+    vec![path(claim.as_ref()), name, disk, format, size_bytes.to_string(), state, last_backup_time, messages.join("; ")]
+}
+
+async fn backups(client: &mut Client, namespace: &str, claim: &str) -> anyhow::Result<Vec<VolumeBackup>> {
+    let request = VolumeBackupsRequest { namespace: namespace.to_owned(), claim: claim.to_owned() };
+    Ok(client.volume_backups(request).await?.into_inner().backups)
+}
+
+async fn restore(args: Restore, mut client: Client, global: &Global) -> anyhow::Result<()> {
+    let VolumeClaim { namespace, name } = args.claim;
+    let backup = match args.backup {
+        Some(backup) => backup,
+        None => {
+            let all = backups(&mut client, &namespace, &name).await?;
+            let mut ids = all.iter().rev().filter_map(|backup| backup.id.parse::<BackupId>().ok());
+            let newest = ids
+                .next()
+                .with_context(|| format!("{namespace}/{name} has no backup: see cortenctl volumes backups"))?;
+            // A StatefulSet replaces a deleted claim by an empty one, which is backed up too.
+            if let Some(earlier) = ids.find(|id| id.volume != newest.volume) {
+                eprintln!("cortenctl: the claim has had another volume; for its last data, add --backup {earlier}");
+            }
+            newest
+        }
+    };
+    let claim = VolumeClaim { namespace, name: args.as_claim.unwrap_or(name) };
+    let time = labels::dated(&backup.time.to_string());
+    let claim_path = path(Some(&claim));
+    confirm::ask_in_cluster(global, &format!("replace any content of {claim_path} by the backup {backup} of {time}"))?;
+    let request = VolumeRestoreRequest {
+        claim: Some(claim.clone()),
+        backup: backup.to_string(),
+        node: args.to.unwrap_or_default(),
+        storage_class: args.storage_class.unwrap_or_default(),
+    };
+    follow(&claim, client.volume_restore(request).await?.into_inner()).await
+}
+
+async fn follow(claim: &VolumeClaim, mut progress: Streaming<VolumeProgress>) -> anyhow::Result<()> {
+    let claim = path(Some(claim));
+    while let Some(line) = progress.message().await.with_context(|| claim.clone())? {
+        output::text(&format!("{claim}: {}\n", printable(&line.message)))?;
+    }
+    Ok(())
+}
+
+/// Names the volumes that a reset would erase. A machine that cannot list them must still be able to reset.
+pub(super) async fn warn_of_erasure(machines: Machines) -> Machines {
+    let warn = async |address: &str, client: Client| {
+        let late = |_| Err(tonic::Status::deadline_exceeded("no answer"));
+        match tokio::time::timeout(EXTRA_TIMEOUT, on_disks(client)).await.unwrap_or_else(late) {
+            Ok(volumes) => eprint!("{}", printable(&erasure(address, &volumes))),
+            // An older machine has no volumes, and one that refuses this call refuses the reset too.
+            Err(status) if matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => {}
+            Err(status) => eprintln!("cortenctl: cannot list the volumes of {address}: {}", one_line(&status.into())),
+        }
+    };
+    machines.preview(warn).await
+}
+
+/// A reset leaves user volumes alone.
+fn erasure(address: &str, volumes: &[Volume]) -> String {
+    let line = |volume: &Volume| {
+        let backup = match volume.last_backup_time.as_str() {
+            "" => "no backup".to_owned(),
+            time => format!("last backup {}", labels::dated(time)),
+        };
+        format!("  {}: {}, {backup}\n", path(volume.claim.as_ref()), format_size(volume.size_bytes))
+    };
+    let lines: String = volumes.iter().filter(|volume| volume.disk == DATA).map(line).collect();
+    if lines.is_empty() { lines } else { format!("A reset of {address} erases the volumes of these claims:\n{lines}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn volume(name: &str, disk: &str, last_backup_time: &str) -> Volume {
+        let claim = claim(&format!("shop/{name}")).ok();
+        let [name, disk, last_backup_time] = [name, disk, last_backup_time].map(str::to_owned);
+        Volume { name, claim, disk, last_backup_time, size_bytes: 1 << 30, ..Volume::default() }
+    }
+
+    #[test]
+    fn a_claim_needs_its_namespace() {
+        for (text, is_valid) in [("shop/data", true), ("data", false), ("/data", false), ("a/b/c", false)] {
+            assert_eq!(claim(text).is_ok(), is_valid, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_reset_names_only_the_volumes_on_data() {
+        let volumes = [volume("a", DATA, ""), volume("b", DATA, "2020-01-02T03:04:05Z"), volume("c", "fast", "")];
+        let text = erasure("n1", &volumes);
+        let size = format_size(1 << 30);
+        assert!(text.contains(&format!("shop/a: {size}, no backup\n  shop/b: {size}, last backup 2020-")), "{text}");
+        assert!(!text.contains("shop/c") && erasure("n1", &volumes[2..]).is_empty(), "{text}");
+    }
+
+    #[test]
+    fn a_volume_is_marked_as_unknown_only_if_the_cluster_has_answered() {
+        let known = [Volume { state: "bound".to_owned(), ..volume("a", DATA, "") }];
+        for (name, known, state) in
+            [("a", Some(&known[..]), "bound"), ("b", Some(&known), "not in the cluster"), ("b", None, "")]
+        {
+            assert_eq!(with_state(volume(name, DATA, ""), known).state, state);
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Serves the [`Driver`] by the Container Storage Interface, and registers it with the kubelet.
+//!
+//! The kubelet calls only the Node service. The Controller service lets the usual sidecars and test suites drive this
+//! one node. Requests are checked here; all state is the driver's.
+
+mod controller;
+mod node;
+mod request;
+#[cfg(test)]
+mod tests;
+
+use std::fs::DirBuilder;
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use cri_api::csi::controller_server::ControllerServer;
+use cri_api::csi::identity_server::{Identity, IdentityServer};
+use cri_api::csi::node_server::NodeServer;
+use cri_api::csi::plugin_capability::{self as capability, service, volume_expansion};
+use cri_api::csi::{self, Topology};
+use cri_api::registration::registration_server::{Registration, RegistrationServer};
+use cri_api::registration::{InfoRequest, PluginInfo, RegistrationStatus, RegistrationStatusResponse};
+use storage_api::{DRIVER, TOPOLOGY_KEY};
+use tokio::net::UnixListener;
+use tonic::service::Routes;
+use tonic::{Request, Response, Status};
+
+use crate::driver::Driver;
+
+type Reply<T> = Result<Response<T>, Status>;
+
+struct Plugin {
+    driver: Arc<Driver>,
+    node: String,
+    endpoint: PathBuf,
+}
+
+impl Plugin {
+    fn topology(&self) -> Topology {
+        Topology { segments: [(TOPOLOGY_KEY.to_owned(), self.node.clone())].into() }
+    }
+
+    fn is_in(&self, topology: &Topology) -> bool {
+        topology.segments.get(TOPOLOGY_KEY).is_none_or(|node| *node == self.node)
+    }
+}
+
+/// Returns only if a socket fails. A restarted kubelet finds the sockets by itself.
+pub async fn serve(driver: Arc<Driver>, node: String, kubelet_root: PathBuf) -> daemon::Outcome {
+    let endpoint = kubelet_root.join("plugins").join(DRIVER).join("csi.sock");
+    let listener = listen(&endpoint)?;
+    let announcement = Announcement(kubelet_root.join("plugins_registry").join(format!("{DRIVER}-reg.sock")));
+    let registry = listen(&announcement.0)?;
+    let plugin = Arc::new(Plugin { driver, node, endpoint });
+    let routes = Routes::new(IdentityServer::from_arc(Arc::clone(&plugin)))
+        .add_service(ControllerServer::from_arc(Arc::clone(&plugin)))
+        .add_service(NodeServer::from_arc(Arc::clone(&plugin)));
+    let registration = Routes::new(RegistrationServer::from_arc(plugin));
+    tokio::try_join!(cri_api::serve(routes, listener), cri_api::serve(registration, registry))?;
+    Ok(())
+}
+
+/// The registration's socket. It goes with the service, so that the kubelet takes the driver off its CSINode.
+struct Announcement(PathBuf);
+
+impl Drop for Announcement {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.0);
+    }
+}
+
+/// Binds a socket in the place of any earlier one, in a directory that is closed to other users.
+fn listen(path: &Path) -> io::Result<UnixListener> {
+    let parent = path.parent().map_or(Ok(()), |parent| DirBuilder::new().recursive(true).mode(0o750).create(parent));
+    let cleared = parent.and_then(|()| daemon::fs::remove_if_exists(path));
+    cleared.and_then(|()| UnixListener::bind(path)).map_err(daemon::fs::with_path(path))
+}
+
+#[tonic::async_trait]
+impl Registration for Plugin {
+    async fn get_info(&self, _: Request<InfoRequest>) -> Reply<PluginInfo> {
+        Ok(Response::new(PluginInfo {
+            r#type: "CSIPlugin".to_owned(),
+            name: DRIVER.to_owned(),
+            endpoint: self.endpoint.display().to_string(),
+            supported_versions: vec!["1.0.0".to_owned()],
+        }))
+    }
+
+    async fn notify_registration_status(
+        &self,
+        request: Request<RegistrationStatus>,
+    ) -> Reply<RegistrationStatusResponse> {
+        if let RegistrationStatus { plugin_registered: false, error } = request.into_inner() {
+            tracing::warn!(error, "the kubelet has refused the CSI driver");
+        }
+        Ok(Response::new(RegistrationStatusResponse {}))
+    }
+}
+
+#[tonic::async_trait]
+impl Identity for Plugin {
+    async fn get_plugin_info(&self, _: Request<csi::GetPluginInfoRequest>) -> Reply<csi::GetPluginInfoResponse> {
+        let vendor_version = env!("CARGO_PKG_VERSION").to_owned();
+        Ok(Response::new(csi::GetPluginInfoResponse { name: DRIVER.to_owned(), vendor_version }))
+    }
+
+    async fn get_plugin_capabilities(
+        &self,
+        _: Request<csi::GetPluginCapabilitiesRequest>,
+    ) -> Reply<csi::GetPluginCapabilitiesResponse> {
+        let service = |kind: service::Type| capability::Type::Service(capability::Service { r#type: kind.into() });
+        let online = capability::VolumeExpansion { r#type: volume_expansion::Type::Online.into() };
+        let kinds = [
+            service(service::Type::ControllerService),
+            service(service::Type::VolumeAccessibilityConstraints),
+            capability::Type::VolumeExpansion(online),
+        ];
+        let capabilities = kinds.map(|kind| csi::PluginCapability { r#type: Some(kind) }).into();
+        Ok(Response::new(csi::GetPluginCapabilitiesResponse { capabilities }))
+    }
+
+    async fn probe(&self, _: Request<csi::ProbeRequest>) -> Reply<csi::ProbeResponse> {
+        Ok(Response::new(csi::ProbeResponse { ready: Some(true) }))
+    }
+}

@@ -1,0 +1,117 @@
+//! The Node service.
+
+use cri_api::csi::node_server::Node;
+use cri_api::csi::node_service_capability::{self as capability, rpc};
+use cri_api::csi::volume_usage::Unit;
+use cri_api::csi::{self, VolumeCapability, VolumeUsage};
+use tonic::{Request, Response, Status};
+
+use super::request::{self, ONE_NODE, Range, path, required};
+use super::{Plugin, Reply};
+use crate::driver::{Access, Statistics};
+
+fn access(capability: Option<&VolumeCapability>) -> Result<Access, Status> {
+    request::access(capability)?.ok_or_else(|| Status::failed_precondition(ONE_NODE))
+}
+
+fn usage(unit: Unit, [total, free, available]: [u64; 3]) -> VolumeUsage {
+    let [total, used, available] = [total, total.saturating_sub(free), available].map(u64::cast_signed);
+    VolumeUsage { available, total, used, unit: unit.into() }
+}
+
+#[tonic::async_trait]
+impl Node for Plugin {
+    async fn node_stage_volume(
+        &self,
+        request: Request<csi::NodeStageVolumeRequest>,
+    ) -> Reply<csi::NodeStageVolumeResponse> {
+        let request = request.into_inner();
+        let id = required("volume_id", &request.volume_id)?;
+        let staging = path("staging_target_path", &request.staging_target_path)?;
+        self.driver.stage(id, staging, access(request.volume_capability.as_ref())?).await?;
+        Ok(Response::new(csi::NodeStageVolumeResponse {}))
+    }
+
+    async fn node_unstage_volume(
+        &self,
+        request: Request<csi::NodeUnstageVolumeRequest>,
+    ) -> Reply<csi::NodeUnstageVolumeResponse> {
+        let request = request.into_inner();
+        let id = required("volume_id", &request.volume_id)?;
+        self.driver.unstage(id, path("staging_target_path", &request.staging_target_path)?).await?;
+        Ok(Response::new(csi::NodeUnstageVolumeResponse {}))
+    }
+
+    async fn node_publish_volume(
+        &self,
+        request: Request<csi::NodePublishVolumeRequest>,
+    ) -> Reply<csi::NodePublishVolumeResponse> {
+        let request = request.into_inner();
+        let id = required("volume_id", &request.volume_id)?;
+        let target = path("target_path", &request.target_path)?;
+        let mut access = access(request.volume_capability.as_ref())?;
+        access.read_only |= request.readonly;
+        if request.staging_target_path.is_empty() {
+            return Err(Status::failed_precondition("staging_target_path is required"));
+        }
+        self.driver.publish(id, path("staging_target_path", &request.staging_target_path)?, target, access).await?;
+        Ok(Response::new(csi::NodePublishVolumeResponse {}))
+    }
+
+    async fn node_unpublish_volume(
+        &self,
+        request: Request<csi::NodeUnpublishVolumeRequest>,
+    ) -> Reply<csi::NodeUnpublishVolumeResponse> {
+        let request = request.into_inner();
+        let id = required("volume_id", &request.volume_id)?;
+        self.driver.unpublish(id, path("target_path", &request.target_path)?).await?;
+        Ok(Response::new(csi::NodeUnpublishVolumeResponse {}))
+    }
+
+    async fn node_get_volume_stats(
+        &self,
+        request: Request<csi::NodeGetVolumeStatsRequest>,
+    ) -> Reply<csi::NodeGetVolumeStatsResponse> {
+        let request = request.into_inner();
+        let id = required("volume_id", &request.volume_id)?;
+        let usage = match self.driver.statistics(id, required("volume_path", &request.volume_path)?.into()).await? {
+            Statistics::Block { bytes } => vec![usage(Unit::Bytes, [bytes, bytes, 0])],
+            Statistics::FileSystem(found) => {
+                let blocks = [found.blocks(), found.blocks_free(), found.blocks_available()];
+                vec![
+                    usage(Unit::Bytes, blocks.map(|blocks| blocks * found.fragment_size())),
+                    usage(Unit::Inodes, [found.files(), found.files_free(), found.files_free()]),
+                ]
+            }
+        };
+        Ok(Response::new(csi::NodeGetVolumeStatsResponse { usage }))
+    }
+
+    async fn node_expand_volume(
+        &self,
+        request: Request<csi::NodeExpandVolumeRequest>,
+    ) -> Reply<csi::NodeExpandVolumeResponse> {
+        let request = request.into_inner();
+        let id = required("volume_id", &request.volume_id)?;
+        let path = required("volume_path", &request.volume_path)?.into();
+        // The limit was the matter of the controller, which has chosen the size.
+        let bytes = self.driver.grow(id, path, Range::read(request.capacity_range)?.required).await?;
+        Ok(Response::new(csi::NodeExpandVolumeResponse { capacity_bytes: bytes.cast_signed() }))
+    }
+
+    async fn node_get_capabilities(
+        &self,
+        _: Request<csi::NodeGetCapabilitiesRequest>,
+    ) -> Reply<csi::NodeGetCapabilitiesResponse> {
+        use rpc::Type::{ExpandVolume, GetVolumeStats, SingleNodeMultiWriter, StageUnstageVolume};
+        let capabilities = [StageUnstageVolume, GetVolumeStats, ExpandVolume, SingleNodeMultiWriter].map(|kind| {
+            csi::NodeServiceCapability { r#type: Some(capability::Type::Rpc(capability::Rpc { r#type: kind.into() })) }
+        });
+        Ok(Response::new(csi::NodeGetCapabilitiesResponse { capabilities: capabilities.into() }))
+    }
+
+    async fn node_get_info(&self, _: Request<csi::NodeGetInfoRequest>) -> Reply<csi::NodeGetInfoResponse> {
+        let (node_id, accessible_topology) = (self.node.clone(), Some(self.topology()));
+        Ok(Response::new(csi::NodeGetInfoResponse { node_id, accessible_topology, max_volumes_per_node: 0 }))
+    }
+}

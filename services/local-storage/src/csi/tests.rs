@@ -1,0 +1,406 @@
+//! The rules of the CSI specification, over the socket.
+
+use std::collections::HashMap;
+use std::path::Path;
+
+use cri_api::csi::controller_client::ControllerClient;
+use cri_api::csi::identity_client::IdentityClient;
+use cri_api::csi::node_client::NodeClient;
+use cri_api::csi::volume_capability::access_mode::Mode;
+use cri_api::csi::volume_capability::{AccessMode, AccessType, BlockVolume, MountVolume};
+use cri_api::csi::volume_content_source::{SnapshotSource, Type as Content, VolumeSource};
+use cri_api::csi::*;
+use cri_api::registration::InfoRequest;
+use cri_api::registration::registration_client::RegistrationClient;
+use futures_util::future::join_all;
+use storage_api::{DRIVER, TOPOLOGY_KEY};
+use tonic::Code::{self, AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfRange, ResourceExhausted};
+use tonic::transport::Channel;
+
+use crate::driver::testing::{self, Lab, devices, shell};
+
+const MIB: i64 = 1 << 20;
+
+/// Calls a method with a request that has some fields changed, and returns the response or the code.
+macro_rules! call {
+    ($client:expr, $method:ident, $request:expr $(, $field:ident = $value:expr)*) => {
+        async {
+            #[allow(unused_mut)]
+            let mut request = $request.clone();
+            $(request.$field = $value.into();)*
+            $client.clone().$method(request).await.map(tonic::Response::into_inner).map_err(|status| status.code())
+        }
+    };
+}
+
+/// Expects a code for each change of a request.
+macro_rules! refuses {
+    ($client:expr, $method:ident, $request:expr, $($($field:ident = $value:expr),* => $code:expr;)*) => {
+        $(
+            let code = call!($client, $method, $request $(, $field = $value)*).await.err();
+            assert_eq!(code, Some($code), "{}", stringify!($($field = $value),*));
+        )*
+    };
+}
+
+/// Finds the driver as the kubelet does.
+fn run(test: impl AsyncFnOnce(&Lab, ControllerClient<Channel>, NodeClient<Channel>)) {
+    testing::run(async |lab| {
+        let registry = lab.root.join(format!("plugins_registry/{DRIVER}-reg.sock"));
+        let client = async {
+            let mut registration = RegistrationClient::new(cri_api::connect_unix(&registry));
+            let info = registration.get_info(InfoRequest {}).await.unwrap().into_inner();
+            assert_eq!((info.r#type.as_str(), info.name.as_str()), ("CSIPlugin", DRIVER));
+            let channel = cri_api::connect_unix(info.endpoint);
+            test(lab, ControllerClient::new(channel.clone()), NodeClient::new(channel)).await;
+        };
+        tokio::select! {
+            biased;
+            ended = super::serve(lab.driver.clone(), "n1".to_owned(), lab.root.clone()) => panic!("{ended:?}"),
+            () = client => {}
+        }
+    });
+}
+
+fn capability(fs_type: &str, mode: Mode) -> VolumeCapability {
+    let access_type = match fs_type {
+        "block" => AccessType::Block(BlockVolume {}),
+        _ => AccessType::Mount(MountVolume { fs_type: fs_type.to_owned(), ..MountVolume::default() }),
+    };
+    VolumeCapability { access_type: Some(access_type), access_mode: Some(AccessMode { mode: mode.into() }) }
+}
+
+fn writer(fs_type: &str) -> VolumeCapability {
+    capability(fs_type, Mode::SingleNodeMultiWriter)
+}
+
+fn shared() -> VolumeCapability {
+    capability("", Mode::MultiNodeMultiWriter)
+}
+
+fn range(required: i64, limit: i64) -> CapacityRange {
+    CapacityRange { required_bytes: required * MIB, limit_bytes: limit * MIB }
+}
+
+fn pair(name: &str, value: &str) -> HashMap<String, String> {
+    [(name.to_owned(), value.to_owned())].into()
+}
+
+fn on(node: &str) -> Topology {
+    Topology { segments: pair(TOPOLOGY_KEY, node) }
+}
+
+fn from(content: Content) -> VolumeContentSource {
+    VolumeContentSource { r#type: Some(content) }
+}
+
+fn text(path: &Path) -> String {
+    path.display().to_string()
+}
+
+fn new_volume(name: &str, fs_type: &str) -> CreateVolumeRequest {
+    let (capacity_range, volume_capabilities) = (Some(range(20, 0)), vec![writer(fs_type)]);
+    CreateVolumeRequest { name: name.to_owned(), capacity_range, volume_capabilities, ..Default::default() }
+}
+
+#[test]
+fn the_plugin_describes_itself() {
+    run(async |lab, controller, node| {
+        let identity = IdentityClient::new(cri_api::connect_unix(lab.root.join(format!("plugins/{DRIVER}/csi.sock"))));
+        let info = call!(identity, get_plugin_info, GetPluginInfoRequest {}).await.unwrap();
+        assert!(info.name == DRIVER && !info.vendor_version.is_empty());
+        assert_eq!(call!(identity, probe, ProbeRequest {}).await.unwrap().ready, Some(true));
+        let plugin = call!(identity, get_plugin_capabilities, GetPluginCapabilitiesRequest {}).await.unwrap();
+        let of_controller = call!(controller, controller_get_capabilities, ControllerGetCapabilitiesRequest {}).await;
+        let of_node = call!(node, node_get_capabilities, NodeGetCapabilitiesRequest {}).await.unwrap();
+        assert_eq!(
+            [plugin.capabilities.len(), of_controller.unwrap().capabilities.len(), of_node.capabilities.len()],
+            [3, 8, 4]
+        );
+        let info = call!(node, node_get_info, NodeGetInfoRequest {}).await.unwrap();
+        assert_eq!((info.node_id.as_str(), info.accessible_topology), ("n1", Some(on("n1"))));
+
+        let request = GetCapacityRequest::default();
+        let room = call!(controller, get_capacity, request, accessible_topology = on("n1")).await.unwrap();
+        assert!(room.available_capacity > 10240 * MIB && room.maximum_volume_size == Some(room.available_capacity));
+        for none in [
+            call!(controller, get_capacity, request, accessible_topology = on("n2")).await,
+            call!(controller, get_capacity, request, parameters = pair("disk", "no")).await,
+            call!(controller, get_capacity, request, volume_capabilities = [shared()]).await,
+        ] {
+            assert_eq!(none.unwrap().available_capacity, 0);
+        }
+    });
+}
+
+#[test]
+fn volumes_are_created_once_or_refused() {
+    run(async |lab, controller, _| {
+        let request = new_volume("a", "");
+        refuses!(controller, create_volume, request,
+            name = "" => InvalidArgument;
+            volume_capabilities = [] => InvalidArgument;
+            volume_capabilities = [VolumeCapability::default()] => InvalidArgument;
+            volume_capabilities = [shared()] => InvalidArgument;
+            volume_capabilities = [writer("btrfs")] => InvalidArgument;
+            volume_capabilities = [writer(""), writer("block")] => InvalidArgument;
+            parameters = pair("replicas", "3") => InvalidArgument;
+            mutable_parameters = pair("iops", "3") => InvalidArgument;
+            capacity_range = range(-1, 0) => InvalidArgument;
+            capacity_range = range(30, 20) => InvalidArgument;
+            capacity_range = range(1, 2) => OutOfRange;
+            capacity_range = range(1 << 30, 0) => OutOfRange;
+            capacity_range = range(1 << 20, 0) => ResourceExhausted;
+            accessibility_requirements = TopologyRequirement { requisite: vec![on("n2")] } => ResourceExhausted;
+            volume_content_source = from(Content::Volume(VolumeSource { volume_id: "a".into() })) => NotFound;
+            volume_content_source = from(Content::Snapshot(SnapshotSource { snapshot_id: "../x".into() })) => NotFound;
+        );
+        assert_eq!(lab.driver.records(storage_api::Kind::Volume), []);
+        let expected = Volume {
+            capacity_bytes: 20 * MIB,
+            volume_id: "a".into(),
+            content_source: None,
+            accessible_topology: vec![on("n1")],
+        };
+        for made in join_all((0..8).map(|_| call!(controller, create_volume, request))).await {
+            assert_eq!(made.unwrap().volume.as_ref(), Some(&expected));
+        }
+        refuses!(controller, create_volume, request,
+            capacity_range = range(40, 0) => AlreadyExists;
+            capacity_range = range(16, 16) => AlreadyExists;
+            volume_capabilities = [writer("xfs")] => AlreadyExists;
+            parameters = pair("disk", "old") => AlreadyExists;
+        );
+        let odd = call!(controller, create_volume, request, name = "../ü b", capacity_range = None).await.unwrap();
+
+        let validate =
+            ValidateVolumeCapabilitiesRequest { volume_id: "a".into(), volume_capabilities: vec![writer("")] };
+        for (capability, is_valid) in
+            [(writer("ext4"), true), (writer("xfs"), false), (writer("block"), false), (shared(), false)]
+        {
+            let answer = call!(controller, validate_volume_capabilities, validate, volume_capabilities = [capability])
+                .await
+                .unwrap();
+            assert_eq!((answer.confirmed.is_some(), answer.message.is_empty()), (is_valid, is_valid));
+        }
+        refuses!(controller, validate_volume_capabilities, validate,
+            volume_id = "" => InvalidArgument;
+            volume_capabilities = [] => InvalidArgument;
+            volume_id = "no" => NotFound;
+        );
+        let delete = DeleteVolumeRequest::default();
+        assert_eq!(call!(controller, delete_volume, delete).await, Err(InvalidArgument));
+        let ids = ["a", "a", "no", "..", &odd.volume.unwrap().volume_id].map(str::to_owned);
+        let deleted =
+            join_all(ids.iter().map(|id| call!(controller, delete_volume, delete, volume_id = id.as_str()))).await;
+        assert!(deleted.iter().all(Result::is_ok) && lab.driver.records(storage_api::Kind::Volume).is_empty());
+        lab.assert_tidy();
+    });
+}
+
+#[test]
+fn snapshots_outlive_their_volumes_and_lists_have_pages() {
+    run(async |lab, controller, _| {
+        for name in ["a", "b", "c"] {
+            call!(controller, create_volume, new_volume(name, "block")).await.unwrap();
+        }
+        let request = CreateSnapshotRequest { name: "s".into(), source_volume_id: "a".into(), ..Default::default() };
+        refuses!(controller, create_snapshot, request,
+            name = "" => InvalidArgument;
+            source_volume_id = "" => InvalidArgument;
+            parameters = pair("x", "y") => InvalidArgument;
+            source_volume_id = "no" => NotFound;
+        );
+        let made = join_all((0..4).map(|_| call!(controller, create_snapshot, request))).await;
+        let snapshot = made[0].clone().unwrap().snapshot.unwrap();
+        assert!(made.iter().all(|other| *other == made[0]));
+        assert!(snapshot.ready_to_use && snapshot.creation_time.is_some() && snapshot.size_bytes == 20 * MIB);
+        refuses!(controller, create_snapshot, request, source_volume_id = "b" => AlreadyExists;);
+        call!(controller, create_snapshot, request, name = "t", source_volume_id = "b").await.unwrap();
+
+        let list = ListVolumesRequest { max_entries: 2, ..Default::default() };
+        let first = call!(controller, list_volumes, list).await.unwrap();
+        call!(controller, delete_volume, DeleteVolumeRequest { volume_id: "a".into() }).await.unwrap();
+        let second = call!(controller, list_volumes, list, starting_token = first.next_token.as_str()).await.unwrap();
+        let ids = first.entries.into_iter().chain(second.entries).map(|entry| entry.volume.unwrap().volume_id);
+        assert_eq!((ids.collect::<String>().as_str(), second.next_token.as_str()), ("abc", ""));
+        refuses!(controller, list_volumes, list,
+            starting_token = "x" => Code::Aborted;
+            max_entries = -1 => InvalidArgument;
+        );
+        for (snapshot_id, volume_id, expected) in [("", "", "st"), ("t", "", "t"), ("", "a", "s"), ("no", "", "")] {
+            let list = ListSnapshotsRequest::default();
+            let found =
+                call!(controller, list_snapshots, list, snapshot_id = snapshot_id, source_volume_id = volume_id).await;
+            let ids = found.unwrap().entries.into_iter().map(|entry| entry.snapshot.unwrap().snapshot_id);
+            assert_eq!(ids.collect::<String>(), expected);
+        }
+
+        let source = from(Content::Snapshot(SnapshotSource { snapshot_id: "s".into() }));
+        let restore = CreateVolumeRequest { volume_content_source: Some(source.clone()), ..new_volume("d", "block") };
+        refuses!(controller, create_volume, restore,
+            capacity_range = range(10, 0) => OutOfRange;
+            volume_capabilities = [writer("")] => InvalidArgument;
+            name = "b" => AlreadyExists;
+        );
+        assert_eq!(
+            call!(controller, create_volume, restore).await.unwrap().volume.unwrap().content_source,
+            Some(source)
+        );
+        for (id, expected) in [("", Some(InvalidArgument)), ("s", None), ("s", None)] {
+            assert_eq!(
+                call!(controller, delete_snapshot, DeleteSnapshotRequest { snapshot_id: id.into() }).await.err(),
+                expected
+            );
+        }
+        call!(controller, create_volume, restore).await.unwrap();
+        lab.assert_tidy();
+    });
+}
+
+struct Calls {
+    stage: NodeStageVolumeRequest,
+    publish: NodePublishVolumeRequest,
+    unpublish: NodeUnpublishVolumeRequest,
+    unstage: NodeUnstageVolumeRequest,
+}
+
+fn calls(lab: &Lab, id: &str, fs_type: &str) -> Calls {
+    let (volume_id, staging_target_path, target_path) = (id.to_owned(), text(&lab.staging(id)), text(&lab.target(id)));
+    let volume_capability = Some(writer(fs_type));
+    Calls {
+        unstage: NodeUnstageVolumeRequest { volume_id: id.into(), staging_target_path: staging_target_path.clone() },
+        unpublish: NodeUnpublishVolumeRequest { volume_id: id.into(), target_path: target_path.clone() },
+        stage: NodeStageVolumeRequest {
+            volume_id: id.into(),
+            staging_target_path: staging_target_path.clone(),
+            volume_capability: volume_capability.clone(),
+            ..Default::default()
+        },
+        publish: NodePublishVolumeRequest {
+            volume_id,
+            staging_target_path,
+            target_path,
+            volume_capability,
+            ..Default::default()
+        },
+    }
+}
+
+#[test]
+fn node_calls_may_be_repeated_concurrent_or_out_of_order() {
+    run(async |lab, controller, node| {
+        for (id, fs_type, kind, other) in
+            [("a", "", "image", "xfs"), ("b", "block", "image", ""), ("c", "", "directory", "block")]
+        {
+            call!(controller, create_volume, new_volume(id, fs_type), parameters = pair("type", kind)).await.unwrap();
+            let Calls { stage, publish, unpublish, unstage } = calls(lab, id, fs_type);
+            let mounts = || shell(&lab.root, "findmnt -rno TARGET | grep -cE \"^$PWD/(pods|staging)\" || true");
+            call!(node, node_unpublish_volume, unpublish).await.unwrap();
+            call!(node, node_unstage_volume, unstage).await.unwrap();
+            assert_eq!(call!(node, node_publish_volume, publish).await, Err(FailedPrecondition));
+            refuses!(node, node_stage_volume, stage,
+                volume_id = "" => InvalidArgument;
+                staging_target_path = "" => InvalidArgument;
+                staging_target_path = "relative" => InvalidArgument;
+                volume_capability = None => InvalidArgument;
+                volume_capability = writer(other) => FailedPrecondition;
+                volume_capability = shared() => FailedPrecondition;
+                staging_target_path = "/proc" => AlreadyExists;
+                volume_id = "no" => NotFound;
+            );
+            assert!(join_all((0..4).map(|_| call!(node, node_stage_volume, stage))).await.iter().all(Result::is_ok));
+            assert!(
+                join_all((0..4).map(|_| call!(node, node_publish_volume, publish))).await.iter().all(Result::is_ok)
+            );
+            assert_eq!(mounts(), if id == "b" { "1" } else { "2" });
+            assert_eq!(devices(&lab.root.join("var")).len(), usize::from(kind == "image"));
+            let (second, alone) = (text(&lab.target("second")), capability(fs_type, Mode::SingleNodeSingleWriter));
+            refuses!(node, node_publish_volume, publish,
+                volume_id = "" => InvalidArgument;
+                target_path = "" => InvalidArgument;
+                volume_capability = None => InvalidArgument;
+                staging_target_path = "" => FailedPrecondition;
+                readonly = true => AlreadyExists;
+                target_path = second.as_str(), volume_capability = alone => FailedPrecondition;
+                volume_id = "no" => NotFound;
+            );
+            call!(node, node_publish_volume, publish, target_path = second.as_str()).await.unwrap();
+            call!(node, node_unpublish_volume, unpublish, target_path = second).await.unwrap();
+            refuses!(controller, delete_volume, DeleteVolumeRequest::default(), volume_id = id => FailedPrecondition;);
+            refuses!(node, node_unpublish_volume, unpublish,
+                volume_id = "" => InvalidArgument;
+                target_path = "" => InvalidArgument;
+            );
+            refuses!(node, node_unstage_volume, unstage,
+                volume_id = "" => InvalidArgument;
+                staging_target_path = "" => InvalidArgument;
+            );
+            // A volume that is lost must not keep its pod from ending, nor take the mount of another.
+            call!(node, node_unpublish_volume, unpublish, volume_id = "no").await.unwrap();
+            call!(node, node_unstage_volume, unstage, volume_id = "no").await.unwrap();
+            assert_eq!(mounts(), if id == "b" { "1" } else { "2" });
+            assert!(
+                join_all((0..4).map(|_| call!(node, node_unpublish_volume, unpublish))).await.iter().all(Result::is_ok)
+            );
+            assert!(
+                join_all((0..4).map(|_| call!(node, node_unstage_volume, unstage))).await.iter().all(Result::is_ok)
+            );
+            assert!(mounts() == "0" && !lab.target(id).exists() && devices(&lab.root.join("var")).is_empty());
+        }
+    });
+}
+
+#[test]
+fn statistics_are_those_of_df_and_follow_an_expansion() {
+    run(async |lab, controller, node| {
+        for (id, fs_type) in [("a", "xfs"), ("b", "block")] {
+            call!(controller, create_volume, new_volume(id, fs_type)).await.unwrap();
+            let volume_path = text(&lab.start(id).await.unwrap());
+            let capacity_range = Some(range(600, 0));
+            let expand =
+                ControllerExpandVolumeRequest { volume_id: id.into(), capacity_range, volume_capability: None };
+            let stats = NodeGetVolumeStatsRequest {
+                volume_id: id.into(),
+                volume_path: volume_path.clone(),
+                ..Default::default()
+            };
+            let grow =
+                NodeExpandVolumeRequest { volume_id: id.into(), volume_path, capacity_range, ..Default::default() };
+            refuses!(controller, controller_expand_volume, expand,
+                volume_id = "" => InvalidArgument;
+                capacity_range = None => InvalidArgument;
+                volume_capability = writer("ext4") => InvalidArgument;
+                capacity_range = range(1 << 30, 0) => OutOfRange;
+                volume_id = "no" => NotFound;
+            );
+            refuses!(node, node_expand_volume, grow,
+                volume_id = "" => InvalidArgument;
+                volume_path = "" => InvalidArgument;
+                capacity_range = capacity_range => OutOfRange;
+                volume_path = "some/path" => NotFound;
+                volume_id = "no" => NotFound;
+            );
+            refuses!(node, node_get_volume_stats, stats,
+                volume_id = "" => InvalidArgument;
+                volume_path = "" => InvalidArgument;
+                volume_path = "some/path" => NotFound;
+                volume_id = "no" => NotFound;
+            );
+            for _ in 0..2 {
+                let expanded = call!(controller, controller_expand_volume, expand).await.unwrap();
+                assert_eq!((expanded.capacity_bytes, expanded.node_expansion_required), (600 * MIB, id == "a"));
+                assert_eq!(call!(node, node_expand_volume, grow).await.unwrap().capacity_bytes, 600 * MIB);
+            }
+            let usage = call!(node, node_get_volume_stats, stats).await.unwrap().usage;
+            let found: Vec<String> =
+                usage.iter().map(|one| format!("{} {} {}", one.total, one.used, one.available)).collect();
+            let judge = match id {
+                "a" => "df -B1 --output=size,used,avail,itotal,iused,iavail pods/a | tail -1 | xargs",
+                _ => "echo $(blockdev --getsize64 pods/b) 0 0",
+            };
+            assert!(usage[0].total > 500 * MIB);
+            assert_eq!(found.join(" "), shell(&lab.root, judge));
+        }
+    });
+}

@@ -1,0 +1,141 @@
+//! Backups and restores. They wait for a server, so unlike other steps they end when their future is dropped.
+
+use std::sync::Arc;
+
+use jiff::{SignedDuration, Timestamp};
+use storage_api::{BackupId, BackupStatus, Format, Layout, Record};
+use tracing::{info, warn};
+use volume_backup::{About, Repository};
+
+use super::Driver;
+use super::create::plan;
+use super::draft::Draft;
+use super::error::Error;
+
+const INDEX_FILE: &str = "backup-index";
+
+/// Holds what blocks when it is dropped, and drops it on another thread.
+struct Offloaded<T: Send + 'static>(Option<T>);
+
+impl<T: Send + 'static> Drop for Offloaded<T> {
+    fn drop(&mut self) {
+        if let (Some(value), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
+            runtime.spawn_blocking(move || drop(value));
+        }
+    }
+}
+
+/// Returns the whole second that names a backup. No name may be used twice, and the newest must come last.
+fn next_time(now: Timestamp, earlier: impl IntoIterator<Item = Timestamp>) -> Timestamp {
+    let now = Timestamp::from_second(now.as_second()).unwrap_or(now);
+    let after = |time: Timestamp| time.checked_add(SignedDuration::from_secs(1)).ok();
+    earlier.into_iter().filter_map(after).fold(now, Timestamp::max)
+}
+
+impl Driver {
+    fn repository(&self) -> Result<(Repository, u32), Error> {
+        let settings = self.settings.backups.as_ref().ok_or(Error::NoBucket)?;
+        Ok((Repository::new(settings)?, settings.retention))
+    }
+
+    pub(super) async fn restore(self: &Arc<Self>, wanted: Record, backup: BackupId) -> Result<Record, Error> {
+        if backup.namespace != wanted.claim_ref.namespace {
+            return Err(Error::OtherNamespace(Box::new(backup)));
+        }
+        let guard = self.locks.lock(vec![(wanted.kind, wanted.id.clone())]).await;
+        let (kind, id) = (wanted.kind, wanted.id.clone());
+        if let Some(existing) = self.blocking(move |driver| driver.existing(kind, &id)).await? {
+            return Ok(existing);
+        }
+        let (repository, _) = self.repository()?;
+        let About { format, bytes } = repository.about(&backup).await?;
+        let record = plan(&wanted, Some((&Layout { format, ..Layout::default() }, bytes)))?;
+        let start = move |driver: &Arc<Driver>| {
+            let draft = Draft::new(driver, record, 0)?;
+            Ok((draft.image(), Offloaded(Some((draft, guard)))))
+        };
+        let (image, mut held) = self.blocking(start).await?;
+        let restored = repository.restore(&backup, &image).await;
+        self.blocking(move |driver| {
+            let (draft, _guard) = held.0.take().ok_or(Error::Closed)?;
+            restored?;
+            driver.commit(draft)
+        })
+        .await
+    }
+
+    /// Takes a snapshot of a volume, uploads and verifies it, and prunes older backups. The outcome, also a failure,
+    /// is kept in [`Record::backup`], and so is a `request` that has been fulfilled. Backups take turns.
+    pub async fn back_up(self: &Arc<Self>, id: &str, request: Option<String>) -> Result<BackupStatus, Error> {
+        let mut last_attempt = self.last_backup.lock().await;
+        let outcome = self.upload(id, &mut last_attempt).await;
+        let noted = outcome.as_ref().map(Clone::clone).map_err(ToString::to_string);
+        let status = self.with_volume(id, move |driver, mut volume| {
+            let status = &mut volume.record.backup;
+            match noted {
+                Ok((backup, sent_bytes)) => {
+                    let request = request.or(status.request.take());
+                    *status = BackupStatus { last: Some(backup), sent_bytes, request, failure: None };
+                }
+                Err(failure) => status.failure = Some(failure),
+            }
+            // A full disk must not hide the outcome. If this is lost, a backup is made once too often.
+            if let Err(error) = driver.save(&volume) {
+                warn!("{error}");
+                driver.remember(&volume.record, |entry| entry.record.backup = volume.record.backup.clone());
+            }
+            Ok(volume.record.backup)
+        });
+        let status = status.await;
+        let (backup, sent_bytes) = outcome?;
+        info!(%backup, sent_bytes, "backed up a volume");
+        let (repository, retention) = self.repository()?;
+        // The backup is good all the same, and the next one prunes again.
+        if let Err(error) = repository.prune(&backup, retention).await {
+            warn!(%backup, "cannot prune older backups: {error}");
+        }
+        status
+    }
+
+    async fn upload(self: &Arc<Self>, id: &str, last_attempt: &mut Option<BackupId>) -> Result<(BackupId, u64), Error> {
+        let (repository, _) = self.repository()?;
+        let attempt = last_attempt.as_ref().filter(|attempt| attempt.volume == id).map(|attempt| attempt.time);
+        let snapshot = self.with_volume(id, move |driver, volume| {
+            let Record { id, claim_ref, layout, bytes, backup, .. } = &volume.record;
+            if layout.format == Format::Directory {
+                return Err(Error::Directory);
+            }
+            let backup = BackupId {
+                node: driver.node.clone(),
+                namespace: claim_ref.namespace.clone(),
+                claim: claim_ref.name.clone(),
+                volume: id.clone(),
+                time: next_time(Timestamp::now(), backup.last.iter().map(|last| last.time).chain(attempt)),
+            };
+            backup.to_string().parse::<BackupId>().map_err(|_| Error::NoClaim(id.clone()))?;
+            let draft = Draft::temporary(driver, &volume)?;
+            let about = About { format: layout.format, bytes: *bytes };
+            let index = volume.folder.join(INDEX_FILE);
+            Ok((backup, about, draft.image(), index, Offloaded(Some(draft))))
+        });
+        let (backup, about, image, index, mut snapshot) = snapshot.await?;
+        *last_attempt = Some(backup.clone());
+        let sent_bytes = repository.back_up(&backup, &about, &image, &index).await;
+        tokio::task::spawn_blocking(move || drop(snapshot.0.take())).await?;
+        Ok((backup, sent_bytes?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_is_named_after_all_earlier_ones() {
+        for (now, earlier, expected) in [(10_900, vec![], 10), (10_900, vec![3, 10], 11), (10_000, vec![20], 21)] {
+            let earlier = earlier.into_iter().map(|second| Timestamp::from_second(second).unwrap());
+            let found = next_time(Timestamp::from_millisecond(now).unwrap(), earlier);
+            assert_eq!(found, Timestamp::from_second(expected).unwrap());
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! The room on a disk. Nothing is booked: it is measured, from the free space and from what the images have taken.
+
+use std::fs::File;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use nix::sys::statvfs::{Statvfs, fstatvfs, statvfs};
+use storage_api::{DATA, Disk, Kind, Record, Source};
+
+use super::error::{At as _, Error};
+use super::store::Store;
+use super::{Driver, image};
+
+const MIB: u64 = 1 << 20;
+/// For the file system's own needs, such as the extent trees of images.
+const USER_VOLUME_KEEP_PERCENT: u64 = 1;
+
+const MAX_MARGIN_BYTES: u64 = 2 << 30;
+
+/// What an image has been promised.
+#[derive(Clone)]
+pub struct Promise {
+    pub disk: String,
+    pub kind: Kind,
+    pub bytes: u64,
+    /// Whether it may share blocks with other images.
+    pub is_copy: bool,
+    pub image: Image,
+}
+
+#[derive(Clone)]
+pub enum Image {
+    At(PathBuf),
+    /// One that is being made, and will be renamed.
+    Open(Arc<File>),
+    None,
+}
+
+impl Promise {
+    pub fn of(record: &Record, image: Image) -> Promise {
+        Promise {
+            disk: record.layout.disk.clone(),
+            kind: record.kind,
+            bytes: if record.layout.is_reserved() { record.bytes } else { 0 },
+            is_copy: matches!(record.source, Some(Source::Volume(_) | Source::Snapshot(_))),
+            image,
+        }
+    }
+}
+
+/// In bytes.
+#[derive(Clone, Copy, Debug, Default)]
+struct Taken {
+    promised: u64,
+    allocated: u64,
+    /// The part of `allocated` that needs new blocks when it is overwritten.
+    shared: u64,
+}
+
+/// Returns what is left after all promises. `free` is as a directory shows it, which is what a project quota leaves,
+/// if there is one; that has charged shared blocks to each of their files. `really_free` is as a file shows it.
+fn left(free: u64, really_free: u64, images: &[Taken]) -> u64 {
+    let holes = images.iter().map(|image| image.promised.saturating_sub(image.allocated));
+    let unowned =
+        images.iter().map(|image| image.promised.saturating_sub(image.allocated.saturating_sub(image.shared)));
+    free.saturating_sub(holes.sum()).min(really_free.saturating_sub(unowned.sum()))
+}
+
+fn free_bytes(statistics: &Statvfs) -> u64 {
+    statistics.blocks_available() * statistics.fragment_size()
+}
+
+struct Room {
+    total: u64,
+    left: u64,
+    keep_free: u64,
+}
+
+impl Room {
+    fn available(&self) -> u64 {
+        self.left.saturating_sub(self.keep_free) / MIB * MIB
+    }
+}
+
+impl Driver {
+    /// Finding the shared blocks means reading all extents. Without `is_exact`, it assumes the worst instead.
+    fn measure(&self, store: &Store, is_exact: bool) -> Result<Room, Error> {
+        let promises: Vec<Promise> = {
+            let state = self.state.lock();
+            let records = state.entries.values().map(|entry| &entry.record);
+            let path = |record: &Record| store.folder(record.kind, &record.id).join(image::FILE);
+            let made = records.map(|record| Promise::of(record, Image::At(path(record))));
+            made.chain(state.drafts.values().cloned()).filter(|promise| promise.disk == store.name).collect()
+        };
+        let may_share = store.is_xfs() && promises.iter().any(|promise| promise.is_copy);
+        let (mut images, mut any_file) = (Vec::new(), None);
+        for promise in promises.into_iter().filter(|promise| promise.bytes > 0) {
+            let file = match promise.image {
+                Image::Open(file) => file,
+                Image::At(path) => match File::open(&path) {
+                    // It has just been deleted.
+                    Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
+                    opened => Arc::new(opened.at(&path)?),
+                },
+                Image::None => continue,
+            };
+            let metadata = file.metadata().at(store.anchor())?;
+            let allocated = metadata.blocks() * 512;
+            let shared = match (promise.kind, may_share, is_exact) {
+                (Kind::Volume, true, true) => image::sum(&file, |extent| extent.is_shared).at(store.anchor())?,
+                (Kind::Volume, true, false) => allocated,
+                _ => 0,
+            };
+            images.push(Taken { promised: promise.bytes, allocated, shared });
+            any_file = Some(file);
+        }
+        // Last, so that a block that is taken meanwhile counts twice rather than not at all.
+        let directory = statvfs(store.anchor()).at(store.anchor())?;
+        let disk = any_file.map_or(Ok(directory), |file| fstatvfs(&*file)).at(store.anchor())?;
+        let total = directory.blocks() * directory.fragment_size();
+        let keep_free = if store.name == DATA {
+            let threshold =
+                (total / 100 * u64::from(self.settings.keep_free_percent)).max(self.settings.keep_free_bytes);
+            // Without a margin, the next log line would have pods evicted, which frees no reservation.
+            threshold + (threshold / 3).min(MAX_MARGIN_BYTES)
+        } else {
+            total / 100 * USER_VOLUME_KEEP_PERCENT
+        };
+        Ok(Room { total, left: left(free_bytes(&directory), free_bytes(&disk), &images), keep_free })
+    }
+
+    pub(super) fn describe(&self, store: &Store) -> Disk {
+        let name = store.name.clone();
+        match self.refresh(store).and_then(|()| self.measure(store, true)) {
+            Ok(room) => Disk { name, total_bytes: room.total, available_bytes: room.available(), failure: None },
+            Err(error) => Disk { name, failure: Some(error.to_string()), ..Disk::default() },
+        }
+    }
+
+    /// Checks that the disk has room. What `is_temporary` may use the part that is kept free. The caller holds
+    /// [`Store::admission`] until it has taken the room or left a [`Promise`].
+    pub(super) fn admit(&self, store: &Store, needed: u64, is_temporary: bool) -> Result<(), Error> {
+        // What reserves nothing is still refused by a disk that is full.
+        let needed = needed.max(MIB);
+        let mut available = 0;
+        for is_exact in [false, true] {
+            let room = self.measure(store, is_exact)?;
+            available = if is_temporary { room.left } else { room.available() };
+            if available >= needed {
+                return Ok(());
+            }
+        }
+        Err(Error::NoRoom { node: self.node.clone(), disk: store.name.clone(), available, needed })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn promises_count_once_with_and_without_a_quota() {
+        let image = |promised, allocated, shared| Taken { promised, allocated, shared };
+        // A volume of 100 with 30 written, and its snapshot, on a disk of 1000.
+        let with_snapshot = [image(100, 100, 30), image(100, 30, 0)];
+        for (name, free, really_free, images, expected) in [
+            ("reserved", 900, 900, &[image(100, 100, 0)][..], 900),
+            ("being made", 1000, 1000, &[image(100, 0, 0)], 900),
+            ("snapshot", 900, 900, &with_snapshot, 800),
+            ("snapshot under a quota of 950", 820, 900, &with_snapshot, 750),
+            ("snapshot on a disk that others have filled", 820, 300, &with_snapshot, 200),
+            ("overbooked", 50, 50, &with_snapshot, 0),
+        ] {
+            assert_eq!(left(free, really_free, images), expected, "{name}");
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! Making, growing and deleting volumes and snapshots.
+
+use std::fs::File;
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use linux::loopdev;
+use storage_api::{Format, Kind, Layout, Record, Source};
+use tracing::info;
+
+use super::device::Device;
+use super::draft::{self, Draft};
+use super::error::{At as _, Error};
+use super::locks::Key;
+use super::volume::Volume;
+use super::{Driver, check_id, fault, image};
+
+/// Returns the record of something new, with the layout and size of its source if it has one.
+pub fn plan(wanted: &Record, source: Option<(&Layout, u64)>) -> Result<Record, Error> {
+    let (layout, bytes) = match (wanted.kind, source) {
+        (Kind::Volume, None) => (wanted.layout.clone(), wanted.layout.format.size_for(wanted.bytes)?),
+        (_, Some((Layout { format: Format::Directory, .. }, _))) => return Err(Error::Directory),
+        (Kind::Volume, Some(_)) if wanted.layout.format == Format::Directory => return Err(Error::Directory),
+        (Kind::Volume, Some((&Layout { format, .. }, needed))) => {
+            // The kernel must never mount what a pod has written as blocks.
+            if format.volume_mode() != wanted.layout.format.volume_mode() {
+                return Err(Error::OtherMode(format.volume_mode()));
+            }
+            let bytes = format.size_for(if wanted.bytes == 0 { needed } else { wanted.bytes })?;
+            if bytes < needed {
+                return Err(Error::TooSmall { bytes, needed });
+            }
+            (Layout { format, ..wanted.layout.clone() }, bytes)
+        }
+        (Kind::Snapshot, Some((layout, bytes))) if matches!(wanted.source, Some(Source::Volume(_))) => {
+            (layout.clone(), bytes)
+        }
+        (Kind::Snapshot, _) => return Err(Error::NoSource),
+    };
+    let Record { id, kind, claim_ref, source, .. } = wanted.clone();
+    Ok(Record {
+        id,
+        kind,
+        claim_ref,
+        layout,
+        bytes,
+        source,
+        created: Timestamp::now().to_string(),
+        ..Record::default()
+    })
+}
+
+impl Driver {
+    /// Makes a volume or snapshot from `id`, `kind`, `claim_ref`, `layout`, `bytes` and `source` of `wanted`. If there
+    /// is one with this ID, it returns that, whatever it is like.
+    ///
+    /// A copy is made on the disk that `layout` names, a snapshot on that of its volume. Both keep their source's file
+    /// system, and with `bytes` at 0 its size.
+    pub async fn create(self: &Arc<Self>, wanted: Record) -> Result<Record, Error> {
+        check_id(&wanted.id)?;
+        if let Some(existing) = self.record(wanted.kind, &wanted.id) {
+            return Ok(existing);
+        }
+        let source = match wanted.source.clone() {
+            None => None,
+            Some(Source::Volume(id)) => Some((Kind::Volume, id)),
+            Some(Source::Snapshot(id)) => Some((Kind::Snapshot, id)),
+            Some(Source::Backup(backup)) => return self.restore(wanted, backup).await,
+        };
+        let from = source.as_ref().and_then(|(kind, id)| self.record(*kind, id)).map(|record| record.layout.disk);
+        let stays = |disk: &String| wanted.kind == Kind::Snapshot || *disk == wanted.layout.disk;
+        let permit = self.permit(from.is_some_and(|disk| !(stays(&disk) && self.is_xfs(&disk)))).await?;
+        let keys = [(wanted.kind, wanted.id.clone())].into_iter().chain(source.clone()).collect();
+        self.locked(keys, move |driver| {
+            let _permit = permit;
+            match driver.existing(wanted.kind, &wanted.id)? {
+                Some(existing) => Ok(existing),
+                None => driver.commit(driver.fill(&wanted, source)?),
+            }
+        })
+        .await
+    }
+
+    fn fill(self: &Arc<Self>, wanted: &Record, source: Option<Key>) -> Result<Draft, Error> {
+        let Some((kind, id)) = source else {
+            let draft = Draft::new(self, plan(wanted, None)?, 0)?;
+            image::make_file_system(&draft.image(), draft.record.layout.format)?;
+            return Ok(draft);
+        };
+        let source = self.volume(kind, &id)?;
+        let Record { layout, bytes, .. } = &source.record;
+        let record = plan(wanted, Some((layout, *bytes)))?;
+        let content_bytes = if record.layout.is_reserved() { 0 } else { draft::written_bytes(&source)? };
+        let draft = Draft::new(self, record, content_bytes)?;
+        if kind == Kind::Volume
+            && self.is_in_use(&id)
+            && draft.record.layout.disk != layout.disk
+            && self.is_xfs(&layout.disk)
+        {
+            // The way to another disk is long, and the source's pods need not wait for it.
+            let snapshot = Draft::temporary(self, &source)?;
+            image::copy(&snapshot.file, &draft.file, || self.freezer.is_open()).at(&draft.image())?;
+            self.freezer.check()?;
+        } else {
+            source.copy_to(&draft.file, &draft.image(), &self.freezer)?;
+        }
+        fault::point("copied");
+        draft.grow()?;
+        Ok(draft)
+    }
+
+    pub(super) fn commit(&self, draft: Draft) -> Result<Record, Error> {
+        let record = draft.commit()?;
+        let Record { kind, id, layout, bytes, .. } = &record;
+        info!(id, disk = layout.disk, format = %layout.format, bytes, "created a {}", kind.name());
+        self.notify();
+        Ok(record)
+    }
+
+    /// Grows the image of a volume to at least `bytes`. Its file system follows in [`Self::grow`] or at staging.
+    pub async fn expand(self: &Arc<Self>, id: &str, bytes: u64) -> Result<Record, Error> {
+        self.with_volume(id, move |driver, mut volume| {
+            let bytes = volume.format().size_for(bytes)?;
+            if bytes <= volume.record.bytes {
+                return Ok(volume.record);
+            }
+            if volume.format() != Format::Directory {
+                driver.grow_image(&volume, bytes)?;
+            }
+            volume.record.bytes = bytes;
+            driver.save(&volume)?;
+            info!(id = volume.record.id, bytes, "expanded a volume");
+            driver.notify();
+            Ok(volume.record)
+        })
+        .await
+    }
+
+    fn grow_image(&self, volume: &Volume, bytes: u64) -> Result<(), Error> {
+        let (path, layout) = (volume.image(), &volume.record.layout);
+        let file = File::options().write(true).open(&path).at(&path)?;
+        let store = self.store(&layout.disk)?;
+        let admission = store.admission.lock();
+        // An earlier attempt may have got this far.
+        let missing = bytes.saturating_sub(file.metadata().at(&path)?.len());
+        if layout.is_reserved() && missing > 0 {
+            self.admit(store, missing, false)?;
+        }
+        image::grow(&file, bytes, layout.is_reserved()).at(&path)?;
+        drop(admission);
+        file.sync_all().at(&path)?;
+        fault::point("image grown");
+        Ok(Device::of(&path)?.iter().try_for_each(|device| loopdev::set_capacity(&device.path))?)
+    }
+
+    /// Succeeds if there is no such thing, unless a disk that might have it is missing. Refuses a staged volume.
+    pub async fn delete(self: &Arc<Self>, kind: Kind, id: &str) -> Result<(), Error> {
+        let is_tree = self.record(kind, id).is_some_and(|record| record.layout.format == Format::Directory);
+        let permit = self.permit(is_tree).await?;
+        let key = (kind, id.to_owned());
+        self.locked(vec![key.clone()], move |driver| {
+            let _permit = permit;
+            match driver.volume(kind, &key.1) {
+                Err(Error::NotFound { .. }) => Ok(()),
+                volume => driver.erase(&volume?),
+            }
+        })
+        .await
+    }
+
+    fn erase(&self, volume: &Volume) -> Result<(), Error> {
+        let Record { kind, id, layout, .. } = &volume.record;
+        let usage = volume.usage()?;
+        if volume.is_staged(&usage) || usage.others.iter().any(|target| target.starts_with(&volume.folder)) {
+            return Err(Error::InUse(id.clone()));
+        }
+        let trash = self.store(&layout.disk)?.discard(&volume.folder)?;
+        self.state.lock().entries.remove(&(*kind, id.clone()));
+        fault::point("discarded");
+        daemon::fs::sync_parent(&volume.folder).at(&volume.folder)?;
+        if usage.devices.is_empty() {
+            // XFS frees the blocks of a removed file only later, and ext4 at its next commit.
+            let image = File::options().write(true).open(trash.path().join(image::FILE));
+            let _ = image.and_then(|file| file.set_len(0).and_then(|()| file.sync_all()));
+        }
+        drop(trash);
+        info!(id, "deleted a {}", kind.name());
+        self.notify();
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_keeps_the_file_system_of_its_source() {
+        use Format::{Block, Directory, Ext4, Xfs};
+        for (kind, format, mebibytes, source, expected) in [
+            (Kind::Volume, Xfs, 1, None, "xfs 300 new"),
+            (Kind::Volume, Ext4, 400, Some((Xfs, 300)), "xfs 400 new"),
+            (Kind::Volume, Ext4, 100, Some((Xfs, 300)), "xfs 300 new"),
+            (Kind::Volume, Xfs, 0, Some((Ext4, 20)), "ext4 20 new"),
+            (Kind::Volume, Ext4, 100, Some((Ext4, 1024)), "its source has 1Gi, which does not fit into 100Mi"),
+            (Kind::Volume, Ext4, 100, Some((Block, 100)), "its source has volumeMode: Block"),
+            (Kind::Volume, Block, 100, Some((Ext4, 100)), "its source has volumeMode: Filesystem"),
+            (Kind::Volume, Directory, 100, Some((Ext4, 100)), "a volume of type: directory"),
+            (Kind::Volume, Ext4, 1 << 30, None, "a volume must be smaller"),
+            (Kind::Snapshot, Ext4, 0, Some((Block, 5)), "block 5 old"),
+            (Kind::Snapshot, Ext4, 0, Some((Directory, 5)), "a volume of type: directory"),
+            (Kind::Snapshot, Ext4, 0, None, "a snapshot needs a volume"),
+        ] {
+            let layout = |disk: &str, format| Layout { disk: disk.to_owned(), format, sparse: false };
+            let wanted = Record {
+                kind,
+                layout: layout("new", format),
+                bytes: mebibytes << 20,
+                source: source.map(|_| Source::Volume("a".to_owned())),
+                ..Record::default()
+            };
+            let source = source.map(|(format, mebibytes): (_, u64)| (layout("old", format), mebibytes << 20));
+            let found = match plan(&wanted, source.as_ref().map(|(layout, bytes)| (layout, *bytes))) {
+                Ok(Record { layout, bytes, .. }) => format!("{} {} {}", layout.format, bytes >> 20, layout.disk),
+                Err(error) => error.to_string(),
+            };
+            assert!(found.starts_with(expected), "{expected}: {found}");
+        }
+    }
+}

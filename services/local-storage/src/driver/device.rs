@@ -1,0 +1,123 @@
+//! The loop devices of images. They belong to the whole kernel, which other drivers and even other nodes may share, so
+//! nothing is remembered about them: each step finds its device anew, and holds it open.
+
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use linux::loopdev::{self, Options, Status};
+use nix::errno::Errno;
+use tracing::warn;
+
+use super::error::{At as _, Error};
+use super::fault;
+
+/// Ours are made for one use and then removed, because [`Device::forbid_discard`] cannot be undone. Others take the
+/// lowest free number.
+const FIRST_NUMBER: u32 = 1024;
+/// The kernel's default depends on whether the file shares blocks, and a file system does not survive a change.
+const SECTOR_BYTES: u32 = 4096;
+const ATTEMPTS: usize = 64;
+/// Others open a device for a moment, such as udev.
+const RELEASE_DEADLINE: Duration = Duration::from_secs(2);
+const RELEASE_PERIOD: Duration = Duration::from_millis(5);
+
+pub struct Device {
+    number: u32,
+    pub path: PathBuf,
+    pub status: Status,
+    /// Keeps the device attached to the same image.
+    pub file: File,
+}
+
+impl Device {
+    /// Finds the devices of an image.
+    pub fn of(image: &Path) -> Result<Vec<Device>, Error> {
+        let metadata = fs::metadata(image).at(image)?;
+        // Only the end of the path is the same in all mount namespaces. It spares opening the devices of others.
+        let end: PathBuf = image.components().skip(image.components().count().saturating_sub(2)).collect();
+        let is_candidate = |number: &u32| loopdev::backing_file(*number).is_some_and(|file| file.ends_with(&end));
+        let mut devices = Vec::new();
+        for number in loopdev::numbers().into_iter().filter(|number| *number >= FIRST_NUMBER).filter(is_candidate) {
+            let device = Device::open(number)?;
+            devices.extend(device.filter(|device| device.status.file == (metadata.dev(), metadata.ino())));
+        }
+        Ok(devices)
+    }
+
+    fn open(number: u32) -> Result<Option<Device>, Error> {
+        let path = loopdev::path(number);
+        let file = match File::open(&path) {
+            Err(_) if loopdev::backing_file(number).is_none() => return Ok(None),
+            Err(error) if error.raw_os_error() == Some(Errno::ENXIO as i32) => return Ok(None),
+            opened => opened.at(&path)?,
+        };
+        Ok(loopdev::status(&path)?.map(|status| Device { number, path, status, file }))
+    }
+
+    pub fn attach(image: &Path, read_only: bool, autoclear: bool) -> Result<Device, Error> {
+        let options = Options { read_only, autoclear, direct: true, sector_size: SECTOR_BYTES };
+        let taken = loopdev::numbers();
+        let mut result = Err(Errno::EBUSY).at(image);
+        for number in (FIRST_NUMBER..).filter(|number| taken.binary_search(number).is_err()).take(ATTEMPTS) {
+            match loopdev::add(number) {
+                Err(error) if error.is(Errno::EEXIST) => continue,
+                added => added?,
+            }
+            fault::point("device added");
+            let error = match loopdev::attach(number, image, options) {
+                Ok(attached) => {
+                    let device = Device::open(number)?.ok_or(Errno::ENXIO).at(&attached.path)?;
+                    if !device.status.direct {
+                        warn!("the disk of {} has no direct I/O, so the volume is cached twice", image.display());
+                    }
+                    fault::point("device attached");
+                    return Ok(device);
+                }
+                Err(error) => error,
+            };
+            // Someone may have taken or swept the device in between.
+            let is_race = [Errno::EBUSY, Errno::ENXIO, Errno::ENOENT].into_iter().any(|errno| error.is(errno));
+            let _ = loopdev::remove(number);
+            result = Err(error.into());
+            if !is_race {
+                break;
+            }
+        }
+        result
+    }
+
+    /// Keeps fstrim and the like from giving the image's reservation away.
+    pub fn forbid_discard(&self) {
+        // The holes are still counted as taken.
+        if let Err(error) = loopdev::forbid_discard(self.number) {
+            warn!("{error}");
+        }
+    }
+
+    /// Detaches and removes the device. Returns false if another user keeps it; it is detached when that one leaves.
+    pub fn release(self) -> Result<bool, Error> {
+        let Device { number, path, file, .. } = self;
+        let image = loopdev::backing_file(number);
+        loopdev::detach(&path)?;
+        drop(file);
+        fault::point("device detached");
+        let deadline = Instant::now() + RELEASE_DEADLINE;
+        // The kernel does not announce that a device has been closed.
+        while loopdev::remove(number).is_err_and(|error| error.is(Errno::EBUSY)) {
+            let now = loopdev::backing_file(number);
+            if (now.is_some() && now != image) || Instant::now() >= deadline {
+                return Ok(now != image);
+            }
+            std::thread::sleep(RELEASE_PERIOD);
+        }
+        Ok(true)
+    }
+}
+
+/// Removes the devices in our range that are neither attached nor open.
+pub fn sweep() {
+    let is_unused = |number: &u32| *number >= FIRST_NUMBER && loopdev::backing_file(*number).is_none();
+    loopdev::numbers().into_iter().filter(is_unused).for_each(|number| drop(loopdev::remove(number)));
+}

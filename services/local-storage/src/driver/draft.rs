@@ -1,0 +1,121 @@
+//! A volume or snapshot that is being made. It has its room already, and vanishes unless it is committed.
+
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use storage_api::{Format, Kind, Record, Source};
+
+use super::capacity::{Image, Promise};
+use super::error::{At as _, Error};
+use super::store::{self, Work};
+use super::volume::{DATA_FOLDER, Volume};
+use super::{Driver, Entry, MAX_RECORDS, fault, image};
+
+/// Dropping it blocks.
+pub struct Draft {
+    driver: Arc<Driver>,
+    pub record: Record,
+    /// Empty for a directory.
+    pub file: Arc<File>,
+    work: Work,
+    is_committed: bool,
+}
+
+impl Draft {
+    /// Takes the room for `record`, or else the `content_bytes` with which it starts if it reserves nothing.
+    pub fn new(driver: &Arc<Driver>, record: Record, content_bytes: u64) -> Result<Draft, Error> {
+        Draft::start(driver, record, content_bytes, false)
+    }
+
+    /// Makes a snapshot that is never committed.
+    pub fn temporary(driver: &Arc<Driver>, volume: &Volume) -> Result<Draft, Error> {
+        let source = Some(Source::Volume(volume.record.id.clone()));
+        let mut record = Record { kind: Kind::Snapshot, source, ..volume.record.clone() };
+        record.layout.sparse = true;
+        let draft = Draft::start(driver, record, written_bytes(volume)?, true)?;
+        volume.copy_to(&draft.file, &draft.image(), &driver.freezer)?;
+        Ok(draft)
+    }
+
+    fn start(driver: &Arc<Driver>, record: Record, content_bytes: u64, is_temporary: bool) -> Result<Draft, Error> {
+        let store = driver.store(&record.layout.disk)?;
+        let mut promise = Promise::of(&record, Image::None);
+        promise.bytes = promise.bytes.max(content_bytes);
+        let _admission = store.admission.lock();
+        driver.admit(store, promise.bytes, is_temporary)?;
+        let work = store.work()?;
+        let path = work.path().join(image::FILE);
+        let file = Arc::new(File::options().read(true).write(true).create_new(true).mode(0o600).open(&path).at(&path)?);
+        let draft = Draft { driver: Arc::clone(driver), record, file, work, is_committed: false };
+        let is_copy = promise.is_copy;
+        {
+            let mut state = driver.state.lock();
+            if !is_temporary && state.entries.len() + state.drafts.len() >= MAX_RECORDS {
+                drop(state);
+                return Err(Error::TooMany(driver.node.clone()));
+            }
+            let promise = Promise { image: Image::Open(Arc::clone(&draft.file)), ..promise };
+            state.drafts.insert(draft.work.path().to_owned(), promise);
+        }
+        // Here, so that the next one who measures sees either the promise or the blocks, and not both.
+        if !is_copy {
+            draft.grow()?;
+        }
+        fault::point("draft started");
+        Ok(draft)
+    }
+
+    pub fn image(&self) -> PathBuf {
+        self.work.path().join(image::FILE)
+    }
+
+    /// Gives it its full size. A copy has holes where its source was only reserved.
+    pub fn grow(&self) -> Result<(), Error> {
+        let Record { kind, layout, bytes, .. } = &self.record;
+        if layout.format == Format::Directory {
+            let data = self.work.path().join(DATA_FOLDER);
+            fs::remove_file(self.image()).and_then(|()| fs::create_dir(&data)).at(&data)?;
+            return fs::set_permissions(&data, Permissions::from_mode(0o777)).at(&data);
+        }
+        image::grow(&self.file, *bytes, *kind == Kind::Volume && layout.is_reserved()).at(&self.image())
+    }
+
+    pub fn commit(mut self) -> Result<Record, Error> {
+        let (driver, record) = (Arc::clone(&self.driver), self.record.clone());
+        self.file.sync_all().at(&self.image())?;
+        image::uncache(&self.file);
+        store::save(self.work.path(), &record)?;
+        fault::point("draft complete");
+        let folder = driver.store(&record.layout.disk)?.folder(record.kind, &record.id);
+        fs::rename(self.work.path(), &folder).at(&folder)?;
+        fault::point("draft renamed");
+        // Nobody may hear of it before it is durable.
+        if let Err(error) = daemon::fs::sync_parent(&folder) {
+            self.is_committed = fs::rename(&folder, self.work.path()).is_err();
+            return Err(error).at(&folder);
+        }
+        self.is_committed = true;
+        let mut state = driver.state.lock();
+        state.drafts.remove(self.work.path());
+        state.entries.insert((record.kind, record.id.clone()), Entry { record: record.clone(), is_staged: false });
+        Ok(record)
+    }
+}
+
+impl Drop for Draft {
+    fn drop(&mut self) {
+        if !self.is_committed {
+            // XFS frees the blocks of a removed file only later.
+            let _ = self.file.set_len(0);
+            self.driver.state.lock().drafts.remove(self.work.path());
+        }
+    }
+}
+
+/// Returns what a copy of an image takes.
+pub fn written_bytes(volume: &Volume) -> Result<u64, Error> {
+    let path = volume.image();
+    File::open(&path).and_then(|file| image::sum(&file, |extent| !extent.is_unwritten)).at(&path)
+}

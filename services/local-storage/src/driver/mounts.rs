@@ -1,0 +1,363 @@
+//! Hands volumes to pods: staging, publishing and growing, as CSI defines them. Each step looks at what is there, so
+//! repeating it completes an earlier attempt.
+
+use std::fs::{self, File, Permissions};
+use std::io::ErrorKind;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use linux::mount::{self, MsFlags};
+use linux::{filesystem, loopdev};
+use nix::errno::Errno;
+use nix::sys::statvfs::{FsFlags, Statvfs, statvfs};
+use storage_api::{Format, Kind, Record};
+use tracing::warn;
+
+use super::device::Device;
+use super::error::{At as _, Error};
+use super::image::{self, Ext4};
+use super::options::Options;
+use super::volume::{DATA_FOLDER, Usage, Volume};
+use super::{Driver, fault};
+
+/// ext4 leaves out a last group that has too little room for its own tables.
+const EXT4_SLACK_BYTES: u64 = 16 << 20;
+
+/// How a pod wants a volume.
+#[derive(Clone, Debug, Default)]
+pub struct Access {
+    pub is_block: bool,
+    /// Empty for whatever the volume has.
+    pub fs_type: String,
+    pub mount_options: Vec<String>,
+    pub read_only: bool,
+    /// It may be published only once.
+    pub is_exclusive: bool,
+}
+
+impl Access {
+    /// Checks that the volume can be used like this.
+    pub fn check(&self, record: &Record) -> Result<(), Error> {
+        let format = record.layout.format;
+        let wanted = match (self.is_block, format) {
+            (true, Format::Block) => return Ok(()),
+            (true, _) => "a block device",
+            (false, Format::Block) => "a file system",
+            (false, _) if self.fs_type.is_empty() || self.fs_type == format.to_string() => {
+                return Options::parse(&self.mount_options, &record.layout).map(drop);
+            }
+            (false, _) => &self.fs_type,
+        };
+        Err(Error::OtherFormat { id: record.id.clone(), format, wanted: wanted.to_owned() })
+    }
+}
+
+pub enum Statistics {
+    Block { bytes: u64 },
+    FileSystem(Statvfs),
+}
+
+impl Driver {
+    pub async fn stage(self: &Arc<Self>, id: &str, path: PathBuf, access: Access) -> Result<(), Error> {
+        self.with_volume(id, move |driver, volume| {
+            access.check(&volume.record)?;
+            let staged = stage(&volume, &resolve(&path), &access);
+            driver.note_staging(&volume);
+            staged
+        })
+        .await
+    }
+
+    pub async fn unstage(self: &Arc<Self>, id: &str, path: PathBuf) -> Result<(), Error> {
+        self.take_down(id, path, |driver, volume, path| {
+            let unstaged = unstage(volume, path);
+            driver.note_staging(volume);
+            unstaged
+        })
+        .await
+    }
+
+    pub async fn publish(
+        self: &Arc<Self>,
+        id: &str,
+        staging: PathBuf,
+        target: PathBuf,
+        access: Access,
+    ) -> Result<(), Error> {
+        self.with_volume(id, move |_, volume| {
+            access.check(&volume.record)?;
+            publish(&volume, &resolve(&staging), &resolve(&target), &access)
+        })
+        .await
+    }
+
+    pub async fn unpublish(self: &Arc<Self>, id: &str, target: PathBuf) -> Result<(), Error> {
+        self.take_down(id, target.clone(), |driver, volume, target| {
+            if volume.usage()?.is_at(target) {
+                mount::unmount(target, false)?;
+                fault::point("unpublished");
+            }
+            // If it was unstaged too early, this was its last mount.
+            driver.note_staging(volume);
+            Ok(())
+        })
+        .await?;
+        self.blocking(move |_| remove_target(&target)).await
+    }
+
+    /// Runs a step that removes a mount. A pod must be able to end even if its volume is lost.
+    async fn take_down(
+        self: &Arc<Self>,
+        id: &str,
+        path: PathBuf,
+        step: fn(&Driver, &Volume, &Path) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let id = id.to_owned();
+        self.locked(vec![(Kind::Volume, id.clone())], move |driver| {
+            let path = resolve(&path);
+            match driver.volume(Kind::Volume, &id) {
+                Ok(volume) => step(driver, &volume, &path),
+                Err(Error::NotFound { .. }) => Ok(()),
+                Err(_) if mount::is_mount_point(&path)? => Ok(mount::unmount(&path, false)?),
+                Err(_) => Ok(()),
+            }
+        })
+        .await
+    }
+
+    /// Brings [`Self::is_in_use`] up to date. Others may remove a volume's last mount, which nothing announces.
+    pub async fn look_at_use(self: &Arc<Self>, id: &str) -> Result<(), Error> {
+        self.with_volume(id, |driver, volume| {
+            driver.note_staging(&volume);
+            Ok(())
+        })
+        .await
+    }
+
+    fn note_staging(&self, volume: &Volume) {
+        // When in doubt, it is in use.
+        let is_staged = volume.usage().map_or(true, |usage| volume.is_staged(&usage));
+        if is_staged != self.is_in_use(&volume.record.id) {
+            self.remember(&volume.record, |entry| entry.is_staged = is_staged);
+            self.notify();
+        }
+    }
+
+    /// Grows the devices and the file system of a volume at `path` to the size of its image, which must be at least
+    /// `bytes`, and returns that size.
+    pub async fn grow(self: &Arc<Self>, id: &str, path: PathBuf, bytes: u64) -> Result<u64, Error> {
+        self.with_volume(id, move |_, volume| {
+            let usage = usage_at(&volume, &path)?;
+            let Record { id, bytes: size, .. } = &volume.record;
+            if bytes > *size {
+                return Err(Error::NotExpanded { id: id.clone(), bytes: *size });
+            }
+            usage.devices.iter().try_for_each(|device| loopdev::set_capacity(&device.path))?;
+            // The oldest is where it is staged, which unlike `path` is never read-only.
+            if let (Some(device), Some(staged)) = (usage.device(false), usage.mounts.first()) {
+                grow_file_system(&volume, device, &staged.target, 0)?;
+            }
+            Ok(*size)
+        })
+        .await
+    }
+
+    /// Takes no lock, so that a slow copy does not hold it up.
+    pub async fn statistics(self: &Arc<Self>, id: &str, path: PathBuf) -> Result<Statistics, Error> {
+        let id = id.to_owned();
+        self.blocking(move |driver| {
+            let volume = driver.volume(Kind::Volume, &id)?;
+            usage_at(&volume, &path)?;
+            match volume.format() {
+                Format::Block => Ok(Statistics::Block { bytes: volume.record.bytes }),
+                _ => statvfs(&path).at(&path).map(Statistics::FileSystem),
+            }
+        })
+        .await
+    }
+}
+
+/// Returns a path as the list of mounts has it, without touching what is mounted there.
+fn resolve(path: &Path) -> PathBuf {
+    let resolved = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
+    resolved().unwrap_or_else(|| path.to_owned())
+}
+
+/// A staged block volume has no mount, but CSI may name the directory where it would be.
+fn usage_at(volume: &Volume, path: &Path) -> Result<Usage, Error> {
+    let usage = volume.usage()?;
+    if usage.is_at(&resolve(path)) || (volume.format() == Format::Block && volume.is_staged(&usage) && path.is_dir()) {
+        return Ok(usage);
+    }
+    Err(Error::NotMountedAt { id: volume.record.id.clone(), path: path.to_owned() })
+}
+
+/// Checks that a volume may get a new mount. Those that it has stay valid when it is sealed.
+fn check_new(volume: &Volume, usage: &Usage, path: &Path) -> Result<(), Error> {
+    if volume.record.sealed {
+        return Err(Error::Sealed(volume.record.id.clone()));
+    }
+    if usage.others.iter().any(|other| other == path) { Err(Error::Occupied(path.to_owned())) } else { Ok(()) }
+}
+
+fn stage(volume: &Volume, path: &Path, access: &Access) -> Result<(), Error> {
+    let Record { id, layout, .. } = &volume.record;
+    let mut usage = volume.usage()?;
+    let is_block = layout.format == Format::Block;
+    let is_new = if is_block { usage.device(false).is_none() } else { !usage.is_at(path) };
+    if is_new {
+        check_new(volume, &usage, path)?;
+        fs::create_dir_all(path).at(path)?;
+    }
+    let options = Options::parse(&access.mount_options, layout)?;
+    if layout.format == Format::Directory {
+        if is_new {
+            mount::bind_with(&volume.folder.join(DATA_FOLDER), path, options.flags - MsFlags::MS_RDONLY)?;
+        }
+        return Ok(());
+    }
+    // A second device would corrupt the image, also if only a container of another driver still has the first.
+    let device = match usage.devices.iter().position(|device| !device.status.read_only) {
+        Some(found) => usage.devices.swap_remove(found),
+        None => {
+            if layout.format == Format::Ext4 {
+                image::repair_ext4(&volume.image())?;
+            }
+            Device::attach(&volume.image(), false, !is_block)?
+        }
+    };
+    if layout.is_reserved() {
+        device.forbid_discard();
+    }
+    if is_block {
+        // It has been unstaged, and goes away when a process closes it.
+        return if device.status.autoclear { Err(Error::InUse(id.clone())) } else { Ok(()) };
+    }
+    let mounted = if is_new { volume.mount(&device, path, &options) } else { Ok(()) };
+    let prepared = mounted.and_then(|()| prepare(volume, &device, path));
+    if prepared.is_err() && is_new {
+        drop((device, usage));
+        unstage(volume, path).unwrap_or_else(|error| warn!("{error}"));
+    }
+    prepared
+}
+
+/// Makes a mounted file system ready for pods.
+fn prepare(volume: &Volume, device: &Device, path: &Path) -> Result<(), Error> {
+    fault::point("mounted");
+    filesystem::thaw(path)?;
+    // Databases take it for data. It is back after a repair, and then stays if it has something in it.
+    let _ = fs::remove_dir(path.join("lost+found"));
+    let root = fs::metadata(path).at(path)?;
+    let is_as_made = (root.uid(), root.mode() & 0o7777) == (0, 0o755) && fs::read_dir(path).at(path)?.next().is_none();
+    if is_as_made {
+        fs::set_permissions(path, Permissions::from_mode(0o777)).at(path)?;
+    }
+    match grow_file_system(volume, device, path, EXT4_SLACK_BYTES) {
+        // Its data stays in reach, and the kubelet asks again, since the claim has been expanded.
+        Err(error) if volume.record.source.is_none() => warn!("{error}"),
+        grown => grown?,
+    }
+    Ok(())
+}
+
+/// With ext4, a failure is ignored if no more than `slack_bytes` are missing.
+fn grow_file_system(volume: &Volume, device: &Device, path: &Path, slack_bytes: u64) -> Result<(), Error> {
+    let bytes = volume.record.bytes;
+    match volume.format() {
+        Format::Xfs => Ok(filesystem::grow_xfs(path, bytes)?),
+        Format::Ext4 => {
+            let missing = bytes.saturating_sub(Ext4::read(&device.file).at(&device.path)?.bytes);
+            match if missing == 0 { Ok(()) } else { filesystem::grow_ext4(path, bytes) } {
+                Err(_) if missing <= slack_bytes => Ok(()),
+                Err(error) if error.is(Errno::EPERM) => Err(Error::GrowExt4(error)),
+                grown => Ok(grown?),
+            }
+        }
+        Format::Block | Format::Directory => Ok(()),
+    }
+}
+
+fn unstage(volume: &Volume, path: &Path) -> Result<(), Error> {
+    let usage = volume.usage()?;
+    let in_use = || Err(Error::InUse(volume.record.id.clone()));
+    let is_block = volume.format() == Format::Block;
+    if is_block && !usage.mounts.is_empty() {
+        // The pod's device node would come to mean the next volume that gets the number.
+        return in_use();
+    }
+    if usage.is_at(path) {
+        if volume.has_file_system() {
+            // Both fail on a file system that has shut down, which must still be unmounted. Another mount namespace
+            // may keep it, and then unmounting writes nothing.
+            let _ = filesystem::thaw(path);
+            let _ = File::open(path).map(nix::unistd::syncfs);
+        }
+        mount::unmount(path, false)?;
+        fault::point("unmounted");
+    }
+    if usage.mounts.iter().any(|mount| mount.target != path) {
+        return Ok(());
+    }
+    for device in usage.devices {
+        if !device.release()? && is_block {
+            return in_use();
+        }
+    }
+    Ok(())
+}
+
+fn publish(volume: &Volume, staging: &Path, target: &Path, access: &Access) -> Result<(), Error> {
+    let Record { id, layout, .. } = &volume.record;
+    let usage = volume.usage()?;
+    let mut flags = Options::parse(&access.mount_options, layout)?.flags;
+    let read_only = access.read_only || flags.contains(MsFlags::MS_RDONLY);
+    flags.set(MsFlags::MS_RDONLY, read_only);
+    if usage.is_at(target) {
+        let is_read_only = statvfs(target).at(target)?.flags().contains(FsFlags::ST_RDONLY);
+        return if is_read_only == read_only { Ok(()) } else { Err(Error::Occupied(target.to_owned())) };
+    }
+    check_new(volume, &usage, target)?;
+    // Propagation can show the staging directory in several places.
+    if access.is_exclusive && usage.mounts.iter().any(|mount| mount.target.file_name() != staging.file_name()) {
+        return Err(Error::InUse(id.clone()));
+    }
+    let not_staged = || Error::NotStaged { id: id.clone(), path: staging.to_owned() };
+    if layout.format != Format::Block {
+        if !usage.is_at(staging) {
+            return Err(not_staged());
+        }
+        fs::create_dir_all(target).at(target)?;
+        fault::point("target made");
+        return Ok(mount::bind_with(staging, target, flags)?);
+    }
+    let writable = usage.device(false).filter(|device| !device.status.autoclear).ok_or_else(not_staged)?;
+    // A read-only mount does not keep anyone from writing to a device node.
+    let device = match usage.device(read_only) {
+        Some(device) => device.path.clone(),
+        None => {
+            writable.file.sync_all().at(&writable.path)?;
+            Device::attach(&volume.image(), true, false)?.path
+        }
+    };
+    target.parent().map_or(Ok(()), fs::create_dir_all).at(target)?;
+    if !target.exists() {
+        File::create_new(target).at(target)?;
+    }
+    fault::point("target made");
+    Ok(mount::bind_with(&device, target, flags & MsFlags::MS_RDONLY)?)
+}
+
+/// Leaves alone what is mounted, or has files in it.
+fn remove_target(target: &Path) -> Result<(), Error> {
+    let removed = fs::symlink_metadata(target).and_then(|found| match found.len() {
+        _ if found.is_dir() => fs::remove_dir(target),
+        0 => fs::remove_file(target),
+        _ => Ok(()),
+    });
+    match removed {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ResourceBusy) => Ok(()),
+        removed => removed.at(target),
+    }
+}

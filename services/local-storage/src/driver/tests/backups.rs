@@ -1,0 +1,126 @@
+//! The driver's part of backups. The crate `volume-backup` tests the rest.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::body::Bytes;
+use axum::extract::{Path, Query};
+use axum::http::{Method, StatusCode};
+use axum::routing::{any, get};
+use parking_lot::Mutex;
+use storage_api::{BackupId, Backups, Bucket};
+use tokio::sync::{Notify, RwLock};
+
+use super::*;
+
+/// Just enough of S3.
+#[derive(Default)]
+struct Server {
+    objects: Mutex<BTreeMap<String, Bytes>>,
+    /// Locked to hold up the requests for data, of which `waiting` then tells.
+    gate: RwLock<()>,
+    waiting: Notify,
+    refuses: Mutex<bool>,
+}
+
+async fn with_bucket(lab: &mut Lab) -> &'static Server {
+    let server: &Server = Box::leak(Box::default());
+    let list = async |Query(query): Query<BTreeMap<String, String>>| {
+        let objects = server.objects.lock();
+        let found = objects.iter().filter(|(key, _)| key.starts_with(&query["prefix"]));
+        let entries =
+            found.map(|(key, bytes)| format!("<Contents><Key>{key}</Key><Size>{}</Size></Contents>", bytes.len()));
+        format!("<ListBucketResult>{}</ListBucketResult>", entries.collect::<String>())
+    };
+    let object = async |Path(key): Path<String>, method: Method, body: Bytes| {
+        if key.starts_with("packs/") && server.gate.try_read().is_err() {
+            server.waiting.notify_one();
+            drop(server.gate.read().await);
+        }
+        let mut objects = server.objects.lock();
+        match method {
+            _ if *server.refuses.lock() => Err(StatusCode::FORBIDDEN),
+            Method::GET => objects.get(&key).cloned().ok_or(StatusCode::NOT_FOUND),
+            Method::PUT => Ok(objects.insert(key, body).unwrap_or_default()),
+            _ => Ok(objects.remove(&key).unwrap_or_default()),
+        }
+    };
+    let routes = axum::Router::new().route("/b", get(list)).route("/b/{*key}", any(object));
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let authority = listener.local_addr().unwrap().to_string();
+    tokio::spawn(async { axum::serve(listener, routes).await });
+    let [region, name, prefix, access_key, secret_key] = ["r", "b", "", "a", "s"].map(str::to_owned);
+    let s3 =
+        Bucket { uses_tls: false, authority, region, name, prefix, access_key, secret_key, ca: None, path_style: true };
+    lab.settings.backups = Some(Backups { schedule: String::new(), retention: 1, encryption_key: [1; 32], s3 });
+    lab.reopen().await;
+    server
+}
+
+fn restored(id: &str, disk: &str, backup: &BackupId) -> Record {
+    Record { source: Some(Source::Backup(backup.clone())), ..volume(id, disk, Format::Ext4, 16) }
+}
+
+#[test]
+fn a_backup_is_recorded_and_restored_only_in_its_namespace() {
+    run(async |lab| {
+        lab.create(volume("a", DATA, Format::Ext4, 16)).await;
+        assert_fails(lab.driver.back_up("a", None).await, Code::FailedPrecondition, "no bucket");
+        // All of DATA is to be kept free now, which a backup may use.
+        lab.settings.keep_free_percent = 100;
+        let server = with_bucket(lab).await;
+        write(&lab.start("a").await.unwrap().join("file"), b"then");
+        let first = lab.driver.back_up("a", Some("now".into())).await.unwrap();
+        write(&lab.content("a"), b"next");
+        let second = lab.driver.back_up("a", None).await.unwrap();
+        assert_eq!((second.request.as_deref(), &second.failure), (Some("now"), &None));
+        *server.refuses.lock() = true;
+        lab.driver.back_up("a", Some("later".into())).await.unwrap_err();
+        *server.refuses.lock() = false;
+        lab.assert_tidy();
+        lab.reopen().await;
+        let status = lab.driver.record(Kind::Volume, "a").unwrap().backup;
+        assert!(status.failure.is_some() && status.last == second.last && status.request == second.request);
+
+        let (pruned, last) = (first.last.unwrap(), second.last.unwrap());
+        assert_fails(lab.driver.create(restored("b", OLD, &pruned)).await, Code::NotFound, "no backup");
+        let foreign = Record { claim_ref: ClaimRef::default(), ..restored("b", OLD, &last) };
+        assert_fails(lab.driver.create(foreign).await, Code::PermissionDenied, "its own namespace, shop");
+        assert_fails(lab.driver.create(restored("b", DATA, &last)).await, Code::ResourceExhausted, "has room for");
+        lab.create(restored("b", OLD, &last)).await;
+        lab.start("b").await.unwrap();
+        assert_eq!(lab.read("b"), "next");
+        lab.stop("b").await;
+        check_file_system(lab, Kind::Volume, "b");
+        lab.assert_tidy();
+    });
+}
+
+#[test]
+fn a_slow_server_holds_up_nothing_else_and_can_be_given_up() {
+    run(async |lab| {
+        let server = with_bucket(lab).await;
+        lab.create(volume("a", DATA, Format::Ext4, 16)).await;
+        let last = lab.driver.back_up("a", None).await.unwrap().last.unwrap();
+        let gate = server.gate.write().await;
+        let driver = Arc::clone(&lab.driver);
+        tokio::select! {
+            ended = driver.create(restored("b", DATA, &last)) => panic!("{ended:?}"),
+            () = async {
+                server.waiting.notified().await;
+                write(&lab.start("a").await.unwrap().join("file"), b"more");
+            } => {}
+        }
+        // It waits for the lock of the restore, which is dropped last.
+        lab.driver.delete(Kind::Volume, "b").await.unwrap();
+        lab.assert_tidy();
+        let (ended, ()) = tokio::join!(driver.back_up("a", None), async {
+            server.waiting.notified().await;
+            lab.stop("a").await;
+            lab.driver.delete(Kind::Volume, "a").await.unwrap();
+            drop(gate);
+        });
+        assert_fails(ended, Code::NotFound, "does not have volume a");
+        lab.assert_tidy();
+    });
+}

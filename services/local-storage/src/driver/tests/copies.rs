@@ -1,0 +1,124 @@
+//! Snapshots and clones.
+
+use super::*;
+
+fn copy(id: &str, disk: &str, format: Format, mebibytes: u64, source: Source) -> Record {
+    Record { source: Some(source), ..volume(id, disk, format, mebibytes) }
+}
+
+#[test]
+fn a_snapshot_has_what_was_written_and_mounts_beside_its_source() {
+    run(async |lab| {
+        for (disk, format, mebibytes) in [
+            (DATA, Format::Ext4, 20),
+            (DATA, Format::Xfs, 300),
+            (DATA, Format::Block, 4),
+            (OLD, Format::Ext4, 20),
+            (OLD, Format::Xfs, 300),
+        ] {
+            lab.create(volume("a", disk, format, mebibytes)).await;
+            lab.start("a").await.unwrap();
+            // Neither synced nor closed, which for a device is the same.
+            let file = File::options().create(true).write(true).truncate(false).open(lab.content("a")).unwrap();
+            file.write_all_at(b"then", 0).unwrap();
+            assert_eq!(lab.create(snapshot("s", "a")).await.layout.disk, disk);
+            file.write_all_at(b"next", 0).and_then(|()| file.sync_all()).unwrap();
+            if format == Format::Ext4 {
+                check_file_system(lab, Kind::Snapshot, "s");
+            }
+            let taken = lab.folder(Kind::Snapshot, "s").join("image").metadata().unwrap().blocks() * 512;
+            assert!(taken < mebibytes * MIB / 2, "{disk} {format}: {taken}");
+            let other = if disk == DATA { OLD } else { DATA };
+            lab.create(copy("b", disk, format, 0, Source::Snapshot("s".into()))).await;
+            lab.create(copy("c", other, format, 0, Source::Volume("a".into()))).await;
+            lab.driver.delete(Kind::Snapshot, "s").await.unwrap();
+            drop(file);
+            for (id, expected) in [("b", "then"), ("c", "next"), ("a", "next")] {
+                lab.start(id).await.unwrap();
+                assert_eq!(lab.read(id), expected, "{disk} {format} {id}");
+                lab.stop(id).await;
+                assert!(lab.image(id).metadata().unwrap().blocks() * 512 >= mebibytes * MIB, "{disk} {format} {id}");
+                check_file_system(lab, Kind::Volume, id);
+                lab.driver.delete(Kind::Volume, id).await.unwrap();
+            }
+        }
+        lab.assert_tidy();
+    });
+}
+
+#[test]
+fn a_larger_copy_is_grown_when_it_is_staged() {
+    run(async |lab| {
+        lab.create(volume("a", DATA, Format::Xfs, 300)).await;
+        assert_eq!(
+            lab.create(copy("b", DATA, Format::Ext4, 900, Source::Volume("a".into()))).await.layout.format,
+            Format::Xfs
+        );
+        lab.start("b").await.unwrap();
+        assert!(df(lab, "size", "b") > 800);
+        // mke2fs leaves out the last MiB of this one.
+        lab.create(volume("c", DATA, Format::Ext4, 129)).await;
+        lab.create(copy("d", DATA, Format::Ext4, 129, Source::Volume("c".into()))).await;
+        lab.start("d").await.unwrap();
+    });
+}
+
+#[test]
+fn a_block_volume_in_use_is_copied_only_in_one_instant() {
+    run(async |lab| {
+        lab.create(volume("a", OLD, Format::Block, 4)).await;
+        write(&lab.start("a").await.unwrap(), b"kept");
+        assert_fails(lab.driver.create(snapshot("s", "a")).await, Code::FailedPrecondition, "stop the pods");
+        lab.assert_tidy();
+        lab.stop("a").await;
+        // Reading brings the reserved range into the cache, where SEEK_DATA takes it for data.
+        fs::read(lab.image("a")).unwrap();
+        lab.create(snapshot("s", "a")).await;
+        let image = lab.folder(Kind::Snapshot, "s").join("image");
+        assert!(image.metadata().unwrap().blocks() * 512 < MIB);
+        assert!(fs::read(image).unwrap() == fs::read(lab.image("a")).unwrap());
+    });
+}
+
+#[test]
+fn the_freeze_of_a_hook_is_kept_until_the_volume_or_the_service_stops() {
+    run(async |lab| {
+        lab.create(volume("a", DATA, Format::Ext4, 16)).await;
+        let path = lab.start("a").await.unwrap();
+        linux::filesystem::freeze(&path).unwrap();
+        lab.create(snapshot("s", "a")).await;
+        assert!(is_frozen(&path));
+        lab.stop("a").await;
+        assert!(devices(&lab.image("a")).is_empty());
+        linux::filesystem::freeze(&lab.start("a").await.unwrap()).unwrap();
+        lab.driver.close().await;
+        assert_fails(lab.driver.create(snapshot("t", "a")).await, Code::Unavailable, "stopping");
+        assert!(!is_frozen(&path));
+        lab.assert_tidy();
+    });
+}
+
+#[test]
+fn a_shadow_follows_every_kind_of_change_and_takes_no_blocks() {
+    run(async |lab| {
+        let var = lab.root.join("var");
+        let change = |commands: &str| {
+            let arguments: String = commands.split(';').map(|command| format!(" -c '{command}'")).collect();
+            shell(&var, &format!("xfs_io -fd{arguments} from"));
+        };
+        change("falloc 0 16m;pwrite -S 1 0 8m");
+        // More extents than one call lists, and blocks that an older copy has too.
+        shell(&var, "for n in $(seq 0 16 8000); do echo fpunch ${n}k 4k; done | xfs_io from; cp --reflink from old");
+        let (from, to) = (File::open(var.join("from")).unwrap(), File::create_new(var.join("to")).unwrap());
+        let mut shadow = crate::driver::shadow::Shadow::start(&from, &to).unwrap().unwrap();
+        change("pwrite -S 2 4k 64k;pwrite -S 3 12m 8k;pwrite -S 4 14m 8k;fpunch 1m 1m");
+        shadow.catch_up().unwrap();
+        change("pwrite -S 5 8k 4k;pwrite -S 6 1m 4k;fzero 3m 1m;fpunch 14m 2m");
+        shadow.catch_up().unwrap();
+        assert_eq!(crate::driver::image::sum(&to, |extent| !extent.is_shared).unwrap() / MIB, 0);
+        let expected = fs::read(var.join("from")).unwrap();
+        change("pwrite -S 7 0 16m");
+        shadow.finish().unwrap();
+        assert!(fs::read(var.join("to")).unwrap() == expected);
+    });
+}

@@ -1,0 +1,117 @@
+//! The process is killed, or the power is cut, between the steps of a volume's life.
+
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::Command;
+
+use super::*;
+use crate::driver::fault::PASSED;
+use crate::driver::testing::same_test;
+
+const STEP: &str = "LOCAL_STORAGE_TEST_STEP";
+const LIFE: [&str; 9] = ["create", "start", "expand", "snapshot", "clone", "stop", "delete s", "delete b", "delete a"];
+
+async fn take(lab: &Lab, step: &str, disk: &str, format: Format) {
+    let driver = &lab.driver;
+    match step {
+        "create" => drop(lab.create(volume("a", disk, format, 1)).await),
+        "start" => drop(lab.start("a").await.unwrap()),
+        "expand" => drop(driver.expand("a", format.size_for(1).unwrap() + 4 * MIB).await.unwrap()),
+        "snapshot" => drop(lab.create(snapshot("s", "a")).await),
+        "clone" => drop(
+            lab.create(Record { source: Some(Source::Snapshot("s".into())), ..volume("b", disk, format, 0) }).await,
+        ),
+        "stop" => lab.stop("a").await,
+        "delete s" => driver.delete(Kind::Snapshot, "s").await.unwrap(),
+        _ => driver.delete(Kind::Volume, &step["delete ".len()..]).await.unwrap(),
+    }
+}
+
+/// Takes each step in a process that dies at the first fault point that is new, until one survives.
+fn live_with_kills(disk: &'static str, format: Format, points: usize) {
+    run(async |lab| {
+        if let Ok(step) = std::env::var(STEP) {
+            return take(lab, &step, disk, format).await;
+        }
+        let (empty, passed, mut kills) = (lab.available_mib(disk).await, lab.root.join("passed"), 0);
+        for (number, step) in LIFE.into_iter().enumerate() {
+            fs::write(&passed, "").unwrap();
+            loop {
+                let [program, arguments @ ..] = same_test();
+                let child =
+                    Command::new(program).args(arguments).env(STEP, step).env(PASSED, &passed).output().unwrap();
+                println!("{step}: {:?}", fs::read_to_string(&passed).unwrap().lines().last());
+                lab.reopen().await;
+                lab.assert_tidy();
+                assert!(devices(&lab.root.join("var")).len() <= 1);
+                assert!(!(1..LIFE.len() - 1).contains(&number) || lab.image("a").exists());
+                assert!(!lab.driver.is_in_use("a") || format == Format::Block || !is_frozen(&lab.staging("a")));
+                if child.status.signal() != Some(9) {
+                    assert!(child.status.success(), "{child:?}");
+                    break;
+                }
+                kills += 1;
+            }
+            match step {
+                "start" => write(&lab.content("a"), b"kept"),
+                "stop" => {
+                    assert!(devices(&lab.root.join("var")).is_empty());
+                    for id in ["a", "b"] {
+                        lab.start(id).await.unwrap();
+                        assert_eq!(lab.read(id), "kept");
+                        lab.stop(id).await;
+                        check_file_system(lab, Kind::Volume, id);
+                    }
+                }
+                _ => {}
+            }
+        }
+        assert!(kills >= points, "only {kills} kills");
+        assert!(lab.driver.records(Kind::Volume).is_empty() && lab.available_mib(disk).await + 3 >= empty);
+    });
+}
+
+#[test]
+fn xfs_on_xfs_survives_kills() {
+    live_with_kills(DATA, Format::Xfs, 22);
+}
+
+#[test]
+fn ext4_on_ext4_survives_kills() {
+    live_with_kills(OLD, Format::Ext4, 22);
+}
+
+#[test]
+fn a_block_volume_survives_kills() {
+    live_with_kills(DATA, Format::Block, 20);
+}
+
+#[test]
+fn what_was_acknowledged_survives_a_power_cut() {
+    run(async |lab| {
+        for (id, format) in [("ext4", Format::Ext4), ("xfs", Format::Xfs), ("gone", Format::Block)] {
+            lab.create(volume(id, DATA, format, 1)).await;
+        }
+        lab.driver.delete(Kind::Volume, "gone").await.unwrap();
+        for id in ["ext4", "xfs"] {
+            write(&lab.start(id).await.unwrap().join("file"), b"then");
+            lab.create(snapshot(id, id)).await;
+            write(&lab.content(id), b"next");
+        }
+        lab.driver.expand("xfs", 400 * MIB).await.unwrap();
+        let records = Kind::ALL.map(|kind| lab.driver.records(kind));
+        lab.cut_power().await;
+        assert_eq!(Kind::ALL.map(|kind| lab.driver.records(kind)), records);
+        lab.assert_tidy();
+        // The volumes have not been mounted since, so their copies start with a journal to replay.
+        for id in ["ext4", "xfs"] {
+            for (source, expected) in [(Source::Volume(id.into()), "next"), (Source::Snapshot(id.into()), "then")] {
+                lab.create(Record { source: Some(source), ..volume("copy", DATA, Format::Ext4, 0) }).await;
+                lab.start("copy").await.unwrap();
+                assert_eq!(lab.read("copy"), expected);
+                lab.stop("copy").await;
+                check_file_system(lab, Kind::Volume, "copy");
+                lab.driver.delete(Kind::Volume, "copy").await.unwrap();
+            }
+        }
+    });
+}

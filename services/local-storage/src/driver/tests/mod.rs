@@ -1,0 +1,261 @@
+//! The driver on real loop devices, judged by the tools of the file systems.
+
+mod backups;
+mod copies;
+mod faults;
+mod room;
+mod speed;
+
+use std::fs::{self, File};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+
+use linux::loopdev;
+use storage_api::{ClaimRef, DATA, Format, Kind, Record, Source};
+use tonic::Code;
+
+use super::testing::{Lab, MIB, OLD, devices, is_frozen, run, shell, snapshot, volume, write};
+use super::{Access, Error};
+
+#[track_caller]
+fn assert_fails<T: std::fmt::Debug>(result: Result<T, Error>, code: Code, text: &str) {
+    let error = result.unwrap_err();
+    assert!(error.code() == code && error.to_string().contains(text), "{:?}: {error}", error.code());
+}
+
+/// Returns what df says about a path, in MiB.
+fn df(lab: &Lab, field: &str, id: &str) -> u64 {
+    shell(&lab.target(id), &format!("df -m --output={field} . | tail -1")).parse().unwrap()
+}
+
+fn check_file_system(lab: &Lab, kind: Kind, id: &str) {
+    let folder = lab.folder(kind, id);
+    match lab.driver.record(kind, id).unwrap().layout.format {
+        Format::Ext4 => {
+            let report = shell(&folder, "e2fsck -fn image 2>&1 || true");
+            let mut complaints = report.lines().filter(|line| line.contains("? no") || line.contains("journal"));
+            let is_clean = complaints.all(|line| line.starts_with("/lost+found not found"));
+            assert!(is_clean && report.contains("Pass 5"), "{report}");
+        }
+        Format::Xfs => drop(shell(&folder, "xfs_repair -n -f image")),
+        Format::Block | Format::Directory => {}
+    }
+}
+
+#[test]
+fn an_image_has_a_hard_size_an_empty_root_and_keeps_its_reservation() {
+    run(async |lab| {
+        for (id, disk, format, mebibytes) in
+            [("a", DATA, Format::Ext4, 100), ("b", DATA, Format::Xfs, 300), ("c", OLD, Format::Ext4, 16)]
+        {
+            lab.create(volume(id, disk, format, mebibytes)).await;
+            let path = lab.start(id).await.unwrap();
+            assert_eq!(shell(&path, "stat -c %a .; ls -A"), "777");
+            assert!(shell(&path, "findmnt -no VFS-OPTIONS .").contains("nosuid,nodev"));
+            let (size, free) = (df(lab, "size", id), df(lab, "avail", id));
+            assert!(size <= mebibytes && free >= mebibytes * 6 / 10, "{id}: {free} of {size}");
+            shell(
+                &path,
+                &format!("if fallocate -l {mebibytes}M big; then exit 1; fi; rm big; sync -f .; fstrim . || true"),
+            );
+            let device = devices(&lab.image(id)).pop().unwrap();
+            assert_eq!(shell(&path, &format!("losetup -nO DIO,LOG-SEC --raw {}", device.display())), "1 4096");
+            assert!(lab.driver.is_in_use(id));
+            assert_fails(lab.driver.delete(Kind::Volume, id).await, Code::FailedPrecondition, "in use");
+            lab.stop(id).await;
+            assert!(devices(&lab.image(id)).is_empty() && !lab.driver.is_in_use(id) && !path.exists());
+            assert!(lab.image(id).metadata().unwrap().blocks() * 512 >= mebibytes * MIB, "{id}");
+            check_file_system(lab, Kind::Volume, id);
+            assert_eq!(shell(&lab.folder(Kind::Volume, id), "stat -c %a . .. ../.."), "700\n700\n700");
+            lab.driver.delete(Kind::Volume, id).await.unwrap();
+        }
+        lab.assert_tidy();
+    });
+}
+
+#[test]
+fn a_volume_grows_while_it_is_in_use() {
+    run(async |lab| {
+        for (id, format) in [("xfs", Format::Xfs), ("ext4", Format::Ext4), ("block", Format::Block)] {
+            lab.create(volume(id, DATA, format, 300)).await;
+            let path = lab.start(id).await.unwrap();
+            assert_fails(lab.driver.grow(id, path.clone(), 600 * MIB).await, Code::OutOfRange, "has only 300Mi");
+            assert_eq!(lab.driver.expand(id, 600 * MIB - 1).await.unwrap().bytes, 600 * MIB);
+            assert_eq!(lab.driver.expand(id, MIB).await.unwrap().bytes, 600 * MIB);
+            match (format, lab.driver.grow(id, path.clone(), 600 * MIB).await) {
+                (Format::Block, Ok(_)) => assert_eq!(shell(&lab.root, "blockdev --getsize64 pods/block"), "629145600"),
+                (_, Ok(_)) => assert!(df(lab, "size", id) > 500),
+                (_, refused) => {
+                    // Root lacks it in some sandboxes. The data must stay in reach.
+                    shell(&path, "test $(( 0x$(sed -n 's/CapEff:.//p' /proc/self/status) >> 24 & 1 )) = 0");
+                    assert_fails(refused, Code::Internal, "growing ext4 needs CAP_SYS_RESOURCE");
+                    lab.stop(id).await;
+                    lab.start(id).await.unwrap();
+                }
+            }
+            assert!(lab.image(id).metadata().unwrap().blocks() * 512 >= 600 * MIB);
+            lab.stop(id).await;
+            check_file_system(lab, Kind::Volume, id);
+        }
+    });
+}
+
+#[test]
+fn a_reader_cannot_write() {
+    run(async |lab| {
+        for (id, format) in [("a", Format::Ext4), ("b", Format::Block), ("c", Format::Directory)] {
+            lab.create(volume(id, DATA, format, 16)).await;
+            lab.start(id).await.unwrap();
+            write(&lab.content(id), b"mine");
+            let (target, access) = (lab.target("reader"), Access { read_only: true, ..lab.access(id) });
+            lab.driver.publish(id, lab.staging(id), target.clone(), access).await.unwrap();
+            let file = if format == Format::Block { "reader" } else { "reader/file" };
+            assert_eq!(
+                shell(&lab.root, &format!("cd pods; if echo x >{file}; then exit 1; fi; head -c4 {file}")),
+                "mine"
+            );
+            lab.driver.unpublish(id, target).await.unwrap();
+            lab.stop(id).await;
+            assert!(devices(&lab.root.join("var")).is_empty());
+        }
+    });
+}
+
+#[test]
+fn a_directory_enforces_nothing_and_says_so() {
+    run(async |lab| {
+        let before = lab.available_mib(DATA).await;
+        lab.create(volume("a", DATA, Format::Directory, 1 << 20)).await;
+        lab.create(volume("b", DATA, Format::Ext4, 16)).await;
+        let path = lab.start("a").await.unwrap();
+        assert_eq!(shell(&path, "stat -c %a .; ls -A"), "777");
+        assert_eq!(lab.driver.expand("a", 2 << 40).await.unwrap().bytes, 2 << 40);
+        assert!(before - lab.available_mib(DATA).await < 20);
+        let copy =
+            |format, of: &str| Record { source: Some(Source::Volume(of.into())), ..volume("c", DATA, format, 16) };
+        for wanted in [snapshot("s", "a"), copy(Format::Ext4, "a"), copy(Format::Directory, "b")] {
+            assert_fails(lab.driver.create(wanted).await, Code::InvalidArgument, "use a class with type: image");
+        }
+        lab.reopen().await;
+        assert_fails(lab.driver.delete(Kind::Volume, "a").await, Code::FailedPrecondition, "in use");
+        // Deeper than a path can say, with a link that must not be followed.
+        let mut directory = File::open(&path).unwrap().into();
+        for _ in 0..3000 {
+            use nix::{fcntl, sys::stat};
+            stat::mkdirat::<&std::os::fd::OwnedFd, _>(&directory, "deep", stat::Mode::S_IRWXU).unwrap();
+            directory = fcntl::openat(&directory, "deep", fcntl::OFlag::O_CLOEXEC, stat::Mode::empty()).unwrap();
+        }
+        drop(directory);
+        std::os::unix::fs::symlink(lab.folder(Kind::Volume, "b"), path.join("link")).unwrap();
+        lab.stop("a").await;
+        lab.driver.delete(Kind::Volume, "a").await.unwrap();
+        assert!(lab.image("b").exists());
+        lab.assert_tidy();
+    });
+}
+
+#[test]
+fn a_seal_lasts_and_spares_the_pods_that_run() {
+    run(async |lab| {
+        lab.create(volume("a", DATA, Format::Ext4, 16)).await;
+        lab.start("a").await.unwrap();
+        lab.driver.update(Kind::Volume, "a", &ClaimRef::default(), true).await.unwrap();
+        lab.reopen().await;
+        lab.start("a").await.unwrap();
+        let second = lab.driver.publish("a", lab.staging("a"), lab.target("b"), Access::default()).await;
+        assert_fails(second, Code::FailedPrecondition, "being moved or restored");
+        lab.stop("a").await;
+        assert_fails(lab.start("a").await, Code::FailedPrecondition, "being moved or restored");
+        lab.driver.update(Kind::Volume, "a", &ClaimRef::default(), false).await.unwrap();
+        lab.start("a").await.unwrap();
+    });
+}
+
+#[test]
+fn mount_options_take_effect_or_leave_nothing_behind() {
+    run(async |lab| {
+        lab.create(volume("a", DATA, Format::Ext4, 16)).await;
+        let with = |option: &str| Access { mount_options: vec![option.to_owned()], ..Access::default() };
+        let refused = lab.driver.stage("a", lab.staging("a"), with("nonsense")).await;
+        assert_fails(refused, Code::InvalidArgument, "mountOptions nonsense");
+        assert!(devices(&lab.image("a")).is_empty() && !lab.driver.is_in_use("a"));
+        lab.driver.stage("a", lab.staging("a"), with("noatime,commit=7")).await.unwrap();
+        let options = shell(&lab.start("a").await.unwrap(), "findmnt -no OPTIONS .");
+        assert!(options.contains("noatime") && options.contains("commit=7"), "{options}");
+    });
+}
+
+#[test]
+fn a_missing_disk_or_record_is_not_taken_for_a_deletion() {
+    run(async |lab| {
+        assert!(!lab.root.join("var/mnt/old/local-storage").exists());
+        lab.create(volume("a", OLD, Format::Ext4, 16)).await;
+        shell(&lab.root, "mkdir away; mount --move var/mnt/old away");
+        for _ in 0..2 {
+            assert!(lab.driver.disks().await[1].failure.as_ref().unwrap().contains("not mounted"));
+            assert_fails(lab.driver.delete(Kind::Volume, "a").await, Code::Unavailable, "disk old is not mounted");
+            assert_fails(lab.start("a").await, Code::Unavailable, "disk old is not mounted");
+            assert_fails(lab.driver.create(volume("b", OLD, Format::Ext4, 16)).await, Code::ResourceExhausted, "old");
+            lab.reopen().await;
+        }
+        assert_eq!(shell(&lab.root, "ls -A var/mnt/old; mount --move away var/mnt/old"), "");
+        lab.start("a").await.unwrap();
+        assert_fails(lab.start("b").await, Code::NotFound, "`cortenctl volumes restore`");
+        assert_fails(
+            lab.driver.create(volume("b", "no", Format::Ext4, 1)).await,
+            Code::ResourceExhausted,
+            "no disk no",
+        );
+        assert_fails(lab.driver.create(volume("../b", DATA, Format::Ext4, 1)).await, Code::InvalidArgument, "no ID");
+
+        fs::write(lab.folder(Kind::Volume, "a").join("record.json"), "{").unwrap();
+        lab.reopen().await;
+        assert_fails(lab.driver.create(volume("a", DATA, Format::Ext4, 16)).await, Code::Internal, "record.json");
+        assert_fails(lab.driver.delete(Kind::Volume, "a").await, Code::Internal, "record.json");
+    });
+}
+
+#[test]
+fn an_image_never_gets_a_second_device_for_writing() {
+    run(async |lab| {
+        lab.create(volume("a", DATA, Format::Xfs, 300)).await;
+        write(&lab.start("a").await.unwrap().join("file"), b"kept");
+        // Like a container that has copied the mount, this keeps the file system, and it is left frozen.
+        let holder = File::open(lab.target("a")).unwrap();
+        linux::filesystem::freeze(&lab.target("a")).unwrap();
+        shell(&lab.root, "umount -l pods/a staging/a/globalmount");
+        let first = devices(&lab.image("a"));
+        lab.reopen().await;
+        assert!(!lab.driver.is_in_use("a"));
+        assert!(!is_frozen(format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&holder)).as_ref()));
+        lab.start("a").await.unwrap();
+        assert_eq!((devices(&lab.image("a")), lab.read("a").as_str()), (first, "kept"));
+
+        lab.create(volume("b", DATA, Format::Block, 1)).await;
+        let holder = File::open(lab.start("b").await.unwrap().canonicalize().unwrap()).unwrap();
+        assert_fails(lab.driver.unstage("b", lab.staging("b")).await, Code::FailedPrecondition, "in use");
+        drop(holder);
+        lab.driver.unpublish("b", lab.target("b")).await.unwrap();
+        let device = devices(&lab.image("b")).pop().unwrap();
+        let holder = File::open(&device).unwrap();
+        assert_fails(lab.driver.unstage("b", lab.staging("b")).await, Code::FailedPrecondition, "in use");
+        assert_fails(lab.start("b").await, Code::FailedPrecondition, "in use");
+        assert!(loopdev::status(&device).unwrap().unwrap().autoclear);
+        drop(holder);
+        lab.stop("b").await;
+        assert!(!lab.driver.is_in_use("b"));
+    });
+}
+
+#[test]
+fn an_ext4_with_errors_is_repaired_before_it_is_mounted() {
+    run(async |lab| {
+        lab.create(volume("a", DATA, Format::Ext4, 16)).await;
+        write(&lab.start("a").await.unwrap().join("file"), b"kept");
+        lab.stop("a").await;
+        let folder = lab.folder(Kind::Volume, "a");
+        shell(&folder, "debugfs -w -R 'freeb 1 4000' image; debugfs -w -R 'ssv state 3' image");
+        assert_eq!(shell(&lab.start("a").await.unwrap(), "ls -A"), "file");
+        lab.stop("a").await;
+        check_file_system(lab, Kind::Volume, "a");
+    });
+}

@@ -1,0 +1,111 @@
+//! Capacity, and disks that are full.
+
+use futures_util::future::join_all;
+
+use super::*;
+
+#[track_caller]
+fn assert_near(found: u64, expected: u64) {
+    assert!(found.abs_diff(expected) <= 3, "{found} MiB instead of {expected}");
+}
+
+#[test]
+fn volumes_and_snapshots_count_in_full_and_once() {
+    run(async |lab| {
+        for disk in [DATA, OLD] {
+            let empty = lab.available_mib(disk).await;
+            lab.create(volume("a", disk, Format::Block, 100)).await;
+            write(&lab.start("a").await.unwrap(), &vec![1; 30 << 20]);
+            lab.stop("a").await;
+            assert_near(lab.available_mib(disk).await, empty - 100);
+            lab.create(snapshot("s", "a")).await;
+            assert_near(lab.available_mib(disk).await, empty - 200);
+            write(&lab.start("a").await.unwrap(), &vec![2; 20 << 20]);
+            lab.stop("a").await;
+            assert_near(lab.available_mib(disk).await, empty - 200);
+            lab.create(Record { source: Some(Source::Snapshot("s".into())), ..volume("b", disk, Format::Block, 150) })
+                .await;
+            assert_near(lab.available_mib(disk).await, empty - 350);
+            for (kind, id) in [(Kind::Volume, "a"), (Kind::Snapshot, "s"), (Kind::Volume, "b")] {
+                lab.driver.delete(kind, id).await.unwrap();
+            }
+            assert_near(lab.available_mib(disk).await, empty);
+        }
+        let disk = &lab.driver.disks().await[0];
+        let free: u64 = shell(&lab.root, "df -m --output=avail var | tail -1").parse().unwrap();
+        assert_near(disk.available_bytes / MIB, free - disk.total_bytes / MIB * 20 / 100);
+    });
+}
+
+#[test]
+fn concurrent_creations_get_all_the_room_and_no_more() {
+    run(async |lab| {
+        for disk in [DATA, OLD] {
+            let each = lab.available_mib(disk).await / 5 - 2;
+            let wanted = (0..12).map(|number| volume(&format!("{disk}{number}"), disk, Format::Block, each));
+            let results = join_all(wanted.map(|wanted| lab.driver.create(wanted))).await;
+            let (made, refused): (Vec<_>, Vec<_>) = results.into_iter().partition(Result::is_ok);
+            assert_eq!(made.len(), 5, "{disk}");
+            refused
+                .into_iter()
+                .for_each(|result| assert_fails(result, Code::ResourceExhausted, "are needed; request less"));
+            let id = &made[0].as_ref().unwrap().id;
+            assert_fails(lab.driver.create(snapshot("s", id)).await, Code::ResourceExhausted, "has room for");
+            assert_fails(lab.driver.expand(id, 2 * each * MIB).await, Code::ResourceExhausted, "has room for");
+            // XFS would refuse to allocate the whole range.
+            lab.driver.expand(id, (each + 4) * MIB).await.unwrap();
+        }
+        lab.assert_tidy();
+    });
+}
+
+#[test]
+fn a_full_disk_spares_reserved_volumes_and_lets_them_be_deleted() {
+    run(async |lab| {
+        for (disk, directory) in [(OLD, "var/mnt/old"), (DATA, "var")] {
+            let mut sparse = volume("sparse", disk, Format::Block, 100 << 10);
+            sparse.layout.sparse = true;
+            lab.create(sparse).await;
+            lab.create(snapshot("s", "sparse")).await;
+            lab.create(volume("a", disk, Format::Ext4, 32)).await;
+            let fill = "for size in 1G 64M 4M 256K 4K; do while fallocate -l $size f$((n+=1)); do :; done; done";
+            shell(&lab.root.join(directory), fill);
+            assert_eq!(lab.available_mib(disk).await, 0);
+            write(&lab.start("a").await.unwrap().join("file"), &vec![1; 16 << 20]);
+            lab.stop("a").await;
+            let refused = lab.driver.create(volume("b", disk, Format::Directory, 1)).await;
+            assert_fails(refused, Code::ResourceExhausted, "has room for 0Mi");
+            for (kind, id) in [(Kind::Snapshot, "s"), (Kind::Volume, "sparse"), (Kind::Volume, "a")] {
+                lab.driver.delete(kind, id).await.unwrap();
+            }
+            lab.assert_tidy();
+        }
+    });
+}
+
+#[test]
+fn a_failed_reservation_is_given_back() {
+    run(async |lab| {
+        let before = lab.available_mib(OLD).await;
+        let file = File::create(lab.root.join("var/mnt/old/file")).unwrap();
+        crate::driver::image::grow(&file, 2 << 30, true).unwrap_err();
+        file.sync_all().unwrap();
+        assert_near(lab.available_mib(OLD).await, before);
+    });
+}
+
+#[test]
+fn the_number_of_records_is_bounded() {
+    run(async |lab| {
+        for number in 1..crate::driver::MAX_RECORDS {
+            let record = volume(&number.to_string(), DATA, Format::Directory, 1);
+            let folder = lab.root.join("var/lib/local-storage/localvolumes").join(&record.id);
+            fs::create_dir(&folder).unwrap();
+            fs::write(folder.join("record.json"), serde_json::to_vec(&record).unwrap()).unwrap();
+        }
+        lab.reopen().await;
+        lab.create(volume("a", DATA, Format::Block, 1)).await;
+        assert_fails(lab.driver.create(snapshot("s", "a")).await, Code::ResourceExhausted, "2000 volumes");
+        lab.assert_tidy();
+    });
+}

@@ -1,0 +1,51 @@
+//! Prints the times of a large volume. They depend too much on the load of the machine to be judged here.
+
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use super::*;
+
+const PAGE: usize = 8192;
+
+#[repr(align(4096))]
+struct Page([u8; PAGE]);
+
+#[test]
+fn a_large_and_fragmented_volume_is_copied_while_it_is_written() {
+    run(async |lab| {
+        for format in [Format::Ext4, Format::Xfs] {
+            let start = Instant::now();
+            lab.create(volume("a", DATA, format, 10240)).await;
+            let path = lab.start("a").await.unwrap();
+            println!("{format}: ready in {:?}", start.elapsed());
+            shell(&path, "fallocate -l 8G table");
+            let table = File::options().write(true).custom_flags(nix::libc::O_DIRECT).open(path.join("table")).unwrap();
+            let scatter = |number: u64| table.write_all_at(&Page([1; PAGE]).0, number * 7919 % (1 << 20) * PAGE as u64);
+            (0..5000).try_for_each(scatter).and_then(|()| table.sync_all()).unwrap();
+            let (source, is_done) = (lab.driver.volume(Kind::Volume, "a").unwrap(), AtomicBool::new(false));
+            let (copy, held) = std::thread::scope(|scope| {
+                let writer = scope.spawn(|| {
+                    let numbers = (0..).take_while(|_| !is_done.load(Ordering::Relaxed));
+                    let time = |number: u64| {
+                        let start = Instant::now();
+                        scatter(2 * number).map(|()| start.elapsed()).unwrap()
+                    };
+                    numbers.map(time).max().unwrap_or(Duration::ZERO)
+                });
+                let copy = crate::driver::draft::Draft::temporary(&lab.driver, &source);
+                is_done.store(true, Ordering::Relaxed);
+                (copy.unwrap(), writer.join().unwrap())
+            });
+            println!("{format}: a snapshot held a write for {held:?}");
+            let judge = match format {
+                Format::Ext4 => "e2fsck -fp image || test $? = 1",
+                _ => "mkdir m; mount -o loop,nouuid image m; umount m; xfs_repair -n -f image",
+            };
+            shell(copy.image().parent().unwrap(), judge);
+            drop((copy, table));
+            lab.stop("a").await;
+            lab.driver.delete(Kind::Volume, "a").await.unwrap();
+        }
+    });
+}

@@ -1,0 +1,88 @@
+//! The calls about the volumes of `local-storage` and their backups.
+
+use apimachinery::names;
+use daemon::task;
+use machine_api::v1::*;
+use storage_api::BackupId;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::Status;
+
+use super::{Running, api_client};
+use crate::machine::Machine;
+use crate::storage::{self, Claim, Error, Operation, Restore};
+
+pub(super) type Progress = UnboundedReceiverStream<Result<VolumeProgress, Status>>;
+
+pub(super) async fn list(machine: &Machine, running: &Running) -> Result<VolumesResponse, Status> {
+    let volumes = storage::list(&api_client(machine, running)?).await?;
+    Ok(VolumesResponse { volumes, failures: Vec::new() })
+}
+
+pub(super) async fn backups(running: &Running, wanted: &VolumeBackupsRequest) -> Result<VolumeBackupsResponse, Status> {
+    let matches = |wanted: &str, name: &str| wanted.is_empty() || wanted == name;
+    let mut all = storage::repository(&running.config)?.list().await.map_err(Error::from)?;
+    all.retain(|id| matches(&wanted.namespace, &id.namespace) && matches(&wanted.claim, &id.claim));
+    let backup = |id: BackupId| VolumeBackup {
+        id: id.to_string(),
+        time: id.time.to_string(),
+        claim: Some(VolumeClaim { namespace: id.namespace, name: id.claim }),
+    };
+    Ok(VolumeBackupsResponse { backups: all.into_iter().map(backup).collect() })
+}
+
+pub(super) fn back_up(machine: &Machine, running: &Running, claim: VolumeClaim) -> Result<Progress, Status> {
+    start(machine, running, Some(claim), |operation| async move { operation.back_up().await })
+}
+
+pub(super) fn move_to(machine: &Machine, running: &Running, request: VolumeMoveRequest) -> Result<Progress, Status> {
+    let VolumeMoveRequest { claim, node } = request;
+    start(machine, running, claim, |operation| async move { operation.move_to(&node).await })
+}
+
+pub(super) fn restore(machine: &Machine, running: &Running, request: VolumeRestoreRequest) -> Result<Progress, Status> {
+    let VolumeRestoreRequest { claim, backup, node, storage_class } = request;
+    let backup = backup.parse().map_err(|error| Status::invalid_argument(format!("{backup:?} {error}")))?;
+    let [node, class] = [node, storage_class].map(|text| Some(text).filter(|text| !text.is_empty()));
+    let config = running.config.clone();
+    start(machine, running, claim, |operation| async move {
+        operation.restore(&storage::repository(&config)?, &Restore { backup, node, class }).await
+    })
+}
+
+/// Runs an operation to its end even if the client hangs up, so that it also tidies up after itself.
+fn start<F: Future<Output = Result<String, Error>> + Send + 'static>(
+    machine: &Machine,
+    running: &Running,
+    claim: Option<VolumeClaim>,
+    work: impl FnOnce(Operation) -> F,
+) -> Result<Progress, Status> {
+    let api = api_client(machine, running)?;
+    let VolumeClaim { namespace, name } = claim.unwrap_or_default();
+    let claim = Claim { namespace, name };
+    // Both become parts of paths.
+    if !names::dns1123_label(&claim.namespace).is_empty() || !names::dns1123_subdomain(&claim.name).is_empty() {
+        return Err(Status::invalid_argument(format!("{claim} is not the name of a claim")));
+    }
+    let settings = &running.config.cluster.storage;
+    if !settings.enabled || settings.backups.is_none() {
+        return Err(if settings.enabled { Error::NoBackups } else { Error::Disabled }.into());
+    }
+    let (sender, receiver) = mpsc::unbounded_channel();
+    let lines = sender.clone();
+    let say = Box::new(move |message| drop(lines.send(Ok(VolumeProgress { message }))));
+    let work = work(Operation { api, claim, say });
+    tokio::spawn(task::isolated(async move {
+        let _ = sender.send(work.await.map(|message| VolumeProgress { message }).map_err(Status::from));
+    }));
+    Ok(UnboundedReceiverStream::new(receiver))
+}
+
+impl From<Error> for Status {
+    fn from(error: Error) -> Status {
+        match error {
+            Error::Api(_) | Error::Bucket(_) | Error::Timeout(_) => Status::unavailable(error.to_string()),
+            _ => Status::failed_precondition(error.to_string()),
+        }
+    }
+}

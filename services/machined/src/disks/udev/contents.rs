@@ -1,0 +1,134 @@
+//! Reads partition tables and superblocks, and names what they hold as blkid does.
+
+use std::fs::File;
+use std::io::{self, Cursor};
+use std::ops::Range;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+
+use disk_layout::{Guid, Table};
+use nix::libc::{O_DIRECT, O_NONBLOCK};
+
+use super::Found;
+use super::record::{Facts, encode, plain};
+use super::sysfs::{Device, Disk};
+use crate::disks::signature::Ends;
+use crate::machine::Paths;
+
+/// The bytes to read at either end, which hold all signatures.
+const END_BYTES: u64 = 132 * 1024;
+/// Direct reads need a buffer that begins at a multiple of this.
+const ALIGNMENT: usize = 4096;
+
+/// Reads partitions through their disk: while a partition is open, nobody can have the kernel reread the table. The
+/// reads are direct, because the disk's cache knows nothing of what was written to a partition.
+pub(super) fn read(paths: &Paths, disk: &Disk) -> Found {
+    let node = paths.at("/dev").join(&disk.whole.name);
+    let file = File::options().read(true).custom_flags(O_DIRECT | O_NONBLOCK).open(node);
+    file.map(|file| examine(&file, disk)).unwrap_or_default()
+}
+
+/// Leaves out the devices that cannot be read.
+pub(super) fn examine(file: &File, disk: &Disk) -> Found {
+    let Ok(whole) = ends(file, &disk.whole) else { return Found::new() };
+    let table = Table::read(&mut Cursor::new(&whole.head), disk.sector_size, disk.whole.bytes).ok().flatten();
+    let mut found = Found::new();
+    for device in disk.devices() {
+        let mut facts = match &device.partition {
+            None => format(&whole),
+            Some(_) => ends(file, device).map(|ends| format(&ends)).unwrap_or_default(),
+        };
+        let number = device.partition.as_ref().map(|partition| partition.number);
+        if let Some(table) = &table {
+            gpt(table, number, &mut facts);
+        } else if !disk.partitions.is_empty() {
+            mbr(&whole.head, number, &mut facts);
+        }
+        found.insert(device.name.clone(), facts);
+    }
+    found
+}
+
+fn ends(file: &File, device: &Device) -> io::Result<Ends> {
+    let start = device.partition.as_ref().map_or(0, |partition| partition.start);
+    let length = device.bytes.min(END_BYTES);
+    let read = |offset| {
+        let mut buffer = vec![0; length as usize + ALIGNMENT];
+        let skipped = buffer.as_ptr().align_offset(ALIGNMENT);
+        let aligned = &mut buffer[skipped..][..length as usize];
+        file.read_exact_at(aligned, offset).map(|()| aligned.to_vec())
+    };
+    Ok(Ends { head: read(start)?, tail: read(start + device.bytes - length)? })
+}
+
+fn gpt(table: &Table, number: Option<u32>, facts: &mut Facts) {
+    facts.set("ID_PART_TABLE_TYPE", "gpt");
+    facts.set("ID_PART_TABLE_UUID", &table.guid.to_string());
+    let Some(entry) = table.partitions.iter().find(|entry| Some(entry.number) == number) else { return };
+    facts.set("ID_PART_ENTRY_SCHEME", "gpt");
+    facts.set("ID_PART_ENTRY_TYPE", &entry.kind.to_string());
+    facts.set("ID_PART_ENTRY_UUID", &entry.guid.to_string());
+    facts.set("ID_PART_ENTRY_NAME", &encode(&entry.name));
+    facts.link("by-partuuid", &entry.guid.to_string());
+    facts.link("by-partlabel", &encode(&entry.name));
+}
+
+fn mbr(head: &[u8], number: Option<u32>, facts: &mut Facts) {
+    let Some(id) = head.get(440..444).filter(|_| head.get(510..512) == Some(b"\x55\xaa")) else { return };
+    let id = hex(id.iter().rev());
+    facts.set("ID_PART_TABLE_TYPE", "dos");
+    facts.set("ID_PART_TABLE_UUID", &id);
+    if let Some(uuid) = number.map(|number| format!("{id}-{number:02x}")) {
+        facts.set("ID_PART_ENTRY_SCHEME", "dos");
+        facts.set("ID_PART_ENTRY_UUID", &uuid);
+        facts.link("by-partuuid", &uuid);
+    }
+}
+
+fn hex<'a>(bytes: impl Iterator<Item = &'a u8>) -> String {
+    bytes.map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+}
+
+/// Every known format has a type, since lsblk believes the record and Rook takes a disk without one for empty.
+fn format(ends: &Ends) -> Facts {
+    let mut facts = Facts::default();
+    let Some(name) = ends.format() else { return facts };
+    let bytes = |range: Range<usize>| ends.head.get(range).unwrap_or_default();
+    let text = |range| {
+        let before_nul = bytes(range).split(|byte| *byte == 0).next().unwrap_or_default();
+        String::from_utf8_lossy(before_nul).trim_end().to_owned()
+    };
+    let uuid = |at| {
+        let bits = bytes(at..at + 16).try_into().map_or(0, u128::from_be_bytes);
+        if bits == 0 { String::new() } else { Guid(bits).to_string() }
+    };
+    let fat = |at: usize| {
+        let id = [at + 2..at + 4, at..at + 2].map(|half| hex(bytes(half).iter().rev())).join("-").to_uppercase();
+        (id, Some(text(at + 4..at + 15)).filter(|label| label != "NO NAME").unwrap_or_default())
+    };
+    let none = || (String::new(), String::new());
+    let (kind, usage, (id, label)) = match name {
+        "ext4" => (name, "filesystem", (uuid(1024 + 104), text(1024 + 120..1024 + 136))),
+        "xfs" => (name, "filesystem", (uuid(32), text(108..120))),
+        "btrfs" => (name, "filesystem", (uuid(0x10020), text(0x1012b..0x1022b))),
+        "vfat" => (name, "filesystem", fat(if bytes(82..87) == b"FAT32" { 67 } else { 39 })),
+        "iso9660" => (name, "filesystem", (String::new(), ends.iso_label().unwrap_or_default().to_owned())),
+        "swap" => (name, "other", (uuid(1036), text(1052..1068))),
+        // Only the second version has a label.
+        "LUKS" => ("crypto_LUKS", "crypto", (text(168..208), text(if bytes(7..8) == [2] { 24..72 } else { 0..0 }))),
+        "LVM" => ("LVM2_member", "raid", none()),
+        "Linux RAID" => ("linux_raid_member", "raid", none()),
+        "Ceph" => ("ceph_bluestore", "other", none()),
+        "ZFS" => ("zfs_member", "filesystem", none()),
+        _ => (name, "filesystem", none()),
+    };
+    facts.set("ID_FS_TYPE", kind);
+    facts.set("ID_FS_USAGE", usage);
+    for (key, encoded_key, folder, value) in
+        [("ID_FS_UUID", "ID_FS_UUID_ENC", "by-uuid", id), ("ID_FS_LABEL", "ID_FS_LABEL_ENC", "by-label", label)]
+    {
+        facts.set(key, &plain(&value));
+        facts.set(encoded_key, &encode(&value));
+        facts.link(folder, &encode(&value));
+    }
+    facts
+}

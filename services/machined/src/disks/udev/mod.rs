@@ -1,0 +1,202 @@
+//! Keeps what udev would for block devices: the links in `/dev/disk`, and the records in `/run/udev/data`.
+//!
+//! [`sysfs`] describes a device at once, from the kernel's memory. [`contents`] reads it, on a thread for each disk,
+//! since a disk on the network may never answer. [`record`] makes files of both.
+
+mod contents;
+mod record;
+mod sysfs;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
+
+use daemon::fs::WriteOptions;
+use daemon::{Failure, task};
+use netlink::Uevents;
+use nix::errno::Errno;
+use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::sync::mpsc;
+
+use crate::machine::{Machine, Paths};
+use record::{Facts, File};
+use sysfs::Disk;
+
+/// Bounds the work that a stream of events causes.
+const PAUSE: Duration = Duration::from_millis(50);
+const RETRY: Duration = Duration::from_secs(10);
+
+/// The facts that were read from a disk and its partitions, by their names.
+type Found = BTreeMap<String, Facts>;
+
+pub(crate) async fn run(machine: Arc<Machine>) {
+    // The devices that such a node can see are its host's.
+    if !machine.owns_kernel {
+        return std::future::pending().await;
+    }
+    loop {
+        let Err(error) = follow(&machine.paths).await;
+        tracing::warn!("block devices: {error}");
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+async fn follow(paths: &Paths) -> Result<Infallible, Failure> {
+    let uevents = Uevents::new(may_be_of_block_device)?;
+    let writes = Writes::watch(&paths.at("/dev"))?;
+    let (sender, mut results) = mpsc::unbounded_channel();
+    let mut state = State::default();
+    let mut published = leftovers(paths);
+    state.update(sysfs::disks(paths));
+    loop {
+        for disk in state.take_due() {
+            let (paths, sender) = (paths.clone(), sender.clone());
+            let work = move || {
+                let found = contents::read(&paths, &disk);
+                drop(sender.send((disk, found)));
+            };
+            std::thread::Builder::new().name("read-disk".into()).spawn(task::isolated(work))?;
+        }
+        publish(paths, &mut published, state.files());
+        tokio::time::sleep(PAUSE).await;
+        tokio::select! {
+            changed = uevents.changed() => state.update(changed.map(|()| sysfs::disks(paths))?),
+            written = writes.next(&state.disks) => state.due.extend(written?),
+            Some((disk, found)) = results.recv() => state.finish(&disk, found),
+        }
+        while let Ok((disk, found)) = results.try_recv() {
+            state.finish(&disk, found);
+        }
+    }
+}
+
+/// Leaves out the uevents that every pod causes.
+fn may_be_of_block_device(uevent: &str) -> bool {
+    uevent.contains("@/devices/") && !uevent.contains("@/devices/virtual/net/")
+}
+
+/// All by the name of a disk.
+#[derive(Default)]
+struct State {
+    disks: BTreeMap<String, Disk>,
+    found: BTreeMap<String, Found>,
+    due: BTreeSet<String>,
+    /// Each with its sequence number, so that a hanging read does not hold up the next disk of that name.
+    reading: BTreeSet<(String, String)>,
+}
+
+impl State {
+    fn update(&mut self, now: BTreeMap<String, Disk>) {
+        self.due.extend(now.iter().filter(|(name, disk)| self.disks.get(*name) != Some(disk)).map(|it| it.0.clone()));
+        let sequence = |disks: &BTreeMap<String, Disk>, name: &str| disks.get(name).map(|disk| disk.sequence.clone());
+        self.found.retain(|name, _| sequence(&now, name) == sequence(&self.disks, name));
+        self.disks = now;
+    }
+
+    /// Returns the disks to read now. One that is still being read stays due.
+    fn take_due(&mut self) -> Vec<Disk> {
+        let mut taken = Vec::new();
+        self.due.retain(|name| {
+            let Some(disk) = self.disks.get(name).filter(|disk| disk.may_be_read) else { return false };
+            let is_free = self.reading.insert((name.clone(), disk.sequence.clone()));
+            taken.extend(is_free.then(|| disk.clone()));
+            !is_free
+        });
+        taken
+    }
+
+    fn finish(&mut self, disk: &Disk, found: Found) {
+        let name = &disk.whole.name;
+        self.reading.remove(&(name.clone(), disk.sequence.clone()));
+        if self.disks.get(name) == Some(disk) {
+            self.found.insert(name.clone(), found);
+        }
+    }
+
+    /// Of several devices that claim a link, the first by name gets it.
+    fn files(&self) -> BTreeMap<String, File> {
+        let files = |(name, disk): (&String, &Disk)| record::files(disk, self.found.get(name));
+        self.disks.iter().rev().flat_map(files).collect()
+    }
+}
+
+/// Notices that a device is closed after writing, as by mkfs. The kernel sends no uevent for that.
+struct Writes {
+    inotify: Inotify,
+    readiness: AsyncFd<OwnedFd>,
+}
+
+impl Writes {
+    fn watch(dev: &Path) -> io::Result<Self> {
+        let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
+        inotify.add_watch(dev, AddWatchFlags::IN_CLOSE_WRITE)?;
+        let readiness = daemon::fs::register(inotify.as_fd().try_clone_to_owned()?, Interest::READABLE)?;
+        Ok(Self { inotify, readiness })
+    }
+
+    /// Waits for some of the disks, and returns their names. Cancelling it loses none.
+    async fn next(&self, disks: &BTreeMap<String, Disk>) -> io::Result<BTreeSet<String>> {
+        let mut written = BTreeSet::new();
+        while written.is_empty() {
+            self.readiness.readable().await?.clear_ready();
+            loop {
+                let events = match self.inotify.read_events() {
+                    Err(Errno::EAGAIN) => break,
+                    events => events?,
+                };
+                // An event without a name is an overflow of the queue.
+                let has_event = |name: &str| events.iter().any(|it| it.name.as_ref().is_none_or(|node| node == name));
+                let hit = disks.values().filter(|disk| disk.devices().any(|device| has_event(&device.name)));
+                written.extend(hit.map(|disk| disk.whole.name.clone()));
+            }
+        }
+        Ok(written)
+    }
+}
+
+/// Lists the files of an earlier machined, as if they had no content.
+fn leftovers(paths: &Paths) -> BTreeMap<String, File> {
+    let names = |folder: &str| {
+        let entries = fs::read_dir(paths.at(folder)).into_iter().flatten().flatten();
+        entries.map(|entry| format!("{folder}/{}", entry.file_name().display())).collect::<Vec<_>>()
+    };
+    let links = names("/dev/disk").into_iter().flat_map(|folder| names(&folder));
+    let records = names(record::FOLDER).into_iter().filter(|path| path.starts_with(&format!("{}/b", record::FOLDER)));
+    links.chain(records).map(|path| (path, File::Record(String::new()))).collect()
+}
+
+/// Replaces each file at once. A failure concerns one name, such as a label that is too long, and is not retried.
+fn publish(paths: &Paths, published: &mut BTreeMap<String, File>, wanted: BTreeMap<String, File>) {
+    let gone = published.keys().filter(|path| !wanted.contains_key(*path));
+    let removals = gone.map(|path| (path, daemon::fs::remove_if_exists(&paths.at(path))));
+    // Records first, so that whoever has waited for a link finds the record.
+    let changed = wanted.iter().rev().filter(|(path, file)| published.get(*path) != Some(file));
+    for (path, outcome) in removals.chain(changed.map(|(path, file)| (path, write(paths.at(path), file)))) {
+        if let Err(error) = outcome {
+            tracing::warn!("{path}: {error}");
+        }
+    }
+    *published = wanted;
+}
+
+fn write(path: PathBuf, file: &File) -> io::Result<()> {
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    match file {
+        File::Record(text) => daemon::fs::write_atomic(&path, text.as_bytes(), WriteOptions::PUBLIC),
+        File::Link { device } => {
+            // No label has a backslash that is not followed by `x`.
+            let next = path.with_file_name(".\\next");
+            daemon::fs::remove_if_exists(&next)?;
+            std::os::unix::fs::symlink(format!("../../{device}"), &next)?;
+            fs::rename(next, path)
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! The formats of udev's database and of its names. Pure.
+
+use std::collections::BTreeMap;
+
+use super::Found;
+use super::sysfs::Disk;
+
+pub(super) const FOLDER: &str = "/run/udev/data";
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum File {
+    Record(String),
+    Link { device: String },
+}
+
+/// The properties of a device, and its links below `/dev/disk`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Facts {
+    pub(super) properties: BTreeMap<&'static str, String>,
+    pub(super) links: Vec<String>,
+}
+
+impl Facts {
+    /// Ignores an empty value.
+    pub(super) fn set(&mut self, key: &'static str, value: &str) {
+        if !value.is_empty() {
+            self.properties.insert(key, value.to_owned());
+        }
+    }
+
+    /// Takes a name from [`encode`] or [`plain`], and ignores one that cannot be a file's.
+    pub(super) fn link(&mut self, folder: &str, name: &str) {
+        if !matches!(name, "" | "." | "..") {
+            self.links.push(format!("{folder}/{name}"));
+        }
+    }
+}
+
+/// Returns the records and links of a disk and its partitions, by their paths.
+pub(super) fn files(disk: &Disk, found: Option<&Found>) -> Vec<(String, File)> {
+    let mut files = Vec::new();
+    for device in disk.devices() {
+        let mut facts = disk.facts.clone();
+        if let Some(partition) = &device.partition {
+            facts.links.iter_mut().for_each(|link| *link = format!("{link}-part{}", partition.number));
+            facts.set("ID_PART_ENTRY_NUMBER", &partition.number.to_string());
+        }
+        let own = found.and_then(|found| found.get(&device.name)).cloned().unwrap_or_default();
+        facts.properties.extend(own.properties);
+        facts.links.extend(own.links);
+        files.push((format!("{FOLDER}/b{}", device.numbers), File::Record(text(&facts))));
+        let link = File::Link { device: device.name.clone() };
+        files.extend(facts.links.iter().map(|name| (format!("/dev/disk/{name}"), link.clone())));
+    }
+    files
+}
+
+/// ceph-volume fails on an empty record, and on a value with `=`.
+fn text(facts: &Facts) -> String {
+    let links = facts.links.iter().map(|link| format!("S:disk/{link}\n"));
+    let clean = |value: &str| value.replace('=', "\\x3d").replace(char::is_control, "_");
+    let properties = facts.properties.iter().map(|(key, value)| format!("E:{key}={}\n", clean(value)));
+    // The time of its initialization, which only has to be positive, and the version of the format.
+    links.chain(["I:1\n".to_owned()]).chain(properties).chain(["V:1\n".to_owned()]).collect()
+}
+
+fn is_allowed(character: char) -> bool {
+    character.is_ascii_alphanumeric() || "#+-.:=@_".contains(character) || !character.is_ascii()
+}
+
+/// Escapes a label reversibly.
+pub(super) fn encode(label: &str) -> String {
+    label.chars().map(|it| if is_allowed(it) { it.to_string() } else { format!("\\x{:02x}", u32::from(it)) }).collect()
+}
+
+/// Makes a name of a model or a serial number.
+pub(super) fn plain(text: &str) -> String {
+    let words: Vec<&str> = text.split([' ', '\t', '\n', '\0']).filter(|word| !word.is_empty()).collect();
+    words.join("_").replace(|it| !is_allowed(it), "_")
+}

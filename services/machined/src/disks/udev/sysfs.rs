@@ -1,0 +1,211 @@
+//! Describes block devices from sysfs, with the names of udev's `60-persistent-storage.rules`. Opens no device.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use super::record::{Facts, encode, plain};
+use crate::machine::Paths;
+
+/// The unit of sizes in sysfs, whatever a disk's sectors are.
+const UNIT: u64 = 512;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Disk {
+    pub(super) whole: Device,
+    pub(super) partitions: Vec<Device>,
+    /// Differs for every medium, and for every file behind a loop device.
+    pub(super) sequence: String,
+    pub(super) sector_size: u64,
+    pub(super) may_be_read: bool,
+    /// Its partitions have them too.
+    pub(super) facts: Facts,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Device {
+    /// The path below `/dev`.
+    pub(super) name: String,
+    /// `MAJOR:MINOR`.
+    pub(super) numbers: String,
+    pub(super) bytes: u64,
+    pub(super) partition: Option<Partition>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Partition {
+    pub(super) number: u32,
+    /// In bytes.
+    pub(super) start: u64,
+}
+
+impl Disk {
+    pub(super) fn devices(&self) -> impl Iterator<Item = &Device> {
+        std::iter::once(&self.whole).chain(&self.partitions)
+    }
+}
+
+pub(super) fn disks(paths: &Paths) -> BTreeMap<String, Disk> {
+    let entries = fs::read_dir(paths.at("/sys/block")).into_iter().flatten().flatten();
+    let disks = entries.filter_map(|entry| disk(&entry.path().canonicalize().ok()?));
+    disks.map(|disk| (disk.whole.name.clone(), disk)).collect()
+}
+
+/// Returns `None` for a hidden path to an NVMe namespace, which has no numbers.
+fn disk(folder: &Path) -> Option<Disk> {
+    let whole = device(folder)?;
+    let below = fs::read_dir(folder).ok()?.flatten().filter(|entry| entry.path().join("partition").exists());
+    let mut partitions: Vec<Device> = below.filter_map(|entry| device(&entry.path())).collect();
+    partitions.sort_by(|one, other| one.name.cmp(&other.name));
+    let mut facts = Facts::default();
+    match whole.name.trim_end_matches(|it: char| it.is_ascii_digit()) {
+        "dm-" => mapping(folder, &mut facts),
+        name if name.starts_with("nvme") => nvme(folder, &mut facts),
+        name if name.starts_with("sd") || name == "sr" => scsi(folder, &mut facts),
+        name if name.starts_with("vd") => identify(&mut facts, "virtio", &plain(&text(folder, "serial"))),
+        _ => {}
+    }
+    let path = path_id(folder).unwrap_or_default();
+    facts.set("ID_PATH", &path);
+    facts.link("by-path", &path);
+    // Their owners remove these without waiting for a reader, since no udev runs. That fails while one has them open.
+    let is_removed_at_will =
+        whole.name.starts_with("dm-") || text(folder, "loop/backing_file").contains("/local-storage/");
+    Some(Disk {
+        // An empty drive reports a made-up size.
+        may_be_read: whole.bytes > 0 && !is_removed_at_will && !whole.name.starts_with("sr"),
+        sector_size: text(folder, "queue/logical_block_size").parse().unwrap_or(UNIT),
+        sequence: text(folder, "diskseq"),
+        whole,
+        partitions,
+        facts,
+    })
+}
+
+fn device(folder: &Path) -> Option<Device> {
+    let bytes = |file| Some(text(folder, file).parse::<u64>().ok()?.saturating_mul(UNIT));
+    let partition = text(folder, "partition").parse().ok().zip(bytes("start"));
+    Some(Device {
+        name: last(folder).replace('!', "/"),
+        numbers: Some(text(folder, "dev")).filter(|numbers| !numbers.is_empty())?,
+        bytes: bytes("size")?,
+        partition: partition.map(|(number, start)| Partition { number, start }),
+    })
+}
+
+/// Empty if the file is missing.
+fn text(folder: &Path, file: &str) -> String {
+    String::from_utf8_lossy(&fs::read(folder.join(file)).unwrap_or_default()).trim().to_owned()
+}
+
+fn last(path: &Path) -> &str {
+    path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
+}
+
+fn identify(facts: &mut Facts, prefix: &str, serial: &str) {
+    if !serial.is_empty() {
+        facts.set("ID_SERIAL", serial);
+        facts.link("by-id", &format!("{prefix}-{serial}"));
+    }
+}
+
+fn mapping(folder: &Path, facts: &mut Facts) {
+    let [name, uuid] = ["dm/name", "dm/uuid"].map(|file| text(folder, file));
+    for (key, prefix, value) in [("DM_NAME", "dm-name", &name), ("DM_UUID", "dm-uuid", &uuid)] {
+        if !value.is_empty() {
+            facts.set(key, value);
+            facts.link("by-id", &format!("{prefix}-{}", encode(value)));
+        }
+    }
+    if uuid.starts_with("LVM-") {
+        // LVM joins the parts with a dash, and doubles those within them.
+        let marked = name.replace("--", "\0");
+        for (key, part) in ["DM_VG_NAME", "DM_LV_NAME", "DM_LV_LAYER"].into_iter().zip(marked.split('-')) {
+            facts.set(key, &part.replace('\0', "-"));
+        }
+    }
+}
+
+fn nvme(folder: &Path, facts: &mut Facts) {
+    let [wwid, model, serial, number] = ["wwid", "device/model", "device/serial", "nsid"].map(|it| text(folder, it));
+    facts.set("ID_MODEL", &model);
+    facts.set("ID_SERIAL_SHORT", &serial);
+    facts.set("ID_WWN", &wwid);
+    identify(facts, "nvme", &plain(&wwid));
+    if !model.is_empty() && !serial.is_empty() {
+        let name = plain(&format!("{model} {serial}"));
+        if number == "1" {
+            identify(facts, "nvme", &name);
+        }
+        identify(facts, "nvme", &format!("{name}_{number}"));
+    }
+}
+
+/// Reads the kernel's copies of the pages of vital product data (SPC-4, and SAT for ATA).
+fn scsi(folder: &Path, facts: &mut Facts) {
+    let page = |number: &str| fs::read(folder.join(format!("device/vpd_pg{number}"))).unwrap_or_default();
+    let name = |bytes: Option<&[u8]>| plain(&String::from_utf8_lossy(bytes.unwrap_or_default()));
+    let [vendor, model] = ["device/vendor", "device/model"].map(|file| plain(&text(folder, file)));
+    let serial = name(page("80").get(4..));
+    facts.set("ID_BUS", "scsi");
+    facts.set("ID_VENDOR", &vendor);
+    facts.set("ID_MODEL", &model);
+    facts.set("ID_SERIAL_SHORT", &serial);
+    let wwid = text(folder, "device/wwid");
+    if let Some(number) = wwid.strip_prefix("naa.").map(plain) {
+        facts.set("ID_WWN_WITH_EXTENSION", &format!("0x{number}"));
+        facts.set("ID_WWN", &format!("0x{}", number.get(..16).unwrap_or(&number)));
+        facts.link("by-id", &format!("wwn-0x{number}"));
+    }
+    // ATA has the whole model in words 27 to 46 of its identification, with their bytes swapped.
+    if let Some(words) = page("89").get(60 + 54..60 + 94).filter(|_| vendor == "ATA") {
+        let model = name(Some(&words.chunks(2).flat_map(|word| word.iter().rev().copied()).collect::<Vec<_>>()));
+        facts.set("ID_BUS", "ata");
+        facts.set("ID_MODEL", &model);
+        return identify(facts, "ata", &format!("{model}_{serial}"));
+    }
+    // The first digit is the type of the designator.
+    let id = match (wwid.split_once('.'), page("83").get(4..)) {
+        (Some(("naa", rest)), _) => format!("3{rest}"),
+        (Some(("eui", rest)), _) => format!("2{rest}"),
+        (Some(("t10", rest)), _) => format!("1{rest}"),
+        (_, Some([_, 0, _, length, rest @ ..])) => format!("0{vendor} {model} {}", name(rest.get(..(*length).into()))),
+        _ => String::new(),
+    };
+    identify(facts, "scsi", &plain(&id));
+}
+
+/// Names the way to a disk. Returns `None` for the transports that are left out: SAS, Fibre Channel, USB and others.
+fn path_id(folder: &Path) -> Option<String> {
+    let is_numbered = |path: &Path, prefix| last(path).strip_prefix(prefix).is_some_and(|n| n.parse::<u32>().is_ok());
+    let above = |prefix| folder.ancestors().find(|path| is_numbered(path, prefix));
+    // HOST:CHANNEL:TARGET:LUN for SCSI.
+    let address: Vec<&str> = last(folder.parent()?.parent()?).split(':').collect();
+    if let (Some(session), [.., lun]) = (above("session"), address.as_slice()) {
+        return iscsi_path(session, lun.parse().ok()?);
+    }
+    let is_pci = |path: &&Path| fs::read_link(path.join("subsystem")).is_ok_and(|bus| bus.ends_with("pci"));
+    let card = folder.ancestors().find(is_pci)?;
+    let pci = format!("pci-{}", last(card));
+    let between = folder.strip_prefix(card).ok()?.to_string_lossy();
+    match (above("ata"), address.as_slice()) {
+        _ if ["usb", "end_device-", "rport-", "mmc"].iter().any(|mark| between.contains(mark)) => None,
+        (Some(port), [_, _, target, _]) => {
+            Some(format!("{pci}-ata-{}.{target}", text(port, &format!("ata_port/{}/port_no", last(port)))))
+        }
+        // udev counts the hosts of each card from 0, and few cards have several.
+        (None, [_, channel, target, lun]) => Some(format!("{pci}-scsi-0:{channel}:{target}:{lun}")),
+        _ if between.starts_with("nvme/") => Some(format!("{pci}-nvme-{}", text(folder, "nsid"))),
+        _ => between.starts_with("virtio").then_some(pci),
+    }
+}
+
+fn iscsi_path(session: &Path, lun: u64) -> Option<String> {
+    let target = text(session, &format!("iscsi_session/{}/targetname", last(session)));
+    let connection = format!("connection{}:0", last(session).strip_prefix("session")?);
+    let [address, port] = ["persistent_address", "persistent_port"]
+        .map(|file| text(session, &format!("{connection}/iscsi_connection/{connection}/{file}")));
+    let lun =
+        if lun < 256 { lun.to_string() } else { format!("0x{:04x}{:04x}00000000", lun & 0xffff, lun >> 16 & 0xffff) };
+    (!target.is_empty() && !address.is_empty()).then(|| plain(&format!("ip-{address}:{port}-iscsi-{target}-lun-{lun}")))
+}

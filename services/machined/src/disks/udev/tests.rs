@@ -1,0 +1,151 @@
+use std::os::unix::fs::symlink;
+use std::process::Command;
+
+use super::*;
+use crate::tests::shell;
+
+const CARD: &str = "pci0000:00/0000:00:04.0";
+
+/// A root with a sysfs, which has one PCI card.
+struct Root(tempfile::TempDir, Paths);
+
+impl Root {
+    fn new() -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let paths = Machine::new(folder.path().to_owned()).paths;
+        let card = paths.at("/sys/devices").join(CARD);
+        [&card, &paths.at("/sys/block")].iter().for_each(|folder| fs::create_dir_all(folder).unwrap());
+        symlink("../../../bus/pci", card.join("subsystem")).unwrap();
+        Self(folder, paths)
+    }
+
+    /// Adds a disk of 320 MiB at `location` in /sys/devices. The paths of `files` are relative to it.
+    fn add(&self, location: &str, files: &[(&str, &str)]) -> Disk {
+        let folder = self.1.at("/sys/devices").join(location.replace("CARD", CARD));
+        for (file, text) in [("dev", "8:0\n"), ("size", "655360\n")].iter().chain(files) {
+            fs::create_dir_all(folder.join(file).parent().unwrap()).unwrap();
+            fs::write(folder.join(file), text).unwrap();
+        }
+        let name = location.rsplit('/').next().unwrap();
+        symlink(folder, self.1.at("/sys/block").join(name)).unwrap();
+        sysfs::disks(&self.1).remove(name).unwrap()
+    }
+
+    /// Has a command fill a file, and reads that as the disk.
+    fn examine(&self, disk: &Disk, command: &str) -> Found {
+        shell(self.0.path(), &format!("rm -f disk && truncate -s 320M disk && echo text > key && {command}"));
+        contents::examine(&fs::File::open(self.0.path().join("disk")).unwrap(), disk)
+    }
+}
+
+#[test]
+fn links_have_the_names_of_udev() {
+    let root = Root::new();
+    let iscsi = [
+        ("../../../../iscsi_session/session3/targetname", "iqn.2019-10.io.longhorn:v\n"),
+        ("../../../../connection3:0/iscsi_connection/connection3:0/persistent_address", "10.0.0.1\n"),
+        ("../../../../connection3:0/iscsi_connection/connection3:0/persistent_port", "3260\n"),
+        ("device/wwid", "naa.6001405a\n"),
+    ];
+    let qemu = [
+        ("device/vendor", "QEMU  \n"),
+        ("device/model", "QEMU HARDDISK\n"),
+        ("device/vpd_pg83", "\0s\0\x06\x02\0\0\x02d1"),
+    ];
+    let identification = format!("{:114}{:40}", "", "iB giDks");
+    let ata = [
+        ("device/vendor", "ATA\n"),
+        ("device/vpd_pg80", "\0p\0\x04  W1"),
+        ("device/vpd_pg89", &identification),
+        ("../../../../../ata_port/ata3/port_no", "2\n"),
+    ];
+    let nvme = [("wwid", "eui.01\n"), ("device/model", "Fast  One \n"), ("device/serial", "S4/\n"), ("nsid", "1\n")];
+    for (location, files, links) in [
+        (
+            "platform/host2/session3/target2:0:0/2:0:0:1/block/sda",
+            &iscsi[..],
+            "by-id/wwn-0x6001405a by-id/scsi-36001405a by-path/ip-10.0.0.1:3260-iscsi-iqn.2019-10.io.longhorn:v-lun-1",
+        ),
+        (
+            "CARD/virtio1/host4/target4:0:0/4:0:0:1/block/sdb",
+            &qemu,
+            "by-id/scsi-0QEMU_QEMU_HARDDISK_d1 by-path/pci-0000:00:04.0-scsi-0:0:0:1",
+        ),
+        (
+            "CARD/ata3/host5/target5:0:0/5:0:0:0/block/sdc",
+            &ata,
+            "by-id/ata-Big_Disk_W1 by-path/pci-0000:00:04.0-ata-2.0",
+        ),
+        ("CARD/usb1/1-1/host6/target6:0:0/6:0:0:0/block/sdd", &[], ""),
+        ("CARD/virtio1/block/vda", &[("serial", "a b")], "by-id/virtio-a_b by-path/pci-0000:00:04.0"),
+        (
+            "CARD/nvme/nvme0/nvme0n1",
+            &nvme,
+            "by-id/nvme-eui.01 by-id/nvme-Fast_One_S4_ by-id/nvme-Fast_One_S4__1 by-path/pci-0000:00:04.0-nvme-1",
+        ),
+        ("virtual/block/loop0", &[], ""),
+    ] {
+        assert_eq!(root.add(location, files).facts.links.join(" "), links, "{location}");
+    }
+    let volume = root.add("virtual/block/dm-0", &[("dm/name", "ceph--1-osd--2\n"), ("dm/uuid", "LVM-x\n")]);
+    assert_eq!(["DM_VG_NAME", "DM_LV_NAME"].map(|key| volume.facts.properties[key].as_str()), ["ceph-1", "osd-2"]);
+    let image = [("loop/backing_file", "/var/lib/local-storage/a/image\n")];
+    assert!(!volume.may_be_read && !root.add("virtual/block/loop1", &image).may_be_read);
+}
+
+#[test]
+fn contents_are_described_as_by_blkid() {
+    let root = Root::new();
+    let disk = root.add("virtual/block/loop0", &[]);
+    let luks = "cryptsetup luksFormat -q --disable-locks --pbkdf pbkdf2 --pbkdf-force-iterations 1000";
+    for command in [
+        "mkfs.ext4 -L 'a b/ä' disk",
+        "mkfs.xfs -L data disk",
+        "mkfs.vfat -F 16 -n SMALL disk",
+        "mkfs.vfat -F 32 disk",
+        "mkswap --pagesize 4096 -L swap disk",
+        &format!("{luks} --label secret disk key"),
+        &format!("{luks} --type luks1 disk key"),
+        "echo label: gpt | sfdisk disk",
+    ] {
+        let ours = &root.examine(&disk, command)["loop0"].properties;
+        let blkid = Command::new("blkid").args(["-p", "-o", "udev"]).arg(root.0.path().join("disk")).output().unwrap();
+        let theirs = String::from_utf8(blkid.stdout).unwrap();
+        for key in ["ID_FS_TYPE", "ID_FS_USAGE", "ID_FS_UUID_ENC", "ID_FS_LABEL_ENC", "ID_PART_TABLE_UUID"] {
+            let expected = theirs.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
+            assert_eq!(ours.get(key).map(String::as_str), expected, "{key} after {command}");
+        }
+    }
+}
+
+#[test]
+fn every_device_has_a_record_that_ceph_volume_can_parse_and_files_follow_changes() {
+    let root = Root::new();
+    let partition = [("vda1/dev", "8:1"), ("vda1/size", "8192"), ("vda1/start", "2048"), ("vda1/partition", "1")];
+    let disk = root.add("CARD/virtio1/block/vda", &partition);
+    root.add("virtual/block/loop0", &[("dev", "7:0"), ("size", "0")]);
+    let mut state = State::default();
+    state.update(sysfs::disks(&root.1));
+    assert_eq!(state.take_due(), std::slice::from_ref(&disk), "an empty loop device is not opened");
+    state.due.insert("vda".to_owned());
+    assert_eq!(state.take_due(), [], "it is still being read");
+    let uuid = "0f8fad5b-d9cb-469f-a165-70867728950e";
+    let table = format!("printf 'label: gpt\\nstart=2048,size=8192,uuid={uuid},name=..' | sfdisk disk");
+    state.finish(&disk, root.examine(&disk, &format!("{table} && mkfs.ext4 -F -L a=b -E offset=1048576 disk 4M")));
+    assert_eq!(state.take_due().len(), 1);
+
+    publish(&root.1, &mut BTreeMap::new(), state.files());
+    for link in ["by-label/a=b", "by-path/pci-0000:00:04.0-part1", &format!("by-partuuid/{uuid}")] {
+        assert_eq!(fs::read_link(root.1.at("/dev/disk").join(link)).unwrap(), Path::new("../../vda1"));
+    }
+    for numbers in ["7:0", "8:0", "8:1"] {
+        let text = fs::read_to_string(root.1.at(format!("/run/udev/data/b{numbers}"))).unwrap();
+        let is_valid = |line: &str| line.contains(':') && (!line.starts_with("E:") || line.matches('=').count() == 1);
+        assert!(!text.is_empty() && text.lines().all(is_valid), "{text}");
+    }
+
+    fs::remove_file(root.1.at("/sys/block/vda")).unwrap();
+    state.update(sysfs::disks(&root.1));
+    publish(&root.1, &mut leftovers(&root.1), state.files());
+    assert_eq!(leftovers(&root.1).into_keys().collect::<Vec<_>>(), ["/run/udev/data/b7:0"]);
+}

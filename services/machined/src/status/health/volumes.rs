@@ -1,0 +1,47 @@
+//! The backups of this machine's volumes. A failure is a warning, since a bucket that is away must not undo an upgrade.
+
+use machine_api::v1::{Volume, VolumesResponse};
+
+use super::{Status, Verdict, worst};
+use crate::config::Running;
+use crate::machine::Machine;
+use crate::storage::records;
+
+pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdict> {
+    if running.config.cluster.storage.enabled { judge(records::read(&machine.paths).await) } else { None }
+}
+
+fn judge(VolumesResponse { volumes, failures }: VolumesResponse) -> Option<Verdict> {
+    let failed = |volume: &Volume| {
+        let claim = volume.claim.as_ref().filter(|_| !volume.backup_failure.is_empty())?;
+        Some(format!("the backup of {}/{} has failed: {}", claim.namespace, claim.name, volume.backup_failure))
+    };
+    let problems: Vec<String> = volumes.iter().filter_map(failed).chain(failures).collect();
+    let backed_up = volumes.iter().filter(|volume| !volume.last_backup_time.is_empty()).count();
+    let fine = format!("{backed_up} of {} have a backup", volumes.len());
+    let applies = !volumes.is_empty() || !problems.is_empty();
+    applies.then(|| worst(problems.into_iter().map(|problem| (Status::Warning, problem)), fine))
+}
+
+#[cfg(test)]
+mod tests {
+    use machine_api::v1::VolumeClaim;
+
+    use super::*;
+
+    #[test]
+    fn nothing_is_worse_than_a_warning() {
+        let claim = Some(VolumeClaim { namespace: "shop".into(), name: "data".into() });
+        let volume =
+            |failure: &str| Volume { claim: claim.clone(), backup_failure: failure.into(), ..Volume::default() };
+        for (volumes, failures, expected) in [
+            (vec![], vec![], None),
+            (vec![volume("")], vec![], Some((Status::Ok, "0 of 1 have a backup"))),
+            (vec![volume("403")], vec![], Some((Status::Warning, "the backup of shop/data has failed: 403"))),
+            (vec![], vec!["no answer".to_owned()], Some((Status::Warning, "no answer"))),
+        ] {
+            let expected = expected.map(|(status, reason)| (status, reason.to_owned()));
+            assert_eq!(judge(VolumesResponse { volumes, failures }), expected);
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! The reasons for which an operation on a volume is refused or fails.
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("the API server: {}", daemon::chain(.0))]
+    Api(#[from] client::Error),
+    #[error("the bucket of cluster.storage.backups: {}", daemon::chain(.0))]
+    Bucket(#[from] volume_backup::Error),
+    #[error("a LocalVolume is malformed: {0}")]
+    Malformed(#[from] serde_json::Error),
+    #[error("timed out waiting for {0}")]
+    Timeout(&'static str),
+    #[error("this needs cluster.storage.backups in the machine configuration")]
+    NoBackups,
+    #[error("local-storage is switched off by cluster.storage.disabled")]
+    Disabled,
+    #[error("there is no such claim")]
+    NoClaim,
+    #[error("the claim is being deleted")]
+    ClaimDeleted,
+    #[error("the claim is not bound to a volume of local-storage")]
+    NotLocal,
+    #[error("a volume of type directory has no backups, so it cannot be moved either")]
+    Directory,
+    #[error("the volume is lost, or its node {0} is not Ready: see cortenctl volumes restore")]
+    Unreachable(String),
+    #[error("the volume's node {0} is not Ready: name another with --to")]
+    NeedsNode(String),
+    #[error("--to: {0} is no Node that is Ready")]
+    NodeNotReady(String),
+    #[error("pod {pod} is running with the claim: scale its workload down, or cordon {node} and delete the pod")]
+    InUse { pod: String, node: String },
+    #[error(
+        "another restore or move is under way: repeat its command to wait for it, or abort it with \
+         `kubectl delete localvolume {0}`"
+    )]
+    UnderWay(String),
+    #[error("the claim is getting a volume without this backup: run the command again once it is bound")]
+    OtherContent,
+    #[error("a backup is restored only within its own namespace, {0}")]
+    OtherNamespace(String),
+    #[error("the backup needs a claim with volumeMode: {0}; --as NEWCLAIM creates one")]
+    OtherMode(&'static str),
+    #[error("the claim requests less than the backup's {0}; --as NEWCLAIM creates one that is large enough")]
+    TooSmall(String),
+    #[error("--storage-class: the claim exists, and has the class {0:?}")]
+    OtherClass(String),
+    #[error("the class {0:?} makes no images of local.corten.dev: give a new claim another with --storage-class")]
+    ForeignClass(String),
+    #[error("the backup has failed: {0}")]
+    BackupFailed(String),
+    #[error("{0}; the claim keeps its volume")]
+    NoRoom(String),
+    #[error("the node cannot take the volume; the claim stays, and `kubectl describe pvc` tells the reason")]
+    NodeRefused,
+    #[error("aborted, because LocalVolume {0} was deleted")]
+    Aborted(String),
+}

@@ -1,0 +1,145 @@
+//! The objects of Kubernetes that the operations look at.
+
+use std::fmt;
+
+use apimachinery::tree::{items, str_at};
+use client::resource::{NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS};
+use client::{Client, ListParams, Resource};
+use serde::Deserialize;
+use serde_json::Value;
+use storage_api::{DRIVER, Format, GROUP, Kind, Reason, Spec, Status, VERSION};
+
+use super::Error;
+
+pub(super) const LOCAL_VOLUMES: Resource =
+    Resource::new(GROUP, VERSION, Kind::Volume.plural(), Kind::Volume.name(), false);
+const STORAGE_CLASSES: Resource = Resource::new("storage.k8s.io", "v1", "storageclasses", "StorageClass", false);
+
+/// The name of a PersistentVolumeClaim.
+#[derive(Clone, Debug)]
+pub(crate) struct Claim {
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+}
+
+impl fmt::Display for Claim {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.namespace, self.name)
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct LocalVolume {
+    pub(super) metadata: Metadata,
+    pub(super) spec: Spec,
+    pub(super) status: Status,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Metadata {
+    pub(super) name: String,
+    pub(super) generation: i64,
+    pub(super) deletion_timestamp: Option<String>,
+}
+
+impl LocalVolume {
+    pub(super) async fn get(api: &Client, name: &str) -> Result<Option<Self>, Error> {
+        Ok(find(api, LOCAL_VOLUMES, None, name).await?.map(serde_json::from_value).transpose()?)
+    }
+
+    pub(super) async fn list(api: &Client) -> Result<Vec<Self>, Error> {
+        match api.list(LOCAL_VOLUMES, None, &ListParams::default()).await {
+            // Without the service, the kind is not defined.
+            Err(error) if error.is_not_found() => Ok(Vec::new()),
+            list => Ok(list?.items.into_iter().map(serde_json::from_value).collect::<Result<_, _>>()?),
+        }
+    }
+
+    pub(super) fn is_deleted(&self) -> bool {
+        self.metadata.deletion_timestamp.is_some()
+    }
+
+    pub(super) fn is_lost(&self) -> bool {
+        self.status.problem.as_ref().is_some_and(|problem| problem.reason == Reason::Lost)
+    }
+
+    pub(super) fn format(&self) -> Format {
+        self.status.format.unwrap_or(self.spec.layout.format)
+    }
+}
+
+/// All that decides an operation on one claim.
+#[derive(Debug, Default)]
+pub(super) struct Situation {
+    pub(super) claim: Option<Value>,
+    /// The PersistentVolume that the claim names.
+    pub(super) persistent_volume: Option<Value>,
+    pub(super) volumes: Vec<LocalVolume>,
+    pub(super) nodes: Vec<Value>,
+    pub(super) classes: Vec<Value>,
+    /// The pods that use the claim.
+    pub(super) pods: Vec<Value>,
+}
+
+impl Situation {
+    pub(super) async fn observe(api: &Client, name: &Claim) -> Result<Self, Error> {
+        let every = ListParams::default();
+        let claim = find(api, PERSISTENTVOLUMECLAIMS, Some(&name.namespace), &name.name).await?;
+        let persistent_volume = match claim.as_ref().and_then(|claim| claim["spec"]["volumeName"].as_str()) {
+            None | Some("") => None,
+            Some(volume) => find(api, PERSISTENTVOLUMES, None, volume).await?,
+        };
+        let mut pods = api.list(PODS, Some(&name.namespace), &every).await?.items;
+        pods.retain(|pod| uses(pod, &name.name));
+        Ok(Situation {
+            claim,
+            persistent_volume,
+            volumes: LocalVolume::list(api).await?,
+            nodes: api.list(NODES, None, &every).await?.items,
+            classes: api.list(STORAGE_CLASSES, None, &every).await?.items,
+            pods,
+        })
+    }
+
+    pub(super) fn is_ready(&self, node: &str) -> bool {
+        self.nodes.iter().any(|it| it["metadata"]["name"] == node && is_ready(it))
+    }
+
+    /// Returns the LocalVolume behind the claim's PersistentVolume.
+    pub(super) fn bound(&self) -> Option<&LocalVolume> {
+        let name = handle(self.persistent_volume.as_ref()?)?;
+        self.volumes.iter().find(|volume| volume.metadata.name == name)
+    }
+}
+
+pub(super) async fn find(
+    api: &Client,
+    resource: Resource<'_>,
+    namespace: Option<&str>,
+    name: &str,
+) -> Result<Option<Value>, client::Error> {
+    match api.get(resource, namespace, name).await {
+        Err(error) if error.is_not_found() => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+/// Returns the name of the LocalVolume of a PersistentVolume, unless it belongs to another driver.
+pub(super) fn handle(persistent_volume: &Value) -> Option<&str> {
+    let csi = &persistent_volume["spec"]["csi"];
+    csi["volumeHandle"].as_str().filter(|_| csi["driver"] == DRIVER)
+}
+
+pub(super) fn is_ready(node: &Value) -> bool {
+    items(node, &["status", "conditions"]).iter().any(|it| it["type"] == "Ready" && it["status"] == "True")
+}
+
+pub(super) fn uses(pod: &Value, claim: &str) -> bool {
+    let ephemeral = |volume: &Value| format!("{}-{}", str_at(pod, &["metadata", "name"]), str_at(volume, &["name"]));
+    items(pod, &["spec", "volumes"]).iter().any(|volume| {
+        volume["persistentVolumeClaim"]["claimName"] == claim
+            || (volume["ephemeral"].is_object() && ephemeral(volume) == claim)
+    })
+}

@@ -1,0 +1,162 @@
+//! Carries out the decisions of `plan`, and waits for `local-storage`.
+
+use std::time::Duration;
+
+use apimachinery::tree::str_at;
+use client::resource::{PERSISTENTVOLUMECLAIMS, PODS};
+use client::{Client, DeleteParams, Patch};
+use daemon::backoff::Backoff;
+use serde_json::json;
+use storage_api::{BACKUP_LABEL, BackupId, SELECTED_NODE};
+use tokio::time::{Instant, timeout};
+use volume_backup::Repository;
+
+use super::Error;
+use super::objects::{self, Claim, LOCAL_VOLUMES, LocalVolume, Situation};
+use super::plan::{self, Restore, Stage, Start};
+
+/// The limit for a few requests to the API server.
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Terabytes take hours.
+const WORK_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+
+/// An operation on one claim. Each method returns a last line for the user.
+pub(crate) struct Operation {
+    pub(crate) api: Client,
+    pub(crate) claim: Claim,
+    /// Takes the lines before that.
+    pub(crate) say: Box<dyn Fn(String) + Send + Sync>,
+}
+
+impl Operation {
+    pub(crate) async fn back_up(&self) -> Result<String, Error> {
+        let seen = self.observe().await?;
+        let name = &plan::back_up(&seen)?.metadata.name;
+        let patch = Patch::Merge(json!({"spec": {"backupRequest": jiff::Timestamp::now().to_string()}}));
+        let patched = in_time(self.api.patch(LOCAL_VOLUMES, None, name, None, &patch)).await?;
+        let generation = serde_json::from_value::<LocalVolume>(patched)?.metadata.generation;
+        self.wait(|| async { plan::backup_stage(&self.volume(name).await?, generation) }).await
+    }
+
+    pub(crate) async fn move_to(&self, node: &str) -> Result<String, Error> {
+        let start = plan::move_to(&self.observe().await?, node)?;
+        self.carry_out(start, None).await
+    }
+
+    pub(crate) async fn restore(&self, repository: &Repository, wish: &Restore) -> Result<String, Error> {
+        let about = repository.about(&wish.backup).await?;
+        let start = plan::restore(&self.observe().await?, &self.claim, wish, &about)?;
+        let is_replacement = matches!(start, Start::CreateVolume(_));
+        let outcome = self.carry_out(start, Some(&wish.backup)).await?;
+        let kept = "; unless the old volume is lost, it stays as released until you delete its LocalVolume";
+        Ok(if is_replacement { outcome + kept } else { outcome })
+    }
+
+    async fn carry_out(&self, start: Start, backup: Option<&BackupId>) -> Result<String, Error> {
+        let Self { api, claim: Claim { namespace, name }, .. } = self;
+        let claim = match start {
+            Start::Resume(volume) => return self.replace(&volume).await,
+            Start::CreateVolume(volume) => {
+                let created = in_time(api.create(LOCAL_VOLUMES, None, &volume)).await?;
+                let volume = str_at(&created, &["metadata", "name"]);
+                (self.say)(format!("`kubectl delete localvolume {volume}` aborts this while it is under way"));
+                return self.replace(volume).await;
+            }
+            Start::CreateClaim(claim) => {
+                let claim = in_time(api.create(PERSISTENTVOLUMECLAIMS, Some(namespace), &claim)).await?;
+                (self.say)(format!("created the claim; scheduled backups need its label {BACKUP_LABEL}=true"));
+                claim
+            }
+            Start::PatchClaim(patch) => {
+                in_time(api.patch(PERSISTENTVOLUMECLAIMS, Some(namespace), name, None, &Patch::Merge(patch))).await?
+            }
+        };
+        let Some(backup) = backup.filter(|_| claim["metadata"]["annotations"][SELECTED_NODE].is_string()) else {
+            return Ok("the claim is filled from the backup when a pod uses it".to_owned());
+        };
+        let stage = || async {
+            let claim = objects::find(api, PERSISTENTVOLUMECLAIMS, Some(namespace), name).await?;
+            plan::claim_stage(&claim.ok_or(Error::NoClaim)?, &LocalVolume::list(api).await?, backup)
+        };
+        self.wait(stage).await
+    }
+
+    /// Waits until a LocalVolume has taken the place of another.
+    async fn replace(&self, name: &str) -> Result<String, Error> {
+        let stage = || async {
+            let new = self.volume(name).await?;
+            let old = match &new.spec.replaces {
+                Some(old) => LocalVolume::get(&self.api, old).await?,
+                None => None,
+            };
+            plan::replacement_stage(&new, old.as_ref())
+        };
+        let outcome = self.wait(stage).await;
+        match outcome {
+            Ok(_) => self.delete_stranded_pods(&in_time(self.volume(name)).await?.spec.node_name).await?,
+            Err(Error::NoRoom(_)) => {
+                in_time(async { gone(self.api.delete(LOCAL_VOLUMES, None, name, &DeleteParams::default()).await) })
+                    .await?;
+            }
+            Err(_) => {}
+        }
+        outcome
+    }
+
+    async fn delete_stranded_pods(&self, node: &str) -> Result<(), Error> {
+        let seen = self.observe().await?;
+        for (pod, is_node_gone) in plan::stranded(&seen, node) {
+            let name = str_at(pod, &["metadata", "name"]);
+            let params = DeleteParams {
+                uid: Some(str_at(pod, &["metadata", "uid"]).to_owned()),
+                grace_period_seconds: is_node_gone.then_some(0),
+                ..DeleteParams::default()
+            };
+            in_time(async { gone(self.api.delete(PODS, Some(&self.claim.namespace), name, &params).await) }).await?;
+            let from = str_at(pod, &["spec", "nodeName"]);
+            (self.say)(format!("deleted pod {name} on {from}, so that its controller makes a new one"));
+        }
+        Ok(())
+    }
+
+    async fn observe(&self) -> Result<Situation, Error> {
+        in_time(Situation::observe(&self.api, &self.claim)).await
+    }
+
+    async fn volume(&self, name: &str) -> Result<LocalVolume, Error> {
+        LocalVolume::get(&self.api, name).await?.ok_or_else(|| Error::Aborted(name.to_owned()))
+    }
+
+    /// Reports each new stage until the last. An API server that is away for a while does not end the wait.
+    async fn wait<F: Future<Output = Result<Stage, Error>>>(&self, stage: impl Fn() -> F) -> Result<String, Error> {
+        let deadline = Instant::now() + WORK_TIMEOUT;
+        let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+        let mut said = String::new();
+        while Instant::now() < deadline {
+            let line = match in_time(stage()).await {
+                Ok(Stage::Done(line)) => return Ok(line),
+                Ok(Stage::Waiting(line)) => line,
+                Err(error @ (Error::Api(_) | Error::Timeout(_))) => error.to_string(),
+                Err(error) => return Err(error),
+            };
+            if line != said {
+                (self.say)(line.clone());
+                said = line;
+            }
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
+        Err(Error::Timeout("local-storage, which goes on: repeat the command to wait for it"))
+    }
+}
+
+pub(super) async fn in_time<T, E: Into<Error>>(requests: impl Future<Output = Result<T, E>>) -> Result<T, Error> {
+    timeout(STEP_TIMEOUT, requests).await.map_err(|_| Error::Timeout("the API server"))?.map_err(Into::into)
+}
+
+/// Accepts that somebody else has deleted or replaced the object first.
+fn gone<T>(deletion: Result<T, client::Error>) -> Result<(), client::Error> {
+    match deletion {
+        Err(error) if !error.is_not_found() && !error.is_conflict() => Err(error),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,262 @@
+//! Decides what a backup, a restore or a move asks of the cluster, and when it is over. Pure.
+
+use apimachinery::quantity::Quantity;
+use apimachinery::tree::{items, str_at};
+use component_helpers::storage::{is_default_class, newest_class};
+use serde_json::{Value, json};
+use storage_api::{BackupId, DRIVER, FINALIZER, Format, RESTORE_ANNOTATION, Reason, SELECTED_NODE, Source, Spec};
+use volume_backup::About;
+
+use super::Error;
+use super::objects::{Claim, LOCAL_VOLUMES, LocalVolume, Situation};
+
+/// An administrator's wishes for a restore.
+#[derive(Debug)]
+pub(crate) struct Restore {
+    pub(crate) backup: BackupId,
+    pub(crate) node: Option<String>,
+    pub(crate) class: Option<String>,
+}
+
+/// The write with which a restore or a move begins.
+#[derive(Debug)]
+pub(super) enum Start {
+    CreateClaim(Value),
+    /// A merge patch for a claim that has no volume yet.
+    PatchClaim(Value),
+    CreateVolume(Value),
+    /// The LocalVolume of this name was already asked for.
+    Resume(String),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// Both have a line for the user.
+    Waiting(String),
+    Done(String),
+}
+
+/// Returns the volume of which to request a backup.
+pub(super) fn back_up(seen: &Situation) -> Result<&LocalVolume, Error> {
+    // A move has a request of its own, which must not be overwritten.
+    if let Some(other) = replacement(seen, claim(seen)?) {
+        return Err(Error::UnderWay(other.metadata.name.clone()));
+    }
+    let volume = seen.bound().ok_or(Error::NotLocal)?;
+    if volume.format() == Format::Directory {
+        return Err(Error::Directory);
+    }
+    if volume.is_lost() || !seen.is_ready(&volume.spec.node_name) {
+        return Err(Error::Unreachable(volume.spec.node_name.clone()));
+    }
+    Ok(volume)
+}
+
+pub(super) fn move_to(seen: &Situation, node: &str) -> Result<Start, Error> {
+    let current = replacement(seen, claim(seen)?).or(seen.bound());
+    if let Some(there) = current.filter(|volume| volume.spec.node_name == node && !volume.is_lost()) {
+        return Ok(Start::Resume(there.metadata.name.clone()));
+    }
+    replace(seen, back_up(seen)?, node, None, 0)
+}
+
+pub(super) fn restore(seen: &Situation, name: &Claim, wish: &Restore, about: &About) -> Result<Start, Error> {
+    if wish.backup.namespace != name.namespace {
+        return Err(Error::OtherNamespace(wish.backup.namespace.clone()));
+    }
+    if let Some(node) = wish.node.as_ref().filter(|node| !seen.is_ready(node)) {
+        return Err(Error::NodeNotReady(node.clone()));
+    }
+    if seen.claim.is_none() {
+        return new_claim(seen, name, wish, about).map(Start::CreateClaim);
+    }
+    let claim = claim(seen)?;
+    let class = str_at(claim, &["spec", "storageClassName"]);
+    if wish.class.as_ref().is_some_and(|wanted| wanted != class) {
+        return Err(Error::OtherClass(class.to_owned()));
+    }
+    if claim["spec"]["volumeMode"].as_str().unwrap_or("Filesystem") != about.format.volume_mode() {
+        return Err(Error::OtherMode(about.format.volume_mode()));
+    }
+    if str_at(claim, &["spec", "volumeName"]).is_empty() {
+        return claim_patch(seen, claim, wish, about).map(Start::PatchClaim);
+    }
+    let source = Some(Source::Backup(wish.backup.clone()));
+    if let Some(other) = replacement(seen, claim) {
+        let is_same = other.spec.source == source && wish.node.as_ref().is_none_or(|it| *it == other.spec.node_name);
+        let name = other.metadata.name.clone();
+        return if is_same { Ok(Start::Resume(name)) } else { Err(Error::UnderWay(name)) };
+    }
+    let old = seen.bound().ok_or(Error::NotLocal)?;
+    let node = wish.node.as_ref().unwrap_or(&old.spec.node_name);
+    if !seen.is_ready(node) {
+        return Err(Error::NeedsNode(node.clone()));
+    }
+    replace(seen, old, node, source, about.bytes)
+}
+
+fn claim(seen: &Situation) -> Result<&Value, Error> {
+    let claim = seen.claim.as_ref().ok_or(Error::NoClaim)?;
+    if claim["metadata"]["deletionTimestamp"].is_null() { Ok(claim) } else { Err(Error::ClaimDeleted) }
+}
+
+/// Finds the volume that is taking the place of the claim's. For a moment, the claim has no PersistentVolume.
+fn replacement<'a>(seen: &'a Situation, claim: &Value) -> Option<&'a LocalVolume> {
+    let bound = seen.bound().map(|volume| &volume.metadata.name);
+    seen.volumes.iter().filter(|volume| !volume.is_deleted()).find(|volume| {
+        let is_for_claim = claim["metadata"]["uid"] == volume.spec.claim_ref.uid.as_str();
+        volume.spec.replaces.as_ref().is_some_and(|old| is_for_claim || Some(old) == bound)
+    })
+}
+
+fn replace(
+    seen: &Situation,
+    old: &LocalVolume,
+    node: &str,
+    source: Option<Source>,
+    bytes: u64,
+) -> Result<Start, Error> {
+    if !seen.is_ready(node) {
+        return Err(Error::NodeNotReady(node.to_owned()));
+    }
+    if let Some(pod) = seen.pods.iter().find(|pod| !old.is_lost() && is_running(pod) && seen.is_ready(node_of(pod))) {
+        return Err(Error::InUse { pod: str_at(pod, &["metadata", "name"]).to_owned(), node: node_of(pod).to_owned() });
+    }
+    let spec = Spec {
+        node_name: node.to_owned(),
+        claim_ref: old.spec.claim_ref.clone(),
+        layout: old.spec.layout.clone(),
+        bytes: old.spec.bytes.max(old.status.bytes).max(bytes),
+        source,
+        replaces: Some(old.metadata.name.clone()),
+        ..Spec::default()
+    };
+    let prefix = str_at(claim(seen)?, &["spec", "volumeName"]);
+    Ok(Start::CreateVolume(json!({
+        "apiVersion": LOCAL_VOLUMES.api_version(),
+        "kind": LOCAL_VOLUMES.kind,
+        "metadata": {"generateName": format!("{prefix}-"), "finalizers": [FINALIZER]},
+        "spec": spec,
+    })))
+}
+
+fn new_claim(seen: &Situation, name: &Claim, wish: &Restore, about: &About) -> Result<Value, Error> {
+    Ok(json!({
+        "apiVersion": "v1",
+        "kind": "PersistentVolumeClaim",
+        "metadata": {"namespace": name.namespace, "name": name.name, "annotations": annotations(wish)},
+        "spec": {
+            "accessModes": ["ReadWriteOnce"],
+            "storageClassName": own_class(seen, wish.class.as_deref())?,
+            "volumeMode": about.format.volume_mode(),
+            "resources": {"requests": {"storage": quantity(about.bytes)}},
+        },
+    }))
+}
+
+fn claim_patch(seen: &Situation, claim: &Value, wish: &Restore, about: &About) -> Result<Value, Error> {
+    own_class(seen, claim["spec"]["storageClassName"].as_str())?;
+    if provisioned(&seen.volumes, claim).is_some_and(|volume| !holds(volume, &wish.backup)) {
+        return Err(Error::OtherContent);
+    }
+    let requested = Quantity::parse(str_at(claim, &["spec", "resources", "requests", "storage"]));
+    let requested = requested.ok().and_then(|bytes| u64::try_from(bytes.value()).ok()).unwrap_or_default();
+    if about.format.size_for(requested).is_ok_and(|bytes| bytes < about.bytes) {
+        return Err(Error::TooSmall(quantity(about.bytes)));
+    }
+    Ok(json!({"metadata": {"resourceVersion": claim["metadata"]["resourceVersion"], "annotations": annotations(wish)}}))
+}
+
+/// Returns the named or the default class. Another driver would ignore the backup, and provide an empty volume.
+fn own_class<'a>(seen: &'a Situation, name: Option<&'a str>) -> Result<&'a str, Error> {
+    let name = name.or(newest_class(seen.classes.iter().filter(|class| is_default_class(class)))).unwrap_or_default();
+    let has_images = |class: &Value| class["provisioner"] == DRIVER && class["parameters"]["type"] != "directory";
+    let is_own = seen.classes.iter().any(|class| class["metadata"]["name"] == name && has_images(class));
+    if is_own { Ok(name) } else { Err(Error::ForeignClass(name.to_owned())) }
+}
+
+fn annotations(wish: &Restore) -> Value {
+    let node = wish.node.iter().map(|node| (SELECTED_NODE, node.clone()));
+    node.chain([(RESTORE_ANNOTATION, wish.backup.to_string())]).collect()
+}
+
+fn quantity(bytes: u64) -> String {
+    Quantity::from_bytes(i64::try_from(bytes).unwrap_or(i64::MAX)).to_string()
+}
+
+fn provisioned<'a>(volumes: &'a [LocalVolume], claim: &Value) -> Option<&'a LocalVolume> {
+    volumes.iter().find(|volume| claim["metadata"]["uid"] == volume.spec.claim_ref.uid.as_str() && !volume.is_deleted())
+}
+
+fn holds(volume: &LocalVolume, backup: &BackupId) -> bool {
+    matches!(&volume.spec.source, Some(Source::Backup(id)) if id == backup)
+}
+
+fn node_of(pod: &Value) -> &str {
+    str_at(pod, &["spec", "nodeName"])
+}
+
+fn is_running(pod: &Value) -> bool {
+    let init_containers = items(pod, &["status", "initContainerStatuses"]);
+    pod["status"]["phase"] == "Running" || init_containers.iter().any(|it| it["state"]["running"].is_object())
+}
+
+/// Lists the pods that will never get the volume, now that it is on `node`. With each comes true if no kubelet would
+/// confirm its deletion.
+pub(super) fn stranded<'a>(seen: &'a Situation, node: &str) -> Vec<(&'a Value, bool)> {
+    let is_finished = |pod: &Value| matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+    let elsewhere = seen.pods.iter().filter(|pod| !["", node].contains(&node_of(pod)) && !is_finished(pod));
+    elsewhere.map(|pod| (pod, !seen.is_ready(node_of(pod)))).collect()
+}
+
+/// Judges the request that has made `generation`. A backup for a later request serves as well.
+pub(super) fn backup_stage(volume: &LocalVolume, generation: i64) -> Result<Stage, Error> {
+    let backup = &volume.status.backup;
+    let node = &volume.spec.node_name;
+    match (&backup.last, &backup.failure) {
+        _ if volume.is_lost() => Err(Error::Unreachable(node.clone())),
+        (Some(id), _) if backup.request.is_some() && backup.request == volume.spec.backup_request => {
+            Ok(Stage::Done(format!("backed up as {id}; sent {}", disk_layout::format_size(backup.sent_bytes))))
+        }
+        _ if volume.status.observed_generation < generation => Ok(Stage::Waiting(format!("waiting for {node}"))),
+        (_, Some(failure)) => Err(Error::BackupFailed(failure.clone())),
+        (_, None) => Ok(Stage::Waiting(format!("backing up on {node}"))),
+    }
+}
+
+pub(super) fn replacement_stage(new: &LocalVolume, old: Option<&LocalVolume>) -> Result<Stage, Error> {
+    let LocalVolume { metadata, spec, status } = new;
+    let node = &spec.node_name;
+    let failure = old.and_then(|old| old.status.backup.failure.as_ref());
+    Ok(match (&status.problem, &spec.source, failure) {
+        _ if new.is_deleted() => return Err(Error::Aborted(metadata.name.clone())),
+        _ if spec.replaces.is_none() => Stage::Done(format!("the claim has LocalVolume {} on {node}", metadata.name)),
+        (Some(problem), ..) if problem.reason == Reason::NoRoom => {
+            return Err(Error::NoRoom(format!("{node}: {}", problem.message)));
+        }
+        (Some(problem), ..) => Stage::Waiting(format!("{node}: {}", problem.message)),
+        (None, Some(_), _) => Stage::Waiting(format!("restoring on {node}")),
+        (None, None, Some(failure)) => Stage::Waiting(format!("the last backup is failing: {failure}")),
+        (None, None, None) => Stage::Waiting("making a last backup, once no pod uses the volume".to_owned()),
+    })
+}
+
+/// Judges a claim that was given a node and a backup.
+pub(super) fn claim_stage(claim: &Value, volumes: &[LocalVolume], backup: &BackupId) -> Result<Stage, Error> {
+    let is_bound = claim["status"]["phase"] == "Bound";
+    let selected = claim["metadata"]["annotations"][SELECTED_NODE].as_str();
+    Ok(match (provisioned(volumes, claim), selected) {
+        (Some(volume), _) if !holds(volume, backup) => return Err(Error::OtherContent),
+        (None, _) if is_bound => return Err(Error::NotLocal),
+        (Some(LocalVolume { metadata, spec, .. }), _) if is_bound => {
+            Stage::Done(format!("the claim has LocalVolume {} on {}", metadata.name, spec.node_name))
+        }
+        // A provisioner takes the annotation away to ask for another node.
+        (_, None) => return Err(Error::NodeRefused),
+        (None, Some(_)) => Stage::Waiting("waiting for a volume; see the claim's events if it lasts".to_owned()),
+        (Some(volume), Some(node)) => Stage::Waiting(match &volume.status.problem {
+            Some(problem) => format!("{node}: {}", problem.message),
+            None => format!("restoring on {node}"),
+        }),
+    })
+}

@@ -1,0 +1,68 @@
+//! The volumes that are on this machine's disks, according to the record beside each.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use machine_api::v1::{Volume, VolumesResponse};
+use storage_api::{DATA, Kind, RECORD_FILE, Record};
+
+use super::report;
+use crate::machine::Paths;
+
+/// Shorter than the limit of a health check.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Lists what can be read, and names the rest.
+pub(crate) async fn read(paths: &Paths) -> VolumesResponse {
+    let paths = paths.clone();
+    let failure = match tokio::time::timeout(TIMEOUT, tokio::task::spawn_blocking(move || scan(&paths))).await {
+        Ok(Ok(found)) => return found,
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "a disk does not answer".to_owned(),
+    };
+    VolumesResponse { volumes: Vec::new(), failures: vec![failure] }
+}
+
+fn scan(paths: &Paths) -> VolumesResponse {
+    let mut found = VolumesResponse::default();
+    let user_volumes = names(&paths.at("/var/mnt"), &mut found.failures);
+    for disk in std::iter::once(DATA.to_owned()).chain(user_volumes) {
+        let folder = paths.at(storage_api::directory(&disk)).join(Kind::Volume.plural());
+        for name in names(&folder, &mut found.failures) {
+            let file = folder.join(&name).join(RECORD_FILE);
+            match std::fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice::<Record>(&bytes)?)) {
+                Ok(record) if record.id == name => found.volumes.push(row(record, &disk)),
+                Err(error) if !is_absent(&error) => found.failures.push(format!("{}: {error}", file.display())),
+                // It is being made or removed.
+                Ok(_) | Err(_) => {}
+            }
+        }
+    }
+    found
+}
+
+fn names(folder: &Path, failures: &mut Vec<String>) -> Vec<String> {
+    let name = |entry: io::Result<std::fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
+    let listed = std::fs::read_dir(folder).and_then(|entries| entries.map(name).collect::<io::Result<Vec<_>>>());
+    let mut names = listed.unwrap_or_else(|error| {
+        failures.extend((!is_absent(&error)).then(|| format!("{}: {error}", folder.display())));
+        Vec::new()
+    });
+    names.sort();
+    names
+}
+
+fn is_absent(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
+}
+
+fn row(record: Record, disk: &str) -> Volume {
+    Volume {
+        name: record.id,
+        disk: disk.to_owned(),
+        format: record.layout.format.to_string(),
+        size_bytes: record.bytes,
+        ..report::base(&record.claim_ref, &record.backup)
+    }
+}

@@ -1,0 +1,56 @@
+//! The cluster's volumes as rows for an administrator.
+
+use client::resource::{NODES, PERSISTENTVOLUMES};
+use client::{Client, ListParams};
+use machine_api::v1::{Volume, VolumeClaim};
+use serde_json::Value;
+use storage_api::{BackupStatus, ClaimRef};
+
+use super::Error;
+use super::objects::{LocalVolume, handle, is_ready};
+use super::operations::in_time;
+
+pub(crate) async fn list(api: &Client) -> Result<Vec<Volume>, Error> {
+    let every = ListParams::default();
+    let volumes = in_time(LocalVolume::list(api)).await?;
+    let nodes = in_time(api.list(NODES, None, &every)).await?.items;
+    let persistent_volumes = in_time(api.list(PERSISTENTVOLUMES, None, &every)).await?.items;
+    let row = |volume: &LocalVolume| Volume {
+        name: volume.metadata.name.clone(),
+        node: volume.spec.node_name.clone(),
+        disk: volume.spec.layout.disk.clone(),
+        format: volume.format().to_string(),
+        size_bytes: if volume.status.bytes > 0 { volume.status.bytes } else { volume.spec.bytes },
+        state: state(volume, &volumes, &nodes, &persistent_volumes).to_owned(),
+        problem: volume.status.problem.as_ref().map(|problem| problem.message.clone()).unwrap_or_default(),
+        ..base(&volume.spec.claim_ref, &volume.status.backup)
+    };
+    Ok(volumes.iter().map(row).collect())
+}
+
+/// Fills in the fields that a LocalVolume and a record have in the same form.
+pub(super) fn base(claim: &ClaimRef, backup: &BackupStatus) -> Volume {
+    Volume {
+        claim: Some(VolumeClaim { namespace: claim.namespace.clone(), name: claim.name.clone() }),
+        last_backup_time: backup.last.as_ref().map(|id| id.time.to_string()).unwrap_or_default(),
+        backup_failure: backup.failure.clone().unwrap_or_default(),
+        ..Volume::default()
+    }
+}
+
+pub(super) fn state(volume: &LocalVolume, all: &[LocalVolume], nodes: &[Value], persistent: &[Value]) -> &'static str {
+    let name = volume.metadata.name.as_str();
+    let node = nodes.iter().find(|node| node["metadata"]["name"] == volume.spec.node_name.as_str());
+    let phase = persistent.iter().find(|it| handle(it) == Some(name)).and_then(|it| it["status"]["phase"].as_str());
+    match node {
+        None => "node gone",
+        Some(node) if !is_ready(node) => "node down",
+        _ if volume.is_deleted() || volume.spec.erase => "deleting",
+        _ if volume.is_lost() => "lost",
+        _ if volume.spec.replaces.is_some() => "replacing",
+        _ if all.iter().any(|other| other.spec.replaces.as_deref() == Some(name)) => "being replaced",
+        _ if phase == Some("Bound") => "bound",
+        _ if phase == Some("Pending") || volume.spec.persistent_volume_name.is_none() => "creating",
+        _ => "released",
+    }
+}

@@ -1,0 +1,120 @@
+//! Prepares the machine for the programs of the layer `storage`: their settings, names and modules, LVM and iscsid.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use daemon::Outcome;
+use daemon::fs::with_path;
+use disk_layout::Guid;
+use init_api::Request;
+use linux::mount::{self, MsFlags};
+use machine_config::Module;
+use node_services::{SERVICES, Switch};
+use sha2::{Digest as _, Sha256};
+
+use crate::host::files::{self, Entry};
+use crate::machine::Machine;
+use crate::subsystems::kernel;
+
+pub(super) const NAME: &str = "storage";
+
+/// Nothing asks the kernel for these: a login would succeed without a disk, and `/dev/nvme-fabrics` would be missing.
+/// Longhorn checks for the last.
+const MODULES: [&str; 4] = ["iscsi_tcp", "sd_mod", "nvme_fabrics", "dm_crypt"];
+/// Kept in memory: another version of open-iscsi refuses the records, and they hold passwords.
+const ISCSI_RECORDS: &str = "/var/lib/iscsi";
+/// Volume groups on these devices belong to pods.
+const LVM_FILTER: &str = r#"devices/global_filter=["r|^/dev/loop|","r|^/dev/[rn]bd|"]"#;
+const LVM_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Does its work once for each boot, given the layer's mount point. A failed call can be repeated.
+pub(super) async fn prepare(machine: &Machine, root: &Path) -> Outcome {
+    let Some(iscsid) = SERVICES.iter().find(|spec| spec.switch == Some(Switch::StorageLayer)) else { return Ok(()) };
+    if !machine.is_switched_off(iscsid) {
+        return Ok(());
+    }
+    let id = machine.paths.at("/etc/machine-id");
+    let id = fs::read_to_string(&id).map_err(with_path(&id))?;
+    files::write_all(&machine.paths, &[settings(root, "/etc")?, names(id.trim()).into()].concat())?;
+    for name in MODULES {
+        kernel::load(machine, &Module { name: name.to_owned(), parameters: Vec::new() }).await?;
+    }
+    let records = machine.paths.at(ISCSI_RECORDS);
+    if !mount::is_mount_point(&records)? {
+        let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+        mount::mount_dir("tmpfs", &records, "tmpfs", flags, Some("mode=0700,size=64m"))?;
+    }
+    // A group with a dead disk must not keep iSCSI from the machine.
+    if let Err(error) = activate_volume_groups(machine).await {
+        machine.console_warn(&format!("layer {NAME}: activating volume groups: {error}"));
+    }
+    // Last, because the file also records that all else is done.
+    files::write_all(&machine.paths, &[Entry::secret(iscsid.args_file(), "--foreground\n")])?;
+    machine.init.call(Request::ServiceStart(iscsid.name.to_owned())).await?;
+    Ok(())
+}
+
+/// Reads the layer's files below `folder`. They are copied, since links would lead out of a pod's mount of them.
+fn settings(root: &Path, folder: &str) -> std::io::Result<Vec<Entry>> {
+    let source = root.join(folder.trim_start_matches('/'));
+    let mut found = BTreeMap::new();
+    for entry in fs::read_dir(&source).map_err(with_path(&source))? {
+        let entry = entry?;
+        found.insert(format!("{folder}/{}", entry.file_name().display()), entry.path());
+    }
+    let mut entries = Vec::new();
+    for (path, file) in found {
+        if file.is_dir() {
+            entries.extend(settings(root, &path)?);
+        } else {
+            entries.push(Entry::public(path, fs::read_to_string(&file).map_err(with_path(&file))?));
+        }
+    }
+    Ok(entries)
+}
+
+/// Derives the names under which targets know the machine. They do not give its ID away, as machine-id(5) asks.
+fn names(machine_id: &str) -> [Entry; 3] {
+    let digest = Sha256::digest(format!("storage initiator {machine_id}"));
+    let id = Guid::from_random(digest.iter().take(16).fold(0, |bits, byte| bits << 8 | u128::from(*byte)));
+    [
+        Entry::public("/etc/iscsi/initiatorname.iscsi", format!("InitiatorName=iqn.2026-01.dev.corten:{id}\n")),
+        Entry::public("/etc/nvme/hostnqn", format!("nqn.2014-08.org.nvmexpress:uuid:{id}\n")),
+        Entry::public("/etc/nvme/hostid", format!("{id}\n")),
+    ]
+}
+
+async fn activate_volume_groups(machine: &Machine) -> Outcome {
+    let mut command = Command::new(machine.paths.at("/usr/sbin/lvm"));
+    command.args(["vgchange", "--activate", "ay", "--config", LVM_FILTER]);
+    let output = daemon::child::run(command, Vec::new(), LVM_TIMEOUT).await?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let message: Vec<_> = String::from_utf8_lossy(&output.stderr).lines().map(|line| line.trim().to_owned()).collect();
+    Err(format!("{}: {}", output.status, message.join(" ")).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_belong_to_one_machine_and_never_change() {
+        let [initiator, nqn, id] = names("a").map(|entry| entry.content);
+        assert_eq!(id, "4d3d6d99-3d44-4919-ac5f-1a0ecb37e285\n");
+        assert_eq!(nqn, format!("nqn.2014-08.org.nvmexpress:uuid:{id}"));
+        assert_eq!(initiator, format!("InitiatorName=iqn.2026-01.dev.corten:{id}"));
+        assert!(names("a").iter().zip(names("b")).all(|(one, other)| *one != other));
+    }
+
+    #[test]
+    fn the_shipped_settings_go_to_etc() {
+        let root = Path::new(concat!(env!("CARGO_WORKSPACE_DIR"), "layers/storage"));
+        let paths: Vec<String> = settings(root, "/etc").unwrap().into_iter().map(|entry| entry.path).collect();
+        assert_eq!(paths, ["/etc/iscsi/iscsid.conf", "/etc/lvm/lvm.conf"]);
+    }
+}

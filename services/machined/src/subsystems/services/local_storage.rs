@@ -1,0 +1,112 @@
+//! The command line and the settings of `local-storage`. Pure.
+
+use apimachinery::config_file::without_nulls;
+use apimachinery::quantity::Quantity;
+use component_flags::{CommandLine, KUBELET};
+use machine_config::{Config, Kubelet, Role};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use storage_api::Settings;
+
+use crate::host::files::Entry;
+use crate::identity::credentials::Node;
+
+const FILE: &str = "/etc/kubernetes/local-storage.json";
+/// The signals about free space on DATA, with the kubelet's default hard thresholds.
+const SIGNALS: [(&str, &str); 2] = [("nodefs.available", "10%"), ("imagefs.available", "15%")];
+
+/// The fields of a KubeletConfiguration that decide when pods are evicted.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Eviction {
+    eviction_hard: Value,
+    eviction_soft: Value,
+    merge_default_eviction_settings: bool,
+}
+
+/// Its node's part acts with the kubelet's identity, which the API server confines to that node.
+pub(super) fn args(config: &Config, node: &Node) -> Vec<String> {
+    let mut args = vec![
+        "--kubeconfig=/etc/kubernetes/kubelet.conf".to_owned(),
+        format!("--node-name={}", node.hostname),
+        format!("--config={FILE}"),
+    ];
+    let root = config.machine.kubelet.extra_args.get("root-dir").and_then(|values| values.last());
+    args.extend(root.map(|root| format!("--kubelet-root-dir={root}")));
+    if config.role != Role::Worker {
+        args.push("--controller-kubeconfig=/etc/kubernetes/local-storage.conf".to_owned());
+    }
+    args
+}
+
+pub(super) fn file(config: &Config) -> Option<Entry> {
+    let storage = &config.cluster.storage;
+    let (keep_free_percent, keep_free_bytes) = keep_free(&config.machine.kubelet);
+    let settings = Settings {
+        user_volumes: config.machine.volumes.iter().map(|volume| volume.name.clone()).collect(),
+        keep_free_percent,
+        keep_free_bytes,
+        snapshot_controller: storage.snapshot_controller,
+        backups: storage.backups.clone(),
+    };
+    storage.enabled.then(|| Entry::secret(FILE, format!("{:#}\n", json!(settings))))
+}
+
+/// Returns the highest threshold in percent and the highest in bytes. The kubelet itself refuses malformed ones.
+fn keep_free(kubelet: &Kubelet) -> (u8, u64) {
+    let mut fields = without_nulls(json!(kubelet.extra_config));
+    let flags = kubelet.extra_args.iter().filter(|(name, _)| name.starts_with("eviction"));
+    let flags = flags.flat_map(|(name, values)| values.iter().map(move |value| format!("--{name}={value}")));
+    if let Ok(line) = CommandLine::new(KUBELET, std::iter::once("kubelet".to_owned()).chain(flags)) {
+        line.override_fields(&mut fields);
+    }
+    let eviction: Eviction = serde_json::from_value(fields).unwrap_or_default();
+    let has_defaults = eviction.eviction_hard.is_null() || eviction.merge_default_eviction_settings;
+    let thresholds = SIGNALS.iter().flat_map(|(signal, default)| {
+        let hard = eviction.eviction_hard[signal].as_str().or(has_defaults.then_some(*default));
+        hard.into_iter().chain(eviction.eviction_soft[signal].as_str())
+    });
+    // The kubelet takes 100% to mean no threshold.
+    let percents = thresholds.clone().filter(|text| *text != "100%");
+    let percents = percents.filter_map(|text| Quantity::parse(text.strip_suffix('%')?).ok()?.value().try_into().ok());
+    let bytes = thresholds.filter_map(|text| Quantity::parse(text).ok()?.value().try_into().ok());
+    (percents.max().unwrap_or_default(), bytes.max().unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use machine_config::Document;
+
+    use super::*;
+    use crate::tests::{document, node};
+
+    fn config(patch: &str) -> Config {
+        Document::read("c", &document().0).unwrap().patch("p", patch).unwrap().check().unwrap()
+    }
+
+    #[test]
+    fn what_the_kubelet_keeps_free_is_not_offered() {
+        for (kubelet, expected) in [
+            ("", (15, 0)),
+            ("extraConfig: {evictionHard: {memory.available: 1Gi}}", (0, 0)),
+            ("extraConfig: {evictionHard: {nodefs.available: 1Ki}, mergeDefaultEvictionSettings: true}", (15, 1024)),
+            ("extraConfig: {evictionHard: {nodefs.available: 2.5%, imagefs.available: 100%}}", (3, 0)),
+            ("extraArgs: {eviction-soft: nodefs.available<20%}", (20, 0)),
+            (
+                "extraArgs: {eviction-hard: nodefs.available<1k}, extraConfig: {evictionHard: {imagefs.available: 9%}}",
+                (0, 1000),
+            ),
+        ] {
+            let file = file(&config(&format!("machine: {{kubelet: {{{kubelet}}}}}"))).unwrap();
+            let settings: Settings = serde_json::from_str(&file.content).unwrap();
+            assert_eq!((settings.keep_free_percent, settings.keep_free_bytes), expected, "{kubelet}");
+        }
+    }
+
+    #[test]
+    fn only_a_control_plane_runs_the_controller() {
+        let has_controller = |config: &Config| args(config, &node()).iter().any(|arg| arg.starts_with("--controller"));
+        assert!(has_controller(&config("{}")) && !has_controller(&Config { role: Role::Worker, ..config("{}") }));
+        assert!(file(&config("cluster: {storage: {disabled: true}}")).is_none());
+    }
+}

@@ -1,0 +1,60 @@
+//! The worker loses its power and later its disk.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, ensure};
+use qemu::Node;
+use qemu::kubectl::with_deadline;
+
+use super::database::{self, CLAIM, POD};
+use crate::context::Context;
+use crate::support::volumes;
+
+pub fn cut_power(context: &Context, worker: &Node) -> Result<()> {
+    let follower = database::follow(context)?;
+    let counts = || follower.output().lines().filter_map(|line| line.parse().ok()).collect::<BTreeSet<u64>>();
+    volumes::wait(context, "transactions up to the cut", || {
+        ensure!(counts().len() >= 3, "psql says: {}", follower.output());
+        Ok(())
+    })?;
+    context.driver().power_off(&context.cluster, worker)?;
+    wait_for_way_out(context, &["VolumeUnreachable"])?;
+    let acknowledged = counts().pop_last().unwrap_or_default();
+    context.driver().power_on(&context.cluster, worker, &context.artifacts)?;
+    let limit = volumes::limit(context).as_secs();
+    context.kubectl(&format!("wait --for=condition=Ready node/{} --timeout={limit}s", worker.name))?;
+    database::verify(context, POD, acknowledged).map(drop)
+}
+
+pub fn reset(context: &Context, worker: &Node) -> Result<()> {
+    context.kubectl(&format!("delete events --field-selector=involvedObject.name={CLAIM}"))?;
+    let mut reset = qemu::kubectl::cortenctl(&context.cluster, &context.artifacts.cortenctl());
+    reset.args(["-n", &worker.machine_endpoint(), "reset"]);
+    let unconfirmed = with_deadline(&reset, volumes::limit(context)).output()?;
+    let said = String::from_utf8_lossy(&[unconfirmed.stdout, unconfirmed.stderr].concat()).into_owned();
+    ensure!(!unconfirmed.status.success() && said.contains(CLAIM), "reset does not ask about {CLAIM}: {said}");
+    context.cortenctl_on(worker, &["reset"])?;
+    // In QEMU it would come back, since its configuration is on the kernel's command line.
+    context.driver().power_off(&context.cluster, worker)?;
+    wait_for_way_out(context, &["VolumeLost", "VolumeUnreachable"])
+}
+
+pub fn restore(context: &Context, backed_up: u64) -> Result<()> {
+    let node = &context.node().name;
+    volumes::cortenctl(context, &format!("restore default/{CLAIM} --to {node}"))?;
+    database::verify(context, POD, backed_up)?;
+    let found = context.kubectl(&format!("get pod {POD} -o jsonpath={{.spec.nodeName}}"))?;
+    ensure!(found == *node, "{POD} runs on {found}");
+    Ok(())
+}
+
+fn wait_for_way_out(context: &Context, reasons: &[&str]) -> Result<()> {
+    let columns = "custom-columns=REASON:.reason,MESSAGE:.message";
+    volumes::wait(context, &format!("an Event of {reasons:?} that names the way out"), || {
+        let events =
+            context.kubectl(&format!("get events --field-selector=involvedObject.name={CLAIM} -o {columns}"))?;
+        let has_reason = |line: &&str| reasons.iter().any(|reason| line.starts_with(reason));
+        ensure!(events.lines().filter(has_reason).any(|line| line.contains("cortenctl volumes restore")), "{events}");
+        Ok(())
+    })
+}
