@@ -53,6 +53,8 @@ const EXCEPTIONS: &[(&str, &str)] = &[
 const LOCAL_EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("services/kubelet/src/runtime.rs", "containerd's verbose status", "pid"),
     ("services/kubelet/src/volumes/csi", "a key of `capacity`, which is also a struct elsewhere", "storage"),
+    ("services/kube-controller-manager/src/pv_binder", "the same key", "storage"),
+    ("services/machined/src/storage", "a key of `parameters`, which is also a struct elsewhere", "type"),
     ("services/kubelet/src/certificates", "kubeconfigs", "cluster context"),
     ("services/kubelet/src/server/stats", "the Summary API", "interfaces network process_stats pvcRef rootfs"),
     ("services/kubelet/src/config", "KubeletConfiguration", "maxParallelImagePulls serializeImagePulls"),

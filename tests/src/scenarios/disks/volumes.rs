@@ -44,9 +44,9 @@ pub fn run(context: &Context) -> Result<()> {
         first_configuration(machine)?;
         more_volumes(machine)?;
         unsigned_addon_is_refused(machine)?;
-        local_storage::start_on_user_volume(machine, "data")?;
+        local_storage::fill_user_volume(machine, "data")?;
         reboot_with_more_arguments(machine)?;
-        local_storage::are_on_user_volume(machine, "data")?;
+        local_storage::read_user_volume(machine, "data")?;
         removal(machine)?;
         switch_off(machine)?;
         ensure!(digest::of_file(&image(FOREIGN))? == before, "the foreign disk has changed");

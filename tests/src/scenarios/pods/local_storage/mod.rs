@@ -85,32 +85,41 @@ pub fn with_any_kubelet(context: &Context) -> Result<()> {
     outcome.inspect_err(|_| lab.explain())
 }
 
-/// Starts pods with a volume on the user volume `disk`, with a copy of that, and with a block volume on DATA.
-pub fn start_on_user_volume(context: &Context, disk: &str) -> Result<()> {
+/// Fills a volume on the user volume `disk` and a block volume on DATA, and takes a snapshot of the first.
+pub fn fill_user_volume(context: &Context, disk: &str) -> Result<()> {
     let lab = Lab(context);
     let class = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": disk},
         "provisioner": "local.corten.dev", "parameters": {"disk": disk}});
-    let small = json!({"storageClassName": disk, "resources": {"requests": {"storage": "16Mi"}}});
-    let mut copy = claim("copy", small.clone());
-    copy["spec"]["dataSource"] = lab::snapshot_source("now");
     let steps = || {
-        lab.apply(&[class, claim("files", small), block_claim("raw")])?;
+        lab.apply(&[class, small_claim("files", disk), block_claim("raw")])?;
         lab.start(&[pod("files", "files"), lab::block_pod("raw", "raw")])?;
         lab.write("files", "/data/file", disk)?;
-        lab.apply(&[lab::snapshot("now", "files"), copy])?;
-        lab.start(&[pod("copy", "copy")])?;
-        are_on_user_volume(context, disk)
+        lab.write("raw", "/dev/disk", disk)?;
+        lab.apply(&[lab::snapshot("now", "files")])?;
+        lab.wait_for("volumesnapshot now", "/status/restoreSize", "16Mi")
     };
     steps().inspect_err(|_| lab.explain())
 }
 
-/// Waits until the pods of [`start_on_user_volume`] have their data.
-pub fn are_on_user_volume(context: &Context, disk: &str) -> Result<()> {
+/// Finds the data of [`fill_user_volume`] with new pods, which it leaves running.
+pub fn read_user_volume(context: &Context, disk: &str) -> Result<()> {
     let lab = Lab(context);
-    let found = context.kubectl("get localvolumes -o jsonpath={.items[*].spec.disk}")?;
-    ensure!(found.matches(disk).count() == 2, "the volumes are on {found}");
-    lab.until("the block volume", || lab.write("raw", "/dev/disk", disk))?;
-    ["files", "copy"].into_iter().try_for_each(|name| lab.until("the data", || lab.expect(name, "/data/file", disk)))
+    let mut copy = small_claim("copy", disk);
+    copy["spec"]["dataSource"] = lab::snapshot_source("now");
+    let steps = || {
+        context.kubectl("delete pods files raw --timeout=120s")?;
+        lab.apply(&[copy])?;
+        lab.start(&[pod("files", "files"), pod("copy", "copy"), lab::block_pod("raw", "raw")])?;
+        let found = context.kubectl("get localvolumes -o jsonpath={.items[*].spec.disk}")?;
+        ensure!(found.matches(disk).count() == 2, "the volumes are on {found}");
+        let places = [("files", "/data/file"), ("copy", "/data/file"), ("raw", "/dev/disk")];
+        places.into_iter().try_for_each(|(name, path)| lab.expect(name, path, disk))
+    };
+    steps().inspect_err(|_| lab.explain())
+}
+
+fn small_claim(name: &str, class: &str) -> Value {
+    claim(name, json!({"storageClassName": class, "resources": {"requests": {"storage": "16Mi"}}}))
 }
 
 fn first_day(lab: &Lab<'_>) -> Result<()> {
