@@ -54,12 +54,14 @@ pub fn debian(package: &str) -> Result<PathBuf> {
 
 /// Returns upstream's kubelet from `programs`, and the files that it needs and the image lacks, by their paths there.
 pub fn kubelet_files(programs: &Path) -> Result<Vec<(String, PathBuf)>> {
+    let packages = ["libc6", "mount", "libmount1", "libblkid1", "libselinux1", "libpcre2-8-0", "libsmartcols1"];
     let libraries =
-        ["libpthread.so.0", "libresolv.so.2", "libmount.so.1", "libblkid.so.1", "libselinux.so.1", "libpcre2-8.so.0"];
-    let libraries = libraries.map(|name| format!("usr/lib/{}-linux-gnu/{name}", std::env::consts::ARCH));
-    let paths: Vec<&str> = libraries.iter().map(String::as_str).chain(["usr/bin/mount", "usr/bin/umount"]).collect();
-    let mut files =
-        image::files_of(&["libc6", "mount", "libmount1", "libblkid1", "libselinux1", "libpcre2-8-0"], &paths)?;
+        ["pthread.so.0", "resolv.so.2", "mount.so.1", "blkid.so.1", "selinux.so.1", "pcre2-8.so.0", "smartcols.so.1"];
+    let libraries = libraries.map(|name| format!("usr/lib/{}-linux-gnu/lib{name}", std::env::consts::ARCH));
+    // The kubelet holds each block volume open with a loop device of its own.
+    let tools = ["usr/bin/mount", "usr/bin/umount", "usr/sbin/losetup"];
+    let paths: Vec<&str> = libraries.iter().map(String::as_str).chain(tools).collect();
+    let mut files = image::files_of(&packages, &paths)?;
     files.push(("usr/bin/kubelet".to_owned(), programs.join("kubelet")));
     Ok(files)
 }

@@ -3,6 +3,7 @@
 use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
 
 use crate::context::Context;
 use crate::scenarios::faults::kills;
@@ -132,10 +133,9 @@ spec:
 pub fn run(context: &Context) -> Result<()> {
     let driver = Plugin::start(context, "storage")?;
     context.eventually("the driver in CSINode", || {
-        let node = context.get(&format!("csinode {}", context.node().name))?;
-        let entry = &node["spec"]["drivers"][0];
-        ensure!(entry["name"] == DRIVER && entry["allocatable"]["count"] == 7, "{node}");
-        ensure!(entry["topologyKeys"][0] == "topology.test.corten.local/zone", "{node}");
+        let entry = registration(context)?;
+        ensure!(entry["allocatable"]["count"] == 7, "{entry}");
+        ensure!(entry["topologyKeys"][0] == "topology.test.corten.local/zone", "{entry}");
         Ok(())
     })?;
     context.apply(MANIFEST)?;
@@ -150,11 +150,18 @@ pub fn run(context: &Context) -> Result<()> {
     let socket = driver.root.join("var/lib/kubelet/plugins_registry").join(format!("{DRIVER}-reg.sock"));
     fs::remove_file(&socket).with_context(|| socket.display().to_string())?;
     context.eventually("a CSINode without the driver", || {
-        let node = context.get(&format!("csinode {}", context.node().name))?;
-        ensure!(node["spec"]["drivers"].as_array().is_none_or(Vec::is_empty), "{node}");
+        let entry = registration(context)?;
+        ensure!(entry.is_null(), "{entry}");
         Ok(())
     })?;
     Ok(())
+}
+
+/// The test driver's entry in the CSINode, which also lists the built-in driver. Null if there is none.
+fn registration(context: &Context) -> Result<Value> {
+    let node = context.get(&format!("csinode {}", context.node().name))?;
+    let mut drivers = node["spec"]["drivers"].as_array().into_iter().flatten();
+    Ok(drivers.find(|entry| entry["name"] == DRIVER).cloned().unwrap_or_default())
 }
 
 /// Acts as the external attacher: completes each VolumeAttachment, which the kubelet waits for.
@@ -206,7 +213,7 @@ fn content(context: &Context) -> Result<()> {
 fn volume_stats(context: &Context) -> Result<()> {
     let node = &context.node().name;
     let summary = context.kubectl(&format!("get --raw /api/v1/nodes/{node}/proxy/stats/summary"))?;
-    let summary: serde_json::Value = serde_json::from_str(&summary)?;
+    let summary: Value = serde_json::from_str(&summary)?;
     let pods = summary["pods"].as_array().into_iter().flatten();
     let mut volumes = pods.filter_map(|p| p["volume"].as_array()).flatten();
     let claimed = volumes.find(|v| v["pvcRef"]["name"] == "storage-csi").context("the claim has no statistics")?;
@@ -266,8 +273,8 @@ fn volume_limit(context: &Context) -> Result<()> {
         ensure!(status["phase"] == "Failed" && status["reason"] == "VolumeAttachmentLimitExceeded", "{status}");
         Ok(())
     })?;
-    let node = context.get(&format!("csinode {}", context.node().name))?;
-    ensure!(node["spec"]["drivers"][0]["allocatable"]["count"] == 5, "expected a volume limit of five: {node}");
+    let entry = registration(context)?;
+    ensure!(entry["allocatable"]["count"] == 5, "expected a volume limit of five: {entry}");
     context.kubectl("delete pod/storage-surplus pvc/storage-surplus --timeout=60s")?;
     context.kubectl("delete pv/storage-surplus --timeout=60s").map(drop)
 }
