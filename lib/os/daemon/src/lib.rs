@@ -6,6 +6,7 @@
 pub mod accept;
 pub mod backoff;
 pub mod child;
+pub mod clock;
 pub mod fs;
 pub mod http;
 pub mod metrics;

@@ -17,8 +17,6 @@ use crate::resources::{self, CLAIMS};
 
 /// Each attempt holds the volume's writes for a moment.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(15 * 60));
-/// The longest sleep, since timers do not follow steps of the clock.
-const MAX_SLEEP: Duration = Duration::from_secs(60);
 /// The interval at which a sealed volume is asked whether its last pod has gone.
 const SEALED_RETRY: Duration = Duration::from_secs(1);
 
@@ -75,10 +73,7 @@ impl Backups {
     async fn follow_schedule(&self, agent: &Agent) -> Option<()> {
         loop {
             let start = self.period_start()?;
-            let period = start..self.schedule.as_ref()?.next(start)?;
-            while period.contains(&Timestamp::now()) {
-                tokio::time::sleep(Timestamp::now().duration_until(period.end).unsigned_abs().min(MAX_SLEEP)).await;
-            }
+            daemon::clock::sleep_through(start..self.schedule.as_ref()?.next(start)?).await;
             agent.sync_all(Kind::Volume);
         }
     }

@@ -45,8 +45,6 @@ const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(
 /// Time for the store to start or the leader to upload, before a missing snapshot counts as overdue.
 const GRACE_PERIOD: Duration = Duration::from_secs(300);
 const STORE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The longest sleep, since timers do not follow steps of the clock.
-const MAX_SLEEP: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
@@ -121,9 +119,7 @@ impl Job<'_> {
             };
             backup.failure = None;
             self.publish(&backup);
-            while served.contains(&Timestamp::now()) {
-                tokio::time::sleep(Timestamp::now().duration_until(served.end).unsigned_abs().min(MAX_SLEEP)).await;
-            }
+            daemon::clock::sleep_through(served).await;
         }
     }
 

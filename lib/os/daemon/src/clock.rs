@@ -1,0 +1,33 @@
+//! Waiting by the wall clock, which may be stepped in either direction.
+
+use std::ops::Range;
+use std::time::{Duration, SystemTime};
+
+/// The longest sleep, since timers do not follow steps of the clock.
+const MAX_SLEEP: Duration = Duration::from_secs(60);
+
+/// Returns when the clock is outside `period`: at its end, or within a minute of a step out of it.
+pub async fn sleep_through(period: Range<impl Into<SystemTime>>) {
+    let period = period.start.into()..period.end.into();
+    while let Some(delay) = next_sleep(&period, SystemTime::now()) {
+        tokio::time::sleep(delay).await;
+    }
+}
+
+fn next_sleep(period: &Range<SystemTime>, now: SystemTime) -> Option<Duration> {
+    let left = period.end.duration_since(now).ok()?;
+    period.contains(&now).then(|| left.min(MAX_SLEEP))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sleeps_are_bounded_and_end_outside_the_period() {
+        let at = |seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
+        for (now, expected) in [(99, None), (100, Some(60)), (195, Some(5)), (200, None), (300, None)] {
+            assert_eq!(next_sleep(&(at(100)..at(200)), at(now)), expected.map(Duration::from_secs), "at {now}");
+        }
+    }
+}
