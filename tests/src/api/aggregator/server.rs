@@ -86,7 +86,8 @@ async fn serve(listener: TcpListener, tls: TlsAcceptor, state: State) {
 }
 
 async fn handle(request: Request<Incoming>, state: State) -> Result<Response<Body>> {
-    state.health.subscribe().wait_for(|health| *health != Health::Hanging).await?;
+    // A server that goes down must not answer in the moment before its connections are dropped.
+    state.health.subscribe().wait_for(|health| *health == Health::Up).await?;
     if !request.headers().contains_key("x-remote-user") {
         return reply(401, &Value::Null);
     }
