@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 /// How long output may still arrive after the command has ended. A process that a failed test has left behind can keep
 /// the pipe open for ever.
 const LINGER: Duration = Duration::from_secs(2);
+/// Characters of a failure in the summary, which may be all that one sees of a hosted run.
+const FAILURE_LENGTH: usize = 500;
 
 #[derive(Debug, Default)]
 pub struct Outcome {
@@ -18,8 +20,10 @@ pub struct Outcome {
     pub passed: usize,
     pub failed: usize,
     pub skipped: usize,
-    /// The names of the failed tests.
+    /// The failed tests, each with the beginning of its report.
     pub failures: Vec<String>,
+    /// Whether the lines being read belong to the last failure.
+    pub is_in_report: bool,
     /// The skipped tests, as `NAME: REASON`.
     pub skips: Vec<String>,
     /// What tests left to a long run because the host's kernel lacks it.
@@ -38,7 +42,13 @@ impl Outcome {
         } else if let Some(gap) = line.strip_prefix("not covered: ") {
             self.gaps.push(gap.to_owned());
         } else if let Some(name) = line.strip_prefix("---- ").and_then(|rest| rest.strip_suffix(" ----")) {
-            self.failures.push(name.trim_end_matches(" stdout").to_owned());
+            self.failures.push(format!("{}:", name.trim_end_matches(" stdout")));
+            self.is_in_report = true;
+        } else if line == "failures:" {
+            self.is_in_report = false;
+        } else if let Some(failure) = self.failures.last_mut().filter(|_| self.is_in_report && !line.is_empty()) {
+            let room = FAILURE_LENGTH.saturating_sub(failure.len());
+            failure.extend(" ".chars().chain(line.trim().chars()).take(room));
         }
     }
 
@@ -86,7 +96,7 @@ pub fn run(name: &str, prefix: &str, words: &str) -> Outcome {
 /// Returns a table of the steps, with their failed and skipped tests and the sums.
 pub fn summary(outcomes: &[Outcome]) -> String {
     let mut lines = vec!["result seconds passed failed skipped  step".to_owned()];
-    for Outcome { name, succeeded, seconds, passed, failed, skipped, failures, skips, gaps } in outcomes {
+    for Outcome { name, succeeded, seconds, passed, failed, skipped, failures, skips, gaps, .. } in outcomes {
         let result = if *succeeded { "ok" } else { "FAILED" };
         lines.push(format!("{result:6} {seconds:7} {passed:6} {failed:6} {skipped:7}  {name}"));
         lines.extend(failures.iter().map(|failure| format!("{:40}failed {failure}", "")));
@@ -111,14 +121,14 @@ mod tests {
 
     #[test]
     fn the_counts_of_all_programs_are_summed() {
-        let output = "---- a::b stdout ----\n\
+        let output = "---- a::b stdout ----\n\npanicked:\n1 != 2\n\nfailures:\n    a::b\n\
             test result: FAILED. 10 passed; 1 failed; 0 ignored; 0 measured; 7 filtered out; finished in 0.01s\n\
             skipped helm: needs micromamba\n\
             ---- dns ----\n\
             test result: FAILED. 2 passed; 1 failed; 1 ignored; 0 measured; 0 filtered out; finished in 9.00s";
         let mut outcome = Outcome::default();
         output.lines().for_each(|line| outcome.read(line));
-        assert_eq!(outcome.failures, ["a::b", "dns"]);
+        assert_eq!(outcome.failures, ["a::b: panicked: 1 != 2", "dns:"]);
         assert_eq!(outcome.skips, ["helm: needs micromamba"]);
         assert!(summary(&[outcome]).ends_with("12 passed, 2 failed, 1 skipped"));
     }
