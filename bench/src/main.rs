@@ -10,6 +10,7 @@ mod dns;
 mod endurance;
 mod extension;
 mod gateway;
+mod log_shipping;
 mod pods;
 mod policy;
 mod rejoin;
@@ -17,6 +18,7 @@ mod scheduling;
 mod services;
 mod sizes;
 mod storage;
+mod telemetry;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -155,6 +157,10 @@ enum Bench {
     },
     /// Measure local volumes beside emptyDir, a plain directory and restic, on a cluster in namespaces; needs root.
     Storage(storage::Options),
+    /// Measure the history of a full node beside Prometheus, on a cluster in namespaces; needs root.
+    Telemetry(telemetry::Options),
+    /// Measure the shipping of logs beside rsyslog, on a cluster in namespaces; needs root.
+    LogShipping(log_shipping::Options),
     /// Measure scaling Deployments up and down on hollow nodes.
     Controllers {
         /// Number of hollow nodes.
@@ -265,6 +271,8 @@ fn main() -> Result<()> {
         Bench::Policy { pods, policies, changes } => policy::run(&runtime, pods, policies, changes),
         Bench::Services { counts, changes, peer } => services::run(&counts, changes, peer.as_deref()),
         Bench::Storage(options) => storage::run(&runtime, &options),
+        Bench::LogShipping(options) => log_shipping::run(&options),
+        Bench::Telemetry(options) => telemetry::run(&options),
         Bench::Controllers { nodes, pods, deployments } => {
             runtime.block_on(controllers::run(&Stack::corten()?, nodes, pods, deployments))
         }

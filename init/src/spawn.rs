@@ -65,6 +65,7 @@ fn environment(spec: &Spec, size: Size, cmdline: &Cmdline) -> Vec<(OsString, OsS
     if spec.is_applet {
         env.push(("MALLOC_CONF".into(), format!("narenas:{},tcache:{}", size.arenas, !spec.is_mostly_idle).into()));
     }
+    env.extend(spec.environment.iter().map(|(name, value)| (name.into(), value.into())));
     if let Some(log) = &cmdline.log {
         env.push(("RUST_LOG".into(), log.into()));
     }

@@ -25,7 +25,7 @@ const UNTYPED_ERRORS: &[(&str, usize)] = &[
     ("apimachinery", 30),
     ("cortenctl", 2),
     ("kube-apiserver", 57),
-    ("kube-controller-manager", 19),
+    ("kube-controller-manager", 18),
     ("metal-controller-manager", 2),
     ("qemu", 1),
     ("store", 11),

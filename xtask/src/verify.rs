@@ -1,6 +1,7 @@
 //! `cargo verify`: everything that continuous integration runs. Only a failed build ends it early.
 
 use std::panic::resume_unwind;
+use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 use std::{fs, thread};
@@ -103,11 +104,18 @@ pub fn run() -> Result<()> {
 pub fn install() -> Result<()> {
     image::ensure_tools(TOOLS)?;
     let fixtures = image::package_folder("golang-k8s-api-dev", "usr/share/gocode/src/k8s.io/api/testdata/HEAD")?;
-    let link = image::workspace_root().join(".corten/wire-fixtures");
+    link(&fixtures, "wire-fixtures")?;
+    // Not among the tools: installed, it would serve the host's metrics to the network.
+    let exporter = image::files_of(&["prometheus-node-exporter"], &["usr/bin/prometheus-node-exporter"])?;
+    exporter.iter().try_for_each(|(_, program)| link(program, "prometheus-node-exporter"))
+}
+
+fn link(target: &Path, name: &str) -> Result<()> {
+    let link = image::workspace_root().join(".corten").join(name);
     if link.is_symlink() {
         fs::remove_file(&link)?;
     }
-    Ok(std::os::unix::fs::symlink(fixtures, link)?)
+    Ok(std::os::unix::fs::symlink(target, link)?)
 }
 
 fn side_by_side(start: Instant, lanes: &[Lane]) -> Vec<Outcome> {

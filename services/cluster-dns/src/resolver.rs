@@ -129,8 +129,7 @@ impl Resolver {
         metrics.write_server(&mut page);
         metrics.write_cache(&mut page, entries, evictions);
         forwarder.metrics.lock().write(&mut page);
-        page.process();
-        page.into_text()
+        client::metrics::finish(page)
     }
 
     /// Handles one message. The content of `buffer` is replaced, and its memory reused.

@@ -78,11 +78,13 @@ enum Command {
     Dashboard,
     /// Check all machines, and give the reason for each verdict
     Health(commands::health::Health),
+    /// List what threatens the cluster, and what to do about it
+    Alerts(commands::alerts::Alerts),
     /// List, start, stop or restart services
     #[command(alias = "service")]
     Services(commands::services::Services),
-    /// Print the logs of a service
-    Logs(commands::logs::Logs),
+    /// Print or search the logs of services or pods
+    Logs(Box<commands::logs::Logs>),
     /// Print the kernel log
     Dmesg(commands::dmesg::Dmesg),
     /// Stop all services and reboot a machine
@@ -222,8 +224,9 @@ async fn dispatch(command: Command, global: &Global) -> anyhow::Result<()> {
         Command::Version(args) => commands::version::run(args, global).await,
         Command::Dashboard => commands::dashboard::run(global).await,
         Command::Health(args) => commands::health::run(args, global).await,
+        Command::Alerts(args) => commands::alerts::run(args, global).await,
         Command::Services(args) => commands::services::run(args, global).await,
-        Command::Logs(args) => commands::logs::run(args, global).await,
+        Command::Logs(args) => commands::logs::run(*args, global).await,
         Command::Dmesg(args) => commands::dmesg::run(args, global).await,
         Command::Reboot(_) => commands::power::reboot(global).await,
         Command::Shutdown(_) => commands::power::shutdown(global).await,

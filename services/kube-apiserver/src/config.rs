@@ -135,6 +135,12 @@ pub struct Config {
     /// Record in each Ingress since when it names its hosts, for Corten's gateway. Upstream has no such flag.
     #[arg(long)]
     pub record_host_claims: bool,
+    /// Serve metrics.k8s.io and custom.metrics.k8s.io from Corten's telemetry on the nodes. Upstream has no such flag.
+    #[arg(long, default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    pub metrics_apis: bool,
+    /// Serve the nodes' series, alerts and logs in telemetry.corten.dev. Upstream has no such flag.
+    #[arg(long, default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    pub telemetry_api: bool,
     /// Client certificate file for connections to aggregated API servers.
     #[arg(long, requires = "proxy_client_key_file")]
     pub proxy_client_cert_file: Option<PathBuf>,

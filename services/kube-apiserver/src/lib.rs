@@ -8,8 +8,8 @@
 //! Start reading at [`server`] (the handler chain), then [`endpoints`] (the verbs) and [`storage`] (keys, transactions,
 //! watch cache).
 //!
-//! Imports point one way: [`server`] → [`endpoints`], [`bootstrap`] → [`admission`] → [`context`] → [`state`] → the
-//! subsystems that the state holds.
+//! Imports point one way: [`server`] → [`telemetry`] → [`endpoints`], [`bootstrap`] → [`admission`] → [`context`] →
+//! [`state`] → the subsystems that the state holds.
 
 mod admission;
 mod admission_config;
@@ -20,11 +20,13 @@ mod audit;
 mod authn;
 mod authz;
 mod bootstrap;
+mod change_queue;
 mod config;
 mod config_file;
 mod context;
 mod endpoints;
 mod flowcontrol;
+mod kube_state;
 mod metrics;
 mod node_certificate;
 mod pod_security;
@@ -33,6 +35,7 @@ mod request_info;
 mod server;
 mod state;
 mod storage;
+mod telemetry;
 #[cfg(test)]
 mod testing;
 mod tokens;

@@ -11,7 +11,7 @@ use crate::config::Config;
 use crate::flowcontrol::RequestLimiter;
 use crate::flowcontrol::watchers::Watchers;
 use crate::metrics::Metrics;
-use crate::proxy::Backends;
+use crate::proxy::{Backends, telemetry};
 use crate::storage::Storage;
 use crate::tokens::Tokens;
 use api_resources::resource::Resource;
@@ -28,6 +28,8 @@ pub struct State {
     pub authorizer: Authorizer,
     /// Connections to kubelets, pods and services.
     pub backends: Backends,
+    /// What `telemetry` on the nodes has answered lately.
+    pub telemetry: telemetry::Memory,
     /// The APIServices and their servers.
     pub aggregator: Arc<Aggregator>,
     /// Service addresses and node ports.

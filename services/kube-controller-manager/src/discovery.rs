@@ -27,6 +27,8 @@ impl Discovered {
 pub struct Discovery {
     /// All resources, without subresources.
     pub resources: Vec<Discovered>,
+    /// Each group's versions that are not stale, the preferred one first.
+    pub versions: BTreeMap<String, Vec<String>>,
     /// Error messages by `group/version`.
     pub failures: BTreeMap<String, String>,
 }
@@ -48,10 +50,12 @@ impl Discovery {
             for version in tree::items(group, &["versions"]) {
                 let group = meta::name(group);
                 let name = tree::str_at(version, &["version"]);
+                let fresh = self.versions.entry(group.to_owned()).or_default();
                 if version["freshness"] == "Stale" {
                     let path = format!("{group}/{name}");
                     self.failures.insert(path.clone(), format!("stale GroupVersion discovery: {path}"));
                 } else {
+                    fresh.push(name.to_owned());
                     self.add(parse(group, name, version));
                 }
             }
@@ -143,6 +147,7 @@ mod tests {
         let mut discovery = Discovery::default();
         discovery.read(&json!({"items": [{"metadata": {"name": "x.io"}, "versions": versions}]}));
         assert_eq!(discovery.failures["x.io/v3"], "stale GroupVersion discovery: x.io/v3");
+        assert_eq!(discovery.versions["x.io"], ["v1", "v2beta1", "v1alpha1"]);
         assert_eq!(summarize(&discovery.resources), ["x.io/v1 a", "x.io/v2beta1 b", "x.io/v1alpha1 c"]);
     }
 

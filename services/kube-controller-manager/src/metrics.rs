@@ -5,7 +5,7 @@ use std::hash::Hash;
 
 use client::WorkQueue;
 use client::workqueue::Metrics;
-use daemon::metrics::{Histogram, Kind, Page};
+use daemon::metrics::Page;
 use parking_lot::Mutex;
 
 /// Maps our queue names to upstream's. Queues that are not listed keep their names.
@@ -54,44 +54,8 @@ pub fn watch<K: Clone + Eq + Hash + std::fmt::Display + Send + 'static>(
 pub fn render() -> String {
     let mut page = Page::default();
     let queues: BTreeMap<&str, Metrics> = QUEUES.lock().iter().map(|(name, read)| (*name, read())).collect();
-    work_queues(&mut page, &queues);
-    let name = "rest_client_requests_total";
-    page.family(name, Kind::Counter, "Requests sent to the API server, by status code, method and host.");
-    for (sent, count) in client::requests_sent() {
-        page.sample(name, &[("code", &sent.code), ("host", &sent.host), ("method", &sent.method)], count);
-    }
-    page.process();
-    page.into_text()
-}
-
-fn work_queues(page: &mut Page, queues: &BTreeMap<&str, Metrics>) {
-    type Number = fn(&Metrics) -> f64;
-    let numbers: [(&str, Kind, &str, Number); 5] = [
-        ("adds_total", Kind::Counter, "Keys added to the queue.", |q| q.adds as f64),
-        ("depth", Kind::Gauge, "Keys that wait in the queue.", |q| q.depth as f64),
-        ("longest_running_processor_seconds", Kind::Gauge, "Elapsed seconds of the oldest sync in progress.", |q| {
-            q.longest_running_processor.as_secs_f64()
-        }),
-        ("retries_total", Kind::Counter, "Keys added after a delay.", |q| q.retries as f64),
-        ("unfinished_work_seconds", Kind::Gauge, "Total elapsed seconds of all syncs in progress.", |q| {
-            q.unfinished_work.as_secs_f64()
-        }),
-    ];
-    for (name, kind, help, read) in numbers {
-        let name = format!("workqueue_{name}");
-        page.family(&name, kind, help);
-        queues.iter().for_each(|(queue, metrics)| page.sample(&name, &[("name", queue)], read(metrics)));
-    }
-    type Durations = fn(&Metrics) -> &Histogram;
-    let durations: [(&str, &str, Durations); 2] = [
-        ("queue_duration_seconds", "Seconds that a key waits in the queue.", |q| &q.queue_duration),
-        ("work_duration_seconds", "Seconds spent processing a key.", |q| &q.work_duration),
-    ];
-    for (name, help, read) in durations {
-        let name = format!("workqueue_{name}");
-        page.family(&name, Kind::Histogram, help);
-        queues.iter().for_each(|(queue, metrics)| page.histogram(&name, &[("name", queue)], read(metrics)));
-    }
+    client::metrics::work_queues(&mut page, &queues);
+    client::metrics::finish(page)
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Watches all deletable resources and merges their changes into one stream for the garbage collector, the quota
 //! controller and the namespace controller. Discovery is repeated whenever a CRD or an APIService changes.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,6 +45,8 @@ pub struct Resources {
 #[derive(Default)]
 struct State {
     known: Arc<[Discovered]>,
+    /// See [`Discovery::versions`].
+    versions: BTreeMap<String, Vec<String>>,
     /// The tasks that forward each resource's changes.
     watched: HashMap<Resource<'static>, Vec<AbortHandle>>,
     subscribers: Vec<mpsc::Sender<ResourceChange>>,
@@ -67,6 +69,7 @@ impl Resources {
         let discovery = discovery::discover(&self.client).await?;
         let mut state = self.state.lock();
         state.known = discovery.merged_with(&state.known).into();
+        state.versions.clone_from(&discovery.versions);
         let collectable: Vec<_> = state.known.iter().filter(|d| is_collectable(d)).map(|d| d.resource).collect();
         for resource in &collectable {
             if !state.watched.contains_key(resource) {
@@ -154,6 +157,16 @@ impl Resources {
         }
         self.refresh().await?;
         Ok(self.known_kind(api_version, kind))
+    }
+
+    /// Lists a group's versions that are not stale, the preferred one first; `None` if the group is not served.
+    /// Discovery is repeated if there are none, because its server may just have come up.
+    pub async fn versions_of(&self, group: &str) -> Result<Option<Vec<String>>, client::Error> {
+        let known = self.state.lock().versions.get(group).filter(|versions| !versions.is_empty()).cloned();
+        match known {
+            Some(versions) => Ok(Some(versions)),
+            None => Ok(self.refresh().await?.versions.remove(group)),
+        }
     }
 
     /// Finds a resource in the cached discovery result.

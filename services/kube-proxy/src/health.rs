@@ -82,7 +82,7 @@ impl Servers {
         let service = Arc::clone(service);
         let count = Arc::clone(&endpoints);
         let status = Arc::clone(&self.status);
-        let handler = move |_: &str| respond(&service, count.load(Ordering::Relaxed), status.is_healthy());
+        let handler = move |_: &str, _: &_| respond(&service, count.load(Ordering::Relaxed), status.is_healthy());
         let tasks = addresses
             .iter()
             .map(|address| task::lasting("health check port", serve(*address, handler.clone())))

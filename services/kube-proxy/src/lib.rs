@@ -81,11 +81,14 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let mut tasks = JoinSet::new();
     if let Some(address) = config.healthz_address {
         let status = Arc::clone(&status);
-        tasks.spawn(task::lasting("healthz", daemon::http::serve(address, move |path| status.handle_health(path))));
+        tasks.spawn(task::lasting("healthz", daemon::http::serve(address, move |path, _| status.handle_health(path))));
     }
     if let Some(address) = config.metrics_address {
         let status = Arc::clone(&status);
-        tasks.spawn(task::lasting("metrics", daemon::http::serve(address, move |path| status.handle_metrics(path))));
+        tasks.spawn(task::lasting(
+            "metrics",
+            daemon::http::serve(address, move |path, headers| status.handle_metrics(path, headers)),
+        ));
     }
     let events = events::start(&mut tasks, &client, &config, &connection)?;
     let mut proxiers = Vec::new();

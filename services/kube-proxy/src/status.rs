@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use daemon::metrics::{CONTENT_TYPE, Kind, Page};
-use http::StatusCode;
+use client::metrics::HealthChecks;
+use daemon::metrics::{Kind, Page};
+use http::{HeaderMap, StatusCode};
 use jiff::Timestamp;
 use netlink::nftables::Family;
 use parking_lot::Mutex;
@@ -11,13 +12,13 @@ use serde_json::json;
 
 use crate::metrics::{self, Metrics};
 use crate::network::FAMILIES;
-use daemon::http::{HttpResponse, response};
+use daemon::http::{HttpResponse, metrics_response, response};
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
 /// Starts out healthy, with the node not yet eligible.
 #[derive(Debug, Default)]
-pub struct Status(Mutex<State>);
+pub struct Status(Mutex<State>, HealthChecks);
 
 /// The kind of object that has changed, by its word in the names of metrics.
 pub const SERVICE: &str = "service";
@@ -95,11 +96,15 @@ impl Status {
     }
 
     /// Handles a request on the metrics port.
-    pub fn handle_metrics(&self, path: &str) -> HttpResponse {
+    pub fn handle_metrics(&self, path: &str, headers: &HeaderMap) -> HttpResponse {
         let text = match path {
-            "/healthz" => "ok".to_owned(),
+            "/healthz" => {
+                self.1.record("ping", "healthz", true);
+                "ok".to_owned()
+            }
             "/proxyMode" => "nftables".to_owned(),
-            "/metrics" => return response(StatusCode::OK, CONTENT_TYPE, self.metrics()),
+            "/metrics" => return metrics_response(headers, self.metrics()),
+            "/metrics/slis" => return metrics_response(headers, self.1.page()),
             _ => return not_found(),
         };
         response(StatusCode::OK, TEXT, text)
@@ -124,13 +129,7 @@ impl Status {
             }
         }
         drop(state);
-        let name = "rest_client_requests_total";
-        page.family(name, Kind::Counter, "Requests sent to the API server, by status code, method and host.");
-        for (sent, count) in client::requests_sent() {
-            page.sample(name, &[("code", &sent.code), ("host", &sent.host), ("method", &sent.method)], count);
-        }
-        page.process();
-        page.into_text()
+        client::metrics::finish(page)
     }
 }
 

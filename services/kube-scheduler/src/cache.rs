@@ -100,6 +100,10 @@ impl Cache {
         self.nodes.iter().filter(|info| info.exists)
     }
 
+    pub fn assigned_pods(&self) -> impl Iterator<Item = &Arc<Pod>> {
+        self.nodes.iter().flat_map(|info| &info.pods)
+    }
+
     pub fn num_assigned_pods(&self) -> usize {
         self.assigned.len()
     }

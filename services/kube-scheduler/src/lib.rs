@@ -29,6 +29,7 @@ mod queue;
 mod reference_tests;
 mod resize;
 mod resource;
+mod resource_metrics;
 mod scheduler;
 mod selectors;
 pub mod simulation;

@@ -1,13 +1,20 @@
 //! Metrics with upstream's names, in the text format that Prometheus reads.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use client::delegated_auth::server::Component;
 use daemon::metrics::{Histogram, Kind, Page};
 use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
 
+use crate::pod::Pod;
 use crate::queue::{History, PendingPods};
+use crate::resource_metrics;
+
+/// Asks the scheduling loop for the pods that it knows.
+pub type PodsRequest = oneshot::Sender<Vec<Arc<Pod>>>;
 
 /// Result of a scheduling attempt, with the values of the label `result`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +45,9 @@ struct State {
     /// Durations until binding, by number of attempts.
     sli: BTreeMap<String, Histogram>,
     attempts_per_pod: Option<Histogram>,
+    algorithm: Option<Histogram>,
+    /// `None` on a standby, and until the caches are synced.
+    pods_requests: Option<mpsc::Sender<PodsRequest>>,
     /// Counts by profile and plugin.
     rejections: BTreeMap<(String, &'static str), u64>,
     preemption_attempts: u64,
@@ -53,8 +63,19 @@ impl Component for Metrics {
         self.text()
     }
 
-    fn failing_check(&self) -> Option<&'static str> {
-        (!self.is_synced()).then_some("sched-handler-sync")
+    /// As upstream, the page of a standby is empty.
+    async fn resource_metrics(&self) -> Option<String> {
+        let requests = self.0.lock().pods_requests.clone();
+        let (request, answer) = oneshot::channel();
+        let pods = async {
+            requests?.send(request).await.ok()?;
+            answer.await.ok()
+        };
+        Some(resource_metrics::render(&pods.await.unwrap_or_default()))
+    }
+
+    fn readiness(&self) -> Option<(&'static str, bool)> {
+        Some(("sched-handler-sync", self.is_synced()))
     }
 }
 
@@ -66,6 +87,19 @@ impl Metrics {
 
     pub fn is_synced(&self) -> bool {
         self.0.lock().synced
+    }
+
+    /// Returns the requests of `/metrics/resources`, which the caller must answer from now on.
+    pub fn take_pods_requests(&self) -> mpsc::Receiver<PodsRequest> {
+        let (sender, receiver) = mpsc::channel(1);
+        self.0.lock().pods_requests = Some(sender);
+        receiver
+    }
+
+    /// Observes the search for a node, without preemption and binding.
+    pub fn observe_algorithm(&self, duration: Duration) {
+        let mut state = self.0.lock();
+        state.algorithm.get_or_insert_with(|| Histogram::exponential(0.001, 2.0, 15)).observe(duration.as_secs_f64());
     }
 
     /// Sets the gauges of queue and cache.
@@ -139,13 +173,13 @@ impl Metrics {
         page.single(name, Kind::Counter, "Attempts to preempt pods.", state.preemption_attempts);
         for (name, help, histogram) in [
             ("scheduler_pod_scheduling_attempts", "Attempts until a pod was bound.", &state.attempts_per_pod),
+            ("scheduler_scheduling_algorithm_duration_seconds", "Time to search for a node.", &state.algorithm),
             ("scheduler_preemption_victims", "Victims per preemption.", &state.victims),
         ] {
             page.family(name, Kind::Histogram, help);
             histogram.iter().for_each(|histogram| page.histogram(name, &[], histogram));
         }
-        page.process();
-        page.into_text()
+        client::metrics::finish(page)
     }
 }
 

@@ -96,6 +96,7 @@ pub struct Container {
 #[serde(default)]
 pub struct ResourceRequirements {
     pub requests: Map<String, Value>,
+    pub limits: Map<String, Value>,
 }
 
 /// A port of a container. Only those with a host port are kept.

@@ -174,6 +174,10 @@ impl SchedulingQueue {
         self.entries.get(uid).map(|entry| &entry.pod)
     }
 
+    pub fn pods(&self) -> impl Iterator<Item = &Arc<Pod>> {
+        self.entries.values().map(|entry| &entry.pod)
+    }
+
     pub fn history(&self, uid: &str) -> Option<History> {
         let entry = self.entries.get(uid)?;
         Some(History { attempts: entry.failed_attempts + 1, added: entry.added })

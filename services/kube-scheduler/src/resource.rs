@@ -101,14 +101,27 @@ fn effective_requests(spec: &PodSpec, with_defaults: bool) -> Resource {
         }
         resource
     };
+    let mut peak = of_pod(spec, read, &spec.resources.requests);
+    peak.merge(&Resource::read(&spec.overhead), i64::saturating_add);
+    peak
+}
+
+/// Computes the limits of a pod. The overhead is added only to resources that have a limit.
+pub fn limits(spec: &PodSpec) -> Resource {
+    let mut peak = of_pod(spec, |container| Resource::read(&container.resources.limits), &spec.resources.limits);
+    let add = |limit: i64, overhead| if limit == 0 { 0 } else { limit.saturating_add(overhead) };
+    peak.merge(&Resource::read(&spec.overhead), add);
+    peak
+}
+
+/// Aggregates the amounts of the containers, except for resources that have one at the level of the pod.
+fn of_pod(spec: &PodSpec, read: impl Fn(&Container) -> Resource, pod_level: &Map<String, Value>) -> Resource {
     let init = |container: &Container| InitContainer {
         amount: read(container),
         is_sidecar: &*container.restart_policy == "Always",
     };
-    let mut peak = aggregate(spec.init_containers.iter().map(init), spec.containers.iter().map(read));
-    let pod_level = Resource::read(&spec.resources.requests);
-    peak.merge(&pod_level, |sum, pod_level| if pod_level == 0 { sum } else { pod_level });
-    peak.merge(&Resource::read(&spec.overhead), i64::saturating_add);
+    let mut peak = aggregate(spec.init_containers.iter().map(init), spec.containers.iter().map(&read));
+    peak.merge(&Resource::read(pod_level), |sum, pod_level| if pod_level == 0 { sum } else { pod_level });
     peak
 }
 

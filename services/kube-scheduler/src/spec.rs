@@ -41,6 +41,8 @@ pub struct Spec {
     pub requests: Resource,
     /// Requests with defaults for containers that request no cpu or memory; only for scores.
     pub non_zero_requests: Resource,
+    /// Only for metrics.
+    pub limits: Resource,
     pub host_ports: Vec<HostPort>,
     pub images: Vec<Box<str>>,
     pub tolerations: Arc<[Toleration]>,
@@ -75,6 +77,7 @@ impl Spec {
             never_preempts: &*spec.preemption_policy == "Never",
             requests,
             non_zero_requests,
+            limits: resource::limits(spec),
             host_ports: host_ports(spec),
             images,
             preferred_node_affinity: read_preferred_node_affinity(spec),

@@ -27,6 +27,7 @@ mod log_format;
 mod log_links;
 mod log_rotation;
 mod machine_info;
+mod metrics;
 mod node_ip;
 mod node_shutdown;
 mod node_status;
@@ -191,8 +192,7 @@ fn build(
     let api = cri_api::Runtime::connect(cri_api::socket_path(&config.container_runtime_endpoint));
     let is_ipv6_first = node_ips.first().is_some_and(IpAddr::is_ipv6);
     let cri = runtime::Cri { api, calls: Arc::default(), exec_exits: Arc::default(), is_ipv6_first };
-    let mine = InformerParams { field_selector: format!("spec.nodeName={node_name}"), ..InformerParams::default() };
-    let own = InformerParams { field_selector: format!("metadata.name={node_name}"), ..InformerParams::default() };
+    let by = |field| InformerParams { field_selector: format!("{field}={node_name}"), ..InformerParams::default() };
     Ok(Shared {
         objects: objects::ObjectCache::new(client.clone(), wake.clone()),
         csi: Arc::new(volumes::csi::CsiManager::new(client.clone(), &node_name, &flags.root_dir, wake.clone())),
@@ -212,8 +212,8 @@ fn build(
             images::records::PullRecords::new(&flags.root_dir, images::access::VerificationPolicy::of(&config)),
         ),
         services: Informer::start(client.clone(), resource::SERVICES, InformerParams::default()),
-        pods: Informer::start(client.clone(), resource::PODS, mine),
-        node: Informer::start(client.clone(), resource::NODES, own),
+        pods: Informer::start(client.clone(), resource::PODS, by("spec.nodeName")),
+        node: Informer::start(client.clone(), resource::NODES, by("metadata.name")),
         node_labels: flags.node_labels.clone(),
         handlers: parking_lot::Mutex::default(),
         static_pods_read: AtomicBool::new(false),
@@ -224,6 +224,7 @@ fn build(
         status_manager: status::StatusManager::start(client.clone()),
         container_events: broadcast::channel(64).0,
         root: flags.root_dir.clone(),
+        kubeconfig: flags.kubeconfig.clone(),
         config,
         node_name,
         host_ips: node_ips.iter().map(ToString::to_string).collect(),
@@ -235,5 +236,6 @@ fn build(
         seats: runtime_seats::Seats::for_processors(std::thread::available_parallelism().map_or(1, usize::from)),
         ledger: allowance::Ledger::default(),
         probe_metrics: probe_metrics::ProbeMetrics::default(),
+        health_checks: client::metrics::HealthChecks::default(),
     })
 }

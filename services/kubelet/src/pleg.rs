@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
+use crate::metrics::{RELIST_DURATION, RELIST_INTERVAL};
 use crate::observed::labels;
 use crate::pod_workers::PodWorkers;
 use crate::runtime::ListEntry;
@@ -78,6 +79,7 @@ impl Pleg {
         let runtime = self.shared.cri.api.runtime.clone();
         let mut schedule = Schedule::new(Instant::now());
         let mut pause = Backoff::default();
+        let mut last_relist = None;
         let mut events = pin!(events(runtime.clone(), Duration::ZERO));
         loop {
             tokio::select! {
@@ -93,7 +95,12 @@ impl Pleg {
                     events.set(self::events(runtime.clone(), pause.next_delay()));
                 },
                 () = sleep_until(schedule.due) => {
+                    let start = std::time::Instant::now();
+                    if let Some(last) = last_relist.replace(start) {
+                        RELIST_INTERVAL.observe_since([], last);
+                    }
                     let settled = self.relist().await;
+                    RELIST_DURATION.observe_since([], start);
                     schedule.listed(Instant::now(), settled);
                 }
             }

@@ -39,6 +39,8 @@ pub struct Shared {
     pub host_ips: Vec<String>,
     /// The value of `--root-dir`.
     pub root: PathBuf,
+    /// The value of `--kubeconfig`.
+    pub kubeconfig: PathBuf,
     pub client: Client,
     /// The value of `--node-labels`.
     pub node_labels: Vec<String>,
@@ -76,6 +78,7 @@ pub struct Shared {
     /// `None` if `cgroupsPerQOS` is off.
     pub cgroups: Option<Cgroups>,
     pub probe_metrics: ProbeMetrics,
+    pub health_checks: client::metrics::HealthChecks,
 }
 
 impl Shared {

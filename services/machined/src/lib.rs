@@ -11,7 +11,7 @@
 //! |---|---|
 //! | `boot/` | the order of the start; unlocking, maintenance mode, sources of a first configuration |
 //! | `api/` | the machine API: authorization, and one file per RPC |
-//! | `status/` | health checks and the dashboard |
+//! | `status/` | health checks, metrics and the dashboard |
 //! | `subsystems/` | network, time, services and whatever else follows the configuration |
 //! | `upgrade/`, `images/` | system images and their trial boot; container images |
 //! | `storage/` | listing, backing up, restoring and moving the volumes of `local-storage` |

@@ -111,6 +111,7 @@ fn required_files_exist_with_correct_identity() {
         ("metal-controller-manager", "system:metal-controller-manager", ""),
         ("machined", "system:machined", ""),
         ("local-storage", "system:local-storage", ""),
+        ("telemetry", "system:telemetry", ""),
         ("kube-proxy", "system:kube-proxy:n1", "system:kube-proxy"),
         ("pod-network", "system:pod-network:n1", "system:pod-network"),
         ("cluster-dns", "system:cluster-dns:n1", "system:cluster-dns"),
@@ -192,7 +193,7 @@ fn every_service_of_the_role_gets_its_arguments() {
 fn arguments_of_the_service_table_are_rendered() {
     let files = all_files(&configuration());
     for (service, rest) in [
-        ("kube-scheduler", "--bind-address=127.0.0.1\n--leader-elect"),
+        ("kube-scheduler", "--bind-address=127.0.0.1\n--client-ca-file=/etc/kubernetes/pki/ca.crt\n--leader-elect"),
         ("kube-proxy", "--cluster-cidr=10.244.0.0/16\n--hostname-override=n1"),
         ("pod-network", "--node-name=n1\n--cluster-cidr=10.244.0.0/16\n--service-cluster-ip-range=10.96.0.0/12"),
         ("cluster-dns", "--cluster-domain=cluster.local\n--cluster-ip=10.96.0.10\n--resolv-conf=/run/resolv.conf"),

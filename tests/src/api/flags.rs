@@ -19,7 +19,8 @@ use crate::support::stack::Stack;
 pub const ARGUMENTS: &[&str] = &["--request-timeout=2s"];
 
 /// Flags of our programs that no machine configuration sets.
-const NO_SETTINGS: [&str; 4] = ["help", "check-config", "enable-gateway", "record-host-claims"];
+const NO_SETTINGS: [&str; 6] =
+    ["help", "check-config", "enable-gateway", "record-host-claims", "metrics-apis", "telemetry-api"];
 
 pub async fn run(stack: Stack) -> Result<()> {
     COMPONENTS.into_iter().try_for_each(own_parser)?;

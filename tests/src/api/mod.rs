@@ -27,6 +27,7 @@ mod responses;
 pub mod session;
 pub mod shell;
 mod surface;
+mod telemetry;
 mod terraform;
 mod twin;
 
@@ -118,6 +119,7 @@ const CHECKS: &[Check] = &[
     plain("replicas", Store::Corten, |stack| Box::pin(extension::replicas::run(stack))),
     plain("corpus", Store::Corten, |stack| Box::pin(extension::corpus::run(stack))),
     plain("aggregator", Store::Corten, |stack| Box::pin(aggregator::run(stack))),
+    plain("telemetry", Store::Corten, |stack| Box::pin(telemetry::run(stack))),
     plain("certificates", Store::Corten, |stack| Box::pin(certificates::run(stack))),
     plain("hostile", Store::Corten, |stack| Box::pin(hostile::run(stack))),
     Check {

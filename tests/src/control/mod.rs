@@ -12,6 +12,7 @@ mod script;
 mod snapshot;
 mod swapped;
 mod volumes;
+mod wire;
 
 use anyhow::Result;
 use futures_util::future::LocalBoxFuture;
@@ -30,6 +31,7 @@ const CHECKS: &[Check] = &[
     Check { name: "placement", run: |_| Box::pin(placement::run()) },
     Check { name: "swapped", run: |_| Box::pin(swapped::run()) },
     Check { name: "volumes", run: |_| Box::pin(volumes::run()) },
+    Check { name: "wire", run: |_| Box::pin(wire::run()) },
     Check { name: "idle", run: |_| Box::pin(idle::run()) },
 ];
 

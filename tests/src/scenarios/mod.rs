@@ -38,6 +38,7 @@ pub struct Scenario {
 const NO_DISKS: &str = "a node in namespaces has no disks";
 const MADE_DEVICES: &str = "its devices are files that this host changes";
 const SIGNALS: &str = "it signals the node's processes from this host";
+const CGROUPS: &str = "it reads the node's cgroups from this host";
 const NO_IPV6: &str = "this host reaches QEMU machines over IPv4 only";
 
 const fn everywhere(name: &'static str, run: Run) -> Scenario {
@@ -81,6 +82,11 @@ pub const SCENARIOS: &[Scenario] = &[
     namespace_only("dns", "its upstream servers listen on the bridge of the namespaces", network::dns::run),
     everywhere("pod_failures", pods::pod_failures::run),
     everywhere("controllers", cluster::controllers::run),
+    namespace_only("autoscaling", CGROUPS, operations::autoscaling::run),
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("autoscaling_long", CGROUPS, operations::autoscaling::long::run)
+    },
     everywhere("streams", pods::streams::run),
     everywhere("extension", cluster::extension::run),
     own_machine("extension_pair", "scenario pair does the same there", cluster::extension::on_two_machines),
@@ -190,6 +196,18 @@ pub const SCENARIOS: &[Scenario] = &[
         needs_cluster: false,
         ..namespace_only("site", "its servers listen on the bridge of the namespaces", operations::site::run)
     },
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("monitoring", "its servers listen on the namespaces' bridge", operations::monitoring::run)
+    },
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only(
+            "victoria_metrics",
+            "its client is on the bridge",
+            operations::monitoring::victoria_metrics::run,
+        )
+    },
     everywhere("tools", operations::tools::run),
     namespace_only("snapshots", "its S3 server listens on the bridge of the namespaces", cluster::snapshots::run),
     namespace_only("virtual_ip", "its client is a process on the bridge of the namespaces", cluster::virtual_ip::run),
@@ -254,4 +272,12 @@ pub const SCENARIOS: &[Scenario] = &[
 ];
 
 /// The ignored scenarios, which a run of all leaves out. Building NVIDIA's driver means accepting its licence.
-pub const ONLY_BY_NAME: &[&str] = &["all_tasks", "ipv6_first", "hostile_tenant_long", "nvidia_layer", "upgrade_from"];
+pub const ONLY_BY_NAME: &[&str] = &[
+    "all_tasks",
+    "autoscaling_long",
+    "ipv6_first",
+    "hostile_tenant_long",
+    "nvidia_layer",
+    "upgrade_from",
+    "victoria_metrics",
+];

@@ -5,7 +5,8 @@
 use super::Scenario;
 
 /// They have time limits of a few seconds, or load the host on purpose.
-const ALONE: &[&str] = &["apply", "load_balancer", "pair", "virtual_ip", "hostile_tenant", "hostile_tenant_long"];
+const ALONE: &[&str] =
+    &["apply", "load_balancer", "pair", "virtual_ip", "hostile_tenant", "hostile_tenant_long", "autoscaling_long"];
 
 /// About three minutes' worth, so that the partitions end together. None relies on the shared cluster's name.
 const EXTRA: &[&str] =

@@ -19,3 +19,4 @@ pub mod seaweedfs;
 pub mod shapes;
 pub mod stack;
 pub mod volumes;
+pub mod wire;

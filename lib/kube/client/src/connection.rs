@@ -1,10 +1,9 @@
 //! The pooled HTTPS connection behind a client.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use daemon::Reloading;
@@ -20,29 +19,13 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::error::Error;
 use crate::kubeconfig::{self, Access};
+use crate::metrics;
 
 /// Interval and timeout of the HTTP/2 pings that detect a dead connection under open requests or watches.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The requests and watches on one connection. Beyond the server's limit of 1,000, hyper would make further ones wait.
 const STREAMS_MAX: usize = 500;
-
-static REQUESTS: Mutex<BTreeMap<RequestLabels, u64>> = Mutex::new(BTreeMap::new());
-
-/// The labels of client-go's metric `rest_client_requests_total`.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct RequestLabels {
-    /// The HTTP status code, or `<error>` if there was no response.
-    pub code: String,
-    /// Host and port of the server.
-    pub host: String,
-    pub method: String,
-}
-
-/// Counts the requests that this process has sent to API servers.
-pub fn requests_sent() -> BTreeMap<RequestLabels, u64> {
-    REQUESTS.lock().clone()
-}
 
 /// A server and the credentials for it.
 #[derive(Debug)]
@@ -174,18 +157,13 @@ impl Connection {
         let bytes = body.map(|(_, bytes)| bytes).unwrap_or_default();
         let request = builder.body(Full::new(bytes)).map_err(|e| Error::Request(e.to_string()))?;
         let stream = self.pool().reserve_stream()?;
+        let started = Instant::now();
         let response = stream.request(request).await.map(|mut response| {
             response.extensions_mut().insert(stream);
             response
         });
-        let labels = RequestLabels {
-            code: response
-                .as_ref()
-                .map_or_else(|_| "<error>".to_owned(), |response| response.status().as_str().to_owned()),
-            host: self.server.trim_start_matches("https://").to_owned(),
-            method: method.to_string(),
-        };
-        *REQUESTS.lock().entry(labels).or_default() += 1;
+        let code = response.as_ref().ok().map(Response::status);
+        metrics::observe_request(self.server.trim_start_matches("https://"), &method, code, started.elapsed());
         response.map_err(|error| Error::Connection { server: self.server.clone(), reason: with_causes(&error) })
     }
 }

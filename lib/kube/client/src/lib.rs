@@ -17,6 +17,7 @@ mod informer;
 mod kubeconfig;
 pub mod leader;
 mod list_watch;
+pub mod metrics;
 mod nulls;
 mod params;
 mod requests;
@@ -24,7 +25,6 @@ pub mod resource;
 mod watch;
 pub mod workqueue;
 
-pub use connection::{RequestLabels, requests_sent};
 pub use error::{Error, Status};
 pub use events::{EventQueue, EventRecorder};
 pub use informer::{Change, Changes, Informer, InformerParams};

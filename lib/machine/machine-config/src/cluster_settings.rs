@@ -50,7 +50,7 @@ fn leaves(path: &str, value: &Value) -> Vec<(String, String)> {
         Value::Null => return Vec::new(),
         Value::Array(items) if items.is_empty() => return Vec::new(),
         // The switches of services, such as `cluster.dns.disabled`, are false by default.
-        Value::Bool(false) if matches!(path.splitn(3, '.').last(), Some("disabled" | "enabled")) => return Vec::new(),
+        Value::Bool(false) if is_switch(path) => return Vec::new(),
         Value::Bool(true) if path == "cluster.storage.snapshotController" => return Vec::new(),
         Value::String(text) => text.clone(),
         other => {
@@ -60,6 +60,11 @@ fn leaves(path: &str, value: &Value) -> Vec<(String, String)> {
         }
     };
     vec![(path.to_owned(), text)]
+}
+
+fn is_switch(path: &str) -> bool {
+    let depth = if covers("cluster.telemetry", path) { 4 } else { 3 };
+    matches!(path.splitn(depth, '.').last(), Some("disabled" | "enabled"))
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use crate::install::Install;
 use crate::settings::Settings;
 use crate::snapshots::Snapshots;
 use crate::storage::Storage;
+use crate::telemetry::Telemetry;
 use crate::values::Endpoint;
 use crate::virtual_ip::VirtualIp;
 use crate::volumes::Volume;
@@ -165,6 +166,8 @@ pub struct Cluster {
     pub virtual_ip: Option<VirtualIp>,
     pub snapshots: Option<Snapshots>,
     pub storage: Storage,
+    /// `None` if it is switched off.
+    pub telemetry: Option<Telemetry>,
 }
 
 /// A named set of addresses.

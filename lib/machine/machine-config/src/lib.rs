@@ -24,6 +24,7 @@ mod secrets;
 mod settings;
 mod snapshots;
 mod storage;
+mod telemetry;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -48,8 +49,8 @@ pub use reference::{json_schema, reference};
 pub use rotation::{RotationPhase, pem_bundle};
 pub use secrets::Secrets;
 pub use settings::{
-    ClientIdentity, Credentials, HostPort, Kernel, KernelArgs, Layer, LogDestination, Mirror, MirrorEndpoint, Module,
-    Registries, Registry, RegistryTls, Settings, Time, Transport, Watchdog,
+    ClientIdentity, Credentials, HostPort, Kernel, KernelArgs, Layer, Mirror, MirrorEndpoint, Module, Registries,
+    Registry, RegistryTls, Settings, Time, Watchdog,
 };
 pub use snapshots::Snapshots;
 pub use storage::Storage;

@@ -16,6 +16,7 @@ use crate::reader::{Field, Map};
 use crate::settings;
 use crate::snapshots;
 use crate::storage;
+use crate::telemetry::{self, Telemetry};
 use crate::values::{self, Invalid};
 use crate::virtual_ip;
 use crate::volumes;
@@ -208,6 +209,9 @@ fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<
     let virtual_ip = map.optional("virtualIP").and_then(|f| virtual_ip::read(&f, &own_addresses));
     let snapshots = map.optional("snapshots").map_or_else(snapshots::by_default, |f| snapshots::read(&f, volumes));
     let storage = map.optional("storage").map(|f| storage::read(f.map())).unwrap_or_default();
+    let ships_logs = machine.is_some_and(|own| !own.settings.log_destinations.is_empty());
+    let telemetry =
+        map.optional("telemetry").map_or(Some(Telemetry::default()), |f| telemetry::read(f.map(), ships_logs));
     map.finish();
     let (ca_cert, cluster_ca) = ca?;
     let cluster_network::Network { pod_subnets, service_subnets, dns_domain, cni } = network?;
@@ -229,6 +233,7 @@ fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<
         virtual_ip,
         snapshots,
         storage,
+        telemetry,
     };
     Some((
         cluster,

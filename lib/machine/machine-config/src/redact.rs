@@ -12,6 +12,8 @@ pub const REDACTED: &str = "REDACTED";
 
 /// Endings of the names of secret fields, in lower case.
 const SECRET_ENDINGS: [&str; 5] = ["key", "token", "password", "passphrase", "secret"];
+/// Fields in which everything is secret. The URL of a webhook is often all that it takes to call it.
+const SECRET_SECTIONS: [&str; 2] = ["headers", "webhooks"];
 
 #[derive(Debug)]
 pub struct Redacted {
@@ -36,13 +38,25 @@ pub(crate) fn redact(value: &mut Value, is_secret: bool, secrets: &mut Vec<Strin
         Value::Object(fields) => {
             for (name, field) in fields {
                 let name = name.to_lowercase();
-                redact(field, SECRET_ENDINGS.iter().any(|ending| name.ends_with(ending)), secrets);
+                if SECRET_SECTIONS.contains(&name.as_str()) {
+                    redact_all(field, secrets);
+                } else {
+                    redact(field, SECRET_ENDINGS.iter().any(|ending| name.ends_with(ending)), secrets);
+                }
             }
         }
         Value::Array(items) => items.iter_mut().for_each(|item| redact(item, is_secret, secrets)),
         Value::String(text) if is_secret => secrets.push(std::mem::replace(text, REDACTED.to_owned())),
         Value::Number(_) if is_secret => secrets.push(std::mem::replace(value, REDACTED.into()).to_string()),
         _ => {}
+    }
+}
+
+fn redact_all(value: &mut Value, secrets: &mut Vec<String>) {
+    match value {
+        Value::Object(fields) => fields.values_mut().for_each(|field| redact_all(field, secrets)),
+        Value::Array(items) => items.iter_mut().for_each(|item| redact_all(item, secrets)),
+        _ => redact(value, true, secrets),
     }
 }
 

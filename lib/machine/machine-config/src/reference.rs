@@ -11,6 +11,7 @@ mod schema;
 mod settings;
 mod snapshots;
 mod storage;
+mod telemetry;
 mod virtual_ip;
 mod volumes;
 #[cfg(test)]
@@ -143,7 +144,7 @@ const SECTIONS: &[(&str, &str, &[Row])] = &[
     ("Sizes of services", "See [sizing](sizing.md).", settings::SIZING),
     ("The watchdog", "With this section, the machine is reset if its kernel or machined hangs.", settings::WATCHDOG),
     ("Upgrades", "See [upgrading](upgrading.md).", settings::UPGRADE),
-    ("Log destinations", "See [operations](operations.md#sending-logs-to-a-server).", settings::LOGGING),
+    ("Log destinations", "See [operations](operations.md#sending-logs-to-a-server).", telemetry::LOGGING),
     ("The cluster", "These fields are the same on all machines of a cluster.", CLUSTER),
     ("The cluster's network", cluster_network::ABOUT, cluster_network::ROWS),
     (
@@ -154,6 +155,7 @@ const SECTIONS: &[(&str, &str, &[Row])] = &[
     ("The virtual IP", virtual_ip::ABOUT, virtual_ip::ROWS),
     ("Scheduled snapshots", snapshots::ABOUT, snapshots::ROWS),
     ("Storage", storage::ABOUT, storage::ROWS),
+    ("Metrics, alerts and logs", telemetry::ABOUT, telemetry::ROWS),
 ];
 
 const PEM: &str = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURS0tLS0tCg==";

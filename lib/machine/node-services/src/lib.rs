@@ -58,6 +58,8 @@ pub struct Spec {
     /// Issues `/etc/kubernetes/NAME.conf` for the user `system:NAME` on control-plane machines.
     pub control_plane_client: bool,
     pub args: Args,
+    /// Variables for what a packaged program has no flags for.
+    pub environment: &'static [(&'static str, &'static str)],
 }
 
 impl Spec {
@@ -84,6 +86,7 @@ impl Spec {
             node_client: None,
             control_plane_client: false,
             args: Args::None,
+            environment: &[],
         }
     }
 
@@ -111,14 +114,17 @@ pub enum Switch {
     LoadBalancer,
     Devices,
     Storage,
+    Telemetry,
     Gateway,
     /// On from the moment that the layer `storage`, which has the program, is mounted.
     StorageLayer,
+    /// On while the configuration asks for it and the layer that has the program is mounted.
+    VictoriaMetrics,
 }
 
 impl Switch {
     pub fn is_on_by_default(self) -> bool {
-        !matches!(self, Switch::Gateway | Switch::StorageLayer)
+        !matches!(self, Switch::Gateway | Switch::StorageLayer | Switch::VictoriaMetrics)
     }
 }
 

@@ -11,6 +11,8 @@ use crate::{Arg, Args, Capability, NodeClient, PolicyRule, Privileges, Spec, Swi
 
 /// Makes the OOM killer pick the control plane before the services that keep pods running.
 const CONTROL_PLANE_OOM_SCORE: i32 = -997;
+/// Makes it pick the services that only watch before all others. Guaranteed pods have -997.
+const OBSERVER_OOM_SCORE: i32 = -500;
 
 const fn control_plane(name: &'static str) -> Spec {
     Spec {
@@ -87,6 +89,15 @@ const LOCAL_STORAGE: &[Capability] = &[
     Capability::NetBindService,
     // Growing ext4.
     Capability::SysResource,
+];
+
+const TELEMETRY: &[Capability] = &[
+    // The logs of pods, whatever their owners.
+    Capability::DacOverride,
+    Capability::DacReadSearch,
+    Capability::Fowner,
+    // The kernel log.
+    Capability::Syslog,
 ];
 
 const ISCSID: &[Capability] = &[
@@ -317,5 +328,35 @@ pub const SERVICES: &[Spec] = &[
         switch: Some(Switch::StorageLayer),
         outlives: &["kubelet", "containerd"],
         ..Spec::new("iscsid")
+    },
+    Spec {
+        is_mostly_idle: true,
+        // Nothing waits for it.
+        cpu_weight: 50,
+        oom_score_adj: OBSERVER_OOM_SCORE,
+        privileges: Privileges::Only(TELEMETRY),
+        // On control planes it also sends the alerts of the whole cluster.
+        control_plane_client: true,
+        args: Args::Computed,
+        switch: Some(Switch::Telemetry),
+        // For the last lines of the pods.
+        outlives: &["kubelet"],
+        ..Spec::new("telemetry")
+    },
+    Spec {
+        is_applet: false,
+        target: Target::ControlPlane,
+        cpu_weight: 50,
+        oom_score_adj: OBSERVER_OOM_SCORE,
+        args: Args::Computed,
+        environment: &[
+            // Each processor that Go uses has buffers of its own. Together these nearly halve its memory.
+            ("GOMAXPROCS", "1"),
+            ("GOGC", "20"),
+            // The dynamic linker expands `$LIB`. The image's link to libzstd leads into the layer `storage`.
+            ("LD_LIBRARY_PATH", "/run/corten/layers/victoria-metrics/usr/$LIB"),
+        ],
+        switch: Some(Switch::VictoriaMetrics),
+        ..Spec::new("victoria-metrics")
     },
 ];

@@ -1,11 +1,14 @@
 //! A small HTTP server for health checks and metrics.
 
 use std::convert::Infallible;
+use std::io::Write as _;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderValue, Request, Response, StatusCode, header};
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -32,8 +35,43 @@ pub fn response(status: StatusCode, content_type: &'static str, body: String) ->
     response
 }
 
-/// Serves requests by path until the future is dropped. Retries if the address cannot be bound.
-pub async fn serve(address: SocketAddr, handler: impl Fn(&str) -> HttpResponse + Clone + Send + Sync + 'static) {
+/// Answers a request for a page of metrics, compressed if the request accepts gzip.
+pub fn metrics_response(request_headers: &HeaderMap, page: String) -> HttpResponse {
+    let compressed = accepts_gzip(request_headers).then(|| gzip(page.as_bytes()).ok()).flatten();
+    let mut response = response(StatusCode::OK, CONTENT_TYPE, page);
+    response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
+    if let Some(compressed) = compressed {
+        *response.body_mut() = Full::new(Bytes::from(compressed));
+        response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    }
+    response
+}
+
+/// Returns true if `Accept-Encoding` names gzip with a weight above zero.
+pub fn accepts_gzip(request_headers: &HeaderMap) -> bool {
+    let lists = request_headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
+    lists.flat_map(|list| list.split(',')).any(|clause| {
+        let mut parts = clause.split(';').map(str::trim);
+        parts.next().is_some_and(|coding| coding.eq_ignore_ascii_case("gzip"))
+            && parts.filter_map(|part| part.strip_prefix("q=")?.parse::<f32>().ok()).all(|weight| weight > 0.0)
+    })
+}
+
+/// Compresses for speed rather than size.
+///
+/// # Errors
+/// The encoder fails.
+pub fn gzip(body: &[u8]) -> std::io::Result<Vec<u8>> {
+    let mut encoder = GzEncoder::new(Vec::with_capacity(body.len() / 8), Compression::fast());
+    encoder.write_all(body)?;
+    encoder.finish()
+}
+
+/// Serves requests by path and headers until the future is dropped. Retries if the address cannot be bound.
+pub async fn serve(
+    address: SocketAddr,
+    handler: impl Fn(&str, &HeaderMap) -> HttpResponse + Clone + Send + Sync + 'static,
+) {
     let mut backoff = Backoff::default();
     let listener = loop {
         match TcpListener::bind(address).await {
@@ -47,7 +85,10 @@ pub async fn serve(address: SocketAddr, handler: impl Fn(&str) -> HttpResponse +
 }
 
 /// Like [`serve`], on a port that is bound already.
-pub async fn serve_on(listener: TcpListener, handler: impl Fn(&str) -> HttpResponse + Clone + Send + Sync + 'static) {
+pub async fn serve_on(
+    listener: TcpListener,
+    handler: impl Fn(&str, &HeaderMap) -> HttpResponse + Clone + Send + Sync + 'static,
+) {
     let listener = Listener::pooled(listener);
     let mut connections = JoinSet::new();
     loop {
@@ -59,17 +100,17 @@ pub async fn serve_on(listener: TcpListener, handler: impl Fn(&str) -> HttpRespo
 
 /// Serves `/metrics`, and nothing else, until the future is dropped.
 pub async fn serve_metrics(address: SocketAddr, page: impl Fn() -> String + Clone + Send + Sync + 'static) {
-    let handler = move |path: &str| match path {
-        "/metrics" => response(StatusCode::OK, CONTENT_TYPE, page()),
+    let handler = move |path: &str, headers: &HeaderMap| match path {
+        "/metrics" => metrics_response(headers, page()),
         _ => response(StatusCode::NOT_FOUND, CONTENT_TYPE, String::new()),
     };
     serve(address, handler).await;
 }
 
-async fn serve_connection(stream: Socket, handler: impl Fn(&str) -> HttpResponse) {
+async fn serve_connection(stream: Socket, handler: impl Fn(&str, &HeaderMap) -> HttpResponse) {
     let pass = stream.pass();
     let service = service_fn(|request: Request<Incoming>| {
-        let mut response = handler(request.uri().path());
+        let mut response = handler(request.uri().path(), request.headers());
         if pass.is_half_spent() {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
@@ -79,4 +120,38 @@ async fn serve_connection(stream: Socket, handler: impl Fn(&str) -> HttpResponse
     let server = server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     // Client disconnects are not worth logging.
     let _ = server.serve_connection(TokioIo::new(stream), service).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+
+    use http_body_util::BodyExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn metrics_are_compressed_only_if_accepted() {
+        for (accepted, is_compressed) in [
+            ("", false),
+            ("identity", false),
+            ("gzip", true),
+            ("zstd, GZIP;q=0.5", true),
+            ("gzip; q=0.000", false),
+            ("x-gzipped", false),
+        ] {
+            let headers = HeaderMap::from_iter([(header::ACCEPT_ENCODING, HeaderValue::from_static(accepted))]);
+            let (head, body) = metrics_response(&headers, "a 1\n".to_owned()).into_parts();
+            assert_eq!(head.headers[header::CONTENT_TYPE], CONTENT_TYPE);
+            assert_eq!(head.headers.contains_key(header::CONTENT_ENCODING), is_compressed, "{accepted}");
+            let body = body.collect().await.unwrap().to_bytes();
+            let mut text = Vec::new();
+            if is_compressed {
+                flate2::read::GzDecoder::new(&*body).read_to_end(&mut text).unwrap();
+            } else {
+                text.extend(body);
+            }
+            assert_eq!(text, b"a 1\n", "{accepted}");
+        }
+    }
 }

@@ -96,27 +96,33 @@ impl Page {
 
     /// Adds the standard `process_*` metrics from /proc, omitting those that cannot be read.
     pub fn process(&mut self) {
-        let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let stat = read("/proc/self/stat");
         let status = read("/proc/self/status");
         let limits = read("/proc/self/limits");
         let kib = |key: &str| Some(field(&status, key)?.strip_suffix(" kB")?.trim().parse::<f64>().ok()? * 1024.0);
-        let booted = field(&read("/proc/stat"), "btime").and_then(|text| text.parse::<f64>().ok());
         let files = std::fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as f64);
         let most = field(&limits, "Max open files").and_then(|text| text.split_whitespace().next()?.parse().ok());
         let cpu = ticks(&stat, 14).zip(ticks(&stat, 15)).map(|(user, system)| user + system);
-        let started = booted.zip(ticks(&stat, 22)).map(|(booted, since)| booted + since);
         for (name, kind, help, value) in [
             ("process_cpu_seconds_total", Kind::Counter, "CPU time in user and system mode.", cpu),
             ("process_max_fds", Kind::Gauge, "Limit on open file descriptors.", most),
             ("process_open_fds", Kind::Gauge, "Open file descriptors.", files),
             ("process_resident_memory_bytes", Kind::Gauge, "Resident memory.", kib("VmRSS:")),
-            ("process_start_time_seconds", Kind::Gauge, "Unix time at which the process started.", started),
             ("process_virtual_memory_bytes", Kind::Gauge, "Virtual memory.", kib("VmSize:")),
         ] {
             if let Some(value) = value {
                 self.single(name, kind, help, value);
             }
+        }
+        self.process_start_time();
+    }
+
+    /// Adds `process_start_time_seconds` alone, which tells a scraper since when the page's counters count.
+    pub fn process_start_time(&mut self) {
+        let booted = field(&read("/proc/stat"), "btime").and_then(|text| text.parse::<f64>().ok());
+        if let Some((booted, since)) = booted.zip(ticks(&read("/proc/self/stat"), 22)) {
+            let help = "Unix time at which the process started.";
+            self.single("process_start_time_seconds", Kind::Gauge, help, booted + since);
         }
     }
 
@@ -136,6 +142,10 @@ pub fn number(value: f64) -> String {
         }
         _ => value.to_string(),
     }
+}
+
+fn read(path: &str) -> String {
+    std::fs::read_to_string(path).unwrap_or_default()
 }
 
 /// Returns the rest of the first line that starts with `key`.

@@ -64,13 +64,41 @@ pub fn discipline(correction: &Correction) -> Result<()> {
     })
 }
 
+/// What the kernel knows about the accuracy of the system clock.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Accuracy {
+    pub is_synchronized: bool,
+    /// What remains to be slewed.
+    pub offset_seconds: f64,
+    /// Grows between corrections, up to 16 seconds.
+    pub max_error_seconds: f64,
+}
+
+/// Reads the state of the kernel's phase-locked loop, which needs no capability.
+///
+/// # Errors
+/// A seccomp filter forbids the call.
+pub fn accuracy() -> Result<Accuracy> {
+    let (state, timex) = adjtimex(|_| {})?;
+    let unit = if timex.status & libc::STA_NANO == 0 { 1e6 } else { 1e9 };
+    Ok(Accuracy {
+        is_synchronized: state != libc::TIME_ERROR,
+        offset_seconds: timex.offset as f64 / unit,
+        max_error_seconds: timex.maxerror as f64 / 1e6,
+    })
+}
+
 fn adjust(fill: impl FnOnce(&mut libc::timex)) -> Result<()> {
+    adjtimex(fill).map(drop)
+}
+
+fn adjtimex(fill: impl FnOnce(&mut libc::timex)) -> Result<(libc::c_int, libc::timex)> {
     // SAFETY: the structure consists of integers, for which zero is valid.
     let mut timex: libc::timex = unsafe { std::mem::zeroed() };
     fill(&mut timex);
     // SAFETY: the pointer is valid during the call, which does not keep it.
     match unsafe { libc::adjtimex(&raw mut timex) } {
         -1 => Err(Error::last("adjtimex", "CLOCK_REALTIME")),
-        _ => Ok(()),
+        state => Ok((state, timex)),
     }
 }

@@ -28,6 +28,7 @@ pub mod packet;
 pub mod path_fd;
 pub mod process;
 pub mod quota;
+pub mod smart;
 pub mod swap;
 pub mod sysctl;
 pub mod watchdog;

@@ -1,5 +1,6 @@
 //! One module per subcommand.
 
+pub(crate) mod alerts;
 pub(crate) mod apply_config;
 pub(crate) mod boot_report;
 pub(crate) mod bootstrap;

@@ -11,8 +11,8 @@ use machine_api::v1::{Data, DmesgRequest, GetConfigRequest, LogsRequest, Mode, V
 use machine_config::{Document, REDACTED};
 use tonic::{Response, Status, Streaming};
 
+use super::{alerts, devices, layers, services, time, version, volumes};
 use super::{boot_report, create_new_secret, disks, events, health, images, links, memory, mounts, netstat, processes};
-use super::{devices, layers, services, time, version, volumes};
 use crate::Global;
 use crate::connect::Client;
 use crate::machines::{Machines, is_not_found};
@@ -92,6 +92,7 @@ async fn collect(bundle: &Bundle, folder: &str, client: &Client) -> anyhow::Resu
     bundle.add(&at("netstat.txt"), table(netstat::HEADING, netstat::rows(c(), false))).await?;
     bundle.add(&at("processes.txt"), table(processes::HEADING, processes::rows(c()))).await?;
     bundle.add(&at("health.txt"), table(health::HEADING, health::rows(c()))).await?;
+    bundle.add(&at("alerts.txt"), table(alerts::HEADING, alerts::rows(c()))).await?;
     bundle.add(&at("time.txt"), table(time::HEADING, time::rows(c()))).await?;
     bundle.add(&at("images.txt"), table(images::HEADING, images::rows(c()))).await?;
     bundle.add(&at("volumes.txt"), table(volumes::HEADING, volumes::rows(c()))).await?;

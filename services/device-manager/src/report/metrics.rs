@@ -46,8 +46,7 @@ fn page(devices: &[DeviceStatus]) -> String {
             page.sample(name, &labels, value);
         }
     }
-    page.process();
-    page.into_text()
+    client::metrics::finish(page)
 }
 
 #[cfg(test)]

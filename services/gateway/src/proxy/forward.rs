@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use daemon::http::{accepts_gzip, gzip};
 use daemon::task;
 use http::header::{CONTENT_TYPE, EXPECT, HOST, LOCATION, UPGRADE};
 use http::request::Parts;
@@ -47,13 +48,12 @@ pub async fn handle(
     // A request keeps only its route. A few slow ones could otherwise keep as many whole tables alive.
     let found = match_route(client, &client.bound.port(), &mut head);
     let is_grpc = head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
-    let mut source = "";
+    let counted = client.shared.metrics.count_request(found.as_ref().map_or("", |route| &route.rule.source));
     let mut deadline = None;
     let mut added = None;
     let outcome = match found {
         Err((status, text)) => Err((status, text.into())),
         Ok(ref route) => {
-            source = &route.rule.source;
             if let Some(timeout) = route.rule.timeout {
                 upload.watchdog.enter(Phase::for_request_timeout(timeout));
                 deadline = (!timeout.is_zero()).then(|| Box::pin(tokio::time::sleep(timeout)));
@@ -73,7 +73,9 @@ pub async fn handle(
         }
     };
     let status = outcome.as_ref().map_or_else(|(status, _)| *status, Response::status);
-    client.shared.metrics.count(source, status, started.elapsed());
+    if let Some(counted) = counted {
+        counted.count_response(status, started.elapsed());
+    }
     let mut response = outcome.unwrap_or_else(|rejection| {
         deadline = None;
         upload.watchdog.enter(Phase::Busy);
@@ -266,11 +268,15 @@ fn metrics(client: &Client, head: &Parts) -> Response<BodySource> {
     if head.uri.path() != "/metrics" {
         return error_response(&(StatusCode::NOT_FOUND, "only /metrics is served here".into()), false);
     }
-    plain(
-        StatusCode::OK,
-        daemon::metrics::CONTENT_TYPE,
-        client.shared.metrics.page(client.shared.connections.len(), client.shared.ledger.shed.load(Ordering::Relaxed)),
-    )
+    let shared = &client.shared;
+    let page = shared.metrics.page(shared.connections.len(), shared.ledger.shed.load(Ordering::Relaxed));
+    let compressed = accepts_gzip(&head.headers).then(|| gzip(page.as_bytes()).ok()).flatten();
+    let mut response = plain(StatusCode::OK, daemon::metrics::CONTENT_TYPE, page);
+    if let Some(compressed) = compressed {
+        *response.body_mut() = BodySource::Whole(compressed.into());
+        response.headers_mut().insert(http::header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    }
+    response
 }
 
 fn plain(status: StatusCode, content_type: &'static str, text: String) -> Response<BodySource> {

@@ -10,14 +10,29 @@ use http::StatusCode;
 use parking_lot::{Mutex, RwLock};
 
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
+/// The kinds of sources that take HTTP requests.
+const KINDS: [&str; 3] = ["Ingress", "HTTPRoute", "GRPCRoute"];
 
-/// The counts for each of [`CLASSES`], and the durations.
-type Requests = ([u64; 5], Histogram);
+/// The figures of one Ingress or route.
+pub struct RouteMetrics {
+    /// Counted on arrival, so that an autoscaler also sees the requests that an overloaded backend never answers.
+    arrived: AtomicU64,
+    /// The counts for each of [`CLASSES`], and the durations.
+    answered: Mutex<([u64; 5], Histogram)>,
+}
+
+impl RouteMetrics {
+    pub fn count_response(&self, status: StatusCode, elapsed: Duration) {
+        let (classes, durations) = &mut *self.answered.lock();
+        classes[usize::from(status.as_u16() / 100 - 1).min(4)] += 1;
+        durations.observe(elapsed.as_secs_f64());
+    }
+}
 
 #[derive(Default)]
 pub struct Metrics {
-    /// By the source of the rule, which is empty for requests that match none.
-    routes: RwLock<BTreeMap<Arc<str>, Mutex<Requests>>>,
+    /// By the source of the rule, `KIND/NAMESPACE/NAME`, which is empty for requests that match none.
+    routes: RwLock<BTreeMap<Arc<str>, Arc<RouteMetrics>>>,
     pub refused: AtomicU64,
 }
 
@@ -27,24 +42,36 @@ impl Metrics {
         let mut routes = self.routes.write();
         routes.retain(|source, _| source.is_empty() || sources.contains(source));
         for source in sources.iter().cloned().chain(["".into()]) {
-            routes.entry(source).or_insert_with(|| Mutex::new(([0; 5], Histogram::exponential(0.001, 4.0, 8))));
+            routes.entry(source).or_insert_with(|| {
+                let answered = Mutex::new(([0; 5], Histogram::exponential(0.001, 4.0, 8)));
+                Arc::new(RouteMetrics { arrived: AtomicU64::new(0), answered })
+            });
         }
     }
 
-    pub fn count(&self, source: &str, status: StatusCode, elapsed: Duration) {
-        if let Some(requests) = self.routes.read().get(source) {
-            let (classes, durations) = &mut *requests.lock();
-            classes[usize::from(status.as_u16() / 100 - 1).min(4)] += 1;
-            durations.observe(elapsed.as_secs_f64());
-        }
+    /// Counts a request, and returns where to count its response. `None` if the source is gone.
+    pub fn count_request(&self, source: &str) -> Option<Arc<RouteMetrics>> {
+        let route = Arc::clone(self.routes.read().get(source)?);
+        route.arrived.fetch_add(1, Ordering::Relaxed);
+        Some(route)
     }
 
     pub fn page(&self, connections: usize, shed: u64) -> String {
-        let routes: Vec<_> =
-            self.routes.read().iter().map(|(route, requests)| (Arc::clone(route), requests.lock().clone())).collect();
+        let all = self.routes.read().clone();
         let mut page = Page::default();
+        let family = "gateway_route_requests_total";
+        page.family(family, Kind::Counter, "Requests that have arrived for an Ingress or a route.");
+        for (source, route) in &all {
+            if let [kind, namespace, name] = source.split('/').collect::<Vec<_>>()[..]
+                && KINDS.contains(&kind)
+            {
+                let labels = [("kind", kind), ("name", name), ("namespace", namespace)];
+                page.sample(family, &labels, route.arrived.load(Ordering::Relaxed));
+            }
+        }
+        let routes: Vec<_> = all.iter().map(|(source, route)| (source, route.answered.lock().clone())).collect();
         let name = "gateway_requests_total";
-        page.family(name, Kind::Counter, "Requests, by route and class of status.");
+        page.family(name, Kind::Counter, "Answered requests, by route and class of status.");
         for (route, (classes, _)) in &routes {
             for (class, count) in CLASSES.iter().zip(classes).filter(|(_, count)| **count > 0) {
                 page.sample(name, &[("route", route), ("code", class)], count);
@@ -64,7 +91,29 @@ impl Metrics {
             "Connections that were closed to make room.",
             shed,
         );
-        page.process();
-        page.into_text()
+        client::metrics::finish(page)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_route_is_counted_from_zero_for_as_long_as_it_exists() {
+        let metrics = Metrics::default();
+        let series = || -> Vec<String> {
+            let page = metrics.page(0, 0);
+            page.lines().filter_map(|line| Some(line.strip_prefix("gateway_route_requests_total")?.into())).collect()
+        };
+        metrics.retain(&["GRPCRoute/n/idle", "Ingress/n/busy", "TLSRoute/n/opaque"].map(Arc::from).into());
+        for source in ["Ingress/n/busy", "Ingress/n/busy", ""] {
+            assert!(metrics.count_request(source).is_some());
+        }
+        let busy = r#"{kind="Ingress",name="busy",namespace="n"} 2"#;
+        assert_eq!(series(), [r#"{kind="GRPCRoute",name="idle",namespace="n"} 0"#, busy]);
+        metrics.retain(&["Ingress/n/busy".into()].into());
+        assert!(metrics.count_request("GRPCRoute/n/idle").is_none());
+        assert_eq!(series(), [busy]);
     }
 }

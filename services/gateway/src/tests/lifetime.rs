@@ -130,9 +130,10 @@ async fn one_client_cannot_take_all_connections() {
     };
     assert_has(&other(rig.address("edge/web", 80).unwrap(), "/").await, &["200 OK"]);
     let counted = r#"gateway_requests_total{route="HTTPRoute/edge/only",code="2xx"} 1"#;
+    let arrived = r#"gateway_route_requests_total{kind="HTTPRoute",name="only",namespace="edge"} 1"#;
     assert_has(
         &other((rig.ip, METRICS_PORT).into(), "/metrics").await,
-        &[counted, "gateway_connections_refused_total 1"],
+        &[counted, arrived, "gateway_connections_refused_total 1"],
     );
 }
 

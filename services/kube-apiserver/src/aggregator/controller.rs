@@ -4,6 +4,7 @@
 use super::availability::Verdict;
 use super::monitor::{Monitor, record};
 use super::{Aggregator, ApiService, Server};
+use crate::change_queue::ChangeQueue;
 use crate::config::Config;
 use crate::storage::Storage;
 use api_resources::discovery::{Priority, Registration};
@@ -11,7 +12,6 @@ use api_resources::errors::ApiError;
 use api_resources::resource::Resource;
 use apimachinery::meta;
 use apimachinery::tree::{int_at, str_at};
-use daemon::backoff::Backoff;
 use daemon::task;
 use serde_json::Value;
 use std::collections::HashMap;
@@ -32,21 +32,16 @@ struct Controller {
 pub async fn run(aggregator: Arc<Aggregator>, storage: Storage, flags: Config) {
     let Ok(res) = api_services(&storage) else { return };
     let cache = storage.cache(res);
-    let mut changes = cache.subscribe();
-    cache.synced().await;
+    let mut queue = ChangeQueue::start("APIServiceRegistrationController", cache.clone());
     let mut controller = Controller { aggregator, storage: storage.clone(), flags, monitored: Monitored::new() };
-    let mut backoff = Backoff::default();
     loop {
-        let (stored, _, cursor) = cache.snapshot_and_cursor("");
+        queue.next().await;
+        let (stored, ..) = cache.snapshot_and_cursor("");
         let objects: Vec<Value> = stored.iter().map(|stored| stored.object()).collect();
         controller.adopt(&objects);
         let marked = controller.mark_local(&objects).await;
         let marked = marked.inspect_err(|error| tracing::warn!(%error, "failed to update an APIService"));
-        drop(objects);
-        tokio::select! {
-            () = backoff.wait_after(marked.is_ok()) => {}
-            () = async { while cache.end_cursor() == cursor && changes.changed().await.is_ok() {} } => {}
-        }
+        queue.done(marked.is_ok());
     }
 }
 

@@ -28,6 +28,8 @@ pub struct Aggregator {
     /// The input of the view. Locked while that is replaced, so that an older one never follows a newer one.
     api_services: Mutex<Vec<ApiService>>,
     synced: watch::Sender<bool>,
+    /// Group versions that this server answers without an APIService, until one with a Service takes their group over.
+    fallbacks: Vec<Registration>,
 }
 
 struct ApiService {
@@ -42,11 +44,17 @@ pub struct View {
     pub servers: Vec<Arc<Server>>,
     pub openapi: Contributions,
     registrations: Vec<Registration>,
+    /// The fallbacks whose groups have no server. They are among the registrations too.
+    fallbacks: Vec<Registration>,
     /// The aggregated discovery document for `/apis`, with the registry that it was made from.
     discovery: Mutex<Option<(Weak<Registry>, Aggregated)>>,
 }
 
 impl Aggregator {
+    pub fn new(fallbacks: Vec<Registration>) -> Self {
+        Self { fallbacks, ..Self::default() }
+    }
+
     pub fn view(&self) -> Arc<View> {
         self.view.load_full()
     }
@@ -59,6 +67,11 @@ impl Aggregator {
         }
         let (group, version) = group_version(request)?;
         view.servers.iter().find(|server| server.group == group && server.version == version).cloned()
+    }
+
+    /// Tells whether this server answers a group version as a fallback.
+    pub fn falls_back(&self, group: &str, version: &str) -> bool {
+        self.view.load().fallbacks.iter().any(|one| one.group == group && one.version == version)
     }
 
     /// Tells whether the APIServices have been read once.
@@ -82,9 +95,12 @@ impl Aggregator {
         let contribution = |server: &Arc<Server>| {
             (openapi::group_version(&server.group, &server.version), server.documents.lock().openapi.clone())
         };
+        let mut fallbacks = self.fallbacks.clone();
+        fallbacks.retain(|fallback| servers.iter().all(|server| server.group != fallback.group));
         self.view.store(Arc::new(View {
             openapi: Contributions::new(servers.iter().map(contribution).collect()),
-            registrations: api_services.iter().map(registration).collect(),
+            registrations: api_services.iter().map(registration).chain(fallbacks.iter().cloned()).collect(),
+            fallbacks,
             discovery: Mutex::default(),
             servers,
         }));

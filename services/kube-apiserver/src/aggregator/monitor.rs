@@ -113,6 +113,9 @@ impl Monitor {
         if std::mem::replace(&mut server.documents.lock().discovery, discovery.clone()) != discovery {
             self.aggregator.publish();
         }
+        if before.is_available && !verdict.is_available {
+            *server.outages.lock().entry(verdict.reason.clone()).or_default() += 1;
+        }
         if !before.agrees_with(&verdict) {
             tracing::info!(name = server.name, reason = verdict.reason, why = verdict.message, "APIService changed");
         }
@@ -212,11 +215,13 @@ impl Monitor {
             let request = http::Request::get(path).header(ACCEPT, "application/json").body(body::full(Bytes::new()));
             let mut request = request.map_err(|error| webhook::Error::Url(error.to_string()))?;
             request.headers_mut().extend(etag.map(|etag| (IF_NONE_MATCH, etag.clone())));
-            let user = UserInfo {
-                name: "system:kube-aggregator".into(),
-                groups: vec!["system:masters".into()],
-                ..UserInfo::default()
+            // Upstream's two identities. Any authenticated user may read the OpenAPI documents.
+            let (name, groups) = if path.starts_with("/openapi/") {
+                ("system:aggregator", Vec::new())
+            } else {
+                ("system:kube-aggregator", vec!["system:masters".into()])
             };
+            let user = UserInfo { name: name.into(), groups, ..UserInfo::default() };
             proxy::identify(request.headers_mut(), &user)
                 .map_err(|error| webhook::Error::Transport(error.to_string()))?;
             let (head, body) = self.server.client()?.send(&self.storage, request).await?.into_parts();

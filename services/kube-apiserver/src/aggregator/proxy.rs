@@ -48,7 +48,7 @@ impl Forward<'_> {
         let client = server.client().map_err(|error| failed(&error))?;
         let path = request.uri().path().to_owned();
         let upgraded = headers::is_upgrade(request.headers()).then(|| hyper::upgrade::on(&mut request));
-        let outbound = self.outbound(request, upgraded.is_some()).map_err(ApiError::internal)?;
+        let outbound = self.outbound(request, client.authority(), upgraded.is_some()).map_err(ApiError::internal)?;
         let mut response = match upgraded {
             Some(upgraded) => {
                 let connection = client.connect(self.storage).await.map_err(|error| failed(&error))?;
@@ -74,7 +74,7 @@ impl Forward<'_> {
         })
     }
 
-    fn outbound(&self, request: Request, upgrades: bool) -> Result<http::Request<Body>, http::Error> {
+    fn outbound(&self, request: Request, host: &str, upgrades: bool) -> Result<http::Request<Body>, http::Error> {
         let (parts, content) = request.into_parts();
         let target = parts.uri.path_and_query().map_or("/", |target| target.as_str());
         let content = if upgrades { body::full(bytes::Bytes::new()) } else { boxed(content) };
@@ -89,6 +89,10 @@ impl Forward<'_> {
         }
         identify(&mut all, self.user)?;
         all.append(headers::FORWARDED_FOR, self.client.to_string().try_into()?);
+        // Upstream overwrites these, so a server may believe them.
+        all.insert("x-forwarded-uri", parts.uri.path().try_into()?);
+        all.insert("x-forwarded-host", host.try_into()?);
+        all.insert("x-forwarded-proto", HeaderValue::from_static("https"));
         all.insert("audit-id", self.audit_id.try_into()?);
         *outbound.headers_mut() = all;
         Ok(outbound)

@@ -9,6 +9,7 @@ use apimachinery::meta;
 use apimachinery::tree::str_at;
 use parking_lot::Mutex;
 use serde_json::Value;
+use std::collections::BTreeMap;
 use tokio::sync::Notify;
 
 pub struct Server {
@@ -22,6 +23,8 @@ pub struct Server {
     client: Result<Client, webhook::Error>,
     /// The stored condition until the first check, then the result of the last one.
     pub(super) verdict: Mutex<Verdict>,
+    /// How often a check has found it unavailable after it was available, by reason.
+    pub outages: Mutex<BTreeMap<String, u64>>,
     pub(super) documents: Mutex<Documents>,
     /// Asks the monitor for an early check.
     pub(super) doubted: Notify,
@@ -48,6 +51,7 @@ impl Server {
             client: Client::new(&config),
             config,
             verdict: Mutex::new(Verdict::stored(api_service)),
+            outages: Mutex::new(previous.map(|server| server.outages.lock().clone()).unwrap_or_default()),
             documents: Mutex::new(previous.map(|server| server.documents.lock().clone()).unwrap_or_default()),
             doubted: Notify::new(),
         })

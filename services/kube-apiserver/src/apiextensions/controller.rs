@@ -1,9 +1,9 @@
 //! Writes the status of definitions, and starts the finalizer for deleted ones.
 
 use super::{Definitions, Entry, finalizer};
+use crate::change_queue::ChangeQueue;
 use api_resources::custom::Outline;
 use api_resources::errors::ApiError;
-use daemon::backoff::Backoff;
 use daemon::task;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,30 +15,18 @@ type Finalizers = HashMap<String, DropGuard>;
 /// Reconciles on every change of a definition, until shutdown.
 pub async fn run(definitions: Arc<Definitions>, shutdown: daemon::Shutdown) {
     let Ok(resource) = definitions.resource() else { return };
-    let cacher = definitions.storage.cache(resource);
-    let mut changes = cacher.subscribe();
-    let mut backoff = Backoff::default();
+    let mut queue = ChangeQueue::start("crd_naming_condition_controller", definitions.storage.cache(resource));
     let mut finalizers = Finalizers::new();
-    cacher.synced().await;
     loop {
-        changes.borrow_and_update();
-        let cursor = cacher.end_cursor();
-        let outcome = reconcile(&definitions, &mut finalizers).await;
-        let next = async {
-            match outcome {
-                Ok(()) => backoff.reset(),
-                Err(error) => {
-                    tracing::warn!(%error, "failed to update a CustomResourceDefinition; retrying");
-                    return tokio::time::sleep(backoff.next_delay()).await;
-                }
-            }
-            // Progress notifications change the revision but no object.
-            while cacher.end_cursor() == cursor && changes.changed().await.is_ok() {}
-        };
         tokio::select! {
             () = shutdown.wait() => return,
-            () = next => {}
+            () = queue.next() => {}
         }
+        let outcome = reconcile(&definitions, &mut finalizers).await;
+        if let Err(error) = &outcome {
+            tracing::warn!(%error, "failed to update a CustomResourceDefinition; retrying");
+        }
+        queue.done(outcome.is_ok());
     }
 }
 

@@ -5,7 +5,7 @@ use crate::webhook::{Client, ClientConfig, Error};
 use api_resources::custom::review::{Failure, Review};
 use api_resources::custom::{ConversionWebhook, Converting};
 use apimachinery::tree::{items, str_at};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -41,7 +41,10 @@ impl Webhook {
     async fn call(&self, review: &Review<'_>) -> Result<Value, Failure> {
         let failed = |error: &dyn std::fmt::Display| Failure::Call(error.to_string());
         let client = self.client.get_or_init(|| Client::new(&self.config)).as_ref().map_err(|e| failed(e))?;
-        let request = review.request().to_string().into_bytes();
+        let mut request = review.request();
+        // Upstream sends an empty response along, and a webhook in Go may fill that in without testing it for nil.
+        request["response"] = json!({"uid": "", "convertedObjects": null, "result": {"metadata": {}}});
+        let request = request.to_string().into_bytes();
         let reply = client.post(&self.storage, USER_AGENT, request, TIMEOUT).await.map_err(|e| failed(&e))?;
         review.outcome(serde_json::from_slice(&reply).map_err(|e| failed(&e))?)
     }

@@ -39,6 +39,8 @@ pub struct Peer {
     pub pass: Pass,
     /// User of the client certificate, if the client CA verifies it.
     pub user: Option<Arc<UserInfo>>,
+    /// When that certificate expires, in Unix seconds.
+    pub expires_at: Option<i64>,
     /// That certificate, if the user belongs to a node.
     pub node: Option<Arc<NodeCertificate>>,
     /// True if the client is trusted to pass users in request headers.
@@ -61,6 +63,7 @@ impl Peer {
             address,
             pass,
             user: client.verified().and_then(x509::user).map(Arc::new),
+            expires_at: client.verified().and_then(|der| pki::CertInfo::from_der(der).ok()).map(|info| info.not_after),
             node: None,
             is_front_proxy: proxy.is_some_and(|proxy| front_proxy::is_allowed(config, &proxy.common_name)),
             refusal: client.refusal().cloned().map(Arc::new),

@@ -13,6 +13,7 @@ pub mod restore;
 pub mod roles;
 mod rules;
 mod storage_roles;
+mod telemetry_roles;
 
 pub use rules::HEALTH;
 

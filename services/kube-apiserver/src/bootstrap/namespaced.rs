@@ -96,6 +96,20 @@ const ROLES: &[Role] = &[
             ],
         )
     },
+    // For the election, and for the record of the alerts that were sent.
+    Role {
+        users: &["system:telemetry"],
+        ..role(
+            SYSTEM,
+            "system:telemetry",
+            &[
+                r(&["create"], &["coordination.k8s.io"], &["leases"]),
+                named(&["delete", "get", "update"], &["coordination.k8s.io"], &["leases"], &["telemetry"]),
+                r(&["create"], CORE, &["configmaps"]),
+                named(&["delete", "get", "patch", "update"], CORE, &["configmaps"], &["telemetry"]),
+            ],
+        )
+    },
     // For the administrator's own records and zones.
     Role {
         groups: &["system:cluster-dns"],

@@ -5,7 +5,7 @@ use node_services::{PolicyRule, node_clients};
 use serde_json::{Value, json};
 
 use super::rules::{CONTROLLERS, GATED_CONTROLLERS, ROLES, Role, SERVICES};
-use super::storage_roles;
+use super::{storage_roles, telemetry_roles};
 use api_resources::strategy::tree::{items, set, str_at};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
@@ -14,14 +14,18 @@ const AUTO_UPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 /// Each aggregates the preceding role and the roles labelled for it.
 const USER_FACING_ROLES: [&str; 3] = ["view", "edit", "admin"];
 
+fn services() -> impl Iterator<Item = &'static Role> {
+    SERVICES.iter().chain(storage_roles::ROLES).chain(telemetry_roles::ROLES)
+}
+
 pub fn service_roles() -> Vec<Value> {
     let per_node = node_clients().map(|c| object("ClusterRole", c.group, json!({}), json!({"rules": list(c.rules)})));
-    per_node.chain(SERVICES.iter().chain(storage_roles::ROLES).map(cluster_role)).collect()
+    per_node.chain(services().map(cluster_role)).collect()
 }
 
 pub fn service_role_bindings() -> Vec<Value> {
     let per_node = node_clients().map(|client| bind(client.group, vec![subject("Group", client.group)]));
-    per_node.chain(SERVICES.iter().chain(storage_roles::ROLES).filter_map(binding)).collect()
+    per_node.chain(services().filter_map(binding)).collect()
 }
 
 fn controllers(gates: &[FeatureGates]) -> impl Iterator<Item = (&'static str, &'static [PolicyRule])> {

@@ -240,6 +240,8 @@ pub const SERVICES: &[Role] = &[
             r(&["get", "list"], CORE, &["persistentvolumes"]),
             r(&["list"], STORAGE, &["storageclasses"]),
             r(&["create", "delete", "get", "list", "patch"], &["storage.corten.dev"], &["localvolumes"]),
+            r(&["get"], CORE, &["nodes/log", "pods/log"]),
+            r(&["list"], &[telemetry_api::GROUP], &["alerts"]),
         ],
     )
     .bound_to_users(&["system:machined"]),

@@ -10,11 +10,8 @@ use api_resources::errors::ApiError;
 use api_resources::resource::Resource;
 use api_resources::{printers, protobuf};
 use bytes::Bytes;
-use flate2::Compression;
-use flate2::write::GzEncoder;
-use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, HeaderValue, VARY};
+use http::header::{ACCEPT, CONTENT_ENCODING, HeaderValue, VARY};
 use serde_json::{Value, json};
-use std::io::Write;
 use std::sync::Arc;
 
 /// Responses larger than this many bytes are gzipped if the client accepts it, as upstream.
@@ -78,6 +75,19 @@ pub fn scale(call: &Call, scale: &Value, revision: i64) -> Result<Response, ApiE
     let table = complete_table(call, printers::scale_table(scale), std::slice::from_ref(scale), &meta, version);
     audit(call, || table.clone());
     write(call, 200, accepted.encoding, &table)
+}
+
+/// Responds with a Table of objects that are not stored, if the client asks for one. It has a row for each.
+pub fn table_if_asked(
+    call: &Call,
+    table: impl FnOnce() -> Value,
+    objects: &[Value],
+) -> Result<Option<Response>, ApiError> {
+    let accepted = call.accepted()?;
+    let Form::Table(version) = accepted.form else { return Ok(None) };
+    let table = complete_table(call, table(), objects, &ListMeta::default(), version);
+    audit(call, || table.clone());
+    write(call, 200, accepted.encoding, &table).map(Some)
 }
 
 /// Responds with an object that is not stored, such as a Status or a review.
@@ -147,7 +157,8 @@ fn is_pretty(call: &Call) -> bool {
 /// Builds the response, gzipped if it is large and the client accepts that.
 fn send(call: &Call, status: u16, media_type: &'static str, body: impl Into<Bytes>) -> Response {
     let body = body.into();
-    let compressed = (body.len() > GZIP_THRESHOLD && may_compress(call)).then(|| gzip(&body)).flatten();
+    let compressed =
+        (body.len() > GZIP_THRESHOLD && may_compress(call)).then(|| daemon::http::gzip(&body).ok()).flatten();
     match compressed {
         Some(compressed) => mark_gzipped(respond::with_type(status, media_type, full(compressed))),
         None => respond::with_type(status, media_type, full(body)),
@@ -162,23 +173,11 @@ fn mark_gzipped(mut response: Response) -> Response {
 }
 
 pub fn accepts_gzip(call: &Call) -> bool {
-    call.header(ACCEPT_ENCODING).is_some_and(|list| list.split(',').any(is_gzip))
+    daemon::http::accepts_gzip(&call.headers)
 }
 
 fn may_compress(call: &Call) -> bool {
     accepts_gzip(call) && feature_gates::API_RESPONSE_COMPRESSION.is_on(&call.state.config.feature_gates)
-}
-
-fn is_gzip(clause: &str) -> bool {
-    let mut parts = clause.split(';').map(str::trim);
-    parts.next() == Some("gzip") && !parts.any(|p| matches!(p, "q=0" | "q=0.0"))
-}
-
-fn gzip(body: &[u8]) -> Option<Vec<u8>> {
-    // Favour speed over size, as upstream does.
-    let mut encoder = GzEncoder::new(Vec::with_capacity(body.len() / 8), Compression::fast());
-    encoder.write_all(body).ok()?;
-    encoder.finish().ok()
 }
 
 /// Converts one object to the negotiated form.
@@ -291,13 +290,5 @@ mod tests {
         assert_eq!(meta.to_value(), json!({"resourceVersion": "5"}));
         let meta = ListMeta { continue_token: "t".into(), ..meta };
         assert_eq!(meta.to_value(), json!({"resourceVersion": "5", "continue": "t", "remainingItemCount": 3}));
-    }
-
-    #[test]
-    fn compression_is_negotiated() {
-        assert!("br, gzip;q=1.0".split(',').any(is_gzip));
-        assert!(!"br, gzip;q=0".split(',').any(is_gzip));
-        let compressed = gzip(&[b'x'; 1000]).expect("packs");
-        assert!(compressed.len() < 100);
     }
 }

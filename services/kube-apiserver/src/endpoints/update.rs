@@ -70,12 +70,19 @@ fn creates(target: &Target, object: &Value) -> bool {
 }
 
 /// Checks that the body's namespace, if set, matches the path.
-pub fn check_namespace(object: &Value, target: &Target) -> Result<(), ApiError> {
+fn check_namespace(object: &Value, target: &Target) -> Result<(), ApiError> {
     let namespace = meta::namespace(object);
     // The namespace of a cluster-scoped object is discarded anyway.
     if target.res.namespaced && !namespace.is_empty() && namespace != target.namespace {
         return Err(ApiError::namespace_mismatch());
     }
+    Ok(())
+}
+
+/// Like [`check_namespace`], and then sets the namespace, which admission expects in the object.
+pub fn ensure_namespace(object: &mut Value, target: &Target) -> Result<(), ApiError> {
+    check_namespace(object, target)?;
+    object["metadata"]["namespace"] = target.namespace.as_str().into();
     Ok(())
 }
 

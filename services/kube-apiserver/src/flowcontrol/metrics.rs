@@ -67,13 +67,13 @@ impl Counts {
     }
 }
 
-/// One gauge of a schema.
-type ClassGauge = (&'static str, fn(&Counts) -> i64);
+/// One gauge of a schema: name, help and value.
+type ClassGauge = (&'static str, &'static str, fn(&Counts) -> i64);
 
 const CLASS_GAUGES: [ClassGauge; 3] = [
-    ("current_executing_requests", |c| c.executing.load(Ordering::Relaxed)),
-    ("current_executing_seats", |c| c.seats.load(Ordering::Relaxed)),
-    ("current_inqueue_requests", |c| c.queued.load(Ordering::Relaxed)),
+    ("current_executing_requests", "Requests that hold seats.", |c| c.executing.load(Ordering::Relaxed)),
+    ("current_executing_seats", "Seats that requests hold.", |c| c.seats.load(Ordering::Relaxed)),
+    ("current_inqueue_requests", "Requests that wait in a queue.", |c| c.queued.load(Ordering::Relaxed)),
 ];
 
 /// Appends all metrics in the Prometheus text format.
@@ -86,16 +86,16 @@ pub fn text(out: &mut String, control: &FlowControl) {
             (labels, &c.counts)
         })
     };
-    for (name, read) in CLASS_GAUGES {
+    for (name, help, read) in CLASS_GAUGES {
         let name = format!("apiserver_flowcontrol_{name}");
-        family(out, &name, "gauge");
+        family(out, &name, "gauge", help);
         classes().for_each(|(labels, counts)| line(out, &name, &labels, read(counts)));
     }
     const DISPATCHED: &str = "apiserver_flowcontrol_dispatched_requests_total";
-    family(out, DISPATCHED, "counter");
+    family(out, DISPATCHED, "counter", "Requests that were given seats.");
     classes().for_each(|(labels, c)| line(out, DISPATCHED, &labels, c.dispatched.load(Ordering::Relaxed)));
     const REJECTED: &str = "apiserver_flowcontrol_rejected_requests_total";
-    family(out, REJECTED, "counter");
+    family(out, REJECTED, "counter", "Requests that were refused, by reason.");
     for (labels, counts) in classes() {
         for reason in RejectReason::ALL {
             let n = counts.rejected[reason as usize].load(Ordering::Relaxed);
@@ -105,7 +105,7 @@ pub fn text(out: &mut String, control: &FlowControl) {
         }
     }
     const WAIT: &str = "apiserver_flowcontrol_request_wait_duration_seconds";
-    family(out, WAIT, "histogram");
+    family(out, WAIT, "histogram", "Time that requests wait in a queue.");
     for (labels, counts) in classes() {
         // Requests that never queued are added to the first bucket here, off the hot path.
         let waited = counts.waits[0].count.load(Ordering::Relaxed);
@@ -132,19 +132,19 @@ impl Waits {
     }
 }
 
-/// One gauge of a level.
-type Gauge = (&'static str, fn(&super::ConfiguredLevel) -> f64);
+/// One gauge of a level: name, help and value.
+type Gauge = (&'static str, &'static str, fn(&super::ConfiguredLevel) -> f64);
 
 const GAUGES: [Gauge; 7] = [
-    ("nominal_limit_seats", |p| f64::from(p.bounds.nominal)),
-    ("lower_limit_seats", |p| f64::from(p.bounds.min)),
-    ("upper_limit_seats", |p| f64::from(p.bounds.max)),
-    ("current_limit_seats", |p| {
+    ("nominal_limit_seats", "Seats by the shares of the level.", |p| f64::from(p.bounds.nominal)),
+    ("lower_limit_seats", "Seats that the level does not lend.", |p| f64::from(p.bounds.min)),
+    ("upper_limit_seats", "Seats that the level may reach by borrowing.", |p| f64::from(p.bounds.max)),
+    ("current_limit_seats", "Seats that the level has now.", |p| {
         if p.share.exempt { f64::from(p.bounds.max) } else { f64::from(p.level.state.lock().limit()) }
     }),
-    ("demand_seats_high_watermark", |p| p.level.demand.lock().high),
-    ("demand_seats_smoothed", |p| p.level.demand.lock().smooth),
-    ("target_seats", |p| {
+    ("demand_seats_high_watermark", "Highest demand for seats in the last period.", |p| p.level.demand.lock().high),
+    ("demand_seats_smoothed", "Demand for seats, smoothed over periods.", |p| p.level.demand.lock().smooth),
+    ("target_seats", "Seats that the level asks for.", |p| {
         let demand = *p.level.demand.lock();
         demand.smooth.max(f64::from(p.bounds.min)).max(demand.high.min(f64::from(p.bounds.nominal)))
     }),
@@ -152,13 +152,18 @@ const GAUGES: [Gauge; 7] = [
 
 fn levels(out: &mut String, control: &FlowControl) {
     let configuration = control.configuration.load();
-    for (name, read) in GAUGES {
+    for (name, help, read) in GAUGES {
         let name = format!("apiserver_flowcontrol_{name}");
-        family(out, &name, "gauge");
+        family(out, &name, "gauge", help);
         for (level, configured) in &configuration.levels {
             line(out, &name, &format!("priority_level=\"{level}\""), read(configured));
         }
     }
-    family(out, "apiserver_flowcontrol_seat_fair_frac", "gauge");
+    family(
+        out,
+        "apiserver_flowcontrol_seat_fair_frac",
+        "gauge",
+        "Factor by which the targets of the priority levels are scaled to share all seats.",
+    );
     line(out, "apiserver_flowcontrol_seat_fair_frac", "", *control.fair.lock());
 }

@@ -7,7 +7,7 @@ mod text;
 mod webhooks;
 
 pub use histogram::Histogram;
-pub use text::{slis, text};
+pub use text::text;
 pub use webhooks::WebhookOutcome;
 
 use crate::request_info::{Attributes, Operation};
@@ -15,6 +15,7 @@ use crate::transport::body::Body;
 use api_resources::registry::Registry;
 use api_resources::resource::{Name, Resource};
 use bytes::Bytes;
+use client::metrics::HealthChecks;
 use http_body_util::BodyExt;
 use hyper::body::Frame;
 use parking_lot::Mutex;
@@ -35,6 +36,23 @@ const SIZE_BUCKETS: [f64; 7] = [1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9];
 const EVENT_SIZE_BUCKETS: [f64; 8] = [1024.0, 2048.0, 4096.0, 8192.0, 16384.0, 32768.0, 65536.0, 131_072.0];
 /// Admission latency buckets in seconds.
 const ADMISSION_BUCKETS: [f64; 6] = [0.005, 0.025, 0.1, 0.5, 1.0, 2.5];
+/// Buckets in seconds for the remaining life of client certificates, from half an hour to a year.
+const CERTIFICATE_BUCKETS: [f64; 14] = [
+    0.0,
+    1800.0,
+    3600.0,
+    7200.0,
+    21_600.0,
+    43_200.0,
+    86_400.0,
+    172_800.0,
+    345_600.0,
+    604_800.0,
+    2_592_000.0,
+    7_776_000.0,
+    15_552_000.0,
+    31_104_000.0,
+];
 /// Usernames that get their own label value, as upstream. All others count as `email_id` or `other`.
 const USERS: [&str; 5] = ["admin", "client", "kube_proxy", "kubelet", "system:serviceaccount:kube-system:default"];
 
@@ -46,6 +64,7 @@ pub struct Metrics {
     pub writing: AtomicU64,
     pub policies: policies::PolicyMetrics,
     pub webhooks: webhooks::WebhookMetrics,
+    pub health_checks: HealthChecks,
     requests: Mutex<BTreeMap<Labels, Series>>,
     terminated: Mutex<BTreeMap<Labels, u64>>,
     running: Mutex<BTreeMap<Labels, u64>>,
@@ -54,7 +73,7 @@ pub struct Metrics {
     admission: Vec<(&'static str, Mutex<[Histogram<6>; 16]>)>,
     attempts: [AtomicU64; 3],
     users: [AtomicU64; USERS.len() + 2],
-    checks: Mutex<BTreeMap<(&'static str, &'static str), HealthCheck>>,
+    certificates: Mutex<Histogram<14>>,
 }
 
 type GroupVersionResource = (Name, Name, Name);
@@ -90,14 +109,6 @@ pub enum Phase {
     Admit,
     /// The validating admission phase.
     Validate,
-}
-
-/// Latest result and totals of one health check.
-#[derive(Default)]
-struct HealthCheck {
-    healthy: bool,
-    successes: u64,
-    errors: u64,
 }
 
 /// Labels of the request metrics.
@@ -237,12 +248,9 @@ impl Metrics {
         self.users[index].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Records a health check result for the endpoint `which`, such as `readyz`.
-    pub fn record_health_check(&self, which: &'static str, name: &'static str, healthy: bool) {
-        let mut checks = self.checks.lock();
-        let checked = checks.entry((name, which)).or_default();
-        checked.healthy = healthy;
-        *(if healthy { &mut checked.successes } else { &mut checked.errors }) += 1;
+    /// Records a request with a client certificate that expires in `seconds`.
+    pub fn record_certificate(&self, seconds: i64) {
+        self.certificates.lock().observe(&CERTIFICATE_BUCKETS, seconds as f64);
     }
 }
 
@@ -296,10 +304,10 @@ impl Drop for LongRunningGuard {
     }
 }
 
-/// Appends the `# TYPE` line of a metric family.
-pub fn family(out: &mut String, name: &str, kind: &str) {
+/// Appends the `# HELP` and `# TYPE` lines of a metric family.
+pub fn family(out: &mut String, name: &str, kind: &str, help: &str) {
     // Writing to a String cannot fail.
-    let _ = writeln!(out, "# TYPE {name} {kind}");
+    let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
 }
 
 /// Appends one sample to `out`.

@@ -34,9 +34,9 @@ impl PolicyMetrics {
                 ["duration_seconds", "total"].map(|unit| format!("apiserver_{phase}_admission_policy_check_{unit}"));
             let checks = checks.lock();
             if !checks.is_empty() {
-                family(out, &duration, "histogram");
+                family(out, &duration, "histogram", "Time that checks of admission policies take.");
                 checks.iter().for_each(|(labels, times)| times.text(out, &duration, labels, &BUCKETS));
-                family(out, &total, "counter");
+                family(out, &total, "counter", "Checks of admission policies.");
                 checks.iter().for_each(|(labels, times)| line(out, &total, labels, times.count()));
             }
         }

@@ -1,8 +1,8 @@
 //! Renders [`Metrics`] in the Prometheus text format.
 
 use super::{
-    ADMISSION_BUCKETS, EVENT_SIZE_BUCKETS, Histogram, LATENCY_BUCKETS, Labels, Metrics, SIZE_BUCKETS, Series, USERS,
-    family, line,
+    ADMISSION_BUCKETS, CERTIFICATE_BUCKETS, EVENT_SIZE_BUCKETS, Histogram, LATENCY_BUCKETS, Labels, Metrics,
+    SIZE_BUCKETS, Series, USERS, family, line,
 };
 use crate::request_info::Operation;
 use api_resources::warnings;
@@ -35,16 +35,21 @@ pub fn text(m: &Metrics) -> String {
     admission(&mut out, m);
     m.policies.text(&mut out);
     m.webhooks.text(&mut out);
-    family(&mut out, "apiserver_current_inflight_requests", "gauge");
+    family(&mut out, "apiserver_current_inflight_requests", "gauge", "Requests that are being served.");
     for (kind, gauge) in [("mutating", &m.writing), ("readOnly", &m.reading)] {
         line(&mut out, "apiserver_current_inflight_requests", &format!("request_kind=\"{kind}\""), load(gauge));
     }
-    family(&mut out, "apiserver_longrunning_requests", "gauge");
+    family(&mut out, "apiserver_longrunning_requests", "gauge", "Open watches, logs and other streams.");
     for (labels, count) in m.running.lock().iter() {
         line(&mut out, "apiserver_longrunning_requests", &labels.text(), count);
     }
     requests(&mut out, &m.requests.lock());
-    family(&mut out, "apiserver_request_terminations_total", "counter");
+    family(
+        &mut out,
+        "apiserver_request_terminations_total",
+        "counter",
+        "Requests that were throttled, timed out or panicked.",
+    );
     for (labels, count) in m.terminated.lock().iter() {
         let text = format!("code=\"{}\",{}", labels.code, labels.text());
         line(&mut out, "apiserver_request_terminations_total", &text, count);
@@ -56,7 +61,7 @@ pub fn text(m: &Metrics) -> String {
 
 fn admission(out: &mut String, m: &Metrics) {
     const NAME: &str = "apiserver_admission_controller_admission_duration_seconds";
-    family(out, NAME, "histogram");
+    family(out, NAME, "histogram", "Time that admission plugins take.");
     for (name, cells) in &m.admission {
         let cells = cells.lock();
         for (index, cell) in cells.iter().enumerate().filter(|(_, cell)| cell.count() > 0) {
@@ -70,7 +75,7 @@ fn admission(out: &mut String, m: &Metrics) {
 }
 
 fn requests(out: &mut String, series: &BTreeMap<Labels, Series>) {
-    family(out, "apiserver_request_total", "counter");
+    family(out, "apiserver_request_total", "counter", "Finished requests.");
     for (labels, one) in series {
         let text = format!("code=\"{}\",{}", labels.code, labels.text_with_dry_run());
         line(out, "apiserver_request_total", &text, one.durations.count());
@@ -82,17 +87,23 @@ fn requests(out: &mut String, series: &BTreeMap<Labels, Series>) {
         sum.durations.add(&one.durations);
         sum.sizes.add(&one.sizes);
     }
-    histograms(out, "apiserver_request_duration_seconds", &LATENCY_BUCKETS, &merged, |labels, one| {
+    let help = "Time that requests take.";
+    histograms(out, ("apiserver_request_duration_seconds", help), &LATENCY_BUCKETS, &merged, |labels, one| {
         Some((labels.text_with_dry_run(), one.durations.clone()))
     });
     // Upstream subtracts the time spent in webhooks; this server calls none.
-    histograms(out, "apiserver_request_sli_duration_seconds", SLI_BUCKETS, &merged, |labels, one| {
+    let help = "Time that requests take, without watches and other streams.";
+    histograms(out, ("apiserver_request_sli_duration_seconds", help), SLI_BUCKETS, &merged, |labels, one| {
         (!labels.is_long_running()).then(|| (labels.text(), one.durations.coarser()))
     });
-    histograms(out, "apiserver_response_sizes", &SIZE_BUCKETS, &merged, |labels, one| {
-        (one.sizes.count() > 0).then(|| (labels.text(), one.sizes.clone()))
-    });
-    family(out, "apiserver_requested_deprecated_apis", "gauge");
+    histograms(
+        out,
+        ("apiserver_response_sizes", "Bytes of the responses to reads."),
+        &SIZE_BUCKETS,
+        &merged,
+        |labels, one| (one.sizes.count() > 0).then(|| (labels.text(), one.sizes.clone())),
+    );
+    family(out, "apiserver_requested_deprecated_apis", "gauge", "1 for each deprecated API that was requested.");
     let deprecated = merged.keys().filter(|l| warnings::deprecation(&l.group, &l.version, &l.resource).is_some());
     let deprecated: BTreeSet<String> = deprecated
         .map(|Labels { group, version, resource, subresource, .. }| {
@@ -104,12 +115,12 @@ fn requests(out: &mut String, series: &BTreeMap<Labels, Series>) {
 
 fn histograms<const N: usize>(
     out: &mut String,
-    name: &str,
+    (name, help): (&str, &str),
     bounds: &[f64; N],
     series: &BTreeMap<Labels, Series>,
     of: impl Fn(&Labels, &Series) -> Option<(String, Histogram<N>)>,
 ) {
-    family(out, name, "histogram");
+    family(out, name, "histogram", help);
     for (labels, histogram) in series.iter().filter_map(|(labels, one)| of(labels, one)) {
         histogram.text(out, name, &labels, bounds);
     }
@@ -124,47 +135,29 @@ fn events(out: &mut String, m: &Metrics) {
             (format!("group=\"{group}\",resource=\"{resource}\",version=\"{version}\""), sizes.lock().clone())
         })
         .collect();
-    family(out, "apiserver_watch_events_sizes", "histogram");
+    family(out, "apiserver_watch_events_sizes", "histogram", "Bytes of the events sent to watches.");
     series
         .iter()
         .for_each(|(labels, sizes)| sizes.text(out, "apiserver_watch_events_sizes", labels, &EVENT_SIZE_BUCKETS));
-    family(out, "apiserver_watch_events_total", "counter");
+    family(out, "apiserver_watch_events_total", "counter", "Events sent to watches.");
     series.iter().for_each(|(labels, sizes)| line(out, "apiserver_watch_events_total", labels, sizes.count()));
 }
 
 fn authentication(out: &mut String, m: &Metrics) {
-    family(out, "authenticated_user_requests", "counter");
+    const EXPIRATION: &str = "apiserver_client_certificate_expiration_seconds";
+    family(out, EXPIRATION, "histogram", "Remaining life of the client certificate, for each request with one.");
+    m.certificates.lock().text(out, EXPIRATION, "", &CERTIFICATE_BUCKETS);
+    family(out, "authenticated_user_requests", "counter", "Authenticated requests, by user or kind of user.");
     for (user, count) in USERS.iter().chain(&["email_id", "other"]).zip(&m.users) {
         let count = count.load(Ordering::Relaxed);
         if count > 0 {
             line(out, "authenticated_user_requests", &format!("username=\"{user}\""), count);
         }
     }
-    family(out, "authentication_attempts", "counter");
+    family(out, "authentication_attempts", "counter", "Attempts to authenticate, by result.");
     for (result, count) in ["success", "failure", "error"].iter().zip(&m.attempts) {
         line(out, "authentication_attempts", &format!("result=\"{result}\""), count.load(Ordering::Relaxed));
     }
-}
-
-/// Renders the health check results for /metrics/slis (KEP-3466).
-pub fn slis(m: &Metrics) -> String {
-    let mut out = String::new();
-    let checks = m.checks.lock();
-    family(&mut out, "kubernetes_healthcheck", "gauge");
-    for ((name, which), checked) in checks.iter() {
-        let labels = format!("name=\"{name}\",type=\"{which}\"");
-        line(&mut out, "kubernetes_healthcheck", &labels, u8::from(checked.healthy));
-    }
-    family(&mut out, "kubernetes_healthchecks_total", "counter");
-    for ((name, which), checked) in checks.iter() {
-        for (status, count) in [("error", checked.errors), ("success", checked.successes)] {
-            if count > 0 {
-                let labels = format!("name=\"{name}\",status=\"{status}\",type=\"{which}\"");
-                line(&mut out, "kubernetes_healthchecks_total", &labels, count);
-            }
-        }
-    }
-    out
 }
 
 #[cfg(test)]
@@ -227,21 +220,20 @@ mod tests {
     }
 
     #[test]
-    fn health_is_counted() {
+    fn users_and_their_certificates_are_counted() {
         let metrics = Metrics::default();
-        [true, false].into_iter().for_each(|healthy| metrics.record_health_check("readyz", "etcd", healthy));
-        let want = [
-            "kubernetes_healthcheck{name=\"etcd\",type=\"readyz\"} 0",
-            "kubernetes_healthchecks_total{name=\"etcd\",status=\"error\",type=\"readyz\"} 1",
-            "kubernetes_healthchecks_total{name=\"etcd\",status=\"success\",type=\"readyz\"} 1",
-        ];
-        let text = slis(&metrics);
-        assert!(want.iter().all(|line| text.contains(line)), "{text}");
+        metrics.record_certificate(700_000);
         let users = ["admin", "a@b", "root", "root"];
         users.iter().for_each(|user| metrics.record_user(user));
         let mut out = String::new();
         authentication(&mut out, &metrics);
-        for want in ["username=\"admin\"} 1", "username=\"email_id\"} 1", "username=\"other\"} 2"] {
+        for want in [
+            "expiration_seconds_bucket{le=\"604800\"} 0",
+            "expiration_seconds_bucket{le=\"2.592e+06\"} 1",
+            "username=\"admin\"} 1",
+            "username=\"email_id\"} 1",
+            "username=\"other\"} 2",
+        ] {
             assert!(out.contains(want), "{want} in {out}");
         }
     }

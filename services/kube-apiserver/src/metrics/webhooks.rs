@@ -37,17 +37,27 @@ pub struct WebhookMetrics(Mutex<BTreeMap<Call, Histogram<8>>>);
 /// Returns the labels under which a counter counts a call, if it does.
 type Counted = fn(&Call) -> Option<String>;
 
-const COUNTERS: [(&str, Counted); 3] = [
-    ("apiserver_admission_webhook_fail_open_count", |Call { name, phase, outcome, .. }| {
-        (*outcome == WebhookOutcome::FailedOpen).then(|| format!("name={name:?},type={phase:?}"))
+const COUNTERS: [(&str, &str, Counted); 3] = [
+    (
+        "apiserver_admission_webhook_fail_open_count",
+        "Failed calls that were ignored.",
+        |Call { name, phase, outcome, .. }| {
+            (*outcome == WebhookOutcome::FailedOpen).then(|| format!("name={name:?},type={phase:?}"))
+        },
+    ),
+    (
+        "apiserver_admission_webhook_rejection_count",
+        "Requests that a webhook or its failure has rejected.",
+        |call @ Call { name, phase, operation, code, .. }| {
+            let cause = call.error_type()?;
+            Some(format!(
+                "error_type={cause:?},name={name:?},operation={operation:?},rejection_code=\"{code}\",type={phase:?}"
+            ))
+        },
+    ),
+    ("apiserver_admission_webhook_request_total", "Calls of admission webhooks.", |call| {
+        Some(format!("code=\"{}\",{}", call.code, call.labels()))
     }),
-    ("apiserver_admission_webhook_rejection_count", |call @ Call { name, phase, operation, code, .. }| {
-        let cause = call.error_type()?;
-        Some(format!(
-            "error_type={cause:?},name={name:?},operation={operation:?},rejection_code=\"{code}\",type={phase:?}"
-        ))
-    }),
-    ("apiserver_admission_webhook_request_total", |call| Some(format!("code=\"{}\",{}", call.code, call.labels()))),
 ];
 
 impl WebhookMetrics {
@@ -68,24 +78,30 @@ impl WebhookMetrics {
 
     pub(super) fn text(&self, out: &mut String) {
         const DURATION: &str = "apiserver_admission_webhook_admission_duration_seconds";
-        for (labels, durations) in &self.series(out, DURATION, "histogram", |call| Some(call.labels())) {
+        let header = [DURATION, "histogram", "Time that calls of admission webhooks take."];
+        for (labels, durations) in &self.series(out, header, |call| Some(call.labels())) {
             durations.text(out, DURATION, labels, &BUCKETS);
         }
-        for (name, counted) in COUNTERS {
-            for (labels, durations) in &self.series(out, name, "counter", counted) {
+        for (name, help, counted) in COUNTERS {
+            for (labels, durations) in &self.series(out, [name, "counter", help], counted) {
                 line(out, name, labels, durations.count());
             }
         }
     }
 
     /// Merges the calls by their labels, and writes the family's header if there are any.
-    fn series(&self, out: &mut String, name: &str, kind: &str, counted: Counted) -> BTreeMap<String, Histogram<8>> {
+    fn series(
+        &self,
+        out: &mut String,
+        [name, kind, help]: [&str; 3],
+        counted: Counted,
+    ) -> BTreeMap<String, Histogram<8>> {
         let mut merged: BTreeMap<String, Histogram<8>> = BTreeMap::new();
         for (labels, durations) in self.0.lock().iter().filter_map(|(call, times)| Some((counted(call)?, times))) {
             merged.entry(labels).or_default().add(durations);
         }
         if !merged.is_empty() {
-            family(out, name, kind);
+            family(out, name, kind, help);
         }
         merged
     }

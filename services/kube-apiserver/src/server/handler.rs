@@ -17,7 +17,7 @@ use crate::transport::body::{Request, Response};
 use crate::transport::query::Query;
 use crate::transport::{negotiate, respond};
 use crate::user::UserInfo;
-use crate::{authn, authz, bootstrap, config, endpoints, metrics};
+use crate::{authn, authz, bootstrap, config, endpoints, metrics, telemetry};
 use api_resources::errors::ApiError;
 use api_resources::warnings::{self, Deprecation};
 use futures_util::FutureExt;
@@ -34,7 +34,9 @@ const RBAC_BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(10);
 const AUDIT_ID: &str = "audit-id";
 
 fn is_long_running(a: &Attributes) -> bool {
-    a.verb == "watch" || matches!(a.subresource.as_str(), "log" | "exec" | "attach" | "portforward" | "proxy")
+    a.verb == "watch"
+        || matches!(a.subresource.as_str(), "log" | "exec" | "attach" | "portforward" | "proxy")
+        || telemetry::is_long_running(a)
 }
 
 /// Request state that outlives a failed or timed-out handler.
@@ -182,10 +184,13 @@ async fn chain(
         request_state.terminated = true;
         return Ok(too_many_requests(request_state.class.as_ref()));
     };
-    if needs_authorization {
-        authorize(&call, &peer, &request)?;
-    }
     let a = call.attributes();
+    if call.state.aggregator.falls_back(&a.group, &a.version) {
+        return Box::pin(ask_nodes(&call, &peer, &request, limit)).await;
+    }
+    if needs_authorization {
+        authorize(&call, a, &peer, &request)?;
+    }
     if let Some(server) = call.state.aggregator.route(a) {
         // A watch has no time limit, so a server that hangs could keep all seats.
         let _seat = seat.filter(|_| limit.is_some());
@@ -241,6 +246,15 @@ async fn load_definitions(call: &Call) -> Result<Option<String>, ApiError> {
 
 fn timed_out() -> ApiError {
     ApiError::timeout("request did not complete within the allotted timeout", 0)
+}
+
+/// Authorizes and answers a request for one of the groups of [`telemetry`].
+async fn ask_nodes(call: &Call, peer: &Peer, request: &Request, limit: Option<Duration>) -> Result<Response, ApiError> {
+    for right in telemetry::rights(call.attributes(), &call.query) {
+        authorize(call, &right, peer, request)?;
+    }
+    let limit = limit.unwrap_or(call.state.config.request_timeout);
+    tokio::time::timeout(limit, telemetry::serve(call)).await.unwrap_or_else(|_| Err(timed_out()))
 }
 
 /// Hands a request to an aggregated server, which has until `limit` to begin its response.
@@ -310,6 +324,9 @@ fn too_many_requests(class: Option<&Arc<Classification>>) -> Response {
 }
 
 async fn authenticate(state: &Shared, peer: &Peer, headers: &HeaderMap, path: &str) -> Result<Caller, ApiError> {
+    if let Some(expires_at) = peer.expires_at {
+        state.metrics.record_certificate(expires_at - pki::now());
+    }
     // Health checks must not wait for the store.
     if let Some(node) = peer.node.as_ref().filter(|_| !routes::is_public(path)) {
         node.check(&state.storage)
@@ -381,8 +398,7 @@ async fn impersonate(call: &mut Call) -> Result<bool, ApiError> {
     Ok(true)
 }
 
-fn authorize(call: &Call, peer: &Peer, request: &Request) -> Result<(), ApiError> {
-    let attributes = call.attributes();
+fn authorize(call: &Call, attributes: &Attributes, peer: &Peer, request: &Request) -> Result<(), ApiError> {
     let decision = call.state.authorizer.authorize(&call.user, attributes);
     if let Some(record) = &call.audit {
         match &decision {

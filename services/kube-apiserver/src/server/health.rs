@@ -90,7 +90,7 @@ type Check = (&'static str, Result<(), String>);
 pub async fn serve(call: &Call, which: &'static str, single: &str) -> Result<Response, ApiError> {
     let checks = checks(call, which).await;
     for (name, result) in checks.iter().filter(|(name, _)| single.is_empty() || *name == single) {
-        call.state.metrics.record_health_check(which, name, result.is_ok());
+        call.state.metrics.health_checks.record(name, which, result.is_ok());
     }
     if !single.is_empty() {
         let (_, result) = checks.iter().find(|(name, _)| *name == single).ok_or_else(ApiError::no_such_path)?;

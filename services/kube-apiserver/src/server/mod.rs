@@ -14,6 +14,3 @@ mod start;
 mod timeouts;
 
 pub use start::run;
-
-/// The version this server implements.
-pub const GIT_VERSION: &str = "v1.35.0+corten";

@@ -1,18 +1,19 @@
 //! Non-resource paths: health, version, metrics, discovery, OpenAPI and OIDC issuer discovery.
 
-use super::{GIT_VERSION, health};
+use super::health;
 use crate::aggregator::View;
 use crate::context::Call;
 use crate::endpoints::encode;
+use crate::flowcontrol;
 use crate::transport::body::Response;
 use crate::transport::respond;
-use crate::{flowcontrol, metrics};
 use api_resources::discovery::{Aggregated, Catalog};
 use api_resources::errors::ApiError;
 use api_resources::openapi::Document;
 use api_resources::registry::Registry;
 use api_resources::{discovery, openapi, ordered};
 use apimachinery::time;
+use client::metrics::GIT_VERSION;
 use http::header::{
     ACCEPT, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, ETAG, HeaderValue, IF_NONE_MATCH, LOCATION, VARY,
 };
@@ -41,8 +42,9 @@ pub async fn serve(call: &Call) -> Result<Response, ApiError> {
         ["healthz", single @ ..] => health::serve(call, "healthz", &single.join("/")).await,
         ["readyz", single @ ..] => health::serve(call, "readyz", &single.join("/")).await,
         ["version"] => Ok(respond::bytes(200, ordered::pretty(&version()))),
-        ["metrics", "slis"] => Ok(respond::text(200, metrics::slis(&call.state.metrics))),
-        ["metrics"] => Ok(respond::text(200, super::metrics::text(&call.state))),
+        ["metrics", "slis"] => Ok(respond::metrics(&call.headers, call.state.metrics.health_checks.page())),
+        ["metrics", "kube-state"] if call.state.config.telemetry_api => crate::kube_state::serve(call).await,
+        ["metrics"] => Ok(respond::metrics(&call.headers, super::metrics::text(&call.state))),
         [""] => Ok(respond::bytes(200, ordered::pretty(&json!({"paths": paths(&view.catalog(&registry))})))),
         ["api"] if wants_aggregated(call) => Ok(aggregated(call, registry.core_discovery())),
         ["apis"] if wants_aggregated(call) => Ok(aggregated(call, &view.aggregated_discovery(&registry))),
@@ -50,6 +52,9 @@ pub async fn serve(call: &Call) -> Result<Response, ApiError> {
         ["apis"] => legacy_root(call, &view.catalog(&registry).groups()),
         ["api", version] => document_or_404(call, discovery::resources(served, "", version)),
         ["apis", group] => document_or_404(call, view.catalog(&registry).group(group)),
+        ["apis", group, version] if call.state.aggregator.falls_back(group, version) => {
+            document_or_404(call, crate::telemetry::resources(group, version))
+        }
         ["apis", group, version] => document_or_404(call, discovery::resources(served, group, version)),
         ["debug", "api_priority_and_fairness", table] => {
             let text = call.state.limiter.flow_control().and_then(|control| flowcontrol::dump::text(control, table));

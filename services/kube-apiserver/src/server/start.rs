@@ -4,7 +4,7 @@ use super::listener;
 use super::long_running::{self, LongRunning};
 use crate::admission::PLUGINS;
 use crate::admission_config::AdmissionConfiguration;
-use crate::aggregator;
+use crate::aggregator::{self, Aggregator};
 use crate::allocator::Allocators;
 use crate::apiextensions::{self, Definitions};
 use crate::audit::{self, Auditor};
@@ -19,6 +19,7 @@ use crate::proxy::Backends;
 use crate::state::{Shared, State};
 use crate::storage::encryption::Encryption;
 use crate::storage::{Storage, Store, compactor};
+use crate::telemetry;
 use crate::tokens::Tokens;
 use api_resources::registry::Registry;
 use daemon::backoff::Backoff;
@@ -114,7 +115,8 @@ fn build(config: Config, shutdown: daemon::Shutdown) -> Result<Shared, daemon::F
         tokens: Tokens::new(&config)?,
         authenticators,
         backends: Backends::new(&config, &storage)?,
-        aggregator: Arc::default(),
+        telemetry: Default::default(),
+        aggregator: Arc::new(Aggregator::new(telemetry::registrations(&config))),
         allocators: Allocators::new(&config)?,
         admission: AdmissionConfiguration::read(config.admission_control_config_file.as_deref())?,
         ready: AtomicBool::new(false),

@@ -27,15 +27,15 @@ impl EtcdMetrics {
             format!("group=\"{group}\",operation=\"{operation}\",resource=\"{resource}\"")
         };
         let all = self.0.lock();
-        family(out, "etcd_request_duration_seconds", "histogram");
+        family(out, "etcd_request_duration_seconds", "histogram", "Time that requests to the store take.");
         for (key, (durations, _)) in all.iter() {
             durations.text(out, "etcd_request_duration_seconds", &labels(key), &LATENCY_BUCKETS);
         }
-        family(out, "etcd_request_errors_total", "counter");
+        family(out, "etcd_request_errors_total", "counter", "Failed requests to the store.");
         for (key, (_, failures)) in all.iter().filter(|(_, (_, failures))| *failures > 0) {
             line(out, "etcd_request_errors_total", &labels(key), failures);
         }
-        family(out, "etcd_requests_total", "counter");
+        family(out, "etcd_requests_total", "counter", "Requests to the store.");
         for (key, (durations, _)) in all.iter() {
             line(out, "etcd_requests_total", &labels(key), durations.count());
         }

@@ -7,6 +7,7 @@ use api_resources::{ordered, protobuf};
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WARNING, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderMap, StatusCode};
+use http_body_util::BodyExt;
 use serde_json::Value;
 use std::borrow::Cow;
 
@@ -31,6 +32,12 @@ pub fn document(value: &Value, pretty: bool) -> Vec<u8> {
 
 pub fn text(status: u16, text: impl Into<Bytes>) -> Response {
     with_type(status, "text/plain; charset=utf-8", full(text))
+}
+
+/// Answers with a page of metrics, compressed if the request accepts that.
+pub fn metrics(request_headers: &HeaderMap, page: String) -> Response {
+    let response = daemon::http::metrics_response(request_headers, page);
+    response.map(|body| body.map_err(|never| match never {}).boxed_unsync())
 }
 
 pub fn with_type(status: u16, media_type: &'static str, body: Body) -> Response {

@@ -68,6 +68,11 @@ impl Client {
         Ok(Self { authority, path: uri.path().to_owned(), dialer, config: config.clone(), endpoints })
     }
 
+    /// Returns the host and port by which requests name the server.
+    pub fn authority(&self) -> &str {
+        self.authority.as_str()
+    }
+
     /// Posts JSON to the configured path and returns the body of a successful response. The server learns the
     /// `timeout` from the query.
     pub async fn post(&self, storage: &Storage, agent: &str, json: Vec<u8>, timeout: Duration) -> Result<Bytes, Error> {
@@ -90,10 +95,11 @@ impl Client {
                 retries += 1;
             }
         };
-        let (head, body) = tokio::time::timeout(timeout, exchange)
-            .await
-            .unwrap_or(Err(Error::Deadline))
-            .map_err(|cause| Error::Post(url, Box::new(cause)))?;
+        let started = Instant::now();
+        let outcome = tokio::time::timeout(timeout, exchange).await.unwrap_or(Err(Error::Deadline));
+        let code = outcome.as_ref().ok().map(|(head, _)| head.status);
+        client::metrics::observe_request(self.authority.as_str(), &http::Method::POST, code, started.elapsed());
+        let (head, body) = outcome.map_err(|cause| Error::Post(url, Box::new(cause)))?;
         if head.status.is_success() {
             return Ok(body);
         }

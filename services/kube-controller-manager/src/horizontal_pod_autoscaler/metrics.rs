@@ -1,8 +1,7 @@
-//! Request paths and response parsing for metrics.k8s.io, custom.metrics.k8s.io and external.metrics.k8s.io. Pure.
+//! Reads the answers of metrics.k8s.io, custom.metrics.k8s.io and external.metrics.k8s.io. Pure.
 
 use apimachinery::quantity::Quantity;
 use apimachinery::{meta, tree};
-use client::query_string;
 use jiff::Timestamp;
 use serde_json::Value;
 
@@ -20,37 +19,17 @@ pub(super) fn request_error(error: &client::Error, resource: &str) -> String {
     }
 }
 
-/// Formats an error of the custom metrics API as upstream does.
-pub(super) fn custom_metrics_error(error: &client::Error) -> String {
-    let reason = match error.status() {
-        Some(status) if status.code == 404 && status.reason.is_empty() => {
-            "no custom metrics API (custom.metrics.k8s.io) registered".to_owned()
-        }
-        _ => error.to_string(),
-    };
-    format!("unable to fetch metrics from custom metrics API: {reason}")
-}
-
-/// Builds the path for the resource metrics of the selected pods.
-pub(super) fn resource_path(namespace: &str, selector: &str) -> String {
-    format!("/apis/metrics.k8s.io/v1beta1/namespaces/{namespace}/pods{}", query_string(&[("labelSelector", selector)]))
-}
-
-/// Builds the path for a custom metric of the selected pods.
-pub(super) fn pods_path(namespace: &str, selector: &str, metric: &str, metric_selector: &str) -> String {
-    let query = query_string(&[("labelSelector", selector), ("metricLabelSelector", metric_selector)]);
-    format!("/apis/custom.metrics.k8s.io/v1beta2/namespaces/{namespace}/pods/*/{metric}{query}")
-}
-
-/// Builds the path for a custom metric of one object.
-pub(super) fn object_path(namespace: &str, resource: &str, name: &str, metric: &str, metric_selector: &str) -> String {
-    let query = query_string(&[("metricLabelSelector", metric_selector)]);
-    format!("/apis/custom.metrics.k8s.io/v1beta2/namespaces/{namespace}/{resource}/{name}/{metric}{query}")
-}
-
-pub(super) fn external_path(namespace: &str, metric: &str, selector: &str) -> String {
-    let query = query_string(&[("labelSelector", selector)]);
-    format!("/apis/external.metrics.k8s.io/v1beta1/namespaces/{namespace}/{metric}{query}")
+/// A failed request for a custom metric, in upstream's words.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CustomError {
+    #[error("no custom metrics API (custom.metrics.k8s.io) registered")]
+    NotRegistered,
+    #[error("no known available metric versions found")]
+    NoVersion,
+    #[error("the custom metrics API server returned {0} results when we asked for exactly one")]
+    NotOne(usize),
+    #[error(transparent)]
+    Request(#[from] client::Error),
 }
 
 fn milli(value: &Value) -> Option<i128> {
@@ -65,12 +44,11 @@ fn window(text: Option<&str>) -> i64 {
 pub(super) fn resource_samples(list: &Value, resource: &str, container: Option<&str>, now: Timestamp) -> Samples {
     let read = |pod: &Value| {
         let at = pod["timestamp"].as_str().and_then(clock::parse).unwrap_or(now);
-        let mut sum = 0;
         let containers = tree::items(pod, &["containers"]).iter();
-        for each in containers.filter(|c| container.is_none_or(|name| c["name"] == name)) {
-            // Skip the pod if any container lacks a value.
-            sum += milli(&each["usage"][resource])?;
-        }
+        let chosen = containers.filter(|c| container.is_none_or(|name| c["name"] == name));
+        // A pod has no sample, rather than a low one, if a container lacks a value or none is listed.
+        let values: Vec<i128> = chosen.map(|each| milli(&each["usage"][resource])).collect::<Option<_>>()?;
+        let sum = values.into_iter().reduce(i128::saturating_add)?;
         Some((meta::name(pod).to_owned(), Sample { milli: sum, at, window: window(pod["window"].as_str()) }))
     };
     tree::items(list, &["items"]).iter().filter_map(read).collect()
@@ -87,6 +65,12 @@ pub(super) fn custom_samples(list: &Value, now: Timestamp) -> Samples {
     tree::items(list, &["items"]).iter().filter_map(read).collect()
 }
 
+/// Extracts the value of one object's custom metric.
+pub(super) fn single_value(list: &Value) -> Result<i128, CustomError> {
+    let values: Vec<i128> = tree::items(list, &["items"]).iter().filter_map(|item| milli(&item["value"])).collect();
+    if let [value] = values[..] { Ok(value) } else { Err(CustomError::NotOne(values.len())) }
+}
+
 /// Sums the values of an external metric in milli-units. Returns `None` if there are none.
 pub(super) fn external_sum(list: &Value) -> Option<i128> {
     let items = tree::items(list, &["items"]);
@@ -99,12 +83,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn metric_paths_and_responses() {
-        assert_eq!(
-            resource_path("n", "a in (b)"),
-            "/apis/metrics.k8s.io/v1beta1/namespaces/n/pods?labelSelector=a%20in%20%28b%29"
-        );
-        assert_eq!(external_path("n", "queue", ""), "/apis/external.metrics.k8s.io/v1beta1/namespaces/n/queue");
+    fn answers_are_read() {
         let usage = |name: &str, cpu: &str| json!({"name": name, "usage": {"cpu": cpu}});
         let list = json!({"items": [
             {"metadata": {"name": "a"}, "timestamp": "2026-01-01T00:00:00Z", "window": "30s",
@@ -114,7 +93,11 @@ mod tests {
         let all = resource_samples(&list, "cpu", None, now);
         assert_eq!((all.len(), all["a"].milli, all["a"].window), (1, 250, 30));
         assert_eq!(resource_samples(&list, "cpu", Some("y"), now)["a"].milli, 150);
-        let custom = json!({"items": [{"describedObject": {"name": "p"}, "value": "2"}]});
+        assert!(resource_samples(&list, "cpu", Some("z"), now).is_empty());
+        let item = |value: &str| json!({"describedObject": {"name": "p"}, "value": value});
+        let custom = json!({"items": [item("1"), item("2")]});
+        assert!(matches!(single_value(&custom), Err(CustomError::NotOne(2))));
+        assert_eq!(single_value(&json!({"items": [item("400u")]})).unwrap(), 1);
         assert_eq!(custom_samples(&custom, now)["p"].milli, 2000);
         assert_eq!(external_sum(&json!({"items": [{"value": "1"}, {"value": "500m"}]})), Some(1500));
         assert_eq!(external_sum(&json!({"items": []})), None);

@@ -6,6 +6,7 @@ mod behavior;
 mod metrics;
 mod plan;
 mod replicas;
+mod requests;
 #[cfg(test)]
 mod tests;
 
@@ -30,8 +31,12 @@ use crate::worker::{self, Next};
 use crate::{object, pods};
 
 use behavior::History;
+use metrics::CustomError;
 use plan::{Decision, Failure, Outcome};
 use replicas::{Parameters, Proposal};
+use requests::Subject;
+
+const CUSTOM_FAILED: &str = "unable to fetch metrics from custom metrics API";
 
 struct Controller {
     settings: HpaConfig,
@@ -53,6 +58,7 @@ pub async fn run(context: Context) {
         settings: context.autoscaling,
         histories: Mutex::default(),
     });
+    controller.resources.start().await;
     controller.autoscalers.synced().await;
     controller.pods.synced().await;
     let queue = WorkQueue::new();
@@ -171,6 +177,16 @@ impl Controller {
             let cause = "the HPA target's scale is missing a selector".to_owned();
             return Err(Failure { reason: "InvalidSelector", cause, subject });
         }
+        let selector = &match LabelSelector::parse(selector) {
+            Ok(selector) => selector,
+            Err(error) => {
+                let cause = format!("couldn't convert selector into a corresponding internal selector object: {error}");
+                return Err(Failure { reason: "InvalidSelector", cause, subject });
+            }
+        };
+        // A single value is shared by the replicas that exist, not by those that are wanted.
+        let is_shared = matches!(field, "object" | "external") && source["target"]["averageValue"].is_string();
+        let current = if is_shared { tree::int_at(scale, &["status", "replicas"]).unwrap_or(0) } else { current };
         let found = match field {
             "resource" | "containerResource" => {
                 let aim = if source["target"]["averageUtilization"].is_i64() { "utilization" } else { "usage" };
@@ -191,23 +207,33 @@ impl Controller {
         }
     }
 
-    fn pods_of(&self, hpa: &Value, selector: &str) -> Result<Vec<Arc<Value>>, String> {
-        let selector = LabelSelector::parse(selector).map_err(|e| format!("selector of the target: {e}"))?;
-        let all = self.pods.iter_namespace(meta::namespace(hpa));
-        Ok(all.filter(|pod| selector.matches(meta::labels(pod))).collect())
+    fn pods_of(&self, hpa: &Value, selector: &LabelSelector) -> Vec<Arc<Value>> {
+        self.pods.iter_namespace(meta::namespace(hpa)).filter(|pod| selector.matches(meta::labels(pod))).collect()
+    }
+
+    async fn custom(
+        &self,
+        hpa: &Value,
+        subject: Subject<'_>,
+        metric: &str,
+        labels: &str,
+    ) -> Result<Value, CustomError> {
+        let served = self.resources.versions_of(requests::CUSTOM_GROUP).await?.ok_or(CustomError::NotRegistered)?;
+        let version = requests::custom_version(&served).ok_or(CustomError::NoVersion)?;
+        Ok(self.client.get_raw(&requests::custom(version, meta::namespace(hpa), subject, metric, labels)).await?)
     }
 
     async fn by_resource(
         &self,
         hpa: &Value,
-        selector: &str,
+        selector: &LabelSelector,
         source: &Value,
         current: i64,
         parameters: &Parameters,
     ) -> Result<Proposal, String> {
         let name = tree::str_at(source, &["name"]);
         let container = source["container"].as_str();
-        let path = metrics::resource_path(meta::namespace(hpa), selector);
+        let path = requests::resource(meta::namespace(hpa), &selector.to_string());
         let list = self.client.get_raw(&path).await.map_err(|e| {
             format!(
                 "unable to get metrics for resource {name}: unable to fetch metrics from resource metrics API: {}",
@@ -215,12 +241,12 @@ impl Controller {
             )
         })?;
         let samples = metrics::resource_samples(&list, name, container, parameters.now);
-        if samples.is_empty() {
+        if tree::items(&list, &["items"]).is_empty() {
             return Err(format!(
                 "unable to get metrics for resource {name}: no metrics returned from resource metrics API"
             ));
         }
-        let all = self.pods_of(hpa, selector)?;
+        let all = self.pods_of(hpa, selector);
         let goal = plan::goal(&source["target"])?;
         replicas::per_pod(current, goal, &all, &samples, Some((name, container)), parameters)
     }
@@ -228,27 +254,26 @@ impl Controller {
     async fn by_pods(
         &self,
         hpa: &Value,
-        selector: &str,
+        selector: &LabelSelector,
         source: &Value,
         current: i64,
         parameters: &Parameters,
     ) -> Result<Proposal, String> {
         let metric = tree::str_at(source, &["metric", "name"]);
-        let path = metrics::pods_path(meta::namespace(hpa), selector, metric, &selector_of(source)?);
-        let list = self
-            .client
-            .get_raw(&path)
-            .await
-            .map_err(|e| format!("unable to get metric {metric}: {}", metrics::custom_metrics_error(&e)))?;
+        let list = self.custom(hpa, Subject::Pods(&selector.to_string()), metric, &selector_of(source)?).await;
+        let list = list.map_err(|cause| format!("unable to get metric {metric}: {CUSTOM_FAILED}: {cause}"))?;
+        if tree::items(&list, &["items"]).is_empty() {
+            return Err(format!("unable to get metric {metric}: no metrics returned from custom metrics API"));
+        }
         let samples = metrics::custom_samples(&list, parameters.now);
-        let all = self.pods_of(hpa, selector)?;
+        let all = self.pods_of(hpa, selector);
         replicas::per_pod(current, plan::goal(&source["target"])?, &all, &samples, None, parameters)
     }
 
     async fn by_object(
         &self,
         hpa: &Value,
-        selector: &str,
+        selector: &LabelSelector,
         source: &Value,
         current: i64,
         parameters: &Parameters,
@@ -259,26 +284,18 @@ impl Controller {
         let kind = tree::str_at(about, &["kind"]);
         let resource = self.resources.of_kind(version, kind).await.map_err(|e| e.to_string())?;
         let resource = resource.ok_or_else(|| format!("no matches for kind {kind:?} in version {version:?}"))?;
-        let plural = match resource.group {
-            "" => resource.plural.to_owned(),
-            group => format!("{}.{group}", resource.plural),
-        };
         let name = tree::str_at(about, &["name"]);
-        let path = metrics::object_path(meta::namespace(hpa), &plural, name, metric, &selector_of(source)?);
-        let list = self.client.get_raw(&path).await.map_err(|e| {
-            let cause = metrics::custom_metrics_error(&e);
-            format!("unable to get metric {metric}: {kind} on {} {name}/{cause}", meta::namespace(hpa))
+        let list = self.custom(hpa, Subject::Object(resource, name), metric, &selector_of(source)?).await;
+        let value = list.and_then(|list| metrics::single_value(&list)).map_err(|cause| {
+            format!("unable to get metric {metric}: {kind} on {} {name}/{CUSTOM_FAILED}: {cause}", meta::namespace(hpa))
         })?;
-        let samples = metrics::custom_samples(&list, Timestamp::UNIX_EPOCH);
-        let value = samples.values().next().map(|sample| sample.milli);
-        let value = value.ok_or_else(|| format!("unable to get metric {metric}: no metrics returned"))?;
         self.for_single_value(hpa, selector, source, (current, value), parameters)
     }
 
     async fn by_external(
         &self,
         hpa: &Value,
-        selector: &str,
+        selector: &LabelSelector,
         source: &Value,
         current: i64,
         parameters: &Parameters,
@@ -286,7 +303,7 @@ impl Controller {
         let metric = tree::str_at(source, &["metric", "name"]);
         let namespace = meta::namespace(hpa);
         let labels = selector_of(source)?;
-        let path = metrics::external_path(namespace, metric, &labels);
+        let path = requests::external(namespace, metric, &labels);
         let failed_to_compute = |cause: String| {
             let selector = object::selector_go_string(&source["metric"]["selector"]);
             format!("unable to get external metric {namespace}/{metric}/{selector}: {cause}")
@@ -303,7 +320,7 @@ impl Controller {
     fn for_single_value(
         &self,
         hpa: &Value,
-        selector: &str,
+        selector: &LabelSelector,
         source: &Value,
         (current, value): (i64, i128),
         parameters: &Parameters,
@@ -312,7 +329,7 @@ impl Controller {
         let average = target["averageValue"].is_string();
         let target_value = plan::amount(&target[if average { "averageValue" } else { "value" }]);
         let target_value = target_value.filter(|milli| *milli > 0).ok_or("invalid metric target")?;
-        let ready = self.pods_of(hpa, selector)?.iter().filter(|pod| pods::is_running_and_ready(pod)).count();
+        let ready = self.pods_of(hpa, selector).iter().filter(|pod| pods::is_running_and_ready(pod)).count();
         let ready = i64::try_from(ready).unwrap_or(i64::MAX);
         Ok(replicas::for_single_value((current, ready), value, target_value, average, parameters))
     }
@@ -320,12 +337,6 @@ impl Controller {
 
 /// Formats `metric.selector` in query syntax.
 fn selector_of(source: &Value) -> Result<String, String> {
-    match &source["metric"]["selector"] {
-        Value::Null => Ok(String::new()),
-        selector => {
-            let selector = LabelSelector::from_object(selector).map_err(|e| format!("metric.selector: {e}"))?;
-            let requirements = selector.requirements().unwrap_or_default().iter();
-            Ok(requirements.map(ToString::to_string).collect::<Vec<_>>().join(","))
-        }
-    }
+    let selector = LabelSelector::from_object(&source["metric"]["selector"]);
+    selector.map(|selector| selector.to_string()).map_err(|e| format!("metric.selector: {e}"))
 }

@@ -188,20 +188,23 @@ fn rescaled(desired: i64, cause: String, mut conditions: Vec<Value>, current_met
     Decision { rescale: Some((desired, cause)), desired, conditions, current_metrics, warnings: Vec::new() }
 }
 
+/// Names the metric of an entry of `status.currentMetrics`, for events and conditions.
 fn metric_name(entry: &Value) -> String {
-    let (kind, field) = match tree::str_at(entry, &["type"]) {
-        "Resource" => ("resource", "resource"),
-        "ContainerResource" => ("container resource", "containerResource"),
-        "Pods" => ("pods metric", "pods"),
-        "Object" => ("object metric", "object"),
-        _ => ("external metric", "external"),
-    };
-    let of = &entry[field];
+    let kind = tree::str_at(entry, &["type"]);
+    let fields = ["resource", "containerResource", "pods", "object", "external"];
+    let of = fields.iter().find_map(|field| entry.get(field)).unwrap_or(&Value::Null);
     let name = of["name"].as_str().or(of["metric"]["name"].as_str()).unwrap_or_default();
-    match (kind, entry[field]["current"].get("averageUtilization")) {
-        ("resource", Some(_)) => format!("{name} resource utilization (percentage of request)"),
-        ("resource", None) => format!("{name} resource"),
-        _ => format!("{kind} {name}"),
+    let has = |field: &str| of["current"].get(field).is_some();
+    match kind {
+        "Resource" if has("averageUtilization") => format!("{name} resource utilization (percentage of request)"),
+        "ContainerResource" if has("averageUtilization") => {
+            format!("{name} container resource utilization (percentage of request)")
+        }
+        "Resource" | "ContainerResource" => format!("{name} resource"),
+        "Pods" => format!("pods metric {name}"),
+        "Object" if has("value") => format!("{} metric {name}", tree::str_at(of, &["describedObject", "kind"])),
+        // Upstream also calls an object's average external.
+        _ => format!("external metric {name}({})", object::selector_go_string(&of["metric"]["selector"])),
     }
 }
 
@@ -220,15 +223,17 @@ pub(super) fn amount(value: &Value) -> Option<i128> {
     Quantity::parse(value.as_str()?).ok().map(|quantity| quantity.milli())
 }
 
-fn quantity(milli: i128) -> Value {
-    Quantity::from_milli(i64::try_from(milli).unwrap_or(i64::MAX)).to_string().into()
+fn quantity(milli: i128, is_memory: bool) -> Value {
+    let milli = i64::try_from(milli).unwrap_or(i64::MAX);
+    let is_binary = is_memory && milli % 1000 == 0;
+    if is_binary { Quantity::from_bytes(milli / 1000) } else { Quantity::from_milli(milli) }.to_string().into()
 }
 
 /// Builds a metric's entry for `status.currentMetrics`.
 pub(super) fn metric_status(metric: &Value, field: &str, proposal: &Proposal, whole: bool) -> Value {
     let source = &metric[field];
     let mut current = json!({});
-    current[if whole { "value" } else { "averageValue" }] = quantity(proposal.average);
+    current[if whole { "value" } else { "averageValue" }] = quantity(proposal.average, source["name"] == "memory");
     if let Some(utilization) = proposal.utilization {
         current["averageUtilization"] = utilization.into();
     }

@@ -214,7 +214,7 @@ pub(super) fn for_single_value(
         let change = ratio(value, target * i128::from(current.max(0)));
         let replicas =
             if current > 0 && parameters.is_within_tolerance(change) { current } else { ceil(ratio(value, target)) };
-        return Proposal { replicas, utilization: None, average: value / whole };
+        return Proposal { replicas, utilization: None, average: (value + whole - 1).div_euclid(whole) };
     }
     let change = ratio(value, target);
     let replicas = match current {

@@ -159,7 +159,12 @@ pub async fn run(
         if object.is_none() {
             let read = extender.client.get(PODS, Some(&pod.spec.namespace), &pod.name).await;
             let url = extender.settings.url_prefix.clone();
-            object = Some(read.map_err(|error| ExtenderError { url, reason: format!("reading the pod: {error}") })?);
+            let mut read = read.map_err(|error| ExtenderError { url, reason: format!("reading the pod: {error}") })?;
+            // Upstream sends the pod without its type.
+            if let Some(fields) = read.as_object_mut() {
+                fields.retain(|name, _| name != "apiVersion" && name != "kind");
+            }
+            object = Some(read);
         }
         let pod = object.as_ref().unwrap_or(&Value::Null);
         match filter_and_prioritize(extender, pod, cache, &mut result).await {

@@ -26,7 +26,7 @@ use crate::config::Settings;
 use crate::cycle::{self, Attempt, FitError, Rotation};
 use crate::extender::{self, Extender};
 use crate::framework::ClusterEvent;
-use crate::metrics::{AttemptResult, Metrics};
+use crate::metrics::{AttemptResult, Metrics, PodsRequest};
 use crate::plugins::DYNAMIC_RESOURCES;
 use crate::pod::Pod;
 use crate::preemption::{self, NoCandidate};
@@ -102,12 +102,16 @@ pub async fn run(client: Client, settings: Settings, metrics: Arc<Metrics>) {
     }
     info!("caches are synced; scheduling pods");
     scheduler.metrics.set_synced();
+    let mut pods_requests = scheduler.metrics.take_pods_requests();
     loop {
         while let Ok(update) = updates.try_recv() {
             scheduler.handle_update(update);
         }
         while let Ok(completion) = completions.try_recv() {
             scheduler.handle_completion(completion);
+        }
+        if let Ok(request) = pods_requests.try_recv() {
+            scheduler.send_pods(request);
         }
         if let Some(pod) = scheduler.queue.pop(Instant::now()) {
             scheduler.schedule(&pod).await;
@@ -118,6 +122,7 @@ pub async fn run(client: Client, settings: Settings, metrics: Arc<Metrics>) {
         tokio::select! {
             Some(update) = updates.recv() => scheduler.handle_update(update),
             Some(completion) = completions.recv() => scheduler.handle_completion(completion),
+            Some(request) = pods_requests.recv() => scheduler.send_pods(request),
             () = sleep_until(scheduler.next_deadline()) => scheduler.expire_volume_binds(Instant::now()),
         }
     }
@@ -139,6 +144,12 @@ impl Scheduler {
         let nodes = self.cache.nodes().count();
         let pods = self.cache.num_assigned_pods();
         self.metrics.set_sizes(self.queue.pending_pods(), nodes, pods);
+    }
+
+    fn send_pods(&self, request: PodsRequest) {
+        let assigned = self.cache.assigned_pods();
+        // The scraper may have left.
+        let _ = request.send(self.queue.pods().chain(assigned).cloned().collect());
     }
 
     /// Retries unschedulable pods that an event may help, according to the queueing hints of their profile.
@@ -164,7 +175,9 @@ impl Scheduler {
 
     async fn schedule(&mut self, pod: &Arc<Pod>) {
         let start = Instant::now();
-        let result = match self.select_node(pod).await {
+        let selected = self.select_node(pod).await;
+        self.metrics.observe_algorithm(start.elapsed());
+        let result = match selected {
             Ok(Some(slot)) => {
                 self.assume_and_bind(pod, slot);
                 AttemptResult::Scheduled

@@ -95,9 +95,9 @@ mod tests {
             "ownerReferences": [{"kind": "ReplicaSet", "name": "web-1", "controller": true}]}}));
         let texts =
             |workloads: &Workloads| workloads.selectors_of(&pod).iter().map(ToString::to_string).collect::<Vec<_>>();
-        assert_eq!(texts(&workloads), ["app in (web),hash in (1)", "app=web"]);
+        assert_eq!(texts(&workloads), ["app=web", "app=web,hash=1"]);
         let deleted = client::follow::Identity { namespace: "n".into(), name: "web".into(), ..Default::default() };
         workloads.update(SERVICE, Delta::Deleted(deleted));
-        assert_eq!(texts(&workloads), ["app in (web),hash in (1)"]);
+        assert_eq!(texts(&workloads), ["app=web,hash=1"]);
     }
 }

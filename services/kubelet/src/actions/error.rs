@@ -46,8 +46,6 @@ pub enum GrpcError {
 /// A failed HTTP probe or hook, worded like Go's `net/http`.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
-    #[error("path {path:?}: {source}")]
-    InvalidPath { path: String, source: url::ParseError },
     #[error("failed to parse Location header {location:?}: {source}")]
     InvalidLocation { location: String, source: url::ParseError },
     #[error("unsupported protocol scheme {scheme:?}")]

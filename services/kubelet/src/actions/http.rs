@@ -9,8 +9,8 @@ use std::time::Duration;
 use daemon::task;
 use daemon::web::{self, LenientEof};
 use http::header::{
-    ACCEPT, AUTHORIZATION, CONNECTION, CONTENT_LENGTH, HOST, HeaderMap, HeaderName, HeaderValue, LOCATION, TRAILER,
-    TRANSFER_ENCODING, USER_AGENT,
+    ACCEPT, AUTHORIZATION, CONNECTION, CONTENT_LENGTH, HOST, HeaderMap, HeaderName, HeaderValue, LOCATION, REFERER,
+    TRAILER, TRANSFER_ENCODING, USER_AGENT,
 };
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Empty};
@@ -27,7 +27,7 @@ use url::{Position, Url};
 
 use super::error::HttpError;
 use super::recording::{RecordedPrefix, RecordingStream};
-use super::{HandlerFailure, HandlerResult, PROBE_AGENT, address, connect, malformed, reason};
+use super::{HandlerFailure, HandlerResult, PROBE_AGENT, address, connect, malformed, reason, target};
 use crate::pod::HttpGet;
 
 /// Limit on the initial request plus redirects.
@@ -48,13 +48,10 @@ struct RequestUrl {
 
 impl RequestUrl {
     /// Builds the initial URL. Any scheme or host in `action.path` is ignored.
-    fn of(action: &HttpGet, ip: &str, port: u16) -> Result<Self, HttpError> {
+    fn of(action: &HttpGet, ip: &str, port: u16) -> Self {
         let host = if action.host.is_empty() { ip } else { &action.host };
         let tls = action.scheme.eq_ignore_ascii_case("https");
-        let root = RequestUrl { tls, host: host.to_owned(), port, path: "/".to_owned() };
-        let path =
-            root.joined(&action.path).map_err(|source| HttpError::InvalidPath { path: action.path.clone(), source })?;
-        Ok(RequestUrl { path: path[Position::BeforePath..Position::AfterQuery].to_owned(), ..root })
+        RequestUrl { tls, host: host.to_owned(), port, path: target::of(&action.path) }
     }
 
     fn url(&self) -> String {
@@ -62,14 +59,10 @@ impl RequestUrl {
         format!("{scheme}://{}{}", address(&self.host, self.port), self.path)
     }
 
-    fn joined(&self, reference: &str) -> Result<Url, url::ParseError> {
-        Url::parse(&self.url())?.join(reference)
-    }
-
     /// Resolves a `Location` header against this URL.
     fn follow(&self, location: &str) -> Result<Self, HttpError> {
-        let url = self
-            .joined(location)
+        let url = Url::parse(&self.url())
+            .and_then(|url| url.join(location))
             .map_err(|source| HttpError::InvalidLocation { location: location.to_owned(), source })?;
         let port = url.port_or_known_default().filter(|_| matches!(url.scheme(), "http" | "https"));
         Ok(RequestUrl {
@@ -85,7 +78,7 @@ impl RequestUrl {
 /// without TLS and returns the server's address.
 pub async fn run_hook(action: &HttpGet, ip: &str, port: u16) -> Result<Option<String>, HttpError> {
     let mut headers = headers(action, HOOK_AGENT)?;
-    let mut request_url = RequestUrl::of(action, ip, port)?;
+    let mut request_url = RequestUrl::of(action, ip, port);
     match get_with_redirects(&mut request_url, &headers).await {
         Ok(_) => Ok(None),
         Err(unanswered) => {
@@ -96,7 +89,7 @@ pub async fn run_hook(action: &HttpGet, ip: &str, port: u16) -> Result<Option<St
             }
             // Never send credentials in clear text.
             headers.remove(AUTHORIZATION);
-            let mut plain = RequestUrl { tls: false, ..RequestUrl::of(action, ip, port)? };
+            let mut plain = RequestUrl { tls: false, ..RequestUrl::of(action, ip, port) };
             get_with_redirects(&mut plain, &headers).await.map_err(|_| failure)?;
             Ok(Some(address(&plain.host, plain.port)))
         }
@@ -106,7 +99,7 @@ pub async fn run_hook(action: &HttpGet, ip: &str, port: u16) -> Result<Option<St
 /// Runs an HTTP probe. A redirect that is not followed succeeds with a warning.
 pub async fn probe(action: &HttpGet, ip: &str, port: u16, limit: Duration) -> HandlerResult {
     let headers = headers(action, PROBE_AGENT).map_err(|e| HandlerFailure::Unknown(e.to_string()))?;
-    let mut request_url = RequestUrl::of(action, ip, port).map_err(|e| HandlerFailure::Unknown(e.to_string()))?;
+    let mut request_url = RequestUrl::of(action, ip, port);
     let deadline = Instant::now() + limit;
     let response = match timeout_at(deadline, get_with_redirects(&mut request_url, &headers)).await {
         Ok(response) => response.map_err(|e| HandlerFailure::Failed(failed(&request_url, e).to_string()))?,
@@ -156,6 +149,7 @@ async fn get_with_redirects(
     request_url: &mut RequestUrl,
     headers: &HeaderMap,
 ) -> Result<Response<Incoming>, HttpError> {
+    let has_own_referer = headers.contains_key(REFERER);
     let mut headers = headers.clone();
     let mut sent = 0;
     loop {
@@ -174,6 +168,13 @@ async fn get_with_redirects(
         // A custom Host header only survives relative redirects.
         if Url::parse(location).is_ok() {
             headers.remove(HOST);
+        }
+        if !has_own_referer {
+            headers.remove(REFERER);
+            // An encrypted URL is not given away in clear text (RFC 9110, section 10.1.3).
+            if next.tls || !request_url.tls {
+                headers.insert(REFERER, HeaderValue::try_from(request_url.url())?);
+            }
         }
         *request_url = next;
     }

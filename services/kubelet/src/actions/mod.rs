@@ -5,6 +5,7 @@ mod grpc;
 mod http;
 mod malformed;
 mod recording;
+mod target;
 
 use std::io;
 use std::net::SocketAddr;

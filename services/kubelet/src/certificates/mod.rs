@@ -5,6 +5,7 @@
 
 mod error;
 mod plan;
+mod provided;
 mod store;
 
 use std::path::{Path, PathBuf};
@@ -24,11 +25,13 @@ use rustls::sign::CertifiedKey;
 use serde_json::Value;
 
 use crate::config::{Flags, KubeletConfiguration};
+use crate::metrics::{self, Rotation};
 use crate::path_error::PathError;
 use crate::shared::Shared;
 use error::CertificateError;
 use plan::CsrStatus;
 pub use plan::Role;
+pub use provided::read_expiries;
 
 const REQUESTS: Resource<'static> =
     Resource::new("certificates.k8s.io", "v1", "certificatesigningrequests", "CertificateSigningRequest", false);
@@ -130,8 +133,10 @@ pub async fn run(shared: Arc<Shared>, serving: Arc<ServingCertificate>, role: Ro
             Ok(())
         }
     };
+    rotation(role).add_errors(0);
     let mut pair = store::load(&manager.dir, role.stem(), pki::now());
     loop {
+        rotation(role).set_expiry(pair.as_ref().map(|(_, info)| info.not_after));
         let due = match &pair {
             Some((pem, info)) => {
                 if let Err(error) = install(pem) {
@@ -155,6 +160,13 @@ pub async fn run(shared: Arc<Shared>, serving: Arc<ServingCertificate>, role: Ro
     }
 }
 
+fn rotation(role: Role) -> &'static Rotation {
+    match role {
+        Role::Client => &metrics::CLIENT_CERTIFICATE,
+        Role::Server => &metrics::SERVER_CERTIFICATE,
+    }
+}
+
 impl CertificateManager {
     /// Retries until a certificate is issued.
     async fn renew(&self) -> (String, pki::CertInfo) {
@@ -164,6 +176,7 @@ impl CertificateManager {
                 Ok(fresh) => return fresh,
                 Err(error) => tracing::warn!(role = ?self.role, %error, "failed to obtain a certificate"),
             }
+            rotation(self.role).add_errors(1);
             tokio::time::sleep(backoff.next_delay()).await;
         }
     }

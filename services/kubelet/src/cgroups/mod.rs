@@ -22,6 +22,7 @@ use std::sync::Arc;
 use linux::process::PidFd;
 
 use crate::config::KubeletConfiguration;
+use crate::metrics::CGROUP_MANAGER;
 use crate::pod::{Map, Pod, QosClass};
 use crate::resources::{CpuQuotaPolicy, pod_limits, shares};
 use settings::{Setting, is_wider, parse_limit};
@@ -73,15 +74,14 @@ impl Cgroups {
         if self.trees.iter().all(|tree| tree.join(&path).is_dir()) {
             return Ok(());
         }
-        self.make(&path)?;
-        let limits = pod_limits(pod, self.quota_policy);
-        self.write(&path, &self.version.pod(&limits, self.pids, &crate::pod::huge_pages(pod)))
+        let settings = self.version.pod(&pod_limits(pod, self.quota_policy), self.pids, &crate::pod::huge_pages(pod));
+        CGROUP_MANAGER.time(["create"], || self.make(&path).and_then(|()| self.write(&path, &settings)))
     }
 
     /// Writes the pod's current CPU and memory settings.
     pub fn apply(&self, pod: &Pod) -> io::Result<()> {
         let limits = pod_limits(pod, self.quota_policy);
-        self.write(&relative(pod.qos(), &pod.metadata.uid), &self.version.pod(&limits, None, &[]))
+        self.update(&relative(pod.qos(), &pod.metadata.uid), &self.version.pod(&limits, None, &[]))
     }
 
     /// Like [`Cgroups::apply`], but only raises limits.
@@ -126,7 +126,12 @@ impl Cgroups {
         if let Some(id) = container {
             path = format!("{path}/{id}");
         }
-        usage::read(self.version, &|file| self.read(&path, file))
+        CgroupStats { path: format!("/{path}"), ..usage::read(self.version, &|file| self.read(&path, file)) }
+    }
+
+    /// Returns a process of the cgroup at `path`, which has the form of [`CgroupStats::path`].
+    pub fn process(&self, path: &str) -> Option<i32> {
+        self.trees.iter().find_map(|tree| processes(&tree.join(path.trim_start_matches('/'))).first().copied())
     }
 
     /// Reads a cgroup file from the first hierarchy that has it.
@@ -138,8 +143,8 @@ impl Cgroups {
     pub fn update_qos_shares(&self, pods: &[Arc<Pod>]) -> io::Result<()> {
         let burstable: i128 =
             pods.iter().filter(|p| p.qos() == QosClass::Burstable).map(|p| crate::pod::request(p, "cpu")).sum();
-        self.write(dir(QosClass::Burstable), &self.version.class(shares(burstable)))?;
-        self.write(dir(QosClass::BestEffort), &self.version.class(shares(0)))
+        self.update(dir(QosClass::Burstable), &self.version.class(shares(burstable)))?;
+        self.update(dir(QosClass::BestEffort), &self.version.class(shares(0)))
     }
 
     /// Returns the UIDs of pods that have a cgroup.
@@ -156,7 +161,8 @@ impl Cgroups {
     pub fn remove(&self, uid: &str) -> io::Result<()> {
         let all = self.trees.iter().flat_map(|tree| CLASSES.map(|class| tree.join(relative(class, uid))));
         // Try every hierarchy even if one fails.
-        let outcomes: Vec<io::Result<()>> = all.map(|path| remove_tree(&path)).collect();
+        let outcomes: Vec<io::Result<()>> =
+            CGROUP_MANAGER.time(["destroy"], || all.map(|path| remove_tree(&path)).collect());
         outcomes.into_iter().collect()
     }
 
@@ -169,6 +175,10 @@ impl Cgroups {
             }
         }
         Ok(())
+    }
+
+    fn update(&self, path: &str, settings: &[Setting]) -> io::Result<()> {
+        CGROUP_MANAGER.time(["update"], || self.write(path, settings))
     }
 
     fn write(&self, path: &str, settings: &[Setting]) -> io::Result<()> {

@@ -7,6 +7,8 @@ use super::settings::{Version, parse_limit};
 /// A cgroup's limits and counters; `None` where the kernel reports nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CgroupStats {
+    /// From the root of the hierarchy, with a leading slash. Empty if it is not known.
+    pub path: String,
     pub shares: Option<i128>,
     /// CFS period in microseconds.
     pub period: Option<i128>,
@@ -16,6 +18,12 @@ pub struct CgroupStats {
     pub throttled: Option<[u64; 3]>,
     /// Memory limit in bytes, if any.
     pub memory: Option<i128>,
+    /// Bytes in the page cache.
+    pub cache: Option<u64>,
+    /// Bytes in swap.
+    pub swap: Option<u64>,
+    /// Limit on the bytes in swap, if any. cgroup v1 has none apart from memory.
+    pub swap_limit: Option<i128>,
     /// Number of OOM kills.
     pub oom_kills: Option<u64>,
     /// Bytes read and written, reads and writes, by device (`MAJOR:MINOR`).
@@ -36,11 +44,14 @@ pub fn read(version: Version, file: &dyn Fn(&str) -> Option<String>) -> CgroupSt
             quota: limit("cpu.cfs_quota_us"),
             throttled: all(["nr_periods", "nr_throttled", "throttled_time"].map(|key| field("cpu.stat", key))),
             memory: limit("memory.limit_in_bytes"),
+            cache: field("memory.stat", "total_cache"),
+            swap: field("memory.stat", "total_swap"),
             oom_kills: field("memory.oom_control", "oom_kill"),
             disks: disks_v1(
                 &file("blkio.throttle.io_service_bytes_recursive").unwrap_or_default(),
                 &file("blkio.throttle.io_serviced_recursive").unwrap_or_default(),
             ),
+            ..CgroupStats::default()
         },
         Version::V2 => {
             let [periods, throttled, waited] =
@@ -51,8 +62,12 @@ pub fn read(version: Version, file: &dyn Fn(&str) -> Option<String>) -> CgroupSt
                 quota: limit("cpu.max"),
                 throttled: all([periods, throttled, waited.map(|micros| micros * 1000)]),
                 memory: limit("memory.max"),
+                cache: field("memory.stat", "file"),
+                swap: file("memory.swap.current").and_then(|text| text.trim().parse().ok()),
+                swap_limit: limit("memory.swap.max"),
                 oom_kills: field("memory.events", "oom_kill"),
                 disks: disks_v2(&file("io.stat").unwrap_or_default()),
+                ..CgroupStats::default()
             }
         }
     }
@@ -112,6 +127,7 @@ mod tests {
             "cpu.cfs_quota_us" => Some("50000"),
             "cpu.stat" => Some("nr_periods 9\nnr_throttled 3\nthrottled_time 7000\n"),
             "memory.limit_in_bytes" => Some("9223372036854771712"),
+            "memory.stat" => Some("cache 1\nswap 2\ntotal_cache 30\ntotal_swap 40\n"),
             "memory.oom_control" => Some("oom_kill_disable 0\nunder_oom 0\noom_kill 2\n"),
             "blkio.throttle.io_service_bytes_recursive" => {
                 Some("254:0 Read 10\n254:0 Write 20\n254:0 Sync 5\nTotal 30\n")
@@ -124,6 +140,9 @@ mod tests {
             "cpu.max" => Some("50000 100000\n"),
             "cpu.stat" => Some("usage_usec 1\nnr_periods 9\nnr_throttled 3\nthrottled_usec 7\n"),
             "memory.max" => Some("max\n"),
+            "memory.stat" => Some("file_mapped 1\nfile 30\n"),
+            "memory.swap.current" => Some("40\n"),
+            "memory.swap.max" => Some("max\n"),
             "memory.events" => Some("low 0\noom 1\noom_kill 2\n"),
             "io.stat" => Some("254:0 rbytes=10 wbytes=20 rios=1 wios=2 dbytes=0 dios=0\n"),
             _ => None,
@@ -134,6 +153,10 @@ mod tests {
             quota: Some(50_000),
             throttled: Some([9, 3, 7000]),
             memory: None,
+            path: String::new(),
+            cache: Some(30),
+            swap: Some(40),
+            swap_limit: None,
             oom_kills: Some(2),
             disks: BTreeMap::from([("254:0".to_owned(), [10, 20, 1, 2])]),
         };

@@ -19,6 +19,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::config::thresholds::{self, Signal, Threshold};
 use crate::images::gc::{self, GcPolicy, History, Image};
 use crate::machine_info::Pressure;
+use crate::metrics::EVICTIONS;
 use crate::observed::labels;
 use crate::pod::Pod;
 use crate::pod_workers::PodWorkers;
@@ -37,6 +38,8 @@ const HARD_GRACE_PERIOD: i64 = 1;
 pub async fn run(shared: Arc<Shared>, workers: PodWorkers, pressure: watch::Sender<Pressure>, shutdown: Shutdown) {
     // The configuration was validated when it was loaded.
     let thresholds = thresholds::parse(&shared.config).unwrap_or_default();
+    // A rate misses the first eviction unless the counter was there before.
+    thresholds.iter().for_each(|threshold| EVICTIONS.add([threshold.signal.name()], 0));
     let mut manager = Manager {
         shared,
         workers,
@@ -180,10 +183,11 @@ impl Manager {
             }
         };
         self.victim = Some(usage.pod.metadata.uid.clone());
-        self.evict(&Arc::new(usage.pod.clone()), message, grace);
+        self.evict(&Arc::new(usage.pod.clone()), threshold.signal.name(), message, grace);
     }
 
-    fn evict(&self, pod: &Arc<Pod>, message: String, grace: i64) {
+    fn evict(&self, pod: &Arc<Pod>, signal: &str, message: String, grace: i64) {
+        EVICTIONS.add([signal], 1);
         tracing::warn!(pod = %pod.full_name(), message, "evicting pod");
         self.shared.event(pod, true, "Evicted", message.clone());
         let failure = PodFailure { reason: "Evicted".into(), message, disruption: true };
@@ -200,8 +204,8 @@ impl Manager {
         let stats = self.shared.cri.stats().await.unwrap_or_default();
         for pod in pods.iter().filter(|p| !p.is_critical()) {
             let disk = self.disk(pod, &stats).await;
-            if let Some(message) = plan::local_storage_violation(pod, &disk.volumes, &disk.containers) {
-                self.evict(pod, message, HARD_GRACE_PERIOD);
+            if let Some((signal, message)) = plan::local_storage_violation(pod, &disk.volumes, &disk.containers) {
+                self.evict(pod, signal, message, HARD_GRACE_PERIOD);
             }
         }
     }

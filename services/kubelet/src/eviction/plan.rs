@@ -148,13 +148,13 @@ fn format_quantity(amount: i128) -> String {
     if amount >= 1024 { format!("{}Ki", amount / 1024) } else { amount.to_string() }
 }
 
-/// Returns the eviction message if the pod exceeds a local storage limit. Takes bytes used per emptyDir and per
-/// container (logs and writable layer).
+/// Returns the signal and the eviction message if the pod exceeds a local storage limit. Takes bytes used per emptyDir
+/// and per container (logs and writable layer).
 pub fn local_storage_violation(
     pod: &Pod,
     volumes: &BTreeMap<String, i128>,
     containers: &BTreeMap<String, i128>,
-) -> Option<String> {
+) -> Option<(&'static str, String)> {
     for volume in &pod.spec.volumes {
         let Some(limit) =
             volume.empty_dir.as_ref().and_then(|e| crate::volumes::payload::size_limit(e.size_limit.as_ref()))
@@ -164,7 +164,8 @@ pub fn local_storage_violation(
         if volumes.get(&volume.name).is_some_and(|used| *used > i128::from(limit)) {
             let written = volume.empty_dir.as_ref().and_then(|e| e.size_limit.as_ref());
             let text = written.map_or(String::new(), |v| v.as_str().map_or_else(|| v.to_string(), str::to_owned));
-            return Some(format!("Usage of EmptyDir volume {:?} exceeds the limit {text:?}. ", volume.name));
+            let message = format!("Usage of EmptyDir volume {:?} exceeds the limit {text:?}. ", volume.name);
+            return Some(("emptydirfs.limit", message));
         }
     }
     let total: i128 = volumes.values().chain(containers.values()).sum();
@@ -172,13 +173,15 @@ pub fn local_storage_violation(
     let all_limited = pod.init_and_main_containers().all(|c| amount(&c.resources.limits, "ephemeral-storage") > 0);
     if limit > 0 && all_limited && total > limit {
         let text = format_quantity(limit);
-        return Some(format!("Pod ephemeral local storage usage exceeds the total limit of containers {text}. "));
+        let message = format!("Pod ephemeral local storage usage exceeds the total limit of containers {text}. ");
+        return Some(("ephemeralpodfs.limit", message));
     }
     for container in pod.init_and_main_containers() {
         let limit = amount(&container.resources.limits, "ephemeral-storage") / 1000;
         if limit > 0 && containers.get(&container.name).is_some_and(|used| *used > limit) {
             let text = format_quantity(limit);
-            return Some(format!("Container {} exceeded its local ephemeral storage limit {text:?}. ", container.name));
+            let message = format!("Container {} exceeded its local ephemeral storage limit {text:?}. ", container.name);
+            return Some(("ephemeralcontainerfs.limit", message));
         }
     }
     None

@@ -105,11 +105,12 @@ fn local_storage_limits_are_enforced() {
     let volume =
         pod(json!({"containers": [{"name": "c"}], "volumes": [{"name": "v", "emptyDir": {"sizeLimit": "1Ki"}}]}));
     assert_eq!(local_storage_violation(&volume, &used("v", 1024), &none), None);
-    let text = local_storage_violation(&volume, &used("v", 1025), &none).unwrap();
+    let (signal, text) = local_storage_violation(&volume, &used("v", 1025), &none).unwrap();
+    assert_eq!(signal, "emptydirfs.limit");
     assert_eq!(text, "Usage of EmptyDir volume \"v\" exceeds the limit \"1Ki\". ");
     let limited = |name: &str| json!({"name": name, "resources": {"limits": {"ephemeral-storage": "1Ki"}}});
     let two = pod(json!({"containers": [limited("a"), limited("b")]}));
-    assert!(local_storage_violation(&two, &none, &used("a", 1500)).unwrap().starts_with("Container a exceeded"));
-    assert!(local_storage_violation(&two, &used("v", 2000), &used("a", 100)).unwrap().starts_with("Pod ephemeral"));
+    assert!(local_storage_violation(&two, &none, &used("a", 1500)).unwrap().1.starts_with("Container a exceeded"));
+    assert!(local_storage_violation(&two, &used("v", 2000), &used("a", 100)).unwrap().1.starts_with("Pod ephemeral"));
     assert_eq!(local_storage_violation(&two, &used("v", 1000), &used("a", 100)), None);
 }

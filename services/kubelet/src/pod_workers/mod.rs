@@ -17,6 +17,7 @@ use serde_json::Value;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
+use crate::metrics::POD_WORKER;
 use crate::pod::{MIRROR_ANNOTATION, Pod};
 use crate::probes::Wake;
 use crate::runtime::ListEntry;
@@ -384,6 +385,21 @@ struct Done {
 }
 
 async fn run_action(sync: &mut PodSync, action: Action, pod: &Arc<Pod>) -> Result<Done, SyncError> {
+    let operation = match action {
+        Action::Sync if sync.is_new() => Some("create"),
+        Action::Sync => Some("sync"),
+        Action::Stop(_) | Action::Halt(_) => Some("kill"),
+        _ => None,
+    };
+    let start = std::time::Instant::now();
+    let outcome = perform(sync, action, pod).await;
+    if let Some(operation) = operation {
+        POD_WORKER.observe_since([operation], start);
+    }
+    outcome
+}
+
+async fn perform(sync: &mut PodSync, action: Action, pod: &Arc<Pod>) -> Result<Done, SyncError> {
     let done = Done { event: Some(Event::Done), requeue_after: None };
     match action {
         Action::Sync => {

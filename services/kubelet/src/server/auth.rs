@@ -28,6 +28,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub struct Peer {
     pub certificate: ClientCertificate,
+    pub is_local: bool,
     /// Aborts the connection, including an upgraded one.
     pub connection: AbortHandle,
     pub pass: Pass,
@@ -132,7 +133,14 @@ pub async fn check(
     let subresources = subresources(request.uri().path());
     let attributes =
         format!("(user={}, verb={verb}, resource=nodes, subresource(s)=[{}])", user.name, subresources.join(" "));
-    match webhook_auth.authorize(&user, verb, subresources).await {
+    // `telemetry` has the kubelet's own identity, and keeps recording while no API server can authorize it.
+    let is_own = peer.is_local && user.name.strip_prefix("system:node:") == Some(&webhook_auth.shared.node_name);
+    let decision = if is_own && subresources == ["metrics"] {
+        Ok(true)
+    } else {
+        webhook_auth.authorize(&user, verb, subresources).await
+    };
+    match decision {
         Ok(true) => {
             peer.pass.admit();
             let response = next.run(request).await;

@@ -74,9 +74,10 @@ pub async fn run(shared: Arc<Shared>, serving: Arc<ServingCertificate>, shutdown
     let listener = TcpListener::bind(address).await.map_err(|e| format!("{address}: {e}"))?;
     let webhook_auth = auth::WebhookAuth::new(Arc::clone(&shared));
     let app = routes(shared, webhook_auth);
-    tls.accept(listener, shutdown, move |stream, _peer, [certificate]| {
+    tls.accept(listener, shutdown, move |stream, address, [certificate]| {
         let socket = stream.get_ref().0;
-        let peer = auth::Peer { certificate, connection: socket.abort_handle(), pass: socket.pass() };
+        let is_local = address.ip().to_canonical().is_loopback();
+        let peer = auth::Peer { certificate, is_local, connection: socket.abort_handle(), pass: socket.pass() };
         let app = app.clone().layer(axum::Extension(peer));
         async move {
             let service = TowerToHyperService::new(app);
@@ -96,8 +97,11 @@ fn routes(shared: Arc<Shared>, webhook_auth: auth::WebhookAuth) -> Router {
     let attach = get(streams::attach).post(streams::attach);
     let forward = get(streams::port_forward).post(streams::port_forward);
     Router::new()
-        .route("/healthz", get(async || "ok"))
-        .route("/healthz/{check}", get(async |Path(name): Path<String>| check(&name)))
+        .route("/healthz", get(async |State(shared): State<Arc<Shared>>| check(&shared, None)))
+        .route(
+            "/healthz/{check}",
+            get(async |State(shared): State<Arc<Shared>>, Path(name): Path<String>| check(&shared, Some(&name))),
+        )
         .route("/pods", get(pods::bound))
         .route("/pods/", get(pods::bound))
         .route("/runningpods", get(pods::running))
@@ -108,6 +112,7 @@ fn routes(shared: Arc<Shared>, webhook_auth: auth::WebhookAuth) -> Router {
         .route("/metrics/cadvisor", get(metrics::cadvisor::serve))
         .route("/metrics/resource", get(metrics::resource::serve))
         .route("/metrics/probes", get(metrics::probes::serve))
+        .route("/metrics/slis", get(metrics::slis))
         .route("/logs", get(node_logs::serve))
         .route("/logs/", get(node_logs::serve))
         .route("/logs/{*path}", get(node_logs::serve))
@@ -162,21 +167,23 @@ fn find_pod(shared: &Shared, namespace: &str, name: &str) -> Result<Pod, ErrorRe
 pub async fn healthz(shared: Arc<Shared>, shutdown: Shutdown) -> daemon::Outcome {
     let address = SocketAddr::new(shared.config.healthz_bind_address, shared.config.healthz_port);
     let listener = TcpListener::bind(address).await.map_err(|e| format!("{address}: {e}"))?;
-    let handler = |path: &str| {
-        let name = if path == "/healthz" { "ping" } else { path.strip_prefix("/healthz/").unwrap_or_default() };
-        let (status, text) = check(name);
+    let handler = move |path: &str, _: &_| {
+        let name = (path != "/healthz").then(|| path.strip_prefix("/healthz/").unwrap_or_default());
+        let (status, text) = check(&shared, name);
         daemon::http::response(status, "text/plain; charset=utf-8", text.to_owned())
     };
     tokio::select! { () = daemon::http::serve_on(listener, handler) => {}, () = shutdown.wait() => {} }
     Ok(())
 }
 
-/// Serves an individual health check.
-fn check(name: &str) -> (StatusCode, &'static str) {
-    match name {
-        "ping" | "syncloop" | "log" => (StatusCode::OK, "ok"),
-        _ => (StatusCode::NOT_FOUND, "404 page not found"),
+/// Serves one health check, or all. They pass whenever the kubelet answers, since it exits when one of its loops dies.
+fn check(shared: &Shared, name: Option<&str>) -> (StatusCode, &'static str) {
+    let mut answer = (StatusCode::NOT_FOUND, "404 page not found");
+    for check in ["ping", "log", "syncloop"].into_iter().filter(|check| name.is_none_or(|name| name == *check)) {
+        shared.health_checks.record(check, "healthz", true);
+        answer = (StatusCode::OK, "ok");
     }
+    answer
 }
 
 #[cfg(test)]

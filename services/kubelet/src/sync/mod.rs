@@ -30,6 +30,7 @@ use crate::admission::Node;
 use crate::allocation::health;
 use crate::backoff::Backoffs;
 use crate::log_links;
+use crate::metrics::POD_START;
 use crate::observed::{ContainerState, RuntimePod};
 use crate::pod::Pod;
 use crate::preemption;
@@ -40,6 +41,7 @@ use crate::shared::Shared;
 use crate::status::compute::{self, PodFailure, Waiting};
 use crate::status::resize::Resize;
 use crate::status::{messages, overlay};
+use crate::volumes::metrics::CountedVolumes;
 use crate::volumes::{Mounted, csi};
 use cancel::Cancel;
 use error::SyncError;
@@ -55,6 +57,8 @@ pub struct PodSync {
     waiting: HashMap<String, Waiting>,
     messages: HashMap<String, String>,
     mounted: Option<Mounted>,
+    counted_volumes: CountedVolumes,
+    first_seen: Instant,
     published: Option<Value>,
     pre_stopped: HashSet<String>,
     failure: Option<PodFailure>,
@@ -89,6 +93,8 @@ impl PodSync {
             waiting: HashMap::new(),
             messages: HashMap::new(),
             mounted: None,
+            counted_volumes: CountedVolumes::default(),
+            first_seen: Instant::now(),
             published: None,
             pre_stopped: HashSet::new(),
             failure: None,
@@ -99,6 +105,11 @@ impl PodSync {
             kill_pod,
             cancel: Cancel::default(),
         }
+    }
+
+    /// Returns true until a status has been published.
+    pub fn is_new(&self) -> bool {
+        self.published.is_none()
     }
 
     /// Installs the cancellation token for the next action.
@@ -333,6 +344,9 @@ impl PodSync {
         let is_terminal = compute::is_terminal(&status);
         compute::delay_terminal_phase(&mut status, &input);
         health::report(&mut status, &current.status, |container| self.device_health(pod, container));
+        if matches!(current.phase(), "" | "Pending") && status["phase"] == "Running" {
+            POD_START.observe_since([], self.first_seen);
+        }
         self.published = Some(status.clone());
         self.shared.status_manager.publish(pod, status);
         is_terminal

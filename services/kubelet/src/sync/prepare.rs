@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Instant;
 
 use client::resource::Resource;
 
@@ -17,6 +18,7 @@ use crate::resources::CpuQuotaPolicy;
 use crate::status::compute::PodFailure;
 use crate::volumes::csi::Expanded;
 use crate::volumes::error::{ClaimError, MountError};
+use crate::volumes::metrics::{CountedVolumes, observe_mount};
 use crate::volumes::{self, claim, payload};
 
 const CLAIMS: Resource = Resource::new("", "v1", "persistentvolumeclaims", "PersistentVolumeClaim", true);
@@ -41,6 +43,7 @@ impl PodSync {
         };
         match (result, &self.mounted) {
             (Ok(mounted), _) => {
+                self.counted_volumes = CountedVolumes::new(pod, &self.claims, Some(&mounted));
                 self.mounted = Some(mounted);
                 Ok(())
             }
@@ -114,6 +117,7 @@ impl PodSync {
     async fn setup_volumes(&mut self, pod: &Arc<Pod>) -> Result<volumes::Mounted, SyncError> {
         let cancel = self.cancel.clone();
         cancel.or_cancelled(self.resolve_claims(pod)).await??;
+        self.counted_volumes = CountedVolumes::new(pod, &self.claims, self.mounted.as_ref());
         let mut tokens = HashMap::new();
         for (audience, seconds) in payload::token_requests(pod) {
             let token = cancel.or_cancelled(self.shared.tokens.get(pod, &audience, seconds)).await??;
@@ -150,7 +154,9 @@ impl PodSync {
         let initiator = volumes::iscsi::Initiator { root: &shared.root, client: &shared.client, node };
         let mut mounted = volumes::Mounted::new();
         for volume in &pod.spec.volumes {
+            let start = Instant::now();
             let source = initiator.mount(pod, volume, self.claims.get(&volume.name).map(|pv| &**pv)).await;
+            self.observe_first_mount(volume, start, &source);
             mounted.extend(source.map_err(|e| MountError::set_up(volume, e))?.map(|it| (volume.name.clone(), it)));
         }
         Ok(mounted)
@@ -163,7 +169,9 @@ impl PodSync {
         for volume in &pod.spec.volumes {
             self.cancel.check()?;
             let pv = self.claims.get(&volume.name).map(|pv| &**pv);
+            let start = Instant::now();
             let source = csi.mount(pod, volume, pv, tokens).await;
+            self.observe_first_mount(volume, start, &source);
             let source = source.map_err(|e| MountError::set_up(volume, e))?;
             if let Some(source) = source {
                 mounted.insert(volume.name.clone(), source);
@@ -171,6 +179,13 @@ impl PodSync {
             }
         }
         Ok(mounted)
+    }
+
+    /// Leaves out a volume of another type, and later syncs, which find the volume mounted.
+    fn observe_first_mount<E>(&self, volume: &Volume, start: Instant, outcome: &Result<Option<volumes::Source>, E>) {
+        if self.mounted.is_none() && !matches!(outcome, Ok(None)) {
+            observe_mount(volume, self.claims.get(&volume.name).map(|pv| &**pv), start, outcome.is_ok());
+        }
     }
 
     /// Finishes a pending resize and records the outcome. A pod also starts if that fails.

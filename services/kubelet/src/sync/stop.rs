@@ -179,6 +179,7 @@ impl PodSync {
         let removed = tokio::task::spawn_blocking(move || volumes::teardown(&root, &gone)).await;
         removed?.map_err(SyncError::RemoveVolumes)?;
         self.mounted = None;
+        self.counted_volumes = volumes::metrics::CountedVolumes::default();
         if let Some(cgroups) = &self.shared.cgroups {
             cgroups.remove(uid).map_err(SyncError::RemoveCgroup)?;
         }

@@ -18,6 +18,7 @@
 //! Name the type in these places too, if it:
 //!
 //! - has a PersistentVolume form: `setup` in [`claim`], which rejects the types in its `OTHER_TYPES`;
+//! - should show in the metrics: `plugin` in [`metrics`];
 //! - has statistics in the Summary API: `server/stats/mod.rs`;
 //! - counts towards the pod's ephemeral storage for eviction: `disk` in `eviction/observe.rs`;
 //! - has a `secretRef`: `references` in `objects.rs`, or the kubelet never fetches the Secret.
@@ -29,6 +30,7 @@ mod empty_dir;
 pub mod error;
 mod host_path;
 pub mod iscsi;
+pub mod metrics;
 pub mod mounts;
 mod nested;
 mod nfs;
@@ -40,6 +42,7 @@ pub mod trust_bundle;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Instant;
 
 use serde_json::Value;
 
@@ -82,8 +85,12 @@ pub fn setup(root: &Path, pod: &Pod, sources: &Sources<'_>) -> Result<Mounted, M
     // Charts declare host paths for options that are off, and upstream never looks at those.
     let is_used = |name: &str| pod.all_containers().flat_map(|c| &c.volume_mounts).any(|mount| mount.name == name);
     for volume in pod.spec.volumes.iter().filter(|volume| volume.host_path.is_none() || is_used(&volume.name)) {
-        let source = setup_volume(root, volume, group, sources).map_err(|e| MountError::set_up(volume, e))?;
-        mounted.insert(volume.name.clone(), source);
+        let start = Instant::now();
+        let source = setup_volume(root, volume, group, sources);
+        if !sources.prepared.contains_key(&volume.name) {
+            metrics::observe_mount(volume, sources.volumes.get(&volume.name).map(|pv| &**pv), start, source.is_ok());
+        }
+        mounted.insert(volume.name.clone(), source.map_err(|e| MountError::set_up(volume, e))?);
     }
     Ok(mounted)
 }
@@ -98,7 +105,10 @@ pub async fn mount_remote(root: &Path, pod: &Pod, claims: &HashMap<String, Arc<V
             // Never touch an existing mount: the call would hang if the server is unresponsive.
             if !linux::mount::is_mount_point(&target)? {
                 std::fs::create_dir_all(&target).map_err(|e| MountError::set_up(volume, e))?;
-                nfs::mount(share, target.clone()).await.map_err(|e| MountError::set_up(volume, e))?;
+                let start = Instant::now();
+                let outcome = nfs::mount(share, target.clone()).await;
+                metrics::observe_mount(volume, pv, start, outcome.is_ok());
+                outcome.map_err(|e| MountError::set_up(volume, e))?;
             }
             mounted.insert(volume.name.clone(), Source::Path(target));
         }

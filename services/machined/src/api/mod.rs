@@ -25,6 +25,7 @@ mod quorum;
 mod restore;
 mod services;
 mod store;
+mod telemetry;
 mod time;
 pub(crate) mod tls;
 mod tokens;
@@ -188,6 +189,7 @@ async fn uninterrupted<T: Send + 'static>(
 #[tonic::async_trait]
 impl MachineService for Api {
     type LogsStream = DataStream;
+    type ClusterLogsStream = telemetry::Lines;
     type DmesgStream = DataStream;
     type EventsStream = events::Stream;
     type PacketCaptureStream = packet_capture::Stream;
@@ -236,6 +238,19 @@ impl MachineService for Api {
 
     async fn logs(&self, request: Request<LogsRequest>) -> Result<Response<DataStream>, Status> {
         logs::service(&self.machine, access::is_admin(&request), request.into_inner()).map(Response::new)
+    }
+
+    async fn cluster_logs(&self, request: Request<ClusterLogsRequest>) -> Result<Response<telemetry::Lines>, Status> {
+        let is_admin = access::is_admin(&request);
+        telemetry::logs(&self.machine, &*self.member()?, is_admin, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn alerts(&self, _: Request<AlertsRequest>) -> Result<Response<AlertsResponse>, Status> {
+        telemetry::own_alerts(&self.machine, &*self.member()?).await.map(Response::new)
+    }
+
+    async fn cluster_alerts(&self, _: Request<AlertsRequest>) -> Result<Response<AlertsResponse>, Status> {
+        telemetry::cluster_alerts(&self.machine, &*self.member()?).await.map(Response::new)
     }
 
     async fn dmesg(&self, request: Request<DmesgRequest>) -> Result<Response<DataStream>, Status> {
@@ -578,6 +593,10 @@ impl MachineService for Api {
 
 /// Creates a Kubernetes client with machined's identity. Fails on workers, and on machines that are no members.
 fn api_client(machine: &Machine, running: &Running) -> Result<client::Client, Status> {
+    client::Client::from_kubeconfig(&own_kubeconfig(machine, running)?).map_err(api_status)
+}
+
+fn own_kubeconfig(machine: &Machine, running: &Running) -> Result<std::path::PathBuf, Status> {
     if matches!(running.config.role, Role::Worker) {
         return Err(Status::failed_precondition(
             "a worker cannot serve cluster-wide requests: ask a control-plane machine",
@@ -586,7 +605,7 @@ fn api_client(machine: &Machine, running: &Running) -> Result<client::Client, St
     if let Some(reason) = machine.membership.state.borrow().inactive_reason() {
         return Err(Status::unavailable(reason));
     }
-    client::Client::from_kubeconfig(&machine.paths.at("/etc/kubernetes/machined.conf")).map_err(api_status)
+    Ok(machine.paths.at("/etc/kubernetes/machined.conf"))
 }
 
 fn api_status(error: client::Error) -> Status {

@@ -19,7 +19,7 @@ use crate::identity::credentials::Node;
 use crate::identity::revocations;
 use crate::images;
 use crate::machine::{Machine, Phase};
-use crate::status::health;
+use crate::status::{health, metrics};
 use crate::subsystems::network::Desired;
 use crate::subsystems::{Stage, Supervisor, api_proxy, kernel, layers, membership, services, sriov, time, volumes};
 
@@ -80,9 +80,10 @@ async fn boot(machine: &Arc<Machine>, supervisor: &mut Supervisor, checked: Chec
     store_hostname(machine, &running.node.hostname);
     config::end_trial(&machine.paths)?;
     let (converged, running) = watch::channel(Arc::new(running));
-    // Not in the table, since it judges the subsystems. The set aborts it when this function ends.
-    let mut verdict = JoinSet::new();
-    verdict.spawn(task::finite("upgrade verdict", health::trial::judge(machine.clone(), running.clone())));
+    // Not in the table, since they look at the subsystems. The set aborts them when this function ends.
+    let mut observers = JoinSet::new();
+    observers.spawn(task::finite("upgrade verdict", health::trial::judge(machine.clone(), running.clone())));
+    observers.spawn(task::lasting("metrics", metrics::run(machine.clone(), running.clone())));
     supervisor.inputs.network = Some(network);
     supervisor.inputs.running = Some(converged);
     supervisor.reach(Stage::Credentials)?;

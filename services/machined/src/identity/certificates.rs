@@ -30,6 +30,11 @@ impl Certificate {
         (self.info.not_before..self.info.not_after).contains(&now)
     }
 
+    /// Returns its name, and the Unix time at which it ends.
+    pub(crate) fn end(&self) -> (&str, i64) {
+        (&self.name, self.info.not_after)
+    }
+
     pub(crate) fn is_due(&self, now: i64) -> bool {
         self.info.needs_renewal(now) || !self.is_of_current_ca
     }

@@ -25,8 +25,23 @@ pub(crate) fn render(cluster: &str, user: &str, server: &str, ca_pem: &str, iden
 
 /// Extracts the client certificate, as PEM, from the output of [`render`].
 pub(crate) fn certificate(text: &str) -> Option<String> {
-    let data = text.lines().find_map(|line| line.trim().strip_prefix("client-certificate-data: "))?;
-    String::from_utf8(STANDARD.decode(data).ok()?).ok()
+    pem(text, "client-certificate-data")
+}
+
+/// Extracts the server's URL and the settings for reaching it from the output of [`render`].
+pub(crate) fn access(text: &str) -> Option<(&str, rustls::ClientConfig)> {
+    let mut tls = pki::Roots::from_pem(pem(text, "certificate-authority-data")?.as_bytes()).ok()?.client();
+    let identity = pki::certified_key(certificate(text)?.as_bytes(), pem(text, "client-key-data")?.as_bytes());
+    pki::present(&mut tls, identity.ok()?);
+    Some((field(text, "server")?.trim_matches('"'), tls))
+}
+
+fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    text.lines().find_map(|line| line.trim().strip_prefix(name)?.strip_prefix(": "))
+}
+
+fn pem(text: &str, name: &str) -> Option<String> {
+    String::from_utf8(STANDARD.decode(field(text, name)?).ok()?).ok()
 }
 
 /// Reduces the output of [`render`] to the server and its CAs.

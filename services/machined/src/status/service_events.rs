@@ -10,7 +10,6 @@ use tokio::sync::mpsc;
 use crate::host::logs;
 use crate::machine::Machine;
 use crate::machine::events::Kind;
-use crate::subsystems::log_shipping::complete_lines;
 
 /// Records the starts and exits of services since boot, including those of an earlier machined.
 pub(crate) async fn run(machine: Arc<Machine>) {
@@ -23,6 +22,13 @@ pub(crate) async fn run(machine: Arc<Machine>) {
             machine.events.record_at(since_boot, Kind::Service, text);
         }
     }
+}
+
+/// Returns the lines that end in `chunk`, and keeps the beginning of the next one in `partial`.
+fn complete_lines(partial: &mut Vec<u8>, chunk: &[u8]) -> Vec<String> {
+    partial.extend(chunk);
+    let end = partial.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
+    String::from_utf8_lossy(partial.drain(..end).as_slice()).lines().map(str::to_owned).collect()
 }
 
 fn parse(line: &str) -> Option<(Duration, &str)> {

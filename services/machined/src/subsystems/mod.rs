@@ -8,7 +8,6 @@
 pub(crate) mod api_proxy;
 pub(crate) mod kernel;
 pub(crate) mod layers;
-pub(crate) mod log_shipping;
 pub(crate) mod membership;
 pub(crate) mod network;
 pub(crate) mod review;
@@ -26,3 +25,6 @@ mod watchdog;
 
 pub(crate) use supervisor::Supervisor;
 pub(crate) use task::Stage;
+
+/// The loopback port of machined's metrics.
+pub(crate) const METRICS_PORT: u16 = 10262;

@@ -8,8 +8,8 @@ use super::review::{
 };
 use super::task::{Stage, Task, finite, graceful, lasting};
 use super::{
-    api_proxy, kernel, layers, log_shipping, membership, network, runtime_gc, services, snapshots, sriov, time,
-    virtual_ip, volumes, watchdog,
+    api_proxy, kernel, layers, membership, network, runtime_gc, services, snapshots, sriov, time, virtual_ip, volumes,
+    watchdog,
 };
 use crate::config::apply::fallback;
 use crate::config::kernel_args;
@@ -125,11 +125,6 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
         tasks: &[graceful("virtual IP", Stage::Config, |it| {
             run(virtual_ip::run(it.machine(), it.subscribe(), it.shutdown.clone()))
         })],
-    },
-    Subsystem {
-        name: "log shipping",
-        checks: &[],
-        tasks: &[lasting("log shipping", Stage::Clock, |it| run(log_shipping::run(it.machine(), it.subscribe())))],
     },
     Subsystem {
         name: "time",

@@ -257,7 +257,10 @@ impl Server {
             return kv.call(request).await;
         }
         match path {
-            "/metrics" => Ok(text("text/plain; version=0.0.4", metrics::render(&self.member).await)),
+            "/metrics" => {
+                let page = metrics::render(&self.member).await;
+                Ok(daemon::http::metrics_response(request.headers(), page).map(Body::new))
+            }
             // Succeeds whenever the process responds.
             "/livez" => Ok(text("text/plain; charset=utf-8", "ok\n".to_owned())),
             "/health" | "/readyz" => Ok(health::http(&self.member).await),

@@ -1,7 +1,7 @@
 //! Minimal HTTP/1.1 server and client.
 
 use crate::url::split;
-use crate::{datagram, dns};
+use crate::{datagram, dns, load};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
@@ -11,7 +11,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Serves until killed. `/` returns the host name (or `text`), `/healthz` ok, `/client` the caller's address and
 /// `/echo/...` the rest of the path, `/header/NAME` that header; `/redirect?...` redirects to the query. Also answers
 /// UDP datagrams on the same port with the host name. `/socket` grants an upgrade to WebSocket, though without the key
-/// that a browser would check, and then returns every byte.
+/// that a browser would check, and then returns every byte. `/burn/MILLISECONDS` uses a processor, `/hold/MIB` memory
+/// for as long as the client stays, and `/metrics` counts the other requests.
 pub fn serve(port: u16, text: Option<&str>) -> Result<(), String> {
     // A kernel without IPv6 has no [::]; with it, [::] takes IPv4 as well.
     let any = [SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)), SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))];
@@ -50,7 +51,17 @@ fn answer(stream: &TcpStream, host: &str) -> std::io::Result<()> {
         stream.write_all(b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")?;
         return std::io::copy(&mut reader, &mut stream).map(drop);
     }
+    if let Some(size) = path.strip_prefix("/hold/").and_then(|size| size.parse().ok()) {
+        stream.set_read_timeout(None)?;
+        return load::hold(size, reader);
+    }
+    let burnt = path.strip_prefix("/burn/").and_then(|time| time.parse().ok()).map(load::burn);
+    if path != "/metrics" {
+        load::count();
+    }
     let (status, body) = match path {
+        "/metrics" => ("200 OK", load::metrics()),
+        _ if burnt.is_some() => ("200 OK", "done\n".to_owned()),
         "/" | "/hostname" => ("200 OK", format!("{host}\n")),
         "/healthz" => ("200 OK", "ok\n".to_owned()),
         "/client" => ("200 OK", format!("{}\n", peer.ip().to_canonical())),

@@ -11,6 +11,7 @@ mod dns;
 mod exposure;
 mod grpc;
 mod http;
+mod load;
 mod node;
 mod relay;
 mod url;

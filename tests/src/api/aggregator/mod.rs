@@ -215,6 +215,8 @@ impl Scene {
             ("x-remote-uid", "forged"),
             ("x-remote-group", "forged"),
             ("x-remote-extra-scopes", "forged"),
+            ("x-forwarded-uri", "forged"),
+            ("x-forwarded-host", "forged"),
         ];
         let reply = self.admin.request_with(Method::GET, &format!("{FLUNDERS}/headers"), &sent, Bytes::new()).await?;
         let seen = String::from_utf8_lossy(&reply.body);
@@ -310,6 +312,9 @@ impl Scene {
         self.expect_condition(NAME, "FailedDiscoveryCheck", "failing or missing response from https://localhost:")
             .await?;
         self.expect_unavailable().await?;
+        let outage =
+            format!(r#"aggregator_unavailable_apiservice_total{{name="{NAME}",reason="FailedDiscoveryCheck"}}"#);
+        self.until("/metrics", "*/*", |reply| String::from_utf8_lossy(&reply.body).contains(&outage)).await?;
 
         self.stack.start_component(Component::ControllerManager)?;
         self.admin.create("/api/v1/namespaces", &json!({"metadata": {"name": "doomed"}})).await?;

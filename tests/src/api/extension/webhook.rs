@@ -1,4 +1,5 @@
-//! An HTTPS server that answers admission and conversion reviews as scripted, and records its calls.
+//! A server that answers admission and conversion reviews as scripted, and records its calls. It speaks HTTP with and
+//! without TLS.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -113,10 +114,16 @@ async fn serve(listener: TcpListener, tls: TlsAcceptor, state: Arc<Mutex<State>>
         let connection = connections.len();
         connections.spawn(async move {
             let _ = tcp.set_nodelay(true);
-            let Ok(stream) = tls.accept(tcp).await else { return };
+            let mut first = [0];
+            let is_plain = tcp.peek(&mut first).await.is_ok() && first[0].is_ascii_uppercase();
+            let server = auto::Builder::new(TokioExecutor::new());
             let service = service_fn(move |request| handle(request, connection, Arc::clone(&state)));
             // Callers that time out break their connections.
-            let _ = auto::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await;
+            if is_plain {
+                let _ = server.serve_connection(TokioIo::new(tcp), service).await;
+            } else if let Ok(stream) = tls.accept(tcp).await {
+                let _ = server.serve_connection(TokioIo::new(stream), service).await;
+            }
         });
     }
 }
@@ -127,14 +134,17 @@ async fn handle(
     state: Arc<Mutex<State>>,
 ) -> Result<Response<Full<Bytes>>> {
     let (head, body) = request.into_parts();
-    let review: Value = serde_json::from_slice(&body.collect().await?.to_bytes()).unwrap_or_default();
+    let bytes = body.collect().await?.to_bytes();
+    let review: Value = serde_json::from_slice(&bytes).unwrap_or_default();
     let values = |name| head.headers.get_all(name).iter().flat_map(|value| value.to_str()).collect::<Vec<_>>();
     let headers: BTreeMap<_, _> = head.headers.keys().map(|name| (name.as_str(), values(name).join(", "))).collect();
     let script = {
         let mut state = state.lock().await;
         state.calls.push(json!({
             "path": head.uri.path(), "query": head.uri.query(), "method": head.method.as_str(), "headers": headers,
-            "body": review, "connection": connection,
+            "body": review, "bytes": review.is_null().then(|| bytes.escape_ascii().to_string()),
+            "version": format!("{:?}", head.version), "authority": head.uri.authority().map(ToString::to_string),
+            "connection": connection,
         }));
         match state.scripts.get_mut(head.uri.path()) {
             Some(scripts) if scripts.len() > 1 => scripts.remove(0),

@@ -11,7 +11,7 @@ use crate::support::hollow;
 use crate::support::packages;
 use crate::support::stack::Stack;
 
-const HELM: &str = "kubernetes-helm=4.2.0";
+pub const HELM: &str = "kubernetes-helm=4.2.0";
 const NODES: usize = 2;
 /// Simulated delay from binding to Running.
 const POD_START_DELAY: Duration = Duration::from_millis(20);

@@ -24,6 +24,7 @@ const USERS: &[(&str, &[&str])] = &[
     ("system:local-storage", &[]),
     ("system:machined", &[]),
     ("system:metal-controller-manager", &[]),
+    ("system:telemetry", &[]),
     ("admin", &["system:masters"]),
 ];
 const NAMESPACES: [&str; 4] = ["default", "kube-node-lease", "kube-public", "kube-system"];

@@ -51,6 +51,7 @@ pub fn run(context: &Context) -> Result<()> {
         devices(server)?;
         all_are_used(server)?;
         server.prepare()?;
+        smart(server)?;
         hotplug_restarts(server)?;
         modules::run(server)
     })
@@ -84,6 +85,17 @@ fn devices(server: &Context) -> Result<()> {
         ensure!(has_row(&links, &[&format!("eth{index}"), driver]), "eth{index} does not belong to {driver}");
     }
     Ok(())
+}
+
+/// The NVMe disk and the ATA disk say that they are healthy, and the others are left alone.
+fn smart(server: &Context) -> Result<()> {
+    let asked = server.eventually("the health of two disks", || {
+        let list = server.kubectl("get --raw /apis/telemetry.corten.dev/v1/series?name=corten_disk_failing")?;
+        let disks: Vec<Value> = serde_json::from_value(serde_json::from_str::<Value>(&list)?["items"].take())?;
+        ensure!(disks.len() == 2 && disks.iter().all(|disk| disk["points"][0][1] == 0.0), "{list}");
+        Ok(())
+    });
+    asked.map(drop)
 }
 
 /// Every card gets a lease, and every disk after the system's takes a volume.

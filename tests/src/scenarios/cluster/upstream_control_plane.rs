@@ -42,8 +42,10 @@ pub fn run(context: &Context) -> Result<()> {
     down::down(CLUSTER)?;
     let cluster = up::configure(CLUSTER, context.cluster.driver, 1, &artifacts)?;
     let upstream = Context { cluster, artifacts };
-    // Upstream's Node authorizer would not let a node see its LocalVolumes.
-    upstream.patch_configs(&json!({"cluster": {"storage": {"disabled": true}}}))?;
+    // Upstream's Node authorizer would not let a node see its LocalVolumes, and its API server lacks the flags for
+    // telemetry.
+    let off = json!({"disabled": true});
+    upstream.patch_configs(&json!({"cluster": {"storage": off, "telemetry": off}}))?;
     let outcome = std::thread::scope(|scope| {
         // The node does not get Ready without them.
         let granted = scope

@@ -5,3 +5,4 @@ pub mod configuration;
 pub mod no_cloud;
 pub mod settings;
 pub mod stored_config;
+pub mod telemetry;

@@ -1,5 +1,5 @@
 //! A cluster boots without the built-in parts of its network, takes a foreign CNI plugin from a DaemonSet, and switches
-//! the parts on and off while its pods run.
+//! the parts on and off while its pods run. So it does with telemetry.
 
 use std::fs::File;
 use std::time::Instant;
@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::load_balancer;
 use crate::context::Context;
+use crate::scenarios::config::telemetry;
 use crate::scenarios::faults::restarts;
 use crate::scenarios::operations::health;
 use crate::scenarios::pods::workload;
@@ -50,6 +51,8 @@ pub fn run(context: &Context) -> Result<()> {
         install(context)?;
         step("Services, DNS and the load balancer are switched on and off");
         on_and_off(context)?;
+        step("telemetry is switched off");
+        telemetry::switch_off(context)?;
         step("the built-in pod network returns with a reboot");
         built_in_again(context, worker)
     })

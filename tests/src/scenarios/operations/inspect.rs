@@ -36,6 +36,8 @@ const TABLES: [&str; 18] = [
 
 pub fn run(context: &Context) -> Result<()> {
     formats(context)?;
+    // Not among the tables, since an alert may begin between two calls.
+    rows(context, "alerts")?;
     resources(context)?;
     images(context)?;
     events(context)?;
@@ -258,6 +260,7 @@ pub fn support(context: &Context) -> Result<()> {
         ("version.txt", context.node().name.as_str()),
         ("services.txt", "kubelet"),
         ("health.txt", "disk-space"),
+        ("alerts.txt", "REMEDY"),
         ("machined.log", "machine-api"),
         ("events.txt", "machine-api done"),
         ("devices.json", "]"),

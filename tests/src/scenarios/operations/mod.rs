@@ -1,5 +1,6 @@
 //! Looking at machines and operating them, with our tools and those of a site.
 
+pub mod autoscaling;
 pub mod commands;
 pub mod dashboard;
 pub mod documents;
@@ -7,6 +8,7 @@ pub mod health;
 pub mod inspect;
 pub mod machine;
 pub mod mistakes;
+pub mod monitoring;
 pub mod refusals;
 pub mod reset;
 pub mod site;

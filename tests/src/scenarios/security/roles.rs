@@ -30,7 +30,7 @@ const EVERY_ROLE: &str = "Machines CredentialsRenew StoreMembers StoreStatus";
 const BACKUP: &str = "StoreSnapshot StoreBackups StoreFetch";
 const READER: &str = "Summary ServiceList Logs Dmesg Events BootReport Time Disks Links Mounts Memory Netstat \
                       Devices Layers Processes ImageList Revocations Health UpgradeStatus ConfigStatus \
-                      VolumeRecords Volumes VolumeBackups";
+                      VolumeRecords Volumes VolumeBackups ClusterLogs Alerts ClusterAlerts";
 const OPERATOR: &str = "ServiceStart ServiceStop ServiceRestart Reboot Shutdown ImagePull StoreDefragment \
                         StoreAlarms StoreMoveLeader";
 /// Calls that a running machine refuses to everyone.
@@ -208,6 +208,11 @@ fn commands(context: &Context, operator: &Person, reader: &Person, backup: &Pers
     let listed = linux::netns::run_in(&context.cluster.folder.join("segment.ns"), || output(&mut discovery))??;
     ensure!(listed.lines().count() == 3, "a reader does not find both machines: {listed}");
     reader.refused(&format!("-n {control_plane} logs audit"), "may read the audit log")?;
+    for words in ["logs --all-namespaces", "logs kernel --merge"] {
+        reader.refused(words, "only the group os:admin may read")?;
+    }
+    context.eventually("a reader's search", || reader.run("logs machined --since 1h --tail 1").map(drop))?;
+    context.eventually("a reader's alerts", || reader.run("alerts").map(drop))?;
     operator.run("support -o operator.tar.gz")?;
     let bundle = flate2::read::GzDecoder::new(fs::File::open(context.cluster.folder.join("operator.tar.gz"))?);
     let files = tar::Archive::new(bundle).entries()?.count();

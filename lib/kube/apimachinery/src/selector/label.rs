@@ -187,7 +187,8 @@ impl LabelSelector {
         };
         let mut requirements = Vec::new();
         for (key, value) in object.get("matchLabels").and_then(Value::as_object).into_iter().flatten() {
-            requirements.push(Requirement::new(key, Operator::In, vec![value.as_str().unwrap_or("").to_string()])?);
+            // Not `In`, which matches the same: some servers, such as KEDA's, understand only the text `key=value`.
+            requirements.push(Requirement::new(key, Operator::Equals, vec![value.as_str().unwrap_or("").to_string()])?);
         }
         for expression in object.get("matchExpressions").and_then(Value::as_array).into_iter().flatten() {
             let operator = match expression["operator"].as_str().unwrap_or("") {
@@ -302,7 +303,7 @@ mod tests {
         let both = json!({"matchLabels": {"a": "1"}, "matchExpressions": [{"key": "b", "operator": "DoesNotExist"}]});
         assert_eq!(on(both.clone(), json!({"a": "1", "b": "2"})), Ok(false));
         assert_eq!(on(both.clone(), json!({"a": "1"})), Ok(true));
-        assert_eq!(LabelSelector::from_object(&both).map(|s| s.to_string()), Ok("a in (1),!b".to_string()));
+        assert_eq!(LabelSelector::from_object(&both).map(|s| s.to_string()), Ok("a=1,!b".to_string()));
         let bad = on(json!({"matchExpressions": [{"key": "b", "operator": "Like"}]}), json!({}));
         assert_eq!(bad.map_err(|e| e.to_string()), Err("\"Like\" is not a valid label selector operator".to_string()));
         assert!(on(json!({"matchExpressions": [{"key": "b", "operator": "In"}]}), json!({})).is_err());

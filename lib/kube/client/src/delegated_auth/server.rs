@@ -1,5 +1,5 @@
 //! The HTTPS port of the scheduler and the controller manager: `/healthz`, `/livez` and `/readyz` for everybody,
-//! `/metrics` for users that the API server authorizes.
+//! `/metrics` and the pages below it for users that the API server authorizes.
 
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use daemon::Shutdown;
 use daemon::accept::Connection;
-use daemon::http::{HttpResponse, response};
+use daemon::http::{HttpResponse, metrics_response, response};
 use daemon::secure_serving::{ClientCertificate, SecureServing};
 use daemon::socket::Pass;
 use daemon::tls::{self, ServerOptions, TlsError};
 use http::request::Parts;
-use http::{Request, StatusCode};
+use http::{HeaderMap, Request, StatusCode};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -22,19 +22,25 @@ use hyper_util::server::conn::auto;
 use tokio::net::TcpListener;
 
 use super::{Attributes, CacheTtls, DelegatedAuth, User, bearer_token};
+use crate::metrics::HealthChecks;
 use crate::requests::Client;
 
 /// Upstream's default for all three caches.
 const TTL: Duration = Duration::from_secs(10);
-const METRICS: &str = "/metrics";
+const PAGES: [&str; 3] = ["/metrics", "/metrics/slis", "/metrics/resources"];
 
 /// The state that a component shows on its port.
 pub trait Component: Send + Sync + 'static {
     /// Renders the metrics in Prometheus's text format.
     fn metrics(&self) -> String;
 
-    /// Names a readiness check that does not pass.
-    fn failing_check(&self) -> Option<&'static str> {
+    /// Renders `/metrics/resources`, if the component has that page.
+    fn resource_metrics(&self) -> impl Future<Output = Option<String>> + Send {
+        std::future::ready(None)
+    }
+
+    /// Returns the name of the component's own readiness check and whether it passes.
+    fn readiness(&self) -> Option<(&'static str, bool)> {
         None
     }
 }
@@ -84,19 +90,20 @@ impl Server {
     /// Serves requests until `shutdown`.
     pub async fn run(self, client: Client, component: Arc<impl Component>, shutdown: Shutdown) {
         let auth = DelegatedAuth::new(client, CacheTtls { authenticated: TTL, authorized: TTL, unauthorized: TTL });
-        let handler = Arc::new(Handler { auth, component });
+        let handler = Arc::new(Handler { auth, component, checks: HealthChecks::default() });
         self.tls
             .accept(self.listener, shutdown, move |stream, _, [peer]| Arc::clone(&handler).serve(stream, peer))
             .await;
     }
 }
 
-struct Handler {
+struct Handler<C> {
     auth: DelegatedAuth,
-    component: Arc<dyn Component>,
+    component: Arc<C>,
+    checks: HealthChecks,
 }
 
-impl Handler {
+impl<C: Component> Handler<C> {
     async fn serve(self: Arc<Self>, stream: Connection, certificate: ClientCertificate) {
         let pass = stream.get_ref().0.pass();
         let service = service_fn(move |request: Request<Incoming>| {
@@ -109,32 +116,50 @@ impl Handler {
     }
 
     async fn handle(self: Arc<Self>, request: Parts, certificate: ClientCertificate, pass: Pass) -> HttpResponse {
-        match (request.uri.path(), self.component.failing_check()) {
-            ("/readyz", Some(check)) => {
-                let report = format!("[-]{check} failed: reason withheld\nreadyz check failed\n");
-                text(StatusCode::INTERNAL_SERVER_ERROR, report)
-            }
-            ("/healthz" | "/livez" | "/readyz", _) => text(StatusCode::OK, "ok"),
-            (METRICS, _) => {
-                let Some(user) = self.auth.authenticate(&certificate, bearer_token(&request.headers)).await else {
-                    return text(StatusCode::UNAUTHORIZED, "Unauthorized\n");
-                };
-                pass.admit();
-                self.metrics(&user).await
-            }
-            _ => text(StatusCode::NOT_FOUND, "404 page not found\n"),
+        let path = request.uri.path();
+        if matches!(path, "/healthz" | "/livez" | "/readyz") {
+            return self.health(path.trim_start_matches('/'));
         }
+        let Some(path) = PAGES.into_iter().find(|page| *page == path) else { return not_found() };
+        let Some(user) = self.auth.authenticate(&certificate, bearer_token(&request.headers)).await else {
+            return text(StatusCode::UNAUTHORIZED, "Unauthorized\n");
+        };
+        pass.admit();
+        self.metrics(&user, path, &request.headers).await
     }
 
-    async fn metrics(&self, user: &User) -> HttpResponse {
-        match self.auth.authorize(user, Attributes::NonResource { verb: "get", path: METRICS }).await {
-            Ok(true) => response(StatusCode::OK, daemon::metrics::CONTENT_TYPE, self.component.metrics()),
+    fn health(&self, endpoint: &str) -> HttpResponse {
+        self.checks.record("ping", endpoint, true);
+        if let Some((check, is_ready)) = self.component.readiness().filter(|_| endpoint == "readyz") {
+            self.checks.record(check, endpoint, is_ready);
+            if !is_ready {
+                let report = format!("[-]{check} failed: reason withheld\nreadyz check failed\n");
+                return text(StatusCode::INTERNAL_SERVER_ERROR, report);
+            }
+        }
+        text(StatusCode::OK, "ok")
+    }
+
+    async fn metrics(&self, user: &User, path: &'static str, headers: &HeaderMap) -> HttpResponse {
+        match self.auth.authorize(user, Attributes::NonResource { verb: "get", path }).await {
+            Ok(true) => {
+                let page = match path {
+                    "/metrics/slis" => Some(self.checks.page()),
+                    "/metrics/resources" => self.component.resource_metrics().await,
+                    _ => Some(self.component.metrics()),
+                };
+                page.map_or_else(not_found, |page| metrics_response(headers, page))
+            }
             Ok(false) => {
-                text(StatusCode::FORBIDDEN, format!("forbidden: User {:?} cannot get path {METRICS:?}\n", user.name))
+                text(StatusCode::FORBIDDEN, format!("forbidden: User {:?} cannot get path {path:?}\n", user.name))
             }
             Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
         }
     }
+}
+
+fn not_found() -> HttpResponse {
+    text(StatusCode::NOT_FOUND, "404 page not found\n")
 }
 
 fn text(status: StatusCode, body: impl Into<String>) -> HttpResponse {

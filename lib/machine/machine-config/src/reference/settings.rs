@@ -144,27 +144,3 @@ pub(super) const UPGRADE: &[Row] = &[row(
     "The keys whose signature allows an image or a layer. `cortenctl gen upgrade-key` makes one.",
     "['MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=']",
 )];
-
-pub(super) const LOGGING: &[Row] = &[
-    row(
-        "machine.logging.destinations",
-        "list",
-        Some("none"),
-        "Servers that receive the logs of the services and the kernel.",
-        "[{endpoint: 'tcp://logs.example.com:5170'}]",
-    ),
-    row(
-        "machine.logging.destinations[].endpoint",
-        "`tcp://host:port` or `udp://host:port`",
-        None,
-        "The server's address. The connection is not encrypted.",
-        "tcp://logs.example.com:5170",
-    ),
-    row(
-        "machine.logging.destinations[].format",
-        "`json_lines`",
-        Some("`json_lines`"),
-        "One JSON object per line or datagram, with the fields `time`, `host`, `service` and `msg`.",
-        "json_lines",
-    ),
-];

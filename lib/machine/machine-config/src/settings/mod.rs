@@ -5,6 +5,7 @@ mod kernel;
 mod kernel_args;
 mod layers;
 mod logging;
+pub(crate) mod receiver;
 mod registries;
 mod sizing;
 #[cfg(test)]
@@ -19,12 +20,12 @@ use std::time::Duration;
 
 use apimachinery::duration;
 use node_services::sizing::Overrides;
+use telemetry_api::settings::LogDestination;
 
 pub use address::HostPort;
 pub use kernel::{Kernel, Module};
 pub use kernel_args::KernelArgs;
 pub use layers::Layer;
-pub use logging::{LogDestination, Transport};
 pub use registries::{ClientIdentity, Credentials, Mirror, MirrorEndpoint, Registries, Registry, RegistryTls};
 pub use time::Time;
 pub use watchdog::Watchdog;
@@ -60,7 +61,7 @@ pub(crate) fn read(machine: &Map<'_>, is_control_plane: bool) -> Settings {
 }
 
 /// Reads a duration such as `90s` whose seconds lie in `range`.
-fn duration(field: &Field<'_>, range: RangeInclusive<u64>) -> Option<Duration> {
+pub(crate) fn duration(field: &Field<'_>, range: RangeInclusive<u64>) -> Option<Duration> {
     field.parse(|text| {
         let value = duration::parse(text).map_err(|_| "is not a duration such as 90s or 5m")?;
         let [shortest, longest] = [range.start(), range.end()].map(|seconds| Duration::from_secs(*seconds));
@@ -74,7 +75,7 @@ fn duration(field: &Field<'_>, range: RangeInclusive<u64>) -> Option<Duration> {
 }
 
 /// Reads each item of a list, rejecting those that repeat an earlier one.
-fn distinct<T: PartialEq>(fields: &[Field<'_>], read: impl Fn(&Field<'_>) -> Option<T>) -> Vec<T> {
+pub(crate) fn distinct<T: PartialEq>(fields: &[Field<'_>], read: impl Fn(&Field<'_>) -> Option<T>) -> Vec<T> {
     let mut items = Vec::new();
     for field in fields {
         match read(field) {

@@ -91,8 +91,8 @@ const WRONG: &[(&str, &str)] = &[
     ("sizing: {store: {memoryLimit: 1Mi}}", "sizing.store.memoryLimit: \"1Mi\" is not a size from 512Mi to 64Ti"),
     ("watchdog: {device: /dev/sda}", "watchdog.device: \"/dev/sda\" is not a watchdog device"),
     ("watchdog: {timeout: 1s}", "watchdog.timeout: \"1s\" must be from 10s to 1h0m0s"),
-    ("logging: {destinations: [{endpoint: 'tcp://a'}]}", "logging.destinations[0].endpoint: \"tcp://a\" is not of"),
-    ("logging: {destinations: [{endpoint: 'udp://a:1', format: syslog}]}", "logging.destinations[0].format: \"sys"),
+    ("logging: {destinations: [{endpoint: 'tcp://a'}]}", "logging.destinations[0].endpoint: is not of the form"),
+    ("logging: {destinations: [{endpoint: 'udp://a:1', format: gelf}]}", "logging.destinations[0].format: \"gelf"),
 ];
 
 /// A line of `cluster`, and the beginning of its error after `cluster.`.

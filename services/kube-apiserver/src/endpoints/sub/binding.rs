@@ -1,6 +1,6 @@
 //! POST pods/<name>/binding: the scheduler's decision.
 
-use super::super::update::check_namespace;
+use super::super::update::ensure_namespace;
 use super::super::{Target, decode, encode};
 use crate::admission::{self, AdmissionRequest, Operation};
 use crate::context::Call;
@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 pub async fn create(call: &Call, target: &Target, request: Request) -> Result<Response, ApiError> {
     let mut binding = decode::object(call, request, "", "v1", "Binding").await?.object;
     let pod = pod_of(call, target, &binding)?;
-    check_namespace(&binding, &pod)?;
+    ensure_namespace(&mut binding, &pod)?;
     let dry_run = call.dry_run()?;
     let admission = AdmissionRequest::new(Operation::Create, &target.res, &pod.namespace, &pod.name, &mut binding);
     let admission = AdmissionRequest { subresource: target.sub.map(|sub| sub.name), ..admission };

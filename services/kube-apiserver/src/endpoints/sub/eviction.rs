@@ -1,7 +1,7 @@
 //! POST pods/<name>/eviction: a delete that respects disruption budgets.
 
 use super::super::delete::{self, DeleteOptions};
-use super::super::update::check_namespace;
+use super::super::update::ensure_namespace;
 use super::super::{Target, decode, encode, read};
 use crate::admission::{self, AdmissionRequest, Operation};
 use crate::context::Call;
@@ -23,7 +23,7 @@ const BUDGET_VIOLATED: &str = "Cannot evict pod as it would violate the pod's di
 
 pub async fn create(call: &Call, target: &Target, sub: &Subresource, request: Request) -> Result<Response, ApiError> {
     let mut eviction = decode::subresource_object(call, request, &target.res, sub).await?.object;
-    check_namespace(&eviction, target)?;
+    ensure_namespace(&mut eviction, target)?;
     if meta::name(&eviction) != target.name {
         return Err(ApiError::bad_request("name in URL does not match name in Eviction object"));
     }

@@ -39,8 +39,8 @@ pub async fn dispatch(
 }
 
 async fn token(call: &Call, target: &Target, sub: &Subresource, request: Request) -> Result<Response, ApiError> {
-    let decoded = decode::subresource_object(call, request, &target.res, sub).await?;
-    update::check_namespace(&decoded.object, target)?;
+    let mut decoded = decode::subresource_object(call, request, &target.res, sub).await?;
+    update::ensure_namespace(&mut decoded.object, target)?;
     let response =
         token::token_request(&call.context(call.dry_run()?), &target.namespace, &target.name, decoded.object).await?;
     encode::value(call, 201, &response)

@@ -123,15 +123,10 @@ pub fn scale_of(res: &Resource, object: &Value) -> Result<Value, ApiError> {
 fn workload_status(object: &Value) -> Value {
     let mut status = json!({"replicas": object["status"]["replicas"].as_i64().unwrap_or(0)});
     let selector = &object["spec"]["selector"];
-    let simple = match selector.as_object() {
+    let selector = match selector.as_object() {
         // A ReplicationController's selector is a bare map.
-        Some(map) if map.values().all(Value::is_string) => Some(map),
-        Some(map) if map.keys().all(|k| k == "matchLabels") => map.get("matchLabels").and_then(Value::as_object),
-        _ => None,
-    };
-    let selector = match simple {
-        Some(map) => Some(LabelSelector::from_map(map)),
-        None => LabelSelector::from_object(selector).ok(),
+        Some(map) if map.values().all(Value::is_string) => Some(LabelSelector::from_map(map)),
+        _ => LabelSelector::from_object(selector).ok(),
     };
     if let Some(selector) = selector.map(|s| s.to_string()).filter(|s| !s.is_empty()) {
         status["selector"] = json!(selector);
@@ -178,6 +173,8 @@ mod tests {
             (&scale["spec"]["replicas"], &scale["status"]),
             (&json!(3), &json!({"replicas": 2, "selector": "app=x"}))
         );
+        let both = json!({"matchLabels": {"app": "x"}, "matchExpressions": [{"key": "a", "operator": "Exists"}]});
+        assert_eq!(workload_status(&json!({"spec": {"selector": both}}))["selector"], "a,app=x");
         let rc = json!({"metadata": {}, "spec": {"selector": {"app": "y"}}});
         assert_eq!(workload_status(&rc)["selector"], "app=y");
     }

@@ -34,6 +34,9 @@ pub async fn token_request(
             format!("the UID in the token request ({uid}) does not match the UID of the service account ({own})");
         return Err(ApiError::conflict("authentication.k8s.io", "TokenRequest", name, &reason));
     }
+    // Policies that limit the lifetime expect the default to be there.
+    request["spec"]["expirationSeconds"] =
+        int_at(&request, &["spec", "expirationSeconds"]).unwrap_or(DEFAULT_SECONDS).into();
     admit(cx, namespace, name, &mut request).await?;
     let seconds = int_at(&request, &["spec", "expirationSeconds"]).unwrap_or(DEFAULT_SECONDS);
     let errors = validate_expiration(seconds);

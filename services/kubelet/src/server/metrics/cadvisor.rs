@@ -1,23 +1,45 @@
-//! `/metrics/cadvisor`.
+//! `/metrics/cadvisor`. Unlike upstream's, its samples have no timestamps: with them, Prometheus would go on showing a
+//! container for minutes after it is gone.
 
 use std::sync::Arc;
 
 use axum::extract::State;
+use axum::http::HeaderMap;
+use daemon::http::{HttpResponse, metrics_response};
 
 use super::Kind::{Counter, Gauge};
-use super::{Kind, MetricsResponse, Page, instant, seconds};
+use super::{Kind, Page, instant, seconds};
+use crate::cgroups::usage::CgroupStats;
 use crate::server::ErrorResponse;
-use crate::server::stats::{self, ContainerStats, PodStats};
+use crate::server::stats::{self, ContainerStats, NodeStats, PodStats, Usage};
 use crate::shared::Shared;
 
-pub async fn serve(State(shared): State<Arc<Shared>>) -> Result<MetricsResponse, ErrorResponse> {
-    let pods = stats::pods(&shared).await?;
+pub async fn serve(State(shared): State<Arc<Shared>>, headers: HeaderMap) -> Result<HttpResponse, ErrorResponse> {
+    let mut pods = stats::without_files(&shared).await?;
+    pods.insert(0, root(NodeStats::read(), jiff::Timestamp::now()));
     let mut page = Page::default();
     page.single("machine_cpu_cores", Gauge, "Number of logical CPU cores.", shared.machine.cpus);
     page.single("machine_memory_bytes", Gauge, "Amount of memory installed on the machine.", shared.machine.memory);
     containers(&mut page, &pods);
     networks(&mut page, &pods);
-    Ok(MetricsResponse(page))
+    Ok(metrics_response(&headers, page.into_text()))
+}
+
+/// Describes the root cgroup, which is the whole machine, as a pod without a name.
+fn root(host: NodeStats, now: jiff::Timestamp) -> PodStats {
+    let [all, free, available, anonymous] = host.memory;
+    let usage = Usage {
+        time: i64::try_from(now.as_nanosecond()).unwrap_or(0),
+        cpu: Some(host.cpu),
+        working_set: Some(all.saturating_sub(available)),
+        memory: Some(all.saturating_sub(free)),
+        rss: Some(anonymous),
+        faults: Some(host.faults),
+        swap: Some(host.swap.0.saturating_sub(host.swap.1)),
+        ..Usage::default()
+    };
+    let group = CgroupStats { path: "/".to_owned(), cache: Some(host.cache), ..CgroupStats::default() };
+    PodStats { usage, group, interfaces: host.interfaces, ..PodStats::default() }
 }
 
 /// A per-cgroup metric: name, type, help text and accessor.
@@ -64,6 +86,7 @@ const FAMILIES: &[Family] = &[
     }),
     ("container_memory_working_set_bytes", Gauge, "Current working set in bytes.", |c| number(c.usage.working_set)),
     ("container_memory_rss", Gauge, "Size of RSS in bytes.", |c| number(c.usage.rss)),
+    ("container_memory_cache", Gauge, "Bytes in the page cache.", |c| number(c.group.cache)),
     ("container_memory_swap", Gauge, "Container swap usage in bytes.", |c| number(c.usage.swap)),
     ("container_oom_events_total", Counter, "Count of out of memory events observed for the container", |c| {
         number(c.group.oom_kills)
@@ -113,6 +136,7 @@ fn containers(page: &mut Page, pods: &[PodStats]) {
             for container in std::iter::once(whole).chain(&pod.containers) {
                 let labels = [
                     ("container", container.name.as_str()),
+                    ("id", &container.group.path),
                     ("image", &container.image),
                     ("name", &container.id),
                     ("namespace", &pod.namespace),
@@ -150,30 +174,30 @@ fn containers(page: &mut Page, pods: &[PodStats]) {
 }
 
 fn networks(page: &mut Page, pods: &[PodStats]) {
-    type Read = fn(&stats::Interface) -> u64;
-    let families: [(&str, &str, Read); 4] = [
-        ("container_network_receive_bytes_total", "Cumulative count of bytes received.", |i| i.received.0),
-        ("container_network_receive_errors_total", "Cumulative count of errors encountered while receiving.", |i| {
-            i.received.1
-        }),
-        ("container_network_transmit_bytes_total", "Cumulative count of bytes transmitted.", |i| i.sent.0),
-        (
-            "container_network_transmit_errors_total",
-            "Cumulative count of errors encountered while transmitting.",
-            |i| i.sent.1,
-        ),
+    type Read = fn(&stats::Interface) -> Option<u64>;
+    let families: [(&str, &str, Read); 8] = [
+        ("receive_bytes", "Bytes received.", |i| Some(i.received.0)),
+        ("receive_errors", "Errors in receiving.", |i| Some(i.received.1)),
+        ("receive_packets", "Packets received.", |i| Some(i.packets?[0])),
+        ("receive_packets_dropped", "Packets dropped in receiving.", |i| Some(i.packets?[1])),
+        ("transmit_bytes", "Bytes sent.", |i| Some(i.sent.0)),
+        ("transmit_errors", "Errors in sending.", |i| Some(i.sent.1)),
+        ("transmit_packets", "Packets sent.", |i| Some(i.packets?[2])),
+        ("transmit_packets_dropped", "Packets dropped in sending.", |i| Some(i.packets?[3])),
     ];
     for (name, help, read) in families {
-        page.family(name, Counter, help);
-        for pod in pods {
-            for interface in &pod.interfaces {
-                let labels = [
-                    ("interface", interface.name.as_str()),
-                    ("name", &pod.sandbox),
-                    ("namespace", &pod.namespace),
-                    ("pod", &pod.name),
-                ];
-                page.sample(name, &labels, read(interface));
+        let name = format!("container_network_{name}_total");
+        page.family(&name, Counter, help);
+        for (pod, interface) in pods.iter().flat_map(|pod| pod.interfaces.iter().map(move |one| (pod, one))) {
+            let labels = [
+                ("id", pod.group.path.as_str()),
+                ("interface", &interface.name),
+                ("name", &pod.sandbox),
+                ("namespace", &pod.namespace),
+                ("pod", &pod.name),
+            ];
+            if let Some(value) = read(interface) {
+                page.sample(&name, &labels, value);
             }
         }
     }
@@ -182,13 +206,13 @@ fn networks(page: &mut Page, pods: &[PodStats]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cgroups::usage::CgroupStats;
-    use crate::server::stats::Usage;
 
     #[test]
     fn only_available_stats_are_exported() {
         let usage = Usage { cpu: Some(1_500_000_000), ..Usage::default() };
         let group = CgroupStats {
+            path: "/kubepods/podu/i".into(),
+            cache: Some(6),
             quota: Some(50_000),
             throttled: Some([9, 3, 500_000_000]),
             oom_kills: Some(1),
@@ -196,7 +220,8 @@ mod tests {
             ..CgroupStats::default()
         };
         let container = ContainerStats { name: "c".into(), id: "i".into(), usage, group, ..ContainerStats::default() };
-        let interface = stats::Interface { name: "eth0".into(), received: (7, 0), sent: (8, 0) };
+        let interface =
+            stats::Interface { name: "eth0".into(), received: (7, 0), sent: (8, 0), packets: Some([1, 2, 3, 4]) };
         let pod = PodStats {
             name: "p".into(),
             namespace: "n".into(),
@@ -209,17 +234,19 @@ mod tests {
         networks(&mut page, &[pod]);
         let text = page.into_text();
         let cpu: Vec<&str> = text.lines().filter(|l| l.starts_with("container_cpu_usage")).collect();
-        let want =
-            "container_cpu_usage_seconds_total{container=\"c\",image=\"\",name=\"i\",namespace=\"n\",pod=\"p\"} 1.5";
+        let want = "container_cpu_usage_seconds_total{container=\"c\",id=\"/kubepods/podu/i\",image=\"\",name=\"i\",namespace=\"n\",pod=\"p\"} 1.5";
         assert_eq!(cpu, [want]);
         assert!(text.contains(
-            "container_network_receive_bytes_total{interface=\"eth0\",name=\"\",namespace=\"n\",pod=\"p\"} 7\n"
+            "container_network_receive_bytes_total{id=\"\",interface=\"eth0\",name=\"\",namespace=\"n\",pod=\"p\"} 7\n"
         ));
         assert!(!text.contains("container_memory_rss{"));
         for (family, value) in [
             ("container_cpu_cfs_throttled_seconds_total", "0.5"),
             ("container_spec_cpu_quota", "50000"),
             ("container_oom_events_total", "1"),
+            ("container_memory_cache", "6"),
+            ("container_network_receive_packets_dropped_total", "2"),
+            ("container_network_transmit_packets_total", "3"),
             ("container_fs_writes_total", "4"),
         ] {
             let of = |line: &&str| line.starts_with(&format!("{family}{{"));

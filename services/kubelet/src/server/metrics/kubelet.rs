@@ -4,32 +4,33 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::State;
+use axum::http::HeaderMap;
+use daemon::http::{HttpResponse, metrics_response};
 
 use super::Kind::{Counter, Gauge, Histogram};
-use super::{MetricsResponse, Page};
+use super::Page;
 use crate::runtime_metrics::OperationMetrics;
 use crate::server::ErrorResponse;
 use crate::server::stats::{self, PodStats};
 use crate::shared::Shared;
 
-pub async fn serve(State(shared): State<Arc<Shared>>) -> Result<MetricsResponse, ErrorResponse> {
+pub async fn serve(State(shared): State<Arc<Shared>>, headers: HeaderMap) -> Result<HttpResponse, ErrorResponse> {
     let listed = shared.cri.list().await.map_err(ErrorResponse::internal)?;
     let running: Vec<_> = listed.values().filter(|l| l.running).collect();
     let pods: std::collections::BTreeSet<&str> = running.iter().map(|l| l.uid.as_str()).collect();
     let mut page = Page::default();
     page.family("kubelet_node_name", Gauge, "The node's name. The count is always 1.");
     page.sample("kubelet_node_name", &[("node", &shared.node_name)], 1);
-    page.family("kubernetes_build_info", Gauge, "A metric with a constant '1' value labeled by version.");
-    page.sample("kubernetes_build_info", &[("git_version", crate::node_status::object::VERSION)], 1);
     page.single("kubelet_running_pods", Gauge, "Number of pods that have a running pod sandbox", pods.len());
     page.family("kubelet_running_containers", Gauge, "Number of containers currently running");
     // The list includes one sandbox per pod.
     let containers = running.len().saturating_sub(pods.len());
     page.sample("kubelet_running_containers", &[("container_state", "running")], containers);
-    page.process();
+    crate::certificates::read_expiries(&shared);
+    crate::metrics::write(&mut page, pki::now());
     runtime(&mut page, &shared.cri.calls.all());
     volumes(&mut page, &stats::pods(&shared).await?);
-    Ok(MetricsResponse(page))
+    Ok(metrics_response(&headers, client::metrics::finish(page)))
 }
 
 type Read = fn(&OperationMetrics) -> u64;

@@ -5,18 +5,18 @@ pub mod kubelet;
 pub mod probes;
 pub mod resource;
 
-use axum::http::header::CONTENT_TYPE;
-use axum::response::{IntoResponse, Response};
-use daemon::metrics;
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::http::HeaderMap;
+use daemon::http::{HttpResponse, metrics_response};
 pub use daemon::metrics::{Kind, Page};
 
-#[derive(Debug)]
-pub struct MetricsResponse(Page);
+use crate::shared::Shared;
 
-impl IntoResponse for MetricsResponse {
-    fn into_response(self) -> Response {
-        ([(CONTENT_TYPE, metrics::CONTENT_TYPE)], self.0.into_text()).into_response()
-    }
+/// Serves `/metrics/slis`.
+pub async fn slis(State(shared): State<Arc<Shared>>, headers: HeaderMap) -> HttpResponse {
+    metrics_response(&headers, shared.health_checks.page())
 }
 
 fn seconds(nanoseconds: u64) -> f64 {

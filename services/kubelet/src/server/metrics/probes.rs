@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use axum::extract::State;
+use axum::http::HeaderMap;
+use daemon::http::{HttpResponse, metrics_response};
 
-use super::{Kind, MetricsResponse, Page};
+use super::{Kind, Page};
 use crate::shared::Shared;
 
-pub async fn serve(State(shared): State<Arc<Shared>>) -> MetricsResponse {
+pub async fn serve(State(shared): State<Arc<Shared>>, headers: HeaderMap) -> HttpResponse {
     let mut page = Page::default();
     let name = "prober_probe_total";
     page.family(
@@ -28,5 +30,5 @@ pub async fn serve(State(shared): State<Arc<Shared>>) -> MetricsResponse {
         ];
         page.sample(name, &labels, count);
     }
-    MetricsResponse(page)
+    metrics_response(&headers, page.into_text())
 }

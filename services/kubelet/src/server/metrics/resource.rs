@@ -3,32 +3,39 @@
 use std::sync::Arc;
 
 use axum::extract::State;
+use axum::http::HeaderMap;
+use daemon::http::{HttpResponse, metrics_response};
 
 use super::Kind::{Counter, Gauge};
-use super::{MetricsResponse, Page, instant, seconds};
-use crate::server::stats::{self, NodeStats, PodStats, Usage};
+use super::{Page, instant, seconds};
+use crate::server::stats::{self, ContainerStats, NodeStats, PodStats, Usage};
 use crate::shared::Shared;
 
 /// Reports runtime failures through `resource_scrape_error` instead of an error status.
-pub async fn serve(State(shared): State<Arc<Shared>>) -> MetricsResponse {
+pub async fn serve(State(shared): State<Arc<Shared>>, headers: HeaderMap) -> HttpResponse {
     let mut page = Page::default();
     let host = NodeStats::read();
-    node(&mut page, &host);
-    let pod_stats = stats::pods(&shared).await;
+    node(&mut page, &host, jiff::Timestamp::now().as_millisecond());
+    let pod_stats = stats::without_files(&shared).await;
     let help = "1 if there was an error while getting container metrics, 0 otherwise";
     page.single("resource_scrape_error", Gauge, help, i32::from(pod_stats.is_err()));
     pods(&mut page, &pod_stats.unwrap_or_default());
-    MetricsResponse(page)
+    metrics_response(&headers, page.into_text())
 }
 
-fn node(page: &mut Page, host: &NodeStats) {
+/// Appends the time of a sample in Unix milliseconds, by which metrics-server computes rates.
+fn stamped(value: impl std::fmt::Display, millis: i64) -> String {
+    if millis > 0 { format!("{value} {millis}") } else { value.to_string() }
+}
+
+fn node(page: &mut Page, host: &NodeStats, now: i64) {
     let [all, _, available, _] = host.memory;
     let help = "Cumulative cpu time consumed by the node in core-seconds";
-    page.single("node_cpu_usage_seconds_total", Counter, help, seconds(host.cpu));
+    page.single("node_cpu_usage_seconds_total", Counter, help, stamped(seconds(host.cpu), now));
     let help = "Current working set of the node in bytes";
-    page.single("node_memory_working_set_bytes", Gauge, help, all - available.min(all));
+    page.single("node_memory_working_set_bytes", Gauge, help, stamped(all - available.min(all), now));
     let help = "Current swap usage of the node in bytes. Reported only on non-windows systems";
-    page.single("node_swap_usage_bytes", Gauge, help, host.swap.0 - host.swap.1.min(host.swap.0));
+    page.single("node_swap_usage_bytes", Gauge, help, stamped(host.swap.0 - host.swap.1.min(host.swap.0), now));
 }
 
 fn pods(page: &mut Page, pods: &[PodStats]) {
@@ -48,23 +55,33 @@ fn pods(page: &mut Page, pods: &[PodStats]) {
         for (pod, c) in pods.iter().flat_map(|p| p.containers.iter().map(move |c| (p, c))) {
             if let Some(value) = read(&c.usage) {
                 let labels = [("container", c.name.as_str()), ("namespace", &pod.namespace), ("pod", &pod.name)];
-                page.sample(&name, &labels, value);
+                page.sample(&name, &labels, stamped(value, c.usage.time / 1_000_000));
             }
         }
         let name = format!("pod_{suffix}");
         page.family(&name, kind, &help.replace("{}", "pod"));
         for pod in pods {
             if let Some(value) = read(&pod.usage) {
-                page.sample(&name, &[("namespace", pod.namespace.as_str()), ("pod", &pod.name)], value);
+                let labels = [("namespace", pod.namespace.as_str()), ("pod", &pod.name)];
+                page.sample(&name, &labels, stamped(value, pod.usage.time / 1_000_000));
             }
         }
     }
-    let name = "container_start_time_seconds";
-    page.family(name, Gauge, "Start time of the container since unix epoch in seconds");
+    containers(page, pods, "container_start_time_seconds", "Unix time at which the container started.", |c| {
+        Some(instant(&c.started_at)?.to_string())
+    });
+    containers(page, pods, "container_swap_limit_bytes", "Bytes of swap that the container may use.", |c| {
+        Some(stamped(c.group.swap_limit?, c.usage.time / 1_000_000))
+    });
+}
+
+/// Writes a gauge that only containers have.
+fn containers(page: &mut Page, pods: &[PodStats], name: &str, help: &str, read: fn(&ContainerStats) -> Option<String>) {
+    page.family(name, Gauge, help);
     for (pod, c) in pods.iter().flat_map(|p| p.containers.iter().map(move |c| (p, c))) {
-        if let Some(time) = instant(&c.started_at) {
+        if let Some(value) = read(c) {
             let labels = [("container", c.name.as_str()), ("namespace", &pod.namespace), ("pod", &pod.name)];
-            page.sample(name, &labels, time);
+            page.sample(name, &labels, value);
         }
     }
 }
@@ -72,11 +89,16 @@ fn pods(page: &mut Page, pods: &[PodStats]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::stats::ContainerStats;
 
     #[test]
     fn exposes_metrics_used_by_autoscalers() {
-        let usage = Usage { cpu: Some(2_000_000_000), working_set: Some(5), ..Usage::default() };
+        let usage = Usage {
+            time: 7_000_000,
+            cpu: Some(2_000_000_000),
+            working_set: Some(5),
+            swap: Some(3),
+            ..Usage::default()
+        };
         let container = ContainerStats { name: "c".into(), usage, ..ContainerStats::default() };
         let pod = PodStats {
             name: "p".into(),
@@ -86,13 +108,14 @@ mod tests {
             ..PodStats::default()
         };
         let mut page = Page::default();
-        node(&mut page, &NodeStats { memory: [100, 0, 60, 0], cpu: 1, ..NodeStats::default() });
+        node(&mut page, &NodeStats { memory: [100, 0, 60, 0], cpu: 1, ..NodeStats::default() }, 9);
         pods(&mut page, &[pod]);
         let text = page.into_text();
         for line in [
-            "node_memory_working_set_bytes 40",
-            "container_cpu_usage_seconds_total{container=\"c\",namespace=\"n\",pod=\"p\"} 2",
-            "pod_memory_working_set_bytes{namespace=\"n\",pod=\"p\"} 5",
+            "node_memory_working_set_bytes 40 9",
+            "container_cpu_usage_seconds_total{container=\"c\",namespace=\"n\",pod=\"p\"} 2 7",
+            "pod_memory_working_set_bytes{namespace=\"n\",pod=\"p\"} 5 7",
+            "pod_swap_usage_bytes{namespace=\"n\",pod=\"p\"} 3 7",
         ] {
             assert!(text.lines().any(|l| l == line), "{line}");
         }

@@ -37,6 +37,8 @@ pub struct NodeStats {
     pub cpu: u64,
     /// Total, free, available and anonymous bytes.
     pub memory: [u64; 4],
+    /// Bytes in the page cache.
+    pub cache: u64,
     /// Total and free bytes.
     pub swap: (u64, u64),
     /// Total and major page faults.
@@ -60,6 +62,7 @@ impl NodeStats {
         NodeStats {
             cpu: cpu_time(&stat),
             memory: [kib("MemTotal"), kib("MemFree"), available, kib("AnonPages")],
+            cache: kib("Cached") + kib("Buffers"),
             swap: (kib("SwapTotal"), kib("SwapFree")),
             faults: (field(&vm, "pgfault"), field(&vm, "pgmajfault")),
             tasks: (tasks(&file("/proc/loadavg")), file("/proc/sys/kernel/pid_max").trim().parse().unwrap_or(0)),
@@ -97,15 +100,26 @@ fn interfaces(devices: &str, routes: &str) -> Vec<Interface> {
     found
 }
 
+/// Lists the interfaces in the network namespace of a process.
+pub(super) fn interfaces_of(pid: i32) -> Vec<Interface> {
+    interfaces(&fs::read_to_string(format!("/proc/{pid}/net/dev")).unwrap_or_default(), "")
+}
+
 fn interface(line: &str) -> Option<Interface> {
     let (name, numbers) = line.split_once(':')?;
     let numbers: Vec<u64> = numbers.split_whitespace().map(|n| n.parse().unwrap_or(0)).collect();
     let name = name.trim();
     // veth traffic is attributed to the pods.
-    if name == "lo" || name.starts_with("veth") || numbers.len() < 11 {
+    if name == "lo" || name.starts_with("veth") || numbers.len() < 12 {
         return None;
     }
-    Some(Interface { name: name.to_owned(), received: (numbers[0], numbers[2]), sent: (numbers[8], numbers[10]) })
+    let packets = Some([1, 3, 9, 11].map(|at| numbers[at]));
+    Some(Interface {
+        name: name.to_owned(),
+        received: (numbers[0], numbers[2]),
+        sent: (numbers[8], numbers[10]),
+        packets,
+    })
 }
 
 #[cfg(test)]
@@ -118,10 +132,11 @@ mod tests {
         assert_eq!(field("MemFree:        7 kB\nMemTotal: 9 kB\n", "MemTotal:"), 9);
         assert_eq!(field("pgfaults 3\npgfault 4\n", "pgfault"), 4);
         assert_eq!(tasks("0.1 0.2 0.3 1/77 9"), 77);
-        let devices = "Inter-|\n face |\n    lo: 1 0 0 0 0 0 0 0 1 0 0 0 0 0 0 0\n  eth1: 5 0 1 0 0 0 0 0 6 0 2 0 0 0 0 0\n  eth0: 7 0 0 0 0 0 0 0 8 0 0 0 0 0 0 0\n veth1: 9 0 0 0 0 0 0 0 9 0 0 0 0 0 0 0\n";
+        let devices = "Inter-|\n face |\n    lo: 1 0 0 0 0 0 0 0 1 0 0 0 0 0 0 0\n  eth1: 5 11 1 12 0 0 0 0 6 13 2 14 0 0 0 0\n  eth0: 7 0 0 0 0 0 0 0 8 0 0 0 0 0 0 0\n veth1: 9 0 0 0 0 0 0 0 9 0 0 0 0 0 0 0\n";
         let routes = "Iface Destination\neth1 0001A8C0 0\neth0 00000000 1\n";
         let found = interfaces(devices, routes);
         assert_eq!(found.iter().map(|i| i.name.as_str()).collect::<Vec<_>>(), ["eth0", "eth1"]);
         assert_eq!((found[1].received, found[1].sent), ((5, 1), (6, 2)));
+        assert_eq!(found[1].packets, Some([11, 12, 13, 14]));
     }
 }

@@ -48,6 +48,8 @@ pub struct Interface {
     pub received: (u64, u64),
     /// Bytes and errors sent.
     pub sent: (u64, u64),
+    /// Packets received, dropped on receipt, sent, and dropped on sending. The runtime does not report them.
+    pub packets: Option<[u64; 4]>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -94,8 +96,8 @@ pub struct PodStats {
     pub volumes: Vec<VolumeStats>,
 }
 
-/// Collects the statistics of all running pods.
-pub async fn pods(shared: &Arc<Shared>) -> Result<Vec<PodStats>, ErrorResponse> {
+/// Collects the statistics of all running pods, except for those that take a walk through their files.
+pub async fn without_files(shared: &Arc<Shared>) -> Result<Vec<PodStats>, ErrorResponse> {
     let call = shared.cri.api.runtime.clone().list_pod_sandbox_stats(v1::ListPodSandboxStatsRequest::default()).await;
     let mut pods: Vec<PodStats> = match call {
         Ok(response) => response.into_inner().stats.into_iter().filter_map(pod).collect(),
@@ -111,6 +113,19 @@ pub async fn pods(shared: &Arc<Shared>) -> Result<Vec<PodStats>, ErrorResponse> 
             complete(pod, &object);
         }
     }
+    let shared = Arc::clone(shared);
+    let read = tokio::task::spawn_blocking(move || {
+        for pod in &mut pods {
+            read_cgroups(pod, &shared);
+        }
+        pods
+    });
+    read.await.map_err(|e| ErrorResponse::internal(e.to_string()))
+}
+
+/// Collects all statistics of all running pods.
+pub async fn pods(shared: &Arc<Shared>) -> Result<Vec<PodStats>, ErrorResponse> {
+    let mut pods = without_files(shared).await?;
     let mut csi_stats = HashMap::new();
     for pod in &pods {
         csi_stats.insert(pod.uid.clone(), shared.csi.stats(&pod.uid).await);
@@ -188,6 +203,7 @@ fn interface(i: v1::NetworkInterfaceUsage) -> Interface {
         name: i.name,
         received: (number(i.rx_bytes), number(i.rx_errors)),
         sent: (number(i.tx_bytes), number(i.tx_errors)),
+        packets: None,
     }
 }
 
@@ -234,7 +250,27 @@ fn complete(pod: &mut PodStats, object: &Value) {
     }
 }
 
-/// Adds log, cgroup and volume usage. Drops volumes that are neither mounted nor reported by a CSI driver.
+/// Adds what the runtime does not report: limits, swap, and the packets in the sandbox's network namespace.
+fn read_cgroups(pod: &mut PodStats, shared: &Shared) {
+    let typed = shared.pods.get(&pod.namespace, &pod.name).and_then(|object| Pod::from_value(&object).ok());
+    let (Some(cgroups), Some(typed)) = (&shared.cgroups, typed) else { return };
+    pod.group = cgroups.usage(&typed, None);
+    pod.usage.swap = pod.group.swap;
+    for container in &mut pod.containers {
+        container.group = cgroups.usage(&typed, Some(&container.id));
+        container.usage.swap = container.usage.swap.or(container.group.swap);
+    }
+    if !pod.interfaces.is_empty()
+        && let Some(pid) = cgroups.process(&format!("{}/{}", pod.group.path, pod.sandbox))
+    {
+        let seen = host::interfaces_of(pid);
+        for interface in &mut pod.interfaces {
+            interface.packets = seen.iter().find(|one| one.name == interface.name).and_then(|one| one.packets);
+        }
+    }
+}
+
+/// Adds log and volume usage. Drops volumes that are neither mounted nor reported by a CSI driver.
 fn measure(pod: &mut PodStats, shared: &Shared, csi_stats: &HashMap<String, csi::Stats>) {
     if let Some(object) = shared.pods.get(&pod.namespace, &pod.name)
         && let Ok(typed) = Pod::from_value(&object)
@@ -242,12 +278,6 @@ fn measure(pod: &mut PodStats, shared: &Shared, csi_stats: &HashMap<String, csi:
         let logs = typed.log_directory();
         for container in &mut pod.containers {
             container.logs = crate::file_tree::usage(&Path::new(&logs).join(&container.name));
-        }
-        if let Some(cgroups) = &shared.cgroups {
-            pod.group = cgroups.usage(&typed, None);
-            for container in &mut pod.containers {
-                container.group = cgroups.usage(&typed, Some(&container.id));
-            }
         }
     }
     let dir = shared.root.join("pods").join(&pod.uid).join("volumes");

@@ -67,6 +67,10 @@ pub(super) const RULES: &[Rule] = &[
     // These two withhold the audit log and the URLs in kernel messages from all but administrators.
     quiet("Logs", READERS, CONFIGURED),
     quiet("Dmesg", READERS, CONFIGURED),
+    // It withholds the logs of the kernel and of pods likewise.
+    logged("ClusterLogs", READERS, RUNNING),
+    quiet("Alerts", READERS, RUNNING),
+    quiet("ClusterAlerts", READERS, RUNNING),
     quiet("Mounts", READERS, CONFIGURED),
     quiet("Layers", READERS, RUNNING),
     quiet("Memory", READERS, CONFIGURED),

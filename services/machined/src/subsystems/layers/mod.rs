@@ -8,6 +8,7 @@ mod mount;
 mod plan;
 mod storage;
 mod store;
+mod victoria_metrics;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -84,18 +85,20 @@ pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
         tokio::select! {
             () = updates.report_until(&problems, |new| *new != *config) => {}
             () = all => {}
-            never = gather(&attempts, layers.len(), &problems) => match never {},
+            never = gather(&attempts, &config, &problems) => match never {},
         }
     }
 }
 
-/// Passes the problems on, from the time that all `count` layers have had an attempt or [`ATTEMPT_TIMEOUT`] is over.
-async fn gather(attempts: &Attempts, count: usize, problems: &LiveProblems) -> Infallible {
+/// Passes the problems on, from the time that all layers have had an attempt or [`ATTEMPT_TIMEOUT`] is over.
+async fn gather(attempts: &Attempts, config: &Config, problems: &LiveProblems) -> Infallible {
+    let count = config.machine.settings.layers.len();
     let mut changes = attempts.subscribe();
     let first = async { changes.wait_for(|all| all.len() == count).await.map(drop) };
     let _ = tokio::time::timeout(ATTEMPT_TIMEOUT, first).await;
     loop {
-        let lines: Vec<String> = changes.borrow_and_update().values().flatten().cloned().collect();
+        let mut lines: Vec<String> = changes.borrow_and_update().values().flatten().cloned().collect();
+        lines.extend(victoria_metrics::missing_layer(config));
         problems.send_replace(Some(lines));
         let _ = changes.changed().await;
     }
@@ -121,8 +124,7 @@ async fn converge(machine: &Machine, config: &Config, layer: &Layer, may_fetch: 
     let provided = provide(machine, config, layer, may_fetch).await.map_err(|error| daemon::chain(&*error));
     let has_fallback = !matches!(provided, Ok(Some(_))) && mount_fallback(machine, config, layer).await.is_some();
     let mounted = mount::manifest(&machine.paths, &layer.name);
-    let drivers =
-        if mounted.is_some() && machine.owns_kernel { activate(machine, config, layer).await } else { Ok(()) };
+    let drivers = if mounted.is_some() { activate(machine, config, layer).await } else { Ok(()) };
     let drivers = drivers.err().map(|error| error.to_string());
     let stored = provided.as_ref().map(Option::as_ref).map_err(String::as_str);
     let report = plan::report(layer, stored, mounted.as_ref(), drivers.as_deref(), has_fallback);
@@ -137,6 +139,12 @@ async fn converge(machine: &Machine, config: &Config, layer: &Layer, may_fetch: 
 
 /// Puts a mounted layer to use.
 async fn activate(machine: &Machine, config: &Config, layer: &Layer) -> Result<(), Failure> {
+    if layer.name == victoria_metrics::NAME {
+        victoria_metrics::start(machine, config).await?;
+    }
+    if !machine.owns_kernel {
+        return Ok(());
+    }
     let root = mount::point(&machine.paths, &layer.name);
     kernel::load_layer(machine, config, &layer.name, &root).await?;
     if layer.name == storage::NAME { storage::prepare(machine, &root).await } else { Ok(()) }

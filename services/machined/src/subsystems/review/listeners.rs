@@ -60,12 +60,14 @@ fn listeners(config: &Config) -> Vec<Listener> {
     let mut all = vec![
         fixed("the machine API", machine_api::PORT),
         fixed("the API proxy", api_proxy::ADDRESS.1),
+        fixed("machined's metrics", crate::subsystems::METRICS_PORT),
         Listener::new("machine.kubelet", kubelet("address", "address"), kubelet("port", "port"), 10250),
         Listener::new("machine.kubelet", health, kubelet("healthz-port", "healthzPort"), 10248),
     ];
     if config.cluster.dns_enabled {
         all.extend([9153, 10053].map(|port| fixed("cluster DNS", port)));
     }
+    all.extend(config.cluster.telemetry.as_ref().map(|_| fixed("telemetry", telemetry_api::PORT)));
     if config.machine.devices.enabled {
         all.push(Listener::at(
             "machine.devices",
@@ -89,7 +91,9 @@ fn listeners(config: &Config) -> Vec<Listener> {
             all.push(Listener::new(owner, flag(args, "bind-address"), flag(args, "secure-port"), default));
         }
         all.extend([2379, 2380].map(|port| fixed("the store", port)));
-        let urls = own.store_args.get("listen-metrics-urls").into_iter().flatten().flat_map(|list| list.split(','));
+        let default = vec![crate::subsystems::services::args::STORE_METRICS.to_owned()];
+        let urls =
+            own.store_args.get("listen-metrics-urls").unwrap_or(&default).iter().flat_map(|list| list.split(','));
         all.extend(urls.map(|url| Listener::at("cluster.etcd", url.split('/').nth(2).map(str::to_owned), 0)));
     }
     all

@@ -8,13 +8,15 @@ use serde_json::{Value, json};
 
 use crate::host::files::Entry;
 use crate::identity::credentials::{FRONT_PROXY_CLIENT, GATEWAY_PROXY_FILE, Node};
-use crate::subsystems::services::{containerd, local_storage};
+use crate::subsystems::services::{containerd, local_storage, telemetry};
 
 /// Flags whose values in `extraArgs` add to ours.
 const ADDITIVE_FLAGS: [&str; 3] = ["disable-admission-plugins", "enable-admission-plugins", "register-with-taints"];
 pub(crate) const STORE_DATA: &str = "/var/lib/store";
 /// Makes a store without data join the members that it lists.
 pub(crate) const STORE_JOIN_FILE: &str = "/var/lib/store/join";
+/// Where telemetry reads the store's page.
+pub(crate) const STORE_METRICS: &str = "http://127.0.0.1:2381";
 pub(crate) const PKI: &str = "/etc/kubernetes/pki";
 const AUDIT_POLICY: &str = "/etc/kubernetes/audit-policy.yaml";
 const ADMISSION: &str = "/etc/kubernetes/admission.yaml";
@@ -47,6 +49,7 @@ pub(crate) fn files(config: &Config, node: &Node, cgroup_v2: bool) -> Vec<Entry>
     let devices = &config.machine.devices;
     files.extend(devices.enabled.then(|| Entry::secret(DEVICES, format!("{:#}\n", json!(devices.settings)))));
     files.extend(local_storage::file(config));
+    files.extend(telemetry::file(config));
     if let Role::ControlPlane(own) = &config.role {
         files.extend(api_server_files(&own.api_server));
         if let Some(fields) = &own.scheduler.config {
@@ -72,6 +75,8 @@ pub(crate) fn is_enabled(spec: &Spec, config: &Config) -> bool {
         Switch::LoadBalancer => cluster.load_balancer_pools.is_some() || config.role != Role::Worker,
         Switch::Devices => config.machine.devices.enabled,
         Switch::Storage => cluster.storage.enabled,
+        Switch::Telemetry => cluster.telemetry.is_some(),
+        Switch::VictoriaMetrics => cluster.telemetry.as_ref().is_some_and(|it| it.settings.victoria_metrics),
         Switch::Gateway => cluster.gateway_enabled,
         // The subsystem of layers writes its arguments, and a layer stays until the next boot.
         Switch::StorageLayer => true,
@@ -163,6 +168,7 @@ fn computed(service: &str, config: &Config, node: &Node) -> Option<Vec<String>> 
         ("kubelet", _) => kubelet(config, node),
         ("device-manager", _) => with_extra(device_manager(config, node), &config.machine.devices.extra_args),
         ("local-storage", _) => local_storage::args(config, node),
+        ("telemetry", _) => telemetry::args(config, node, PKI, any_address(node)),
         _ => return None,
     })
 }
@@ -195,6 +201,7 @@ fn store(node: &Node) -> Vec<String> {
         format!("--join-file={STORE_JOIN_FILE}"),
         format!("--listen-client-urls=https://127.0.0.1:2379,{}", at(2379)),
         format!("--advertise-client-urls={}", at(2379)),
+        format!("--listen-metrics-urls={STORE_METRICS}"),
         format!("--listen-peer-urls={}", at(2380)),
         format!("--initial-advertise-peer-urls={}", at(2380)),
         format!("--initial-cluster={}={}", node.hostname, at(2380)),
@@ -243,6 +250,7 @@ fn kube_apiserver(config: &Config, own: &ControlPlane, node: &Node) -> Vec<Strin
         "--audit-log-maxbackup=10".to_owned(),
         "--audit-log-maxsize=100".to_owned(),
     ];
+    args.extend(telemetry::api_server_flags(config));
     if config.cluster.gateway_enabled {
         args.push("--enable-gateway".to_owned());
         args.extend(config.cluster.gateway_host_ownership.then(|| "--record-host-claims".to_owned()));
@@ -301,6 +309,7 @@ fn kube_controller_manager(config: &Config) -> Vec<String> {
     vec![
         "--kubeconfig=/etc/kubernetes/kube-controller-manager.conf".to_owned(),
         "--bind-address=127.0.0.1".to_owned(),
+        format!("--client-ca-file={PKI}/ca.crt"),
         format!("--root-ca-file={PKI}/ca.crt"),
         format!("--service-account-private-key-file={PKI}/sa.key"),
         format!("--cluster-signing-cert-file={PKI}/signing-ca.crt"),
@@ -317,6 +326,7 @@ fn kube_scheduler(settings: &Scheduler) -> Vec<String> {
     let mut args = vec![
         "--kubeconfig=/etc/kubernetes/kube-scheduler.conf".to_owned(),
         "--bind-address=127.0.0.1".to_owned(),
+        format!("--client-ca-file={PKI}/ca.crt"),
         "--leader-elect".to_owned(),
     ];
     if settings.config.is_some() {

@@ -13,7 +13,12 @@ rules:
     verbs: [get, list, watch]
   # Heartbeats and leader election of the system components.
   - level: None
-    users: [system:kube-controller-manager, system:kube-scheduler, system:metal-controller-manager, system:machined]
+    users:
+      - system:kube-controller-manager
+      - system:kube-scheduler
+      - system:metal-controller-manager
+      - system:machined
+      - system:telemetry
     resources: [{group: coordination.k8s.io, resources: [leases]}]
   # Kubelets also delegate authentication and authorization of their clients.
   - level: None

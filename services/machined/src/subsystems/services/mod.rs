@@ -11,6 +11,7 @@ mod containerd;
 mod local_storage;
 mod plan;
 mod switches;
+mod telemetry;
 
 use std::net::IpAddr;
 use std::sync::Arc;

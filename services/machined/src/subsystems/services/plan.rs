@@ -125,13 +125,17 @@ mod tests {
             ("machine: {kubelet: {extraArgs: {eviction-hard: ''}}}", &["kubelet", "local-storage"]),
             ("cluster: {storage: {snapshotController: false}}", &["local-storage"]),
             ("cluster: {storage: {disabled: true}}", &[]),
+            ("machine: {logging: {destinations: [{endpoint: 'udp://a:1'}]}}", &["telemetry"]),
+            ("cluster: {telemetry: {history: {disabled: true}}}", &["telemetry"]),
+            ("cluster: {telemetry: {metricsAPIs: {disabled: true}}}", &["kube-apiserver"]),
+            ("cluster: {telemetry: {disabled: true}}", &["kube-apiserver"]),
         ];
         for (patch, expected) in table {
             assert_eq!(restarts(&old, &render(patch, &node())), *expected, "{patch}");
         }
         let ip = "192.0.2.7".parse().unwrap();
         let moved = render("{}", &Node { ip, addresses: vec![ip], ..node() });
-        assert_eq!(restarts(&old, &moved), ["store", "kube-apiserver", "kubelet"]);
+        assert_eq!(restarts(&old, &moved), ["store", "kube-apiserver", "kubelet", "telemetry"]);
         let fewer = render("cluster: {apiServer: {admissionControl: null}}", &node());
         assert_eq!(obsolete(&old, &fewer), ["/etc/kubernetes/admission.yaml"]);
         assert_eq!(restarts(&old, &fewer), ["kube-apiserver"]);

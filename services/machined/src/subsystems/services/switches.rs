@@ -9,6 +9,7 @@ use init_api::Request;
 use ipnet::IpNet;
 use machine_config::{Config, Role};
 use node_services::{SERVICES, Spec, Switch};
+use telemetry_api::{DATA_DIRECTORY, victoria_metrics};
 
 use crate::host::files;
 use crate::machine::Machine;
@@ -39,6 +40,12 @@ pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
                     tracing::warn!(%error, "the storage classes may be left");
                 }
             }
+            Some(Switch::Telemetry) => {
+                if let Err(error) = clean_up(machine, spec).await {
+                    tracing::warn!(%error, "telemetry's Lease may be left");
+                }
+            }
+            Some(Switch::VictoriaMetrics) => files::remove(&machine.paths.at(victoria_metrics::PASSWORD_FILE))?,
             // The pod network changes only with a reboot, volumes keep their data, and the others leave nothing.
             Some(
                 Switch::PodNetwork | Switch::LoadBalancer | Switch::StorageLayer | Switch::Gateway | Switch::Storage,
@@ -48,6 +55,19 @@ pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
         files::remove(&machine.paths.at(spec.args_file()))?;
         // This only lifts the stop: the service starts once it has arguments again.
         machine.init.call(Request::ServiceStart(spec.name.to_owned())).await?;
+    }
+    // Also without arguments: a machine can boot into a configuration that it has not applied before.
+    let telemetry = config.cluster.telemetry.as_ref();
+    let has_victoria_metrics = telemetry.is_some_and(|it| it.settings.victoria_metrics);
+    for (directory, is_used) in
+        [(DATA_DIRECTORY, telemetry.is_some()), (victoria_metrics::DATA_DIRECTORY, has_victoria_metrics)]
+    {
+        if !is_used
+            && let Err(error) = tokio::fs::remove_dir_all(machine.paths.at(directory)).await
+            && error.kind() != std::io::ErrorKind::NotFound
+        {
+            tracing::warn!(%error, "files may be left in {directory}");
+        }
     }
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! promtool parses every page of metrics that a machine serves, while pods run.
+//! Every page of metrics that a machine serves while pods run: it is compressed on request, has the series of
+//! `pages.txt`, and satisfies promtool.
 
 use std::fs;
 use std::process::Command;
@@ -12,51 +13,117 @@ use crate::context::{Context, TIMEOUT};
 use crate::scenarios::pods::workload;
 use crate::support::plugin;
 
-/// Scheme, port and path of each page; docs/security.md names their programs.
-const PAGES: &[(&str, u16, &str)] = &[
-    ("https", 6443, "metrics"),
-    ("https", 10257, "metrics"),
-    ("https", 10259, "metrics"),
-    ("https", 10250, "metrics"),
-    ("https", 10250, "metrics/cadvisor"),
-    ("https", 10250, "metrics/resource"),
-    ("https", 10250, "metrics/probes"),
-    ("http", 10249, "metrics"),
-    ("http", 9153, "metrics"),
-    ("http", 9400, "metrics"),
-    ("http", 61001, "metrics"),
-    ("https", STORE, "metrics"),
+const PAGES: &str = include_str!("pages.txt");
+/// What `COMMON` stands for there.
+const COMMON: [&str; 3] =
+    ["kubernetes_build_info{", "rest_client_requests_total{", "rest_client_request_duration_seconds_sum{"];
+/// A check shows in `/metrics/slis` once it has been asked.
+const PROBES: [&str; 5] = [
+    "https://127.0.0.1:6443/readyz",
+    "https://127.0.0.1:10257/healthz",
+    "https://127.0.0.1:10259/readyz",
+    "http://127.0.0.1:10248/healthz",
+    "http://127.0.0.1:10249/healthz",
 ];
-const STORE: u16 = 2379;
+const OBJECTS: &str = "
+apiVersion: v1
+kind: Pod
+metadata: {name: unplaced}
+spec:
+  containers: [{name: c, image: corten.local/test-web:v1, resources: {requests: {cpu: 9999}}}]
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: limited}
+spec:
+  containers: [{name: c, image: corten.local/test-web:v1, args: [sleep], resources: {limits: {memory: 64Mi}}}]
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: idle}
+spec:
+  ingressClassName: corten
+  rules:
+  - host: idle.example
+    http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 80}}}}]}
+";
 /// The status of promtool for a page that parses but draws advice. Most of that is on names, which are upstream's.
 const ADVICE: i32 = 3;
 
 pub fn run(context: &Context, site: &Site) -> Result<()> {
+    image::ensure_tools(&[image::Tool::new("curl", "curl")])?;
     context.prepare()?;
+    context.apply(OBJECTS)?;
     workload::bring_up(context)?;
     context.eventually("two replicas that answer", || workload::reachable(context))?;
-    context.kubectl("create clusterrole scraper --verb=get --non-resource-url=/metrics --resource=nodes/metrics")?;
+    let urls = "--non-resource-url=/metrics,/metrics/slis,/metrics/resources";
+    context.kubectl(&format!("create clusterrole scraper --verb=get {urls} --resource=nodes/metrics"))?;
     context.kubectl("create clusterrolebinding scraper --clusterrole=scraper --serviceaccount=default:default")?;
-    let token = format!("--token={}", context.kubectl("create token default")?.trim());
+    let token = context.kubectl("create token default")?;
     // The store has a certificate authority of its own.
     let files = format!("/proc/{}/root/etc/kubernetes/pki/apiserver-etcd-client", plugin::init_process(context)?);
-    let certificate = format!("--client-certificate={files}.crt --client-key={files}.key");
-    let mut faults = Vec::new();
-    for &(scheme, port, path) in PAGES {
-        let mut kubectl = with_deadline(&Command::new("kubectl"), TIMEOUT);
-        let credentials = if port == STORE { &certificate } else { &token };
-        kubectl.arg("--kubeconfig=/dev/null").args(credentials.split(' '));
-        kubectl.arg(format!("--server={scheme}://127.0.0.1:{port}")).arg("--insecure-skip-tls-verify");
-        kubectl.args(["get", "--raw", &format!("/{path}")]);
-        let page = linux::netns::run_in(&node_namespace(&context.cluster, context.node()), || output(&mut kubectl))??;
-        ensure!(page.contains("# TYPE "), "{port}/{path} has no metrics: {page}");
-        fs::write(site.root.join("page"), page)?;
+    let file = site.root.join("page");
+    // Saves the decoded page, and returns the headers.
+    let fetch = |url: &str| -> Result<String> {
+        let mut curl = with_deadline(&Command::new("curl"), TIMEOUT);
+        curl.args(["--silent", "--show-error", "--fail", "--insecure", "--noproxy", "*", "--compressed", url]);
+        curl.args(["--dump-header", "-", "--output"]).arg(&file);
+        if url.contains(":2379/") {
+            curl.args(["--cert", &format!("{files}.crt"), "--key", &format!("{files}.key")]);
+        } else {
+            curl.args(["--oauth2-bearer", token.trim()]);
+        }
+        linux::netns::run_in(&node_namespace(&context.cluster, context.node()), || output(&mut curl))?
+    };
+    PROBES.iter().try_for_each(|url| context.eventually(url, || fetch(url).map(drop)).map(drop))?;
+    for (url, expected) in pages() {
+        context.eventually(url, || {
+            let headers = fetch(url)?;
+            for header in ["content-encoding: gzip", "content-type: text/plain; version=0.0.4"] {
+                ensure!(headers.contains(header), "no {header} in {headers}");
+            }
+            check_series(url, &fs::read_to_string(&file)?, &expected)
+        })?;
         let verdict = site.command("promtool check metrics < /page 2>&1").output()?;
         let text = String::from_utf8_lossy(&verdict.stdout);
-        if !matches!(verdict.status.code(), Some(0 | ADVICE)) || text.contains("not unique") {
-            faults.push(format!("{port}/{path}: {}: {text}", verdict.status));
+        let is_faulty = text.contains("not unique") || text.contains("no help text");
+        ensure!(matches!(verdict.status.code(), Some(0 | ADVICE)) && !is_faulty, "{url}: {}: {text}", verdict.status);
+    }
+    Ok(())
+}
+
+/// Reads the addresses of the pages, each with what it must have.
+fn pages() -> Vec<(&'static str, Vec<&'static str>)> {
+    let mut pages: Vec<(&str, Vec<&str>)> = Vec::new();
+    for line in PAGES.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        match (line.strip_prefix("  "), pages.last_mut()) {
+            (Some("COMMON"), Some((_, expected))) => expected.extend(COMMON),
+            (Some(start), Some((_, expected))) => expected.push(start),
+            _ => pages.push((line, Vec::new())),
         }
     }
-    ensure!(faults.is_empty(), "{}", faults.join("\n"));
+    pages
+}
+
+fn check_series(url: &str, page: &str, expected: &[&str]) -> Result<()> {
+    let is_positive = |line: &str| numbers(line).first().is_some_and(|value| value.is_finite() && *value > 0.0);
+    let is_there = |start: &str| match start.strip_prefix("? ") {
+        Some(start) => page.lines().any(|line| line.starts_with(start)),
+        None => page.lines().any(|line| line.starts_with(start) && is_positive(line)),
+    };
+    let missing: Vec<_> = expected.iter().filter(|start| !is_there(start)).collect();
+    ensure!(missing.is_empty(), "{url} lacks {missing:#?}");
+    // metrics-server needs the times of usage. Elsewhere they would keep series alive in Prometheus after their end.
+    for line in page.lines().filter(|line| !line.starts_with('#')) {
+        let is_usage = !line.starts_with("resource_scrape_error") && !line.starts_with("container_start_time");
+        let has_time = url.ends_with("/metrics/resource") && is_usage;
+        ensure!(numbers(line).len() == 1 + usize::from(has_time), "{url}: a timestamp is missing or unwanted: {line}");
+    }
     Ok(())
+}
+
+/// Returns the value of a sample, and its timestamp if it has one.
+fn numbers(line: &str) -> Vec<f64> {
+    let rest = line.rsplit_once("} ").or_else(|| line.split_once(' ')).map_or("", |(_, rest)| rest);
+    rest.split(' ').filter_map(|word| word.parse().ok()).collect()
 }

@@ -2,7 +2,7 @@
 //! and Prometheus's parser its metrics.
 
 mod metrics;
-mod servers;
+pub mod servers;
 
 use std::fs::File;
 use std::io::Write as _;
@@ -20,6 +20,7 @@ use crate::scenarios::config::apply::contains;
 use crate::support::plugin;
 use servers::{Server, Site};
 
+const PACKAGES: &[&str] = &["dnsmasq-base", "chrony", "keepalived", "rsyslog", "promtool", "tcpdump"];
 const LIMIT: Duration = Duration::from_secs(90);
 const VIRTUAL_IP: &str = "10.5.0.100";
 const CHRONY: &str = "local stratum 5\nallow\ncmdport 0\nbindcmdaddress /\npidfile /run/chronyd.pid\n";
@@ -39,12 +40,8 @@ action(type="omfile" dynaFile="file" template="raw")
 pub fn run(context: &Context) -> Result<()> {
     context.on_cluster("e2esite", Size { control_planes: 1, workers: 0 }, |context| {
         context.driver().prepare(&context.cluster, &context.artifacts)?;
-        let site = Site::unpack(&context.cluster)?;
-        on_it(context, &site).inspect_err(|_| {
-            for name in ["dnsmasq", "chronyd", "rsyslogd", "keepalived"] {
-                println!("--- log of {name}\n{}", site.read(&format!("{name}.log")));
-            }
-        })
+        let site = Site::unpack(&context.cluster, PACKAGES)?;
+        on_it(context, &site).inspect_err(|_| site.print_logs())
     })
 }
 

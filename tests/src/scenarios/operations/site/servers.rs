@@ -9,8 +9,6 @@ use anyhow::{Context as _, Result};
 use qemu::Cluster;
 use qemu::drivers::namespace::segment;
 
-const PACKAGES: &[&str] = &["dash", "dnsmasq-base", "chrony", "keepalived", "rsyslog", "promtool", "tcpdump"];
-
 pub struct Site {
     pub root: PathBuf,
     network: PathBuf,
@@ -26,12 +24,13 @@ impl Drop for Server {
 }
 
 impl Site {
-    pub fn unpack(cluster: &Cluster) -> Result<Self> {
+    /// Unpacks these packages, with their dependencies and a shell.
+    pub fn unpack(cluster: &Cluster, packages: &[&str]) -> Result<Self> {
         let root = cluster.folder.join("site");
         for folder in ["dev", "proc", "run", "tmp", "etc/iproute2"] {
             fs::create_dir_all(root.join(folder))?;
         }
-        image::unpack_packages(PACKAGES, &root)?;
+        image::unpack_packages(&[&["dash"], packages].concat(), &root)?;
         for folder in ["bin", "sbin", "lib", "lib64"] {
             symlink(format!("usr/{folder}"), root.join(folder))?;
         }
@@ -57,6 +56,16 @@ impl Site {
         let log = File::create(self.root.join(format!("{name}.log")))?;
         let started = self.command(&format!("{name} {flags}")).stdout(log.try_clone()?).stderr(log).spawn();
         started.map(Server).context("nsenter")
+    }
+
+    /// Prints the end of each server's output, to explain a failure.
+    pub fn print_logs(&self) {
+        let files = fs::read_dir(&self.root).into_iter().flatten().flatten();
+        for name in files.filter_map(|file| file.file_name().into_string().ok()).filter(|name| name.ends_with(".log")) {
+            let text = self.read(&name);
+            let lines: Vec<&str> = text.lines().collect();
+            println!("--- {name}\n{}", lines[lines.len().saturating_sub(100)..].join("\n"));
+        }
     }
 
     /// Reads a file of the servers; one that is missing is empty.

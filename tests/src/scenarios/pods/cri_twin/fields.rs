@@ -1,6 +1,7 @@
-//! Turns recorded calls into fields that can be compared between two clusters.
+//! Turns recorded calls into fields that can be compared between two clusters. A field is named
+//! `METHOD PATH SUBJECT`, and the subject is `POD` or `POD/CONTAINER#ATTEMPT`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
@@ -9,9 +10,7 @@ use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, Value};
 use regex::Regex;
 
 use super::proxy::Call;
-
-/// The values that were sent, by `METHOD PATH SUBJECT`. The subject is `POD` or `POD/CONTAINER#ATTEMPT`.
-pub type Fields = BTreeMap<String, BTreeSet<String>>;
+use crate::support::wire::Fields;
 
 /// Queries and the removal of garbage, which each kubelet times in its own way.
 const UNCOMPARED: &str = "^(List|Get|Remove|Version|RuntimeConfig)|(Status|Stats|Info)$";

@@ -1,10 +1,10 @@
 //! Differential test against upstream's kubelet. Both take the pods of `pods.yaml` through their lives, and must send
-//! the same over CRI, field by field. `known.txt` lists the differences with reasons.
+//! the same over CRI, field by field, and the same in probes and hooks. `known.txt` lists the differences with reasons.
 
 mod fields;
+mod probes;
 mod proxy;
 
-use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
@@ -12,13 +12,12 @@ use anyhow::{Context as _, Result, ensure};
 use client::resource::PODS;
 use prost_reflect::DescriptorPool;
 use qemu::Artifacts;
-use regex::Regex;
 use serde_json::json;
 
 use crate::context::{Context, condition};
 use crate::support::device_lab::{Lab, with_lab};
 use crate::support::packages;
-use fields::Fields;
+use crate::support::wire::{self, Fields};
 
 /// Commands of kubectl for the running pods.
 const CHANGES: &[&str] = &[
@@ -35,7 +34,7 @@ pub fn run(context: &Context) -> Result<()> {
     upstream.replaced = packages::kubelet_files(&programs)?;
     let theirs = record(upstream, &schema).context("upstream's kubelet")?;
     let ours = record(context.artifacts.clone(), &schema).context("our kubelet")?;
-    compare(&ours, &theirs)
+    wire::compare(&ours, &theirs, include_str!("known.txt"))
 }
 
 fn record(artifacts: Artifacts, schema: &DescriptorPool) -> Result<Fields> {
@@ -48,7 +47,9 @@ fn record(artifacts: Artifacts, schema: &DescriptorPool) -> Result<Fields> {
             let calls = lab.runtime.block_on(proxy::intercept(&lab.on_node("/run/containerd/containerd.sock")?))?;
             lab.kill("kubelet")?;
             live(lab)?;
-            fields::of(calls.try_iter(), schema)
+            let mut fields = fields::of(calls.try_iter(), schema)?;
+            fields.extend(probes::record(lab)?);
+            Ok(fields)
         },
     )
 }
@@ -93,21 +94,4 @@ fn port_forward(context: &Context) -> Result<()> {
     child.kill()?;
     child.wait()?;
     line.map(drop).context("kubectl port-forward has ended")
-}
-
-fn compare(ours: &Fields, theirs: &Fields) -> Result<()> {
-    let mut known = Vec::new();
-    for line in include_str!("known.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        let (case, _) = line.split_once("  ").with_context(|| format!("no reason: {line}"))?;
-        known.push(Regex::new(&format!("^{}", regex::escape(case).replace(r"\*", "[^ ]*")))?);
-    }
-    let cases: BTreeSet<&String> = ours.keys().chain(theirs.keys()).collect();
-    let different: Vec<_> = cases.iter().copied().filter(|case| ours.get(*case) != theirs.get(*case)).collect();
-    let new = different.iter().filter(|case| !known.iter().any(|known| known.is_match(case)));
-    let new: Vec<_> =
-        new.map(|case| format!("{case}: {:?}, upstream {:?}", ours.get(*case), theirs.get(*case))).collect();
-    ensure!(new.is_empty(), "{} fields differ:\n{}", new.len(), new.join("\n"));
-    ensure!(!different.is_empty(), "nothing was recorded, or the same kubelet twice");
-    println!("  {} fields are the same, except for {} known differences", cases.len(), known.len());
-    Ok(())
 }

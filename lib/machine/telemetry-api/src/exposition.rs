@@ -1,0 +1,147 @@
+//! Reads Prometheus's text format 0.0.4. A series stays the text that its page has, so that a reader which has seen it
+//! before need not take it apart again.
+
+use std::borrow::Cow;
+
+use crate::series::Labels;
+
+/// One line of a page.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Sample<'a> {
+    /// The name with its labels, as in `a_total{b="c"}`.
+    pub series: &'a str,
+    pub value: f64,
+    /// The line's own time, in Unix milliseconds.
+    pub time: Option<i64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("line {0} is not a sample in Prometheus's text format")]
+pub struct SyntaxError(pub usize);
+
+impl<'a> Sample<'a> {
+    pub fn name(&self) -> &'a str {
+        name(self.series)
+    }
+
+    pub fn label(&self, name: &str) -> Option<Cow<'a, str>> {
+        labels(self.series).find(|(label, _)| *label == name).map(|(_, value)| value)
+    }
+}
+
+/// Reads the samples of a page, and passes over its comments.
+pub fn samples(page: &str) -> impl Iterator<Item = Result<Sample<'_>, SyntaxError>> {
+    let lines = page.lines().map(str::trim_ascii).enumerate();
+    let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+    lines.map(|(index, line)| sample(line).ok_or(SyntaxError(index + 1)))
+}
+
+/// Returns the name of a [`Sample::series`].
+pub fn name(series: &str) -> &str {
+    let end = series.bytes().position(|byte| !(byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b':')));
+    &series[..end.unwrap_or(series.len())]
+}
+
+/// Returns the labels of a [`Sample::series`] in the page's order, with their escapes resolved.
+pub fn labels(series: &str) -> impl Iterator<Item = (&str, Cow<'_, str>)> {
+    let mut rest = series.split_once('{').map_or("", |(_, rest)| rest);
+    std::iter::from_fn(move || next_label(&mut rest)).map(|(name, value)| (name, unescape(value)))
+}
+
+/// Returns the labels under which a series of a target is kept. As in Prometheus, an empty value is no label, and a
+/// label that the target has too gets the prefix `exported_`.
+pub fn labels_with_target(series: &str, target: &Labels) -> Labels {
+    let mut all = target.clone();
+    for (name, value) in labels(series).filter(|(_, value)| !value.is_empty()) {
+        let mut name = name.to_owned();
+        while all.contains_key(&name) {
+            name.insert_str(0, "exported_");
+        }
+        all.insert(name, value.into_owned());
+    }
+    all
+}
+
+fn sample(line: &str) -> Option<Sample<'_>> {
+    let name = Some(name(line)).filter(|name| starts_well(name))?;
+    let rest = match line[name.len()..].trim_ascii_start().strip_prefix('{') {
+        Some(mut rest) => {
+            while next_label(&mut rest).is_some() {}
+            rest.trim_ascii_start().strip_prefix('}')?
+        }
+        None => Some(&line[name.len()..]).filter(|rest| rest.starts_with([' ', '\t']))?,
+    };
+    let mut fields = rest.split_ascii_whitespace();
+    let value = fields.next()?.parse().ok()?;
+    let time = fields.next().map(str::parse).transpose().ok()?;
+    fields.next().is_none().then(|| Sample { series: &line[..line.len() - rest.len()], value, time })
+}
+
+fn starts_well(name: &str) -> bool {
+    name.starts_with(|first: char| !first.is_ascii_digit())
+}
+
+/// Takes `name="value"` and its comma from the front, or leaves `rest` as it is.
+fn next_label<'a>(rest: &mut &'a str) -> Option<(&'a str, &'a str)> {
+    let text = rest.trim_ascii_start();
+    let end = text.bytes().position(|byte| !(byte.is_ascii_alphanumeric() || byte == b'_'))?;
+    let (name, text) = text.split_at(end);
+    let text = text.trim_ascii_start().strip_prefix('=')?.trim_ascii_start().strip_prefix('"')?;
+    let mut is_escaped = false;
+    let end = text.bytes().position(|byte| {
+        let is_end = byte == b'"' && !is_escaped;
+        is_escaped = byte == b'\\' && !is_escaped;
+        is_end
+    })?;
+    let after = text[end + 1..].trim_ascii_start();
+    let after = after.strip_prefix(',').or(after.starts_with('}').then_some(after))?;
+    (starts_well(name) && name != "__name__").then(|| {
+        *rest = after;
+        (name, &text[..end])
+    })
+}
+
+fn unescape(value: &str) -> Cow<'_, str> {
+    if !value.contains('\\') {
+        return value.into();
+    }
+    let parts: Vec<_> = value.split("\\\\").map(|part| part.replace("\\n", "\n").replace("\\\"", "\"")).collect();
+    parts.join("\\").into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_are_read_as_prometheus_does() {
+        for (line, want) in [
+            ("a 1", Some(("a", 1.0, None))),
+            ("  a:b\t-1.5e3 17 ", Some(("a:b", -1500.0, Some(17)))),
+            ("a{} +Inf", Some(("a{}", f64::INFINITY, None))),
+            (r#"a {b = "} 2" , c="\"",} 3"#, Some((r#"a {b = "} 2" , c="\"",}"#, 3.0, None))),
+            (r#"a{b="\\"}4"#, Some((r#"a{b="\\"}"#, 4.0, None))),
+            ("a", None),
+            ("a-1", None),
+            ("1a 1", None),
+            ("a one", None),
+            ("a 1 2 3", None),
+            ("a{b=c} 1", None),
+            (r#"a{b="c" d="e"} 1"#, None),
+            (r#"a{__name__="b"} 1"#, None),
+            ("<html>", None),
+        ] {
+            let page = format!("# HELP a Text.\n\n{line}");
+            let got = samples(&page).next().unwrap().map(|sample| (sample.series, sample.value, sample.time));
+            assert_eq!(got, want.ok_or(SyntaxError(3)), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_page_cannot_replace_the_labels_of_its_target() {
+        let target = Labels::from([("namespace".into(), "mine".into())]);
+        let all = labels_with_target(r#"a{namespace="yours",b="",c="\\n\n\""}"#, &target);
+        let all: Vec<_> = all.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+        assert_eq!(all, [("c", "\\n\n\""), ("exported_namespace", "yours"), ("namespace", "mine")]);
+    }
+}

@@ -1,0 +1,64 @@
+//! The vocabulary of `telemetry`: its settings, the questions that its port answers, and Prometheus's text format.
+//!
+//! Must never do I/O. The API server authorizes users and puts their questions to the nodes, so whoever may ask a
+//! node's port may see all of that node. Start reading at [`path`].
+
+pub mod alerts;
+pub mod exposition;
+pub mod logs;
+pub mod series;
+pub mod settings;
+pub mod usage;
+
+mod rfc3339;
+
+pub use settings::Settings;
+
+/// The API group in which the API server offers series, logs and alerts.
+pub const GROUP: &str = "telemetry.corten.dev";
+/// The HTTPS port on every node. It has the kubelet's certificate.
+pub const PORT: u16 = 10261;
+/// Answers like [`PORT`] in plain HTTP and without authentication, for `machined`, also while Kubernetes is down.
+pub const SOCKET: &str = "/run/corten/telemetry.sock";
+/// Holds `history/`, `remote-write/`, `logs/` and `alerts/`.
+pub const DATA_DIRECTORY: &str = "/var/lib/telemetry";
+
+/// The paths of [`PORT`]. Questions are POSTed in JSON. A refusal has the status 400 and a sentence.
+pub mod path {
+    /// Takes a [`Query`](crate::usage::Query) and gives a [`Report`](crate::usage::Report).
+    pub const USAGE: &str = "/usage";
+    /// Takes a [`Query`](crate::series::Query) and gives a list of [`Series`](crate::series::Series).
+    pub const SERIES: &str = "/series";
+    /// Takes a [`Query`](crate::logs::Query) and streams one [`Line`](crate::logs::Line) per line, oldest first.
+    pub const LOGS: &str = "/logs";
+    /// A GET gives the [`Alert`](crate::alerts::Alert)s that fire.
+    pub const ALERTS: &str = "/alerts";
+}
+
+/// Where `telemetry` finds the VictoriaMetrics of its control plane.
+pub mod victoria_metrics {
+    pub const ADDRESS: &str = "127.0.0.1:10263";
+    pub const DATA_DIRECTORY: &str = "/var/lib/victoria-metrics";
+    pub const USER: &str = "telemetry";
+    /// Keeps out whatever else can send a request to loopback. It exists while the service is switched on.
+    pub const PASSWORD_FILE: &str = "/run/corten/victoria-metrics.password";
+}
+
+/// The values of the label `job`, by which kube-prometheus's rules select. No pod can give its series another.
+pub mod job {
+    pub const API_SERVER: &str = "apiserver";
+    pub const CONTROLLER_MANAGER: &str = "kube-controller-manager";
+    pub const DEVICE_MANAGER: &str = "device-manager";
+    pub const DNS: &str = "coredns";
+    pub const GATEWAY: &str = "gateway";
+    pub const KUBELET: &str = "kubelet";
+    pub const KUBE_STATE: &str = "kube-state-metrics";
+    pub const MACHINED: &str = "machined";
+    pub const NODE: &str = "node-exporter";
+    /// Pods with the annotation `prometheus.io/scrape`.
+    pub const PODS: &str = "kubernetes-pods";
+    pub const PROXY: &str = "kube-proxy";
+    pub const SCHEDULER: &str = "kube-scheduler";
+    pub const STORE: &str = "kube-etcd";
+    pub const TELEMETRY: &str = "telemetry";
+}

@@ -1,0 +1,275 @@
+//! The history: blocks of frames, a file each. Frames that the disk does not take wait in memory, up to a bound.
+
+use std::collections::VecDeque;
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::ops::RangeInclusive;
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use daemon::fs::{remove_if_exists, with_path};
+use telemetry_api::settings::Retention;
+
+use crate::encoding::Reader;
+use crate::frame;
+use crate::head::MINUTE;
+use crate::section::Summary;
+
+/// What is kept without a disk.
+const MEMORY: Retention = Retention { seconds: 3600, bytes: 2 << 20 };
+/// Each block defines its series again, so it has to last a while.
+const SHORTEST: i64 = 5 * MINUTE;
+const LONGEST: i64 = 60 * MINUTE;
+/// A new format needs a new extension.
+const EXTENSION: &str = "block";
+
+#[derive(Clone)]
+pub struct Block {
+    number: u64,
+    summary: Summary,
+    /// The length of the whole frames in its file.
+    written: u64,
+    /// The frames after those, each with its number of samples.
+    unwritten: VecDeque<(u64, Arc<[u8]>)>,
+}
+
+impl Block {
+    fn new(number: u64) -> Block {
+        Block { number, summary: Summary::EMPTY, written: 0, unwritten: VecDeque::new() }
+    }
+
+    fn path(&self, directory: &Path) -> PathBuf {
+        directory.join(format!("{:010}.{EXTENSION}", self.number))
+    }
+
+    fn unwritten_bytes(&self) -> u64 {
+        self.unwritten.iter().map(|(_, frame)| frame.len() as u64).sum()
+    }
+
+    fn bytes(&self) -> u64 {
+        self.written.next_multiple_of(4096) + self.unwritten_bytes()
+    }
+
+    /// Reads the summaries of its file, and cuts that after the last good frame. Returns whether it had to.
+    fn recover(&mut self, path: &Path) -> io::Result<bool> {
+        let file = File::options().read(true).write(true).open(path)?;
+        let length = file.metadata()?.len();
+        while let Some(payload) = frame::read(&file, &mut self.written, length)? {
+            self.summary.add(Summary::read(&mut Reader(&payload)).ok_or(io::ErrorKind::InvalidData)?);
+        }
+        if self.written < length {
+            file.set_len(self.written)?;
+        }
+        Ok(self.written < length)
+    }
+
+    /// A frame that was written in part is overwritten by the next attempt.
+    fn write(&mut self, directory: &Path) -> io::Result<Unsynced> {
+        DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+        let path = self.path(directory);
+        let file = File::options().write(true).create(true).truncate(false).open(&path)?;
+        let is_new = self.written == 0;
+        while let Some((_, frame)) = self.unwritten.front() {
+            file.write_all_at(frame, self.written)?;
+            self.written += frame.len() as u64;
+            self.unwritten.pop_front();
+        }
+        Ok(Unsynced { file, path, is_new })
+    }
+
+    /// Hands each frame's payload to `visit`. A block that has been deleted since it was listed has none.
+    pub fn read<E: From<io::Error>>(
+        &self,
+        directory: Option<&Path>,
+        mut visit: impl FnMut(&[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        if let Some(path) = directory.filter(|_| self.written > 0).map(|directory| self.path(directory)) {
+            let file = match File::open(&path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+                opened => opened.map_err(with_path(&path))?,
+            };
+            let mut offset = 0;
+            while offset < self.written {
+                let payload = frame::read(&file, &mut offset, self.written).transpose();
+                visit(&payload.unwrap_or(Err(io::ErrorKind::InvalidData.into())).map_err(with_path(&path))?)?;
+            }
+        }
+        self.unwritten.iter().try_for_each(|(_, frame)| visit(frame::payload(frame)))
+    }
+}
+
+/// A file with new frames. It is synced outside the store's lock.
+pub struct Unsynced {
+    file: File,
+    path: PathBuf,
+    is_new: bool,
+}
+
+impl Unsynced {
+    pub fn sync(self) -> io::Result<()> {
+        let synced = self.file.sync_data();
+        synced.and_then(|()| if self.is_new { daemon::fs::sync_parent(&self.path) } else { Ok(()) })
+    }
+}
+
+pub struct Blocks {
+    pub directory: Option<PathBuf>,
+    pub disk_errors: u64,
+    pub torn_files: u64,
+    /// Samples that left the memory before the disk took them.
+    pub lost: u64,
+    retention: Retention,
+    /// Oldest first.
+    closed: VecDeque<Block>,
+    open: Block,
+    is_failing: bool,
+}
+
+impl Blocks {
+    pub fn open(disk: Option<(&Path, Retention)>) -> Blocks {
+        let mut blocks = Blocks {
+            directory: disk.map(|(directory, _)| directory.to_owned()),
+            disk_errors: 0,
+            torn_files: 0,
+            lost: 0,
+            retention: disk.map_or(MEMORY, |(_, retention)| retention),
+            closed: VecDeque::new(),
+            open: Block::new(0),
+            is_failing: false,
+        };
+        if let Some((directory, _)) = disk {
+            match numbers(directory) {
+                Ok(numbers) => numbers.into_iter().for_each(|number| blocks.recover(directory, number)),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => blocks.report(&with_path(directory)(error)),
+            }
+        }
+        blocks.trim();
+        blocks
+    }
+
+    fn recover(&mut self, directory: &Path, number: u64) {
+        let mut block = Block::new(number);
+        let path = block.path(directory);
+        match block.recover(&path) {
+            Ok(false) => {}
+            Ok(true) => {
+                self.torn_files += 1;
+                tracing::warn!("history: {} was torn, as by a power cut; its end is cut off", path.display());
+            }
+            Err(error) => {
+                self.report(&with_path(&path)(error));
+                block = Block::new(number);
+            }
+        }
+        self.closed.push_back(block);
+        self.open = Block::new(number + 1);
+    }
+
+    fn retention_millis(&self) -> i64 {
+        i64::try_from(self.retention.seconds.saturating_mul(1000)).unwrap_or(i64::MAX)
+    }
+
+    fn block_duration(&self) -> i64 {
+        (self.retention_millis() / 4).clamp(SHORTEST, LONGEST)
+    }
+
+    /// Returns the bytes that a block may have if the history is to reach its full age, or at least a day.
+    pub fn block_bytes(&self) -> u64 {
+        self.retention.bytes / (self.retention_millis() / self.block_duration()).clamp(1, 24) as u64
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Block> {
+        self.closed.iter().chain([&self.open])
+    }
+
+    pub fn disk_bytes(&self) -> u64 {
+        self.all().map(|block| block.written).sum()
+    }
+
+    /// Lists the closed blocks that have samples in `times`, and the open one, in the order of their writing.
+    pub fn list(&self, times: &RangeInclusive<i64>) -> (Vec<Block>, Block) {
+        let overlaps =
+            |block: &&Block| block.summary.earliest <= *times.end() && block.summary.latest >= *times.start();
+        (self.closed.iter().filter(overlaps).cloned().collect(), self.open.clone())
+    }
+
+    pub fn push(&mut self, summary: Summary, frame: Vec<u8>) -> Vec<Unsynced> {
+        self.open.summary.add(summary);
+        self.open.unwritten.push_back((summary.samples, frame.into()));
+        self.trim();
+        let Some(directory) = self.directory.clone() else {
+            return Vec::new();
+        };
+        let waiting = self.closed.iter_mut().chain([&mut self.open]).filter(|block| !block.unwritten.is_empty());
+        let mut files = Vec::new();
+        let outcome: io::Result<()> =
+            { waiting }.try_for_each(|block| block.write(&directory).map(|file| files.push(file)));
+        match outcome {
+            Err(error) => self.report(&with_path(&directory)(error)),
+            Ok(()) if std::mem::take(&mut self.is_failing) => {
+                tracing::info!("history: the disk is written again")
+            }
+            Ok(()) => {}
+        }
+        self.bound_memory();
+        files
+    }
+
+    pub fn report(&mut self, error: &io::Error) {
+        self.disk_errors += 1;
+        if !std::mem::replace(&mut self.is_failing, true) {
+            tracing::warn!("history: {error}; while that lasts, only recent samples are kept, in memory");
+        }
+    }
+
+    /// Begins a new block if the open one is old or large enough, and returns whether it did.
+    pub fn rotate(&mut self) -> bool {
+        let Block { number, summary: Summary { duration, .. }, .. } = self.open;
+        let is_large = self.open.bytes() > self.retention.bytes / 8 || self.open.unwritten_bytes() > MEMORY.bytes / 4;
+        let is_due = duration >= if is_large { SHORTEST } else { self.block_duration() };
+        if is_due {
+            self.closed.push_back(std::mem::replace(&mut self.open, Block::new(number + 1)));
+        }
+        is_due
+    }
+
+    fn trim(&mut self) {
+        let mut bytes: u64 = self.all().map(Block::bytes).sum();
+        let mut duration: i64 = self.all().map(|block| block.summary.duration).sum();
+        let (most_bytes, longest) = (self.retention.bytes, self.retention_millis());
+        while let Some(oldest) =
+            self.closed.pop_front_if(|oldest| bytes > most_bytes || duration - oldest.summary.duration >= longest)
+        {
+            bytes -= oldest.bytes();
+            duration -= oldest.summary.duration;
+            let path = self.directory.as_deref().map(|directory| oldest.path(directory));
+            if let Some(Err(error)) = path.map(|path| remove_if_exists(&path).map_err(with_path(&path))) {
+                self.report(&error);
+            }
+        }
+    }
+
+    fn bound_memory(&mut self) {
+        let mut bytes: u64 = self.all().map(Block::unwritten_bytes).sum();
+        for block in &mut self.closed {
+            if bytes > MEMORY.bytes {
+                bytes -= block.unwritten_bytes();
+                self.lost += block.unwritten.drain(..).map(|(samples, _)| samples).sum::<u64>();
+            }
+        }
+    }
+}
+
+/// Lists the numbers of the blocks in a directory, in order.
+fn numbers(directory: &Path) -> io::Result<Vec<u64>> {
+    let mut numbers = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let name = entry?.file_name();
+        let stem = name.to_str().and_then(|name| name.strip_suffix(EXTENSION)?.strip_suffix('.'));
+        numbers.extend(stem.and_then(|stem| stem.parse::<u32>().ok()).map(u64::from));
+    }
+    numbers.sort_unstable();
+    Ok(numbers)
+}

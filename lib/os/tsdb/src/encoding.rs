@@ -1,0 +1,185 @@
+//! Varints, and the cells of a row: one value for each series of a target, as the difference from the row before.
+//!
+//! A cell is a varint whose low three bits say what the rest is: the length of a run of unchanged series, a difference
+//! in one of the [`SCALES`], or a [`SPECIAL`] case. NaN stands for a series that the scrape lacks.
+
+const RUN: u64 = 0;
+/// The factors that make most values whole: memory comes in pages, times in ticks, milli-, micro- or nanoseconds.
+const SCALES: [f64; 6] = [1.0 / 4096.0, 1.0, 1e2, 1e3, 1e6, 1e9];
+const SPECIAL: u64 = 7;
+const ABSENT: u64 = SPECIAL;
+/// The eight bytes of the value follow.
+const VERBATIM: u64 = 1 << 3 | SPECIAL;
+/// A float holds every integer up to this.
+const EXACT: f64 = (1_u64 << 53) as f64;
+
+pub fn put(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+pub fn put_signed(out: &mut Vec<u8>, number: i64) {
+    put(out, zigzag(number));
+}
+
+pub fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    put(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
+}
+
+/// Writes a row from each series' value before and now.
+pub fn put_cells(out: &mut Vec<u8>, values: impl Iterator<Item = (f64, f64)>) {
+    let mut run = 0;
+    for (before, now) in values {
+        if before == now || (before.is_nan() && now.is_nan()) {
+            run += 1;
+            continue;
+        }
+        if run > 0 {
+            put(out, std::mem::take(&mut run) << 3 | RUN);
+        }
+        if now.is_nan() {
+            put(out, ABSENT);
+        } else if let Some((tag, scale)) = (1..).zip(SCALES).find(|(_, scale)| whole(now, *scale) as f64 / scale == now)
+        {
+            put(out, zigzag(whole(now, scale) - whole(before, scale)) << 3 | tag);
+        } else {
+            put(out, VERBATIM);
+            out.extend(now.to_le_bytes());
+        }
+    }
+    if run > 0 {
+        put(out, run << 3 | RUN);
+    }
+}
+
+/// NaN gives 0.
+fn whole(value: f64, scale: f64) -> i64 {
+    (value * scale).round().clamp(-EXACT, EXACT) as i64
+}
+
+fn zigzag(number: i64) -> u64 {
+    (number << 1 ^ number >> 63) as u64
+}
+
+fn unzigzag(number: u64) -> i64 {
+    (number >> 1) as i64 ^ -((number & 1) as i64)
+}
+
+#[derive(Debug, Clone, Copy)]
+pub enum Cell {
+    /// So many series are unchanged.
+    Run(usize),
+    Difference {
+        by: i64,
+        scale: f64,
+    },
+    Value(f64),
+}
+
+impl Cell {
+    /// Returns the number of series that it covers.
+    pub fn width(self) -> usize {
+        if let Cell::Run(length) = self { length } else { 1 }
+    }
+
+    pub fn apply(self, before: f64) -> f64 {
+        match self {
+            Cell::Run(_) => before,
+            Cell::Difference { by, scale } => whole(before, scale).wrapping_add(by) as f64 / scale,
+            Cell::Value(value) => value,
+        }
+    }
+}
+
+/// Takes from the front of a slice. Each method returns `None` if the bytes are malformed.
+pub struct Reader<'a>(pub &'a [u8]);
+
+impl<'a> Reader<'a> {
+    pub fn number(&mut self) -> Option<u64> {
+        let mut number = 0;
+        for shift in (0..64).step_by(7) {
+            let byte = *self.0.split_off_first()?;
+            number |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Some(number);
+            }
+        }
+        None
+    }
+
+    pub fn signed(&mut self) -> Option<i64> {
+        self.number().map(unzigzag)
+    }
+
+    pub fn bytes(&mut self) -> Option<&'a [u8]> {
+        let length = self.number()?;
+        self.0.split_off(..length as usize)
+    }
+
+    pub fn text(&mut self) -> Option<&'a str> {
+        std::str::from_utf8(self.bytes()?).ok()
+    }
+
+    pub fn cell(&mut self) -> Option<Cell> {
+        Some(match self.number()? {
+            ABSENT => Cell::Value(f64::NAN),
+            VERBATIM => Cell::Value(f64::from_le_bytes(self.0.split_off(..8)?.try_into().ok()?)),
+            cell if cell & 7 == RUN => Cell::Run((cell >> 3) as usize),
+            cell => Cell::Difference { by: unzigzag(cell >> 3), scale: *SCALES.get((cell & 7) as usize - 1)? },
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn row(values: &[(f64, f64)]) -> Vec<u8> {
+        let mut out = Vec::new();
+        put_cells(&mut out, values.iter().copied());
+        out
+    }
+
+    #[test]
+    fn usual_changes_take_few_bytes() {
+        for (before, now, bytes) in [
+            (7.0, 8.0, 1),
+            (1e9 * 4096.0, (1e9 - 100.0) * 4096.0, 2),
+            (81_234.56, 81_264.55, 3),
+            (12.345_678, 12.346_001, 2),
+            (3.0, f64::NAN, 1),
+            (0.0, std::f64::consts::PI, 9),
+        ] {
+            assert_eq!(row(&[(before, now)]).len(), bytes, "{before} to {now}");
+        }
+        assert_eq!(row(&[(1.5, 1.5); 1000]).len(), 2);
+    }
+
+    fn value() -> impl Strategy<Value = f64> {
+        let decimal = (any::<i32>(), 0..12).prop_map(|(digits, places)| f64::from(digits) / 10_f64.powi(places));
+        let finite = any::<u64>().prop_map(f64::from_bits).prop_filter("finite", |value| value.is_finite());
+        prop_oneof![Just(f64::NAN), Just(1.0), Just(f64::MAX), any::<i64>().prop_map(|n| n as f64), decimal, finite]
+    }
+
+    proptest! {
+        #[test]
+        fn values_come_back_exactly(values in prop::collection::vec((value(), value()), 0..50)) {
+            let bytes = row(&values);
+            let (mut reader, mut rest) = (Reader(&bytes), &values[..]);
+            while !rest.is_empty() {
+                let cell = reader.cell().unwrap();
+                for (before, now) in rest.split_off(..cell.width()).unwrap() {
+                    let read = cell.apply(*before);
+                    prop_assert!(read == *now || (read.is_nan() && now.is_nan()), "{read} for {now}");
+                }
+            }
+            prop_assert!(reader.0.is_empty());
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Checksummed records in a file that only grows. A power cut can leave a part of the last ones, or zeros.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+
+/// The payload's length, then the CRC-32 of that length and the payload; both in four bytes, little-endian.
+const HEADER: usize = 8;
+
+/// Returns a frame whose payload is `parts`, one after the other.
+pub fn encode(parts: &[&[u8]]) -> Vec<u8> {
+    let length: usize = parts.iter().map(|part| part.len()).sum();
+    let mut frame = Vec::with_capacity(HEADER + length);
+    frame.extend((length as u64).to_le_bytes());
+    parts.iter().for_each(|part| frame.extend_from_slice(part));
+    let sum = checksum(payload(&frame));
+    frame[4..HEADER].copy_from_slice(&sum.to_le_bytes());
+    frame
+}
+
+/// Reads the payload of the frame at `offset`, and moves that behind it. Returns `None` unless a whole and undamaged
+/// frame lies between there and `end`.
+///
+/// # Errors
+/// The file cannot be read, or is shorter than `end`.
+pub fn read(file: &File, offset: &mut u64, end: u64) -> io::Result<Option<Vec<u8>>> {
+    let start = *offset + HEADER as u64;
+    let Some(room) = end.checked_sub(start) else {
+        return Ok(None);
+    };
+    let mut header = [0; HEADER];
+    file.read_exact_at(&mut header, *offset)?;
+    let header = u64::from_le_bytes(header);
+    let (length, sum) = (header as u32, (header >> 32) as u32);
+    if u64::from(length) > room {
+        return Ok(None);
+    }
+    let mut payload = vec![0; length as usize];
+    file.read_exact_at(&mut payload, start)?;
+    Ok((checksum(&payload) == sum).then(|| {
+        *offset = start + u64::from(length);
+        payload
+    }))
+}
+
+pub(crate) fn payload(frame: &[u8]) -> &[u8] {
+    &frame[HEADER..]
+}
+
+fn checksum(payload: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(&(payload.len() as u32).to_le_bytes());
+    hasher.update(payload);
+    hasher.finalize()
+}

@@ -1,0 +1,139 @@
+//! A small store of time series for one machine: whole scrapes go in, and typed queries are answered.
+//!
+//! Memory holds only each series' labels and last two values. A scrape becomes a row of differences, a minute of rows
+//! becomes a checksummed frame, and an hour of frames is a block, which is a file. Nothing is ever rewritten, and
+//! nothing is replayed at a start: a new block begins. A power cut costs the last minute.
+//!
+//! Must never fail an append, read a clock or run a thread. Start reading at [`Db`], then `target.rs`.
+
+pub mod frame;
+
+mod blocks;
+mod encoding;
+mod head;
+mod query;
+mod quota;
+mod section;
+mod table;
+mod target;
+#[cfg(test)]
+mod tests;
+
+use std::path::Path;
+
+use daemon::metrics::{Kind, Page};
+use parking_lot::{Mutex, MutexGuard};
+use telemetry_api::exposition::Sample;
+use telemetry_api::series::{Labels, Query, Range, Series};
+use telemetry_api::settings::Retention;
+
+use crate::blocks::Blocks;
+use crate::head::Head;
+pub use crate::query::QueryError;
+use crate::query::Scan;
+
+/// All methods block. Times are in Unix milliseconds.
+pub struct Db {
+    state: Mutex<State>,
+    /// Range queries take turns, which bounds their memory. They read the blocks without the other lock.
+    scanning: Mutex<()>,
+}
+
+struct State {
+    head: Head,
+    blocks: Blocks,
+}
+
+impl Db {
+    /// Without a directory it keeps up to an hour, in memory. It also works on if the disk fails, and says so.
+    ///
+    /// Age is the time for which the store has recorded since, so neither a jump of the clock nor a time without power
+    /// removes anything.
+    pub fn open(disk: Option<(&Path, Retention)>) -> Db {
+        let blocks = Blocks::open(disk);
+        let head = Head::new((blocks.block_bytes() / 2) as usize);
+        Db { state: Mutex::new(State { head, blocks }), scanning: Mutex::new(()) }
+    }
+
+    /// Takes one whole scrape of a target. A series that it lacks, or whose value is not finite, is stale from then on,
+    /// so no samples end the target. The lines' own times are ignored.
+    pub fn append(&self, target: &Labels, time_ms: i64, samples: &[Sample]) {
+        let mut state = self.state.lock();
+        state.head.append(target, time_ms.clamp(0, query::END_OF_TIME), samples);
+        if state.head.is_frame_due() {
+            self.flush(state);
+        }
+    }
+
+    fn flush(&self, mut state: MutexGuard<State>) {
+        let Some((summary, frame)) = state.head.take_frame() else {
+            return;
+        };
+        let files = state.blocks.push(summary, frame);
+        if state.blocks.rotate() {
+            state.head.begin_block();
+        }
+        drop(state);
+        for error in files.into_iter().filter_map(|file| file.sync().err()) {
+            self.state.lock().blocks.report(&error);
+        }
+    }
+
+    /// Returns the series in the order of their labels. A sample stands for its series for less than five minutes.
+    ///
+    /// # Errors
+    /// The query is malformed, its answer would be too large, or a block cannot be read.
+    pub fn query(&self, query: &Query, now_ms: i64) -> Result<Vec<Series>, QueryError> {
+        if query.name.is_empty() {
+            return Err(QueryError::Name);
+        }
+        match query.range {
+            Some(range) => self.scan(query, range),
+            None => {
+                let latest = query::latest(&self.state.lock().head, query, now_ms);
+                query::answer_latest(query, &latest)
+            }
+        }
+    }
+
+    fn scan(&self, query: &Query, range: Range) -> Result<Vec<Series>, QueryError> {
+        let mut scan = Scan::new(query, range)?;
+        let _turn = self.scanning.lock();
+        let state = self.state.lock();
+        let (closed, open) = state.blocks.list(scan.times());
+        let directory = state.blocks.directory.clone();
+        let pending = state.head.peek(|target| query::wants_target(query, target));
+        drop(state);
+        for block in closed {
+            block.read(directory.as_deref(), |payload| scan.frame(payload))?;
+            scan.end_block();
+        }
+        open.read(directory.as_deref(), |payload| scan.frame(payload))?;
+        scan.frame(&pending)?;
+        Ok(scan.finish())
+    }
+
+    pub fn metrics(&self, page: &mut Page) {
+        let State { head, blocks } = &*self.state.lock();
+        let series: usize = head.targets.values().map(|target| target.values.len()).sum();
+        for (name, kind, help, value) in [
+            ("series", Kind::Gauge, "Series in memory.", series as u64),
+            ("disk_bytes", Kind::Gauge, "Size of the history's files.", blocks.disk_bytes()),
+            ("samples_appended_total", Kind::Counter, "Samples that were recorded.", head.appended),
+            ("disk_errors_total", Kind::Counter, "Failed writes, syncs and removals.", blocks.disk_errors),
+            ("torn_files_total", Kind::Counter, "Files whose damaged end was cut off at the start.", blocks.torn_files),
+        ] {
+            page.single(&format!("telemetry_history_{name}"), kind, help, value);
+        }
+        let name = "telemetry_history_samples_dropped_total";
+        page.family(name, Kind::Counter, "Samples that the history lacks.");
+        page.sample(name, &[("reason", "namespace_series")], head.dropped_for_series);
+        page.sample(name, &[("reason", "namespace_bytes")], head.dropped_for_share);
+        page.sample(name, &[("reason", "disk")], blocks.lost);
+    }
+
+    /// Writes what is only in memory.
+    pub fn close(&self) {
+        self.flush(self.state.lock());
+    }
+}

@@ -1,0 +1,107 @@
+//! Answers queries: for latest points from the targets in memory, for ranges from the rows of the blocks.
+
+mod scan;
+mod steps;
+
+use std::collections::BTreeMap;
+
+use telemetry_api::exposition::labels_with_target;
+use telemetry_api::series::{Function, Labels, Query, Series};
+
+pub use self::scan::Scan;
+use crate::head::{Head, LOOKBACK};
+
+/// Times are milliseconds below this, so that sums of a few cannot overflow.
+pub const END_OF_TIME: i64 = 1 << 53;
+/// As in Prometheus.
+const MAX_STEPS: i64 = 11_000;
+const MAX_SERIES: usize = 5_000;
+const MAX_POINTS: usize = 250_000;
+
+#[derive(Debug, thiserror::Error)]
+pub enum QueryError {
+    #[error("name: the name of a series is required")]
+    Name,
+    #[error("start and end must be after 1970, and in this order")]
+    Span,
+    #[error("step must be positive, and divide the time from start to end into at most {MAX_STEPS} steps")]
+    Step,
+    #[error("more than {MAX_SERIES} series match; select fewer by their labels")]
+    TooManySeries,
+    #[error("the series that match have more than {MAX_POINTS} points; select fewer, or take a longer step")]
+    TooManyPoints,
+    #[error("the history cannot be read: {0}")]
+    Read(#[from] std::io::Error),
+}
+
+/// Whether series of this target can match. A target's labels always prevail over those of its page.
+pub fn wants_target(query: &Query, target: &Labels) -> bool {
+    query.labels.iter().all(|(name, values)| target.get(name).is_none_or(|value| values.contains(value)))
+}
+
+/// Returns all labels of a series if they match. As in Prometheus, the empty value matches a missing label.
+fn select(query: &Query, target: &Labels, own: &str) -> Option<Labels> {
+    let all = labels_with_target(own, target);
+    let has = |name, value: &String| all.get(name).map_or("", String::as_str) == value;
+    query.labels.iter().all(|(name, values)| values.iter().any(|value| has(name, value))).then_some(all)
+}
+
+/// Returns the labels of the series to which this one is added.
+fn group(query: &Query, mut labels: Labels) -> Labels {
+    if let Some(kept) = &query.sum_by {
+        labels.retain(|name, _| kept.contains(name));
+    }
+    labels
+}
+
+/// Returns how much a counter has grown. One that has fallen began again at zero.
+fn increase(before: f64, now: f64) -> f64 {
+    if now < before { now } else { now - before }
+}
+
+/// The latest points of the series of one name and target. They are copied under the store's lock, and their labels
+/// are taken apart after it.
+pub struct Latest {
+    target: Labels,
+    time: i64,
+    values: Vec<(String, f64)>,
+}
+
+pub fn latest(head: &Head, query: &Query, now: i64) -> Vec<Latest> {
+    let oldest = query.not_before.unwrap_or(0);
+    let targets = head.targets.iter().filter(|(labels, _)| wants_target(query, labels));
+    let targets = targets.filter_map(|(labels, target)| {
+        let name = target.table.symbol(&query.name)?;
+        let [earlier, time] = target.times;
+        let has_rate = earlier >= oldest && (1..=LOOKBACK).contains(&(time - earlier));
+        if time < oldest || now.saturating_sub(time) >= LOOKBACK || (query.function == Function::Rate && !has_rate) {
+            return None;
+        }
+        let series = target.table.keys.iter().zip(&target.values).filter(|(key, _)| key[0] == name);
+        let values = series.filter_map(|(key, [before, last])| {
+            let value = match query.function {
+                Function::Value => *last,
+                Function::Rate => increase(*before, *last) * 1000.0 / (time - earlier) as f64,
+            };
+            value.is_finite().then(|| (target.table.symbols.get(key[1]).to_owned(), value))
+        });
+        Some(Latest { target: labels.clone(), time, values: values.collect() })
+    });
+    targets.collect()
+}
+
+pub fn answer_latest(query: &Query, latest: &[Latest]) -> Result<Vec<Series>, QueryError> {
+    let mut sums = BTreeMap::new();
+    for Latest { target, time, values } in latest {
+        for (labels, value) in values.iter().filter_map(|(own, value)| Some((select(query, target, own)?, *value))) {
+            let (newest, sum) = sums.entry(group(query, labels)).or_insert((*time, 0.0));
+            *newest = (*newest).max(*time);
+            *sum = if query.sum_by.is_some() { *sum + value } else { value };
+            if sums.len() > MAX_SERIES {
+                return Err(QueryError::TooManySeries);
+            }
+        }
+    }
+    let finite = sums.into_iter().filter(|(_, (_, sum))| sum.is_finite());
+    Ok(finite.map(|(labels, point)| Series { labels, points: vec![point] }).collect())
+}

@@ -1,0 +1,177 @@
+//! Reads the rows of blocks for a range query. It holds one frame at a time, and a value for each series and step.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::io;
+use std::ops::RangeInclusive;
+
+use telemetry_api::series::{Labels, Query, Range, Series};
+
+use super::steps::{Grid, Steps};
+use super::{MAX_POINTS, MAX_SERIES, QueryError, group, select, wants_target};
+use crate::encoding::Reader;
+use crate::section::{Section, Summary};
+use crate::table::Symbols;
+
+pub struct Scan<'a> {
+    found: Found<'a>,
+    /// The wanted targets of the present block, by their numbers.
+    targets: BTreeMap<u64, Decoder>,
+}
+
+struct Found<'a> {
+    query: &'a Query,
+    grid: Grid,
+    times: RangeInclusive<i64>,
+    slots: BTreeMap<Labels, usize>,
+    steps: Vec<Steps>,
+}
+
+/// What the rows of one target in one block have said so far.
+#[derive(Default)]
+struct Decoder {
+    labels: Labels,
+    symbols: Symbols,
+    series: usize,
+    time: i64,
+    /// The series that have the query's name, in order.
+    columns: Vec<Column>,
+}
+
+struct Column {
+    index: usize,
+    labels: u32,
+    /// `None` before its first row.
+    value: Option<f64>,
+    /// Looked up at its first sample in the range. The inner `None` is for labels that do not match.
+    slot: Option<Option<usize>>,
+}
+
+fn malformed() -> QueryError {
+    io::Error::new(io::ErrorKind::InvalidData, "a frame is malformed").into()
+}
+
+impl<'a> Scan<'a> {
+    pub fn new(query: &'a Query, range: Range) -> Result<Self, QueryError> {
+        let grid = Grid::new(range, query.function)?;
+        let times = grid.earliest().max(query.not_before.unwrap_or(0))..=range.end;
+        let found = Found { query, grid, times, slots: BTreeMap::new(), steps: Vec::new() };
+        Ok(Scan { found, targets: BTreeMap::new() })
+    }
+
+    /// Returns the times of the samples that can matter.
+    pub fn times(&self) -> &RangeInclusive<i64> {
+        &self.found.times
+    }
+
+    pub fn end_block(&mut self) {
+        self.targets.clear();
+    }
+
+    pub fn frame(&mut self, payload: &[u8]) -> Result<(), QueryError> {
+        let mut reader = Reader(payload);
+        Summary::read(&mut reader).ok_or_else(malformed)?;
+        while !reader.0.is_empty() {
+            let mut section = Section::read(&mut reader).ok_or_else(malformed)?;
+            if let Some(labels) = section.labels.take().filter(|labels| wants_target(self.found.query, labels)) {
+                self.targets.insert(section.target, Decoder { labels, ..Decoder::default() });
+            }
+            let Some(decoder) = self.targets.get_mut(&section.target) else {
+                continue;
+            };
+            let rows = section.rows().ok_or_else(malformed)?;
+            let mut rows = Reader(&rows);
+            while !rows.0.is_empty() {
+                decoder.definitions(&mut rows, &self.found.query.name).ok_or_else(malformed)?;
+                decoder.cells(&mut rows, &mut self.found)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub fn finish(self) -> Vec<Series> {
+        let Found { query, grid, slots, steps, .. } = self.found;
+        let mut values: Vec<_> = steps.into_iter().map(|steps| steps.finish(&grid)).collect();
+        let mut sums = BTreeMap::<Labels, Vec<f64>>::new();
+        for (labels, slot) in slots {
+            let values = std::mem::take(&mut values[slot]);
+            match sums.entry(group(query, labels)) {
+                Entry::Vacant(entry) => drop(entry.insert(values)),
+                Entry::Occupied(entry) => {
+                    for (sum, value) in entry.into_mut().iter_mut().zip(values).filter(|(_, value)| !value.is_nan()) {
+                        *sum = if sum.is_nan() { value } else { *sum + value };
+                    }
+                }
+            }
+        }
+        let series = sums.into_iter().map(|(labels, values)| {
+            let points = values.into_iter().enumerate().filter(|(_, value)| value.is_finite());
+            Series { labels, points: points.map(|(index, value)| (grid.instant(index), value)).collect() }
+        });
+        series.filter(|series| !series.points.is_empty()).collect()
+    }
+}
+
+impl Found<'_> {
+    fn slot(&mut self, target: &Labels, own: &str) -> Result<Option<usize>, QueryError> {
+        let Some(labels) = select(self.query, target, own) else {
+            return Ok(None);
+        };
+        let slot = *self.slots.entry(labels).or_insert(self.steps.len());
+        if self.slots.len() > MAX_SERIES {
+            return Err(QueryError::TooManySeries);
+        }
+        if self.slots.len() * self.grid.count > MAX_POINTS {
+            return Err(QueryError::TooManyPoints);
+        }
+        self.steps.resize_with(self.slots.len(), || Steps::new(&self.grid));
+        Ok(Some(slot))
+    }
+}
+
+impl Decoder {
+    /// Reads a row up to its cells.
+    fn definitions(&mut self, row: &mut Reader, name: &str) -> Option<()> {
+        self.time = self.time.checked_add(row.signed()?)?;
+        for _ in 0..row.number()? {
+            self.symbols.push(row.text()?);
+        }
+        let mut key = [0_u32; 2];
+        for _ in 0..row.number()? {
+            for symbol in &mut key {
+                *symbol =
+                    symbol.checked_add_signed(row.signed()?.try_into().ok()?).filter(|at| *at < self.symbols.len())?;
+            }
+            if self.symbols.get(key[0]) == name {
+                self.columns.push(Column { index: self.series, labels: key[1], value: None, slot: None });
+            }
+            self.series += 1;
+        }
+        Some(())
+    }
+
+    fn cells(&mut self, row: &mut Reader, found: &mut Found) -> Result<(), QueryError> {
+        let is_in_range = found.times.contains(&self.time);
+        let mut columns = self.columns.iter_mut().peekable();
+        let mut end = 0;
+        while end < self.series {
+            let cell = row.cell().ok_or_else(malformed)?;
+            end += cell.width();
+            while let Some(column) = columns.next_if(|column| column.index < end) {
+                let value = cell.apply(column.value.unwrap_or(f64::NAN));
+                // A series can end in its first row, if the block before had it.
+                let had_ended = column.value.replace(value).is_some_and(f64::is_nan);
+                if !is_in_range || (had_ended && value.is_nan()) {
+                    continue;
+                }
+                if column.slot.is_none() {
+                    column.slot = Some(found.slot(&self.labels, self.symbols.get(column.labels))?);
+                }
+                if let Some(Some(slot)) = column.slot {
+                    found.steps[slot].push(&found.grid, self.time, value);
+                }
+            }
+        }
+        Ok(())
+    }
+}

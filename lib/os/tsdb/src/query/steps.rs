@@ -1,0 +1,164 @@
+//! Turns the samples of one series, in the order of their writing, into a value for each step of a range.
+
+use telemetry_api::series::{Function, Range};
+
+use super::{END_OF_TIME, MAX_STEPS, QueryError, increase};
+use crate::head::LOOKBACK;
+
+#[derive(Clone, Copy)]
+pub struct Grid {
+    start: i64,
+    step: i64,
+    pub count: usize,
+    function: Function,
+}
+
+impl Grid {
+    pub fn new(Range { start, end, step }: Range, function: Function) -> Result<Grid, QueryError> {
+        if !(0 <= start && start <= end && end < END_OF_TIME) {
+            return Err(QueryError::Span);
+        }
+        if !(1..END_OF_TIME).contains(&step) || (end - start) / step > MAX_STEPS {
+            return Err(QueryError::Step);
+        }
+        Ok(Grid { start, step, count: ((end - start) / step) as usize + 1, function })
+    }
+
+    pub fn instant(&self, index: usize) -> i64 {
+        self.start + index as i64 * self.step
+    }
+
+    /// Returns the time of the earliest sample that can matter.
+    pub fn earliest(&self) -> i64 {
+        self.start - LOOKBACK - if self.function == Function::Rate { self.step.max(LOOKBACK) } else { 0 }
+    }
+
+    /// Returns the index of the first instant that is not before `time`. It can lie outside the range.
+    fn index(&self, time: i64) -> i64 {
+        (time - self.start + self.step - 1).div_euclid(self.step)
+    }
+}
+
+/// The last sample, and what the ones before it have left.
+#[derive(Clone, Copy)]
+struct Last {
+    time: i64,
+    value: f64,
+    /// When it stops standing for the series.
+    stale_at: i64,
+    /// The rate since the sample before.
+    rate: f64,
+    /// The time of the last sample up to the instant before, and the increase since.
+    anchor: i64,
+    increase: f64,
+}
+
+pub struct Steps {
+    /// NaN where there is none.
+    values: Vec<f64>,
+    last: Option<Last>,
+}
+
+impl Steps {
+    pub fn new(grid: &Grid) -> Steps {
+        Steps { values: vec![f64::NAN; grid.count], last: None }
+    }
+
+    /// Takes a sample, or NaN when the series ends. After the clock has gone back, new values replace the old ones.
+    pub fn push(&mut self, grid: &Grid, time: i64, value: f64) {
+        let mut next = Last { time, value, stale_at: time + LOOKBACK, rate: f64::NAN, anchor: time, increase: 0.0 };
+        match &mut self.last {
+            // A page has spelled the same labels in two ways.
+            Some(last) if last.time == time => return,
+            Some(last) if value.is_nan() => {
+                return last.stale_at = last.stale_at.min(time.max(last.time + 1));
+            }
+            None if value.is_nan() => return,
+            Some(last) if (1..=LOOKBACK).contains(&(time - last.time)) => {
+                last.stale_at = last.stale_at.min(time);
+                next.increase = increase(last.value, value);
+                next.rate = next.increase * 1000.0 / (time - last.time) as f64;
+                next.anchor = last.time;
+                if grid.index(last.time) == grid.index(time) {
+                    (next.anchor, next.increase) = (last.anchor, last.increase + next.increase);
+                }
+            }
+            _ => {}
+        }
+        self.fill(grid);
+        self.last = Some(next);
+    }
+
+    /// Sets the values of the instants for which the last sample stands.
+    fn fill(&mut self, grid: &Grid) {
+        let Some(last) = self.last else { return };
+        let first = grid.index(last.time);
+        for index in first.max(0)..grid.index(last.stale_at).min(grid.count as i64) {
+            let value = match grid.function {
+                Function::Value => last.value,
+                Function::Rate if index == first => last.increase * 1000.0 / (last.time - last.anchor) as f64,
+                Function::Rate => last.rate,
+            };
+            if value.is_finite() {
+                self.values[index as usize] = value;
+            }
+        }
+    }
+
+    pub fn finish(mut self, grid: &Grid) -> Vec<f64> {
+        self.fill(grid);
+        self.values
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NONE: f64 = f64::NAN;
+
+    #[test]
+    fn samples_become_steps() {
+        use Function::{Rate, Value};
+        // Times are in seconds; the range has four instants from 1000 on.
+        type Case = (&'static str, Function, i64, &'static [(i64, f64)], [f64; 4]);
+        let cases: &[Case] = &[
+            (
+                "the last up to an instant",
+                Value,
+                10,
+                &[(995, 1.), (1010, 2.), (1011, 3.), (1019, 4.)],
+                [1., 2., 4., 4.],
+            ),
+            ("an end", Value, 10, &[(1001, 1.), (1020, NONE), (1030, 2.)], [NONE, 1., NONE, 2.]),
+            ("five minutes", Value, 100, &[(1000, 1.)], [1., 1., 1., NONE]),
+            (
+                "back in time",
+                Value,
+                100,
+                &[(1000, 1.), (1100, 2.), (1200, 3.), (1090, 9.), (1110, NONE)],
+                [1., 9., 3., 3.],
+            ),
+            ("one sample has no rate", Rate, 10, &[(1000, 5.)], [NONE; 4]),
+            (
+                "over the step",
+                Rate,
+                60,
+                &[(940, 0.), (970, 0.), (1000, 60.), (1030, 180.), (1060, 180.)],
+                [1., 2., 0., 0.],
+            ),
+            ("between the last two", Rate, 10, &[(970, 0.), (1000, 30.), (1030, 90.)], [1., 1., 1., 2.]),
+            ("a reset", Rate, 60, &[(940, 100.), (970, 130.), (1000, 30.), (1001, NONE)], [1., NONE, NONE, NONE]),
+            ("a failed scrape", Rate, 60, &[(940, 0.), (970, NONE), (1000, 60.), (1001, NONE)], [1., NONE, NONE, NONE]),
+            ("no rate across a jump", Rate, 10, &[(100, 0.), (1000, 30.), (1020, 50.)], [NONE, NONE, 1., 1.]),
+            ("overflow", Rate, 10, &[(990, -f64::MAX), (1000, f64::MAX)], [NONE; 4]),
+        ];
+        for (name, function, step, samples, want) in cases {
+            let range = Range { start: 1_000_000, end: (1000 + 3 * step) * 1000, step: step * 1000 };
+            let grid = Grid::new(range, *function).unwrap();
+            let mut steps = Steps::new(&grid);
+            samples.iter().for_each(|(time, value)| steps.push(&grid, time * 1000, *value));
+            assert_eq!(format!("{:?}", steps.finish(&grid)), format!("{want:?}"), "{name}");
+        }
+    }
+}

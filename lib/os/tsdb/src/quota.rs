@@ -1,0 +1,85 @@
+//! What one namespace may take of a block, so that it neither fills the memory nor pushes out the others' history.
+
+use std::collections::BTreeMap;
+
+use telemetry_api::exposition;
+use telemetry_api::series::Labels;
+
+/// The memory of a namespace's series: some 30,000 with usual labels. A series that has ended counts until its
+/// target or the block does.
+pub const SERIES_BYTES: usize = 4 << 20;
+
+#[derive(Default)]
+struct Account {
+    used: usize,
+    has_warned: bool,
+}
+
+/// A limit on bytes, with an account for each namespace.
+struct Limit {
+    bytes: usize,
+    accounts: BTreeMap<String, Account>,
+    consequence: &'static str,
+}
+
+impl Limit {
+    fn new(bytes: usize, consequence: &'static str) -> Self {
+        Limit { bytes, accounts: BTreeMap::new(), consequence }
+    }
+
+    fn take(&mut self, namespace: &str, bytes: usize) -> bool {
+        let account = match self.accounts.get_mut(namespace) {
+            Some(account) => account,
+            None => self.accounts.entry(namespace.to_owned()).or_default(),
+        };
+        let fits = account.used + bytes <= self.bytes;
+        if fits {
+            account.used += bytes;
+        } else if !std::mem::replace(&mut account.has_warned, true) {
+            tracing::warn!(namespace, "history: {} until the next block begins, within an hour", self.consequence);
+        }
+        fits
+    }
+}
+
+pub struct Quota {
+    /// Series from the pages of pods.
+    own_series: Limit,
+    /// Series about a namespace on the machine's pages. A pod that floods its own page still has those.
+    other_series: Limit,
+    rows: Limit,
+}
+
+impl Quota {
+    /// `row_bytes` is what the pods of one namespace may write into the block.
+    pub fn new(row_bytes: usize) -> Self {
+        Quota {
+            own_series: Limit::new(SERIES_BYTES, "these pods have too many series; new ones are dropped"),
+            other_series: Limit::new(
+                SERIES_BYTES,
+                "there are too many series about this namespace; new ones are dropped",
+            ),
+            rows: Limit::new(row_bytes, "these pods have used their share of the disk; only latest values are kept"),
+        }
+    }
+
+    pub fn take_series(&mut self, target: &Labels, series: &str, bytes: usize) -> bool {
+        if let Some(namespace) = target.get("namespace") {
+            return self.own_series.take(namespace, bytes);
+        }
+        let namespace = exposition::labels(series).find(|(name, _)| *name == "namespace").unwrap_or_default().1;
+        self.other_series.take(&namespace, bytes)
+    }
+
+    /// Gives back what a pod's series took, so that a rollout does not use up the quota.
+    pub fn release(&mut self, target: &Labels, bytes: usize) {
+        if let Some(account) = target.get("namespace").and_then(|namespace| self.own_series.accounts.get_mut(namespace))
+        {
+            account.used -= bytes;
+        }
+    }
+
+    pub fn take_row(&mut self, target: &Labels, bytes: usize) -> bool {
+        target.get("namespace").is_none_or(|namespace| self.rows.take(namespace, bytes))
+    }
+}

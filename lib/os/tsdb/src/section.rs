@@ -1,0 +1,107 @@
+//! The payload of a frame: a [`Summary`], then a [`Section`] for each target that has new rows. Sections are compressed
+//! one by one, so that a query can pass over the targets that it does not want.
+
+use std::borrow::Cow;
+
+use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, Status};
+use telemetry_api::series::Labels;
+
+use crate::encoding::{Reader, put, put_bytes, put_signed};
+
+/// Deflate gains nothing on fewer bytes.
+const WORTH_DEFLATING: usize = 200;
+
+/// Of a frame or a block.
+#[derive(Debug, Clone, Copy)]
+pub struct Summary {
+    pub earliest: i64,
+    pub latest: i64,
+    /// The milliseconds for which it recorded, without jumps of the clock.
+    pub duration: i64,
+    pub samples: u64,
+}
+
+impl Summary {
+    pub const EMPTY: Summary = Summary { earliest: i64::MAX, latest: i64::MIN, duration: 0, samples: 0 };
+
+    pub fn add(&mut self, other: Summary) {
+        self.earliest = self.earliest.min(other.earliest);
+        self.latest = self.latest.max(other.latest);
+        self.duration += other.duration;
+        self.samples += other.samples;
+    }
+
+    pub fn put(&self, out: &mut Vec<u8>) {
+        [self.earliest, self.latest, self.duration].into_iter().for_each(|number| put_signed(out, number));
+        put(out, self.samples);
+    }
+
+    pub fn read(reader: &mut Reader) -> Option<Summary> {
+        let (earliest, latest, duration) = (reader.signed()?, reader.signed()?, reader.signed()?);
+        Some(Summary { earliest, latest, duration, samples: reader.number()? })
+    }
+}
+
+pub struct Section<'a> {
+    /// The number of the target in the block.
+    pub target: u64,
+    /// Only in its first section.
+    pub labels: Option<Labels>,
+    /// The length of the rows. They are deflated if `stored` is shorter.
+    length: usize,
+    stored: &'a [u8],
+}
+
+/// Holds the compressor's tables, which are large, for the sections of one frame.
+#[derive(Default)]
+pub struct Deflater(Option<Compress>);
+
+impl Deflater {
+    /// Returns the rows as they are if that is no longer.
+    pub fn deflate<'a>(&mut self, rows: &'a [u8]) -> Cow<'a, [u8]> {
+        if rows.len() < WORTH_DEFLATING {
+            return rows.into();
+        }
+        let compress = self.0.get_or_insert_with(|| Compress::new(Compression::default(), false));
+        let mut out = Vec::with_capacity(rows.len());
+        let is_whole = matches!(compress.compress_vec(rows, &mut out, FlushCompress::Finish), Ok(Status::StreamEnd));
+        compress.reset();
+        if is_whole && out.len() < rows.len() { out.into() } else { rows.into() }
+    }
+}
+
+impl<'a> Section<'a> {
+    pub fn put(out: &mut Vec<u8>, target: u64, labels: Option<&Labels>, length: usize, stored: &[u8]) {
+        put(out, target);
+        put(out, labels.map_or(0, |labels| labels.len() as u64 + 1));
+        let texts = labels.into_iter().flatten().flat_map(|(name, value)| [name, value]);
+        texts.for_each(|text| put_bytes(out, text.as_bytes()));
+        put(out, length as u64);
+        put_bytes(out, stored);
+    }
+
+    pub fn read(reader: &mut Reader<'a>) -> Option<Self> {
+        let target = reader.number()?;
+        let labels = match reader.number()? {
+            0 => None,
+            count => {
+                Some((1..count).map(|_| Some((reader.text()?.into(), reader.text()?.into()))).collect::<Option<_>>()?)
+            }
+        };
+        Some(Section {
+            target,
+            labels,
+            length: u32::try_from(reader.number()?).ok()? as usize,
+            stored: reader.bytes()?,
+        })
+    }
+
+    pub fn rows(&self) -> Option<Cow<'a, [u8]>> {
+        if self.stored.len() == self.length {
+            return Some(self.stored.into());
+        }
+        let mut rows = Vec::with_capacity(self.length);
+        Decompress::new(false).decompress_vec(self.stored, &mut rows, FlushDecompress::Finish).ok()?;
+        (rows.len() == self.length).then_some(rows.into())
+    }
+}

@@ -1,0 +1,173 @@
+//! What the kubelet measures about its own work. Names, labels and buckets are upstream's, since rules select by them.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use daemon::metrics::{Histogram, Kind, Page};
+use parking_lot::Mutex;
+
+/// The default bounds of Prometheus's clients.
+const DEFAULT: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+const START: &[f64] = &[
+    0.5, 1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 20.0, 30.0, 45.0, 60.0, 120.0, 180.0, 240.0, 300.0, 360.0, 480.0,
+    600.0, 900.0, 1200.0, 1800.0, 2700.0, 3600.0,
+];
+const STORAGE: &[f64] = &[0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 15.0, 25.0, 50.0, 120.0, 300.0, 600.0];
+
+pub static RELIST_DURATION: Durations<0> =
+    Durations::new("kubelet_pleg_relist_duration_seconds", "Time to list all containers.", [], DEFAULT);
+pub static RELIST_INTERVAL: Durations<0> =
+    Durations::new("kubelet_pleg_relist_interval_seconds", "Time between two lists of all containers.", [], DEFAULT);
+pub static POD_WORKER: Durations<1> =
+    Durations::new("kubelet_pod_worker_duration_seconds", "Time to sync or stop a pod.", ["operation_type"], DEFAULT);
+pub static POD_START: Durations<0> =
+    Durations::new("kubelet_pod_start_duration_seconds", "Time from first seeing a pod until it runs.", [], START);
+pub static CGROUP_MANAGER: Durations<1> =
+    Durations::new("kubelet_cgroup_manager_duration_seconds", "Time to change cgroups.", ["operation_type"], DEFAULT);
+pub static STORAGE_OPERATION: Durations<4> = Durations::new(
+    "storage_operation_duration_seconds",
+    "Time to set up a volume.",
+    ["migrated", "operation_name", "status", "volume_plugin"],
+    STORAGE,
+);
+pub static EVICTIONS: Numbers<1> =
+    Numbers::new("kubelet_evictions", Kind::Counter, "Evicted pods, by signal.", ["eviction_signal"]);
+pub static VOLUMES: Numbers<2> = Numbers::new(
+    "volume_manager_total_volumes",
+    Kind::Gauge,
+    "Volumes that pods ask for (desired) and have (actual).",
+    ["plugin_name", "state"],
+);
+pub static CLIENT_CERTIFICATE: Rotation = Rotation::new(
+    "kubelet_certificate_manager_client_ttl_seconds",
+    "kubelet_certificate_manager_client_expiration_renew_errors",
+);
+pub static SERVER_CERTIFICATE: Rotation =
+    Rotation::new("kubelet_certificate_manager_server_ttl_seconds", "kubelet_server_expiration_renew_errors");
+
+/// Writes all families of this module. `now` is in Unix seconds.
+pub fn write(page: &mut Page, now: i64) {
+    [&RELIST_DURATION, &RELIST_INTERVAL, &POD_START].iter().for_each(|family| family.write(page));
+    [&POD_WORKER, &CGROUP_MANAGER].iter().for_each(|family| family.write(page));
+    STORAGE_OPERATION.write(page);
+    EVICTIONS.write(page);
+    VOLUMES.write(page);
+    [&CLIENT_CERTIFICATE, &SERVER_CERTIFICATE].iter().for_each(|rotation| rotation.write(page, now));
+}
+
+fn pairs<'a>(labels: &[&'a str], values: &'a [String]) -> Vec<(&'a str, &'a str)> {
+    labels.iter().copied().zip(values.iter().map(String::as_str)).collect()
+}
+
+/// A family of histograms with `N` labels.
+pub struct Durations<const N: usize> {
+    name: &'static str,
+    help: &'static str,
+    labels: [&'static str; N],
+    bounds: &'static [f64],
+    series: Mutex<BTreeMap<[String; N], Histogram>>,
+}
+
+impl<const N: usize> Durations<N> {
+    const fn new(name: &'static str, help: &'static str, labels: [&'static str; N], bounds: &'static [f64]) -> Self {
+        Durations { name, help, labels, bounds, series: Mutex::new(BTreeMap::new()) }
+    }
+
+    pub fn observe_since(&self, values: [&str; N], start: Instant) {
+        let mut series = self.series.lock();
+        let empty = || Histogram::new(self.bounds.iter().copied());
+        series.entry(values.map(str::to_owned)).or_insert_with(empty).observe(start.elapsed().as_secs_f64());
+    }
+
+    pub fn time<T>(&self, values: [&str; N], work: impl FnOnce() -> T) -> T {
+        let start = Instant::now();
+        let outcome = work();
+        self.observe_since(values, start);
+        outcome
+    }
+
+    fn write(&self, page: &mut Page) {
+        page.family(self.name, Kind::Histogram, self.help);
+        for (values, histogram) in self.series.lock().iter() {
+            page.histogram(self.name, &pairs(&self.labels, values), histogram);
+        }
+    }
+}
+
+/// A family of counters or gauges with `N` labels.
+pub struct Numbers<const N: usize> {
+    name: &'static str,
+    kind: Kind,
+    help: &'static str,
+    labels: [&'static str; N],
+    series: Mutex<BTreeMap<[String; N], i64>>,
+}
+
+impl<const N: usize> Numbers<N> {
+    const fn new(name: &'static str, kind: Kind, help: &'static str, labels: [&'static str; N]) -> Self {
+        Numbers { name, kind, help, labels, series: Mutex::new(BTreeMap::new()) }
+    }
+
+    pub fn add(&self, values: [&str; N], amount: i64) {
+        *self.series.lock().entry(values.map(str::to_owned)).or_default() += amount;
+    }
+
+    fn write(&self, page: &mut Page) {
+        page.family(self.name, self.kind, self.help);
+        for (values, number) in self.series.lock().iter() {
+            page.sample(self.name, &pairs(&self.labels, values), number);
+        }
+    }
+}
+
+/// The state of one certificate.
+pub struct Rotation {
+    ttl_name: &'static str,
+    errors_name: &'static str,
+    /// In Unix seconds; `None` without a certificate.
+    not_after: Mutex<Option<i64>>,
+    /// `None` unless the kubelet renews the certificate itself.
+    errors: Mutex<Option<u64>>,
+}
+
+impl Rotation {
+    const fn new(ttl_name: &'static str, errors_name: &'static str) -> Self {
+        Rotation { ttl_name, errors_name, not_after: Mutex::new(None), errors: Mutex::new(None) }
+    }
+
+    pub fn set_expiry(&self, not_after: Option<i64>) {
+        *self.not_after.lock() = not_after;
+    }
+
+    pub fn add_errors(&self, count: u64) {
+        *self.errors.lock().get_or_insert_default() += count;
+    }
+
+    fn write(&self, page: &mut Page, now: i64) {
+        let ttl = self.not_after.lock().map_or_else(|| "+Inf".to_owned(), |time| (time - now).to_string());
+        page.single(self.ttl_name, Kind::Gauge, "Seconds until the certificate expires; +Inf without one.", ttl);
+        if let Some(errors) = *self.errors.lock() {
+            page.single(self.errors_name, Kind::Counter, "Failed attempts to obtain the certificate.", errors);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rotation_shows_the_time_left_and_its_errors() {
+        let rotation = Rotation::new("ttl", "errors");
+        let samples = || {
+            let mut page = Page::default();
+            rotation.write(&mut page, 100);
+            page.into_text().lines().filter(|line| !line.starts_with('#')).collect::<Vec<_>>().join(", ")
+        };
+        assert_eq!(samples(), "ttl +Inf");
+        rotation.add_errors(1);
+        assert_eq!(samples(), "ttl +Inf, errors 1");
+        rotation.set_expiry(Some(90));
+        assert_eq!(samples(), "ttl -10, errors 1");
+    }
+}

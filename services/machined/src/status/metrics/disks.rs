@@ -1,0 +1,51 @@
+//! What the disks say of their own health.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use daemon::metrics::Page;
+use daemon::task;
+use linux::smart::{self, Health};
+use tokio::sync::watch;
+
+use super::family;
+use crate::machine::Machine;
+
+/// Rare, since some disks take the question for activity and put off their standby.
+const INTERVAL: Duration = Duration::from_secs(3600);
+
+/// Keeps the disks' part of the page current. A disk that hangs holds up only this.
+pub(super) async fn follow(machine: &Machine, text: &watch::Sender<String>) {
+    if !machine.owns_kernel {
+        return;
+    }
+    let mut known = BTreeMap::new();
+    loop {
+        let directory = machine.paths.at("/sys/block");
+        let asking = tokio::task::spawn_blocking(task::isolated(move || ask(&directory, &known)));
+        known = asking.await.unwrap_or_default();
+        let mut page = Page::default();
+        write(&mut page, &known);
+        text.send_replace(page.into_text());
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+/// A disk that sleeps or does not answer keeps its last answer.
+fn ask(directory: &Path, known: &BTreeMap<String, Health>) -> BTreeMap<String, Health> {
+    let answer = |disk: linux::block::Disk| {
+        let health = smart::health(&disk).inspect_err(|error| tracing::warn!("{error}")).ok().flatten();
+        let health = health.or_else(|| known.get(&disk.device).copied())?;
+        Some((disk.device, health))
+    };
+    linux::block::disks(directory).into_iter().filter_map(answer).collect()
+}
+
+fn write(page: &mut Page, disks: &BTreeMap<String, Health>) {
+    let all = || disks.iter().map(|(device, health)| (device.as_str(), health));
+    let failing = all().map(|(device, health)| (device, u8::from(health.is_failing)));
+    family(page, ("corten_disk_failing", "device"), "Whether the disk's SMART status reports a failure.", failing);
+    let used = all().filter_map(|(device, health)| Some((device, f64::from(health.percentage_used?) / 100.0)));
+    family(page, ("corten_disk_wear_ratio", "device"), "The part of the disk's rated endurance that is used.", used);
+}

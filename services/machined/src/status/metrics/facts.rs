@@ -1,0 +1,127 @@
+//! Certificates, the clock, backups and the store.
+
+use std::time::Duration;
+
+use apimachinery::cron::{self, Schedule};
+use daemon::metrics::Kind::Gauge;
+use daemon::metrics::Page;
+use jiff::{SignedDuration, Timestamp};
+use machine_api::v1::{TimeResponse, TimeState};
+use machine_config::Role;
+use store_api::etcdserverpb::StatusRequest;
+use store_api::etcdserverpb::maintenance_client::MaintenanceClient;
+
+use super::family;
+use crate::config::Running;
+use crate::identity::certificates::{self, Certificate};
+use crate::machine::Machine;
+use crate::subsystems::membership::plan::Cluster;
+use crate::subsystems::membership::{self, peers};
+
+/// Longer than the two rounds in which the members are asked.
+const STORE_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) async fn write(page: &mut Page, machine: &Machine, running: &Running) {
+    let (leaves, authorities) = (running.leaves(), certificates::authorities(&running.config));
+    let name = ("corten_certificate_expiration_timestamp_seconds", "file");
+    family(page, name, "Unix time at which the certificate ends.", leaves.iter().map(Certificate::end));
+    let name = ("corten_authority_expiration_timestamp_seconds", "field");
+    family(page, name, "Unix time at which the CA ends.", authorities.iter().map(Certificate::end));
+    if machine.owns_kernel {
+        clock(page, &machine.time.borrow());
+    }
+    backups(page, machine, running);
+    if running.config.role != Role::Worker && membership::has_store(machine) {
+        let cluster = tokio::time::timeout(STORE_TIMEOUT, membership::cluster(machine, running)).await;
+        members(page, &cluster.ok().and_then(Result::ok).unwrap_or_default());
+        let _ = tokio::time::timeout(STORE_TIMEOUT, store(page, machine, running)).await;
+    }
+}
+
+/// Says nothing of a clock that is not meant to follow a server.
+fn clock(page: &mut Page, time: &TimeResponse) {
+    let is_synchronized = time.state() == TimeState::Synchronized;
+    if is_synchronized || time.state() == TimeState::Unsynchronized {
+        let help = "Whether the clock follows an NTP server.";
+        page.single("corten_time_synchronized", Gauge, help, u8::from(is_synchronized));
+    }
+    if is_synchronized {
+        let help = "How far the clock was behind its server at the last poll.";
+        page.single("corten_time_offset_seconds", Gauge, help, time.offset_nanos as f64 / 1e9);
+    }
+}
+
+fn backups(page: &mut Page, machine: &Machine, running: &Running) {
+    let snapshots = machine.reports.snapshots.borrow();
+    let failing = snapshots.iter().map(|(place, backup)| (place.as_str(), u8::from(backup.failure.is_some())));
+    let help = "Whether a snapshot of the store is overdue, or old ones cannot be deleted.";
+    family(page, ("corten_snapshot_failing", "destination"), help, failing);
+    let newest = snapshots.iter().filter_map(|(place, backup)| Some((place.as_str(), backup.newest?.as_second())));
+    let help = "Unix time of the newest snapshot of the store.";
+    family(page, ("corten_snapshot_newest_timestamp_seconds", "destination"), help, newest);
+
+    let schedule = running.config.cluster.storage.backups.as_ref().and_then(|it| cron::parse(&it.schedule).ok());
+    if let Some(due) = schedule.and_then(|schedule| due(&schedule, Timestamp::now())) {
+        let help = "Unix time from which every volume with scheduled backups should have one by now.";
+        page.single("corten_volume_backups_due_timestamp_seconds", Gauge, help, due.as_second());
+    }
+}
+
+/// A node backs up its volumes one after another, which may take hours.
+fn due(schedule: &Schedule, now: Timestamp) -> Option<Timestamp> {
+    schedule.last(Timestamp::UNIX_EPOCH, now.checked_sub(SignedDuration::from_hours(6)).ok()?)
+}
+
+/// Without a quorum no member is healthy, which would say nothing about any of them.
+fn members(page: &mut Page, cluster: &Cluster) {
+    let help = "Whether this machine reaches a member of the store that has a leader.";
+    page.single("corten_store_has_quorum", Gauge, help, u8::from(cluster.has_quorum));
+    let known = cluster.members.iter().filter(|member| cluster.has_quorum && !member.name.is_empty());
+    let healthy = known.map(|member| (member.name.as_str(), u8::from(member.healthy)));
+    family(page, ("corten_store_member_healthy", "member"), "Whether the member answers and has a leader.", healthy);
+}
+
+async fn store(page: &mut Page, machine: &Machine, running: &Running) -> Option<()> {
+    let channel = peers::connect(&machine.paths, &running.node.ip.to_string(), peers::PORT).await.ok()?;
+    let status = MaintenanceClient::new(channel).status(StatusRequest {}).await.ok()?.into_inner();
+    page.single("corten_store_size_bytes", Gauge, "Size of this member's data.", status.db_size);
+    page.single("corten_store_quota_bytes", Gauge, "Size at which it refuses writes.", status.db_size_quota);
+    page.single("corten_store_alarms", Gauge, "Alarms of the store, a full disk among them.", status.errors.len());
+    Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use machine_api::v1::StoreMember;
+
+    use super::*;
+    use crate::status::metrics::samples;
+
+    #[test]
+    fn only_a_clock_with_servers_is_reported() {
+        for (state, expected) in [
+            (TimeState::Disabled, &[][..]),
+            (TimeState::Unsynchronized, &["corten_time_synchronized 0"]),
+            (TimeState::Synchronized, &["corten_time_synchronized 1", "corten_time_offset_seconds -0.25"]),
+        ] {
+            let time = TimeResponse { state: state.into(), offset_nanos: -250_000_000, ..TimeResponse::default() };
+            assert_eq!(samples(|page| clock(page, &time)), expected);
+        }
+    }
+
+    #[test]
+    fn members_are_judged_only_with_a_quorum() {
+        let member = StoreMember { name: "a".into(), ..StoreMember::default() };
+        let of = |has_quorum| Cluster { own: 0, has_quorum, members: vec![member.clone(), StoreMember::default()] };
+        assert_eq!(samples(|page| members(page, &of(false))), ["corten_store_has_quorum 0"]);
+        let expected = ["corten_store_has_quorum 1", r#"corten_store_member_healthy{member="a"} 0"#];
+        assert_eq!(samples(|page| members(page, &of(true))), expected);
+    }
+
+    #[test]
+    fn backups_of_volumes_get_six_hours() {
+        let schedule = cron::parse("@every 24h").unwrap();
+        let at = |hours: i64| Timestamp::from_second(hours * 3600).unwrap();
+        assert_eq!([53, 54].map(|now| due(&schedule, at(now))), [Some(at(24)), Some(at(48))]);
+    }
+}

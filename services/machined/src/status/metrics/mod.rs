@@ -1,0 +1,72 @@
+//! The page of metrics, from which `telemetry` raises the alerts about what only machined knows.
+//!
+//! What takes a call or a disk is gathered in the background, so a scrape never waits for it.
+
+mod disks;
+mod facts;
+mod services;
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::metrics::{Kind, Page};
+use tokio::sync::watch;
+
+use crate::config::Running;
+use crate::machine::Machine;
+use crate::subsystems::METRICS_PORT;
+
+const INTERVAL: Duration = Duration::from_secs(30);
+
+/// Serves the page on loopback, once there is one.
+pub(crate) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Running>>) {
+    let of_disks = watch::Sender::new(String::new());
+    let gathered = watch::Sender::new(String::new());
+    let gathering = async {
+        loop {
+            let running = running.borrow().clone();
+            let mut page = Page::default();
+            services::states(&mut page, &machine).await;
+            facts::write(&mut page, &machine, &running).await;
+            gathered.send_replace(page.into_text());
+            tokio::time::sleep(INTERVAL).await;
+        }
+    };
+    let serving = async {
+        let (mut gathered, of_disks, paths) = (gathered.subscribe(), of_disks.subscribe(), machine.paths.clone());
+        let _ = gathered.wait_for(|text| !text.is_empty()).await.map(drop);
+        let page = move || {
+            let mut page = Page::default();
+            // Read now, or the rates of its counters would depend on when the scrapes fall.
+            services::usage(&mut page, &paths);
+            page.process();
+            page.into_text() + &gathered.borrow() + &of_disks.borrow()
+        };
+        daemon::http::serve_metrics(SocketAddr::from((Ipv4Addr::LOCALHOST, METRICS_PORT)), page).await;
+    };
+    tokio::join!(gathering, disks::follow(&machine, &of_disks), serving);
+}
+
+/// Writes a family with one label, unless it has no samples.
+fn family<'a, V: std::fmt::Display>(
+    page: &mut Page,
+    (name, label): (&str, &str),
+    help: &str,
+    samples: impl IntoIterator<Item = (&'a str, V)>,
+) {
+    for (index, (subject, value)) in samples.into_iter().enumerate() {
+        if index == 0 {
+            page.family(name, if name.ends_with("_total") { Kind::Counter } else { Kind::Gauge }, help);
+        }
+        page.sample(name, &[(label, subject)], value);
+    }
+}
+
+/// Returns the lines of a page without its comments.
+#[cfg(test)]
+fn samples(write: impl FnOnce(&mut Page)) -> Vec<String> {
+    let mut page = Page::default();
+    write(&mut page);
+    page.into_text().lines().filter(|line| !line.starts_with('#')).map(str::to_owned).collect()
+}

@@ -1,0 +1,78 @@
+//! The services of PID 1: their states, restarts, processor time and memory.
+
+use std::time::Duration;
+
+use daemon::metrics::Page;
+use init_api::{Reply, Request, Service, State};
+use node_services::SERVICES;
+
+use super::family;
+use crate::machine::{Machine, Paths};
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) async fn states(page: &mut Page, machine: &Machine) {
+    if let Ok(Ok(Reply::Services(all))) = tokio::time::timeout(TIMEOUT, machine.init.call(Request::ServiceList)).await {
+        write_states(page, &all);
+    }
+}
+
+/// Leaves out those that wait: they are not for this machine, or what they wait for is down and shows as such.
+fn write_states(page: &mut Page, all: &[Service]) {
+    let due = || all.iter().filter(|service| service.state != State::Waiting);
+    let running = due().map(|one| (one.name.as_str(), u8::from(matches!(one.state, State::Running { .. }))));
+    family(page, ("corten_service_running", "service"), "Whether the service runs.", running);
+    let restarts = due().map(|one| (one.name.as_str(), one.restarts));
+    family(page, ("corten_service_restarts_total", "service"), "Restarts after the service ended unasked.", restarts);
+}
+
+/// Reads the services' cgroups, which outlast their processes.
+pub(super) fn usage(page: &mut Page, paths: &Paths) {
+    let of = |file: &'static str, key: &'static str| {
+        SERVICES.iter().filter_map(move |spec| {
+            let text = std::fs::read_to_string(paths.at(format!("/sys/fs/cgroup/system/{}/{file}", spec.name))).ok()?;
+            Some((spec.name, text.lines().find_map(|line| line.strip_prefix(key))?.parse::<f64>().ok()?))
+        })
+    };
+    let seconds = of("cpu.stat", "usage_usec ").map(|(name, micros)| (name, micros / 1e6));
+    family(page, ("corten_service_cpu_seconds_total", "service"), "Processor time since the boot.", seconds);
+    let help = "Memory that the kernel cannot take back.";
+    family(page, ("corten_service_memory_anonymous_bytes", "service"), help, of("memory.stat", "anon "));
+    let help = "All memory that is charged to the service, with the files that it has read.";
+    family(page, ("corten_service_memory_bytes", "service"), help, of("memory.current", ""));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::status::metrics::samples;
+
+    #[test]
+    fn a_service_that_waits_is_not_down() {
+        let service =
+            |(name, state): (&str, _)| Service { name: name.into(), state, restarts: 2, last_exit: "".into() };
+        let states = [("a", State::Waiting), ("b", State::Running { pid: 9, since_ms: 0 }), ("c", State::Stopped)];
+        let expected = [
+            r#"corten_service_running{service="b"} 1"#,
+            r#"corten_service_running{service="c"} 0"#,
+            r#"corten_service_restarts_total{service="b"} 2"#,
+            r#"corten_service_restarts_total{service="c"} 2"#,
+        ];
+        assert_eq!(samples(|page| write_states(page, &states.map(service))), expected);
+    }
+
+    #[test]
+    fn usage_is_that_of_the_cgroup() {
+        let root = tempfile::tempdir().unwrap();
+        let paths = Machine::new(root.path().to_owned()).paths;
+        let group = paths.at("/sys/fs/cgroup/system/kubelet");
+        std::fs::create_dir_all(&group).unwrap();
+        std::fs::write(group.join("cpu.stat"), "usage_usec 1500000\nuser_usec 7\n").unwrap();
+        std::fs::write(group.join("memory.stat"), "anon_thp 1\nanon 4096\n").unwrap();
+        let expected = [
+            r#"corten_service_cpu_seconds_total{service="kubelet"} 1.5"#,
+            r#"corten_service_memory_anonymous_bytes{service="kubelet"} 4096"#,
+        ];
+        assert_eq!(samples(|page| usage(page, &paths)), expected);
+    }
+}

@@ -1,0 +1,67 @@
+//! The command line and the settings of `telemetry`. Pure.
+
+use machine_config::{Config, Role};
+use serde_json::json;
+use telemetry_api::Settings;
+
+use crate::host::files::Entry;
+use crate::identity::credentials::Node;
+
+const FILE: &str = "/etc/kubernetes/telemetry.json";
+
+/// It has the kubelet's identity and certificate, so the API server confines it to its node and knows it there.
+pub(super) fn args(config: &Config, node: &Node, pki: &str, bind_address: &str) -> Vec<String> {
+    let mut args = vec![
+        "--kubeconfig=/etc/kubernetes/kubelet.conf".to_owned(),
+        format!("--node-name={}", node.hostname),
+        format!("--bind-address={bind_address}"),
+        format!("--tls-cert-file={pki}/kubelet.crt"),
+        format!("--tls-private-key-file={pki}/kubelet.key"),
+        format!("--client-ca-file={pki}/ca.crt"),
+        format!("--config={FILE}"),
+    ];
+    if config.role != Role::Worker {
+        args.push("--controller-kubeconfig=/etc/kubernetes/telemetry.conf".to_owned());
+    }
+    args
+}
+
+/// Lists the flags with which the API server serves what telemetry gathers.
+pub(super) fn api_server_flags(config: &Config) -> Vec<String> {
+    let Some(telemetry) = &config.cluster.telemetry else { return Vec::new() };
+    vec!["--telemetry-api=true".to_owned(), format!("--metrics-apis={}", telemetry.metrics_apis)]
+}
+
+pub(super) fn file(config: &Config) -> Option<Entry> {
+    let log_destinations = config.machine.settings.log_destinations.clone();
+    let settings = Settings { log_destinations, ..config.cluster.telemetry.as_ref()?.settings.clone() };
+    Some(Entry::secret(FILE, format!("{:#}\n", json!(settings))))
+}
+
+#[cfg(test)]
+mod tests {
+    use machine_config::Document;
+
+    use super::*;
+    use crate::tests::{document, node};
+
+    fn config(patch: &str) -> Config {
+        Document::read("c", &document().0).unwrap().patch("p", patch).unwrap().check().unwrap()
+    }
+
+    #[test]
+    fn the_file_has_both_sections_and_keeps_parts_off() {
+        let patch = "machine: {logging: {destinations: [{endpoint: 'udp://a:1'}]}}\n\
+                     cluster: {telemetry: {history: {disabled: true}}}";
+        let settings: Settings = serde_json::from_str(&file(&config(patch)).unwrap().content).unwrap();
+        assert_eq!((settings.history, &*settings.log_destinations[0].endpoint.url), (None, "udp://a:1"));
+        let off = config("cluster: {telemetry: {disabled: true}}");
+        assert!(file(&off).is_none() && api_server_flags(&off).is_empty());
+    }
+
+    #[test]
+    fn only_a_control_plane_runs_the_controller() {
+        let has_controller = |config: &Config| args(config, &node(), "", "").concat().contains("--controller");
+        assert!(has_controller(&config("{}")) && !has_controller(&Config { role: Role::Worker, ..config("{}") }));
+    }
+}

@@ -1,0 +1,230 @@
+//! Who has been told of which alert, and so who is to be told now. Pure. Times are in Unix seconds.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use telemetry_api::alerts::Alert;
+
+/// Together they keep the ledger within the megabyte of a ConfigMap.
+const MAX_ENTRIES: usize = 400;
+const MAX_ALERT_BYTES: usize = 1800;
+/// Alertmanager's default.
+const REPEAT: i64 = 4 * 3600;
+/// How long the end of an alert is repeated to Alertmanagers. Any that misses it lets the alert expire.
+const RESOLVED_KEPT: i64 = 5 * 60;
+/// How long the end of an alert waits for a webhook that is down.
+const UNDELIVERED_KEPT: i64 = 24 * 3600;
+
+/// Keyed by the alerts' fingerprints.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ledger(BTreeMap<String, Entry>);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    pub alert: Alert,
+    pub resolved: Option<i64>,
+    /// The webhooks that believe that it fires, with the time of their last message.
+    told: BTreeMap<String, i64>,
+}
+
+#[derive(Debug, Default)]
+pub struct Update {
+    /// Those that have begun or ended.
+    pub changes: Vec<Entry>,
+    /// The number of alerts that found no room.
+    pub left_out: usize,
+}
+
+/// FNV-1a, which unlike the standard library's hash stays the same between versions.
+pub fn fingerprint<'a>(parts: impl IntoIterator<Item = &'a String>) -> String {
+    let bytes = parts.into_iter().flat_map(|part| part.bytes().chain([0xFF]));
+    let hash = bytes.fold(0xCBF2_9CE4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01B3));
+    format!("{hash:016x}")
+}
+
+fn key(alert: &Alert) -> String {
+    fingerprint([&alert.name].into_iter().chain(alert.labels.iter().flat_map(|(name, value)| [name, value])))
+}
+
+impl Ledger {
+    pub fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.0.values()
+    }
+
+    pub fn retain(&mut self, keep: impl Fn(&Alert) -> bool) {
+        self.0.retain(|_, entry| keep(&entry.alert));
+    }
+
+    /// Adds the entries of another that this one lacks.
+    pub fn adopt(&mut self, other: Ledger) {
+        for (key, entry) in other.0 {
+            self.0.entry(key).or_insert(entry);
+        }
+    }
+
+    /// Returns true if the two differ in more than the figures of their descriptions.
+    pub fn differs_from(&self, other: &Ledger) -> bool {
+        let same = |((key, own), (other_key, other)): ((_, &Entry), (_, &Entry))| {
+            key == other_key && own.resolved == other.resolved && own.told == other.told
+        };
+        self.0.len() != other.0.len() || !self.0.iter().zip(&other.0).all(same)
+    }
+
+    /// Takes the alerts that are known to fire. Any other is resolved, unless its state `is_unknown`.
+    pub fn update(&mut self, mut firing: Vec<Alert>, is_unknown: impl Fn(&Alert) -> bool, now: i64) -> Update {
+        let mut update = Update::default();
+        let keys: BTreeSet<String> = firing.iter().map(key).collect();
+        for (key, entry) in &mut self.0 {
+            if entry.resolved.is_none() && !keys.contains(key) && !is_unknown(&entry.alert) {
+                entry.resolved = Some(now);
+                update.changes.push(entry.clone());
+            }
+        }
+        self.0.retain(|_, entry| {
+            let kept = if entry.told.is_empty() { RESOLVED_KEPT } else { UNDELIVERED_KEPT };
+            entry.resolved.is_none_or(|time| (now - time).abs() < kept)
+        });
+        firing.sort_by_key(|alert| alert.severity);
+        for alert in firing {
+            let key = key(&alert);
+            let is_small = serde_json::to_vec(&alert).is_ok_and(|json| json.len() <= MAX_ALERT_BYTES);
+            if !is_small || !(self.0.contains_key(&key) || self.make_room(&alert)) {
+                update.left_out += 1;
+                continue;
+            }
+            let old = self.0.remove(&key);
+            let was_firing = old.as_ref().is_some_and(|old| old.resolved.is_none());
+            let entry = Entry { alert, resolved: None, told: old.map(|old| old.told).unwrap_or_default() };
+            update.changes.extend((!was_firing).then(|| entry.clone()));
+            self.0.insert(key, entry);
+        }
+        update
+    }
+
+    /// The alerts of namespaces get only half of the room, so that those of machines always have some.
+    fn make_room(&mut self, alert: &Alert) -> bool {
+        let is_tenants = |alert: &Alert| alert.labels.contains_key("namespace");
+        let rivals = || self.0.iter().filter(|(_, entry)| is_tenants(&entry.alert) == is_tenants(alert));
+        if rivals().count() < MAX_ENTRIES / 2 {
+            return true;
+        }
+        let oldest = rivals().filter_map(|(key, entry)| Some((entry.resolved?, key.clone()))).min();
+        oldest.is_some_and(|(_, key)| self.0.remove(&key).is_some())
+    }
+
+    /// Returns the messages that a webhook is owed: one for each name under which something is new, has ended or is
+    /// due again, with the entries' keys. As Alertmanager's, each lists all that fire under that name.
+    pub fn owed(&self, webhook: &str, now: i64) -> Vec<Vec<(&str, &Entry)>> {
+        let mut groups = BTreeMap::<&str, Vec<(&str, &Entry)>>::new();
+        for (key, entry) in &self.0 {
+            if entry.resolved.is_none() || entry.told.contains_key(webhook) {
+                groups.entry(&entry.alert.name).or_default().push((key, entry));
+            }
+        }
+        let is_due = |(_, entry): &(&str, &Entry)| {
+            entry.resolved.is_some() || entry.told.get(webhook).is_none_or(|time| (now - time).abs() >= REPEAT)
+        };
+        groups.into_values().filter(|group| group.iter().any(is_due)).collect()
+    }
+
+    /// Records that a webhook has taken the message about one name.
+    pub fn delivered(&mut self, webhook: &str, name: &str, now: i64) {
+        for entry in self.0.values_mut().filter(|entry| entry.alert.name == name) {
+            match entry.resolved {
+                None => entry.told.insert(webhook.to_owned(), now),
+                Some(_) => entry.told.remove(webhook),
+            };
+        }
+    }
+}
+
+#[cfg(test)]
+pub mod tests {
+    use jiff::Timestamp;
+    use telemetry_api::alerts::Severity;
+
+    use super::*;
+
+    /// `A1` is the alert `A` of node `1`.
+    pub fn alert(text: &str) -> Alert {
+        let (name, node) = text.split_at(1);
+        Alert {
+            name: name.into(),
+            severity: Severity::Warning,
+            labels: [("node".into(), node.into())].into(),
+            description: "It is full.".into(),
+            remedy: "Empty it.".into(),
+            since: Timestamp::from_second(60).unwrap(),
+        }
+    }
+
+    fn show<'a>(entries: impl Iterator<Item = &'a Entry>) -> String {
+        let sign = |entry: &Entry| if entry.resolved.is_some() { '-' } else { '+' };
+        let mut all: Vec<_> =
+            entries.map(|e| format!("{}{}{}", e.alert.name, e.alert.labels["node"], sign(e))).collect();
+        all.sort();
+        all.join(" ")
+    }
+
+    #[test]
+    fn a_webhook_hears_of_each_change_once() {
+        let mut ledger = Ledger::default();
+        // The minute, what fires, the silent node, whether the webhook answers; the Events, and the messages.
+        for (minute, firing, silent, is_up, events, messages) in [
+            (0, "A1 B1", "", true, "A1+ B1+", "A1+ | B1+"),
+            (1, "A1 B1", "", true, "", ""),
+            (2, "A1 A2 B1", "", false, "A2+", "A1+ A2+"),
+            (3, "A1 A2 B1", "", true, "", "A1+ A2+"),
+            (4, "A2", "1", true, "", ""),
+            (5, "A2 B1", "", true, "A1-", "A1- A2+"),
+            (6, "A2 B1", "", true, "", ""),
+            (240, "A2 B1", "", true, "", "B1+"),
+            // It ends and begins again while the webhook is down, which then knows all that it needs.
+            (241, "A2", "", false, "B1-", "B1-"),
+            (242, "A2 B1", "", true, "B1+", ""),
+            (243, "", "", false, "A2- B1-", "A2- | B1-"),
+            (600, "", "", true, "", "A2- | B1-"),
+            (601, "", "", true, "", ""),
+        ] {
+            // Every round has a new leader.
+            ledger = serde_json::from_str(&serde_json::to_string(&ledger).unwrap()).unwrap();
+            let firing = firing.split_whitespace().map(alert).collect();
+            let update = ledger.update(firing, |alert| alert.labels["node"] == silent, minute * 60);
+            assert_eq!(show(update.changes.iter()), events, "minute {minute}");
+            let owed = ledger.owed("hook", minute * 60);
+            let owed: Vec<_> = owed.iter().map(|group| show(group.iter().map(|(_, entry)| *entry))).collect();
+            assert_eq!(owed.join(" | "), messages, "minute {minute}");
+            owed.iter().filter(|_| is_up).for_each(|message| ledger.delivered("hook", &message[..1], minute * 60));
+        }
+        assert_eq!(ledger, Ledger::default());
+    }
+
+    #[test]
+    fn new_figures_are_not_worth_a_write() {
+        let mut ledger = Ledger::default();
+        ledger.update(vec![alert("A1")], |_| false, 0);
+        let saved = ledger.clone();
+        ledger.update(vec![Alert { description: "Fuller.".into(), ..alert("A1") }], |_| false, 1);
+        assert!(!ledger.differs_from(&saved));
+        ledger.delivered("hook", "A", 1);
+        assert!(ledger.differs_from(&saved));
+    }
+
+    #[test]
+    fn tenants_leave_room_for_machines_and_all_fits_a_config_map() {
+        let large = |text: String| Alert { description: "x".repeat(MAX_ALERT_BYTES - 200), ..alert(&text) };
+        let of_tenant = |mut alert: Alert| {
+            alert.labels.insert("namespace".into(), "shop".into());
+            alert
+        };
+        let mut firing: Vec<_> = (0..600).map(|index| of_tenant(large(format!("A{index}")))).collect();
+        firing.extend((0..200).map(|index| large(format!("B{index}"))));
+        firing.insert(0, Alert { remedy: "x".repeat(MAX_ALERT_BYTES), ..alert("C1") });
+        let mut ledger = Ledger::default();
+        assert_eq!(ledger.update(firing, |_| false, 0).left_out, 401);
+        assert_eq!(ledger.entries().filter(|entry| entry.alert.name == "B").count(), 200);
+        assert!(serde_json::to_vec(&ledger).unwrap().len() < 1 << 20);
+        // Those that have ended give way.
+        assert_eq!(ledger.update(vec![of_tenant(alert("D1"))], |_| false, 1).left_out, 0);
+    }
+}

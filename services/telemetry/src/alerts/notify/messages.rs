@@ -1,0 +1,98 @@
+//! The bodies for Alertmanager's API v2, and for receivers of its webhook message version 4. Pure.
+
+use apimachinery::time::rfc3339;
+use jiff::Timestamp;
+use serde_json::{Map, Value, json};
+use telemetry_api::series::Labels;
+
+use super::ledger::Entry;
+
+/// Seconds after which an Alertmanager takes an alert that is not repeated for resolved. A change of leader and a
+/// short outage of the API fit into it.
+const VALIDITY: i64 = 15 * 60;
+/// Go's zero time, which stands for no end.
+const OPEN: &str = "0001-01-01T00:00:00Z";
+
+fn time(seconds: i64) -> String {
+    rfc3339(Timestamp::from_second(seconds).unwrap_or_default())
+}
+
+/// The description has the remedy, since templates show no annotation that kube-prometheus lacks.
+fn postable(Entry { alert, resolved, .. }: &Entry, external: &Labels, now: i64) -> Value {
+    let mut labels = json!(external.iter().chain(&alert.labels).collect::<std::collections::BTreeMap<_, _>>());
+    labels["alertname"] = json!(alert.name);
+    labels["severity"] = json!(alert.severity);
+    json!({
+        "labels": labels,
+        "annotations": {"summary": alert.description, "description": format!("{} {}", alert.description, alert.remedy)},
+        // The clock of the alert's node may be ahead, and Alertmanager refuses an alert that ends before it starts.
+        "startsAt": time(alert.since.as_second().min(resolved.unwrap_or(now))),
+        "endsAt": time(resolved.unwrap_or(now + VALIDITY)),
+    })
+}
+
+pub fn for_alertmanager<'a>(entries: impl Iterator<Item = &'a Entry>, external: &Labels, now: i64) -> Value {
+    entries.map(|entry| postable(entry, external, now)).collect()
+}
+
+/// `group` holds the entries of one name, with their fingerprints.
+pub fn for_webhook(name: &str, group: &[(&str, &Entry)], external: &Labels, now: i64) -> Value {
+    let status = |is_firing| if is_firing { "firing" } else { "resolved" };
+    let alert = |(fingerprint, entry): &(&str, &Entry)| {
+        let mut alert = postable(entry, external, now);
+        alert["status"] = json!(status(entry.resolved.is_none()));
+        alert["endsAt"] = json!(entry.resolved.map_or(OPEN.to_owned(), time));
+        alert["generatorURL"] = json!("");
+        alert["fingerprint"] = json!(fingerprint);
+        alert
+    };
+    let alerts: Vec<Value> = group.iter().map(alert).collect();
+    let common = |field: &str| -> Map<String, Value> {
+        let first = alerts.first().and_then(|alert| alert[field].as_object()).cloned().unwrap_or_default();
+        first.into_iter().filter(|(key, value)| alerts.iter().all(|alert| alert[field][key] == *value)).collect()
+    };
+    json!({
+        "version": "4",
+        "receiver": "corten",
+        "status": status(group.iter().any(|(_, entry)| entry.resolved.is_none())),
+        "groupKey": format!("{{}}:{{alertname={name:?}}}"),
+        "groupLabels": {"alertname": name},
+        "commonLabels": common("labels"),
+        "commonAnnotations": common("annotations"),
+        "externalURL": "",
+        "truncatedAlerts": 0,
+        "alerts": alerts,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::alerts::notify::ledger::Ledger;
+    use crate::alerts::notify::ledger::tests::alert;
+
+    #[test]
+    fn an_alert_has_its_own_labels_first_and_never_ends_before_it_starts() {
+        let external = Labels::from([("cluster".into(), "c".into()), ("node".into(), "other".into())]);
+        let mut ledger = Ledger::default();
+        ledger.update(vec![alert("A1")], |_| false, 10);
+        let expected = json!([{
+            "labels": {"alertname": "A", "severity": "warning", "node": "1", "cluster": "c"},
+            "annotations": {"summary": "It is full.", "description": "It is full. Empty it."},
+            "startsAt": time(10),
+            "endsAt": time(10 + VALIDITY),
+        }]);
+        assert_eq!(for_alertmanager(ledger.entries(), &external, 10), expected);
+
+        ledger.delivered("hook", "A", 10);
+        ledger.update(vec![alert("A2")], |_| false, 100);
+        let message = for_webhook("A", &ledger.owed("hook", 100)[0], &external, 100);
+        assert_eq!(message["commonLabels"], json!({"alertname": "A", "severity": "warning", "cluster": "c"}));
+        assert_eq!([&message["status"], &message["groupKey"]], ["firing", r#"{}:{alertname="A"}"#]);
+        for alert in message["alerts"].as_array().unwrap() {
+            let expected =
+                if alert["labels"]["node"] == "1" { ["resolved", "1970-01-01T00:01:40Z"] } else { ["firing", OPEN] };
+            assert_eq!([&alert["status"], &alert["endsAt"]], expected);
+        }
+    }
+}

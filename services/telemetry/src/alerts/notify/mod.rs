@@ -1,0 +1,136 @@
+//! Sends alerts to Alertmanagers and webhooks, as the [`ledger`] decides.
+
+pub mod ledger;
+mod messages;
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use daemon::metrics::{Kind, Page};
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use serde_json::Value;
+use telemetry_api::series::Labels;
+use telemetry_api::settings::{self, Endpoint};
+
+use crate::receiver::{Failure, InvalidEndpoint, Receiver};
+use ledger::Ledger;
+
+/// As Prometheus does.
+const RESEND: Duration = Duration::from_mins(1);
+
+pub struct Notifier {
+    external_labels: Labels,
+    alertmanagers: Vec<Destination>,
+    webhooks: Vec<Destination>,
+}
+
+struct Destination {
+    /// Its place in the configuration. The URL of a webhook is often its password.
+    name: String,
+    /// Identifies it in the ledger, wherever the configuration moves it.
+    id: String,
+    receiver: Receiver,
+    last_sent: Mutex<Option<Instant>>,
+    sent: AtomicU64,
+    errors: AtomicU64,
+    is_failing: AtomicBool,
+}
+
+impl Notifier {
+    pub fn new(settings: &settings::Alerts, external_labels: Labels) -> Result<Self, InvalidEndpoint> {
+        let all = |field: &str, endpoints: &[Endpoint]| -> Result<Vec<_>, _> {
+            endpoints.iter().enumerate().map(|(index, it)| Destination::new(format!("{field}[{index}]"), it)).collect()
+        };
+        let alertmanagers = all("alertmanagers", &settings.alertmanagers)?;
+        Ok(Notifier { external_labels, alertmanagers, webhooks: all("webhooks", &settings.webhooks)? })
+    }
+
+    /// Makes one attempt at all that is owed. What fails is still owed in the next round.
+    pub async fn send(&self, ledger: &mut Ledger, has_changed: bool, now: i64) {
+        let to_alertmanagers = self.alertmanagers.iter().map(|it| self.to_alertmanager(it, ledger, has_changed, now));
+        let to_webhooks = self.webhooks.iter().map(|webhook| self.to_webhook(webhook, ledger, now));
+        let (_, delivered) = tokio::join!(join_all(to_alertmanagers), join_all(to_webhooks));
+        for (webhook, names) in self.webhooks.iter().zip(delivered) {
+            names.iter().for_each(|name| ledger.delivered(&webhook.id, name, now));
+        }
+    }
+
+    /// An empty list is sent too, so that a wrong address shows before it matters.
+    async fn to_alertmanager(&self, destination: &Destination, ledger: &Ledger, has_changed: bool, now: i64) {
+        let is_due = destination.last_sent.lock().is_none_or(|last| last.elapsed() >= RESEND);
+        if has_changed || is_due || destination.is_failing.load(Ordering::Relaxed) {
+            let body = messages::for_alertmanager(ledger.entries(), &self.external_labels, now);
+            destination.judge(destination.post("/api/v2/alerts", &body).await.err());
+        }
+    }
+
+    /// Returns the names whose messages the webhook has taken.
+    async fn to_webhook(&self, destination: &Destination, ledger: &Ledger, now: i64) -> Vec<String> {
+        let (mut delivered, mut failure) = (Vec::new(), None);
+        for group in ledger.owed(&destination.id, now) {
+            let name = &group[0].1.alert.name;
+            match destination.post("", &messages::for_webhook(name, &group, &self.external_labels, now)).await {
+                Ok(()) => delivered.push(name.clone()),
+                // One message that it dislikes must not hold up the others.
+                Err(refused @ Failure::Refused { .. }) => failure = Some(refused),
+                Err(down) => {
+                    failure = Some(down);
+                    break;
+                }
+            }
+        }
+        destination.judge(failure);
+        delivered
+    }
+
+    /// Forgets the failures, once it is another's turn to send.
+    pub fn rest(&self) {
+        self.destinations().for_each(|destination| destination.is_failing.store(false, Ordering::Relaxed));
+    }
+
+    fn destinations(&self) -> impl Iterator<Item = &Destination> {
+        self.alertmanagers.iter().chain(&self.webhooks)
+    }
+
+    pub fn metrics(&self, page: &mut Page) {
+        type Read = fn(&Destination) -> u64;
+        let families: [(&str, Kind, &str, Read); 3] = [
+            ("telemetry_alert_messages_total", Kind::Counter, "Messages that the receiver has taken.", |it| {
+                it.sent.load(Ordering::Relaxed)
+            }),
+            ("telemetry_alert_message_errors_total", Kind::Counter, "Attempts that have failed.", |it| {
+                it.errors.load(Ordering::Relaxed)
+            }),
+            ("telemetry_alert_receiver_failing", Kind::Gauge, "Whether the last attempt has failed.", |it| {
+                it.is_failing.load(Ordering::Relaxed).into()
+            }),
+        ];
+        for (name, kind, help, read) in families.into_iter().filter(|_| self.destinations().next().is_some()) {
+            page.family(name, kind, help);
+            self.destinations().for_each(|it| page.sample(name, &[("receiver", &it.name)], read(it)));
+        }
+    }
+}
+
+impl Destination {
+    fn new(name: String, endpoint: &Endpoint) -> Result<Self, InvalidEndpoint> {
+        let (last_sent, sent, errors, is_failing) = Default::default();
+        let (id, receiver) = (ledger::fingerprint([&endpoint.url]), Receiver::new(endpoint)?);
+        Ok(Destination { name, id, receiver, last_sent, sent, errors, is_failing })
+    }
+
+    async fn post(&self, path: &str, body: &Value) -> Result<(), Failure> {
+        *self.last_sent.lock() = Some(Instant::now());
+        let outcome = self.receiver.post(path, &[("content-type", "application/json")], body.to_string()).await;
+        if outcome.is_ok() { &self.sent } else { &self.errors }.fetch_add(1, Ordering::Relaxed);
+        outcome.map(drop)
+    }
+
+    /// Records the outcome of a round, and logs the first failure.
+    fn judge(&self, failure: Option<Failure>) {
+        if let (false, Some(error)) = (self.is_failing.swap(failure.is_some(), Ordering::Relaxed), failure) {
+            tracing::warn!(receiver = self.name, %error, "failed to send alerts; retrying");
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! What no node can say of itself, or all would say alike.
+
+use apimachinery::meta;
+use apimachinery::time::rfc3339;
+use apimachinery::tree::{items, str_at};
+use serde_json::Value;
+use telemetry_api::job::MACHINED;
+
+use super::machine::ends_within;
+use crate::alerts::facts::{Facts, Finding, Findings, Volume, each};
+
+fn status<'a>(node: &'a Value, condition: &str) -> &'a str {
+    let found = items(node, &["status", "conditions"]).iter().find(|one| one["type"] == condition);
+    found.map_or("Unknown", |one| str_at(one, &["status"]))
+}
+
+fn each_node(facts: &Facts, describe: impl Fn(&Value) -> Option<String>) -> Findings {
+    let finding = |node: &Value| {
+        let name = meta::name(node);
+        Some(Finding::new(&[("node", name)], format!("Node {name} {}.", describe(node)?)))
+    };
+    Some(facts.observed.nodes.as_ref()?.iter().filter_map(|node| finding(node)).collect())
+}
+
+pub fn not_ready(facts: &Facts) -> Findings {
+    each_node(facts, |node| match status(node, "Ready") {
+        "True" => None,
+        "False" => Some("is not ready".to_owned()),
+        _ => Some("has stopped reporting".to_owned()),
+    })
+}
+
+pub fn pressure(facts: &Facts) -> Findings {
+    each_node(facts, |node| {
+        let all = ["DiskPressure", "MemoryPressure", "PIDPressure"].into_iter();
+        let found: Vec<_> = all.filter(|condition| status(node, condition) == "True").collect();
+        (!found.is_empty()).then(|| format!("has {}", found.join(" and ")))
+    })
+}
+
+/// A node that is not ready has an alert already.
+pub fn silent(facts: &Facts) -> Findings {
+    let silent = facts.observed.silent_nodes.as_ref()?;
+    each_node(facts, |node| {
+        let is_silent = status(node, "Ready") == "True" && silent.iter().any(|name| name == meta::name(node));
+        is_silent.then(|| "is ready, but its telemetry does not answer, so its alerts are not known".to_owned())
+    })
+}
+
+/// A rotation needs planning, as it involves every client.
+pub fn authorities(facts: &Facts) -> Findings {
+    let all = facts.latest(MACHINED, "corten_authority_expiration_timestamp_seconds");
+    each(all, &["field"], |authority| ends_within(facts, authority, "field", 365))
+}
+
+fn each_volume(facts: &Facts, describe: impl Fn(&Volume) -> Option<String>) -> Findings {
+    let finding = |volume: &Volume| {
+        let Volume { namespace, claim, node, .. } = volume;
+        let description = format!("The volume of {namespace}/{claim} on node {node} {}.", describe(volume)?);
+        Some(Finding::new(&[("namespace", namespace), ("persistentvolumeclaim", claim)], description))
+    };
+    Some(facts.observed.volumes.as_ref()?.iter().filter_map(finding).collect())
+}
+
+pub fn lost_volumes(facts: &Facts) -> Findings {
+    let nodes = facts.observed.nodes.as_ref()?;
+    each_volume(facts, |volume| {
+        if volume.is_lost {
+            return Some("is lost: the machine was reset, or its disk replaced".to_owned());
+        }
+        nodes.iter().all(|node| meta::name(node) != volume.node).then(|| "has left the cluster with it".to_owned())
+    })
+}
+
+pub fn failing_backups(facts: &Facts) -> Findings {
+    each_volume(facts, |volume| Some(format!("cannot be backed up: {}", volume.backup_failure.as_ref()?)))
+}
+
+pub fn overdue_backups(facts: &Facts) -> Findings {
+    let due = facts.latest(MACHINED, "corten_volume_backups_due_timestamp_seconds")?;
+    each_volume(facts, |volume| {
+        let since = volume.safe_until.filter(|_| volume.backup_failure.is_none() && !volume.is_lost)?;
+        ((since.as_second() as f64) < due.first()?.value).then(|| format!("has had no backup since {}", rfc3339(since)))
+    })
+}

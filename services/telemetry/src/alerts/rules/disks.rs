@@ -1,0 +1,79 @@
+//! The machine's file systems and disks.
+
+use jiff::SignedDuration;
+use telemetry_api::job::{MACHINED, NODE};
+use telemetry_api::series::Series;
+
+use crate::alerts::facts::{Facts, Findings, Sample, each, percent};
+
+const MOUNT: &[&str] = &["mountpoint"];
+const AVAILABLE: &str = "node_filesystem_avail_bytes";
+/// The kubelet's threshold for evictions.
+const LOW: f64 = 0.1;
+const HOUR_MS: f64 = 3_600_000.0;
+/// The least history from which a trend is read.
+const SHORTEST_TREND_MS: i64 = 45 * 60_000;
+
+/// Keeps the data disk and the user volumes. The others are read-only by design, in memory, or belong to pods.
+fn writable(samples: Option<Vec<Sample>>) -> Option<Vec<Sample>> {
+    let is_kept = |mount: &str| mount == "/var" || mount.strip_prefix("/var/mnt/").is_some_and(|it| !it.contains('/'));
+    Some(samples?.into_iter().filter(|sample| is_kept(sample.label("mountpoint"))).collect())
+}
+
+pub fn filling_up(facts: &Facts) -> Findings {
+    let present = writable(facts.latest(NODE, AVAILABLE));
+    let past = facts.recent(NODE, AVAILABLE, SignedDuration::from_mins(5), 36)?;
+    each(present, MOUNT, |now| {
+        let loss = steady_loss(past.iter().find(|series| series.labels == now.labels)?)?;
+        let (hours, mebibytes) = (now.value / loss, loss / f64::from(1 << 20));
+        let mount = now.label("mountpoint");
+        (hours < 24.0).then(|| format!("{mount} loses {mebibytes:.0} MiB an hour, and is full in {hours:.1} hours."))
+    })
+}
+
+/// Returns the bytes lost in an hour, at the slowest pace of the series' three thirds. One straight line through all
+/// would take the pull of a large image for a trend.
+fn steady_loss(Series { points, .. }: &Series) -> Option<f64> {
+    let last = points.len().checked_sub(1).filter(|last| points[*last].0 - points[0].0 >= SHORTEST_TREND_MS)?;
+    let pace = |third: usize| {
+        let (from, to) = (points[last * third / 3], points[last * (third + 1) / 3]);
+        (from.1 - to.1) / (to.0 - from.0).max(1) as f64 * HOUR_MS
+    };
+    (0..3).map(pace).reduce(f64::min).filter(|loss| *loss > 0.0)
+}
+
+pub fn out_of_space(facts: &Facts) -> Findings {
+    low(facts.ratio(NODE, AVAILABLE, "node_filesystem_size_bytes"), "space")
+}
+
+pub fn out_of_files(facts: &Facts) -> Findings {
+    low(facts.ratio(NODE, "node_filesystem_files_free", "node_filesystem_files"), "inodes")
+}
+
+fn low(ratios: Option<Vec<Sample>>, what: &str) -> Findings {
+    each(writable(ratios), MOUNT, |free| {
+        (free.value < LOW)
+            .then(|| format!("{} has {} of its {what} left.", free.label("mountpoint"), percent(free.value)))
+    })
+}
+
+/// After an error of the disk, ext4 turns read-only, and XFS fails every call.
+pub fn read_only(facts: &Facts) -> Findings {
+    let both = [facts.latest(NODE, "node_filesystem_readonly")?, facts.latest(NODE, "node_filesystem_device_error")?];
+    each(writable(Some(both.concat())), MOUNT, |state| {
+        (state.value > 0.0).then(|| format!("{} can no longer be written.", state.label("mountpoint")))
+    })
+}
+
+pub fn failing(facts: &Facts) -> Findings {
+    each(facts.latest(MACHINED, "corten_disk_failing"), &["device"], |disk| {
+        (disk.value > 0.0).then(|| format!("The SMART status of {} says that it is failing.", disk.label("device")))
+    })
+}
+
+pub fn worn(facts: &Facts) -> Findings {
+    each(facts.latest(MACHINED, "corten_disk_wear_ratio"), &["device"], |disk| {
+        let used = percent(disk.value);
+        (disk.value >= 0.9).then(|| format!("{} has used {used} of its rated endurance.", disk.label("device")))
+    })
+}

@@ -1,0 +1,151 @@
+//! The machine's memory, clock, certificates and services, its member of the store, and the losses of telemetry.
+
+use apimachinery::time::rfc3339;
+use jiff::Timestamp;
+use telemetry_api::job::{KUBELET, MACHINED, NODE, TELEMETRY};
+
+use crate::alerts::facts::{Facts, Finding, Findings, Sample, each, percent};
+
+/// The minutes over which restarts and losses are counted.
+const WINDOW: i64 = 10;
+
+pub fn memory(facts: &Facts) -> Findings {
+    each(facts.ratio(NODE, "node_memory_MemAvailable_bytes", "node_memory_MemTotal_bytes"), &[], |free| {
+        (free.value < 0.1).then(|| format!("Only {} of the memory is available.", percent(free.value)))
+    })
+}
+
+pub fn conntrack(facts: &Facts) -> Findings {
+    each(facts.ratio(NODE, "node_nf_conntrack_entries", "node_nf_conntrack_entries_limit"), &[], |used| {
+        let text = || format!("The conntrack table is {} full. A full one drops new connections.", percent(used.value));
+        (used.value > 0.75).then(text)
+    })
+}
+
+pub fn unsynchronized(facts: &Facts) -> Findings {
+    when_zero(facts, "corten_time_synchronized", "The clock follows no NTP server.")
+}
+
+pub fn skew(facts: &Facts) -> Findings {
+    each(facts.latest(MACHINED, "corten_time_offset_seconds"), &[], |offset| {
+        let seconds = offset.value.abs();
+        (seconds > 0.05).then(|| format!("The clock is {seconds:.3} seconds off its NTP server."))
+    })
+}
+
+fn when_zero(facts: &Facts, name: &str, description: &str) -> Findings {
+    each(facts.latest(MACHINED, name), &[], |state| (state.value == 0.0).then(|| description.to_owned()))
+}
+
+/// As `cortenctl health` does. By then, renewal has been failing for a month.
+pub fn certificates(facts: &Facts) -> Findings {
+    let all = facts.latest(MACHINED, "corten_certificate_expiration_timestamp_seconds")?;
+    let first = all.into_iter().min_by(|one, other| one.value.total_cmp(&other.value));
+    each(Some(first.into_iter().collect()), &[], |first| ends_within(facts, first, "file", 90))
+}
+
+pub(super) fn ends_within(facts: &Facts, certificate: &Sample, label: &str, days: i64) -> Option<String> {
+    let end = Timestamp::from_second(certificate.value as i64).ok()?;
+    let is_near = end.as_second() - facts.now.as_second() < days * 24 * 3600;
+    is_near.then(|| format!("{} is valid until {}.", certificate.label(label), rfc3339(end)))
+}
+
+pub fn crash_loops(facts: &Facts) -> Findings {
+    each(facts.increase(MACHINED, "corten_service_restarts_total", WINDOW), &["service"], |restarts| {
+        let (name, count) = (restarts.label("service"), restarts.value);
+        (count >= 5.0).then(|| format!("{name} has ended {count} times in {WINDOW} minutes."))
+    })
+}
+
+pub fn services_down(facts: &Facts) -> Findings {
+    each(facts.latest(MACHINED, "corten_service_running"), &["service"], |state| {
+        (state.value == 0.0).then(|| format!("{} does not run.", state.label("service")))
+    })
+}
+
+/// The services on whose pages other rules depend.
+pub fn targets_down(facts: &Facts) -> Findings {
+    let mut findings = Vec::new();
+    for job in [MACHINED, KUBELET] {
+        if facts.failed_scrapes(job)? > 0 {
+            let description = format!("The metrics of {job} cannot be read, so the alerts that need them stand still.");
+            findings.push(Finding::new(&[("job", job), ("service", job)], description));
+        }
+    }
+    Some(findings)
+}
+
+/// All members see the same, so only the first healthy one speaks. Without a quorum nobody can tell.
+pub fn members_down(facts: &Facts) -> Findings {
+    if !no_leader(facts)?.is_empty() {
+        return None;
+    }
+    let members = facts.latest(MACHINED, "corten_store_member_healthy")?;
+    let healthy: Vec<_> =
+        members.iter().filter(|one| one.value > 0.0).map(|one| one.label("member").to_owned()).collect();
+    let speaks = healthy.iter().min().is_some_and(|first| first == facts.node);
+    let count = format!("{} of {} members are healthy", healthy.len(), members.len());
+    each(Some(members), &["member"], |member| {
+        let name = member.label("member");
+        (speaks && member.value == 0.0).then(|| format!("The store's member {name} is down or cut off; {count}."))
+    })
+}
+
+pub fn no_leader(facts: &Facts) -> Findings {
+    when_zero(facts, "corten_store_has_quorum", "This machine reaches no quorum of the store.")
+}
+
+pub fn store_quota(facts: &Facts) -> Findings {
+    each(facts.ratio(MACHINED, "corten_store_size_bytes", "corten_store_quota_bytes"), &[], |used| {
+        let text = || format!("The store has used {} of its quota, at which it refuses writes.", percent(used.value));
+        (used.value > 0.8).then(text)
+    })
+}
+
+pub fn store_alarms(facts: &Facts) -> Findings {
+    each(facts.latest(MACHINED, "corten_store_alarms"), &[], |alarms| {
+        (alarms.value > 0.0).then(|| "The store has an alarm, and refuses new data.".to_owned())
+    })
+}
+
+pub fn snapshots(facts: &Facts) -> Findings {
+    each(facts.latest(MACHINED, "corten_snapshot_failing"), &["destination"], |state| {
+        let place = state.label("destination");
+        (state.value > 0.0).then(|| format!("The store's snapshots in {place} are overdue or failing."))
+    })
+}
+
+pub fn api_down(facts: &Facts) -> Findings {
+    let finding = || Finding::new(&[], "This control plane gets no answer from any API server.");
+    Some(facts.observed.is_api_down?.then(finding).into_iter().collect())
+}
+
+pub fn samples_dropped(facts: &Facts) -> Findings {
+    let refused = ("prometheus_remote_storage_samples_failed_total", "samples that the receiver refused");
+    let dropped = ("prometheus_remote_storage_samples_dropped_total", "samples for which the backlog had no room");
+    losses(facts, "Remote write", [refused, dropped])
+}
+
+pub fn lines_dropped(facts: &Facts) -> Findings {
+    let refused = ("telemetry_log_refused_lines_total", "lines that the receiver refused");
+    let dropped = ("telemetry_log_dropped_bytes_total", "bytes that were evicted before they were sent");
+    losses(facts, "Log shipping", [refused, dropped])
+}
+
+/// `counters` holds names with what they count.
+fn losses(facts: &Facts, who: &str, counters: [(&str, &str); 2]) -> Findings {
+    let mut lost = Vec::new();
+    for (name, what) in counters {
+        let count: f64 = facts.increase(TELEMETRY, name, WINDOW)?.iter().map(|series| series.value).sum();
+        lost.extend((count > 0.0).then(|| format!("{count} {what}")));
+    }
+    let finding = || Finding::new(&[], format!("{who} has lost {} in {WINDOW} minutes.", lost.join(" and ")));
+    Some((!lost.is_empty()).then(finding).into_iter().collect())
+}
+
+pub fn undeliverable(facts: &Facts) -> Findings {
+    each(facts.latest(TELEMETRY, "telemetry_alert_receiver_failing"), &["receiver"], |state| {
+        let receiver = state.label("receiver");
+        (state.value > 0.0).then(|| format!("cluster.telemetry.alerts.{receiver} does not take the alerts."))
+    })
+}

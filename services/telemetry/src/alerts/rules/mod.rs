@@ -1,0 +1,216 @@
+//! The table of rules. Each is a pure function of [`Facts`], and has kube-prometheus's name where that has one.
+
+mod cluster;
+mod disks;
+mod machine;
+#[cfg(test)]
+mod tests;
+mod workloads;
+
+use std::time::Duration;
+
+use telemetry_api::alerts::Severity::{self, Critical, Warning};
+
+use super::facts::{Facts, Findings};
+
+pub struct Rule {
+    pub name: &'static str,
+    pub severity: Severity,
+    /// How long a finding must last before it fires.
+    pub hold: Duration,
+    /// The least time between two evaluations.
+    pub interval: Duration,
+    pub check: fn(&Facts) -> Findings,
+    /// `{label}` stands for the value of one of the alert's labels.
+    pub remedy: &'static str,
+}
+
+/// A little less than the time between two scrapes.
+const INTERVAL: Duration = Duration::from_secs(25);
+
+const fn rule(
+    name: &'static str,
+    severity: Severity,
+    hold_minutes: u64,
+    check: fn(&Facts) -> Findings,
+    remedy: &'static str,
+) -> Rule {
+    Rule { name, severity, hold: Duration::from_mins(hold_minutes), interval: INTERVAL, check, remedy }
+}
+
+pub const API_DOWN: &str = "KubeAPIDown";
+const NO_LEADER: &str = "etcdNoLeader";
+
+const FREE_SPACE: &str = "Look at `cortenctl mounts` and `cortenctl images`, and delete the volumes, images and pods \
+                          that node {node} does not need. See \"A full disk\" in docs/disks.md.";
+const REPLACE_DISK: &str = "Move the data away with `kubectl drain {node}` and `cortenctl volumes move`, and replace \
+                            the disk. `cortenctl disks` shows which it is.";
+const GROW_VOLUME: &str = "Delete files, or raise the request with `kubectl -n {namespace} edit pvc \
+                           {persistentvolumeclaim}`. See \"Grow a volume\" in docs/storage.md.";
+const CHECK_RECEIVER: &str = "`cortenctl logs telemetry` on node {node} shows the receiver's answers. Repair the \
+                              receiver, or correct its address and credentials with `cortenctl patch`.";
+const CHECK_TIME: &str = "`cortenctl time` shows the reason. Name servers that the machine reaches in \
+                          machine.time.servers. See \"Time\" in docs/operations.md.";
+const CHECK_SERVICE: &str = "`cortenctl services` and `cortenctl logs {service}` on node {node} show why.";
+const BACK_UP_VOLUME: &str = "Look at `cortenctl volumes list` and the bucket, and then run `cortenctl volumes backup \
+                              {namespace}/{persistentvolumeclaim}`. See docs/volume-backups.md.";
+
+/// What every node judges for itself. Their alerts get the label `node`.
+pub static OF_NODE: &[Rule] = &[
+    Rule {
+        // It reads hours of history.
+        interval: Duration::from_mins(5),
+        ..rule("NodeFilesystemSpaceFillingUp", Warning, 15, disks::filling_up, FREE_SPACE)
+    },
+    rule("NodeFilesystemAlmostOutOfSpace", Critical, 10, disks::out_of_space, FREE_SPACE),
+    rule("NodeFilesystemAlmostOutOfFiles", Critical, 10, disks::out_of_files, FREE_SPACE),
+    rule(
+        "NodeFilesystemReadOnly",
+        Critical,
+        1,
+        disks::read_only,
+        "`cortenctl dmesg` shows the disk's errors. Drain node {node} and run `cortenctl reboot`. See \"A damaged \
+         file system\" in docs/disks.md.",
+    ),
+    rule("NodeDiskFailing", Critical, 0, disks::failing, REPLACE_DISK),
+    rule("NodeDiskWearingOut", Warning, 0, disks::worn, REPLACE_DISK),
+    rule(
+        "NodeMemoryHighUtilization",
+        Warning,
+        15,
+        machine::memory,
+        "`kubectl top pods -A --sort-by=memory` and `cortenctl processes` show what takes it. Set requests and \
+         limits, move pods or add memory.",
+    ),
+    rule(
+        "NodeHighNumberConntrackEntriesUsed",
+        Warning,
+        5,
+        machine::conntrack,
+        "Find the client that opens so many connections, or raise conntrack.min in cluster.proxy.config. See \
+         docs/services.md.",
+    ),
+    rule("NodeClockNotSynchronising", Warning, 30, machine::unsynchronized, CHECK_TIME),
+    rule("NodeClockSkewDetected", Warning, 30, machine::skew, CHECK_TIME),
+    rule(
+        "NodeCertificateExpiring",
+        Critical,
+        15,
+        machine::certificates,
+        "Renewal is failing: `cortenctl logs machined` on node {node} shows why. See docs/certificates.md.",
+    ),
+    rule("NodeServiceCrashLooping", Critical, 0, machine::crash_loops, CHECK_SERVICE),
+    rule("NodeServiceDown", Critical, 10, machine::services_down, CHECK_SERVICE),
+    rule("TargetDown", Warning, 10, machine::targets_down, CHECK_SERVICE),
+    rule(
+        "etcdMembersDown",
+        Critical,
+        10,
+        machine::members_down,
+        "Start machine {member} or, if it is gone, run `cortenctl store remove-member {member}` and replace it. See \
+         docs/clusters.md.",
+    ),
+    rule(
+        NO_LEADER,
+        Critical,
+        3,
+        machine::no_leader,
+        "`cortenctl health` shows which members are down. Start them, or see \"Recover from a lost quorum\" in \
+         docs/clusters.md.",
+    ),
+    rule(
+        "etcdDatabaseQuotaLowSpace",
+        Critical,
+        10,
+        machine::store_quota,
+        "Delete objects and run `cortenctl store defrag`, or raise quota-backend-bytes in cluster.etcd.extraArgs.",
+    ),
+    rule(
+        "StoreAlarmRaised",
+        Critical,
+        1,
+        machine::store_alarms,
+        "`cortenctl store status` names it. Remove its cause, and run `cortenctl store alarm disarm`.",
+    ),
+    rule(
+        "StoreSnapshotFailing",
+        Warning,
+        15,
+        machine::snapshots,
+        "The check `snapshots` of `cortenctl health` gives the reason. See docs/backups.md.",
+    ),
+    rule(
+        API_DOWN,
+        Critical,
+        5,
+        machine::api_down,
+        "`cortenctl health`, `cortenctl logs kube-apiserver` and `cortenctl logs store` work without it, and show why.",
+    ),
+    Rule {
+        interval: Duration::ZERO,
+        ..rule(
+            "KubePodCrashLooping",
+            Warning,
+            0,
+            workloads::crash_loops,
+            "`kubectl -n {namespace} logs {pod} -c {container} --previous` shows how it ended.",
+        )
+    },
+    rule("KubePersistentVolumeFillingUp", Critical, 2, workloads::volume_space, GROW_VOLUME),
+    rule("KubePersistentVolumeInodesFillingUp", Critical, 2, workloads::volume_inodes, GROW_VOLUME),
+    rule("TelemetrySamplesDropped", Warning, 0, machine::samples_dropped, CHECK_RECEIVER),
+    rule("TelemetryLogsDropped", Warning, 0, machine::lines_dropped, CHECK_RECEIVER),
+    rule("TelemetryAlertsUndeliverable", Warning, 10, machine::undeliverable, CHECK_RECEIVER),
+];
+
+/// What the leader judges, once for the cluster.
+pub static OF_CLUSTER: &[Rule] = &[
+    rule(
+        "KubeNodeNotReady",
+        Critical,
+        5,
+        cluster::not_ready,
+        "`cortenctl health` shows why, if the machine runs. If it is gone, run `cortenctl remove-worker {node}`, or \
+         for a control plane `cortenctl store remove-member {node}`.",
+    ),
+    rule(
+        "KubeNodePressure",
+        Warning,
+        10,
+        cluster::pressure,
+        "The node evicts pods. `kubectl describe node {node}` shows what it lacks; free or add some.",
+    ),
+    rule(
+        "NodeTelemetrySilent",
+        Warning,
+        10,
+        cluster::silent,
+        "Look at `cortenctl logs telemetry` on node {node}, and let the control planes reach its port 10261.",
+    ),
+    rule(
+        "CertificateAuthorityExpiring",
+        Warning,
+        15,
+        cluster::authorities,
+        "Replace it with `cortenctl rotate-ca`, or extend it with `cortenctl renew-ca`. See docs/certificates.md.",
+    ),
+    rule(
+        "VolumeLost",
+        Critical,
+        0,
+        cluster::lost_volumes,
+        "Run `cortenctl volumes restore {namespace}/{persistentvolumeclaim}`, or delete the claim. See \
+         docs/volume-backups.md.",
+    ),
+    rule("VolumeBackupFailing", Warning, 30, cluster::failing_backups, BACK_UP_VOLUME),
+    rule("VolumeBackupOverdue", Warning, 60, cluster::overdue_backups, BACK_UP_VOLUME),
+];
+
+/// Returns true for the alerts that no leader could send in time, which their nodes therefore always send.
+pub fn is_sent_alone(name: &str) -> bool {
+    [API_DOWN, NO_LEADER].contains(&name)
+}
+
+pub fn is_of_cluster(name: &str) -> bool {
+    OF_CLUSTER.iter().any(|rule| rule.name == name)
+}

@@ -1,0 +1,234 @@
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use serde_json::json;
+use telemetry_api::exposition;
+use telemetry_api::job::{KUBELET, MACHINED, NODE, PODS, TELEMETRY};
+use telemetry_api::series::{Labels, Query};
+use tsdb::Db;
+
+use super::*;
+use crate::alerts::facts::{Observed, Volume};
+use crate::pods::{Crash, Pod};
+
+/// In seconds. 1,800,000,000 is early in 2027.
+const NOW: i64 = 1_800_000_000;
+
+fn ago(seconds: i64) -> Timestamp {
+    Timestamp::from_second(NOW - seconds).unwrap()
+}
+
+/// Scrapes a job every 30 seconds for some minutes. `page` takes the minutes that are left.
+fn history(job: &str, minutes: i64, directory: &std::path::Path, page: impl Fn(i64) -> String) -> Db {
+    let db = Db::open(Some((directory, telemetry_api::settings::Retention::HISTORY)));
+    for left in (0..=2 * minutes).rev() {
+        let page = format!("up 1\n{}", page(left / 2).replace("; ", "\n"));
+        let samples: Vec<_> = exposition::samples(&page).map(Result::unwrap).collect();
+        db.append(&Labels::from([("job".into(), job.into())]), (NOW - 30 * left) * 1000, &samples);
+    }
+    db
+}
+
+/// Lists the findings of all rules as `Name: description`.
+fn findings(job: &str, minutes: i64, page: impl Fn(i64) -> String, observed: &Observed) -> String {
+    let directory = tempfile::tempdir().unwrap();
+    let db = history(job, minutes, directory.path(), page);
+    let history = |query: &Query| Some(db.query(query, NOW * 1000).unwrap());
+    let facts = Facts { node: "a", now: ago(0), history: &history, observed };
+    let of = |rule: &Rule| {
+        let found = (rule.check)(&facts).unwrap_or_default().into_iter().map(|finding| {
+            let mut wanted = rule.remedy.split(['{', '}']).skip(1).step_by(2);
+            assert!(wanted.all(|label| label == "node" || finding.labels.contains_key(label)), "{}", rule.name);
+            format!("{}: {}", rule.name, finding.description)
+        });
+        found.collect::<Vec<_>>()
+    };
+    OF_NODE.iter().chain(OF_CLUSTER).flat_map(of).collect::<Vec<_>>().join("\n")
+}
+
+#[track_caller]
+fn check(found: &str, expected: &str) {
+    let matches = found.starts_with(expected) && found.lines().count() == expected.lines().count();
+    assert!(matches, "found {found:?}, expected {expected:?}");
+}
+
+/// Blocks of a job, a page and what is found in it. Each `@` stands for a name's labels, which the first line gives.
+const PRESENT: &str = r#"
+node-exporter {mountpoint="/var"}
+node_filesystem_avail_bytes@ 11; node_filesystem_size_bytes@ 100; node_filesystem_readonly@ 0 =>
+node_filesystem_avail_bytes@ 9; node_filesystem_size_bytes@ 100 => NodeFilesystemAlmostOutOfSpace: /var has 9.0 %
+node_filesystem_files_free@ 1; node_filesystem_files@ 100 => NodeFilesystemAlmostOutOfFiles
+node_filesystem_files_free@ 0; node_filesystem_files@ 0 =>
+node_filesystem_readonly@ 1 => NodeFilesystemReadOnly
+node_filesystem_device_error{mountpoint="/var/mnt/fast"} 1 => NodeFilesystemReadOnly: /var/mnt/fast
+node_filesystem_readonly{mountpoint="/"} 1; node_filesystem_readonly{mountpoint="/var/mnt/a/b"} 1 =>
+node_memory_MemAvailable_bytes 11; node_memory_MemTotal_bytes 100 =>
+node_memory_MemAvailable_bytes 9; node_memory_MemTotal_bytes 100 => NodeMemoryHighUtilization
+node_nf_conntrack_entries 75; node_nf_conntrack_entries_limit 100 =>
+node_nf_conntrack_entries 76; node_nf_conntrack_entries_limit 100 => NodeHighNumberConntrackEntriesUsed
+
+kubernetes-pods {mountpoint="/var"}
+node_filesystem_readonly@ 1; corten_store_has_quorum 0 =>
+
+machined {device="/dev/sda"}
+corten_disk_failing@ 0; corten_disk_wear_ratio@ 0.89 =>
+corten_disk_failing@ 1 => NodeDiskFailing: The SMART status of /dev/sda
+corten_disk_wear_ratio@ 0.9 => NodeDiskWearingOut
+corten_time_synchronized 1; corten_time_offset_seconds 0.01 =>
+corten_time_synchronized 0 => NodeClockNotSynchronising
+corten_time_offset_seconds -0.2 => NodeClockSkewDetected
+corten_certificate_expiration_timestamp_seconds{file="a"} 1808000000 =>
+corten_certificate_expiration_timestamp_seconds{file="a"} 1807000000 => NodeCertificateExpiring: a is valid until 2027
+corten_authority_expiration_timestamp_seconds{field="cluster.ca"} 1832000000 =>
+corten_authority_expiration_timestamp_seconds{field="cluster.ca"} 1831000000 => CertificateAuthorityExpiring
+corten_service_running{service="store"} 1; corten_service_restarts_total{service="store"} 50 =>
+corten_service_running{service="store"} 0 => NodeServiceDown: store
+corten_store_has_quorum 1; corten_store_size_bytes 80; corten_store_quota_bytes 100; corten_store_alarms 0 =>
+corten_store_has_quorum 0 => etcdNoLeader
+corten_store_size_bytes 81; corten_store_quota_bytes 100 => etcdDatabaseQuotaLowSpace
+corten_store_alarms 1 => StoreAlarmRaised
+corten_store_member_healthy{member="a"} 1; corten_store_member_healthy{member="b"} 0 => etcdMembersDown
+corten_store_member_healthy{member="0"} 1; corten_store_member_healthy{member="b"} 0 =>
+corten_snapshot_failing{destination="/var/backups"} 0 =>
+corten_snapshot_failing{destination="/var/backups"} 1 => StoreSnapshotFailing
+
+kubelet {namespace="shop",persistentvolumeclaim="data"}
+kubelet_volume_stats_available_bytes@ 5; kubelet_volume_stats_capacity_bytes@ 100 =>
+kubelet_volume_stats_available_bytes@ 4; kubelet_volume_stats_capacity_bytes@ 100 => KubePersistentVolumeFillingUp
+kubelet_volume_stats_inodes_free@ 4; kubelet_volume_stats_inodes@ 100 => KubePersistentVolumeInodesFillingUp
+
+telemetry {receiver="webhooks[0]"}
+telemetry_alert_receiver_failing@ 0 =>
+telemetry_alert_receiver_failing@ 1 => TelemetryAlertsUndeliverable: cluster.telemetry.alerts.webhooks[0]
+"#;
+
+#[test]
+fn present_values_are_judged() {
+    for block in PRESENT.trim().split("\n\n") {
+        let (job, labels) = block.lines().next().unwrap().split_once(' ').unwrap();
+        assert!([NODE, PODS, MACHINED, KUBELET, TELEMETRY].contains(&job));
+        for (page, expected) in block.lines().skip(1).map(|line| line.split_once(" =>").unwrap()) {
+            check(&findings(job, 2, |_| page.replace('@', labels), &Observed::default()), expected.trim());
+        }
+    }
+}
+
+#[test]
+fn only_a_steady_loss_of_space_is_a_trend() {
+    const FULL: &str = "NodeFilesystemSpaceFillingUp: /var loses";
+    // The minutes of history, and the free MiB by the minutes that are left.
+    type Free = fn(i64) -> i64;
+    let table: [(i64, Free, &str); 8] = [
+        (180, |left| 12_000 + 10 * left, &format!("{FULL} 600 MiB an hour, and is full in 20.0 hours")),
+        (180, |left| 15_000 + 10 * left, ""),
+        (60, |left| 1000 + 10 * left, FULL),
+        (30, |left| 1000 + 100 * left, ""),
+        // One large image, two of them, and a file every hour.
+        (180, |left| if left > 20 { 20_000 } else { 2000 }, ""),
+        (180, |left| 2000 + if left > 20 { 9000 } else { 0 } + if left > 90 { 9000 } else { 0 }, ""),
+        (180, |left| 2000 + (left + 30) / 60 * 1000, FULL),
+        // Logs that are rotated.
+        (180, |left| 2000 + left % 40 * 10, ""),
+    ];
+    for (minutes, free, expected) in table {
+        let page = |left| format!("node_filesystem_avail_bytes{{mountpoint=\"/var\"}} {}", free(left) << 20);
+        check(&findings(NODE, minutes, page, &Observed::default()), expected);
+    }
+}
+
+#[test]
+fn only_recent_growth_of_a_counter_counts() {
+    const RESTARTS: &str = r#"corten_service_restarts_total{service="kubelet"}"#;
+    const SAMPLES: &str = "prometheus_remote_storage_samples_dropped_total";
+    const LINES: &str = "telemetry_log_refused_lines_total";
+    type Count = fn(i64) -> i64;
+    let table: [(&str, &str, Count, &str); 6] = [
+        (MACHINED, RESTARTS, |left| 20 - left, "NodeServiceCrashLooping: kubelet has ended 10 times"),
+        (MACHINED, RESTARTS, |left| if left > 12 { 0 } else { 9 }, ""),
+        // A reboot, and one restart.
+        (MACHINED, RESTARTS, |left| if left > 3 { 50 } else { 1 }, ""),
+        (TELEMETRY, SAMPLES, |left| i64::from(left < 3), "TelemetrySamplesDropped: Remote write has lost 1 samples"),
+        (TELEMETRY, LINES, |left| 7 * i64::from(left < 3), "TelemetryLogsDropped: Log shipping has lost 7 lines"),
+        (TELEMETRY, LINES, |_| 7, ""),
+    ];
+    for (job, series, count, expected) in table {
+        check(&findings(job, 20, |left| format!("{series} {}", count(left)), &Observed::default()), expected);
+    }
+}
+
+#[test]
+fn a_page_that_cannot_be_read_resolves_nothing() {
+    let db = Db::open(None);
+    for (job, value) in [(MACHINED, 0.0), (KUBELET, 1.0)] {
+        let up = exposition::Sample { series: "up", value, time: None };
+        db.append(&Labels::from([("job".into(), job.into())]), NOW * 1000, &[up]);
+    }
+    let history = |query: &Query| db.query(query, NOW * 1000).ok();
+    let facts = Facts { node: "a", now: ago(0), history: &history, observed: &Observed::default() };
+    assert_eq!((machine::no_leader(&facts), machine::memory(&facts)), (None, None));
+    assert_eq!(machine::targets_down(&facts).unwrap()[0].labels["job"], MACHINED);
+}
+
+#[test]
+fn a_crash_loop_is_many_restarts_and_a_short_recent_run() {
+    for (restarts, started, finished, expected) in [
+        (5, 61, 60, "KubePodCrashLooping: Container c of pod shop/web has restarted 5 times, last after OOMKilled."),
+        (4, 61, 60, ""),
+        (50, 86_400, 60, ""),
+        (50, 601, 600, ""),
+    ] {
+        let (container, exit) = ("c".into(), "OOMKilled".into());
+        let crashes = vec![Crash { container, restarts, exit, started: ago(started), finished: ago(finished) }];
+        let pod = Pod { namespace: "shop".into(), name: "web".into(), crashes, ..Pod::default() };
+        let observed = Observed { pods: Some(vec![Arc::new(pod)]), ..Observed::default() };
+        check(&findings(NODE, 0, |_| String::new(), &observed), expected);
+    }
+}
+
+#[test]
+fn nodes_and_volumes_are_judged_for_the_cluster() {
+    let volume = Volume { node: "b".into(), safe_until: Some(ago(100)), ..Volume::default() };
+    let old = Volume { safe_until: Some(ago(101)), ..volume.clone() };
+    for (ready, pressure, is_silent, volume, expected) in [
+        ("True", "False", false, volume.clone(), ""),
+        ("False", "False", false, volume.clone(), "KubeNodeNotReady: Node b is not ready"),
+        ("Unknown", "Unknown", true, volume.clone(), "KubeNodeNotReady: Node b has stopped"),
+        ("True", "True", false, volume.clone(), "KubeNodePressure: Node b has DiskPressure"),
+        ("True", "False", true, volume.clone(), "NodeTelemetrySilent"),
+        ("True", "False", false, Volume { is_lost: true, ..old.clone() }, "VolumeLost"),
+        ("True", "False", false, Volume { node: "gone".into(), ..volume.clone() }, "VolumeLost"),
+        ("True", "False", false, Volume { backup_failure: Some("403".into()), ..old.clone() }, "VolumeBackupFailing"),
+        ("True", "False", false, old.clone(), "VolumeBackupOverdue"),
+        ("True", "False", false, Volume { safe_until: None, ..volume.clone() }, ""),
+    ] {
+        let conditions = json!([{"type": "Ready", "status": ready}, {"type": "DiskPressure", "status": pressure}]);
+        let observed = Observed {
+            nodes: Some(vec![Arc::new(json!({"metadata": {"name": "b"}, "status": {"conditions": conditions}}))]),
+            silent_nodes: Some(is_silent.then(|| "b".to_owned()).into_iter().collect()),
+            volumes: Some(Arc::new(vec![volume])),
+            ..Observed::default()
+        };
+        let page = |_| format!("corten_volume_backups_due_timestamp_seconds {}", NOW - 100);
+        check(&findings(MACHINED, 0, page, &observed), expected);
+    }
+}
+
+#[test]
+fn names_are_unique_and_remedies_name_what_exists() {
+    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let read = |path: &str| std::fs::read_to_string(root.join(path)).unwrap_or_else(|_| panic!("{path}"));
+    let commands = read("services/cortenctl/src/help.rs");
+    let mut names = BTreeSet::new();
+    for Rule { name, remedy, .. } in OF_NODE.iter().chain(OF_CLUSTER) {
+        assert!(names.insert(name), "{name}");
+        for command in remedy.split("`cortenctl ").skip(1).filter_map(|rest| rest.split([' ', '`']).next()) {
+            assert!(commands.contains(&format!("{command:?}")), "{name}: {command}");
+        }
+        let document =
+            remedy.split(' ').find(|word| word.starts_with("docs/")).map(|it| read(it.trim_end_matches('.')));
+        if let Some(heading) = remedy.split('"').nth(1) {
+            assert!(document.unwrap().contains(&format!("# {heading}\n")), "{name}: {heading}");
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! Turns findings into alerts: they fire once they have lasted, and end once they have stayed away. Pure.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use telemetry_api::alerts::Alert;
+use telemetry_api::series::Labels;
+
+use super::facts::{Facts, Finding};
+use super::rules::Rule;
+
+/// Findings of one rule that one namespace may have. The rest become a single one.
+const PER_NAMESPACE: usize = 10;
+/// An alert outlasts its finding by its rule's hold, up to this, so that a value at the threshold does not flap.
+const LONGEST_LINGER: Duration = Duration::from_mins(5);
+
+pub struct Tracker {
+    rules: Vec<Watched>,
+    /// Given to every alert.
+    labels: Labels,
+}
+
+struct Watched {
+    rule: &'static Rule,
+    evaluated: Option<Instant>,
+    by_labels: BTreeMap<Labels, Tracked>,
+}
+
+struct Tracked {
+    alert: Alert,
+    state: State,
+}
+
+/// Times are monotonic, so a jump of the clock neither raises nor ends an alert.
+#[derive(Clone, Copy)]
+enum State {
+    Pending { since: Instant },
+    Firing { missing_since: Option<Instant> },
+}
+
+impl Tracker {
+    /// The alerts that `fired` under an earlier process go on until their rules say otherwise.
+    pub fn new(rules: &'static [Rule], labels: Labels, fired: &[Alert]) -> Self {
+        let watch = |rule: &'static Rule| {
+            let state = State::Firing { missing_since: None };
+            let own = fired.iter().filter(|alert| alert.name == rule.name);
+            let by_labels = own.map(|alert| (alert.labels.clone(), Tracked { alert: alert.clone(), state })).collect();
+            Watched { rule, evaluated: None, by_labels }
+        };
+        Tracker { rules: rules.iter().map(watch).collect(), labels }
+    }
+
+    /// Evaluates the rules that are due, and returns the alerts that fire.
+    pub fn evaluate(&mut self, facts: &Facts, now: Instant) -> Vec<Alert> {
+        for watched in &mut self.rules {
+            if watched.evaluated.is_none_or(|last| now - last >= watched.rule.interval) {
+                watched.evaluated = Some(now);
+                watched.evaluate(facts, &self.labels, now);
+            }
+        }
+        let all = self.rules.iter().flat_map(|watched| watched.by_labels.values());
+        all.filter(|one| matches!(one.state, State::Firing { .. })).map(|one| one.alert.clone()).collect()
+    }
+}
+
+impl Watched {
+    fn evaluate(&mut self, facts: &Facts, common: &Labels, now: Instant) {
+        let rule = self.rule;
+        let Some(findings) = (rule.check)(facts) else { return };
+        let mut earlier = std::mem::take(&mut self.by_labels);
+        for Finding { mut labels, description } in bounded(findings) {
+            labels.extend(common.clone());
+            let (mut state, mut since) = (State::Pending { since: now }, facts.now);
+            if let Some(old) = earlier.remove(&labels) {
+                (state, since) = (old.state, old.alert.since);
+            }
+            if !matches!(state, State::Pending { since } if now - since < rule.hold) {
+                state = State::Firing { missing_since: None };
+            }
+            let (name, severity, remedy) = (rule.name.to_owned(), rule.severity, fill(rule.remedy, &labels));
+            let alert = Alert { name, severity, labels: labels.clone(), description, remedy, since };
+            self.by_labels.insert(labels, Tracked { alert, state });
+        }
+        for (labels, mut tracked) in earlier {
+            if let State::Firing { missing_since } = &mut tracked.state
+                && now - *missing_since.get_or_insert(now) < rule.hold.min(LONGEST_LINGER)
+            {
+                self.by_labels.insert(labels, tracked);
+            }
+        }
+    }
+}
+
+/// Sorts first, so that the same ones are kept each time, and leaves one finding for each set of labels.
+fn bounded(mut findings: Vec<Finding>) -> Vec<Finding> {
+    findings.sort();
+    findings.dedup_by(|one, other| one.labels == other.labels);
+    let mut counts = BTreeMap::<String, usize>::new();
+    findings.retain(|finding| {
+        let Some(namespace) = finding.labels.get("namespace") else { return true };
+        let count = counts.entry(namespace.clone()).or_default();
+        *count += 1;
+        *count <= PER_NAMESPACE
+    });
+    findings.extend(counts.iter().filter(|(_, count)| **count > PER_NAMESPACE).map(|(namespace, count)| {
+        let description = format!("Namespace {namespace} has {} more of this kind.", count - PER_NAMESPACE);
+        Finding::new(&[("namespace", namespace)], description)
+    }));
+    findings
+}
+
+/// Replaces each `{label}` by its value, or else by its name in capitals.
+fn fill(template: &str, labels: &Labels) -> String {
+    let part = |(index, text): (usize, &str)| match index % 2 {
+        0 => text.to_owned(),
+        _ => labels.get(text).cloned().unwrap_or_else(|| text.to_uppercase()),
+    };
+    template.split(['{', '}']).enumerate().map(part).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::Timestamp;
+
+    use super::*;
+    use crate::alerts::facts::Observed;
+    use crate::alerts::rules::OF_NODE;
+
+    /// Plays a minute for each letter, in which the API is `d`own, `u`p or not known, and marks those with an alert.
+    fn play(tracker: &mut Tracker, minutes: &str) -> (String, Vec<Alert>) {
+        let start = Instant::now();
+        let (mut marks, mut last) = (String::new(), Vec::new());
+        for (minute, letter) in (0..).zip(minutes.chars()) {
+            let observed = Observed { is_api_down: (letter != '?').then_some(letter == 'd'), ..Observed::default() };
+            // The wall clock jumps back and forth by years.
+            let now = Timestamp::from_second(100_000_000 * (minute % 2) as i64).unwrap();
+            let facts = Facts { node: "a", now, history: &|_| None, observed: &observed };
+            last = tracker.evaluate(&facts, start + Duration::from_mins(minute));
+            marks.push(if last.is_empty() { '.' } else { 'x' });
+        }
+        (marks, last)
+    }
+
+    #[test]
+    fn an_alert_fires_after_its_hold_and_does_not_flap() {
+        for (minutes, expected) in [
+            ("ddddddd", ".....xx"),
+            ("ddddudddddd", "..........x"),
+            ("dddddduuduuuuuu", ".....xxxxxxxxx."),
+            ("dddddd????????", ".....xxxxxxxxx"),
+            ("d???????", "........"),
+        ] {
+            assert_eq!(play(&mut Tracker::new(OF_NODE, Labels::new(), &[]), minutes).0, expected, "{minutes}");
+        }
+    }
+
+    #[test]
+    fn an_alert_survives_a_restart() {
+        let labels = Labels::from([("node".into(), "a".into())]);
+        let (_, fired) = play(&mut Tracker::new(OF_NODE, labels.clone(), &[]), "udddddd");
+        assert_eq!(fired[0].labels, labels);
+        assert_eq!(play(&mut Tracker::new(OF_NODE, labels, &fired), "??d"), ("xxx".to_owned(), fired));
+    }
+
+    #[test]
+    fn a_namespace_has_a_bounded_number_of_findings() {
+        let of = |namespace: &str, pod: usize| Finding::new(&[("namespace", namespace), ("pod", &pod.to_string())], "");
+        let found = bounded((0..100).map(|pod| of("loud", pod)).chain([of("quiet", 0), of("quiet", 0)]).collect());
+        assert_eq!(found.len(), PER_NAMESPACE + 2);
+        assert!(found.contains(&of("quiet", 0)));
+        let rest = &found[PER_NAMESPACE + 1];
+        assert_eq!(rest.description, "Namespace loud has 90 more of this kind.");
+        assert_eq!(fill("-n {namespace} logs {pod}.", &rest.labels), "-n loud logs POD.");
+    }
+}

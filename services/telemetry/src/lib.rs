@@ -1,0 +1,253 @@
+//! The metrics, logs and alerts of one node.
+//!
+//! Owns this node's history (`tsdb`, fed by [`scrape`]), its present [`usage`], its logs and its alerts, and offers
+//! them to the API server through [`server`]. Must never be needed for a pod to start, stop working while the API
+//! server is down, or evaluate a query language. Start reading at [`run`], which connects the parts.
+
+mod alerts;
+mod blocking;
+mod logs;
+mod node_exporter;
+mod pages;
+mod pods;
+mod receiver;
+mod remote_write;
+mod scrape;
+mod server;
+mod usage;
+mod victoria_metrics;
+
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use clap::Parser;
+use client::{Client, DeleteParams, EventRecorder};
+use daemon::fs::with_path;
+use daemon::metrics::Page;
+use daemon::secure_serving::SecureServing;
+use daemon::tls::{self, ServerOptions};
+use daemon::{Outcome, Running, Shutdown, task};
+use telemetry_api::{Settings, job};
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use tsdb::Db;
+
+use alerts::Alerts;
+use logs::Logs;
+use pages::Pages;
+use pods::Pods;
+use remote_write::RemoteWrite;
+use scrape::Sinks;
+use scrape::components::Collector;
+use server::Routes;
+use usage::Meter;
+
+const NAME: &str = "telemetry";
+/// Of the Lease.
+const NAMESPACE: &str = "kube-system";
+
+/// Keeps the metrics and logs of this node, and raises its alerts.
+#[derive(Debug, Parser)]
+#[command(name = NAME)]
+struct Flags {
+    /// Path to a kubeconfig file with the identity of the node.
+    #[arg(long, default_value = "/etc/kubernetes/kubelet.conf")]
+    kubeconfig: PathBuf,
+    /// Path to a kubeconfig file with which this process reads the control plane's pages, and sends the alerts of the
+    /// whole cluster if it is elected.
+    #[arg(long)]
+    controller_kubeconfig: Option<PathBuf>,
+    /// Name of the Node that this process runs on.
+    #[arg(long, required_unless_present = "cleanup", default_value = "")]
+    node_name: String,
+    /// Address of the HTTPS port.
+    #[arg(long, default_value_t = Ipv4Addr::UNSPECIFIED.into())]
+    bind_address: IpAddr,
+    #[arg(long, default_value = "/etc/kubernetes/pki/kubelet.crt")]
+    tls_cert_file: PathBuf,
+    #[arg(long, default_value = "/etc/kubernetes/pki/kubelet.key")]
+    tls_private_key_file: PathBuf,
+    #[arg(long, default_value = "/etc/kubernetes/pki/ca.crt")]
+    client_ca_file: PathBuf,
+    /// Path to the settings, in JSON.
+    #[arg(long)]
+    config: Option<PathBuf>,
+    #[arg(long, default_value = telemetry_api::DATA_DIRECTORY)]
+    data_dir: PathBuf,
+    /// Remove all that is kept on this node, and on a control plane the objects in the cluster, and exit.
+    #[arg(long)]
+    cleanup: bool,
+}
+
+/// Runs until `shutdown`.
+///
+/// # Errors
+/// Invalid flags or settings, unusable credentials, or a port that cannot be bound.
+pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
+    Box::pin(run_process(args, shutdown))
+}
+
+async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
+    let flags = Flags::try_parse_from(args)?;
+    let controller = flags.controller_kubeconfig.as_deref().map(Client::from_kubeconfig).transpose()?;
+    if flags.cleanup {
+        return clean_up(&flags.data_dir, controller.as_ref()).await;
+    }
+    let settings = flags.config.as_deref().map(read_settings).transpose()?.unwrap_or_default();
+    let client = Client::from_kubeconfig(&flags.kubeconfig)?;
+    let node = &flags.node_name;
+    let mut tasks = JoinSet::new();
+
+    let pods = Arc::new(Pods::default());
+    tasks.spawn(task::lasting("pods", Arc::clone(&pods).follow(client.clone(), node.clone())));
+    let (directory, inputs) = (flags.data_dir.join("logs"), logs::Inputs::of_machine());
+    let (logs, logging) = Logs::start(&directory, &inputs, node, &settings, pods.clone(), shutdown.clone()).await?;
+    let (logs, logging) = (Arc::new(logs), tokio::spawn(task::lasting("logs", logging)));
+    let pages = Arc::new(Pages::new(&flags.kubeconfig, flags.controller_kubeconfig.as_deref())?);
+    let meter = Arc::new(Meter::new(Arc::clone(&pages)));
+    tasks.spawn(task::lasting("usage", Arc::clone(&meter).run()));
+
+    let history = Arc::new(open_history(&flags.data_dir.join("history"), &settings)?);
+    let remote_write = Arc::new(RemoteWrite::start(&flags.data_dir.join("remote-write"), &settings)?);
+    feed_victoria_metrics(&flags, &settings, &client, &remote_write, &mut tasks)?;
+    let sinks = Sinks { node: node.clone(), history: Arc::clone(&history), remote_write: Arc::clone(&remote_write) };
+    let sinks = Arc::new(sinks);
+    let alerts = open_alerts(&flags, &settings, &history)?;
+    if let Some(alerts) = &alerts {
+        tasks.spawn(task::lasting("alerts", Arc::clone(alerts).run(Arc::clone(&pods), controller.clone())));
+    }
+    let collectors = collectors(alerts.clone(), Arc::clone(&logs), Arc::clone(&sinks));
+    let leads = Arc::new(AtomicBool::new(false));
+    let scraping = scrape::components::run(Arc::clone(&sinks), Arc::clone(&pages), collectors.clone(), leads.clone());
+    tasks.spawn(task::lasting("scraping", scraping));
+    if settings.scrape_pods {
+        let events = EventRecorder::new(client.clone(), NAME, Some(node));
+        tasks.spawn(task::lasting("annotated pods", scrape::pods::run(sinks, Arc::clone(&pods), events)));
+    }
+
+    let routes = Routes {
+        node: node.clone(),
+        logs,
+        alerts: alerts.clone(),
+        pages,
+        collectors,
+        meter,
+        history: Arc::clone(&history),
+    };
+    serve(&flags, client, Arc::new(routes), &mut tasks, &shutdown).await?;
+    match &controller {
+        Some(client) => task::lasting("leader", lead(client, &leads, &shutdown, alerts.as_ref())).await,
+        None => shutdown.wait().await,
+    }
+    tasks.shutdown().await;
+    history.close();
+    remote_write.close();
+    logging.await?
+}
+
+fn read_settings(path: &Path) -> std::io::Result<Settings> {
+    std::fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).map_err(with_path(path))
+}
+
+fn open_history(directory: &Path, settings: &Settings) -> std::io::Result<Db> {
+    if settings.history.is_none() {
+        remove_directory(directory)?;
+    }
+    Ok(Db::open(settings.history.map(|retention| (directory, retention))))
+}
+
+fn open_alerts(flags: &Flags, settings: &Settings, history: &Arc<Db>) -> Result<Option<Arc<Alerts>>, daemon::Failure> {
+    let directory = flags.data_dir.join("alerts");
+    let Some(own) = &settings.alerts else { return Ok(remove_directory(&directory).map(|()| None)?) };
+    Ok(Some(Arc::new(Alerts::new(&flags.node_name, directory, Arc::clone(history), own, &settings.external_labels)?)))
+}
+
+fn feed_victoria_metrics(
+    flags: &Flags,
+    settings: &Settings,
+    client: &Client,
+    remote_write: &Arc<RemoteWrite>,
+    tasks: &mut JoinSet<()>,
+) -> Outcome {
+    use victoria_metrics::writers::{credentials, follow};
+    let file = flags.data_dir.join("victoria-metrics");
+    if !settings.victoria_metrics {
+        return Ok(daemon::fs::remove_if_exists(&file)?);
+    }
+    let tls = credentials(&flags.kubeconfig, &flags.client_ca_file)?;
+    tasks.spawn(task::lasting("control planes", follow(client.clone(), tls, file, Arc::clone(remote_write))));
+    Ok(())
+}
+
+/// Lists the pages that this process makes.
+fn collectors(alerts: Option<Arc<Alerts>>, logs: Arc<Logs>, sinks: Arc<Sinks>) -> Vec<Collector> {
+    let own = move || {
+        let mut page = Page::default();
+        sinks.history.metrics(&mut page);
+        sinks.remote_write.metrics(&mut page);
+        alerts.iter().for_each(|alerts| alerts.metrics(&mut page));
+        logs.metrics(&mut page);
+        client::metrics::finish(page)
+    };
+    vec![(job::NODE, Arc::new(node_exporter::page)), (job::TELEMETRY, Arc::new(own))]
+}
+
+async fn serve(
+    flags: &Flags,
+    client: Client,
+    routes: Arc<Routes>,
+    tasks: &mut JoinSet<()>,
+    shutdown: &Shutdown,
+) -> Outcome {
+    let certificate = tls::key_pair(&flags.tls_cert_file, &flags.tls_private_key_file)?;
+    let tls = SecureServing::new(certificate, [Some(flags.client_ca_file.as_path())], &ServerOptions::default())?;
+    let address = SocketAddr::new(flags.bind_address, telemetry_api::PORT);
+    let listener = TcpListener::bind(address).await.map_err(|error| format!("{address}: {error}"))?;
+    let port = server::serve_port(listener, tls, client, Arc::clone(&routes), shutdown.clone());
+    tasks.spawn(task::lasting("port", port));
+    let socket = server::bind_socket(telemetry_api::SOCKET.as_ref())?;
+    tasks.spawn(task::lasting("socket", server::serve_socket(socket, routes)));
+    Ok(())
+}
+
+/// Does the work of the whole cluster whenever this process is elected, until `shutdown`.
+async fn lead(client: &Client, leads: &AtomicBool, shutdown: &Shutdown, alerts: Option<&Arc<Alerts>>) {
+    let identity = client::leader::identity(NAME);
+    loop {
+        let held = tokio::select! {
+            () = shutdown.wait() => return,
+            held = client::leader::acquire(client, NAMESPACE, NAME, &identity) => held,
+        };
+        leads.store(true, Ordering::Relaxed);
+        tokio::select! {
+            () = shutdown.wait() => {}
+            () = held.lost() => tracing::warn!("leader election lost"),
+            () = alerts::lead(alerts, client) => {}
+        }
+        leads.store(false, Ordering::Relaxed);
+        held.release().await;
+    }
+}
+
+async fn clean_up(directory: &Path, controller: Option<&Client>) -> Outcome {
+    remove_directory(directory)?;
+    daemon::fs::remove_if_exists(telemetry_api::SOCKET.as_ref())?;
+    let Some(client) = controller else { return Ok(()) };
+    for resource in [client::resource::LEASES, client::resource::CONFIGMAPS] {
+        match client.delete(resource, Some(NAMESPACE), NAME, &DeleteParams::default()).await {
+            Err(error) if !error.is_not_found() => return Err(error.into()),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+fn remove_directory(directory: &Path) -> std::io::Result<()> {
+    match std::fs::remove_dir_all(directory) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(with_path(directory)(error)),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,114 @@
+//! A stream that this service writes itself. The kernel's log is no file, and the services' files cannot be linked on
+//! XFS, where they belong to another quota project.
+//!
+//! Each line's tags say how far its source had been read. So copying resumes exactly where the journal ends, whatever
+//! a crash has left of it.
+
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::sync::Arc;
+use std::time::Instant;
+
+use daemon::fs::with_path;
+
+use crate::logs::cri::{Entry, Position};
+use crate::logs::reader::{Reader, line_start};
+use crate::logs::store::{Origin, Released, Segment, Store, Stream};
+use crate::logs::time::Calendar;
+
+const SEGMENT_BYTES: u64 = 1 << 20;
+/// With its tags, a line fits into a reader's window.
+pub const MAX_LINE: usize = 200 << 10;
+
+/// A place in a source: an inode and an offset, or a boot and a sequence number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Mark(pub u64, pub u64);
+
+#[derive(Default)]
+pub struct Lines {
+    pub bytes: Vec<u8>,
+    calendar: Calendar,
+}
+
+impl Lines {
+    pub fn push(&mut self, time: i64, severity: u8, Mark(source, place): Mark, text: &[u8]) {
+        self.calendar.write(time, 9, &mut self.bytes);
+        let _ = write!(self.bytes, " stdout F:{severity}:{source:x}:{place:x} ");
+        self.bytes.extend_from_slice(text);
+        self.bytes.push(b'\n');
+    }
+}
+
+pub struct Journal {
+    stream: Arc<Stream>,
+    /// The segment that is written, with its size. Each start begins a new one, as the last may end in a torn line.
+    open: Option<(File, u64)>,
+}
+
+impl Journal {
+    /// Returns the journal, and the mark and text of its last line.
+    pub fn open(store: &Store, name: &str) -> (Self, Option<(Mark, Vec<u8>)>) {
+        let journal = Journal { stream: store.stream(&Origin::Service(name.into())), open: None };
+        let segments = journal.stream.segments();
+        let last = segments.iter().rev().find_map(|segment| Some((segment.id, journal.last_line(segment)?)));
+        journal.release_before(last.as_ref().map_or(u64::MAX, |(id, _)| *id));
+        (journal, last.map(|(_, line)| line))
+    }
+
+    fn last_line(&self, segment: &Segment) -> Option<(Mark, Vec<u8>)> {
+        let size = self.stream.size(segment);
+        let file = File::open(self.stream.path(segment.id)).ok()?;
+        let mut position = Position::at(segment.id, line_start(&file, size.saturating_sub(2 * MAX_LINE as u64)).ok()?);
+        let mut last = None;
+        let mut take = |entry: &Entry<'_>| {
+            let mut numbers = str::from_utf8(entry.tags).unwrap_or_default().split(':').skip(2);
+            let mut number = || u64::from_str_radix(numbers.next()?, 16).ok();
+            if let (Some(source), Some(place)) = (number(), number()) {
+                last = Some((Mark(source, place), entry.text.to_vec()));
+            }
+            true
+        };
+        let end = Position::at(segment.id, size);
+        Reader::new(false, usize::MAX).read(&self.stream, &mut position, end, &mut take).ok()?;
+        last
+    }
+
+    /// The segment with the last mark is never released, so it is never evicted.
+    fn release_before(&self, id: u64) {
+        for segment in self.stream.segments().iter().filter(|segment| segment.id < id && segment.released.is_none()) {
+            let released = self.stream.path(segment.id).metadata().ok().map(|metadata| Released::of(&metadata));
+            self.stream.update(segment.id, |segment| segment.released = released);
+        }
+    }
+
+    /// Appends all of the lines or none.
+    pub fn append(&mut self, store: &Store, lines: &Lines) -> io::Result<()> {
+        if lines.bytes.is_empty() {
+            return Ok(());
+        }
+        let (file, size) = match self.open.take().filter(|(_, size)| *size < SEGMENT_BYTES) {
+            Some(open) => open,
+            None => (self.create(store).map_err(with_path(&self.stream.directory()))?, 0),
+        };
+        let (file, size) = self.open.insert((file, size));
+        if let Err(error) = file.write_all_at(&lines.bytes, *size) {
+            let _ = file.set_len(*size);
+            return Err(with_path(&self.stream.directory())(error));
+        }
+        let is_first = *size == 0;
+        *size += lines.bytes.len() as u64;
+        if is_first {
+            self.release_before(self.stream.end().segment);
+        }
+        self.stream.version.raise();
+        Ok(())
+    }
+
+    fn create(&self, store: &Store) -> io::Result<File> {
+        let id = store.prepare_segment(&self.stream)?;
+        let file = File::options().write(true).create_new(true).mode(0o600).open(self.stream.path(id))?;
+        self.stream.segments.lock().push(Segment { id, inode: 0, start: 0, settles: Instant::now(), released: None });
+        Ok(file)
+    }
+}

@@ -1,0 +1,142 @@
+//! Copies the kernel's ring buffer into its journal.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::OpenOptionsExt as _;
+
+use nix::errno::Errno;
+use nix::unistd::{Whence, lseek, read};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+
+use super::journal::{Journal, Lines, Mark};
+use crate::logs::store::{KERNEL, Store};
+use crate::logs::time;
+
+const ROUND_BYTES: usize = 256 << 10;
+
+pub struct Kernel {
+    device: AsyncFd<OwnedFd>,
+    journal: Journal,
+    boot: u64,
+    /// The sequence number of the first record that the journal lacks.
+    next: u64,
+    is_behind: bool,
+}
+
+impl Kernel {
+    pub fn open(store: &Store) -> io::Result<Self> {
+        let device = File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open("/dev/kmsg")?;
+        let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
+        let boot = id.chars().filter_map(|digit| digit.to_digit(16)).fold(0, |sum, digit| sum << 4 | u64::from(digit));
+        Self::new(store, device.into(), boot)
+    }
+
+    fn new(store: &Store, device: OwnedFd, boot: u64) -> io::Result<Self> {
+        let (journal, last) = Journal::open(store, KERNEL);
+        let next = last.filter(|(mark, _)| mark.0 == boot).map_or(0, |(mark, _)| mark.1);
+        Ok(Kernel { device: daemon::fs::register(device, Interest::READABLE)?, journal, boot, next, is_behind: true })
+    }
+
+    pub fn is_behind(&self) -> bool {
+        self.is_behind
+    }
+
+    pub async fn readable(&mut self) -> Option<()> {
+        self.device.readable().await.ok()?.clear_ready();
+        Some(())
+    }
+
+    pub fn copy(&mut self, store: &Store) -> io::Result<()> {
+        // Anew each time, since the clock may have been set.
+        let booted = time::now() - linux::clock::since_boot().as_nanos() as i64;
+        let (mut lines, mut next, mut missed) = (Lines::default(), self.next, 0);
+        let mut buffer = [0; 8192];
+        self.is_behind = true;
+        while lines.bytes.len() < ROUND_BYTES && self.is_behind {
+            match read(self.device.get_ref(), &mut buffer) {
+                Ok(0) | Err(Errno::EAGAIN) => self.is_behind = false,
+                // The next read gives the oldest record that is left.
+                Err(Errno::EPIPE) => {}
+                Err(errno) => return Err(errno.into()),
+                Ok(length) => {
+                    let record = Record::parse(&String::from_utf8_lossy(&buffer[..length]));
+                    let Some(record) = record.filter(|record| record.sequence >= next) else { continue };
+                    missed += record.sequence - next;
+                    next = record.sequence + 1;
+                    let time = booted + record.micros * 1000;
+                    lines.push(time, record.severity, Mark(self.boot, next), record.text.as_bytes());
+                }
+            }
+        }
+        self.journal.append(store, &lines).inspect_err(|_| {
+            self.is_behind = true;
+            let _ = lseek(self.device.get_ref(), 0, Whence::SeekSet);
+        })?;
+        self.next = next;
+        if missed > 0 {
+            tracing::warn!("logs: {missed} lines of the kernel were overwritten before they could be copied");
+        }
+        Ok(())
+    }
+}
+
+struct Record {
+    severity: u8,
+    sequence: u64,
+    micros: i64,
+    text: String,
+}
+
+impl Record {
+    /// Reads `6,339,5140900,-;text\n SUBSYSTEM=…`, whose text becomes `[    5.140900] text`.
+    fn parse(record: &str) -> Option<Self> {
+        let (head, text) = record.split_once(';')?;
+        let mut fields = head.split(',');
+        let severity = (fields.next()?.parse::<u32>().ok()? % 8) as u8;
+        let (sequence, micros) = (fields.next()?.parse().ok()?, fields.next()?.parse::<i64>().ok()?);
+        // A URL on the kernel's command line may serve the configuration's keys.
+        let redact =
+            |word: &str| word.split_once("://").map_or(word.into(), |(scheme, _)| format!("{scheme}://REDACTED"));
+        let words: Vec<String> = text.lines().next().unwrap_or_default().split(' ').map(redact).collect();
+        let text = format!("[{:>5}.{:06}] {}", micros / 1_000_000, micros % 1_000_000, words.join(" "));
+        Some(Record { severity, sequence, micros, text })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixDatagram;
+
+    use super::*;
+    use crate::logs::cri::Position;
+    use crate::logs::reader::Reader;
+
+    #[tokio::test]
+    async fn each_record_of_each_boot_is_copied_once() {
+        let directory = tempfile::tempdir().unwrap();
+        let records = ["6,0,5140900,-;config=https://h/key quiet\n SUBSYSTEM=x\n", "27,1,6000000,-;two\n"];
+        let mut lines = Vec::new();
+        for (boot, count) in [(1, 1), (1, 2), (2, 1)] {
+            let store = Store::open(directory.path()).unwrap();
+            let (ring, device) = UnixDatagram::pair().unwrap();
+            device.set_nonblocking(true).unwrap();
+            records[..count].iter().for_each(|record| assert!(ring.send(record.as_bytes()).is_ok()));
+            Kernel::new(&store, device.into(), boot).unwrap().copy(&store).unwrap();
+            lines.clear();
+            let read = Reader::new(false, usize::MAX).read(
+                &store.streams()[0],
+                &mut Position::default(),
+                Position::MAX,
+                &mut |entry| {
+                    lines.push(format!("{} {}", entry.severity().unwrap(), entry.text.escape_ascii()));
+                    true
+                },
+            );
+            read.unwrap();
+        }
+        let first = "6 [    5.140900] config=https://REDACTED quiet";
+        assert_eq!(lines, [first, "3 [    6.000000] two", first]);
+    }
+}

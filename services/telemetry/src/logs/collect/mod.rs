@@ -1,0 +1,169 @@
+//! The one task that changes the store: it links the files of pods, copies the other logs, and evicts.
+
+mod journal;
+mod kernel;
+mod links;
+mod retention;
+mod services;
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::fs::{Events, Watcher};
+use daemon::task;
+use telemetry_api::settings::{LogSource, Retention};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use self::kernel::Kernel;
+use self::links::Links;
+use self::services::ServiceLog;
+use super::notice::Notice;
+use super::shipping::Destination;
+use super::store::{AUDIT, Origin, Store};
+use crate::pods::Pods;
+
+/// The pause after each round, in which events add up to a batch.
+const PAUSE: Duration = Duration::from_millis(100);
+/// How often ages and the disk's free space are looked at, and failures are tried again.
+const SWEEP: Duration = Duration::from_secs(10);
+
+/// Where others write their logs.
+#[derive(Debug, Clone)]
+pub struct Inputs {
+    pub pods: PathBuf,
+    pub services: PathBuf,
+    pub has_kernel: bool,
+}
+
+impl Inputs {
+    pub fn of_machine() -> Self {
+        // A shared kernel's log is that of the host.
+        let has_kernel = !std::env::var("CORTEN_DRIVER").is_ok_and(|driver| driver == "namespace");
+        Inputs { pods: "/var/log/pods".into(), services: "/var/log/services".into(), has_kernel }
+    }
+}
+
+pub struct Collector {
+    store: Arc<Store>,
+    pods: Arc<Pods>,
+    retention: Option<Retention>,
+    destinations: Vec<Arc<Destination>>,
+    directories: Watcher,
+    links: Links,
+    services: Vec<ServiceLog>,
+    kernel: Option<Kernel>,
+    notice: Notice,
+    /// Whether the last round has failed in part.
+    has_failed: bool,
+}
+
+/// What a round does besides copying.
+#[derive(Clone, Copy, Default)]
+struct Round {
+    scans: bool,
+    describes: bool,
+    sweeps: bool,
+}
+
+impl Collector {
+    pub fn new(
+        store: &Arc<Store>,
+        inputs: &Inputs,
+        pods: Arc<Pods>,
+        retention: Option<Retention>,
+        destinations: &[Arc<Destination>],
+    ) -> io::Result<Self> {
+        let watch = |path| daemon::fs::with_path(path);
+        let directories = Watcher::new(&inputs.pods, Events::Entries).map_err(watch(&inputs.pods))?;
+        directories.add(&inputs.services).map_err(watch(&inputs.services))?;
+        let mut names: Vec<_> = node_services::SERVICES.iter().map(|service| service.name).collect();
+        // The API server keeps its audit log itself, so the copy is only a backlog.
+        if destinations.iter().any(|destination| destination.takes(LogSource::Audit)) {
+            names.push(AUDIT);
+        } else {
+            store.remove(&store.stream(&Origin::Service(AUDIT.into())));
+        }
+        let services = names.into_iter().map(|name| ServiceLog::new(store, &inputs.services, name)).collect();
+        let kernel = inputs.has_kernel.then(|| Kernel::open(store)).transpose();
+        let kernel = kernel.inspect_err(|error| tracing::warn!("logs: the kernel's log is left out: {error}"));
+        Ok(Collector {
+            store: Arc::clone(store),
+            pods,
+            retention,
+            destinations: destinations.to_vec(),
+            directories,
+            links: Links::new(inputs.pods.clone()),
+            services,
+            kernel: kernel.unwrap_or_default(),
+            notice: Notice::default(),
+            has_failed: false,
+        })
+    }
+
+    /// Takes in what is there now, so that the first query sees it.
+    pub async fn start(self) -> io::Result<Self> {
+        self.work(Round { scans: true, ..Round::default() }).await
+    }
+
+    pub async fn run(mut self) -> io::Result<()> {
+        let mut pods = self.pods.changes();
+        pods.mark_changed();
+        let mut next_sweep = Instant::now();
+        loop {
+            let mut round = Round::default();
+            let is_behind = !self.has_failed
+                && (self.services.iter().any(ServiceLog::is_behind)
+                    || self.kernel.as_ref().is_some_and(Kernel::is_behind));
+            tokio::select! {
+                // A short-lived pod's file must be linked before anything else is done.
+                biased;
+                changed = self.directories.changed() => { changed?; round.scans = true }
+                Ok(()) = pods.changed() => round.describes = true,
+                written = self.store.writes.next() => written?,
+                Some(()) = async { self.kernel.as_mut()?.readable().await } => {}
+                () = std::future::ready(()), if is_behind => {}
+                () = sleep_until(next_sweep) => round.scans = self.has_failed,
+            }
+            // Busy directories must not keep the writes waiting.
+            futures_util::FutureExt::now_or_never(self.store.writes.next()).transpose()?;
+            round.sweeps = round.scans || next_sweep <= Instant::now();
+            if round.sweeps {
+                next_sweep = Instant::now() + SWEEP;
+            }
+            self = self.work(round).await?;
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn work(mut self, round: Round) -> io::Result<Self> {
+        let work = move || {
+            self.round(round);
+            self
+        };
+        Ok(tokio::task::spawn_blocking(task::isolated(work)).await?)
+    }
+
+    fn round(&mut self, round: Round) {
+        let store = &*self.store;
+        let mut outcomes = Vec::new();
+        if round.scans {
+            outcomes.push(self.links.scan(store, &self.directories));
+        }
+        if round.scans || round.describes {
+            outcomes.push(self.links.describe(store, &self.pods));
+        }
+        outcomes.extend(self.services.iter_mut().map(|service| service.copy(store, round.scans)));
+        outcomes.extend(self.kernel.as_mut().map(|kernel| kernel.copy(store)));
+        if round.sweeps {
+            outcomes.push(retention::sweep(store, self.retention, &self.destinations));
+        }
+        let failure = outcomes.into_iter().find_map(Result::err);
+        self.has_failed = failure.is_some() || (self.has_failed && !round.scans);
+        if let Some(error) = failure {
+            self.notice.warn(format_args!("some lines cannot be kept or shipped for now: {error}"));
+        }
+        store.changes.send_replace(());
+    }
+}

@@ -1,0 +1,188 @@
+//! Bounds the files that only the store has. Age takes what has been shipped; the bound on bytes takes from whoever
+//! has most, shipped or not.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
+
+use daemon::fs::{remove_if_exists, with_path};
+use nix::fcntl::{FallocateFlags, fallocate};
+use nix::sys::statvfs::statvfs;
+use telemetry_api::settings::{LogSource, Retention};
+
+use crate::logs::cri::Position;
+use crate::logs::reader::line_start;
+use crate::logs::shipping::Destination;
+use crate::logs::store::{Segment, Store, Stream};
+use crate::logs::time;
+
+/// Each stream is charged at least this share of the bound, which limits their number and so the index's memory.
+const MAX_STREAMS: u64 = 2000;
+/// The blocks of a stream's directories, description and file.
+const LEAST_CHARGE: u64 = 16 << 10;
+/// By default the kubelet begins to remove images, and then to evict pods, with this much of the disk left.
+const PRESSURE_PERCENT: u64 = 15;
+/// The room that is left above that, for what is written between two sweeps.
+const MARGIN: u64 = 256 << 20;
+/// What is kept even on a full disk, where the last lines of evicted pods are wanted most.
+const LEAST_BOUND: u64 = 16 << 20;
+
+pub fn sweep(store: &Store, retention: Option<Retention>, destinations: &[Arc<Destination>]) -> io::Result<()> {
+    let mut streams = store.streams();
+    let now = time::now();
+    for stream in &streams {
+        let kept = retention.filter(|_| stream.origin.source() != LogSource::Audit);
+        for segment in stream.segments() {
+            let Some(released) = segment.released else { continue };
+            let end = Position::at(segment.id, released.size);
+            let is_wanted = kept.is_some_and(|kept| !is_expired(released.time, now, kept.seconds));
+            let is_backlog = || destinations.iter().any(|destination| destination.lacks(stream, end));
+            if released.size == 0 || !(is_wanted || is_backlog()) {
+                remove(stream, &segment)?;
+            }
+        }
+    }
+    let holdings: Vec<_> = streams.iter().filter_map(|stream| Some((stream, Holding::of(stream)?))).collect();
+    let (holders, holdings): (Vec<_>, Vec<_>) = holdings.into_iter().unzip();
+    if let Some(first) = holders.first() {
+        let disk = statvfs(&first.directory())?;
+        let bytes = |blocks| blocks * disk.fragment_size();
+        let held = holdings.iter().map(|holding| holding.bytes).sum();
+        let most = retention.unwrap_or(Retention::LOGS).bytes;
+        let bound = bound(most, held, bytes(disk.blocks_available()), bytes(disk.blocks()));
+        for ((stream, holding), keep) in holders.iter().zip(&holdings).zip(share(&holdings, bound)) {
+            evict(stream, holding.bytes - keep, destinations)?;
+        }
+    }
+    streams.retain(|stream| stream.origin.source() == LogSource::Pods && stream.segments.lock().is_empty());
+    streams.iter().for_each(|stream| store.remove(stream));
+    Ok(())
+}
+
+fn is_expired(released: i64, now: i64, seconds: u64) -> bool {
+    u64::try_from((now - released) / time::SECOND).is_ok_and(|age| age >= seconds)
+}
+
+/// Returns the bytes that may be kept, given those that are `held` now and the `free` ones of a disk of `total`.
+fn bound(most: u64, held: u64, free: u64, total: u64) -> u64 {
+    (held + free).saturating_sub(total / 100 * PRESSURE_PERCENT + MARGIN).max(LEAST_BOUND).min(most)
+}
+
+/// The released segments of a stream.
+struct Holding<'a> {
+    tenant: &'a str,
+    bytes: u64,
+    time: i64,
+}
+
+impl<'a> Holding<'a> {
+    fn of(stream: &'a Stream) -> Option<Self> {
+        let segments = stream.segments.lock();
+        let time = segments.iter().filter_map(|segment| Some(segment.released?.time)).max()?;
+        Some(Holding { tenant: stream.origin.tenant(), bytes: segments.iter().map(Segment::held).sum(), time })
+    }
+}
+
+/// Returns the bytes that each holding keeps. The largest tenant gives way, in it the largest stream, and of small
+/// streams the oldest.
+fn share(holdings: &[Holding<'_>], bound: u64) -> Vec<u64> {
+    let least = (bound / MAX_STREAMS).max(LEAST_CHARGE);
+    let charge = |bytes: u64| if bytes == 0 { 0 } else { bytes.max(least) };
+    let mut kept: Vec<_> = holdings.iter().map(|holding| holding.bytes).collect();
+    let mut tenants = BTreeMap::<_, u64>::new();
+    holdings.iter().for_each(|holding| *tenants.entry(holding.tenant).or_default() += charge(holding.bytes));
+    while let Some(excess) = tenants.values().sum::<u64>().checked_sub(bound).filter(|excess| *excess > 0) {
+        let Some((tenant, total)) = tenants.iter_mut().max_by_key(|(_, total)| **total) else { break };
+        let own = (0..holdings.len()).filter(|index| holdings[*index].tenant == *tenant);
+        let Some(index) = own.max_by_key(|index| (charge(kept[*index]), Reverse(holdings[*index].time))) else { break };
+        let bytes = kept[index];
+        // In steps, as another may be the largest after each.
+        kept[index] = if bytes <= least { 0 } else { (bytes - excess.min(bytes / 8)).max(least) };
+        *total -= charge(bytes) - charge(kept[index]);
+    }
+    kept
+}
+
+/// Gives up so many of the stream's oldest released bytes.
+fn evict(stream: &Stream, mut bytes: u64, destinations: &[Arc<Destination>]) -> io::Result<()> {
+    for segment in stream.segments().iter().filter(|segment| segment.released.is_some()) {
+        if bytes == 0 {
+            break;
+        }
+        let trimmed = (bytes < segment.held()).then(|| trim(stream, segment, segment.start + bytes).ok()).flatten();
+        let end = match trimmed {
+            Some(start) => start,
+            None => remove(stream, segment).map(|()| segment.start + segment.held())?,
+        };
+        destinations.iter().for_each(|destination| destination.lose(stream, segment.id, segment.start..end));
+        bytes = bytes.saturating_sub(end - segment.start);
+    }
+    Ok(())
+}
+
+/// Frees the lines before `offset` and returns the new start. A hole leaves all positions in the file valid.
+fn trim(stream: &Stream, segment: &Segment, offset: u64) -> io::Result<u64> {
+    let file = File::options().read(true).write(true).open(stream.path(segment.id))?;
+    let (start, metadata) = (line_start(&file, offset)?, file.metadata()?);
+    if start >= metadata.len() {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    stream.update(segment.id, |segment| segment.start = start);
+    fallocate(&file, FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, start as i64)?;
+    // Queries pass over files by this time.
+    file.set_modified(metadata.modified()?)?;
+    Ok(start)
+}
+
+fn remove(stream: &Stream, segment: &Segment) -> io::Result<()> {
+    let path = stream.path(segment.id);
+    remove_if_exists(&path).map_err(with_path(&path))?;
+    stream.segments.lock().retain(|known| known.id != segment.id);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn the_loudest_gives_way_first() {
+        for (what, holdings, bound, want) in [
+            ("room", &[("a", 40), ("b", 60)][..], 100, &[40, 60][..]),
+            ("a loud pod", &[("a", 10), ("a", 900), ("b", 20)], 100, &[10, 70, 20]),
+            ("a loud namespace", &[("a", 30), ("a", 30), ("a", 30), ("b", 40)], 100, &[20, 20, 20, 40]),
+            ("two loud namespaces", &[("a", 500), ("b", 900)], 100, &[50, 50]),
+        ] {
+            let holding = |(tenant, size): &(&'static str, u64)| Holding { tenant, bytes: size * MIB, time: 0 };
+            let kept = share(&holdings.iter().map(holding).collect::<Vec<_>>(), bound * MIB);
+            assert!(kept.iter().sum::<u64>() <= bound * MIB, "{what}");
+            let is_near = |(kept, want): (&u64, &u64)| kept.abs_diff(want * MIB) <= want * MIB / 8;
+            assert!(kept.iter().zip(want).all(is_near), "{what}: {kept:?}");
+        }
+    }
+
+    #[test]
+    fn many_small_pods_evict_their_own_oldest() {
+        let mut holdings = vec![Holding { tenant: "quiet", bytes: 10, time: 0 }];
+        holdings.extend((1..=2100).map(|time| Holding { tenant: "jobs", bytes: 10, time }));
+        let kept = share(&holdings, 2000 * MIB);
+        assert_eq!((kept[0], kept[1], kept[101], kept[102], kept[2100]), (10, 0, 0, 10, 10));
+    }
+
+    #[test]
+    fn kept_files_give_way_before_the_disk_is_under_pressure() {
+        for (held, free, want) in [(0, 9000, 512), (512, 1500, 256), (300, 1756, 300), (512, 100, 16)] {
+            assert_eq!(bound(512 * MIB, held * MIB, free * MIB, 10_000 * MIB), want * MIB, "{held} {free}");
+        }
+    }
+
+    #[test]
+    fn a_clock_that_is_set_back_expires_nothing() {
+        let expired = |now| is_expired(100 * time::SECOND, now * time::SECOND, 60);
+        assert_eq!([0, 159, 160].map(expired), [false, false, true]);
+    }
+}

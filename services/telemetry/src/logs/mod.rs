@@ -1,0 +1,83 @@
+//! The logs of this node's pods, services and kernel: kept beyond their files, queried and shipped.
+//!
+//! [`collect`] fills and bounds the [`store`], in which all lines have the [`cri`] format. Queries and destinations
+//! are nothing but positions in it, so the same files are the retention and every backlog.
+
+mod collect;
+mod cri;
+mod notice;
+mod query;
+mod reader;
+mod shipping;
+mod store;
+#[cfg(test)]
+mod tests;
+mod time;
+mod writes;
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use daemon::metrics::{Kind, Page};
+use daemon::{Outcome, Shutdown};
+use futures_util::Stream;
+use futures_util::future::join_all;
+use telemetry_api::Settings;
+use telemetry_api::logs::Query;
+
+use self::collect::Collector;
+pub use self::collect::Inputs;
+use self::query::Queries;
+pub use self::query::QueryError;
+use self::shipping::{Destination, Shipper};
+use self::store::{Segment, Store};
+use crate::pods::Pods;
+
+#[derive(Debug)]
+pub struct Logs {
+    store: Arc<Store>,
+    queries: Queries,
+    destinations: Vec<Arc<Destination>>,
+}
+
+impl Logs {
+    /// Opens the store in `directory`. The future does all the work, and ends once the cursors are saved at shutdown.
+    pub async fn start(
+        directory: &Path,
+        inputs: &Inputs,
+        node: &str,
+        settings: &Settings,
+        pods: Arc<Pods>,
+        shutdown: Shutdown,
+    ) -> io::Result<(Self, impl Future<Output = Outcome> + Send + use<>)> {
+        let store = Arc::new(Store::open(directory)?);
+        let destinations = Destination::open_all(&store, &directory.join("cursors"), &settings.log_destinations);
+        let destinations: Vec<_> = destinations.into_iter().map(Arc::new).collect();
+        let shipper = |destination| Shipper::new(&store, destination, node, &settings.external_labels);
+        let shippers = destinations.iter().map(shipper).collect::<Result<Vec<_>, _>>().map_err(io::Error::other)?;
+        let collector = Collector::new(&store, inputs, pods, settings.logs, &destinations)?.start().await?;
+        let work = async move {
+            let shipping = join_all(shippers.into_iter().map(|shipper| shipper.run(shutdown.clone())));
+            tokio::select! {
+                failed = collector.run() => Ok(failed?),
+                _ = async { tokio::join!(shipping, shutdown.wait()) } => Ok(()),
+            }
+        };
+        let queries = Queries::new(Arc::clone(&store), node.to_owned());
+        Ok((Logs { store, queries, destinations }, work))
+    }
+
+    /// Streams the matching lines in JSON, oldest first.
+    pub fn query(&self, query: Query) -> Result<impl Stream<Item = Bytes> + Send + use<>, QueryError> {
+        self.queries.start(query)
+    }
+
+    pub fn metrics(&self, page: &mut Page) {
+        let held = |stream: &Arc<store::Stream>| stream.segments.lock().iter().map(Segment::held).sum::<u64>();
+        let kept: u64 = self.store.streams().iter().map(held).sum();
+        page.single("telemetry_log_kept_bytes", Kind::Gauge, "Bytes of log that count against its bound.", kept);
+        shipping::metrics(&self.destinations, &self.store, page);
+    }
+}

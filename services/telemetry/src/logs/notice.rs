@@ -1,0 +1,22 @@
+//! Warnings that could repeat without end. Each is itself a line to keep and to ship.
+
+use std::fmt::Arguments;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+const INTERVAL: Duration = Duration::from_secs(600);
+
+/// One kind of warning.
+#[derive(Debug, Default)]
+pub struct Notice(Mutex<Option<Instant>>);
+
+impl Notice {
+    pub fn warn(&self, text: Arguments<'_>) {
+        let mut last = self.0.lock();
+        if last.is_none_or(|last| last.elapsed() > INTERVAL) {
+            *last = Some(Instant::now());
+            tracing::warn!("logs: {text}");
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! Merges the streams that a query selects in the order of time. Of each stream it holds only a position and the time
+//! of its next line. A round goes up to the ends that the streams had when it began; following is a series of rounds.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use apimachinery::selector::LabelSelector;
+use jiff::Timestamp;
+use memchr::memmem::Finder;
+use telemetry_api::logs::{Line, Pods, Query, Source};
+
+use super::tail::Tail;
+use crate::logs::cri::{Entry, Position};
+use crate::logs::reader::{Progress, Reader};
+use crate::logs::store::{AUDIT, Origin, Store, Stream};
+use crate::logs::time;
+
+/// What a step reads and writes at most, give or take a line.
+const STEP_READS: usize = 2 << 20;
+const STEP_WRITES: usize = 64 << 10;
+
+pub struct Merge {
+    store: Arc<Store>,
+    node: String,
+    query: Query,
+    selector: Option<LabelSelector>,
+    contains: Option<Finder<'static>>,
+    generation: u64,
+    inputs: BTreeMap<u64, Input>,
+    /// The inputs of this round, each with a time that its next line does not precede.
+    heap: BinaryHeap<Reverse<(i64, u64)>>,
+    /// Whether the inputs of the first round have been chosen.
+    has_begun: bool,
+    /// The inputs whose last lines are still to be found.
+    tails: Vec<(u64, Tail)>,
+    /// The lines that the tails have together beyond those that are wanted.
+    surplus: i64,
+}
+
+struct Input {
+    stream: Arc<Stream>,
+    position: Position,
+    end: Position,
+    /// The version that this round reads to its end, unless it has to be looked at again soon.
+    version: Option<u64>,
+}
+
+impl Merge {
+    pub fn new(store: Arc<Store>, node: String, query: Query, selector: Option<LabelSelector>) -> Self {
+        let contains = query.contains.as_ref().map(|text| Finder::new(text).into_owned());
+        let surplus = -query.tail.map_or(0, |lines| i64::try_from(lines).unwrap_or(i64::MAX));
+        let (generation, inputs, heap, has_begun, tails) = Default::default();
+        Merge { store, node, query, selector, contains, generation, inputs, heap, has_begun, tails, surplus }
+    }
+
+    /// Appends some more lines in JSON.
+    pub fn step(&mut self, out: &mut Vec<u8>) -> Progress {
+        if self.heap.is_empty() {
+            self.begin_round();
+        }
+        let mut reader = Reader::new(self.query.follow, STEP_READS);
+        let (since, until) = (self.query.since.unwrap_or(i64::MIN), self.query.until.unwrap_or(i64::MAX));
+        let matches = |entry: &Entry<'_>| {
+            (since..=until).contains(&entry.time)
+                && self.contains.as_ref().is_none_or(|text| text.find(entry.text).is_some())
+        };
+        while let Some((id, tail)) = self.tails.last_mut() {
+            let Some(input) = self.inputs.get_mut(id) else { break };
+            let Some((start, lines)) = tail.search(&mut reader, &input.stream, &matches) else { return Progress::More };
+            (input.position, self.surplus) = (start, self.surplus + lines as i64);
+            self.tails.pop();
+        }
+        while !reader.is_spent() && out.len() < STEP_WRITES {
+            let Some(Reverse((mut time, id))) = self.heap.pop() else { break };
+            let Some(input) = self.inputs.get_mut(&id) else { continue };
+            let others = self.heap.peek().map_or(i64::MAX, |Reverse((time, _))| *time);
+            let origin = &input.stream.origin;
+            let read = reader.read(&input.stream, &mut input.position, input.end, &mut |entry| {
+                if !matches(entry) {
+                    return true;
+                }
+                time = entry.time;
+                let is_due = time <= others && out.len() < STEP_WRITES;
+                match is_due {
+                    true if self.surplus > 0 => self.surplus -= 1,
+                    true => write(&self.node, origin, entry, out),
+                    false => {}
+                }
+                is_due
+            });
+            match read {
+                Ok(Progress::More) => self.heap.push(Reverse((time, id))),
+                Ok(Progress::Soon) => input.version = None,
+                Ok(Progress::Done) => {}
+                Err(error) => {
+                    tracing::warn!("logs: a query leaves out {}: {error}", input.stream.directory().display());
+                    self.inputs.remove(&id);
+                }
+            }
+        }
+        if !self.heap.is_empty() {
+            return Progress::More;
+        }
+        // Lines that were evicted after they were counted must not be made up for with new ones.
+        self.surplus = 0;
+        if self.inputs.values().all(|input| input.version.is_some()) { Progress::Done } else { Progress::Soon }
+    }
+
+    fn begin_round(&mut self) {
+        let known = self.generation;
+        if let Some(streams) = self.store.streams_since(&mut self.generation) {
+            let present: HashSet<_> = streams.iter().map(|stream| stream.id).collect();
+            self.inputs.retain(|id, _| present.contains(id));
+            for stream in streams.into_iter().filter(|stream| stream.described.load(Ordering::SeqCst) > known) {
+                if !self.inputs.contains_key(&stream.id) && self.selects(&stream) {
+                    let position = self.query.since.map(|since| first_after(&stream, since)).unwrap_or_default();
+                    self.inputs.insert(stream.id, Input { stream, position, end: position, version: None });
+                }
+            }
+        }
+        for (id, input) in &mut self.inputs {
+            let version = Some(input.stream.version.get());
+            if input.version != version {
+                input.version = version.filter(|_| !self.query.follow || self.store.watch(&input.stream));
+                input.end = input.stream.end();
+                self.heap.push(Reverse((i64::MIN, *id)));
+            }
+        }
+        if let Some(lines) = self.query.tail.filter(|_| !self.has_begun) {
+            let tail = |(id, input): (&u64, &Input)| (*id, Tail::new(lines, input.position, input.end));
+            self.tails = self.inputs.iter().map(tail).collect();
+        }
+        self.has_begun = true;
+    }
+
+    fn selects(&self, stream: &Stream) -> bool {
+        let (namespace, pod, container) = match &*stream.origin {
+            // The audit log may hold Secrets, and the machine API gives it to administrators only.
+            Origin::Service(name) => {
+                return name != AUDIT && self.query.services.iter().any(|wanted| wanted == name || wanted == "*");
+            }
+            Origin::Container { namespace, pod, container, .. } => (namespace, pod, container),
+        };
+        let Some(wanted @ Pods { workload, .. }) = &self.query.pods else { return false };
+        let names = [(&wanted.namespace, namespace), (&wanted.name, pod), (&wanted.container, container)];
+        if !names.iter().all(|(wanted, name)| wanted.as_ref().is_none_or(|wanted| wanted == *name)) {
+            return false;
+        }
+        if workload.is_none() && self.selector.is_none() {
+            return true;
+        }
+        let pod = stream.description();
+        (workload.is_none() || *workload == pod.workload || *workload == pod.owner)
+            && self
+                .selector
+                .as_ref()
+                .is_none_or(|selector| selector.matches_by(|key| Some(pod.labels.get(key)?.as_str())))
+    }
+}
+
+/// Passes over the segments that were last written before `since`.
+fn first_after(stream: &Stream, since: i64) -> Position {
+    let end = stream.end();
+    // A file's time comes from a coarse clock.
+    let is_older = |id| {
+        let written = stream.path(id).metadata().and_then(|metadata| metadata.modified());
+        written.is_ok_and(|written| time::nanos(written) < since.saturating_sub(time::SECOND))
+    };
+    let first = stream.segments().into_iter().find(|segment| !is_older(segment.id));
+    first.map_or(end, |segment| Position::at(segment.id, 0))
+}
+
+fn write(node: &str, origin: &Origin, entry: &Entry<'_>, out: &mut Vec<u8>) {
+    let source = match origin {
+        Origin::Container { namespace, pod, container, .. } => {
+            Source::Container { namespace: namespace.clone(), pod: pod.clone(), container: container.clone() }
+        }
+        Origin::Service(service) => Source::Service { service: service.clone() },
+    };
+    let time = Timestamp::from_nanosecond(entry.time.into()).unwrap_or_default();
+    let line = Line { time, node: node.to_owned(), source, text: String::from_utf8_lossy(entry.text).into_owned() };
+    // Neither a `Line` nor a `Vec` can fail.
+    let _ = serde_json::to_writer(&mut *out, &line);
+    out.push(b'\n');
+}

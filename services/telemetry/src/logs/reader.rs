@@ -1,0 +1,131 @@
+//! Reads the lines of a stream. No file stays open between calls.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::time::Instant;
+
+use super::cri::{self, Beyond, Entry, Position, Stop, Window};
+use super::store::Stream;
+use super::time::{self, Calendar};
+
+/// A merge often takes just one line, so reading starts small.
+const FIRST_WINDOW: usize = 4 << 10;
+const USUAL_WINDOW: usize = 64 << 10;
+/// A longer line is read as several.
+const MAX_WINDOW: usize = 240 << 10;
+/// How long the rest of a line may hold up the lines behind it, in nanoseconds.
+const PATIENCE: u64 = 5_000_000_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Progress {
+    /// A line was declined, or the budget is spent.
+    More,
+    /// There is more in a moment, even if nothing is written.
+    Soon,
+    Done,
+}
+
+#[derive(Debug)]
+pub struct Reader {
+    buffer: Vec<u8>,
+    calendar: Calendar,
+    /// Whether the caller comes back for more, so that what is still being written can wait.
+    is_patient: bool,
+    /// The bytes that may still be read.
+    budget: usize,
+}
+
+impl Reader {
+    pub fn new(is_patient: bool, budget: usize) -> Self {
+        Reader { buffer: Vec::new(), calendar: Calendar::default(), is_patient, budget }
+    }
+
+    pub fn is_spent(&self) -> bool {
+        self.budget == 0
+    }
+
+    /// Offers the lines from `position` up to `end` to `take`, and moves `position` past those that it took.
+    pub fn read(
+        &mut self,
+        stream: &Stream,
+        position: &mut Position,
+        end: Position,
+        take: &mut dyn FnMut(&Entry<'_>) -> bool,
+    ) -> io::Result<Progress> {
+        loop {
+            let (segment, next) = {
+                let segments = stream.segments.lock();
+                let mut ahead = segments.iter().filter(|known| (position.segment..=end.segment).contains(&known.id));
+                (ahead.next().copied(), ahead.next().copied())
+            };
+            let Some(segment) = segment else { return Ok(Progress::Done) };
+            *position = Position::at(segment.id, segment.start).max(*position);
+            let is_followed = next.is_some_and(|next| !self.is_patient || next.settles <= Instant::now());
+            let is_complete = is_followed
+                || segment.released.is_some_and(|released| segment.id < end.segment || released.size <= end.offset);
+            let limit = if segment.id == end.segment { end.offset } else { u64::MAX };
+            let progress = match File::open(stream.path(segment.id)) {
+                Ok(file) => self.read_file(&file, position, limit, is_complete, take)?,
+                // It has just been evicted.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Progress::Done,
+                Err(error) => return Err(error),
+            };
+            match (progress, next) {
+                (Progress::Done, Some(next)) if is_complete => *position = Position::at(next.id, next.start),
+                (Progress::Done, Some(_)) => return Ok(Progress::Soon),
+                _ => return Ok(progress),
+            }
+        }
+    }
+
+    fn read_file(
+        &mut self,
+        file: &File,
+        position: &mut Position,
+        limit: u64,
+        is_complete: bool,
+        take: &mut dyn FnMut(&Entry<'_>) -> bool,
+    ) -> io::Result<Progress> {
+        let (now, patience) = (time::now(), if self.is_patient { PATIENCE } else { 0 });
+        let mut size = FIRST_WINDOW;
+        loop {
+            let offset = position.offset;
+            if self.buffer.len() < size {
+                self.buffer = vec![0; size];
+            }
+            let wanted = limit.saturating_sub(offset).min(size as u64) as usize;
+            let length = file.read_at(&mut self.buffer[..wanted], offset)?;
+            self.budget = self.budget.saturating_sub(length.max(FIRST_WINDOW));
+            let beyond = match length {
+                MAX_WINDOW => Beyond::TooMuch,
+                _ if length == size => Beyond::More,
+                _ if is_complete => Beyond::Nothing,
+                _ => Beyond::NotYet { now, patience },
+            };
+            let window = Window { bytes: &self.buffer[..length], beyond, default_time: now };
+            match cri::scan(&window, position, &mut self.calendar, take) {
+                Stop::Declined => return Ok(Progress::More),
+                Stop::Exhausted if length < size => return Ok(Progress::Done),
+                Stop::Unfinished if length < size => return Ok(Progress::Soon),
+                _ if position.offset == offset => size = (size * 4).min(MAX_WINDOW),
+                _ if self.is_spent() => return Ok(Progress::More),
+                _ => size = (size * 4).min(USUAL_WINDOW),
+            }
+        }
+    }
+}
+
+/// Returns the offset of the first line that starts at or after `offset`, or the file's size.
+pub fn line_start(file: &File, offset: u64) -> io::Result<u64> {
+    let Some(mut at) = offset.checked_sub(1) else { return Ok(0) };
+    let mut buffer = [0; FIRST_WINDOW];
+    loop {
+        let length = file.read_at(&mut buffer, at)?;
+        match memchr::memchr(b'\n', &buffer[..length]) {
+            Some(end) => return Ok(at + end as u64 + 1),
+            None if length == 0 => return Ok(at),
+            None => at += length as u64,
+        }
+    }
+}

@@ -1,0 +1,304 @@
+//! Lines in a destination's format, stream by stream. What a stream's lines share is rendered once. Pure.
+
+use std::borrow::Cow;
+use std::io::Write as _;
+use std::sync::Arc;
+
+use serde_json::Value;
+use telemetry_api::series::Labels;
+use telemetry_api::settings::{LogDestination, LogFormat};
+
+use super::{otlp, syslog};
+use crate::logs::cri::Entry;
+use crate::logs::store::Origin;
+use crate::logs::time::Calendar;
+
+/// Bytes of a message over a socket. By default, rsyslog breaks one of more than 8096 into pieces without a header.
+const MAX_MESSAGE: usize = 8000;
+/// Bytes of an entry over HTTP. Loki refuses lines of more than 256 kB.
+const MAX_ENTRY: usize = 250_000;
+/// Loki takes 15 labels. A pod's stream has five, and Loki adds `service_name`.
+const LOKI_EXTERNAL_LABELS: usize = 9;
+/// Names that an external label cannot have, as a line has its own.
+const RESERVED: [&str; 10] =
+    ["container", "host", "msg", "namespace", "node", "pod", "pod_uid", "service", "stream", "time"];
+
+#[derive(Debug)]
+pub struct Encoding {
+    format: LogFormat,
+    is_counted: bool,
+    node: String,
+    labels: Vec<(String, String)>,
+}
+
+impl Encoding {
+    pub fn new(destination: &LogDestination, node: &str, external: &Labels) -> Self {
+        let (format, url) = (destination.format, &destination.endpoint.url);
+        let room = if format == LogFormat::Loki { LOKI_EXTERNAL_LABELS } else { usize::MAX };
+        let mut labels = Vec::new();
+        for (name, value) in external {
+            if labels.len() < room && !RESERVED.contains(&name.as_str()) {
+                labels.push((name.clone(), value.clone()));
+            } else {
+                tracing::warn!("logs: the lines for {url} have no place for the external label {name}");
+            }
+        }
+        let is_counted = destination.octet_counting && !url.starts_with("udp:");
+        Encoding { format, is_counted, node: node.to_owned(), labels }
+    }
+
+    fn head(&self, origin: &Origin) -> Head {
+        let external = self.labels.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let (own, uid) = match origin {
+            Origin::Container { namespace, pod, uid, container } => {
+                (vec![("namespace", namespace.as_str()), ("pod", pod), ("container", container)], Some(uid.as_str()))
+            }
+            Origin::Service(service) => (vec![("service", service.as_str())], None),
+        };
+        let labels = own.into_iter().chain(external.clone());
+        let object = |more: [Option<(&str, &str)>; 2]| {
+            let mut all: Vec<(&str, &str)> = labels.clone().collect();
+            all.extend(more.into_iter().flatten());
+            Value::from_iter(all).to_string()
+        };
+        match self.format {
+            LogFormat::JsonLines => Head::Json(["stdout", "stderr"].map(|channel| {
+                let mut fields = object([Some(("host", &self.node)), uid.map(|_| ("stream", channel))]);
+                fields.pop();
+                fields + r#","time":""#
+            })),
+            LogFormat::Syslog => Head::Syslog(syslog::Head::new(&self.node, origin, labels)),
+            // The UID keeps the backlog of a pod apart from the newer lines of its namesake.
+            LogFormat::Loki => Head::Loki(object([Some(("node", &self.node)), uid.map(|uid| ("pod_uid", uid))])),
+            LogFormat::Otlp => Head::Otlp(otlp::Head::new(&self.node, origin, external)),
+        }
+    }
+}
+
+enum Head {
+    /// The start of a record, for stdout and stderr.
+    Json([String; 2]),
+    Syslog(syslog::Head),
+    /// The stream's labels.
+    Loki(String),
+    Otlp(otlp::Head),
+}
+
+pub struct Batch {
+    encoding: Arc<Encoding>,
+    bytes: Vec<u8>,
+    pub lines: u64,
+    pub truncated: u64,
+    calendar: Calendar,
+    head: Head,
+    /// Where the present stream's lines begin.
+    start: usize,
+    /// The time of its last line, and how many before that had the same.
+    repeats: (i64, i64),
+}
+
+impl Batch {
+    pub fn new(encoding: Arc<Encoding>) -> Self {
+        let bytes = if encoding.format == LogFormat::Loki { br#"{"streams":["#.to_vec() } else { Vec::new() };
+        let (head, calendar) = (Head::Loki(String::new()), Calendar::default());
+        Batch { encoding, bytes, lines: 0, truncated: 0, calendar, head, start: 0, repeats: (-1, 0) }
+    }
+
+    pub fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub fn begin(&mut self, origin: &Origin) {
+        (self.head, self.start, self.repeats) = (self.encoding.head(origin), self.bytes.len(), (-1, 0));
+    }
+
+    /// Adds a line, with as much of its text as fits.
+    pub fn push(&mut self, entry: &Entry<'_>) {
+        let whole = str::from_utf8(entry.text).map_or_else(|_| String::from_utf8_lossy(entry.text), Cow::Borrowed);
+        let limit = if matches!(self.head, Head::Json(_) | Head::Syslog(_)) { MAX_MESSAGE } else { MAX_ENTRY };
+        self.repeats = (entry.time, if self.repeats.0 == entry.time { self.repeats.1 + 1 } else { 0 });
+        let (start, mut text) = (self.bytes.len(), &*whole);
+        loop {
+            self.write(entry, text);
+            let length = self.bytes.len() - start;
+            if length <= limit || text.is_empty() {
+                break;
+            }
+            self.bytes.truncate(start);
+            // Escapes make a text longer, so it is cut in proportion.
+            text = &text[..text.floor_char_boundary(text.len() * limit / length)];
+        }
+        self.lines += 1;
+        self.truncated += u64::from(text.len() < whole.len());
+    }
+
+    fn write(&mut self, entry: &Entry<'_>, text: &str) {
+        let out = &mut self.bytes;
+        // Writing to a `Vec` cannot fail.
+        match &self.head {
+            Head::Json(starts) => {
+                out.extend_from_slice(starts[usize::from(entry.is_stderr)].as_bytes());
+                self.calendar.write(entry.time, 9, out);
+                out.extend_from_slice(br#"","msg":"#);
+                let _ = serde_json::to_writer(&mut *out, text);
+                out.extend_from_slice(b"}\n");
+            }
+            Head::Syslog(head) => head.write(entry, text, self.encoding.is_counted, &mut self.calendar, out),
+            Head::Loki(_) => {
+                // Loki would merge equal lines with equal times.
+                let _ = write!(out, r#"["{}","#, entry.time.saturating_add(self.repeats.1));
+                let _ = serde_json::to_writer(&mut *out, text);
+                out.extend_from_slice(b"],");
+            }
+            Head::Otlp(head) => {
+                head.write(&Entry { time: entry.time.saturating_add(self.repeats.1), ..*entry }, text, out);
+            }
+        }
+    }
+
+    pub fn end(&mut self) {
+        let envelope = match &self.head {
+            _ if self.bytes.len() == self.start => return,
+            Head::Json(_) | Head::Syslog(_) => return,
+            Head::Loki(labels) => {
+                self.bytes.pop();
+                self.bytes.extend_from_slice(b"]},");
+                format!(r#"{{"stream":{labels},"values":["#).into_bytes()
+            }
+            Head::Otlp(head) => head.envelope(self.bytes.len() - self.start),
+        };
+        self.bytes.splice(self.start..self.start, envelope);
+    }
+
+    /// Returns what is sent, given at least one line.
+    pub fn finish(mut self) -> Vec<u8> {
+        if self.encoding.format == LogFormat::Loki {
+            self.bytes.pop();
+            self.bytes.extend_from_slice(b"]}");
+        }
+        self.bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use telemetry_api::settings::Endpoint;
+
+    use super::*;
+
+    const TIME: i64 = 1_000_123_456_789;
+
+    fn pod() -> Origin {
+        Origin::container("shop_web-0_u1", "app").unwrap()
+    }
+
+    fn encode(format: LogFormat, octet_counting: bool, labels: Labels, streams: &[(Origin, &[&[u8]])]) -> Vec<u8> {
+        let destination = LogDestination { endpoint: Endpoint::default(), format, sources: Vec::new(), octet_counting };
+        let mut batch = Batch::new(Arc::new(Encoding::new(&destination, "n1", &labels)));
+        for (origin, texts) in streams {
+            let is_stderr = matches!(origin, Origin::Container { .. });
+            let tags: &[u8] = if is_stderr { b"F" } else { b"F:4:1:1" };
+            batch.begin(origin);
+            texts.iter().for_each(|text| batch.push(&Entry { time: TIME, is_stderr, tags, text }));
+            batch.end();
+        }
+        batch.finish()
+    }
+
+    fn sample(format: LogFormat, octet_counting: bool) -> Vec<u8> {
+        let labels = Labels::from([("site".into(), "a\"]".into()), ("pod".into(), "not this".into())]);
+        let streams: [(_, &[&[u8]]); 3] =
+            [(pod(), &[b"a\0\"\xff"]), (pod(), &[]), (Origin::Service("kubelet".into()), &[b"b", b"b"])];
+        encode(format, octet_counting, labels, &streams)
+    }
+
+    #[test]
+    fn json_lines_have_a_field_for_each_fact() {
+        let text = String::from_utf8(sample(LogFormat::JsonLines, false)).unwrap();
+        let records: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        let time = "1970-01-01T00:16:40.123456789Z";
+        let service = json!({"time": time, "host": "n1", "service": "kubelet", "site": "a\"]", "msg": "b"});
+        let pod = json!({"time": time, "host": "n1", "namespace": "shop", "pod": "web-0", "container": "app",
+            "stream": "stderr", "site": "a\"]", "msg": "a\0\"\u{fffd}"});
+        assert_eq!(records, [pod, service.clone(), service]);
+    }
+
+    #[test]
+    fn syslog_has_six_digits_of_a_second_and_either_framing() {
+        let pod = "<14>1 1970-01-01T00:16:40.123456Z n1 app - stderr [corten@32473 namespace=\"shop\" pod=\"web-0\" \
+            container=\"app\" site=\"a\\\"\\]\"] a \"\u{fffd}";
+        let service =
+            r#"<28>1 1970-01-01T00:16:40.123456Z n1 kubelet - - [corten@32473 service="kubelet" site="a\"\]"] b"#;
+        let text = |is_counted| String::from_utf8(sample(LogFormat::Syslog, is_counted)).unwrap();
+        assert_eq!(text(false), format!("{pod}\n{service}\n{service}\n"));
+        assert_eq!(text(true), [pod, service, service].map(|message| format!("{} {message}", message.len())).concat());
+        let long = Origin::container("a_b_c", &"x".repeat(63)).unwrap();
+        let message = String::from_utf8(encode(LogFormat::Syslog, false, Labels::new(), &[(long, &[b""])])).unwrap();
+        assert_eq!(message.split(' ').nth(3).unwrap().len(), 48);
+    }
+
+    #[test]
+    fn loki_gets_at_most_its_labels_and_no_equal_entries() {
+        let body: Value = serde_json::from_slice(&sample(LogFormat::Loki, false)).unwrap();
+        let pod_labels = json!({"node": "n1", "namespace": "shop", "pod": "web-0", "pod_uid": "u1", "container": "app",
+            "site": "a\"]"});
+        let want = json!({"streams": [
+            {"stream": pod_labels, "values": [["1000123456789", "a\0\"\u{fffd}"]]},
+            {"stream": {"node": "n1", "service": "kubelet", "site": "a\"]"},
+                "values": [["1000123456789", "b"], ["1000123456790", "b"]]},
+        ]});
+        assert_eq!(body, want);
+        let many = (0..20).map(|index| (format!("l{index}"), "v".into())).collect();
+        let body: Value = serde_json::from_slice(&encode(LogFormat::Loki, false, many, &[(pod(), &[b""])])).unwrap();
+        assert_eq!(body["streams"][0]["stream"].as_object().unwrap().len(), 14);
+    }
+
+    /// Lists the numbers and contents of a protobuf message's fields.
+    fn fields(mut message: &[u8]) -> Vec<(u32, &[u8])> {
+        use prost::encoding::{WireType, decode_key, decode_varint};
+        let mut fields = Vec::new();
+        while !message.is_empty() {
+            let (number, kind) = decode_key(&mut message).unwrap();
+            let length = match kind {
+                WireType::LengthDelimited => decode_varint(&mut message).unwrap() as usize,
+                WireType::SixtyFourBit => 8,
+                _ => 1,
+            };
+            fields.push((number, message.split_off(..length).unwrap()));
+        }
+        fields
+    }
+
+    /// Returns the contents at a path of field numbers.
+    fn at<'a>(message: &'a [u8], path: &[u32]) -> Vec<&'a [u8]> {
+        let Some((number, rest)) = path.split_first() else { return vec![message] };
+        fields(message).into_iter().filter(|field| field.0 == *number).flat_map(|field| at(field.1, rest)).collect()
+    }
+
+    #[test]
+    fn otlp_has_the_attributes_that_loki_indexes() {
+        let request = sample(LogFormat::Otlp, false);
+        let texts = |path: &[u32]| String::from_utf8(at(&request, path).join(&b' ')).unwrap();
+        let pod = "service.name service.instance.id k8s.namespace.name k8s.pod.name k8s.pod.uid k8s.container.name";
+        let service = "service.name service.instance.id";
+        assert_eq!(texts(&[1, 1, 1, 1]), format!("{pod} k8s.node.name site {service} k8s.node.name site"));
+        assert_eq!(texts(&[1, 1, 1, 2, 1]), "app u1 shop web-0 u1 app n1 a\"] kubelet n1 n1 a\"]");
+        assert_eq!(texts(&[1, 2, 2, 5, 1]), "a\0\"\u{fffd} b b");
+        assert_eq!(texts(&[1, 2, 2, 6, 2, 1]), "stderr");
+        assert_eq!(at(&request, &[1, 2, 2, 1]), [TIME, TIME, TIME + 1].map(i64::to_le_bytes));
+        assert_eq!(at(&request, &[1, 2, 2, 2]), [[13], [13]]);
+        assert_eq!(otlp::rejected(b"\x0a\x05\x08\x02\x12\x01x"), Some((2, "x".into())));
+        assert_eq!([&b""[..], b"\x0a\x00"].map(otlp::rejected), [None, None]);
+    }
+
+    #[test]
+    fn a_long_line_is_cut_with_its_header_to_what_receivers_take() {
+        for (format, limit) in [(LogFormat::JsonLines, 8000), (LogFormat::Syslog, 8000), (LogFormat::Loki, 250_200)] {
+            for text in ["é".repeat(130_000), "\x01".repeat(260_000)] {
+                let length = encode(format, true, Labels::new(), &[(pod(), &[text.as_bytes()])]).len();
+                assert!((limit - 300..=limit).contains(&length), "{format:?}: {length}");
+            }
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Sends the store's lines to the destinations, at least once and each stream in order.
+
+mod batch;
+mod cursors;
+mod otlp;
+mod shipper;
+mod syslog;
+mod transport;
+
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use daemon::fs::{WriteOptions, remove_if_exists, write_atomic};
+use daemon::metrics::{Kind, Page};
+use parking_lot::Mutex;
+use sha2::{Digest as _, Sha256};
+use telemetry_api::settings::{LogDestination, LogSource};
+
+use self::cursors::Cursors;
+pub use self::shipper::Shipper;
+use super::cri::Position;
+use super::notice::Notice;
+use super::store::{Store, Stream, entries};
+
+/// What a shipper shares with eviction and the metrics.
+#[derive(Debug)]
+pub struct Destination {
+    /// The URL, with a number if an earlier destination has the same.
+    name: String,
+    settings: LogDestination,
+    file: PathBuf,
+    cursors: Mutex<Cursors>,
+    counts: Counts,
+    losses: Notice,
+}
+
+#[derive(Debug, Default)]
+struct Counts {
+    sent: AtomicU64,
+    refused: AtomicU64,
+    truncated: AtomicU64,
+    dropped_bytes: AtomicU64,
+    failures: AtomicU64,
+}
+
+impl Destination {
+    /// Restores the destinations from `directory`, and removes the files of former ones.
+    pub fn open_all(store: &Store, directory: &Path, all: &[LogDestination]) -> Vec<Destination> {
+        let open = |(index, settings): (usize, &LogDestination)| {
+            let url = &settings.endpoint.url;
+            let name = match all[..index].iter().filter(|earlier| earlier.endpoint.url == *url).count() {
+                0 => url.clone(),
+                earlier => format!("{url} ({})", earlier + 1),
+            };
+            let file = directory.join(&format!("{:x}", Sha256::digest(&name))[..16]);
+            let saved = serde_json::from_slice(&std::fs::read(&file).unwrap_or_default()).unwrap_or_default();
+            let cursors = Mutex::new(Cursors::restore(store, &settings.sources, &saved));
+            let (counts, losses) = Default::default();
+            Destination { name, settings: settings.clone(), file, cursors, counts, losses }
+        };
+        let destinations: Vec<_> = all.iter().enumerate().map(open).collect();
+        for path in entries(directory).map(|(_, entry)| entry.path()) {
+            if destinations.iter().all(|destination| destination.file != path) {
+                let _ = remove_if_exists(&path);
+            }
+        }
+        let _ = std::fs::remove_dir(directory);
+        destinations
+    }
+
+    pub fn takes(&self, source: LogSource) -> bool {
+        self.settings.sources.contains(&source)
+    }
+
+    /// Returns whether lines before `end` may still have to be sent.
+    pub fn lacks(&self, stream: &Stream, end: Position) -> bool {
+        self.takes(stream.origin.source())
+            && self.cursors.lock().by_stream.get(&stream.id).is_none_or(|cursor| cursor.confirmed < end)
+    }
+
+    /// Counts what had not been sent of these evicted bytes.
+    pub fn lose(&self, stream: &Stream, segment: u64, bytes: Range<u64>) {
+        let lost = self.unsent(stream, segment, bytes);
+        if lost > 0 {
+            self.counts.dropped_bytes.fetch_add(lost, Ordering::Relaxed);
+            let (name, tenant) = (&self.name, stream.origin.tenant());
+            self.losses.warn(format_args!("the backlog is full: lines of {tenant} are dropped before {name} has them"));
+        }
+    }
+
+    fn unsent(&self, stream: &Stream, segment: u64, bytes: Range<u64>) -> u64 {
+        let sent = self.cursors.lock().by_stream.get(&stream.id).map(|cursor| cursor.sent).unwrap_or_default();
+        let first = Position::at(segment, bytes.start).max(sent);
+        let is_wanted = first.segment == segment && self.takes(stream.origin.source());
+        if is_wanted { bytes.end.saturating_sub(first.offset) } else { 0 }
+    }
+
+    fn backlog(&self, store: &Store) -> u64 {
+        let of_stream = |stream: &Stream| -> u64 {
+            let segments = stream.segments();
+            segments.iter().map(|segment| self.unsent(stream, segment.id, segment.start..stream.size(segment))).sum()
+        };
+        store.streams().iter().filter(|stream| self.takes(stream.origin.source())).map(|stream| of_stream(stream)).sum()
+    }
+
+    fn save(&self) -> io::Result<()> {
+        let saved = self.cursors.lock().save();
+        write_atomic(&self.file, &serde_json::to_vec(&saved)?, WriteOptions::PRIVATE.durable().directory_mode(0o700))
+    }
+}
+
+type Counter = (&'static str, &'static str, fn(&Counts) -> &AtomicU64);
+
+const COUNTERS: [Counter; 5] = [
+    ("telemetry_log_sent_lines_total", "Lines sent to a destination, with repetitions.", |counts| &counts.sent),
+    ("telemetry_log_refused_lines_total", "Lines that a destination refused for good.", |counts| &counts.refused),
+    ("telemetry_log_truncated_lines_total", "Lines that were cut to fit a message.", |counts| &counts.truncated),
+    ("telemetry_log_dropped_bytes_total", "Bytes of log evicted before they were sent.", |counts| {
+        &counts.dropped_bytes
+    }),
+    ("telemetry_log_send_failures_total", "Attempts to send that will be repeated.", |counts| &counts.failures),
+];
+
+pub fn metrics(destinations: &[std::sync::Arc<Destination>], store: &Store, page: &mut Page) {
+    const BACKLOG: &str = "telemetry_log_backlog_bytes";
+    if destinations.is_empty() {
+        return;
+    }
+    let mut family = |name, kind, help, value: &dyn Fn(&Destination) -> u64| {
+        page.family(name, kind, help);
+        for destination in destinations {
+            page.sample(name, &[("destination", &destination.name)], value(destination));
+        }
+    };
+    for (name, help, counter) in COUNTERS {
+        family(name, Kind::Counter, help, &|destination| counter(&destination.counts).load(Ordering::Relaxed));
+    }
+    family(BACKLOG, Kind::Gauge, "Bytes of log that wait to be sent.", &|destination| destination.backlog(store));
+}

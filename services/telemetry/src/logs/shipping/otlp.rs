@@ -1,0 +1,114 @@
+//! OpenTelemetry's `ExportLogsServiceRequest` in protobuf. Its fields are written directly, which allocates nothing
+//! for a line.
+
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
+
+use crate::logs::cri::Entry;
+use crate::logs::store::Origin;
+
+/// OpenTelemetry's numbers for syslog's severities.
+const SEVERITIES: [u8; 8] = [21, 19, 18, 17, 13, 10, 9, 5];
+
+/// What the records of a stream share.
+#[derive(Debug, Default)]
+pub struct Head {
+    /// The field `resource` of `ResourceLogs`.
+    resource: Vec<u8>,
+    /// The field `attributes` of `LogRecord`, for stdout and stderr.
+    attributes: [Vec<u8>; 2],
+}
+
+impl Head {
+    pub fn new<'a>(node: &'a str, origin: &'a Origin, labels: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
+        // Loki indexes `service.instance.id`, but neither the node nor the UID. Without it, the backlog of one machine
+        // or pod would be refused for being behind the lines of its namesake.
+        let mut own = match origin {
+            Origin::Container { namespace, pod, uid, container } => vec![
+                ("service.name", container.as_str()),
+                ("service.instance.id", uid),
+                ("k8s.namespace.name", namespace),
+                ("k8s.pod.name", pod),
+                ("k8s.pod.uid", uid),
+                ("k8s.container.name", container),
+            ],
+            Origin::Service(service) => vec![("service.name", service.as_str()), ("service.instance.id", node)],
+        };
+        own.push(("k8s.node.name", node));
+        let resource: Vec<u8> =
+            own.into_iter().chain(labels).flat_map(|(key, value)| attribute(1, key, value)).collect();
+        let attributes = match origin {
+            Origin::Container { .. } => ["stdout", "stderr"].map(|channel| attribute(6, "log.iostream", channel)),
+            Origin::Service(_) => Default::default(),
+        };
+        Head { resource: field(1, &resource), attributes }
+    }
+
+    /// Appends an element of `log_records`.
+    pub fn write(&self, entry: &Entry<'_>, text: &str, out: &mut Vec<u8>) {
+        let severity = entry.severity().map(|severity| SEVERITIES[usize::from(severity)]);
+        let attributes = &self.attributes[usize::from(entry.is_stderr)];
+        let body = field_length(text.len());
+        open(2, 9 + severity.map_or(0, |_| 2) + field_length(body) + attributes.len(), out);
+        encode_key(1, WireType::SixtyFourBit, out);
+        out.extend_from_slice(&entry.time.to_le_bytes());
+        if let Some(severity) = severity {
+            encode_key(2, WireType::Varint, out);
+            out.push(severity);
+        }
+        open(5, body, out);
+        open(1, text.len(), out);
+        out.extend_from_slice(text.as_bytes());
+        out.extend_from_slice(attributes);
+    }
+
+    /// Returns what makes so many bytes of records an element of `resource_logs`, with one of `scope_logs`.
+    pub fn envelope(&self, records: usize) -> Vec<u8> {
+        let mut out = Vec::new();
+        open(1, self.resource.len() + field_length(records), &mut out);
+        out.extend_from_slice(&self.resource);
+        open(2, records, &mut out);
+        out
+    }
+}
+
+fn open(number: u32, length: usize, out: &mut Vec<u8>) {
+    encode_key(number, WireType::LengthDelimited, out);
+    encode_varint(length as u64, out);
+}
+
+fn field_length(length: usize) -> usize {
+    1 + encoded_len_varint(length as u64) + length
+}
+
+fn field(number: u32, content: &[u8]) -> Vec<u8> {
+    let mut out = Vec::new();
+    open(number, content.len(), &mut out);
+    out.extend_from_slice(content);
+    out
+}
+
+/// A `KeyValue` with a string.
+fn attribute(number: u32, key: &str, value: &str) -> Vec<u8> {
+    field(number, &[field(1, key.as_bytes()), field(2, &field(1, value.as_bytes()))].concat())
+}
+
+#[derive(Message)]
+struct Response {
+    #[prost(message, optional, tag = "1")]
+    partial_success: Option<PartialSuccess>,
+}
+
+#[derive(Message)]
+struct PartialSuccess {
+    #[prost(uint64, tag = "1")]
+    rejected_log_records: u64,
+    #[prost(string, tag = "2")]
+    error_message: String,
+}
+
+/// Returns how many records a successful answer rejects, and why.
+pub fn rejected(answer: &[u8]) -> Option<(u64, String)> {
+    let partial = Response::decode(answer).ok()?.partial_success?;
+    Some((partial.rejected_log_records, partial.error_message)).filter(|(records, _)| *records > 0)
+}

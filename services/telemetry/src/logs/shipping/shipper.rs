@@ -1,0 +1,214 @@
+//! The task of one destination. While that is unreachable it holds no lines: each attempt reads them anew.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use daemon::backoff::Backoff;
+use daemon::{Shutdown, task};
+use futures_util::FutureExt as _;
+use telemetry_api::series::Labels;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::Destination;
+use super::batch::{Batch, Encoding};
+use super::cursors::Cursor;
+use super::transport::{Transport, UNACKNOWLEDGED};
+use crate::logs::cri::Position;
+use crate::logs::notice::Notice;
+use crate::logs::reader::{Progress, Reader};
+use crate::logs::store::Store;
+use crate::receiver::{Failure, InvalidEndpoint};
+
+const BATCH_BYTES: usize = 256 << 10;
+/// The least that a stream may add to a batch in its turn.
+const TURN_BYTES: usize = 16 << 10;
+/// How often the cursors are saved. A connection that has outlived this time has delivered what was sent before.
+const CHECKPOINT: Duration = UNACKNOWLEDGED.saturating_add(Duration::from_secs(5));
+const SOON: Duration = Duration::from_millis(250);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
+
+pub struct Shipper {
+    store: Arc<Store>,
+    destination: Arc<Destination>,
+    encoding: Arc<Encoding>,
+    transport: Transport,
+    backoff: Backoff,
+    /// When the cursors are next saved, if they have moved.
+    checkpoint: Option<Instant>,
+    failures: Notice,
+    refusals: Notice,
+}
+
+/// A batch, with the cursors as they are once it is sent.
+struct Filled {
+    batch: Batch,
+    cursors: Vec<Cursor>,
+    progress: Progress,
+    error: Option<std::io::Error>,
+}
+
+impl Shipper {
+    pub fn new(
+        store: &Arc<Store>,
+        destination: &Arc<Destination>,
+        node: &str,
+        labels: &Labels,
+    ) -> Result<Self, InvalidEndpoint> {
+        Ok(Shipper {
+            store: Arc::clone(store),
+            destination: Arc::clone(destination),
+            encoding: Arc::new(Encoding::new(&destination.settings, node, labels)),
+            transport: Transport::new(&destination.settings)?,
+            backoff: RETRY,
+            // A new destination's starting places must be known after a crash.
+            checkpoint: Some(Instant::now()),
+            failures: Notice::default(),
+            refusals: Notice::default(),
+        })
+    }
+
+    pub async fn run(mut self, shutdown: Shutdown) {
+        tokio::select! {
+            () = shutdown.wait() => {}
+            () = self.ship() => {}
+        }
+        if self.transport.close().await {
+            self.destination.cursors.lock().confirm_all();
+        }
+        self.save().await;
+    }
+
+    async fn ship(&mut self) {
+        let mut changes = self.store.changes.subscribe();
+        for turn in 1.. {
+            if let Some(error) = self.transport.hangup().now_or_never() {
+                self.disconnect(error).await;
+            }
+            if self.checkpoint.is_some_and(|due| due <= Instant::now()) {
+                // A write to a socket succeeds even if the peer then refuses it, so only this shows that all is well.
+                if self.transport.is_connected() {
+                    self.backoff.reset();
+                }
+                self.destination.cursors.lock().age();
+                self.save().await;
+                let is_confirmed = self.destination.cursors.lock().is_confirmed();
+                self.checkpoint = (!is_confirmed).then(|| Instant::now() + CHECKPOINT);
+            }
+            changes.mark_unchanged();
+            let progress = self.send_next(turn).await;
+            if progress == Progress::More {
+                continue;
+            }
+            let soon = (progress == Progress::Soon).then(|| Instant::now() + SOON);
+            let wake = self.checkpoint.into_iter().chain(soon).min();
+            tokio::select! {
+                _ = changes.changed() => {}
+                () = sleep_until(wake.unwrap_or_else(Instant::now)), if wake.is_some() => {}
+                error = self.transport.hangup() => self.disconnect(error).await,
+            }
+        }
+    }
+
+    async fn send_next(&mut self, turn: u64) -> Progress {
+        let due = {
+            let mut cursors = self.destination.cursors.lock();
+            cursors.refresh(&self.store);
+            cursors.due()
+        };
+        if due.is_empty() {
+            return Progress::Done;
+        }
+        let (store, batch) = (Arc::clone(&self.store), Batch::new(Arc::clone(&self.encoding)));
+        let filled = tokio::task::spawn_blocking(task::isolated(move || fill(&store, batch, due))).await;
+        let Ok(Filled { batch, cursors, progress, error }) = filled else { return Progress::Soon };
+        let (name, counts) = (&self.destination.name, &self.destination.counts);
+        if let Some(error) = error {
+            self.failures.warn(format_args!("lines for {name} cannot be read: {error}"));
+        }
+        let (lines, truncated) = (batch.lines, batch.truncated);
+        let sent = if lines == 0 { Ok(None) } else { self.transport.send(batch.finish()).await };
+        let refused = match sent {
+            Ok(refused) => refused,
+            Err(Failure::Refused { status, answer }) => Some((lines, format!("{status}: {answer}"))),
+            Err(Failure::Retry { reason, after }) => {
+                self.retry(&reason, after).await;
+                return Progress::More;
+            }
+        };
+        let refused = refused.map_or(0, |(refused, reason)| {
+            self.refusals.warn(format_args!("{name} has refused {refused} lines, which are dropped: {reason}"));
+            refused.min(lines)
+        });
+        counts.refused.fetch_add(refused, Ordering::Relaxed);
+        counts.sent.fetch_add(lines - refused, Ordering::Relaxed);
+        counts.truncated.fetch_add(truncated, Ordering::Relaxed);
+        let mut known = self.destination.cursors.lock();
+        for mut cursor in cursors {
+            cursor.turn = turn;
+            known.by_stream.insert(cursor.stream.id, cursor);
+        }
+        if !known.is_confirmed() {
+            self.checkpoint.get_or_insert_with(|| Instant::now() + CHECKPOINT);
+        }
+        if self.transport.acknowledges() {
+            self.backoff.reset();
+            known.confirm_all();
+        }
+        progress
+    }
+
+    async fn disconnect(&mut self, error: Option<std::io::Error>) {
+        match self.transport.disconnect(error).await {
+            Ok(()) => self.destination.cursors.lock().confirm_all(),
+            Err(error) => self.retry(&error.to_string(), None).await,
+        }
+    }
+
+    async fn retry(&mut self, reason: &str, after: Option<Duration>) {
+        self.destination.cursors.lock().rewind();
+        self.destination.counts.failures.fetch_add(1, Ordering::Relaxed);
+        self.failures.warn(format_args!("{}: {reason}; its lines wait on the disk", self.destination.name));
+        sleep(self.backoff.next_delay().max(after.unwrap_or_default())).await;
+    }
+
+    async fn save(&mut self) {
+        let destination = Arc::clone(&self.destination);
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(task::isolated(move || destination.save())).await {
+            let name = &self.destination.name;
+            self.failures.warn(format_args!("after a restart, {name} will get lines again: {error}"));
+        }
+    }
+}
+
+/// Gives each stream its turn, until the batch is full.
+fn fill(store: &Store, mut batch: Batch, mut cursors: Vec<Cursor>) -> Filled {
+    let share = (BATCH_BYTES / cursors.len()).max(TURN_BYTES);
+    let mut reader = Reader::new(true, 16 * BATCH_BYTES);
+    let (mut progress, mut error, mut served) = (Progress::Done, None, 0);
+    for cursor in &mut cursors {
+        if batch.len() >= BATCH_BYTES {
+            progress = Progress::More;
+            break;
+        }
+        served += 1;
+        let version = cursor.stream.version.get();
+        let is_watched = store.watch(&cursor.stream);
+        let limit = batch.len() + share;
+        batch.begin(&cursor.stream.origin);
+        let read = reader.read(&cursor.stream, &mut cursor.sent, Position::MAX, &mut |entry| {
+            (batch.len() < limit).then(|| batch.push(entry)).is_some()
+        });
+        batch.end();
+        let own = read.unwrap_or_else(|failure| {
+            error = Some(failure);
+            Progress::Soon
+        });
+        cursor.version = (own == Progress::Done && is_watched).then_some(version);
+        if progress != Progress::More && cursor.version.is_none() {
+            progress = if own == Progress::More { own } else { Progress::Soon };
+        }
+    }
+    cursors.truncate(served);
+    Filled { batch, cursors, progress, error }
+}

@@ -1,0 +1,68 @@
+//! Messages of RFC 5424.
+
+use std::io::Write as _;
+
+use telemetry_api::settings::LogSource;
+
+use crate::logs::cri::{Entry, INFO};
+use crate::logs::store::Origin;
+use crate::logs::time::Calendar;
+
+/// 32473 is the enterprise number for examples (RFC 5612). Corten has none of its own.
+const ELEMENT: &str = "corten@32473";
+const MAX_APP_NAME: usize = 48;
+const MAX_PARAMETER_NAME: usize = 32;
+const TIME_LENGTH: usize = "2026-01-02T03:04:05.000006Z".len();
+
+/// What the messages of a stream share.
+#[derive(Debug, Default)]
+pub struct Head {
+    facility: u8,
+    /// What follows the time, for stdout and stderr.
+    fields: [String; 2],
+}
+
+impl Head {
+    /// The names of `parameters` have no dots, at which syslog-ng would split them.
+    pub fn new<'a>(host: &str, origin: &Origin, parameters: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
+        let facility = match origin.source() {
+            LogSource::Kernel => 0,
+            LogSource::Pods => 1,
+            LogSource::Services => 3,
+            LogSource::Audit => 13,
+        };
+        let (name, ids) = match origin {
+            Origin::Container { container, .. } => (container, ["stdout", "stderr"]),
+            Origin::Service(service) => (service, ["-"; 2]),
+        };
+        let parameter = |(name, value): (&str, &str)| {
+            let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace(']', "\\]").replace(['\n', '\0'], " ");
+            format!(" {name:.MAX_PARAMETER_NAME$}=\"{value}\"")
+        };
+        let data: String = parameters.map(parameter).collect();
+        Head { facility, fields: ids.map(|id| format!(" {host} {name:.MAX_APP_NAME$} - {id} [{ELEMENT}{data}] ")) }
+    }
+
+    /// Appends a message with its length before it, or a newline after it.
+    pub fn write(&self, entry: &Entry<'_>, text: &str, is_counted: bool, calendar: &mut Calendar, out: &mut Vec<u8>) {
+        let priority = self.facility * 8 + entry.severity().unwrap_or(INFO);
+        let digits = [100, 10, 1].map(|unit| b'0' + priority / unit % 10);
+        let digits = &digits[usize::from(priority < 100) + usize::from(priority < 10)..];
+        let fields = &self.fields[usize::from(entry.is_stderr)];
+        if is_counted {
+            let _ = write!(out, "{} ", "<>1 ".len() + digits.len() + TIME_LENGTH + fields.len() + text.len());
+        }
+        out.push(b'<');
+        out.extend_from_slice(digits);
+        out.extend_from_slice(b">1 ");
+        calendar.write(entry.time, 6, out);
+        out.extend_from_slice(fields.as_bytes());
+        let start = out.len();
+        out.extend_from_slice(text.as_bytes());
+        // Some servers end a message at a zero, after which a pod could forge another's.
+        memchr::memchr_iter(0, text.as_bytes()).for_each(|at| out[start + at] = b' ');
+        if !is_counted {
+            out.push(b'\n');
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! The ways to a destination. Only HTTP acknowledges; over the others, lines have arrived if the connection lives on
+//! or is closed in order.
+
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::Uri;
+use nix::sys::socket::{getsockopt, setsockopt, sockopt};
+use rustls::pki_types::ServerName;
+use telemetry_api::settings::{LogDestination, LogFormat};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsConnector;
+
+use super::otlp;
+use crate::receiver::{self, Failure, InvalidEndpoint, Receiver};
+
+/// The kernel breaks a connection whose peer takes nothing for this long.
+pub const UNACKNOWLEDGED: Duration = Duration::from_secs(10);
+/// Limits what a slow peer can leave waiting in the socket.
+const SEND_BUFFER: usize = 256 << 10;
+const SEND_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long an answer to our last bytes may take.
+const ROUND_TRIP: Duration = Duration::from_secs(1);
+/// Datagrams that are sent in a millisecond. A backlog at full speed would overflow the receiver's socket.
+const BURST: usize = 64;
+
+pub enum Transport {
+    Http { receiver: Box<Receiver>, path: &'static str, format: LogFormat },
+    Socket { peer: Peer, connection: Option<Connection> },
+}
+
+pub struct Peer {
+    host: String,
+    port: u16,
+    is_udp: bool,
+    tls: Option<TlsConnector>,
+    /// Whether a datagram ends with its line's newline.
+    keeps_newline: bool,
+}
+
+pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
+
+pub enum Connection {
+    Stream { stream: Box<dyn Duplex>, socket: OwnedFd },
+    Udp(UdpSocket),
+}
+
+impl Transport {
+    pub fn new(LogDestination { endpoint, format, .. }: &LogDestination) -> Result<Self, InvalidEndpoint> {
+        let url: Uri = endpoint.url.parse().map_err(|_| receiver::invalid(endpoint, "url"))?;
+        let standard_path = match format {
+            LogFormat::Loki => Some("/loki/api/v1/push"),
+            LogFormat::Otlp => Some("/v1/logs"),
+            LogFormat::JsonLines | LogFormat::Syslog => None,
+        };
+        match (standard_path, url.scheme_str(), url.host().zip(url.port_u16())) {
+            (Some(path), Some("http" | "https"), _) => {
+                let path = if url.path() == "/" && url.query().is_none() { path } else { "" };
+                Ok(Transport::Http { receiver: Box::new(Receiver::new(endpoint)?), path, format: *format })
+            }
+            (None, Some(scheme @ ("tcp" | "tls" | "udp")), Some((host, port))) => {
+                let tls = (scheme == "tls").then(|| receiver::tls(endpoint)).transpose()?;
+                let (host, tls) = (host.trim_matches(['[', ']']).to_owned(), tls.map(|tls| Arc::new(tls).into()));
+                let keeps_newline = *format == LogFormat::JsonLines;
+                let peer = Peer { host, port, is_udp: scheme == "udp", tls, keeps_newline };
+                Ok(Transport::Socket { peer, connection: None })
+            }
+            _ => Err(receiver::invalid(endpoint, "url")),
+        }
+    }
+
+    pub fn acknowledges(&self) -> bool {
+        matches!(self, Transport::Http { .. })
+    }
+
+    pub fn is_connected(&self) -> bool {
+        matches!(self, Transport::Socket { connection: Some(_), .. })
+    }
+
+    /// Returns the number of lines that the receiver has refused while taking the others, and its reason.
+    pub async fn send(&mut self, batch: Vec<u8>) -> Result<Option<(u64, String)>, Failure> {
+        match self {
+            Transport::Http { receiver, path, format: LogFormat::Otlp } => {
+                let answer = receiver.post(path, &[("content-type", "application/x-protobuf")], batch).await?;
+                Ok(otlp::rejected(&answer))
+            }
+            Transport::Http { receiver, path, .. } => {
+                receiver.post(path, &[("content-type", "application/json")], batch).await.map(|_| None)
+            }
+            Transport::Socket { peer, connection } => {
+                let sent = timeout(SEND_TIMEOUT, peer.send(connection.take(), &batch)).await;
+                let sent = sent.unwrap_or_else(|elapsed| Err(elapsed.into()));
+                *connection = Some(sent.map_err(|error| Failure::Retry { reason: error.to_string(), after: None })?);
+                Ok(None)
+            }
+        }
+    }
+
+    /// Waits until the peer has closed or broken the connection. The next write would still succeed, and be lost.
+    pub async fn hangup(&mut self) -> Option<io::Error> {
+        let Transport::Socket { connection: Some(connection), .. } = self else { return std::future::pending().await };
+        let mut ignored = [0; 512];
+        loop {
+            let read = match connection {
+                Connection::Stream { stream, .. } => stream.read(&mut ignored).await,
+                Connection::Udp(socket) => socket.recv(&mut ignored).await.map(|_| 1),
+            };
+            match read {
+                Ok(0) => return None,
+                Ok(_) => {}
+                // Few servers end TLS before they close.
+                Err(error) => return Some(error).filter(|error| error.kind() != io::ErrorKind::UnexpectedEof),
+            }
+        }
+    }
+
+    /// Drops the connection after a hangup. Succeeds if the peer has read everything: otherwise it sends a reset.
+    pub async fn disconnect(&mut self, error: Option<io::Error>) -> io::Result<()> {
+        let Transport::Socket { connection, .. } = self else { return Ok(()) };
+        match (connection.take(), error) {
+            (_, Some(error)) => Err(error),
+            (Some(Connection::Stream { socket, .. }), None) => {
+                sleep(ROUND_TRIP).await;
+                match getsockopt(&socket, sockopt::SocketError)? {
+                    0 => Ok(()),
+                    code => Err(io::Error::from_raw_os_error(code)),
+                }
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Ends the connection, and returns whether all that was sent is known to have arrived, as far as can be known.
+    pub async fn close(&mut self) -> bool {
+        let closed = async {
+            match self {
+                Transport::Socket { connection: Some(Connection::Stream { stream, .. }), .. } => {
+                    stream.shutdown().await.is_ok() && self.hangup().await.is_none()
+                }
+                Transport::Socket { connection: Some(Connection::Udp(socket)), .. } => {
+                    socket.take_error().is_ok_and(|error| error.is_none())
+                }
+                _ => false,
+            }
+        };
+        timeout(ROUND_TRIP, closed).await.unwrap_or(false)
+    }
+}
+
+impl Peer {
+    /// Connects if necessary, and returns the connection for the next batch.
+    async fn send(&self, connection: Option<Connection>, batch: &[u8]) -> io::Result<Connection> {
+        let mut connection = match connection {
+            Some(open) => open,
+            None => self.connect().await?,
+        };
+        match &mut connection {
+            Connection::Stream { stream, .. } => {
+                stream.write_all(batch).await?;
+                stream.flush().await?;
+            }
+            Connection::Udp(socket) => {
+                let mut start = 0;
+                for (index, end) in memchr::memchr_iter(b'\n', batch).enumerate() {
+                    socket.send(&batch[start..end + usize::from(self.keeps_newline)]).await?;
+                    start = end + 1;
+                    if index % BURST == BURST - 1 {
+                        sleep(Duration::from_millis(1)).await;
+                    }
+                }
+            }
+        }
+        Ok(connection)
+    }
+
+    async fn connect(&self) -> io::Result<Connection> {
+        let address = (self.host.as_str(), self.port);
+        if self.is_udp {
+            let peer = tokio::net::lookup_host(address).await?.next().ok_or(io::ErrorKind::NotFound)?;
+            let any = if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+            let socket = UdpSocket::bind(SocketAddr::new(any, 0)).await?;
+            return socket.connect(peer).await.map(|()| Connection::Udp(socket));
+        }
+        let tcp = TcpStream::connect(address).await?;
+        setsockopt(&tcp, sockopt::TcpUserTimeout, &(UNACKNOWLEDGED.as_millis() as u32))?;
+        setsockopt(&tcp, sockopt::SndBuf, &SEND_BUFFER)?;
+        let socket = tcp.as_fd().try_clone_to_owned()?;
+        let Some(tls) = &self.tls else { return Ok(Connection::Stream { stream: Box::new(tcp), socket }) };
+        let name = ServerName::try_from(self.host.clone()).map_err(io::Error::other)?;
+        Ok(Connection::Stream { stream: Box::new(tls.connect(name, tcp).await?), socket })
+    }
+}

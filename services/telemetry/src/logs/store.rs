@@ -1,0 +1,281 @@
+//! The kept files, and an index of them that is rebuilt from their names at each start.
+//!
+//! ```text
+//! pods/NAMESPACE_POD_UID/CONTAINER/SEGMENT    a hard link to one of the runtime's files
+//! pods/NAMESPACE_POD_UID/CONTAINER/pod.json   a `Description`
+//! services/SERVICE/SEGMENT                    a part of a journal
+//! ```
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+use nix::unistd::{Whence, lseek};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use telemetry_api::series::Labels;
+use telemetry_api::settings::LogSource;
+use tokio::sync::watch;
+
+use super::cri::Position;
+use super::time;
+use super::writes::{Version, Writes};
+
+pub const KERNEL: &str = "kernel";
+pub const AUDIT: &str = "audit";
+pub const DESCRIPTION: &str = "pod.json";
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Origin {
+    Container { namespace: String, pod: String, uid: String, container: String },
+    Service(String),
+}
+
+impl Origin {
+    /// Reads the names of the kubelet's directories.
+    pub fn container(pod: &str, container: &str) -> Option<Self> {
+        let mut names = pod.splitn(3, '_').map(str::to_owned);
+        let (namespace, pod, uid) = (names.next()?, names.next()?, names.next()?);
+        Some(Origin::Container { namespace, pod, uid, container: container.to_owned() })
+    }
+
+    pub fn source(&self) -> LogSource {
+        match self {
+            Origin::Container { .. } => LogSource::Pods,
+            Origin::Service(name) if name == KERNEL => LogSource::Kernel,
+            Origin::Service(name) if name == AUDIT => LogSource::Audit,
+            Origin::Service(_) => LogSource::Services,
+        }
+    }
+
+    /// Those who share the disk and the network equally: each namespace, the services together, and the audit log.
+    pub fn tenant(&self) -> &str {
+        match self {
+            Origin::Container { namespace, .. } => namespace,
+            Origin::Service(name) if name == AUDIT => "(audit)",
+            Origin::Service(_) => "(services)",
+        }
+    }
+
+    fn directory(&self) -> String {
+        match self {
+            Origin::Container { namespace, pod, uid, container } => format!("pods/{namespace}_{pod}_{uid}/{container}"),
+            Origin::Service(name) => format!("services/{name}"),
+        }
+    }
+}
+
+/// What queries ask about a pod, kept for the time after it.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Description {
+    pub labels: Labels,
+    pub owner: Option<String>,
+    pub workload: Option<String>,
+}
+
+/// One file of a stream.
+#[derive(Debug, Clone, Copy)]
+pub struct Segment {
+    /// Unique in the store, and higher in later segments.
+    pub id: u64,
+    pub inode: u64,
+    /// The bytes before this offset have been trimmed.
+    pub start: u64,
+    /// From this instant on, nothing is added to the segment before it.
+    pub settles: Instant,
+    /// Set once the file is complete and only the store has it, so that it counts against the store's bounds.
+    pub released: Option<Released>,
+}
+
+impl Segment {
+    /// The bytes that count against the store's bounds.
+    pub fn held(&self) -> u64 {
+        self.released.map_or(0, |released| released.size.saturating_sub(self.start))
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct Released {
+    pub time: i64,
+    pub size: u64,
+}
+
+impl Released {
+    /// The removal of the kubelet's link is the file's last change.
+    pub fn of(metadata: &Metadata) -> Self {
+        Released { time: metadata.ctime().saturating_mul(time::SECOND), size: metadata.len() }
+    }
+}
+
+/// The lines of a service, or of a container with all its restarts.
+#[derive(Debug)]
+pub struct Stream {
+    pub id: u64,
+    pub origin: Arc<Origin>,
+    root: Arc<Path>,
+    pub segments: Mutex<Vec<Segment>>,
+    pub version: Version,
+    /// The store's generation in which the stream or its description last changed.
+    pub described: AtomicU64,
+}
+
+impl Stream {
+    pub fn directory(&self) -> PathBuf {
+        self.root.join(self.origin.directory())
+    }
+
+    pub fn path(&self, segment: u64) -> PathBuf {
+        self.directory().join(segment.to_string())
+    }
+
+    pub fn segments(&self) -> Vec<Segment> {
+        self.segments.lock().clone()
+    }
+
+    pub fn size(&self, segment: &Segment) -> u64 {
+        let measure = || self.path(segment.id).metadata().map_or(0, |metadata| metadata.len());
+        segment.released.map_or_else(measure, |released| released.size)
+    }
+
+    pub fn end(&self) -> Position {
+        let last = self.segments.lock().last().copied();
+        last.map(|last| Position::at(last.id, self.size(&last))).unwrap_or_default()
+    }
+
+    pub fn update(&self, segment: u64, change: impl FnOnce(&mut Segment)) {
+        self.segments.lock().iter_mut().find(|known| known.id == segment).map(change);
+        self.version.raise();
+    }
+
+    /// A pod that was gone before the informer showed it has an empty one.
+    pub fn description(&self) -> Description {
+        let text = fs::read(self.directory().join(DESCRIPTION)).unwrap_or_default();
+        serde_json::from_slice(&text).unwrap_or_default()
+    }
+}
+
+#[derive(Debug, Default)]
+struct Index {
+    streams: BTreeMap<Arc<Origin>, Arc<Stream>>,
+    generation: u64,
+    last_segment: u64,
+}
+
+/// Only the collector changes it.
+#[derive(Debug)]
+pub struct Store {
+    root: Arc<Path>,
+    index: Mutex<Index>,
+    pub writes: Writes,
+    /// Sent after versions or the generation have grown.
+    pub changes: watch::Sender<()>,
+}
+
+impl Store {
+    pub fn open(root: &Path) -> io::Result<Self> {
+        let (index, changes) = Default::default();
+        let store = Store { root: root.into(), index, writes: Writes::new()?, changes };
+        for (service, _) in entries(&root.join("services")) {
+            store.load(Origin::Service(service));
+        }
+        for (pod, entry) in entries(&root.join("pods")) {
+            // An interrupted removal leaves it empty.
+            let _ = fs::remove_dir(entry.path());
+            let containers = entries(&entry.path()).filter_map(|(container, _)| Origin::container(&pod, &container));
+            containers.for_each(|origin| store.load(origin));
+        }
+        Ok(store)
+    }
+
+    fn load(&self, origin: Origin) {
+        let stream = self.stream(&origin);
+        let segment = |(name, entry): (String, fs::DirEntry)| {
+            let (id, file) = (name.parse().ok()?, File::open(entry.path()).ok()?);
+            let start = trimmed(&file).unwrap_or_default();
+            Some(Segment { id, inode: file.metadata().ok()?.ino(), start, settles: Instant::now(), released: None })
+        };
+        let mut segments: Vec<_> = entries(&stream.directory()).filter_map(segment).collect();
+        segments.sort_by_key(|segment| segment.id);
+        let mut index = self.index.lock();
+        index.last_segment = index.last_segment.max(segments.last().map_or(0, |last| last.id));
+        *stream.segments.lock() = segments;
+    }
+
+    /// Returns a stream, which is empty if it is new.
+    pub fn stream(&self, origin: &Origin) -> Arc<Stream> {
+        let mut index = self.index.lock();
+        if let Some(stream) = index.streams.get(origin) {
+            return Arc::clone(stream);
+        }
+        index.generation += 1;
+        let (id, origin, root) = (index.generation, Arc::new(origin.clone()), Arc::clone(&self.root));
+        let (segments, version) = Default::default();
+        let stream = Arc::new(Stream { id, origin, root, segments, version, described: id.into() });
+        index.streams.insert(Arc::clone(&stream.origin), Arc::clone(&stream));
+        stream
+    }
+
+    pub fn streams(&self) -> Vec<Arc<Stream>> {
+        self.index.lock().streams.values().cloned().collect()
+    }
+
+    /// Returns all streams if one has been added, described or removed since `generation`, which is brought up to date.
+    pub fn streams_since(&self, generation: &mut u64) -> Option<Vec<Arc<Stream>>> {
+        let index = self.index.lock();
+        let has_changed = std::mem::replace(generation, index.generation) != index.generation;
+        has_changed.then(|| index.streams.values().cloned().collect())
+    }
+
+    pub fn mark_described(&self, stream: &Stream) {
+        let mut index = self.index.lock();
+        index.generation += 1;
+        stream.described.store(index.generation, Ordering::SeqCst);
+    }
+
+    /// Makes the stream's directory and returns the ID for a further segment. IDs follow the clock, so that one which
+    /// a power cut took is not given out again while a cursor still names it.
+    pub fn prepare_segment(&self, stream: &Stream) -> io::Result<u64> {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(stream.directory())?;
+        let mut index = self.index.lock();
+        index.last_segment = (index.last_segment + 1).max(time::now().unsigned_abs() / 1000);
+        Ok(index.last_segment)
+    }
+
+    pub fn remove(&self, stream: &Stream) {
+        stream.segments.lock().clear();
+        let directory = stream.directory();
+        // What cannot be removed is found again at the next start. Its parent goes with the last stream in it.
+        let _ = fs::remove_dir_all(&directory);
+        let _ = directory.parent().map(fs::remove_dir);
+        let mut index = self.index.lock();
+        index.streams.remove(&stream.origin);
+        index.generation += 1;
+    }
+
+    /// Has the stream's next line raise its version. Returns false if that has failed, and the caller must poll.
+    pub fn watch(&self, stream: &Stream) -> bool {
+        let last = stream.segments.lock().last().copied();
+        // The collector raises the version of a journal itself.
+        let live = last.filter(|last| last.released.is_none() && stream.origin.source() == LogSource::Pods);
+        live.is_none_or(|live| self.writes.watch(&stream.path(live.id), &stream.version).is_ok())
+    }
+}
+
+/// Returns the length of the hole that trimming has left in a file, with the zeros in its last block.
+fn trimmed(file: &File) -> io::Result<u64> {
+    let hole = lseek(file, 0, Whence::SeekData)?.unsigned_abs();
+    let mut block = [0; 4096];
+    let length = file.read_at(&mut block, hole)?;
+    Ok(hole + block[..length].iter().take_while(|byte| **byte == 0).count() as u64)
+}
+
+/// Lists a directory with the names of its entries. One that has vanished is empty.
+pub fn entries(directory: &Path) -> impl Iterator<Item = (String, fs::DirEntry)> + use<> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.filter_map(|entry| Some((entry.file_name().into_string().ok()?, entry)))
+}

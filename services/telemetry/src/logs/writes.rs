@@ -1,0 +1,68 @@
+//! Tells of the next write to a file. A watch fires once and is set by whoever reads, so a file that nobody reads
+//! costs nothing, and one that is written all the time costs an event per reading.
+
+use std::collections::HashMap;
+use std::io;
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use nix::sys::inotify::{AddWatchFlags as Mask, InitFlags, Inotify, WatchDescriptor};
+use parking_lot::Mutex;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+
+/// Grows whenever there may be more to read. Clones share the number.
+#[derive(Debug, Clone, Default)]
+pub struct Version(Arc<AtomicU64>);
+
+impl Version {
+    pub fn get(&self) -> u64 {
+        self.0.load(Ordering::SeqCst)
+    }
+
+    pub fn raise(&self) {
+        self.0.fetch_add(1, Ordering::SeqCst);
+    }
+}
+
+#[derive(Debug)]
+pub struct Writes {
+    inotify: Inotify,
+    readiness: AsyncFd<OwnedFd>,
+    watches: Mutex<HashMap<WatchDescriptor, Version>>,
+}
+
+impl Writes {
+    pub fn new() -> io::Result<Self> {
+        let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
+        let readiness = daemon::fs::register(inotify.as_fd().try_clone_to_owned()?, Interest::READABLE)?;
+        Ok(Writes { inotify, readiness, watches: Mutex::default() })
+    }
+
+    /// Has the file's next write raise `version`.
+    pub fn watch(&self, path: &Path, version: &Version) -> io::Result<()> {
+        // The event must not be looked up before its entry is there.
+        let mut watches = self.watches.lock();
+        watches.insert(self.inotify.add_watch(path, Mask::IN_MODIFY | Mask::IN_ONESHOT)?, version.clone());
+        Ok(())
+    }
+
+    /// Waits for writes and raises their versions. Cancelling it loses none.
+    pub async fn next(&self) -> io::Result<()> {
+        let mut ready = self.readiness.readable().await?;
+        while let Ok(events) = self.inotify.read_events() {
+            let mut watches = self.watches.lock();
+            for event in events {
+                if event.mask.contains(Mask::IN_Q_OVERFLOW) {
+                    watches.drain().for_each(|(_, version)| version.raise());
+                } else if let Some(version) = watches.remove(&event.wd) {
+                    version.raise();
+                }
+            }
+        }
+        ready.clear_ready();
+        Ok(())
+    }
+}

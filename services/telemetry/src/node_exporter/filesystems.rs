@@ -1,0 +1,159 @@
+//! The space on the machine's own file systems.
+//!
+//! Measuring one whose server is gone blocks indefinitely, so each is measured on a thread of its own.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, TryRecvError};
+use std::time::Duration;
+
+use daemon::metrics::Page;
+use daemon::task;
+use linux::mount::Mounted;
+use nix::errno::Errno;
+use nix::sys::statvfs::{FsFlags, statvfs};
+use parking_lot::Mutex;
+
+use super::family;
+
+/// What a mount that begins to hang adds to one page.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+const KERNEL_PATHS: &[&str] = &["/dev", "/proc", "/sys"];
+/// The mounts below these come and go with pods. The kubelet has the series of volumes.
+const POD_PATHS: &[&str] = &["/run/containerd", "/run/netns", "/var/lib/containerd", "/var/lib/kubelet"];
+/// They have no space, or are always full.
+const EXCLUDED_TYPES: &str = "autofs binfmt_misc bpf cgroup cgroup2 configfs debugfs devpts devtmpfs erofs fusectl \
+    hugetlbfs iso9660 mqueue nsfs overlay proc pstore rpc_pipefs securityfs selinuxfs squashfs sysfs tracefs";
+
+const FAMILIES: [(&str, &str); 6] = [
+    ("node_filesystem_size_bytes", "Size."),
+    ("node_filesystem_free_bytes", "Free space, with what is reserved."),
+    ("node_filesystem_avail_bytes", "Free space, without what is reserved."),
+    ("node_filesystem_files", "Inodes."),
+    ("node_filesystem_files_free", "Free inodes."),
+    ("node_filesystem_readonly", "1 if it is mounted read-only."),
+];
+
+/// In the order of [`FAMILIES`].
+type Usage = [u64; FAMILIES.len()];
+
+/// Measurements that have timed out. No other is begun before they end, so a dead mount costs only one thread.
+struct Stuck(BTreeMap<PathBuf, Receiver<nix::Result<Usage>>>);
+
+static STUCK: Mutex<Stuck> = Mutex::new(Stuck(BTreeMap::new()));
+
+impl Stuck {
+    fn measure(
+        &mut self,
+        path: &Path,
+        usage: fn(&Path) -> nix::Result<Usage>,
+        timeout: Duration,
+    ) -> nix::Result<Usage> {
+        // A result that has arrived since is out of date.
+        self.0.retain(|_, measurement| measurement.try_recv() == Err(TryRecvError::Empty));
+        if self.0.contains_key(path) {
+            return Err(Errno::ETIMEDOUT);
+        }
+        let (sender, measurement) = mpsc::channel();
+        let target = path.to_owned();
+        // A failure drops the sender.
+        let _ = std::thread::Builder::new().spawn(task::isolated(move || sender.send(usage(&target))));
+        match measurement.recv_timeout(timeout) {
+            Ok(usage) => usage,
+            Err(RecvTimeoutError::Disconnected) => Err(Errno::EAGAIN),
+            Err(RecvTimeoutError::Timeout) => {
+                self.0.insert(path.to_owned(), measurement);
+                Err(Errno::ETIMEDOUT)
+            }
+        }
+    }
+}
+
+pub fn write(page: &mut Page) {
+    const ERROR: &str = "node_filesystem_device_error";
+    let mounts = select(linux::mount::mounted().unwrap_or_default());
+    let measure = |mount: &Mounted| STUCK.lock().measure(&mount.target, usage, TIMEOUT);
+    let usages: Vec<_> = mounts.iter().map(measure).collect();
+    let mut write = |name: &str, help: &str, value: &dyn Fn(&nix::Result<Usage>) -> Option<u64>| {
+        family(page, name, help);
+        for (mount, usage) in mounts.iter().zip(&usages) {
+            let Some(value) = value(usage) else { continue };
+            let point = mount.target.to_string_lossy();
+            let mut labels = vec![("device", &*mount.source), ("fstype", &*mount.fstype), ("mountpoint", &*point)];
+            labels.extend(usage.err().map(|error| ("device_error", error.desc())));
+            page.sample(name, &labels, value);
+        }
+    };
+    write(ERROR, "1 if it cannot be measured.", &|usage| Some(u64::from(usage.is_err())));
+    for (index, (name, help)) in FAMILIES.into_iter().enumerate() {
+        write(name, help, &|usage| usage.ok().map(|usage| usage[index]));
+    }
+}
+
+/// Keeps only the topmost mount on each point, since the others cannot be measured.
+fn select(mounted: Vec<Mounted>) -> Vec<Mounted> {
+    let is_within = |path: &Path, tops: &[&str]| tops.iter().any(|top| path.starts_with(top));
+    let mut topmost = BTreeMap::new();
+    topmost.extend(mounted.into_iter().map(|mount| (mount.target.clone(), mount)));
+    let is_excluded = |mount: &Mounted| {
+        is_within(&mount.target, KERNEL_PATHS)
+            || mount.target.parent().is_some_and(|parent| is_within(parent, POD_PATHS))
+            || EXCLUDED_TYPES.split(' ').any(|kind| kind == mount.fstype)
+    };
+    topmost.into_values().filter(|mount| !is_excluded(mount)).collect()
+}
+
+fn usage(path: &Path) -> nix::Result<Usage> {
+    let stat = statvfs(path)?;
+    let [size, free, available] = [stat.blocks(), stat.blocks_free(), stat.blocks_available()]
+        .map(|blocks| blocks.saturating_mul(stat.fragment_size()));
+    Ok([size, free, available, stat.files(), stat.files_free(), stat.flags().contains(FsFlags::ST_RDONLY).into()])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mounts_of_pods_and_of_the_kernel_are_left_out() {
+        let mounts = [
+            ("/", "squashfs"),
+            ("/dev/shm", "tmpfs"),
+            ("/devices", "xfs"),
+            ("/run/containerd/sandboxes/a/shm", "tmpfs"),
+            ("/var", "tmpfs"),
+            ("/var", "ext4"),
+            ("/var/lib/kubelet", "xfs"),
+            ("/var/lib/kubelet/pods/a/volumes/b", "nfs4"),
+        ];
+        let mount = |(target, fstype): (&str, &str)| Mounted {
+            target: target.into(),
+            fstype: fstype.into(),
+            source: String::new(),
+            root: "/".into(),
+        };
+        assert_eq!(select(mounts.map(mount).into()), [mounts[2], mounts[5], mounts[6]].map(mount));
+    }
+
+    #[test]
+    fn a_mount_that_hangs_is_waited_for_once_and_measured_again_when_it_answers() {
+        const LONG: Duration = Duration::from_secs(60);
+        static SERVER: Mutex<()> = Mutex::new(());
+        let remote = |_: &Path| {
+            drop(SERVER.lock());
+            Ok([1; 6])
+        };
+        let mut stuck = Stuck(BTreeMap::new());
+        let (hung, other) = (Path::new("/hung"), Path::new("/other"));
+        let outage = SERVER.lock();
+        assert_eq!(stuck.measure(hung, remote, Duration::from_millis(1)), Err(Errno::ETIMEDOUT));
+        assert_eq!(stuck.measure(hung, |_| Ok([2; 6]), LONG), Err(Errno::ETIMEDOUT));
+        assert_eq!(stuck.measure(other, |_| Ok([3; 6]), LONG), Ok([3; 6]));
+        drop(outage);
+        // The result, and then the end of the thread.
+        assert_eq!(stuck.0[hung].recv_timeout(LONG), Ok(Ok([1; 6])));
+        assert_eq!(stuck.0[hung].recv_timeout(LONG), Err(RecvTimeoutError::Disconnected));
+        assert_eq!(stuck.measure(hung, |_| Ok([4; 6]), LONG), Ok([4; 6]));
+    }
+}

@@ -1,0 +1,157 @@
+//! The pages of metrics on this machine, and how each is read.
+
+use std::path::Path;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use daemon::{Failure, Reloading, web};
+use http::header::ACCEPT;
+use http::{Request, StatusCode};
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use serde_json::Value;
+use telemetry_api::job;
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+const MAX_PAGE: usize = 256 << 20;
+
+/// A service with pages on loopback.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Component {
+    pub job: &'static str,
+    /// Its name among the node's services.
+    pub service: &'static str,
+    origin: &'static str,
+    pub paths: &'static [&'static str],
+}
+
+const fn component(job: &'static str, service: &'static str, origin: &'static str) -> Component {
+    Component { job, service, origin, paths: &["/metrics"] }
+}
+
+const WITH_SLIS: &[&str] = &["/metrics", "/metrics/slis"];
+
+pub const KUBELET: Component = Component {
+    paths: &["/metrics", "/metrics/cadvisor", "/metrics/probes", "/metrics/slis"],
+    ..component(job::KUBELET, "kubelet", "https://127.0.0.1:10250")
+};
+
+/// Those that the network reaches by themselves, with rights of their own.
+pub const PUBLIC: &[Component] = &[
+    KUBELET,
+    Component { paths: WITH_SLIS, ..component(job::API_SERVER, "kube-apiserver", "https://127.0.0.1:6443") },
+    Component {
+        paths: &["/metrics/kube-state"],
+        ..component(job::KUBE_STATE, "kube-apiserver", "https://127.0.0.1:6443")
+    },
+];
+
+/// Those that scrapers reach only through our port.
+pub const PRIVATE: &[Component] = &[
+    component(job::MACHINED, "machined", "http://127.0.0.1:10262"),
+    component(job::STORE, "store", "http://127.0.0.1:2381"),
+    Component {
+        paths: WITH_SLIS,
+        ..component(job::CONTROLLER_MANAGER, "kube-controller-manager", "https://127.0.0.1:10257")
+    },
+    Component { paths: WITH_SLIS, ..component(job::SCHEDULER, "kube-scheduler", "https://127.0.0.1:10259") },
+    component(job::PROXY, "kube-proxy", "http://127.0.0.1:10249"),
+    component(job::DNS, "cluster-dns", "http://127.0.0.1:9153"),
+    component(job::GATEWAY, "gateway", "http://127.0.0.1:61001"),
+    component(job::DEVICE_MANAGER, "device-manager", "http://127.0.0.1:9400"),
+];
+
+impl Component {
+    /// Tells whether this machine is meant to run it. A service that is switched off has no arguments.
+    pub fn is_configured(&self) -> bool {
+        let spec = node_services::SERVICES.iter().find(|spec| spec.name == self.service);
+        self.job == job::MACHINED || spec.is_some_and(|spec| Path::new(&spec.args_file()).exists())
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum FetchError {
+    #[error(transparent)]
+    Request(#[from] http::Error),
+    #[error(transparent)]
+    Exchange(#[from] web::Error),
+    #[error("the server answered {0}")]
+    Status(StatusCode),
+    #[error("no answer within {0:?}")]
+    Timeout(Duration),
+    #[error("the page is not UTF-8")]
+    Encoding,
+}
+
+/// The clients for the components.
+pub struct Pages {
+    node: Reloading<web::Client>,
+    control_plane: Option<Reloading<web::Client>>,
+}
+
+impl Pages {
+    pub fn new(kubeconfig: &Path, controller_kubeconfig: Option<&Path>) -> Result<Self, Failure> {
+        Ok(Pages {
+            node: loopback_client(kubeconfig)?,
+            control_plane: controller_kubeconfig.map(loopback_client).transpose()?,
+        })
+    }
+
+    pub async fn read(&self, component: &Component, path: &str) -> Result<String, FetchError> {
+        let client = self.control_plane.as_ref().filter(|_| component.job != job::KUBELET).unwrap_or(&self.node);
+        fetch(&client.current(), &format!("{}{path}", component.origin), MAX_PAGE, TIMEOUT).await
+    }
+}
+
+/// Presents the kubeconfig's certificate. Servers on loopback are not verified: some sign their own certificates, and
+/// a client's certificate tells them no secret.
+fn loopback_client(kubeconfig: &Path) -> Result<Reloading<web::Client>, Failure> {
+    let path = kubeconfig.to_owned();
+    Reloading::new(&[kubeconfig], move || {
+        let mut tls = pki::unverified_client();
+        pki::present(&mut tls, identity(&path)?);
+        Ok::<_, Failure>(web::Client::new(tls))
+    })
+}
+
+/// Reads the client certificate of a kubeconfig that machined has written.
+pub fn identity(kubeconfig: &Path) -> Result<rustls::sign::CertifiedKey, Failure> {
+    let text = std::fs::read_to_string(kubeconfig).map_err(daemon::fs::with_path(kubeconfig))?;
+    let config: Value = apimachinery::config_file::parse_lenient(&text)?;
+    let pem = |field: &str| BASE64_STANDARD.decode(config["users"][0]["user"][field].as_str().unwrap_or_default());
+    let identity = pki::certified_key(&pem("client-certificate-data")?, &pem("client-key-data")?);
+    Ok(identity.map_err(|error| format!("{}: {error}", kubeconfig.display()))?)
+}
+
+/// Reads a page of at most `limit` bytes. A redirect is an error, or a pod could have the node read any address.
+pub async fn fetch(client: &web::Client, url: &str, limit: usize, timeout: Duration) -> Result<String, FetchError> {
+    let exchange = async {
+        let request = Request::get(url).header(ACCEPT, "text/plain;version=0.0.4,*/*;q=0.1").body(web::body(""))?;
+        let response = client.send(request).await?;
+        if response.status() != StatusCode::OK {
+            return Err(FetchError::Status(response.status()));
+        }
+        let mut body = Limited::new(response.into_body(), limit);
+        let mut page = Vec::new();
+        while let Some(frame) = body.frame().await {
+            let cause = |error: Failure| {
+                if error.is::<LengthLimitError>() { web::Error::TooLarge(limit) } else { web::Error::Truncated }
+            };
+            page.extend_from_slice(frame.map_err(cause)?.data_ref().map_or(&[][..], |data| data));
+        }
+        String::from_utf8(page).map_err(|_| FetchError::Encoding)
+    };
+    tokio::time::timeout(timeout, exchange).await.unwrap_or(Err(FetchError::Timeout(timeout)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_component_is_a_service() {
+        for component in PUBLIC.iter().chain(PRIVATE) {
+            assert!(node_services::SERVICES.iter().any(|spec| spec.name == component.service), "{component:?}");
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! Somebody else's HTTP server, which takes samples, lines or alerts.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use daemon::web;
+use http::header::RETRY_AFTER;
+use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Uri};
+use http_body_util::{BodyExt as _, Limited};
+use pki::Roots;
+use telemetry_api::settings::Endpoint;
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+const LONGEST_PAUSE: Duration = Duration::from_secs(300);
+const MAX_ANSWER: usize = 64 << 10;
+/// Characters of an answer that are quoted in an error.
+const QUOTED: usize = 300;
+
+/// Clones share their connections.
+#[derive(Debug, Clone)]
+pub struct Receiver {
+    client: web::Client,
+    url: String,
+    headers: HeaderMap,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum Failure {
+    /// The same request may succeed later. That includes wrong credentials and paths, which the owner can correct
+    /// while the backlog waits.
+    #[error("{reason}")]
+    Retry { reason: String, after: Option<Duration> },
+    /// The receiver will never take this body.
+    #[error("{status}: {answer}")]
+    Refused { status: StatusCode, answer: String },
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the {field} of the receiver {url} is invalid")]
+pub struct InvalidEndpoint {
+    url: String,
+    field: &'static str,
+}
+
+/// Returns the settings with which an endpoint's certificate is verified.
+pub fn tls(endpoint: &Endpoint) -> Result<rustls::ClientConfig, InvalidEndpoint> {
+    let roots = match &endpoint.ca {
+        Some(pem) => Roots::from_pem(pem.as_bytes()).map_err(|_| invalid(endpoint, "ca"))?,
+        None if endpoint.url.starts_with("https:") || endpoint.url.starts_with("tls:") => daemon::tls::system_roots(),
+        None => Roots::default(),
+    };
+    Ok(roots.client())
+}
+
+pub fn invalid(endpoint: &Endpoint, field: &'static str) -> InvalidEndpoint {
+    InvalidEndpoint { url: endpoint.url.clone(), field }
+}
+
+impl Receiver {
+    pub fn new(endpoint: &Endpoint) -> Result<Self, InvalidEndpoint> {
+        Self::with_tls(endpoint, tls(endpoint)?)
+    }
+
+    pub fn with_tls(endpoint: &Endpoint, tls: rustls::ClientConfig) -> Result<Self, InvalidEndpoint> {
+        endpoint.url.parse::<Uri>().map_err(|_| invalid(endpoint, "url"))?;
+        let header = |(name, value): (&String, &String)| {
+            let mut value = HeaderValue::try_from(value).ok()?;
+            value.set_sensitive(true);
+            Some((HeaderName::try_from(name).ok()?, value))
+        };
+        let headers = endpoint.headers.iter().map(header).collect::<Option<_>>();
+        let headers = headers.ok_or_else(|| invalid(endpoint, "headers"))?;
+        Ok(Receiver { client: web::Client::new(tls), url: endpoint.url.clone(), headers })
+    }
+
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Posts to the endpoint's URL with `path` appended, and returns the body of the answer. Redirects are not
+    /// followed, since the headers hold credentials.
+    pub async fn post(&self, path: &str, headers: &[(&str, &str)], body: impl Into<Bytes>) -> Result<Bytes, Failure> {
+        let retry = |reason: &dyn std::fmt::Display| Failure::Retry { reason: reason.to_string(), after: None };
+        let url = if path.is_empty() { self.url.clone() } else { format!("{}{path}", self.url.trim_end_matches('/')) };
+        let request = headers.iter().fold(Request::post(url), |request, (name, value)| request.header(*name, *value));
+        let mut request = request.body(web::body(body)).map_err(|error| retry(&error))?;
+        request.headers_mut().extend(self.headers.clone());
+        let exchange = async {
+            let (head, body) = self.client.send(request).await?.into_parts();
+            // The status decides, whatever becomes of its explanation.
+            let answer = Limited::new(body, MAX_ANSWER).collect().await.map(|body| body.to_bytes()).unwrap_or_default();
+            Ok::<_, web::Error>((head, answer))
+        };
+        let outcome = tokio::time::timeout(TIMEOUT, exchange).await.map_err(|_| retry(&"no answer in time"))?;
+        let (head, answer) = outcome.map_err(|error| retry(&error))?;
+        judge(head.status, &head.headers, answer)
+    }
+}
+
+fn judge(status: StatusCode, headers: &HeaderMap, answer: Bytes) -> Result<Bytes, Failure> {
+    if status.is_success() {
+        return Ok(answer);
+    }
+    let answer: String = String::from_utf8_lossy(&answer).trim().chars().take(QUOTED).collect();
+    if matches!(status.as_u16(), 400 | 409 | 413 | 422) {
+        return Err(Failure::Refused { status, answer });
+    }
+    let seconds = headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+    let after = seconds.map(|seconds| Duration::from_secs(seconds).min(LONGEST_PAUSE));
+    Err(Failure::Retry { reason: format!("{status}: {answer}"), after })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_fault_of_the_body_is_final() {
+        let headers = HeaderMap::from_iter([(RETRY_AFTER, HeaderValue::from_static("86400"))]);
+        for (status, want) in [
+            (204, "ok"),
+            (400, "refused"),
+            (413, "refused"),
+            (401, "retry"),
+            (404, "retry"),
+            (429, "retry"),
+            (503, "retry"),
+        ] {
+            let got = match judge(StatusCode::from_u16(status).unwrap(), &headers, Bytes::new()) {
+                Ok(_) => "ok",
+                Err(Failure::Refused { .. }) => "refused",
+                Err(Failure::Retry { after, .. }) => {
+                    after.filter(|after| *after == LONGEST_PAUSE).map_or("", |_| "retry")
+                }
+            };
+            assert_eq!(got, want, "{status}");
+        }
+    }
+}

@@ -1,0 +1,272 @@
+//! The requests that one receiver has not taken yet, oldest first: those on disk, then those in memory. While the
+//! receiver keeps up, the disk is not touched.
+
+use std::collections::VecDeque;
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use bytes::{Buf as _, Bytes};
+use daemon::fs::{remove_if_exists, sync_parent};
+use tsdb::frame;
+
+/// Beyond these bytes or this age, batches go to disk although the receiver has not failed.
+const SPILL_BYTES: usize = 1 << 20;
+const SPILL_MILLIS: i64 = 15_000;
+/// While the disk fails too.
+const MEMORY_BYTES: usize = 2 << 20;
+/// With the time in memory, a power cut costs a backlog about a minute.
+const SYNC_INTERVAL: Duration = Duration::from_secs(30);
+/// The oldest file is deleted whole, so this is the step in which samples are dropped.
+const FILES: u64 = 128;
+/// The file with the number of the first batch that is still to be sent.
+const CURSOR: &str = "cursor";
+
+/// One request, with samples of one scrape.
+#[derive(Debug, Clone)]
+pub struct Batch {
+    /// Given by the backlog, ascending.
+    pub number: u64,
+    /// A checksum of the target's labels.
+    pub target: u32,
+    pub time: i64,
+    pub samples: u32,
+    pub body: Bytes,
+}
+
+impl Batch {
+    fn frame(&self) -> Vec<u8> {
+        let (number, time) = (self.number.to_be_bytes(), self.time.to_be_bytes());
+        frame::encode(&[&number, &self.target.to_be_bytes(), &time, &self.samples.to_be_bytes(), &self.body])
+    }
+
+    fn read(file: &File, offset: &mut u64, end: u64) -> Option<Batch> {
+        let mut body = Bytes::from(frame::read(file, offset, end).ok()??);
+        let (number, target) = (body.try_get_u64().ok()?, body.try_get_u32().ok()?);
+        Some(Batch { number, target, time: body.try_get_i64().ok()?, samples: body.try_get_u32().ok()?, body })
+    }
+}
+
+/// A file of batches. Those from `start` to `end` wait.
+struct Segment {
+    path: PathBuf,
+    start: u64,
+    end: u64,
+    samples: u64,
+}
+
+pub struct Backlog {
+    /// Samples that were given up to keep the bounds, or that a damaged file held.
+    pub dropped: u64,
+    directory: PathBuf,
+    limit: u64,
+    segments: VecDeque<Segment>,
+    /// The file of the last segment, while that grows.
+    writer: Option<File>,
+    synced: Instant,
+    memory: VecDeque<Batch>,
+    memory_bytes: usize,
+    next_number: u64,
+    /// Each is logged once until the backlog is empty again.
+    has_told_of_drops: bool,
+    has_told_of_disk: bool,
+}
+
+impl Backlog {
+    /// Finds what an earlier process has left. The files take at most `limit` bytes.
+    pub fn open(directory: &Path, limit: u64) -> Backlog {
+        let cursor = File::open(directory.join(CURSOR)).ok().and_then(|file| frame::read(&file, &mut 0, 16).ok()?);
+        let cursor = cursor.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes);
+        let mut backlog = Backlog {
+            dropped: 0,
+            directory: directory.to_owned(),
+            limit,
+            segments: VecDeque::new(),
+            writer: None,
+            synced: Instant::now(),
+            memory: VecDeque::new(),
+            memory_bytes: 0,
+            next_number: cursor,
+            has_told_of_drops: false,
+            has_told_of_disk: false,
+        };
+        let paths = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+        let mut paths: Vec<_> = paths.filter(|path| !path.ends_with(CURSOR)).collect();
+        paths.sort();
+        for path in paths {
+            match backlog.recover(path.clone(), cursor) {
+                Ok(segment) if segment.samples > 0 => backlog.segments.push_back(segment),
+                Ok(_) => backlog.remove(&path),
+                Err(error) => {
+                    backlog.tell_of_disk(&error);
+                    backlog.remove(&path);
+                }
+            }
+        }
+        backlog
+    }
+
+    fn recover(&mut self, path: PathBuf, cursor: u64) -> io::Result<Segment> {
+        let file = File::open(&path)?;
+        let length = file.metadata()?.len();
+        let mut segment = Segment { path, start: 0, end: 0, samples: 0 };
+        while let Some(batch) = Batch::read(&file, &mut segment.end, length) {
+            self.next_number = self.next_number.max(batch.number + 1);
+            if batch.number < cursor {
+                segment.start = segment.end;
+            } else {
+                segment.samples += u64::from(batch.samples);
+            }
+        }
+        if segment.end < length {
+            let (path, lost) = (segment.path.display(), length - segment.end);
+            tracing::warn!("remote write: {path} was torn, as by a power cut; its last {lost} bytes are lost");
+        }
+        Ok(segment)
+    }
+
+    pub fn pending_samples(&self) -> u64 {
+        let on_disk = self.segments.iter().map(|segment| segment.samples);
+        on_disk.chain(self.memory.iter().map(|batch| batch.samples.into())).sum()
+    }
+
+    pub fn disk_bytes(&self) -> u64 {
+        self.segments.iter().map(|segment| segment.end).sum()
+    }
+
+    pub fn push(&mut self, batch: Batch, is_receiver_down: bool) {
+        let is_behind = self.memory.front().is_some_and(|oldest| batch.time - oldest.time > SPILL_MILLIS);
+        self.memory_bytes += batch.body.len();
+        self.memory.push_back(Batch { number: self.next_number, ..batch });
+        self.next_number += 1;
+        if is_receiver_down || is_behind || self.memory_bytes > SPILL_BYTES {
+            self.spill(false);
+        }
+        while self.memory_bytes > MEMORY_BYTES {
+            let samples = self.pop_memory().map_or(0, |batch| batch.samples);
+            self.drop_samples(samples.into());
+        }
+    }
+
+    fn pop_memory(&mut self) -> Option<Batch> {
+        self.memory.pop_front().inspect(|batch| self.memory_bytes -= batch.body.len())
+    }
+
+    /// Moves the batches in memory to disk, as far as that takes them.
+    pub fn spill(&mut self, must_sync: bool) {
+        let mut outcome = Ok(());
+        while let Some(batch) = self.memory.front().filter(|_| outcome.is_ok()).cloned() {
+            outcome = self.write(&batch).map(|()| drop(self.pop_memory()));
+        }
+        if must_sync || self.synced.elapsed() >= SYNC_INTERVAL {
+            outcome = outcome.and(self.sync());
+        }
+        if let Err(error) = outcome {
+            self.tell_of_disk(&error);
+        }
+        while self.disk_bytes() > self.limit {
+            self.drop_segment();
+        }
+    }
+
+    fn write(&mut self, batch: &Batch) -> io::Result<()> {
+        if self.writer.is_none() || self.segments.back().is_none_or(|last| last.end >= self.limit / FILES) {
+            self.sync()?;
+            DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
+            let path = self.directory.join(format!("{:020}", batch.number));
+            self.writer = Some(File::create(&path)?);
+            self.segments.push_back(Segment { path, start: 0, end: 0, samples: 0 });
+        }
+        let (file, last) = self.writer.as_ref().zip(self.segments.back_mut()).ok_or(io::ErrorKind::NotFound)?;
+        let frame = batch.frame();
+        // A frame that was written in part is overwritten by the next attempt.
+        file.write_all_at(&frame, last.end)?;
+        last.end += frame.len() as u64;
+        last.samples += u64::from(batch.samples);
+        Ok(())
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.synced = Instant::now();
+        let Some((file, last)) = self.writer.as_ref().zip(self.segments.back()) else { return Ok(()) };
+        file.sync_data().and_then(|()| sync_parent(&last.path))
+    }
+
+    /// Returns up to `count` of the oldest batches. They stay until they are acknowledged.
+    pub fn oldest(&mut self, count: usize) -> Vec<Batch> {
+        while let Some(first) = self.segments.front() {
+            let (file, mut offset) = (File::open(&first.path), first.start);
+            let batches = std::iter::from_fn(|| Batch::read(file.as_ref().ok()?, &mut offset, first.end));
+            let batches: Vec<_> = batches.take(count).collect();
+            if !batches.is_empty() {
+                return batches;
+            }
+            self.drop_segment();
+        }
+        if self.memory.is_empty() {
+            (self.has_told_of_drops, self.has_told_of_disk) = (false, false);
+        }
+        self.memory.iter().take(count).cloned().collect()
+    }
+
+    /// Removes the batches up to this number.
+    pub fn acknowledge(&mut self, number: u64) {
+        let had_files = !self.segments.is_empty();
+        while let Some(first) = self.segments.front_mut() {
+            let (file, mut offset) = (File::open(&first.path), first.start);
+            let next = |offset: &mut u64| Batch::read(file.as_ref().ok()?, offset, first.end);
+            while let Some(batch) = next(&mut offset).filter(|batch| batch.number <= number) {
+                first.start = offset;
+                first.samples -= u64::from(batch.samples);
+            }
+            if first.start < first.end {
+                break;
+            }
+            self.drop_segment();
+        }
+        while self.memory.front().is_some_and(|batch| batch.number <= number) {
+            self.pop_memory();
+        }
+        // If this is lost, some requests are only sent again.
+        if had_files && let Err(error) = self.write_cursor(number + 1) {
+            self.tell_of_disk(&error);
+        }
+    }
+
+    fn write_cursor(&self, number: u64) -> io::Result<()> {
+        let file = File::options().write(true).create(true).truncate(false).open(self.directory.join(CURSOR))?;
+        file.write_all_at(&frame::encode(&[&number.to_be_bytes()]), 0)
+    }
+
+    /// Deletes the oldest file, with whatever still waits in it.
+    fn drop_segment(&mut self) {
+        let Some(segment) = self.segments.pop_front() else { return };
+        if self.segments.is_empty() {
+            self.writer = None;
+        }
+        self.remove(&segment.path);
+        self.drop_samples(segment.samples);
+    }
+
+    fn remove(&mut self, path: &Path) {
+        if let Err(error) = remove_if_exists(path) {
+            self.tell_of_disk(&error);
+        }
+    }
+
+    fn drop_samples(&mut self, samples: u64) {
+        self.dropped += samples;
+        if samples > 0 && !std::mem::replace(&mut self.has_told_of_drops, true) {
+            let directory = self.directory.display();
+            tracing::warn!("remote write: the backlog {directory} is full or damaged; its oldest samples are dropped");
+        }
+    }
+
+    fn tell_of_disk(&mut self, error: &io::Error) {
+        if !std::mem::replace(&mut self.has_told_of_disk, true) {
+            tracing::warn!("remote write: {}: {error}", self.directory.display());
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Prometheus's remote write 1.0. A scrape is encoded once, as a [`request`], and then waits in the [`backlog`] of
+//! each receiver's [`queue`].
+
+mod backlog;
+mod queue;
+mod request;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use daemon::metrics::{Kind, Page};
+use daemon::task;
+use parking_lot::Mutex;
+use telemetry_api::Settings;
+use telemetry_api::exposition::Sample;
+use telemetry_api::series::Labels;
+use tokio::runtime::Handle;
+use tokio::task::AbortHandle;
+
+use self::backlog::{Backlog, Batch};
+use self::queue::{Progress, Queue};
+use self::request::Known;
+use crate::receiver::{InvalidEndpoint, Receiver};
+
+/// For each receiver.
+const BACKLOG_BYTES: u64 = 256 << 20;
+
+/// The receivers that one source names. Each group has a directory, with one for each receiver's backlog.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Group {
+    Configured,
+    VictoriaMetrics,
+}
+
+/// All methods block.
+pub struct RemoteWrite {
+    directory: PathBuf,
+    external_labels: Labels,
+    backlog_bytes: u64,
+    runtime: Handle,
+    remotes: Mutex<BTreeMap<(Group, String), Remote>>,
+    known: Mutex<BTreeMap<Labels, Known>>,
+    highest_time: AtomicI64,
+}
+
+struct Remote {
+    queue: Arc<Queue>,
+    sender: AbortHandle,
+}
+
+impl Drop for Remote {
+    fn drop(&mut self) {
+        self.sender.abort();
+    }
+}
+
+impl RemoteWrite {
+    /// Starts to send to the endpoints of the settings. Must be called in a runtime.
+    pub fn start(directory: &Path, settings: &Settings) -> Result<RemoteWrite, InvalidEndpoint> {
+        Self::with_limit(directory, settings, BACKLOG_BYTES)
+    }
+
+    fn with_limit(directory: &Path, settings: &Settings, backlog_bytes: u64) -> Result<RemoteWrite, InvalidEndpoint> {
+        let writer = RemoteWrite {
+            directory: directory.to_owned(),
+            external_labels: settings.external_labels.clone(),
+            backlog_bytes,
+            runtime: Handle::current(),
+            remotes: Mutex::default(),
+            known: Mutex::default(),
+            highest_time: AtomicI64::new(0),
+        };
+        let receivers = settings.remote_write.iter().map(Receiver::new).collect::<Result<_, _>>()?;
+        writer.set_receivers(Group::Configured, receivers);
+        if !settings.victoria_metrics {
+            writer.set_receivers(Group::VictoriaMetrics, Vec::new());
+        }
+        Ok(writer)
+    }
+
+    /// Makes these the receivers of a group. A backlog belongs to a URL: it outlasts restarts and new credentials, and
+    /// is deleted when its URL is no longer among them.
+    pub fn set_receivers(&self, group: Group, receivers: Vec<Receiver>) {
+        let directory = self.directory.join(match group {
+            Group::Configured => "configured",
+            Group::VictoriaMetrics => "victoria-metrics",
+        });
+        let mut wanted = BTreeMap::new();
+        for receiver in receivers {
+            let mut name = format!("{:08x}", crc32fast::hash(receiver.url().as_bytes()));
+            // One URL can stand for several tenants, which differ in a header.
+            while wanted.contains_key(&name) {
+                name.push('+');
+            }
+            wanted.insert(name, receiver);
+        }
+        let mut remotes = self.remotes.lock();
+        remotes.retain(|(of, name), _| *of != group || wanted.contains_key(name));
+        for entry in std::fs::read_dir(&directory).into_iter().flatten().flatten() {
+            if !wanted.contains_key(&*entry.file_name().to_string_lossy()) {
+                let (path, outcome) = (entry.path(), std::fs::remove_dir_all(entry.path()));
+                tracing::info!(?path, ?outcome, "remote write: deleting the backlog of a receiver that was removed");
+            }
+        }
+        // These fail unless they are empty.
+        let _ = std::fs::remove_dir(&directory).and_then(|()| std::fs::remove_dir(&self.directory));
+        for (name, receiver) in wanted {
+            if let Some(remote) = remotes.get(&(group, name.clone())) {
+                *remote.queue.receiver.lock() = receiver;
+                continue;
+            }
+            let queue = Arc::new(Queue::open(receiver, &directory.join(&name), self.backlog_bytes));
+            let sender = self.runtime.spawn(task::lasting("remote write", Arc::clone(&queue).run())).abort_handle();
+            remotes.insert((group, name), Remote { queue, sender });
+        }
+    }
+
+    pub fn has_receivers(&self) -> bool {
+        !self.remotes.lock().is_empty()
+    }
+
+    fn queues(&self) -> Vec<(String, Arc<Queue>)> {
+        self.remotes.lock().iter().map(|((_, name), remote)| (name.clone(), Arc::clone(&remote.queue))).collect()
+    }
+
+    /// Takes one whole scrape of a target. The series that it lacks are marked as stale, so no samples end the target.
+    pub fn append(&self, target: &Labels, time: i64, samples: &[Sample]) {
+        let mut known = self.known.lock().remove(target).unwrap_or_default();
+        let queues = self.queues();
+        if queues.is_empty() {
+            return;
+        }
+        // Like the target's, external labels prevail over the page's: no pod may pass for one of another cluster.
+        let all = self.external_labels.iter().chain(target).filter(|(_, value)| !value.is_empty());
+        let all: Labels = all.map(|(name, value)| (name.clone(), value.clone())).collect();
+        let mut checksum = crc32fast::Hasher::new();
+        target.values().for_each(|value| checksum.update(value.as_bytes()));
+        let checksum = checksum.finalize();
+        let batch = |(samples, body)| Batch { number: 0, target: checksum, time, samples, body };
+        let batches: Vec<_> = request::encode(&all, time, samples, &mut known).into_iter().map(batch).collect();
+        if !samples.is_empty() {
+            self.known.lock().insert(target.clone(), known);
+        }
+        self.highest_time.fetch_max(time, Ordering::Relaxed);
+        queues.iter().for_each(|(_, queue)| queue.push(&batches));
+    }
+
+    pub fn metrics(&self, page: &mut Page) {
+        let queues = self.queues();
+        if queues.is_empty() {
+            return;
+        }
+        let (name, highest) = ("prometheus_remote_storage_highest_timestamp_in_seconds", &self.highest_time);
+        page.single(name, Kind::Gauge, "Time of the latest scrape.", highest.load(Ordering::Relaxed) / 1000);
+        for (name, kind, help, read) in FAMILIES {
+            page.family(name, *kind, help);
+            for (remote, queue) in &queues {
+                let (url, progress) = (queue.receiver.lock().url().to_owned(), queue.progress.lock().clone());
+                page.sample(name, &[("remote_name", remote), ("url", &url)], read(&progress, &queue.backlog.lock()));
+            }
+        }
+    }
+
+    /// Stops sending, and moves what is in memory to disk for the next process.
+    pub fn close(&self) {
+        for remote in std::mem::take(&mut *self.remotes.lock()).into_values() {
+            remote.sender.abort();
+            remote.queue.backlog.lock().spill(true);
+        }
+    }
+}
+
+type Family = (&'static str, Kind, &'static str, fn(&Progress, &Backlog) -> u64);
+
+#[rustfmt::skip]
+const FAMILIES: &[Family] = &[
+    ("prometheus_remote_storage_samples_total", Kind::Counter,
+        "Samples that the receiver took.", |progress, _| progress.sent),
+    ("prometheus_remote_storage_bytes_total", Kind::Counter,
+        "Compressed size of the requests that the receiver took.", |progress, _| progress.sent_bytes),
+    ("prometheus_remote_storage_samples_failed_total", Kind::Counter,
+        "Samples in requests that the receiver refused for good.", |progress, _| progress.refused),
+    ("prometheus_remote_storage_samples_retried_total", Kind::Counter,
+        "Samples in requests that have to be repeated.", |progress, _| progress.retried),
+    ("prometheus_remote_storage_samples_dropped_total", Kind::Counter,
+        "Samples for which the backlog had no room.", |_, backlog| backlog.dropped),
+    ("prometheus_remote_storage_samples_pending", Kind::Gauge,
+        "Samples in the backlog.", |_, backlog| backlog.pending_samples()),
+    ("prometheus_remote_storage_queue_highest_sent_timestamp_seconds", Kind::Gauge,
+        "Time of the latest sample that the receiver took.", |progress, _| progress.highest_time as u64 / 1000),
+    ("telemetry_remote_write_disk_bytes", Kind::Gauge,
+        "Size of the backlog's files.", |_, backlog| backlog.disk_bytes()),
+];

@@ -1,0 +1,148 @@
+//! Sends the backlog of one receiver, oldest first.
+//!
+//! A request holds samples of one scrape and nothing else. So old and fresh samples never meet, a series has one sample
+//! in it, which makes it safe to repeat, and a page that the receiver refuses costs no other page's samples.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use daemon::backoff::Backoff;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::backlog::{Backlog, Batch};
+use crate::blocking::blocking;
+use crate::receiver::{Failure, Receiver};
+
+/// Version 1.0, since older receivers answer 2.0 with success and store nothing.
+const HEADERS: &[(&str, &str)] = &[
+    ("content-type", "application/x-protobuf"),
+    ("content-encoding", "snappy"),
+    ("x-prometheus-remote-write-version", "0.1.0"),
+];
+/// Requests under way at once.
+const WINDOW: usize = 4;
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Clone, Default)]
+pub struct Progress {
+    pub sent: u64,
+    pub sent_bytes: u64,
+    pub refused: u64,
+    pub retried: u64,
+    /// The latest time among the samples that were taken.
+    pub highest_time: i64,
+    is_down: bool,
+    warned: Option<Instant>,
+}
+
+pub struct Queue {
+    pub receiver: Mutex<Receiver>,
+    pub backlog: Mutex<Backlog>,
+    pub progress: Mutex<Progress>,
+    pushed: Notify,
+}
+
+impl Queue {
+    pub fn open(receiver: Receiver, directory: &Path, limit: u64) -> Queue {
+        let backlog = Mutex::new(Backlog::open(directory, limit));
+        Queue { receiver: Mutex::new(receiver), backlog, progress: Mutex::default(), pushed: Notify::new() }
+    }
+
+    pub fn push(&self, batches: &[Batch]) {
+        let is_down = self.progress.lock().is_down;
+        let mut backlog = self.backlog.lock();
+        batches.iter().for_each(|batch| backlog.push(batch.clone(), is_down));
+        self.pushed.notify_one();
+    }
+
+    pub async fn run(self: Arc<Self>) {
+        let mut backoff = BACKOFF;
+        // Batches that need no further attempt, behind one that does.
+        let mut finished: Vec<u64> = Vec::new();
+        let mut acknowledged = None;
+        loop {
+            let queue = Arc::clone(&self);
+            let mut window = blocking(move || queue.advance(acknowledged)).await;
+            window.truncate(independent(&window));
+            finished.retain(|number| window.first().is_some_and(|first| *number >= first.number));
+            if window.is_empty() {
+                acknowledged = None;
+                self.pushed.notified().await;
+                continue;
+            }
+            let width = if self.progress.lock().is_down { 1 } else { WINDOW };
+            let open = window.iter().filter(|batch| !finished.contains(&batch.number)).take(width);
+            let attempts: Vec<_> = open.map(|batch| self.send(batch)).collect();
+            let mut pause = None;
+            for outcome in join_all(attempts).await {
+                match outcome {
+                    Ok(number) => finished.push(number),
+                    Err(after) => pause = pause.max(Some(after)),
+                }
+            }
+            acknowledged =
+                window.iter().map(|batch| batch.number).take_while(|number| finished.contains(number)).last();
+            match pause {
+                Some(after) => tokio::time::sleep(after.max(backoff.next_delay())).await,
+                None => backoff.reset(),
+            }
+        }
+    }
+
+    fn advance(&self, acknowledged: Option<u64>) -> Vec<Batch> {
+        let is_down = self.progress.lock().is_down;
+        let mut backlog = self.backlog.lock();
+        if let Some(number) = acknowledged {
+            backlog.acknowledge(number);
+        }
+        if is_down {
+            backlog.spill(false);
+        }
+        backlog.oldest(WINDOW)
+    }
+
+    /// Returns the batch's number if it is done with, or else the pause that the receiver asks for.
+    async fn send(&self, batch: &Batch) -> Result<u64, Duration> {
+        let receiver = self.receiver.lock().clone();
+        let outcome = receiver.post("", HEADERS, batch.body.clone()).await;
+        let (url, samples, mut progress) = (receiver.url(), u64::from(batch.samples), self.progress.lock());
+        let was_down = std::mem::replace(&mut progress.is_down, matches!(outcome, Err(Failure::Retry { .. })));
+        if was_down && !progress.is_down {
+            tracing::info!(url, "remote write: the receiver answers again");
+        }
+        match outcome {
+            Ok(_) => {
+                progress.sent += samples;
+                progress.sent_bytes += batch.body.len() as u64;
+                progress.highest_time = progress.highest_time.max(batch.time);
+            }
+            Err(Failure::Retry { reason, after }) => {
+                progress.retried += samples;
+                if !was_down {
+                    tracing::warn!(url, "remote write: {reason}; samples wait on disk");
+                }
+                return Err(after.unwrap_or_default());
+            }
+            Err(refusal @ Failure::Refused { .. }) => {
+                progress.refused += samples;
+                if progress.warned.is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL) {
+                    progress.warned = Some(Instant::now());
+                    tracing::warn!(url, total = progress.refused, "remote write: samples were refused: {refusal}");
+                }
+            }
+        }
+        Ok(batch.number)
+    }
+}
+
+/// Returns how many batches from the front may arrive in any order: no two are different scrapes of one target.
+fn independent(batches: &[Batch]) -> usize {
+    let follows = |at: &usize| {
+        batches[..*at].iter().any(|earlier| earlier.target == batches[*at].target && earlier.time != batches[*at].time)
+    };
+    (0..batches.len()).find(follows).unwrap_or(batches.len())
+}

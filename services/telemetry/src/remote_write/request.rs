@@ -1,0 +1,173 @@
+//! Turns a scrape into the bodies of requests: `prometheus.WriteRequest`, compressed with Snappy.
+
+use std::borrow::Cow;
+use std::collections::HashSet;
+use std::hash::{BuildHasher as _, DefaultHasher, Hash as _, Hasher as _, RandomState};
+
+use bytes::Bytes;
+use prost::Message as _;
+use telemetry_api::exposition::{self, Sample};
+use telemetry_api::series::Labels;
+
+/// The NaN by which Prometheus marks the end of a series.
+pub const STALE: u64 = 0x7ff0_0000_0000_0002;
+/// Before compression. That is about 1,000 samples; Prometheus sends up to 2,000 at once.
+const MAX_BYTES: usize = 192 << 10;
+
+/// The series of a target's last scrape: compressed lines, since they are read only when the page has changed.
+#[derive(Default)]
+pub struct Known {
+    hash: u64,
+    parts: Vec<Box<[u8]>>,
+}
+
+impl Known {
+    /// Takes the series of a new scrape, and returns the old ones if they differ.
+    fn replace(&mut self, samples: &[Sample]) -> Vec<Box<[u8]>> {
+        let mut hasher = DefaultHasher::new();
+        samples.iter().for_each(|sample| sample.series.hash(&mut hasher));
+        if std::mem::replace(&mut self.hash, hasher.finish()) == self.hash {
+            return Vec::new();
+        }
+        let lines = |part: &[Sample]| part.iter().flat_map(|sample| [sample.series, "\n"]).collect::<String>();
+        let parts = samples.chunks(500).map(|part| compress(lines(part).as_bytes()).into());
+        std::mem::replace(&mut self.parts, parts.collect())
+    }
+}
+
+/// Returns bodies with their numbers of samples. No series is in two of them, or twice in one: Prometheus would refuse
+/// the whole request. Series that were `known` and are gone get a staleness marker.
+pub fn encode(target: &Labels, time: i64, samples: &[Sample], known: &mut Known) -> Vec<(u32, Bytes)> {
+    let mut encoder = Encoder::default();
+    samples.iter().for_each(|sample| encoder.push(target, sample.series, time, sample.value));
+    for part in known.replace(samples) {
+        let lines = snap::raw::Decoder::new().decompress_vec(&part).unwrap_or_default();
+        String::from_utf8_lossy(&lines)
+            .lines()
+            .for_each(|series| encoder.push(target, series, time, f64::from_bits(STALE)));
+    }
+    encoder.end_request();
+    encoder.bodies
+}
+
+#[derive(Default)]
+struct Encoder {
+    hasher: RandomState,
+    /// Hashes of the labels of the series so far.
+    seen: HashSet<u64>,
+    series: Vec<u8>,
+    request: Vec<u8>,
+    count: u32,
+    bodies: Vec<(u32, Bytes)>,
+}
+
+impl Encoder {
+    /// Writes the fields directly: derived messages would copy each label of each sample to the heap.
+    fn push(&mut self, target: &Labels, series: &str, timestamp: i64, value: f64) {
+        let out = &mut self.series;
+        out.clear();
+        for (name, value) in labels(target, series) {
+            let size = |text: &str| 1 + prost::length_delimiter_len(text.len()) + text.len();
+            begin(out, 1, size(&name) + size(&value));
+            field(out, 1, name.as_bytes());
+            field(out, 2, value.as_bytes());
+        }
+        if !self.seen.insert(self.hasher.hash_one(&out)) {
+            return;
+        }
+        let point = Point { value, timestamp };
+        begin(out, 2, point.encoded_len());
+        let _ = point.encode(out);
+        field(&mut self.request, 1, out);
+        self.count += 1;
+        if self.request.len() >= MAX_BYTES {
+            self.end_request();
+        }
+    }
+
+    fn end_request(&mut self) {
+        if self.count > 0 {
+            self.bodies.push((std::mem::take(&mut self.count), compress(&self.request).into_boxed_slice().into()));
+            self.request.clear();
+        }
+    }
+}
+
+/// `prometheus.Sample`.
+#[derive(Clone, Copy, prost::Message)]
+pub struct Point {
+    #[prost(double, tag = "1")]
+    pub value: f64,
+    #[prost(int64, tag = "2")]
+    pub timestamp: i64,
+}
+
+/// Begins a length-delimited field.
+fn begin(out: &mut Vec<u8>, number: u8, length: usize) {
+    out.push(number << 3 | 2);
+    // A vector always has room.
+    let _ = prost::encode_length_delimiter(length, out);
+}
+
+fn field(out: &mut Vec<u8>, number: u8, bytes: &[u8]) {
+    begin(out, number, bytes.len());
+    out.extend_from_slice(bytes);
+}
+
+/// Snappy fails only for inputs of gigabytes.
+fn compress(bytes: &[u8]) -> Vec<u8> {
+    snap::raw::Encoder::new().compress_vec(bytes).unwrap_or_default()
+}
+
+/// As [`exposition::labels_with_target`], but borrowed, with the name, and sorted.
+fn labels<'a>(target: &'a Labels, series: &'a str) -> Vec<(Cow<'a, str>, Cow<'a, str>)> {
+    let metric = exposition::name(series);
+    let mut all = Vec::with_capacity(16);
+    all.push((Cow::from("__name__"), Cow::from(metric)));
+    all.extend(target.iter().map(|(name, value)| (name.into(), value.into())));
+    for (name, mut value) in exposition::labels(series).filter(|(_, value)| !value.is_empty()) {
+        if name == "quantile" || (name == "le" && metric.ends_with("_bucket")) {
+            value = value.parse().map_or(value, |number| bound(number).into());
+        }
+        let mut name = Cow::from(name);
+        while all.iter().any(|(taken, _)| *taken == name) {
+            name.to_mut().insert_str(0, "exported_");
+        }
+        all.push((name, value));
+    }
+    all.sort_unstable();
+    all
+}
+
+/// Writes a bound or quantile as Prometheus 3 stores it when it scrapes. It takes remote write as it comes.
+fn bound(number: f64) -> String {
+    match daemon::metrics::number(number) {
+        text if text == "inf" => "+Inf".into(),
+        text if text == "-inf" => "-Inf".into(),
+        text if text.contains(['.', 'e', 'N']) => text,
+        text => text + ".0",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn labels_are_those_that_prometheus_3_would_store() {
+        let target = Labels::from([("job".into(), "j".into())]);
+        for (series, want) in [
+            (r#"a{z="1",B="2",e=""}"#, "B=2 __name__=a job=j z=1"),
+            (r#"a{job="x",job="y"}"#, "__name__=a exported_exported_job=y exported_job=x job=j"),
+            (r#"a_bucket{le="1"}"#, "__name__=a_bucket job=j le=1.0"),
+            (r#"a_bucket{le="0.250"}"#, "__name__=a_bucket job=j le=0.25"),
+            (r#"a_bucket{le="1000000"}"#, "__name__=a_bucket job=j le=1e+06"),
+            (r#"a_bucket{le="+Inf"}"#, "__name__=a_bucket job=j le=+Inf"),
+            (r#"a_bucket{le="few"}"#, "__name__=a_bucket job=j le=few"),
+            (r#"a{le="1",quantile="0"}"#, "__name__=a job=j le=1 quantile=0.0"),
+        ] {
+            let got: Vec<_> = labels(&target, series).iter().map(|(name, value)| format!("{name}={value}")).collect();
+            assert_eq!(got.join(" "), want);
+        }
+    }
+}

@@ -1,0 +1,302 @@
+//! Remote write against a receiver that is as strict as Prometheus, and fails on demand.
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::fs;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, Response};
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::Incoming;
+use hyper_util::rt::TokioIo;
+use prost::Message as _;
+use telemetry_api::exposition;
+use telemetry_api::settings::Endpoint;
+use tokio::net::TcpListener;
+use tokio::sync::{RwLock, watch};
+
+use super::request::{Point, STALE};
+use super::*;
+
+const START: i64 = 1_800_000_000_000;
+const INTERVAL: i64 = 30_000;
+const DEADLINE: Duration = Duration::from_secs(120);
+
+#[derive(prost::Message)]
+struct WriteRequest {
+    #[prost(message, repeated, tag = "1")]
+    timeseries: Vec<TimeSeries>,
+}
+
+#[derive(prost::Message)]
+struct TimeSeries {
+    #[prost(message, repeated, tag = "1")]
+    labels: Vec<Label>,
+    #[prost(message, repeated, tag = "2")]
+    samples: Vec<Point>,
+}
+
+#[derive(prost::Message)]
+struct Label {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(string, tag = "2")]
+    value: String,
+}
+
+#[derive(Default)]
+struct Store {
+    /// Given to every request, if set.
+    failure: Option<u16>,
+    statuses: Vec<u16>,
+    series: HashMap<String, Vec<Point>>,
+}
+
+impl Store {
+    fn take(&mut self, body: &[u8]) -> u16 {
+        let request = WriteRequest::decode(&snap::raw::Decoder::new().decompress_vec(body).unwrap()[..]).unwrap();
+        let mut new = HashMap::new();
+        for TimeSeries { labels, samples } in &request.timeseries {
+            assert!(labels.is_sorted_by(|a, b| a.name < b.name));
+            let [point] = samples[..] else { panic!("a request with several samples of a series cannot be repeated") };
+            assert_eq!(point.timestamp, request.timeseries[0].samples[0].timestamp, "old and fresh samples are mixed");
+            let name =
+                labels.iter().map(|label| format!("{}={}", label.name, label.value)).collect::<Vec<_>>().join(" ");
+            let last = self.series.get(&name).and_then(|points| points.last());
+            let is_late = last.is_some_and(|last| last.timestamp >= point.timestamp);
+            if is_late || name.contains("poison") || new.insert(name, point).is_some() {
+                return 400;
+            }
+        }
+        new.into_iter().for_each(|(name, point)| self.series.entry(name).or_default().push(point));
+        204
+    }
+
+    fn samples(&self) -> usize {
+        self.series.values().map(Vec::len).sum()
+    }
+}
+
+struct Rig {
+    store: watch::Sender<Store>,
+    /// Requests wait while a test holds this for writing.
+    gate: Arc<RwLock<()>>,
+    settings: Settings,
+    directory: tempfile::TempDir,
+}
+
+async fn answer(
+    store: watch::Sender<Store>,
+    gate: Arc<RwLock<()>>,
+    request: Request<Incoming>,
+) -> Response<Full<Bytes>> {
+    let _open = gate.read().await;
+    assert_eq!(request.headers()["x-prometheus-remote-write-version"], "0.1.0");
+    let body = request.collect().await.unwrap().to_bytes();
+    let mut status = 0;
+    store.send_modify(|store| {
+        status = store.failure.unwrap_or_else(|| store.take(&body));
+        store.statuses.push(status);
+    });
+    Response::builder().status(status).body(Full::default()).unwrap()
+}
+
+impl Rig {
+    async fn new(failure: Option<u16>) -> Rig {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint =
+            Endpoint { url: format!("http://{}/write", listener.local_addr().unwrap()), ..Endpoint::default() };
+        let (store, gate) = (watch::Sender::new(Store { failure, ..Store::default() }), Arc::<RwLock<()>>::default());
+        let shared = (store.clone(), Arc::clone(&gate));
+        let service = hyper::service::service_fn(move |request| {
+            let answered = answer(shared.0.clone(), Arc::clone(&shared.1), request);
+            async { Ok::<_, Infallible>(answered.await) }
+        });
+        tokio::spawn(task::isolated(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let server = hyper::server::conn::http1::Builder::new();
+                tokio::spawn(task::isolated(server.serve_connection(TokioIo::new(stream), service.clone())));
+            }
+        }));
+        let settings = Settings { remote_write: vec![endpoint], ..Settings::default() };
+        Rig { store, gate, settings, directory: tempfile::tempdir().unwrap() }
+    }
+
+    fn start(&self) -> RemoteWrite {
+        RemoteWrite::start(&self.directory.path().join("remote-write"), &self.settings).unwrap()
+    }
+
+    fn recover(&self) {
+        self.store.send_modify(|store| store.failure = None);
+    }
+
+    async fn until(&self, condition: impl FnMut(&Store) -> bool) {
+        tokio::time::timeout(DEADLINE, self.store.subscribe().wait_for(condition)).await.unwrap().unwrap();
+    }
+
+    /// Waits until all that was appended has been dealt with: the second of two scrapes is sent only after that.
+    async fn drain(&self, writer: &RemoteWrite, name: &str) {
+        scrape(writer, name, START, "last 1");
+        scrape(writer, name, START + 1, "last 1");
+        self.until(|store| store.series.get(&format!("__name__=last job={name}")).is_some_and(|all| all.len() == 2))
+            .await;
+    }
+
+    fn files(&self) -> Vec<PathBuf> {
+        let list =
+            |directory: PathBuf| fs::read_dir(directory).into_iter().flatten().map(|entry| entry.unwrap().path());
+        let mut files: Vec<_> = list(self.directory.path().join("remote-write/configured")).flat_map(list).collect();
+        files.sort();
+        files
+    }
+}
+
+fn scrape(writer: &RemoteWrite, job: &str, time: i64, page: &str) {
+    let samples: Vec<_> = exposition::samples(page).map(Result::unwrap).collect();
+    writer.append(&[("job".to_owned(), job.to_owned())].into(), time, &samples);
+}
+
+/// Scrapes three targets with ten series each, whose labels do not compress.
+fn scrape_rounds(writer: &RemoteWrite, rounds: std::ops::Range<i64>) {
+    let page: String = (0..10_u8).map(|n| format!("n{{n=\"{:08x}\"}} 1\n", crc32fast::hash(&[n]))).collect();
+    rounds
+        .for_each(|round| ["a", "b", "c"].iter().for_each(|job| scrape(writer, job, START + round * INTERVAL, &page)));
+}
+
+fn metric(writer: &RemoteWrite, name: &str) -> usize {
+    let mut page = Page::default();
+    writer.metrics(&mut page);
+    let (text, name) = (page.into_text(), format!("prometheus_remote_storage_samples_{name}"));
+    exposition::samples(&text).map(Result::unwrap).find(|sample| sample.name() == name).unwrap().value as usize
+}
+
+#[tokio::test]
+async fn series_arrive_once_with_external_labels_and_end_with_a_marker() {
+    let mut rig = Rig::new(None).await;
+    rig.settings.external_labels = [("cluster".into(), "c".into()), ("job".into(), "other".into())].into();
+    let writer = rig.start();
+    scrape(&writer, "j", START, "a{x=\"1\",y=\"2\"} 1 5\na{y=\"2\",x=\"1\"} 9\nb{cluster=\"d\"} 0");
+    scrape(&writer, "j", START + 1, "a{y=\"2\",x=\"1\"} NaN");
+    scrape(&writer, "j", START + 2, "");
+    rig.until(|store| store.statuses == [204; 3]).await;
+    let points = |name: &str| -> Vec<_> {
+        rig.store.borrow().series[name].iter().map(|point| (point.timestamp - START, point.value.to_bits())).collect()
+    };
+    assert_eq!(
+        points("__name__=a cluster=c job=j x=1 y=2"),
+        [(0, 1_f64.to_bits()), (1, f64::NAN.to_bits()), (2, STALE)]
+    );
+    assert_eq!(points("__name__=b cluster=c exported_cluster=d job=j"), [(0, 0), (1, STALE)]);
+    assert!(rig.files().is_empty() && writer.known.lock().is_empty());
+}
+
+#[tokio::test]
+async fn an_hour_without_a_receiver_and_a_restart_lose_nothing() {
+    for status in [503, 429] {
+        let rig = Rig::new(Some(status)).await;
+        let writer = rig.start();
+        scrape_rounds(&writer, 0..1);
+        rig.until(|store| store.statuses.len() > 3).await;
+        scrape_rounds(&writer, 1..60);
+        assert!(metric(&writer, "retried_total") > 0);
+        // Without a word, as in a crash.
+        drop(writer);
+        let writer = rig.start();
+        assert_eq!(metric(&writer, "pending"), 1800);
+        scrape_rounds(&writer, 60..120);
+        rig.recover();
+        rig.drain(&writer, "end").await;
+        assert_eq!(rig.store.borrow().samples(), 3602);
+        assert_eq!(rig.files().len(), 1, "only the cursor stays");
+    }
+}
+
+#[tokio::test]
+async fn a_slow_receiver_blocks_no_scrape_and_the_oldest_samples_go_first() {
+    let rig = Rig::new(None).await;
+    let writer = RemoteWrite::with_limit(&rig.directory.path().join("remote-write"), &rig.settings, 32 << 10).unwrap();
+    let shut = rig.gate.write().await;
+    scrape_rounds(&writer, 0..120);
+    let bytes: u64 = rig.files().iter().map(|file| file.metadata().unwrap().len()).sum();
+    assert!((30 << 10..=32 << 10).contains(&bytes), "{bytes}");
+    drop(shut);
+    rig.drain(&writer, "end").await;
+    let dropped = metric(&writer, "dropped_total");
+    assert!(dropped > 0);
+    assert_eq!(rig.store.borrow().samples() + dropped, 3602);
+    let store = rig.store.borrow();
+    let without_gaps =
+        |points: &Vec<Point>| points.windows(2).all(|pair| pair[1].timestamp - pair[0].timestamp <= INTERVAL);
+    assert!(store.series.values().all(without_gaps));
+}
+
+#[tokio::test]
+async fn a_refused_request_is_counted_and_neither_repeated_nor_harmful() {
+    let rig = Rig::new(None).await;
+    let writer = rig.start();
+    scrape(&writer, "tenant", START, "poison 1\ngood 1");
+    scrape_rounds(&writer, 10..12);
+    // The clock goes back, and the receiver refuses until it has caught up.
+    scrape_rounds(&writer, 11..14);
+    rig.drain(&writer, "end").await;
+    assert_eq!(rig.store.borrow().statuses.iter().filter(|status| **status == 400).count(), 4);
+    assert_eq!((metric(&writer, "failed_total"), rig.store.borrow().samples()), (32, 122));
+}
+
+#[tokio::test]
+async fn a_large_page_takes_several_requests() {
+    let rig = Rig::new(None).await;
+    let writer = rig.start();
+    let page: String = (0..10_000).map(|n| format!("n{{n=\"{n}\"}} 1\n")).collect();
+    scrape(&writer, "j", START, &page);
+    scrape(&writer, "j", START + 1, "");
+    rig.until(|store| store.samples() == 20_000).await;
+    assert!(rig.store.borrow().statuses.len() > 4);
+}
+
+#[tokio::test]
+async fn receivers_come_and_go_with_their_files() {
+    let (rig, other) = (Rig::new(Some(503)).await, Rig::new(None).await);
+    let writer = rig.start();
+    writer.set_receivers(Group::VictoriaMetrics, vec![Receiver::new(&other.settings.remote_write[0]).unwrap()]);
+    other.drain(&writer, "while the first is down").await;
+    writer.close();
+    assert_eq!(metric(&rig.start(), "pending"), 2);
+    let writer = RemoteWrite::start(&rig.directory.path().join("remote-write"), &Settings::default()).unwrap();
+    assert!(!writer.has_receivers());
+    assert_eq!(fs::read_dir(rig.directory.path()).unwrap().count(), 0);
+}
+
+fn batch(bytes: usize) -> Batch {
+    Batch { number: 0, target: 0, time: START, samples: 1, body: vec![1; bytes].into() }
+}
+
+#[test]
+fn a_restart_repeats_nothing_and_survives_a_torn_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let open = || Backlog::open(directory.path(), BACKLOG_BYTES);
+    let numbers = |backlog: &mut Backlog| backlog.oldest(9).iter().map(|batch| batch.number).collect::<Vec<_>>();
+    let mut backlog = open();
+    (0..5).for_each(|_| backlog.push(batch(100), true));
+    backlog.acknowledge(1);
+    assert_eq!(numbers(&mut open()), [2, 3, 4]);
+    let path = directory.path().join(format!("{:020}", 0));
+    let whole = fs::read(&path).unwrap();
+    fs::write(&path, [&whole[..whole.len() - 50], &[0; 4096]].concat()).unwrap();
+    let mut backlog = open();
+    backlog.push(batch(100), true);
+    assert_eq!((numbers(&mut backlog), backlog.pending_samples()), (vec![2, 3], 3));
+    fs::write(&path, "damaged while it waits").unwrap();
+    assert_eq!((numbers(&mut backlog), backlog.dropped), (vec![4], 2));
+}
+
+#[test]
+fn with_a_full_disk_the_newest_requests_wait_in_memory() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut backlog = Backlog::open(directory.path(), BACKLOG_BYTES);
+    std::os::unix::fs::symlink("/dev/full", directory.path().join(format!("{:020}", 0))).unwrap();
+    (0..10).for_each(|_| backlog.push(batch(512 << 10), true));
+    assert_eq!((backlog.dropped, backlog.pending_samples()), (6, 4));
+    assert_eq!(backlog.oldest(1)[0].number, 6);
+}

@@ -1,0 +1,71 @@
+//! Scrapes the machine and its services.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures_util::future::join_all;
+use telemetry_api::job;
+
+use super::{FAST, Sinks, Target, blocking, ticks};
+use crate::pages::{Component, PRIVATE, PUBLIC, Pages};
+
+/// The beginnings of the names that the history keeps, by job and path. Other pages are read only for remote write.
+const KEPT: &[(&str, &str, &[&str])] = &[
+    (job::MACHINED, "/metrics", &[""]),
+    (job::KUBELET, "/metrics", &["kubelet_volume_stats_", "kubelet_running_", "kubelet_evictions"]),
+    (job::KUBELET, "/metrics/cadvisor", &["container_"]),
+    (job::GATEWAY, "/metrics", &["gateway_route_requests_total"]),
+];
+
+/// A page that this process makes itself, with its job.
+pub type Collector = (&'static str, Arc<dyn Fn() -> String + Send + Sync>);
+
+/// Runs for the life of the process. The objects of the cluster are scraped only while this node `leads`.
+pub async fn run(sinks: Arc<Sinks>, pages: Arc<Pages>, collectors: Vec<Collector>, leads: Arc<AtomicBool>) {
+    let all =
+        PUBLIC.iter().chain(PRIVATE).flat_map(|component| component.paths.iter().map(move |path| (component, *path)));
+    let served = all.map(|(component, path)| follow(&sinks, &pages, &leads, component, path));
+    tokio::join!(join_all(served), join_all(collectors.into_iter().map(|collector| collect(&sinks, collector))));
+}
+
+async fn follow(sinks: &Arc<Sinks>, pages: &Pages, leads: &AtomicBool, component: &Component, path: &'static str) {
+    let kept = KEPT.iter().find(|row| (row.0, row.1) == (component.job, path)).map_or(&[][..], |row| row.2);
+    let mut labels = sinks.labels(component.job, &sinks.node);
+    if component.paths.len() > 1 {
+        labels.insert("metrics_path".into(), path.into());
+    }
+    if component.job == job::KUBE_STATE {
+        // Its series name their own nodes, and must stay the same under another leader.
+        labels.remove("node");
+        labels.insert("instance".into(), job::KUBE_STATE.into());
+    }
+    let target = Target { labels, kept, sample_limit: None };
+    let mut ticks = ticks(if component.job == job::GATEWAY { FAST } else { 2 * FAST });
+    // Whether the last scrape succeeded, if there was one.
+    let mut was_up = None;
+    loop {
+        ticks.tick().await;
+        let is_ours = component.job != job::KUBE_STATE || leads.load(Ordering::Relaxed);
+        if is_ours && (!kept.is_empty() || sinks.takes_all()) && component.is_configured() {
+            let outcome = sinks.record(target.clone(), pages.read(component, path).await).await;
+            if let (Err(error), Some(true)) = (&outcome, was_up) {
+                tracing::warn!(job = component.job, path, %error, "a scrape failed");
+            }
+            was_up = Some(outcome.is_ok());
+        } else if was_up.take().is_some() {
+            sinks.end(target.clone()).await;
+        }
+    }
+}
+
+async fn collect(sinks: &Arc<Sinks>, (job, page): Collector) {
+    let target = Target { labels: sinks.labels(job, &sinks.node), kept: &[""], sample_limit: None };
+    let mut ticks = ticks(2 * FAST);
+    loop {
+        ticks.tick().await;
+        let page = Arc::clone(&page);
+        if let Err(error) = sinks.record(target.clone(), Ok(blocking(move || page()).await)).await {
+            tracing::warn!(job, %error, "a scrape failed");
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Reads the pages of this machine's [`components`] and of its annotated [`pods`], and hands their samples to the
+//! history and to remote write.
+
+pub mod components;
+pub mod pods;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use telemetry_api::exposition::{self, Sample, SyntaxError};
+use telemetry_api::series::Labels;
+use tokio::time::{Interval, MissedTickBehavior};
+use tsdb::Db;
+
+use crate::blocking::blocking;
+use crate::pages::FetchError;
+use crate::remote_write::RemoteWrite;
+
+/// For series that autoscalers follow. All others are read half as often, which still suits Grafana's shortest rate.
+const FAST: Duration = Duration::from_secs(15);
+/// Bytes of a series' name and labels.
+const MAX_SERIES_LENGTH: usize = 2048;
+
+/// Where samples go.
+pub struct Sinks {
+    pub node: String,
+    pub history: Arc<Db>,
+    pub remote_write: Arc<RemoteWrite>,
+}
+
+/// A page, and what is wanted of it.
+#[derive(Debug, Clone)]
+struct Target {
+    labels: Labels,
+    /// The history keeps the series whose names begin with one of these.
+    kept: &'static [&'static str],
+    /// Set for a page that is not trusted.
+    sample_limit: Option<usize>,
+}
+
+/// As in Prometheus, a page is taken whole or not at all.
+#[derive(Debug, thiserror::Error)]
+enum ScrapeError {
+    #[error(transparent)]
+    Fetch(#[from] FetchError),
+    #[error(transparent)]
+    Syntax(#[from] SyntaxError),
+    #[error("the page has more than {0} series")]
+    TooMany(usize),
+    #[error("a series has more than {MAX_SERIES_LENGTH} bytes of labels")]
+    TooLong,
+}
+
+impl Sinks {
+    fn labels(&self, job: &str, instance: &str) -> Labels {
+        let pairs = [("job", job), ("node", &self.node), ("instance", instance)];
+        pairs.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    }
+
+    /// Tells whether anything takes the series that the history does not keep.
+    fn takes_all(&self) -> bool {
+        self.remote_write.has_receivers()
+    }
+
+    /// Records a scrape with its `up`, and returns the number of the page's samples.
+    async fn record(self: &Arc<Self>, target: Target, page: Result<String, FetchError>) -> Result<usize, ScrapeError> {
+        let sinks = Arc::clone(self);
+        blocking(move || {
+            let (text, outcome) = page.map_or_else(|error| (String::new(), Err(error)), |text| (text, Ok(())));
+            let parsed = outcome.map_err(ScrapeError::from).and_then(|()| parse(&text, target.sample_limit));
+            let (mut samples, outcome) = match parsed {
+                Ok(samples) => (samples, Ok(())),
+                Err(error) => (Vec::new(), Err(error)),
+            };
+            let count = samples.len();
+            samples.push(Sample { series: "up", value: outcome.is_ok().into(), time: None });
+            sinks.append(&target, samples);
+            outcome.map(|()| count)
+        })
+        .await
+    }
+
+    /// Marks the series of a target that is gone as stale.
+    async fn end(self: &Arc<Self>, target: Target) {
+        let sinks = Arc::clone(self);
+        blocking(move || sinks.append(&target, Vec::new())).await;
+    }
+
+    fn append(&self, target: &Target, mut samples: Vec<Sample<'_>>) {
+        let time = Timestamp::now().as_millisecond();
+        self.remote_write.append(&target.labels, time, &samples);
+        if !target.kept.is_empty() {
+            let is_kept = |series: &str| series == "up" || target.kept.iter().any(|prefix| series.starts_with(prefix));
+            samples.retain(|sample| is_kept(sample.series));
+            self.history.append(&target.labels, time, &samples);
+        }
+    }
+}
+
+/// A page's own `up` is left out, since it would pass for ours.
+fn parse(page: &str, limit: Option<usize>) -> Result<Vec<Sample<'_>>, ScrapeError> {
+    let mut samples = Vec::new();
+    for sample in exposition::samples(page) {
+        let sample = sample?;
+        match limit {
+            Some(limit) if samples.len() >= limit => return Err(ScrapeError::TooMany(limit)),
+            Some(_) if sample.series.len() > MAX_SERIES_LENGTH => return Err(ScrapeError::TooLong),
+            _ if sample.name() == "up" && exposition::labels(sample.series).all(|(_, value)| value.is_empty()) => {}
+            _ => samples.push(sample),
+        }
+    }
+    Ok(samples)
+}
+
+fn ticks(period: Duration) -> Interval {
+    let mut ticks = tokio::time::interval(period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_untrusted_page_is_taken_whole_or_not_at_all() {
+        let long = format!("a{{b=\"{}\"}} 1", "c".repeat(MAX_SERIES_LENGTH));
+        for (page, limit, want) in [
+            ("a 1\nb 2", Some(2), "2"),
+            ("a 1\nb 2\nc 3", Some(2), "the page has more than 2 series"),
+            ("a 1\nup 1\nup{} 1\nup{of=\"db\"} 1", Some(2), "2"),
+            ("a 1\n<html>", None, "line 2 is not a sample in Prometheus's text format"),
+            (&long, Some(2), "a series has more than 2048 bytes of labels"),
+            (&long, None, "1"),
+        ] {
+            let got = parse(page, limit).map_or_else(|error| error.to_string(), |samples| samples.len().to_string());
+            assert_eq!(got, want);
+        }
+    }
+}

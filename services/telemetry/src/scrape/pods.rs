@@ -1,0 +1,180 @@
+//! Scrapes the pods that ask for it with the annotations of Prometheus's Helm chart.
+//!
+//! Each namespace has a task and a budget of its own, so a slow or large page delays or displaces only its neighbours.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::EventRecorder;
+use daemon::{task, web};
+use futures_util::{StreamExt as _, stream};
+use serde_json::json;
+use telemetry_api::job;
+use tokio::task::JoinSet;
+
+use super::{FAST, ScrapeError, Sinks, Target, ticks};
+use crate::pages::fetch;
+use crate::pods::{Pod, Pods};
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_PAGE: usize = 2 << 20;
+const POD_SERIES: usize = 5000;
+/// For all pods of a namespace on this node.
+const NAMESPACE_SERIES: usize = 20_000;
+/// Pages that a namespace reads at once.
+const CONCURRENCY: usize = 4;
+
+#[derive(Debug, thiserror::Error)]
+enum Problem {
+    #[error("the annotation prometheus.io/{0} must be {1}")]
+    Annotation(&'static str, &'static str),
+    #[error("the pods of this namespace have more than {NAMESPACE_SERIES} series on this node")]
+    Budget,
+    #[error(transparent)]
+    Scrape(ScrapeError),
+}
+
+struct Scraper {
+    sinks: Arc<Sinks>,
+    pods: Arc<Pods>,
+    client: web::Client,
+    events: EventRecorder,
+}
+
+/// What is known of a pod from the last round.
+struct Scraped {
+    target: Target,
+    failures: u32,
+}
+
+/// Runs for the life of the process.
+pub async fn run(sinks: Arc<Sinks>, pods: Arc<Pods>, events: EventRecorder) {
+    // Certificates do not name pods' addresses, and the request carries no secret.
+    let scraper = Arc::new(Scraper { sinks, pods, client: web::Client::new(pki::unverified_client()), events });
+    let mut changes = scraper.pods.changes();
+    let mut running = BTreeSet::new();
+    let mut tasks = JoinSet::new();
+    loop {
+        for pod in scraper.pods.all().iter().filter(|pod| asks(pod)) {
+            if running.insert(pod.namespace.clone()) {
+                tasks.spawn(task::finite("scraping pods", Arc::clone(&scraper).follow(pod.namespace.clone())));
+            }
+        }
+        tokio::select! {
+            Ok(()) = changes.changed() => {}
+            Some(Ok(namespace)) = tasks.join_next() => drop(running.remove(&namespace)),
+        }
+    }
+}
+
+fn annotation<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
+    pod.annotations.get(&format!("prometheus.io/{name}")).map(String::as_str)
+}
+
+fn asks(pod: &Pod) -> bool {
+    pod.ip.is_some() && annotation(pod, "scrape") == Some("true")
+}
+
+/// Returns the URL of a pod's page. Without a port in the annotations, it has the first that the pod declares.
+fn url(pod: &Pod) -> Result<String, Problem> {
+    let port = match annotation(pod, "port") {
+        Some(text) => text.parse().ok().or_else(|| Some(pod.ports.iter().find(|(name, _)| name == text)?.1)),
+        None => Some(pod.ports.first().map_or(80, |(_, port)| *port)),
+    };
+    let address = pod.ip.zip(port).ok_or(Problem::Annotation("port", "a number or the name of a container's port"))?;
+    let scheme = Some(annotation(pod, "scheme").unwrap_or("http")).filter(|scheme| ["http", "https"].contains(scheme));
+    let scheme = scheme.ok_or(Problem::Annotation("scheme", "http or https"))?;
+    let path = annotation(pod, "path").unwrap_or("/metrics").trim_start_matches('/');
+    Ok(format!("{scheme}://{}/{path}", SocketAddr::from(address)))
+}
+
+impl Scraper {
+    /// Scrapes a namespace until none of its pods asks for it, and returns its name.
+    async fn follow(self: Arc<Self>, namespace: String) -> String {
+        let mut known = HashMap::new();
+        let mut ticks = ticks(FAST);
+        loop {
+            ticks.tick().await;
+            // In a stable order, so that the same pods are over the budget in each round.
+            let pods = self.pods.all().into_iter().filter(|pod| pod.namespace == namespace && asks(pod));
+            let pods: BTreeMap<_, _> = pods.map(|pod| (pod.name.clone(), pod)).collect();
+            let gone: Vec<(_, Scraped)> = known.extract_if(|name, _| !pods.contains_key(name)).collect();
+            for (_, scraped) in gone {
+                self.sinks.end(scraped.target).await;
+            }
+            if pods.is_empty() {
+                return namespace;
+            }
+            self.round(pods.into_values().collect(), &mut known).await;
+        }
+    }
+
+    async fn round(&self, pods: Vec<Arc<Pod>>, known: &mut HashMap<String, Scraped>) {
+        let read = |pod: Arc<Pod>| async move {
+            let page = match url(&pod) {
+                Ok(url) => Ok(fetch(&self.client, &url, MAX_PAGE, TIMEOUT).await),
+                Err(problem) => Err(problem),
+            };
+            (pod, page)
+        };
+        let mut pages = stream::iter(pods).map(read).buffered(CONCURRENCY).boxed();
+        let mut budget = NAMESPACE_SERIES;
+        while let Some((pod, page)) = pages.next().await {
+            let scraped =
+                known.entry(pod.name.clone()).or_insert_with(|| Scraped { target: self.target(&pod), failures: 0 });
+            let target = Target { sample_limit: Some(budget.min(POD_SERIES)), ..scraped.target.clone() };
+            let outcome = match page {
+                Ok(page) => self.sinks.record(target, page).await.map_err(|error| match error {
+                    ScrapeError::TooMany(limit) if limit < POD_SERIES => Problem::Budget,
+                    error => Problem::Scrape(error),
+                }),
+                Err(problem) => Err(problem),
+            };
+            budget -= outcome.as_ref().map_or(0, |count| *count);
+            scraped.failures = if outcome.is_ok() { 0 } else { scraped.failures + 1 };
+            // A pod that starts is not listening yet. Events last an hour, so one is repeated every half.
+            if let (Err(problem), 2) = (outcome, scraped.failures % 120) {
+                self.report(&pod, &problem).await;
+            }
+        }
+    }
+
+    fn target(&self, pod: &Pod) -> Target {
+        let mut labels = self.sinks.labels(job::PODS, &pod.name);
+        labels.extend([("namespace".to_owned(), pod.namespace.clone()), ("pod".to_owned(), pod.name.clone())]);
+        Target { labels, kept: &[""], sample_limit: Some(POD_SERIES) }
+    }
+
+    async fn report(&self, pod: &Pod, problem: &Problem) {
+        let metadata = json!({"namespace": pod.namespace, "name": pod.name, "uid": pod.uid});
+        let object = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata});
+        let message = format!("The pod's metrics are not recorded: {problem}");
+        // Without an API server, scraping must go on.
+        let _ = tokio::time::timeout(TIMEOUT, self.events.event(&object, "Warning", "FailedScrape", &message)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn annotations_choose_the_page_but_not_the_host() {
+        for (annotations, want) in [
+            ("", "http://[fd00::1]:8080/metrics"),
+            ("port=9102 path=/stats?a=b", "http://[fd00::1]:9102/stats?a=b"),
+            ("port=admin scheme=https", "https://[fd00::1]:9090/metrics"),
+            ("path=@example.com/", "http://[fd00::1]:8080/@example.com/"),
+            ("port=other", "the annotation prometheus.io/port must be a number or the name of a container's port"),
+            ("scheme=ftp", "the annotation prometheus.io/scheme must be http or https"),
+        ] {
+            let pairs = annotations.split(' ').filter_map(|pair| pair.split_once('='));
+            let annotations = pairs.map(|(name, value)| (format!("prometheus.io/{name}"), value.into())).collect();
+            let ports = vec![("web".into(), 8080), ("admin".into(), 9090)];
+            let pod = Pod { annotations, ip: "fd00::1".parse().ok(), ports, ..Pod::default() };
+            assert_eq!(url(&pod).unwrap_or_else(|problem| problem.to_string()), want);
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! Who may use the port. The rights are those of the kubelet's port: `nodes/metrics` for pages, `nodes/proxy` for the
+//! questions that the API server asks on behalf of its users. VictoriaMetrics has rights of its own.
+
+use std::time::Duration;
+
+use client::Client;
+use client::delegated_auth::{Attributes, CacheTtls, DelegatedAuth, bearer_token};
+use daemon::secure_serving::ClientCertificate;
+use http::StatusCode;
+use http::request::Parts;
+
+use super::{Response, refuse};
+use crate::victoria_metrics::PREFIX;
+use crate::victoria_metrics::proxy::{self, Purpose};
+
+/// As in the kubelet's configuration on a machine.
+const TTL: Duration = Duration::from_secs(4);
+
+pub struct Access {
+    auth: DelegatedAuth,
+    node: String,
+}
+
+impl Access {
+    pub fn new(client: Client, node: String) -> Self {
+        let ttls = CacheTtls { authenticated: TTL, authorized: TTL, unauthorized: TTL };
+        Access { auth: DelegatedAuth::new(client, ttls), node }
+    }
+
+    /// Returns the answer to a request that is refused.
+    pub async fn check(&self, request: &Parts, certificate: &ClientCertificate) -> Result<(), Box<Response>> {
+        let user = self.auth.authenticate(certificate, bearer_token(&request.headers)).await;
+        let user = user.ok_or_else(|| refuse(StatusCode::UNAUTHORIZED, "Unauthorized"))?;
+        let (attributes, object) = match proxy::purpose(request.uri.path()) {
+            // By the certificate alone, so that samples arrive while the API server is down.
+            Some(Purpose::Write) if certificate.identity().is_some_and(|it| is_node(&it)) => return Ok(()),
+            Some(Purpose::Write) => return Err(refuse(StatusCode::FORBIDDEN, "forbidden: only nodes can write")),
+            Some(Purpose::Read) => (Attributes::NonResource { verb: "get", path: PREFIX }, format!("path {PREFIX:?}")),
+            None => {
+                let is_page = request.uri.path().split('/').nth(1) == Some("metrics");
+                let subresource = if is_page { "metrics" } else { "proxy" };
+                (Attributes::Node { verb: "get", name: self.node.clone(), subresource }, format!("nodes/{subresource}"))
+            }
+        };
+        match self.auth.authorize(&user, attributes).await {
+            Ok(true) => Ok(()),
+            Ok(false) => {
+                Err(refuse(StatusCode::FORBIDDEN, format!("forbidden: User {:?} cannot get {object}", user.name)))
+            }
+            Err(error) => Err(refuse(StatusCode::INTERNAL_SERVER_ERROR, error)),
+        }
+    }
+}
+
+fn is_node(identity: &pki::PeerIdentity) -> bool {
+    identity.common_name.starts_with("system:node:") && identity.organizations.iter().any(|it| it == "system:nodes")
+}

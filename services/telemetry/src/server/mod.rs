@@ -1,0 +1,105 @@
+//! The port and the socket of `telemetry_api`. The [`routes`] are the same; only the port has [`access`] control.
+
+mod access;
+mod routes;
+
+use std::convert::Infallible;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::sync::Arc;
+
+use client::Client;
+use daemon::backoff::Backoff;
+use daemon::fs::with_path;
+use daemon::secure_serving::SecureServing;
+use daemon::web::{self, Body};
+use daemon::{Shutdown, task};
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, Request, StatusCode};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, UnixListener};
+
+use access::Access;
+pub use routes::Routes;
+
+type Response = http::Response<Body>;
+
+/// Serves those whom the API server authorizes, until `shutdown`.
+pub async fn serve_port(
+    listener: TcpListener,
+    tls: SecureServing<1>,
+    client: Client,
+    routes: Arc<Routes>,
+    shutdown: Shutdown,
+) {
+    let access = Arc::new(Access::new(client, routes.node.clone()));
+    tls.accept(listener, shutdown, move |stream, _, [certificate]| {
+        let (access, routes, pass) = (Arc::clone(&access), Arc::clone(&routes), stream.get_ref().0.pass());
+        serve(stream, move |request| {
+            let (access, routes, pass, certificate) =
+                (Arc::clone(&access), Arc::clone(&routes), pass.clone(), certificate.clone());
+            async move {
+                pass.count_request();
+                let (head, body) = request.into_parts();
+                if let Err(refusal) = access.check(&head, &certificate).await {
+                    return *refusal;
+                }
+                pass.admit();
+                routes.answer(head, body).await
+            }
+        })
+    })
+    .await;
+}
+
+/// Opens a socket that only root can use.
+pub fn bind_socket(path: &Path) -> std::io::Result<UnixListener> {
+    daemon::fs::remove_if_exists(path)?;
+    let listener = UnixListener::bind(path).map_err(with_path(path))?;
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).map_err(with_path(path))?;
+    Ok(listener)
+}
+
+pub async fn serve_socket(listener: UnixListener, routes: Arc<Routes>) {
+    let mut backoff = Backoff::default();
+    loop {
+        let Ok((stream, _)) = listener.accept().await.inspect_err(|error| tracing::warn!(%error, "failed to accept"))
+        else {
+            tokio::time::sleep(backoff.next_delay()).await;
+            continue;
+        };
+        backoff.reset();
+        let routes = Arc::clone(&routes);
+        tokio::spawn(task::isolated(serve(stream, move |request| {
+            let (routes, (head, body)) = (Arc::clone(&routes), request.into_parts());
+            async move { routes.answer(head, body).await }
+        })));
+    }
+}
+
+async fn serve<F>(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, handle: impl Fn(Request<Incoming>) -> F)
+where
+    F: Future<Output = Response> + Send + 'static,
+{
+    let service = service_fn(move |request| {
+        let response = handle(request);
+        async move { Ok::<_, Infallible>(response.await) }
+    });
+    // A client that disconnects early is not an error.
+    let _ = auto::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await;
+}
+
+fn response(status: StatusCode, content_type: &'static str, body: Body) -> Response {
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+}
+
+fn refuse(status: StatusCode, sentence: impl std::fmt::Display) -> Box<Response> {
+    Box::new(response(status, "text/plain; charset=utf-8", web::body(format!("{sentence}\n"))))
+}

@@ -1,0 +1,114 @@
+//! Answers a request that is allowed.
+
+use std::sync::Arc;
+
+use daemon::{Failure, web};
+use futures_util::StreamExt as _;
+use http::request::Parts;
+use http::{Method, StatusCode};
+use http_body_util::{BodyExt as _, Limited, StreamBody};
+use hyper::body::{Frame, Incoming};
+use jiff::Timestamp;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use telemetry_api::{job, path};
+use tokio::sync::Semaphore;
+use tsdb::Db;
+
+use super::{Response, refuse, response};
+use crate::alerts::Alerts;
+use crate::blocking::blocking;
+use crate::logs::{Logs, QueryError};
+use crate::pages::{PRIVATE, Pages};
+use crate::scrape::components::Collector;
+use crate::usage::Meter;
+use crate::victoria_metrics::proxy;
+
+const MAX_QUESTION: usize = 1 << 20;
+/// Turns for queries of the history, which each hold their result in memory.
+static QUERIES: Semaphore = Semaphore::const_new(2);
+
+pub struct Routes {
+    pub node: String,
+    pub alerts: Option<Arc<Alerts>>,
+    pub logs: Arc<Logs>,
+    pub pages: Arc<Pages>,
+    pub collectors: Vec<Collector>,
+    pub meter: Arc<Meter>,
+    pub history: Arc<Db>,
+}
+
+impl Routes {
+    pub(super) async fn answer(&self, head: Parts, body: Incoming) -> Response {
+        let outcome = match (&head.method, head.uri.path()) {
+            (&Method::POST, path::USAGE) => self.usage(body).await,
+            (&Method::POST, path::SERIES) => self.series(body).await,
+            (&Method::POST, path::LOGS) => self.logs(body).await,
+            (&Method::GET, path::ALERTS) => json(&self.alerts.as_ref().map(|it| it.firing()).unwrap_or_default()),
+            (&Method::GET, "/metrics") => self.page(&head, job::TELEMETRY).await,
+            (&Method::GET, path) if path.starts_with("/metrics/") => self.page(&head, &path["/metrics/".len()..]).await,
+            (_, path) if proxy::purpose(path).is_some() => {
+                proxy::forward(&head, body).await.map_err(|error| refuse(error.status(), error))
+            }
+            _ => Err(not_found()),
+        };
+        outcome.unwrap_or_else(|refusal| *refusal)
+    }
+
+    async fn usage(&self, body: Incoming) -> Answer {
+        let report = self.meter.report(&question(body).await?).await;
+        json(&report.map_err(|error| refuse(StatusCode::BAD_GATEWAY, format!("the kubelet: {error}")))?)
+    }
+
+    async fn series(&self, body: Incoming) -> Answer {
+        let (query, history) = (question(body).await?, Arc::clone(&self.history));
+        let turn = QUERIES.acquire().await;
+        let series = blocking(move || {
+            let _turn = turn;
+            history.query(&query, Timestamp::now().as_millisecond())
+        });
+        json(&series.await.map_err(|error| refuse(StatusCode::BAD_REQUEST, error))?)
+    }
+
+    async fn logs(&self, body: Incoming) -> Answer {
+        let lines = self.logs.query(question(body).await?).map_err(|error| match error {
+            QueryError::Selector(_) => refuse(StatusCode::BAD_REQUEST, error),
+            QueryError::TooMany => refuse(StatusCode::TOO_MANY_REQUESTS, error),
+        })?;
+        let body = web::Body::new(StreamBody::new(lines.map(|lines| Ok(Frame::data(lines)))));
+        Ok(response(StatusCode::OK, "application/x-ndjson", body))
+    }
+
+    /// Serves a page by its job, which `/slis` may follow.
+    async fn page(&self, head: &Parts, name: &str) -> Answer {
+        let page = if let Some((_, page)) = self.collectors.iter().find(|(job, _)| *job == name).cloned() {
+            blocking(move || page()).await
+        } else {
+            let (job, below) = name.split_at(name.find('/').unwrap_or(name.len()));
+            let path = format!("/metrics{below}");
+            let component = PRIVATE.iter().find(|one| one.job == job && one.paths.contains(&path.as_str()));
+            let component = component.filter(|component| component.is_configured()).ok_or_else(not_found)?;
+            let page = self.pages.read(component, &path).await;
+            page.map_err(|error| refuse(StatusCode::BAD_GATEWAY, format!("{}: {error}", component.service)))?
+        };
+        Ok(daemon::http::metrics_response(&head.headers, page).map(|body| body.map_err(Failure::from).boxed_unsync()))
+    }
+}
+
+/// A response, or one that refuses.
+type Answer = Result<Response, Box<Response>>;
+
+fn not_found() -> Box<Response> {
+    refuse(StatusCode::NOT_FOUND, "404 page not found")
+}
+
+async fn question<T: DeserializeOwned>(body: Incoming) -> Result<T, Box<Response>> {
+    let body =
+        Limited::new(body, MAX_QUESTION).collect().await.map_err(|error| refuse(StatusCode::BAD_REQUEST, error))?;
+    serde_json::from_slice(&body.to_bytes()).map_err(|error| refuse(StatusCode::BAD_REQUEST, error))
+}
+
+fn json(answer: &impl Serialize) -> Answer {
+    let body = serde_json::to_vec(answer).map_err(|error| refuse(StatusCode::INTERNAL_SERVER_ERROR, error))?;
+    Ok(response(StatusCode::OK, "application/json", web::body(body)))
+}

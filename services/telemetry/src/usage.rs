@@ -1,0 +1,193 @@
+//! The present use of processors and memory, from the kubelet's `/metrics/resource`.
+//!
+//! The page is read when somebody asks, so a report is fresh and an idle node does little. The window reaches back to
+//! an earlier reading or, as in metrics-server, to the start of a young container.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use telemetry_api::exposition;
+use telemetry_api::usage::{ContainerUsage, Query, Report, Usage};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use crate::pages::{FetchError, KUBELET, Pages};
+
+/// Between the readings that nobody asked for.
+const INTERVAL: Duration = Duration::from_secs(30);
+/// A reading answers all questions for so long, which bounds what they cost.
+const FRESH: Duration = Duration::from_secs(1);
+/// Milliseconds. A shorter window than the preferred one is used only if there is no other.
+const SHORTEST_WINDOW: i64 = 1000;
+const PREFERRED_WINDOW: i64 = 5000;
+const LONGEST_WINDOW: i64 = 75_000;
+/// Milliseconds by which the wall clock may differ from the monotonic one between two readings.
+const CLOCK_TOLERANCE: i64 = 500;
+
+pub struct Meter {
+    pages: Arc<Pages>,
+    /// Oldest first. Locked while the page is read, so that simultaneous questions share one reading.
+    readings: Mutex<VecDeque<Reading>>,
+}
+
+#[derive(Debug)]
+struct Reading {
+    taken: Instant,
+    /// The same moment in Unix milliseconds.
+    time: i64,
+    node: Point,
+    /// By namespace, pod and container.
+    containers: HashMap<[String; 3], Point>,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Point {
+    /// When the processor time was measured, in Unix milliseconds, and its seconds.
+    cpu: Option<(i64, f64)>,
+    working_set: Option<f64>,
+    swap: Option<f64>,
+    /// Unix milliseconds.
+    started: Option<i64>,
+}
+
+impl Meter {
+    pub fn new(pages: Arc<Pages>) -> Self {
+        Meter { pages, readings: Mutex::default() }
+    }
+
+    /// Keeps an earlier reading at hand, for the life of the process.
+    pub async fn run(self: Arc<Self>) {
+        let mut retry = daemon::backoff::Backoff::new(Duration::from_secs(1), INTERVAL);
+        loop {
+            let outcome = self.refresh(&mut *self.readings.lock().await).await;
+            tokio::time::sleep(if outcome.is_ok() { INTERVAL } else { retry.next_delay() }).await;
+        }
+    }
+
+    pub async fn report(&self, query: &Query) -> Result<Report, FetchError> {
+        let mut readings = self.readings.lock().await;
+        self.refresh(&mut readings).await?;
+        Ok(report(readings.make_contiguous(), query))
+    }
+
+    async fn refresh(&self, readings: &mut VecDeque<Reading>) -> Result<(), FetchError> {
+        if readings.back().is_none_or(|last| last.taken.elapsed() >= FRESH) {
+            let page = self.pages.read(&KUBELET, "/metrics/resource").await?;
+            remember(readings, Reading::parse(&page, Instant::now(), Timestamp::now().as_millisecond()));
+        }
+        Ok(())
+    }
+}
+
+impl Reading {
+    fn parse(page: &str, taken: Instant, time: i64) -> Self {
+        let mut reading = Reading { taken, time, node: Point::default(), containers: HashMap::new() };
+        for sample in exposition::samples(page).flatten() {
+            let (point, field) = match sample.name().split_once('_') {
+                Some(("node", field)) => (&mut reading.node, field),
+                Some(("container", field)) => {
+                    let key =
+                        ["namespace", "pod", "container"].map(|name| sample.label(name).unwrap_or_default().into());
+                    (reading.containers.entry(key).or_default(), field)
+                }
+                _ => continue,
+            };
+            match field {
+                "cpu_usage_seconds_total" => point.cpu = Some((sample.time.unwrap_or(time), sample.value)),
+                "memory_working_set_bytes" => point.working_set = Some(sample.value),
+                "swap_usage_bytes" => point.swap = Some(sample.value),
+                "start_time_seconds" => point.started = Some((sample.value * 1000.0) as i64),
+                _ => {}
+            }
+        }
+        reading
+    }
+}
+
+/// Adds a reading, and forgets those that no window will reach back to, or that a step of the clock has spoilt.
+fn remember(readings: &mut VecDeque<Reading>, new: Reading) {
+    let age = |old: &Reading| (new.taken - old.taken).as_millis() as i64;
+    readings.retain(|old| age(old) <= LONGEST_WINDOW && (new.time - old.time - age(old)).abs() <= CLOCK_TOLERANCE);
+    while readings.get(1).is_some_and(|second| age(second) >= PREFERRED_WINDOW) {
+        readings.pop_front();
+    }
+    readings.push_back(new);
+}
+
+fn report(readings: &[Reading], query: &Query) -> Report {
+    let Some((last, earlier)) = readings.split_last() else { return Report::default() };
+    let wanted = |key: &[String; 3]| query.namespace.as_ref().is_none_or(|namespace| *namespace == key[0]);
+    let container = |(key, point): (&[String; 3], &Point)| {
+        let usage = usage(point, earlier.iter().filter_map(|reading| reading.containers.get(key)))?;
+        let [namespace, pod, container] = key.clone();
+        Some(ContainerUsage { namespace, pod, container, usage })
+    };
+    Report {
+        node: usage(&last.node, earlier.iter().map(|reading| &reading.node)),
+        containers: last.containers.iter().filter(|(key, _)| wanted(key)).filter_map(container).collect(),
+    }
+}
+
+/// Measures against the oldest of the `earlier` points that is of the same run of the container.
+fn usage<'a>(point: &Point, earlier: impl Iterator<Item = &'a Point>) -> Option<Usage> {
+    let (time, seconds) = point.cpu?;
+    let same_run = earlier.filter(|old| old.started == point.started).filter_map(|old| old.cpu);
+    let mut beginnings = same_run.chain(point.started.map(|started| (started, 0.0)));
+    let (since, before) = beginnings
+        .find(|(since, before)| (SHORTEST_WINDOW..=LONGEST_WINDOW).contains(&(time - since)) && *before <= seconds)?;
+    let window = time - since;
+    Some(Usage {
+        time: Timestamp::from_millisecond(time).ok()?,
+        window_millis: window.unsigned_abs(),
+        nano_cores: ((seconds - before) * 1e12 / window as f64).round() as u64,
+        working_set_bytes: point.working_set? as u64,
+        swap_bytes: point.swap.map(|bytes| bytes as u64),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Seconds by the monotonic and the wall clock, and the container's start and processor time.
+    type Step = (u64, i64, i64, f64);
+
+    fn after(steps: &[Step], namespace: &str) -> Option<(u64, u64)> {
+        let origin = Instant::now();
+        let mut readings = VecDeque::new();
+        for (elapsed, wall, started, cpu) in steps {
+            let labels = r#"{container="c",namespace="n",pod="p"}"#;
+            let page = format!(
+                "container_cpu_usage_seconds_total{labels} {cpu} {wall}000\n\
+                 container_memory_working_set_bytes{labels} 7\ncontainer_start_time_seconds{labels} {started}\n"
+            );
+            remember(&mut readings, Reading::parse(&page, origin + Duration::from_secs(*elapsed), wall * 1000));
+        }
+        let report = report(readings.make_contiguous(), &Query { namespace: Some(namespace.into()) });
+        report.containers.first().map(|one| (one.usage.window_millis / 1000, one.usage.nano_cores / 1_000_000))
+    }
+
+    #[test]
+    fn windows_are_short_and_within_one_run() {
+        let table: [(&str, &[Step], _); 8] = [
+            ("a young container", &[(0, 1002, 1000, 1.0)], Some((2, 500))),
+            ("one that has just started", &[(0, 1000, 1000, 0.1)], None),
+            ("an old one, read once", &[(0, 2000, 1000, 9.0)], None),
+            (
+                "the latest long enough",
+                &[(0, 2000, 1, 0.0), (30, 2030, 1, 0.0), (38, 2038, 1, 8.0), (40, 2040, 1, 10.0)],
+                Some((10, 1000)),
+            ),
+            ("only a short one", &[(0, 2000, 1, 1.0), (2, 2002, 1, 1.5)], Some((2, 250))),
+            ("a restart", &[(0, 2000, 1, 0.1), (30, 2030, 2020, 5.0)], Some((10, 500))),
+            ("a step of the clock", &[(0, 2000, 1, 0.0), (30, 2010, 1, 30.0)], None),
+            ("a long silence", &[(0, 2000, 1, 0.0), (600, 2600, 1, 30.0)], None),
+        ];
+        for (case, steps, want) in table {
+            assert_eq!(after(steps, "n"), want, "{case}");
+            assert_eq!(after(steps, "other"), None, "{case}");
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Makes the control planes receivers of remote write.
+//!
+//! They are the endpoints of the Service `kubernetes`, which a node may get but not watch. They are remembered in a
+//! file, so that samples flow and backlogs survive if the process starts while the API server is down.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use apimachinery::tree::{items, str_at};
+use client::Client;
+use client::resource::ENDPOINTS;
+use daemon::backoff::Backoff;
+use daemon::fs::{WriteOptions, with_path};
+use daemon::{Failure, Reloading};
+use rustls::ClientConfig;
+use serde_json::Value;
+use telemetry_api::PORT;
+use telemetry_api::settings::Endpoint;
+use tokio::time::Instant;
+
+use super::{PREFIX, WRITE};
+use crate::blocking::blocking;
+use crate::receiver::Receiver;
+use crate::remote_write::{Group, RemoteWrite};
+
+const INTERVAL: Duration = Duration::from_secs(60);
+/// A control plane that is down is no endpoint either, so its backlog is kept for this long.
+const PATIENCE: Duration = Duration::from_secs(3 * 3600);
+
+/// When each control plane was last an endpoint.
+type Seen = BTreeMap<IpAddr, Instant>;
+
+/// Returns the settings with which this node proves who it is, and knows the others by their kubelets' certificates.
+pub fn credentials(kubeconfig: &Path, ca: &Path) -> Result<Reloading<ClientConfig>, Failure> {
+    let paths = [kubeconfig, ca].map(Path::to_owned);
+    Reloading::new(&[kubeconfig, ca], move || {
+        let [kubeconfig, ca] = &paths;
+        let mut tls = pki::Roots::from_pem(&std::fs::read(ca).map_err(with_path(ca))?)?.client();
+        pki::present(&mut tls, crate::pages::identity(kubeconfig)?);
+        Ok::<_, Failure>(tls)
+    })
+}
+
+/// Runs for the life of the process.
+pub async fn follow(client: Client, tls: Reloading<ClientConfig>, file: PathBuf, remote_write: Arc<RemoteWrite>) {
+    let stored = std::fs::read_to_string(&file).unwrap_or_default();
+    let mut seen: Seen = stored.lines().filter_map(|line| Some((line.parse().ok()?, Instant::now()))).collect();
+    let mut applied = None;
+    let mut backoff = Backoff::new(Duration::from_secs(1), INTERVAL);
+    let mut pause = Duration::ZERO;
+    loop {
+        let wanted = (Vec::from_iter(seen.keys().copied()), tls.generation());
+        if !seen.is_empty() && applied.as_ref() != Some(&wanted) {
+            let (addresses, tls) = (wanted.0.clone(), tls.current());
+            let (file, remote_write) = (file.clone(), Arc::clone(&remote_write));
+            match blocking(move || apply(&addresses, &tls, &file, &remote_write)).await {
+                Ok(()) => applied = Some(wanted),
+                Err(error) => tracing::warn!(%error, "failed to record the control planes"),
+            }
+        }
+        tokio::time::sleep(pause).await;
+        pause = match tokio::time::timeout(INTERVAL, client.get(ENDPOINTS, Some("default"), "kubernetes")).await {
+            Ok(Ok(endpoints)) if update(&mut seen, &endpoints, Instant::now()) => INTERVAL,
+            _ => backoff.next_delay(),
+        };
+    }
+}
+
+/// Returns false, and changes nothing, if there are no endpoints yet.
+fn update(seen: &mut Seen, endpoints: &Value, now: Instant) -> bool {
+    let addresses = items(endpoints, &["subsets"]).iter().flat_map(|subset| items(subset, &["addresses"]));
+    let addresses: Vec<IpAddr> = addresses.filter_map(|address| str_at(address, &["ip"]).parse().ok()).collect();
+    seen.extend(addresses.iter().map(|address| (*address, now)));
+    seen.retain(|_, last| addresses.is_empty() || now.duration_since(*last) < PATIENCE);
+    !addresses.is_empty()
+}
+
+fn apply(addresses: &[IpAddr], tls: &ClientConfig, file: &Path, remote_write: &RemoteWrite) -> Result<(), Failure> {
+    let receiver = |address: &IpAddr| {
+        let url = format!("https://{}{PREFIX}{WRITE}", SocketAddr::new(*address, PORT));
+        Receiver::with_tls(&Endpoint { url, ..Endpoint::default() }, tls.clone())
+    };
+    remote_write.set_receivers(Group::VictoriaMetrics, addresses.iter().map(receiver).collect::<Result<_, _>>()?);
+    let lines: String = addresses.iter().map(|address| format!("{address}\n")).collect();
+    Ok(daemon::fs::write_atomic(file, lines.as_bytes(), WriteOptions::PUBLIC).map_err(with_path(file))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_control_plane_is_forgotten_only_long_after_it_was_an_endpoint() {
+        let (mut seen, start) = (Seen::new(), Instant::now());
+        for (hours, endpoints, want) in [
+            (0, &["::1", "::2"][..], &["::1", "::2"][..]),
+            (2, &["::2"], &["::1", "::2"]),
+            (3, &["::2", "::3"], &["::2", "::3"]),
+            (9, &[], &["::2", "::3"]),
+        ] {
+            let addresses: Vec<_> = endpoints.iter().map(|ip| json!({"ip": ip})).collect();
+            let now = start + Duration::from_secs(hours * 3600);
+            assert_eq!(update(&mut seen, &json!({"subsets": [{"addresses": addresses}]}), now), !endpoints.is_empty());
+            assert_eq!(Vec::from_iter(seen.keys().map(IpAddr::to_string)), want);
+        }
+    }
+}
