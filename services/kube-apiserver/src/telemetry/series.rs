@@ -21,7 +21,7 @@ use crate::transport::respond;
 const PARAMETERS: &[&str] = &["name", "label", "start", "end", "step", "function", "sumBy", "node"];
 /// The most instants of a range, as in Prometheus.
 const STEPS_MAX: i64 = 11_000;
-/// Without `step`, a range has about so many instants, but none closer than the shortest interval of scrapes.
+/// Without `step`, a range has about so many instants, but hardly more than there are scrapes.
 const STEPS: i64 = 240;
 const SHORTEST_DEFAULT_STEP: i64 = 15_000;
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures_util::future::join_all;
 use telemetry_api::job;
 
-use super::{FAST, Sinks, Target, blocking, ticks};
+use super::{FAST, SLOW, Sinks, Target, blocking, ticks};
 use crate::pages::{Component, PRIVATE, PUBLIC, Pages};
 
 /// The beginnings of the names that the history keeps, by job and path. Other pages are read only for remote write.
@@ -40,7 +40,7 @@ async fn follow(sinks: &Arc<Sinks>, pages: &Pages, leads: &AtomicBool, component
         labels.insert("instance".into(), job::KUBE_STATE.into());
     }
     let target = Target { labels, kept, sample_limit: None };
-    let mut ticks = ticks(if component.job == job::GATEWAY { FAST } else { 2 * FAST });
+    let mut ticks = ticks(if component.job == job::GATEWAY { FAST } else { SLOW });
     // Whether the last scrape succeeded, if there was one.
     let mut was_up = None;
     loop {
@@ -60,7 +60,7 @@ async fn follow(sinks: &Arc<Sinks>, pages: &Pages, leads: &AtomicBool, component
 
 async fn collect(sinks: &Arc<Sinks>, (job, page): Collector) {
     let target = Target { labels: sinks.labels(job, &sinks.node), kept: &[""], sample_limit: None };
-    let mut ticks = ticks(2 * FAST);
+    let mut ticks = ticks(SLOW);
     loop {
         ticks.tick().await;
         let page = Arc::clone(&page);

@@ -17,8 +17,10 @@ use crate::blocking::blocking;
 use crate::pages::FetchError;
 use crate::remote_write::RemoteWrite;
 
-/// For series that autoscalers follow. All others are read half as often, which still suits Grafana's shortest rate.
-const FAST: Duration = Duration::from_secs(15);
+/// For series that autoscalers follow: a jump in load shows in a rate well within their sync period of 15 seconds.
+const FAST: Duration = Duration::from_secs(10);
+/// The longest interval that suits Grafana's shortest rate.
+const SLOW: Duration = Duration::from_secs(30);
 /// Bytes of a series' name and labels.
 const MAX_SERIES_LENGTH: usize = 2048;
 

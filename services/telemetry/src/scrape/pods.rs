@@ -135,7 +135,7 @@ impl Scraper {
             budget -= outcome.as_ref().map_or(0, |count| *count);
             scraped.failures = if outcome.is_ok() { 0 } else { scraped.failures + 1 };
             // A pod that starts is not listening yet. Events last an hour, so one is repeated every half.
-            if let (Err(problem), 2) = (outcome, scraped.failures % 120) {
+            if let (Err(problem), 2) = (outcome, scraped.failures % 180) {
                 self.report(&pod, &problem).await;
             }
         }
