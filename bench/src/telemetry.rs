@@ -136,7 +136,7 @@ fn start_prometheus(context: &Context, root: &Path, pods: &[Value]) -> Result<Pr
         json!({"targets": [format!("{}:8080", pod["status"]["podIP"].as_str().unwrap_or_default())], "labels": labels})
     };
     let targets: Vec<_> = pods.iter().map(target).collect();
-    let pods = json!({"job_name": "pods", "scrape_interval": "15s", "metrics_path": "/", "static_configs": targets});
+    let pods = json!({"job_name": "pods", "scrape_interval": "10s", "metrics_path": "/", "static_configs": targets});
     fs::write(root.join("config"), json!({"scrape_configs": machine.chain([pods]).collect::<Vec<_>>()}).to_string())?;
     let log = File::create(root.join("log"))?;
     let mut command = Command::new("nsenter");
