@@ -27,7 +27,7 @@ const CRATES: &[&str] = &[
 /// Names that the schema table lacks, separated by spaces, each group after its reason. The rest of a path behind such
 /// a name is not checked.
 const EXCEPTIONS: &[(&str, &str)] = &[
-    ("the metrics APIs are served by other programs", "timestamp usage window windowSeconds"),
+    ("the metrics APIs are not in the table", "metricName timestamp usage window windowSeconds"),
     (
         "scheduler plugin arguments are not API objects",
         "addedAffinity bindTimeoutSeconds defaultConstraints defaultingType ignorePreferredTermsOfExistingPods \

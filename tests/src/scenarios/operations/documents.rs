@@ -18,6 +18,7 @@ pub fn run(context: &Context) -> Result<()> {
     for entry in fs::read_dir(root.join("docs")).context("docs")? {
         pages.push(entry?.path());
     }
+    pages.retain(|page| page.extension().is_some_and(|extension| extension == "md"));
     pages.sort();
     for page in pages {
         let text = fs::read_to_string(&page).with_context(|| page.display().to_string())?;

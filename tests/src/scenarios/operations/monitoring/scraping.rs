@@ -78,7 +78,9 @@ fn check(context: &Context, site: &Site) -> Result<()> {
     let mut objections = BTreeSet::new();
     for target in &targets {
         let url = target["scrapeUrl"].as_str().context("a target has no URL")?;
-        objections.extend(lint(site, &client.read(url, None)?)?.into_iter().map(|line| format!("{url}: {line}")));
+        // Only Prometheus's own files know the Service's name.
+        let url = url.replace("kubernetes.default.svc:443", &format!("{}:6443", context.node().address));
+        objections.extend(lint(site, &client.read(&url, None)?)?.into_iter().map(|line| format!("{url}: {line}")));
     }
     ensure!(objections.is_empty(), "promtool objects:\n{}", Vec::from_iter(objections).join("\n"));
     refusals(context)
