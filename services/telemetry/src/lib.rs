@@ -136,6 +136,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         collectors,
         meter,
         history: Arc::clone(&history),
+        turns: Default::default(),
     };
     serve(&flags, client, Arc::new(routes), &mut tasks, &shutdown).await?;
     match &controller {

@@ -16,6 +16,10 @@ use telemetry_api::series::Labels;
 use tokio::sync::watch;
 
 const SCRAPE_PREFIX: &str = "prometheus.io/";
+/// Labels and owners are written beside a pod's logs, and the API limits them only by the size of the object.
+const MAX_LABELS: usize = 64;
+/// The longest kind and name that an object can have.
+const MAX_OWNER: usize = 63 + 1 + 253;
 const MIRROR: &str = "kubernetes.io/config.mirror";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -167,10 +171,10 @@ impl Pod {
     fn read(pod: &Value) -> Pod {
         let texts = |map: Option<&Map<String, Value>>, prefix: &str| -> Labels {
             let entries = map.into_iter().flatten().filter(|(key, _)| key.starts_with(prefix));
-            entries.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect()
+            entries.take(MAX_LABELS).filter_map(|(key, value)| Some((key.clone(), value.as_str()?.into()))).collect()
         };
         let owner = meta::controller_of(pod).map(|owner| (meta::kind(owner).to_lowercase(), str_at(owner, &["name"])));
-        let owner = owner.map(|(kind, name)| format!("{kind}/{name}"));
+        let owner = owner.map(|(kind, name)| format!("{kind}/{name}")).filter(|owner| owner.len() <= MAX_OWNER);
         let port = |port: &Value| {
             Some((str_at(port, &["name"]).to_owned(), u16::try_from(port["containerPort"].as_u64()?).ok()?))
         };
@@ -234,6 +238,14 @@ mod tests {
             trim(&mut object);
             assert_eq!(Pod::read(&object).crashes.first().map(|crash| crash.exit.as_str()), want, "{phase} {list}");
         }
+    }
+
+    #[test]
+    fn labels_and_owners_are_bounded() {
+        let labels: Map<_, _> = (0..100).map(|number| (number.to_string(), json!("a"))).collect();
+        let owner = json!({"kind": "Job", "name": "a".repeat(MAX_OWNER), "controller": true});
+        let pod = Pod::read(&json!({"metadata": {"labels": labels, "ownerReferences": [owner]}}));
+        assert_eq!((pod.labels.len(), pod.owner, pod.workload), (MAX_LABELS, None, None));
     }
 
     #[test]

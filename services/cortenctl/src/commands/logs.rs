@@ -18,8 +18,8 @@ pub(crate) struct Logs {
     #[arg(short, long)]
     follow: bool,
     /// Number of most recent lines to show [default: all]
-    #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "LINES")]
-    tail: u32,
+    #[arg(long, value_name = "LINES")]
+    tail: Option<u32>,
     /// Merge the machines' lines in the order of time, as the next three and pods do. Needs Kubernetes
     #[arg(long)]
     merge: bool,
@@ -89,7 +89,10 @@ impl Logs {
     fn plain_service(&self) -> Option<&str> {
         let is_query = self.merge || self.since.is_some() || self.until.is_some() || self.grep.is_some();
         match &self.services[..] {
-            [service] if !is_query => Some(service),
+            // A file's tail of 0 lines is all of it.
+            [service] if !is_query && self.tail != Some(0) && !["kernel", "*"].contains(&service.as_str()) => {
+                Some(service)
+            }
             _ => None,
         }
     }
@@ -109,7 +112,7 @@ impl Logs {
             since: text(self.since),
             until: text(self.until),
             contains: self.grep.unwrap_or_default(),
-            tail_lines: Some(self.tail).filter(|lines| *lines > 0),
+            tail_lines: self.tail,
             follow: self.follow,
         }
     }
@@ -120,7 +123,8 @@ pub(crate) async fn run(args: Logs, global: &Global) -> anyhow::Result<()> {
     let machines = Machines::find(global).await?;
     let is_labelled = machines.are_several();
     let work = async |node: &str, mut client: Client| {
-        let request = LogsRequest { service: service.to_owned(), follow: args.follow, tail_lines: args.tail };
+        let request =
+            LogsRequest { service: service.to_owned(), follow: args.follow, tail_lines: args.tail.unwrap_or(0) };
         output::copy(client.logs(request).await?.into_inner(), is_labelled.then_some(node)).await
     };
     machines.stream(args.follow, work).await
@@ -188,6 +192,8 @@ mod tests {
         for (words, is_plain) in [
             ("kubelet --tail 5 -f", Some(true)),
             ("kubelet store", Some(false)),
+            ("kubelet --tail 0", Some(false)),
+            ("kernel", Some(false)),
             ("kubelet --merge", Some(false)),
             ("kubelet --since 1h", Some(false)),
             ("-A --until 2026-01-31T12:00:00Z", Some(false)),

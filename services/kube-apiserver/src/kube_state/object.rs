@@ -104,6 +104,9 @@ fn owners(owners: &[Json], out: &mut Samples<'_>) {
     }
 }
 
+/// Bytes of a label's value. Some fields, such as an owner's name, are limited only by the size of their object.
+const MAX_VALUE: usize = 512;
+
 /// Takes the samples of one object in one family.
 pub struct Samples<'a> {
     page: &'a mut Page,
@@ -125,7 +128,7 @@ impl<'a> Samples<'a> {
 
     pub fn add(&mut self, labels: &[(&str, &str)], value: f64) {
         let values = || labels.iter().map(|(_, value)| *value);
-        if self.seen.len() == MAX_SERIES {
+        if self.seen.len() == MAX_SERIES || values().any(|value| value.len() > MAX_VALUE) {
             self.omitted += 1;
         } else if !self.seen.iter().any(|seen| seen.iter().eq(values())) {
             self.seen.push(values().map(str::to_owned).collect());

@@ -37,4 +37,6 @@ fn the_series_of_one_object_are_bounded() {
     let owners: Vec<_> = (0..MAX_SERIES + 7).map(|number| json!({"name": number.to_string()})).collect();
     let lines = samples("replicasets", &json!({"metadata": {"ownerReferences": owners}}).to_string());
     assert_eq!(lines[MAX_SERIES..], ["kube_state_omitted_series 7"]);
+    let long = json!({"metadata": {"ownerReferences": [{"name": "a".repeat(1000)}]}});
+    assert_eq!(samples("replicasets", &long.to_string()), ["kube_state_omitted_series 1"]);
 }

@@ -19,6 +19,8 @@ use crate::transport::query::Query as Parameters;
 use crate::transport::respond;
 
 const PARAMETERS: &[&str] = &["name", "label", "start", "end", "step", "function", "sumBy", "node"];
+/// A node compares each series with all of them.
+const LABELS_MAX: usize = 128;
 /// The most instants of a range, as in Prometheus.
 const STEPS_MAX: i64 = 11_000;
 /// Without `step`, a range has about so many instants, but hardly more than there are scrapes.
@@ -59,12 +61,13 @@ pub async fn serve(call: &Call) -> Result<Response, ApiError> {
 fn parse(given: &Parameters, namespace: &str, now: Timestamp) -> Result<Query, ApiError> {
     parameters::check_known(given, PARAMETERS)?;
     let name = given.get("name");
-    if name.is_empty() || exposition::name(name) != name {
+    if !is_name(name) {
         return Err(invalid("name", "must be the name of a metric"));
     }
     let mut labels: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for pair in given.all("label") {
-        let (label, value) = pair.split_once('=').ok_or_else(|| invalid("label", "must be NAME=VALUE"))?;
+        let parts = pair.split_once('=').filter(|(label, value)| is_name(label) && !value.starts_with('~'));
+        let (label, value) = parts.ok_or_else(|| invalid("label", "must be NAME=VALUE; there is no != or =~"))?;
         labels.entry(label.into()).or_default().push(value.into());
     }
     if !namespace.is_empty() {
@@ -79,8 +82,17 @@ fn parse(given: &Parameters, namespace: &str, now: Timestamp) -> Result<Query, A
         _ => return Err(invalid("function", "must be value or rate")),
     };
     let kept = given.all("sumBy").flat_map(|list| list.split(',')).filter(|label| !label.is_empty());
-    let sum_by = given.has("sumBy").then(|| kept.map(str::to_owned).collect());
+    let sum_by: Option<Vec<_>> = given.has("sumBy").then(|| kept.map(str::to_owned).collect());
+    for (name, count) in [("label", given.all("label").count()), ("sumBy", sum_by.iter().flatten().count())] {
+        if count > LABELS_MAX {
+            return Err(invalid(name, format_args!("must have at most {LABELS_MAX} entries")));
+        }
+    }
     Ok(Query { name: name.into(), labels, range: range(given, now)?, function, sum_by, not_before: None })
+}
+
+fn is_name(text: &str) -> bool {
+    !text.is_empty() && exposition::name(text) == text
 }
 
 fn range(given: &Parameters, now: Timestamp) -> Result<Option<Range>, ApiError> {
@@ -179,6 +191,9 @@ mod tests {
             ("name=up{a}", "name: "),
             ("name=up&labels=a", "labels: unknown"),
             ("name=up&label=a", "label: "),
+            ("name=up&label=a!=b", "label: "),
+            ("name=up&label=a=~b", "label: "),
+            (&format!("name=up&sumBy={}", "a,".repeat(LABELS_MAX + 1)), "sumBy: "),
             ("name=up&label=namespace=n&label=namespace=other", "label: "),
             ("name=up&function=sum", "function: "),
             ("name=up&step=1m", "step: needs start"),

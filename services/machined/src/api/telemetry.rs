@@ -17,6 +17,7 @@ use serde_json::Value;
 use telemetry_api::alerts::{self, Severity};
 use telemetry_api::{GROUP, SOCKET, path};
 use tokio::net::UnixStream;
+use tokio::sync::Semaphore;
 use tonic::Status;
 
 use super::{Running, own_kubeconfig};
@@ -28,6 +29,9 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(120);
 /// The names that include the kernel's log, which can have the URL of the configuration.
 const WITH_KERNEL: [&str; 2] = ["kernel", "*"];
+
+/// Half of the requests that the API server allows machined at a time, so that administrators always have some.
+static OTHER_ROLES: Semaphore = Semaphore::const_new(4);
 
 pub(super) type Lines = BoxStream<'static, Result<Data, Status>>;
 
@@ -71,8 +75,12 @@ pub(super) async fn logs(
         return Err(Status::permission_denied(format!("only the group {} may read {logs}", machine_api::ADMIN)));
     }
     settings(running)?;
+    let busy = |_| Status::resource_exhausted("too many merged logs are being read; end one and try again");
+    let seat = (!is_admin).then(|| OTHER_ROLES.try_acquire()).transpose().map_err(busy)?;
     let response = within(SEARCH_TIMEOUT, get(machine, running, &logs_path(request)?)).await?;
-    let chunks = response.into_body().into_data_stream();
+    let chunks = response.into_body().into_data_stream().inspect(move |_| {
+        let _held = &seat;
+    });
     Ok(chunks.map_ok(|chunk| Data { bytes: chunk.into() }).map_err(|error| unavailable(&error)).boxed())
 }
 

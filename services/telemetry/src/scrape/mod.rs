@@ -23,6 +23,7 @@ const FAST: Duration = Duration::from_secs(10);
 const SLOW: Duration = Duration::from_secs(30);
 /// Bytes of a series' name and labels.
 const MAX_SERIES_LENGTH: usize = 2048;
+const MAX_LABELS: usize = 32;
 
 /// Where samples go.
 pub struct Sinks {
@@ -52,6 +53,8 @@ enum ScrapeError {
     TooMany(usize),
     #[error("a series has more than {MAX_SERIES_LENGTH} bytes of labels")]
     TooLong,
+    #[error("a series has more than {MAX_LABELS} labels, or one twice")]
+    Labels,
 }
 
 impl Sinks {
@@ -108,11 +111,20 @@ fn parse(page: &str, limit: Option<usize>) -> Result<Vec<Sample<'_>>, ScrapeErro
         match limit {
             Some(limit) if samples.len() >= limit => return Err(ScrapeError::TooMany(limit)),
             Some(_) if sample.series.len() > MAX_SERIES_LENGTH => return Err(ScrapeError::TooLong),
+            Some(_) if !has_plain_labels(sample.series) => return Err(ScrapeError::Labels),
             _ if sample.name() == "up" && exposition::labels(sample.series).all(|(_, value)| value.is_empty()) => {}
             _ => samples.push(sample),
         }
     }
     Ok(samples)
+}
+
+/// Each clash of names makes a longer name, so a short series could otherwise take much memory.
+fn has_plain_labels(series: &str) -> bool {
+    let mut seen = [""; MAX_LABELS];
+    exposition::labels(series).enumerate().all(|(index, (name, _))| {
+        index < MAX_LABELS && !seen[..index].contains(&name) && std::mem::replace(&mut seen[index], name).is_empty()
+    })
 }
 
 fn ticks(period: Duration) -> Interval {
@@ -135,6 +147,8 @@ mod tests {
             ("a 1\n<html>", None, "line 2 is not a sample in Prometheus's text format"),
             (&long, Some(2), "a series has more than 2048 bytes of labels"),
             (&long, None, "1"),
+            ("a{b=\"1\",c=\"1\"} 1", Some(2), "1"),
+            ("a{b=\"1\",b=\"1\"} 1", Some(2), "a series has more than 32 labels, or one twice"),
         ] {
             let got = parse(page, limit).map_or_else(|error| error.to_string(), |samples| samples.len().to_string());
             assert_eq!(got, want);

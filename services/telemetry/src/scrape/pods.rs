@@ -150,7 +150,8 @@ impl Scraper {
     async fn report(&self, pod: &Pod, problem: &Problem) {
         let metadata = json!({"namespace": pod.namespace, "name": pod.name, "uid": pod.uid});
         let object = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata});
-        let message = format!("The pod's metrics are not recorded: {problem}");
+        let place = url(pod).map(|url| format!(" at {url:.200}")).unwrap_or_default();
+        let message = format!("The pod's metrics{place} are not recorded: {problem}");
         // Without an API server, scraping must go on.
         let _ = tokio::time::timeout(TIMEOUT, self.events.event(&object, "Warning", "FailedScrape", &message)).await;
     }

@@ -2,6 +2,7 @@
 
 mod access;
 mod routes;
+mod turns;
 
 use std::convert::Infallible;
 use std::os::unix::fs::PermissionsExt as _;

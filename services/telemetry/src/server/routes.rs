@@ -12,9 +12,9 @@ use jiff::Timestamp;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use telemetry_api::{job, path};
-use tokio::sync::Semaphore;
 use tsdb::Db;
 
+use super::turns::Turns;
 use super::{Response, refuse, response};
 use crate::alerts::Alerts;
 use crate::blocking::blocking;
@@ -25,8 +25,6 @@ use crate::usage::Meter;
 use crate::victoria_metrics::proxy;
 
 const MAX_QUESTION: usize = 1 << 20;
-/// Turns for queries of the history, which each hold their result in memory.
-static QUERIES: Semaphore = Semaphore::const_new(2);
 
 pub struct Routes {
     pub node: String,
@@ -36,6 +34,7 @@ pub struct Routes {
     pub collectors: Vec<Collector>,
     pub meter: Arc<Meter>,
     pub history: Arc<Db>,
+    pub turns: Turns,
 }
 
 impl Routes {
@@ -62,7 +61,7 @@ impl Routes {
 
     async fn series(&self, body: Incoming) -> Answer {
         let (query, history) = (question(body).await?, Arc::clone(&self.history));
-        let turn = QUERIES.acquire().await;
+        let turn = self.turns.wait(&query).await;
         let series = blocking(move || {
             let _turn = turn;
             history.query(&query, Timestamp::now().as_millisecond())

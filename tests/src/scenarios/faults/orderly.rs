@@ -35,7 +35,7 @@ pub fn run(context: &Context) -> Result<()> {
 /// `logs -f` shows the new lines of a restarted service.
 fn followed_log(context: &Context) -> Result<()> {
     let mut command = qemu::kubectl::cortenctl(&context.cluster, &context.artifacts.cortenctl());
-    command.args(["logs", "kube-scheduler", "-f", "--tail", "0"]);
+    command.args(["logs", "kube-scheduler", "-f"]);
     let mut child = command.stdout(Stdio::piped()).spawn().context("cortenctl logs")?;
     let output = child.stdout.take().context("cortenctl's output")?;
     context.cortenctl(&["services", "restart", "kube-scheduler"])?;

@@ -67,7 +67,9 @@ fn wants_pods(given: &Parameters, namespace: &str) -> bool {
 pub async fn serve(call: &Call) -> Result<Response, ApiError> {
     let namespace = &call.attributes().namespace;
     let mut query = parse(&call.query, namespace)?;
-    let seat = nodes::seat(call, "logs")?;
+    // A tenant that takes all of its seats must not keep administrators from its logs.
+    let reads_all = call.state.authorizer.authorize(&call.user, &right("pods", "", "")).is_allowed();
+    let seat = nodes::seat(call, if reads_all && !namespace.is_empty() { "administrators' logs" } else { "logs" })?;
     let horizon = trust::horizon(call, &right("pods", namespace, call.query.get("pod"))).await?;
     query.since = query.since.max(horizon.map(nanoseconds));
     let named = repeated(&call.query, "node");
@@ -111,6 +113,9 @@ fn parse(given: &Parameters, namespace: &str) -> Result<Query, ApiError> {
         tail: optional(given, "tailLines")?,
         follow: given.flag("follow"),
     };
+    if !query.services.is_empty() && !namespace.is_empty() {
+        return Err(invalid("service", "services are in no namespace"));
+    }
     if query.follow && query.until.is_some() {
         return Err(invalid("untilTime", "cannot be combined with follow"));
     }
@@ -132,7 +137,7 @@ mod tests {
             ("logs?", &["pods/log  "][..]),
             ("logs?service=", &["pods/log  "]),
             ("namespaces/n/logs?pod=p&pod=q", &["pods/log n p"]),
-            ("namespaces/n/logs?service=kubelet", &["pods/log n ", "nodes/log  "]),
+            ("logs?service=kubelet&container=c", &["pods/log  ", "nodes/log  "]),
             ("logs?service=*&node=a&node=b", &["nodes/log  a", "nodes/log  b"]),
             ("logs?service=*&node=&labelSelector=", &["pods/log  ", "nodes/log  "]),
         ] {
@@ -156,5 +161,6 @@ mod tests {
             let error = parse(&Parameters::parse(Some(text)), "").unwrap_err().to_string();
             assert_eq!(error.split(':').next(), text.split('=').next(), "{error}");
         }
+        assert!(parse(&Parameters::parse(Some("service=kubelet")), "n").is_err());
     }
 }
