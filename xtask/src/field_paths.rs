@@ -55,6 +55,8 @@ const LOCAL_EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("services/kubelet/src/volumes/csi", "a key of `capacity`, which is also a struct elsewhere", "storage"),
     ("services/kube-controller-manager/src/pv_binder", "the same key", "storage"),
     ("services/machined/src/storage", "a key of `parameters`, which is also a struct elsewhere", "type"),
+    ("services/machined/src/subsystems/services/dashboard.rs", "AuthenticationConfiguration", "jwt"),
+    ("services/kube-apiserver/src/telemetry/alerts.rs", "labels", "alertname severity"),
     ("services/kubelet/src/certificates", "kubeconfigs", "cluster context"),
     ("services/kubelet/src/server/stats", "the Summary API", "interfaces network process_stats pvcRef rootfs"),
     ("services/kubelet/src/config", "KubeletConfiguration", "maxParallelImagePulls serializeImagePulls"),

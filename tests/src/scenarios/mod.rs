@@ -257,6 +257,7 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("arm64", "it needs an emulated processor", boot::arm64::run),
     qemu_only("slow_disk", "the node's disk is this host's", disks::slow_disk::run),
     qemu_only("full_conntrack", "the limit of the table is this host's", network::full_conntrack::run),
+    qemu_only("history", "only a virtual machine loses what it has not synced", operations::monitoring::power::run),
     everywhere("grace", pods::grace::run),
     everywhere("power", faults::power::run),
     // For five minutes afterwards the node takes no pods, as with upstream's kubelet (disk pressure).

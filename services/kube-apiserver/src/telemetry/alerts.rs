@@ -30,10 +30,13 @@ pub async fn serve(call: &Call) -> Result<Response, ApiError> {
         trust::foreign_since(&call.state.storage, node, namespace, pod).is_some()
     };
     let mut alerts = merge(std::mem::take(&mut answers.found), &a.namespace, horizon, is_foreign);
-    alerts.retain(|alert| selector.matches_by(|name| alert.labels.get(name).map(String::as_str)));
+    alerts.retain(|alert| {
+        let labels = labels(alert);
+        selector.matches_by(|name| labels[name].as_str())
+    });
     let api_version = format!("{}/{}", a.group, a.version);
     let items: Vec<Value> = alerts.iter().map(|alert| object(alert, &api_version)).collect();
-    let table = || super::table(&["Name", "Severity", "Since", "Description"], alerts.iter().map(row));
+    let table = || super::table(&["Name", "Severity", "Since", "Description", "Remedy"], alerts.iter().map(row));
     if let Some(response) = encode::table_if_asked(call, table, &items)? {
         return Ok(response);
     }
@@ -65,11 +68,18 @@ fn merge(
     alerts
 }
 
+/// Returns the labels that Alertmanager would show.
+fn labels(alert: &Alert) -> Value {
+    let mut labels = json!(alert.labels);
+    (labels["alertname"], labels["severity"]) = (json!(alert.name), json!(alert.severity));
+    labels
+}
+
 /// Adds what kubectl needs to print an alert.
 fn object(alert: &Alert, api_version: &str) -> Value {
     let mut object = json!(alert);
     (object["kind"], object["apiVersion"]) = ("Alert".into(), api_version.into());
-    object["metadata"] = json!({"name": alert.name});
+    object["metadata"] = json!({"name": alert.name, "labels": labels(alert)});
     if let Some(namespace) = alert.labels.get("namespace") {
         object["metadata"]["namespace"] = namespace.as_str().into();
     }
@@ -77,7 +87,7 @@ fn object(alert: &Alert, api_version: &str) -> Value {
 }
 
 fn row(alert: &Alert) -> Value {
-    json!([alert.name, alert.severity, time::rfc3339(alert.since), alert.description])
+    json!([alert.name, alert.severity, time::rfc3339(alert.since), alert.description, alert.remedy])
 }
 
 #[cfg(test)]

@@ -1,7 +1,10 @@
 //! The requests that one receiver has not taken yet, oldest first: those on disk, then those in memory. While the
 //! receiver keeps up, the disk is not touched.
+//!
+//! A namespace may add to it only while it holds less than all namespaces leave free: the dynamic threshold by which
+//! switches share their buffers. So one alone gets half, and cannot push the samples of others out.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
@@ -31,6 +34,8 @@ pub struct Batch {
     pub number: u64,
     /// A checksum of the target's labels.
     pub target: u32,
+    /// A checksum of the pod's namespace, or 0 for a page of the machine.
+    pub tenant: u32,
     pub time: i64,
     pub samples: u32,
     pub body: Bytes,
@@ -39,13 +44,14 @@ pub struct Batch {
 impl Batch {
     fn frame(&self) -> Vec<u8> {
         let (number, time) = (self.number.to_be_bytes(), self.time.to_be_bytes());
-        frame::encode(&[&number, &self.target.to_be_bytes(), &time, &self.samples.to_be_bytes(), &self.body])
+        let (target, tenant) = (self.target.to_be_bytes(), self.tenant.to_be_bytes());
+        frame::encode(&[&number, &target, &tenant, &time, &self.samples.to_be_bytes(), &self.body])
     }
 
     fn read(file: &File, offset: &mut u64, end: u64) -> Option<Batch> {
         let mut body = Bytes::from(frame::read(file, offset, end).ok()??);
-        let (number, target) = (body.try_get_u64().ok()?, body.try_get_u32().ok()?);
-        Some(Batch { number, target, time: body.try_get_i64().ok()?, samples: body.try_get_u32().ok()?, body })
+        let (number, target, tenant) = (body.try_get_u64().ok()?, body.try_get_u32().ok()?, body.try_get_u32().ok()?);
+        Some(Batch { number, target, tenant, time: body.try_get_i64().ok()?, samples: body.try_get_u32().ok()?, body })
     }
 }
 
@@ -55,6 +61,21 @@ struct Segment {
     start: u64,
     end: u64,
     samples: u64,
+    /// The bytes that each tenant has in the file.
+    tenants: BTreeMap<u32, u64>,
+}
+
+impl Segment {
+    fn new(path: PathBuf) -> Segment {
+        Segment { path, start: 0, end: 0, samples: 0, tenants: BTreeMap::new() }
+    }
+
+    fn count(&mut self, batch: &Batch) {
+        self.samples += u64::from(batch.samples);
+        if batch.tenant != 0 {
+            *self.tenants.entry(batch.tenant).or_default() += batch.body.len() as u64;
+        }
+    }
 }
 
 pub struct Backlog {
@@ -111,13 +132,13 @@ impl Backlog {
     fn recover(&mut self, path: PathBuf, cursor: u64) -> io::Result<Segment> {
         let file = File::open(&path)?;
         let length = file.metadata()?.len();
-        let mut segment = Segment { path, start: 0, end: 0, samples: 0 };
+        let mut segment = Segment::new(path);
         while let Some(batch) = Batch::read(&file, &mut segment.end, length) {
             self.next_number = self.next_number.max(batch.number + 1);
             if batch.number < cursor {
                 segment.start = segment.end;
             } else {
-                segment.samples += u64::from(batch.samples);
+                segment.count(&batch);
             }
         }
         if segment.end < length {
@@ -136,7 +157,16 @@ impl Backlog {
         self.segments.iter().map(|segment| segment.end).sum()
     }
 
+    fn has_room_for(&self, tenant: u32) -> bool {
+        let shares = || self.segments.iter().flat_map(|segment| &segment.tenants);
+        let own: u64 = shares().filter(|(of, _)| **of == tenant).map(|(_, bytes)| bytes).sum();
+        tenant == 0 || own < self.limit.saturating_sub(shares().map(|(_, bytes)| bytes).sum())
+    }
+
     pub fn push(&mut self, batch: Batch, is_receiver_down: bool) {
+        if !self.has_room_for(batch.tenant) {
+            return self.drop_samples(batch.samples.into());
+        }
         let is_behind = self.memory.front().is_some_and(|oldest| batch.time - oldest.time > SPILL_MILLIS);
         self.memory_bytes += batch.body.len();
         self.memory.push_back(Batch { number: self.next_number, ..batch });
@@ -177,14 +207,14 @@ impl Backlog {
             DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
             let path = self.directory.join(format!("{:020}", batch.number));
             self.writer = Some(File::create(&path)?);
-            self.segments.push_back(Segment { path, start: 0, end: 0, samples: 0 });
+            self.segments.push_back(Segment::new(path));
         }
         let (file, last) = self.writer.as_ref().zip(self.segments.back_mut()).ok_or(io::ErrorKind::NotFound)?;
         let frame = batch.frame();
         // A frame that was written in part is overwritten by the next attempt.
         file.write_all_at(&frame, last.end)?;
         last.end += frame.len() as u64;
-        last.samples += u64::from(batch.samples);
+        last.count(batch);
         Ok(())
     }
 
@@ -260,7 +290,7 @@ impl Backlog {
         self.dropped += samples;
         if samples > 0 && !std::mem::replace(&mut self.has_told_of_drops, true) {
             let directory = self.directory.display();
-            tracing::warn!("remote write: the backlog {directory} is full or damaged; its oldest samples are dropped");
+            tracing::warn!("remote write drops samples: {directory} is damaged, or it or a namespace's share is full");
         }
     }
 

@@ -140,7 +140,8 @@ impl RemoteWrite {
         let mut checksum = crc32fast::Hasher::new();
         target.values().for_each(|value| checksum.update(value.as_bytes()));
         let checksum = checksum.finalize();
-        let batch = |(samples, body)| Batch { number: 0, target: checksum, time, samples, body };
+        let tenant = target.get("namespace").map_or(0, |namespace| crc32fast::hash(namespace.as_bytes()).max(1));
+        let batch = |(samples, body)| Batch { number: 0, target: checksum, tenant, time, samples, body };
         let batches: Vec<_> = request::encode(&all, time, samples, &mut known).into_iter().map(batch).collect();
         if !samples.is_empty() {
             self.known.lock().insert(target.clone(), known);

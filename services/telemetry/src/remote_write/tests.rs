@@ -269,7 +269,7 @@ async fn receivers_come_and_go_with_their_files() {
 }
 
 fn batch(bytes: usize) -> Batch {
-    Batch { number: 0, target: 0, time: START, samples: 1, body: vec![1; bytes].into() }
+    Batch { number: 0, target: 0, tenant: 0, time: START, samples: 1, body: vec![1; bytes].into() }
 }
 
 #[test]
@@ -289,6 +289,26 @@ fn a_restart_repeats_nothing_and_survives_a_torn_file() {
     assert_eq!((numbers(&mut backlog), backlog.pending_samples()), (vec![2, 3], 3));
     fs::write(&path, "damaged while it waits").unwrap();
     assert_eq!((numbers(&mut backlog), backlog.dropped), (vec![4], 2));
+}
+
+#[test]
+fn a_loud_namespace_pushes_nobody_out_even_over_a_restart() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut backlog = Backlog::open(directory.path(), 1 << 20);
+    for round in 0..300 {
+        if round == 150 {
+            backlog = Backlog::open(directory.path(), 1 << 20);
+        }
+        for (tenant, bytes) in [(0, 200), (1, 10_000), (2, 200)] {
+            backlog.push(Batch { tenant, ..batch(bytes) }, true);
+        }
+    }
+    let mut kept = [0; 3];
+    while let Some(batch) = backlog.oldest(1).pop() {
+        kept[batch.tenant as usize] += 1;
+        backlog.acknowledge(batch.number);
+    }
+    assert_eq!(kept, [300, 52, 300]);
 }
 
 #[test]

@@ -82,7 +82,8 @@ async fn check(programs: &Path, upstream: &Path, helm: &Path) -> Result<()> {
     }
     shell::run(&stack, include_str!("session.txt"), None)?;
     shared_usage(&mut admin, &nodes[0]).await.context("the cache of usage")?;
-    few_streams(&api).await.context("the seats of a tenant")?;
+    let alice = Server { address: stack.api_address(), tls: stack.tls_of("alice", &[])? };
+    few_streams(&alice, &api).await.context("the seats of a tenant")?;
     // Nothing accepts their connections, as when the process is frozen.
     let _hanging = [add_node(&mut admin, "hung", 3, "True").await?, add_node(&mut admin, "down", 4, "False").await?];
     shell::run(&stack, include_str!("faults.txt"), Some(helm))
@@ -155,22 +156,22 @@ async fn shared_usage(admin: &mut Session, node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// A namespace has few streams, takes none of another's, and gets its own back when their clients leave.
-async fn few_streams(api: &Server) -> Result<()> {
-    let follow = async |namespace: &str| {
+/// A namespace has few streams, takes none of an administrator's, and gets its own back when their clients leave.
+async fn few_streams(tenant: &Server, admin: &Server) -> Result<()> {
+    let follow = async |api: &Server, namespace: &str| {
         let path = format!("/apis/telemetry.corten.dev/v1/namespaces/{namespace}/logs?follow=true&contains=endless");
         api.open().await?.send(Method::GET, &path, &[], Bytes::new()).await
     };
     let mut streams = Vec::new();
     for _ in 0..9 {
-        streams.push(follow("shop").await?);
+        streams.push(follow(tenant, "shop").await?);
     }
-    streams.push(follow("bank").await?);
+    streams.push(follow(admin, "shop").await?);
     let statuses: Vec<u16> = streams.iter().map(|stream| stream.status().as_u16()).collect();
     ensure!(statuses[7..] == [200, 429, 200], "{statuses:?}");
     drop(streams);
     let start = Instant::now();
-    while follow("shop").await?.status() != 200 {
+    while follow(tenant, "shop").await?.status() != 200 {
         ensure!(start.elapsed() < TIMEOUT, "the seats stay taken");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

@@ -1,7 +1,8 @@
 //! Joins the feeds of the nodes. The past is merged exactly. To follow, each node is then asked again from its last
 //! line on, and the new lines are sorted within a short window.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
@@ -9,7 +10,7 @@ use futures_util::stream::FuturesUnordered;
 use jiff::Timestamp;
 use telemetry_api::logs::{Line, Query, Source};
 use tokio::sync::mpsc::Sender;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::feed::Feed;
 use super::nanoseconds;
@@ -24,6 +25,8 @@ pub const SERVICE: &str = "telemetry";
 const AHEAD_SECONDS: i64 = 60;
 /// Bounds the queue to the client in bytes.
 const PIECE_BYTES: usize = 16 << 10;
+/// How long a tail is held in memory for a client that does not read it.
+const TAIL_PATIENCE: Duration = Duration::from_secs(60);
 
 pub struct Merge<'a> {
     pub state: &'a State,
@@ -79,16 +82,14 @@ impl<'a> Merge<'a> {
             let Some((_, (feed, line))) = heads.pop_first() else { break };
             match wanted {
                 Some(wanted) => tail.push(encode(&line), wanted),
-                None => self.send(encode(&line)).await,
+                None => send(self.client, encode(&line)).await,
             }
             read.push(advance(feed).await);
         }
         if tail.is_cut {
             self.say("", format!("tailLines asks for too much; only the last {} lines follow", tail.lines.len())).await;
         }
-        for line in tail.lines {
-            self.send(line).await;
-        }
+        send_tail(self.client, tail.lines).await;
         ends
     }
 
@@ -111,7 +112,7 @@ impl<'a> Merge<'a> {
                 else => return,
             }
             while let Some(line) = window.pop(Instant::now()) {
-                self.send(line).await;
+                send(self.client, line).await;
             }
         }
     }
@@ -127,20 +128,35 @@ impl<'a> Merge<'a> {
         }
     }
 
-    async fn send(&self, line: Vec<u8>) {
-        for piece in line.chunks(PIECE_BYTES) {
-            // The whole merge is dropped when the client is gone.
-            let _ = self.client.send(piece.to_vec()).await;
-        }
-    }
-
     async fn say(&self, node: &str, text: String) {
-        self.send(notice(node, text)).await;
+        send(self.client, notice(node, text)).await;
     }
 
     /// Says something unless the client is behind.
     pub fn say_at_once(&self, text: &str) {
         let _ = self.client.try_send(notice("", text.into()));
+    }
+}
+
+async fn send(client: &Sender<Vec<u8>>, line: Vec<u8>) {
+    for piece in line.chunks(PIECE_BYTES) {
+        // The whole merge is dropped when the client is gone.
+        let _ = client.send(piece.to_vec()).await;
+    }
+}
+
+async fn send_tail(client: &Sender<Vec<u8>>, mut lines: VecDeque<Vec<u8>>) {
+    let deadline = Instant::now() + TAIL_PATIENCE;
+    while let Some(line) = lines.pop_front() {
+        let mut sending = std::pin::pin!(send(client, line));
+        if timeout_at(deadline, &mut sending).await.is_err() {
+            let count = std::mem::take(&mut lines).len();
+            // Half a line would spoil the next.
+            sending.await;
+            if count > 0 {
+                send(client, notice("", format!("{count} lines are left out: they were not read in time"))).await;
+            }
+        }
     }
 }
 
@@ -178,6 +194,22 @@ fn encode(line: &Line) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_tail_does_not_wait_long_for_a_stalled_client() {
+        let (sender, mut receiver) = tokio::sync::mpsc::channel(2);
+        let read_late = async {
+            sleep_until(Instant::now() + 2 * TAIL_PATIENCE).await;
+            let mut text = Vec::new();
+            while let Some(piece) = receiver.recv().await {
+                text.extend(piece);
+            }
+            String::from_utf8(text).unwrap()
+        };
+        let ((), text) =
+            tokio::join!(async move { send_tail(&sender, vec![b"a\n".to_vec(); 9].into()).await }, read_late);
+        assert!(text.starts_with("a\na\na\n{") && text.contains("6 lines are left out"), "{text}");
+    }
 
     #[test]
     fn following_goes_on_after_the_last_line() {

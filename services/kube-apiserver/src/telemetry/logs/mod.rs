@@ -8,6 +8,7 @@ mod merge;
 mod order;
 
 use api_resources::errors::ApiError;
+use api_resources::registry::Registry;
 use bytes::Bytes;
 use daemon::task;
 use futures_util::StreamExt;
@@ -66,7 +67,7 @@ fn wants_pods(given: &Parameters, namespace: &str) -> bool {
 
 pub async fn serve(call: &Call) -> Result<Response, ApiError> {
     let namespace = &call.attributes().namespace;
-    let mut query = parse(&call.query, namespace)?;
+    let mut query = parse(&call.query, namespace, &call.state.storage.registry())?;
     // A tenant that takes all of its seats must not keep administrators from its logs.
     let reads_all = call.state.authorizer.authorize(&call.user, &right("pods", "", "")).is_allowed();
     let seat = nodes::seat(call, if reads_all && !namespace.is_empty() { "administrators' logs" } else { "logs" })?;
@@ -91,7 +92,7 @@ pub async fn serve(call: &Call) -> Result<Response, ApiError> {
     Ok(respond::with_type(200, "application/x-ndjson", body::stream(chunks)))
 }
 
-fn parse(given: &Parameters, namespace: &str) -> Result<Query, ApiError> {
+fn parse(given: &Parameters, namespace: &str, registry: &Registry) -> Result<Query, ApiError> {
     parameters::check_known(given, &[OF_PODS.as_slice(), &OTHERS].concat())?;
     parameters::selector(given, "labelSelector")?;
     let pods = Pods {
@@ -99,11 +100,8 @@ fn parse(given: &Parameters, namespace: &str) -> Result<Query, ApiError> {
         name: optional(given, "pod")?,
         container: optional(given, "container")?,
         label_selector: optional(given, "labelSelector")?,
-        workload: optional(given, "workload")?,
+        workload: optional(given, "workload")?.map(|text: String| workload(&text, registry)).transpose()?,
     };
-    if pods.workload.as_ref().is_some_and(|workload| !workload.contains('/')) {
-        return Err(invalid("workload", "must be KIND/NAME, as in deployment/web"));
-    }
     let query = Query {
         pods: wants_pods(given, namespace).then_some(pods),
         services: repeated(given, "service"),
@@ -120,6 +118,18 @@ fn parse(given: &Parameters, namespace: &str) -> Result<Query, ApiError> {
         return Err(invalid("untilTime", "cannot be combined with follow"));
     }
     Ok(query)
+}
+
+/// Takes any of kubectl's names for the kind, and returns the one by which nodes know it.
+fn workload(text: &str, registry: &Registry) -> Result<String, ApiError> {
+    let (kind, name) = text.split_once('/').ok_or(invalid("workload", "must be KIND/NAME, as in deployment/web"))?;
+    let kind = kind.to_lowercase();
+    let resource = registry.resources().iter().find(|resource| {
+        let names = [&*resource.kind, &*resource.gvr.resource, &resource.singular];
+        names.iter().any(|name| name.eq_ignore_ascii_case(&kind)) || resource.short_names.contains(&kind)
+    });
+    let resource = resource.ok_or_else(|| invalid("workload", format!("the cluster has no kind {kind:?}")))?;
+    Ok(format!("{}/{name}", resource.kind.to_lowercase()))
 }
 
 fn nanoseconds(time: Timestamp) -> i64 {
@@ -147,7 +157,7 @@ mod tests {
             let text = |a: &Attributes| format!("{} {} {}", a.full_resource(), a.namespace, a.name);
             let rights = rights(&a.attributes, &given);
             assert_eq!(rights.iter().map(text).collect::<Vec<_>>(), want, "{target}");
-            let query = parse(&given, &a.attributes.namespace).unwrap();
+            let query = parse(&given, &a.attributes.namespace, &Registry::builtin()).unwrap();
             let right = rights.iter().find(|right| right.resource == "pods");
             let name = query.pods.map(|pods| pods.name.unwrap_or_default());
             assert_eq!(name.as_ref(), right.map(|right| &right.name), "{target}: what is asked is what is authorized");
@@ -157,10 +167,15 @@ mod tests {
     #[test]
     fn errors_name_the_parameter() {
         let until = "untilTime=2026-01-01T00:00:00Z&follow";
-        for text in ["tailLines=-1", "sinceTime=1h", "labelSelector=%3D%3D%3D", "workload=web", "selector=a", until] {
-            let error = parse(&Parameters::parse(Some(text)), "").unwrap_err().to_string();
+        let registry = Registry::builtin();
+        let others = ["tailLines=-1", "sinceTime=1h", "labelSelector=%3D%3D%3D", "selector=a", until];
+        for text in others.into_iter().chain(["workload=web", "workload=deplyoment/web"]) {
+            let error = parse(&Parameters::parse(Some(text)), "", &registry).unwrap_err().to_string();
             assert_eq!(error.split(':').next(), text.split('=').next(), "{error}");
         }
-        assert!(parse(&Parameters::parse(Some("service=kubelet")), "n").is_err());
+        assert!(parse(&Parameters::parse(Some("service=kubelet")), "n", &registry).is_err());
+        for text in ["deploy/web", "Deployment/web", "deployments/web"] {
+            assert_eq!(workload(text, &registry).unwrap(), "deployment/web");
+        }
     }
 }

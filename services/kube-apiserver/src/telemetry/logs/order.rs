@@ -6,7 +6,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use tokio::time::Instant;
 
-const TAIL_BYTES: usize = 16 << 20;
+const TAIL_BYTES: usize = 4 << 20;
 const WINDOW_BYTES: usize = 4 << 20;
 /// Time for which a new line waits for earlier ones from other nodes.
 const WINDOW: Duration = Duration::from_millis(500);

@@ -101,15 +101,23 @@ impl Ledger {
         update
     }
 
-    /// The alerts of namespaces get only half of the room, so that those of machines always have some.
+    /// The alerts of namespaces get only half of the room, so that those of machines always have some. When that
+    /// is full, one that has ended gives way, or else the youngest of a namespace that has more than its share.
     fn make_room(&mut self, alert: &Alert) -> bool {
         let is_tenants = |alert: &Alert| alert.labels.contains_key("namespace");
         let rivals = || self.0.iter().filter(|(_, entry)| is_tenants(&entry.alert) == is_tenants(alert));
         if rivals().count() < MAX_ENTRIES / 2 {
             return true;
         }
-        let oldest = rivals().filter_map(|(key, entry)| Some((entry.resolved?, key.clone()))).min();
-        oldest.is_some_and(|(_, key)| self.0.remove(&key).is_some())
+        let ended = rivals().filter_map(|(key, entry)| Some((entry.resolved?, key))).min().map(|(_, key)| key);
+        let mut namespaces = BTreeMap::<_, Vec<_>>::new();
+        for (key, entry) in rivals() {
+            namespaces.entry(entry.alert.labels.get("namespace")).or_default().push((entry.alert.since, key));
+        }
+        let own = namespaces.get(&alert.labels.get("namespace")).map_or(0, Vec::len);
+        let largest = namespaces.values().max_by_key(|alerts| alerts.len()).filter(|alerts| alerts.len() > own + 1);
+        let victim = ended.or_else(|| Some(largest?.iter().max()?.1)).cloned();
+        victim.is_some_and(|key| self.0.remove(&key).is_some())
     }
 
     /// Returns the messages that a webhook is owed: one for each name under which something is new, has ended or is
@@ -226,5 +234,24 @@ pub mod tests {
         assert!(serde_json::to_vec(&ledger).unwrap().len() < 1 << 20);
         // Those that have ended give way.
         assert_eq!(ledger.update(vec![of_tenant(alert("D1"))], |_| false, 1).left_out, 0);
+    }
+
+    #[test]
+    fn a_namespace_with_many_alerts_gives_way_to_others_and_then_all_is_quiet() {
+        let of = |namespace: &'static str, count| {
+            (0..count).map(move |index| {
+                let mut alert = alert(&format!("A{index}"));
+                alert.labels.insert("namespace".into(), namespace.into());
+                alert
+            })
+        };
+        let mut ledger = Ledger::default();
+        ledger.update(of("loud", 500).collect(), |_| false, 0);
+        let all: Vec<_> = of("loud", 500).chain(of("quiet", 3)).chain(of("busy", 300)).collect();
+        ledger.update(all.clone(), |_| false, 1);
+        let count = |name: &str| ledger.entries().filter(|entry| entry.alert.labels["namespace"] == name).count();
+        assert_eq!(["loud", "quiet", "busy"].map(count), [99, 3, 98]);
+        let update = ledger.update(all, |_| false, 2);
+        assert_eq!((update.changes.len(), update.left_out), (0, 603));
     }
 }

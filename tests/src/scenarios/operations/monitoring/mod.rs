@@ -4,6 +4,7 @@
 mod alerts;
 mod client;
 mod logs;
+pub mod power;
 mod remote_write;
 mod scraping;
 pub mod victoria_metrics;
