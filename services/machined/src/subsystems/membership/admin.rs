@@ -124,6 +124,10 @@ pub(crate) async fn leave(machine: &Machine, running: &Running, request: &ResetR
     if request.destroy_cluster || !data::exists(&machine.paths) || data::is_removed(&machine.paths) {
         return Ok(());
     }
+    // An earlier call was cancelled while it stopped the control plane.
+    if *machine.membership.state.borrow() == MemberState::Removed {
+        return decommission(machine).await;
+    }
     let cluster = cluster(machine, running).await;
     let is_last = match &cluster {
         // It has just been removed, and has not stopped yet.
