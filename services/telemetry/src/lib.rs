@@ -80,6 +80,9 @@ struct Flags {
     /// Remove all that is kept on this node, and on a control plane the objects in the cluster, and exit.
     #[arg(long)]
     cleanup: bool,
+    /// Do nothing but ship logs, which needs no credentials of the cluster.
+    #[arg(long)]
+    only_logs: bool,
 }
 
 /// Runs until `shutdown`.
@@ -97,14 +100,15 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         return clean_up(&flags.data_dir, controller.as_ref()).await;
     }
     let settings = flags.config.as_deref().map(read_settings).transpose()?.unwrap_or_default();
-    let client = Client::from_kubeconfig(&flags.kubeconfig)?;
-    let node = &flags.node_name;
-    let mut tasks = JoinSet::new();
-
-    let pods = Arc::new(Pods::default());
-    tasks.spawn(task::lasting("pods", Arc::clone(&pods).follow(client.clone(), node.clone())));
+    let (node, pods) = (&flags.node_name, Arc::new(Pods::default()));
     let (directory, inputs) = (flags.data_dir.join("logs"), logs::Inputs::of_machine());
     let (logs, logging) = Logs::start(&directory, &inputs, node, &settings, pods.clone(), shutdown.clone()).await?;
+    if flags.only_logs {
+        return logging.await;
+    }
+    let client = Client::from_kubeconfig(&flags.kubeconfig)?;
+    let mut tasks = JoinSet::new();
+    tasks.spawn(task::lasting("pods", Arc::clone(&pods).follow(client.clone(), node.clone())));
     let (logs, logging) = (Arc::new(logs), tokio::spawn(task::lasting("logs", logging)));
     let pages = Arc::new(Pages::new(&flags.kubeconfig, flags.controller_kubeconfig.as_deref())?);
     let meter = Arc::new(Meter::new(Arc::clone(&pages)));

@@ -9,6 +9,7 @@ use daemon::{Failure, Reloading, web};
 use http::header::ACCEPT;
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use hyper::body::Body as _;
 use serde_json::Value;
 use telemetry_api::job;
 
@@ -132,7 +133,8 @@ pub async fn fetch(client: &web::Client, url: &str, limit: usize, timeout: Durat
             return Err(FetchError::Status(response.status()));
         }
         let mut body = Limited::new(response.into_body(), limit);
-        let mut page = Vec::new();
+        // Growing a large page copies it several times. Pages of memory that a lie leaves untouched cost nothing.
+        let mut page = Vec::with_capacity(body.size_hint().exact().unwrap_or(0) as usize);
         while let Some(frame) = body.frame().await {
             let cause = |error: Failure| {
                 if error.is::<LengthLimitError>() { web::Error::TooLarge(limit) } else { web::Error::Truncated }

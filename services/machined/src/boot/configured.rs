@@ -130,7 +130,8 @@ async fn provision(
     trial: Option<&Config>,
     shutdown: &Shutdown,
 ) -> Result<Option<Running>, daemon::Failure> {
-    let unjoined = Unjoined::new(Some(checked.clone()), node.hostname.clone());
+    let hostname = node.hostname.clone();
+    let unjoined = Unjoined::new(Some(checked.clone()), hostname.clone());
     let mut starting = std::pin::pin!(async {
         tokio::select! {
             biased;
@@ -145,7 +146,10 @@ async fn provision(
     }
     let tls = api::tls::joining(machine, &checked.config.machine.trusted_cas(), &checked.config.machine.ca_cert)?;
     let server = InterimServer::start(tls, Api::joining(machine.clone(), unjoined)).await?;
-    let running = starting.await;
+    let running = tokio::select! {
+        running = starting => running,
+        never = services::telemetry::ship_logs(machine, &checked.config, &hostname) => match never {},
+    };
     server.stop().await;
     running
 }

@@ -1,9 +1,11 @@
 //! A worker that cannot join stays manageable, by administrators only, and joins once its configuration is corrected.
 
+use std::net::UdpSocket;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use qemu::Node;
+use qemu::drivers::namespace::{gateway, segment};
 use qemu::kubectl::output;
 use serde_json::json;
 
@@ -30,10 +32,15 @@ pub fn run(pair: &Context, worker: &Node) -> Result<()> {
     let verdict = pair.cortenctl(&["validate", "-f", &config])?;
     ensure!(verdict.contains("is valid") && verdict.contains("apply-config --dry-run"), "{verdict}");
     shows(&["apply-config", "-f", &config, "--dry-run"], &["would erase no disk"])?;
+    let receiver = linux::netns::run_in(&segment(&pair.cluster), || UdpSocket::bind((gateway(worker), 0)))??;
+    receiver.set_nonblocking(true)?;
     // The worker itself is no control plane, its name is taken, and the file's token has been deleted.
     let wrong = json!({
         "cluster": {"endpoint": format!("https://{}:6443", worker.address)},
-        "machine": {"network": {"hostname": pair.node().name}},
+        "machine": {
+            "network": {"hostname": pair.node().name},
+            "logging": {"destinations": [{"endpoint": format!("udp://{}", receiver.local_addr()?)}]},
+        },
     });
     admin(&["apply-config", "-f", &config, "-p", &wrong.to_string()])?;
     shows(&["version"], &[" joining ", "cannot connect to"])?;
@@ -53,6 +60,15 @@ pub fn run(pair: &Context, worker: &Node) -> Result<()> {
     shows(&["version"], &[&worker.name, "machine.token is unknown"])?;
     let console = std::fs::read_to_string(pair.cluster.console_log(worker))?;
     ensure!(console.contains("machine.token is unknown"), "the console lacks the reason");
+    pair.eventually("the reason at the receiver of logs", || {
+        let mut line = [0; 9000];
+        loop {
+            let length = receiver.recv(&mut line)?;
+            if String::from_utf8_lossy(&line[..length]).contains("machine.token is unknown") {
+                return Ok(());
+            }
+        }
+    })?;
     admin(&["apply-config", "-f", &config, "--token", &joining::create(pair, &[])?]).map(drop)
 }
 

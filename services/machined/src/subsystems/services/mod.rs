@@ -11,7 +11,7 @@ mod containerd;
 mod local_storage;
 mod plan;
 mod switches;
-mod telemetry;
+pub(crate) mod telemetry;
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -1,11 +1,18 @@
-//! The command line and the settings of `telemetry`. Pure.
+//! The command line and the settings of `telemetry`, and its stand-in on a worker that cannot join.
 
+use std::convert::Infallible;
+use std::process::Command;
+use std::time::Duration;
+
+use daemon::Outcome;
+use daemon::backoff::Backoff;
 use machine_config::{Config, Role};
 use serde_json::json;
 use telemetry_api::Settings;
 
-use crate::host::files::Entry;
+use crate::host::files::{self, Entry};
 use crate::identity::credentials::Node;
+use crate::machine::Machine;
 
 const FILE: &str = "/etc/kubernetes/telemetry.json";
 
@@ -36,6 +43,35 @@ pub(super) fn file(config: &Config) -> Option<Entry> {
     let log_destinations = config.machine.settings.log_destinations.clone();
     let settings = Settings { log_destinations, ..config.cluster.telemetry.as_ref()?.settings.clone() };
     Some(Entry::secret(FILE, format!("{:#}\n", json!(settings))))
+}
+
+/// Ships the logs of a worker that cannot join, and so runs no service: they say why. Dropping the future ends that.
+pub(crate) async fn ship_logs(machine: &Machine, config: &Config, hostname: &str) -> Infallible {
+    const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
+    let shipping = async {
+        let has_destinations = !config.machine.settings.log_destinations.is_empty();
+        let Some(settings) = file(config).filter(|_| has_destinations) else { return Outcome::Ok(()) };
+        files::write_all(&machine.paths, &[settings])?;
+        let mut command = Command::new(machine.paths.at("/usr/bin/telemetry"));
+        command.args(["--only-logs", "--config", FILE, "--node-name", hostname]).env("RUST_LOG", "error");
+        tokio::select! {
+            output = daemon::child::run(command, Vec::new(), YEAR) => Err(String::from_utf8_lossy(&output?.stderr).into()),
+            never = repeat_reason(machine) => match never {},
+        }
+    };
+    if let Err(error) = shipping.await {
+        tracing::warn!(%error, "no logs are shipped until the machine has joined");
+    }
+    std::future::pending().await
+}
+
+/// A new destination gets no earlier lines.
+async fn repeat_reason(machine: &Machine) -> Infallible {
+    let mut backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(300));
+    loop {
+        tokio::time::sleep(backoff.next_delay()).await;
+        tracing::warn!("{}", machine.phase.borrow().reason());
+    }
 }
 
 #[cfg(test)]
