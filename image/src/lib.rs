@@ -15,6 +15,7 @@ mod kernel;
 mod layer;
 mod licenses;
 mod media;
+pub mod npm;
 pub mod oci;
 mod packages;
 mod pci_ids;
@@ -115,7 +116,9 @@ pub const TOOLS: &[Tool] = &[
 ];
 
 /// Host tools required to compile the workspace, besides Rust. RocksDB is C++, and libclang generates its bindings.
-pub const COMPILERS: &[Tool] = &[Tool::new("g++", "g++"), Tool::new("clang", "clang"), Tool::new("make", "make")];
+/// npm fetches and bundles the libraries of the dashboard.
+pub const COMPILERS: &[Tool] =
+    &[Tool::new("g++", "g++"), Tool::new("clang", "clang"), Tool::new("make", "make"), Tool::new("npm", "npm")];
 
 /// Builds an image into `.corten/image/<board>`, reporting progress on standard error.
 pub fn build(request: &Request) -> Result<Built> {

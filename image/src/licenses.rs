@@ -3,7 +3,7 @@
 
 use crate::tree::Tree;
 use crate::workspace::{metadata, root};
-use crate::{Built, BuiltLayer, cross, packages, run, sbom};
+use crate::{Built, BuiltLayer, cross, npm, packages, run, sbom};
 use anyhow::{Context, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -19,7 +19,8 @@ const SOURCE_FIELDS: &str = "${source:Package} (= ${source:Version}), ${Built-Us
 /// Archives of the compiler's host that end up in the static programs.
 const STATIC_LIBRARIES: [&str; 2] = ["libc.a", "libgcc_eh.a"];
 
-/// Writes our own licence, and those of Debian's packages, the crates and Rust's standard library, into `folder`.
+/// Writes our own licence, and those of Debian's packages, the crates, the page's libraries and Rust's standard
+/// library, into `folder`.
 ///
 /// # Errors
 /// A package has no copyright file, or a crate declares no licence.
@@ -41,6 +42,14 @@ pub fn write(images: &[Built], layers: &[BuiltLayer], folder: &Path) -> Result<(
     let sysroot = text(Command::new("rustc").args(["--print", "sysroot"]).current_dir(root()))?;
     tree.file("rust/COPYRIGHT.html", 0o644, &Path::new(&sysroot).join("share/doc/rust/COPYRIGHT-library.html"));
     add_crates(&mut tree)?;
+    let installed = npm::install(None)?;
+    for npm::Library { path, name, version, .. } in npm::libraries()? {
+        for (path, file) in files_below(&installed.join(path))?.iter().filter(|(path, _)| !path.contains('/')) {
+            if is_license(path) {
+                tree.file(&format!("npm/{name}-{version}/{path}"), 0o644, file);
+            }
+        }
+    }
     tree.write_to(folder)
 }
 

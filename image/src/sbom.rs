@@ -1,7 +1,8 @@
-//! The bill of materials, SPDX 2.3 as JSON: every Debian package a file was taken from and every Rust crate linked into
-//! our programs.
+//! The bill of materials, SPDX 2.3 as JSON: every Debian package a file was taken from, every Rust crate linked into
+//! our programs, and every library of the dashboard's page.
 
 use crate::kernel::Kernel;
+use crate::npm::{self, Library};
 use crate::packages::{Package, Packages, RELEASE};
 use crate::tree::{Node, Source, Tree};
 use crate::workspace::{metadata, source_date_epoch, version};
@@ -16,17 +17,19 @@ pub const PROGRAMS: &[&str] = &["corten", "init", "pause"];
 /// Renders the SBOM as JSON.
 pub fn document(board: &Board, packages: &[Package]) -> Result<Vec<u8>> {
     let metadata = metadata(&["--filter-platform", board.arch.rust_target])?;
-    render(board, &board.name, packages, &crates(&metadata, PROGRAMS)?)
+    let mut others: Vec<_> = crates(&metadata, PROGRAMS)?.iter().map(crate_package).collect();
+    others.extend(npm::libraries()?.iter().map(npm_package));
+    render(board, &board.name, packages, others)
 }
 
 pub fn of_layer(board: &Board, layer: &str, packages: &[Package]) -> Result<Vec<u8>> {
-    render(board, &format!("{}-{layer}", board.name), packages, &[])
+    render(board, &format!("{}-{layer}", board.name), packages, Vec::new())
 }
 
-fn render(board: &Board, name: &str, packages: &[Package], crates: &[Value]) -> Result<Vec<u8>> {
+fn render(board: &Board, name: &str, packages: &[Package], others: Vec<Value>) -> Result<Vec<u8>> {
     let created = jiff::Timestamp::from_second(source_date_epoch()).context("SOURCE_DATE_EPOCH")?.to_string();
     let mut parts: Vec<Value> = packages.iter().map(|p| debian_package(board, p)).collect::<Result<_>>()?;
-    parts.extend(crates.iter().map(crate_package));
+    parts.extend(others);
     let describes: Vec<Value> = parts.iter().map(|part| relationship("SPDXRef-DOCUMENT", part)).collect();
     let version = version();
     let document = json!({
@@ -151,14 +154,22 @@ fn crate_package(package: &Value) -> Value {
     let license = package["license"].as_str().map_or("NOASSERTION".to_owned(), |text| text.replace('/', " OR "));
     // Scanners would take our crates for the published ones of the same names.
     let origin = if package["source"].is_null() { "generic/corten" } else { "cargo" };
+    library("crate", origin, name, version, &license)
+}
+
+fn npm_package(Library { name, version, license, .. }: &Library) -> Value {
+    library("npm", "npm", name, version, license)
+}
+
+fn library(kind: &str, origin: &str, name: &str, version: &str, license: &str) -> Value {
     json!({
-        "SPDXID": format!("SPDXRef-crate-{}-{}", spdx_id(name), spdx_id(version)),
+        "SPDXID": format!("SPDXRef-{kind}-{}-{}", spdx_id(name), spdx_id(version)),
         "name": name,
         "versionInfo": version,
         "downloadLocation": "NOASSERTION",
         "licenseDeclared": license,
         "filesAnalyzed": false,
-        "externalRefs": [purl(&format!("pkg:{origin}/{name}@{}", escape(version)))],
+        "externalRefs": [purl(&format!("pkg:{origin}/{}@{}", escape(name), escape(version)))],
     })
 }
 

@@ -62,6 +62,9 @@ pub struct Node {
     pub kubernetes_port: u16,
     /// Loopback port forwarded to the machine API.
     pub machine_port: u16,
+    /// Loopback port forwarded to the dashboard.
+    #[serde(default)]
+    pub dashboard_port: u16,
     #[serde(default)]
     pub hardware: Hardware,
 }
@@ -73,8 +76,13 @@ impl Node {
     }
 
     /// Returns the loopback ports of this host, each with the node's port that it leads to.
-    pub fn forwarded_ports(&self) -> [(u16, u16); 2] {
-        [(self.kubernetes_port, 6443), (self.machine_port, 50000)]
+    pub fn forwarded_ports(&self) -> [(u16, u16); 3] {
+        [(self.kubernetes_port, 6443), (self.machine_port, 50000), (self.dashboard_port, 10443)]
+    }
+
+    /// Returns the URL at which this host reaches the dashboard of a control plane.
+    pub fn dashboard_url(&self) -> String {
+        format!("https://127.0.0.1:{}", self.dashboard_port)
     }
 }
 
@@ -142,6 +150,7 @@ impl Cluster {
                 address: address(driver, index),
                 kubernetes_port,
                 machine_port,
+                dashboard_port: ports::free()?,
                 hardware: Hardware::default(),
             });
         }

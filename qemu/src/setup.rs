@@ -88,13 +88,24 @@ pub fn allow_for_emulation(cluster: &mut Value) {
 
 /// The administrator reaches machines through loopback ports.
 fn point_to_loopback(cluster: &Cluster) -> Result<()> {
+    edit_context(cluster, |context| {
+        context["endpoints"] = cluster.control_planes().map(Node::machine_endpoint).collect();
+        context["nodes"] = cluster.nodes.iter().map(Node::machine_endpoint).collect();
+        context["serverNames"] =
+            cluster.nodes.iter().map(|node| (node.machine_endpoint(), node.name.clone())).collect();
+    })
+}
+
+/// Makes the links of `cortenctl ui` lead there too. Earlier versions of it refuse this field.
+pub(crate) fn point_to_dashboard(cluster: &Cluster) -> Result<()> {
+    edit_context(cluster, |context| context["dashboard"] = cluster.control_plane().dashboard_url().into())
+}
+
+fn edit_context(cluster: &Cluster, edit: impl FnOnce(&mut Value)) -> Result<()> {
     let file = cluster.machine_credentials();
     let text = fs::read_to_string(&file).with_context(|| file.display().to_string())?;
     let credentials: Result<Value, String> = config_file::parse_lenient(&text);
     let mut credentials = credentials.map_err(Error::msg).with_context(|| file.display().to_string())?;
-    let context = &mut credentials["contexts"][&cluster.name];
-    context["endpoints"] = cluster.control_planes().map(Node::machine_endpoint).collect();
-    context["nodes"] = cluster.nodes.iter().map(Node::machine_endpoint).collect();
-    context["serverNames"] = cluster.nodes.iter().map(|node| (node.machine_endpoint(), node.name.clone())).collect();
+    edit(&mut credentials["contexts"][&cluster.name]);
     write_secret(&file, &serde_json::to_vec_pretty(&credentials)?)
 }

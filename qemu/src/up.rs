@@ -41,6 +41,7 @@ pub fn up(
     let start = Instant::now();
     let cluster = Cluster { xfs_data, ..configure_with(name, driver_name, size, hardware, &image)? };
     cluster.save()?;
+    setup::point_to_dashboard(&cluster)?;
     boot(&cluster, &image, start)?;
     if !hardware.maintenance {
         // So that a first Deployment needs no registry.
@@ -62,6 +63,9 @@ pub fn up(
             let port = cluster.control_plane().kubernetes_port;
             println!("  kubectl config set-cluster {name} --server=https://127.0.0.1:{port}");
         }
+    } else {
+        let link = output(cortenctl(&cluster, &image.cortenctl()).arg("ui"))?;
+        println!("\nits dashboard (the link works once; `cortenctl ui` makes another)\n  {}", link.trim());
     }
     Ok(cluster)
 }

@@ -35,6 +35,8 @@ const TOOLS: &[Tool] = &[
     Tool::new("mkfs.vfat", "dosfstools"),
     Tool::new("mkfs.xfs", "xfsprogs"),
     Tool::new("mlabel", "mtools"),
+    // Here, so that its download does not hold up a scenario.
+    Tool::new("chromium", "chromium"),
 ];
 
 /// A name, and the arguments of cargo.

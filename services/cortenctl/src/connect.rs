@@ -41,12 +41,17 @@ impl Credentials {
 /// Connects to a control-plane machine for a cluster-wide operation: the one given with `-n`, else the first reachable
 /// endpoint.
 pub(crate) async fn control_plane(global: &Global) -> anyhow::Result<Client> {
+    Ok(control_plane_at(global).await?.1)
+}
+
+/// Like [`control_plane`], with the address that has answered.
+pub(crate) async fn control_plane_at(global: &Global) -> anyhow::Result<(String, Client)> {
     let context = context::load(global)?;
     let credentials = credentials(&context)?;
     match (global.nodes.as_slice(), global.endpoints.as_slice()) {
-        ([node], _) => Ok(credentials.open(node).await?),
-        ([], []) => Ok(first(&context.endpoints, &credentials).await?.1),
-        ([], endpoints) => Ok(first(endpoints, &credentials).await?.1),
+        ([node], _) => Ok((node.clone(), credentials.open(node).await?)),
+        ([], []) => first(&context.endpoints, &credentials).await,
+        ([], endpoints) => first(endpoints, &credentials).await,
         _ => bail!("this command is cluster-wide: specify at most one control-plane machine with -n"),
     }
 }

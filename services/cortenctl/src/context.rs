@@ -28,6 +28,7 @@ struct Entry {
     nodes: Vec<String>,
     #[serde(default, rename = "serverNames")]
     server_names: BTreeMap<String, String>,
+    dashboard: Option<String>,
     ca: String,
     crt: String,
     key: String,
@@ -40,6 +41,8 @@ pub(crate) struct Context {
     pub(crate) nodes: Vec<String>,
     /// TLS server names by address, for machines behind a tunnel.
     pub(crate) server_names: BTreeMap<String, String>,
+    /// The URL of the web dashboard, if it is behind a tunnel.
+    pub(crate) dashboard: Option<String>,
     pub(crate) ca: String,
     pub(crate) crt: String,
     pub(crate) key: String,
@@ -60,8 +63,11 @@ pub(crate) fn name(global: &Global) -> anyhow::Result<String> {
 
 /// Renders a file with the machines of the selected context and someone else's credentials.
 pub(crate) fn for_another(global: &Global, ca: &str, identity: &pki::Issued) -> anyhow::Result<String> {
-    let (name, Entry { endpoints, nodes, server_names, .. }) = select(&read(global)?.1, global.context.as_deref())?;
-    let machines = format!("endpoints: {endpoints:?}\n    nodes: {nodes:?}\n    serverNames: {server_names:?}");
+    let (name, Entry { endpoints, nodes, server_names, dashboard, .. }) =
+        select(&read(global)?.1, global.context.as_deref())?;
+    let dashboard = dashboard.map(|url| format!("\n    dashboard: {url:?}")).unwrap_or_default();
+    let machines =
+        format!("endpoints: {endpoints:?}\n    nodes: {nodes:?}\n    serverNames: {server_names:?}{dashboard}");
     Ok(render_with(&name, &machines, ca, identity))
 }
 
@@ -134,6 +140,7 @@ pub(crate) fn parse(text: &str, name: Option<&str>) -> anyhow::Result<Context> {
         endpoints: entry.endpoints,
         nodes: entry.nodes,
         server_names: entry.server_names,
+        dashboard: entry.dashboard,
     })
 }
 

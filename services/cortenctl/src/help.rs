@@ -6,7 +6,7 @@ use clap::Subcommand as _;
 const GROUPS: &[(&str, &[&str])] = &[
     ("Setup", &["cluster", "gen", "install", "bootstrap", "kubeconfig"]),
     ("Configuration", &["apply-config", "patch", "get", "validate"]),
-    ("Status", &["dashboard", "health", "alerts", "version", "events", "services"]),
+    ("Status", &["dashboard", "ui", "health", "alerts", "version", "events", "services"]),
     ("Hardware", &["disks", "mounts", "memory", "links", "describe", "time"]),
     ("Troubleshooting", &["logs", "dmesg", "processes", "netstat", "pcap", "boot-report", "support"]),
     ("Maintenance", &["upgrade", "rollback", "reboot", "shutdown", "reset", "remove-worker"]),

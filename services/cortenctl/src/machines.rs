@@ -360,6 +360,7 @@ mod tests {
                 yes: false,
             };
             let context = Context {
+                dashboard: None,
                 nodes: list(context.0),
                 endpoints: list(context.1),
                 server_names: Default::default(),

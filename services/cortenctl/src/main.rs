@@ -95,6 +95,8 @@ enum Command {
     Reset(commands::power::Reset),
     /// Revoke the certificates of a worker that cannot be reset, and delete its Node
     RemoveWorker { name: String },
+    /// Open the web dashboard in a browser, signed in
+    Ui(commands::ui::Ui),
     /// Download a kubeconfig for the administrator or another person
     Kubeconfig(commands::kubeconfig::Kubeconfig),
     /// Create, renew or revoke people's credentials for the machine API
@@ -223,6 +225,7 @@ async fn dispatch(command: Command, global: &Global) -> anyhow::Result<()> {
         Command::Gen(gen_config) => commands::gen_config::run(gen_config, global),
         Command::Version(args) => commands::version::run(args, global).await,
         Command::Dashboard => commands::dashboard::run(global).await,
+        Command::Ui(args) => commands::ui::run(args, global).await,
         Command::Health(args) => commands::health::run(args, global).await,
         Command::Alerts(args) => commands::alerts::run(args, global).await,
         Command::Services(args) => commands::services::run(args, global).await,

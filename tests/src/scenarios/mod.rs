@@ -39,6 +39,7 @@ const NO_DISKS: &str = "a node in namespaces has no disks";
 const MADE_DEVICES: &str = "its devices are files that this host changes";
 const SIGNALS: &str = "it signals the node's processes from this host";
 const CGROUPS: &str = "it reads the node's cgroups from this host";
+const BROWSER: &str = "its browser is on the bridge of the namespaces";
 const NO_IPV6: &str = "this host reaches QEMU machines over IPv4 only";
 
 const fn everywhere(name: &'static str, run: Run) -> Scenario {
@@ -208,6 +209,8 @@ pub const SCENARIOS: &[Scenario] = &[
             operations::monitoring::victoria_metrics::run,
         )
     },
+    Scenario { needs_cluster: false, ..namespace_only("ui", BROWSER, operations::ui::run) },
+    Scenario { needs_cluster: false, ..namespace_only("ui_long", BROWSER, operations::ui::targets) },
     everywhere("tools", operations::tools::run),
     namespace_only("snapshots", "its S3 server listens on the bridge of the namespaces", cluster::snapshots::run),
     namespace_only("virtual_ip", "its client is a process on the bridge of the namespaces", cluster::virtual_ip::run),
@@ -279,6 +282,7 @@ pub const ONLY_BY_NAME: &[&str] = &[
     "ipv6_first",
     "hostile_tenant_long",
     "nvidia_layer",
+    "ui_long",
     "upgrade_from",
     "victoria_metrics",
 ];

@@ -5,12 +5,29 @@
 use super::Scenario;
 
 /// They have time limits of a few seconds, or load the host on purpose.
-const ALONE: &[&str] =
-    &["apply", "load_balancer", "pair", "virtual_ip", "hostile_tenant", "hostile_tenant_long", "autoscaling_long"];
+const ALONE: &[&str] = &[
+    "apply",
+    "load_balancer",
+    "pair",
+    "virtual_ip",
+    "hostile_tenant",
+    "hostile_tenant_long",
+    "autoscaling_long",
+    "ui_long",
+];
 
 /// About three minutes' worth, so that the partitions end together. None relies on the shared cluster's name.
-const EXTRA: &[&str] =
-    &["upstream_control_plane", "next_runtime", "roles", "rotation", "storage", "devices", "settings", "snapshots"];
+const EXTRA: &[&str] = &[
+    "upstream_control_plane",
+    "next_runtime",
+    "roles",
+    "rotation",
+    "storage",
+    "devices",
+    "settings",
+    "snapshots",
+    "ui",
+];
 
 /// Each scenario is in exactly one. `xtask/src/verify.rs` must have a step for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

@@ -8,6 +8,8 @@ use anyhow::{Context as _, Result, ensure};
 /// Upstream's control plane, in the newest release on conda-forge.
 pub const KUBERNETES: &[&str] = &["kubernetes-server=1.34.3"];
 pub const COREDNS: &[&str] = &["coredns=1.8.4"];
+/// An OpenID provider for tests, on Authlib. Later releases need a newer Python than that of Debian 12.
+pub const OPENID_PROVIDER: &str = "oidc-provider-mock==0.3.4 authlib==1.6.9 joserfc==1.8.0";
 
 /// Installs Python packages (`NAME==VERSION`, separated by spaces) and returns their directory.
 pub fn python(package: &str) -> Result<PathBuf> {

@@ -1,7 +1,8 @@
 //! A new, minimal Debian of the image's suite, in which a release is built.
 //!
-//! Of the host it gets the commit, the locked crates and the pinned Rust compiler, each at a fixed path. So neither the
-//! host's compilers, libraries, settings and variables nor the place of the checkout can change a byte.
+//! Of the host it gets the commit, the locked crates and npm packages and the pinned Rust compiler, each at a fixed
+//! path. So neither the host's compilers, libraries, settings and variables nor the place of the checkout can change a
+//! byte.
 
 use std::fs;
 use std::path::PathBuf;
@@ -13,7 +14,8 @@ use image::{Tool, remove, run};
 
 use super::{assets, git};
 
-const TOOLS: &[Tool] = &[Tool::new("mmdebstrap", "mmdebstrap"), Tool::new("unshare", "util-linux")];
+const TOOLS: &[Tool] =
+    &[Tool::new("mmdebstrap", "mmdebstrap"), Tool::new("unshare", "util-linux"), Tool::new("npm", "npm")];
 
 /// Enough to compile `xtask`, which installs the rest as it does on any host.
 const PACKAGES: &str = "gcc,libc6-dev,git";
@@ -22,6 +24,7 @@ const PACKAGES: &str = "gcc,libc6-dev,git";
 const CHECKOUT: &str = "build/corten";
 const CARGO_HOME: &str = "build/cargo";
 const VENDOR: &str = "build/vendor";
+const NPM_CACHE: &str = "build/npm";
 const RUST: &str = "build/rust";
 
 pub struct BuildRoot {
@@ -44,6 +47,7 @@ impl BuildRoot {
         }
         root.copy_commit()?;
         root.copy_crates()?;
+        image::npm::install(Some(&root.folder.join(NPM_CACHE)))?;
         root.copy_rust(architectures)?;
         Ok(root)
     }
@@ -113,7 +117,7 @@ impl BuildRoot {
         let mut command = Command::new("unshare");
         command.env_clear().envs(std::env::vars_os().filter(|(name, _)| name == "http_proxy"));
         command.env("PATH", format!("/{RUST}/bin:/usr/sbin:/usr/bin:/sbin:/bin")).env("HOME", "/root");
-        command.env("CARGO_HOME", format!("/{CARGO_HOME}"));
+        command.env("CARGO_HOME", format!("/{CARGO_HOME}")).env("npm_config_cache", format!("/{NPM_CACHE}"));
         command
             .env("SOURCE_DATE_EPOCH", git(&["log", "-1", "--no-show-signature", "--format=%ct", &self.commit])?.trim());
         command.args(["--mount", "--pid", "--kill-child", "--mount-proc", "--root"]).arg(&self.folder);

@@ -12,8 +12,23 @@ pub mod v1 {
     tonic::include_proto!("corten.machine.v1");
 }
 
+/// The same file as a `FileDescriptorSet`, without its comments.
+pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors"));
+
 /// TCP port of the machine API.
 pub const PORT: u16 = 50000;
+
+/// What machined and the service `dashboard` agree on.
+pub mod web {
+    pub const PORT: u16 = 10443;
+    /// Has a [`crate::v1::SignIn`] for each link that has not been used, named by its code.
+    pub const LINKS: &str = "/run/corten/sign-in";
+    /// How long a link can wait to be used.
+    pub const LINK_SECONDS: i64 = 600;
+    /// The longest life of a session.
+    pub const SESSION_SECONDS: i64 = 12 * 3600;
+    pub const DATA_DIRECTORY: &str = "/var/lib/dashboard";
+}
 
 /// The subject organization of administrators' client certificates.
 pub const ADMIN: &str = "os:admin";

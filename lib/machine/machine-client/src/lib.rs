@@ -74,8 +74,22 @@ pub async fn open_from(
     source: Option<IpAddr>,
     address: &str,
     server_name: Option<&str>,
-    mut tls: ClientConfig,
+    tls: ClientConfig,
 ) -> Result<Client, Error> {
+    let channel = channel(source, address, server_name, tls).await?;
+    Ok(Client::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES))
+}
+
+/// Like [`open_from`], for a caller that encodes its messages itself.
+///
+/// # Errors
+/// The same as for [`open_from`].
+pub async fn channel(
+    source: Option<IpAddr>,
+    address: &str,
+    server_name: Option<&str>,
+    mut tls: ClientConfig,
+) -> Result<Channel, Error> {
     let (host, port) = split(address)?;
     let name = server_name.unwrap_or(&host).to_owned();
     let name = ServerName::try_from(name.clone()).map_err(|_| Error::Host(name))?;
@@ -102,11 +116,7 @@ pub async fn open_from(
     let endpoint = Endpoint::from_static("http://machine").connect_timeout(CONNECT_TIMEOUT);
     let endpoint = endpoint.http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
     let channel = tokio::time::timeout(CONNECT_TIMEOUT, endpoint.connect_with_connector(connect));
-    let channel = channel
-        .await
-        .map_err(|_| Error::Timeout(address.to_owned()))?
-        .map_err(|source| refused(address.to_owned(), source))?;
-    Ok(Client::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES))
+    channel.await.map_err(|_| Error::Timeout(address.to_owned()))?.map_err(|source| refused(address.to_owned(), source))
 }
 
 /// Connects to the first address that accepts.

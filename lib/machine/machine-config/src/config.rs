@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde_json::Value;
 
+use crate::dashboard::Dashboard;
 use crate::encryption::Encryption;
 use crate::install::Install;
 use crate::settings::Settings;
@@ -168,6 +169,8 @@ pub struct Cluster {
     pub storage: Storage,
     /// `None` if it is switched off.
     pub telemetry: Option<Telemetry>,
+    /// `None` if it is switched off.
+    pub dashboard: Option<Dashboard>,
 }
 
 /// A named set of addresses.

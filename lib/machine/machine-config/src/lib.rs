@@ -9,6 +9,7 @@
 mod change;
 mod cluster_settings;
 mod config;
+mod dashboard;
 mod document;
 mod encryption;
 mod generate;
@@ -38,6 +39,7 @@ pub use config::{
     ApiServer, Authority, Cluster, Cni, Config, ControlPlane, Devices, ExtraArgs, Function, Kubelet, Machine, Pool,
     Proxy, Role, Scheduler, SriovCard,
 };
+pub use dashboard::{Dashboard, OidcClient};
 pub use document::{Document, parse, split_yaml};
 pub use encryption::{ENCRYPTION_PATH, Encryption, KeyServer};
 pub use generate::{Cluster as NewCluster, Documents, generate};

@@ -10,6 +10,7 @@ use component_flags::{API_SERVER, CONTROLLER_MANAGER, SCHEDULER, STORE};
 use crate::config::{
     ApiServer, Authority, Cluster, Config, ControlPlane, ExtraArgs, Kubelet, Machine, Pool, Role, Scheduler,
 };
+use crate::dashboard::{self, Dashboard};
 use crate::encryption;
 use crate::install;
 use crate::reader::{Field, Map};
@@ -201,8 +202,7 @@ fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<
     let dns_enabled = !cluster_network::switch(&map, "dns", "disabled");
     let has_load_balancer = !cluster_network::switch(&map, "loadBalancer", "disabled");
     let [gateway_enabled, gateway_host_ownership] = cluster_network::gateway(&map);
-    let schedule_on_control_planes =
-        map.optional("allowSchedulingOnControlPlanes").and_then(|f| f.boolean()).unwrap_or(false);
+    let schedules = map.optional("allowSchedulingOnControlPlanes").and_then(|f| f.boolean());
     let load_balancer_pools = Some(pools(&map.items("loadBalancerPools"))).filter(|_| has_load_balancer);
     let own_addresses = machine.map(Machine::fixed_addresses).unwrap_or_default();
     let volumes = machine.filter(|_| needs_keys).map(|own| own.volumes.as_slice());
@@ -212,6 +212,7 @@ fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<
     let ships_logs = machine.is_some_and(|own| !own.settings.log_destinations.is_empty());
     let telemetry =
         map.optional("telemetry").map_or(Some(Telemetry::default()), |f| telemetry::read(f.map(), ships_logs));
+    let dashboard = map.optional("dashboard").map_or(Some(Dashboard::default()), |f| dashboard::read(f.map()));
     map.finish();
     let (ca_cert, cluster_ca) = ca?;
     let cluster_network::Network { pod_subnets, service_subnets, dns_domain, cni } = network?;
@@ -228,12 +229,13 @@ fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<
         dns_enabled,
         gateway_enabled,
         gateway_host_ownership,
-        schedule_on_control_planes,
+        schedule_on_control_planes: schedules.unwrap_or(false),
         load_balancer_pools,
         virtual_ip,
         snapshots,
         storage,
         telemetry,
+        dashboard,
     };
     Some((
         cluster,

@@ -3,6 +3,7 @@
 //! Tests check that the table covers the fields of `read.rs` and that the examples parse.
 
 mod cluster_network;
+mod dashboard;
 mod devices;
 mod encryption;
 mod install;
@@ -156,6 +157,7 @@ const SECTIONS: &[(&str, &str, &[Row])] = &[
     ("Scheduled snapshots", snapshots::ABOUT, snapshots::ROWS),
     ("Storage", storage::ABOUT, storage::ROWS),
     ("Metrics, alerts and logs", telemetry::ABOUT, telemetry::ROWS),
+    ("The dashboard", dashboard::ABOUT, dashboard::ROWS),
 ];
 
 const PEM: &str = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURS0tLS0tCg==";

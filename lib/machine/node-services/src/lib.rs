@@ -115,6 +115,7 @@ pub enum Switch {
     Devices,
     Storage,
     Telemetry,
+    Dashboard,
     Gateway,
     /// On from the moment that the layer `storage`, which has the program, is mounted.
     StorageLayer,

@@ -343,6 +343,15 @@ pub const SERVICES: &[Spec] = &[
         outlives: &["kubelet"],
         ..Spec::new("telemetry")
     },
+    // It has no identity: every call that it makes is its user's.
+    Spec {
+        is_mostly_idle: true,
+        target: Target::ControlPlane,
+        oom_score_adj: OBSERVER_OOM_SCORE,
+        args: Args::Computed,
+        switch: Some(Switch::Dashboard),
+        ..Spec::new("dashboard")
+    },
     Spec {
         is_applet: false,
         target: Target::ControlPlane,

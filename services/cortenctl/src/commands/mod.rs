@@ -39,6 +39,7 @@ pub(crate) mod store;
 pub(crate) mod support;
 pub(crate) mod time;
 pub(crate) mod token;
+pub(crate) mod ui;
 pub(crate) mod unlock;
 pub(crate) mod upgrade;
 pub(crate) mod validate;

@@ -17,7 +17,7 @@ use crate::identity::revocations;
 use crate::machine::{Machine, RevocationSync};
 
 /// The organization that marks a certificate which its holder cannot renew.
-const NO_RENEWAL: &str = "os:no-renewal";
+pub(super) const NO_RENEWAL: &str = "os:no-renewal";
 const MAX_TTL_SECONDS: i64 = 365 * 24 * 3600;
 /// The time by which [`Ca::grant`] backdates a certificate.
 const BACKDATED_SECONDS: i64 = 300;
@@ -30,8 +30,8 @@ pub(super) type Stream = BoxStream<'static, Result<RevocationsResponse, Status>>
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Grant {
     pub(super) user: String,
-    groups: Vec<String>,
-    seconds: i64,
+    pub(super) groups: Vec<String>,
+    pub(super) seconds: i64,
 }
 
 impl Grant {

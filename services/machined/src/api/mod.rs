@@ -24,6 +24,7 @@ mod processes;
 mod quorum;
 mod restore;
 mod services;
+mod sign_in;
 mod store;
 mod telemetry;
 mod time;
@@ -286,6 +287,10 @@ impl MachineService for Api {
     ) -> Result<Response<CredentialsResponse>, Status> {
         client_certificates::renew(&self.machine, &*self.member()?, access::caller(&request)?, &request.get_ref().csr)
             .map(Response::new)
+    }
+
+    async fn sign_in_link(&self, request: Request<SignInLinkRequest>) -> Result<Response<SignInLinkResponse>, Status> {
+        sign_in::link(&self.machine, &*self.member()?, access::caller(&request)?).map(Response::new)
     }
 
     async fn credentials_revoke(

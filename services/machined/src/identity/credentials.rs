@@ -233,6 +233,14 @@ fn control_plane_files(config: &Config, keys: &ControlPlane, node: &Node) -> Res
     ];
     files.extend(front_proxy_files(keys, client(FRONT_PROXY_CLIENT))?);
     files.extend(pair("apiserver", &ca.issue(api_server(config, node))?));
+    if let Some(dashboard) = cluster.dashboard.as_ref().filter(|dashboard| dashboard.certificate.is_none()) {
+        // The names by which people reach the API server, without those by which pods do.
+        let IssueRequest { mut dns_names, mut ips, .. } = api_server(config, node);
+        dns_names.retain(|name| name != "kubernetes" && !name.starts_with("kubernetes.default"));
+        dns_names.extend(dashboard.name.clone());
+        ips.retain(|ip| !cluster.api_service_ips().contains(ip));
+        files.extend(pair("dashboard", &ca.issue(server("dashboard", dns_names, ips))?));
+    }
     files.extend(pair("apiserver-kubelet-client", &ca.issue(client("kube-apiserver-kubelet-client"))?));
     files.extend(pair("apiserver-etcd-client", &etcd.issue(client("kube-apiserver-etcd-client"))?));
     let member = IssueRequest {

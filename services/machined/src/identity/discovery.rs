@@ -30,7 +30,7 @@ pub(crate) const BROADCAST_WINDOW: Duration = Duration::from_millis(300);
 
 const PORT: u16 = 7446;
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
-const REMEMBERED: &str = "/var/lib/corten/control-planes";
+pub(crate) const REMEMBERED: &str = "/var/lib/corten/control-planes";
 /// Limits every list of addresses. Nobody runs more control-plane machines.
 const MAX: usize = 9;
 const SLICE: &str = "metadata.name=kubernetes";

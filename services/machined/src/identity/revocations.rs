@@ -23,7 +23,7 @@ use crate::identity::discovery;
 use crate::machine::{Machine, MemberState, RevocationSync};
 
 /// One name per line.
-const FILE: &str = "/var/lib/corten/revoked";
+pub(crate) const FILE: &str = "/var/lib/corten/revoked";
 /// The longest time for which users' calls wait at a start, while the machine asks what it has missed.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time after which the streams are opened anew, which replaces those to machines that have vanished or left.

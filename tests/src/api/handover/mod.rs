@@ -14,8 +14,6 @@ use super::shell;
 use crate::support::packages;
 use crate::support::stack::Stack;
 
-/// An OpenID provider for tests, on Authlib. Later releases need a newer Python than that of Debian 12.
-const PROVIDER: &str = "oidc-provider-mock==0.3.4 authlib==1.6.9 joserfc==1.8.0";
 /// Run on both servers, with `OWN` replaced by a name for the server.
 const WRITE: &str = include_str!("write.txt");
 /// Reads what the server `OTHER` has written.
@@ -27,7 +25,7 @@ $ sh whoami OTHER.token
 
 pub async fn run(mut stack: Stack) -> Result<()> {
     let Some(upstream) = packages::programs(packages::KUBERNETES)? else { return Ok(()) };
-    let modules = packages::python(PROVIDER)?;
+    let modules = packages::python(packages::OPENID_PROVIDER)?;
     let own = stack.components.clone();
     let script = image::workspace_root().join("tests/src/api/handover/openid.py");
     let python = format!("PYTHONPATH='{}' python3 '{}'", modules.display(), script.display());

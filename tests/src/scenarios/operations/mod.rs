@@ -13,3 +13,4 @@ pub mod refusals;
 pub mod reset;
 pub mod site;
 pub mod tools;
+pub mod ui;

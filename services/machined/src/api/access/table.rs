@@ -117,6 +117,7 @@ pub(super) const RULES: &[Rule] = &[
     logged("Kubeconfig", ADMINS, RUNNING),
     logged("CredentialsCreate", ADMINS, RUNNING),
     logged("CredentialsRenew", EVERY_ROLE, RUNNING),
+    logged("SignInLink", READERS, RUNNING),
     logged("CredentialsRevoke", ADMINS, CONFIGURED),
     quiet("Revocations", Callers::Groups(&[ADMIN, OPERATOR, READER, machine_api::MACHINE]), CONFIGURED),
     logged("TokenCreate", ADMINS, RUNNING),

@@ -90,6 +90,7 @@ fn listeners(config: &Config) -> Vec<Listener> {
         ] {
             all.push(Listener::new(owner, flag(args, "bind-address"), flag(args, "secure-port"), default));
         }
+        all.extend(config.cluster.dashboard.as_ref().map(|_| fixed("the dashboard", machine_api::web::PORT)));
         all.extend([2379, 2380].map(|port| fixed("the store", port)));
         let default = vec![crate::subsystems::services::args::STORE_METRICS.to_owned()];
         let urls =

@@ -43,7 +43,12 @@ fn subjects(config: &Config) -> Vec<Subject> {
         let scheduler = &own.scheduler;
         let documents = [&server.audit_policy, &server.authentication_config, &server.encryption_configuration];
         let has_files = !server.admission_control.is_empty() || documents.iter().any(|document| document.is_some());
+        let dashboard = config.cluster.dashboard.as_ref();
         all.extend([
+            (
+                ("dashboard", "cluster.dashboard", FILES),
+                dashboard.is_some_and(|it| it.certificate.is_some() || it.oidc.is_some()),
+            ),
             (("store", "cluster.etcd", FILES), !own.store_args.is_empty()),
             (("kube-apiserver", "cluster.apiServer", FILES), !server.extra_args.is_empty() || has_files),
             (("kube-controller-manager", "cluster.controllerManager", FILES), !own.controller_manager_args.is_empty()),

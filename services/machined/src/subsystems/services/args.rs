@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::host::files::Entry;
 use crate::identity::credentials::{FRONT_PROXY_CLIENT, GATEWAY_PROXY_FILE, Node};
-use crate::subsystems::services::{containerd, local_storage, telemetry};
+use crate::subsystems::services::{containerd, dashboard, local_storage, telemetry};
 
 /// Flags whose values in `extraArgs` add to ours.
 const ADDITIVE_FLAGS: [&str; 3] = ["disable-admission-plugins", "enable-admission-plugins", "register-with-taints"];
@@ -50,6 +50,7 @@ pub(crate) fn files(config: &Config, node: &Node, cgroup_v2: bool) -> Vec<Entry>
     files.extend(devices.enabled.then(|| Entry::secret(DEVICES, format!("{:#}\n", json!(devices.settings)))));
     files.extend(local_storage::file(config));
     files.extend(telemetry::file(config));
+    files.extend(dashboard::files(config));
     if let Role::ControlPlane(own) = &config.role {
         files.extend(api_server_files(&own.api_server));
         if let Some(fields) = &own.scheduler.config {
@@ -77,6 +78,7 @@ pub(crate) fn is_enabled(spec: &Spec, config: &Config) -> bool {
         Switch::Storage => cluster.storage.enabled,
         Switch::Telemetry => cluster.telemetry.is_some(),
         Switch::VictoriaMetrics => cluster.telemetry.as_ref().is_some_and(|it| it.settings.victoria_metrics),
+        Switch::Dashboard => cluster.dashboard.is_some(),
         Switch::Gateway => cluster.gateway_enabled,
         // The subsystem of layers writes its arguments, and a layer stays until the next boot.
         Switch::StorageLayer => true,
@@ -169,6 +171,7 @@ fn computed(service: &str, config: &Config, node: &Node) -> Option<Vec<String>> 
         ("device-manager", _) => with_extra(device_manager(config, node), &config.machine.devices.extra_args),
         ("local-storage", _) => local_storage::args(config, node),
         ("telemetry", _) => telemetry::args(config, node, PKI, any_address(node)),
+        ("dashboard", Role::ControlPlane(own)) => dashboard::args(config, own, PKI, any_address(node)),
         _ => return None,
     })
 }

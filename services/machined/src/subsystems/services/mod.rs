@@ -8,6 +8,7 @@
 pub(crate) mod args;
 pub(crate) mod condition;
 mod containerd;
+mod dashboard;
 mod local_storage;
 mod plan;
 mod switches;

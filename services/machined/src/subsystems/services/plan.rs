@@ -102,8 +102,9 @@ mod tests {
         let accepting = |patch: &str| patch.replace("LIST", &format!("[{{crt: {other}}}]"));
         let table: &[(&str, &[&str])] = &[
             ("{}", &[]),
-            ("cluster: {name: other}", &[]),
-            (&accepting("machine: {acceptedCAs: LIST}"), &[]),
+            ("cluster: {name: other}", &["dashboard"]),
+            ("cluster: {dashboard: {oidc: {clientID: a}}}", &["dashboard"]),
+            (&accepting("machine: {acceptedCAs: LIST}"), &["dashboard"]),
             (&accepting("cluster: {etcd: {acceptedCAs: LIST}}"), &["store", "kube-apiserver"]),
             ("machine: {kubelet: {extraArgs: {v: '2'}}}", &["kubelet"]),
             ("machine: {kubelet: {extraConfig: {maxPods: 50}}}", &["kubelet"]),

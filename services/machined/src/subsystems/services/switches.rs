@@ -7,6 +7,7 @@
 use daemon::Outcome;
 use init_api::Request;
 use ipnet::IpNet;
+use machine_api::web;
 use machine_config::{Config, Role};
 use node_services::{SERVICES, Spec, Switch};
 use telemetry_api::{DATA_DIRECTORY, victoria_metrics};
@@ -45,6 +46,7 @@ pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
                     tracing::warn!(%error, "telemetry's Lease may be left");
                 }
             }
+            Some(Switch::Dashboard) => drop(tokio::fs::remove_dir_all(machine.paths.at(web::LINKS)).await),
             Some(Switch::VictoriaMetrics) => files::remove(&machine.paths.at(victoria_metrics::PASSWORD_FILE))?,
             // The pod network changes only with a reboot, volumes keep their data, and the others leave nothing.
             Some(
@@ -59,9 +61,11 @@ pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
     // Also without arguments: a machine can boot into a configuration that it has not applied before.
     let telemetry = config.cluster.telemetry.as_ref();
     let has_victoria_metrics = telemetry.is_some_and(|it| it.settings.victoria_metrics);
-    for (directory, is_used) in
-        [(DATA_DIRECTORY, telemetry.is_some()), (victoria_metrics::DATA_DIRECTORY, has_victoria_metrics)]
-    {
+    for (directory, is_used) in [
+        (DATA_DIRECTORY, telemetry.is_some()),
+        (victoria_metrics::DATA_DIRECTORY, has_victoria_metrics),
+        (web::DATA_DIRECTORY, config.cluster.dashboard.is_some()),
+    ] {
         if !is_used
             && let Err(error) = tokio::fs::remove_dir_all(machine.paths.at(directory)).await
             && error.kind() != std::io::ErrorKind::NotFound

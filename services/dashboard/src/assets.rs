@@ -1,0 +1,53 @@
+//! The page's files, which `build.rs` has bundled.
+
+use daemon::web;
+use http::HeaderValue;
+use http::header::{CACHE_CONTROL, CONTENT_ENCODING, CONTENT_SECURITY_POLICY};
+
+use crate::reply::{self, Refusal, Response};
+
+/// Compressed with gzip, which every browser takes. Each name has a digest of the content.
+const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/assets.rs"));
+const PAGE: &str = include_str!(concat!(env!("OUT_DIR"), "/index.html"));
+
+/// The nonce is for the style sheets that the editor and the terminal make. The terminal also needs attributes for
+/// its colours; these can load nothing from another host.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'nonce-$nonce'; \
+    style-src-attr 'unsafe-inline'; img-src 'self' data:; connect-src 'self'; base-uri 'none'; form-action 'none'; \
+    frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
+
+/// Every view has the same document.
+pub fn page() -> Response {
+    let nonce = format!("{:032x}", rand::random::<u128>());
+    let mut response = reply::typed("text/html; charset=utf-8", web::body(PAGE.replace("$nonce", &nonce)));
+    let policy = HeaderValue::try_from(POLICY.replace("$nonce", &nonce));
+    response.headers_mut().extend(policy.map(|policy| (CONTENT_SECURITY_POLICY, policy)));
+    response
+}
+
+pub fn file(name: &str) -> Result<Response, Refusal> {
+    let (_, content) = FILES.iter().find(|(known, _)| *known == name).ok_or(Refusal::not_found("no such file"))?;
+    let content_type = match name.rsplit('.').next() {
+        Some("css") => "text/css; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        _ => "text/javascript; charset=utf-8",
+    };
+    let mut response = reply::typed(content_type, web::body(*content));
+    response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("max-age=31536000, immutable"));
+    Ok(response)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_page_is_small() {
+        let size = |is_counted: &dyn Fn(&str) -> bool| -> usize {
+            FILES.iter().filter(|(name, _)| is_counted(name)).map(|(_, content)| content.len()).sum()
+        };
+        let (first, all) = (PAGE.len() + size(&|name| PAGE.contains(name)), PAGE.len() + size(&|_| true));
+        assert!(first <= 120_000 && all <= 350_000, "{first} bytes at first, {all} with terminal and editor");
+    }
+}

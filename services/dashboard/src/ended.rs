@@ -1,0 +1,95 @@
+//! The sessions whose users have signed out, until they would have expired anyway.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use daemon::fs::{WriteOptions, write_atomic};
+use prost::Message;
+use tokio::sync::watch;
+
+use crate::session::tenant;
+
+/// Keeps the list within what a stranger may send to a port.
+const MAX_SESSIONS: usize = 1024;
+
+#[derive(Clone, PartialEq, Message)]
+pub struct List {
+    /// Each ID with the Unix time at which its session expires.
+    #[prost(btree_map = "string, int64", tag = "1")]
+    pub sessions: BTreeMap<String, i64>,
+}
+
+impl List {
+    /// Beyond the bound, the tenant with the most loses its oldest.
+    fn merge(&mut self, other: List, now: i64) {
+        self.sessions.extend(other.sessions);
+        self.sessions.retain(|_, expires| *expires > now);
+        while self.sessions.len() > MAX_SESSIONS {
+            let mut tenants = BTreeMap::<_, Vec<_>>::new();
+            self.sessions.iter().for_each(|(id, expires)| tenants.entry(tenant(id)).or_default().push((expires, id)));
+            let oldest = tenants.into_values().max_by_key(Vec::len).into_iter().flatten().min();
+            let oldest = oldest.map(|(_, id)| id.clone()).unwrap_or_default();
+            self.sessions.remove(&oldest);
+        }
+    }
+}
+
+pub struct Ended {
+    pub list: watch::Sender<List>,
+    file: PathBuf,
+}
+
+impl Ended {
+    pub fn open(file: PathBuf) -> Ended {
+        // Without the file, nobody has signed out yet.
+        let list = List::decode(&*std::fs::read(&file).unwrap_or_default()).unwrap_or_else(|error| {
+            tracing::warn!(?file, %error, "the list of ended sessions is damaged");
+            List::default()
+        });
+        Ended { list: watch::Sender::new(list), file }
+    }
+
+    pub fn add(&self, more: List) {
+        self.list.send_if_modified(|list| {
+            let before = list.clone();
+            list.merge(more, pki::now());
+            *list != before
+        });
+    }
+
+    /// Blocks.
+    pub fn save(&self) {
+        let content = self.list.borrow().encode_to_vec();
+        if let Err(error) = write_atomic(&self.file, &content, WriteOptions::PRIVATE.durable()) {
+            tracing::warn!(file = ?self.file, %error, "a restart would forget who has signed out");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn list(sessions: impl IntoIterator<Item = (String, i64)>) -> List {
+        List { sessions: sessions.into_iter().collect() }
+    }
+
+    #[test]
+    fn a_tenant_cannot_revive_the_sessions_of_others() {
+        let mut all = list([("jane-1".into(), 10), ("jane-2".into(), 5)]);
+        all.merge(list((0..1100).map(|number| (format!("loud-{number}"), 100 + number))), 5);
+        let has = |id: &str| all.sessions.contains_key(id);
+        assert_eq!(["jane-1", "jane-2", "loud-0", "loud-1099"].map(has), [true, false, false, true]);
+        assert_eq!(all.sessions.len(), MAX_SESSIONS);
+    }
+
+    #[test]
+    fn the_list_outlasts_a_restart() {
+        let directory = tempfile::tempdir().unwrap();
+        let open = || Ended::open(directory.path().join("dashboard/ended"));
+        let ended = open();
+        ended.add(list([("jane-1".into(), i64::MAX)]));
+        ended.save();
+        assert!(open().list.borrow().sessions.contains_key("jane-1"));
+    }
+}

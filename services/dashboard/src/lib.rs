@@ -1,0 +1,134 @@
+//! The web page of a cluster, on every control plane.
+//!
+//! Owns the page's files (`web/`, embedded by [`assets`]), sessions, and the passing of a browser's calls to the API
+//! server ([`kubernetes`]) and to machines ([`machines`]). Must never have rights of its own, or keep a tab's objects.
+//! Start reading at [`routes`].
+//!
+//! A [`session`] is a credential that is sealed with a key of all control planes, so any of them can go on where
+//! another has failed. They share only the list of those that have [`ended`] early.
+
+mod assets;
+mod ended;
+mod kubernetes;
+mod machines;
+mod oidc;
+mod peers;
+mod reply;
+mod routes;
+mod seats;
+mod server;
+mod session;
+mod sign_in;
+mod visitor;
+#[cfg(test)]
+mod web_tests;
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use clap::Parser;
+use daemon::fs::{Events, Watcher, with_path};
+use daemon::tls::{self, ClientAuth};
+use daemon::{Outcome, Running, Shutdown, task};
+use machine_api::web;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+use ended::Ended;
+use peers::Peers;
+use routes::Routes;
+use session::Sealer;
+use sign_in::Links;
+use visitor::Door;
+
+/// Serves the web dashboard.
+#[derive(Debug, Parser)]
+#[command(name = "dashboard")]
+struct Flags {
+    #[arg(long, default_value_t = Ipv4Addr::UNSPECIFIED.into())]
+    bind_address: IpAddr,
+    /// Path to a chain of certificates with its key, to serve instead of the one from the cluster's CA.
+    #[arg(long)]
+    certificate: Option<PathBuf>,
+    /// URL of the API server, with an IP address and a port.
+    #[arg(long, value_parser = |url: &str| url.trim_start_matches("https://").parse::<SocketAddr>())]
+    api_server: SocketAddr,
+    /// Path to the authorities of the API server.
+    #[arg(long)]
+    api_server_ca: PathBuf,
+    /// Path to the authorities of the machine API.
+    #[arg(long)]
+    machine_ca: PathBuf,
+    /// Path to a secret that all control planes have.
+    #[arg(long)]
+    session_key: PathBuf,
+    /// Path to the addresses of the control planes, one on each line. It may change, or be missing.
+    #[arg(long)]
+    peers: PathBuf,
+    /// Path to the file in which machined stores revocations. A change has all sessions checked.
+    #[arg(long)]
+    revoked: PathBuf,
+    /// What the page calls the cluster.
+    #[arg(long)]
+    cluster_name: String,
+    #[command(flatten)]
+    oidc: oidc::Flags,
+    /// Check the certificate and the settings of the OpenID provider, and exit.
+    #[arg(long)]
+    check_config: bool,
+}
+
+const DEFAULT_CERTIFICATE: [&str; 2] = ["/etc/kubernetes/pki/dashboard.crt", "/etc/kubernetes/pki/dashboard.key"];
+
+/// Runs until `shutdown`.
+///
+/// # Errors
+/// Invalid flags, unusable files, or a port that cannot be bound.
+pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
+    Box::pin(run_process(args, shutdown))
+}
+
+async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
+    let flags = Flags::try_parse_from(args)?;
+    let own = flags.certificate.as_deref().map(|file| tls::key_pair(file, file)).transpose()?;
+    let provider = oidc::Provider::new(flags.oidc)?;
+    if flags.check_config {
+        return Ok(());
+    }
+    let [chain, key] = DEFAULT_CERTIFICATE.map(Path::new);
+    let certificate = own.map_or_else(|| tls::key_pair(chain, key), Ok)?;
+    let tls = tls::server_config_with(certificate, None, ClientAuth::None, &[b"h2", b"http/1.1"])?;
+    let secret = std::fs::read(&flags.session_key).map_err(with_path(&flags.session_key))?;
+    let sealer = Arc::new(Sealer::new(&secret)?);
+    let ended = Arc::new(Ended::open(Path::new(web::DATA_DIRECTORY).join("ended")));
+    let peers = Arc::new(Peers::new(flags.peers, Arc::clone(&sealer)));
+    let revocations = watch::Sender::new(());
+    let watcher = Watcher::new(flags.revoked.parent().unwrap_or(Path::new("/")), Events::Entries)?;
+    let door = Door {
+        api_server: flags.api_server,
+        api_server_ca: tls::roots(&flags.api_server_ca)?,
+        machine_ca: tls::roots(&flags.machine_ca)?,
+        sealer,
+        ended: Arc::clone(&ended),
+        seats: Arc::default(),
+        revocations: revocations.clone(),
+    };
+    let links = Links(web::LINKS.into());
+    let routes = Routes { cluster: flags.cluster_name, door, links, peers: Arc::clone(&peers), provider };
+    let address = SocketAddr::new(flags.bind_address, web::PORT);
+    let listener = TcpListener::bind(address).await.map_err(|error| format!("{address}: {error}"))?;
+    tokio::select! {
+        () = server::serve(listener, tls, Arc::new(routes), shutdown) => {}
+        () = task::lasting("ended sessions", peers.spread(&ended)) => {}
+        failed = announce(&watcher, &flags.revoked, &revocations) => failed?,
+    }
+    Ok(())
+}
+
+async fn announce(watcher: &Watcher, file: &Path, changes: &watch::Sender<()>) -> std::io::Result<()> {
+    loop {
+        watcher.entry_changed(&file.file_name().unwrap_or_default().to_string_lossy()).await?;
+        changes.send_replace(());
+    }
+}

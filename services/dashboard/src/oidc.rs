@@ -1,0 +1,130 @@
+//! OpenID Connect's code flow with PKCE (RFC 7636). The page makes the state and the verifier. This module redeems
+//! the code, which takes the client's secret, and the API server judges the token.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use daemon::fs::with_path;
+use daemon::{Failure, tls, web};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
+use serde_json::Value;
+use tokio::sync::Semaphore;
+use url::form_urlencoded::{Serializer, byte_serialize};
+
+use crate::reply::Refusal;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Anybody can make this process call the provider.
+const CONCURRENCY: usize = 8;
+
+#[derive(Debug, clap::Args)]
+#[group(id = "oidc")]
+pub struct Flags {
+    /// The dashboard's name at the provider. Without one, no provider is offered.
+    #[arg(long)]
+    oidc_client_id: Option<String>,
+    /// Path to the client's secret.
+    #[arg(long)]
+    oidc_client_secret: Option<PathBuf>,
+    /// URL of the provider's metadata.
+    #[arg(long)]
+    oidc_discovery_url: Option<String>,
+    /// Path to the authorities of the provider; by default the public ones.
+    #[arg(long)]
+    oidc_ca: Option<PathBuf>,
+    /// A scope besides openid.
+    #[arg(long, default_values = ["email", "profile"])]
+    oidc_scope: Vec<String>,
+}
+
+pub struct Provider {
+    client_id: String,
+    secret: Option<String>,
+    discovery_url: String,
+    scopes: String,
+    client: web::Client,
+    turns: Semaphore,
+}
+
+pub struct Tokens {
+    pub id: String,
+    /// Empty if the provider gave none.
+    pub refresh: String,
+}
+
+impl Provider {
+    pub fn new(flags: Flags) -> Result<Option<Provider>, Failure> {
+        let Some(client_id) = flags.oidc_client_id else { return Ok(None) };
+        let discovery_url = flags.oidc_discovery_url.ok_or_else(|| {
+            format!("oidc.clientID: cluster.apiServer has no OpenID provider with the audience {client_id:?}")
+        })?;
+        let secret = flags.oidc_client_secret.map(|file| std::fs::read_to_string(&file).map_err(with_path(&file)));
+        let roots = flags.oidc_ca.as_deref().map_or_else(|| Ok(tls::system_roots()), tls::roots)?;
+        Ok(Some(Provider {
+            client_id,
+            secret: secret.transpose()?,
+            discovery_url,
+            scopes: format!("openid {}", flags.oidc_scope.join(" ")),
+            client: web::Client::new(roots.client()),
+            turns: Semaphore::new(CONCURRENCY),
+        }))
+    }
+
+    async fn ask(&self, request: http::request::Builder, body: String) -> Result<Value, Refusal> {
+        let failed = |why: &dyn std::fmt::Display| Refusal::unavailable(format!("the OpenID provider: {why}"));
+        let request = request.header(ACCEPT, "application/json").body(Bytes::from(body)).map_err(|why| failed(&why))?;
+        let exchange = async {
+            let _turn = self.turns.acquire().await;
+            self.client.fetch(request, 1 << 20).await
+        };
+        let response = tokio::time::timeout(TIMEOUT, exchange).await.map_err(|_| failed(&"no answer in time"))?;
+        let response = response.map_err(|why| failed(&why))?;
+        let answer: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+        match answer["error_description"].as_str().or(answer["error"].as_str()) {
+            Some(why) => Err(Refusal::unauthorized(format!("the OpenID provider refuses: {why}"))),
+            None if response.status().is_success() => Ok(answer),
+            None => Err(failed(&response.status())),
+        }
+    }
+
+    /// Returns the provider's metadata, and in it a URL.
+    async fn discover(&self, endpoint: &str) -> Result<(url::Url, Value), Refusal> {
+        let metadata = self.ask(http::Request::get(&self.discovery_url), String::new()).await?;
+        let url = metadata[endpoint].as_str().and_then(|url| url::Url::parse(url).ok());
+        let missing = || Refusal::unavailable(format!("the OpenID provider has no {endpoint} with HTTPS"));
+        Ok((url.filter(|url| url.scheme() == "https").ok_or_else(missing)?, metadata))
+    }
+
+    /// The page adds its own address, the state and the challenge.
+    pub async fn authorization_url(&self) -> Result<String, Refusal> {
+        let (mut url, _) = self.discover("authorization_endpoint").await?;
+        let pairs = [("response_type", "code"), ("client_id", &self.client_id), ("scope", &self.scopes)];
+        url.query_pairs_mut().extend_pairs(pairs);
+        Ok(url.into())
+    }
+
+    /// Redeems a code or a refresh token.
+    pub async fn tokens(&self, grant: &[(&str, &str)]) -> Result<Tokens, Refusal> {
+        let (url, metadata) = self.discover("token_endpoint").await?;
+        let mut request = http::Request::post(url.as_str()).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+        let mut fields = grant.to_vec();
+        let methods = metadata["token_endpoint_auth_methods_supported"].as_array();
+        match &self.secret {
+            // RFC 6749, section 2.3.1: both parts are encoded as in a form.
+            Some(secret) if methods.is_none_or(|methods| methods.contains(&"client_secret_basic".into())) => {
+                let pair = [&self.client_id, secret].map(|part| byte_serialize(part.as_bytes()).collect::<String>());
+                request = request.header(AUTHORIZATION, format!("Basic {}", STANDARD.encode(pair.join(":"))));
+            }
+            Some(secret) => fields.extend([("client_id", self.client_id.as_str()), ("client_secret", secret)]),
+            None => fields.push(("client_id", &self.client_id)),
+        }
+        let body = Serializer::new(String::new()).extend_pairs(fields).finish();
+        let answer = self.ask(request, body).await?;
+        let text = |name: &str| answer[name].as_str().map(str::to_owned);
+        let id = text("id_token").ok_or(Refusal::unauthorized("the OpenID provider gave no ID token"))?;
+        Ok(Tokens { id, refresh: text("refresh_token").unwrap_or_default() })
+    }
+}

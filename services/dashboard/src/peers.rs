@@ -1,0 +1,94 @@
+//! What the dashboards of the control planes tell each other: who has signed out, and what a link stands for.
+//!
+//! They cannot verify each other's certificates, which may be the owner's. The messages are sealed instead.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use daemon::{task, web};
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use machine_api::v1::SignIn;
+use tokio::time::{sleep, timeout};
+
+use crate::ended::{Ended, List};
+use crate::session::{Purpose, Sealer};
+
+pub const ENDED: &str = "/api/peers/ended";
+pub const LINK: &str = "/api/peers/link";
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// Between rounds, which bounds the writes that a flood of sign-outs causes.
+const PAUSE: Duration = Duration::from_millis(250);
+/// For a peer that is down, or new.
+const RETRY: Duration = Duration::from_secs(2);
+
+pub struct Peers {
+    file: PathBuf,
+    sealer: Arc<Sealer>,
+}
+
+impl Peers {
+    pub fn new(file: PathBuf, sealer: Arc<Sealer>) -> Peers {
+        Peers { file, sealer }
+    }
+
+    /// Includes this machine and former ones, neither of which does harm.
+    fn addresses(&self) -> Vec<IpAddr> {
+        std::fs::read_to_string(&self.file).unwrap_or_default().lines().filter_map(|line| line.parse().ok()).collect()
+    }
+
+    /// Asks for a link that was issued elsewhere, as when the virtual IP has moved.
+    pub async fn take_link(&self, code: &str) -> Option<SignIn> {
+        let question = &self.sealer.seal(Purpose::LinkWanted, &code.to_owned()).ok()?;
+        let mut answers: FuturesUnordered<_> =
+            self.addresses().into_iter().map(|ip| post(ip, LINK, question)).collect();
+        while let Some(answer) = answers.next().await {
+            if let Some(found) =
+                answer.and_then(|answer| self.sealer.open(Purpose::LinkFound(question.as_bytes()), &answer))
+            {
+                return Some(found);
+            }
+        }
+        None
+    }
+
+    /// Stores each new list, and sends it to every peer until that has it.
+    pub async fn spread(&self, ended: &Arc<Ended>) {
+        let mut changes = ended.list.subscribe();
+        let mut told = BTreeSet::new();
+        loop {
+            let list = changes.borrow().clone();
+            if let (false, Ok(message)) = (list.sessions.is_empty(), &self.sealer.seal(Purpose::Ended, &list)) {
+                let others = self.addresses().into_iter().filter(|ip| !told.contains(ip));
+                let tell = |ip| async move { post(ip, ENDED, message).await.map(|_| ip) };
+                told.extend(join_all(others.map(tell)).await.into_iter().flatten());
+            }
+            tokio::select! {
+                _ = changes.changed() => {
+                    told.clear();
+                    let ended = Arc::clone(ended);
+                    let _ = tokio::task::spawn_blocking(task::isolated(move || ended.save())).await;
+                    sleep(PAUSE).await;
+                }
+                // Adding nothing drops what has expired.
+                () = sleep(RETRY), if !list.sessions.is_empty() => ended.add(List::default()),
+            }
+        }
+    }
+}
+
+async fn post(peer: IpAddr, path: &str, message: &str) -> Option<Bytes> {
+    let url = format!("https://{}{path}", SocketAddr::new(peer, machine_api::web::PORT));
+    let request = http::Request::post(url).body(web::body(message.to_owned())).ok()?;
+    let exchange = async {
+        let response = web::Client::new(pki::unverified_client()).send(request).await.ok()?;
+        let body = response.status().is_success().then_some(response.into_body())?;
+        crate::reply::read(body, 16 << 10).await.ok()
+    };
+    timeout(TIMEOUT, exchange).await.ok()?
+}

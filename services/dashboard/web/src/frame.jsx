@@ -1,0 +1,181 @@
+// The navigation around every page.
+
+import {
+  Box,
+  Boxes,
+  CalendarClock,
+  Database,
+  FileText,
+  Gauge,
+  Globe,
+  HardDrive,
+  KeyRound,
+  Layers,
+  LayoutGrid,
+  ListChecks,
+  LogOut,
+  Menu,
+  Moon,
+  Network,
+  Server,
+  Shield,
+  Sun,
+  Waypoints,
+  Activity,
+  ServerCog,
+} from "lucide";
+import { useEffect, useState } from "preact/hooks";
+import { cluster, kindOf, useNamespace, useRights } from "./api/cluster.js";
+import { session, signOut } from "./api/http.js";
+import { useRole } from "./api/machines.js";
+import { useAllowed } from "./api/watch.js";
+import { title } from "./model/format.js";
+import { Button, Icon, Select } from "./parts/basics.jsx";
+import { confirm, tell } from "./parts/dialogs.jsx";
+import { address, ALL, go, listUrl, recentNamespaces, rememberNamespace } from "./router.js";
+import { useStore } from "./state.js";
+import { theme, toggleTheme } from "./theme.js";
+
+/** The kinds that most people need. All others are one click further. */
+const GROUPS = {
+  Workloads: {
+    pods: Box,
+    "deployments.apps": Layers,
+    "statefulsets.apps": Database,
+    "daemonsets.apps": Boxes,
+    "jobs.batch": ListChecks,
+    "cronjobs.batch": CalendarClock,
+  },
+  Network: { services: Network, "ingresses.networking.k8s.io": Globe, "networkpolicies.networking.k8s.io": Shield },
+  Configuration: { configmaps: FileText, secrets: KeyRound },
+  Cluster: { nodes: ServerCog, events: Activity },
+};
+
+export const Logo = () => <img class="logo" src={document.querySelector("link[rel=icon]").href} alt="" />;
+
+function Link({ href, icon, isExact, children }) {
+  const path = location.pathname;
+  const isCurrent = path === href || (!isExact && path.startsWith(`${href}/`));
+  return (
+    <a href={href} aria-current={isCurrent ? "page" : undefined}>
+      <Icon of={icon} />
+      {children}
+    </a>
+  );
+}
+
+function Navigation({ namespace }) {
+  const can = useRights(namespace);
+  const hasMachines = useRole("reader");
+  const groups = Object.entries(GROUPS).map(([name, kinds]) => [
+    name,
+    Object.entries(kinds).filter(([id]) => can("list", id)),
+  ]);
+  return (
+    <nav aria-label="Main">
+      <Link href="/" icon={Gauge} isExact>
+        Overview
+      </Link>
+      {hasMachines && (
+        <Link href="/machines" icon={Server}>
+          Machines
+        </Link>
+      )}
+      {can("list", "pods") && (
+        <Link href="/map" icon={Waypoints}>
+          Map
+        </Link>
+      )}
+      {can("list", "persistentvolumeclaims") && (
+        <Link href="/volumes" icon={HardDrive}>
+          Volumes
+        </Link>
+      )}
+      <Link href="/resources" icon={LayoutGrid} isExact>
+        All kinds
+      </Link>
+      {groups
+        .filter(([, kinds]) => kinds.length)
+        .map(([name, kinds]) => (
+          <div role="group" aria-label={name}>
+            <p aria-hidden="true">{name}</p>
+            {kinds.map(([id, icon]) => (
+              <Link href={listUrl({ id })} icon={icon}>
+                {title(kindOf(id))}
+              </Link>
+            ))}
+          </div>
+        ))}
+    </nav>
+  );
+}
+
+/** Somebody who may not list namespaces types theirs once. */
+function NamespacePicker({ scoped }) {
+  const OTHER = "…";
+  const [namespace, choose] = useNamespace();
+  const can = useRights("");
+  const listed = useAllowed(can, "namespaces", { table: "Metadata" });
+  const recent = useStore(recentNamespaces);
+  const names = listed.data?.map(({ metadata }) => metadata.name) ?? recent;
+  const options = [
+    ...([can("list", "pods"), useRole("reader"), !namespace].includes(true) ? [[ALL, "All namespaces"]] : []),
+    ...[...new Set([...names, namespace])].filter((name) => name && name !== ALL).sort(),
+    ...(listed.off ? [[OTHER, "Another namespace…"]] : []),
+  ];
+  const take = (name) => void (scoped ? choose(name) : rememberNamespace(name));
+  const field = { label: "Namespace", pattern: "[a-z0-9]([\\-a-z0-9]*[a-z0-9])?", autocapitalize: "none" };
+  const onChange = (name) =>
+    name === OTHER ? confirm({ title: "Work in another namespace", verb: "Go", field, run: take }) : take(name);
+  return <Select label="Namespace" value={namespace || ALL} options={options} onChange={onChange} />;
+}
+
+/** `namespace` is that of the object in view, if any. */
+export function Frame({ cluster: name, scoped, namespace, children }) {
+  const [chosen] = useNamespace();
+  const [isOpen, setOpen] = useState(false);
+  useEffect(() => setOpen(false), [useStore(address)]);
+  const known = useStore(cluster).user;
+  const user = session.get()?.name || known?.replace("system:serviceaccount:", "");
+  const isDark = useStore(theme) === "dark";
+  const leave = () =>
+    signOut().then(
+      () => go("/"),
+      (error) => tell(`You are still signed in. ${error.message}`, "bad"),
+    );
+  return (
+    <div class={`frame ${isOpen ? "open" : ""}`}>
+      <header>
+        <a class="skip" href="#main">
+          Skip to the content
+        </a>
+        <Button
+          class="plain menu"
+          icon={Menu}
+          aria-label="Menu"
+          aria-expanded={isOpen}
+          onClick={() => setOpen(!isOpen)}
+        />
+        <a class="brand" href="/">
+          <Logo />
+          <span>
+            <b>Corten</b> {name}
+          </span>
+        </a>
+        {known && (scoped || location.pathname === "/resources") && <NamespacePicker scoped={scoped} />}
+        <span class="user" title={known}>
+          {user}
+        </span>
+        <Button
+          class="plain"
+          icon={isDark ? Sun : Moon}
+          aria-label={isDark ? "Light theme" : "Dark theme"}
+          onClick={toggleTheme}
+        />
+        <Button class="plain" icon={LogOut} aria-label="Sign out" onClick={leave} />
+      </header>
+      <Navigation namespace={chosen && namespace && namespace !== "-" ? namespace : chosen} />
+      {children}
+    </div>
+  );
+}

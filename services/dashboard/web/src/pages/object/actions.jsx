@@ -1,0 +1,133 @@
+// What can be done to an object. Each is offered only to those who may.
+
+import { ArrowRightFromLine, Ban, CircleCheck, RotateCw, Scaling, Trash2 } from "lucide";
+import { pathOf } from "../../api/cluster.js";
+import { json, patch } from "../../api/http.js";
+import { call, useRole } from "../../api/machines.js";
+import { Button } from "../../parts/basics.jsx";
+import { confirm, tell } from "../../parts/dialogs.jsx";
+import { go, listUrl } from "../../router.js";
+
+const RESTARTABLE = ["deployments.apps", "statefulsets.apps", "daemonsets.apps"];
+/** What goes with them. Their names must be typed. */
+const PRECIOUS = {
+  namespaces: "Everything in it is deleted too, also the data of its volumes.",
+  persistentvolumeclaims: "The data of its volume is erased, unless its class retains volumes.",
+  persistentvolumes: "Its data may be erased.",
+  "customresourcedefinitions.apiextensions.k8s.io": "All objects of this kind are deleted too, in every namespace.",
+  nodes: "Its pods are deleted too. The machine is not reset.",
+};
+const DRAIN_SECONDS = 120;
+
+export function NodeActions({
+  node: {
+    metadata: { name },
+    spec,
+  },
+  can,
+}) {
+  const isAdmin = useRole("admin");
+  const cordon = async (unschedulable) => {
+    // That call also removes the mark by which a drain knows its own cordon.
+    if (!unschedulable && isAdmin) await call("", "Uncordon", { node: name });
+    await patch(`/api/v1/nodes/${name}`, { spec: { unschedulable } });
+    return `${name} takes ${unschedulable ? "no new pods" : "pods again"}`;
+  };
+  const drain = () =>
+    confirm({
+      title: `Drain ${name}?`,
+      text:
+        "It is cordoned, and its pods are evicted within their disruption budgets. Those of DaemonSets and those " +
+        "without a controller stay, and those with a local volume wait for this machine. After two minutes, the " +
+        "drain names what holds it up. It goes on if you close this.",
+      verb: "Drain",
+      isDangerous: true,
+      run: async () => `${name} is ${(await call("", "Drain", { node: name, timeoutSeconds: DRAIN_SECONDS })).message}`,
+    });
+  return (
+    <>
+      {can("patch", "nodes", name) && (
+        <Button
+          icon={spec.unschedulable ? CircleCheck : Ban}
+          onClick={() => cordon(!spec.unschedulable).then(tell, (error) => tell(error.message, "bad"))}
+        >
+          {spec.unschedulable ? "Uncordon" : "Cordon"}
+        </Button>
+      )}
+      {isAdmin && (
+        <Button icon={ArrowRightFromLine} onClick={drain}>
+          Drain
+        </Button>
+      )}
+    </>
+  );
+}
+
+export function Actions({ kind, object, can }) {
+  const { namespace, name, uid } = object.metadata;
+  const path = pathOf(kind, namespace, name);
+  const scale = async () => {
+    // A custom kind may keep the number anywhere.
+    const now = object.spec?.replicas ?? (await json(`${path}/scale`).catch(() => ({}))).spec?.replicas ?? 0;
+    confirm({
+      title: `Scale ${name}`,
+      verb: "Scale",
+      field: { label: "Replicas", type: "number", min: 0, defaultValue: now },
+      run: (replicas) =>
+        patch(`${path}/scale`, { spec: { replicas: Number(replicas) } }).then(() => `${name} is scaled to ${replicas}`),
+    });
+  };
+  const restart = () =>
+    confirm({
+      title: `Restart ${name}?`,
+      text: "Its pods are replaced as in an update.",
+      verb: "Restart",
+      run: async () => {
+        const annotations = { "kubectl.kubernetes.io/restartedAt": new Date().toISOString() };
+        await patch(path, { spec: { template: { metadata: { annotations } } } });
+        return `${name} is restarting`;
+      },
+    });
+  const remove = () =>
+    confirm({
+      title: `Delete the ${kind.name} ${name}?`,
+      text: [
+        namespace && `It is in the namespace ${namespace}.`,
+        PRECIOUS[kind.id] ?? "What it owns is deleted too.",
+        "This cannot be undone.",
+      ]
+        .filter(Boolean)
+        .join(" "),
+      verb: "Delete",
+      isDangerous: true,
+      field: PRECIOUS[kind.id]
+        ? { label: `Type ${name} to confirm`, pattern: name.replaceAll(".", "\\."), autocomplete: "off" }
+        : undefined,
+      run: async () => {
+        // Not another that has taken its name meanwhile.
+        await json(path, { method: "DELETE", body: { preconditions: { uid }, propagationPolicy: "Background" } });
+        go(listUrl(kind));
+        return `${kind.name} ${name} is being deleted`;
+      },
+    });
+  return (
+    <>
+      {kind.id === "nodes" && <NodeActions node={object} can={can} />}
+      {kind.subresources.includes("scale") && can("patch", `${kind.id}/scale`, name) && (
+        <Button icon={Scaling} onClick={scale}>
+          Scale
+        </Button>
+      )}
+      {RESTARTABLE.includes(kind.id) && can("patch", kind.id, name) && (
+        <Button icon={RotateCw} onClick={restart}>
+          Restart
+        </Button>
+      )}
+      {kind.verbs.includes("delete") && can("delete", kind.id, name) && (
+        <Button icon={Trash2} onClick={remove}>
+          Delete
+        </Button>
+      )}
+    </>
+  );
+}

@@ -1,0 +1,72 @@
+//! SignInLink: certificates for one session of the dashboard, behind a code that works once.
+//!
+//! They are left in a file and never sent, since Kubernetes cannot revoke a certificate. The dashboard can: it ends
+//! a session when the machine API refuses its person.
+
+use daemon::fs::WriteOptions;
+use machine_api::v1::{SignIn, SignInLinkResponse};
+use machine_api::{ADMIN, ROLES, web};
+use machine_config::{Config, ControlPlane, Role};
+use pki::{Ca, CertInfo, KeyPair};
+use prost::Message as _;
+use tonic::Status;
+
+use super::Running;
+use super::client_certificates::{Grant, NO_RENEWAL};
+use crate::host::files;
+use crate::machine::Machine;
+use crate::subsystems::services::args::PKI;
+
+/// Unused links on one machine. One more replaces the oldest.
+const MAX_LINKS: usize = 64;
+
+pub(super) fn link(machine: &Machine, running: &Running, caller: &CertInfo) -> Result<SignInLinkResponse, Status> {
+    let config = &running.config;
+    let Role::ControlPlane(keys) = &config.role else {
+        return Err(Status::failed_precondition("a worker has no dashboard: ask a control-plane machine"));
+    };
+    let Some(dashboard) = &config.cluster.dashboard else {
+        return Err(Status::failed_precondition("the dashboard is switched off by cluster.dashboard.disabled"));
+    };
+    let sign_in = issue(config, keys, caller).map_err(|error| Status::internal(error.to_string()))?;
+    let directory = machine.paths.at(web::LINKS);
+    let entries = std::fs::read_dir(&directory).into_iter().flatten().flatten();
+    let mut links: Vec<_> = entries.filter_map(|it| Some((it.metadata().ok()?.modified().ok()?, it.path()))).collect();
+    links.sort();
+    // The dashboard may be removing them too.
+    links.iter().rev().skip(MAX_LINKS - 1).for_each(|(_, path)| drop(files::remove(path)));
+    let code = format!("{:032x}", rand::random::<u128>());
+    files::replace(&directory.join(&code), &sign_in.encode_to_vec(), WriteOptions::PRIVATE.directory_mode(0o700))
+        .map_err(|error| Status::internal(error.to_string()))?;
+    let served = std::fs::read_to_string(machine.paths.at(format!("{PKI}/dashboard.crt"))).unwrap_or_default();
+    let served = pki::certificates_from_pem(&served).ok().and_then(|chain| Some(pki::fingerprint(chain.first()?)));
+    Ok(SignInLinkResponse {
+        code,
+        host: dashboard.name.clone().unwrap_or_default(),
+        fingerprint: served.filter(|_| dashboard.certificate.is_none()).unwrap_or_default(),
+    })
+}
+
+/// An administrator could fetch any kubeconfig. The others get only what the owner binds to their roles' groups.
+fn issue(config: &Config, keys: &ControlPlane, caller: &CertInfo) -> Result<SignIn, pki::Error> {
+    let (user, now) = (caller.common_name.clone(), pki::now());
+    let roles: Vec<_> = caller.organizations.iter().filter(|group| ROLES.contains(&group.as_str())).cloned().collect();
+    let seconds = web::SESSION_SECONDS.min(caller.not_after - now);
+    let key = KeyPair::generate()?;
+    let csr = pki::csr(&key, &user)?;
+    let sign = |ca: Ca, user: String, group: Option<&str>| {
+        Grant { user, groups: roles.iter().cloned().chain(group.map(str::to_owned)).collect(), seconds }.sign(&ca, &csr)
+    };
+    let masters = roles.iter().any(|role| role == ADMIN).then_some("system:masters");
+    let machine_ca = Ca::from_pem(&config.machine.ca_cert, &keys.machine_ca_key)?;
+    let cluster_ca = Ca::from_pem(&config.cluster.ca_cert, &keys.cluster_ca_key)?;
+    Ok(SignIn {
+        link_expires: now + web::LINK_SECONDS,
+        expires: now + seconds,
+        key: key.private_pem().to_owned(),
+        machine_certificate: sign(machine_ca, user.clone(), Some(NO_RENEWAL))?,
+        kubernetes_certificate: sign(cluster_ca, format!("os:{user}"), masters)?,
+        user,
+        roles,
+    })
+}

@@ -1,0 +1,107 @@
+//! The command line and the files of `dashboard`. Pure.
+
+use apimachinery::tree::{items, str_at};
+use machine_config::{ApiServer, Config, ControlPlane, Role};
+
+use crate::host::files::Entry;
+use crate::identity::credentials::{LOCAL_API, MACHINE_CA};
+use crate::identity::discovery::REMEMBERED;
+use crate::identity::revocations;
+
+const SESSION_KEY: &str = "/etc/kubernetes/dashboard/sessions.secret";
+const CERTIFICATE: &str = "/etc/kubernetes/dashboard/certificate.pem";
+const OIDC_CA: &str = "/etc/kubernetes/dashboard/oidc-ca.pem";
+const OIDC_SECRET: &str = "/etc/kubernetes/dashboard/oidc.secret";
+
+/// An OpenID provider of the API server.
+#[derive(Debug, Default, PartialEq)]
+struct Provider {
+    discovery_url: String,
+    ca: Option<String>,
+    ca_file: Option<String>,
+}
+
+pub(super) fn args(config: &Config, own: &ControlPlane, pki: &str, bind_address: &str) -> Vec<String> {
+    let mut args = vec![
+        format!("--bind-address={bind_address}"),
+        format!("--api-server={LOCAL_API}"),
+        format!("--api-server-ca={pki}/ca.crt"),
+        format!("--machine-ca={MACHINE_CA}"),
+        format!("--session-key={SESSION_KEY}"),
+        format!("--peers={REMEMBERED}"),
+        format!("--revoked={}", revocations::FILE),
+        format!("--cluster-name={}", config.cluster.name),
+    ];
+    let Some(dashboard) = &config.cluster.dashboard else { return args };
+    args.extend(dashboard.certificate.as_ref().map(|_| format!("--certificate={CERTIFICATE}")));
+    let Some(client) = &dashboard.oidc else { return args };
+    args.push(format!("--oidc-client-id={}", client.id));
+    args.extend(client.secret.as_ref().map(|_| format!("--oidc-client-secret={OIDC_SECRET}")));
+    args.extend(client.scopes.iter().map(|scope| format!("--oidc-scope={scope}")));
+    // Without one, the service refuses its flags.
+    if let Some(Provider { discovery_url, ca, ca_file }) = provider(&own.api_server, &client.id) {
+        args.push(format!("--oidc-discovery-url={discovery_url}"));
+        args.extend(ca.map(|_| OIDC_CA.to_owned()).or(ca_file).map(|file| format!("--oidc-ca={file}")));
+    }
+    args
+}
+
+pub(super) fn files(config: &Config) -> Vec<Entry> {
+    let (Some(dashboard), Role::ControlPlane(own)) = (&config.cluster.dashboard, &config.role) else {
+        return Vec::new();
+    };
+    // All control planes must have the same, and this way it needs no secret of its own.
+    let secret = format!("dashboard sessions {}", own.service_account_key.split_whitespace().collect::<String>());
+    let mut files = vec![Entry::secret(SESSION_KEY, pki::fingerprint(secret.as_bytes()))];
+    files.extend(
+        dashboard.certificate.as_ref().map(|(chain, key)| Entry::secret(CERTIFICATE, format!("{chain}\n{key}"))),
+    );
+    if let Some(client) = &dashboard.oidc {
+        files.extend(client.secret.as_ref().map(|secret| Entry::secret(OIDC_SECRET, secret)));
+        files.extend(provider(&own.api_server, &client.id).and_then(|it| it.ca).map(|ca| Entry::public(OIDC_CA, ca)));
+    }
+    files
+}
+
+/// Finds the provider whose tokens for this client the API server accepts.
+fn provider(server: &ApiServer, client: &str) -> Option<Provider> {
+    let well_known = |issuer: &str| format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
+    let Some(config) = &server.authentication_config else {
+        let flag = |name| server.extra_args.get(name).and_then(|values| values.last());
+        let issuer = flag("oidc-issuer-url").filter(|_| flag("oidc-client-id").is_some_and(|id| id == client))?;
+        return Some(Provider { discovery_url: well_known(issuer), ca: None, ca_file: flag("oidc-ca-file").cloned() });
+    };
+    let mut issuers = items(config, &["jwt"]).iter().map(|jwt| &jwt["issuer"]);
+    let issuer = issuers.find(|issuer| items(issuer, &["audiences"]).iter().any(|audience| audience == client))?;
+    let text = |name: &str| issuer[name].as_str().filter(|text| !text.is_empty()).map(str::to_owned);
+    let discovery_url = text("discoveryURL").unwrap_or_else(|| well_known(str_at(issuer, &["url"])));
+    Some(Provider { discovery_url, ca: text("certificateAuthority"), ca_file: None })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_provider_is_the_one_that_knows_the_client() {
+        let flags = [("oidc-issuer-url", "https://a/"), ("oidc-client-id", "a")];
+        let extra_args = flags.map(|(name, value)| (name.to_owned(), vec![value.to_owned()])).into();
+        let with_flags = ApiServer { extra_args, ..ApiServer::default() };
+        let jwt = json!([
+            {"issuer": {"url": "https://b", "audiences": ["x", "b"]}},
+            {"issuer": {"url": "https://c", "discoveryURL": "https://inside/c", "audiences": ["c"]}},
+        ]);
+        let with_file = ApiServer { authentication_config: Some(json!({"jwt": jwt})), ..ApiServer::default() };
+        for (server, client, want) in [
+            (&with_flags, "a", Some("https://a/.well-known/openid-configuration")),
+            (&with_flags, "b", None),
+            (&with_file, "b", Some("https://b/.well-known/openid-configuration")),
+            (&with_file, "c", Some("https://inside/c")),
+            (&with_file, "a", None),
+        ] {
+            assert_eq!(provider(server, client).map(|provider| provider.discovery_url).as_deref(), want);
+        }
+    }
+}

@@ -1,0 +1,33 @@
+// The steps of the scenario `ui`, in their order.
+
+import { readFileSync } from "node:fs";
+import { run, signedIn } from "./browser.mjs";
+import * as machines from "./machines.mjs";
+import * as sessions from "./sessions.mjs";
+import { kubectl } from "./site.mjs";
+import * as workloads from "./workloads.mjs";
+
+await run({
+  async "an administrator signs in at the virtual IP"(shared) {
+    await kubectl("apply -f -", readFileSync(new URL("shop.yaml", import.meta.url), "utf8"));
+    shared.page = await signedIn();
+  },
+  "finds a failing pod, and reads its cause and log": workloads.findFailure,
+  "looks at the map and the volumes": workloads.mapAndVolumes,
+  "mends it in the editor, while somebody else changes it": workloads.mend,
+  "scales, restarts and rolls back": workloads.scaleAndRollBack,
+  "uses a terminal": workloads.terminal,
+  "sorts, searches, creates and deletes, and sees markup as text": workloads.anyKind,
+  "looks at a machine, and changes its configuration": machines.lookAndConfigure,
+  "a user of one namespace does the same there": workloads.asTenant,
+  "a viewer is offered no change": workloads.asViewer,
+  "somebody signs in at the OpenID provider": sessions.provider,
+  "links work once, and other origins never": sessions.refusals,
+  "signing out and revoking end a session on all control planes": sessions.endings,
+  "drains and reboots a machine": machines.drainAndReboot,
+  "follows an upgrade": machines.upgrade,
+  "the page's own machine goes off and comes back": machines.failOver,
+  "an alert says what to do": workloads.alert,
+  "a control plane serves the owner's certificate, and then nothing": machines.settings,
+  "without an API server, the machines are still there": machines.withoutKubernetes,
+});
