@@ -21,6 +21,7 @@ mod packages;
 mod pci_ids;
 mod plan;
 mod program;
+mod runtime;
 mod sbom;
 mod secure_boot;
 mod size;
@@ -37,7 +38,9 @@ pub use layer::{BuiltLayer, build as build_layer};
 pub use licenses::{source_packages, write as write_licenses};
 pub use media::{Media, UKI_NAME, build as build_media};
 pub use packages::SUITE;
-pub use program::{files_of, files_of_next, install_program, package_folder, unpack_packages, with_libraries};
+pub use program::{
+    files_of, files_of_next, install_program, package_folder, package_folder_of_next, unpack_packages, with_libraries,
+};
 pub use secure_boot::Keys;
 pub use tree::remove;
 pub use workspace::{cargo, host_binaries, root as workspace_root, source_date_epoch, target_dir, version};
@@ -220,7 +223,9 @@ fn fetch_and_compile(request: &Request, board: &boards::Board) -> Result<(packag
 }
 
 fn fetch_packages(board: &boards::Board, refresh: bool) -> Result<packages::Packages> {
-    packages::fetch(&package_cache()?, packages::Archive::IMAGE, board.arch, &packages_of(board), refresh)
+    let cache = package_cache()?;
+    let own = packages::fetch(&cache, packages::Archive::IMAGE, board.arch, &packages_of(board), refresh)?;
+    runtime::add(own, &cache, refresh)
 }
 
 fn package_cache() -> Result<PathBuf> {

@@ -13,9 +13,9 @@ use std::process::Command;
 /// Debian suite that images are built from.
 pub const SUITE: &str = "trixie";
 /// The release that [`SUITE`] names.
-pub const RELEASE: u32 = 13;
-/// The following suite, for testing future versions of the container runtime.
-const NEXT_SUITE: &str = "forky";
+const RELEASE: u32 = 13;
+/// The following suite, Debian testing, which the container runtime is from.
+pub const NEXT_SUITE: &str = "forky";
 
 /// The part of Debian from which packages are fetched.
 #[derive(Debug, Clone, Copy)]
@@ -39,6 +39,8 @@ pub struct Package {
     pub version: String,
     /// Checksum of the .deb file.
     pub sha256: String,
+    /// The number of the Debian release that it is from.
+    pub release: u32,
     folder: PathBuf,
 }
 
@@ -82,7 +84,7 @@ pub fn fetch(cache: &Path, from: Archive, arch: &'static Arch, names: &[String],
         unpack(&folder)?;
         std::fs::write(&complete, names.join("\n"))?;
     }
-    Ok(Packages { arch, all: index(&folder)? })
+    Ok(Packages { arch, all: index(&folder, RELEASE + u32::from(from.suite == NEXT_SUITE))? })
 }
 
 fn download(folder: &Path, Archive { suite, more }: Archive, arch: &Arch, names: &[String]) -> Result<()> {
@@ -111,14 +113,15 @@ fn unpack(folder: &Path) -> Result<()> {
     Ok(())
 }
 
-fn index(folder: &Path) -> Result<Vec<Package>> {
+fn index(folder: &Path, release: u32) -> Result<Vec<Package>> {
     let mut packages = Vec::new();
     for deb in debs(folder)? {
         let about = String::from_utf8(crate::read(&deb.with_extension("about"))?)?;
         let mut lines = about.lines().map(str::to_owned);
         let mut line =
             || lines.next().with_context(|| format!("{}: damaged cache; run again with --refresh", deb.display()));
-        packages.push(Package { name: line()?, version: line()?, sha256: line()?, folder: deb.with_extension("") });
+        let folder = deb.with_extension("");
+        packages.push(Package { name: line()?, version: line()?, sha256: line()?, release, folder });
     }
     ensure!(!packages.is_empty(), "{} holds no packages; run again with --refresh", folder.display());
     Ok(packages)

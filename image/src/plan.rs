@@ -11,14 +11,14 @@ use std::path::{Path, PathBuf};
 /// The Debian packages files are taken from.
 pub const PACKAGES: &[&str] = &[
     "ca-certificates",
-    "containerd",
     "dosfstools",
     "e2fsprogs",
     "libgcc-s1",
+    // For runc, which `runtime.rs` adds.
+    "libseccomp2",
     "libstdc++6",
     "nftables",
     "pci.ids",
-    "runc",
     "systemd-boot-efi",
     "xfsprogs",
 ];

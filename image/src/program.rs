@@ -36,8 +36,17 @@ pub fn install_program(program: &str, package: &str) -> Result<()> {
 
 /// A directory of a Debian package of the image's suite, which is fetched and unpacked but not installed.
 pub fn package_folder(package: &str, folder: &str) -> Result<PathBuf> {
+    folder_of_suite(Archive::IMAGE, package, folder)
+}
+
+/// As [`package_folder`], from the next Debian suite.
+pub fn package_folder_of_next(package: &str, folder: &str) -> Result<PathBuf> {
+    folder_of_suite(Archive::NEXT, package, folder)
+}
+
+fn folder_of_suite(suite: Archive, package: &str, folder: &str) -> Result<PathBuf> {
     crate::ensure_tools(crate::TOOLS)?;
-    let fetched = fetch(Archive::IMAGE, &[package])?;
+    let fetched = fetch(suite, &[package])?;
     let files = fetched.below(folder)?;
     let file = files.values().next().with_context(|| format!("{package} has no {folder}"))?;
     Ok(file.parent().map(Path::to_owned).unwrap_or_default())

@@ -3,7 +3,7 @@
 
 use crate::kernel::Kernel;
 use crate::npm::{self, Library};
-use crate::packages::{Package, Packages, RELEASE};
+use crate::packages::{Package, Packages};
 use crate::tree::{Node, Source, Tree};
 use crate::workspace::{metadata, source_date_epoch, version};
 use anyhow::{Context, Result};
@@ -77,8 +77,8 @@ pub fn contributors<'a>(
 fn debian_package(board: &Board, package: &Package) -> Result<Value> {
     // Scanners look advisories up by release and source package: those of libc6 are filed under glibc.
     let [name, version, source] = [&package.name, &package.version, &package.source()?].map(|part| escape(part));
-    let arch = board.arch.debian;
-    let locator = format!("pkg:deb/debian/{name}@{version}?arch={arch}&distro=debian-{RELEASE}&upstream={source}");
+    let (arch, release) = (board.arch.debian, package.release);
+    let locator = format!("pkg:deb/debian/{name}@{version}?arch={arch}&distro=debian-{release}&upstream={source}");
     Ok(json!({
         "SPDXID": format!("SPDXRef-deb-{}", spdx_id(&package.name)),
         "name": package.name,

@@ -30,8 +30,8 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("the metrics APIs are not in the table", "metricName timestamp usage window windowSeconds"),
     (
         "scheduler plugin arguments are not API objects",
-        "addedAffinity bindTimeoutSeconds defaultConstraints defaultingType ignorePreferredTermsOfExistingPods \
-         requestedToCapacityRatio scoringStrategy shape",
+        "addedAffinity bindTimeoutSeconds bindingTimeout defaultConstraints defaultingType filterTimeout \
+         ignorePreferredTermsOfExistingPods requestedToCapacityRatio scoringStrategy shape",
     ),
     (
         "audit events, Tables and RangeAllocations are not in the table",
@@ -58,7 +58,7 @@ const LOCAL_EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("services/machined/src/subsystems/services/dashboard.rs", "AuthenticationConfiguration", "jwt"),
     ("services/kube-apiserver/src/telemetry/alerts.rs", "labels", "alertname severity"),
     ("services/kubelet/src/certificates", "kubeconfigs", "cluster context"),
-    ("services/kubelet/src/server/stats", "the Summary API", "interfaces network process_stats pvcRef rootfs"),
+    ("services/kubelet/src/server/stats", "the Summary API", "interfaces network process_stats psi pvcRef rootfs"),
     ("services/kubelet/src/config", "KubeletConfiguration", "maxParallelImagePulls serializeImagePulls"),
     ("services/gateway/src/caches/trim.rs", "lists of sibling fields, which are no paths", "conditions port"),
     ("services/gateway/src/frontend.rs", "Gateway API", "infrastructure"),

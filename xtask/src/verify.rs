@@ -105,7 +105,8 @@ pub fn run() -> Result<()> {
 /// Installs what unit tests need. Checks and scenarios fetch the rest themselves.
 pub fn install() -> Result<()> {
     image::ensure_tools(TOOLS)?;
-    let fixtures = image::package_folder("golang-k8s-api-dev", "usr/share/gocode/src/k8s.io/api/testdata/HEAD")?;
+    let fixtures =
+        image::package_folder_of_next("golang-k8s-api-dev", "usr/share/gocode/src/k8s.io/api/testdata/HEAD")?;
     link(&fixtures, "wire-fixtures")?;
     // Not among the tools: installed, it would serve the host's metrics to the network.
     let exporter = image::files_of(&["prometheus-node-exporter"], &["usr/bin/prometheus-node-exporter"])?;

@@ -7,13 +7,17 @@ pub mod storage;
 use crate::kernel::{self, Kernel};
 use crate::packages::{self, Archive, Package, Packages};
 use crate::tree::{self, Tree};
-use crate::{Request, elf, ensure_tools, sbom, squashfs, workspace_root};
+use crate::{Request, Tool, elf, ensure_tools, sbom, squashfs, workspace_root};
 use anyhow::{Context, Result, ensure};
 use boards::Board;
 use recipe::Recipe;
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// Where a machine mounts each layer, under its name.
+const MOUNTS: &str = "/run/corten/layers";
 
 /// The file in which init looks for [`Recipe::rebind`].
 const REBIND: &str = "usr/lib/modules/rebind";
@@ -70,6 +74,9 @@ fn build_with_packages(request: &Request, file: &Path) -> Result<BuiltLayer> {
     let folder = work.join("root");
     let image = work.join("layer.img");
     tree.write_to(&folder)?;
+    if recipe.own_libraries {
+        bind_libraries(&recipe, &board, &folder)?;
+    }
     squashfs::build(&tree, &folder, &image)?;
     let suffix = release.as_deref().map_or_else(|| board.arch.name.to_owned(), release::kernel_tag);
     let path = out.join(format!("{}-{suffix}.layer", recipe.name));
@@ -143,6 +150,15 @@ fn programs(recipe: &Recipe, packages: &Packages) -> Result<Tree> {
         links.iter().for_each(|link| tree.link(link, &relative(link, &format!("/{path}"))));
     }
     Ok(tree)
+}
+
+/// Sets `DT_RPATH` in the programs below `folder`. Unlike `DT_RUNPATH`, it also holds for what their libraries need.
+fn bind_libraries(recipe: &Recipe, board: &Board, folder: &Path) -> Result<()> {
+    ensure_tools(&[Tool::new("patchelf", "patchelf")])?;
+    let libraries = format!("{MOUNTS}/{}/{}", recipe.name, packages::library_folder(board.arch));
+    let mut command = Command::new("patchelf");
+    command.args(["--force-rpath", "--set-rpath", &libraries]).args(recipe.programs.keys());
+    crate::run(command.current_dir(folder)).map(drop)
 }
 
 fn add(tree: &mut Tree, path: &str, file: &Path) -> Result<()> {

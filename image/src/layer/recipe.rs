@@ -29,6 +29,8 @@ pub struct Recipe {
     pub programs: BTreeMap<String, Vec<String>>,
     /// Shared libraries of the packages by name. They must be all that `programs` need besides the C library.
     pub libraries: Vec<String>,
+    /// Has `programs` find `libraries` where the layer is mounted, for those to which the image has no links.
+    pub own_libraries: bool,
     pub dkms: Dkms,
 }
 

@@ -4,14 +4,12 @@
 //! overlay would not, and lead nowhere as long as the layer is not mounted.
 
 use super::recipe::Recipe;
-use super::{BuiltLayer, relative};
+use super::{BuiltLayer, MOUNTS, relative};
 use crate::Request;
 use crate::tree::Tree;
 use anyhow::{Context, Result};
 use arch::Arch;
 use std::path::PathBuf;
-
-const MOUNT_POINT: &str = "/run/corten/layers/storage";
 
 fn recipe_file() -> PathBuf {
     crate::workspace_root().join("layers/storage.toml")
@@ -30,7 +28,7 @@ pub fn add_links(root: &mut Tree, arch: &Arch) -> Result<()> {
     for path in programs.chain(recipe.library_paths(arch)) {
         if root.entries().all(|(own, _)| own != path) {
             // Relative, for the sake of pods that mount the whole root.
-            root.link(&path, &relative(&path, &format!("{MOUNT_POINT}/{path}")));
+            root.link(&path, &relative(&path, &format!("{MOUNTS}/storage/{path}")));
         }
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Extracts the descriptions of types and fields from the Kubernetes v1.35 schemas in the k8s-openapi crate. Writes
+//! Extracts the descriptions of types and fields from the schemas in the k8s-openapi crate. Writes
 //! them as gzipped JSON: `{type name: [description, {field: description}]}`.
 
 use flate2::Compression;
@@ -40,16 +40,19 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// Adds the kinds that have list types and returns their schema names.
 fn add_kinds(generator: &mut SchemaGenerator) -> Vec<Cow<'static, str>> {
     let mut names = Vec::new();
-    names
-        .extend(add!(generator, api::admissionregistration::v1: MutatingWebhookConfiguration ValidatingAdmissionPolicy
-        ValidatingAdmissionPolicyBinding ValidatingWebhookConfiguration));
+    names.extend(
+        add!(generator, api::admissionregistration::v1: MutatingWebhookConfiguration ValidatingAdmissionPolicy
+        ValidatingAdmissionPolicyBinding ValidatingWebhookConfiguration MutatingAdmissionPolicy
+        MutatingAdmissionPolicyBinding),
+    );
     names.extend(add!(generator, api::admissionregistration::v1beta1: MutatingAdmissionPolicy
         MutatingAdmissionPolicyBinding));
     names.extend(add!(generator, api::apps::v1: ControllerRevision DaemonSet Deployment ReplicaSet StatefulSet));
     names.extend(add!(generator, api::autoscaling::v1: HorizontalPodAutoscaler));
     names.extend(add!(generator, api::autoscaling::v2: HorizontalPodAutoscaler));
     names.extend(add!(generator, api::batch::v1: CronJob Job));
-    names.extend(add!(generator, api::certificates::v1: CertificateSigningRequest));
+    names.extend(add!(generator, api::certificates::v1: CertificateSigningRequest ClusterTrustBundle
+        PodCertificateRequest));
     names.extend(add!(generator, api::coordination::v1: Lease));
     names.extend(add!(generator, api::core::v1: ComponentStatus ConfigMap Endpoints Event LimitRange Namespace Node PersistentVolume
         PersistentVolumeClaim Pod PodTemplate ReplicationController ResourceQuota Secret Service ServiceAccount));
@@ -60,10 +63,12 @@ fn add_kinds(generator: &mut SchemaGenerator) -> Vec<Cow<'static, str>> {
     names.extend(add!(generator, api::node::v1: RuntimeClass));
     names.extend(add!(generator, api::policy::v1: PodDisruptionBudget));
     names.extend(add!(generator, api::rbac::v1: ClusterRole ClusterRoleBinding Role RoleBinding));
-    names.extend(add!(generator, api::resource::v1: DeviceClass ResourceClaim ResourceClaimTemplate ResourceSlice));
+    names.extend(add!(generator, api::resource::v1: DeviceClass DeviceTaintRule ResourceClaim ResourceClaimTemplate
+        ResourceSlice));
     names.extend(add!(generator, api::scheduling::v1: PriorityClass));
     names.extend(add!(generator, api::storage::v1: CSIDriver CSINode CSIStorageCapacity StorageClass VolumeAttachment
         VolumeAttributesClass));
+    names.extend(add!(generator, api::storagemigration::v1: StorageVersionMigration));
     names.extend(add!(generator, api::storagemigration::v1beta1: StorageVersionMigration));
     names.extend(add!(generator, apiextensions_apiserver::pkg::apis::apiextensions::v1: CustomResourceDefinition));
     names.extend(add!(generator, kube_aggregator::pkg::apis::apiregistration::v1: APIService));

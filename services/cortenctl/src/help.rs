@@ -9,7 +9,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Status", &["dashboard", "ui", "health", "alerts", "version", "events", "services"]),
     ("Hardware", &["disks", "mounts", "memory", "links", "describe", "time"]),
     ("Troubleshooting", &["logs", "dmesg", "processes", "netstat", "pcap", "boot-report", "support"]),
-    ("Maintenance", &["upgrade", "rollback", "reboot", "shutdown", "reset", "remove-worker"]),
+    ("Maintenance", &["upgrade", "check-upgrade", "rollback", "reboot", "shutdown", "reset", "remove-worker"]),
     ("Data", &["volumes", "images", "store"]),
     ("Security", &["credentials", "token", "rotate-ca", "renew-ca", "unlock"]),
     ("Other", &["check-ingress", "completion"]),

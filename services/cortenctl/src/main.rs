@@ -115,6 +115,8 @@ enum Command {
     Install(commands::install::Install),
     /// Write a signed image to a machine's spare slot and boot it; the machine goes back unless it becomes healthy
     Upgrade(commands::upgrade::Upgrade),
+    /// List the objects and settings of the cluster that this version's level of Kubernetes refuses
+    CheckUpgrade(commands::upgrade::preflight::Preflight),
     /// Return a machine to the system that it ran before
     Rollback(commands::upgrade::Options),
     /// Open the encrypted disk of a locked machine with its recovery passphrase
@@ -243,6 +245,7 @@ async fn dispatch(command: Command, global: &Global) -> anyhow::Result<()> {
         Command::Disks(args) => commands::disks::run(args, global).await,
         Command::Install(args) => commands::install::run(args, global).await,
         Command::Upgrade(args) => commands::upgrade::upgrade(&args, global).await,
+        Command::CheckUpgrade(args) => commands::upgrade::preflight::run(&args, global).await,
         Command::Rollback(args) => commands::upgrade::rollback(&args, global).await,
         Command::Unlock(args) => commands::unlock::run(args, global).await,
         Command::Patch(args) => commands::apply_config::patch(args, global).await,

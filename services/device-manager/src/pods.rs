@@ -95,7 +95,8 @@ fn trim(pod: &mut Value) {
             "containers": containers(&spec["containers"]), "initContainers": containers(&spec["initContainers"]),
             "resourceClaims": spec["resourceClaims"],
         },
-        "status": {"phase": status["phase"], "resourceClaimStatuses": status["resourceClaimStatuses"]},
+        "status": {"phase": status["phase"], "resourceClaimStatuses": status["resourceClaimStatuses"],
+                   "extendedResourceClaimStatus": status["extendedResourceClaimStatus"]},
     });
 }
 
@@ -113,6 +114,7 @@ fn live(pod: &Value) -> Option<LivePod> {
     let (mut lasting, init): (Vec<_>, _) = items(&spec["initContainers"]).partition(|c| c["restartPolicy"] == "Always");
     lasting.extend(items(&spec["containers"]));
     let claims = items(&spec["resourceClaims"]).chain(items(&status["resourceClaimStatuses"]));
+    let claims = claims.chain([&status["extendedResourceClaimStatus"]]);
     Some(LivePod {
         reference: PodReference { namespace: text("namespace"), name: text("name"), uid: text("uid") },
         resources: limits(lasting),

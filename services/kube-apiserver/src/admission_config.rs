@@ -79,6 +79,10 @@ impl AdmissionConfiguration {
         let mut read = Self::default();
         for (index, Plugin { name, configuration }) in file.plugins.into_iter().enumerate() {
             let at = format!("plugins[{index}].configuration");
+            if configuration.contains_key("staticManifestsDir") {
+                let advice = "is not supported; create webhook configurations and policies through the API";
+                return Err(Problem::Form(lines.place(&format!("{at}.staticManifestsDir: {advice}"))));
+            }
             match name.as_str() {
                 "PodSecurity" => {
                     read.pod_security =
@@ -168,6 +172,7 @@ mod tests {
             (HEAD.replace("- name: PodSecurity", "- name: Other"), "line 4: plugins[0].name: Other is not supported"),
             ("apiVersion: v1\nkind: Pod\n".to_owned(), "expected apiserver.config.k8s.io/v1 AdmissionConfiguration"),
             (webhooks("near"), "line 8: plugins[1].configuration.kubeConfigFile: must be an absolute file path"),
+            (webhooks("/a, staticManifestsDir: /b"), "configuration.staticManifestsDir: is not supported; create"),
             (webhooks("/absent"), "kubeConfigFile: /absent: No such file"),
         ] {
             let message = AdmissionConfiguration::parse(&text).expect_err("wrong").to_string();

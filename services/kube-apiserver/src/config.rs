@@ -103,12 +103,12 @@ pub struct Config {
     #[arg(long, requires = "audit_policy_file")]
     pub audit_log_path: Option<PathBuf>,
     /// Maximum age of rotated audit logs in days; 0 means no limit.
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, default_value_t = 366)]
     pub audit_log_maxage: u32,
     /// Maximum number of rotated audit logs to keep; 0 keeps all.
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, default_value_t = 100)]
     pub audit_log_maxbackup: usize,
-    /// Size in megabytes at which the audit log is rotated; 0 means 100.
+    /// Size in megabytes at which the audit log is rotated; 0 turns rotation off.
     #[arg(long, default_value_t = 100)]
     pub audit_log_maxsize: u64,
     /// Format of audit log entries.
@@ -280,7 +280,9 @@ fn port_range(text: &str) -> Result<(u16, u16), String> {
 impl Config {
     /// Reads the command line, and checks the flags against each other.
     pub fn read(args: impl IntoIterator<Item: Into<String>>) -> Result<Self, daemon::Failure> {
-        let config = Config::try_parse_from(CommandLine::new(API_SERVER, args)?.args)?;
+        let line = CommandLine::new(API_SERVER, args)?;
+        client::zpages::init(API_SERVER.name, &line.flags);
+        let config = Config::try_parse_from(line.args)?;
         let is_disabled = |name: &&String| config.admission.disable_admission_plugins.contains(name);
         if let Some(name) = config.admission.enable_admission_plugins.iter().find(is_disabled) {
             return Err(format!("{name} is in both --enable-admission-plugins and --disable-admission-plugins").into());

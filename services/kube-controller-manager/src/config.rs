@@ -12,7 +12,7 @@ use ipnet::IpNet;
 use pki::Ca;
 
 use crate::clock::seconds;
-use crate::signers::{SIGNERS, SigningConfig};
+use crate::signers::{SIGNERS, SigningConfig, SpiffeConfig};
 
 /// The flags that are followed. `component_flags` has sorted out upstream's others.
 #[derive(Clone, Debug, Parser)]
@@ -102,6 +102,15 @@ pub struct Config {
     /// Maximum lifetime of signed certificates
     #[arg(long, default_value = "8760h0m0s", value_parser = period)]
     pub cluster_signing_duration: Duration,
+    /// Path to the PEM CA certificate of the signer corten.dev/spiffe, followed by any others that pods are to trust
+    #[arg(long, requires = "spiffe_ca_key_file")]
+    pub spiffe_ca_file: Option<PathBuf>,
+    /// Path to the PEM private key for --spiffe-ca-file
+    #[arg(long, requires = "spiffe_ca_file")]
+    pub spiffe_ca_key_file: Option<PathBuf>,
+    /// Trust domain in the SPIFFE IDs of pods
+    #[arg(long, default_value = "cluster.local")]
+    pub spiffe_trust_domain: String,
     /// Time without use after which a legacy service account token is invalidated. It is deleted after the same time
     /// again
     #[arg(long, default_value = "8760h0m0s", value_parser = period)]
@@ -144,6 +153,8 @@ concurrent! {
     concurrent_cron_job_syncs: "cronjob", 5;
     concurrent_daemonset_syncs: "daemonset", 2;
     concurrent_deployment_syncs: "deployment", 5;
+    concurrent_device_taint_eviction_syncs: "device-taint-eviction-controller", 8;
+    concurrent_disruption_syncs: "disruption", 1;
     concurrent_endpoint_syncs: "endpoints", 5;
     concurrent_ephemeralvolume_syncs: "ephemeral-volume", 5;
     concurrent_gc_syncs: "garbage-collector", 20;
@@ -245,8 +256,8 @@ pub enum ConfigError {
     #[error("{flag} {path}: {source}")]
     File { flag: &'static str, path: String, source: std::io::Error },
     /// The CA certificate or key is invalid.
-    #[error("--cluster-signing-*-file {path}: {source}")]
-    Authority { path: String, source: pki::Error },
+    #[error("{flag} {path}: {source}")]
+    Authority { flag: &'static str, path: String, source: pki::Error },
     /// The durations would let a leader keep acting after another candidate has taken over.
     #[error(
         "--leader-elect-lease-duration must be greater than --leader-elect-renew-deadline, which must be greater than --leader-elect-retry-period"
@@ -278,15 +289,23 @@ impl Config {
     /// Loads the signing CAs. Returns `None` if none is configured.
     pub fn read_signing(&self) -> Result<Option<SigningConfig>, ConfigError> {
         let max_duration = seconds(self.cluster_signing_duration);
+        let flag = "--cluster-signing-*-file";
         let mut authorities = HashMap::new();
         if let (Some(cert), Some(key)) = (&self.cluster_signing_cert_file, &self.cluster_signing_key_file) {
-            let all = read_authority(cert, key)?;
+            let all = read_authority(flag, cert, key)?;
             authorities.extend(SIGNERS.map(|signer| (signer, Arc::clone(&all))));
         }
         for (signer, cert, key) in self.signers.named() {
-            authorities.insert(signer, read_authority(cert, key)?);
+            authorities.insert(signer, read_authority(flag, cert, key)?);
         }
         Ok((!authorities.is_empty()).then_some(SigningConfig { authorities, max_duration }))
+    }
+
+    /// Loads the CA for pods. Returns `None` if none is configured.
+    pub fn read_spiffe(&self) -> Result<Option<SpiffeConfig>, ConfigError> {
+        let (Some(cert), Some(key)) = (&self.spiffe_ca_file, &self.spiffe_ca_key_file) else { return Ok(None) };
+        let ca = read_authority("--spiffe-ca-*file", cert, key)?;
+        Ok(Some(SpiffeConfig { ca, trust_domain: self.spiffe_trust_domain.to_lowercase() }))
     }
 
     /// Validates and returns the leader election durations.
@@ -328,10 +347,10 @@ impl Config {
     }
 }
 
-fn read_authority(cert: &Path, key: &Path) -> Result<Arc<Ca>, ConfigError> {
-    let read = |path| read("--cluster-signing-*-file", path);
+fn read_authority(flag: &'static str, cert: &Path, key: &Path) -> Result<Arc<Ca>, ConfigError> {
+    let read = |path| read(flag, path);
     let ca = Ca::from_pem(&read(cert)?, &read(key)?);
-    Ok(Arc::new(ca.map_err(|source| ConfigError::Authority { path: cert.display().to_string(), source })?))
+    Ok(Arc::new(ca.map_err(|source| ConfigError::Authority { flag, path: cert.display().to_string(), source })?))
 }
 
 fn read(flag: &'static str, path: &Path) -> Result<String, ConfigError> {

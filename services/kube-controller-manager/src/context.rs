@@ -10,7 +10,7 @@ use crate::config::{ClusterCidr, HpaConfig};
 use crate::events::Events;
 use crate::informers::Informers;
 use crate::resources::Resources;
-use crate::signers::SigningConfig;
+use crate::signers::{SigningConfig, SpiffeConfig};
 
 /// Shared handles; cheap to clone.
 #[derive(Clone)]
@@ -25,6 +25,8 @@ pub struct Context {
     pub root_ca: Arc<str>,
     /// The signing CAs, if any is configured.
     pub signing: Option<Arc<SigningConfig>>,
+    /// The CA for pods, if one is configured.
+    pub spiffe: Option<Arc<SpiffeConfig>>,
     /// The networks from which pod CIDRs are allocated. Empty if allocation is disabled.
     pub cluster_cidrs: Arc<[ClusterCidr]>,
     /// The clean-up period of legacy service account tokens, in seconds.

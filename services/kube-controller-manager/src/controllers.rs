@@ -4,7 +4,6 @@ use std::future::Future;
 use std::pin::Pin;
 
 use daemon::task;
-use feature_gates::{FeatureGates, STORAGE_VERSION_MIGRATOR, Switch};
 use tokio::task::JoinSet;
 use tracing::info;
 
@@ -13,10 +12,11 @@ use crate::{
     attach_detach, bootstrap_signer, clusterrole_aggregation, credentials, cronjob, csr_approving, csr_cleaner,
     csr_signing, daemonset, deployment, device_taint_eviction, disruption, endpoints, endpointslice,
     endpointslice_mirroring, ephemeral_volume, garbage_collector, horizontal_pod_autoscaler, job, legacy_token_cleaner,
-    namespace, node_ipam, node_lifecycle, node_ttl, pod_gc, policy_status, pv_binder, pv_protection, pvc_protection,
-    replicaset, replicationcontroller, resource_claim, resource_quota, root_ca, service_account, service_account_token,
-    service_cidrs, statefulset, storage_version_gc, storage_version_migrator, taint_eviction, token_cleaner,
-    ttl_after_finished, vac_protection, volume_expand,
+    namespace, node_ipam, node_lifecycle, node_ttl, pod_certificate_cleaner, pod_gc, policy_status, pv_binder,
+    pv_protection, pvc_protection, replicaset, replicationcontroller, resource_claim, resource_quota, root_ca,
+    service_account, service_account_token, service_cidrs, spiffe_signer, statefulset, storage_version_gc,
+    storage_version_migrator, taint_eviction, token_cleaner, trust_bundle_publisher, ttl_after_finished,
+    vac_protection, volume_expand,
 };
 
 type Running = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -26,15 +26,13 @@ pub struct Controller {
     /// The service account in kube-system for `--use-service-account-credentials`. It is empty for a controller that
     /// uses the manager's own credentials, as upstream's token controller does.
     pub account: &'static str,
-    /// The feature gate without which it does not run.
-    gate: Option<Switch>,
     /// Runs until the process ends.
     pub start: fn(Context) -> Running,
 }
 
 macro_rules! controller {
     ($name:literal, $account:literal, $module:ident) => {
-        Controller { name: $name, account: $account, gate: None, start: |context| Box::pin($module::run(context)) }
+        Controller { name: $name, account: $account, start: |context| Box::pin($module::run(context)) }
     };
 }
 
@@ -86,16 +84,16 @@ pub const TABLE: &[Controller] = &[
     ),
     controller!("resourceclaim-controller", "resource-claim-controller", resource_claim),
     controller!("device-taint-eviction-controller", "device-taint-eviction-controller", device_taint_eviction),
+    controller!("spiffe-signer-controller", "spiffe-signer", spiffe_signer),
+    controller!(
+        "kube-apiserver-serving-clustertrustbundle-publisher-controller",
+        "kube-apiserver-serving-clustertrustbundle-publisher",
+        trust_bundle_publisher
+    ),
+    controller!("podcertificaterequest-cleaner-controller", "podcertificaterequestcleaner", pod_certificate_cleaner),
     controller!("ttl-controller", "ttl-controller", node_ttl),
     controller!("storageversion-garbage-collector-controller", "storage-version-garbage-collector", storage_version_gc),
-    Controller {
-        gate: Some(STORAGE_VERSION_MIGRATOR),
-        ..controller!(
-            "storage-version-migrator-controller",
-            "storage-version-migrator-controller",
-            storage_version_migrator
-        )
-    },
+    controller!("storage-version-migrator-controller", "storage-version-migrator-controller", storage_version_migrator),
     controller!(
         "validatingadmissionpolicy-status-controller",
         "validatingadmissionpolicy-status-controller",
@@ -161,8 +159,8 @@ fn named(name: &str) -> Option<&'static Controller> {
     TABLE.iter().find(|controller| controller.name == name)
 }
 
-/// Returns the controllers that `--controllers` selects and whose gates are on.
-pub fn enabled(selection: &[String], gates: &[FeatureGates]) -> Result<Vec<&'static Controller>, ControllersError> {
+/// Returns the controllers that `--controllers` selects.
+pub fn enabled(selection: &[String]) -> Result<Vec<&'static Controller>, ControllersError> {
     let mut all = false;
     let mut added = Vec::new();
     let mut left_out = Vec::new();
@@ -180,16 +178,16 @@ pub fn enabled(selection: &[String], gates: &[FeatureGates]) -> Result<Vec<&'sta
         list.push(row.name);
     }
     let chosen = |c: &&Controller| !left_out.contains(&c.name) && (all || added.contains(&c.name));
-    Ok(TABLE.iter().filter(chosen).filter(|c| c.gate.is_none_or(|gate| gate.is_on(gates))).collect())
+    Ok(TABLE.iter().filter(chosen).collect())
 }
 
 /// Names and aliases of upstream's controllers that Corten lacks. They can only be disabled.
 const ABSENT: &[&str] = &[
     "cloud-node-lifecycle",
     "cloud-node-lifecycle-controller",
-    "kube-apiserver-serving-clustertrustbundle-publisher-controller",
     "node-route-controller",
-    "podcertificaterequest-cleaner-controller",
+    "podgroup-protection-controller",
+    "resourcepoolstatusrequest-controller",
     "route",
     "selinux-warning-controller",
     "service",
@@ -220,7 +218,7 @@ mod tests {
     fn selection() {
         let names = |items: &[&str]| {
             let items: Vec<String> = items.iter().map(|s| (*s).to_owned()).collect();
-            enabled(&items, &["StorageVersionMigrator=true".parse().unwrap()]).map(|rows| rows.len())
+            enabled(&items).map(|rows| rows.len())
         };
         assert_eq!(names(&["*"]).ok(), Some(TABLE.len()));
         assert_eq!(names(&["*", "-deployment-controller"]).ok(), Some(TABLE.len() - 1));
@@ -228,7 +226,6 @@ mod tests {
         assert_eq!(names(&["*", "bootstrapsigner", "tokencleaner"]).ok(), Some(TABLE.len()), "kubeadm's");
         assert_eq!(names(&["*", "-podgc", "-pod-garbage-collector-controller"]).ok(), Some(TABLE.len() - 1));
         assert_eq!(names(&["-ttl", "ttl", "job"]).ok(), Some(1), "leaving out wins");
-        assert_eq!(enabled(&["*".to_owned()], &[]).unwrap().len(), TABLE.len() - 1, "without the gate");
         assert!(names(&["deployments"]).is_err());
         assert!(ALIASES.iter().all(|(old, _)| named(old).is_some()));
     }

@@ -42,6 +42,7 @@ mod node_lifecycle;
 mod node_ttl;
 mod object;
 mod owners;
+mod pod_certificate_cleaner;
 mod pod_control;
 mod pod_gc;
 mod pods;
@@ -64,16 +65,19 @@ mod service_account_token;
 mod service_cidrs;
 mod services;
 mod signers;
+mod spiffe_signer;
 mod statefulset;
 mod storage_version_gc;
 mod storage_version_migrator;
 mod taint_eviction;
 mod token_cleaner;
 mod trim;
+mod trust_bundle_publisher;
 mod ttl_after_finished;
 mod vac_protection;
 mod volume_expand;
 mod worker;
+mod written;
 
 use std::sync::Arc;
 
@@ -98,8 +102,11 @@ pub fn run(args: Vec<String>, shutdown: Shutdown) -> daemon::Running {
 }
 
 async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
-    let config = Config::try_parse_from(CommandLine::new(CONTROLLER_MANAGER, args)?.args)?;
-    let enabled = controllers::enabled(&config.controllers, &config.feature_gates)?;
+    let line = CommandLine::new(CONTROLLER_MANAGER, args)?;
+    client::zpages::init(CONTROLLER_MANAGER.name, &line.flags);
+    let config = Config::try_parse_from(line.args)?;
+    tracing::debug!(gates = ?config.feature_gates, "no feature gate switches the controller manager");
+    let enabled = controllers::enabled(&config.controllers)?;
     let legacy_token_period = clock::seconds(config.legacy_service_account_token_clean_up_period);
     let cluster_cidrs = config.parse_cluster_cidrs()?;
     let election = config.election()?;
@@ -110,6 +117,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
     let autoscaling = config.autoscaling.settings();
     worker::set_concurrency(config.concurrent.by_queue());
     let signing = config.read_signing()?.map(Arc::new);
+    let spiffe = config.read_spiffe()?.map(Arc::new);
     let client = Client::from_kubeconfig(&config.kubeconfig)?;
 
     server::start(&config, client.clone(), shutdown.clone()).await?;
@@ -133,6 +141,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
         informers,
         root_ca: root_ca.into(),
         signing,
+        spiffe,
         cluster_cidrs: cluster_cidrs.into(),
         legacy_token_period,
         node_monitor_grace_period: config.node_monitor_grace_period,

@@ -20,6 +20,10 @@ pub const HORIZONTALPODAUTOSCALERS: Resource =
     Resource::new("autoscaling", "v2", "horizontalpodautoscalers", "HorizontalPodAutoscaler", true);
 pub const CERTIFICATESIGNINGREQUESTS: Resource =
     Resource::new("certificates.k8s.io", "v1", "certificatesigningrequests", "CertificateSigningRequest", false);
+pub const CLUSTERTRUSTBUNDLES: Resource =
+    Resource::new("certificates.k8s.io", "v1", "clustertrustbundles", "ClusterTrustBundle", false);
+pub const PODCERTIFICATEREQUESTS: Resource =
+    Resource::new("certificates.k8s.io", "v1", "podcertificaterequests", "PodCertificateRequest", true);
 pub const STORAGECLASSES: Resource = Resource::new("storage.k8s.io", "v1", "storageclasses", "StorageClass", false);
 pub const SERVICECIDRS: Resource = Resource::new("networking.k8s.io", "v1", "servicecidrs", "ServiceCIDR", false);
 pub const IPADDRESSES: Resource = Resource::new("networking.k8s.io", "v1", "ipaddresses", "IPAddress", false);
@@ -28,6 +32,9 @@ pub const VOLUMEATTACHMENTS: Resource =
     Resource::new("storage.k8s.io", "v1", "volumeattachments", "VolumeAttachment", false);
 pub const VOLUMEATTRIBUTESCLASSES: Resource =
     Resource::new("storage.k8s.io", "v1", "volumeattributesclasses", "VolumeAttributesClass", false);
+pub const DEVICECLASSES: Resource = Resource::new("resource.k8s.io", "v1", "deviceclasses", "DeviceClass", false);
+pub const DEVICETAINTRULES: Resource =
+    Resource::new("resource.k8s.io", "v1", "devicetaintrules", "DeviceTaintRule", false);
 pub const RESOURCECLAIMS: Resource = Resource::new("resource.k8s.io", "v1", "resourceclaims", "ResourceClaim", true);
 pub const RESOURCECLAIMTEMPLATES: Resource =
     Resource::new("resource.k8s.io", "v1", "resourceclaimtemplates", "ResourceClaimTemplate", true);

@@ -1,4 +1,4 @@
-//! The built-in signers of CertificateSigningRequests and their certificate authorities.
+//! The built-in signers and their certificate authorities.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,8 +10,17 @@ use serde_json::Value;
 pub const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 pub const KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 pub const KUBELET_SERVING: &str = "kubernetes.io/kubelet-serving";
-/// The built-in signers. The unrestricted `kubernetes.io/legacy-unknown` was removed with v1beta1.
+/// The built-in signers of CSRs. The unrestricted `kubernetes.io/legacy-unknown` was removed with v1beta1.
 pub const SIGNERS: [&str; 3] = [CLIENT, KUBELET_CLIENT, KUBELET_SERVING];
+
+/// The built-in signer of PodCertificateRequests.
+pub const SPIFFE: &str = "corten.dev/spiffe";
+
+pub struct SpiffeConfig {
+    /// Its PEM also has the other CAs that pods are to trust.
+    pub ca: Arc<Ca>,
+    pub trust_domain: String,
+}
 
 /// The configuration of the signing controller.
 pub struct SigningConfig {

@@ -70,9 +70,13 @@ fn pod(pod: &mut Value) {
         without_empty(spec);
     }
     let terminating = tree::has(&pod["metadata"], "deletionTimestamp");
+    let may_be_resized = apimachinery::meta::generation(pod) > 1;
     if let Some(status) = pod["status"].as_object_mut() {
-        for field in ["hostIPs", "qosClass", "ephemeralContainerStatuses", "observedGeneration", "resources"] {
+        for field in ["allocatedResources", "hostIPs", "qosClass", "ephemeralContainerStatuses", "observedGeneration"] {
             status.remove(field);
+        }
+        if !may_be_resized {
+            status.remove("resources");
         }
         if let Some(conditions) = status.get_mut("conditions").and_then(Value::as_array_mut) {
             let internal = ["PodReadyToStartContainers", "Initialized", "ContainersReady", "PodScheduled"];

@@ -35,9 +35,12 @@ pub fn tune(config: &ConntrackConfig) {
     }
 }
 
+/// The most entries that the number of processors alone can ask for.
+const AUTOMATIC_MAX: u64 = 1 << 20;
+
 /// Lists the sysctls to set. Unlike upstream, this never lowers the size of the table, which is `current_max` entries.
 fn sysctls(config: &ConntrackConfig, cpus: u64, current_max: u64) -> Vec<(&'static str, u64)> {
-    let desired = config.max_per_core.saturating_mul(cpus).max(config.min);
+    let desired = config.max_per_core.saturating_mul(cpus).min(AUTOMATIC_MAX).max(config.min);
     let all = [
         ("max", if config.max_per_core > 0 && desired > current_max { desired } else { 0 }),
         ("tcp_timeout_established", config.tcp_established_timeout.as_secs()),
@@ -193,6 +196,7 @@ mod tests {
         assert_eq!(sysctls(&config, 2, 262_144), timeouts);
         assert_eq!(sysctls(&config, 2, 65_536)[0], ("max", 131_072));
         assert_eq!(sysctls(&config, 16, 262_144)[0], ("max", 524_288));
+        assert_eq!(sysctls(&config, 256, 262_144)[0], ("max", 1_048_576));
         assert_eq!(sysctls(&ConntrackConfig { max_per_core: 0, ..config }, 2, 1), timeouts);
     }
 }

@@ -47,6 +47,7 @@ use cluster::Cluster;
 use config::Config;
 use events::Event;
 use network::{FAMILIES, Network, NodeState};
+use node::{Change, Node};
 use proxier::Proxier;
 use status::Status;
 
@@ -59,7 +60,8 @@ const TRIGGERS_MAX: usize = 10_000;
 /// Runs until `shutdown`. The rules stay in place afterwards, so that Services survive a restart.
 ///
 /// # Errors
-/// An invalid configuration, an unusable kubeconfig, or a kernel without netfilter.
+/// An invalid configuration, an unusable kubeconfig, or a kernel without netfilter. Later, as upstream, a Node
+/// that is deleted or gets other addresses.
 pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
     Box::pin(run_process(args, shutdown))
 }
@@ -110,13 +112,13 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         cluster,
         proxiers,
         status,
-        has_node_state: false,
+        node: None,
         started,
         triggers,
         awaited: None,
     };
     tokio::select! {
-        () = proxy.run(events) => {}
+        outcome = proxy.run(events) => outcome?,
         () = shutdown.wait() => {}
     }
     Ok(())
@@ -130,7 +132,8 @@ struct Proxy {
     cluster: Cluster,
     proxiers: Vec<Proxier>,
     status: Arc<Status>,
-    has_node_state: bool,
+    /// Unset until the Nodes have been listed.
+    node: Option<Node>,
     started: Timestamp,
     /// The trigger times of the endpoint changes that are not awaited yet.
     triggers: Vec<(Family, Timestamp)>,
@@ -144,7 +147,7 @@ struct Awaited {
 }
 
 impl Proxy {
-    async fn run(mut self, mut events: Receiver<Event>) {
+    async fn run(mut self, mut events: Receiver<Event>) -> Result<(), Change> {
         let mut retry = RETRY;
         let mut is_tuned = false;
         // The earliest time of the next sync, and whether one is needed.
@@ -155,7 +158,7 @@ impl Proxy {
         loop {
             let mut burst = Vec::new();
             tokio::select! {
-                count = events.recv_many(&mut burst, events::QUEUE_CAPACITY) => if count == 0 { return },
+                count = events.recv_many(&mut burst, events::QUEUE_CAPACITY) => if count == 0 { return Ok(()) },
                 () = sleep_until(earliest.unwrap_or_else(Instant::now)), if earliest.is_some() => earliest = None,
                 () = sleep_until(next_round.unwrap_or_else(Instant::now)), if next_round.is_some() => {
                     next_round = None;
@@ -163,9 +166,8 @@ impl Proxy {
                 }
             }
             is_due |= !burst.is_empty();
-            burst.into_iter().for_each(|event| self.handle(event));
-            if !is_due || earliest.is_some() || !self.has_node_state || !self.has_factors || !self.cluster.has_synced()
-            {
+            burst.into_iter().try_for_each(|event| self.handle(event))?;
+            if !is_due || earliest.is_some() || self.node.is_none() || !self.has_factors || !self.cluster.has_synced() {
                 continue;
             }
             let start = Instant::now();
@@ -187,7 +189,7 @@ impl Proxy {
         }
     }
 
-    fn handle(&mut self, event: Event) {
+    fn handle(&mut self, event: Event) -> Result<(), Change> {
         match event {
             Event::Factors(factors) => {
                 self.has_factors = true;
@@ -207,7 +209,7 @@ impl Proxy {
                 }
             }
             Event::NodeState(node_state) => {
-                self.has_node_state = true;
+                self.node.replace(node_state.node.clone()).unwrap_or_default().check_successor(&node_state.node)?;
                 self.status.set_node_eligible(node_state.node.is_eligible);
                 for proxier in &mut self.proxiers {
                     proxier.set_network(Network::new(proxier.family(), &self.config, &node_state));
@@ -218,6 +220,7 @@ impl Proxy {
                 self.proxiers.iter_mut().filter(|one| one.family() == family).for_each(Proxier::force_full_sync);
             }
         }
+        Ok(())
     }
 
     fn report_over_budget(&self, service: &str) {

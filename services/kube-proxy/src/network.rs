@@ -54,17 +54,14 @@ impl Network {
         let disjoint = |all: &[IpNet]| ranges(&all.iter().copied().filter(is_disjoint).collect::<Vec<_>>());
         let node_address = config.bind_address.iter().chain(&node.addresses).copied().find(is_ours);
         let is_selected = |address: &IpAddr| config.node_port_ranges.iter().any(|range| range.contains(address));
+        let selected = local_addresses.iter().copied().filter(is_ours).filter(is_selected);
         Network {
             family,
             pod_cidrs: ranges(if config.detects_by_node_cidr { &node.pod_cidrs } else { &config.cluster_cidrs }),
             service_cidrs: disjoint(service_cidrs),
             configured_service_cidrs: disjoint(configured_service_cidrs),
             node_address,
-            node_port_addresses: if config.node_port_ranges.is_empty() {
-                node_address.into_iter().collect()
-            } else {
-                local_addresses.iter().copied().filter(is_ours).filter(is_selected).collect()
-            },
+            node_port_addresses: selected.chain(node_address.filter(|_| config.has_primary_node_ports)).collect(),
             zone: node.zone.clone(),
             masquerades_all: config.masquerades_all,
             masquerade_mark: 1 << config.masquerade_bit,
@@ -95,6 +92,8 @@ mod tests {
             ("--bind-address=198.51.100.1", "198.51.100.1 fd00::1"),
             ("--bind-address=0.0.0.0", "192.0.2.1 fd00::1"),
             ("--nodeport-addresses=0.0.0.0/0,::/0", "192.0.2.1 198.51.100.1 fd00::1 fd01::1"),
+            ("--nodeport-addresses=all", "192.0.2.1 198.51.100.1 fd00::1 fd01::1"),
+            ("--nodeport-addresses=primary,198.51.100.0/24", "192.0.2.1 198.51.100.1 fd00::1"),
             ("--nodeport-addresses=198.51.100.0/24", "198.51.100.1"),
         ] {
             let config = Config::new(["kube-proxy", "--kubeconfig=k", flag].map(str::to_owned).to_vec()).unwrap();

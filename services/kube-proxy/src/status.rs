@@ -103,6 +103,8 @@ impl Status {
                 "ok".to_owned()
             }
             "/proxyMode" => "nftables".to_owned(),
+            "/flagz" => return client::zpages::flagz(headers),
+            "/statusz" => return client::zpages::statusz(headers, &["/healthz", "/metrics", "/proxyMode"]),
             "/metrics" => return metrics_response(headers, self.metrics()),
             "/metrics/slis" => return metrics_response(headers, self.1.page()),
             _ => return not_found(),

@@ -138,8 +138,8 @@ struct ManagedResource {
     ignored_by_scheduler: bool,
 }
 
-/// The keys of `plugins` in a profile.
-const EXTENSION_POINTS: [&str; 13] = [
+/// The keys of `plugins` in a profile. The last three are for PodGroups, which are not served.
+const EXTENSION_POINTS: [&str; 16] = [
     "preEnqueue",
     "queueSort",
     "preFilter",
@@ -153,6 +153,9 @@ const EXTENSION_POINTS: [&str; 13] = [
     "bind",
     "postBind",
     "multiPoint",
+    "placementGenerate",
+    "placementScore",
+    "podGroupPostFilter",
 ];
 
 /// Reads and validates the file. Without a path it returns the defaults.
@@ -276,6 +279,9 @@ fn profile(configured: &KubeSchedulerProfile, percentage_of_nodes: usize) -> Res
     }
     let timeout = args.get("VolumeBinding").and_then(|args| args["bindTimeoutSeconds"].as_u64());
     profile.bind_timeout_seconds = timeout.unwrap_or(profile.bind_timeout_seconds);
+    if let Some(args) = args.get(plugins::DYNAMIC_RESOURCES) {
+        profile.device_binding_timeout = plugins::binding_timeout(args)?;
+    }
     if let Some(point) = configured.plugins.keys().find(|point| !EXTENSION_POINTS.contains(&point.as_str())) {
         return Err(FieldError::new(format!("plugins: unknown field {point:?}")));
     }

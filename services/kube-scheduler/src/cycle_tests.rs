@@ -171,6 +171,30 @@ fn scores_decide_between_feasible_nodes() {
     }
 }
 
+#[test]
+fn images_of_volumes_attract_a_pod() {
+    let has_image = |n: &mut Value| n["status"]["images"] = json!([{"names": ["model:1"], "sizeBytes": 1 << 30}]);
+    let pod = pod("p", |p| p["spec"]["volumes"] = json!([{"name": "v", "image": {"reference": "model:1"}}]));
+    for (with, without) in [("a", "b"), ("b", "a")] {
+        let mut nodes = [node(with, "4", has_image), node(without, "4", |_| {})];
+        nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        assert_eq!(schedule(&mut cluster(&nodes), &pod, &[]).as_deref(), Ok(with));
+    }
+}
+
+#[test]
+fn a_pod_goes_only_to_nodes_that_declare_its_features() {
+    let pod =
+        pod("p", |p| p["spec"]["containers"][0]["restartPolicyRules"] = json!([{"action": "RestartAllContainers"}]));
+    let mut cache = cluster(&[node("old", "4", |_| {})]);
+    let message = schedule(&mut cache, &pod, &[]).unwrap_err().message();
+    assert_eq!(message, "0/1 nodes are available: 1 node(s) didn't match Pod's required features.");
+    cache.set_node(node("new", "1", |n| {
+        n["status"]["declaredFeatures"] = json!(["RestartAllContainersOnContainerExits"])
+    }));
+    assert_eq!(schedule(&mut cache, &pod, &[]).as_deref(), Ok("new"));
+}
+
 /// Compares decisions about random pods and nodes with a direct check of requests, taints and labels.
 #[test]
 fn agrees_with_a_direct_check() {

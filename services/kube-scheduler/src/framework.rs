@@ -106,7 +106,7 @@ pub enum ClusterEvent {
         /// Set if the object is this claim, or a volume that no other claim can get.
         claim: Option<ClaimKey>,
     },
-    /// Any change of a ResourceSlice, DeviceClass or ResourceClaim.
+    /// Any change of a ResourceSlice, DeviceClass, DeviceTaintRule or ResourceClaim.
     Devices,
 }
 

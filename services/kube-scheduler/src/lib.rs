@@ -115,7 +115,9 @@ pub fn run(args: Vec<String>, shutdown: Shutdown) -> daemon::Running {
 }
 
 async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
-    let flags = Flags::try_parse_from(CommandLine::new(SCHEDULER, args)?.args)?;
+    let line = CommandLine::new(SCHEDULER, args)?;
+    client::zpages::init(SCHEDULER.name, &line.flags);
+    let flags = Flags::try_parse_from(line.args)?;
     tracing::debug!(gates = ?flags.feature_gates, "no feature gate switches the scheduler");
     let config = config::read(flags.config.as_deref())?;
     let overrides =

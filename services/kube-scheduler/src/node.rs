@@ -24,6 +24,7 @@ pub struct Node {
     pub allowed_pod_number: i64,
     /// Sizes in bytes of the images on the node, by name.
     pub images: HashMap<Box<str>, i64>,
+    pub declared_features: Vec<Box<str>>,
 }
 
 impl Node {
@@ -42,6 +43,7 @@ impl Node {
                 .into_iter()
                 .flat_map(|image| image.names.into_iter().map(move |name| (name, image.size_bytes)))
                 .collect(),
+            declared_features: status.declared_features,
         }
     }
 

@@ -90,6 +90,8 @@ pub struct Container {
     pub resources: ResourceRequirements,
     pub ports: Vec<Port>,
     pub restart_policy: Box<str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub restart_policy_rules: Vec<Value>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -128,6 +130,8 @@ pub struct Volume {
     pub iscsi: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rbd: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image: Option<Value>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -146,6 +150,8 @@ pub struct PodStatus {
     pub resource_claim_statuses: Vec<Value>,
     pub container_statuses: Vec<ContainerStatus>,
     pub init_container_statuses: Vec<ContainerStatus>,
+    pub allocated_resources: Map<String, Value>,
+    pub resources: Option<ResourceRequirements>,
 }
 
 /// The resources of a running container, which differ from its spec during a resize.
@@ -179,8 +185,9 @@ pub struct NodeSpec {
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 pub struct NodeStatus {
+    pub declared_features: Vec<Box<str>>,
     pub allocatable: Map<String, Value>,
     pub images: Vec<Image>,
 }
@@ -289,6 +296,7 @@ part! {
 #[serde(default, rename_all = "camelCase")]
 pub struct CsiDriverSpec {
     pub storage_capacity: bool,
+    pub prevent_pod_scheduling_if_missing: bool,
 }
 
 part! {
@@ -330,12 +338,41 @@ part! {
 }
 
 part! {
-    DeviceClassObject { spec: DeviceClassSpec, }
+    TaintRuleObject { spec: TaintRuleSpec, }
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct TaintRuleSpec {
+    pub device_selector: Value,
+    pub taint: Value,
+}
+
+client::partial_metadata! {
+    /// Only DeviceClasses are compared by age, so that [`Meta`] need not keep it for every object.
+    #[derive(Clone)]
+    pub struct DeviceClassMeta {
+        pub creation_timestamp: Box<str>,
+    }
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
+pub struct DeviceClassObject {
+    pub metadata: DeviceClassMeta,
+    pub spec: DeviceClassSpec,
+}
+
+impl PartialObject for DeviceClassObject {
+    fn metadata(&self) -> &impl PartialMetadata {
+        &self.metadata
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 pub struct DeviceClassSpec {
+    pub extended_resource_name: Box<str>,
     pub selectors: Vec<Value>,
     pub config: Vec<Value>,
 }
@@ -384,6 +421,8 @@ pub struct Device {
     pub all_nodes: bool,
     pub taints: Vec<Value>,
     pub consumes_counters: Value,
-    pub binding_conditions: Option<Value>,
+    pub binds_to_node: bool,
+    pub binding_conditions: Vec<Value>,
+    pub binding_failure_conditions: Vec<Value>,
     pub allow_multiple_allocations: bool,
 }

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use apimachinery::time;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
-use crate::objects::{Condition, PodObject};
+use crate::objects::{Condition, Container, PodObject, PodSpec};
 use crate::resize;
 use crate::spec::{Spec, SpecInterner, VolumeClaim};
 
@@ -39,6 +39,32 @@ pub struct Unassigned {
     pub controller: Option<(Box<str>, Box<str>)>,
     pub resource_version: Box<str>,
     pub resource_claims: Vec<PodResourceClaim>,
+    /// Init containers, then the others. Empty unless one of them requests an extended resource.
+    pub container_requests: Vec<ContainerRequests>,
+}
+
+#[derive(Clone, Debug)]
+pub struct ContainerRequests {
+    pub name: Box<str>,
+    /// Set for an init container that is no sidecar.
+    pub is_init: bool,
+    pub requests: Map<String, Value>,
+}
+
+impl ContainerRequests {
+    fn read_all(spec: &PodSpec) -> Vec<ContainerRequests> {
+        let init = spec.init_containers.iter().map(|c| (c, &*c.restart_policy != "Always"));
+        let all = init.chain(spec.containers.iter().map(|c| (c, false)));
+        if !all.clone().any(|(c, _)| c.resources.requests.keys().any(|name| name.contains('/'))) {
+            return Vec::new();
+        }
+        let read = |(c, is_init): (&Container, bool)| ContainerRequests {
+            name: c.name.clone(),
+            is_init,
+            requests: c.resources.requests.clone(),
+        };
+        all.map(read).collect()
+    }
 }
 
 /// An entry of spec.resourceClaims with its state.
@@ -92,6 +118,7 @@ impl Pod {
                 controller: controller.map(|owner| (owner.kind.clone(), owner.name.clone())),
                 resource_version: meta.resource_version.clone(),
                 resource_claims: claims.map(|c| PodResourceClaim::read(c, &status.resource_claim_statuses)).collect(),
+                container_requests: ContainerRequests::read_all(&spec),
             })
         });
         resize::apply_resizes(&mut spec, &status);
@@ -138,6 +165,11 @@ impl Pod {
     /// Lists spec.resourceClaims; empty once the pod has a node.
     pub fn resource_claims(&self) -> &[PodResourceClaim] {
         self.unassigned.as_ref().map_or(&[], |unassigned| &unassigned.resource_claims)
+    }
+
+    /// Empty once the pod has a node.
+    pub fn container_requests(&self) -> &[ContainerRequests] {
+        self.unassigned.as_ref().map_or(&[], |unassigned| &unassigned.container_requests)
     }
 
     /// Builds the partial object that events about the pod refer to.

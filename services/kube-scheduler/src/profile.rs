@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use apimachinery::selector::LabelSelector;
 use serde_json::Value;
@@ -36,6 +37,7 @@ pub struct Profile {
     /// Percentage of feasible nodes to find before scoring; 0 adapts to the size of the cluster.
     pub percentage_of_nodes_to_score: usize,
     pub bind_timeout_seconds: u64,
+    pub device_binding_timeout: Duration,
 }
 
 impl Profile {
@@ -57,6 +59,7 @@ impl Profile {
             min_candidate_nodes_absolute: 100,
             percentage_of_nodes_to_score: 0,
             bind_timeout_seconds: 600,
+            device_binding_timeout: plugins::binding_timeout(&Value::Null)?,
         })
     }
 

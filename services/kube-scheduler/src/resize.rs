@@ -1,34 +1,38 @@
-//! In-place resize of pods (KEP-1287). Until the kubelet has finished a resize, a container counts with the maximum of
-//! desired, allocated and actual requests, so that neither growing nor shrinking overcommits the node.
+//! In-place resize of pods (KEP-1287, KEP-5419). Until the kubelet has finished a resize, a pod or container counts
+//! with the maximum of desired, allocated and actual requests, so that neither growing nor shrinking overcommits the
+//! node.
 
 use component_helpers::resource::quantity;
 use serde_json::{Map, Value};
 
-use crate::objects::{Container, ContainerStatus, PodSpec, PodStatus};
+use crate::objects::{ContainerStatus, PodSpec, PodStatus};
 
 /// Raises the requests in a pod's spec to what its containers may still hold.
 pub fn apply_resizes(spec: &mut PodSpec, status: &PodStatus) {
     let is_infeasible = status.conditions.iter().any(|c| &*c.kind == "PodResizePending" && &*c.reason == "Infeasible");
-    // Init containers that are not sidecars cannot be resized.
-    let sidecars = spec.init_containers.iter_mut().filter(|container| &*container.restart_policy == "Always");
-    for container in spec.containers.iter_mut().chain(sidecars) {
+    if let Some(actual) = status.resources.as_ref().filter(|_| !spec.resources.requests.is_empty()) {
+        let requests = &mut spec.resources.requests;
+        apply_resize(requests, [&actual.requests, &status.allocated_resources], is_infeasible);
+        // The status also sums up resources that cannot be set at the level of the pod.
+        requests.retain(|name, _| name == "cpu" || name == "memory" || name.starts_with("hugepages-"));
+    }
+    for container in spec.containers.iter_mut().chain(&mut spec.init_containers) {
         let mut statuses = status.container_statuses.iter().chain(&status.init_container_statuses);
-        if let Some(status) = statuses.find(|status| status.name == container.name) {
-            apply_resize(container, status, is_infeasible);
+        // Without resources in the status the kubelet has not started the container yet.
+        if let Some(ContainerStatus { resources: Some(actual), allocated_resources, .. }) =
+            statuses.find(|status| status.name == container.name)
+        {
+            apply_resize(&mut container.resources.requests, [&actual.requests, allocated_resources], is_infeasible);
         }
     }
 }
 
-fn apply_resize(container: &mut Container, status: &ContainerStatus, is_infeasible: bool) {
-    // Without resources in the status the kubelet has not started the container yet.
-    let Some(actual) = &status.resources else { return };
+fn apply_resize(requests: &mut Map<String, Value>, held: [&Map<String, Value>; 2], is_infeasible: bool) {
     if is_infeasible {
         // This node will never grant the desired requests.
-        container.resources.requests.clear();
+        requests.clear();
     }
-    for requests in [&actual.requests, &status.allocated_resources] {
-        raise(&mut container.resources.requests, requests);
-    }
+    held.into_iter().for_each(|others| raise(requests, others));
 }
 
 /// Raises each quantity to the other one. Equal quantities keep their text, since the text identifies a spec.
@@ -44,6 +48,21 @@ fn raise(requests: &mut Map<String, Value>, others: &Map<String, Value>) {
 mod tests {
     use crate::pod::from_json;
     use serde_json::json;
+
+    #[test]
+    fn resizing_pod_counts_the_maximum_of_its_own_requests() {
+        for (desired, allocated, actual, reason, expected) in [
+            ("3", "1", "1", "Deferred", 3000),
+            ("1", "2", "1", "", 2000),
+            ("1", "1", "4", "", 4000),
+            ("100", "1", "1", "Infeasible", 1000),
+        ] {
+            let pod = from_json(json!({"spec": {"resources": {"requests": {"cpu": desired}}}, "status": {
+                "allocatedResources": {"cpu": allocated}, "resources": {"requests": {"cpu": actual}},
+                "conditions": [{"type": "PodResizePending", "reason": reason}]}}));
+            assert_eq!(pod.spec.requests.milli_cpu, expected, "{desired} {allocated} {actual}");
+        }
+    }
 
     #[test]
     fn resizing_container_counts_its_maximum() {

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
+use component_helpers::declared_features::required_for_scheduling;
 use component_helpers::host_ports::HostPort;
 use component_helpers::node_affinity::{NodeSelectorTerm, RequiredNodeAffinity};
 use component_helpers::taints::{Taint, Toleration, tolerates_taints};
@@ -44,6 +45,7 @@ pub struct Spec {
     /// Only for metrics.
     pub limits: Resource,
     pub host_ports: Vec<HostPort>,
+    /// The images of containers and of volumes.
     pub images: Vec<Box<str>>,
     pub tolerations: Arc<[Toleration]>,
     pub required_node_affinity: Arc<RequiredNodeAffinity>,
@@ -56,6 +58,8 @@ pub struct Spec {
     /// Inline volumes of the kinds that VolumeRestrictions checks for conflicts on a node.
     pub restricted_volumes: Vec<Volume>,
     pub num_resource_claims: usize,
+    /// What a node must have in status.declaredFeatures.
+    pub required_features: Vec<&'static str>,
 }
 
 impl Spec {
@@ -67,6 +71,7 @@ impl Spec {
         let required_node_affinity = Arc::new(read_required_node_affinity(spec));
         let containers = || spec.init_containers.iter().chain(&spec.containers);
         let mut images: Vec<Box<str>> = containers().map(|c| c.image.clone()).filter(|i| !i.is_empty()).collect();
+        images.extend(spec.volumes.iter().filter_map(|v| Some(v.image.as_ref()?["reference"].as_str()?.into())));
         images.shrink_to_fit();
         let has_name = !spec.scheduler_name.is_empty();
         Spec {
@@ -93,6 +98,7 @@ impl Spec {
             volume_claims: spec.volumes.iter().filter_map(volume_claim).collect(),
             restricted_volumes: spec.volumes.iter().filter(|v| is_restricted(v)).cloned().collect(),
             num_resource_claims: spec.resource_claims.len(),
+            required_features: required_features(spec),
             labels: labels.clone(),
             tolerations,
             required_node_affinity,
@@ -108,6 +114,14 @@ impl Spec {
     pub fn has_affinity_terms(&self) -> bool {
         !self.pod_affinity.is_empty() || !self.pod_anti_affinity.is_empty()
     }
+}
+
+fn required_features(spec: &PodSpec) -> Vec<&'static str> {
+    // Of the fields in `PodSpec`, only these rules need a feature. Other pods are spared the conversion.
+    if spec.containers.iter().chain(&spec.init_containers).all(|c| c.restart_policy_rules.is_empty()) {
+        return Vec::new();
+    }
+    required_for_scheduling(&serde_json::to_value(spec).unwrap_or_default())
 }
 
 fn volume_claim(volume: &Volume) -> Option<VolumeClaim> {
@@ -144,7 +158,7 @@ impl SpecInterner {
             let Container { ports, .. } = container;
             ports.retain(|port| port.host_port > 0);
         }
-        spec.volumes.retain(|volume| volume_claim(volume).is_some() || is_restricted(volume));
+        spec.volumes.retain(|volume| volume_claim(volume).is_some() || is_restricted(volume) || volume.image.is_some());
         let ephemeral: Vec<&str> =
             spec.volumes.iter().filter(|v| v.ephemeral.is_some()).map(|v| v.name.as_ref()).collect();
         // Serialising plain data cannot fail; if it did, equal digests would be equal failures of equal pods.

@@ -22,6 +22,8 @@ struct Capacity {
     nodes: LabelSelector,
     /// Size of the largest volume that can be made, in bytes.
     largest: i64,
+    /// All free bytes; those of the largest volume if the driver tells nothing else.
+    free: i64,
 }
 
 impl Capacity {
@@ -30,7 +32,8 @@ impl Capacity {
         let largest = quantity(&object.maximum_volume_size).or_else(|| quantity(&object.capacity))?.value();
         let nodes =
             object.node_topology.is_object().then(|| LabelSelector::from_object(&object.node_topology))?.ok()?;
-        Some(Capacity { class: object.storage_class_name.clone(), nodes, largest })
+        let free = quantity(&object.capacity).map_or(largest, |free| free.value());
+        Some(Capacity { class: object.storage_class_name.clone(), nodes, largest, free })
     }
 
     /// Returns the label under which the object is indexed.
@@ -89,12 +92,12 @@ impl StorageCapacities {
         Some(old)
     }
 
-    /// Tells whether a volume of this class and size can be made for the node with these labels.
-    pub fn has_room(&self, class: &str, bytes: i64, labels: &Labels) -> bool {
+    /// Returns the free bytes where a volume of this class and size can be made for the node with these labels.
+    pub fn room(&self, class: &str, bytes: i64, labels: &Labels) -> Option<i64> {
         let by_label = self.by_class.get(class).into_iter().flatten();
         let keys = by_label.filter_map(|(name, by_value)| by_value.get(label(labels, name).unwrap_or_default()));
-        let mut candidates = keys.flatten().filter_map(|key| self.all.get(key));
-        candidates.any(|capacity| capacity.largest >= bytes && capacity.nodes.matches(Some(labels)))
+        let candidates = keys.flatten().filter_map(|key| self.all.get(key));
+        candidates.filter(|own| own.largest >= bytes && own.nodes.matches(Some(labels))).map(|own| own.free).max()
     }
 }
 
@@ -129,8 +132,8 @@ mod tests {
             (json!({"nodeTopology": {}, "capacity": "9"}), true),
         ] {
             capacities.set(&object(fields.clone()));
-            assert_eq!(capacities.has_room("fast", 5, &labels), expected, "{fields}");
-            assert!(!capacities.has_room("slow", 5, &labels));
+            assert_eq!(capacities.room("fast", 5, &labels).is_some(), expected, "{fields}");
+            assert_eq!(capacities.room("slow", 5, &labels), None);
         }
         capacities.remove("n", "c");
         assert!(capacities.all.is_empty() && capacities.by_class.is_empty());

@@ -4,7 +4,7 @@
 //! existing volume that the node can reach (*static binding*), or to one that is provisioned for the node (*dynamic
 //! provisioning*). Selected volumes are assumed to be bound until the informers confirm it.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use apimachinery::selector::LabelSelector;
 use apimachinery::tree;
@@ -14,7 +14,7 @@ use component_helpers::storage::{self, BIND_COMPLETED};
 use serde_json::Value;
 
 use crate::node::Node;
-use crate::objects::{CapacityObject, ClaimObject, ClassObject, CsiNodeObject, Meta, VolumeObject};
+use crate::objects::{CapacityObject, ClaimObject, ClassObject, CsiDriverSpec, CsiNodeObject, Meta, VolumeObject};
 use crate::pod::Pod;
 use crate::selectors::label;
 use crate::storage_capacity::StorageCapacities;
@@ -102,14 +102,13 @@ pub struct Volumes {
     claims: HashMap<ClaimKey, ClaimObject>,
     volumes: HashMap<Box<str>, Volume>,
     classes: HashMap<Box<str>, ClassObject>,
-    /// Numbers of volumes that CSI drivers can attach, by node and driver.
-    limits: HashMap<Box<str>, HashMap<Box<str>, i64>>,
+    /// The CSI drivers of each node, with the numbers of volumes that they can attach.
+    limits: HashMap<Box<str>, HashMap<Box<str>, Option<i64>>>,
     /// Static bindings that the informers have not confirmed yet, by volume.
     assumed: HashMap<Box<str>, ClaimKey>,
     /// The same for selected nodes, by claim: all pods of a claim have to go to one node.
     assumed_nodes: HashMap<ClaimKey, Box<str>>,
-    /// The CSI drivers whose CSIDriver has `storageCapacity`.
-    drivers_with_capacity: HashSet<Box<str>>,
+    drivers: HashMap<Box<str>, CsiDriverSpec>,
     capacities: StorageCapacities,
     version: u64,
 }
@@ -203,13 +202,12 @@ impl Volumes {
         }
     }
 
-    /// Stores whether the volumes of a CSI driver need room in a CSIStorageCapacity.
-    pub fn set_driver(&mut self, name: &str, storage_capacity: bool) {
+    /// Stores a CSIDriver; `None` deletes it.
+    pub fn set_driver(&mut self, name: &str, driver: Option<CsiDriverSpec>) {
         self.version += 1;
-        if storage_capacity {
-            self.drivers_with_capacity.insert(name.into());
-        } else {
-            self.drivers_with_capacity.remove(name);
+        match driver {
+            Some(driver) => drop(self.drivers.insert(name.into(), driver)),
+            None => drop(self.drivers.remove(name)),
         }
     }
 
@@ -228,7 +226,7 @@ impl Volumes {
     pub fn set_limits(&mut self, node: &str, object: Option<&CsiNodeObject>) {
         self.version += 1;
         let limits = object.map(|object| {
-            let counts = object.spec.drivers.iter().filter_map(|d| Some((d.name.clone(), d.allocatable.count?)));
+            let counts = object.spec.drivers.iter().map(|d| (d.name.clone(), d.allocatable.count));
             counts.collect()
         });
         match limits {
@@ -239,7 +237,23 @@ impl Volumes {
 
     /// Number of volumes that a CSI driver can attach to a node, if it is limited.
     pub fn limit(&self, node: &str, driver: &str) -> Option<i64> {
-        self.limits.get(node)?.get(driver).copied()
+        *self.limits.get(node)?.get(driver)?
+    }
+
+    pub fn is_installed(&self, node: &str, driver: &str) -> bool {
+        self.limits.get(node).is_some_and(|drivers| drivers.contains_key(driver))
+    }
+
+    /// Names the drivers of a pod's claims that a node must have before it gets the pod.
+    pub fn required_drivers(&self, pod: &Pod) -> BTreeSet<&str> {
+        let claims = pod.volume_claims().filter_map(|(name, _)| self.claim(&pod.spec.namespace, &name));
+        let drivers = claims.filter_map(|claim| match self.volume(&claim.spec.volume_name) {
+            Some(volume) => volume.object.spec.csi.as_ref().map(|csi| &*csi.driver),
+            None => self.classes.get(&claim.spec.storage_class_name).map(|class| &*class.provisioner),
+        });
+        drivers
+            .filter(|name| self.drivers.get(*name).is_some_and(|own| own.prevent_pod_scheduling_if_missing))
+            .collect()
     }
 
     pub fn claim(&self, namespace: &str, name: &str) -> Option<&ClaimObject> {
@@ -332,7 +346,7 @@ impl Volumes {
                 pod_volumes.static_bindings.push((name.clone(), claim.key.clone()));
             } else if !self.can_provision(claim.object, node) {
                 return Err(Conflict::NoVolume);
-            } else if self.needs_capacity(class) && !self.capacities.has_room(class, claim.bytes, &node.labels) {
+            } else if self.needs_capacity(class) && self.capacities.room(class, claim.bytes, &node.labels).is_none() {
                 return Err(Conflict::NotEnoughSpace);
             } else {
                 pod_volumes.dynamic_provisions.push(claim.key.clone());
@@ -341,8 +355,30 @@ impl Volumes {
         Ok(pod_volumes)
     }
 
+    /// Returns for each StorageClass the percentage that the claims would take of the existing volumes that they get on
+    /// a node, or else, if they get none, of the room for new ones.
+    pub fn utilizations(&self, delay_binding: &[UnboundClaim<'_>], node: &Node) -> Vec<i64> {
+        let bindings = self.find_pod_volumes(delay_binding, node).unwrap_or_default().static_bindings;
+        let mut classes: BTreeMap<&str, [i128; 2]> = BTreeMap::new();
+        for claim in delay_binding {
+            let class = &*claim.object.spec.storage_class_name;
+            let [requested, capacity] = classes.get(class).copied().unwrap_or_default();
+            let capacity = if bindings.is_empty() {
+                let room = self.capacities.room(class, claim.bytes, &node.labels);
+                room.filter(|_| self.needs_capacity(class)).map(i128::from)
+            } else {
+                let volume = bindings.iter().find(|(_, key)| *key == claim.key).and_then(|(name, _)| self.volume(name));
+                volume.map(|volume| capacity + i128::from(volume.capacity()))
+            };
+            classes.extend(capacity.map(|capacity| (class, [requested + i128::from(claim.bytes), capacity])));
+        }
+        let percent = |[requested, capacity]: [i128; 2]| i64::try_from((requested * 100).checked_div(capacity)?).ok();
+        classes.into_values().map(|amounts| percent(amounts).unwrap_or(100).min(100)).collect()
+    }
+
     fn needs_capacity(&self, class: &str) -> bool {
-        self.classes.get(class).is_some_and(|class| self.drivers_with_capacity.contains(&class.provisioner))
+        let driver = self.classes.get(class).and_then(|class| self.drivers.get(&class.provisioner));
+        driver.is_some_and(|driver| driver.storage_capacity)
     }
 
     /// Tells whether the claim's class has a provisioner whose allowed topologies include the node.

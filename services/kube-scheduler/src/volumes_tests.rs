@@ -186,7 +186,7 @@ fn new_volumes_need_room_if_their_driver_says_so() {
             "nodeTopology": {"matchLabels": {"kubernetes.io/hostname": node}}, "capacity": size})));
     };
     assert!(outcome(&mut cache).starts_with('n'));
-    cache.volumes.set_driver("example.com/csi", true);
+    cache.volumes.set_driver("example.com/csi", Some(read(json!({"storageCapacity": true}))));
     assert_eq!(outcome(&mut cache), "0/2 nodes are available: 2 node(s) did not have enough free storage.");
     offer(&mut cache, "n2", "5Gi");
     assert_eq!(outcome(&mut cache), "n2");
@@ -200,6 +200,44 @@ fn new_volumes_need_room_if_their_driver_says_so() {
     for node in ["n1", "n2"] {
         cache.volumes.assume(&chosen, node);
         assert_eq!(outcome(&mut cache), node);
+    }
+}
+
+#[test]
+fn the_node_with_the_most_free_storage_is_preferred() {
+    for (sizes, expected) in [(["6Gi", "50Gi"], "n2"), (["50Gi", "6Gi"], "n1")] {
+        let mut cache = storage();
+        let class = json!({"provisioner": "d", "volumeBindingMode": "WaitForFirstConsumer"});
+        cache.volumes.set_class("any", Some(read(class)));
+        cache.volumes.set_driver("d", Some(read(json!({"storageCapacity": true}))));
+        claim(&mut cache, "new", "any", |_| {});
+        claim(&mut cache, "existing", "local", |_| {});
+        for (node, size) in ["n1", "n2"].into_iter().zip(sizes) {
+            cache.volumes.set_capacity(&read(json!({"metadata": {"name": node}, "storageClassName": "any",
+                "nodeTopology": {"matchLabels": {"kubernetes.io/hostname": node}}, "capacity": size})));
+            volume(&mut cache, node, size, node, |_| {});
+        }
+        for claim in ["new", "existing"] {
+            assert_eq!(schedule(&mut cache, &user("p", claim), &[]).as_deref(), Ok(expected), "{claim}");
+        }
+    }
+}
+
+#[test]
+fn a_driver_can_keep_pods_from_nodes_that_lack_it() {
+    let mut cache = storage();
+    claim(&mut cache, "new", "made", |_| {});
+    volume(&mut cache, "v", "5Gi", "n1", |v| v["spec"]["csi"] = json!({"driver": "example.com/csi"}));
+    claim(&mut cache, "bound", "local", bound_to("v"));
+    let missing = "0/2 nodes are available: 2 example.com/csi CSI driver is not installed on the node.";
+    for (prevents, drivers, expected) in
+        [(false, json!([]), "n1"), (true, json!([]), missing), (true, json!([{"name": "example.com/csi"}]), "n1")]
+    {
+        cache.volumes.set_driver("example.com/csi", Some(read(json!({"preventPodSchedulingIfMissing": prevents}))));
+        cache.volumes.set_limits("n1", Some(&read(json!({"spec": {"drivers": drivers}}))));
+        for claim in ["new", "bound"] {
+            assert_eq!(schedule(&mut cache, &user("p", claim), &[]).unwrap_or_else(|e| e.message()), expected);
+        }
     }
 }
 

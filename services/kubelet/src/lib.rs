@@ -27,6 +27,7 @@ mod log_format;
 mod log_links;
 mod log_rotation;
 mod machine_info;
+mod memory_qos;
 mod metrics;
 mod node_ip;
 mod node_shutdown;
@@ -88,6 +89,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     if flags.check_config {
         return Ok(());
     }
+    tracing::info!(config = %serde_json::to_string(&config)?, "effective configuration");
     certificates::bootstrap(&flags, &config::node_name(&flags), &shutdown).await?;
     if shutdown.triggered() {
         return Ok(());
@@ -191,7 +193,6 @@ fn build(
     let node_ips = node_ip::resolve(flags.node_ip.as_ref());
     let api = cri_api::Runtime::connect(cri_api::socket_path(&config.container_runtime_endpoint));
     let is_ipv6_first = node_ips.first().is_some_and(IpAddr::is_ipv6);
-    let cri = runtime::Cri { api, calls: Arc::default(), exec_exits: Arc::default(), is_ipv6_first };
     let by = |field| InformerParams { field_selector: format!("{field}={node_name}"), ..InformerParams::default() };
     Ok(Shared {
         objects: objects::ObjectCache::new(client.clone(), wake.clone()),
@@ -229,7 +230,7 @@ fn build(
         node_name,
         host_ips: node_ips.iter().map(ToString::to_string).collect(),
         client,
-        cri,
+        cri: runtime::Cri::new(api, is_ipv6_first),
         network_ready,
         machine,
         cgroups,

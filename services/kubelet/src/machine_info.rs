@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use apimachinery::quantity::Quantity;
 use nix::sys::statvfs::statvfs;
 
 use crate::config::KubeletConfiguration;
@@ -24,6 +25,7 @@ pub struct MachineInfo {
     /// True if the host uses the unified cgroup hierarchy.
     pub cgroup2: bool,
     pub apparmor: bool,
+    pub is_in_user_namespace: bool,
     /// The `thermal_throttle` directory of each CPU that has one.
     pub throttle_counters: Vec<String>,
     pub machine_id: String,
@@ -54,6 +56,7 @@ impl MachineInfo {
             huge_pages: huge_pages(Path::new("/sys/kernel/mm/hugepages")),
             cgroup2: Path::new("/sys/fs/cgroup/cgroup.controllers").exists(),
             apparmor: line("/sys/module/apparmor/parameters/enabled") == "Y",
+            is_in_user_namespace: maps_users(&line("/proc/self/uid_map")),
             throttle_counters: throttle_counters(),
             system_uuid: if uuid.is_empty() { machine_id.clone() } else { uuid },
             machine_id,
@@ -96,7 +99,10 @@ impl MachineInfo {
         let mut amounts = Map::from([
             ("cpu".to_owned(), self.cpus.to_string()),
             ("memory".to_owned(), format!("{}Ki", self.memory / 1024)),
-            ("ephemeral-storage".to_owned(), format!("{}Ki", self.disk / 1024)),
+            (
+                "ephemeral-storage".to_owned(),
+                Quantity::from_value(i64::try_from(self.disk).unwrap_or(i64::MAX)).to_string(),
+            ),
             ("pods".to_owned(), pods.to_string()),
         ]);
         for (kibibytes, bytes) in &self.huge_pages {
@@ -105,6 +111,11 @@ impl MachineInfo {
         }
         amounts
     }
+}
+
+/// Tells any other `uid_map` from that of the initial user namespace. Without user namespaces there is none.
+fn maps_users(uid_map: &str) -> bool {
+    !uid_map.is_empty() && !uid_map.split_whitespace().eq(["0", "0", "4294967295"])
 }
 
 fn throttle_counters() -> Vec<String> {
@@ -139,9 +150,13 @@ pub fn huge_pages(dir: &Path) -> Vec<(u64, i128)> {
     sizes
 }
 
-/// Reads `MemAvailable` in bytes.
 pub fn available_memory() -> Option<i128> {
-    meminfo("MemAvailable")
+    available_of(&fs::read_to_string("/proc/meminfo").ok()?)
+}
+
+/// Returns `MemAvailable` in bytes, which leaves out huge pages, used or not. Capacity less working set would not.
+fn available_of(meminfo: &str) -> Option<i128> {
+    bytes_of(meminfo, "MemAvailable")
 }
 
 /// Reads `MemTotal` in bytes.
@@ -169,8 +184,11 @@ fn disk(root: &Path) -> Option<(u128, u128)> {
 }
 
 fn meminfo(field: &str) -> Option<i128> {
-    let text = fs::read_to_string("/proc/meminfo").ok()?;
-    let line = text.lines().find_map(|l| l.strip_prefix(field)?.strip_prefix(':'))?;
+    bytes_of(&fs::read_to_string("/proc/meminfo").ok()?, field)
+}
+
+fn bytes_of(meminfo: &str, field: &str) -> Option<i128> {
+    let line = meminfo.lines().find_map(|l| l.strip_prefix(field)?.strip_prefix(':'))?;
     let kibibytes: i128 = line.split_whitespace().next()?.parse().ok()?;
     Some(kibibytes * 1024)
 }
@@ -211,6 +229,17 @@ pub fn node_labels(name: &str, flags: &[String]) -> serde_json::Map<String, serd
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn huge_pages_do_not_count_as_available_memory() {
+        let meminfo = "MemTotal: 8192 kB\nMemFree: 512 kB\nMemAvailable: 1024 kB\nHugetlb: 6144 kB\n";
+        assert_eq!(available_of(meminfo), Some(1 << 20));
+    }
+
+    #[test]
+    fn a_user_namespace_is_known_by_its_map() {
+        assert_eq!(["", "0  0 4294967295", "0 1000 1\n1 100000 65536"].map(maps_users), [false, false, true]);
+    }
 
     #[test]
     fn parses_kernel_files() {

@@ -16,6 +16,8 @@ pub mod labels {
     pub const CONTAINER_HASH: &str = "io.kubernetes.container.hash";
     /// Annotation: restarts before this instance.
     pub const RESTART_COUNT: &str = "io.kubernetes.container.restartCount";
+    /// Annotation, unknown to upstream: restarts of the whole pod before this instance, if any.
+    pub const ROUND: &str = "corten.dev/restart-round";
     /// Annotation: the container's `terminationMessagePath`.
     pub const MESSAGE_PATH: &str = "io.kubernetes.container.terminationMessagePath";
     /// Annotation: the container's `terminationMessagePolicy`.
@@ -53,6 +55,8 @@ pub struct RuntimeContainer {
     pub name: String,
     pub sandbox_id: String,
     pub restart_count: u32,
+    /// Restarts of the whole pod before this instance.
+    pub round: u32,
     pub state: ContainerState,
     pub created_at: i64,
     pub started_at: i64,
@@ -113,6 +117,10 @@ pub struct Amounts {
 pub struct RuntimePod {
     pub sandboxes: Vec<Sandbox>,
     pub containers: Vec<RuntimeContainer>,
+    /// The runtime's name, which precedes a container's ID in the API.
+    pub runtime: String,
+    /// The runtime handler of the sandboxes; empty for the default one.
+    pub handler: String,
 }
 
 impl RuntimePod {
@@ -152,6 +160,7 @@ impl RuntimeContainer {
             name: status.labels.get(labels::CONTAINER_NAME).cloned().unwrap_or(metadata.name),
             sandbox_id,
             restart_count: annotation(labels::RESTART_COUNT).parse().unwrap_or(metadata.attempt),
+            round: annotation(labels::ROUND).parse().unwrap_or(0),
             state: state(status.state),
             created_at: status.created_at,
             started_at: status.started_at,

@@ -160,7 +160,12 @@ model! {
         config_map: Option<ProjectedObject>, secret: Option<ProjectedObject>,
         #[serde(rename = "downwardAPI")] downward_api: Option<DownwardVolume>,
         service_account_token: Option<TokenProjection>, cluster_trust_bundle: Option<TrustProjection>,
+        pod_certificate: Option<CertificateProjection>,
         #[serde(flatten)] other: BTreeMap<String, Value>,
+    }
+    CertificateProjection {
+        signer_name: String, key_type: String, max_expiration_seconds: Option<i64>, user_annotations: Map,
+        credential_bundle_path: String, key_path: String, certificate_chain_path: String,
     }
     TrustProjection {
         name: Option<String>, signer_name: Option<String>, label_selector: Option<Value>, optional: bool, path: String,
@@ -192,7 +197,29 @@ impl Pod {
             // Whoever creates a pod must not make it pass for a static one, which is never evicted.
             pod.metadata.annotations.insert(SOURCE_ANNOTATION.into(), "api".into());
         }
+        pod.spec.resources.take_if(|own| own.requests.is_empty() && own.limits.is_empty());
+        pod.adopt_extended_claim();
         Ok(pod)
+    }
+
+    /// Turns the extended resources that the scheduler has served by a claim (KEP-5004) into references to that claim,
+    /// named after the resource. Neither admission nor device plugins see them any more.
+    fn adopt_extended_claim(&mut self) {
+        let status = &self.status["extendedResourceClaimStatus"];
+        let Some(claim) = status["resourceClaimName"].as_str() else { return };
+        let PodSpec { init_containers, containers, resource_claims, .. } = &mut self.spec;
+        for mapping in status["requestMappings"].as_array().into_iter().flatten() {
+            let [container, name, request] = ["containerName", "resourceName", "requestName"]
+                .map(|field| mapping[field].as_str().unwrap_or_default().to_owned());
+            let found = init_containers.iter_mut().chain(containers.iter_mut()).find(|own| own.name == container);
+            let Some(Container { resources, .. }) = found.filter(|_| name.contains('/')) else { continue };
+            resources.requests.remove(&name);
+            resources.limits.remove(&name);
+            resources.claims.push(ContainerClaim { name: name.clone(), request });
+            if resource_claims.iter().all(|known| known.name != name) {
+                resource_claims.push(PodClaim { name, resource_claim_name: Some(claim.into()), ..PodClaim::default() });
+            }
+        }
     }
 
     /// Formats as `name_namespace(uid)`, like upstream's messages.
@@ -379,6 +406,8 @@ mod tests {
         assert_eq!(with(json!({}), json!({})).qos(), QosClass::BestEffort);
         assert_eq!(with(json!({}), json!({"cpu": "100m"})).qos(), QosClass::Burstable);
         let both = json!({"cpu": "1", "memory": "1Gi"});
+        let empty = json!({"spec": {"resources": {}, "containers": [{"resources": {"limits": both}}]}});
+        assert_eq!(Pod::from_value(&empty).unwrap().qos(), QosClass::Guaranteed);
         assert_eq!(with(both.clone(), both.clone()).qos(), QosClass::Guaranteed);
         assert_eq!(with(both, json!({"cpu": "500m", "memory": "1Gi"})).qos(), QosClass::Burstable);
     }

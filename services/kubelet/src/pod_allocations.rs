@@ -5,6 +5,8 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use apimachinery::quantity::Quantity;
+use component_helpers::resource::quantity;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::{Notify, mpsc};
@@ -142,17 +144,19 @@ fn has_run(object: &Value) -> bool {
     !mirror && status["startTime"].is_string() && !matches!(status["phase"].as_str(), Some("Succeeded" | "Failed"))
 }
 
-/// Checks whether any container's desired resources differ from its allocated ones.
+/// Checks whether the desired resources of the pod or of any container differ from the allocated ones.
 pub fn resources_differ(desired: &Pod, allocated: &Pod) -> bool {
-    desired
-        .init_and_main_containers()
-        .zip(allocated.init_and_main_containers())
-        .any(|(w, g)| w.name == g.name && w.resources != g.resources)
+    desired.spec.resources != allocated.spec.resources
+        || desired
+            .init_and_main_containers()
+            .zip(allocated.init_and_main_containers())
+            .any(|(w, g)| w.name == g.name && w.resources != g.resources)
 }
 
 fn with_resources_of(pod: &Pod, allocated: &Pod) -> Pod {
     let mut pod = pod.clone();
     let spec = &mut pod.spec;
+    spec.resources.clone_from(&allocated.spec.resources);
     for container in spec.init_containers.iter_mut().chain(&mut spec.containers) {
         if let Some(before) = allocated.container(&container.name) {
             container.resources = before.resources.clone();
@@ -165,6 +169,10 @@ fn with_resources_of(pod: &Pod, allocated: &Pod) -> Pod {
 fn restore(pod: &mut Pod) {
     let status = pod.status.clone();
     let spec = &mut pod.spec;
+    if let Some(own) = spec.resources.as_mut().filter(|_| status["resources"].is_object()) {
+        restore_pod_level(&mut own.requests, &status["allocatedResources"], &spec.overhead);
+        restore_pod_level(&mut own.limits, &status["resources"]["limits"], &spec.overhead);
+    }
     let lists = [("initContainerStatuses", &mut spec.init_containers), ("containerStatuses", &mut spec.containers)];
     for (list, containers) in lists {
         for container in containers.iter_mut() {
@@ -174,6 +182,18 @@ fn restore(pod: &mut Pod) {
             }
         }
     }
+}
+
+fn restore_pod_level(amounts: &mut Map, reported: &Value, overhead: &Map) {
+    amounts.retain(|name, text| {
+        let Some(total) = quantity(&reported[name]) else { return false };
+        let allocated =
+            overhead.get(name).and_then(|more| Quantity::parse(more).ok()).map_or(total, |more| total.sub(more));
+        if Quantity::parse(text) != Ok(allocated) {
+            *text = allocated.to_string();
+        }
+        true
+    });
 }
 
 fn restore_one(container: &mut Container, status: &Value) {
@@ -261,6 +281,23 @@ mod tests {
         admitted.resize(&pod("a", "1500m"), &node()).unwrap_err();
         admitted.resize(&pod("b", "500m"), &node()).unwrap();
         assert_eq!(woken.try_recv().unwrap(), "a");
+    }
+
+    #[test]
+    fn a_pod_level_resize_that_was_deferred_stays_so_after_a_restart() {
+        let with = |cpu: &str| {
+            let spec = json!({"resources": {"requests": {"cpu": cpu}}, "overhead": {"cpu": "100m"}});
+            let status = json!({"allocatedResources": {"cpu": "600m"}, "resources": {"requests": {"cpu": "600m"}}});
+            Arc::new(Pod::from_value(&json!({"metadata": {"uid": "a"}, "spec": spec, "status": status})).unwrap())
+        };
+        let admitted = PodAllocations::default();
+        admitted.admit(&pod("b", "1"), &[], &node()).unwrap();
+        admitted.adopt(&with("1"));
+        admitted.resize(&with("1"), &node()).unwrap_err();
+        assert_eq!(admitted.allocated_pod(&with("1")), with("500m"));
+        admitted.remove("b");
+        admitted.resize(&with("1"), &node()).unwrap();
+        assert_eq!(admitted.allocated_pod(&with("1")), with("1"));
     }
 
     #[test]

@@ -5,10 +5,10 @@ use std::collections::HashMap;
 use cri_api::v1;
 
 use crate::config::KubeletConfiguration;
+use crate::memory_qos::MemoryQos;
 use crate::observed::{Amounts, CgroupResources, RuntimeContainer};
 use crate::pod::{Container, Pod, QosClass, Resources, amount, guaranteed_cpus};
 
-const PERIOD: i64 = 100_000;
 const MIN_SHARES: i64 = 2;
 const MAX_SHARES: i64 = 262_144;
 const MIN_QUOTA: i64 = 1000;
@@ -19,8 +19,8 @@ pub fn shares(milli: i128) -> i64 {
 }
 
 /// Converts millicores to a CFS quota; zero means unlimited.
-pub fn quota(milli: i128) -> i64 {
-    if milli <= 0 { 0 } else { i64::try_from(milli * i128::from(PERIOD) / 1000).unwrap_or(0).max(MIN_QUOTA) }
+fn quota(milli: i128, period: i64) -> i64 {
+    if milli <= 0 { 0 } else { i64::try_from(milli * i128::from(period) / 1000).unwrap_or(0).max(MIN_QUOTA) }
 }
 
 /// Derives the OOM score adjustment from the QoS class and the memory request.
@@ -61,17 +61,29 @@ pub fn limit(pod: &Pod, container: &Container, resource: &str) -> i128 {
 }
 
 /// Determines which CPU limits are enforced.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CpuQuotaPolicy {
     /// The value of `cpuCFSQuota`.
     pub enabled: bool,
     /// Exempts containers with exclusive CPUs, where a quota only causes needless throttling.
     pub exempts_exclusive: bool,
+    /// The value of `cpuCFSQuotaPeriod` in microseconds.
+    pub period: i64,
+}
+
+impl Default for CpuQuotaPolicy {
+    fn default() -> Self {
+        CpuQuotaPolicy { enabled: false, exempts_exclusive: false, period: 100_000 }
+    }
 }
 
 impl CpuQuotaPolicy {
     pub fn of(config: &KubeletConfiguration) -> Self {
-        CpuQuotaPolicy { enabled: config.cpu_cfs_quota, exempts_exclusive: config.cpu_manager_policy == "static" }
+        CpuQuotaPolicy {
+            enabled: config.cpu_cfs_quota,
+            exempts_exclusive: config.cpu_manager_policy == "static",
+            period: i64::try_from(config.cpu_cfs_quota_period.0.as_micros()).unwrap_or(i64::MAX),
+        }
     }
 
     fn exempts(self, pod: &Pod, container: &Container) -> bool {
@@ -80,10 +92,13 @@ impl CpuQuotaPolicy {
 }
 
 /// Node properties that affect container resources.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeResources {
     /// Total memory in bytes.
     pub memory: i128,
+    /// Allocatable memory in bytes.
+    pub allocatable_memory: i128,
+    pub memory_qos: MemoryQos,
     pub cgroup2: bool,
     /// The effective value of `singleProcessOOMKill`.
     pub single_process_oom: bool,
@@ -103,7 +118,7 @@ pub fn cgroup_resources(pod: &Pod, container: &Container, node: &NodeResources) 
     };
     CgroupResources {
         shares: shares(cpu_request),
-        quota: if node.quota_policy.exempts(pod, container) { 0 } else { quota(cpu_limit) },
+        quota: if node.quota_policy.exempts(pod, container) { 0 } else { quota(cpu_limit, node.quota_policy.period) },
         memory: i64::try_from(limit(pod, container, "memory") / 1000).unwrap_or(0),
     }
 }
@@ -145,9 +160,10 @@ pub fn resources(pod: &Pod, container: &Container, node: &NodeResources) -> v1::
     }
     if node.cgroup2 {
         unified.insert("memory.swap.max".to_owned(), swap_limit(pod, container, node).to_string());
+        unified.extend(node.memory_qos.container(pod, container, node.allocatable_memory));
     }
     v1::LinuxContainerResources {
-        cpu_period: PERIOD,
+        cpu_period: node.quota_policy.period,
         cpu_quota: amounts.quota,
         cpu_shares: amounts.shares,
         memory_limit_in_bytes: amounts.memory,
@@ -181,8 +197,8 @@ fn huge_pages(pod: &Pod, container: &Container, node: &NodeResources) -> Vec<v1:
 /// these.
 pub fn of_sandbox(pod: &Pod, quota_policy: CpuQuotaPolicy) -> [v1::LinuxContainerResources; 2] {
     let convert = |cpu_request, cpu_limit, memory: i128| v1::LinuxContainerResources {
-        cpu_period: PERIOD,
-        cpu_quota: if quota_policy.enabled { quota(cpu_limit) } else { 0 },
+        cpu_period: quota_policy.period,
+        cpu_quota: if quota_policy.enabled { quota(cpu_limit, quota_policy.period) } else { 0 },
         cpu_shares: shares(cpu_request),
         memory_limit_in_bytes: i64::try_from(memory / 1000).unwrap_or(0),
         ..Default::default()
@@ -198,7 +214,9 @@ pub fn of_sandbox(pod: &Pod, quota_policy: CpuQuotaPolicy) -> [v1::LinuxContaine
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PodLimits {
     pub shares: i64,
-    /// CPU time per 100 ms, if every container is limited.
+    /// The CFS period in microseconds.
+    pub period: i64,
+    /// CPU time per period, if every container is limited.
     pub quota: Option<i64>,
     /// Bytes, if every container is limited.
     pub memory: Option<i64>,
@@ -214,7 +232,8 @@ pub fn pod_limits(pod: &Pod, quota_policy: CpuQuotaPolicy) -> PodLimits {
     };
     PodLimits {
         shares: shares(crate::pod::request(pod, "cpu")),
-        quota: all("cpu").filter(|_| throttled).map(quota),
+        period: quota_policy.period,
+        quota: all("cpu").filter(|_| throttled).map(|milli| quota(milli, quota_policy.period)),
         memory: all("memory").and_then(|m| i64::try_from(m / 1000).ok()),
     }
 }
@@ -224,7 +243,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    const ALL: CpuQuotaPolicy = CpuQuotaPolicy { enabled: true, exempts_exclusive: false };
+    const ALL: CpuQuotaPolicy = CpuQuotaPolicy { enabled: true, exempts_exclusive: false, period: 100_000 };
 
     fn pod(containers: serde_json::Value) -> Pod {
         Pod::from_value(&json!({"spec": {"containers": containers}})).unwrap()
@@ -233,11 +252,20 @@ mod tests {
     #[test]
     fn cpu_becomes_shares_and_quota() {
         assert_eq!((shares(0), shares(1000), shares(250)), (2, 1024, 256));
-        assert_eq!((quota(0), quota(500), quota(1)), (0, 50_000, 1000));
+        assert_eq!([0, 500, 1].map(|milli| quota(milli, 100_000)), [0, 50_000, 1000]);
         let pod = pod(json!([{"resources": {"limits": {"cpu": "500m", "memory": "64Mi"}}}]));
         let node = NodeResources { memory: 1 << 30, cgroup2: true, quota_policy: ALL, ..NodeResources::default() };
         let r = resources(&pod, &pod.spec.containers[0], &node);
         assert_eq!((r.cpu_shares, r.cpu_quota, r.memory_limit_in_bytes), (512, 50_000, 64 << 20));
+    }
+
+    #[test]
+    fn quotas_follow_the_configured_period() {
+        let config = serde_json::from_value(json!({"cpuCFSQuotaPeriod": "20ms"})).unwrap();
+        let node = NodeResources { quota_policy: CpuQuotaPolicy::of(&config), ..NodeResources::default() };
+        let pod = pod(json!([{"resources": {"limits": {"cpu": "500m"}}}]));
+        let (own, whole) = (resources_of(&pod, &node), pod_limits(&pod, node.quota_policy));
+        assert_eq!((own.cpu_quota, own.cpu_period, whole.quota, whole.period), (10_000, 20_000, Some(10_000), 20_000));
     }
 
     #[test]
@@ -313,7 +341,7 @@ mod tests {
     #[test]
     fn a_pod_is_limited_only_if_all_its_containers_are() {
         let some = json!([{"resources": {"limits": {"cpu": "1", "memory": "1Gi"}}}, {"resources": {"requests": {"cpu": "100m"}}}]);
-        assert_eq!(pod_limits(&pod(some), ALL), PodLimits { shares: 102, quota: None, memory: None });
+        assert_eq!(pod_limits(&pod(some), ALL), PodLimits { shares: 102, period: 100_000, quota: None, memory: None });
         let all = json!([{"resources": {"limits": {"memory": "1Gi"}}}, {"resources": {"limits": {"memory": "1Gi"}}}]);
         assert_eq!(pod_limits(&pod(all), ALL).memory, Some(2 << 30));
     }

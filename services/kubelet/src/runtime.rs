@@ -1,12 +1,14 @@
 //! The CRI client. Its [`Error`] keeps the gRPC code, so that callers never have to match on message text.
 
 use std::collections::{BTreeSet, HashMap};
+use std::fmt;
 use std::iter::successors;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cri_api::{Runtime, v1};
 use daemon::task;
+use tokio::sync::OnceCell;
 use tonic::{Code, Status, TimeoutExpired};
 
 use crate::exec_exits::ExecExits;
@@ -94,10 +96,33 @@ pub struct ListEntry {
     pub running: bool,
 }
 
+/// Displayed like `containerd://2.1.9`.
+#[derive(Clone, Debug, Default)]
+pub struct Version {
+    pub name: String,
+    pub number: String,
+}
+
+impl Version {
+    /// CRI has no feature for this, and a runtime that does not know the field mounts the whole image.
+    pub fn mounts_image_sub_paths(&self) -> bool {
+        let mut numbers = self.number.split(|c: char| !c.is_ascii_digit()).map(|part| part.parse::<u32>().ok());
+        self.name == "containerd" && numbers.next().flatten().zip(numbers.next().flatten()) >= Some((2, 2))
+    }
+}
+
+impl fmt::Display for Version {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://{}", self.name, self.number)
+    }
+}
+
 /// A CRI client with timeouts and metrics.
 #[derive(Clone, Debug)]
 pub struct Cri {
     pub api: Runtime,
+    /// The runtime's name, once it has told it.
+    pub name: Arc<OnceCell<String>>,
     pub calls: Arc<RuntimeMetrics>,
     pub exec_exits: Arc<ExecExits>,
     /// True if IPv6 is the node's primary family.
@@ -105,6 +130,10 @@ pub struct Cri {
 }
 
 impl Cri {
+    pub fn new(api: Runtime, is_ipv6_first: bool) -> Self {
+        Cri { api, name: Arc::default(), calls: Arc::default(), exec_exits: Arc::default(), is_ipv6_first }
+    }
+
     /// Fetches the status of all sandboxes and containers of a pod.
     pub async fn observe(&self, uid: &str) -> CriResult<RuntimePod> {
         let selector = HashMap::from([(labels::POD_UID.to_owned(), uid.to_owned())]);
@@ -112,8 +141,10 @@ impl Cri {
         let sandboxes = self.sandboxes(Some(filter)).await?;
         let filter = v1::ContainerFilter { label_selector: selector, ..Default::default() };
         let containers = self.containers(Some(filter)).await?;
-        let mut observed = RuntimePod::default();
+        let name = self.name.get_or_try_init(|| async { self.version().await.map(|version| version.name) }).await?;
+        let mut observed = RuntimePod { runtime: name.clone(), ..RuntimePod::default() };
         for item in sandboxes {
+            observed.handler = item.runtime_handler;
             let ready = item.state == v1::PodSandboxState::SandboxReady as i32;
             let ips = self.sandbox_ips(&item.id).await?;
             let attempt = item.metadata.map(|m| m.attempt).unwrap_or_default();
@@ -319,11 +350,27 @@ impl Cri {
         Ok(call!(self.runtime.status, "status", call)?)
     }
 
-    /// Returns every name and ID by which containers refer to their images.
+    /// Returns true if the runtime says that it has systemd manage cgroups.
+    pub async fn uses_systemd(&self) -> bool {
+        let call = request(v1::RuntimeConfigRequest {}, SHORT_TIMEOUT);
+        let linux = self.api.runtime.clone().runtime_config(call).await.ok().and_then(|it| it.into_inner().linux);
+        linux.is_some_and(|linux| linux.cgroup_driver == v1::CgroupDriver::Systemd as i32)
+    }
+
+    /// Returns every name and ID by which containers refer to their images, and to those of their volumes.
     pub async fn images_in_use(&self) -> CriResult<BTreeSet<String>> {
-        let containers = self.containers(None).await?;
-        let names = containers.into_iter().flat_map(|c| [c.image_ref, c.image_id, c.image.unwrap_or_default().image]);
-        Ok(names.filter(|name| !name.is_empty()).collect())
+        let mut names = BTreeSet::new();
+        for c in self.containers(None).await? {
+            names.extend([c.image_ref, c.image_id, c.image.unwrap_or_default().image]);
+            let call = request(v1::ContainerStatusRequest { container_id: c.id, verbose: false }, SHORT_TIMEOUT);
+            let mounts = match call!(self.runtime.container_status, "container_status", call) {
+                Err(error) if error.code() == Code::NotFound => continue,
+                response => response?.status.unwrap_or_default().mounts,
+            };
+            names.extend(mounts.into_iter().filter_map(|mount| Some(mount.image?.image)));
+        }
+        names.remove("");
+        Ok(names)
     }
 
     /// Removes an image with all its names.
@@ -340,11 +387,10 @@ impl Cri {
         Ok(response.image_filesystems.into_iter().find_map(|f| f.fs_id).map(|id| id.mountpoint))
     }
 
-    /// Returns name and version, such as `containerd://1.7.24`.
-    pub async fn version(&self) -> CriResult<String> {
+    pub async fn version(&self) -> CriResult<Version> {
         let call = request(v1::VersionRequest::default(), SHORT_TIMEOUT);
         let response = call!(self.runtime.version, "version", call)?;
-        Ok(format!("{}://{}", response.runtime_name, response.runtime_version.trim_start_matches('v')))
+        Ok(Version { name: response.runtime_name, number: response.runtime_version.trim_start_matches('v').into() })
     }
 
     pub async fn images(&self) -> CriResult<Vec<v1::Image>> {
@@ -386,6 +432,43 @@ fn ignore_not_found<T>(response: Result<T, Status>) -> CriResult<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_runtimes_that_are_known_to_honour_it_get_the_sub_path_of_an_image() {
+        for (name, number, expected) in [
+            ("containerd", "1.7.24~ds1", false),
+            ("containerd", "2.1.9+ds1", false),
+            ("containerd", "2.2.0", true),
+            ("containerd", "2.10.1", true),
+            ("containerd", "3.0.0", true),
+            ("containerd", "unknown", false),
+            ("other", "9.9.9", false),
+        ] {
+            let version = Version { name: name.into(), number: number.into() };
+            assert_eq!(version.mounts_image_sub_paths(), expected, "{version}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_runtime_that_uses_systemd_is_noticed() {
+        use v1::CgroupDriver::{Cgroupfs, Systemd};
+        for driver in [Some(Systemd), Some(Cgroupfs), None] {
+            let answer = move |_: tonic::Request<v1::RuntimeConfigRequest>| async move {
+                let cgroup_driver = driver.ok_or_else(|| Status::unimplemented("as containerd 1.7"))?.into();
+                let linux = Some(v1::LinuxRuntimeConfiguration { cgroup_driver });
+                Ok(tonic::Response::new(v1::RuntimeConfigResponse { linux }))
+            };
+            let routes = axum::Router::new().fallback(move |request: axum::extract::Request| async move {
+                let mut server = tonic::server::Grpc::new(tonic_prost::ProstCodec::default());
+                server.unary(tower::service_fn(answer), request).await
+            });
+            let dir = tempfile::tempdir().unwrap();
+            let socket = dir.path().join("socket");
+            tokio::spawn(cri_api::serve(routes.into(), tokio::net::UnixListener::bind(&socket).unwrap()));
+            let cri = Cri::new(Runtime::connect(socket), false);
+            assert_eq!(cri.uses_systemd().await, driver == Some(Systemd), "{driver:?}");
+        }
+    }
 
     #[test]
     fn timeouts_are_capped() {

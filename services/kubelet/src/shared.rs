@@ -21,6 +21,7 @@ use crate::config::KubeletConfiguration;
 use crate::downward_api::DownwardContext;
 use crate::images::ImageManager;
 use crate::machine_info::{MachineInfo, Pressure, node_labels};
+use crate::memory_qos::MemoryQos;
 use crate::objects::ObjectCache;
 use crate::pod::Pod;
 use crate::pod_allocations::PodAllocations;
@@ -88,8 +89,10 @@ impl Shared {
     }
 
     pub fn node_event(&self, warning: bool, reason: &str, message: impl Into<String>) {
-        // Like upstream, use the node name as the UID, which `kubectl describe node` searches for.
-        let node = json!({"kind": "Node", "metadata": {"name": self.node_name, "uid": self.node_name}});
+        // Until the Node is known its name stands in for the UID; `kubectl describe node` searches for both.
+        let known = self.node.get("", &self.node_name);
+        let uid = known.as_deref().and_then(|node| node["metadata"]["uid"].as_str()).unwrap_or(&self.node_name);
+        let node = json!({"kind": "Node", "metadata": {"name": self.node_name, "uid": uid}});
         self.record(&node, warning, reason, message.into());
     }
 
@@ -135,8 +138,10 @@ impl Shared {
         let config = &self.config;
         NodeResources {
             memory: self.machine.memory,
+            allocatable_memory: crate::pod::amount(&self.machine.allocatable(config), "memory") / 1000,
+            memory_qos: MemoryQos::of(config),
             cgroup2: self.machine.cgroup2,
-            single_process_oom: config.single_process_oom_kill.unwrap_or(!self.machine.cgroup2),
+            single_process_oom: config.options.single_process_oom_kill.unwrap_or(!self.machine.cgroup2),
             quota_policy: CpuQuotaPolicy::of(config),
             swap: (config.memory_swap.swap_behavior == "LimitedSwap").then_some(self.machine.swap),
             huge_pages: self
@@ -148,11 +153,14 @@ impl Shared {
         }
     }
 
-    /// Reports runtime support for recursive read-only mounts. Other handlers are assumed to match the default one.
-    pub fn recursive_read_only(&self) -> bool {
+    /// Reports a runtime handler's support for recursive read-only mounts.
+    pub fn recursive_read_only(&self, handler: &str) -> bool {
         let handlers = self.handlers.lock();
-        let default = handlers.iter().find(|h| h.name.is_empty());
-        default.and_then(|h| h.features).is_some_and(|f| f.recursive_read_only_mounts)
+        handlers
+            .iter()
+            .find(|h| h.name == handler)
+            .and_then(|h| h.features)
+            .is_some_and(|f| f.recursive_read_only_mounts)
     }
 
     /// Snapshots the node state for admission.

@@ -81,6 +81,17 @@ fn all_files(config: &Config) -> BTreeMap<String, String> {
 }
 
 #[test]
+fn control_planes_agree_on_a_ca_for_pods_that_only_its_signer_reads() {
+    let config = config::check("c", &document().0).unwrap();
+    let [files, again] = [(); 2].map(|()| all_files(&config));
+    let path = "/etc/kubernetes/pki/spiffe-ca.crt";
+    assert_eq!(files[path], again[path]);
+    let with = |text: &str| files.iter().filter(|(_, all)| all.contains(text)).map(|(at, _)| at).collect::<Vec<_>>();
+    assert_eq!(with(files[path].trim()), [path]);
+    assert!(matches!(with("spiffe-ca")[..], [reader] if reader.contains("kube-controller-manager")));
+}
+
+#[test]
 fn required_files_exist_with_correct_identity() {
     let config = config::check("c", &document().0).unwrap();
     let files = all_files(&config);
@@ -259,12 +270,27 @@ fn control_plane_services_take_flags_and_files() {
     for (file, part) in [
         ("/run/corten/args/kube-apiserver", "--authentication-config=/etc/kubernetes/authentication.yaml\n"),
         ("/etc/kubernetes/authentication.yaml", "AuthenticationConfiguration"),
-        ("/run/corten/args/kube-controller-manager", "-credentials\n--leader-elect=false\n"),
+        ("/run/corten/args/kube-controller-manager", "-trust-domain=cluster.local\n--leader-elect=false\n"),
         ("/run/corten/args/store", "--peer-client-cert-auth\n--election-timeout=5000\n"),
         ("/run/corten/args/kube-scheduler", "--config=/etc/kubernetes/kube-scheduler.yaml\n"),
         ("/etc/kubernetes/kube-scheduler.yaml", "\"parallelism\": 4"),
     ] {
         assert!(files[file].contains(part), "{file}: {}", files[file]);
+    }
+}
+
+#[test]
+fn the_signer_of_pod_certificates_finds_its_own_ca_during_a_rotation() {
+    let config = config::check("c", &document().0).unwrap();
+    let pair =
+        [keys(&config).service_account_key.clone(), pki::service_account_key().unwrap().private_pem().to_owned()];
+    for [signing, accepted] in [[0, 1], [1, 0]].map(|order| order.map(|at| pair[at].clone())) {
+        let mut keys = keys(&config).clone();
+        (keys.service_account_key, keys.accepted_service_account_keys) = (signing, vec![accepted]);
+        let files = credentials::own_files(&config, &keys, &node(), "").unwrap();
+        let file = |name: &str| &files.iter().find(|entry| entry.path.ends_with(name)).unwrap().content;
+        pki::Ca::from_pem(file("spiffe-ca.crt"), file("spiffe-ca.key")).unwrap();
+        assert_eq!(pki::pem_blocks(file("spiffe-ca.crt")).count(), 2);
     }
 }
 

@@ -1,10 +1,10 @@
 //! metal-controller-manager: the equivalent of a cloud controller manager for bare metal.
 //!
 //! Owns the addresses of LoadBalancer Services ([`pools`] allocates them, [`announce`] announces them on the local
-//! network), the initialization of Nodes ([`nodes`]) and the DeviceClasses of their devices ([`device_classes`]). The
-//! elected leader on the control plane allocates. Every machine can announce; workers run with `--announce-only`. It
-//! must never translate packets, which is kube-proxy's job, or assign an address to an interface. Start reading at the
-//! plan in [`pools`], then [`announce`].
+//! network), the initialization of Nodes and their RuntimeClasses ([`nodes`]), and the DeviceClasses of their devices
+//! ([`device_classes`]). The elected leader on the control plane allocates. Every machine can announce; workers run
+//! with `--announce-only`. It must never translate packets, which is kube-proxy's job, or assign an address to an
+//! interface. Start reading at the plan in [`pools`], then [`announce`].
 
 mod announce;
 mod device_classes;

@@ -136,6 +136,48 @@ impl Watch {
     }
 }
 
+/// Level fact 22.
+#[tokio::test]
+async fn the_store_has_range_stream_and_its_chunks_add_up_to_the_range() {
+    use prost::Message as _;
+    let folder = tempfile::tempdir().unwrap();
+    let store = Store::start(folder.path());
+    let mut kv = KvClient::new(connect(&store.url).await).max_decoding_message_size(usize::MAX);
+    for batch in 0..12 {
+        let value = |number| if batch == 0 && number < 5 { "x".repeat(250_000) } else { "x".into() };
+        let op = |n| pb::RequestOp { request: Some(Request::RequestPut(put(&format!("k/{batch}/{n}"), &value(n)))) };
+        kv.txn(pb::TxnRequest { success: (0..100).map(op).collect(), ..Default::default() }).await.unwrap();
+    }
+    let all = || prefix("k/");
+    let limited = |limit| pb::RangeRequest { limit, ..all() };
+    for (request, chunks) in [
+        (all(), 3),
+        (limited(3), 1),
+        (limited(1100), 3),
+        (limited(1200), 3),
+        (pb::RangeRequest { revision: 3, ..all() }, 2),
+        (pb::RangeRequest { keys_only: true, ..all() }, 2),
+        (pb::RangeRequest { count_only: true, ..limited(1) }, 1),
+        (get("k/0/1"), 1),
+        (prefix("none"), 1),
+    ] {
+        let whole = kv.range(request.clone()).await.unwrap().into_inner();
+        let mut stream = kv.range_stream(request.clone()).await.unwrap().into_inner();
+        kv.put(put("k/later", "unseen")).await.unwrap();
+        let (mut merged, mut count) = (pb::RangeResponse::default(), 0);
+        while let Some(reply) = stream.message().await.unwrap() {
+            assert!(merged.header.is_none(), "only the last chunk has a header");
+            merged.merge(&reply.range_response.unwrap().encode_to_vec()[..]).unwrap();
+            count += 1;
+        }
+        assert!(merged == whole && count == chunks, "{request:?}: {count} chunks");
+        kv.delete_range(pb::DeleteRangeRequest { key: "k/later".into(), ..Default::default() }).await.unwrap();
+    }
+    let filtered = kv.range_stream(pb::RangeRequest { min_mod_revision: 1, ..all() }).await;
+    assert_eq!(filtered.unwrap_err().code(), Code::Unimplemented);
+    store.stop().await;
+}
+
 #[tokio::test]
 async fn keys_transactions_and_restart() {
     let folder = tempfile::tempdir().unwrap();

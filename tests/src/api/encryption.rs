@@ -92,7 +92,38 @@ pub async fn run(mut stack: Stack) -> Result<()> {
         lost.json()
     );
     session.create(SECRETS, &json!({"metadata": {"name": "t"}})).await?;
-    check_list_fails(&mut session).await
+    check_list_fails(&mut session).await?;
+    unsafe_deletion_removes_only_unreadable_objects(&mut session).await
+}
+
+async fn unsafe_deletion_removes_only_unreadable_objects(session: &mut Session) -> Result<()> {
+    let role = json!({"metadata": {"name": "d"}, "rules": [{"apiGroups": [""], "resources": ["secrets"], "verbs": ["delete"]}]});
+    let binding = json!({"metadata": {"name": "d"}, "roleRef": {"kind": "Role", "name": "d"}, "subjects": [{"kind": "User", "name": "jim"}]});
+    for (plural, object) in [("roles", role), ("rolebindings", binding)] {
+        let path = format!("/apis/rbac.authorization.k8s.io/v1/namespaces/default/{plural}");
+        session.create(&path, &object).await?;
+        // A consistent list waits for the cache that authorization reads.
+        session.get(&path).await?;
+    }
+    for (path, more, user, status, text) in [
+        ("/s", "", "jim", 403, "unsafe-delete-ignore-read-errors"),
+        ("", "", "", 422, "is not allowed with DELETECOLLECTION"),
+        ("/s", "&gracePeriodSeconds=0", "", 422, "cannot be set together with .gracePeriodSeconds"),
+        ("/t", "", "", 409, "the object is decodable from storage"),
+        ("/s", "&dryRun=All", "", 200, "Success"),
+        ("/s", "", "", 200, "Success"),
+        ("/s", "", "", 404, "not found"),
+    ] {
+        let path = format!("{SECRETS}{path}?ignoreStoreReadErrorWithClusterBreakingPotential=true{more}");
+        let reply =
+            session.request_with(Method::DELETE, &path, &[("impersonate-user", user)], Default::default()).await?;
+        ensure!(reply.status == status && reply.json().to_string().contains(text), "{path}: {}", reply.json());
+    }
+    let deadline = Instant::now() + RELOAD_TIMEOUT;
+    while session.get(SECRETS).await?.status != 200 {
+        ensure!(Instant::now() < deadline, "the other Secrets cannot be listed");
+    }
+    Ok(())
 }
 
 /// An undecryptable object is not skipped: a paginated list names it, and requests that need the watch cache must wait.

@@ -19,8 +19,17 @@ use crate::support::stack::Stack;
 pub const ARGUMENTS: &[&str] = &["--request-timeout=2s"];
 
 /// Flags of our programs that no machine configuration sets.
-const NO_SETTINGS: [&str; 6] =
-    ["help", "check-config", "enable-gateway", "record-host-claims", "metrics-apis", "telemetry-api"];
+const NO_SETTINGS: [&str; 9] = [
+    "help",
+    "check-config",
+    "enable-gateway",
+    "record-host-claims",
+    "metrics-apis",
+    "telemetry-api",
+    "spiffe-ca-file",
+    "spiffe-ca-key-file",
+    "spiffe-trust-domain",
+];
 
 pub async fn run(stack: Stack) -> Result<()> {
     COMPONENTS.into_iter().try_for_each(own_parser)?;

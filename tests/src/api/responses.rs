@@ -21,6 +21,17 @@ pub async fn run(stack: Stack) -> Result<()> {
         }
     }
     ensure!(failures.is_empty(), "{} cases failed:\n{}", failures.len(), failures.join("\n"));
+    websocket_exec_needs_create(&stack).await
+}
+
+/// The handshake is a GET, which a role for reading must not be enough for.
+async fn websocket_exec_needs_create(stack: &Stack) -> Result<()> {
+    let mut session = Session::open(stack.api_address(), &stack.tls_of("onlooker", &[])?).await?;
+    let path = "/api/v1/namespaces/default/pods/placed/exec?command=sh&stdout=true";
+    let headers = [("connection", "Upgrade"), ("upgrade", "websocket")];
+    let response = session.request_with(Method::GET, path, &headers, Bytes::new()).await?;
+    let text = String::from_utf8_lossy(&response.body);
+    ensure!(response.status == 403 && text.contains("cannot create resource"), "{} {text}", response.status);
     Ok(())
 }
 

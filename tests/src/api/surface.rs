@@ -33,6 +33,7 @@ pub async fn run(stack: Stack) -> Result<()> {
     check_etags(&mut session).await?;
     check_body_limit(&mut session).await?;
     check_metrics(&mut session).await?;
+    check_statusz_and_flagz(&mut session).await?;
     println!("  {} resources, {} requests", expected.len(), session.requests());
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
@@ -125,7 +126,26 @@ async fn check_metrics(session: &mut Session) -> Result<()> {
     let missing: Vec<_> = METRICS.iter().filter(|name| !is_listed(name)).collect();
     let slis = session.get("/metrics/slis").await?.body;
     let healthy = String::from_utf8_lossy(&slis).contains("kubernetes_healthcheck{name=\"etcd\",type=\"readyz\"} 1");
+    ensure!(text.contains(r#"operation="listStream",resource="pods""#), "no cache was filled by RangeStream");
     ensure!(missing.is_empty() && healthy, "no {missing:?}; the store's health is shown: {healthy}");
+    Ok(())
+}
+
+async fn check_statusz_and_flagz(session: &mut Session) -> Result<()> {
+    let object = |media: &str, kind: &str| format!("application/{media};g=config.k8s.io;v=v1beta1;as={kind}");
+    for (path, accept, group, status, part) in [
+        ("/statusz", "*/*".to_owned(), "system:monitoring", 200, "kube-apiserver statusz\n"),
+        ("/statusz", object("json", "Statusz"), "system:monitoring", 200, r#""paths":["/flagz","/healthz""#),
+        ("/statusz", "application/json".to_owned(), "system:monitoring", 406, "as=Statusz"),
+        ("/flagz", "text/plain".to_owned(), "system:monitoring", 200, "\nsecure-port: "),
+        ("/flagz", object("yaml", "Flagz"), "system:monitoring", 200, "kind: Flagz\n"),
+        ("/flagz", "*/*".to_owned(), "others", 403, "cannot get path"),
+    ] {
+        let headers = [("accept", accept.as_str()), ("impersonate-user", "jane"), ("impersonate-group", group)];
+        let response = session.request_with(Method::GET, path, &headers, Bytes::new()).await?;
+        let body = String::from_utf8_lossy(&response.body);
+        ensure!(response.status == status && body.contains(part), "{path} as {accept}: {} {body}", response.status);
+    }
     Ok(())
 }
 

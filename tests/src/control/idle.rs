@@ -56,7 +56,7 @@ fn most_frequent(requests: &BTreeMap<String, usize>) -> Vec<(&String, &usize)> {
 }
 
 /// A child process that is killed on drop.
-struct KillOnDrop(std::process::Child);
+pub(super) struct KillOnDrop(pub(super) std::process::Child);
 
 impl Drop for KillOnDrop {
     fn drop(&mut self) {

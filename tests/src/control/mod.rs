@@ -10,6 +10,7 @@ mod proxy;
 mod rollouts;
 mod script;
 mod snapshot;
+mod stale_leases;
 mod swapped;
 mod volumes;
 mod wire;
@@ -28,6 +29,7 @@ const CHECKS: &[Check] = &[
     Check { name: "faults", run: |every| Box::pin(async move { faults::run(&every).await }) },
     Check { name: "controllers", run: |_| Box::pin(controllers::run()) },
     Check { name: "bad_input", run: |_| Box::pin(bad_input::run()) },
+    Check { name: "stale_leases", run: |_| Box::pin(stale_leases::run()) },
     Check { name: "placement", run: |_| Box::pin(placement::run()) },
     Check { name: "swapped", run: |_| Box::pin(swapped::run()) },
     Check { name: "volumes", run: |_| Box::pin(volumes::run()) },

@@ -53,6 +53,8 @@ struct State {
     /// Set once the victim is killed; its in-flight requests are dropped.
     killed: bool,
     writes: usize,
+    /// The path of a collection whose lists and watches show nothing.
+    hidden: &'static str,
     /// Request counts, keyed by `VERB path`.
     request_counts: BTreeMap<String, usize>,
 }
@@ -85,6 +87,11 @@ impl Proxy {
         state.allowed = writes.map(|writes| Arc::new(Semaphore::new(writes)));
         state.killed = false;
         Ok(())
+    }
+
+    /// Makes lists and watches of the collection at this path show nothing, as if the process's cache were stuck.
+    pub fn hide(&self, path: &'static str) {
+        self.shared.state().hidden = path;
     }
 
     /// Waits until the process has been killed.
@@ -160,7 +167,10 @@ async fn accept(listener: TcpListener, tls: TlsAcceptor, shared: Arc<Shared>) {
 async fn forward(shared: Arc<Shared>, request: Request<Incoming>) -> Result<Response<Incoming>> {
     let (mut head, body) = request.into_parts();
     let body = body.collect().await?.to_bytes();
-    let path = head.uri.path_and_query().map_or("/", |path| path.as_str()).to_owned();
+    let mut path = head.uri.path_and_query().map_or("/", |path| path.as_str()).to_owned();
+    if head.uri.path() == shared.state().hidden {
+        path = format!("{}?labelSelector=hidden&{}", head.uri.path(), head.uri.query().unwrap_or_default());
+    }
     let is_write = is_write(&head.method, head.uri.path());
     shared.record_request(&head.method, &path)?;
     let allowed = shared.state().allowed.clone().filter(|_| is_write);

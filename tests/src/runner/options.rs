@@ -26,7 +26,8 @@ pub struct Options {
     /// A release, whose ISO and cortenctl the scenarios `guide_short` and `guide_resumed` take.
     #[arg(long, global = true, value_name = "DIRECTORY")]
     pub from_release: Option<PathBuf>,
-    /// The system that the scenario `upgrade_from` begins with: a commit, or a directory with corten.raw and cortenctl.
+    /// The system that `upgrade_from` and `upgrade_level` begin with: a commit, or a directory with corten.raw and
+    /// cortenctl.
     #[arg(long, global = true, value_name = "COMMIT|DIRECTORY")]
     pub from: Option<String>,
 }

@@ -79,6 +79,7 @@ pub const SCENARIOS: &[Scenario] = &[
     everywhere("kubelet", pods::kubelet::run),
     everywhere("resize", pods::resize::run),
     everywhere("resize_matrix", pods::resize_matrix::run),
+    namespace_only("pod_certificates", "its image is for this host's processor", pods::certificates::run),
     everywhere("pod_environment", pods::pod_environment::run),
     namespace_only("dns", "its upstream servers listen on the bridge of the namespaces", network::dns::run),
     everywhere("pod_failures", pods::pod_failures::run),
@@ -105,7 +106,6 @@ pub const SCENARIOS: &[Scenario] = &[
     everywhere("leftovers", pods::leftovers::run),
     namespace_only("limits", "it looks at log files of the node from this host", pods::limits::run),
     namespace_only("upstream_control_plane", "an image has one control plane", cluster::upstream_control_plane::run),
-    namespace_only("next_runtime", "an image has one runtime", pods::next_runtime::run),
     namespace_only("node_faults", "on an emulated machine it takes half an hour", faults::node_faults::run),
     Scenario {
         needs_cluster: false,
@@ -238,6 +238,7 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("upgrade", NO_DISKS, boot::upgrade::run),
     own_machine("rollback", NO_DISKS, boot::upgrade::rollback::run),
     own_machine("upgrade_from", NO_DISKS, boot::upgrade::earlier::run),
+    own_machine("upgrade_level", NO_DISKS, boot::upgrade::level::run),
     own_machine("upgrade_loader", NO_DISKS, boot::upgrade::loader::run),
     own_machine("upgrade_cuts", NO_DISKS, boot::upgrade::cuts::run),
     own_machine("upgrade_cluster", NO_DISKS, boot::upgrade::cluster::run),
@@ -252,6 +253,7 @@ pub const SCENARIOS: &[Scenario] = &[
         needs_cluster: false,
         ..namespace_only("layer_mounts", "it edits the node's disk from this host", boot::layers::in_namespaces)
     },
+    own_machine("crun", "crun refuses a host with hybrid cgroups", pods::runtime_features::crun),
     own_machine("nvidia_layer", "a node in namespaces loads no modules", boot::layers::nvidia),
     own_machine("storage_host", "a node in namespaces has no block devices", disks::storage_host::run),
     own_machine("hardware", "it needs emulated devices", boot::hardware::run),
@@ -284,5 +286,6 @@ pub const ONLY_BY_NAME: &[&str] = &[
     "nvidia_layer",
     "ui_long",
     "upgrade_from",
+    "upgrade_level",
     "victoria_metrics",
 ];

@@ -17,17 +17,8 @@ const ALONE: &[&str] = &[
 ];
 
 /// About three minutes' worth, so that the partitions end together. None relies on the shared cluster's name.
-const EXTRA: &[&str] = &[
-    "upstream_control_plane",
-    "next_runtime",
-    "roles",
-    "rotation",
-    "storage",
-    "devices",
-    "settings",
-    "snapshots",
-    "ui",
-];
+const EXTRA: &[&str] =
+    &["upstream_control_plane", "roles", "rotation", "storage", "devices", "settings", "snapshots", "ui"];
 
 /// Each scenario is in exactly one. `xtask/src/verify.rs` must have a step for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

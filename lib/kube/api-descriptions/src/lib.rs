@@ -1,4 +1,4 @@
-//! Upstream's descriptions of the Kubernetes v1.35 types and fields, as shown by `kubectl explain`. They are extracted
+//! Upstream's descriptions of the Kubernetes types and fields, as shown by `kubectl explain`. They are extracted
 //! from the published schemas at build time, embedded compressed, and decompressed on demand.
 
 use serde_json::Value;

@@ -1,12 +1,9 @@
 #!/usr/bin/env python3
 """Generates tags.json.gz: the protobuf field number of every JSON field of the built-in kinds.
 
-The numbers are read from the struct tags of the published Go types, in Debian's packages golang-k8s-api-dev and golang-k8s-apimachinery-dev
-(0.36.4 was used; numbers are never reused, so a newer package only adds to the table):
+The numbers are read from the struct tags of the published Go types, in the folder that apimachinery's schema/generate.py takes:
 
-    apt-get download golang-k8s-api-dev golang-k8s-apimachinery-dev
-    for deb in *.deb; do dpkg-deb -x "$deb" root; done
-    ./generate.py root/usr/share/gocode/src/k8s.io
+    ./generate.py FOLDER
 
 Format: {TYPE: {JSON FIELD: [NUMBER, FLAGS], "+TYPE": [NUMBER, ""]}}, types named as in the schema table. "+TYPE" is a struct that is a message of its own
 on the wire while its fields stand among their parent's in JSON. FLAGS: "p" a pointer or required in JSON, so that a zero is a value rather than "unset".
@@ -19,16 +16,19 @@ import os
 import re
 import sys
 
-# What v1.35 has and the types published since do not: behind a feature gate that is off, and known from upstream's wire fixtures.
-GONE = {
-    "io.k8s.api.core.v1.PodSpec": {"workloadRef": [42, "p"]},
-    "io.k8s.api.core.v1.WorkloadReference": {"name": [1, ""], "podGroup": [2, ""], "podGroupReplicaKey": [3, ""]},
+# Fields that came between the commits that were read and the release.
+LATE = {
+    "io.k8s.api.core.v1.NodeSystemInfo": {"runningInUserNamespace": [12, "p"]},
+    "io.k8s.api.resource.v1.DeviceCounterConsumption": {"compatibilityGroups": [3, ""]},
+    "io.k8s.api.resource.v1.DeviceDerivedAttribute": {"name": [1, "p"], "expression": [2, "p"]},
+    "io.k8s.api.resource.v1.DeviceSubRequest": {"derivedAttributes": [8, ""]},
+    "io.k8s.api.resource.v1.ExactDeviceRequest": {"derivedAttributes": [8, ""]},
 }
 # A list with a name of its own is a message on the wire, which JSON does not show.
 WRAPPED = {
     "io.k8s.apimachinery.pkg.apis.meta.v1.APIResource": ("verbs", "io.k8s.apimachinery.pkg.apis.meta.v1.Verbs"),
 }
-# The groups whose Go types no package of Debian has; the numbers are those of their published generated.proto (crate k8s-pb 0.9 has them too).
+# The groups whose Go types are not in the repository api; the numbers are those of their published generated.proto (crate k8s-pb 0.9 has them too).
 # FIELD=NUMBER, with "p" as in the table.
 EXTENSIONS = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1."
 AGGREGATOR = "io.k8s.kube-aggregator.pkg.apis.apiregistration.v1."
@@ -67,7 +67,7 @@ ELSEWHERE = {
     AGGREGATOR + "APIServiceStatus": "conditions=1",
     AGGREGATOR + "ServiceReference": "namespace=1 name=2 port=3p",
 }
-STRUCT = re.compile(r"^type (\w+) struct \{$(.*?)^\}$", re.M | re.S)
+STRUCT = re.compile(r"^type (\w+) struct ?\{(?:\}|$(.*?)^\})$", re.M | re.S)
 FIELD = re.compile(r"^\s+(?:(\w+)\s+)?(\S+)\s+`([^`]*)`", re.M)
 NUMBER = re.compile(r'protobuf:"\w+,(\d+),')
 JSON = re.compile(r'json:"([^",]*)((?:,[a-z]+)*)"')
@@ -82,7 +82,8 @@ def sources(root):
             for file in sorted(os.listdir(path)) if os.path.isdir(path) else []:
                 if re.fullmatch(r"(\w+_)?types\.go", file):
                     yield f"{path}/{file}", f"io.k8s.api.{group}.{version}."
-    yield f"{root}/apimachinery/pkg/apis/meta/v1/types.go", META
+    for file in ["types.go", "group_version.go"]:
+        yield f"{root}/apimachinery/pkg/apis/meta/v1/{file}", META
 
 
 def embedded(name, prefix):
@@ -97,9 +98,9 @@ def fields(body, prefix):
         if not number or not names:
             continue
         name, options = names.groups()
-        if "inline" in options:
+        if not name:
             found["+" + embedded(kind, prefix)] = [int(number[1]), ""]
-        elif name and name != "-":
+        elif name != "-":
             found[name] = [int(number[1]), "p" if kind.startswith("*") or "omitempty" not in options else ""]
     return found
 
@@ -111,9 +112,7 @@ def main():
         with open(path, encoding="utf-8") as file:
             text = file.read()
         for name, body in STRUCT.findall(text):
-            found = fields(body, prefix)
-            if found:
-                table[prefix + name] = found
+            table[prefix + name] = fields(body, prefix)
     for found in table.values():
         for name in [n for n in found if n[0] == "+" and n[1:] not in table]:
             # An alias of the stable version's type.
@@ -122,7 +121,7 @@ def main():
     for name, text in ELSEWHERE.items():
         numbers = (field.split("=") for field in text.split())
         table[name] = {field: [int(number.rstrip("p")), "p" if number[-1] == "p" else ""] for field, number in numbers}
-    for name, found in GONE.items():
+    for name, found in LATE.items():
         table.setdefault(name, {}).update(found)
     for name, (field, wrapper) in WRAPPED.items():
         table[name]["+" + wrapper] = [table[name].pop(field)[0], ""]

@@ -34,11 +34,19 @@ pub struct FieldError {
     pub value: Option<Value>,
     /// Explanation appended to the message; may be empty.
     pub detail: String,
+    /// The rule is younger than some stored objects, so an update may keep the violation.
+    pub ratchets: bool,
 }
 
 impl FieldError {
     fn new(reason: FieldReason, field: impl Into<String>, value: Option<Value>, detail: impl Into<String>) -> Self {
-        Self { reason, field: field.into(), value, detail: detail.into() }
+        Self { reason, field: field.into(), value, detail: detail.into(), ratchets: false }
+    }
+
+    /// Sets [`Self::ratchets`].
+    #[must_use]
+    pub(crate) fn ratcheting(self) -> Self {
+        Self { ratchets: true, ..self }
     }
 
     /// `field: Required value[: detail]`
@@ -259,11 +267,6 @@ impl ApiError {
     /// Plain-text 404 for a path outside the API.
     pub fn no_such_page() -> Self {
         Self::new(404, PLAIN, "404 page not found")
-    }
-
-    /// Plain-text 500 for impersonation of groups or extras without a user.
-    pub fn impersonation(path: &str, reason: &str) -> Self {
-        Self::new(500, PLAIN, format!("Internal Server Error: {path:?}: {reason}"))
     }
 
     /// Returns true if the error is sent as plain text instead of a Status.

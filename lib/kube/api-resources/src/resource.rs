@@ -136,6 +136,8 @@ pub struct Resource {
     pub storage: Name,
     /// Group of the stored objects, by which the encryption configuration selects them.
     pub storage_group: Name,
+    /// The version that objects are written in, for a built-in kind whose versions differ in nothing but their name.
+    pub stored_as: Option<&'static str>,
     /// Objects expire after `--event-ttl`.
     pub has_ttl: bool,
     /// A PUT creates the object if it does not exist.
@@ -172,6 +174,7 @@ impl Resource {
             backend: Backend::Storage,
             storage: gvr.resource.clone(),
             storage_group: gvr.group.clone(),
+            stored_as: None,
             has_ttl: false,
             allow_create_on_update: false,
             allow_unconditional_update: true,
@@ -267,8 +270,27 @@ impl Resource {
         if let Some(stored) = (self.strategy.convert_to_storage)(&object) {
             object = stored;
         }
-        (to.strategy.convert_from_storage)(&mut object);
+        to.read_stored(&mut object);
         Ok(object)
+    }
+
+    /// Converts a built-in object to its storage version. Returns `None` if it is stored as it is served.
+    pub fn stored_form(&self, object: &Value) -> Option<Value> {
+        let Some(version) = self.stored_as.filter(|version| *version != self.version()) else {
+            return self.strategy.stored_form(object);
+        };
+        let mut stored = object.clone();
+        stored["apiVersion"] = format!("{}/{version}", self.group()).into();
+        Some(stored)
+    }
+
+    /// Converts a built-in object from the store to this version. Returns true if a write would change its version.
+    pub fn read_stored(&self, object: &mut Value) -> bool {
+        (self.strategy.convert_from_storage)(object);
+        let Some(version) = self.stored_as.filter(|_| object.is_object()) else { return false };
+        let is_stale = meta::group_version(meta::api_version(object)).1 != version;
+        object["apiVersion"] = self.api_version().into();
+        is_stale
     }
 
     /// Applies the defaults of the schema and of the strategy.
@@ -287,6 +309,15 @@ impl Resource {
         (self.strategy.defaults)(object);
         if let Some(ty) = ty {
             defaults::complete(ty, object);
+        }
+    }
+
+    /// Drops the fields whose feature gates are off. Precedes the strategy, so that they count as no change.
+    pub fn drop_disabled_fields(&self, cx: &Context<'_>, new: &mut Value, old: Option<&Value>) {
+        if self.custom.is_none()
+            && let Some(ty) = self.schema()
+        {
+            crate::strategy::drop_disabled_fields(cx, ty, new, old);
         }
     }
 

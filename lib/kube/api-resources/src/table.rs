@@ -11,7 +11,8 @@ use crate::resource::Verb::{Create, Delete, Get, List, Patch, Update, Watch};
 use crate::resource::{Backend, Resource, Subresource, Verb};
 use crate::strategy::{
     Strategy, autoscaling, batch, certificate, config, csi, device, endpoints, event, extension, flow, migration, misc,
-    namespace, network, node, pod, policy, quota, rbac, service, serviceaccount, volume, workload,
+    namespace, network, node, pod, pod_certificate, policy, quota, rbac, service, serviceaccount, trust_bundle, volume,
+    workload,
 };
 
 const NO_COLLECTION_DELETE: &[Verb] = &[Create, Delete, Get, List, Patch, Update, Watch];
@@ -37,7 +38,8 @@ const DISCOVERY: Gv = Gv("discovery.k8s.io", "v1");
 const EVENTS: Gv = Gv("events.k8s.io", "v1");
 const EXTENSIONS: Gv = Gv("apiextensions.k8s.io", "v1");
 const FLOW: Gv = Gv("flowcontrol.apiserver.k8s.io", "v1");
-const MIGRATION: Gv = Gv("storagemigration.k8s.io", "v1beta1");
+const MIGRATION: Gv = Gv("storagemigration.k8s.io", "v1");
+const MIGRATION_BETA: Gv = Gv("storagemigration.k8s.io", "v1beta1");
 const NET: Gv = Gv("networking.k8s.io", "v1");
 const NODE: Gv = Gv("node.k8s.io", "v1");
 const POLICY: Gv = Gv("policy", "v1");
@@ -45,6 +47,16 @@ const RBAC: Gv = Gv("rbac.authorization.k8s.io", "v1");
 const RESOURCE: Gv = Gv("resource.k8s.io", "v1");
 const SCHED: Gv = Gv("scheduling.k8s.io", "v1");
 const STORAGE: Gv = Gv("storage.k8s.io", "v1");
+
+/// The versions in which upstream writes the newest kinds. Most lag one release behind, so that it can be downgraded.
+const STORAGE_VERSIONS: &[(&str, &str)] = &[
+    ("clustertrustbundles", "v1beta1"),
+    ("devicetaintrules", "v1beta2"),
+    ("mutatingadmissionpolicies", "v1"),
+    ("mutatingadmissionpolicybindings", "v1"),
+    ("podcertificaterequests", "v1beta1"),
+    ("storageversionmigrations", "v1beta1"),
+];
 
 pub(crate) const STATUS: Subresource = Subresource::part("status");
 /// Accepts no legacy versions: upstream rejects a Scale of `apps/v1beta1`, `apps/v1beta2` or `extensions/v1beta1`.
@@ -71,6 +83,7 @@ pub(crate) fn builtin() -> Vec<Arc<Resource>> {
     let sections = [
         core(),
         extensions(),
+        mutations_and_migrations(&ADMISSION, &MIGRATION),
         apps(),
         reviews(),
         autoscaling_and_batch(),
@@ -85,18 +98,22 @@ pub(crate) fn builtin() -> Vec<Arc<Resource>> {
 
 /// Returns the resources that are served only if flags ask for them.
 pub(crate) fn beta() -> Vec<Resource> {
+    mutations_and_migrations(&ADMISSION_BETA, &MIGRATION_BETA)
+}
+
+fn mutations_and_migrations(admission: &Gv, migrations: &Gv) -> Vec<Resource> {
     vec![
-        ADMISSION_BETA
+        admission
             .resource("mutatingadmissionpolicies", "MutatingAdmissionPolicy", &policy::MUTATING_POLICY)
             .cluster_scoped()
             .category("api-extensions")
             .require_resource_version(),
-        ADMISSION_BETA
+        admission
             .resource("mutatingadmissionpolicybindings", "MutatingAdmissionPolicyBinding", &policy::MUTATING_BINDING)
             .cluster_scoped()
             .category("api-extensions")
             .require_resource_version(),
-        MIGRATION
+        migrations
             .resource("storageversionmigrations", "StorageVersionMigration", &migration::STORAGE_VERSION_MIGRATION)
             .cluster_scoped()
             .subresources(&[STATUS])
@@ -285,6 +302,14 @@ fn control_plane() -> Vec<Resource> {
             .cluster_scoped()
             .short_names(&["csr"])
             .subresources(CSR_SUBS),
+        CERTS
+            .resource("clustertrustbundles", "ClusterTrustBundle", &trust_bundle::CLUSTER_TRUST_BUNDLE)
+            .cluster_scoped()
+            .require_resource_version(),
+        CERTS
+            .resource("podcertificaterequests", "PodCertificateRequest", &pod_certificate::POD_CERTIFICATE_REQUEST)
+            .subresources(&[STATUS])
+            .require_resource_version(),
         EVENTS
             .resource("events", "Event", &event::EVENT_V1)
             .short_names(&["ev"])
@@ -341,6 +366,11 @@ fn devices() -> Vec<Resource> {
             .cluster_scoped()
             .return_deleted_object(),
         RESOURCE
+            .resource("devicetaintrules", "DeviceTaintRule", &device::DEVICE_TAINT_RULE)
+            .cluster_scoped()
+            .subresources(&[STATUS])
+            .return_deleted_object(),
+        RESOURCE
             .resource("resourceclaims", "ResourceClaim", &device::RESOURCE_CLAIM)
             .subresources(&[STATUS])
             .return_deleted_object(),
@@ -393,7 +423,8 @@ struct Gv(&'static str, &'static str);
 
 impl Gv {
     fn resource(&self, plural: &'static str, kind: &'static str, strategy: &'static Strategy) -> Resource {
-        Resource::new(self.0, self.1, plural, kind, strategy)
+        let stored_as = STORAGE_VERSIONS.iter().find(|(name, _)| *name == plural).map(|(_, version)| *version);
+        Resource { stored_as, ..Resource::new(self.0, self.1, plural, kind, strategy) }
     }
 
     fn review(&self, plural: &'static str, kind: &'static str) -> Resource {
@@ -477,6 +508,37 @@ mod tests {
             assert!(r.is_virtual() || places.insert(&r.storage) || shared, "{r:?} shares its place");
             assert_eq!(r.is_virtual(), r.verbs == CREATE || r.verbs == READ, "{r:?}");
         }
+    }
+
+    /// Level fact 7.
+    #[test]
+    fn a_mutating_policy_has_no_status_and_no_delete_and_needs_a_reinvocation_policy() {
+        let policies = builtin().into_iter().find(|r| r.kind() == "MutatingAdmissionPolicy").expect("served");
+        assert!(policies.subresource("status").is_none());
+        let rule = serde_json::json!({"operations": ["DELETE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]});
+        let mut policy = serde_json::json!({"spec": {"matchConstraints": {"resourceRules": [rule]}}});
+        policies.set_defaults(&mut policy);
+        let errors: Vec<_> = policies.strategy.validate_create(&policy).iter().map(ToString::to_string).collect();
+        for want in ["operations: Unsupported value: \"DELETE\"", "spec.reinvocationPolicy: Required value"] {
+            assert!(errors.iter().any(|error| error.contains(want)), "{errors:?}");
+        }
+    }
+
+    /// Level fact 6.
+    #[test]
+    fn four_of_the_six_new_kinds_are_stored_as_beta() {
+        let mut written = Vec::new();
+        for r in builtin().iter().filter(|r| r.stored_as.is_some()) {
+            let served = serde_json::json!({"apiVersion": r.api_version(), "kind": r.kind()});
+            let mut stored = r.stored_form(&served).unwrap_or_else(|| served.clone());
+            written.push(apimachinery::meta::api_version(&stored).to_owned());
+            assert!(!r.read_stored(&mut stored), "{r:?} is stale as it was written");
+            assert_eq!(stored, served);
+        }
+        written.sort_unstable();
+        let [admission, certificates] = ["admissionregistration.k8s.io/v1", "certificates.k8s.io/v1beta1"];
+        let [devices, migrations] = ["resource.k8s.io/v1beta2", "storagemigration.k8s.io/v1beta1"];
+        assert_eq!(written, [admission, admission, certificates, certificates, devices, migrations]);
     }
 
     #[test]

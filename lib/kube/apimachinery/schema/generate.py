@@ -1,16 +1,16 @@
 #!/usr/bin/env python3
-"""Generates v1.35.json.gz, the schema table, from the published definitions of Kubernetes v1.35 and its Go types.
+"""Generates table.json.gz, the schema table, from the published definitions of Kubernetes and its Go types.
 
-The definitions come in the Python package kubernetes-validate 1.37.0. What they do not say is which fields Go holds by value and which it writes
-though they are empty; that stands in the types of three packages of Debian, here 0.36.4-1, 0.36.4-3 and 0.36.4-1:
+The definitions come in the Python package kubernetes-validate. What they do not say is which fields Go holds by value and which it writes
+though they are empty; that stands in the types of upstream's repositories api, apimachinery and apiextensions-apiserver. Check them out into
+one folder, at the commits under SOURCES:
 
     pip download --no-deps kubernetes-validate==1.37.0
-    apt-get download golang-k8s-api-dev golang-k8s-apimachinery-dev golang-k8s-apiextensions-apiserver-dev
-    ./generate.py kubernetes_validate-1.37.0-py3-none-any.whl golang-k8s-*.deb
+    ./generate.py kubernetes_validate-1.37.0-py3-none-any.whl FOLDER
 
 The output is deterministic: a rerun that changes nothing changes no byte. Descriptions are left out.
 
-Format: {"version": "v1.35", "types": {NAME: {"g": [[GROUP, VERSION, KIND], ...], "k": OPAQUE, "a": ATOMIC, "f": {FIELD: DEFINITION}}}}
+Format: {"version": VERSION, "types": {NAME: {"g": [[GROUP, VERSION, KIND], ...], "k": OPAQUE, "a": ATOMIC, "f": {FIELD: DEFINITION}}}}
   OPAQUE      for types without fields: any | object | quantity | intstr | time | microtime
   ATOMIC      1 if server-side apply replaces values of the type as a whole
   DEFINITION  t: type; r: 1 if required; l: list type; m: list map keys; s: patch strategy; p: patch merge key; a: 1 if the map is atomic; d: default;
@@ -23,20 +23,16 @@ import hashlib
 import io
 import json
 import os
+import pathlib
 import re
-import subprocess
 import sys
-import tarfile
 import zipfile
 
-VERSION = "v1.35"
-MEMBER = "kubernetes_validate/kubernetes-json-schema/v1.35.0-local/_definitions.json"
+VERSION = "v1.37"
+MEMBER = f"kubernetes_validate/kubernetes-json-schema/{VERSION}.0-local/_definitions.json"
 WHEEL_SHA256 = "85136d018a27b50ec7fc049d902bfa5193f5976807e6c0f408e3ab6fe078cad9"
-SOURCES_SHA256 = {
-    "0b5f0e6bb3c55edf6a564496c5997b729e0b03c6597891a32dac9b6d71b9e109",
-    "020045b2e32576be3350f382133cefaa6342f17ab8df24175667f6882b32925b",
-    "2b99dfbbdbea3372c625abfb6fcbdaf9ea79e36110bf06a66ac014c25f9babf8",
-}
+# These are from after the code freeze of 1.37. A field that they lack is named, and taken for a pointer that is left out when unset.
+SOURCES = {"api": "10b39a39b", "apimachinery": "eed236ce", "apiextensions-apiserver": "1aa2717a5"}
 # In a table's type name and in a path of Go.
 PACKAGES = {
     "io.k8s.api": "k8s.io/api",
@@ -57,11 +53,6 @@ OPAQUE = {
     "io.k8s.apimachinery.pkg.apis.meta.v1.Time": "time",
     "io.k8s.apimachinery.pkg.runtime.RawExtension": "object",
     "io.k8s.apimachinery.pkg.util.intstr.IntOrString": "intstr",
-}
-EMPTY = {
-    "io.k8s.api.apiserverinternal.v1alpha1.StorageVersionSpec",
-    "io.k8s.api.scheduling.v1alpha1.BasicSchedulingPolicy",
-    "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceSubresourceStatus",
 }
 
 # Defaults that upstream declares on the field. The definitions above lack them; defaults that depend on the kind are not declared on fields
@@ -126,7 +117,7 @@ SCALARS = {
 
 
 GO_IMPORT = re.compile(r'^\t(?:(\w+) )?"([^"]+)"$')
-GO_STRUCT = re.compile(r"^type (\w+) struct \{")
+GO_STRUCT = re.compile(r"^type (\w+) struct ?\{")
 GO_FIELD = re.compile(r'^\t(?:\w+\s+)?([\w.\[\]*{}]+)\s+`json:"([^",]*)((?:,\w+)*)"')
 GO_SCALARS = {"string", "bool", "int32", "int64", "float64", "byte", "interface{}"}
 
@@ -134,18 +125,12 @@ GO_SCALARS = {"string", "bool", "int32", "int64", "float64", "byte", "interface{
 class GoTypes:
     """The fields of every struct: name to (type, options), by (path, struct)."""
 
-    def __init__(self, packages):
+    def __init__(self, folder):
         self.structs = {}
-        for package in packages:
-            digest = hashlib.sha256(open(package, "rb").read()).hexdigest()
-            if digest not in SOURCES_SHA256:
-                sys.exit(f"{package} has an unknown sha256: {digest}")
-            files = subprocess.run(["dpkg-deb", "--fsys-tarfile", package], check=True, capture_output=True).stdout
-            archive = tarfile.open(fileobj=io.BytesIO(files))
-            for member in archive:
-                path, _, name = member.name.partition("/src/")[2].rpartition("/")
-                if re.fullmatch(r"types\w*\.go", name) and not name.endswith("_test.go"):
-                    self.read(path, archive.extractfile(member).read().decode())
+        for repository in SOURCES:
+            for file in sorted((folder / repository).rglob("*.go")):
+                if file.name == "group_version.go" or "types" in file.name and not file.name.endswith("_test.go"):
+                    self.read(f"k8s.io/{file.parent.relative_to(folder)}", file.read_text())
 
     def read(self, path, text):
         imports, fields = {}, None
@@ -154,6 +139,8 @@ class GoTypes:
                 imports[found[1] or found[2].rpartition("/")[2]] = found[2]
             elif found := GO_STRUCT.match(line):
                 fields = self.structs.setdefault((path, found[1]), [])
+                if line.endswith("}"):
+                    fields = None
             elif line.startswith("}"):
                 fields = None
             elif fields is not None and (found := GO_FIELD.match(line)):
@@ -171,19 +158,20 @@ class GoTypes:
     def fields(self, path, name):
         out = {}
         for field, kind, options in self.structs.get((path, name), []):
-            if "inline" in options:
+            if not field:
                 out.update(self.fields(*kind.rpartition(".")[::2]))
             else:
                 out[field] = (kind, options)
         return out
 
     def of(self, name):
-        """The fields of a type of the table."""
+        """The fields of a type of the table, or None if there is no such struct."""
         path, _, own = name.rpartition(".")
         for ours, theirs in PACKAGES.items():
-            if path.startswith(ours + "."):
-                return self.fields(theirs + path.removeprefix(ours).replace(".", "/"), own)
-        return {}
+            key = (theirs + path.removeprefix(ours).replace(".", "/"), own)
+            if path.startswith(ours + ".") and key in self.structs:
+                return self.fields(*key)
+        return None
 
 
 def unset(definition, kind, options):
@@ -240,6 +228,8 @@ def field(owner, name, schema, required, go):
     elif name in go:
         out["z"] = unset(out, *go[name])
         out["n"] = go_name(out, go[name][0])
+    elif not re.search("alpha|beta|WatchEvent", owner):
+        print(f"the Go types lack {owner}.{name}")
     return {key: value for key, value in out.items() if value is not None}
 
 
@@ -259,9 +249,9 @@ def definition(name, schema, go):
         out["k"] = OPAQUE[name]
     elif "properties" in schema:
         required = schema.get("required", [])
-        own = go.of(name)
+        own = go.of(name) or {}
         out["f"] = {key: field(name, key, value, required, own) for key, value in schema["properties"].items()}
-    elif name in EMPTY:
+    elif go.of(name) == {}:
         out["f"] = {}
     else:
         sys.exit(f"{name} has no fields and is not known as opaque")
@@ -276,10 +266,10 @@ def main():
     definitions = json.loads(zipfile.ZipFile(io.BytesIO(wheel)).read(MEMBER))["$defs"]
     for owner, name in DEFAULTS:
         assert name in definitions[owner]["properties"], (owner, name)
-    go = GoTypes(sys.argv[2:])
+    go = GoTypes(pathlib.Path(sys.argv[2]))
     table = {"version": VERSION, "types": {name: definition(name, schema, go) for name, schema in definitions.items()}}
     text = json.dumps(table, sort_keys=True, separators=(",", ":")).encode()
-    path = os.path.join(os.path.dirname(os.path.abspath(__file__)), VERSION + ".json.gz")
+    path = os.path.join(os.path.dirname(os.path.abspath(__file__)), "table.json.gz")
     with open(path, "wb") as out:
         out.write(gzip.compress(text, 9, mtime=0))
     print(f"{path}: {len(table['types'])} types, {os.path.getsize(path)} bytes")

@@ -13,6 +13,7 @@ pub mod duration;
 pub mod fields;
 pub mod go_json;
 pub mod intstr;
+pub mod level;
 pub mod managed;
 pub mod meta;
 pub mod names;

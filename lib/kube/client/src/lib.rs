@@ -24,6 +24,7 @@ mod requests;
 pub mod resource;
 mod watch;
 pub mod workqueue;
+pub mod zpages;
 
 pub use error::{Error, Status};
 pub use events::{EventQueue, EventRecorder};

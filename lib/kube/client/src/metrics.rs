@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use crate::workqueue;
 
 /// The Kubernetes version that the components implement, as `/version` shows it.
-pub const GIT_VERSION: &str = "v1.35.0+corten";
+pub const GIT_VERSION: &str = concat!("v", apimachinery::level!(), ".0+corten");
 /// The bounds of client-go, which dashboards select by.
 const REQUEST_BUCKETS: [f64; 12] = [0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0];
 
@@ -156,7 +156,10 @@ mod tests {
         observe_request("a:1", &Method::GET, Some(StatusCode::OK), Duration::from_millis(20));
         observe_request("a:1", &Method::GET, None, Duration::from_secs(3));
         let lines = [
-            r#"kubernetes_build_info{git_version="v1.35.0+corten",major="1",minor="35"} 1"#,
+            &format!(
+                r#"kubernetes_build_info{{git_version="{GIT_VERSION}",major="1",minor="{}"}} 1"#,
+                apimachinery::level::MINOR
+            ),
             r#"rest_client_requests_total{code="200",host="a:1",method="GET"} 1"#,
             r#"rest_client_requests_total{code="<error>",host="a:1",method="GET"} 1"#,
             r#"rest_client_request_duration_seconds_bucket{host="a:1",verb="GET",le="0.025"} 1"#,

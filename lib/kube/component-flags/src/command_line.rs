@@ -14,6 +14,8 @@ use crate::setting::{Setting, Support};
 pub struct CommandLine {
     /// The program's name, flags as `--name=value`, and then the arguments that the table lacks, such as `--help`.
     pub args: Vec<String>,
+    /// All flags that the component follows, by name without dashes.
+    pub flags: BTreeMap<&'static str, String>,
     /// The values of flags that override fields of the configuration file, by path.
     fields: Vec<(&'static str, Value)>,
 }
@@ -25,7 +27,7 @@ impl CommandLine {
     /// A flag is refused, or its value is missing or malformed.
     pub fn new(component: Component, args: impl IntoIterator<Item: Into<String>>) -> Result<Self, SettingError> {
         let mut args = args.into_iter().map(Into::<String>::into);
-        let mut line = CommandLine { args: args.next().into_iter().collect(), fields: Vec::new() };
+        let mut line = CommandLine { args: args.next().into_iter().collect(), ..CommandLine::default() };
         let mut flags = BTreeMap::new();
         let mut others = Vec::new();
         while let Some(arg) = args.next() {
@@ -54,6 +56,7 @@ impl CommandLine {
             return Ok(());
         }
         let text = setting.kind.format(&value);
+        self.flags.extend(setting.flag.map(|flag| (flag, text.clone())));
         match (setting.field, setting.kind) {
             (Some(path), _) => self.fields.push((path, value)),
             (None, Kind::Repeated) => self.args.extend(texts.iter().map(|text| format!("{name}={text}"))),

@@ -24,6 +24,8 @@ pub enum Kind {
     /// Items with commas between them.
     List,
     ListOf(&'static [&'static str]),
+    /// Whole numbers with commas between them.
+    Ints,
     /// Pairs such as `cpu=1,memory=1Gi`.
     Map,
     /// Pairs such as `memory.available<1Gi`.
@@ -57,6 +59,7 @@ impl Kind {
             Kind::Repeated => Some(texts.into()),
             Kind::List => Some(items(&all, ',').collect()),
             Kind::ListOf(supported) => Some(checked(&|item| one_of(item, supported))?),
+            Kind::Ints => items(&all, ',').map(integer).collect(),
             Kind::Map => pairs(&all, '='),
             Kind::Thresholds => pairs(&all, '<'),
             Kind::ReservedMemory => items(&texts.join(";"), ';').map(reservation).collect(),
@@ -74,7 +77,7 @@ impl Kind {
             Kind::Any | Kind::ReservedMemory => return Ok(()),
             Kind::Bool => (value.is_boolean(), self.description()),
             Kind::Int | Kind::Float => (value.is_number(), self.description()),
-            Kind::List | Kind::ListOf(_) => (value.is_array(), "a list"),
+            Kind::List | Kind::ListOf(_) | Kind::Ints => (value.is_array(), "a list"),
             Kind::Map | Kind::Thresholds => (value.is_object(), "a mapping"),
             _ => (value.is_string(), self.description()),
         };
@@ -107,6 +110,7 @@ impl Kind {
         match self {
             Kind::Bool => "true or false",
             Kind::Int => "a whole number",
+            Kind::Ints => "whole numbers such as 23,29",
             Kind::Float => "a number",
             Kind::Duration => "a duration such as 90s or 1h30m",
             Kind::Ip => "an IP address",

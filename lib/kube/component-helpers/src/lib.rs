@@ -5,6 +5,8 @@
 //! Owns the meaning of these fields. Must never read a clock or do I/O. The modules stand alone, except that [`quota`]
 //! builds on the others; start reading at [`resource`].
 
+pub mod declared_features;
+pub mod devices;
 pub mod host_ports;
 pub mod node_affinity;
 pub mod qos;

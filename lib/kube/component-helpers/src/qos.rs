@@ -5,6 +5,8 @@ use serde_json::Value;
 
 use crate::resource::quantity;
 
+const RESOURCES: [&str; 2] = ["cpu", "memory"];
+
 /// Determines a pod's cgroup, OOM score and quota scope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QosClass {
@@ -16,16 +18,18 @@ pub enum QosClass {
 impl QosClass {
     /// Classifies a pod by its ResourceRequirements `R`. `request_and_limit` reads a resource in any unit.
     ///
-    /// Pod-level resources hide those of init and main containers, even if they are empty.
+    /// Pod-level resources hide those of init and main containers, unless they are empty.
     pub fn compute<'a, R>(
         pod_level: Option<&'a R>,
         containers: impl Iterator<Item = &'a R>,
         request_and_limit: impl Fn(&R, &str) -> [Option<i128>; 2],
     ) -> Self {
+        let is_set = |resources: &&R| RESOURCES.iter().any(|name| request_and_limit(resources, name) != [None; 2]);
+        let pod_level = pod_level.filter(is_set);
         let mut has_any = false;
         let mut is_guaranteed = true;
         for resources in containers.filter(|_| pod_level.is_none()).chain(pod_level) {
-            for [request, limit] in ["cpu", "memory"].map(|name| request_and_limit(resources, name)) {
+            for [request, limit] in RESOURCES.map(|name| request_and_limit(resources, name)) {
                 has_any |= request.max(limit) > Some(0);
                 // An unset request defaults to its limit.
                 is_guaranteed &= limit > Some(0) && request.or(limit) == limit;

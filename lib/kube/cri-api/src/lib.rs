@@ -2,10 +2,11 @@
 //! covers kubelet plugins ([`registration`], [`csi`], [`device_plugin`], [`dra`], [`dra_health`]) and
 //! [`pod_resources`].
 //!
-//! Owns the messages and one way to connect to a Unix socket or to serve one. It must never decide anything about pods
-//! or images, and it must never hold state. Start reading at [`Runtime`].
+//! Owns the messages, the file of the machine's [`logins`], and one way to connect to a Unix socket or to serve one. It
+//! must never decide anything about pods or images, and it must never hold state. Start reading at [`Runtime`].
 
 mod authority;
+pub mod logins;
 
 use std::path::{Path, PathBuf};
 

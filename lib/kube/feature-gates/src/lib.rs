@@ -4,6 +4,8 @@
 //! the components would then ignore. Start reading at `table.rs`. To make a gate switchable, give it a [`Switch`] there
 //! and ask that in the component.
 
+#[cfg(test)]
+mod evidence;
 mod runtime_config;
 mod table;
 
@@ -14,20 +16,23 @@ use serde::{Deserialize, Serialize};
 
 pub use runtime_config::RuntimeConfig;
 pub use table::{
-    API_RESPONSE_COMPRESSION, CRD_OBSERVED_GENERATION_TRACKING, MUTATING_ADMISSION_POLICY,
-    REDUCE_DEFAULT_CRASH_LOOP_BACK_OFF_DECAY, STORAGE_VERSION_MIGRATOR, WATCH_LIST,
+    API_RESPONSE_COMPRESSION, CRD_OBSERVED_GENERATION_TRACKING, REDUCE_DEFAULT_CRASH_LOOP_BACK_OFF_DECAY, WATCH_LIST,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("unrecognized feature gate: {0}")]
     Unknown(String),
+    #[error("unrecognized feature gate: {0}: Kubernetes has removed it; delete it")]
+    Removed(String),
     #[error("missing bool value for {0}")]
     MissingValue(String),
     #[error("invalid value of {0}={1}: expected true or false")]
     InvalidValue(String, String),
     #[error("cannot set feature gate {0} to true: Corten does not implement this feature")]
     AlwaysOff(String),
+    #[error("cannot set feature gate {0} to true: {1}")]
+    Unsupported(String, &'static str),
     #[error("cannot set feature gate {0} to false: in Corten, this feature is always on")]
     AlwaysOn(String),
     #[error("cannot set feature gate {0}: Corten has no switch for a whole stage; name the gates one by one")]
@@ -102,17 +107,19 @@ fn setting(name: &str, value: &str) -> Result<(String, bool), Error> {
 /// Checks that the gate exists, and that Corten behaves as the value demands.
 ///
 /// # Errors
-/// [`Error::Unknown`] or [`Error::Stage`] if the name is no single gate; [`Error::AlwaysOn`] or [`Error::AlwaysOff`] if
-/// the gate is fixed at the other value.
+/// [`Error::Unknown`], [`Error::Removed`] or [`Error::Stage`] if the name is no single gate; [`Error::AlwaysOn`],
+/// [`Error::AlwaysOff`] or [`Error::Unsupported`] if the gate is fixed at the other value.
 pub fn check(name: &str, value: bool) -> Result<(), Error> {
-    use table::State::{Internal, Off, On, Stage, Switchable};
+    use table::State::{Internal, Off, On, Stage, Switchable, Unsupported};
     let found = table::GATES.iter().find(|(known, _)| *known == name);
     match (found.map(|(_, state)| state), value) {
+        (None, _) if table::REMOVED.contains(&name) => Err(Error::Removed(name.to_owned())),
         (None, _) => Err(Error::Unknown(name.to_owned())),
         (Some(Stage), _) => Err(Error::Stage(name.to_owned())),
         (Some(On), false) => Err(Error::AlwaysOn(name.to_owned())),
         (Some(Off), true) => Err(Error::AlwaysOff(name.to_owned())),
-        (Some(On | Off | Internal | Switchable), _) => Ok(()),
+        (Some(Unsupported(reason)), true) => Err(Error::Unsupported(name.to_owned(), reason)),
+        (Some(On | Off | Unsupported(_) | Internal | Switchable), _) => Ok(()),
     }
 }
 
@@ -124,11 +131,13 @@ mod tests {
     fn only_implemented_states_are_accepted() {
         for (text, want) in [
             ("", "accepted"),
-            ("SidecarContainers=true, kube:MemoryQoS=False,", "accepted"),
+            ("NodeSwap=true, kube:KMSv1=False,", "accepted"),
             ("WatchList=0,SchedulerAsyncAPICalls=false", "accepted"),
             ("WatchList=1,SchedulerAsyncAPICalls=true", "accepted"),
-            ("SidecarContainers=false", "cannot set feature gate SidecarContainers to false: in Corten"),
-            ("WatchList=true,MemoryQoS=true", "cannot set feature gate MemoryQoS to true: Corten does not implement"),
+            ("NodeSwap=false", "cannot set feature gate NodeSwap to false: in Corten"),
+            ("WatchList=true,KMSv1=true", "cannot set feature gate KMSv1 to true: Corten does not implement"),
+            ("KubeletTracing=false", "accepted"),
+            ("KubeletTracing=true", "cannot set feature gate KubeletTracing to true: no traces"),
             ("AllBeta=true", "cannot set feature gate AllBeta: Corten has no switch"),
             ("watchlist=true", "unrecognized feature gate: watchlist"),
             ("wardle:WatchList=true", "unrecognized feature gate: wardle:WatchList"),
@@ -137,6 +146,23 @@ mod tests {
         ] {
             let got = text.parse::<FeatureGates>().map_or_else(|error| error.to_string(), |_| "accepted".to_owned());
             assert!(got.starts_with(want), "{text}: {got}");
+        }
+    }
+
+    /// Level fact 23.
+    #[test]
+    fn gates_that_were_turned_off_before_the_release_are_off() {
+        for name in ["PodLevelResourceManagers", "SchedulerPreQueueingHints"] {
+            assert_eq!((check(name, false), check(name, true)), (Ok(()), Err(Error::AlwaysOff(name.to_owned()))));
+        }
+    }
+
+    /// Level fact 24.
+    #[test]
+    fn an_old_gate_is_an_error_whatever_its_value() {
+        for text in ["SidecarContainers=true", "MemoryManager=false"] {
+            let error = text.parse::<FeatureGates>().unwrap_err().to_string();
+            assert!(error.starts_with("unrecognized feature gate") && error.ends_with("delete it"), "{error}");
         }
     }
 
@@ -157,5 +183,6 @@ mod tests {
     #[test]
     fn the_table_is_sorted_and_has_no_gate_twice() {
         assert!(table::GATES.is_sorted_by(|(a, _), (b, _)| a < b));
+        assert!(table::GATES.iter().all(|(name, _)| !table::REMOVED.contains(name)));
     }
 }

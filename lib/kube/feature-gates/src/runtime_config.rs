@@ -1,16 +1,15 @@
-//! `--runtime-config`, which enables beta APIs. Each of them also needs its feature gate.
+//! `--runtime-config`, which enables beta APIs.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use crate::table::{MUTATING_ADMISSION_POLICY, STORAGE_VERSION_MIGRATOR};
-use crate::{Error, FeatureGates, Switch, setting};
+use crate::{Error, setting};
 
 /// The resources that are off by default, as `GROUP/VERSION` and plural.
-const BETA_RESOURCES: [(&str, &str, Switch); 3] = [
-    ("admissionregistration.k8s.io/v1beta1", "mutatingadmissionpolicies", MUTATING_ADMISSION_POLICY),
-    ("admissionregistration.k8s.io/v1beta1", "mutatingadmissionpolicybindings", MUTATING_ADMISSION_POLICY),
-    ("storagemigration.k8s.io/v1beta1", "storageversionmigrations", STORAGE_VERSION_MIGRATOR),
+const BETA_RESOURCES: [(&str, &str); 3] = [
+    ("admissionregistration.k8s.io/v1beta1", "mutatingadmissionpolicies"),
+    ("admissionregistration.k8s.io/v1beta1", "mutatingadmissionpolicybindings"),
+    ("storagemigration.k8s.io/v1beta1", "storageversionmigrations"),
 ];
 
 /// The value of `--runtime-config`, such as `storagemigration.k8s.io/v1beta1=true`.
@@ -18,11 +17,10 @@ const BETA_RESOURCES: [(&str, &str, Switch); 3] = [
 pub struct RuntimeConfig(BTreeMap<String, bool>);
 
 impl RuntimeConfig {
-    /// Tells whether a beta resource is enabled both here, where the most specific key counts, and by its gate.
-    pub fn serves(&self, gates: &[FeatureGates], group_version: &str, plural: &str) -> bool {
+    /// Tells whether a beta resource is enabled. The most specific key counts.
+    pub fn serves(&self, group_version: &str, plural: &str) -> bool {
         let keys = [&format!("{group_version}/{plural}"), group_version, "api/beta", "api/all"];
         keys.iter().find_map(|key| self.0.get(*key)) == Some(&true)
-            && BETA_RESOURCES.iter().any(|row| (row.0, row.1) == (group_version, plural) && row.2.is_on(gates))
     }
 }
 
@@ -49,7 +47,7 @@ fn check(key: &str, value: bool) -> Result<(), Error> {
         _ => return Err(Error::InvalidApi(key.to_owned())),
     };
     let is_optional =
-        BETA_RESOURCES.iter().any(|(version, plural, _)| key == *version || key == format!("{version}/{plural}"));
+        BETA_RESOURCES.iter().any(|(version, plural)| key == *version || key == format!("{version}/{plural}"));
     match (is_stable, value) {
         (true, false) => Err(Error::ApiAlwaysOn(key.to_owned())),
         (false, true) if !is_optional => Err(Error::ApiAlwaysOff(key.to_owned())),
@@ -62,24 +60,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_beta_resource_needs_its_key_and_its_gate() {
-        let gate = "StorageVersionMigrator=true";
-        for (text, gates, want) in [
-            ("", gate, "false"),
-            ("storagemigration.k8s.io/v1beta1", gate, "true"),
-            ("storagemigration.k8s.io/v1beta1=true", "MutatingAdmissionPolicy=true", "false"),
-            ("api/all=true,apps/v1=true,apps/v1beta1=false", gate, "true"),
-            ("api/all=true,api/beta=false", gate, "false"),
-            ("api/beta=true,storagemigration.k8s.io/v1beta1/storageversionmigrations=false", gate, "false"),
-            ("api/all=false", gate, "cannot disable api/all"),
-            ("batch/v1/jobs=false", gate, "cannot disable batch/v1/jobs"),
-            ("resource.k8s.io/v1beta2=true", gate, "cannot enable resource.k8s.io/v1beta2"),
-            ("apps=true", gate, "invalid key apps"),
-            ("api/beta=on", gate, "invalid value of api/beta=on"),
+    fn a_beta_resource_needs_its_key() {
+        for (text, want) in [
+            ("", "false"),
+            ("storagemigration.k8s.io/v1beta1", "true"),
+            ("api/all=true,apps/v1=true,apps/v1beta1=false", "true"),
+            ("api/all=true,api/beta=false", "false"),
+            ("api/beta=true,storagemigration.k8s.io/v1beta1/storageversionmigrations=false", "false"),
+            ("api/all=false", "cannot disable api/all"),
+            ("batch/v1/jobs=false", "cannot disable batch/v1/jobs"),
+            ("resource.k8s.io/v1beta2=true", "cannot enable resource.k8s.io/v1beta2"),
+            ("apps=true", "invalid key apps"),
+            ("api/beta=on", "invalid value of api/beta=on"),
         ] {
-            let gates = [gates.parse().unwrap()];
             let served = |config: RuntimeConfig| {
-                config.serves(&gates, "storagemigration.k8s.io/v1beta1", "storageversionmigrations").to_string()
+                config.serves("storagemigration.k8s.io/v1beta1", "storageversionmigrations").to_string()
             };
             let got = text.parse().map_or_else(|error: Error| error.to_string(), served);
             assert!(got.starts_with(want), "{text}: {got}");

@@ -156,6 +156,8 @@ pub struct Cluster {
     /// The built-in service proxy; `None` if it is switched off.
     pub proxy: Option<Proxy>,
     pub dns_enabled: bool,
+    /// Runs the built-in signer of pod certificates.
+    pub spiffe_enabled: bool,
     pub gateway_enabled: bool,
     /// Gives each host name of Ingresses to the namespace that claims it first.
     pub gateway_host_ownership: bool,

@@ -52,7 +52,7 @@ pub use rotation::{RotationPhase, pem_bundle};
 pub use secrets::Secrets;
 pub use settings::{
     ClientIdentity, Credentials, HostPort, Kernel, KernelArgs, Layer, Mirror, MirrorEndpoint, Module, Registries,
-    Registry, RegistryTls, Settings, Time, Watchdog,
+    Registry, RegistryTls, Runtime, Settings, Time, Watchdog,
 };
 pub use snapshots::Snapshots;
 pub use storage::Storage;

@@ -186,12 +186,7 @@ fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<
     let endpoint = map.required("endpoint").and_then(|f| f.parse(values::endpoint));
     let ca = map.required("ca").and_then(|f| authority(f.map(), needs_keys));
     let (etcd_ca, store_args) = section(&map, "etcd", needs_keys).map(|m| etcd(m, needs_keys)).unwrap_or_default();
-    let service_account = section(&map, "serviceAccount", needs_keys).and_then(|m| {
-        let key = m.required("key").and_then(|f| f.parse_secret(values::private_key));
-        let accepted = accepted(&m.items("acceptedKeys"), "key", values::private_key);
-        m.finish();
-        Some((key?, accepted))
-    });
+    let service_account = section(&map, "serviceAccount", needs_keys).and_then(service_account);
     let accepted_cas = accepted_cas(&map);
     let api_server = map.optional("apiServer").map(|field| api_server(field.map(), needs_keys)).unwrap_or_default();
     let controller_manager_args =
@@ -200,6 +195,7 @@ fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<
     let network = cluster_network::network(&map);
     let proxy = cluster_network::proxy(&map);
     let dns_enabled = !cluster_network::switch(&map, "dns", "disabled");
+    let spiffe_enabled = !cluster_network::switch(&map, "spiffe", "disabled");
     let has_load_balancer = !cluster_network::switch(&map, "loadBalancer", "disabled");
     let [gateway_enabled, gateway_host_ownership] = cluster_network::gateway(&map);
     let schedules = map.optional("allowSchedulingOnControlPlanes").and_then(|f| f.boolean());
@@ -227,6 +223,7 @@ fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<
         cni,
         proxy,
         dns_enabled,
+        spiffe_enabled,
         gateway_enabled,
         gateway_host_ownership,
         schedule_on_control_planes: schedules.unwrap_or(false),
@@ -250,6 +247,14 @@ fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<
             scheduler,
         },
     ))
+}
+
+/// Reads the key that signs tokens, and the accepted ones.
+fn service_account(map: Map<'_>) -> Option<(String, Vec<String>)> {
+    let key = map.required("key").and_then(|f| f.parse_secret(values::private_key));
+    let accepted = accepted(&map.items("acceptedKeys"), "key", values::private_key);
+    map.finish();
+    Some((key?, accepted))
 }
 
 fn pools(fields: &[Field<'_>]) -> Vec<Pool> {

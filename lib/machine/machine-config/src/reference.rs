@@ -136,6 +136,7 @@ const SECTIONS: &[(&str, &str, &[Row])] = &[
     (devices::TITLE, devices::ABOUT, devices::ROWS),
     ("Time", "See [operations](operations.md#time).", settings::TIME),
     ("Registries", "", settings::REGISTRIES),
+    ("Runtime handlers", "See [container runtimes](runtimes.md).", settings::RUNTIMES),
     (
         "The kernel",
         "A failure is shown on the console and in `cortenctl boot-report`, and stops nothing.",

@@ -1,19 +1,21 @@
 //! The identity of a system image, and the signed manifest with which its owner allows machines to upgrade to it.
 //! The same for a driver layer.
 //!
-//! Owns the fields of os-release, the manifests' format and the rules for data formats. Must never do I/O. Start
-//! reading at [`Release`], [`Manifest`] and [`Layer`].
+//! Owns the fields of os-release, the manifests' format and the rules for data formats and levels. Must never do I/O.
+//! Start reading at [`Release`], [`Manifest`] and [`Layer`].
 
 mod layer;
+mod level;
 mod manifest;
 
 use serde::{Deserialize, Serialize};
 
 pub use layer::{KERNEL_PLACEHOLDER, Layer, LayerManifest, kernel_tag};
+pub use level::Level;
 pub use manifest::{MANIFEST_SUFFIX, MAX_MANIFEST_BYTES, Manifest, OCI_LABEL, PublicKey, SigningKey};
 
 /// The format of all that this system keeps on STATE and DATA. Raise it with any change to what is stored.
-const DATA_FORMAT: u32 = 3;
+const DATA_FORMAT: u32 = 4;
 /// The oldest format whose systems can still read what this one writes. Raising it ends rollbacks to earlier ones.
 const OLDEST_READER: u32 = 1;
 /// The first format whose systems can mount a DATA partition with XFS.
@@ -25,6 +27,8 @@ pub enum Error {
     Field(&'static str),
     #[error("is not an Ed25519 private key in PKCS#8 PEM; `cortenctl gen upgrade-key` makes one")]
     Key,
+    #[error("{0:?} is not a release of Kubernetes")]
+    Level(String),
     #[error("the random source failed")]
     Random,
     #[error(
@@ -60,6 +64,8 @@ pub struct Release {
     /// The kernel's release, as `uname -r` prints it. Empty for a system from before layers.
     #[serde(default)]
     pub kernel: String,
+    #[serde(default)]
+    pub kubernetes: Level,
     pub data_format: u32,
     /// The oldest data format to whose systems this one can be rolled back.
     pub oldest_reader: u32,
@@ -71,7 +77,7 @@ impl Release {
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let board = board.to_owned();
         let kernel = String::new();
-        Self { version, board, kernel, data_format: DATA_FORMAT, oldest_reader: OLDEST_READER }
+        Self { version, board, kernel, kubernetes: Level::OWN, data_format: DATA_FORMAT, oldest_reader: OLDEST_READER }
     }
 
     /// Describes this system on a machine whose DATA is XFS, which fewer systems can read.
@@ -82,21 +88,21 @@ impl Release {
 
     /// Renders the text of os-release(5).
     pub fn to_os_release(&self) -> String {
-        let Self { version, board, kernel, data_format, oldest_reader } = self;
+        let Self { version, board, kernel, kubernetes, data_format, oldest_reader } = self;
         // VERSION_ID becomes a node's label, which cannot hold a plus sign, and the loader sorts by IMAGE_VERSION.
         let (number, commit) = version.split_once('+').unwrap_or((version, ""));
         format!(
             "NAME=\"Corten\"\nID=corten\nVERSION_ID={number}\nIMAGE_VERSION={number}\nBUILD_ID={commit}\n\
              PRETTY_NAME=\"Corten {version}\"\nCORTEN_BOARD={board}\nCORTEN_DATA_FORMAT={data_format}\n\
-             CORTEN_OLDEST_READER={oldest_reader}\nCORTEN_KERNEL={kernel}\n"
+             CORTEN_OLDEST_READER={oldest_reader}\nCORTEN_KERNEL={kernel}\nCORTEN_KUBERNETES={kubernetes}\n"
         )
     }
 
     /// Parses the output of [`Release::to_os_release`].
     ///
     /// # Errors
-    /// [`Error::Field`] if the version, the board or a data format is missing, or a format is no number. The commit and
-    /// the kernel are optional.
+    /// [`Error::Field`] if the version, the board or a data format is missing, or a format is no number. The commit,
+    /// the kernel and the level are optional; [`Error::Level`] if that is malformed.
     pub fn from_os_release(text: &str) -> Result<Self, Error> {
         let field = |name: &'static str| {
             text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('=')).ok_or(Error::Field(name))
@@ -109,6 +115,7 @@ impl Release {
             },
             board: field("CORTEN_BOARD")?.to_owned(),
             kernel: field("CORTEN_KERNEL").unwrap_or_default().to_owned(),
+            kubernetes: field("CORTEN_KUBERNETES").map_or(Ok(Level::default()), str::parse)?,
             data_format: number("CORTEN_DATA_FORMAT")?,
             oldest_reader: number("CORTEN_OLDEST_READER")?,
         })
@@ -151,6 +158,16 @@ mod tests {
         assert_eq!(Release::from_os_release(&text), Ok(release));
         let older = text.replace("BUILD_ID=1a2b3c4d.dirty\n", "");
         assert_eq!(Release::from_os_release(&older).unwrap().version, "0.2.0");
+    }
+
+    #[test]
+    fn a_system_that_names_no_level_has_that_of_its_time() {
+        let release = Release::of_source("board");
+        let older = release.to_os_release().replace("CORTEN_KUBERNETES", "OTHER");
+        assert_eq!(Release::from_os_release(&older).unwrap().kubernetes.to_string(), "1.35");
+        let mut record = serde_json::to_value(&release).unwrap();
+        assert_eq!(record.as_object_mut().unwrap().remove("kubernetes").unwrap(), apimachinery::level::RELEASE);
+        assert_eq!(serde_json::from_value::<Release>(record).unwrap().kubernetes.to_string(), "1.35");
     }
 
     #[test]

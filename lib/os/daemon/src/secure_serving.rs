@@ -10,6 +10,7 @@ use rustls::server::ResolvesServerCert;
 
 use crate::Shutdown;
 use crate::accept::{self, Connection};
+use crate::reloading::Reloading;
 use crate::socket::Listener;
 use crate::tls::{self, ServerOptions, TlsError};
 
@@ -41,11 +42,11 @@ impl ClientCertificate {
     }
 }
 
-/// A server for HTTP/2 and 1.1 that judges each client by `N` CA files.
+/// A server for HTTP/2 and 1.1 that judges each client by `N` CA files, as they are when it connects.
 pub struct SecureServing<const N: usize> {
     /// Takes any certificate, and so must never be used without [`judge`].
     config: Arc<rustls::ServerConfig>,
-    client_cas: [Option<Roots>; N],
+    client_cas: [Option<Reloading<Roots>>; N],
 }
 
 impl<const N: usize> SecureServing<N> {
@@ -60,9 +61,13 @@ impl<const N: usize> SecureServing<N> {
     ) -> Result<Self, TlsError> {
         let mut client_cas = [const { None }; N];
         for (roots, file) in client_cas.iter_mut().zip(client_ca_files) {
-            *roots = file.map(tls::roots).transpose()?;
+            let Some(file) = file else { continue };
+            let own = file.to_owned();
+            *roots = Some(Reloading::new(&[file], move || tls::roots(&own))?);
         }
-        let verifier = pki::possession_verifier(client_cas.iter().flatten());
+        // The handshake keeps naming the first authorities, which is only a hint to the client.
+        let first: Vec<Roots> = client_cas.iter().flatten().map(Reloading::current).collect();
+        let verifier = pki::possession_verifier(&first);
         let mut config = options.builder()?.with_client_cert_verifier(verifier).with_cert_resolver(certificate);
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(Self { config: Arc::new(config), client_cas })
@@ -77,7 +82,8 @@ impl<const N: usize> SecureServing<N> {
     {
         let Self { config, client_cas } = self;
         accept::handshakes(listener.into(), config, shutdown, move |mut stream, peer| {
-            let verdicts = client_cas.each_ref().map(|roots| judge(roots.as_ref(), &mut stream));
+            let roots = client_cas.each_ref().map(|file| file.as_ref().map(Reloading::current));
+            let verdicts = roots.map(|roots| judge(roots.as_ref(), &mut stream));
             if verdicts.iter().all(|verdict| verdict.verified().is_none()) {
                 let reasons = verdicts.iter().filter_map(ClientCertificate::refusal);
                 if let Some(reason) = reasons.min_by_key(|reason| **reason == Refusal::UnknownAuthority) {
@@ -103,4 +109,48 @@ fn judge(roots: Option<&Roots>, stream: &mut Connection) -> ClientCertificate {
         socket.expire_at(change);
     }
     verdict.map_or_else(ClientCertificate::Refused, |_| ClientCertificate::Verified(Arc::from(&**leaf)))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_new_client_ca_needs_no_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| {
+            let (temporary, path) = (dir.path().join("new"), dir.path().join(name));
+            std::fs::write(&temporary, text).unwrap();
+            std::fs::rename(temporary, &path).unwrap();
+            path
+        };
+        let [own, other] = ["own", "other"].map(|name| pki::Ca::generate(name).unwrap());
+        let (common_name, ips, usage) = ("a".to_owned(), vec!["127.0.0.1".parse().unwrap()], pki::Usage::Both);
+        let issued =
+            own.issue(pki::IssueRequest { common_name, ips, usage, valid_for_days: 1, ..Default::default() }).unwrap();
+        let (cert, key) = (write("crt", &issued.cert_pem), write("key", &issued.key_pem));
+        let client = tls::client_config(&write("ca", own.cert_pem()), Some((&cert, &key))).unwrap();
+        let clients = write("clients", other.cert_pem());
+        let server = SecureServing::new(
+            tls::key_pair(&cert, &key).unwrap(),
+            [Some(clients.as_path())],
+            &ServerOptions::default(),
+        );
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let (_running, shutdown) = Shutdown::pair();
+        tokio::spawn(server.unwrap().accept(listener, shutdown, |mut stream, _, [verdict]| async move {
+            stream.write_u8(verdict.verified().is_some().into()).await.unwrap();
+            stream.shutdown().await.unwrap();
+        }));
+        for (ca, expected) in [(&other, 0), (&own, 1), (&other, 0)] {
+            write("clients", ca.cert_pem());
+            let connector = tokio_rustls::TlsConnector::from(Arc::clone(&client));
+            let stream = connector.connect("127.0.0.1".try_into().unwrap(), TcpStream::connect(address).await.unwrap());
+            assert_eq!(stream.await.unwrap().read_u8().await.unwrap(), expected);
+        }
+    }
 }

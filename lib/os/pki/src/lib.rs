@@ -13,6 +13,7 @@ mod info;
 mod key;
 mod name;
 mod pem_text;
+mod pod;
 mod request;
 #[cfg(test)]
 mod tests;
@@ -23,6 +24,8 @@ mod verify;
 pub use authority::{Ca, IssueRequest, Issued, Usage, self_signed};
 pub use info::{CertInfo, PeerIdentity, certificates_from_pem, fingerprint, is_issued_by, is_renewal, peer_identity};
 pub use key::{KeyPair, csr, csr_for, service_account_key};
+pub use pem_text::{certificate_pem, pem_blocks};
+pub use pod::PodKey;
 pub use request::{Requested, Uses, csr_key_fingerprint};
 pub use tls::{certified_key, pin, pinned_client, possession_verifier, present, unverified_client};
 pub use token::bootstrap_token;

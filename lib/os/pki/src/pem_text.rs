@@ -8,9 +8,24 @@ use crate::Error;
 
 /// Returns the blocks of one type. As in Go, a damaged block does not hide those after it.
 pub fn sections<T: PemObject>(text: &[u8]) -> impl Iterator<Item = T> {
+    split(text).filter_map(|section| T::from_pem_slice(section).ok())
+}
+
+/// Returns the blocks of every type, with their headers, and leaves out damaged ones.
+pub fn pem_blocks(text: &str) -> impl Iterator<Item = Pem> {
+    split(text.as_bytes()).filter_map(|section| pem::parse(section).ok())
+}
+
+/// Returns a "CERTIFICATE" PEM block.
+#[must_use]
+pub fn certificate_pem(der: &[u8]) -> String {
+    encode("CERTIFICATE", der)
+}
+
+fn split(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     let is_start = |at: &usize| (*at == 0 || text[at - 1] == b'\n') && text[*at..].starts_with(b"-----BEGIN ");
     let starts: Vec<usize> = (0..text.len()).filter(is_start).chain([text.len()]).collect();
-    (1..starts.len()).filter_map(move |next| T::from_pem_slice(&text[starts[next - 1]..starts[next]]).ok())
+    (1..starts.len()).map(move |next| &text[starts[next - 1]..starts[next]])
 }
 
 /// Returns the first private key. Its content tells the format, since labels are often wrong.

@@ -47,9 +47,17 @@ impl Requested {
     /// # Errors
     /// The CSR is malformed, or has an invalid signature, a duplicate extension or a name in an unsupported encoding.
     pub fn from_pem(pem: &str) -> Result<Self, Error> {
+        let (_, block) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).map_err(|e| Error::Request(e.to_string()))?;
+        Self::from_der(&block.contents)
+    }
+
+    /// Like [`Self::from_pem`], for the content of the block.
+    ///
+    /// # Errors
+    /// Those of [`Self::from_pem`].
+    pub fn from_der(der: &[u8]) -> Result<Self, Error> {
         let bad = |e: &dyn std::fmt::Display| Error::Request(e.to_string());
-        let (_, block) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).map_err(|e| bad(&e))?;
-        let (_, request) = X509CertificationRequest::from_der(&block.contents).map_err(|e| bad(&e))?;
+        let (_, request) = X509CertificationRequest::from_der(der).map_err(|e| bad(&e))?;
         check_signature(&request).map_err(|e| bad(&e.to_string().trim_start_matches("x509: ")))?;
         let info = &request.certification_request_info;
         let mut requested = Requested { public_key_info: info.subject_pki.raw.to_vec(), ..Requested::default() };
@@ -124,6 +132,15 @@ impl Ca {
     /// # Errors
     /// A name cannot be encoded, or the key type is unsupported.
     pub fn grant(&self, requested: &Requested, uses: Uses, until: i64) -> Result<String, Error> {
+        // Backdated by five minutes to tolerate clock skew.
+        self.grant_between(requested, uses, crate::now() - 300, until)
+    }
+
+    /// Like [`Self::grant`], for a certificate that is valid `from` a given time.
+    ///
+    /// # Errors
+    /// Those of [`Self::grant`].
+    pub fn grant_between(&self, requested: &Requested, uses: Uses, from: i64, until: i64) -> Result<String, Error> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params.subject_alt_names = requested.alternative_names()?;
@@ -142,8 +159,7 @@ impl Ca {
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(authority::serial());
         let until = until.min(CertInfo::from_pem(self.cert_pem())?.not_after);
-        // Backdated by five minutes to tolerate clock skew.
-        authority::set_validity(&mut params, crate::now() - 300, until)?;
+        authority::set_validity(&mut params, from, until)?;
         let subject = name::subject(&requested.common_name, &requested.organizations);
         self.sign(&params, Some(&subject), &requested.public_key_info)
     }

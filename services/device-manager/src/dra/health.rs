@@ -24,6 +24,7 @@ fn report(view: &View, pool: &str, now: i64) -> api::NodeWatchResourcesResponse 
         health: if unit.device().problem.is_none() { HealthStatus::Healthy } else { HealthStatus::Unhealthy }.into(),
         last_updated_time: now,
         health_check_timeout_seconds: 0,
+        message: unit.device().problem.as_ref().map(|problem| problem.reason.clone()).unwrap_or_default(),
     };
     api::NodeWatchResourcesResponse { devices: view.units().map(describe).collect() }
 }

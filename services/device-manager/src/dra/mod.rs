@@ -143,6 +143,7 @@ impl Driver {
             pool_name: flags.node_name.clone(),
             cdi_device_ids: vec![cdi::qualified_name(&device.unit)],
             device_name: device.unit,
+            share_id: None,
         };
         Ok(devices.map(describe).collect())
     }

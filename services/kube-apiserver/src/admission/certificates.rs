@@ -1,9 +1,10 @@
-//! Admission plugins for CertificateSigningRequests: approval, signing and subject restriction.
+//! Admission plugins for the group `certificates.k8s.io`: who may speak for a signer, and subject restriction.
 
+use super::escalation::only_gc_fields_changed;
 use super::{AdmissionFuture, AdmissionRequest, Operation, Plugin};
 use crate::context::Context;
 use crate::request_info::Attributes;
-use api_resources::errors::ApiError;
+use api_resources::errors::{ApiError, FieldError};
 use api_resources::strategy::certificate::parse_csr;
 use api_resources::strategy::tree::{at, same, str_at};
 
@@ -21,15 +22,15 @@ impl Plugin for CertificateApproval {
     }
 
     fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> AdmissionFuture<'a> {
-        Box::pin(std::future::ready(if is_update(request, "approval") {
-            authorize_signer(cx, request, "approve", "approve")
+        Box::pin(std::future::ready(if is_update(request, PLURAL, "approval") {
+            authorize_signer(cx, request, "approve", "approve requests with")
         } else {
             Ok(())
         }))
     }
 }
 
-/// Writing the certificate needs the verb `sign` on the signer.
+/// Writing the certificate, or the status of a PodCertificateRequest, needs the verb `sign` on the signer.
 pub struct CertificateSigning;
 
 impl Plugin for CertificateSigning {
@@ -38,7 +39,27 @@ impl Plugin for CertificateSigning {
     }
 
     fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> AdmissionFuture<'a> {
-        Box::pin(std::future::ready(validate_signing(cx, request)))
+        Box::pin(std::future::ready(validate_signing(cx, request).and_then(|()| validate_pod_signing(cx, request))))
+    }
+}
+
+/// Writing a signer's ClusterTrustBundle needs the verb `attest` on the signer.
+pub struct ClusterTrustBundleAttest;
+
+impl Plugin for ClusterTrustBundleAttest {
+    fn name(&self) -> &'static str {
+        "ClusterTrustBundleAttest"
+    }
+
+    fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> AdmissionFuture<'a> {
+        let attests = request.writes(GROUP, "clustertrustbundles")
+            && !signer(request).is_empty()
+            && !request.old.is_some_and(|old| only_gc_fields_changed(request.object, old));
+        Box::pin(std::future::ready(if attests {
+            authorize_signer(cx, request, "attest", "attest for")
+        } else {
+            Ok(())
+        }))
     }
 }
 
@@ -55,18 +76,28 @@ impl Plugin for CertificateSubjectRestriction {
     }
 }
 
-fn is_update(request: &AdmissionRequest<'_>, sub: &str) -> bool {
+fn is_update(request: &AdmissionRequest<'_>, plural: &str, sub: &str) -> bool {
     let row = request.resource;
     row.group() == GROUP
-        && row.plural() == PLURAL
+        && row.plural() == plural
         && request.operation == Operation::Update
         && request.subresource == Some(sub)
 }
 
-/// Requires permission for the signer itself or for `DOMAIN/*`.
-fn authorize_signer(cx: &Context<'_>, request: &AdmissionRequest<'_>, verb: &str, word: &str) -> Result<(), ApiError> {
-    let old = request.old.unwrap_or(request.object);
-    let signer = str_at(old, &["spec", "signerName"]);
+fn signer<'a>(request: &'a AdmissionRequest<'_>) -> &'a str {
+    str_at(request.old.unwrap_or(request.object), &["spec", "signerName"])
+}
+
+fn authorize_signer(cx: &Context<'_>, request: &AdmissionRequest<'_>, verb: &str, deed: &str) -> Result<(), ApiError> {
+    let signer = signer(request);
+    if is_authorized(cx, verb, signer) {
+        return Ok(());
+    }
+    Err(request.forbidden(&format!("user not permitted to {deed} signerName {signer:?}")))
+}
+
+/// Looks for a permission for the signer itself or for `DOMAIN/*`.
+fn is_authorized(cx: &Context<'_>, verb: &str, signer: &str) -> bool {
     let domain = signer.split_once('/').map_or(signer, |(domain, _)| domain);
     let may = |name: &str| {
         let attributes = Attributes {
@@ -79,19 +110,30 @@ fn authorize_signer(cx: &Context<'_>, request: &AdmissionRequest<'_>, verb: &str
         };
         cx.state.authorizer.authorize(cx.user, &attributes).is_allowed()
     };
-    if may(signer) || may(&format!("{domain}/*")) {
-        return Ok(());
-    }
-    Err(request.forbidden(&format!("user not permitted to {word} requests with signerName {signer:?}")))
+    may(signer) || may(&format!("{domain}/*"))
 }
 
 fn validate_signing(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<(), ApiError> {
-    let Some(old) = request.old.filter(|_| is_update(request, "status")) else { return Ok(()) };
+    let Some(old) = request.old.filter(|_| is_update(request, PLURAL, "status")) else { return Ok(()) };
     let unchanged = |field: &str| same(at(request.object, &["status", field]), at(old, &["status", field]));
     if unchanged("certificate") && unchanged("conditions") {
         return Ok(());
     }
-    authorize_signer(cx, request, "sign", "sign")
+    authorize_signer(cx, request, "sign", "sign requests with")
+}
+
+/// Upstream checks this along with the fields, hence the status 422.
+fn validate_pod_signing(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<(), ApiError> {
+    let Some(old) = request.old.filter(|_| is_update(request, "podcertificaterequests", "status")) else {
+        return Ok(());
+    };
+    let signer = signer(request);
+    if same(request.object.get("status"), old.get("status")) || is_authorized(cx, "sign", signer) {
+        return Ok(());
+    }
+    let detail = format!("User {:?} is not permitted to \"sign\" for signer {signer:?}", cx.user.name);
+    let errors = [FieldError::forbidden("spec.signerName", detail)];
+    Err(ApiError::invalid(GROUP, request.resource.kind(), request.name, &errors))
 }
 
 fn validate_subject(request: &AdmissionRequest<'_>) -> Result<(), ApiError> {

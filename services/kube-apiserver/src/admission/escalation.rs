@@ -41,7 +41,7 @@ impl Plugin for EscalationCheck {
 }
 
 /// Returns true if the update changes only fields that the garbage collector writes.
-fn only_gc_fields_changed(new: &Value, old: &Value) -> bool {
+pub(super) fn only_gc_fields_changed(new: &Value, old: &Value) -> bool {
     let rest = |object: &Value| {
         let mut object = object.clone();
         within(&mut object, "metadata", |metadata| {

@@ -14,9 +14,10 @@ use std::sync::Arc;
 
 const GROUP: &str = "admissionregistration.k8s.io";
 
-/// Webhooks see no admission configuration, so that a broken one can always be removed.
+/// Webhooks see no admission configuration, so that a broken one can always be removed, and no reviews, so that it
+/// cannot stop authentication and authorization.
 pub fn is_exempt_from_webhooks(resource: &Resource) -> bool {
-    resource.group() == GROUP
+    resource.backend == Backend::Review || resource.group() == GROUP
 }
 
 /// Policies see neither policies nor the reviews on which authentication and authorization depend.
@@ -187,6 +188,17 @@ mod tests {
     use super::*;
     use crate::testing::{REGISTRY, lookup};
     use serde_json::json;
+
+    /// Level fact 12.
+    #[test]
+    fn webhooks_do_not_see_token_reviews_access_reviews_and_their_kin() {
+        let exempt = REGISTRY.resources().iter().filter(|r| r.group() != GROUP && is_exempt_from_webhooks(r));
+        let mut names: Vec<_> = exempt.map(|resource| resource.plural()).collect();
+        names.sort_unstable();
+        let want = "localsubjectaccessreviews selfsubjectaccessreviews selfsubjectreviews selfsubjectrulesreviews \
+                    subjectaccessreviews tokenreviews";
+        assert_eq!(names.join(" "), want);
+    }
 
     #[test]
     fn rules_select_a_version() {

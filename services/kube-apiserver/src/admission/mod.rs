@@ -8,6 +8,7 @@
 mod always_pull_images;
 mod anti_affinity;
 mod certificates;
+mod claim_status;
 mod default_class;
 mod device_admin;
 mod escalation;
@@ -23,6 +24,7 @@ mod matching;
 mod mountable_secrets;
 mod namespace_budget;
 mod namespace_lifecycle;
+mod node_features;
 mod node_pod_addresses;
 mod node_restriction;
 mod owner_references;
@@ -44,6 +46,7 @@ pub mod service_addresses;
 mod storage_in_use;
 mod taint_nodes;
 mod tolerations;
+mod version_skew;
 mod volume_resize;
 mod webhooks;
 
@@ -118,12 +121,16 @@ pub static PLUGINS: &[&dyn Plugin] = &[
     &runtime_class::RuntimeClass,
     &certificates::CertificateApproval,
     &certificates::CertificateSigning,
+    &certificates::ClusterTrustBundleAttest,
     &certificates::CertificateSubjectRestriction,
     &default_class::DefaultIngressClass,
     &pod_topology::PodTopologyLabels,
+    &node_features::NodeDeclaredFeatureValidator,
+    &node_features::PodResizeValidator,
     &external_ips::DenyServiceExternalIPs,
     &machine_ports::MachinePorts,
     &device_admin::DeviceAdminAccess,
+    &claim_status::ClaimStatusAuthorization,
     &pod_networks::PodNetworks,
     &policy::mutating::MutatingAdmissionPolicy,
     &webhooks::MutatingAdmissionWebhook,
@@ -131,6 +138,7 @@ pub static PLUGINS: &[&dyn Plugin] = &[
     &escalation::EscalationCheck,
     &gateway_budget::GatewayBudget,
     &namespace_budget::NamespaceBudget,
+    &version_skew::VersionSkew,
     &policy::validating::ValidatingAdmissionPolicy,
     &webhooks::ValidatingAdmissionWebhook,
     &quota::ResourceQuota,

@@ -16,12 +16,13 @@ use crate::storage::weight;
 use crate::user::UserInfo;
 
 /// Group, resource, and the weights in MiB of one object and of all in a namespace. See `docs/budgets.md`.
-const BUDGETS: [(&str, &str, usize, usize); 8] = [
+const BUDGETS: [(&str, &str, usize, usize); 9] = [
     ("", "configmaps", 32, 512),
     ("", "persistentvolumeclaims", 4, 128),
     ("", "pods", 4, 384),
     ("", "secrets", 32, 1024),
     ("", "services", 4, 128),
+    ("certificates.k8s.io", "podcertificaterequests", 4, 256),
     ("discovery.k8s.io", "endpointslices", 8, 256),
     ("networking.k8s.io", "networkpolicies", 4, 16),
     ("resource.k8s.io", "resourceclaims", 4, 128),
@@ -32,11 +33,13 @@ const RATE: usize = 4 << 20;
 const PACED_GROUPS: [&str; 4] = ["apps", "batch", "networking.k8s.io", gateway_class::GROUP];
 type Count = fn(&Value) -> usize;
 /// The parts of a pod that cost more than they weigh, and how many it may have.
-const POD_PARTS: [(&str, Count, usize); 2] = [
+const POD_PARTS: [(&str, Count, usize); 3] = [
     // The NetworkPolicies of other namespaces search a pod's labels, and cannot be charged for that.
     ("labels", count_labels, 256),
     // The scheduler's time is quadratic in these.
     ("pod affinity terms and topology spread constraints", count_terms, 100),
+    // Each costs its node a key, and the signer a certificate.
+    ("podCertificate sources", count_certificates, 16),
 ];
 
 pub struct NamespaceBudget;
@@ -131,6 +134,12 @@ fn excess_parts(pod: &Value, old: Option<&Value>, factor: Factor) -> Option<Stri
         let most = factor.times(limit);
         (found > most.max(old.map_or(0, count))).then(|| format!("it has {found} {name} of {most}"))
     })
+}
+
+fn count_certificates(pod: &Value) -> usize {
+    let volumes = tree::items(pod, &["spec", "volumes"]).iter();
+    let sources = volumes.flat_map(|volume| tree::items(volume, &["projected", "sources"]));
+    sources.filter(|source| tree::has(source, "podCertificate")).count()
 }
 
 fn count_terms(pod: &Value) -> usize {

@@ -7,9 +7,10 @@
 use crate::context::Charges;
 use std::sync::Arc;
 
+use apimachinery::meta;
 use apimachinery::quantity::Quantity;
-use component_helpers::quota::{in_scope, object_usage};
-use component_helpers::resource::{ResourceList, resource_list};
+use component_helpers::quota::{extended_usage, in_scope, object_usage};
+use component_helpers::resource::{Amount as _, ResourceList, resource_list};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -54,12 +55,27 @@ fn affects_quota(request: &AdmissionRequest<'_>) -> bool {
     }
 }
 
+/// Returns what a new ResourceClaim uses of extended resources, which depends on other objects.
+async fn claimed_usage(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<ResourceList, ApiError> {
+    if !request.is("resource.k8s.io", "resourceclaims") {
+        return Ok(ResourceList::new());
+    }
+    let classes = super::list_objects(cx, "resource.k8s.io", "deviceclasses", "").await?;
+    let owner = match meta::controller_of(request.object).filter(|owner| owner["kind"] == "Pod") {
+        Some(owner) => super::get_object(cx, "", "pods", request.namespace, str_at(owner, &["name"])).await?,
+        None => None,
+    };
+    Ok(extended_usage(request.object, classes.iter(), owner.map(|pod| pod.object()).as_ref(), Timestamp::now()))
+}
+
 /// Returns the request's change in usage for the resources that the quota limits.
-fn usage_delta(request: &AdmissionRequest<'_>, quota: &Value) -> ResourceList {
+fn usage_delta(request: &AdmissionRequest<'_>, quota: &Value, claimed: &ResourceList) -> ResourceList {
     let row = request.resource;
     let usage = |o: &Value| {
         if in_scope(quota, row.group(), row.plural(), o) {
-            object_usage(row.group(), row.plural(), o, Timestamp::now())
+            let mut usage = object_usage(row.group(), row.plural(), o, Timestamp::now());
+            usage.add(claimed);
+            usage
         } else {
             ResourceList::new()
         }
@@ -123,9 +139,10 @@ async fn charge(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<(), 
     let cache = super::current_cache(cx, row).await;
     cache.synced().await;
     let (mut pending, _) = cache.snapshot(&format!("{}/", request.namespace));
+    let claimed = if pending.is_empty() { ResourceList::new() } else { claimed_usage(cx, request).await? };
     let mut cached = true;
     while !pending.is_empty() {
-        let changes = match changes(cx, request, &pending) {
+        let changes = match changes(cx, request, &pending, &claimed) {
             Ok(changes) => changes,
             // The cache may be stale: check against the store before rejecting.
             Err(_) if cached => {
@@ -166,12 +183,17 @@ async fn reload(cx: &Context<'_>, quotas: &[Arc<Stored>]) -> Result<Vec<Arc<Stor
 /// The stored quota, the usage delta and the updated quota.
 type Change = (Arc<Stored>, ResourceList, Value);
 
-fn changes(cx: &Context<'_>, request: &AdmissionRequest<'_>, quotas: &[Arc<Stored>]) -> Result<Vec<Change>, String> {
+fn changes(
+    cx: &Context<'_>,
+    request: &AdmissionRequest<'_>,
+    quotas: &[Arc<Stored>],
+    claimed: &ResourceList,
+) -> Result<Vec<Change>, String> {
     let mut changes = Vec::new();
     for stored in quotas {
         let charged = cx.charges.lock().get(&(stored.namespace.clone(), stored.name.clone())).cloned();
         let quota = stored.object();
-        let delta = uncharged_delta(request, &quota, &charged.unwrap_or_default())?;
+        let delta = uncharged_delta(request, &quota, claimed, &charged.unwrap_or_default())?;
         if !delta.is_empty() {
             // A status update reports what has already happened, so limits are not enforced.
             let changed = add_usage(&quota, &delta, request.subresource != Some("status"))?;
@@ -185,6 +207,7 @@ fn changes(cx: &Context<'_>, request: &AdmissionRequest<'_>, quotas: &[Arc<Store
 fn uncharged_delta(
     request: &AdmissionRequest<'_>,
     quota: &Value,
+    claimed: &ResourceList,
     charged: &ResourceList,
 ) -> Result<ResourceList, String> {
     let row = request.resource;
@@ -200,7 +223,7 @@ fn uncharged_delta(
     {
         return Err(format!("failed quota: {}: {reason}", str_at(quota, &["metadata", "name"])));
     }
-    let mut delta = sum(&usage_delta(request, quota), charged, Quantity::sub);
+    let mut delta = sum(&usage_delta(request, quota, claimed), charged, Quantity::sub);
     delta.retain(|name, amount| hard.contains_key(name) && amount.sign() != 0);
     Ok(delta)
 }
@@ -279,12 +302,15 @@ mod tests {
             ..AdmissionRequest::new(Operation::Update, resource, "n", "s", &mut new)
         };
         let render = |delta: ResourceList| delta.iter().map(|(n, q)| format!("{n}={q}")).collect::<Vec<_>>();
-        let first = uncharged_delta(&request, &q, &ResourceList::new()).expect("known");
+        let first = uncharged_delta(&request, &q, &ResourceList::new(), &ResourceList::new()).expect("known");
         assert_eq!(render(first.clone()), ["services.nodeports=2"]);
-        assert!(uncharged_delta(&request, &q, &first).expect("known").is_empty(), "the same again");
+        assert!(
+            uncharged_delta(&request, &q, &ResourceList::new(), &first).expect("known").is_empty(),
+            "the same again"
+        );
         let meanwhile = service(3);
         request.old = Some(&meanwhile);
-        let less = uncharged_delta(&request, &q, &first).expect("known");
+        let less = uncharged_delta(&request, &q, &ResourceList::new(), &first).expect("known");
         assert_eq!(render(less.clone()), ["services.nodeports=-1"], "a concurrent write intervened");
         let spent = add_usage(&add_usage(&q, &first, true).expect("fits"), &less, true).expect("gives back");
         assert_eq!(spent["status"]["used"], json!({"services.nodeports": "3", "services": "1"}));
@@ -346,7 +372,7 @@ mod tests {
                 ..AdmissionRequest::new(operation, resource, "n", "o", &mut object)
             };
             assert!(affects_quota(&request));
-            let delta = uncharged_delta(&request, &quota, &ResourceList::new()).expect("known");
+            let delta = uncharged_delta(&request, &quota, &ResourceList::new(), &ResourceList::new()).expect("known");
             let got = delta.get(plural).map_or(0, |amount| amount.milli() / 1000);
             assert_eq!(got, want, "{} from {old:?} to {new}", quota["spec"]);
             assert_eq!(add_usage(&quota, &delta, true).is_err(), want > 0, "the quota is used up");
@@ -370,7 +396,11 @@ mod tests {
                 old,
                 ..AdmissionRequest::new(operation, resource, "n", "o", &mut object)
             };
-            assert_eq!(uncharged_delta(&request, &quota, &ResourceList::new()).is_err(), refused, "{subresource:?}");
+            assert_eq!(
+                uncharged_delta(&request, &quota, &ResourceList::new(), &ResourceList::new()).is_err(),
+                refused,
+                "{subresource:?}"
+            );
         }
     }
 

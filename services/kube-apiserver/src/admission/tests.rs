@@ -33,6 +33,20 @@ fn the_table_of_flags_lists_these_plugins() {
 }
 
 #[test]
+fn upstreams_default_plugins_run_in_its_order() {
+    // All but PodGroupProtection, whose API is off.
+    let upstream = "NamespaceLifecycle LimitRanger ServiceAccount TaintNodesByCondition PodSecurity Priority \
+        DefaultTolerationSeconds DefaultStorageClass StorageObjectInUseProtection PersistentVolumeClaimResize \
+        RuntimeClass CertificateApproval CertificateSigning ClusterTrustBundleAttest CertificateSubjectRestriction \
+        DefaultIngressClass PodTopologyLabels NodeDeclaredFeatureValidator PodResizeValidator MutatingAdmissionPolicy \
+        MutatingAdmissionWebhook ValidatingAdmissionPolicy ValidatingAdmissionWebhook ResourceQuota";
+    let mut own = super::PLUGINS.iter().filter(|plugin| plugin.is_enabled_by_default());
+    for name in upstream.split(' ') {
+        assert!(own.any(|plugin| plugin.name() == name), "{name}");
+    }
+}
+
+#[test]
 fn tolerations_are_added_once() {
     let mut pod = json!({"spec": {"tolerations": [{"key": "node.kubernetes.io/not-ready", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 5}]}});
     tolerations::apply(&mut pod, [30, 300]);

@@ -22,8 +22,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Size in megabytes used for `--audit-log-maxsize=0`.
-const DEFAULT_SIZE: u64 = 100;
 const MEGABYTE: u64 = 1 << 20;
 /// Bytes of a name in a request body that are recorded.
 const NAME_MAX: usize = 1024;
@@ -43,12 +41,7 @@ impl Auditor {
     pub fn new(config: &Config) -> Result<Option<Arc<Self>>, daemon::Failure> {
         let (Some(log), Some(file)) = (&config.audit_log_path, &config.audit_policy_file) else { return Ok(None) };
         let policy = read_policy(file)?;
-        let limits = Limits {
-            size: if config.audit_log_maxsize == 0 { DEFAULT_SIZE } else { config.audit_log_maxsize } * MEGABYTE,
-            backups: config.audit_log_maxbackup,
-            age: DAY * config.audit_log_maxage,
-        };
-        let log = Log::open(log, limits).map_err(|e| format!("{}: {e}", log.display()))?;
+        let log = Log::open(log, limits(config)).map_err(|e| format!("{}: {e}", log.display()))?;
         Ok(Some(Arc::new(Self { policy, log, format: config.audit_log_format, events: AtomicU64::new(0) })))
     }
 
@@ -73,6 +66,18 @@ impl Auditor {
             record.write(Stage::RequestReceived);
         }
         Some(Arc::new(record))
+    }
+}
+
+fn limits(config: &Config) -> Limits {
+    match config.audit_log_maxsize {
+        // Something else rotates the file, and owns the backups.
+        0 => Limits { size: u64::MAX, backups: 0, age: Duration::ZERO },
+        size => Limits {
+            size: size.saturating_mul(MEGABYTE),
+            backups: config.audit_log_maxbackup,
+            age: DAY * config.audit_log_maxage,
+        },
     }
 }
 
@@ -163,8 +168,13 @@ pub struct Record {
 }
 
 impl Record {
-    pub fn set_impersonated_user(&self, other: &UserInfo) {
-        self.event.lock().insert("impersonatedUser".into(), user_json(other));
+    /// `constraint` is the verb that allowed a constrained impersonation.
+    pub fn set_impersonated_user(&self, other: &UserInfo, constraint: Option<&str>) {
+        let mut event = self.event.lock();
+        event.insert("impersonatedUser".into(), user_json(other));
+        if let Some(verb) = constraint {
+            event.insert("authenticationMetadata".into(), json!({"impersonationConstraint": verb}));
+        }
     }
 
     /// Adds the authorizer's decision and reason as annotations.
@@ -304,6 +314,19 @@ impl Drop for Record {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Level fact 21.
+    #[test]
+    fn audit_logs_are_rotated_and_kept_for_366_days_or_100_files() {
+        let limits = |more: &str| {
+            let args = "kube-apiserver --etcd-servers=http://127.0.0.1:1 --tls-cert-file=c --tls-private-key-file=k \
+                        --client-ca-file=a --service-account-key-file=p --service-account-signing-key-file=s";
+            let limits = limits(&Config::read(args.split(' ').chain(more.split_whitespace())).expect("valid flags"));
+            (limits.size, limits.backups, limits.age)
+        };
+        assert_eq!(limits(""), (100 * MEGABYTE, 100, DAY * 366));
+        assert_eq!(limits("--audit-log-maxsize=0"), (u64::MAX, 0, Duration::ZERO));
+    }
 
     #[test]
     fn a_request_emits_its_stages() {

@@ -160,7 +160,7 @@ impl Rule {
         if self.resources.is_empty() {
             return self.non_resource_urls.is_empty();
         }
-        self.resources.iter().any(|r| r.group == a.group && r.matches(a))
+        self.resources.iter().any(|r| (r.group == a.group || r.group == "*") && r.matches(a))
     }
 }
 
@@ -204,6 +204,19 @@ rules:
   userGroups: [admins]
   resources: [{group: '', resources: ['*/status'], resourceNames: [x]}]
 ";
+
+    #[test]
+    fn the_group_star_matches_every_group() {
+        let text = "apiVersion: audit.k8s.io/v1\nkind: Policy\n\
+                    rules: [{level: Request, resources: [{group: '*', resources: [events]}]}]";
+        let policy = Policy::parse(text.as_bytes()).expect("valid");
+        for (group, resource, want) in
+            [("", "events", Level::Request), ("events.k8s.io", "events", Level::Request), ("", "pods", Level::None)]
+        {
+            let attributes = Attributes { group: group.into(), resource: resource.into(), ..Attributes::default() };
+            assert_eq!(policy.evaluate(&UserInfo::default(), &attributes).level, want, "{group} {resource}");
+        }
+    }
 
     #[test]
     fn the_first_rule_that_matches_decides() {

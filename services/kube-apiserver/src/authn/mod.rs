@@ -6,7 +6,6 @@ pub mod bootstrap_token;
 pub mod external;
 pub mod file;
 pub mod front_proxy;
-pub mod impersonate;
 pub mod oidc;
 pub mod x509;
 

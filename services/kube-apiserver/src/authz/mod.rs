@@ -1,9 +1,11 @@
 //! Authorization. Tries `system:masters`, then the Node authorizer ([`node`], [`node_identity`]), then RBAC ([`rbac`]).
 //! [`gateway`] adds the certificates of Ingresses and Gateways.
 //!
-//! Those modules are pure; this one feeds them from the watch caches. [`reviews`] serves the review APIs.
+//! Those modules are pure; this one feeds them from the watch caches. [`reviews`] serves the review APIs,
+//! and [`impersonate`] decides whom a caller may act as.
 
 pub mod gateway;
+pub mod impersonate;
 pub mod node;
 pub mod node_identity;
 pub mod rbac;
@@ -68,6 +70,7 @@ impl Authorizer {
             ("", "persistentvolumes"),
             ("storage.k8s.io", "volumeattachments"),
             ("resource.k8s.io", "resourceslices"),
+            ("certificates.k8s.io", "podcertificaterequests"),
         ];
         for res in
             related.iter().filter(|_| self.node).filter_map(|(group, plural)| self.storage.builtin(group, "v1", plural))

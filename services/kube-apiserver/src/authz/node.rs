@@ -83,6 +83,7 @@ fn authorize_kubelet(node: &str, a: &Attributes, cluster: &impl Cluster) -> Resu
             require(is_own_name(node, a), "can only access CSINode with the same name as the requesting node")
         }
         ("resource.k8s.io", "resourceslices", _) => authorize_slices(node, a, cluster),
+        ("certificates.k8s.io", "podcertificaterequests", _) => authorize_pod_certificates(node, a, cluster),
         (storage_api::GROUP, ..) => require(
             is_own_storage(node, a),
             "can only list/watch with a spec.nodeName field selector, and patch a status",
@@ -142,6 +143,19 @@ fn authorize_slices(node: &str, a: &Attributes, cluster: &impl Cluster) -> Resul
     }
 }
 
+fn authorize_pod_certificates(node: &str, a: &Attributes, cluster: &impl Cluster) -> Result<(), String> {
+    require(a.subresource.is_empty(), "nodes may not access the status subresource of PodCertificateRequests")?;
+    match verb(a) {
+        "create" => Ok(()),
+        "get" => require_related(node, a, cluster),
+        "list" | "watch" => {
+            let reason = "can only list/watch podcertificaterequests with nodeName field selector";
+            require(a.field_selector.exact("spec.nodeName") == Some(node), reason)
+        }
+        _ => Err(String::new()),
+    }
+}
+
 /// local-storage acts with the kubelet's identity. NodeRestriction checks whose status it writes.
 fn is_own_storage(node: &str, a: &Attributes) -> bool {
     let is_own = a.field_selector.exact("spec.nodeName") == Some(node);
@@ -182,7 +196,9 @@ fn require_related(node: &str, a: &Attributes, cluster: &impl Cluster) -> Result
         // Allow a get of a missing pod, so that it returns 404. A list or watch would also expose future pods of that
         // name.
         "pods" => known().map_or(a.verb == "get", |pod| pod["spec"]["nodeName"] == node),
-        "volumeattachments" | "resourceslices" => known().is_some_and(|object| object["spec"]["nodeName"] == node),
+        "volumeattachments" | "resourceslices" | "podcertificaterequests" => {
+            known().is_some_and(|object| object["spec"]["nodeName"] == node)
+        }
         "persistentvolumes" => mounts(node, &a.name, cluster),
         "secrets" => is_used() || (a.verb == "get" && is_volume_secret(node, a, cluster)),
         _ => is_used(),
@@ -203,8 +219,8 @@ pub fn edges(pod: &Value) -> Box<[String]> {
     for volume in items(pod, &["spec", "volumes"]).iter().filter(|volume| volume.get("ephemeral").is_some()) {
         edges.insert(format!("persistentvolumeclaims/{}-{}", meta::name(pod), str_at(volume, &["name"])));
     }
-    for claim in items(pod, &["spec", "resourceClaims"]).iter().chain(items(pod, &["status", "resourceClaimStatuses"]))
-    {
+    let claims = items(pod, &["spec", "resourceClaims"]).iter().chain(items(pod, &["status", "resourceClaimStatuses"]));
+    for claim in claims.chain([&pod["status"]["extendedResourceClaimStatus"]]) {
         edges.extend(claim["resourceClaimName"].as_str().map(|name| format!("resourceclaims/{name}")));
     }
     edges.into_iter().collect()

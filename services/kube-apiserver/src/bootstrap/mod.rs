@@ -2,6 +2,7 @@
 //! DNS Services. They are reconciled at every start, preserving additions by users.
 
 pub mod api_services;
+mod certificate_roles;
 mod dns_service;
 pub mod flowcontrol;
 pub mod identity;
@@ -58,10 +59,9 @@ pub async fn run(state: Shared) -> Result<(), ApiError> {
 
 async fn cluster_roles(writer: &Writer<'_>) -> Result<(), ApiError> {
     type Merge = fn(&mut Value, &Value);
-    let gates = &writer.state.config.feature_gates;
     let sets: [(&str, Vec<Value>, Merge); 4] = [
-        ("clusterroles", roles::cluster_roles(gates), roles::merge_role),
-        ("clusterrolebindings", roles::cluster_role_bindings(gates), roles::merge_binding),
+        ("clusterroles", roles::cluster_roles(), roles::merge_role),
+        ("clusterrolebindings", roles::cluster_role_bindings(), roles::merge_binding),
         ("clusterroles", roles::service_roles(), roles::replace_rules),
         ("clusterrolebindings", roles::service_role_bindings(), roles::replace_subjects),
     ];

@@ -1,11 +1,10 @@
 //! Builds and reconciles the default ClusterRoles and ClusterRoleBindings.
 
-use feature_gates::FeatureGates;
 use node_services::{PolicyRule, node_clients};
 use serde_json::{Value, json};
 
-use super::rules::{CONTROLLERS, GATED_CONTROLLERS, ROLES, Role, SERVICES};
-use super::{storage_roles, telemetry_roles};
+use super::rules::{CONTROLLERS, ROLES, Role, SERVICES};
+use super::{certificate_roles, storage_roles, telemetry_roles};
 use api_resources::strategy::tree::{items, set, str_at};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
@@ -28,26 +27,25 @@ pub fn service_role_bindings() -> Vec<Value> {
     per_node.chain(services().filter_map(binding)).collect()
 }
 
-fn controllers(gates: &[FeatureGates]) -> impl Iterator<Item = (&'static str, &'static [PolicyRule])> {
-    let gated = GATED_CONTROLLERS.iter().filter(move |(gate, ..)| gate.is_on(gates));
-    CONTROLLERS.iter().copied().chain(gated.map(|(_, name, rules)| (*name, *rules)))
+fn controllers() -> impl Iterator<Item = &'static (&'static str, &'static [PolicyRule])> {
+    CONTROLLERS.iter().chain(certificate_roles::CONTROLLERS)
 }
 
-pub fn cluster_roles(gates: &[FeatureGates]) -> Vec<Value> {
+pub fn cluster_roles() -> Vec<Value> {
     let mut roles: Vec<Value> = ROLES.iter().map(cluster_role).collect();
     roles.extend(USER_FACING_ROLES.iter().map(|name| aggregated_role(name)));
     roles.extend(
-        controllers(gates)
+        controllers()
             .map(|(name, rules)| object("ClusterRole", &controller(name), json!({}), json!({"rules": list(rules)}))),
     );
     roles
 }
 
-pub fn cluster_role_bindings(gates: &[FeatureGates]) -> Vec<Value> {
+pub fn cluster_role_bindings() -> Vec<Value> {
     let mut bindings: Vec<Value> = ROLES.iter().filter(|r| r.part_of.is_none()).filter_map(binding).collect();
     bindings.push(bind("system:node", Vec::new()));
     bindings.push(bind("system:kube-dns", vec![account("kube-dns")]));
-    for (name, _) in controllers(gates) {
+    for (name, _) in controllers() {
         bindings.push(bind(&controller(name), vec![account(name)]));
     }
     bindings
@@ -196,12 +194,12 @@ mod tests {
     #[test]
     fn defaults_are_valid_and_unique() {
         let mut names = BTreeSet::new();
-        for mut role in cluster_roles(&[]).into_iter().chain(service_roles()) {
+        for mut role in cluster_roles().into_iter().chain(service_roles()) {
             assert!(names.insert(str_at(&role, &["metadata", "name"]).to_owned()), "{role}");
             (rbac::CLUSTER_ROLE.defaults)(&mut role);
             assert_eq!(rbac::CLUSTER_ROLE.validate_create(&role), [], "{role}");
         }
-        for mut binding in cluster_role_bindings(&[]).into_iter().chain(service_role_bindings()) {
+        for mut binding in cluster_role_bindings().into_iter().chain(service_role_bindings()) {
             let role = str_at(&binding, &["roleRef", "name"]).to_owned();
             assert!(names.contains(&role), "{role} is bound but not defined");
             let before = binding.clone();
@@ -213,7 +211,7 @@ mod tests {
 
     #[test]
     fn merging_only_adds() {
-        let roles = cluster_roles(&[]);
+        let roles = cluster_roles();
         let desired = roles.iter().find(|r| r["metadata"]["name"] == "system:kube-scheduler").expect("role");
         let mut same = desired.clone();
         merge_role(&mut same, desired);
@@ -245,7 +243,7 @@ mod tests {
 
     #[test]
     fn view_edit_admin_are_cumulative() {
-        let roles = cluster_roles(&[]);
+        let roles = cluster_roles();
         let count =
             |name: &str| roles.iter().find(|r| r["metadata"]["name"] == name).map_or(0, |r| items(r, &["rules"]).len());
         assert!(count("view") < count("edit") && count("edit") < count("admin"));

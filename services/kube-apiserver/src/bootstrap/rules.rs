@@ -1,6 +1,5 @@
 //! The rules of the default roles, as data.
 
-use feature_gates::{STORAGE_VERSION_MIGRATOR, Switch};
 use node_services::PolicyRule;
 
 /// A ClusterRole and the subjects bound to it.
@@ -123,6 +122,7 @@ pub const ROLES: &[Role] = &[
     role(
         "system:monitoring",
         &[paths(&[
+            "/flagz",
             "/healthz",
             "/healthz/*",
             "/livez",
@@ -131,6 +131,7 @@ pub const ROLES: &[Role] = &[
             "/metrics/slis",
             "/readyz",
             "/readyz/*",
+            "/statusz",
         ])],
     )
     .bound_to_groups(&["system:monitoring"]),
@@ -144,6 +145,8 @@ pub const ROLES: &[Role] = &[
         ])],
     )
     .bound_to_groups(&["system:serviceaccounts"]),
+    role("system:cluster-trust-bundle-discovery", &[r(READ, CERTS, &["clustertrustbundles"])])
+        .bound_to_groups(&["system:serviceaccounts"]),
     role("system:auth-delegator", &[TOKEN_REVIEW, ACCESS_REVIEW]),
     role(
         "system:kubelet-api-admin",
@@ -161,6 +164,7 @@ pub const ROLES: &[Role] = &[
                     "nodes/pods",
                     "nodes/proxy",
                     "nodes/stats",
+                    "nodes/statusz",
                 ],
             ),
         ],
@@ -255,6 +259,7 @@ pub const SERVICES: &[Role] = &[
             r(&["patch"], CORE, &["nodes/status"]),
             r(LIST_WATCH, RESOURCE, &["resourceslices"]),
             r(&["create", "list", "watch"], RESOURCE, &["deviceclasses"]),
+            r(&["create", "list", "watch"], &["node.k8s.io"], &["runtimeclasses"]),
             r(CREATE, LEASES, &["leases"]),
             named(&["get", "update"], LEASES, &["leases"], &["metal-controller-manager"]),
             r(&["create", "patch"], CORE, &["events"]),
@@ -301,7 +306,8 @@ const NODE: &[PolicyRule] = &[
     r(READ, CORE, &["configmaps", "secrets"]),
     r(&["get"], CORE, &["persistentvolumeclaims", "persistentvolumes"]),
     r(&["get"], CORE, &["endpoints"]),
-    r(&["create", "get", "list", "watch"], CERTS, &["certificatesigningrequests"]),
+    r(&["create", "get", "list", "watch"], CERTS, &["certificatesigningrequests", "podcertificaterequests"]),
+    r(READ, CERTS, &["clustertrustbundles"]),
     r(&["create", "delete", "get", "patch", "update"], LEASES, &["leases"]),
     r(&["get"], STORAGE, &["volumeattachments"]),
     r(CREATE, CORE, &["serviceaccounts/token"]),
@@ -333,8 +339,9 @@ const SCHEDULER: &[PolicyRule] = &[
     TOKEN_REVIEW,
     ACCESS_REVIEW,
     r(READ, STORAGE, &["csidrivers", "csinodes", "csistoragecapacities", "storageclasses", "volumeattachments"]),
-    r(READ, RESOURCE, &["deviceclasses", "resourceclaims", "resourceslices"]),
-    r(CHANGE, RESOURCE, &["resourceclaims", "resourceclaims/status"]),
+    r(READ, RESOURCE, &["deviceclasses", "devicetaintrules", "resourceclaims", "resourceslices"]),
+    r(CHANGE, RESOURCE, &["resourceclaims", "resourceclaims/binding", "resourceclaims/status"]),
+    r(&["create", "delete"], RESOURCE, &["resourceclaims"]),
 ];
 
 const MANAGER: &[PolicyRule] = &[
@@ -683,6 +690,7 @@ pub const CONTROLLERS: &[(&str, &[PolicyRule])] = &[
         "pvc-protection-controller",
         &[
             r(&["get", "list", "patch", "update", "watch"], CORE, &["persistentvolumeclaims"]),
+            r(&["update"], CORE, &["persistentvolumeclaims/status"]),
             r(READ, CORE, &["pods"]),
             EVENTS,
         ],
@@ -719,7 +727,7 @@ pub const CONTROLLERS: &[(&str, &[PolicyRule])] = &[
             r(&["update"], CORE, &["pods/finalizers"]),
             r(&["create", "delete", "get", "list", "patch", "update", "watch"], RESOURCE, &["resourceclaims"]),
             r(READ, RESOURCE, &["resourceclaimtemplates"]),
-            r(CHANGE, RESOURCE, &["resourceclaims/status"]),
+            r(CHANGE, RESOURCE, &["resourceclaims/binding", "resourceclaims/status"]),
             r(CHANGE, CORE, &["pods/status"]),
             EVENTS,
         ],
@@ -729,7 +737,8 @@ pub const CONTROLLERS: &[(&str, &[PolicyRule])] = &[
         &[
             r(&["delete", "get", "list", "watch"], CORE, &["pods"]),
             r(CHANGE, CORE, &["pods/status"]),
-            r(READ, RESOURCE, &["deviceclasses", "resourceclaims", "resourceslices"]),
+            r(READ, RESOURCE, &["deviceclasses", "devicetaintrules", "resourceclaims", "resourceslices"]),
+            r(CHANGE, RESOURCE, &["devicetaintrules/status"]),
             EVENTS,
         ],
     ),
@@ -775,14 +784,12 @@ pub const CONTROLLERS: &[(&str, &[PolicyRule])] = &[
         "clusterrole-aggregation-controller",
         &[r(&["escalate", "get", "list", "patch", "update", "watch"], RBAC, &["clusterroles"])],
     ),
+    (
+        "storage-version-migrator-controller",
+        &[
+            r(&["list", "patch"], ANY, ANY),
+            r(&["update"], &["storagemigration.k8s.io"], &["storageversionmigrations/status"]),
+            r(&["get"], &["apiextensions.k8s.io"], &["customresourcedefinitions"]),
+        ],
+    ),
 ];
-
-/// Controllers whose roles are created only while their feature gate is on.
-pub const GATED_CONTROLLERS: &[(Switch, &str, &[PolicyRule])] = &[(
-    STORAGE_VERSION_MIGRATOR,
-    "storage-version-migrator-controller",
-    &[
-        r(&["list", "patch"], ANY, ANY),
-        r(&["update"], &["storagemigration.k8s.io"], &["storageversionmigrations/status"]),
-    ],
-)];

@@ -77,7 +77,7 @@ pub fn authorize_create(call: &Call) -> Result<(), ApiError> {
 pub fn configuration(call: &Call, of: Expected<'_>, text: &[u8]) -> Result<Configuration, ApiError> {
     let Expected { group, version, kind, custom } = of;
     let (tree, strict_errors) =
-        parse(text).map_err(|reason| ApiError::bad_request(format!("error decoding YAML: {reason}")))?;
+        parse(text).map_err(|reason| ApiError::bad_request(format!("error decoding patch: {reason}")))?;
     of.check_items(&tree, None)?;
     let warnings = match decode::validation(call)? {
         FieldValidation::Strict if !strict_errors.is_empty() => {

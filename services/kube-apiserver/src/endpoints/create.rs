@@ -115,6 +115,7 @@ async fn try_create(
 }
 
 async fn validate(cx: &Context<'_>, res: &Resource, namespace: &str, object: &mut Value) -> Result<(), ApiError> {
+    res.drop_disabled_fields(&cx.for_strategy(), object, None);
     res.strategy.prepare_for_create(&cx.for_strategy(), object)?;
     res.canonicalize(object);
     res.validate(&cx.for_strategy(), None, object, None)?;

@@ -4,7 +4,9 @@ use super::list::{self, ListOptions};
 use super::{Target, encode};
 use crate::admission::{self, AdmissionRequest, Operation};
 use crate::allocator;
+use crate::authz::Decision;
 use crate::context::Call;
+use crate::request_info::Attributes;
 use crate::storage::{Preconditions, Stored, Swap};
 use crate::transport::body::{Request, Response};
 use crate::transport::query::Query;
@@ -20,6 +22,7 @@ use std::sync::Arc;
 
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
+const IGNORE_READ_ERROR: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
 /// Number of concurrent deletes in a deletecollection.
 const WORKERS: usize = 8;
 
@@ -31,6 +34,8 @@ pub struct DeleteOptions {
     /// Orphan, Background, Foreground, or empty for the kind's default.
     pub propagation: String,
     pub dry_run: bool,
+    /// Asks to remove an object that cannot be read (KEP-3926).
+    pub ignore_read_error: bool,
     /// The options as a client sent them. Without them the delete is part of another request, and skips admission.
     pub sent: Option<Value>,
 }
@@ -63,7 +68,17 @@ impl DeleteOptions {
             let error = FieldError::not_supported("dryRun", stages, &["All"]);
             return Err(ApiError::invalid("meta.k8s.io", "DeleteOptions", "", &[error]));
         }
+        let ignore_read_error = options[IGNORE_READ_ERROR] == true;
+        let excluded = ["propagationPolicy", "orphanDependents", "gracePeriodSeconds", "preconditions"].into_iter();
+        let errors: Vec<_> = excluded
+            .filter(|field| ignore_read_error && !options[field].is_null())
+            .map(|field| FieldError::invalid(IGNORE_READ_ERROR, true, format!("cannot be set together with .{field}")))
+            .collect();
+        if !errors.is_empty() {
+            return Err(ApiError::invalid("meta.k8s.io", "DeleteOptions", "", &errors));
+        }
         Ok(Self {
+            ignore_read_error,
             grace: options["gracePeriodSeconds"].as_i64(),
             preconditions: Preconditions {
                 uid: text("/preconditions/uid"),
@@ -84,8 +99,8 @@ impl DeleteOptions {
         if query.has("propagationPolicy") {
             options["propagationPolicy"] = query.get("propagationPolicy").into();
         }
-        if query.has("orphanDependents") {
-            options["orphanDependents"] = query.flag("orphanDependents").into();
+        for flag in ["orphanDependents", IGNORE_READ_ERROR].into_iter().filter(|flag| query.has(flag)) {
+            options[flag] = query.flag(flag).into();
         }
         Ok(options)
     }
@@ -122,24 +137,41 @@ pub async fn delete(call: &Call, target: &Target, request: Request) -> Result<Re
     call.accepted()?;
     let options = DeleteOptions::read(call, request).await?;
     let res = &target.res;
+    if options.ignore_read_error {
+        return Box::pin(delete_unreadable(call, target, options.dry_run)).await;
+    }
     if let Some(text) = warnings::on_delete(res, &options.propagation) {
         call.context(false).warn(text);
     }
     match remove(call, res, &target.namespace, &target.name, &options).await? {
         Deletion::Marked(stored) => encode::one(call, res, 200, &stored),
         Deletion::Removed(stored) if res.return_deleted_object => encode::one(call, res, 200, &stored),
-        Deletion::Removed(stored) => {
-            let details = json!({"name": stored.name, "group": res.group(), "kind": res.plural(), "uid": stored.uid()});
-            let mut status =
-                json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "details": details});
-            if res.group().is_empty() {
-                status["details"].as_object_mut().map(|d| d.remove("group"));
-            }
-            let pretty = negotiate::is_pretty(&call.query, &call.headers);
-            encode::audit_status(call, &status);
-            Ok(respond::status(call.headers.get(http::header::ACCEPT), pretty, 200, &status))
-        }
+        Deletion::Removed(stored) => Ok(success(call, res, json!({"name": stored.name, "uid": stored.uid()}))),
     }
+}
+
+/// Removes an object that cannot be decrypted or decoded, without admission and whatever its finalizers.
+async fn delete_unreadable(call: &Call, target: &Target, dry_run: bool) -> Result<Response, ApiError> {
+    let Target { res, namespace, name, .. } = target;
+    call.context(dry_run).annotate("apiserver.k8s.io/unsafe-delete-ignore-read-error", "");
+    let right = Attributes { verb: "unsafe-delete-ignore-read-errors".into(), ..call.attributes().clone() };
+    if let Decision::Deny(reason) = call.state.authorizer.authorize(&call.user, &right) {
+        let reason = format!("not permitted to do {:?}, reason: {reason}", right.verb);
+        return Err(ApiError::forbidden(res.group(), res.plural(), name, &reason));
+    }
+    call.state.storage.remove_unreadable(res, namespace, name, dry_run).await?;
+    Ok(success(call, res, json!({"name": name})))
+}
+
+fn success(call: &Call, res: &Resource, mut details: Value) -> Response {
+    details["kind"] = res.plural().into();
+    if !res.group().is_empty() {
+        details["group"] = res.group().into();
+    }
+    let status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "details": details});
+    let pretty = negotiate::is_pretty(&call.query, &call.headers);
+    encode::audit_status(call, &status);
+    respond::status(call.headers.get(http::header::ACCEPT), pretty, 200, &status)
 }
 
 /// Removes an object or marks it as terminating. Retries on conflicts.
@@ -258,6 +290,11 @@ pub fn is_finished(res: &Resource, object: &Value) -> bool {
 pub async fn collection(call: &Call, target: &Target, request: Request) -> Result<Response, ApiError> {
     call.accepted()?;
     let options = DeleteOptions::read(call, request).await?;
+    if options.ignore_read_error {
+        let detail = "is not allowed with DELETECOLLECTION, try again after removing the option";
+        let error = FieldError::invalid(IGNORE_READ_ERROR, true, detail);
+        return Err(ApiError::invalid("meta.k8s.io", "DeleteOptions", "", &[error]));
+    }
     if let Some(text) = warnings::on_delete(&target.res, &options.propagation) {
         call.context(false).warn(text);
     }

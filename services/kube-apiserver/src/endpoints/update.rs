@@ -294,6 +294,7 @@ impl<'a> Change<'a> {
             None => Some(service_addresses::allocate(&cx, self.res, &mut new, Some(old)).await?),
             Some(_) => None,
         };
+        self.res.drop_disabled_fields(&cx.for_strategy(), &mut new, Some(old));
         self.res.strategy.prepare_for_update(&cx.for_strategy(), self.sub, &mut new, old)?;
         self.res.canonicalize(&mut new);
         self.res.validate(&cx.for_strategy(), self.sub, &new, Some(old))?;

@@ -43,7 +43,9 @@ impl<'a> Equivalents<'a> {
     }
 
     fn resource(&self, api_version: &str) -> Option<&Arc<Resource>> {
-        self.registry.equivalents(self.res).find(|resource| resource.api_version() == api_version)
+        // Where all versions are alike, this one stands in for those that are no longer served.
+        let is_alike = self.res.stored_as.is_some();
+        self.registry.equivalents(self.res).find(|resource| is_alike || resource.api_version() == api_version)
     }
 
     fn ask(&self, question: Question) -> Option<Value> {

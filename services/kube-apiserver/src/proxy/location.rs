@@ -4,6 +4,7 @@ use super::backend::{Endpoint, Scheme};
 use super::machine::Machine;
 use api_resources::errors::ApiError;
 use apimachinery::meta;
+use apimachinery::tree::{items, str_at};
 use serde_json::Value;
 use std::net::IpAddr;
 
@@ -88,7 +89,7 @@ pub struct Candidate {
 }
 
 impl Candidate {
-    /// Checks that the pod has the address and may use it, so that hand-written Endpoints cannot redirect the proxy.
+    /// Checks that the pod has the address and may use it, so that a hand-written slice cannot redirect the proxy.
     pub fn belongs_to(&self, pod: &Value, machine: &Machine) -> bool {
         let text = self.endpoint.address.to_string();
         let ips = pod["status"]["podIPs"].as_array().into_iter().flatten().filter_map(|ip| ip["ip"].as_str());
@@ -100,7 +101,7 @@ impl Candidate {
 /// Lists the ready pod endpoints of a service port; 503 if there are none.
 pub fn service(
     service: &Value,
-    endpoints: &Value,
+    slices: &[Value],
     id: &str,
     requested: &SchemeNamePort<'_>,
 ) -> Result<Vec<Candidate>, ApiError> {
@@ -112,25 +113,28 @@ pub fn service(
         })?;
         name = port["name"].as_str().unwrap_or_default();
     }
-    let subsets = endpoints["subsets"].as_array().into_iter().flatten();
     let mut found = Vec::new();
-    for subset in subsets {
-        let ports = subset["ports"].as_array().into_iter().flatten();
-        let Some(port) = ports.into_iter().find(|p| p["name"].as_str().unwrap_or_default() == name) else { continue };
-        let Some(port) = port["port"].as_u64().and_then(|p| u16::try_from(p).ok()) else { continue };
-        found
-            .extend(subset["addresses"].as_array().into_iter().flatten().filter_map(|a| candidate(a, port, requested)));
+    for slice in slices {
+        let port = items(slice, &["ports"]).iter().find(|port| str_at(port, &["name"]) == name);
+        let Some(port) = port.and_then(|port| u16::try_from(port["port"].as_u64()?).ok()) else { continue };
+        let ready = items(slice, &["endpoints"]).iter().filter(|endpoint| endpoint["conditions"]["ready"] != false);
+        found.extend(ready.filter_map(|endpoint| candidate(endpoint, port, requested)));
+    }
+    // A dual-stack Service lists each pod twice, and only its first family is sure to be routed from here.
+    if let Some(family) = service["spec"]["ipFamilies"][0].as_str() {
+        found.retain(|candidate| candidate.endpoint.address.is_ipv6() == (family == "IPv6"));
     }
     if found.is_empty() { Err(no_endpoints(id)) } else { Ok(found) }
 }
 
-fn candidate(address: &Value, port: u16, requested: &SchemeNamePort<'_>) -> Option<Candidate> {
-    let target = &address["targetRef"];
+fn candidate(listed: &Value, port: u16, requested: &SchemeNamePort<'_>) -> Option<Candidate> {
+    let target = &listed["targetRef"];
     let text = |v: &Value| v.as_str().map(str::to_owned);
     if target["kind"] != "Pod" {
         return None;
     }
-    let endpoint = Endpoint { scheme: requested.scheme.clone(), address: address["ip"].as_str()?.parse().ok()?, port };
+    let address = listed["addresses"][0].as_str()?.parse().ok()?;
+    let endpoint = Endpoint { scheme: requested.scheme.clone(), address, port };
     Some(Candidate { endpoint, pod: (text(&target["namespace"])?, text(&target["name"])?) })
 }
 
@@ -234,16 +238,18 @@ mod tests {
 
     #[test]
     fn services() {
-        let object = json!({"spec": {"ports": [{"name": "web", "port": 80}, {"port": 443}]}});
+        let object = json!({"spec": {"ipFamilies": ["IPv4"], "ports": [{"name": "web", "port": 80}, {"port": 443}]}});
         let of = |name: &str| json!({"kind": "Pod", "namespace": "n", "name": name});
-        let endpoints = json!({"subsets": [
-            {"addresses": [{"ip": "10.0.0.1", "targetRef": of("a")}, {"ip": "10.9.9.9"}, {"ip": "", "targetRef": of("b")}],
-                "ports": [{"name": "web", "port": 8080}]},
-            {"addresses": [{"ip": "10.0.0.2", "targetRef": of("c")}], "ports": [{"name": "web", "port": 8081}, {"port": 8443}]},
-            {"notReadyAddresses": [{"ip": "10.0.0.3", "targetRef": of("d")}], "ports": [{"name": "web", "port": 1}]},
-        ]});
+        let pod =
+            |ip: &str, ready: bool| json!({"addresses": [ip], "conditions": {"ready": ready}, "targetRef": of("p")});
+        let web = json!([{"name": "web", "port": 8080}]);
+        let slices = [
+            json!({"endpoints": [pod("10.0.0.1", true), {"addresses": ["10.9.9.9"]}, pod("", true)], "ports": web}),
+            json!({"endpoints": [pod("10.0.0.2", true)], "ports": [{"name": "web", "port": 8081}, {"port": 8443}]}),
+            json!({"endpoints": [pod("10.0.0.3", false), pod("fd00::1", true)], "ports": web}),
+        ];
         let get = |id: &str| {
-            service(&object, &endpoints, id, &requested(id))
+            service(&object, &slices, id, &requested(id))
                 .map(|c| c.iter().map(|c| c.endpoint.clone()).collect::<Vec<_>>())
         };
         let one = endpoint(Scheme::Http, "10.0.0.1", 8080);

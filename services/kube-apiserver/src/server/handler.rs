@@ -6,8 +6,8 @@ use super::routes;
 use crate::admission::{processor_share, quota};
 use crate::aggregator::{Forward, Server};
 use crate::audit::{Record, RequestMetadata};
-use crate::authn::{Caller, Peer, front_proxy, impersonate};
-use crate::authz::Decision;
+use crate::authn::{Caller, Peer, front_proxy};
+use crate::authz::{Decision, impersonate};
 use crate::context::Call;
 use crate::flowcontrol::{self, Classification, Seat, Work};
 use crate::metrics::{AuthenticationResult, Labels};
@@ -374,7 +374,7 @@ fn begin_audit(
 /// Authorizes and applies the impersonation headers. Returns whether the request needs authorization, which is false
 /// only for health probes that arrive before the RBAC bootstrap policy is loaded.
 async fn impersonate(call: &mut Call) -> Result<bool, ApiError> {
-    let other = impersonate::requested(&call.headers).map_err(|reason| ApiError::impersonation(&call.path, &reason))?;
+    let other = impersonate::requested(&call.headers)?;
     let authorizer = &call.state.authorizer;
     // Superusers need no rules.
     if !authorizer.is_ready() && (other.is_some() || !call.user.in_group("system:masters")) {
@@ -386,14 +386,11 @@ async fn impersonate(call: &mut Call) -> Result<bool, ApiError> {
         }
     }
     let Some(other) = other else { return Ok(true) };
-    for needed in &other.needs {
-        if let Decision::Deny(reason) = authorizer.authorize(&call.user, needed) {
-            return Err(authz::forbidden(&call.user, needed, &reason));
-        }
-    }
-    call.user = other.user;
+    let decide = |needed: &Attributes| authorizer.authorize(&call.user, needed);
+    let (user, constraint) = impersonate::authorize(&call.user, other, call.attributes(), &decide)?;
+    call.user = user;
     if let Some(record) = &call.audit {
-        record.set_impersonated_user(&call.user);
+        record.set_impersonated_user(&call.user, constraint.as_deref());
     }
     Ok(true)
 }

@@ -14,6 +14,7 @@ use api_resources::registry::Registry;
 use api_resources::{discovery, openapi, ordered};
 use apimachinery::time;
 use client::metrics::GIT_VERSION;
+use client::zpages;
 use http::header::{
     ACCEPT, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, ETAG, HeaderValue, IF_NONE_MATCH, LOCATION, VARY,
 };
@@ -42,6 +43,11 @@ pub async fn serve(call: &Call) -> Result<Response, ApiError> {
         ["healthz", single @ ..] => health::serve(call, "healthz", &single.join("/")).await,
         ["readyz", single @ ..] => health::serve(call, "readyz", &single.join("/")).await,
         ["version"] => Ok(respond::bytes(200, ordered::pretty(&version()))),
+        ["flagz"] => Ok(respond::page(zpages::flagz(&call.headers))),
+        ["statusz"] => Ok(respond::page(zpages::statusz(
+            &call.headers,
+            &["/healthz", "/livez", "/metrics", "/readyz", "/version"],
+        ))),
         ["metrics", "slis"] => Ok(respond::metrics(&call.headers, call.state.metrics.health_checks.page())),
         ["metrics", "kube-state"] if call.state.config.telemetry_api => crate::kube_state::serve(call).await,
         ["metrics"] => Ok(respond::metrics(&call.headers, super::metrics::text(&call.state))),
@@ -77,12 +83,14 @@ pub async fn serve(call: &Call) -> Result<Response, ApiError> {
 fn paths(catalog: &Catalog<'_>) -> Vec<String> {
     const FIXED: &[&str] = &[
         "/.well-known/openid-configuration",
+        "/flagz",
         "/metrics",
         "/metrics/slis",
         "/openapi/v2",
         "/openapi/v3",
         "/openapi/v3/",
         "/openid/v1/jwks",
+        "/statusz",
         "/version",
     ];
     let mut paths = catalog.paths();
@@ -225,10 +233,11 @@ pub fn version() -> Value {
     let commit = option_env!("SOURCE_COMMIT").unwrap_or_default();
     let seconds = option_env!("SOURCE_DATE_EPOCH").and_then(|text| text.parse().ok()).unwrap_or(0);
     let date = time::rfc3339(jiff::Timestamp::from_second(seconds).unwrap_or_default());
+    let [minor, previous] = [0, 1].map(|back| (apimachinery::level::MINOR - back).to_string());
     json!({
-        "major": "1", "minor": "35", "emulationMajor": "1", "emulationMinor": "35", "minCompatibilityMajor": "1",
-        "minCompatibilityMinor": "34", "gitVersion": GIT_VERSION, "gitCommit": commit, "gitTreeState": if commit.is_empty() { "" } else { "clean" }, "buildDate": date,
-        "goVersion": concat!("rust", env!("CARGO_PKG_RUST_VERSION")), "compiler": "rustc", "platform": format!("linux/{}", go_architecture()),
+        "major": "1", "minor": minor, "emulationMajor": "1", "emulationMinor": minor, "minCompatibilityMajor": "1",
+        "minCompatibilityMinor": previous, "gitVersion": GIT_VERSION, "gitCommit": commit, "gitTreeState": if commit.is_empty() { "" } else { "clean" }, "buildDate": date,
+        "goVersion": zpages::COMPILER_VERSION, "compiler": "rustc", "platform": format!("linux/{}", go_architecture()),
     })
 }
 

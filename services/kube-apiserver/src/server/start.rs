@@ -102,9 +102,7 @@ fn build(config: Config, shutdown: daemon::Shutdown) -> Result<Shared, daemon::F
     }
     let authenticators = ExternalAuthenticators::new(&config)?;
     tokio::spawn(task::finite("authentication reload", authenticators.clone().watch(shutdown.clone())));
-    let builtin = Registry::with_beta(|res| {
-        config.runtime_config.serves(&config.feature_gates, &res.api_version(), res.plural())
-    });
+    let builtin = Registry::with_beta(|res| config.runtime_config.serves(&res.api_version(), res.plural()));
     let storage = Storage::new(store, encryption, event_ttl, builtin);
     Ok(Arc::new(State {
         authorizer: Authorizer::new(storage.clone(), &config.authorization_mode, config.enable_gateway),

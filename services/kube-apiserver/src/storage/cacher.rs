@@ -3,7 +3,7 @@
 use super::cache::{Cache, Event, TooOld};
 use super::codec::Stored;
 use super::encryption::Encryption;
-use super::etcd::{Entry, Store, StoreError};
+use super::etcd::{Entry, Store, StoreError, next_chunk};
 use super::pending_writes::PendingWrites;
 use super::{Stats, keys};
 use api_resources::errors::ApiError;
@@ -20,7 +20,7 @@ use store_api::mvccpb::event::EventType;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// Page size of the initial list.
+/// Page size of the initial list, where it is not streamed.
 const PAGE_SIZE: i64 = 2000;
 /// Concurrent calls of a conversion webhook during the initial list.
 const CONVERSIONS: usize = 16;
@@ -30,6 +30,9 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 const PROGRESS_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Delays between attempts to watch an unavailable store. They are short, since the cache is stale meanwhile.
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_millis(400));
+
+/// Objects with their keys below the resource's prefix.
+type Items = Vec<(String, Arc<Stored>)>;
 
 pub struct Batch {
     pub events: Vec<Arc<Event>>,
@@ -300,29 +303,61 @@ impl Cacher {
         self.revision.send_replace(revision);
     }
 
-    async fn relist(&self) -> Result<i64, StoreError> {
-        let prefix = self.store.prefix(&self.res);
+    /// Reads all objects in one call, and returns them with their revision.
+    async fn list_streamed(&self, prefix: &str) -> Result<(Items, i64), StoreError> {
+        let started = Instant::now();
+        let mut stream = self.store.range_stream(prefix).await?;
+        let mut items = Vec::new();
+        loop {
+            let (entries, revision) = next_chunk(&mut stream).await?;
+            self.decode_all(prefix, &entries, &mut items).await?;
+            if let Some(revision) = revision {
+                self.store.metrics().record("listStream", &self.res, started.elapsed(), false);
+                return Ok((items, revision));
+            }
+        }
+    }
+
+    async fn list_paged(&self, prefix: &str) -> Result<(Items, i64), StoreError> {
         let mut items = Vec::new();
         let mut start = String::new();
         let mut revision = 0;
         loop {
             let page =
-                self.store.timed("list", &self.res, self.store.page(&prefix, &start, PAGE_SIZE, revision)).await?;
+                self.store.timed("list", &self.res, self.store.page(prefix, &start, PAGE_SIZE, revision)).await?;
             if revision == 0 {
                 revision = page.revision;
             }
-            for batch in page.entries.chunks(if self.res.has_conversion_webhook() { CONVERSIONS } else { 1 }) {
-                let objects = match batch {
-                    [entry] => vec![self.decode(entry).await?],
-                    _ => try_join_all(batch.iter().map(|entry| self.decode(entry)).collect::<Vec<_>>()).await?,
-                };
-                items.extend(batch.iter().map(|entry| relative(&prefix, &entry.key)).zip(objects));
-            }
+            self.decode_all(prefix, &page.entries, &mut items).await?;
             match page.entries.last() {
-                Some(last) if page.more => start = format!("{}\0", relative(&prefix, &last.key)),
-                _ => break,
+                Some(last) if page.more => start = format!("{}\0", relative(prefix, &last.key)),
+                _ => return Ok((items, revision)),
             }
         }
+    }
+
+    async fn decode_all(&self, prefix: &str, entries: &[Entry], items: &mut Items) -> Result<(), StoreError> {
+        for batch in entries.chunks(if self.res.has_conversion_webhook() { CONVERSIONS } else { 1 }) {
+            let objects = match batch {
+                [entry] => vec![self.decode(entry).await?],
+                _ => try_join_all(batch.iter().map(|entry| self.decode(entry)).collect::<Vec<_>>()).await?,
+            };
+            items.extend(batch.iter().map(|entry| relative(prefix, &entry.key)).zip(objects));
+        }
+        Ok(())
+    }
+
+    async fn relist(&self) -> Result<i64, StoreError> {
+        let prefix = self.store.prefix(&self.res);
+        // A stream that waits for a webhook would hold up the watches on its connection.
+        let streamed = match self.res.has_conversion_webhook() {
+            true => None,
+            false => Some(self.list_streamed(&prefix).await),
+        };
+        let (items, revision) = match streamed {
+            None | Some(Err(StoreError::Unimplemented)) => self.list_paged(&prefix).await?,
+            Some(listed) => listed?,
+        };
         // Writes before the list produce no events. Concurrent ones will simply be decoded again.
         self.pending.clear();
         tracing::debug!(resource = ?self.res, objects = items.len(), revision, "watch cache synced");

@@ -175,8 +175,8 @@ pub fn parse(res: &Resource, value: &[u8]) -> Result<Value, ApiError> {
 /// Decodes a stored value of a built-in kind and converts it to the served version.
 pub fn decode(res: &Resource, value: &[u8], revision: i64) -> Result<Stored, ApiError> {
     let mut object = parse(res, value)?;
-    (res.strategy.convert_from_storage)(&mut object);
-    Ok(encode(res, object, revision))
+    let stale = res.read_stored(&mut object);
+    Ok(Stored { stale, ..encode(res, object, revision) })
 }
 
 /// Prunes, defaults and converts a stored custom resource.
@@ -254,6 +254,16 @@ mod tests {
         {
             let one = encode(res, json!({"metadata": {"name": "m", "uid": uid}}), 7);
             assert_eq!(one.uid(), uid);
+        }
+    }
+
+    #[test]
+    fn a_policy_that_was_stored_as_beta_is_served_as_v1_and_due_for_a_rewrite() {
+        let res = lookup("admissionregistration.k8s.io", "v1", "mutatingadmissionpolicies").expect("built in");
+        for (version, stale) in [("v1beta1", true), ("v1", false)] {
+            let value = json!({"apiVersion": format!("{}/{version}", res.group()), "metadata": {"name": "p"}});
+            let read = decode(res, value.to_string().as_bytes(), 7).expect("JSON");
+            assert_eq!((&read.object()["apiVersion"], read.stale), (&json!(res.api_version()), stale));
         }
     }
 

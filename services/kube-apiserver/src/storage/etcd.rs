@@ -19,7 +19,7 @@ use store_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use store_api::etcdserverpb::watch_client::WatchClient;
 pub use store_api::mvccpb::KeyValue as Entry;
 use tonic::transport::Endpoint;
-use tonic::{Code, Status};
+use tonic::{Code, Status, Streaming};
 
 /// Timeout of all calls except watches.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -39,6 +39,8 @@ pub enum StoreError {
     /// The value is over the store's limit.
     #[error("request too large")]
     TooLarge,
+    #[error("the store does not have this call")]
+    Unimplemented,
     /// A stored object cannot be decrypted or decoded.
     #[error("{0}")]
     Unreadable(String),
@@ -54,6 +56,7 @@ impl From<Status> for StoreError {
             Code::OutOfRange if message.contains("compacted") => StoreError::Compacted,
             Code::OutOfRange if message.contains("future revision") => StoreError::FutureRevision,
             Code::Unavailable | Code::Cancelled | Code::Unknown => StoreError::Unavailable(daemon::chain(&status)),
+            Code::Unimplemented => StoreError::Unimplemented,
             Code::DeadlineExceeded => StoreError::Timeout,
             Code::InvalidArgument | Code::ResourceExhausted | Code::OutOfRange if message.contains("too large") => {
                 StoreError::TooLarge
@@ -90,6 +93,8 @@ pub struct RangeSummary {
 #[derive(Clone)]
 pub struct Store {
     kv: KvClient<Channel>,
+    /// Uses the watch connection: chunks that wait to be decoded must not fill the window of the calls.
+    range_streams: KvClient<Channel>,
     revisions: RevisionReader,
     leases: LeaseClient<Channel>,
     watches: WatchClient<Channel>,
@@ -118,6 +123,7 @@ impl Store {
         Ok(Self {
             revisions: RevisionReader::new(kv.clone()),
             kv,
+            range_streams: KvClient::new(streams.clone()).max_decoding_message_size(usize::MAX),
             leases: LeaseClient::new(calls),
             maintenance: MaintenanceClient::new(streams.clone()),
             watches: WatchClient::new(streams).max_decoding_message_size(usize::MAX),
@@ -239,6 +245,14 @@ impl Store {
         })
     }
 
+    /// Starts to read all entries below `prefix` in one call, which etcd has since 3.7. See [`next_chunk`].
+    pub async fn range_stream(&self, prefix: &str) -> Result<Streaming<pb::RangeStreamResponse>, StoreError> {
+        let range_end = keys::range_end(prefix.as_bytes()).into();
+        let request = pb::RangeRequest { key: prefix.as_bytes().to_vec().into(), range_end, ..Default::default() };
+        let mut kv = self.range_streams.clone();
+        with_timeout(kv.range_stream(require_leader(request))).await
+    }
+
     /// Retries once after a lost connection, since reads are idempotent.
     async fn range_with_retry(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, StoreError> {
         match self.range(request.clone()).await {
@@ -336,10 +350,24 @@ impl Store {
     pub async fn watch(
         &self,
         requests: tokio_stream::wrappers::ReceiverStream<pb::WatchRequest>,
-    ) -> Result<tonic::Streaming<pb::WatchResponse>, StoreError> {
+    ) -> Result<Streaming<pb::WatchResponse>, StoreError> {
         let mut watches = self.watches.clone();
         Ok(watches.watch(require_leader(requests)).await?.into_inner())
     }
+}
+
+/// Returns the next entries of a range stream. The last chunk comes with the revision of all.
+pub async fn next_chunk(
+    stream: &mut Streaming<pb::RangeStreamResponse>,
+) -> Result<(Vec<Entry>, Option<i64>), StoreError> {
+    let reply = with_timeout(async { stream.message().await.map(tonic::Response::new) }).await?;
+    let chunk = reply.ok_or_else(|| StoreError::Unavailable("stream ended".into()))?.range_response.unwrap_or_default();
+    let revision = chunk.header.map(|header| header.revision);
+    if revision.is_some() {
+        // A stream that is dropped before its end is reset, which servers count against the connection.
+        with_timeout(async { stream.message().await.map(tonic::Response::new) }).await?;
+    }
+    Ok((chunk.kvs, revision))
 }
 
 fn channel(connector: Connector) -> Channel {

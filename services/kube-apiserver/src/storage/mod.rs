@@ -263,7 +263,7 @@ impl Storage {
         let draft = codec::draft(res, object);
         let key = self.0.store.key(res, &draft.namespace, &draft.name);
         // The cache can reuse the draft only if the served version is also the storage version.
-        let (text, cacher) = match res.strategy.stored_form(object) {
+        let (text, cacher) = match res.stored_form(object) {
             Some(stored) => (serde_json::to_vec(&stored).map_err(ApiError::internal)?.into(), None),
             None => (draft.json.clone(), self.running(res)),
         };
@@ -297,6 +297,42 @@ impl Storage {
                 Ok(Swap::Done(Arc::new(object.clone().with_revision(removed))))
             }
             Err(found) => self.read(res, found).await.map(Swap::Conflict),
+        }
+    }
+
+    /// Removes an object that cannot be decrypted or decoded; 409 if it can be.
+    pub async fn remove_unreadable(
+        &self,
+        res: &Resource,
+        namespace: &str,
+        name: &str,
+        dry_run: bool,
+    ) -> Result<(), ApiError> {
+        let store = &self.0.store;
+        let key = store.key(res, namespace, name);
+        let mut found = store.get(&key).await?;
+        loop {
+            let entry = found.ok_or_else(|| ApiError::not_found(res.group(), res.plural(), name))?;
+            // A KMS plugin or a conversion webhook that is down says nothing about the object.
+            let is_readable = match self.0.encryption.open(res, &entry.key, &entry.value).await {
+                Err(outage @ encryption::EncryptionError::Kms(..)) => return Err(outage.into()),
+                opened => opened.is_ok_and(|decrypted| codec::parse(res, &decrypted.text).is_ok()),
+            };
+            if is_readable {
+                let reason = format!(
+                    "StorageError: invalid object, Code: 4, Key: {}, ResourceVersion: 0, AdditionalErrorMsg: \
+                     unsafe deletion is not allowed because the object is decodable from storage",
+                    String::from_utf8_lossy(&key)
+                );
+                return Err(ApiError::conflict(res.group(), res.plural(), name, &reason));
+            }
+            if dry_run {
+                return Ok(());
+            }
+            match store.timed("delete", res, store.remove(&key, entry.mod_revision)).await? {
+                Ok(_) => return Ok(()),
+                Err(current) => found = current,
+            }
         }
     }
 
@@ -445,7 +481,7 @@ impl From<StoreError> for ApiError {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::Compacted => ApiError::expired("The provided resource version is too old."),
-            StoreError::FutureRevision => ApiError::internal(error),
+            StoreError::FutureRevision | StoreError::Unimplemented => ApiError::internal(error),
             StoreError::Unavailable(reason) => ApiError::unavailable(format!("the store cannot be reached: {reason}")),
             StoreError::Timeout => ApiError::timeout("the store did not answer in time", 1),
             StoreError::TooLarge => ApiError::too_large("the object is larger than the store accepts"),

@@ -137,6 +137,15 @@ mod tests {
 
     #[tonic::async_trait]
     impl Kv for Slow {
+        type RangeStreamStream = tokio_stream::Empty<Result<pb::RangeStreamResponse, Status>>;
+
+        async fn range_stream(
+            &self,
+            _: Request<pb::RangeRequest>,
+        ) -> Result<Response<Self::RangeStreamStream>, Status> {
+            Err(Status::unimplemented("range stream"))
+        }
+
         async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
             let request = request.into_inner();
             self.calls.send(request.success.len()).unwrap();

@@ -36,7 +36,11 @@ pub fn text(status: u16, text: impl Into<Bytes>) -> Response {
 
 /// Answers with a page of metrics, compressed if the request accepts that.
 pub fn metrics(request_headers: &HeaderMap, page: String) -> Response {
-    let response = daemon::http::metrics_response(request_headers, page);
+    self::page(daemon::http::metrics_response(request_headers, page))
+}
+
+/// Adopts the response to a page that all components share.
+pub fn page(response: daemon::http::HttpResponse) -> Response {
     response.map(|body| body.map_err(|never| match never {}).boxed_unsync())
 }
 

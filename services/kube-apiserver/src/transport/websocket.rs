@@ -1,4 +1,4 @@
-//! The server side of WebSocket connections (RFC 6455).
+//! WebSocket responses.
 
 use super::body::{Request, Response, full};
 use api_resources::errors::ApiError;
@@ -7,76 +7,18 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use daemon::task;
 use futures_util::{SinkExt, StreamExt};
-use http::header::{
-    CONNECTION, HeaderValue, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION,
-    UPGRADE,
-};
-use http::{HeaderMap, StatusCode};
-use hyper::upgrade::Upgraded;
-use hyper_util::rt::TokioIo;
-use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
-use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
-use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message, Role, WebSocketConfig};
-
-/// Maximum size of a client message in bytes.
-const MESSAGE_LIMIT: usize = 4 * 1024 * 1024;
-/// Prefix of the pseudo-subprotocol that carries a bearer token. It is never selected.
-pub const BEARER_PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
-
-pub type Socket = WebSocketStream<TokioIo<Upgraded>>;
-
-pub fn is_requested(headers: &HeaderMap) -> bool {
-    let has = |name, token: &str| {
-        headers
-            .get_all(name)
-            .iter()
-            .filter_map(|v| v.to_str().ok())
-            .any(|v| v.split(',').any(|part| part.trim().eq_ignore_ascii_case(token)))
-    };
-    has(UPGRADE, "websocket") && has(CONNECTION, "upgrade")
-}
-
-/// The subprotocols a client offers, in its order.
-pub fn offered(headers: &HeaderMap) -> impl Iterator<Item = &str> {
-    let values = headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|v| v.to_str().ok());
-    values.flat_map(|v| v.split(',')).map(str::trim).filter(|p| !p.is_empty() && !p.starts_with(BEARER_PREFIX))
-}
+pub use streaming::websocket::{BEARER_PREFIX, is_requested, offered};
+use streaming::websocket::{Socket, close_message};
+use tokio_tungstenite::tungstenite::Message;
 
 /// Returns the handshake response and a future that yields the socket once the response has been sent.
 pub fn accept(
     request: &mut Request,
     protocol: Option<&str>,
 ) -> Result<(Response, impl Future<Output = Result<Socket, hyper::Error>> + Send + use<>), ApiError> {
-    let headers = request.headers();
-    if headers.get(SEC_WEBSOCKET_VERSION).is_none_or(|v| v != "13") {
-        return Err(ApiError::bad_request("unsupported websocket version"));
-    }
-    let Some(key) = headers.get(SEC_WEBSOCKET_KEY) else {
-        return Err(ApiError::bad_request("challenge not found in websocket request"));
-    };
-    let mut response = Response::new(full(Bytes::new()));
-    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    let response_headers = response.headers_mut();
-    response_headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
-    response_headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
-    let key = derive_accept_key(key.as_bytes());
-    response_headers.insert(SEC_WEBSOCKET_ACCEPT, HeaderValue::from_str(&key).map_err(ApiError::internal)?);
-    if let Some(protocol) = protocol {
-        response_headers.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_str(protocol).map_err(ApiError::internal)?);
-    }
-    let upgraded = hyper::upgrade::on(request);
-    let socket = async move {
-        let config =
-            WebSocketConfig::default().max_message_size(Some(MESSAGE_LIMIT)).max_frame_size(Some(MESSAGE_LIMIT));
-        Ok(WebSocketStream::from_raw_socket(TokioIo::new(upgraded.await?), Role::Server, Some(config)).await)
-    };
-    Ok((response, socket))
-}
-
-/// Returns a normal Close frame. Without it clients report a broken connection.
-pub fn close_message() -> Message {
-    Message::Close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() }))
+    let accepted = streaming::websocket::accept(request, protocol);
+    let (response, socket) = accepted.map_err(|error| ApiError::bad_request(error.to_string()))?;
+    Ok((response.map(|()| full(Bytes::new())), socket))
 }
 
 /// Upgrades the request and streams bytes as binary messages, or as base64 text if that subprotocol is negotiated.
@@ -113,27 +55,4 @@ where
         let _ = socket.send(close_message()).await;
     }));
     Ok(response)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn handshakes_are_classified() {
-        let mut headers = HeaderMap::new();
-        headers.insert("connection", HeaderValue::from_static("keep-alive, Upgrade"));
-        headers.insert("upgrade", HeaderValue::from_static("WebSocket"));
-        assert!(is_requested(&headers));
-        headers.insert("upgrade", HeaderValue::from_static("SPDY/3.1"));
-        assert!(!is_requested(&headers));
-    }
-
-    #[test]
-    fn a_bearer_token_is_not_a_subprotocol() {
-        let mut headers = HeaderMap::new();
-        let value = "base64url.bearer.authorization.k8s.io.eA, v5.channel.k8s.io,v4.channel.k8s.io";
-        headers.insert("sec-websocket-protocol", HeaderValue::from_static(value));
-        assert_eq!(offered(&headers).collect::<Vec<_>>(), ["v5.channel.k8s.io", "v4.channel.k8s.io"]);
-    }
 }

@@ -1,25 +1,30 @@
 //! device-taint-eviction-controller: evicts the pods of a ResourceClaim that does not tolerate a NoExecute taint of one
-//! of its devices, or whose toleration has expired (KEP-5055). Taints come from ResourceSlices only.
+//! of its devices, or whose toleration has expired (KEP-5055). Taints come from ResourceSlices and DeviceTaintRules,
+//! whose status tells how far their eviction has come.
 
 mod plan;
+mod rule_status;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use apimachinery::{meta, tree};
 use client::resource::PODS;
-use client::{Change, Client, Informer, WorkQueue};
+use client::{Change, Client, Informer, Patch, WorkQueue};
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::error::Error;
+use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
-use crate::resource::{RESOURCECLAIMS, RESOURCESLICES};
+use crate::resource::{DEVICETAINTRULES, RESOURCECLAIMS, RESOURCESLICES};
 use crate::worker::{self, Next};
 use crate::{clock, pods, resource_claim, taint_eviction};
 
+/// Changes are coalesced for this long, since the status of a rule takes a look at all claims.
+const STATUS_DELAY: Duration = Duration::from_secs(1);
 const WORKERS: usize = 8;
 const EVENT_REASON: &str = "DeviceTaintManagerEviction";
 
@@ -29,6 +34,15 @@ struct Controller {
     pods: Informer,
     claims: Informer,
     slices: Informer,
+    rules: Informer,
+    /// Keys of pods, and names of rules.
+    queue: WorkQueue<String>,
+    /// Names of the rules that are about to be enqueued.
+    coalescing: Mutex<HashSet<String>>,
+    /// UIDs of the rules, with the numbers of pods that they have evicted.
+    evicted: Mutex<HashMap<String, usize>>,
+    /// UIDs of the evicted pods that still exist.
+    counted: Mutex<HashSet<String>>,
     /// Eviction times by pod UID. They are never postponed, because a driver that omits `timeAdded` gets a new one with
     /// each update of its slice.
     scheduled: Mutex<HashMap<String, Timestamp>>,
@@ -39,14 +53,20 @@ pub async fn run(context: Context) {
         pods: context.informers.get(PODS),
         claims: context.informers.get(RESOURCECLAIMS),
         slices: context.informers.get(RESOURCESLICES),
+        rules: context.informers.get(DEVICETAINTRULES),
+        queue: WorkQueue::new(),
+        coalescing: Mutex::default(),
+        evicted: Mutex::default(),
+        counted: Mutex::default(),
         client: context.client,
         events: context.events,
         scheduled: Mutex::default(),
     });
+    // The rules are not awaited: an older API server has none, and each is acted on when it arrives.
     for informer in [&controller.pods, &controller.claims, &controller.slices] {
         informer.synced().await;
     }
-    let queue = WorkQueue::new();
+    let queue = controller.queue.clone();
     let this = Arc::clone(&controller);
     let to = queue.clone();
     worker::on_change(&controller.slices, move |change| {
@@ -56,17 +76,24 @@ pub async fn run(context: Context) {
             affected.for_each(|claim| enqueue_consumers(&to, &claim));
         }
     });
-    let to = queue.clone();
-    worker::on_change(&controller.claims, move |change| enqueue_consumers(&to, change.object()));
+    let this = Arc::clone(&controller);
+    worker::on_change(&controller.rules, move |change| this.rule_changed(&change));
+    let this = Arc::clone(&controller);
+    worker::on_change(&controller.claims, move |change| {
+        enqueue_consumers(&this.queue, change.object());
+        this.enqueue_evicting_rules();
+    });
     let this = Arc::clone(&controller);
     let to = queue.clone();
     worker::on_change(&controller.pods, move |change| match &change {
         Change::Deleted(pod) => {
             this.scheduled.lock().remove(meta::uid(pod));
+            this.counted.lock().remove(meta::uid(pod));
         }
         Change::Applied { new, .. } => {
             if resource_claim::claims_of(new).next().is_some() {
                 to.add(meta::key(new));
+                this.enqueue_evicting_rules();
             }
         }
     });
@@ -79,18 +106,82 @@ fn enqueue_consumers(queue: &WorkQueue<String>, claim: &Value) {
     }
 }
 
+fn is_evictable(pod: &Value) -> bool {
+    !pods::is_terminating(pod) && !pods::is_finished(pod) && !tree::str_at(pod, &["spec", "nodeName"]).is_empty()
+}
+
+impl Controller {
+    fn rule_changed(&self, change: &Change) {
+        let rule = change.object();
+        let old = match change {
+            Change::Applied { old, .. } => old.as_ref(),
+            Change::Deleted(_) => {
+                self.evicted.lock().remove(meta::uid(rule));
+                None
+            }
+        };
+        // Also after a write of the status, with which the last sync may not have compared yet.
+        self.enqueue_rule(rule);
+        if old.is_some_and(|old| old["spec"] == rule["spec"] && meta::uid(old) == meta::uid(rule)) {
+            return;
+        }
+        for rule in old.into_iter().chain([rule]).filter(|rule| plan::is_evicting_rule(rule)) {
+            let affected = self.claims.iter().filter(|c| plan::results(c).iter().any(|r| plan::selects(rule, r)));
+            affected.for_each(|claim| enqueue_consumers(&self.queue, &claim));
+        }
+    }
+
+    fn evicting_rules(&self) -> impl Iterator<Item = Arc<Value>> {
+        self.rules.iter().filter(|rule| plan::is_evicting_rule(rule))
+    }
+
+    fn enqueue_evicting_rules(&self) {
+        self.evicting_rules().for_each(|rule| self.enqueue_rule(&rule));
+    }
+
+    fn enqueue_rule(&self, rule: &Value) {
+        if self.coalescing.lock().insert(meta::name(rule).to_owned()) {
+            self.queue.add_after(meta::name(rule).to_owned(), STATUS_DELAY);
+        }
+    }
+
+    async fn write_rule_status(&self, name: &str) -> Result<Next, Error> {
+        self.coalescing.lock().remove(name);
+        let Some(rule) = self.rules.get("", name) else { return Ok(Next::Done) };
+        let is_running = |namespace: &str, consumer: &Value| {
+            let pod = self.pods.get(namespace, tree::str_at(consumer, &["name"]));
+            pod.is_some_and(|pod| consumer["uid"] == meta::uid(&pod) && is_evictable(&pod))
+        };
+        let now = Timestamp::now();
+        let mut counts = rule_status::count(&rule, &self.slices.list(), self.claims.iter(), is_running, now);
+        counts.evicted = self.evicted.lock().get(meta::uid(&rule)).copied().unwrap_or(0);
+        if let Some(condition) = rule_status::condition(&rule, &counts, now) {
+            let patch = json!({"metadata": {"uid": meta::uid(&rule)}, "status": {"conditions": [condition]}});
+            let patch = Patch::Strategic(patch);
+            ignore_not_found(self.client.patch(DEVICETAINTRULES, None, name, Some("status"), &patch).await)?;
+        }
+        Ok(Next::Done)
+    }
+}
+
 async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(pod) = controller.pods.get(namespace, name) else { return Ok(Next::Done) };
-    if pods::is_terminating(&pod) || pods::is_finished(&pod) || tree::str_at(&pod, &["spec", "nodeName"]).is_empty() {
-        return Ok(Next::Done);
+    if namespace.is_empty() {
+        return controller.write_rule_status(name).await;
     }
+    let Some(pod) = controller.pods.get(namespace, name).filter(|pod| is_evictable(pod)) else { return Ok(Next::Done) };
     let uid = meta::uid(&pod);
     let slices = controller.slices.list();
     let now = Timestamp::now();
     let claims = resource_claim::claims_of(&pod).filter_map(|claim| controller.claims.get(namespace, claim));
-    let reserved = claims.filter(|claim| plan::consumers(claim).any(|consumer| consumer["uid"] == uid));
-    let Some(due) = reserved.filter_map(|claim| plan::eviction_time(&claim, &slices, now)).min() else {
+    let reserved: Vec<_> = claims.filter(|claim| plan::consumers(claim).any(|user| user["uid"] == uid)).collect();
+    let by_rule = |rule: Arc<Value>| {
+        let due = reserved.iter().filter_map(|claim| plan::eviction_time_by_rule(claim, &rule, now)).min()?;
+        Some((meta::uid(&rule).to_owned(), due))
+    };
+    let by_rules: Vec<(String, Timestamp)> = controller.evicting_rules().filter_map(by_rule).collect();
+    let by_slices = reserved.iter().filter_map(|claim| plan::eviction_time(claim, &slices, now));
+    let Some(due) = by_slices.chain(by_rules.iter().map(|(_, due)| *due)).min() else {
         if controller.scheduled.lock().remove(uid).is_some() {
             controller.events.record(&pod, "Normal", EVENT_REASON, "Cancelling deletion".to_owned());
         }
@@ -103,6 +194,15 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     controller.events.record(&pod, "Normal", EVENT_REASON, "Marking for deletion".to_owned());
     let detail = "Device Taint manager: deleting due to NoExecute taint";
     let condition = pods::disruption_target(&pod, "DeletionByDeviceTaintManager", detail, now);
-    taint_eviction::evict(&controller.client, &pod, condition).await?;
+    // A stale cache can bring the pod here again before its deletion shows. It counts once.
+    let is_new = controller.counted.lock().insert(uid.to_owned());
+    let evicted = taint_eviction::evict(&controller.client, &pod, condition).await;
+    evicted.inspect_err(|_| drop(controller.counted.lock().take(uid)))?;
+    if is_new {
+        for (rule, _) in by_rules {
+            *controller.evicted.lock().entry(rule).or_default() += 1;
+        }
+    }
+    controller.enqueue_evicting_rules();
     Ok(Next::Done)
 }

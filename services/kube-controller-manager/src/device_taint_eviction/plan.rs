@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use apimachinery::tree;
+use component_helpers::devices::is_selected;
 use component_helpers::taints::tolerates;
 use jiff::Timestamp;
 use serde_json::Value;
@@ -18,7 +19,7 @@ pub fn is_evicting(slice: &Value) -> bool {
     tree::items(slice, &["spec", "devices"]).iter().flat_map(no_execute_taints).next().is_some()
 }
 
-fn results(claim: &Value) -> &[Value] {
+pub fn results(claim: &Value) -> &[Value] {
     tree::items(claim, &["status", "allocation", "devices", "results"])
 }
 
@@ -53,7 +54,27 @@ fn tolerated_until(taint: &Value, tolerations: &[Value], now: Timestamp) -> Opti
     Some(clock::plus(added, seconds.into_iter().min().unwrap_or(0).max(0)))
 }
 
-/// Returns the time at which the claim's pods are to be evicted, if ever.
+/// Tells whether a DeviceTaintRule selects an allocated device, which need not be published any more.
+pub fn selects(rule: &Value, result: &Value) -> bool {
+    let device = ["driver", "pool", "device"].map(|field| tree::str_at(result, &[field]));
+    is_selected(&rule["spec"]["deviceSelector"], device)
+}
+
+pub fn is_evicting_rule(rule: &Value) -> bool {
+    rule["spec"]["taint"]["effect"] == "NoExecute"
+}
+
+/// Returns the time at which a DeviceTaintRule evicts the claim's pods if its effect is NoExecute.
+pub fn eviction_time_by_rule(claim: &Value, rule: &Value, now: Timestamp) -> Option<Timestamp> {
+    let of_result = |result: &Value| {
+        let mut taint = rule["spec"]["taint"].as_object()?.clone();
+        taint.insert("effect".into(), "NoExecute".into());
+        tolerated_until(&taint.into(), tree::items(result, &["tolerations"]), now)
+    };
+    results(claim).iter().filter(|result| selects(rule, result)).filter_map(of_result).min()
+}
+
+/// Returns the time at which the taints in slices evict the claim's pods, if ever.
 pub fn eviction_time(claim: &Value, slices: &[Arc<Value>], now: Timestamp) -> Option<Timestamp> {
     let of_result = |result: &Value| {
         let tolerations = tree::items(result, &["tolerations"]);

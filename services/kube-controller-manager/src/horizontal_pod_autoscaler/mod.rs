@@ -28,6 +28,7 @@ use crate::events::Events;
 use crate::resource::HORIZONTALPODAUTOSCALERS;
 use crate::resources::Resources;
 use crate::worker::{self, Next};
+use crate::written::Written;
 use crate::{object, pods};
 
 use behavior::History;
@@ -46,6 +47,7 @@ struct Controller {
     autoscalers: Informer,
     pods: Informer,
     histories: Mutex<HashMap<String, History>>,
+    written: Written,
 }
 
 pub async fn run(context: Context) {
@@ -57,6 +59,7 @@ pub async fn run(context: Context) {
         resources: context.resources,
         settings: context.autoscaling,
         histories: Mutex::default(),
+        written: Written::default(),
     });
     controller.resources.start().await;
     controller.autoscalers.synced().await;
@@ -65,7 +68,10 @@ pub async fn run(context: Context) {
     let this = Arc::clone(&controller);
     let to = queue.clone();
     worker::on_change(&controller.autoscalers, move |change| match &change {
-        Change::Deleted(hpa) => drop(this.histories.lock().remove(meta::uid(hpa))),
+        Change::Deleted(hpa) => {
+            this.histories.lock().remove(meta::uid(hpa));
+            this.written.forget(hpa);
+        }
         // Ignore status updates, so that our own writes do not shorten the sync period.
         Change::Applied { old: Some(old), new } if old["spec"] == new["spec"] => {}
         Change::Applied { new, .. } => to.add(meta::key(new)),
@@ -76,9 +82,13 @@ pub async fn run(context: Context) {
 async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
     let Some(hpa) = controller.autoscalers.get(namespace, name) else { return Ok(Next::Done) };
+    if controller.written.is_stale(&hpa) {
+        return Ok(Next::After(controller.settings.period));
+    }
+    let mut hpa = Value::clone(&hpa);
     let now = Timestamp::now();
     let (decision, current) = match controller.scale(&hpa).await {
-        Ok((resource, scale)) => controller.decide(&hpa, resource, &scale, now).await?,
+        Ok((resource, scale)) => controller.decide(&mut hpa, resource, &scale, now).await?,
         Err(cause) => {
             let message = format!("the HPA controller was unable to get the target's current scale: {cause}");
             controller.events.record(&hpa, "Warning", "FailedGetScale", cause);
@@ -92,14 +102,20 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
         controller.events.record(&hpa, "Warning", reason, message.clone());
     }
     if let Some(status) = plan::status(&hpa, current, &decision, now) {
-        let mut new = Value::clone(&hpa);
-        new["status"] = status;
-        controller.client.update_sub(HORIZONTALPODAUTOSCALERS, Some(namespace), name, "status", &new).await?;
+        controller.write_status(&mut hpa, status).await?;
     }
     Ok(Next::After(controller.settings.period))
 }
 
 impl Controller {
+    async fn write_status(&self, hpa: &mut Value, status: Value) -> Result<(), Error> {
+        hpa["status"] = status;
+        let namespace = Some(meta::namespace(hpa));
+        *hpa = self.client.update_sub(HORIZONTALPODAUTOSCALERS, namespace, meta::name(hpa), "status", hpa).await?;
+        self.written.record(hpa);
+        Ok(())
+    }
+
     /// Resolves `spec.scaleTargetRef` and reads its scale subresource.
     async fn scale(&self, hpa: &Value) -> Result<(Resource<'static>, Value), String> {
         let target = &hpa["spec"]["scaleTargetRef"];
@@ -115,7 +131,7 @@ impl Controller {
 
     async fn decide(
         &self,
-        hpa: &Value,
+        hpa: &mut Value,
         resource: Resource<'static>,
         scale: &Value,
         now: Timestamp,
@@ -135,6 +151,11 @@ impl Controller {
             plan::decide(hpa, current, outcomes, history, now)
         };
         if let Some((desired, cause)) = &decision.rescale {
+            if *desired == 0 {
+                // First the condition: without it, a target at zero counts as switched off and would stay there.
+                let status = plan::with_conditions(hpa, vec![plan::scaled_to_zero(0)], now);
+                self.write_status(hpa, status).await?;
+            }
             let mut new = scale.clone();
             new["spec"]["replicas"] = (*desired).into();
             let namespace = Some(meta::namespace(hpa));

@@ -1,7 +1,7 @@
 //! Combines metric proposals into a scaling decision and a status. Pure.
 
 use apimachinery::quantity::Quantity;
-use apimachinery::{time, tree};
+use apimachinery::{meta, time, tree};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -53,10 +53,24 @@ pub(super) fn bounds(hpa: &Value) -> (i64, i64) {
     (min_replicas, tree::int_at(hpa, &["spec", "maxReplicas"]).unwrap_or(min_replicas.max(1)))
 }
 
-/// Tells whether the current scale is outside minReplicas and maxReplicas, in which case no metrics are needed.
+/// Tells whether scaling is disabled or the scale is outside minReplicas and maxReplicas, which needs no metrics.
 pub(super) fn is_out_of_bounds(hpa: &Value, current: i64) -> bool {
     let (min_replicas, max_replicas) = bounds(hpa);
-    (current == 0 && min_replicas != 0) || current > max_replicas || current < min_replicas
+    is_disabled(hpa, current) || current > max_replicas || current < min_replicas
+}
+
+/// Tells whether somebody else has scaled the target to zero, which switches the autoscaler off.
+fn is_disabled(hpa: &Value, current: i64) -> bool {
+    current == 0 && !meta::is_condition_true(hpa, "ScaledToZero")
+}
+
+/// Builds the condition ScaledToZero for a target that has, or is about to have, this many replicas.
+pub(super) fn scaled_to_zero(replicas: i64) -> Value {
+    if replicas == 0 {
+        condition("ScaledToZero", "True", "ScaledToZero", "the HPA controller scaled the workload to zero")
+    } else {
+        condition("ScaledToZero", "False", "NotScaledToZero", "the HPA controller did not scale the workload to zero")
+    }
 }
 
 /// Combines the flags with the tolerances in the autoscaler's `spec.behavior`.
@@ -92,7 +106,7 @@ pub(super) fn decide(
         "SucceededGetScale",
         "the HPA controller was able to get the target's current scale",
     );
-    if current == 0 && min_replicas != 0 {
+    if is_disabled(hpa, current) {
         let message = "scaling is disabled since the replica count of the target is zero";
         let disabled = condition("ScalingActive", "False", "ScalingDisabled", message);
         return Decision {
@@ -185,6 +199,7 @@ fn finish(limited: Limited, current: i64, name: &str, active: Value, current_met
 fn rescaled(desired: i64, cause: String, mut conditions: Vec<Value>, current_metrics: Vec<Value>) -> Decision {
     let message = format!("the HPA controller was able to update the target scale to {desired}");
     conditions.insert(0, condition("AbleToScale", "True", "SucceededRescale", &message));
+    conditions.push(scaled_to_zero(desired));
     Decision { rescale: Some((desired, cause)), desired, conditions, current_metrics, warnings: Vec::new() }
 }
 
@@ -248,24 +263,42 @@ pub(super) fn metric_status(metric: &Value, field: &str, proposal: &Proposal, wh
     entry
 }
 
+/// Returns the status with these conditions, which describe the present generation.
+pub(super) fn with_conditions(hpa: &Value, new: Vec<Value>, now: Timestamp) -> Value {
+    let mut conditions = tree::items(hpa, &["status", "conditions"]).to_vec();
+    for condition in new {
+        let kind = condition["type"].clone();
+        object::set_condition(&mut conditions, condition, &time::rfc3339(now));
+        for condition in conditions.iter_mut().filter(|condition| condition["type"] == kind) {
+            observe_generation(condition, hpa);
+        }
+    }
+    let mut status = hpa["status"].clone();
+    status["conditions"] = conditions.into();
+    status
+}
+
+/// An autoscaler that an older API server has stored has no generation.
+fn observe_generation(observer: &mut Value, hpa: &Value) {
+    if meta::generation(hpa) > 0 {
+        observer["observedGeneration"] = meta::generation(hpa).into();
+    }
+}
+
 /// Returns the new status, or `None` if it is unchanged.
 pub(super) fn status(hpa: &Value, current: Option<i64>, decision: &Decision, now: Timestamp) -> Option<Value> {
-    let at = time::rfc3339(now);
-    let mut status = hpa["status"].clone();
-    if !status.is_object() {
-        status = json!({});
-    }
-    let mut conditions = tree::items(hpa, &["status", "conditions"]).to_vec();
-    for condition in &decision.conditions {
-        object::set_condition(&mut conditions, condition.clone(), &at);
-    }
-    status["conditions"] = conditions.into();
+    let mut conditions = decision.conditions.clone();
+    // Somebody else has scaled the target up. If they scale it to zero again, they mean to switch the autoscaler off.
+    let replicas = current.filter(|current| *current > 0 && decision.rescale.is_none());
+    conditions.extend(replicas.filter(|_| meta::is_condition_true(hpa, "ScaledToZero")).map(scaled_to_zero));
+    let mut status = with_conditions(hpa, conditions, now);
+    observe_generation(&mut status, hpa);
     status["desiredReplicas"] = decision.desired.into();
     if let Some(current) = current {
         status["currentReplicas"] = current.into();
     }
     if decision.rescale.is_some() {
-        status["lastScaleTime"] = at.into();
+        status["lastScaleTime"] = time::rfc3339(now).into();
     }
     if let Some(fields) = status.as_object_mut() {
         fields.remove("currentMetrics");

@@ -1,6 +1,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use apimachinery::meta;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -221,4 +222,42 @@ fn decisions_and_conditions() {
     );
     settled["status"] = status;
     assert_eq!(plan::status(&settled, Some(2), &decide(&settled), now()), None);
+}
+
+/// Level fact 11.
+#[test]
+fn scaled_to_zero_tells_an_idle_autoscaler_from_one_that_is_switched_off() {
+    // minReplicas, the condition, the scale and the proposal; then the new scale, the condition and ScalingActive.
+    let cases = [
+        (0, None, 2, 0, Some(0), Some("True"), "ValidMetricFound"),
+        (0, Some("True"), 0, 0, None, Some("True"), "ValidMetricFound"),
+        (0, Some("True"), 0, 3, Some(3), Some("False"), "ValidMetricFound"),
+        (0, None, 0, 3, None, None, "ScalingDisabled"),
+        (0, Some("False"), 0, 3, None, Some("False"), "ScalingDisabled"),
+        (0, Some("True"), 2, 2, None, Some("False"), "ValidMetricFound"),
+        (2, Some("True"), 0, 0, Some(2), Some("False"), ""),
+        (1, None, 2, 0, Some(1), Some("False"), "ValidMetricFound"),
+    ];
+    for case @ (min_replicas, before, current, replicas, rescale, after, active) in cases {
+        let mut hpa = hpa(min_replicas, 10, json!({}));
+        hpa["status"]["conditions"] = before.iter().map(|it| json!({"type": "ScaledToZero", "status": it})).collect();
+        let outcome = Ok((Proposal { replicas, utilization: None, average: 0 }, json!({"type": "External"})));
+        let decision = decide(&hpa, current, vec![outcome], &mut history(), now());
+        hpa["status"] = plan::status(&hpa, Some(current), &decision, now()).unwrap();
+        let field = |kind: &str, field: &str| meta::condition(&hpa, kind).and_then(|found| found[field].as_str());
+        let conditions = (field("ScaledToZero", "status"), field("ScalingActive", "reason").unwrap_or_default());
+        assert_eq!((decision.rescale.map(|it| it.0), conditions), (rescale, (after, active)), "{case:?}");
+    }
+}
+
+#[test]
+fn status_and_conditions_name_the_generation() {
+    let mut hpa = hpa(1, 10, json!({}));
+    for generation in [1, 2] {
+        hpa["metadata"]["generation"] = generation.into();
+        let decision = decide(&hpa, 0, Vec::new(), &mut history(), now());
+        hpa["status"] = plan::status(&hpa, Some(0), &decision, now()).unwrap();
+        assert_eq!(hpa["status"]["observedGeneration"], generation);
+        assert_eq!(hpa["status"]["conditions"][1]["observedGeneration"], generation);
+    }
 }

@@ -8,7 +8,6 @@ mod policy;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use apimachinery::selector::LabelSelector;
@@ -17,7 +16,6 @@ use client::resource::PODS;
 use client::{Change, Client, Informer, Patch, WorkQueue};
 use futures_util::future::join_all;
 use jiff::Timestamp;
-use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::context::Context;
@@ -27,6 +25,7 @@ use crate::owners;
 use crate::pod_control::PodControl;
 use crate::resource::JOBS;
 use crate::worker::{self, Next};
+use crate::written::Written;
 
 const WORKERS: usize = 5;
 
@@ -35,8 +34,8 @@ struct Controller {
     events: Events,
     jobs: Informer,
     pods: Arc<PodControl>,
-    /// The resource version of each Job's last status update. Syncing an older cached Job would miscount pods.
-    written: Mutex<HashMap<String, u128>>,
+    /// Syncing a Job that is older than its last status update would miscount pods.
+    written: Written,
 }
 
 pub async fn run(context: Context) {
@@ -45,7 +44,7 @@ pub async fn run(context: Context) {
         pods: PodControl::new(&context),
         client: context.client,
         events: context.events,
-        written: Mutex::default(),
+        written: Written::default(),
     });
     let queue = WorkQueue::new();
     let orphans = WorkQueue::new();
@@ -57,7 +56,7 @@ pub async fn run(context: Context) {
     worker::on_change(&controller.jobs, move |change| {
         if let Change::Deleted(job) = &change {
             this.pods.forget(job);
-            this.written.lock().remove(meta::uid(job));
+            this.written.forget(job);
             for pod in this.pods.pods().by_owner_uid(meta::uid(job)) {
                 lost.add(meta::key(&pod));
             }
@@ -88,18 +87,13 @@ fn selector(job: &Value) -> Result<LabelSelector, Error> {
         .map_err(|e| Error::Object(format!("Job {}: spec.selector: {e}", meta::key(job))))
 }
 
-fn version(object: &Value) -> u128 {
-    meta::resource_version(object).parse().unwrap_or(0)
-}
-
 async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
     let Some(job) = controller.jobs.get(namespace, name) else { return Ok(Next::Done) };
     if plan::is_managed_externally(&job) {
         return Ok(Next::Done);
     }
-    let behind = controller.written.lock().get(meta::uid(&job)).is_some_and(|written| version(&job) < *written);
-    if behind {
+    if controller.written.is_stale(&job) {
         // The key is enqueued again when the informer observes our write.
         return Ok(Next::Done);
     }
@@ -116,7 +110,7 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
         let mut new = Value::clone(&job);
         new["status"] = status;
         let written = controller.client.update_sub(JOBS, Some(namespace), name, "status", &new).await?;
-        controller.written.lock().insert(meta::uid(&job).to_owned(), version(&written));
+        controller.written.record(&written);
     }
     for (kind, reason, message) in plan.events {
         controller.events.record(&job, kind, &reason, message);

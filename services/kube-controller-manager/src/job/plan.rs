@@ -337,6 +337,7 @@ impl<'a> SyncState<'a> {
             if was_suspended != Some(true) {
                 object::set_condition(conditions, suspended("True", "JobSuspended", "Job suspended"), &now);
                 plan.events.push(("Normal", "Suspended".to_owned(), "Job suspended".to_owned()));
+                *start = None;
             }
             return;
         }

@@ -295,6 +295,8 @@ fn suspend_and_resume_reset_start_time() {
     let resumed = decide(&with_status(job(json!({})), suspended), "").status.unwrap();
     assert_eq!(condition(&resumed, "Suspended").unwrap()["reason"], "JobResumed");
     assert_eq!(resumed["startTime"], "2026-01-02T00:00:00Z");
+    let again = decide(&with_status(job(json!({"suspend": true})), resumed), "a+").status.unwrap();
+    assert!(again.get("startTime").is_none());
     // Pods deleted by suspension do not count as failed.
     let stopped = decide(&job(json!({"suspend": true})), "at").status.unwrap();
     assert_eq!((&stopped["failed"], &stopped["uncountedTerminatedPods"]), (&json!(0), &json!({})));

@@ -35,6 +35,8 @@ struct Controller {
     pods: Informer,
     /// The time of each node's last heartbeat by the local clock, which makes clock skew irrelevant.
     last_heartbeat: Mutex<HashMap<String, Instant>>,
+    /// The resource version of each node's Lease at its last heartbeat.
+    lease_versions: Mutex<HashMap<String, String>>,
     /// Unresponsive nodes whose pods have been marked not ready.
     marked: Mutex<HashSet<String>>,
     zones: Mutex<Zones>,
@@ -49,6 +51,7 @@ pub async fn run(context: Context) {
         grace: context.node_monitor_grace_period,
         events: context.events,
         last_heartbeat: Mutex::default(),
+        lease_versions: Mutex::default(),
         marked: Mutex::default(),
         zones: Mutex::default(),
     });
@@ -85,10 +88,9 @@ pub async fn run(context: Context) {
         if let Change::Applied { new, .. } = &change
             && meta::namespace(new) == NODE_LEASE_NAMESPACE
         {
-            let name = meta::name(new).to_owned();
-            this.last_heartbeat.lock().insert(name.clone(), Instant::now());
+            this.observe_lease(new);
             // A sync is cheap and resets the node's grace period timer.
-            to.add(name);
+            to.add(meta::name(new).to_owned());
         }
     });
     worker::run("node-lifecycle", queue, WORKERS, |name| sync(&controller, name)).await;
@@ -97,6 +99,7 @@ pub async fn run(context: Context) {
 async fn sync(controller: &Controller, name: String) -> Result<Next, Error> {
     let Some(node) = controller.nodes.get("", &name) else {
         controller.last_heartbeat.lock().remove(&name);
+        controller.lease_versions.lock().remove(&name);
         controller.marked.lock().remove(&name);
         return Ok(Next::Done);
     };
@@ -107,6 +110,15 @@ async fn sync(controller: &Controller, name: String) -> Result<Next, Error> {
     if left.is_zero()
         && let Some(conditions) = plan::unknown_conditions(&node, now)
     {
+        // The silence may be that of our own watch, and evicting a healthy node's pods costs more than one request.
+        match controller.client.get(LEASES, Some(NODE_LEASE_NAMESPACE), &name).await {
+            Ok(lease) if controller.observe_lease(&lease) => return Ok(Next::After(Duration::ZERO)),
+            // The role that an older API server of upstream gives us has no access to Leases.
+            Err(error) if error.status().is_none_or(|status| ![403, 404].contains(&status.code)) => {
+                return Err(error.into());
+            }
+            _ => {}
+        }
         warn!(node = %name, seconds = silence.as_secs(), "no heartbeat from node within the grace period");
         let patch = Patch::Strategic(json!({"status": {"conditions": conditions}}));
         match ignore_not_found(controller.client.patch(NODES, None, &name, Some("status"), &patch).await)? {
@@ -141,6 +153,16 @@ async fn sync(controller: &Controller, name: String) -> Result<Next, Error> {
 }
 
 impl Controller {
+    /// Records a heartbeat if the Lease has changed, and tells whether it has.
+    fn observe_lease(&self, lease: &Value) -> bool {
+        let (name, version) = (meta::name(lease), meta::resource_version(lease));
+        let is_new = self.lease_versions.lock().insert(name.to_owned(), version.to_owned()).as_deref() != Some(version);
+        if is_new {
+            self.last_heartbeat.lock().insert(name.to_owned(), Instant::now());
+        }
+        is_new
+    }
+
     /// Marks the pods of an unresponsive node not ready, so that Services stop routing to them.
     async fn mark_pods_not_ready(&self, node: &str, now: Timestamp) -> Result<(), Error> {
         for pod in pods::on_node(&self.pods, node).filter(|pod| pods::is_ready(pod)) {

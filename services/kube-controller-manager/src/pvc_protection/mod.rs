@@ -1,12 +1,17 @@
-//! persistentvolumeclaim-protection-controller: blocks the deletion of a claim while a pod uses it.
+//! persistentvolumeclaim-protection-controller: blocks the deletion of a claim while a pod uses it, and keeps its
+//! condition Unused.
+
+mod unused;
 
 use apimachinery::{meta, tree};
 use client::resource::{PERSISTENTVOLUMECLAIMS, PODS};
 use client::{Change, ListParams, WorkQueue};
+use jiff::Timestamp;
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::context::Context;
-use crate::error::Error;
+use crate::error::{Error, ignore_not_found};
 use crate::worker::{self, Next};
 use crate::{pods, protection};
 
@@ -20,13 +25,23 @@ pub async fn run(context: Context) {
     let queue = WorkQueue::new();
     let to = queue.clone();
     worker::on_change(&claims, move |change| to.add(meta::key(change.object())));
-    let to = queue.clone();
-    worker::on_change(&all, move |change| {
-        let pod = change.object();
-        if matches!(change, Change::Deleted(_)) || is_shut_down(pod) {
-            pods::claims(pod).for_each(|claim| to.add(format!("{}/{claim}", meta::namespace(pod))));
+    let users = Mutex::new(unused::Users::default());
+    let observe = |change: Change| {
+        users.lock().observe(&change).into_iter().for_each(|key| queue.add(key));
+        if matches!(change, Change::Deleted(_)) || is_shut_down(change.object()) {
+            claim_keys(change.object()).for_each(|key| queue.add(key));
         }
-    });
+    };
+    let mut changes = all.subscribe();
+    // All existing pods come first, or a restart would mark claims as unused for a moment.
+    while let Ok(change) = changes.try_recv() {
+        observe(change);
+    }
+    let follow = async {
+        while let Some(change) = changes.recv().await {
+            observe(change);
+        }
+    };
     let sync = async |key: String| -> Result<Next, Error> {
         let (namespace, name) = meta::split_key(&key);
         let Some(claim) = claims.get(namespace, name) else { return Ok(Next::Done) };
@@ -40,22 +55,45 @@ pub async fn run(context: Context) {
             }
         }
         let plan = protection::plan(&claim, FINALIZER, in_use);
-        protection::apply(&context.client, PERSISTENTVOLUMECLAIMS, &claim, plan).await?;
+        if plan.is_some() {
+            // This write causes the next sync.
+            protection::apply(&context.client, PERSISTENTVOLUMECLAIMS, &claim, plan).await?;
+            return Ok(Next::Done);
+        }
+        let is_user = |pod: &String| all.get(namespace, pod).is_some_and(|pod| refers_to(&pod, &claim));
+        let is_used = users.lock().of(&key).any(is_user);
+        if let Some(new) = unused::plan(&claim, is_used, Timestamp::now()) {
+            let written = context.client.update_sub(PERSISTENTVOLUMECLAIMS, Some(namespace), name, "status", &new);
+            ignore_not_found(written.await)?;
+        }
         Ok(Next::Done)
     };
-    worker::run("pvc-protection", queue, 2, sync).await;
+    tokio::join!(follow, worker::run("pvc-protection", queue.clone(), 2, sync));
+}
+
+fn claim_keys(pod: &Value) -> impl Iterator<Item = String> + '_ {
+    pods::claims(pod).map(|claim| format!("{}/{claim}", meta::namespace(pod)))
+}
+
+fn refers_to(pod: &Value, claim: &Value) -> bool {
+    names(pod, claim) || owns(pod, claim)
+}
+
+fn names(pod: &Value, claim: &Value) -> bool {
+    let mut volumes = tree::items(pod, &["spec", "volumes"]).iter();
+    volumes.any(|volume| volume["persistentVolumeClaim"]["claimName"] == meta::name(claim))
+}
+
+/// Tells whether the claim is that of one of the pod's ephemeral volumes.
+fn owns(pod: &Value, claim: &Value) -> bool {
+    meta::is_controlled_by(claim, pod) && pods::claims(pod).any(|name| name == meta::name(claim))
 }
 
 /// Tells whether a pod protects a claim: from when it has a node until it is deleted, even if it has finished. The
 /// claim of an ephemeral volume is released earlier, since a foreground deletion of the pod waits for it.
 fn uses(pod: &Value, claim: &Value) -> bool {
-    let name = meta::name(claim);
-    let is_named = || {
-        let mut volumes = tree::items(pod, &["spec", "volumes"]).iter();
-        volumes.any(|volume| volume["persistentVolumeClaim"]["claimName"] == name)
-    };
-    let is_own = || !is_shut_down(pod) && meta::is_controlled_by(claim, pod) && pods::claims(pod).any(|c| c == name);
-    !tree::str_at(pod, &["spec", "nodeName"]).is_empty() && (is_named() || is_own())
+    let has_node = !tree::str_at(pod, &["spec", "nodeName"]).is_empty();
+    has_node && (names(pod, claim) || (!is_shut_down(pod) && owns(pod, claim)))
 }
 
 /// Tells whether the kubelet is done with a deleted pod, so that only finalizers keep it.

@@ -52,7 +52,7 @@ pub async fn run(context: Context) {
     let to = queue.clone();
     worker::on_change(&controller.pods, move |change| {
         let pod = change.object();
-        if tree::items(pod, &["spec", "resourceClaims"]).is_empty() {
+        if tree::items(pod, &["spec", "resourceClaims"]).is_empty() && plan::claims_of(pod).next().is_none() {
             return;
         }
         to.add(format!("{POD}{}", meta::key(pod)));

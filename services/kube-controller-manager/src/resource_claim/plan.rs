@@ -78,6 +78,7 @@ pub(super) fn templates_of(pod: &Value) -> impl Iterator<Item = &str> {
 pub fn claims_of(pod: &Value) -> impl Iterator<Item = &str> {
     let entries = tree::items(pod, &["spec", "resourceClaims"]).iter();
     let statuses = tree::items(pod, &["status", "resourceClaimStatuses"]).iter();
+    let statuses = statuses.chain([&pod["status"]["extendedResourceClaimStatus"]]);
     entries.chain(statuses).map(|entry| tree::str_at(entry, &["resourceClaimName"])).filter(|name| !name.is_empty())
 }
 

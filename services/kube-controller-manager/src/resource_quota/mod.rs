@@ -9,7 +9,8 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
+use client::resource::PODS;
 use client::{Change, Client, Informer, WorkQueue};
 use component_helpers::resource::{Amount as _, ResourceList};
 use component_helpers::{quota, storage};
@@ -22,7 +23,7 @@ use crate::clock;
 use crate::context::Context;
 use crate::error::Error;
 use crate::informers::Informers;
-use crate::resource::RESOURCEQUOTAS;
+use crate::resource::{DEVICECLASSES, RESOURCECLAIMS, RESOURCEQUOTAS};
 use crate::resources::Resources;
 use crate::worker::{self, Next};
 
@@ -83,6 +84,10 @@ pub async fn run(context: Context) {
     let this = Arc::clone(&controller);
     tokio::spawn(task::lasting("quota usage", async move {
         while let Some((resource, change)) = changes.recv().await {
+            if resource.plural == DEVICECLASSES.plural {
+                let affected = this.quotas.iter().filter(|quota| counts_claimed_devices(quota));
+                affected.for_each(|quota| this.enqueue_coalesced(meta::key(&quota)));
+            }
             let namespace = meta::namespace(change.object()).to_owned();
             if !namespace.is_empty() && concerns_quotas(resource.group, resource.plural, &change) {
                 for quota in this.quotas.list_namespace(&namespace) {
@@ -124,7 +129,32 @@ fn freed(quota: &Value, group: &str, plural: &str, change: &Change) -> ResourceL
     }
 }
 
+fn counts_claimed_devices(quota: &Value) -> bool {
+    tree::map_at(quota, &["spec", "hard"]).into_iter().flatten().any(|(name, _)| quota::counts_claimed_devices(name))
+}
+
 impl Controller {
+    /// Sums up what the ResourceClaims under a quota use of extended resources.
+    async fn claimed(&self, quota: &Value) -> ResourceList {
+        let mut sum = ResourceList::new();
+        if !counts_claimed_devices(quota) {
+            return sum;
+        }
+        let [claims, classes, pods] = [RESOURCECLAIMS, DEVICECLASSES, PODS].map(|kind| self.informers.get(kind));
+        for informer in [&claims, &classes, &pods] {
+            informer.synced().await;
+        }
+        let (namespace, classes) = (meta::namespace(quota), classes.list());
+        let in_scope = |claim: &Arc<Value>| quota::in_scope(quota, RESOURCECLAIMS.group, RESOURCECLAIMS.plural, claim);
+        for claim in claims.iter_namespace(namespace).filter(in_scope) {
+            let owner =
+                meta::controller_of(&claim).and_then(|owner| pods.get(namespace, tree::str_at(owner, &["name"])));
+            let classes = classes.iter().map(AsRef::as_ref);
+            sum.add(&quota::extended_usage(&claim, classes, owner.as_deref(), Timestamp::now()));
+        }
+        sum
+    }
+
     fn enqueue_coalesced(self: &Arc<Self>, key: String) {
         if !self.coalescing.lock().insert(key.clone()) {
             return;
@@ -144,6 +174,7 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     if meta::deletion_timestamp(&quota).is_some() {
         return Ok(Next::Done);
     }
+    let claimed = controller.claimed(&quota).await;
     let mut objects = Vec::new();
     for (group, plural) in plan::kinds(&quota) {
         // A resource that is not served has no objects.
@@ -159,7 +190,8 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
         let charged = ledger.charged.map(|at| at + CHARGE_TIMEOUT).filter(|arrived| *arrived > Instant::now());
         (ledger.released.clone(), ledger.counted, charged)
     };
-    let count = plan::count(&quota, objects, charged.map(|_| Charged { released: released.clone(), counted }), now);
+    let recent = charged.map(|_| Charged { released: released.clone(), counted });
+    let count = plan::count(&quota, objects, claimed, recent, now);
     if let Some(status) = count.status {
         let mut new = Value::clone(&quota);
         new["status"] = status;

@@ -24,14 +24,14 @@ fn status_is_recomputed_and_overrides_user_edits() {
         )
     };
     let objects = [of("", "pods", 2), of("apps", "deployments", 1), of("", "configmaps", 1)];
-    let first = count(&quota, objects.clone(), None, now()).status.unwrap();
+    let first = count(&quota, objects.clone(), ResourceList::new(), None, now()).status.unwrap();
     assert_eq!(first["used"], json!({"pods": "2", "count/deployments.apps": "1", "services": "0", "configmaps": "1"}));
     quota["status"] = first;
-    assert!(count(&quota, objects.clone(), None, now()).status.is_none(), "settled");
+    assert!(count(&quota, objects.clone(), ResourceList::new(), None, now()).status.is_none(), "settled");
     quota["status"]["used"]["pods"] = "4".into();
-    assert_eq!(count(&quota, objects.clone(), None, now()).status.unwrap()["used"]["pods"], "2");
+    assert_eq!(count(&quota, objects.clone(), ResourceList::new(), None, now()).status.unwrap()["used"]["pods"], "2");
     quota["status"]["used"]["pods"] = "2000m".into();
-    assert!(count(&quota, objects.clone(), None, now()).status.is_none(), "the same amount");
+    assert!(count(&quota, objects.clone(), ResourceList::new(), None, now()).status.is_none(), "the same amount");
 }
 
 /// Admission has charged a quota for objects that are not there yet.
@@ -54,7 +54,7 @@ fn pending_charges_are_kept() {
         let released = ResourceList::from([("pods".to_owned(), Quantity::from_value(released))]);
         let charged = Charged { released, counted: counted.parse().unwrap() };
         let pods = ((String::new(), "pods".to_owned()), pods.into_iter().map(Arc::new).collect::<Vec<_>>());
-        let found = count(&quota, [pods], Some(charged), now());
+        let found = count(&quota, [pods], ResourceList::new(), Some(charged), now());
         let status = found.status.map(|status| status["used"]["pods"].clone());
         assert_eq!((status, found.has_pending_charges), (used.map(Value::from), has_pending_charges), "{case}");
     }
@@ -71,7 +71,8 @@ fn pods_past_grace_period_use_no_quota() {
         ("is stuck", pod("2026-01-01T23:59:29Z"), "0", None),
     ];
     for (case, pod, used, next) in cases {
-        let found = count(&quota, [((String::new(), "pods".to_owned()), [Arc::new(pod)])], None, now());
+        let found =
+            count(&quota, [((String::new(), "pods".to_owned()), [Arc::new(pod)])], ResourceList::new(), None, now());
         assert_eq!(found.status.unwrap()["used"], json!({"pods": used, "count/pods": "1"}), "{case}");
         assert_eq!(found.next, next.map(|then| then.parse().unwrap()), "{case}");
     }

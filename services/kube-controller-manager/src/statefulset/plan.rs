@@ -243,7 +243,7 @@ impl Planner<'_> {
         });
         let all = u64::try_from(self.spec.replicas).ok();
         let reached = |field: &str| status[field].as_u64() == all;
-        if self.spec.rolls && ["updatedReplicas", "readyReplicas", "replicas"].into_iter().all(reached) {
+        if ["updatedReplicas", "readyReplicas", "replicas"].into_iter().all(reached) {
             status["currentReplicas"] = status["updatedReplicas"].clone();
             status["currentRevision"] = update.into();
         }

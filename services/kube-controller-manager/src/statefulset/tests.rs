@@ -180,6 +180,21 @@ fn status_counts_and_completes() {
 }
 
 #[test]
+fn on_delete_moves_the_current_revision_once_all_pods_are_replaced() {
+    let set = set(2, |s| s["spec"]["updateStrategy"] = json!({"type": "OnDelete"}));
+    for (pods, expected) in [([(0, "old+"), (1, "new+")], "old"), ([(0, "new+"), (1, "new+")], "new")] {
+        assert_eq!(decide(&set, &pods).status.unwrap()["currentRevision"], expected);
+    }
+}
+
+/// Level fact 1.
+#[test]
+fn max_unavailable_of_a_stateful_set_needs_no_gate() {
+    let set = set(3, |s| s["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"] = 2.into());
+    assert_eq!(text(&decide(&set, &[(0, "old+"), (1, "old+"), (2, "old+")])), ["-2", "-1"]);
+}
+
+#[test]
 fn pods_have_stable_identity_and_storage() {
     let built = pod::build(&set(1, |_| {}), 3, &revision("r"));
     assert_eq!(built["metadata"]["name"], "web-3");

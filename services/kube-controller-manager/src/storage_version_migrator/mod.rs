@@ -1,5 +1,6 @@
 //! storage-version-migrator-controller: makes the API server write every object of a resource again, in the current
-//! storage version and with the current encryption key. It sends each object a patch that changes nothing.
+//! storage version and with the current encryption key. It sends each object a patch that changes nothing, and then
+//! removes the old versions from the `storedVersions` of a CustomResourceDefinition.
 
 mod plan;
 
@@ -14,7 +15,9 @@ use crate::worker::{self, Next};
 use plan::Phase;
 
 const MIGRATIONS: Resource<'static> =
-    Resource::new("storagemigration.k8s.io", "v1beta1", "storageversionmigrations", "StorageVersionMigration", false);
+    Resource::new("storagemigration.k8s.io", "v1", "storageversionmigrations", "StorageVersionMigration", false);
+const DEFINITIONS: Resource<'static> =
+    Resource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition", false);
 const PAGE_SIZE: u32 = 500;
 
 pub async fn run(context: Context) {
@@ -26,6 +29,11 @@ pub async fn run(context: Context) {
     let sync = async |name: String| -> Result<Next, Error> {
         if let Some(migration) = migrations.get("", &name).filter(|migration| !plan::is_finished(migration)) {
             let phase = advance(&context.client, &migration).await?;
+            if !matches!(phase, Phase::Running(_)) {
+                let succeeded = matches!(phase, Phase::Succeeded);
+                let end = |crd: &Value, now: &str| plan::end_on_definition(crd, &name, succeeded, now);
+                patch_definition(&context.client, &migration, end).await?;
+            }
             let next = plan::enter(&migration, &phase, &time::now_rfc3339());
             context.client.update_sub(MIGRATIONS, None, &name, "status", &next).await?;
         }
@@ -48,6 +56,9 @@ async fn advance(client: &Client, migration: &Value) -> Result<Phase, Error> {
         None => return Ok(Phase::Failed("resource does not exist in discovery")),
     };
     let Some(start) = plan::start(migration) else {
+        // Before the start is fixed: a storage version that changes later must show in the generation.
+        let begin = |crd: &Value, now: &str| Some(plan::begin_on_definition(crd, meta::name(migration), now));
+        patch_definition(client, migration, begin).await?;
         let list = client.list(resource, None, &ListParams { limit: 1, ..ListParams::default() }).await?;
         return Ok(Phase::Running(list.resource_version));
     };
@@ -59,6 +70,23 @@ async fn advance(client: &Client, migration: &Value) -> Result<Phase, Error> {
         }
         Err(error) => Err(error.into()),
     }
+}
+
+/// Changes the status of the definition of the migrated resource, if that is a custom one.
+async fn patch_definition(
+    client: &Client,
+    migration: &Value,
+    status: impl FnOnce(&Value, &str) -> Option<Value>,
+) -> Result<(), client::Error> {
+    let [group, plural] = ["group", "resource"].map(|field| tree::str_at(migration, &["spec", "resource", field]));
+    let name = format!("{plural}.{group}");
+    let crd = match client.get(DEFINITIONS, None, &name).await {
+        Err(error) if error.is_not_found() => return Ok(()),
+        found => found?,
+    };
+    let Some(status) = status(&crd, &time::now_rfc3339()) else { return Ok(()) };
+    let patch = json!({"metadata": {"resourceVersion": crd["metadata"]["resourceVersion"]}, "status": status});
+    client.patch(DEFINITIONS, None, &name, Some("status"), &Patch::Merge(patch)).await.map(drop)
 }
 
 async fn rewrite(client: &Client, resource: Resource<'static>, start: u64) -> Result<(), client::Error> {

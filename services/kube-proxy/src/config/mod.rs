@@ -38,8 +38,10 @@ pub struct Config {
     pub detects_by_node_cidr: bool,
     /// Replaces the Node's primary address of its family.
     pub bind_address: Option<IpAddr>,
-    /// The ranges of local addresses that serve node ports; empty for the primary addresses.
+    /// The ranges of local addresses that serve node ports.
     pub node_port_ranges: Vec<IpNet>,
+    /// True if the Node's primary addresses do, whatever the ranges.
+    pub has_primary_node_ports: bool,
     pub healthz_address: Option<SocketAddr>,
     pub metrics_address: Option<SocketAddr>,
     pub masquerades_all: bool,
@@ -88,6 +90,7 @@ impl Default for Config {
             detects_by_node_cidr: false,
             bind_address: None,
             node_port_ranges: Vec::new(),
+            has_primary_node_ports: true,
             healthz_address: Some((Ipv4Addr::UNSPECIFIED, HEALTHZ_PORT).into()),
             metrics_address: Some((Ipv4Addr::LOCALHOST, METRICS_PORT).into()),
             masquerades_all: false,
@@ -104,7 +107,9 @@ impl Default for Config {
 impl Config {
     /// Reads the command line and the file that it names. Flags override the file.
     pub fn new(args: Vec<String>) -> Result<Config, Failure> {
-        let flags = command().try_get_matches_from(CommandLine::new(PROXY, args)?.args)?;
+        let line = CommandLine::new(PROXY, args)?;
+        client::zpages::init(PROXY.name, &line.flags);
+        let flags = command().try_get_matches_from(line.args)?;
         let mut config = Config { only_checks: flags.get_flag("check-config"), ..Config::default() };
         if let Some(path) = flags.get_one::<String>("config") {
             config.read_file(Path::new(path)).map_err(|source| Error::File { path: path.into(), source })?;
@@ -263,10 +268,11 @@ mod tests {
             ("conntrack: 1", "", ": conntrack: must be a mapping"),
             ("nftables: {masqueradeBit: 32}", "", ": nftables.masqueradeBit: must be between 0 and 31"),
             ("nftables: {syncPeriod: often}", "", ": nftables.syncPeriod: "),
-            ("nodePortAddresses: [primary, 10.0.0.0/8]", "", ": nodePortAddresses: primary: invalid IP address"),
+            ("nodePortAddresses: [primary, public]", "", ": nodePortAddresses: public: invalid IP address"),
+            ("nodePortAddresses: [localhost]", "", "node ports cannot be served on loopback addresses"),
             ("nodePortAddresses: [127.0.0.0/8]", "", "node ports cannot be served on loopback addresses"),
             ("featureGates: {Fast: true}", "", ": featureGates: unrecognized feature gate: Fast"),
-            ("", "--feature-gates=TopologyAwareHints=false", "cannot set feature gate TopologyAwareHints to false"),
+            ("", "--feature-gates=NFTablesProxyMode=false", "cannot set feature gate NFTablesProxyMode to false"),
             ("kind: KubeletConfiguration", "", "already set"),
         ] {
             let error = read(fields, flags).unwrap_err().to_string();

@@ -61,7 +61,7 @@ pub const SETTINGS: &[Setting] = &[
     value("bindAddress", "bind-address", "Replaces the Node's primary address", |config, text| {
         set(&mut config.bind_address, Some(text.parse::<IpAddr>()?).filter(|address| !address.is_unspecified()))
     }),
-    value("nodePortAddresses", "nodeport-addresses", "Ranges of addresses for node ports, or primary", node_ports),
+    value("nodePortAddresses", "nodeport-addresses", "Ranges of addresses for node ports, primary or all", node_ports),
     value("healthzBindAddress", "healthz-bind-address", "The address of /healthz and /livez", |config, text| {
         set(&mut config.healthz_address, listen_address(text, HEALTHZ_PORT)?)
     }),
@@ -154,7 +154,15 @@ fn ranges(text: &str) -> Result<Vec<IpNet>, Failure> {
 }
 
 fn node_ports(config: &mut Config, text: &str) -> Outcome {
-    let ranges = if text == "primary" { Vec::new() } else { ranges(text)? };
+    let words = || text.split(',').map(str::trim);
+    let spelt_out = words().map(|word| match word {
+        "primary" => "",
+        "localhost" => "127.0.0.0/8,::1/128",
+        "all" => "0.0.0.0/0,::/0",
+        range => range,
+    });
+    let ranges = ranges(&spelt_out.collect::<Vec<_>>().join(","))?;
+    config.has_primary_node_ports = ranges.is_empty() || words().any(|word| word == "primary");
     if ranges.iter().any(|range| range.network().is_loopback()) {
         return Err("node ports cannot be served on loopback addresses".into());
     }

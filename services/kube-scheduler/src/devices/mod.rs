@@ -1,15 +1,20 @@
 //! Dynamic resource allocation (resource.k8s.io/v1): devices, who uses them, and which ones a pod's claims would get on
 //! a node. Pure.
 //!
-//! The search follows the structured parameters of KEP-4381. Devices that allow multiple allocations or have binding
-//! conditions are never allocated. The cost of a decision grows with the pools that a node can use, not with all
-//! devices: slices are indexed by node and by pool, and used devices are counted with every update.
+//! The search follows the structured parameters of KEP-4381. The cost of a decision grows with the pools that a node
+//! can use, not with all devices: slices are indexed by node and by pool, and used devices are counted with every
+//! update.
 //!
 //! An allocation is written to its claim before the pod is bound.
 
+mod binding;
+mod capacity;
 mod counters;
 #[cfg(test)]
 mod counters_tests;
+mod extended;
+#[cfg(test)]
+mod feature_tests;
 mod search;
 mod selectors;
 
@@ -17,13 +22,17 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use apimachinery::tree;
 use component_helpers::node_affinity::NodeSelector;
+use component_helpers::resource::{ResourceList, resource_list};
+use component_helpers::taints::Taint;
 use serde_json::{Value, json};
 
 use crate::node::Node;
-use crate::objects::{DeviceClassObject, ResourceClaimObject, SliceObject};
+use crate::objects::{DeviceClassObject, ResourceClaimObject, SliceObject, TaintRuleSpec};
 use crate::pod::{Pod, PodResourceClaim};
 use crate::volumes::ClaimKey;
+pub use binding::DeviceBindingError;
 use counters::{Amount, Counters};
+pub use extended::ExtendedClaim;
 use search::{AccessibleDevice, ChosenDevice, Search, node_selector, subrequests};
 use selectors::{SelectorCache, SelectorError};
 
@@ -50,6 +59,8 @@ pub struct Allocation {
     pub status: Value,
     /// Exclusively allocated devices; those with admin access are excluded.
     exclusive: Vec<DeviceId>,
+    /// The same for shares of devices, with the capacity that they consume.
+    shares: Vec<(DeviceId, ResourceList)>,
 }
 
 /// An update of a claim that must be written before its pod is bound.
@@ -59,6 +70,8 @@ pub struct Reservation {
     pub uid: Box<str>,
     /// The new allocation; `None` if the claim is allocated and only needs the pod in reservedFor.
     pub allocation: Option<Allocation>,
+    /// Set if the claim has to be created first.
+    pub extended: Option<ExtendedClaim>,
 }
 
 /// A claim cannot be allocated on a node.
@@ -92,6 +105,12 @@ pub struct Devices {
     pools: HashMap<(Box<str>, Box<str>), BTreeMap<i64, SliceNames>>,
     /// Numbers of claims by device.
     allocated: HashMap<DeviceId, usize>,
+    /// The shares that claims have of each device.
+    shares: HashMap<DeviceId, Vec<ResourceList>>,
+    /// Selectors and taints of the DeviceTaintRules that prevent allocations, by name.
+    rules: HashMap<Box<str>, (Value, Taint)>,
+    /// Names of classes by the extended resource that they serve.
+    extended: HashMap<Box<str>, Box<str>>,
     selectors: SelectorCache,
     classes: HashMap<Box<str>, DeviceClassObject>,
     claims: HashMap<ClaimKey, ResourceClaim>,
@@ -103,7 +122,6 @@ pub struct Devices {
 impl Allocation {
     fn read(status: &Value) -> Option<Allocation> {
         let results = status.is_object().then(|| tree::items(status, &["devices", "results"]))?;
-        let is_exclusive = |result: &&Value| result["adminAccess"] != true;
         let id = |r: &Value| {
             (
                 tree::str_at(r, &["driver"]).into(),
@@ -111,8 +129,11 @@ impl Allocation {
                 tree::str_at(r, &["device"]).into(),
             )
         };
-        let exclusive = results.iter().filter(is_exclusive).map(id).collect();
-        Some(Allocation { status: status.clone(), exclusive })
+        let taken = results.iter().filter(|result| result["adminAccess"] != true);
+        let exclusive = taken.clone().filter(|result| result["shareID"].is_null()).map(id).collect();
+        let shares = taken.filter(|result| !result["shareID"].is_null());
+        let shares = shares.map(|result| (id(result), resource_list(result.get("consumedCapacity")))).collect();
+        Some(Allocation { status: status.clone(), exclusive, shares })
     }
 
     /// Tells whether a node can use all allocated devices.
@@ -170,6 +191,17 @@ impl Devices {
             Some(class) => drop(self.classes.insert(name.into(), class)),
             None => drop(self.classes.remove(name)),
         }
+        self.index_extended_resources();
+    }
+
+    /// Stores a DeviceTaintRule; `None` deletes it.
+    pub fn set_rule(&mut self, name: &str, rule: Option<TaintRuleSpec>) {
+        self.version += 1;
+        let rule = rule.map(|rule| (rule.device_selector, Taint::read(&rule.taint)));
+        match rule.filter(|(_, taint)| taint.prevents_scheduling()) {
+            Some(rule) => drop(self.rules.insert(name.into(), rule)),
+            None => drop(self.rules.remove(name)),
+        }
     }
 
     /// Adds or updates a ResourceClaim.
@@ -202,6 +234,17 @@ impl Devices {
                 self.allocated.remove(id);
             }
         }
+        for (id, share) in allocation.into_iter().flat_map(|allocation| &allocation.shares) {
+            let shares = self.shares.entry(id.clone()).or_default();
+            if add {
+                shares.push(share.clone());
+            } else if let Some(position) = shares.iter().position(|known| known == share) {
+                shares.swap_remove(position);
+            }
+            if shares.is_empty() {
+                self.shares.remove(id);
+            }
+        }
     }
 
     fn drop_assumed(&mut self, key: &ClaimKey) {
@@ -209,8 +252,9 @@ impl Devices {
         self.count_devices(old.as_ref(), false);
     }
 
+    /// Tells whether a claim has the device or a share of it.
     fn is_allocated(&self, id: &DeviceId) -> bool {
-        self.allocated.contains_key(id)
+        self.allocated.contains_key(id) || self.shares.contains_key(id)
     }
 
     pub fn claim(&self, namespace: &str, name: &str) -> Option<&ResourceClaim> {
@@ -234,13 +278,17 @@ impl Devices {
 
     /// Returns the updates of a pod's claims for a node. `None` if a claim cannot be allocated there.
     pub fn reservations(&self, pod: &Pod, node: &Node) -> Option<Vec<Reservation>> {
-        let claims = self.claims_of(pod);
+        let (made, mut extended) = self.extended_claim(pod, node).unzip();
+        let mut claims = self.claims_of(pod);
+        // Last, so that it is not created for a pod whose other claims cannot be reserved.
+        claims.extend(&made);
         let unallocated: Vec<_> = claims.iter().copied().filter(|c| self.allocation(c).is_none()).collect();
         let mut allocations = self.allocate(&unallocated, node).ok()?.into_iter();
         let reservation = |claim: &ResourceClaim| Reservation {
             key: claim.key(),
             uid: claim.object.metadata.uid.clone(),
             allocation: if self.allocation(claim).is_none() { allocations.next() } else { None },
+            extended: extended.take_if(|_| made.as_ref().is_some_and(|made| std::ptr::eq(made, claim))),
         };
         Some(claims.into_iter().map(reservation).collect())
     }
@@ -288,7 +336,8 @@ impl Devices {
 
     fn new_allocation(&self, claim: &ResourceClaim, node: &Node, chosen: &[ChosenDevice<'_>]) -> Option<Allocation> {
         let spec = &claim.object.spec["devices"];
-        let results: Vec<Value> = chosen.iter().map(ChosenDevice::result).collect();
+        let results: Vec<Value> =
+            chosen.iter().enumerate().map(|(i, own)| own.result(&claim.object.metadata.uid, i)).collect();
         let mut devices = json!({"results": results});
         let config = self.configuration(chosen, spec);
         if !config.is_empty() {
@@ -322,8 +371,8 @@ impl Devices {
         config
     }
 
-    /// Lists the devices that a node can use, ordered by the names of their slices. Pools count only if all slices of
-    /// their latest generation are known.
+    /// Lists the devices that a node can use, ordered by the names of their slices, but those with binding conditions
+    /// last. Pools count only if all slices of their latest generation are known.
     fn accessible_devices<'a>(&'a self, node: &Node) -> Vec<AccessibleDevice<'a>> {
         let names = |node: &str| self.slices_by_node.get(node).into_iter().flatten();
         let names: BTreeSet<&Box<str>> = names(&node.name).chain(names("")).collect();
@@ -338,7 +387,9 @@ impl Devices {
             let indexes = 0..indexed.slice.spec.devices.len();
             indexes.filter_map(move |index| AccessibleDevice::new(indexed, index, node))
         };
-        slices.flat_map(devices).collect()
+        let mut accessible: Vec<_> = slices.flat_map(devices).collect();
+        accessible.sort_by_key(|own| !own.device.binding_conditions.is_empty());
+        accessible
     }
 
     /// Returns the number and the slices of the latest generation of a slice's pool.
@@ -380,27 +431,21 @@ impl ResourceClaim {
         self.allocation.is_some()
     }
 
+    pub fn is_owned_by(&self, pod: &Pod) -> bool {
+        self.object.metadata.owner_references.iter().any(|owner| owner.controller && *owner.uid == *pod.uid)
+    }
+
     /// Lists the uids in status.reservedFor.
     pub fn reserved_for(&self) -> impl Iterator<Item = &str> {
         tree::items(&self.object.status, &["reservedFor"]).iter().map(|entry| tree::str_at(entry, &["uid"]))
     }
 
-    /// Finds a request that cannot be satisfied by any node, because it uses an unsupported feature or a missing class.
-    /// Returns the reason for the pod's status.
-    pub fn unsupported_request(&self, devices: &Devices) -> Option<String> {
-        let spec = &self.object.spec["devices"];
-        let name = &self.object.metadata.name;
-        if tree::items(spec, &["constraints"]).iter().any(|constraint| constraint["distinctAttribute"].is_string()) {
-            return Some(format!("resourceclaim {name:?}: distinctAttribute is not supported"));
-        }
-        let subrequests = tree::items(spec, &["requests"]).iter().flat_map(subrequests);
-        subrequests.into_iter().find_map(|(request, subrequest)| {
+    /// Finds a request that no node can satisfy because its class is missing. Returns the reason for the pod's status.
+    pub fn missing_class(&self, devices: &Devices) -> Option<String> {
+        let mut subrequests = tree::items(&self.object.spec, &["devices", "requests"]).iter().flat_map(subrequests);
+        subrequests.find_map(|(request, subrequest)| {
             let class = tree::str_at(subrequest, &["deviceClassName"]);
-            if devices.class(class).is_none() {
-                return Some(format!("request {request}: device class {class} does not exist"));
-            }
-            let reason = "asks for a part of a device's capacity, which is not supported";
-            subrequest["capacity"].is_object().then(|| format!("request {request}: {reason}"))
+            devices.class(class).is_none().then(|| format!("request {request}: device class {class} does not exist"))
         })
     }
 }

@@ -1,12 +1,13 @@
 //! Backtracking search for the devices of a pod's claims on one node.
 
-use std::collections::HashSet;
-
 use apimachinery::tree;
+use component_helpers::devices::is_selected;
 use component_helpers::node_affinity::NodeSelector;
+use component_helpers::resource::{ResourceList, resource_list};
 use component_helpers::taints::{Taint, Toleration, tolerates_taints};
 use serde_json::{Value, json};
 
+use super::capacity;
 use super::counters::{Amount, Counters};
 use super::selectors::{DeviceVersion, NamedSelector, SelectorError};
 use super::{AllocationError, DeviceId, Devices, IndexedSlice, ResourceClaim};
@@ -15,6 +16,8 @@ use crate::objects::{Device, SliceObject};
 
 /// Limit of choices for all claims of a pod on one node. With constraints the search is exponential in the worst case.
 const MAX_CHOICES: usize = 10_000;
+/// Maximum number of devices in the allocation of one claim (`AllocationResultsMaxSize`).
+const MAX_RESULTS: u64 = 32;
 
 /// Lists the subrequests that satisfy a request, in order of preference, with the names that results carry.
 pub fn subrequests(request: &Value) -> Vec<(String, &Value)> {
@@ -45,26 +48,23 @@ pub struct AccessibleDevice<'a> {
 }
 
 impl<'a> AccessibleDevice<'a> {
-    /// Returns a device of a slice, if the node can use it and it needs no feature that is unsupported here.
+    /// Returns a device of a slice, if the node can use it.
     pub fn new(indexed: &'a IndexedSlice, index: usize, node: &Node) -> Option<AccessibleDevice<'a>> {
         let slice = &indexed.slice;
         let device = slice.spec.devices.get(index)?;
         let cel_value = indexed.cel_values.get(index)?;
         let consumption = indexed.consumptions.get(index)?;
-        if device.binding_conditions.is_some() || device.allow_multiple_allocations {
-            return None;
-        }
         let (node_name, node_selector, all_nodes) = if slice.spec.per_device_node_selection {
             (&device.node_name, &device.node_selector, device.all_nodes)
         } else {
             (&slice.spec.node_name, &slice.spec.node_selector, slice.spec.all_nodes)
         };
-        let is_selected =
+        let is_matched =
             || NodeSelector::read(node_selector).is_some_and(|selector| selector.matches(&node.name, &node.labels));
         let is_local = **node_name == *node.name && !node_name.is_empty();
         let node_selector = (!all_nodes && !is_local).then_some(node_selector);
         let version = (indexed.serial, index);
-        let is_accessible = is_local || all_nodes || is_selected();
+        let is_accessible = is_local || all_nodes || is_matched();
         is_accessible.then_some(AccessibleDevice {
             slice,
             device,
@@ -90,9 +90,12 @@ impl<'a> AccessibleDevice<'a> {
         attributes.get(qualified).or_else(|| attributes.get(unqualified()?))
     }
 
-    /// Tells whether all taints that prevent an allocation are tolerated.
-    pub fn is_tolerated_by(&self, tolerations: &[Toleration]) -> bool {
-        let taints: Vec<Taint> = self.device.taints.iter().map(Taint::read).collect();
+    /// Tells whether all taints that prevent an allocation are tolerated, both its own and those of rules.
+    pub fn is_tolerated_by(&self, tolerations: &[Toleration], devices: &Devices) -> bool {
+        let id = [&*self.slice.spec.driver, &*self.slice.spec.pool.name, &*self.device.name];
+        let of_rules = devices.rules.values().filter(|(selector, _)| is_selected(selector, id));
+        let own = self.device.taints.iter().map(Taint::read);
+        let taints: Vec<Taint> = own.chain(of_rules.map(|(_, taint)| taint.clone())).collect();
         tolerates_taints(tolerations, &taints)
     }
 }
@@ -108,15 +111,29 @@ pub struct ChosenDevice<'a> {
     /// Position of the claim among those of the search.
     claim: usize,
     subrequest: &'a Value,
+    /// The capacity that it consumes, if it is a share.
+    share: ResourceList,
+    admin_access: bool,
 }
 
 impl ChosenDevice<'_> {
-    /// Builds the DeviceRequestAllocationResult for the claim's status.
-    pub fn result(&self) -> Value {
+    /// Builds the DeviceRequestAllocationResult for that position in the claim's status.
+    pub fn result(&self, claim_uid: &str, position: usize) -> Value {
         let (driver, pool, device) = self.device.id();
         let mut result = json!({"request": self.request, "driver": driver, "pool": pool, "device": device});
-        if self.subrequest["adminAccess"] == true {
+        if self.admin_access {
             result["adminAccess"] = true.into();
+        }
+        let device = self.device.device;
+        if device.allow_multiple_allocations {
+            result["shareID"] = capacity::share_id(claim_uid, position).into();
+        }
+        if !self.share.is_empty() {
+            result["consumedCapacity"] = self.share.iter().map(|(name, q)| (name.clone(), q.to_string())).collect();
+        }
+        if !device.binding_conditions.is_empty() {
+            result["bindingConditions"] = device.binding_conditions.clone().into();
+            result["bindingFailureConditions"] = device.binding_failure_conditions.clone().into();
         }
         // Eviction goes by this copy.
         let tolerations = tree::items(self.subrequest, &["tolerations"]);
@@ -144,6 +161,7 @@ struct DeviceRequest<'a> {
     admin_access: bool,
     tolerations: Vec<Toleration>,
     selectors: Vec<NamedSelector>,
+    capacity: ResourceList,
 }
 
 /// A request, with the position of its claim among those of the search.
@@ -156,8 +174,6 @@ pub struct Search<'a, 'c> {
     claims: &'c [&'a ResourceClaim],
     accessible: &'c [AccessibleDevice<'a>],
     chosen: Vec<ChosenDevice<'a>>,
-    /// The chosen devices, except for those with admin access.
-    in_use: HashSet<DeviceId>,
     counters: Counters<'a>,
     choices_left: usize,
     /// The first selector error. It rejects the node, even if other devices would do.
@@ -176,7 +192,6 @@ impl<'a, 'c> Search<'a, 'c> {
             claims,
             accessible,
             chosen: Vec::new(),
-            in_use: HashSet::new(),
             counters: devices.counters(accessible),
             choices_left: MAX_CHOICES,
             selector_error: None,
@@ -206,6 +221,9 @@ impl<'a, 'c> Search<'a, 'c> {
             } else {
                 Some(subrequest["count"].as_u64().unwrap_or(1))
             };
+            let chosen = self.chosen.iter().filter(|chosen| chosen.claim == claim);
+            let room = chosen.fold(MAX_RESULTS, |room, _| room - 1);
+            let count = count.filter(|count| *count <= room);
             count.is_some_and(|count| self.choose_devices(&request, count, self.first_candidate(&request), rest))
         })
     }
@@ -215,9 +233,16 @@ impl<'a, 'c> Search<'a, 'c> {
     fn first_candidate(&self, request: &DeviceRequest<'_>) -> usize {
         let is_unconstrained = |claim: usize| self.list(claim, "constraints").is_empty();
         let is_alike = |last: &&ChosenDevice<'_>| {
-            last.subrequest == request.subrequest && is_unconstrained(last.claim) && is_unconstrained(request.claim)
+            last.subrequest == request.subrequest
+                && !self.has_shares()
+                && is_unconstrained(last.claim)
+                && is_unconstrained(request.claim)
         };
         self.chosen.last().filter(|_| !request.admin_access).filter(is_alike).map_or(0, |last| last.index + 1)
+    }
+
+    fn has_shares(&self) -> bool {
+        self.chosen.iter().any(|chosen| chosen.device.device.allow_multiple_allocations)
     }
 
     fn parse_request(&self, claim: usize, name: String, subrequest: &'a Value) -> DeviceRequest<'a> {
@@ -231,6 +256,7 @@ impl<'a, 'c> Search<'a, 'c> {
             admin_access: subrequest["adminAccess"] == true,
             tolerations: tree::items(subrequest, &["tolerations"]).iter().map(Toleration::read).collect(),
             selectors: self.devices.selectors.of_request(self.devices.class(&class), &key, subrequest),
+            capacity: resource_list(tree::at(subrequest, &["capacity", "requests"])),
             class,
         }
     }
@@ -239,7 +265,7 @@ impl<'a, 'c> Search<'a, 'c> {
     fn is_suitable(&mut self, device: &AccessibleDevice<'_>, request: &DeviceRequest<'_>) -> bool {
         let matches_all = request.selectors.iter().try_fold(true, |all, selector| Ok(all && selector.matches(device)?));
         match matches_all {
-            Ok(matches) => matches && device.is_tolerated_by(&request.tolerations),
+            Ok(matches) => matches && device.is_tolerated_by(&request.tolerations, self.devices),
             Err(error) => {
                 self.selector_error.get_or_insert(error);
                 false
@@ -247,17 +273,38 @@ impl<'a, 'c> Search<'a, 'c> {
         }
     }
 
-    fn is_in_use(&self, id: &DeviceId) -> bool {
-        self.in_use.contains(id) || self.devices.is_allocated(id)
+    /// Iterates over the choices that have taken the device at an index, or a share of it.
+    fn takers(&self, index: usize) -> impl Iterator<Item = &ChosenDevice<'a>> + Clone {
+        self.chosen.iter().filter(move |chosen| chosen.index == index && !chosen.admin_access)
     }
 
-    /// Counts the devices for allocation mode All. `None` if there are none or one of them is in use.
+    /// Tells whether anybody has the device or a share of it, and has thus consumed its counters.
+    fn is_in_use(&self, index: usize) -> bool {
+        self.takers(index).next().is_some() || self.devices.is_allocated(&self.accessible[index].id())
+    }
+
+    /// Tells whether the device, or this share of it, can still be had.
+    fn is_free(&self, index: usize, share: &ResourceList) -> bool {
+        let own = &self.accessible[index];
+        if !self.is_in_use(index) {
+            return self.counters.cover(own.slice, own.consumption);
+        }
+        own.device.allow_multiple_allocations && {
+            let id = own.id();
+            let allocated = self.devices.shares.get(&id).into_iter().flatten();
+            let taken = allocated.chain(self.takers(index).map(|chosen| &chosen.share));
+            !self.devices.allocated.contains_key(&id) && capacity::covers(own.device, share, taken)
+        }
+    }
+
+    /// Counts the devices for allocation mode All. `None` if there are none or one of them is not free.
     fn count_all(&mut self, request: &DeviceRequest<'_>) -> Option<u64> {
         let mut count = 0;
         let accessible = self.accessible;
-        for device in accessible {
+        for (index, device) in accessible.iter().enumerate() {
+            let Some(share) = capacity::consumption(device.device, &request.capacity) else { continue };
             if self.is_suitable(device, request) {
-                if !request.admin_access && self.is_in_use(&device.id()) {
+                if !request.admin_access && !self.is_free(index, &share) {
                     return None;
                 }
                 count += 1;
@@ -271,56 +318,58 @@ impl<'a, 'c> Search<'a, 'c> {
         if count == 0 {
             return self.choose_for_requests(rest);
         }
-        // Admin access neither needs a device to be free nor takes it away.
-        let is_exclusive = !request.admin_access;
+        let DeviceRequest { claim, subrequest, admin_access, .. } = *request;
         for index in start..self.accessible.len() {
             let device = self.accessible[index];
-            let id = device.id();
-            let is_free = || !self.is_in_use(&id) && self.counters.cover(device.slice, device.consumption);
-            if is_exclusive && !is_free() || !self.is_suitable(&device, request) {
+            let Some(share) = capacity::consumption(device.device, &request.capacity) else { continue };
+            // Admin access neither needs a device to be free nor takes it away.
+            if !admin_access && !self.is_free(index, &share) || !self.is_suitable(&device, request) {
                 continue;
             }
             if self.choices_left == 0 || self.selector_error.is_some() {
                 return false;
             }
             self.choices_left -= 1;
-            let DeviceRequest { claim, subrequest, .. } = *request;
-            let name = request.name.clone();
-            let class = request.class.clone();
-            self.chosen.push(ChosenDevice { request: name, class, device, index, claim, subrequest });
-            if is_exclusive {
-                self.in_use.insert(id.clone());
-                self.counters.consume(device.slice, device.consumption);
-            }
+            let consumption = if admin_access || self.is_in_use(index) { &[] } else { device.consumption };
+            self.counters.consume(device.slice, consumption);
+            let (name, class) = (request.name.clone(), request.class.clone());
+            self.chosen.push(ChosenDevice {
+                request: name,
+                class,
+                device,
+                index,
+                claim,
+                subrequest,
+                share,
+                admin_access,
+            });
             if self.constraints_hold() && self.choose_devices(request, count - 1, index + 1, rest) {
                 return true;
             }
             self.chosen.pop();
-            if is_exclusive {
-                self.in_use.remove(&id);
-                self.counters.release(device.slice, device.consumption);
-            }
+            self.counters.release(device.slice, consumption);
         }
         false
     }
 
-    /// Checks the matchAttribute constraints that apply to the last chosen device.
+    /// Checks the constraints that apply to the last chosen device.
     fn constraints_hold(&self) -> bool {
-        let Some(last) = self.chosen.last() else { return true };
+        let Some((last, earlier)) = self.chosen.split_last() else { return true };
         let constraints = self.list(last.claim, "constraints").iter();
         constraints.filter(|constraint| last.is_subject_to(constraint)).all(|constraint| {
-            let attribute = tree::str_at(constraint, &["matchAttribute"]);
+            let distinct = constraint["distinctAttribute"].as_str();
+            let attribute = distinct.unwrap_or_else(|| tree::str_at(constraint, &["matchAttribute"]));
             let value = last.device.attribute(attribute);
-            let mut others = self.chosen.iter().filter(|c| c.claim == last.claim && c.is_subject_to(constraint));
-            value.is_some() && others.all(|chosen| chosen.device.attribute(attribute) == value)
+            let mut others = earlier.iter().filter(|c| c.claim == last.claim && c.is_subject_to(constraint));
+            value.is_some() && others.all(|chosen| (chosen.device.attribute(attribute) == value) == distinct.is_none())
         })
     }
 }
 
-/// Builds the node selector of an allocation: this node if one of the devices is local, otherwise the conjunction of
-/// the devices' selectors.
+/// Builds the node selector of an allocation: this node if one of the devices is local or binds to it, otherwise the
+/// conjunction of the devices' selectors.
 pub fn node_selector(chosen: &[ChosenDevice<'_>], node: &Node) -> Option<Value> {
-    if chosen.iter().any(|chosen| chosen.device.is_local) {
+    if chosen.iter().any(|chosen| chosen.device.is_local || chosen.device.device.binds_to_node) {
         let field = json!({"key": "metadata.name", "operator": "In", "values": [&*node.name]});
         return Some(json!({"nodeSelectorTerms": [{"matchFields": [field]}]}));
     }

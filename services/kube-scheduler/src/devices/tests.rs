@@ -191,7 +191,12 @@ fn accessible_devices() {
         let mut cache = devices();
         set(&mut cache, slice("a", change));
         let node = node_a(&cache);
-        let count = cache.devices.accessible_devices(&node).iter().filter(|device| device.is_tolerated_by(&[])).count();
+        let count = cache
+            .devices
+            .accessible_devices(&node)
+            .iter()
+            .filter(|device| device.is_tolerated_by(&[], &cache.devices))
+            .count();
         assert_eq!(count, expected, "{case}");
     }
     let mut cache = devices();
@@ -251,7 +256,6 @@ fn claims_that_cannot_be_allocated() {
         pod["spec"]["resourceClaims"] = json!([{"name": "g", "resourceClaimTemplateName": "t"}]);
         pod["status"]["resourceClaimStatuses"] = json!([{"name": "g"}]);
     });
-    let partial = exactly(json!({"capacity": {"requests": {"memory": "1Gi"}}}));
     let others: Vec<Value> = (0..MAX_RESERVED_FOR).map(|n| json!({"resource": "pods", "uid": n.to_string()})).collect();
     let plain = || exactly(json!({}));
     let cases = [
@@ -267,11 +271,6 @@ fn claims_that_cannot_be_allocated() {
             user(&["c"]),
             Some(claim("c", exactly(json!({"deviceClassName": "x"})), json!({}))),
             "request r: device class x does not exist",
-        ),
-        (
-            user(&["c"]),
-            Some(claim("c", partial, json!({}))),
-            "request r: asks for a part of a device's capacity, which is not supported",
         ),
         (
             user(&["c"]),

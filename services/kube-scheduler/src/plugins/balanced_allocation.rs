@@ -1,4 +1,5 @@
-//! NodeResourcesBalancedAllocation: prefers nodes whose resources would be utilized to similar fractions.
+//! NodeResourcesBalancedAllocation: prefers nodes on which the pod brings the utilizations of resources closer
+//! together.
 
 use serde_json::Value;
 
@@ -21,32 +22,34 @@ impl BalancedAllocation {
         Ok(BalancedAllocation { resources: resources.into_iter().map(|(name, _)| name).collect() })
     }
 
-    /// Scores a node by the standard deviation of its utilization: 100 if all fractions are equal.
+    /// Scores the change of the balance: 75 for none, more for a gain.
+    fn score_node(&self, pod: &Pod, info: &NodeInfo) -> i64 {
+        let [with, without] = self.balances(pod, info);
+        MAX_NODE_SCORE / 2 + (MAX_NODE_SCORE / 2 + with - without) / 2
+    }
+
+    /// Rates the standard deviation of a node's utilization with and without the pod: 100 if all fractions are equal.
     #[expect(
         clippy::cast_precision_loss,
         clippy::cast_possible_truncation,
         reason = "fractions of 0 to 1, scores of 0 to 100"
     )]
-    fn score_node(&self, pod: &Pod, info: &NodeInfo) -> i64 {
-        let fraction = |name: &String| {
-            let (allocatable, requested) = allocatable_and_requested(name, false, &pod.spec, info)?;
-            Some((requested as f64 / allocatable as f64).min(1.0))
-        };
-        let mut sum = 0.0;
-        let mut squares = 0.0;
+    fn balances(&self, pod: &Pod, info: &NodeInfo) -> [i64; 2] {
+        let mut sums = [(0.0, 0.0); 2];
         let mut count = 0.0;
-        for fraction in self.resources.iter().filter_map(fraction) {
-            sum += fraction;
-            squares += fraction * fraction;
+        for name in &self.resources {
+            let Some((allocatable, with)) = allocatable_and_requested(name, false, &pod.spec, info) else { continue };
+            for ((sum, squares), requested) in sums.iter_mut().zip([with, info.requested.get(name)]) {
+                let fraction = (requested as f64 / allocatable as f64).min(1.0);
+                *sum += fraction;
+                *squares += fraction * fraction;
+            }
             count += 1.0;
         }
-        let deviation = if count > 1.0 {
-            let mean: f64 = sum / count;
-            (squares / count - mean * mean).max(0.0).sqrt()
-        } else {
-            0.0
-        };
-        ((1.0 - deviation) * MAX_NODE_SCORE as f64) as i64
+        sums.map(|(sum, squares): (f64, f64)| {
+            let deviation = if count > 1.0 { (squares / count - (sum / count).powi(2)).max(0.0).sqrt() } else { 0.0 };
+            ((1.0 - deviation) * MAX_NODE_SCORE as f64) as i64
+        })
     }
 }
 
@@ -66,5 +69,23 @@ impl Plugin for BalancedAllocation {
 
     fn queueing_hint(&self, _: &Pod, _: &ClusterEvent, _: &Cache) -> bool {
         false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::resource::Resource;
+    use crate::testing::{node, pod, request_cpu};
+
+    #[test]
+    fn the_balance_with_the_pod_is_compared_with_that_without_it() {
+        let plugin = BalancedAllocation::from_args(&Value::Null).unwrap();
+        let pod = pod("p", |pod| request_cpu(pod, "2"));
+        for (milli_cpu, gibibytes, expected) in [(0, 0, 62), (0, 1, 75), (0, 2, 87), (2000, 0, 62)] {
+            let requested = Resource { milli_cpu, memory: gibibytes << 30, ..Resource::default() };
+            let info = NodeInfo { node: node("n", "4", |_| {}), requested, ..NodeInfo::default() };
+            assert_eq!(plugin.score_node(&pod, &info), expected, "{milli_cpu} {gibibytes}");
+        }
     }
 }

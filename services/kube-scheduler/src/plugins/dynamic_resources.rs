@@ -1,5 +1,9 @@
-//! DynamicResources: filters nodes on which the pod's ResourceClaims are allocated or can be.
+//! DynamicResources: filters nodes on which the pod's ResourceClaims are allocated or can be, together with the claim
+//! for its extended resources.
 
+use std::time::Duration;
+
+use apimachinery::duration;
 use serde_json::Value;
 
 use crate::cache::Cache;
@@ -17,9 +21,21 @@ pub struct DynamicResources;
 
 impl DynamicResources {
     pub fn from_args(args: &Value) -> Result<Self, FieldError> {
-        deny_unknown_fields(args, &["filterTimeout"])?;
-        Ok(DynamicResources)
+        deny_unknown_fields(args, &["filterTimeout", "bindingTimeout"])?;
+        if !args["filterTimeout"].is_null() && args["filterTimeout"] != "10s" {
+            let reason = "filterTimeout: not supported: the search for devices is limited in steps, not in time";
+            return Err(FieldError::new(reason));
+        }
+        binding_timeout(args).map(|_| DynamicResources)
     }
+}
+
+/// Reads for how long a pod waits for the binding conditions of its devices.
+pub fn binding_timeout(args: &Value) -> Result<Duration, FieldError> {
+    let value = &args["bindingTimeout"];
+    let timeout = if value.is_null() { Some("10m") } else { value.as_str() };
+    let timeout = timeout.and_then(|text| duration::parse(text).ok()).filter(|timeout| timeout.as_secs() >= 1);
+    timeout.ok_or_else(|| FieldError::new(format!("bindingTimeout: Invalid value: {value}: must be at least 1 second")))
 }
 
 impl Plugin for DynamicResources {
@@ -30,6 +46,9 @@ impl Plugin for DynamicResources {
     fn pre_filter(&self, cycle: &Cycle<'_>) -> Result<(), Status> {
         let pod = cycle.pod;
         let devices = &cycle.cache.devices;
+        if devices.stale_extended_claim(pod).is_some() {
+            return Err(Status::unresolvable("cannot schedule extended resource claim"));
+        }
         for entry in pod.resource_claims() {
             let name = match entry {
                 PodResourceClaim::Named(name) | PodResourceClaim::Generated(name) => name,
@@ -43,7 +62,7 @@ impl Plugin for DynamicResources {
             };
             check_claim(pod, entry, claim)?;
             if devices.allocation(claim).is_none()
-                && let Some(reason) = claim.unsupported_request(devices)
+                && let Some(reason) = claim.missing_class(devices)
             {
                 return Err(Status::unresolvable(reason));
             }
@@ -52,18 +71,20 @@ impl Plugin for DynamicResources {
     }
 
     fn filter<'a>(&'a self, cycle: &Cycle<'a>) -> Option<Filter<'a>> {
-        if cycle.pod.resource_claims().is_empty() {
+        let (pod, devices) = (cycle.pod, &cycle.cache.devices);
+        if pod.resource_claims().is_empty() && !devices.can_serve(pod) {
             return None;
         }
-        let devices = &cycle.cache.devices;
-        let claims = devices.claims_of(cycle.pod);
+        let claims = devices.claims_of(pod);
         let allocated: Vec<_> = claims.iter().filter_map(|claim| devices.allocation(claim)).collect();
         let unallocated: Vec<_> = claims.into_iter().filter(|claim| devices.allocation(claim).is_none()).collect();
         Some(Box::new(move |info| {
             if !allocated.iter().all(|allocation| allocation.is_available_on(&info.node)) {
                 return Some(Status::unschedulable("resourceclaim not available on the node"));
             }
-            match devices.allocate(&unallocated, &info.node) {
+            let extended = devices.extended_claim(pod, &info.node);
+            let claims: Vec<_> = unallocated.iter().copied().chain(extended.as_ref().map(|(claim, _)| claim)).collect();
+            match devices.allocate(&claims, &info.node) {
                 Ok(_) => None,
                 Err(AllocationError::Insufficient) => Some(Status::unschedulable("cannot allocate all claims")),
                 Err(AllocationError::Selector(error)) => Some(Status::unschedulable(error.to_string())),
@@ -74,7 +95,9 @@ impl Plugin for DynamicResources {
     fn queueing_hint(&self, _: &Pod, event: &ClusterEvent, _: &Cache) -> bool {
         match event {
             ClusterEvent::Node { old: None, .. } | ClusterEvent::Devices => true,
-            ClusterEvent::Node { old: Some(old), new } => old.labels != new.labels,
+            ClusterEvent::Node { old: Some(old), new } => {
+                old.labels != new.labels || old.allocatable != new.allocatable
+            }
             ClusterEvent::NodeDeleted
             | ClusterEvent::AssignedPod { .. }
             | ClusterEvent::AssignedPodDeleted(_)
@@ -89,8 +112,7 @@ fn check_claim(pod: &Pod, entry: &PodResourceClaim, claim: &ResourceClaim) -> Re
     if meta.deletion_timestamp.is_some() {
         return Err(Status::unresolvable(format!("resourceclaim {:?} is being deleted", meta.name)));
     }
-    let is_owned = || meta.owner_references.iter().any(|owner| owner.controller && *owner.uid == *pod.uid);
-    if matches!(entry, PodResourceClaim::Generated(_)) && !is_owned() {
+    if matches!(entry, PodResourceClaim::Generated(_)) && !claim.is_owned_by(pod) {
         let claim = format!("{}/{}", meta.namespace, meta.name);
         let reason = format!("ResourceClaim {claim} was not created for pod {} (pod is not owner)", pod.key());
         return Err(Status::unresolvable(reason));

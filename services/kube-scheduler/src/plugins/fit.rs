@@ -7,11 +7,13 @@ use apimachinery::tree;
 use serde_json::Value;
 
 use crate::cache::Cache;
+use crate::devices::Devices;
 use crate::field_error::FieldError;
 use crate::framework::{ClusterEvent, Cycle, Filter, MAX_NODE_SCORE, Normalize, Plugin, Score};
 use crate::node::{Node, NodeInfo};
-use crate::plugins::args::{deny_unknown_fields, number, resource_weights};
+use crate::plugins::args::{deny_unknown_fields, resource_weights};
 use crate::plugins::resource_allocation::allocatable_and_requested;
+use crate::plugins::shape::{interpolate, read_shape};
 use crate::pod::Pod;
 use crate::resource::Resource;
 use crate::status::{Code, Status};
@@ -46,7 +48,10 @@ impl Fit {
                 "" | "LeastAllocated" => ScoringStrategy::LeastAllocated,
                 "MostAllocated" => ScoringStrategy::MostAllocated,
                 "RequestedToCapacityRatio" => {
-                    let shape = read_shape(&strategy["requestedToCapacityRatio"]);
+                    let shape = {
+                        let ratio = &strategy["requestedToCapacityRatio"];
+                        deny_unknown_fields(ratio, &["shape"]).and_then(|()| read_shape(ratio))
+                    };
                     let shape = shape.map_err(|e| at(e.within("requestedToCapacityRatio")))?;
                     ScoringStrategy::RequestedToCapacityRatio(shape)
                 }
@@ -64,7 +69,7 @@ impl Fit {
     }
 
     /// Lists what the node lacks; upstream's `fitsRequest`.
-    fn insufficient_resources(&self, requests: &Resource, info: &NodeInfo) -> Option<Status> {
+    fn insufficient_resources(&self, requests: &Resource, info: &NodeInfo, devices: &Devices) -> Option<Status> {
         let allocatable = &info.node.allocatable;
         let requested = &info.requested;
         let mut status = Status::default();
@@ -84,14 +89,17 @@ impl Fit {
         let storage = requests.ephemeral_storage;
         check("ephemeral-storage", storage, allocatable.ephemeral_storage, requested.ephemeral_storage);
         for (name, request) in requests.scalar_resources.iter().filter(|(name, _)| !self.is_ignored(name)) {
-            check(name, *request, allocatable.get(name), requested.get(name));
+            // What no device plugin offers here may come from a DeviceClass, which DynamicResources checks.
+            if allocatable.get(name) > 0 || devices.class_of(name).is_none() {
+                check(name, *request, allocatable.get(name), requested.get(name));
+            }
         }
         (!status.reasons.is_empty()).then_some(status)
     }
 
-    fn fits_empty_node(&self, requests: &Resource, node: &Arc<Node>) -> bool {
+    fn fits_empty_node(&self, requests: &Resource, node: &Arc<Node>, devices: &Devices) -> bool {
         let empty = NodeInfo { node: Arc::clone(node), exists: true, ..NodeInfo::default() };
-        self.insufficient_resources(requests, &empty).is_none()
+        self.insufficient_resources(requests, &empty, devices).is_none()
     }
 
     /// Computes the weighted mean of the scores of all resources that matter for the pod.
@@ -133,39 +141,6 @@ impl ScoringStrategy {
     }
 }
 
-/// Interpolates linearly between the points of a shape.
-fn interpolate(shape: &[(i64, i64)], utilization: i64) -> i64 {
-    let Some(after) = shape.iter().position(|(at, _)| utilization <= *at) else {
-        return shape.last().map_or(0, |(_, score)| *score);
-    };
-    let (x1, y1) = shape[after];
-    match after.checked_sub(1).map(|before| shape[before]) {
-        None => y1,
-        Some((x0, y0)) => y0 + (y1 - y0) * (utilization - x0) / (x1 - x0),
-    }
-}
-
-/// Reads the points of a shape. Scores are configured from 0 to 10 and returned from 0 to 100.
-fn read_shape(ratio: &Value) -> Result<Vec<(i64, i64)>, FieldError> {
-    deny_unknown_fields(ratio, &["shape"])?;
-    let mut points: Vec<(i64, i64)> = Vec::new();
-    for (index, point) in tree::items(ratio, &["shape"]).iter().enumerate() {
-        let at = |e: FieldError| e.within(format_args!("shape[{index}]"));
-        deny_unknown_fields(point, &["utilization", "score"]).map_err(at)?;
-        let utilization = number(point, "utilization", 0, 0..=100).map_err(at)?;
-        let score = number(point, "score", 0, 0..=10).map_err(at)?;
-        if points.last().is_some_and(|(before, _)| *before >= utilization) {
-            let reason = "utilization values must be sorted in increasing order";
-            return Err(at(FieldError::new(format!("utilization: Invalid value: {utilization}: {reason}"))));
-        }
-        points.push((utilization, score * MAX_NODE_SCORE / 10));
-    }
-    if points.is_empty() {
-        return Err(FieldError::new("shape: Required value: at least one point must be specified"));
-    }
-    Ok(points)
-}
-
 impl Plugin for Fit {
     fn name(&self) -> &'static str {
         "NodeResourcesFit"
@@ -173,7 +148,8 @@ impl Plugin for Fit {
 
     fn filter<'a>(&'a self, cycle: &Cycle<'a>) -> Option<Filter<'a>> {
         let requests = &cycle.pod.spec.requests;
-        Some(Box::new(move |info| self.insufficient_resources(requests, info)))
+        let devices = &cycle.cache.devices;
+        Some(Box::new(move |info| self.insufficient_resources(requests, info, devices)))
     }
 
     fn score<'a>(&'a self, cycle: &Cycle<'a>, _: &[&'a NodeInfo]) -> Option<Score<'a>> {
@@ -185,21 +161,21 @@ impl Plugin for Fit {
         true
     }
 
-    fn queueing_hint(&self, pod: &Pod, event: &ClusterEvent, _: &Cache) -> bool {
+    fn queueing_hint(&self, pod: &Pod, event: &ClusterEvent, cache: &Cache) -> bool {
         match event {
-            ClusterEvent::Node { old: None, new } => self.fits_empty_node(&pod.spec.requests, new),
+            ClusterEvent::Node { old: None, new } => self.fits_empty_node(&pod.spec.requests, new, &cache.devices),
             ClusterEvent::Node { old: Some(old), new } => {
                 (old.allocatable != new.allocatable || old.allowed_pod_number != new.allowed_pod_number)
-                    && self.fits_empty_node(&pod.spec.requests, new)
+                    && self.fits_empty_node(&pod.spec.requests, new, &cache.devices)
             }
             // Even a pod without requests counts towards the number of pods.
             ClusterEvent::AssignedPodDeleted(_) => true,
             // A pod that was scaled down in place frees resources.
             ClusterEvent::AssignedPod { pod: new, old: Some(old) } => old.spec.requests.exceeds(&new.spec.requests),
-            ClusterEvent::NodeDeleted
-            | ClusterEvent::AssignedPod { old: None, .. }
-            | ClusterEvent::Storage { .. }
-            | ClusterEvent::Devices => false,
+            ClusterEvent::Devices => cache.devices.can_serve(pod),
+            ClusterEvent::NodeDeleted | ClusterEvent::AssignedPod { old: None, .. } | ClusterEvent::Storage { .. } => {
+                false
+            }
         }
     }
 }

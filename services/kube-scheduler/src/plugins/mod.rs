@@ -7,12 +7,14 @@ mod fit;
 mod image_locality;
 mod inter_pod_affinity;
 mod node_affinity;
+mod node_declared_features;
 mod node_name;
 mod node_ports;
 mod node_unschedulable;
 mod node_volume_limits;
 mod resource_allocation;
 mod scheduling_gates;
+mod shape;
 mod taint_toleration;
 mod topology_spread;
 mod volume_binding;
@@ -24,7 +26,7 @@ use serde_json::Value;
 use crate::field_error::FieldError;
 use crate::framework::Plugin;
 
-pub use dynamic_resources::NAME as DYNAMIC_RESOURCES;
+pub use dynamic_resources::{NAME as DYNAMIC_RESOURCES, binding_timeout};
 pub use volume_binding::NAME as VOLUME_BINDING;
 
 /// A plugin that profiles can enable.
@@ -53,7 +55,7 @@ macro_rules! entry {
 }
 
 /// All plugins in the order in which they run, which is upstream's.
-pub const ALL: [Entry; 16] = [
+pub const ALL: [Entry; 17] = [
     entry!("SchedulingGates", 0, scheduling_gates::SchedulingGates),
     entry!("NodeUnschedulable", 0, node_unschedulable::NodeUnschedulable),
     entry!("NodeName", 0, node_name::NodeName),
@@ -63,11 +65,12 @@ pub const ALL: [Entry; 16] = [
     entry!("NodeResourcesFit", 1, from fit::Fit),
     entry!("VolumeRestrictions", 0, volume_restrictions::VolumeRestrictions),
     entry!("NodeVolumeLimits", 0, node_volume_limits::NodeVolumeLimits),
-    entry!("VolumeBinding", 0, from volume_binding::VolumeBinding),
+    entry!("VolumeBinding", 1, from volume_binding::VolumeBinding),
     entry!("VolumeZone", 0, volume_zone::VolumeZone),
     entry!("PodTopologySpread", 2, from topology_spread::PodTopologySpread),
     entry!("InterPodAffinity", 2, from inter_pod_affinity::InterPodAffinity),
     entry!("DynamicResources", 0, from dynamic_resources::DynamicResources),
     entry!("NodeResourcesBalancedAllocation", 1, from balanced_allocation::BalancedAllocation),
     entry!("ImageLocality", 1, image_locality::ImageLocality),
+    entry!("NodeDeclaredFeatures", 0, node_declared_features::NodeDeclaredFeatures),
 ];

@@ -1,4 +1,5 @@
-//! NodeVolumeLimits: filters nodes where a CSI driver would exceed the number of volumes that it can attach.
+//! NodeVolumeLimits: filters nodes where a CSI driver would exceed the number of volumes that it can attach, or is
+//! missing although its CSIDriver has `preventPodSchedulingIfMissing`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,10 +23,14 @@ impl Plugin for NodeVolumeLimits {
         let volumes = &cycle.cache.volumes;
         let mut new_volumes = AttachedVolumes::new();
         add_volumes(&mut new_volumes, cycle.pod, volumes);
-        if new_volumes.is_empty() {
+        let required = volumes.required_drivers(cycle.pod);
+        if new_volumes.is_empty() && required.is_empty() {
             return None;
         }
         Some(Box::new(move |info| {
+            if let Some(driver) = required.iter().find(|driver| !volumes.is_installed(&info.node.name, driver)) {
+                return Some(Status::unschedulable(format!("{driver} CSI driver is not installed on the node")));
+            }
             let limit = |driver: &str| volumes.limit(&info.node.name, driver);
             if !new_volumes.keys().any(|driver| limit(driver).is_some()) {
                 return None;

@@ -1,11 +1,15 @@
-//! VolumeBinding: filters nodes that cannot use the pod's bound volumes or that have no volumes for its unbound claims.
+//! VolumeBinding: filters nodes that cannot use the pod's bound volumes or that have no volumes for its unbound claims,
+//! and scores the others by the share of their storage that those claims would take.
 
+use apimachinery::tree;
 use serde_json::Value;
 
 use crate::cache::Cache;
 use crate::field_error::FieldError;
-use crate::framework::{ClusterEvent, Cycle, Filter, Plugin};
+use crate::framework::{ClusterEvent, Cycle, Filter, MAX_NODE_SCORE, Normalize, Plugin, Score};
+use crate::node::NodeInfo;
 use crate::plugins::args::{deny_unknown_fields, number};
+use crate::plugins::shape::{interpolate, read_shape};
 use crate::pod::Pod;
 use crate::spec::VolumeClaim;
 use crate::status::{Code, Status};
@@ -13,13 +17,23 @@ use crate::volumes::{ClaimKey, ClaimState, Conflict, PodVolumeClaims};
 
 pub const NAME: &str = "VolumeBinding";
 
-pub struct VolumeBinding;
+pub struct VolumeBinding {
+    shape: Vec<(i64, i64)>,
+}
 
 impl VolumeBinding {
     pub fn from_args(args: &Value) -> Result<Self, FieldError> {
-        deny_unknown_fields(args, &["bindTimeoutSeconds"])?;
+        deny_unknown_fields(args, &["bindTimeoutSeconds", "shape"])?;
         number(args, "bindTimeoutSeconds", 600, 0..=i64::MAX)?;
-        Ok(VolumeBinding)
+        let is_default = tree::items(args, &["shape"]).is_empty();
+        Ok(VolumeBinding { shape: if is_default { vec![(0, MAX_NODE_SCORE), (100, 0)] } else { read_shape(args)? } })
+    }
+
+    /// Returns the rounded mean score of the StorageClasses, given their utilizations in percent.
+    fn mean_score(&self, utilizations: &[i64]) -> i64 {
+        let sum: i64 = utilizations.iter().map(|percent| interpolate(&self.shape, *percent)).sum();
+        let count = i64::try_from(utilizations.len()).unwrap_or(i64::MAX).max(1);
+        (sum + count / 2) / count
     }
 }
 
@@ -82,6 +96,16 @@ impl Plugin for VolumeBinding {
             let reasons: Vec<_> = bound.into_iter().chain(unbound).map(Into::into).collect();
             (!reasons.is_empty()).then_some(Status { code: Code::UnschedulableAndUnresolvable, reasons })
         }))
+    }
+
+    fn score<'a>(&'a self, cycle: &Cycle<'a>, _: &[&'a NodeInfo]) -> Option<Score<'a>> {
+        if cycle.pod.spec.volume_claims.is_empty() {
+            return None;
+        }
+        let volumes = &cycle.cache.volumes;
+        let unbound = volumes.pod_volume_claims(cycle.pod).delay_binding;
+        let of = move |info: &NodeInfo| self.mean_score(&volumes.utilizations(&unbound, &info.node));
+        Some(Score { of: Box::new(of), normalize: Normalize::None })
     }
 
     fn queueing_hint(&self, pod: &Pod, event: &ClusterEvent, _: &Cache) -> bool {

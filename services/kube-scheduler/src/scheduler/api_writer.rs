@@ -19,7 +19,7 @@ use tracing::warn;
 
 use super::informers::RESOURCECLAIMS;
 use crate::candidate::Candidate;
-use crate::devices::{MAX_RESERVED_FOR, Reservation};
+use crate::devices::{MAX_RESERVED_FOR, Reservation, ResourceClaim};
 use crate::extender::{self, Extender, ExtenderError};
 use crate::objects::Condition;
 use crate::pod::Pod;
@@ -33,6 +33,9 @@ const MAX_PREEMPTIONS: usize = 48;
 /// and then the status would be out of date before anybody reads it; upstream drops it as well when the binding
 /// overtakes it.
 const NOMINATION_DELAY: Duration = Duration::from_millis(100);
+/// Pauses before a binding is sent again after an error that may pass; upstream's `retry.DefaultBackoff`.
+const BIND_RETRIES: [Duration; 3] = [Duration::from_millis(10), Duration::from_millis(50), Duration::from_millis(250)];
+const RELEASE_ATTEMPTS: usize = 4;
 /// Keeps a claim from being deleted while it is allocated.
 const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
 
@@ -125,6 +128,20 @@ async fn wait_for(earlier: Option<JoinHandle<()>>) {
     }
 }
 
+async fn retry_binding<F: Future<Output = Result<Value, Error>>>(mut post: impl FnMut() -> F) -> Result<(), Error> {
+    for pause in BIND_RETRIES {
+        match post().await {
+            Err(error) if may_pass(&error) => tokio::time::sleep(pause).await,
+            posted => return posted.map(drop),
+        }
+    }
+    post().await.map(drop)
+}
+
+fn may_pass(error: &Error) -> bool {
+    matches!(error, Error::Connection { .. }) || error.status().is_some_and(|status| matches!(status.code, 500 | 503))
+}
+
 fn version_of(object: &Value) -> u64 {
     meta::resource_version(object).parse().unwrap_or(0)
 }
@@ -186,11 +203,10 @@ impl ApiWriter {
             "metadata": {"name": &*pod.name, "namespace": namespace, "uid": &*pod.uid},
             "target": {"apiVersion": "v1", "kind": "Node", "name": &*pod.node_name},
         });
-        self.client.create_sub(PODS, Some(namespace), &pod.name, "binding", &binding).await?;
-        Ok(())
+        retry_binding(|| self.client.create_sub(PODS, Some(namespace), &pod.name, "binding", &binding)).await
     }
 
-    fn record_event(&self, scheduler_name: &str, pod: &Pod, kind: &'static str, reason: &str, message: String) {
+    pub fn record_event(&self, scheduler_name: &str, pod: &Pod, kind: &'static str, reason: &str, message: String) {
         if let Some(recorder) = self.recorders.get(scheduler_name) {
             self.events.note(recorder, &pod.reference(), kind, reason, message);
         }
@@ -368,44 +384,90 @@ impl ApiWriter {
         let name = &*reservation.key.1;
         // The finalizer has to be there before the allocation: the claim must not be deleted while it is allocated.
         let finalizer = json!({"metadata": {"uid": &*reservation.uid, "finalizers": [FINALIZER]}});
-        let mut claim = match &reservation.allocation {
-            Some(_) => self.client.patch(RESOURCECLAIMS, namespace, name, None, &Patch::Strategic(finalizer)).await?,
-            None => self.client.get(RESOURCECLAIMS, namespace, name).await?,
+        let mut claim = match (&reservation.extended, &reservation.allocation) {
+            (Some(extended), _) => {
+                let mut claim = extended.object.clone();
+                claim["metadata"]["finalizers"] = json!([FINALIZER]);
+                self.client.create(RESOURCECLAIMS, namespace, &claim).await?
+            }
+            (None, Some(_)) => {
+                self.client.patch(RESOURCECLAIMS, namespace, name, None, &Patch::Strategic(finalizer)).await?
+            }
+            (None, None) => self.client.get(RESOURCECLAIMS, namespace, name).await?,
         };
-        if claim["metadata"]["uid"] != *reservation.uid {
+        if reservation.extended.is_none() && claim["metadata"]["uid"] != *reservation.uid {
             return Err(changed(&reservation.key));
         }
         claim["status"] = reserved_status(&claim, reservation, pod)?;
         self.client.update_sub(RESOURCECLAIMS, namespace, name, "status", &claim).await?;
+        if let Some(extended) = &reservation.extended {
+            let status = json!({"resourceClaimName": name, "requestMappings": extended.mappings});
+            let patch = json!({"metadata": {"uid": &*pod.uid}, "status": {"extendedResourceClaimStatus": status}});
+            self.client.patch(PODS, namespace, &pod.name, Some("status"), &Patch::Merge(patch)).await?;
+        }
         Ok(())
     }
 
-    /// Deallocates claims that no other pod uses.
-    pub fn deallocate_claims(&self, pod: &Arc<Pod>, claims: Vec<ClaimKey>) {
+    /// Deletes the claim that was made for a pod's extended resources, unless the pod has been bound after all.
+    pub fn delete_extended_claim(&self, pod: &Arc<Pod>, claim: &ResourceClaim) {
+        let (this, pod, claim) = (self.clone(), Arc::clone(pod), claim.object.metadata.clone());
+        tokio::spawn(task::isolated(async move {
+            let delete = || async {
+                let namespace = Some(&*claim.namespace);
+                let current = this.client.get(PODS, namespace, &pod.name).await?;
+                if current["spec"]["nodeName"].is_string() {
+                    return Ok(());
+                }
+                let patch = json!({"metadata": {"resourceVersion": meta::resource_version(&current)},
+                                   "status": {"extendedResourceClaimStatus": null}});
+                this.client.patch(PODS, namespace, &pod.name, Some("status"), &Patch::Merge(patch)).await?;
+                let params = DeleteParams { uid: Some(claim.uid.to_string()), ..DeleteParams::default() };
+                this.client.delete(RESOURCECLAIMS, namespace, &claim.name, &params).await?;
+                // The claim controller then removes the finalizer.
+                this.release(&pod, &claim.namespace, &claim.name).await
+            };
+            retry_release(&this.requests, &claim.namespace, &claim.name, delete).await;
+        }));
+    }
+
+    /// Takes a pod off the reservations of claims, and deallocates those that no other pod uses.
+    pub fn release_claims(&self, pod: &Arc<Pod>, claims: Vec<ClaimKey>) {
         let this = self.clone();
         let pod = Arc::clone(pod);
         tokio::spawn(task::isolated(async move {
             for (namespace, name) in &claims {
-                match with_permit(&this.requests, || this.deallocate(&pod, namespace, name)).await {
-                    Ok(()) => {}
-                    Err(error) if error.is_not_found() || error.is_conflict() => {}
-                    Err(error) => warn!(claim = format!("{namespace}/{name}"), %error, "cannot deallocate a claim"),
-                }
+                retry_release(&this.requests, namespace, name, || this.release(&pod, namespace, name)).await;
             }
         }));
     }
 
-    async fn deallocate(&self, pod: &Pod, namespace: &str, name: &str) -> Result<(), Error> {
+    async fn release(&self, pod: &Pod, namespace: &str, name: &str) -> Result<(), Error> {
         let mut claim = self.client.get(RESOURCECLAIMS, Some(namespace), name).await?;
-        let users = claim["status"]["reservedFor"].as_array().cloned().unwrap_or_default();
-        if users.iter().any(|user| user["uid"] != *pod.uid) {
-            return Ok(());
-        }
-        if let Some(status) = claim["status"].as_object_mut() {
+        let mut users = claim["status"]["reservedFor"].as_array().cloned().unwrap_or_default();
+        users.retain(|user| user["uid"] != *pod.uid);
+        if !users.is_empty() {
+            claim["status"]["reservedFor"] = users.into();
+        } else if let Some(status) = claim["status"].as_object_mut() {
             ["allocation", "reservedFor", "devices"].into_iter().for_each(|field| drop(status.remove(field)));
         }
         self.client.update_sub(RESOURCECLAIMS, Some(namespace), name, "status", &claim).await?;
         Ok(())
+    }
+}
+
+/// Runs the writes that release a claim, and again after a conflict: the pod's status is written at the same time.
+async fn retry_release<F>(requests: &Semaphore, namespace: &str, name: &str, release: impl Fn() -> F)
+where
+    F: Future<Output = Result<(), Error>>,
+{
+    for _ in 0..RELEASE_ATTEMPTS {
+        match with_permit(requests, &release).await {
+            Err(error) if error.is_conflict() => {}
+            Err(error) if !error.is_not_found() => {
+                return warn!(claim = format!("{namespace}/{name}"), %error, "cannot deallocate a claim");
+            }
+            _ => return,
+        }
     }
 }
 
@@ -417,7 +479,10 @@ fn changed((namespace, name): &ClaimKey) -> ReservationError {
 fn reserved_status(claim: &Value, reservation: &Reservation, pod: &Pod) -> Result<Value, ReservationError> {
     let mut status = if claim["status"].is_object() { claim["status"].clone() } else { json!({}) };
     match (&reservation.allocation, status["allocation"].is_object()) {
-        (Some(allocation), false) => status["allocation"] = allocation.status.clone(),
+        (Some(allocation), false) => {
+            status["allocation"] = allocation.status.clone();
+            status["allocation"]["allocationTimestamp"] = time::now_rfc3339().into();
+        }
         (None, true) => {}
         _ => return Err(changed(&reservation.key)),
     }
@@ -457,6 +522,20 @@ fn status_patch(pod: &Pod, failure: &SchedulingFailure) -> Option<Patch> {
 mod tests {
     use super::*;
     use crate::pod::from_json;
+
+    #[tokio::test]
+    async fn a_binding_is_sent_again_after_errors_that_may_pass() {
+        for (codes, attempts, is_bound) in [(&[500, 503][..], 3, true), (&[409], 1, false), (&[500; 9], 4, false)] {
+            let mut sent = 0;
+            let post = || {
+                let error =
+                    codes.get(sent).map(|code| Error::Api(serde_json::from_value(json!({"code": code})).unwrap()));
+                sent += 1;
+                std::future::ready(error.map_or(Ok(Value::Null), Err))
+            };
+            assert_eq!((retry_binding(post).await.is_ok(), sent), (is_bound, attempts), "{codes:?}");
+        }
+    }
 
     #[test]
     fn only_changes_of_the_status_are_written() {

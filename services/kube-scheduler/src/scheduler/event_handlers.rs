@@ -30,7 +30,10 @@ impl Scheduler {
             Update::DisruptionBudget(Delta::Applied(budget)) => self.cache.budgets.set(&budget),
             Update::DisruptionBudget(Delta::Deleted(id)) => self.cache.budgets.remove(&id.namespace, &id.name),
             Update::DisruptionBudget(Delta::Synced) => {}
-            device @ (Update::ResourceSlice(_) | Update::DeviceClass(_) | Update::ResourceClaim(_)) => {
+            device @ (Update::ResourceSlice(_)
+            | Update::DeviceClass(_)
+            | Update::TaintRule(_)
+            | Update::ResourceClaim(_)) => {
                 self.handle_device_update(device);
             }
             storage => self.handle_storage_update(storage),
@@ -106,6 +109,7 @@ impl Scheduler {
         self.cancel_nomination_report(uid);
         self.failure_reports.remove(uid);
         self.forget_volumes(uid);
+        self.claim_writes.stop_waiting(uid);
         self.cache.remove_nomination(uid);
         if let Some(pod) = self.cache.forget_pod(uid) {
             self.requeue_pods(ClusterEvent::AssignedPodDeleted(pod));

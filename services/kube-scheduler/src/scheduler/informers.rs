@@ -1,5 +1,8 @@
 //! Watches of everything that scheduling depends on, merged into one stream of [`Update`]s.
 
+use std::time::Duration;
+
+use apimachinery::tree;
 use client::Client;
 use client::follow::{Delta, follow};
 use client::resource::{
@@ -11,11 +14,13 @@ use tokio::task::JoinSet;
 
 use crate::objects::{
     BudgetObject, CapacityObject, ClaimObject, ClassObject, CsiDriverObject, CsiNodeObject, DeviceClassObject,
-    NamespaceObject, NodeObject, PodObject, ResourceClaimObject, SelectingObject, SliceObject, VolumeObject,
+    NamespaceObject, NodeObject, PodObject, ResourceClaimObject, SelectingObject, SliceObject, TaintRuleObject,
+    VolumeObject,
 };
 
 /// Capacity of the stream. When it is full, the watches stop reading, so that updates stay on the server.
 const CHANNEL_CAPACITY: usize = 512;
+const DISCOVERY_RETRY: Duration = Duration::from_millis(100);
 const NOT_FINISHED: &str = "status.phase!=Succeeded,status.phase!=Failed";
 
 const BUDGETS: Resource = Resource::new("policy", "v1", "poddisruptionbudgets", "PodDisruptionBudget", true);
@@ -26,6 +31,7 @@ const CAPACITIES: Resource = Resource::new("storage.k8s.io", "v1", "csistorageca
 const STATEFULSETS: Resource = Resource::new("apps", "v1", "statefulsets", "StatefulSet", true);
 const RESOURCESLICES: Resource = Resource::new("resource.k8s.io", "v1", "resourceslices", "ResourceSlice", false);
 const DEVICECLASSES: Resource = Resource::new("resource.k8s.io", "v1", "deviceclasses", "DeviceClass", false);
+const TAINTRULES: Resource = Resource::new("resource.k8s.io", "v1", "devicetaintrules", "DeviceTaintRule", false);
 pub const RESOURCECLAIMS: Resource = Resource::new("resource.k8s.io", "v1", "resourceclaims", "ResourceClaim", true);
 const REPLICATIONCONTROLLERS: Resource =
     Resource::new("", "v1", "replicationcontrollers", "ReplicationController", true);
@@ -49,6 +55,7 @@ pub enum Update {
     StorageCapacity(Delta<CapacityObject>),
     ResourceSlice(Delta<SliceObject>),
     DeviceClass(Delta<DeviceClassObject>),
+    TaintRule(Delta<TaintRuleObject>),
     ResourceClaim(Delta<ResourceClaimObject>),
 }
 
@@ -75,9 +82,25 @@ impl Update {
                 | Update::StorageCapacity(Delta::Synced)
                 | Update::ResourceSlice(Delta::Synced)
                 | Update::DeviceClass(Delta::Synced)
+                | Update::TaintRule(Delta::Synced)
                 | Update::ResourceClaim(Delta::Synced)
         )
     }
+}
+
+/// An older API server has no DeviceTaintRules. Scheduling does not wait until it is upgraded.
+async fn follow_rules(client: Client, sender: mpsc::Sender<Update>) {
+    let served = loop {
+        match client.get_raw("/apis/resource.k8s.io/v1").await {
+            Ok(served) => break served,
+            // The other watches report why.
+            Err(_) => tokio::time::sleep(DISCOVERY_RETRY).await,
+        }
+    };
+    if !tree::items(&served, &["resources"]).iter().any(|resource| resource["name"] == TAINTRULES.plural) {
+        let _ = sender.send(Update::TaintRule(Delta::Synced)).await;
+    }
+    follow(client, TAINTRULES, "", sender, Update::TaintRule).await;
 }
 
 /// Starts all watches. Returns the stream, the tasks, which stop when the set is dropped, and the number of resources
@@ -109,6 +132,7 @@ pub fn start(client: &Client) -> (mpsc::Receiver<Update>, JoinSet<()>, usize) {
         DEVICECLASSES, "", Update::DeviceClass;
         RESOURCECLAIMS, "", Update::ResourceClaim;
     }
+    tasks.spawn(task::lasting("watch: devicetaintrules", follow_rules(client.clone(), sender)));
     let num_resources = tasks.len();
     (updates, tasks, num_resources)
 }

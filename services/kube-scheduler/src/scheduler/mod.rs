@@ -123,7 +123,10 @@ pub async fn run(client: Client, settings: Settings, metrics: Arc<Metrics>) {
             Some(update) = updates.recv() => scheduler.handle_update(update),
             Some(completion) = completions.recv() => scheduler.handle_completion(completion),
             Some(request) = pods_requests.recv() => scheduler.send_pods(request),
-            () = sleep_until(scheduler.next_deadline()) => scheduler.expire_volume_binds(Instant::now()),
+            () = sleep_until(scheduler.next_deadline()) => {
+                scheduler.expire_volume_binds(Instant::now());
+                scheduler.check_device_bindings();
+            }
         }
     }
 }
@@ -137,7 +140,10 @@ async fn sleep_until(deadline: Option<Instant>) {
 
 impl Scheduler {
     fn next_deadline(&self) -> Option<Instant> {
-        [self.queue.next_deadline(), self.volume_binds.next_deadline()].into_iter().flatten().min()
+        [self.queue.next_deadline(), self.volume_binds.next_deadline(), self.claim_writes.next_deadline()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     fn update_metrics(&self) {
@@ -233,6 +239,7 @@ impl Scheduler {
             && cached.cache_version == self.cache.version()
             && pod.spec.volume_claims.is_empty()
             && pod.spec.num_resource_claims == 0
+            && !cached.error.unschedulable_plugins.contains(DYNAMIC_RESOURCES)
             && pod.nominated_node_name().is_empty()
             && !self.cache.has_nominated_pods();
         is_valid.then(|| cached.error.clone())
@@ -269,7 +276,10 @@ impl Scheduler {
                     self.cache.remove_nomination(&displaced.uid);
                 }
                 self.metrics.observe_victims(candidate.victims.len());
-                let nominated_node_name = Some(candidate.node.to_string());
+                let (node, victims) = (&candidate.node, candidate.victims.len());
+                let found = format!("found a potential placement for pod on node {node}, preempting {victims} victims");
+                message = format!("{message} preemption: {found}");
+                let nominated_node_name = Some(node.to_string());
                 let failure = SchedulingFailure { reason, message, nominated_node_name };
                 // The pod stays in flight until its victims terminate: an earlier attempt would preempt more pods.
                 return self.writer.preempt(pod, candidate, unschedulable_plugins, failure);

@@ -67,9 +67,9 @@ impl Scheduler {
             Update::CsiNode(Delta::Applied(node)) => volumes.set_limits(&node.metadata.name, Some(&node)),
             Update::CsiNode(Delta::Deleted(id)) => volumes.set_limits(&id.name, None),
             Update::CsiDriver(Delta::Applied(driver)) => {
-                volumes.set_driver(&driver.metadata.name, driver.spec.storage_capacity);
+                volumes.set_driver(&driver.metadata.name, Some(driver.spec));
             }
-            Update::CsiDriver(Delta::Deleted(id)) => volumes.set_driver(&id.name, false),
+            Update::CsiDriver(Delta::Deleted(id)) => volumes.set_driver(&id.name, None),
             Update::StorageCapacity(Delta::Applied(capacity)) => {
                 if !volumes.set_capacity(&capacity) {
                     return;

@@ -34,7 +34,7 @@ use crate::pod::HttpGet;
 const MAX_REQUESTS: usize = 10;
 /// Maximum number of response body bytes read.
 const MAX_BODY: usize = 10 * 1024;
-const HOOK_AGENT: &str = "kube-lifecycle/1.35";
+const HOOK_AGENT: &str = concat!("kube-lifecycle/", apimachinery::level!());
 const HTTP2: &[u8] = b"h2";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -453,9 +453,12 @@ mod tests {
             probe(&get, "127.0.0.1", port, LIMIT).await.unwrap().unwrap()
         };
         let plain = sent(Vec::new()).await;
-        for line in
-            ["User-Agent: kube-probe/1.35", "Accept: */*", "Connection: close", &format!("Host: 127.0.0.1:{port}")]
-        {
+        for line in [
+            concat!("User-Agent: kube-probe/", apimachinery::level!()),
+            "Accept: */*",
+            "Connection: close",
+            &format!("Host: 127.0.0.1:{port}"),
+        ] {
             assert!(plain.contains(&format!("\r\n{line}\r\n")), "{line}: {plain}");
         }
         let own = vec![header("Host", "shop"), header("accept", ""), header("X-A", "1"), header("X-A", "2")];

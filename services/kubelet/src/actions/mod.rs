@@ -45,7 +45,7 @@ pub enum HandlerFailure {
     Truncated(String),
 }
 
-const PROBE_AGENT: &str = "kube-probe/1.35";
+const PROBE_AGENT: &str = concat!("kube-probe/", apimachinery::level!());
 
 /// Runs a lifecycle hook with timeout `limit`. Returns a warning if it had to fall back from HTTPS to HTTP.
 pub async fn run_hook(
@@ -199,7 +199,7 @@ mod tests {
         );
     }
 
-    /// Uses the errors that containerd 1.7 and tonic return.
+    /// Uses the errors that containerd and tonic return.
     #[test]
     fn runtime_errors_are_not_probe_failures() {
         let limit = Duration::from_secs(1);

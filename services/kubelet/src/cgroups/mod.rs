@@ -22,6 +22,7 @@ use std::sync::Arc;
 use linux::process::PidFd;
 
 use crate::config::KubeletConfiguration;
+use crate::memory_qos::{self, MemoryQos};
 use crate::metrics::CGROUP_MANAGER;
 use crate::pod::{Map, Pod, QosClass};
 use crate::resources::{CpuQuotaPolicy, pod_limits, shares};
@@ -40,6 +41,7 @@ pub struct Cgroups {
     trees: Vec<PathBuf>,
     pids: Option<i64>,
     quota_policy: CpuQuotaPolicy,
+    memory_qos: MemoryQos,
 }
 
 impl Cgroups {
@@ -54,12 +56,22 @@ impl Cgroups {
             }
         };
         let pids = Some(config.pod_pids_limit).filter(|n| *n > 0);
-        let cgroups = Cgroups { version, trees, pids, quota_policy: CpuQuotaPolicy::of(config) };
+        let cgroups = Cgroups {
+            version,
+            trees,
+            pids,
+            quota_policy: CpuQuotaPolicy::of(config),
+            memory_qos: MemoryQos::of(config),
+        };
         for class in CLASSES {
             cgroups.make(dir(class))?;
         }
         cgroups.write("kubepods", &version.node(config, capacity, tasks))?;
         cgroups.update_qos_shares(&[])?;
+        if !cgroups.memory_qos.reserves {
+            // An earlier configuration may have.
+            cgroups.reserve_memory(&[])?;
+        }
         Ok(cgroups)
     }
 
@@ -74,14 +86,15 @@ impl Cgroups {
         if self.trees.iter().all(|tree| tree.join(&path).is_dir()) {
             return Ok(());
         }
-        let settings = self.version.pod(&pod_limits(pod, self.quota_policy), self.pids, &crate::pod::huge_pages(pod));
+        let limits = self.version.pod(&pod_limits(pod, self.quota_policy), self.pids, &crate::pod::huge_pages(pod));
+        let settings = [limits, self.memory_qos.pod(pod)].concat();
         CGROUP_MANAGER.time(["create"], || self.make(&path).and_then(|()| self.write(&path, &settings)))
     }
 
     /// Writes the pod's current CPU and memory settings.
     pub fn apply(&self, pod: &Pod) -> io::Result<()> {
-        let limits = pod_limits(pod, self.quota_policy);
-        self.update(&relative(pod.qos(), &pod.metadata.uid), &self.version.pod(&limits, None, &[]))
+        let limits = self.version.pod(&pod_limits(pod, self.quota_policy), None, &[]);
+        self.update(&relative(pod.qos(), &pod.metadata.uid), &[limits, self.memory_qos.pod(pod)].concat())
     }
 
     /// Like [`Cgroups::apply`], but only raises limits.
@@ -139,8 +152,18 @@ impl Cgroups {
         self.trees.iter().find_map(|tree| fs::read_to_string(tree.join(path).join(file)).ok())
     }
 
-    /// Sets the CPU shares of the QoS cgroups from the pods' requests. BestEffort gets the minimum.
+    fn reserve_memory(&self, pods: &[Arc<Pod>]) -> io::Result<()> {
+        let [all, burstable] = memory_qos::of_classes(pods.iter().map(AsRef::as_ref));
+        self.write(dir(QosClass::Guaranteed), &all)?;
+        self.write(dir(QosClass::Burstable), &burstable)
+    }
+
+    /// Sets the CPU shares and any protected memory of the QoS cgroups from the pods' requests. BestEffort gets the
+    /// minimum.
     pub fn update_qos_shares(&self, pods: &[Arc<Pod>]) -> io::Result<()> {
+        if self.memory_qos.reserves {
+            self.reserve_memory(pods)?;
+        }
         let burstable: i128 =
             pods.iter().filter(|p| p.qos() == QosClass::Burstable).map(|p| crate::pod::request(p, "cpu")).sum();
         self.update(dir(QosClass::Burstable), &self.version.class(shares(burstable)))?;
@@ -312,7 +335,13 @@ mod tests {
     }
 
     fn of(version: Version, trees: Vec<PathBuf>) -> Cgroups {
-        Cgroups { version, trees, pids: None, quota_policy: CpuQuotaPolicy { enabled: true, exempts_exclusive: false } }
+        Cgroups {
+            version,
+            trees,
+            pids: None,
+            quota_policy: CpuQuotaPolicy { enabled: true, ..CpuQuotaPolicy::default() },
+            memory_qos: MemoryQos::default(),
+        }
     }
 
     fn pod(resources: serde_json::Value) -> Pod {

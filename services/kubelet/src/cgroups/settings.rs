@@ -53,11 +53,12 @@ impl Version {
         }
     }
 
-    /// Sets the CFS quota per 100 ms period.
-    fn quota(self, microseconds: Option<i64>) -> Setting {
+    fn quota(self, PodLimits { quota, period, .. }: PodLimits) -> Vec<Setting> {
         match self {
-            Version::V1 => ("cpu.cfs_quota_us".into(), or(microseconds, "-1")),
-            Version::V2 => ("cpu.max".into(), format!("{} 100000", or(microseconds, "max"))),
+            Version::V1 => {
+                vec![("cpu.cfs_period_us".into(), period.to_string()), ("cpu.cfs_quota_us".into(), or(quota, "-1"))]
+            }
+            Version::V2 => vec![("cpu.max".into(), format!("{} {period}", or(quota, "max")))],
         }
     }
 
@@ -72,7 +73,7 @@ impl Version {
     /// Returns a pod cgroup's settings. `huge` holds hugetlb limits by the kernel's page size name.
     pub fn pod(self, limits: &PodLimits, pids: Option<i64>, huge: &[(String, i128)]) -> Vec<Setting> {
         let memory = self.memory(limits.memory.map(i128::from));
-        let mut list = vec![self.cpu(limits.shares), self.quota(limits.quota), memory];
+        let mut list = [vec![self.cpu(limits.shares)], self.quota(*limits), vec![memory]].concat();
         list.extend(pids.map(tasks));
         list.extend(huge.iter().map(|(size, bytes)| self.huge_pages(size, *bytes)));
         list
@@ -141,8 +142,8 @@ mod tests {
 
     #[test]
     fn pod_limits_map_to_cgroup_files() {
-        let none = PodLimits { shares: 2, quota: None, memory: None };
-        let all = PodLimits { shares: 1024, quota: Some(50_000), memory: Some(1 << 20) };
+        let none = PodLimits { shares: 2, period: 100_000, quota: None, memory: None };
+        let all = PodLimits { shares: 1024, period: 100_000, quota: Some(50_000), memory: Some(1 << 20) };
         let huge = [("2MB".to_owned(), 4 << 20)];
         let table: [Row<'_>; 4] = [
             (Version::V2, &none, None, &[], &["cpu.weight=1", "cpu.max=max 100000", "memory.max=max"]),
@@ -159,7 +160,13 @@ mod tests {
                     "hugetlb.2MB.max=4194304",
                 ],
             ),
-            (Version::V1, &none, None, &[], &["cpu.shares=2", "cpu.cfs_quota_us=-1", "memory.limit_in_bytes=-1"]),
+            (
+                Version::V1,
+                &none,
+                None,
+                &[],
+                &["cpu.shares=2", "cpu.cfs_period_us=100000", "cpu.cfs_quota_us=-1", "memory.limit_in_bytes=-1"],
+            ),
             (
                 Version::V1,
                 &all,
@@ -167,6 +174,7 @@ mod tests {
                 &huge,
                 &[
                     "cpu.shares=1024",
+                    "cpu.cfs_period_us=100000",
                     "cpu.cfs_quota_us=50000",
                     "memory.limit_in_bytes=1048576",
                     "pids.max=64",

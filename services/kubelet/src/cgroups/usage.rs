@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use serde::Serialize;
+
 use super::settings::{Version, parse_limit};
 
 /// A cgroup's limits and counters; `None` where the kernel reports nothing.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct CgroupStats {
     /// From the root of the hierarchy, with a leading slash. Empty if it is not known.
     pub path: String,
@@ -28,6 +30,40 @@ pub struct CgroupStats {
     pub oom_kills: Option<u64>,
     /// Bytes read and written, reads and writes, by device (`MAJOR:MINOR`).
     pub disks: BTreeMap<String, [u64; 4]>,
+    /// For each of [`PRESSURES`]; cgroup v1 has none.
+    pub pressure: [Option<Psi>; 3],
+}
+
+/// The resources with pressure stall information (KEP-4205).
+pub const PRESSURES: [&str; 3] = ["cpu", "memory", "io"];
+
+/// The time in which some tasks, and in which all tasks, waited for a resource.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+pub struct Psi {
+    pub some: Stall,
+    pub full: Stall,
+}
+
+/// Microseconds in all, and percentages over the last 10, 60 and 300 seconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+pub struct Stall {
+    pub total: u64,
+    avg10: f64,
+    avg60: f64,
+    avg300: f64,
+}
+
+impl Psi {
+    /// Parses lines like `some avg10=0.12 avg60=0.00 avg300=0.00 total=42`.
+    pub fn parse(text: &str) -> Option<Psi> {
+        let stall = |kind: &str| {
+            let line = text.lines().find(|line| line.starts_with(kind))?;
+            let field = |key: &str| line.split(' ').find_map(|word| word.strip_prefix(key));
+            let [avg10, avg60, avg300] = ["avg10=", "avg60=", "avg300="].map(|key| field(key)?.parse().ok());
+            Some(Stall { total: field("total=")?.parse().ok()?, avg10: avg10?, avg60: avg60?, avg300: avg300? })
+        };
+        Some(Psi { some: stall("some")?, full: stall("full").unwrap_or_default() })
+    }
 }
 
 /// Values at or above this mean no limit.
@@ -66,6 +102,7 @@ pub fn read(version: Version, file: &dyn Fn(&str) -> Option<String>) -> CgroupSt
                 swap: file("memory.swap.current").and_then(|text| text.trim().parse().ok()),
                 swap_limit: limit("memory.swap.max"),
                 oom_kills: field("memory.events", "oom_kill"),
+                pressure: PRESSURES.map(|resource| Psi::parse(&file(&format!("{resource}.pressure"))?)),
                 disks: disks_v2(&file("io.stat").unwrap_or_default()),
                 ..CgroupStats::default()
             }
@@ -158,6 +195,7 @@ mod tests {
             swap: Some(40),
             swap_limit: None,
             oom_kills: Some(2),
+            pressure: [None; 3],
             disks: BTreeMap::from([("254:0".to_owned(), [10, 20, 1, 2])]),
         };
         assert_eq!(read(Version::V1, &|name| one(name).map(str::to_owned)), expected);

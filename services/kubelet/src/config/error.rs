@@ -9,6 +9,10 @@ use crate::image_reference::PatternError;
 pub enum ValidationError {
     #[error("crashLoopBackOff.maxContainerRestartPeriod: must be between 1s and 300s")]
     RestartPeriodOutOfRange,
+    #[error("cpuCFSQuotaPeriod: must be between 1ms and 1s")]
+    QuotaPeriodOutOfRange,
+    #[error("memoryThrottlingFactor: must be greater than 0 and less than or equal to 1.0")]
+    ThrottlingFactorOutOfRange,
     #[error("maxParallelImagePulls: must not be larger than 1 unless serializeImagePulls is false")]
     ParallelPullsWhileSerialized,
     #[error("containerLogMaxFiles: must be at least 2")]

@@ -140,12 +140,12 @@ pub struct KubeletConfiguration {
     pub reserved_system_cpus: String,
     #[serde(rename = "cpuCFSQuota")]
     pub cpu_cfs_quota: bool,
+    #[serde(rename = "cpuCFSQuotaPeriod")]
+    pub cpu_cfs_quota_period: GoDuration,
     pub cpu_manager_policy: String,
     pub memory_manager_policy: String,
     pub topology_manager_policy: String,
     pub topology_manager_scope: String,
-    #[serde(rename = "singleProcessOOMKill")]
-    pub single_process_oom_kill: Option<bool>,
     pub seccomp_default: bool,
     pub allowed_unsafe_sysctls: Vec<String>,
     pub shutdown_grace_period: GoDuration,
@@ -162,6 +162,11 @@ pub struct KubeletConfiguration {
 pub struct PolicyOptions {
     pub cpu_manager_policy_options: Map,
     pub topology_manager_policy_options: Map,
+    pub memory_throttling_factor: Option<f64>,
+    pub memory_reservation_policy: String,
+    #[serde(rename = "singleProcessOOMKill")]
+    pub single_process_oom_kill: Option<bool>,
+    pub tls_curve_preferences: Vec<u16>,
     pub reserved_memory: Vec<MemoryReservation>,
     pub shutdown_grace_period_by_pod_priority: Vec<ShutdownPeriod>,
     pub image_pull_credentials_verification_policy: String,
@@ -315,11 +320,11 @@ impl Default for KubeletConfiguration {
             kube_reserved: Map::new(),
             reserved_system_cpus: String::new(),
             cpu_cfs_quota: true,
+            cpu_cfs_quota_period: GoDuration(Duration::from_millis(100)),
             cpu_manager_policy: "none".into(),
             memory_manager_policy: "None".into(),
             topology_manager_policy: "none".into(),
             topology_manager_scope: "container".into(),
-            single_process_oom_kill: None,
             seccomp_default: false,
             allowed_unsafe_sysctls: Vec::new(),
             shutdown_grace_period: GoDuration::seconds(0),
@@ -333,6 +338,7 @@ impl Default for KubeletConfiguration {
 /// Reads the command line and the file that it names. They are validated together, since flags override fields.
 pub fn read(args: Vec<String>) -> Result<(Flags, KubeletConfiguration), daemon::Failure> {
     let line = CommandLine::new(KUBELET, args)?;
+    client::zpages::init(KUBELET.name, &line.flags);
     let flags = Flags::try_parse_from(&line.args)?;
     let mut config = match &flags.config {
         Some(path) => KubeletConfiguration::load(path, &line)?,
@@ -407,6 +413,7 @@ impl KubeletConfiguration {
         Ok(daemon::tls::ServerOptions {
             tls_min_version: Some(parse("tlsMinVersion", &self.tls_min_version)?),
             tls_cipher_suites: suites.collect::<Result<_, _>>()?,
+            tls_curve_preferences: self.options.tls_curve_preferences.clone(),
         })
     }
 
@@ -519,7 +526,12 @@ mod tests {
             ("topologyManagerPolicyOptions: {max-allowable-numa-nodes: '4'}", "max-allowable-numa-nodes"),
             ("memorySwap: {swapBehavior: Always}", "memorySwap.swapBehavior"),
             ("featureGates: {Fast: true}", "featureGates: unrecognized feature gate: Fast"),
-            ("featureGates: {MemoryQoS: true}", "cannot set feature gate MemoryQoS"),
+            ("featureGates: {QOSReserved: true}", "cannot set feature gate QOSReserved"),
+            ("imageMinimumGCAge: -1s", "imageMinimumGCAge"),
+            ("cpuCFSQuotaPeriod: 2s", "cpuCFSQuotaPeriod: must be between 1ms and 1s"),
+            ("memoryThrottlingFactor: 1.1", "memoryThrottlingFactor: must be"),
+            ("memoryReservationPolicy: Hard", "memoryReservationPolicy"),
+            ("defaultPodSysctls: {net.ipv4.ip_forward: '1'}", "defaultPodSysctls"),
             ("readOnlyPort: 10255", "readOnlyPort"),
             ("runOnce: true", "runOnce"),
             ("imagePullCredentialsVerificationPolicy: Sometimes", "imagePullCredentialsVerificationPolicy"),
@@ -540,13 +552,23 @@ mod tests {
         }
     }
 
-    /// Every v1beta1 field of Kubernetes 1.35 with its default value.
+    /// Every v1beta1 field with its default value.
     const ALL: &str = include_str!("upstream.yaml");
 
     #[test]
     fn all_upstream_fields_are_recognized() {
         let config = parse(&format!("{HEAD}{ALL}")).unwrap();
         assert!(config.options.enable_debugging_handlers == Some(true));
+    }
+
+    /// Level fact 14.
+    #[test]
+    fn event_record_qps_of_zero_means_no_limit() {
+        // No default takes its place: the kubelet has no such rate, and so nothing to warn of.
+        let own = serde_json::to_value(parse(&format!("{HEAD}eventRecordQPS: 0\n")).unwrap()).unwrap();
+        assert_eq!(own.get("eventRecordQPS"), None);
+        let (support, _) = KUBELET.flag("event-qps").unwrap();
+        assert!(matches!(support, component_flags::Support::NoMeaning(_)));
     }
 
     #[test]

@@ -12,6 +12,7 @@ readOnlyPort: 0
 tlsCertFile: ""
 tlsPrivateKeyFile: ""
 tlsCipherSuites: []
+tlsCurvePreferences: []
 tlsMinVersion: ""
 rotateCertificates: false
 serverTLSBootstrap: false
@@ -98,6 +99,7 @@ systemReservedCgroup: ""
 kubeReservedCgroup: ""
 enforceNodeAllocatable: [pods]
 allowedUnsafeSysctls: []
+defaultPodSysctls: {}
 volumePluginDir: /usr/libexec/kubernetes/kubelet-plugins/volume/exec/
 providerID: ""
 kernelMemcgNotification: false
@@ -112,7 +114,8 @@ reservedMemory: []
 enableProfilingHandler: true
 enableDebugFlagsHandler: true
 seccompDefault: false
-memoryThrottlingFactor: 0.9
+memoryThrottlingFactor: null
+memoryReservationPolicy: None
 registerWithTaints: []
 registerNode: true
 tracing: {}

@@ -24,6 +24,13 @@ pub fn check(config: &KubeletConfiguration) -> Result<(), ValidationError> {
     if restart.is_some_and(|p| p < Duration::from_secs(1) || p > Duration::from_secs(300)) {
         return Err(ValidationError::RestartPeriodOutOfRange);
     }
+    if !(Duration::from_millis(1)..=Duration::from_secs(1)).contains(&config.cpu_cfs_quota_period.0) {
+        return Err(ValidationError::QuotaPeriodOutOfRange);
+    }
+    if config.options.memory_throttling_factor.is_some_and(|factor| factor <= 0.0 || factor > 1.0) {
+        return Err(ValidationError::ThrottlingFactorOutOfRange);
+    }
+    one_of("memoryReservationPolicy", &config.options.memory_reservation_policy, &["", "None", "TieredReservation"])?;
     reservation("systemReserved", &config.system_reserved)?;
     reservation("kubeReserved", &config.kube_reserved)?;
     images(config)?;

@@ -166,11 +166,16 @@ impl Reporter {
                 None => Err(ReadinessError::NotReported { condition: kind.to_owned() }),
             }
         };
-        let runtime = find("RuntimeReady");
+        let mut runtime = find("RuntimeReady");
+        if runtime.is_ok() && cri.uses_systemd().await {
+            runtime = Err(ReadinessError::SystemdCgroups);
+        }
         let network = find("NetworkReady");
         let images = if runtime.is_ok() { cri.images().await.unwrap_or_default() } else { Vec::new() };
+        if let Ok(response) = &response {
+            self.shared.handlers.lock().clone_from(&response.runtime_handlers);
+        }
         let response = response.unwrap_or_default();
-        self.shared.handlers.lock().clone_from(&response.runtime_handlers);
         let config = &self.shared.config;
         let pressure = *self.shared.pressure.borrow();
         let shutting_down = *self.shared.shutting_down.borrow();
@@ -188,7 +193,7 @@ impl Reporter {
             volumes_in_use: self.shared.csi.in_use().into_iter().chain(iscsi::in_use(&self.shared.root)).collect(),
             shutting_down,
             port: config.port,
-            runtime_version: cri.version().await.unwrap_or_default(),
+            runtime_version: cri.version().await.map(|version| version.to_string()).unwrap_or_default(),
             handlers: response.runtime_handlers,
             groups_policy: response.features.map(|f| f.supplemental_groups_policy),
             images_max: usize::try_from(config.node_status_max_images).ok(),

@@ -1,5 +1,8 @@
 //! Builds the Node object and its status. Pure.
 
+use component_helpers::declared_features::{
+    INIT_CONTAINER_RESIZE, POD_LEVEL_RESIZE, RESTART_ALL_CONTAINERS, WEB_SOCKETS,
+};
 use cri_api::v1;
 use serde_json::{Value, json};
 
@@ -8,8 +11,10 @@ use crate::pod::Map as Amounts;
 use crate::runtime;
 
 /// The Kubernetes version that this kubelet reports.
-pub const VERSION: &str = "v1.35.0";
+pub const VERSION: &str = apimachinery::level::VERSION;
 const MAX_NAMES: usize = 5;
+/// Sorted. They include all that a pod can require, so admission has none to miss.
+const DECLARED_FEATURES: [&str; 4] = [WEB_SOCKETS, POD_LEVEL_RESIZE, INIT_CONTAINER_RESIZE, RESTART_ALL_CONTAINERS];
 
 /// The reason that a condition of the container runtime does not hold.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -20,6 +25,8 @@ pub enum ReadinessError {
     NotReady { condition: String, reason: String, message: String },
     #[error("container runtime does not report {condition}")]
     NotReported { condition: String },
+    #[error("container runtime uses the cgroup driver systemd; this kubelet supports only cgroupfs")]
+    SystemdCgroups,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,7 +50,7 @@ pub struct NodeSnapshot {
     pub volumes_in_use: std::collections::BTreeSet<String>,
     pub shutting_down: bool,
     pub port: u16,
-    /// Formatted like `containerd://1.7.24` by the CRI client.
+    /// Formatted like `containerd://2.1.9` by the CRI client.
     pub runtime_version: String,
     pub handlers: Vec<v1::RuntimeHandler>,
     /// Runtime support for `supplementalGroupsPolicy`, if reported.
@@ -95,6 +102,7 @@ pub fn status(snapshot: &NodeSnapshot) -> Value {
         "capacity": snapshot.capacity,
         "conditions": conditions(snapshot),
         "daemonEndpoints": {"kubeletEndpoint": {"Port": snapshot.port}},
+        "declaredFeatures": DECLARED_FEATURES,
         "images": images(&snapshot.images, snapshot.images_max),
         "nodeInfo": {
             "machineID": machine.machine_id,
@@ -107,6 +115,7 @@ pub fn status(snapshot: &NodeSnapshot) -> Value {
             "kubeProxyVersion": "",
             "operatingSystem": "linux",
             "architecture": architecture(),
+            "runningInUserNamespace": machine.is_in_user_namespace,
         },
     });
     if machine.swap > 0 {
@@ -267,7 +276,7 @@ mod tests {
             groups_policy: Some(true),
             images_max: Some(50),
             port: 10250,
-            runtime_version: "containerd://1.7.24".into(),
+            runtime_version: "containerd://2.1.9".into(),
             images: vec![Image { names: vec!["a:1".into()], size: 1 }, Image { names: vec!["b:1".into()], size: 2 }],
             runtime: Ok(()),
             network: Ok(()),
@@ -281,8 +290,10 @@ mod tests {
         assert_eq!(node["metadata"]["labels"]["role"], "x");
         assert_eq!(node["spec"]["taints"], json!([{"key": "a", "value": "b", "effect": "NoSchedule"}]));
         assert_eq!(node["status"]["addresses"][0], json!({"type": "InternalIP", "address": "192.0.2.1"}));
+        assert!(DECLARED_FEATURES.is_sorted() && node["status"]["declaredFeatures"] == json!(DECLARED_FEATURES));
         assert_eq!(node["status"]["images"][0]["names"][0], "b:1");
         assert_eq!(node["status"]["runtimeHandlers"][0]["name"], "runc");
+        assert_eq!(node["status"]["nodeInfo"]["kubeProxyVersion"], "");
         assert_eq!(node["status"]["volumesInUse"], json!(["kubernetes.io/csi/d^h"]));
         assert_eq!(node["status"]["features"]["supplementalGroupsPolicy"], true);
         assert_eq!(

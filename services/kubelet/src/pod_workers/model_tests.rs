@@ -224,6 +224,7 @@ impl World {
             name: name.into(),
             sandbox_id: sandbox.id.clone(),
             restart_count: attempt,
+            round: 0,
             state: ContainerState::Running,
             created_at: self.clock,
             started_at: self.clock,

@@ -177,6 +177,8 @@ fn subresources(path: &str) -> &'static [&'static str] {
         "checkpoint" => &["checkpoint"],
         "healthz" => &["healthz", "proxy"],
         "pods" | "runningpods" => &["pods", "proxy"],
+        "statusz" => &["statusz"],
+        "flagz" => &["configz"],
         "configz" => &["configz", "proxy"],
         _ => &["proxy"],
     }

@@ -17,10 +17,11 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{Path, Request, State};
-use axum::http::{StatusCode, Uri};
+use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use client::zpages;
 use daemon::Shutdown;
 use daemon::secure_serving::SecureServing;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -107,6 +108,11 @@ fn routes(shared: Arc<Shared>, webhook_auth: auth::WebhookAuth) -> Router {
         .route("/runningpods", get(pods::running))
         .route("/runningpods/", get(pods::running))
         .route("/configz", get(pods::configuration))
+        .route("/flagz", get(async |headers: HeaderMap| zpages::flagz(&headers)))
+        .route(
+            "/statusz",
+            get(async |headers: HeaderMap| zpages::statusz(&headers, &["/configz", "/healthz", "/metrics"])),
+        )
         .route("/stats/summary", get(stats::summary::serve))
         .route("/metrics", get(metrics::kubelet::serve))
         .route("/metrics/cadvisor", get(metrics::cadvisor::serve))
@@ -133,7 +139,8 @@ fn routes(shared: Arc<Shared>, webhook_auth: auth::WebhookAuth) -> Router {
 
 /// Rejects requests to endpoints that the configuration disables.
 async fn only_enabled(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
-    match disabled(&shared.config.options, request.uri()) {
+    // The router would answer HEAD wherever it answers GET.
+    match disabled(&shared.config.options, request.uri()).or((request.method() == Method::HEAD).then_some("")) {
         Some(reason) => ErrorResponse(StatusCode::METHOD_NOT_ALLOWED, reason.to_owned()).into_response(),
         None => next.run(request).await,
     }

@@ -5,11 +5,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use apimachinery::schema::builtin;
+use apimachinery::tree::{at, items, str_at};
 use apimachinery::{config_file, defaults, strict};
 use serde_json::{Value, json};
 use sha2::Digest as _;
 
-use crate::pod::{HASH_ANNOTATION, SOURCE_ANNOTATION};
+use crate::objects::{self, Kind};
+use crate::pod::{HASH_ANNOTATION, Pod, SOURCE_ANNOTATION};
 
 /// A static pod manifest that cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -20,6 +22,8 @@ pub enum ManifestError {
     Required { field: &'static str },
     #[error("not a v1 Pod")]
     NotAPod,
+    #[error("static pods may not reference {resource}")]
+    Reference { resource: &'static str },
     #[error(transparent)]
     Read(#[from] io::Error),
     #[error(transparent)]
@@ -83,6 +87,9 @@ fn pod(text: &str, file: &Path, node: &str) -> Result<Value, ManifestError> {
     if pod["spec"]["containers"].as_array().is_none_or(Vec::is_empty) {
         return Err(ManifestError::Required { field: "spec.containers" });
     }
+    if let Some(resource) = api_reference(&pod) {
+        return Err(ManifestError::Reference { resource });
+    }
     let digest = sha2::Sha256::digest(format!("{node}\0{}\0{text}", file.display()));
     let uid = format!("{digest:.32x}");
     let metadata = &mut pod["metadata"];
@@ -105,6 +112,36 @@ fn pod(text: &str, file: &Path, node: &str) -> Result<Value, ManifestError> {
     let everything = json!({"operator": "Exists", "effect": "NoExecute"});
     spec["tolerations"] = tolerations.into_iter().chain([everything]).collect();
     Ok(pod)
+}
+
+/// Sources of volumes and of projections that need the API server, apart from Secrets and ConfigMaps.
+const API_SOURCES: [(&str, &str); 8] = [
+    ("csi", "csidrivers (via CSI volumes)"),
+    ("glusterfs", "endpoints (via glusterFS volumes)"),
+    ("persistentVolumeClaim", "persistentvolumeclaims"),
+    ("ephemeral", "persistentvolumeclaims (via ephemeral volumes)"),
+    ("azureFile", "secrets"),
+    ("serviceAccountToken", "serviceaccounts (via projected volumes)"),
+    ("clusterTrustBundle", "clustertrustbundles"),
+    ("podCertificate", "podcertificates"),
+];
+
+/// Names a resource that the pod refers to. The API server would refuse its mirror, and let the node read none.
+fn api_reference(pod: &Value) -> Option<&'static str> {
+    let spec = &pod["spec"];
+    let objects = Pod::from_value(pod).map(|pod| objects::references(&pod)).unwrap_or_default();
+    let reads = |wanted: Kind| objects.iter().any(|(kind, ..)| *kind == wanted);
+    let sources =
+        || items(spec, &["volumes"]).iter().flat_map(|v| items(v, &["projected", "sources"]).iter().chain([v]));
+    let own = [
+        (!str_at(spec, &["serviceAccountName"]).is_empty(), "serviceaccounts"),
+        (reads(Kind::Secret), "secrets"),
+        (reads(Kind::ConfigMap), "configmaps"),
+        (!items(spec, &["resourceClaims"]).is_empty(), "resourceclaims"),
+    ];
+    let mounted =
+        API_SOURCES.map(|(field, resource)| (sources().any(|source| at(source, &[field]).is_some()), resource));
+    own.into_iter().chain(mounted).find_map(|(is_referenced, resource)| is_referenced.then_some(resource))
 }
 
 /// Defaults missing requests to the limits.
@@ -147,13 +184,29 @@ mod tests {
     }
 
     #[test]
+    fn static_pods_never_refer_to_api_objects() {
+        for (field, resource) in [
+            ("serviceAccountName: a", "serviceaccounts"),
+            ("imagePullSecrets: [{name: s}]", "secrets"),
+            ("initContainers: [{name: i, envFrom: [{configMapRef: {name: m}}]}]", "configmaps"),
+            ("volumes: [{name: v, persistentVolumeClaim: {claimName: c}}]", "persistentvolumeclaims"),
+            ("volumes: [{name: v, projected: {sources: [{clusterTrustBundle: {path: p}}]}}]", "clustertrustbundles"),
+        ] {
+            let text =
+                format!("{{apiVersion: v1, kind: Pod, metadata: {{name: p}}, spec: {{containers: [{{}}], {field}}}}}");
+            let error = pod(&text, Path::new("/m/p.yaml"), "n").unwrap_err();
+            assert_eq!(error.to_string(), format!("static pods may not reference {resource}"));
+        }
+    }
+
+    #[test]
     fn manifests_are_read_as_the_api_server_reads_them() {
         let text = "apiVersion: v1\nkind: Pod\nmetadata: {name: web}\nspec:\n  hostNetwork: yes\n  \
-                    volumes: [{name: v, secret: {secretName: s, defaultMode: 0644}}]\n  \
+                    volumes: [{name: v, downwardAPI: {defaultMode: 0644}}]\n  \
                     containers: [{name: c, image: i, resources: {limits: {cpu: 2, memory: 64Mi}}}]\n";
         let object = pod(text, Path::new("/m/web.yaml"), "n").unwrap();
         let read = crate::pod::Pod::from_value(&object).unwrap();
-        assert_eq!(read.spec.volumes[0].secret.as_ref().unwrap().default_mode, Some(0o644));
+        assert_eq!(read.spec.volumes[0].downward_api.as_ref().unwrap().default_mode, Some(0o644));
         assert!(read.spec.host_network);
         let resources = &read.spec.containers[0].resources;
         assert_eq!((resources.limits["cpu"].as_str(), &resources.requests), ("2", &resources.limits));

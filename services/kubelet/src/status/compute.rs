@@ -6,12 +6,12 @@ use std::collections::HashMap;
 use serde_json::{Map, Value, json};
 
 use super::patch;
-use super::resize::{Resize, status_resources};
+use super::resize::{Resize, pod_resources, status_resources};
 use crate::observed::{ContainerState, RuntimeContainer, RuntimePod};
 use crate::pod::{Container, Pod, VolumeMount};
 use crate::probe_results::ProbeResults;
 use crate::resources::{self, CpuQuotaPolicy};
-use crate::restart_policy::{init_restarts, restarts};
+use crate::restart_policy::{Round, init_restarts, may_restart_all, restarts};
 
 /// A container's `state.waiting` fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,12 +58,14 @@ pub struct Input<'a> {
 pub fn status(input: &Input<'_>) -> Value {
     let pod = input.pod;
     let mut status = Map::new();
-    let init: Vec<Value> = pod.spec.init_containers.iter().map(|c| container_status(input, c, true)).collect();
-    let mut main: Vec<Value> = pod.spec.containers.iter().map(|c| container_status(input, c, false)).collect();
+    // Nothing restarts in a pod that ends.
+    let round = if input.terminal || pod.is_deleted() { Round::default() } else { Round::of(pod, input.observed) };
+    let init: Vec<Value> = pod.spec.init_containers.iter().map(|c| container_status(input, c, true, round)).collect();
+    let mut main: Vec<Value> = pod.spec.containers.iter().map(|c| container_status(input, c, false, round)).collect();
     let extra: Vec<Value> = pod.spec.ephemeral_containers.iter().map(|c| ephemeral_status(input, c)).collect();
     let phase = sticky_phase(input, &init, &main);
     status.insert("phase".into(), phase.into());
-    status.insert("conditions".into(), conditions(input, phase, &init, &main));
+    status.insert("conditions".into(), conditions(input, phase, &init, &main, round));
     if input.terminal {
         terminate_waiting(&init, &mut main);
     }
@@ -71,7 +73,8 @@ pub fn status(input: &Input<'_>) -> Value {
     let start_time = pod.status["startTime"].as_str().unwrap_or(input.now);
     status.insert("startTime".into(), start_time.into());
     // A rejected pod never had any containers.
-    let rejected = input.failure.is_some() && *input.observed == RuntimePod::default() && !has_history(pod);
+    let has_nothing = input.observed.sandboxes.is_empty() && input.observed.containers.is_empty();
+    let rejected = input.failure.is_some() && has_nothing && !has_history(pod);
     if rejected {
         status.extend([("qosClass".to_owned(), pod.status["qosClass"].clone())]);
         failure_fields(input, &mut status);
@@ -84,6 +87,7 @@ pub fn status(input: &Input<'_>) -> Value {
     if !extra.is_empty() {
         status.insert("ephemeralContainerStatuses".into(), extra.into());
     }
+    status.extend(pod_resources(pod, input.resize));
     let qos = pod.qos().as_str();
     status.insert("qosClass".into(), pod.status["qosClass"].as_str().unwrap_or(qos).into());
     failure_fields(input, &mut status);
@@ -164,7 +168,7 @@ const MAX_MESSAGE_BYTES: usize = 12 * 1024;
 
 /// Ephemeral containers are never ready and have no `started` field.
 fn ephemeral_status(input: &Input<'_>, container: &Container) -> Value {
-    let mut status = container_status(input, container, false);
+    let mut status = container_status(input, container, false, Round::default());
     status["ready"] = false.into();
     if let Some(fields) = status.as_object_mut() {
         fields.remove("started");
@@ -175,7 +179,7 @@ fn ephemeral_status(input: &Input<'_>, container: &Container) -> Value {
     status
 }
 
-fn container_status(input: &Input<'_>, container: &Container, init: bool) -> Value {
+fn container_status(input: &Input<'_>, container: &Container, init: bool, round: Round) -> Value {
     let mut instances = input.observed.instances(&container.name);
     let latest = instances.next();
     let previous = instances.find(|c| c.state == ContainerState::Exited);
@@ -191,7 +195,7 @@ fn container_status(input: &Input<'_>, container: &Container, init: bool) -> Val
         return without_instance(input, container, start_failure, status);
     };
     status["restartCount"] = current.restart_count.into();
-    status["containerID"] = container_id(&current.id).into();
+    status["containerID"] = container_id(input, &current.id).into();
     status["image"] = if current.image.is_empty() { container.image.as_str() } else { current.image.as_str() }.into();
     status["imageID"] = current.image_ref.as_str().into();
     // Older runtimes do not report the signal; the kubelet then sends the spec's itself.
@@ -211,13 +215,17 @@ fn container_status(input: &Input<'_>, container: &Container, init: bool) -> Val
             if !allocated.is_null() {
                 status["allocatedResources"] = allocated;
             }
-            let done_by_running = !init || container.is_sidecar();
+            let done_by_running = (!init || container.is_sidecar()) && current.round >= round.number;
             status["ready"] = (done_by_running && input.probe_results.ready.contains(&current.id)).into();
             set_last(input, &mut status, previous);
         }
         (_, Some(start_failure)) if !input.terminal => {
             status["state"] = waiting(&start_failure.reason, &start_failure.message);
             set_last(input, &mut status, Some(current).filter(|c| c.state == ContainerState::Exited).or(previous));
+        }
+        (ContainerState::Exited, _) if current.round < round.number => {
+            status["state"] = waiting("RestartingAllContainers", "");
+            set_last(input, &mut status, Some(current));
         }
         (ContainerState::Exited, _) => {
             status["state"] = json!({"terminated": terminated(input, current)});
@@ -325,7 +333,7 @@ fn terminated(input: &Input<'_>, c: &RuntimeContainer) -> Value {
         (reason, _) => reason,
     };
     let mut value = json!({
-        "exitCode": c.exit_code, "reason": reason, "finishedAt": time(c.finished_at), "containerID": container_id(&c.id),
+        "exitCode": c.exit_code, "reason": reason, "finishedAt": time(c.finished_at), "containerID": container_id(input, &c.id),
     });
     if c.started_at > 0 {
         value["startedAt"] = time(c.started_at);
@@ -339,8 +347,8 @@ fn terminated(input: &Input<'_>, c: &RuntimeContainer) -> Value {
     value
 }
 
-fn container_id(id: &str) -> String {
-    format!("containerd://{id}")
+fn container_id(input: &Input<'_>, id: &str) -> String {
+    format!("{}://{id}", input.observed.runtime)
 }
 
 fn time(nanoseconds: i64) -> Value {
@@ -461,10 +469,30 @@ impl ConditionState {
     }
 }
 
-fn conditions(input: &Input<'_>, phase: &str, init: &[Value], main: &[Value]) -> Value {
+fn sandbox_ready(input: &Input<'_>) -> ConditionState {
+    let message = match input.observed.sandboxes.first() {
+        None => "no pod sandbox exists",
+        Some(sandbox) if !sandbox.ready => "pod sandbox is not ready",
+        Some(sandbox) if sandbox.ips.is_empty() && !input.pod.spec.host_network => "pod sandbox has no IP address",
+        Some(_) => return ConditionState::yes(""),
+    };
+    ConditionState::no("PodSandboxNotReady", message.into())
+}
+
+fn all_restarting(phase: &str, round: Round) -> ConditionState {
+    match phase {
+        "Succeeded" => ConditionState::no("PodCompleted", String::new()),
+        "Failed" => ConditionState::no("PodFailed", String::new()),
+        _ if round.is_due => {
+            let message = "container exited with restart policy rule".into();
+            ConditionState { status: true, reason: "RestartAllContainersStarted", message }
+        }
+        _ => ConditionState::no("", String::new()),
+    }
+}
+
+fn conditions(input: &Input<'_>, phase: &str, init: &[Value], main: &[Value], round: Round) -> Value {
     let pod = input.pod;
-    let usable = input.observed.ready_sandbox().is_some_and(|s| pod.spec.host_network || !s.ips.is_empty());
-    let sandbox = if usable { ConditionState::yes("") } else { ConditionState::no("", String::new()) };
     let init_state = match phase {
         "Succeeded" => ConditionState::yes("PodCompleted"),
         _ if initialized(input) => ConditionState::yes(""),
@@ -477,7 +505,7 @@ fn conditions(input: &Input<'_>, phase: &str, init: &[Value], main: &[Value]) ->
     let ready = ready(pod, &containers);
     let mut list: Vec<Value> = Vec::new();
     let states = [
-        ("PodReadyToStartContainers", sandbox),
+        ("PodReadyToStartContainers", sandbox_ready(input)),
         ("Initialized", init_state),
         ("Ready", ready),
         ("ContainersReady", containers),
@@ -485,6 +513,9 @@ fn conditions(input: &Input<'_>, phase: &str, init: &[Value], main: &[Value]) ->
     ];
     for (kind, state) in states {
         list.push(condition(input, kind, &state));
+    }
+    if may_restart_all(pod) {
+        list.push(condition(input, "AllContainersRestarting", &all_restarting(phase, round)));
     }
     if let Some(failure) = input.failure.filter(|f| f.disruption) {
         let message = failure.message.clone();

@@ -16,7 +16,7 @@ impl Case {
         let pod = json!({"metadata": {"name": "p", "namespace": "n", "uid": "u", "generation": 1}, "spec": spec});
         Case {
             pod: Pod::from_value(&pod).unwrap(),
-            observed: RuntimePod::default(),
+            observed: RuntimePod { runtime: "containerd".into(), ..RuntimePod::default() },
             probe_results: ProbeResults::default(),
             waiting: HashMap::new(),
             terminal: false,
@@ -36,6 +36,7 @@ impl Case {
             name: name.into(),
             sandbox_id: "s".into(),
             restart_count: count,
+            round: 0,
             state,
             created_at: i64::from(count) + 1,
             started_at: 1_000_000_000,
@@ -345,4 +346,30 @@ fn containers_of_a_pod_that_ends_before_they_start_stop_waiting() {
         let status = Case { terminal: true, ..Case::new(spec) }.status();
         assert_eq!(status["containerStatuses"][0]["state"][state]["reason"], reason, "{status}");
     }
+}
+
+#[test]
+fn a_pod_whose_containers_all_restart_keeps_running_until_it_is_ended() {
+    let rule = json!({"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [42]}});
+    let spec = json!({"restartPolicy": "Never", "containers": [{"name": "c", "restartPolicyRules": [rule]}]});
+    for (code, terminal, expected) in [
+        (42, false, json!(["Running", "True", "RestartingAllContainers"])),
+        (42, true, json!(["Failed", "False", null])),
+        (1, false, json!(["Failed", "False", null])),
+    ] {
+        let case = Case { terminal, ..Case::new(spec.clone()) };
+        let status = case.sandbox().container("c", 0, ContainerState::Exited, code).status();
+        let mut conditions = status["conditions"].as_array().unwrap().iter();
+        let restarting = conditions.find(|c| c["type"] == "AllContainersRestarting").unwrap();
+        let waiting = &status["containerStatuses"][0]["state"]["waiting"];
+        assert_eq!(json!([status["phase"], restarting["status"], waiting["reason"]]), expected, "{code}");
+    }
+}
+
+#[test]
+fn ready_to_start_containers_says_what_the_sandbox_lacks() {
+    let case = || Case::new(json!({"containers": [{"name": "c"}]}));
+    let told = |case: Case| ["status", "reason", "message"].map(|field| case.status()["conditions"][0][field].clone());
+    assert_eq!(told(case()), ["False", "PodSandboxNotReady", "no pod sandbox exists"]);
+    assert_eq!(told(case().sandbox()), [json!("True"), Value::Null, Value::Null]);
 }

@@ -11,6 +11,7 @@ const KUBELET_CONDITIONS: &[&str] = &[
     "PodScheduled",
     "PodResizePending",
     "PodResizeInProgress",
+    "AllContainersRestarting",
 ];
 
 /// The reason of a DisruptionTarget that the kubelet itself set.

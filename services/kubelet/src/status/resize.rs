@@ -1,8 +1,9 @@
 //! The state of an in-place resize (KEP-1287) as reported in the pod status. Pure.
 
+use component_helpers::resource::{Amount, InitContainer, ResourceList, aggregate};
 use serde_json::{Value, json};
 
-use crate::pod::Container;
+use crate::pod::{Container, Map, Pod, Resources};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resize {
@@ -52,9 +53,57 @@ pub fn status_resources(container: &Container, settled: bool, before: Option<&Va
     (allocated, known.unwrap_or(actual))
 }
 
+/// Returns the pod's own `allocatedResources` and `resources` (KEP-5419), unless they are empty. Both include overhead.
+pub fn pod_resources(pod: &Pod, resize: &Resize) -> impl Iterator<Item = (String, Value)> {
+    let requests = total(pod, |resources| &resources.requests, true);
+    let limits = total(pod, |resources| &resources.limits, false);
+    let is_set = |(_, value): &(&str, Value)| value.as_object().is_some_and(|fields| !fields.is_empty());
+    let actual = match &pod.status["resources"] {
+        before if resize.progress.is_some() && before.is_object() => before.clone(),
+        _ => [("requests", requests.clone()), ("limits", limits)].into_iter().filter(is_set).collect(),
+    };
+    let fields = [("allocatedResources", requests), ("resources", actual)];
+    fields.into_iter().filter(is_set).map(|(name, value)| (name.to_owned(), value))
+}
+
+/// Sums up one list of all containers. A pod has a limit only if it names one itself or each of its containers does.
+fn total(pod: &Pod, list: fn(&Resources) -> &Map, are_requests: bool) -> Value {
+    let parse = |amounts: &Map| -> ResourceList {
+        amounts.iter().filter_map(|(name, text)| Some((name.clone(), text.parse().ok()?))).collect()
+    };
+    let of = |container: &Container| parse(list(&container.resources));
+    let init = |container: &Container| InitContainer { amount: of(container), is_sidecar: container.is_sidecar() };
+    let mut total = aggregate(pod.spec.init_containers.iter().map(init), pod.spec.containers.iter().map(of));
+    total.retain(|name, _| {
+        are_requests || pod.init_and_main_containers().all(|c| list(&c.resources).contains_key(name))
+    });
+    total.extend(pod.spec.resources.iter().flat_map(|resources| parse(list(resources))));
+    let mut overhead = parse(&pod.spec.overhead);
+    overhead.retain(|name, _| are_requests || total.contains_key(name));
+    total.add(&overhead);
+    total.into_iter().map(|(name, amount)| (name, amount.to_string())).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_pod_reports_its_allocation_at_once_and_its_resources_when_they_are_applied() {
+        let limited = json!({"resources": {"requests": {"memory": "1Mi"}, "limits": {"memory": "2Mi"}}});
+        let spec = json!({"resources": {"requests": {"cpu": "1"}, "limits": {"cpu": "2"}}, "overhead": {"cpu": "100m"},
+            "containers": [limited, {}]});
+        let before = json!({"requests": {"cpu": "600m"}});
+        let pod = Pod::from_value(&json!({"spec": spec, "status": {"resources": before}})).unwrap();
+        let requests = json!({"cpu": "1100m", "memory": "1Mi"});
+        for (progress, actual) in
+            [(Some(None), before), (None, json!({"requests": requests, "limits": {"cpu": "2100m"}}))]
+        {
+            let status: Value = pod_resources(&pod, &Resize { pending: None, progress }).collect();
+            assert_eq!(status, json!({"allocatedResources": requests, "resources": actual}));
+        }
+        assert_eq!(pod_resources(&Pod::default(), &Resize::default()).count(), 0);
+    }
 
     #[test]
     fn status_reports_old_resources_until_resize_is_applied() {

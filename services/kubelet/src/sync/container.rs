@@ -13,6 +13,7 @@ use crate::expansion::expand;
 use crate::observed::labels;
 use crate::pod::{Container, Pod, VolumeMount};
 use crate::resources;
+use crate::runtime::Version;
 use crate::signal;
 use crate::volumes::{self, Mounted, Source, sub_path};
 
@@ -32,6 +33,8 @@ pub struct ContainerInput<'a> {
     pub target: Option<&'a str>,
     /// Runtime support for recursive read-only mounts.
     pub recursive_read_only: bool,
+    /// Needed only for image volumes.
+    pub runtime: &'a Version,
     /// Directory for subPath bind mounts.
     pub sub_paths: &'a Path,
 }
@@ -136,6 +139,10 @@ fn mounts(
                 };
                 let host_path = host.to_string_lossy().into_owned();
                 v1::Mount { host_path, recursive_read_only: recursive, ..one_mount(pod, mount) }
+            }
+            Source::Image(_) if !sub.is_empty() && !parts.runtime.mounts_image_sub_paths() => {
+                let runtime = parts.runtime.to_string();
+                return Err(ContainerConfigError::ImageSubPathUnsupported { name: mount.name.clone(), sub, runtime });
             }
             Source::Image(id) => v1::Mount {
                 image: Some(v1::ImageSpec { image: id.clone(), ..Default::default() }),
@@ -259,6 +266,7 @@ mod tests {
             security: &security::NodeSecurity::default(),
             target: None,
             recursive_read_only: false,
+            runtime: &Version { name: "containerd".into(), number: "2.2.0".into() },
             sub_paths: Path::new("/p/subpaths"),
         };
         config(&pod, &pod.spec.containers[0], &parts)

@@ -142,6 +142,8 @@ pub enum ContainerConfigError {
     MountOfBlockDevice { name: String, path: PathBuf },
     #[error("volumeMount {name:?}: recursiveReadOnly: the runtime does not support recursive read-only mounts")]
     RecursiveReadOnlyUnsupported { name: String },
+    #[error("volumeMount {name:?}: subPath {sub:?} of an image needs containerd 2.2, but the node has {runtime}")]
+    ImageSubPathUnsupported { name: String, sub: String, runtime: String },
     #[error("volumeDevice {name:?}: the pod has no such block volume")]
     UnknownBlockVolume { name: String },
     #[error("missing value for {name:?}")]
@@ -150,6 +152,8 @@ pub enum ContainerConfigError {
     NonRoot { source: NonRootError, pod: String, container: String },
     #[error(transparent)]
     Env(#[from] EnvError),
+    #[error(transparent)]
+    Runtime(#[from] runtime::Error),
     #[error(transparent)]
     Signal(#[from] SignalError),
     #[error(transparent)]

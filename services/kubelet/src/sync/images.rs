@@ -1,9 +1,11 @@
 //! Ensures that an image is present, honoring the pull policy and backing off after failed pulls.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cri_api::v1;
+use cri_api::{logins, v1};
+use tonic::Code;
 
 use crate::backoff::now;
 use crate::image_reference;
@@ -156,6 +158,7 @@ async fn pull(
             Ok(((clock.elapsed(), waiting.elapsed()), secret))
         }
         Err(error) => {
+            report_missing_secrets(shared, target.pod);
             let error = error.brief();
             let failed = now();
             images.backoffs.lock().next(&key, failed, failed);
@@ -167,24 +170,27 @@ async fn pull(
     }
 }
 
-/// Looks up credentials for the image and reports unusable ones.
-fn credentials(shared: &Arc<Shared>, pod: &Pod, image: &str) -> Vec<Credential> {
-    let mut secrets = Vec::new();
-    let mut unavailable = Vec::new();
+fn pull_secret_names(pod: &Pod) -> impl Iterator<Item = &str> {
     // Charts leave an empty name where no Secret is configured.
-    for reference in pod.spec.image_pull_secrets.iter().filter(|reference| !reference.name.is_empty()) {
-        match shared.objects.get(Kind::Secret, &pod.metadata.namespace, &reference.name) {
-            Some(secret) => secrets.push(secret),
-            None => unavailable.push(reference.name.as_str()),
-        }
-    }
-    if !unavailable.is_empty() {
+    pod.spec.image_pull_secrets.iter().map(|reference| reference.name.as_str()).filter(|name| !name.is_empty())
+}
+
+/// Names the likely cause of a failed pull. Missing Secrets are no news while images come without them.
+fn report_missing_secrets(shared: &Shared, pod: &Pod) {
+    let is_missing = |name: &&str| shared.objects.get(Kind::Secret, &pod.metadata.namespace, name).is_none();
+    let missing = pull_secret_names(pod).filter(is_missing).collect::<Vec<_>>().join(", ");
+    if !missing.is_empty() {
         let message = format!(
-            "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
-            unavailable.join(", ")
+            "Unable to retrieve some image pull secrets ({missing}); attempting to pull the image may not succeed."
         );
         shared.event(pod, true, "FailedToRetrieveImagePullSecret", message);
     }
+}
+
+/// Looks up credentials for the image and reports unusable ones.
+fn credentials(shared: &Arc<Shared>, pod: &Pod, image: &str) -> Vec<Credential> {
+    let get = |name| shared.objects.get(Kind::Secret, &pod.metadata.namespace, name);
+    let secrets: Vec<_> = pull_secret_names(pod).filter_map(get).collect();
     let found = keyring::lookup(image, &secrets, &shared.root);
     for (source, error) in found.problems {
         shared.event(
@@ -197,7 +203,7 @@ fn credentials(shared: &Arc<Shared>, pod: &Pod, image: &str) -> Vec<Credential> 
     found.credentials
 }
 
-/// Tries each credential in turn, and at last none: only then does containerd use those of the machine configuration.
+/// Tries each credential in turn, and at last those of the machine configuration, or none.
 /// The error is that of the first, most specific attempt.
 async fn pull_with_any(
     shared: &Arc<Shared>,
@@ -205,14 +211,18 @@ async fn pull_with_any(
     credentials: Vec<Credential>,
     sandbox: &v1::PodSandboxConfig,
 ) -> Result<Option<Secret>, Error> {
+    let failure = |message: String| Error { code: Code::Unknown, message };
+    let machine = logins::attempts(Path::new(logins::FILE), image);
+    let machine = machine.map_err(|error| failure(format!("{}: {error}", logins::FILE)))?;
+    let own = credentials.into_iter().map(|Credential { auth, secret, .. }| (Some(auth), secret));
     let mut first = None;
-    for Credential { auth, secret, .. } in credentials {
-        match shared.cri.pull(image, Some(auth), sandbox.clone()).await {
+    for (auth, secret) in own.chain(machine.into_iter().map(|auth| (auth, None))) {
+        match shared.cri.pull(image, auth, sandbox.clone()).await {
             Ok(()) => return Ok(secret),
             Err(error) => first = first.or(Some(error)),
         }
     }
-    shared.cri.pull(image, None, sandbox.clone()).await.map(|()| None).map_err(|error| first.unwrap_or(error))
+    Err(first.unwrap_or_else(|| failure("no attempt was made".to_owned())))
 }
 
 /// The runtime does not record pull failures, so the back-off counts from its last update.

@@ -3,6 +3,7 @@
 //! [`plan`] makes the decisions; [`start`] and [`stop`] call the runtime. Modules marked "Pure" do no I/O.
 
 pub mod cancel;
+mod certificates;
 pub mod container;
 mod devices;
 pub mod dns;
@@ -51,12 +52,16 @@ use plan::KillReason;
 pub struct PodSync {
     shared: Arc<Shared>,
     probes: Probes,
+    wake: Wake,
+    certificates: Option<certificates::PodCertificates>,
     backoffs: Backoffs,
     /// The number of consecutive sandboxes that the runtime has failed to start, and the time of the last.
     sandbox_failures: Option<(u32, Instant)>,
     waiting: HashMap<String, Waiting>,
     messages: HashMap<String, String>,
     mounted: Option<Mounted>,
+    /// The runtime handler of the pod's sandbox.
+    handler: String,
     counted_volumes: CountedVolumes,
     first_seen: Instant,
     published: Option<Value>,
@@ -83,16 +88,19 @@ pub struct SyncResult {
 
 impl PodSync {
     pub fn new(shared: Arc<Shared>, wake: Wake, kill_pod: KillPod) -> Self {
-        let probes = Probes::new(Arc::clone(&shared), wake);
+        let probes = Probes::new(Arc::clone(&shared), Arc::clone(&wake));
         let backoffs = Backoffs::new(shared.config.restart_delays());
         PodSync {
             shared,
             probes,
+            wake,
+            certificates: None,
             backoffs,
             sandbox_failures: None,
             waiting: HashMap::new(),
             messages: HashMap::new(),
             mounted: None,
+            handler: String::new(),
             counted_volumes: CountedVolumes::default(),
             first_seen: Instant::now(),
             published: None,
@@ -130,6 +138,7 @@ impl PodSync {
     pub async fn sync(&mut self, pod: &Arc<Pod>) -> Result<SyncResult, SyncError> {
         let (fetched, observed) = tokio::join!(self.prefetch_claims(pod), self.shared.cri.observe(&pod.metadata.uid));
         let mut observed = observed?;
+        self.handler.clone_from(&observed.handler);
         self.admit(pod, &observed).await?;
         self.admit_resize(pod);
         let pod = &self.shared.pod_allocations.allocated_pod(pod);
@@ -337,7 +346,7 @@ impl PodSync {
             host_ips: &self.shared.host_ips,
             resize: &self.resize,
             quota_policy: CpuQuotaPolicy::of(&self.shared.config),
-            recursive_read_only: self.shared.recursive_read_only(),
+            recursive_read_only: self.shared.recursive_read_only(&observed.handler),
             now: &now,
         };
         let mut status = compute::status(&input);
@@ -385,6 +394,11 @@ impl PodSync {
             KillReason::Unknown => format!("Container {name} is in unknown state, try killing it before restart"),
             KillReason::Sandbox => format!("Stopping container {name}"),
             KillReason::Resize => format!("Container {name} resize requires restart"),
+            KillReason::RestartAll => {
+                // KEP-5532 grants neither a grace period nor a preStop hook.
+                self.shared.container_event(pod, name, false, "Killing", format!("Stopping container {name}"));
+                return Ok(self.shared.cri.stop(id, 0).await?);
+            }
         };
         let probe = pod.container(name).and_then(|c| match reason {
             KillReason::Probe(FailedProbe::Liveness) => c.liveness_probe.as_ref(),

@@ -7,7 +7,7 @@ use crate::observed::{ContainerState, RuntimeContainer, RuntimePod};
 use crate::pod::{Container, Pod, RestartPolicy};
 use crate::probe_results::{FailedProbe, ProbeResults};
 use crate::resources::{self, CpuQuotaPolicy};
-use crate::restart_policy::{init_restarts, restarts};
+use crate::restart_policy::{Round, init_restarts, restarts};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KillReason {
@@ -20,6 +20,8 @@ pub enum KillReason {
     Sandbox,
     /// The `resizePolicy` requires a restart.
     Resize,
+    /// A restart rule has asked for all containers to restart.
+    RestartAll,
 }
 
 impl KillReason {
@@ -41,6 +43,8 @@ pub struct Start {
     pub name: String,
     /// Restarts before this instance.
     pub attempt: u32,
+    /// The number of its [`Round`].
+    pub round: u32,
     /// Exit time of the previous instance in Unix nanoseconds, from which the back-off counts.
     pub ended_at: Option<i64>,
     /// ID of the container whose PID namespace an ephemeral container joins.
@@ -79,7 +83,12 @@ pub fn plan(pod: &Pod, observed: &RuntimePod, probe_results: &ProbeResults, quot
     // A hostNetwork sandbox has no IP of its own.
     let usable = observed.ready_sandbox().filter(|s| pod.spec.host_network || !s.ips.is_empty());
     let sandbox_id = usable.map(|s| s.id.clone());
-    let planner = Planner { pod, observed, probe_results, quota_policy, sandbox_id: sandbox_id.as_deref() };
+    let round = Round::of(pod, observed).number;
+    let planner = Planner { pod, observed, probe_results, quota_policy, round, sandbox_id: sandbox_id.as_deref() };
+    let alive =
+        || observed.containers.iter().filter(|c| matches!(c.state, ContainerState::Running | ContainerState::Unknown));
+    let kill = |c: &RuntimeContainer, reason| Kill { id: c.id.clone(), name: c.name.clone(), reason };
+    plan.kill.extend(alive().filter(|c| c.round < round).map(|c| kill(c, KillReason::RestartAll)));
     for container in &pod.spec.ephemeral_containers {
         // Ephemeral containers are never restarted, not even in a new sandbox.
         if observed.latest(&container.name).is_none() && !is_published(pod, &container.name) && usable.is_some() {
@@ -94,21 +103,17 @@ pub fn plan(pod: &Pod, observed: &RuntimePod, probe_results: &ProbeResults, quot
     }
     if usable.is_none() {
         // With restartPolicy Never, a lost sandbox is not recreated.
-        let ran = pod.spec.containers.iter().any(|c| observed.latest(&c.name).is_some());
+        let ran = pod.spec.containers.iter().any(|c| planner.latest(&c.name).is_some());
         if ran && pod.spec.restart_policy == RestartPolicy::Never {
             plan.start.clear();
         }
         // Containers cannot outlive their sandbox, so stop any that still appear to run.
-        plan.kill = observed
-            .containers
-            .iter()
-            .filter(|c| matches!(c.state, ContainerState::Running | ContainerState::Unknown))
-            .map(|c| Kill { id: c.id.clone(), name: c.name.clone(), reason: KillReason::Sandbox })
-            .collect();
+        plan.kill = alive().map(|c| kill(c, KillReason::Sandbox)).collect();
         if !plan.start.is_empty() {
             plan.new_sandbox = Some(observed.sandboxes.iter().map(|s| s.attempt + 1).max().unwrap_or(0));
         }
     }
+    plan.start.iter_mut().for_each(|start| start.round = round);
     collect_garbage(pod, observed, sandbox_id.as_deref(), &mut plan);
     plan
 }
@@ -119,14 +124,20 @@ struct Planner<'a> {
     observed: &'a RuntimePod,
     probe_results: &'a ProbeResults,
     quota_policy: CpuQuotaPolicy,
+    round: u32,
     /// ID of the usable sandbox, if any.
     sandbox_id: Option<&'a str>,
 }
 
 impl Planner<'_> {
-    /// Returns the container's latest instance if it belongs to the usable sandbox.
+    /// Returns the container's latest instance unless all containers have been told to restart since.
+    fn latest(&self, name: &str) -> Option<&RuntimeContainer> {
+        self.observed.latest(name).filter(|c| c.round == self.round)
+    }
+
+    /// Like [`Self::latest`], if the instance belongs to the usable sandbox.
     fn current(&self, name: &str) -> Option<&RuntimeContainer> {
-        self.observed.latest(name).filter(|c| Some(c.sandbox_id.as_str()) == self.sandbox_id)
+        self.latest(name).filter(|c| Some(c.sandbox_id.as_str()) == self.sandbox_id)
     }
 
     /// Runs init containers in sequence, leaving sidecars running.
@@ -163,6 +174,8 @@ impl Planner<'_> {
                 ContainerState::Running => {
                     if let Some(reason) = kill_reason(container, c, self.probe_results) {
                         plan.kill.push(Kill { id: c.id.clone(), name: c.name.clone(), reason });
+                    } else if let Some(reason) = resize(pod, container, c, self.quota_policy, plan) {
+                        kill_and_restart(pod, container, observed, c, reason, plan);
                     }
                 }
                 ContainerState::Exited if c.exit_code == 0 => return true,
@@ -205,7 +218,7 @@ impl Planner<'_> {
         match self.current(&container.name) {
             None => {
                 // A container that finished for good is not rerun in a new sandbox.
-                let finished = observed
+                let finished = self
                     .latest(&container.name)
                     .is_some_and(|c| c.state == ContainerState::Exited && !restarts(pod, container, c.exit_code));
                 if !finished {
@@ -299,7 +312,7 @@ fn start(pod: &Pod, container: &Container, observed: &RuntimePod, plan: &mut Pla
     let target = observed.latest(&container.target_container_name).filter(|c| c.state == ContainerState::Running);
     let name = container.name.clone();
     let attempt = next_attempt(pod, container, observed);
-    plan.start.push(Start { name, attempt, ended_at, target: target.map(|c| c.id.clone()) });
+    plan.start.push(Start { name, attempt, round: 0, ended_at, target: target.map(|c| c.id.clone()) });
 }
 
 /// Replaces a container that was created but never started.

@@ -24,6 +24,7 @@ fn instance(
         name: name.into(),
         sandbox_id: sandbox.into(),
         restart_count: count,
+        round: 0,
         state,
         created_at: 10 + i64::from(count),
         started_at: 10,
@@ -45,7 +46,7 @@ fn instance(
 }
 
 fn observed(sandboxes: Vec<Sandbox>, containers: Vec<RuntimeContainer>) -> RuntimePod {
-    let mut observed = RuntimePod { sandboxes, containers };
+    let mut observed = RuntimePod { sandboxes, containers, ..RuntimePod::default() };
     observed.sort();
     observed
 }
@@ -276,4 +277,33 @@ fn status_is_delayed_for_new_run_once_containers() {
 fn spec_hash_is_stable() {
     let container = Container { name: "c".into(), image: "i".into(), ..Container::default() };
     assert_eq!(spec_hash(&container), "f434d456");
+}
+
+#[test]
+fn a_rule_restarts_all_containers_once_and_in_order() {
+    use ContainerState::{Exited, Running};
+    let rule =
+        |action, operator, code| json!({"action": action, "exitCodes": {"operator": operator, "values": [code]}});
+    let rules = json!([rule("Restart", "In", 7), rule("RestartAllContainers", "NotIn", 0)]);
+    let main = |name: &str| json!({"name": name, "restartPolicy": "Never", "restartPolicyRules": rules});
+    let spec =
+        json!({"restartPolicy": "Never", "initContainers": [{"name": "i"}], "containers": [main("a"), main("b")]});
+    let first = |name: &str, state, code| instance(name, name, "s", 0, state, code);
+    let again = |state| RuntimeContainer { round: 1, ..instance("i1", "i", "s", 1, state, 0) };
+    let ended = || vec![first("a", Exited, 1), first("b", Exited, 137)];
+    for (what, is_ready, instances, kills, starts) in [
+        ("the first rule counts", true, vec![first("a", Exited, 7), first("b", Running, 0)], "", "a:0"),
+        ("no rule matches", true, vec![first("a", Exited, 0), first("b", Running, 0)], "", ""),
+        ("the rule matches", true, vec![first("a", Exited, 1), first("b", Running, 0)], "b", "i:1"),
+        ("the kubelet ended after the kill", true, ended(), "", "i:1"),
+        ("the sandbox was lost meanwhile", false, ended(), "", "i:1"),
+        ("the init container runs", true, [ended(), vec![again(Running)]].concat(), "", ""),
+        ("it has completed", true, [ended(), vec![again(Exited)]].concat(), "", "a:1 b:1"),
+    ] {
+        let observed = observed(vec![sandbox("s", 0, is_ready)], [instances, vec![first("i", Exited, 0)]].concat());
+        let plan = plan(&pod(spec.clone()), &observed, &ProbeResults::default());
+        let killed: Vec<&str> = plan.kill.iter().map(|kill| kill.id.as_str()).collect();
+        let started: Vec<String> = plan.start.iter().map(|start| format!("{}:{}", start.name, start.round)).collect();
+        assert_eq!([killed.join(" "), started.join(" ")], [kills, starts], "{what}");
+    }
 }

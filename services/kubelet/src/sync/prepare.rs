@@ -8,6 +8,7 @@ use std::time::Instant;
 use client::resource::Resource;
 
 use super::PodSync;
+use super::certificates::PodCertificates;
 use super::error::{SandboxError, SyncError};
 use super::users::UserNamespace;
 use super::{dns, sandbox};
@@ -124,6 +125,9 @@ impl PodSync {
             tokens.insert((audience, seconds), token);
         }
         cancel.or_cancelled(self.shared.trust_bundles.ready(pod)).await??;
+        let certificates =
+            self.certificates.get_or_insert_with(|| PodCertificates::start(&self.shared, pod, &self.wake));
+        let credentials = cancel.or_cancelled(certificates.current()).await?;
         let mut prepared = self.mount_csi_volumes(pod).await?;
         // Safe to abandon: a hung NFS mount fails once the pod directory is removed.
         prepared.extend(cancel.or_cancelled(volumes::mount_remote(&self.shared.root, pod, &self.claims)).await??);
@@ -140,6 +144,7 @@ impl PodSync {
             prepared: &prepared,
             anchors: &|projection| self.shared.trust_bundles.anchors(projection),
             tokens: &tokens,
+            credentials: &credentials,
         };
         // Thousands of files, or the ownership of a large volume, must not stall other pods.
         let mounted = tokio::task::block_in_place(|| volumes::setup(&self.shared.root, pod, &sources));

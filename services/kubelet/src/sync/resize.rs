@@ -1,4 +1,4 @@
-//! In-place pod resize (KEP-1287): admits the new resources and applies them to the pod's cgroup and
+//! In-place pod resize (KEP-1287, KEP-5419): admits the new resources and applies them to the pod's cgroup and
 //! its running containers. A container that has to restart is stopped before, and started afterwards.
 
 use std::collections::HashMap;
@@ -53,6 +53,9 @@ fn summary(pod: &Pod) -> String {
         if !list.is_empty() {
             summary[name] = list.iter().map(one).collect();
         }
+    }
+    if let Some(own) = &pod.spec.resources {
+        summary["resources"] = json!({"limits": own.limits, "requests": own.requests});
     }
     summary.to_string()
 }
@@ -186,7 +189,7 @@ impl PodSync {
     async fn actuate_resize(&mut self, pod: &Pod, observed: &RuntimePod, plan: &Plan) -> Result<(), ResizeError> {
         let node = self.shared.node_resources();
         let limits = resources::pod_limits(pod, node.quota_policy);
-        if plan.resize.is_empty() && self.actuated.pod == Some(limits) {
+        if plan.resize.is_empty() && self.actuated.pod == Some(limits) && self.resize.progress.is_none() {
             return Ok(());
         }
         self.actuated.pod = None;

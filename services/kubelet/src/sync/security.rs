@@ -265,10 +265,14 @@ mod tests {
     }
 
     #[test]
-    fn privileged_containers_are_unmasked() {
-        let pod = pod(json!({"privileged": true}), json!({}));
-        let context = context(&pod, &pod.spec.containers[0], &ImageUser::default(), &NodeSecurity::default(), None);
-        assert!(context.privileged && context.masked_paths.is_empty() && context.readonly_paths.is_empty());
+    fn privileged_containers_and_those_that_ask_are_unmasked() {
+        let rows = [(true, "Default", true), (false, "Unmasked", true), (false, "Default", false)];
+        for (privileged, proc_mount, is_unmasked) in rows {
+            let pod = pod(json!({"privileged": privileged, "procMount": proc_mount}), json!({}));
+            let context = context(&pod, &pod.spec.containers[0], &ImageUser::default(), &NodeSecurity::default(), None);
+            assert_eq!(context.privileged, privileged);
+            assert_eq!([context.masked_paths.is_empty(), context.readonly_paths.is_empty()], [is_unmasked; 2]);
+        }
     }
 
     #[test]

@@ -18,9 +18,10 @@ use crate::actions;
 use crate::backoff::now;
 use crate::log_links;
 use crate::objects::Kind;
-use crate::observed::{ContainerState, RuntimePod};
+use crate::observed::{ContainerState, RuntimePod, labels};
 use crate::path_error::PathError;
 use crate::pod::{Container, Pod};
+use crate::runtime::Version;
 use crate::status::compute::Waiting;
 use crate::volumes;
 
@@ -87,6 +88,7 @@ impl PodSync {
         if pod.spec.host_users == Some(false) {
             users::supported(&self.shared.handlers.lock(), &handler).map_err(|e| refused(self, e))?;
         }
+        self.handler.clone_from(&handler);
         let config = self.sandbox_config(pod, attempt).map_err(|e| refused(self, e))?;
         let result =
             self.shared.seats.run(&pod.metadata.namespace, self.shared.cri.run_sandbox(config.clone(), handler)).await;
@@ -231,6 +233,8 @@ impl PodSync {
         };
         let env = env::environment(pod, container, &services, &context, &lookup, &files)?;
         let message_file = self.message_file(pod, container)?;
+        let has_images = pod.spec.volumes.iter().any(|volume| volume.image.is_some());
+        let runtime = if has_images { self.shared.cri.version().await? } else { Version::default() };
         let parts = container::ContainerInput {
             attempt: start.attempt,
             image,
@@ -246,11 +250,15 @@ impl PodSync {
                 volume_groups: self.volume_groups(),
             },
             target: start.target.as_deref(),
-            recursive_read_only: self.shared.recursive_read_only(),
+            recursive_read_only: self.shared.recursive_read_only(&self.handler),
+            runtime: &runtime,
             sub_paths: &volumes::sub_paths_dir(&self.shared.root, &pod.metadata.uid),
         };
         // Resolving a subPath can hang on a network volume, which must not stall other pods.
         let mut config = tokio::task::block_in_place(|| container::config(pod, container, &parts))?;
+        if start.round > 0 {
+            config.annotations.insert(labels::ROUND.to_owned(), start.round.to_string());
+        }
         let bytes = RUNTIME_COPIES * prost::Message::encoded_len(&config);
         self.shared.ledger.charge_container(pod, &container.name, bytes, &self.shared.pod_allocations.pods())?;
         self.shared.allocation.configure_container(pod, &container.name, &mut config).await?;

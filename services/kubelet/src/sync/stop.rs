@@ -165,6 +165,7 @@ impl PodSync {
         self.shared.objects.release(uid);
         self.shared.tokens.forget(uid);
         self.shared.trust_bundles.forget(uid);
+        self.certificates = None;
         self.shared.allocation.forget(uid);
         self.shared.pod_allocations.remove(uid);
         let root = self.shared.root.clone();

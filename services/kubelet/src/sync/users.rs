@@ -69,7 +69,7 @@ impl UserNamespace {
     pub fn apply_to_container(&self, config: &mut v1::ContainerConfig) {
         let context = config.linux.as_mut().and_then(|linux| linux.security_context.as_mut());
         self.enter(context.and_then(|context| context.namespace_options.as_mut()));
-        // The runtime maps image volumes itself.
+        // With mappings, containerd 2.1 fails to mount an image a second time, as for a restart.
         for mount in config.mounts.iter_mut().filter(|mount| mount.image.is_none()) {
             (mount.uid_mappings, mount.gid_mappings) = (to_cri(&self.uid_mappings), to_cri(&self.gid_mappings));
         }

@@ -32,6 +32,10 @@ pub fn is_safe(path: &str) -> bool {
         && Path::new(path).components().all(|c| matches!(c, Component::Normal(_) | Component::CurDir))
 }
 
+pub fn is_written(volume: &Path) -> bool {
+    volume.join("..data").is_dir()
+}
+
 /// Makes `volume` hold exactly `payload`, readable for `group`. Returns whether anything changed.
 pub fn write(volume: &Path, payload: &Payload, group: Option<u32>, stamp: &str) -> io::Result<bool> {
     fs::create_dir_all(volume)?;

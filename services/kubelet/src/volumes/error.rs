@@ -85,6 +85,10 @@ pub enum VolumeError {
     UnsupportedProjection { source_type: String },
     #[error("no service account token")]
     NoToken,
+    #[error("no credentials yet")]
+    NoCredential,
+    #[error("{0}")]
+    Credential(std::sync::Arc<dyn std::error::Error + Send + Sync>),
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
@@ -119,7 +123,7 @@ pub enum TrustBundleError {
     NotSynced,
     #[error(
         "ClusterTrustBundle projection is not supported: the API server does not serve clustertrustbundles in \
-         certificates.k8s.io/v1beta1"
+         certificates.k8s.io/v1"
     )]
     NotServed,
     #[error("while listing ClusterTrustBundles: {0}")]
@@ -132,6 +136,4 @@ pub enum TrustBundleError {
     NotFound { name: String },
     #[error("combination of signerName and labelSelector matched zero ClusterTrustBundles")]
     NoMatch,
-    #[error("ClusterTrustBundle {name:?}: {source}")]
-    InvalidPem { name: String, source: rustls::pki_types::pem::Error },
 }

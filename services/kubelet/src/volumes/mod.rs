@@ -153,8 +153,12 @@ fn setup_volume(
     if let Some(pv) = sources.volumes.get(&volume.name) {
         return claim::setup(sources.pod, volume, pv, group, &path("local-volume"));
     }
-    let Some(files) = payload::payload(volume, sources)? else {
-        return Err(unsupported(volume.other.keys().next().map_or("unknown", String::as_str)));
+    let files = match payload::payload(volume, sources) {
+        // After a restart of the kubelet, the pod goes on with its certificate until the signer gives another.
+        Err(VolumeError::Credential(_)) if atomic::is_written(&path("projected")) => {
+            return Ok(Source::Path(path("projected")));
+        }
+        files => files?.ok_or_else(|| unsupported(volume.other.keys().next().map_or("unknown", String::as_str)))?,
     };
     let plugin = match volume {
         v if v.config_map.is_some() => "configmap",
@@ -249,23 +253,37 @@ mod tests {
         std::fs::remove_dir_all(root).unwrap();
     }
 
+    /// Sets up a pod's only volume, `v`, whose signer is down. Returns the error, if any.
+    fn failure(root: &Path, volume: &serde_json::Value) -> Option<String> {
+        let pod = Pod::from_value(&json!({"metadata": {"uid": "u"}, "spec": {"volumes": [volume]}})).unwrap();
+        let none = (HashMap::new(), Mounted::new(), HashMap::new());
+        let down: Box<dyn std::error::Error + Send + Sync> = "the signer is down".into();
+        let sources = Sources {
+            allowance: crate::allowance::Allowance::for_volumes(),
+            pod: &pod,
+            context: &Default::default(),
+            lookup: &|_, _| None,
+            volumes: &none.0,
+            prepared: &none.1,
+            anchors: &|_| Err(error::TrustBundleError::NoMatch),
+            tokens: &none.2,
+            credentials: &HashMap::from([(("v".to_owned(), 0), Err(down.into()))]),
+        };
+        setup(root, &pod, &sources).err().map(|error| error.to_string())
+    }
+
     #[test]
     fn unsupported_types_are_reported() {
-        let of = |volume: serde_json::Value| {
-            let pod = Pod::from_value(&json!({"metadata": {"uid": "u"}, "spec": {"volumes": [volume]}})).unwrap();
-            let none = (HashMap::new(), Mounted::new(), HashMap::new());
-            let sources = Sources {
-                allowance: crate::allowance::Allowance::for_volumes(),
-                pod: &pod,
-                context: &Default::default(),
-                lookup: &|_, _| None,
-                volumes: &none.0,
-                prepared: &none.1,
-                anchors: &|_| Err(error::TrustBundleError::NoMatch),
-                tokens: &none.2,
-            };
-            setup(Path::new("/nonexistent"), &pod, &sources).unwrap_err().to_string()
-        };
-        assert!(of(json!({"name": "v", "fc": {}})).ends_with("volume type fc: not supported by this kubelet"));
+        let error = failure(Path::new("/nonexistent"), &json!({"name": "v", "fc": {}})).unwrap();
+        assert!(error.ends_with("volume type fc: not supported by this kubelet"));
+    }
+
+    #[test]
+    fn a_pod_keeps_its_certificate_while_there_is_no_other() {
+        let root = tempfile::tempdir().unwrap();
+        let volume = json!({"name": "v", "projected": {"sources": [{"podCertificate": {"keyPath": "key"}}]}});
+        assert!(failure(root.path(), &volume).unwrap().ends_with("the signer is down"));
+        atomic::write(&volume_dir(root.path(), "u", "projected", "v"), &atomic::Payload::new(), None, "1").unwrap();
+        assert_eq!(failure(root.path(), &volume), None);
     }
 }

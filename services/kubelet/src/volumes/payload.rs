@@ -20,6 +20,16 @@ const DEFAULT_MODE: u32 = 0o644;
 /// Resolves a clusterTrustBundle projection to PEM.
 pub type Anchors<'a> = dyn Fn(&TrustProjection) -> Result<Vec<u8>, TrustBundleError> + Sync + 'a;
 
+/// A pod's private key and its certificate chain, as PEM.
+#[derive(Clone)]
+pub struct Credential {
+    pub key: String,
+    pub chain: String,
+}
+
+/// By volume name and index of the podCertificate source.
+pub type Credentials = HashMap<(String, usize), Result<Credential, Arc<dyn std::error::Error + Send + Sync>>>;
+
 /// Inputs for setting up a pod's volumes.
 pub struct Sources<'a> {
     pub pod: &'a Pod,
@@ -33,6 +43,7 @@ pub struct Sources<'a> {
     pub anchors: &'a Anchors<'a>,
     /// Tokens by audience and lifetime.
     pub tokens: &'a HashMap<(String, i64), String>,
+    pub credentials: &'a Credentials,
 }
 
 pub fn token_seconds(projection: &TokenProjection) -> i64 {
@@ -49,7 +60,7 @@ pub fn payload(volume: &Volume, sources: &Sources<'_>) -> Result<Option<Payload>
     } else if let Some(v) = &volume.downward_api {
         downward(&mut files, v, v.default_mode, sources)?;
     } else if let Some(v) = &volume.projected {
-        projected(&mut files, v, sources)?;
+        projected(&mut files, &volume.name, v, sources)?;
     } else {
         return Ok(None);
     }
@@ -130,8 +141,13 @@ fn downward(
     Ok(())
 }
 
-fn projected(files: &mut Payload, volume: &ProjectedVolume, sources: &Sources<'_>) -> Result<(), VolumeError> {
-    for source in &volume.sources {
+fn projected(
+    files: &mut Payload,
+    name: &str,
+    volume: &ProjectedVolume,
+    sources: &Sources<'_>,
+) -> Result<(), VolumeError> {
+    for (index, source) in volume.sources.iter().enumerate() {
         if let Some(source_type) = source.other.keys().next() {
             return Err(VolumeError::UnsupportedProjection { source_type: source_type.to_owned() });
         }
@@ -154,12 +170,25 @@ fn projected(files: &mut Payload, volume: &ProjectedVolume, sources: &Sources<'_
             let (mode, uid) = owner(sources.pod, volume.default_mode.unwrap_or(DEFAULT_MODE));
             add(files, bundle.path.clone(), File { data: (sources.anchors)(bundle)?, mode, uid }, sources)?;
         }
+        if let Some(certificate) = &source.pod_certificate {
+            let found = sources.credentials.get(&(name.to_owned(), index)).ok_or(VolumeError::NoCredential)?;
+            let Credential { key, chain } = found.clone().map_err(VolumeError::Credential)?;
+            let (mode, uid) = owner(sources.pod, volume.default_mode.unwrap_or(DEFAULT_MODE));
+            let contents = [
+                (&certificate.credential_bundle_path, format!("{key}{chain}")),
+                (&certificate.key_path, key),
+                (&certificate.certificate_chain_path, chain),
+            ];
+            for (path, text) in contents.into_iter().filter(|(path, _)| !path.is_empty()) {
+                add(files, path.clone(), File { data: text.into_bytes(), mode, uid }, sources)?;
+            }
+        }
     }
     Ok(())
 }
 
-/// Returns mode and owner for tokens and trust bundles. They are private if all containers run as one user or there is
-/// an fsGroup, whose access [`super::atomic`] adds.
+/// Returns mode and owner for tokens, keys and trust bundles. They are private if all containers run as one user or
+/// there is an fsGroup, whose access [`super::atomic`] adds.
 fn owner(pod: &Pod, default_mode: u32) -> (u32, Option<u32>) {
     let user = |c: &Container| c.security_context.run_as_user.or(pod.spec.security_context.run_as_user);
     let mut users = pod.init_and_main_containers().map(user);
@@ -211,6 +240,8 @@ mod tests {
             _ => None,
         };
         let tokens = HashMap::from([((String::new(), 3600), "TOKEN".to_owned())]);
+        let credential = Credential { key: "KEY".into(), chain: "CHAIN".into() };
+        let credentials = Credentials::from([((String::new(), 4), Ok(credential))]);
         let context = DownwardContext::default();
         let volumes = HashMap::new();
         let prepared = Mounted::new();
@@ -223,6 +254,7 @@ mod tests {
             prepared: &prepared,
             anchors: &|bundle| bundle.name.clone().map(String::into_bytes).ok_or(TrustBundleError::NoMatch),
             tokens: &tokens,
+            credentials: &credentials,
         };
         payload(&pod.spec.volumes[0], &sources).map(|p| summary(&p.unwrap()))
     }
@@ -249,8 +281,11 @@ mod tests {
             {"serviceAccountToken": {"path": "token"}}, {"secret": {"name": "s"}},
             {"downwardAPI": {"items": [{"path": "labels", "fieldRef": {"fieldPath": "metadata.labels"}}]}},
             {"clusterTrustBundle": {"name": "roots", "path": "ca.pem"}},
+            {"podCertificate": {"credentialBundlePath": "both", "certificateChainPath": "by"}},
         ]}});
         let expected = [
+            file("both", "KEYCHAIN", 0o600),
+            file("by", "CHAIN", 0o600),
             file("ca.pem", "roots", 0o600),
             file("k", "v", 0o644),
             file("labels", "a=\"b\"", 0o644),
@@ -280,11 +315,8 @@ mod tests {
 
     #[test]
     fn unsupported_sources_are_reported() {
-        let volume = json!({"projected": {"sources": [{"podCertificate": {"signerName": "b"}}]}});
-        assert_eq!(
-            files(volume).unwrap_err().to_string(),
-            "projected source podCertificate is not supported by this kubelet"
-        );
+        let volume = json!({"projected": {"sources": [{"future": {}}]}});
+        assert_eq!(files(volume).unwrap_err().to_string(), "projected source future is not supported by this kubelet");
     }
 
     #[test]

@@ -1,20 +1,17 @@
 //! clusterTrustBundle projections (KEP-3257): the deduplicated certificates of one bundle, or of a signer's bundles
 //! that match a selector.
 //!
-//! [`select`] is pure. The informer starts when the first pod needs it.
+//! [`select`] is pure. The informer runs only while a pod needs it.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use apimachinery::selector::LabelSelector;
-use base64::Engine as _;
 use client::resource::Resource;
 use client::{Client, Informer, InformerParams, ListParams};
 use daemon::task;
 use parking_lot::Mutex;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
@@ -22,10 +19,8 @@ use super::error::TrustBundleError;
 use crate::pod::{Pod, TrustProjection};
 
 const BUNDLES: Resource<'static> =
-    Resource::new("certificates.k8s.io", "v1beta1", "clustertrustbundles", "ClusterTrustBundle", false);
+    Resource::new("certificates.k8s.io", "v1", "clustertrustbundles", "ClusterTrustBundle", false);
 const CACHE_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
-/// Characters in a line of PEM (RFC 7468).
-const LINE: usize = 64;
 
 /// A cache of ClusterTrustBundles and the pods that project them.
 #[derive(Debug)]
@@ -97,7 +92,10 @@ impl TrustBundles {
     }
 
     pub fn forget(&self, uid: &str) {
-        self.users.lock().remove(uid);
+        let mut users = self.users.lock();
+        if users.remove(uid) && users.is_empty() {
+            self.informer.lock().take();
+        }
     }
 }
 
@@ -124,38 +122,15 @@ fn select(bundles: &[Arc<Value>], projection: &TrustProjection) -> Result<Vec<u8
     }
     chosen.sort_by_key(|b| name_of(b));
     let mut seen = HashSet::new();
-    let mut text = String::new();
-    for bundle in chosen {
-        for certificate in
-            CertificateDer::pem_slice_iter(bundle["spec"]["trustBundle"].as_str().unwrap_or_default().as_bytes())
-        {
-            let certificate =
-                certificate.map_err(|source| TrustBundleError::InvalidPem { name: name_of(bundle), source })?;
-            if seen.insert(certificate.clone()) {
-                text.push_str(&pem(&certificate));
-            }
-        }
-    }
-    Ok(text.into_bytes())
-}
-
-fn pem(certificate: &[u8]) -> String {
-    let encoded = base64::engine::general_purpose::STANDARD.encode(certificate);
-    let mut text = String::from("-----BEGIN CERTIFICATE-----\n");
-    let mut rest = encoded.as_str();
-    while !rest.is_empty() {
-        let (line, after) = rest.split_at(rest.len().min(LINE));
-        text.push_str(line);
-        text.push('\n');
-        rest = after;
-    }
-    text.push_str("-----END CERTIFICATE-----\n");
-    text
+    let blocks = chosen.iter().flat_map(|b| pki::pem_blocks(b["spec"]["trustBundle"].as_str().unwrap_or_default()));
+    let distinct = blocks.map(|block| pki::certificate_pem(block.contents())).filter(|pem| seen.insert(pem.clone()));
+    Ok(distinct.collect::<String>().into_bytes())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use pki::certificate_pem as pem;
     use serde_json::json;
 
     fn bundle(name: &str, signer: &str, tier: &str, certificates: &[&[u8]]) -> Arc<Value> {
@@ -191,6 +166,5 @@ mod tests {
         assert!(file(json!({"name": "none"})).unwrap_err().to_string().contains("\"none\" not found"));
         assert_eq!(file(json!({"name": "none", "optional": true})).unwrap(), b"");
         assert!(file(json!({})).unwrap_err().to_string().contains("exactly one of name and signerName"));
-        assert!(pem(&a).lines().all(|line| line.len() <= LINE));
     }
 }

@@ -1,9 +1,9 @@
-//! The calls about images. ImagePull uses CRI, like the kubelet, so the machine's registry settings apply.
+//! The calls about images.
 
 use std::sync::Arc;
 
 use cri_api::v1::image_service_client::ImageServiceClient;
-use cri_api::v1::{ImageSpec, ImageStatusRequest, ListImagesRequest, PullImageRequest};
+use cri_api::v1::{ImageSpec, ImageStatusRequest, ListImagesRequest};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use machine_api::v1::{Image, ImageCatalogResponse, ImageImportRequest, ImageImportResponse, ImageListResponse};
@@ -24,10 +24,8 @@ pub(super) async fn list(machine: &Machine) -> Result<ImageListResponse, Status>
 }
 
 pub(super) async fn pull(machine: &Machine, reference: &str) -> Result<Image, Status> {
-    let mut runtime = connect(machine);
-    let request = PullImageRequest { image: spec(reference), ..PullImageRequest::default() };
-    let id = runtime.pull_image(request).await.map_err(failed)?.into_inner().image_ref;
-    find(&mut runtime, &id).await
+    let id = images::pull(machine, reference).await.map_err(failed)?;
+    find(&mut connect(machine), &id).await
 }
 
 pub(super) async fn import(

@@ -70,7 +70,7 @@ pub(super) async fn stage(
         layers::collect(machine, &running.config);
         with_layers(machine, &options, layers::prepare(machine, &running.config, &next, false).await)?;
     }
-    Ok(UpgradeStageResponse { version, sha256, is_running })
+    Ok(UpgradeStageResponse { version, sha256, is_running, kubernetes: next.kubernetes.to_string() })
 }
 
 /// Refuses an upgrade that would lose a layer, unless the caller accepts that.
@@ -107,7 +107,7 @@ pub(super) async fn start(
             return Err(status);
         }
     }
-    Ok(UpgradeStartResponse { version: image.release.version })
+    Ok(UpgradeStartResponse { version: image.release.version, kubernetes: image.release.kubernetes.to_string() })
 }
 
 pub(super) async fn drain(

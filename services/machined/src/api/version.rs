@@ -7,7 +7,7 @@ use super::{Api, State};
 use crate::subsystems::membership;
 
 /// The Kubernetes version that this system implements.
-const KUBERNETES: &str = "v1.35.0";
+const KUBERNETES: &str = apimachinery::level::VERSION;
 
 pub(super) fn call(api: &Api) -> VersionResponse {
     let (mode, reason) = match &api.state {

@@ -232,6 +232,7 @@ fn control_plane_files(config: &Config, keys: &ControlPlane, node: &Node) -> Res
         Entry::public(format!("{PKI}/etcd/ca.crt"), keys.trusted_etcd_cas()),
     ];
     files.extend(front_proxy_files(keys, client(FRONT_PROXY_CLIENT))?);
+    files.extend(spiffe_files(keys)?);
     files.extend(pair("apiserver", &ca.issue(api_server(config, node))?));
     if let Some(dashboard) = cluster.dashboard.as_ref().filter(|dashboard| dashboard.certificate.is_none()) {
         // The names by which people reach the API server, without those by which pods do.
@@ -267,12 +268,30 @@ pub(crate) fn front_proxy_ca(service_account_key: &str) -> Result<Ca, Error> {
 }
 
 fn front_proxy_files(keys: &ControlPlane, client: IssueRequest) -> Result<Vec<Entry>, Error> {
-    let ca = front_proxy_ca(&keys.service_account_key)?;
-    let accepted = keys.accepted_service_account_keys.iter().map(|key| Ok(front_proxy_ca(key)?.cert_pem().to_owned()));
-    let bundle = machine_config::pem_bundle(ca.cert_pem(), &accepted.collect::<Result<Vec<_>, Error>>()?);
+    let (ca, bundle) = derived(keys, front_proxy_ca)?;
     let mut files = vec![Entry::public(format!("{PKI}/front-proxy-ca.crt"), bundle)];
     files.extend(pair(FRONT_PROXY_CLIENT, &ca.issue(client)?));
     Ok(files)
+}
+
+/// The CA of pod certificates, which nothing but pods must trust. Whoever has the key that it is derived from can
+/// already act as any service account.
+fn spiffe_files(keys: &ControlPlane) -> Result<[Entry; 2], Error> {
+    let (ca, bundle) = derived(keys, |key| Ca::derive("spiffe-ca", key))?;
+    // The signer takes the first certificate for its own.
+    let bundle = ca.cert_pem().to_owned() + &bundle.replace(ca.cert_pem(), "");
+    Ok([
+        Entry::public(format!("{PKI}/spiffe-ca.crt"), bundle),
+        Entry::secret(format!("{PKI}/spiffe-ca.key"), ca.key_pem()),
+    ])
+}
+
+/// Returns the CA for the key that signs tokens, and a bundle of it and those for the accepted keys.
+fn derived(keys: &ControlPlane, derive: fn(&str) -> Result<Ca, Error>) -> Result<(Ca, String), Error> {
+    let ca = derive(&keys.service_account_key)?;
+    let accepted = keys.accepted_service_account_keys.iter().map(|key| Ok(derive(key)?.cert_pem().to_owned()));
+    let bundle = machine_config::pem_bundle(ca.cert_pem(), &accepted.collect::<Result<Vec<_>, Error>>()?);
+    Ok((ca, bundle))
 }
 
 /// Builds the template of the API server's serving certificate.

@@ -12,6 +12,7 @@ mod export;
 mod name;
 mod plan;
 mod platform;
+mod pull;
 mod remove;
 mod replication;
 mod shipped;
@@ -37,6 +38,7 @@ use archive::Archive;
 pub(crate) use catalog::load;
 pub(crate) use export::export;
 use plan::{Image, Plan};
+pub(crate) use pull::pull;
 pub(crate) use remove::remove;
 
 /// The directory for archives that arrive, since importing needs random access.

@@ -8,7 +8,6 @@ use cri_api::containerd::services::content::v1::content_client::ContentClient;
 use cri_api::containerd::services::images::v1::GetImageRequest;
 use cri_api::containerd::services::images::v1::images_client::ImagesClient;
 use cri_api::in_namespace;
-use cri_api::v1::{ImageSpec, PullImageRequest};
 use daemon::Failure;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use release::{MANIFEST_SUFFIX, MAX_MANIFEST_BYTES, OCI_LABEL};
@@ -88,11 +87,8 @@ pub(crate) async fn from_url(machine: &Machine, url: &str) -> Result<(String, Do
 
 /// Has the container runtime pull an image, with the machine's registry settings.
 pub(crate) async fn from_registry(machine: &Machine, reference: &str) -> Result<(String, Download), Failure> {
-    let image = Some(ImageSpec { image: reference.to_owned(), ..ImageSpec::default() });
-    let mut images = cri_api::Runtime::connect(machine.paths.containerd()).images;
-    let pulled = timeout(PULL_TIMEOUT, images.pull_image(PullImageRequest { image, ..PullImageRequest::default() }));
-    let pulled = pulled.await?.map_err(|status| format!("the container runtime: {}", status.message()))?;
-    from_runtime(machine, &pulled.into_inner().image_ref).await
+    let pulled = timeout(PULL_TIMEOUT, crate::images::pull(machine, reference)).await?;
+    from_runtime(machine, &pulled.map_err(|status| format!("the container runtime: {}", status.message()))?).await
 }
 
 /// Reads the manifest from the container image with this ID, which is the digest of its configuration.

@@ -181,15 +181,14 @@ impl Plan {
         self.peers.iter().any(|peer| peer.next_hop.transport() == transport)
     }
 
-    /// Renders the CNI conflist. A runtime that knows `cniVersions` takes the latest; containerd 1.7 does not know it,
-    /// and could not read a result of 1.1.0.
+    /// Renders the CNI conflist. With version 1.1.0 containerd would run STATUS whenever the kubelet asks for its own,
+    /// and a node whose pods have taken all addresses would be NotReady, and lose them.
     pub fn cni_configuration(&self, service_ranges: &[IpNet]) -> String {
         let plugin = json!({
             "type": "corten-cni", "subnets": self.subnets, "nodeAddresses": self.addresses, "mtu": self.pod_mtu,
             "serviceRanges": service_ranges, "capabilities": {"portMappings": true, "bandwidth": true},
         });
-        json!({"cniVersion": "1.0.0", "cniVersions": ["1.0.0", "1.1.0"], "name": NETWORK_NAME, "plugins": [plugin]})
-            .to_string()
+        json!({"cniVersion": "1.0.0", "name": NETWORK_NAME, "plugins": [plugin]}).to_string()
     }
 }
 

@@ -75,14 +75,13 @@ impl Index {
 
     /// Calls `visit` for every key in `range` that has a value at `at`, in key order.
     pub fn visit(&self, range: &KeyRange, at: i64, mut visit: impl FnMut(&[u8], Revision)) {
-        if range.is_empty() {
-            return;
-        }
-        for (key, history) in self.keys.range::<[u8], _>(range.bounds()) {
-            if let Some(revision) = history.live_at(at) {
-                visit(key, revision);
-            }
-        }
+        self.live(range, at).for_each(|(key, revision)| visit(key, revision));
+    }
+
+    /// Iterates over the same keys, for a caller that may stop early.
+    pub fn live<'a>(&'a self, range: &KeyRange, at: i64) -> impl Iterator<Item = (&'a [u8], Revision)> + use<'a> {
+        let keys = (!range.is_empty()).then(|| self.keys.range::<[u8], _>(range.bounds()));
+        keys.into_iter().flatten().filter_map(move |(key, history)| Some((&key[..], history.live_at(at)?)))
     }
 
     /// Records a put and returns the key's new counters.

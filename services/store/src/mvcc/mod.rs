@@ -4,6 +4,7 @@
 //! snapshot while it holds the index lock, so that a compaction cannot remove its records.
 
 pub mod check;
+mod chunks;
 mod index;
 mod range;
 mod read;
@@ -17,8 +18,10 @@ use parking_lot::RwLock;
 use store_api::etcdserverpb as pb;
 use store_api::mvccpb::KeyValue;
 
+pub use chunks::Chunks;
 pub use index::Index;
 pub use range::KeyRange;
+pub use read::unstreamable;
 pub use txn::{Change, Transaction};
 
 use crate::engine::{Engine, Records};

@@ -83,6 +83,11 @@ fn needs_all(request: &pb::RangeRequest) -> bool {
     filtered.iter().any(|bound| *bound != 0) || order(request).is_some()
 }
 
+/// Names what keeps a request from being answered in chunks, in etcd's words.
+pub fn unstreamable(request: &pb::RangeRequest) -> Option<&'static str> {
+    needs_all(request).then(|| if order(request).is_some() { "custom sort orders" } else { "revision filters" })
+}
+
 fn matches_filters(request: &pb::RangeRequest, kv: &KeyValue) -> bool {
     let within = |value: i64, min: i64, max: i64| (min == 0 || value >= min) && (max == 0 || value <= max);
     within(kv.mod_revision, request.min_mod_revision, request.max_mod_revision)

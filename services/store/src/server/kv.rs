@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
+use daemon::task;
 use prost::Message;
 use store_api::etcdserverpb as pb;
 use store_api::etcdserverpb::kv_server;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::auth::caller;
@@ -13,8 +16,10 @@ use crate::auth::AuthStore;
 use crate::command::{Operation, Outcome};
 use crate::error::{Error, Rejection};
 use crate::member::Member;
-use crate::mvcc::{Mvcc, check};
+use crate::mvcc::{Chunks, Mvcc, check, unstreamable};
 use crate::permissions;
+
+type ChunkSender = mpsc::Sender<Result<pb::RangeStreamResponse, Status>>;
 
 pub struct Kv(pub Arc<Member>);
 
@@ -40,6 +45,44 @@ impl Kv {
         if changed { Err(rejected(Rejection::AuthOldRevision)) } else { Ok(()) }
     }
 
+    /// Checks a range request and waits until it may be answered. Returns it with the result of [`Self::authorize`].
+    async fn admit_range(&self, request: Request<pb::RangeRequest>) -> Result<(pb::RangeRequest, Option<u64>), Status> {
+        let caller = caller(&self.0, &request).await?;
+        let request = request.into_inner();
+        check::range(&request).map_err(rejected)?;
+        self.0.check_serving(request.serializable).map_err(rejected)?;
+        if !request.serializable {
+            self.0.consensus.read_barrier().await?;
+        }
+        self.0.state.metrics.ranges.increment();
+        let auth_revision =
+            self.authorize(|auth_store| auth_store.check_read(caller.as_ref(), &request.key, &request.range_end))?;
+        Ok((request, auth_revision))
+    }
+
+    /// Sends chunks until the last one, or until the client has gone.
+    async fn send_chunks(
+        &self,
+        mut chunks: Chunks,
+        auth_revision: Option<u64>,
+        out: &ChunkSender,
+    ) -> Result<(), Status> {
+        while let Ok(slot) = out.reserve().await {
+            let (mut chunk, rest) = self.read(move |mvcc| Ok((chunks.read(mvcc)?, chunks))).await?;
+            chunks = rest;
+            self.check_auth_revision(auth_revision)?;
+            let is_last = chunk.header.is_some();
+            if is_last {
+                chunk.header = self.0.complete_header(chunk.header);
+            }
+            slot.send(Ok(pb::RangeStreamResponse { range_response: Some(chunk) }));
+            if is_last {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     /// Runs a read on a blocking thread, since RocksDB may wait for the disk.
     async fn read<T, F>(&self, read: F) -> Result<T, Status>
     where
@@ -58,17 +101,10 @@ fn rejected(rejection: Rejection) -> Status {
 
 #[tonic::async_trait]
 impl kv_server::Kv for Kv {
+    type RangeStreamStream = ReceiverStream<Result<pb::RangeStreamResponse, Status>>;
+
     async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
-        let caller = caller(&self.0, &request).await?;
-        let request = request.into_inner();
-        check::range(&request).map_err(rejected)?;
-        self.0.check_serving(request.serializable).map_err(rejected)?;
-        if !request.serializable {
-            self.0.consensus.read_barrier().await?;
-        }
-        self.0.state.metrics.ranges.increment();
-        let auth_revision =
-            self.authorize(|auth_store| auth_store.check_read(caller.as_ref(), &request.key, &request.range_end))?;
+        let (request, auth_revision) = self.admit_range(request).await?;
         // A single key is mostly in memory, and looking there takes less time than a change of threads.
         let at_once = request.range_end.is_empty().then(|| self.0.state.mvcc.range_in_memory(&request));
         let mut response = match at_once {
@@ -79,6 +115,26 @@ impl kv_server::Kv for Kv {
         self.check_auth_revision(auth_revision)?;
         response.header = self.0.complete_header(response.header);
         Ok(Response::new(response))
+    }
+
+    async fn range_stream(
+        &self,
+        request: Request<pb::RangeRequest>,
+    ) -> Result<Response<Self::RangeStreamStream>, Status> {
+        let (request, auth_revision) = self.admit_range(request).await?;
+        if let Some(feature) = unstreamable(&request) {
+            return Err(Status::unimplemented(format!("RangeStream does not support {feature}")));
+        }
+        let chunks = Chunks::new(&self.0.state.mvcc, request);
+        let (out, responses) = mpsc::channel(1);
+        let kv = Kv(self.0.clone());
+        tokio::spawn(task::isolated(async move {
+            if let Err(status) = kv.send_chunks(chunks, auth_revision, &out).await {
+                // The client may have gone.
+                let _ = out.send(Err(status)).await;
+            }
+        }));
+        Ok(Response::new(ReceiverStream::new(responses)))
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {

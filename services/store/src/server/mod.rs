@@ -157,6 +157,7 @@ impl Server {
             let options = ServerOptions {
                 tls_min_version: config.tls_min_version,
                 tls_cipher_suites: config.cipher_suites.clone(),
+                ..ServerOptions::default()
             };
             let tls = options.server_config(daemon::tls::key_pair(cert, key)?, ca, auth, &[b"h2", b"http/1.1"])?;
             let shutdown = self.shutdown.clone();

@@ -13,8 +13,20 @@ use crate::pages::{Component, PRIVATE, PUBLIC, Pages};
 const KEPT: &[(&str, &str, &[&str])] = &[
     (job::MACHINED, "/metrics", &[""]),
     (job::KUBELET, "/metrics", &["kubelet_volume_stats_", "kubelet_running_", "kubelet_evictions"]),
-    (job::KUBELET, "/metrics/cadvisor", &["container_"]),
+    (job::KUBELET, "/metrics/cadvisor", CONTAINERS),
     (job::GATEWAY, "/metrics", &["gateway_route_requests_total"]),
+];
+
+/// All but `container_pressure_`, which would add six series for every container and pod.
+const CONTAINERS: &[&str] = &[
+    "container_cpu_",
+    "container_fs_",
+    "container_last_seen",
+    "container_memory_",
+    "container_network_",
+    "container_oom_",
+    "container_spec_",
+    "container_start_",
 ];
 
 /// A page that this process makes itself, with its job.

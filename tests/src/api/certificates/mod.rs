@@ -28,7 +28,7 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     shell::run(&stack, include_str!("keys.txt"), None)?;
     stack.stop_api()?;
     trust(&stack, &bundle)?;
-    stack.api_arguments().push(SUITES.to_owned());
+    stack.api_arguments().extend([SUITES, "--tls-curve-preferences=23,29"].map(str::to_owned));
     stack.run_api().await?;
     judge(&stack, &folder, &chains, &bundle).await?;
     start_components(&mut stack)?;

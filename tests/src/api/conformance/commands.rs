@@ -16,7 +16,7 @@ use super::{Test, table};
 pub const TESTS: &[Test] = table! {
     "[sig-cli] Kubectl client Kubectl api-versions should check if v1 is in available api versions" => expect_output(&["api-versions"], &["\nv1\n"]),
     "[sig-cli] Kubectl client Kubectl cluster-info should check if Kubernetes control plane services is included in cluster-info" => expect_output(&["cluster-info"], &["Kubernetes control plane", "is running at"]),
-    "[sig-cli] Kubectl client Kubectl version should check is all data is printed" => expect_output(&["version", "--output=yaml"], &["clientVersion:", "serverVersion:", "gitVersion: v1.35", "gitCommit:", "major: \"1\"", "minor: \"35\""]),
+    "[sig-cli] Kubectl client Kubectl version should check is all data is printed" => expect_output(&["version", "--output=yaml"], &["clientVersion:", "serverVersion:", concat!("gitVersion: v", apimachinery::level!()), "gitCommit:", "major: \"1\"", "minor: \""]),
     "[sig-cli] Kubectl client Kubectl diff should check if kubectl diff finds a difference for Deployments" => kubectl_diff(),
     "[sig-cli] Kubectl client Proxy server should support proxy with --port 0" => kubectl_proxy("--port=0"),
     "[sig-cli] Kubectl client Proxy server should support --unix-socket=/path" => kubectl_proxy("--unix-socket=kubectl.sock"),

@@ -3,6 +3,7 @@
 //! `extension/cases/conformance.txt`.
 
 mod accounts;
+mod certificates;
 mod commands;
 mod discovery;
 mod fixture;
@@ -40,7 +41,7 @@ pub const ARGUMENTS: &[&str] = &["--etcd-compaction-interval=10s"];
 
 /// A test with its own implementation, as opposed to a generic lifecycle.
 struct Test {
-    /// Upstream's name, without `[Conformance]` at its end.
+    /// Upstream's name, without the label `[Conformance]`.
     name: &'static str,
     run: fn(Fixture) -> BoxFuture<'static, Result<()>>,
 }
@@ -66,6 +67,7 @@ const TESTS: &[&[Test]] = &[
     pods::TESTS,
     services::TESTS,
     accounts::TESTS,
+    certificates::TESTS,
     discovery::TESTS,
 ];
 
@@ -166,15 +168,16 @@ mod tests {
 
     use super::*;
 
-    /// Upstream's suite for v1.35 has 426 tests; 127 start no container.
+    /// Level fact 18. Upstream's suite has 462 tests. Of those here, only "create Endpoints for Pods matching a
+    /// Service" starts containers there.
     #[test]
-    fn every_test_is_run() {
+    fn of_462_conformance_tests_143_run_without_containers() {
         let cases = cases().unwrap();
         let covered: BTreeSet<&str> = cases.iter().flat_map(Case::names).collect();
         let lines = include_str!("../extension/cases/conformance.txt").lines();
         let scripted: BTreeSet<&str> = lines.filter_map(|line| line.strip_prefix("== ")).collect();
         assert!(covered.is_disjoint(&scripted));
-        assert_eq!(covered.len() + scripted.len(), 127);
+        assert_eq!(covered.len() + scripted.len(), 143);
         assert_eq!(family("[sig-apps] CronJob should"), "sig-apps");
     }
 }

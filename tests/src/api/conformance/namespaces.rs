@@ -9,11 +9,11 @@ use super::fixture::{Fixture, expect_newer, expect_rejected, expect_subset};
 use super::{Test, table};
 
 pub const TESTS: &[Test] = table! {
-    "[sig-api-machinery] Namespaces [Serial] should ensure that all services are removed when a namespace is deleted" => deletion_removes_services(),
-    "[sig-api-machinery] Namespaces [Serial] should apply a finalizer to a Namespace" => finalizer(),
-    "[sig-api-machinery] Namespaces [Serial] should apply changes to a namespace status" => status(),
-    "[sig-api-machinery] Namespaces [Serial] should apply an update to a Namespace" => update_and_patch(),
-    "[sig-api-machinery] Namespaces [Serial] should patch a Namespace" => update_and_patch(),
+    "[sig-api-machinery] Namespaces should ensure that all services are removed when a namespace is deleted [Serial]" => deletion_removes_services(),
+    "[sig-api-machinery] Namespaces should apply a finalizer to a Namespace [Serial]" => finalizer(),
+    "[sig-api-machinery] Namespaces should apply changes to a namespace status [Serial]" => status(),
+    "[sig-api-machinery] Namespaces should apply an update to a Namespace [Serial]" => update_and_patch(),
+    "[sig-api-machinery] Namespaces should patch a Namespace [Serial]" => update_and_patch(),
 };
 
 async fn deletion_removes_services(fixture: Fixture) -> Result<()> {

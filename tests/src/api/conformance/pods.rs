@@ -11,7 +11,7 @@ use super::{Test, table};
 pub const TESTS: &[Test] = table! {
     "[sig-architecture] Conformance Tests should have at least two untainted nodes" => nodes(),
     "[sig-node] Pods Extended Pods Set QOS Class should be set on Pods with matching resource requests and limits for memory and cpu" => guaranteed(),
-    "[sig-node] Sysctls [LinuxOnly] [NodeConformance] should reject invalid sysctls [MinimumKubeletVersion:1.21]" => sysctls(),
+    "[sig-node] Sysctls [LinuxOnly] should reject invalid sysctls [NodeConformance]" => sysctls(),
     "[sig-node] RuntimeClass should reject a Pod requesting a non-existent RuntimeClass [NodeConformance]" => no_class(),
     "[sig-node] RuntimeClass should reject a Pod requesting a deleted RuntimeClass [NodeConformance]" => deleted_class(),
     "[sig-node] RuntimeClass should schedule a Pod requesting a RuntimeClass without PodOverhead [NodeConformance]" => with_class(None),

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use apimachinery::meta;
-use client::resource::{ENDPOINTS, ENDPOINTSLICES, SERVICES};
+use client::resource::{ENDPOINTS, ENDPOINTSLICES, PODS, SERVICES};
 use client::{ListParams, Resource};
 use serde_json::{Value, json};
 
@@ -10,11 +10,13 @@ use super::fixture::{Fixture, Watch, expect_subset};
 use super::{Test, table};
 
 pub const TESTS: &[Test] = table! {
-    "[sig-network] EndpointSlice should create and delete Endpoints and EndpointSlices for a Service with a selector specified" => selector_creates_endpoints(),
-    "[sig-network] EndpointSlice should have Endpoints and EndpointSlices pointing to API Server" => api_server_endpoints(),
+    "[sig-network] EndpointSlice should create and delete EndpointSlices for a Service with a selector that matches no pods" => selector_creates_endpoints(),
+    "[sig-network] API Server should have Endpoints and EndpointSlices pointing to API Server" => api_server_endpoints(),
     "[sig-network] EndpointSliceMirroring should mirror a custom Endpoints resource through create update and delete" => endpoint_mirroring(),
+    "[sig-network] EndpointsController should create and delete Endpoints for a Service with a selector that matches no pods" => selector_creates_endpoints(),
+    "[sig-network] EndpointsController should create Endpoints for Pods matching a Service" => endpoints_of_pods(),
     "[sig-network] ServiceCIDR and IPAddress API should support ServiceCIDR API operations" => service_cidrs(),
-    "[sig-network] Services should provide secure master service" => api_server_endpoints(),
+    "[sig-network] API Server should provide secure master service" => api_server_endpoints(),
     "[sig-network] Services should find a service from listing all namespaces" => api_server_endpoints(),
 };
 
@@ -37,6 +39,29 @@ async fn selector_creates_endpoints(fixture: Fixture) -> Result<()> {
     fixture.delete(SERVICES, "empty").await?;
     fixture.until(ENDPOINTS, "empty", Value::is_null).await?;
     fixture.until_listed(ENDPOINTSLICES, slices_of("empty"), <[Value]>::is_empty).await.map(drop)
+}
+
+/// One Service names a port that only the first pod has, the other a port of both.
+async fn endpoints_of_pods(fixture: Fixture) -> Result<()> {
+    let port = |name: &str, number: u16| json!({"name": name, "containerPort": number});
+    for (name, ports) in [("one", vec![port("own", 3000), port("shared", 3001)]), ("two", vec![port("shared", 3001)])] {
+        let container = json!({"name": "c", "image": "example.com/c:1", "ports": ports});
+        let pod = json!({"metadata": {"name": name, "labels": {"app": "web"}}, "spec": {"containers": [container]}});
+        fixture.create(PODS, &pod).await?;
+    }
+    for (name, number, expected) in [("own", 3000, &["one"][..]), ("shared", 3001, &["one", "two"])] {
+        let spec = json!({"selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": name}]});
+        fixture.create(SERVICES, &json!({"metadata": {"name": name}, "spec": spec})).await?;
+        let has_pods = |endpoints: &Value| {
+            let subset = &endpoints["subsets"][0];
+            let addresses = subset["addresses"].as_array().into_iter().flatten();
+            let mut pods: Vec<_> = addresses.filter_map(|address| address["targetRef"]["name"].as_str()).collect();
+            pods.sort_unstable();
+            pods == expected && subset["ports"][0]["port"] == number
+        };
+        fixture.until(ENDPOINTS, name, has_pods).await?;
+    }
+    Ok(())
 }
 
 async fn api_server_endpoints(fixture: Fixture) -> Result<()> {

@@ -212,10 +212,11 @@ impl<'a> Runner<'a> {
 
     /// Yields the answer to the first write that fails, or else to that of the binding.
     async fn bind(&mut self, name: &str, short: Value) -> Result<Outcome> {
-        let [(policies, policy), (bindings, binding)] = templates::policy(name, short);
-        let mut outcome = self.send("POST", policies, vec![], policy.to_string()).await?;
+        let upstream = self.stack.lock().await.components.is_dir();
+        let [(policies, policy), (bindings, binding)] = templates::policy(name, short, upstream);
+        let mut outcome = self.send("POST", &policies, vec![], policy.to_string()).await?;
         if outcome.succeeded() {
-            outcome = self.send("POST", bindings, vec![], binding.to_string()).await?;
+            outcome = self.send("POST", &bindings, vec![], binding.to_string()).await?;
             // Upstream compiles policies once a second.
             for _ in 0..3 {
                 self.let_upstream_notice().await;

@@ -114,25 +114,21 @@ pub fn configuration(name: &str, short: Value, group: &str, url: &str, ca: &str)
 /// - `rule`: merged into the only resource rule, which by default matches creates and updates of ConfigMaps.
 /// - `binding`: merged into the spec of the binding, which by default denies.
 ///
-/// The policy is a mutating one if it has `mutations`.
-pub fn policy(name: &str, mut short: Value) -> [(&'static str, Value); 2] {
+/// The policy is a mutating one if it has `mutations`. The `upstream` that tests compare with has only its beta.
+pub fn policy(name: &str, mut short: Value, upstream: bool) -> [(String, Value); 2] {
     let [rule, binding] = ["rule", "binding"].map(|key| take(&mut short, key).unwrap_or_else(|| json!({})));
     let maps = json!({"operations": ["CREATE", "UPDATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]});
     let mut spec = json!({"matchConstraints": {"resourceRules": [overlay(maps, &rule)]}});
     let mut bound = json!({"policyName": name});
-    let (policies, bindings) = if tree::has(&short, "mutations") {
+    let prefix = if tree::has(&short, "mutations") {
         spec["reinvocationPolicy"] = "Never".into();
-        (
-            "/apis/admissionregistration.k8s.io/v1beta1/mutatingadmissionpolicies",
-            "/apis/admissionregistration.k8s.io/v1beta1/mutatingadmissionpolicybindings",
-        )
+        if upstream { "v1beta1/mutating" } else { "v1/mutating" }
     } else {
         bound["validationActions"] = json!(["Deny"]);
-        (
-            "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies",
-            "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings",
-        )
+        "v1/validating"
     };
+    let [policies, bindings] =
+        ["policies", "policybindings"].map(|end| format!("/apis/admissionregistration.k8s.io/{prefix}admission{end}"));
     let object = |spec: Value| json!({"metadata": {"name": name}, "spec": spec});
     [(policies, object(overlay(spec, &short))), (bindings, object(overlay(bound, &binding)))]
 }

@@ -22,6 +22,7 @@ const DELETE_RETURNS_OBJECT: &[&str] = &[
     "csidrivers.storage.k8s.io",
     "csinodes.storage.k8s.io",
     "deviceclasses.resource.k8s.io",
+    "devicetaintrules.resource.k8s.io",
     "persistentvolumeclaims",
     "persistentvolumes",
     "pods",

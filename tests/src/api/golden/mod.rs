@@ -39,6 +39,7 @@ const FILES: &[&str] = &[
     include_str!("resource.json"),
     include_str!("scheduling.json"),
     include_str!("storage.json"),
+    include_str!("storagemigration.json"),
 ];
 
 /// Test data for one resource.
@@ -134,9 +135,13 @@ fn rows() -> Result<Vec<Row>> {
     Ok(files.collect::<Result<Vec<_>>>()?.concat())
 }
 
-/// Returns the corpus objects that are persisted, with their collection paths.
+/// Returns the corpus objects that the upstream of the twin persists too, with their collection paths.
 pub fn persisted_objects() -> Result<Vec<(String, Value)>> {
-    let kept = |row: &Row| row.create_status == status_created() && row.object["metadata"]["name"].is_string();
+    let newer = ["clustertrust", "devicetaint", "mutatingadmission", "podcertificate", "storageversionmigration"];
+    let kept = |row: &Row| {
+        let is_newer = newer.iter().any(|start| split_path(&row.path).1.starts_with(start));
+        !is_newer && row.create_status == status_created() && row.object["metadata"]["name"].is_string()
+    };
     Ok(rows()?.into_iter().filter(kept).map(|row| (row.path, row.object)).collect())
 }
 

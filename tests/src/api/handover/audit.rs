@@ -61,6 +61,8 @@ pub async fn events(stack: &Stack) -> Result<BTreeSet<String>> {
     // Upstream annotates slow requests, and gives DeleteOptions its internal version.
     let is_internal = |field: &str| field.contains("DELETE") && field.contains("requestObject.apiVersion");
     fields.retain(|field| !field.contains("latency") && !is_internal(field));
+    // Upstream has constrained impersonation since 1.36.
+    fields.retain(|field| !field.ends_with(r#".impersonationConstraint = "impersonate:user-info""#));
     Ok(fields)
 }
 

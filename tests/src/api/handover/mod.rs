@@ -1,5 +1,6 @@
 //! Upstream's API server takes over our store and flags, and hands them back. Each reads what the other has encrypted
-//! and signed, takes the tokens of an outside OpenID provider, and writes the same audit events.
+//! and signed, takes the tokens of an outside OpenID provider, and writes the same audit events. It also plays the
+//! server of an older level in an upgrade.
 
 mod audit;
 
@@ -45,6 +46,7 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     stack.api_arguments().pop();
     stack.replace_api(&own).await?;
     shell::run(&stack, &READ.replace("OTHER", "theirs"), None)?;
+    shell::run(&stack, include_str!("skew.txt"), None)?;
     provider.wait()?;
     audit::compare(&ours, &theirs)
 }

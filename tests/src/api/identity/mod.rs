@@ -232,7 +232,10 @@ async fn impersonation(stack: &Stack, admin: &mut Client) -> Result<()> {
     for (i, (group, resource, name)) in permissions.iter().enumerate() {
         let response = jim.self_review(&headers[..=i]).await?;
         let message = response.json()["message"].as_str().unwrap_or_default().to_owned();
-        let expected = format!("cannot impersonate resource \"{resource}\" in API group \"{group}\"");
+        let expected = match i {
+            0 => "cannot impersonate-on:user-info:create resource \"selfsubjectreviews\"".to_owned(),
+            _ => format!("cannot impersonate resource \"{resource}\" in API group \"{group}\""),
+        };
         ensure!(
             response.status == 403 && message.contains(&expected),
             "{name}: {} {message}, not {expected}",
@@ -253,7 +256,7 @@ async fn impersonation(stack: &Stack, admin: &mut Client) -> Result<()> {
         &["system:serviceaccounts", "system:serviceaccounts:default"],
     )?;
     let alone = admin.self_review(&headers[2..3]).await?;
-    ensure!(alone.status == 500, "a group without a user: {}", alone.status);
+    ensure!(alone.status == 400, "a group without a user: {}", alone.status);
     impersonation_on_public_paths(&mut jim, admin).await
 }
 

@@ -33,7 +33,45 @@ pub async fn run(stack: &Stack, admin: &mut Session) -> Result<()> {
         ensure!(expected, "{description}: {} {message}", response.status);
     }
     println!("  {number} requests from a compromised node got the expected response");
+    check_claim_status(stack, admin).await?;
     check_empty_node_name(stack, admin).await
+}
+
+/// The right to write the status of a claim lets a driver neither allocate devices nor speak for another driver.
+async fn check_claim_status(stack: &Stack, admin: &mut Session) -> Result<()> {
+    let rbac = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";
+    let rules = json!([
+        {"apiGroups": ["resource.k8s.io"], "resources": ["resourceclaims/status"], "verbs": ["patch"]},
+        {"apiGroups": ["resource.k8s.io"], "resources": ["resourceclaims/driver"], "verbs": ["arbitrary-node:patch"],
+         "resourceNames": ["own.example"]},
+    ]);
+    let metadata = json!({"name": "driver"});
+    admin.create(&format!("{rbac}/roles"), &json!({"metadata": metadata, "rules": rules})).await?;
+    let binding = json!({"metadata": metadata, "roleRef": {"kind": "Role", "name": "driver"},
+                         "subjects": [{"kind": "User", "name": "driver"}]});
+    admin.create(&format!("{rbac}/rolebindings"), &binding).await?;
+    let claims = "/apis/resource.k8s.io/v1/namespaces/default/resourceclaims";
+    let spec = json!({"devices": {"requests": [{"name": "r", "exactly": {"deviceClassName": "c", "count": 2}}]}});
+    admin.create(claims, &json!({"metadata": metadata, "spec": spec})).await?;
+    let device = |driver: &str| json!({"driver": driver, "pool": "p", "device": "d"});
+    let results = ["own.example", "other.example"]
+        .map(|driver| json!({"request": "r", "driver": driver, "pool": "p", "device": "d"}));
+    let allocation = json!({"allocation": {"devices": {"results": results}}});
+    for (user, status, refusal) in [
+        ("driver", allocation.clone(), Some("requires resource=\"resourceclaims/binding\", verb=\"patch\" permission")),
+        ("system:kube-scheduler", allocation, None),
+        ("driver", json!({"devices": [device("own.example")]}), None),
+        ("driver", json!({"devices": [device("other.example")]}), Some("verb=\"[arbitrary-node:patch]\" permission")),
+        ("system:kube-scheduler", json!({"allocation": null, "devices": null}), None),
+    ] {
+        let mut session = Session::open(stack.api_address(), &stack.tls_of(user, &[])?).await?;
+        let patch = json!({"status": status}).to_string();
+        let response = session.request(Method::PATCH, &format!("{claims}/driver/status"), MERGE, patch.into()).await?;
+        let message = response.json()["message"].as_str().unwrap_or_default().to_owned();
+        let expected = refusal.map_or(response.status == 200, |text| response.status == 422 && message.contains(text));
+        ensure!(expected, "{user}: {status}: {} {message}", response.status);
+    }
+    Ok(())
 }
 
 fn kubelet_attempts() -> Vec<Attempt> {

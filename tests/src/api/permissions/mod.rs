@@ -2,6 +2,7 @@
 //! Then attempts attacks with the certificates of a worker's services.
 
 mod attacks;
+mod signers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,7 +68,8 @@ pub async fn run(stack: Stack) -> Result<()> {
     }
     compare(&found)?;
     println!("  {} identities have {} permissions", identities().count(), found.len());
-    attacks::run(&stack, &mut admin).await
+    attacks::run(&stack, &mut admin).await?;
+    signers::run(&stack, &mut admin).await
 }
 
 /// Fails with the changes that `permissions.txt` needs.
@@ -209,7 +211,7 @@ fn resource_attributes(group: &str, resource: &str, namespaced: bool, verb: &str
     if namespaced && (own || !collection) {
         attributes["namespace"] = if plural == "leases" { "kube-node-lease" } else { "default" }.into();
     }
-    if own && collection && matches!(plural, "pods" | "resourceslices") {
+    if own && collection && matches!(plural, "pods" | "resourceslices" | "podcertificaterequests") {
         let requirement = json!({"key": "spec.nodeName", "operator": "In", "values": [name]});
         attributes["fieldSelector"] = json!({"requirements": [requirement]});
     } else if (own || !collection) && (verb != "create" || !sub.is_empty()) {
@@ -224,11 +226,16 @@ async fn create_node_objects(admin: &mut Session, node: &str) -> Result<()> {
     let meta = json!({"name": node});
     admin.create("/api/v1/nodes", &json!({"metadata": meta})).await?;
     admin.create(&format!("{core}/serviceaccounts"), &json!({"metadata": meta})).await?;
+    let certificate = json!({"podCertificate": {"signerName": signers::SIGNER, "keyType": "ED25519", "keyPath": "k"}});
     let volumes = json!([{"name": "s", "secret": {"secretName": node}}, {"name": "c", "configMap": {"name": node}},
-        {"name": "v", "persistentVolumeClaim": {"claimName": node}}]);
+        {"name": "v", "persistentVolumeClaim": {"claimName": node}},
+        {"name": "p", "projected": {"sources": [certificate]}}]);
     let spec = json!({"nodeName": node, "serviceAccountName": node, "containers": [{"name": "c", "image": "i"}], "volumes": volumes,
         "resourceClaims": [{"name": "r", "resourceClaimName": node}]});
     admin.create(&format!("{core}/pods"), &json!({"metadata": meta, "spec": spec})).await?;
+    let mut request = signers::request(admin, node).await?;
+    request["metadata"] = meta.clone();
+    admin.create(signers::REQUESTS, &request).await?;
     let volume = json!({"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "csi": {"driver": "d.example", "volumeHandle": node},
         "claimRef": {"namespace": "default", "name": node}});
     admin.create("/api/v1/persistentvolumes", &json!({"metadata": meta, "spec": volume})).await?;

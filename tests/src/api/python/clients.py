@@ -16,7 +16,7 @@ import sys
 from kubernetes import client, dynamic, watch
 from kubernetes.client.rest import ApiException
 
-CALL = re.compile(r"call_api\(\s*'([^']+)', '([A-Z]+)'")
+CALL = re.compile(r"method='([A-Z]+)',\s*resource_path='([^']+)'")
 NAMESPACE = "default"
 
 
@@ -28,9 +28,9 @@ def typed_calls(api):
             continue
         instance = kind(api)
         for name, function in inspect.getmembers(kind, inspect.isfunction):
-            call = CALL.search(inspect.getsource(function)) if name.endswith("_with_http_info") else None
+            call = CALL.search(inspect.getsource(function)) if name.endswith("_serialize") else None
             if call:
-                found[(call[2], call[1])] = getattr(instance, name.removesuffix("_with_http_info"))
+                found[(call[1], call[2])] = getattr(instance, name[1:].removesuffix("_serialize"))
     return found
 
 
@@ -50,12 +50,7 @@ class Resource:
 
     def model(self, value):
         """The corpus's JSON as an object of the model that a create takes and returns."""
-        kind = re.search(r":return: (\w+)", inspect.getdoc(self.calls[("POST", self.path)]))[1]
-
-        class Response:
-            data = json.dumps(value)
-
-        return self.api.deserialize(Response, kind)
+        return inspect.signature(self.calls[("POST", self.path)]).return_annotation.from_dict(value)
 
     def review(self):
         try:
@@ -121,7 +116,7 @@ class Resource:
 
     def watched(self, name, since, kind):
         events, seen = watch.Watch(), []
-        lists = re.search(r":return: (\w+)List", inspect.getdoc(self.calls[("GET", self.path)]))[1]
+        lists = inspect.signature(self.calls[("GET", self.path)]).return_annotation.__name__.removesuffix("List")
         if not hasattr(client, lists):
             # The client derives the model from its list's, which for two kinds of one name in different groups is wrong.
             assert self.row["path"].endswith("/resourceclaims"), lists

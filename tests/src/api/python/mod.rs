@@ -11,8 +11,8 @@ use super::shell;
 use crate::support::packages;
 use crate::support::stack::Stack;
 
-/// The client's release for Kubernetes 1.35.
-const CLIENT: &str = "kubernetes==35.0.0";
+/// The client's release for the level.
+const CLIENT: &str = "kubernetes==37.0.3";
 const KOPF: &str = "kopf==1.45.2";
 
 /// Runs Kopf's operator through `kopf.txt`.

@@ -40,7 +40,9 @@ pub async fn without_each_field(both: &mut ServerPair, found: &mut Differences) 
     for (at, object) in objects.into_iter().chain(golden::persisted_objects()?) {
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
         for Case { path, object } in cases::without_each_field(&object) {
-            let tried = options().thorough || random.below(SAMPLE) == 0;
+            // The release compared with completes pod-level resources by older rules.
+            let is_pod_level = at.ends_with("/pods") && path.starts_with("spec.resources");
+            let tried = (options().thorough || random.below(SAMPLE) == 0) && !is_pod_level;
             // The schemas of custom resources are not interpreted yet, so there is nothing to compare.
             if tried && path != "metadata.name" && !path.starts_with("spec.versions[].schema") {
                 send_variant(both, found, (&at, name), &path, object).await?;

@@ -139,7 +139,7 @@ spec:
   schedulerName: mine
   os: {name: linux}
   schedulingGates: [{name: example.com/wait}]
-  resources: {requests: {cpu: "1"}, limits: {cpu: "2"}}
+  resources: {requests: {cpu: "1", memory: 2Gi}, limits: {cpu: "2", memory: 4Gi}}
   restartPolicy: Never
   containers:
   - name: c

@@ -25,6 +25,7 @@ use cases::Case;
 /// Feature gates that are on in Corten, or whose fields it keeps, but that are off in the release compared with.
 const GATES: &str = "--feature-gates=ContainerRestartRules=true,DRAConsumableCapacity=true,DRADeviceBindingConditions=true,DRADeviceTaints=true,\
     DRAPartitionableDevices=true,DeploymentReplicaSetTerminatingReplicas=true,EnvFiles=true,HPAConfigurableTolerance=true,HostnameOverride=true,\
+    HPAScaleToZero=true,RelaxedServiceNameValidation=true,StrictIPCIDRValidation=true,\
     ImageVolume=true,MaxUnavailableStatefulSet=true,MutableCSINodeAllocatableCount=true,ResourceHealthStatus=true";
 
 /// Subresources that take the whole object.
@@ -190,10 +191,13 @@ fn comparable(value: Value) -> Value {
                 map.extend(applied.map(|mut entry| ("managedFields".to_owned(), entry["fieldsV1"].take())));
             }
             map.remove("resourceVersion");
+            // We own this reference as a whole, as `known.txt` says.
+            map.remove("f:claimRef");
             // The status is written by controllers that are built into upstream's server.
             if matches!(map.get("kind").and_then(Value::as_str), Some("APIService" | "CustomResourceDefinition")) {
                 map.remove("status");
             }
+            remove_newer_fields(&mut map);
             // Clients treat null like an absent field.
             map.retain(|_, value| !value.is_null());
             let own = |key: &String, value: Value| {
@@ -206,6 +210,19 @@ fn comparable(value: Value) -> Value {
         Value::String(text) if text.starts_with("kube-api-access-") => json!("kube-api-access"),
         Value::String(text) if text.len() == 36 && text.split('-').count() == 5 => json!("uid"),
         other => other,
+    }
+}
+
+/// Removes the fields that are always set here, and that the release compared with lacks.
+fn remove_newer_fields(object: &mut serde_json::Map<String, Value>) {
+    let (parent, field) = match object.get("kind").and_then(Value::as_str) {
+        Some("CSIDriver") => (object.get_mut("spec").and_then(Value::as_object_mut), "preventPodSchedulingIfMissing"),
+        Some("CSINode") => (Some(object), "status"),
+        Some("HorizontalPodAutoscaler") => (object.get_mut("metadata").and_then(Value::as_object_mut), "generation"),
+        _ => return,
+    };
+    if let Some(parent) = parent {
+        parent.remove(field);
     }
 }
 

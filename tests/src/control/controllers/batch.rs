@@ -78,6 +78,15 @@ pub(super) async fn suspension(fixture: &Fixture) -> Result<()> {
     fixture.condition(JOBS, "sum", ["Suspended", "False", "JobResumed"]).await?;
     fixture.merge(JOBS, "sum", json!({"spec": {"suspend": true}})).await?;
     fixture.until_pods(0).await?;
+    fixture.until(JOBS, "sum", &[("/status/startTime", Value::Null), ("/status/active", Value::Null)]).await?;
+    // The next run has what was changed in the pause.
+    let container = json!({"name": "c", "image": "example.com/c:1", "resources": {"requests": {"cpu": "2"}}});
+    let template = json!({"spec": {"nodeSelector": {"size": "large"}, "containers": [container]}});
+    fixture.merge(JOBS, "sum", json!({"spec": {"template": template}})).await?;
+    fixture.merge(JOBS, "sum", json!({"spec": {"suspend": false}})).await?;
+    let spec = fixture.until_pods(1).await?.remove(0)["spec"].take();
+    ensure!(spec["nodeSelector"]["size"] == "large", "{spec}");
+    ensure!(spec["containers"][0]["resources"]["requests"]["cpu"] == "2", "{spec}");
     Ok(())
 }
 

@@ -1,22 +1,26 @@
-//! Allocation of devices that share counters, and eviction from tainted devices.
+//! Allocation of devices that share counters or capacity, bind late or stand for an extended resource, and eviction
+//! from tainted devices.
 
-use anyhow::Result;
+use anyhow::{Context as _, Result, ensure};
 use client::Resource;
 use client::resource::PODS;
 use serde_json::{Value, json};
 
+use super::nodes::QUOTAS;
 use super::{Fixture, RESERVED_NODES, node, template};
 
 const CLASSES: Resource<'static> = Resource::new("resource.k8s.io", "v1", "deviceclasses", "DeviceClass", false);
 const SLICES: Resource<'static> = Resource::new("resource.k8s.io", "v1", "resourceslices", "ResourceSlice", false);
 const CLAIMS: Resource<'static> = Resource::new("resource.k8s.io", "v1", "resourceclaims", "ResourceClaim", true);
+const RULES: Resource<'static> = Resource::new("resource.k8s.io", "v1", "devicetaintrules", "DeviceTaintRule", false);
 const DEVICE: &str = "/status/allocation/devices/results/0/device";
 
 /// Publishes a pool with one slice for each of `specs`, and a class. Driver and class are named after the namespace.
 async fn publish(fixture: &Fixture, specs: &[Value]) -> Result<()> {
     let name = &fixture.namespace;
     let selectors = json!([{"cel": {"expression": format!("device.driver == '{name}'")}}]);
-    fixture.create(CLASSES, json!({"metadata": {"name": name}, "spec": {"selectors": selectors}})).await?;
+    let spec = json!({"selectors": selectors, "extendedResourceName": format!("example.com/{name}")});
+    fixture.create(CLASSES, json!({"metadata": {"name": name}, "spec": spec})).await?;
     for (number, spec) in specs.iter().enumerate() {
         let mut spec = spec.clone();
         spec["driver"] = name.as_str().into();
@@ -93,4 +97,107 @@ pub(super) async fn device_taints(fixture: &Fixture) -> Result<()> {
     fixture.merge(PODS, "plain", json!({"metadata": {"finalizers": null}})).await?;
     fixture.until_gone(PODS, "plain").await?;
     fixture.until(PODS, "patient", &[("/metadata/deletionTimestamp", Value::Null)]).await.map(drop)
+}
+
+/// A rule with the effect None only tells what it would do. With NoExecute it evicts, and keeps new claims away.
+pub(super) async fn taint_rules(fixture: &Fixture) -> Result<()> {
+    let name = &fixture.namespace;
+    publish(fixture, &[json!({"devices": [{"name": "d0"}, {"name": "d1"}]})]).await?;
+    let long_ago = "2020-01-01T00:00:00Z";
+    let taint = json!({"key": "example.com/broken", "effect": "None", "timeAdded": long_ago});
+    let aimless = json!({"taint": {"key": "example.com/broken", "effect": "NoExecute"}});
+    fixture.create(RULES, json!({"metadata": {"name": "aimless"}, "spec": aimless})).await?;
+    user(fixture, "first", json!({})).await?;
+    until_running(fixture, "first", "d0").await?;
+    let spec = json!({"deviceSelector": {"driver": name}, "taint": taint});
+    fixture.create(RULES, json!({"metadata": {"name": name}, "spec": spec})).await?;
+    let rule = fixture.condition(RULES, name, ["EvictionInProgress", "False", "NoEffect"]).await?;
+    let expected = "2 published devices selected. 1 allocated device selected. 1 pod would be evicted in 1 namespace";
+    ensure!(rule["status"].to_string().contains(expected), "{rule}");
+    fixture.until(PODS, "first", &[("/metadata/deletionTimestamp", Value::Null)]).await?;
+
+    let rule = fixture.merge(RULES, name, json!({"spec": {"taint": {"effect": "NoExecute"}}})).await?;
+    ensure!(rule["spec"]["taint"]["timeAdded"] != long_ago, "tolerations count from the dry run");
+    fixture.condition(PODS, "first", ["DisruptionTarget", "True", "DeletionByDeviceTaintManager"]).await?;
+    fixture.condition(RULES, name, ["EvictionInProgress", "False", "Completed"]).await?;
+    user(fixture, "late", json!({})).await?;
+    fixture.condition(PODS, "late", ["PodScheduled", "False", "Unschedulable"]).await?;
+    fixture.delete(RULES, name, "Background").await?;
+    fixture.until(PODS, "late", &[("/status/phase", "Running".into())]).await?;
+    fixture.condition(RULES, "aimless", ["EvictionInProgress", "False", "NotStarted"]).await.map(drop)
+}
+
+/// Level fact 2.
+///
+/// Claims share a device until it is full.
+pub(super) async fn capacity_fields_are_kept(fixture: &Fixture) -> Result<()> {
+    let policy = json!({"default": "1Gi", "validRange": {"min": "1Gi", "step": "1Gi"}});
+    let capacity = json!({"memory": {"value": "4Gi", "requestPolicy": policy}});
+    publish(fixture, &[json!({"devices": [{"name": "d0", "allowMultipleAllocations": true, "capacity": capacity}]})])
+        .await?;
+    let consumed = "/status/allocation/devices/results/0/consumedCapacity/memory";
+    for (name, request, amount) in
+        [("large", json!({"capacity": {"requests": {"memory": "2500Mi"}}}), "3Gi"), ("plain", json!({}), "1Gi")]
+    {
+        user(fixture, name, request).await?;
+        until_running(fixture, name, "d0").await?;
+        fixture.until(CLAIMS, name, &[(consumed, amount.into())]).await?;
+    }
+    user(fixture, "late", json!({})).await?;
+    fixture.condition(PODS, "late", ["PodScheduled", "False", "Unschedulable"]).await?;
+    fixture.merge(PODS, "plain", json!({"metadata": {"finalizers": null}})).await?;
+    fixture.delete(PODS, "plain", "Background").await?;
+    until_running(fixture, "late", "d0").await
+}
+
+/// Publishes one device whose driver has to attach it before a pod is bound.
+async fn publish_detached(fixture: &Fixture) -> Result<()> {
+    let device = json!({"name": "d0", "bindingConditions": ["Attached"], "bindingFailureConditions": ["Failed"]});
+    publish(fixture, &[json!({"devices": [device]})]).await
+}
+
+/// Sets a condition of the device `d0` in a claim, as its driver would, once that has none.
+async fn report(fixture: &Fixture, claim: &str, kind: &str) -> Result<()> {
+    fixture.until(CLAIMS, claim, &[(DEVICE, "d0".into()), ("/status/devices", Value::Null)]).await?;
+    let condition = json!({"type": kind, "status": "True", "reason": kind, "message": "",
+                           "lastTransitionTime": super::from_now(0)?});
+    let device = json!({"driver": fixture.namespace, "pool": "p", "device": "d0", "conditions": [condition]});
+    fixture.merge_status(CLAIMS, claim, json!({"devices": [device]})).await.map(drop)
+}
+
+/// A pod is bound only when its device is ready. After a failure, the claim is allocated anew.
+pub(super) async fn binding_conditions(fixture: &Fixture) -> Result<()> {
+    publish_detached(fixture).await?;
+    user(fixture, "late", json!({})).await?;
+    report(fixture, "late", "Failed").await?;
+    fixture.condition(PODS, "late", ["PodScheduled", "False", "SchedulerError"]).await?;
+    report(fixture, "late", "Attached").await?;
+    until_running(fixture, "late", "d0").await
+}
+
+/// The scheduler makes a claim for an extended resource, and another after a failed binding. Quota counts it once, and
+/// also counts a claim that asks for the class directly.
+pub(super) async fn extended_resources(fixture: &Fixture) -> Result<()> {
+    publish_detached(fixture).await?;
+    let resource = format!("example.com/{}", fixture.namespace);
+    let limited = format!("requests.{resource}");
+    let used = |amount: &str| [("/status/used", json!({&limited: amount}))];
+    fixture.create(QUOTAS, json!({"metadata": {"name": "q"}, "spec": {"hard": {&limited: "1"}}})).await?;
+    fixture.until(QUOTAS, "q", &used("0")).await?;
+    let mut pod = template("plain");
+    pod["metadata"]["name"] = "plain".into();
+    pod["spec"]["containers"][0]["resources"] = json!({"limits": {&resource: "1"}});
+    fixture.create(PODS, pod).await?;
+    let mappings = json!([{"containerName": "c", "resourceName": resource, "requestName": "container-0-request-0"}]);
+    let mapped = [("/status/extendedResourceClaimStatus/requestMappings", mappings)];
+    let pod = fixture.until(PODS, "plain", &mapped).await?;
+    let claim = pod["status"]["extendedResourceClaimStatus"]["resourceClaimName"].as_str().context("no claim")?;
+    report(fixture, claim, "Failed").await?;
+    report(fixture, claim, "Attached").await?;
+    fixture.until(PODS, "plain", &[mapped[0].clone(), ("/status/phase", "Running".into())]).await?;
+    let refused = user(fixture, "direct", json!({})).await.err().context("a claim bypassed the quota")?;
+    ensure!(format!("{refused:#}").contains("exceeded quota"), "{refused:#}");
+    fixture.until(QUOTAS, "q", &used("1")).await?;
+    fixture.delete(PODS, "plain", "Background").await?;
+    fixture.until_gone(CLAIMS, claim).await
 }

@@ -51,7 +51,7 @@ const CASES: &[Case] = cases! {
     services: mirrored_endpoints address_ranges;
     storage: volumes_in_use ephemeral_volumes late_default_class device_claims;
     shared_rules: quota_usage long_node_name annotated_class;
-    devices: shared_counters device_taints;
+    devices: shared_counters device_taints taint_rules capacity_fields_are_kept binding_conditions extended_resources;
     nodes: silent_node late_taint exact_preemption;
 };
 

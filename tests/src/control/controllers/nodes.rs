@@ -139,6 +139,13 @@ pub(super) async fn exact_preemption(fixture: &Fixture) -> Result<()> {
     important["metadata"]["name"] = "important".into();
     fixture.create(PODS, important).await?;
     fixture.until(PODS, "important", &[("/status/phase", "Running".into())]).await?;
+    within(PROPAGATION_TIMEOUT, "the event about the preemption", async || {
+        let end = format!("preemption: found a potential placement for pod on node {}, preempting 2 victims", node(2));
+        let events = fixture.list(EVENTS).await?;
+        ensure!(events.iter().any(|e| e["message"].as_str().is_some_and(|m| m.ends_with(&end))), "none ends {end:?}");
+        Ok(())
+    })
+    .await?;
     let mut created: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let settled = async {
         while created.values().map(BTreeSet::len).sum::<usize>() < 6 {

@@ -35,6 +35,7 @@ pub(super) async fn volumes_in_use(fixture: &Fixture) -> Result<()> {
         .await?;
     fixture.until(PERSISTENTVOLUMECLAIMS, "data", &[("/status/phase", "Bound".into())]).await?;
     let volume = json!({"name": "data", "persistentVolumeClaim": {"claimName": "data"}});
+    unused_condition(fixture, &volume).await?;
     fixture.create(PODS, pod(template("user"), volume)).await?;
     fixture.until(PODS, "user", &[("/status/phase", "Running".into())]).await?;
     fixture.delete(PERSISTENTVOLUMECLAIMS, "data", "Background").await?;
@@ -50,6 +51,18 @@ pub(super) async fn volumes_in_use(fixture: &Fixture) -> Result<()> {
     fixture.delete(PODS, "user", "Background").await?;
     fixture.until_gone(PERSISTENTVOLUMECLAIMS, "data").await?;
     fixture.until_gone(PERSISTENTVOLUMES, "used").await
+}
+
+/// A claim is in use from when a pod names it, even without a node, until that pod has finished.
+async fn unused_condition(fixture: &Fixture, volume: &Value) -> Result<()> {
+    let unused = async || fixture.condition(PERSISTENTVOLUMECLAIMS, "data", ["Unused", "True", "NoPodsUsingPVC"]).await;
+    unused().await?;
+    let mut brief = pod(idle_template("brief"), volume.clone());
+    brief["metadata"]["name"] = "brief".into();
+    let brief = fixture.create(PODS, brief).await?;
+    fixture.condition(PERSISTENTVOLUMECLAIMS, "data", ["Unused", "False", "PodUsingPVC"]).await?;
+    fixture.end_pod(&brief, 0).await?;
+    unused().await.map(drop)
 }
 
 pub(super) async fn ephemeral_volumes(fixture: &Fixture) -> Result<()> {

@@ -32,6 +32,8 @@ const KNOWN: &[(&str, &str)] = &[
     // New in 1.35.
     ("ReplicaSet", "terminatingReplicas"),
     ("Deployment", "terminatingReplicas"),
+    // Newer than upstream's programs here.
+    ("PersistentVolumeClaim", "Unused"),
     // Upstream's scheduler mentions devices even if the pod requests none.
     ("Pod", ".status.conditions"),
     // Either scheduler marks this pod unschedulable only if it sees it before its claim is bound.

@@ -6,7 +6,7 @@ mod script;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use client::resource::{NAMESPACES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS};
 use client::{Client, ListParams};
 use futures_util::future::join_all;
@@ -80,7 +80,7 @@ async fn outcome(client: &Client) -> Result<Snapshot> {
                 "Pod" => json!({"node": spec["nodeName"], "unschedulable": why_unschedulable(&object)}),
                 "PersistentVolume" => json!({"phase": status["phase"], "claim": spec["claimRef"]["name"],
                                              "hasClaimUid": spec["claimRef"]["uid"].is_string()}),
-                _ => json!({"volumeName": spec["volumeName"], "status": status}),
+                _ => json!({"volumeName": spec["volumeName"], "status": without_unused(status)}),
             };
             decided["annotations"] = metadata["annotations"].clone();
             decided["finalizers"] = metadata["finalizers"].clone();
@@ -88,6 +88,14 @@ async fn outcome(client: &Client) -> Result<Snapshot> {
         }
     }
     Ok(all)
+}
+
+/// Leaves out the condition Unused, which is newer than upstream's programs here.
+fn without_unused(status: &Value) -> Value {
+    let mut status = status.clone();
+    let others = tree::items(&status, &["conditions"]).iter().filter(|condition| condition["type"] != "Unused");
+    status["conditions"] = others.cloned().collect();
+    status
 }
 
 /// Returns the first sentence of the reason that a pod has no node. Upstream goes on about devices.

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use apimachinery::yaml;
-use client::Resource;
+use client::{Patch, Resource};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -104,6 +104,37 @@ pub(super) async fn run(scene: &Scene) -> Result<Fields> {
     // A read and a write.
     within(TIMEOUT, "the scale of an aggregated kind", async || scene.expect_calls(FLUNDER_SCALE, 2).await).await?;
     Ok(fields)
+}
+
+/// An autoscaler comes back from zero if it went there itself, but not if somebody else scaled its target to zero.
+pub(super) async fn to_zero_and_back(scene: &Scene) -> Result<()> {
+    let external = json!({"metric": {"name": "queue"}, "target": {"type": "AverageValue", "averageValue": "1"}});
+    let metric = json!({"type": "External", "external": external});
+    let mut case = Case { namespace: "zero".into(), metric, path: "queue".into(), items: Value::Null, fails: false };
+    let mut autoscaler = case.autoscaler();
+    autoscaler["spec"]["minReplicas"] = 0.into();
+    autoscaler["spec"]["behavior"] = json!({"scaleDown": {"stabilizationWindowSeconds": 0}});
+    scene.create(&[&case.workload()[..], &[autoscaler]].concat())?;
+    let expect = async |replicas: u32, kind: &str, reason: &str| {
+        within(TIMEOUT, reason, async || {
+            let autoscaler = scene.client.get(AUTOSCALERS, Some("zero"), "web").await?;
+            let found = condition(&autoscaler, kind).context("no condition")?;
+            ensure!(found["reason"] == reason && found["observedGeneration"] == 1, "{autoscaler}");
+            ensure!(autoscaler["status"]["observedGeneration"] == 1, "{autoscaler}");
+            let set = scene.client.get(STATEFULSETS, Some("zero"), "web").await?;
+            ensure!(set["spec"]["replicas"] == replicas, "{set}");
+            Ok(())
+        })
+        .await
+    };
+    for (replicas, reason) in [(0, "ScaledToZero"), (1, "NotScaledToZero")] {
+        case.items = json!([{"metricName": "queue", "value": replicas.to_string()}]);
+        scene.server.script(&case.path(""), json!({"body": case.answer("")})).await?;
+        expect(replicas, "ScaledToZero", reason).await?;
+    }
+    let off = Patch::Merge(json!({"spec": {"replicas": 0}}));
+    scene.client.patch(STATEFULSETS, Some("zero"), "web", None, &off).await?;
+    expect(0, "ScalingActive", "ScalingDisabled").await
 }
 
 async fn status(scene: &Scene, case: &Case, version: &str) -> Result<Value> {

@@ -35,8 +35,10 @@ const AGGREGATED: [(&str, u32); 5] = [
 
 pub async fn run() -> Result<()> {
     let Some(upstream) = packages::programs(packages::KUBERNETES)? else { return Ok(()) };
-    let theirs = record(&upstream).await.context("upstream's control plane")?;
-    let ours = record(&Stack::corten()?).await.context("our control plane")?;
+    let (theirs, _) = record(&upstream).await.context("upstream's control plane")?;
+    let (ours, scene) = record(&Stack::corten()?).await.context("our control plane")?;
+    // Upstream's programs here are too old for this.
+    autoscalers::to_zero_and_back(&scene).await?;
     wire::compare(&ours, &theirs, include_str!("known.txt"))
 }
 
@@ -46,7 +48,7 @@ struct Scene {
     server: Webhook,
 }
 
-async fn record(programs: &Path) -> Result<Fields> {
+async fn record(programs: &Path) -> Result<(Fields, Scene)> {
     let mut scene = Scene::start(programs).await?;
     scene.register().await.context("aggregated servers")?;
     hollow::register(std::slice::from_ref(&scene.client), NODES).await?;
@@ -56,7 +58,7 @@ async fn record(programs: &Path) -> Result<Fields> {
     let logs = || [Component::ControllerManager, Component::Scheduler].map(|one| scene.stack.log_tail(one)).join("\n");
     let mut fields = outcome.with_context(logs)?;
     fields.extend(wire::fields(&scene.server.state.lock().await.calls)?);
-    Ok(fields)
+    Ok((fields, scene))
 }
 
 impl Scene {

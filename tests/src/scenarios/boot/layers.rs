@@ -21,6 +21,7 @@ use crate::context::Context;
 use crate::scenarios::config::apply::{contains, refused};
 use crate::scenarios::disks::volumes::patch;
 use crate::scenarios::operations::inspect::rows;
+use crate::scenarios::pods::runtime_features;
 use crate::support::inspector::{self, with_inspector};
 
 /// Covers all that needs no kernel of its own.
@@ -36,6 +37,9 @@ pub fn in_namespaces(context: &Context) -> Result<()> {
         site.configure(&layers)?;
         site.all_are_mounted(&layers)?;
         has_files(machine)?;
+
+        println!("  runtime handlers from the configuration and from a layer");
+        runtime_features::handlers(machine, &site, &layers)?;
 
         println!("  changing a source, and booting without the server");
         layers[0].1 = site.publish("newer", &[&stock[..], &stock[stock.len() - TRAILER..]].concat())?;

@@ -43,9 +43,9 @@ pub fn run(context: &Context) -> Result<()> {
     let cluster = up::configure(CLUSTER, context.cluster.driver, 1, &artifacts)?;
     let upstream = Context { cluster, artifacts };
     // Upstream's Node authorizer would not let a node see its LocalVolumes, and its API server lacks the flags for
-    // telemetry.
+    // telemetry, as its controller manager does for the signer.
     let off = json!({"disabled": true});
-    upstream.patch_configs(&json!({"cluster": {"storage": off, "telemetry": off}}))?;
+    upstream.patch_configs(&json!({"cluster": {"storage": off, "telemetry": off, "spiffe": off}}))?;
     let outcome = std::thread::scope(|scope| {
         // The node does not get Ready without them.
         let granted = scope

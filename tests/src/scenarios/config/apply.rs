@@ -86,7 +86,7 @@ fn live(node: &Context) -> Result<()> {
     contains(&patch(node, &max_pods(77), &["--dry-run"])?, expected)?;
     let login = "machine: {registries: {config: {r.example: {auth: {username: u, password: hunter2}}}}}";
     let answer = patch(node, login, &["--dry-run"])?;
-    ensure!(answer.contains("restarts: containerd") && !answer.contains("hunter2"), "a dry run says {answer:?}");
+    ensure!(answer.contains("machine.registries") && !answer.contains("hunter2"), "a dry run says {answer:?}");
     refused(patch(node, "cluster: {network: {dnsDomain: other}}", &[]), "cluster.network.dnsDomain cannot change")?;
     refused(patch(node, "machine: {network: {hostname: other}}", &["--mode=no-reboot"]), "hostname needs a reboot")?;
     ensure!(node.cortenctl(&["get", "config", "--stored"])? == config && processes(node)? == before, "it changed");

@@ -2,8 +2,8 @@
 //! preparing and unpreparing claims.
 
 use anyhow::{Context as _, Result, ensure};
-use cri_api::pod_resources::ListPodResourcesRequest;
 use cri_api::pod_resources::pod_resources_lister_client::PodResourcesListerClient;
+use cri_api::pod_resources::{GetPodResourcesRequest, ListPodResourcesRequest};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
@@ -39,6 +39,13 @@ spec:
     image: corten.local/test-web:v1
     args: [sleep]
     resources: {limits: {test.corten.local/widget: 1}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: done}
+spec:
+  restartPolicy: Never
+  containers: [{name: main, image: "corten.local/test-web:v1", args: [exit, "0"]}]
 "#;
 
 const EARLY: &str = r#"
@@ -153,7 +160,7 @@ pub fn run(context: &Context) -> Result<()> {
     let plugin = Plugin::start(context, PLUGIN)?;
     amounts(context, "3", "2")?;
     health(context, "both", RESOURCE, "Healthy")?;
-    context.kubectl("delete pod/both --timeout=60s")?;
+    context.kubectl("delete pod/both pod/done --timeout=60s")?;
     context.kubectl("wait --for=condition=Ready pod/waits --timeout=60s")?;
     drop(plugin);
     amounts(context, "3", "0")?;
@@ -276,12 +283,14 @@ fn selected(context: &Context) -> Result<()> {
     context.kubectl("delete resourceclaim/selected deviceclass/selected.corten.local").map(drop)
 }
 
-/// Device allocations survive a kubelet restart.
+/// Device allocations survive a kubelet restart. A pod that has finished is not listed.
 fn another_kubelet(context: &Context, plugin: &Plugin) -> Result<()> {
+    context.kubectl("wait --for=jsonpath={.status.phase}=Succeeded pod/done --timeout=60s")?;
     kills::kill(context, "kubelet")?;
     context.eventually("the devices of the pod in podresources", || {
         let found = allocated(plugin)?;
         ensure!(found.iter().any(|(pod, ids)| pod == "both" && ids == &["w0", "w1"]), "{found:?}");
+        ensure!(found.iter().all(|(pod, _)| pod != "done"), "{found:?}");
         Ok(())
     })?;
     Ok(())
@@ -298,14 +307,21 @@ fn amounts(context: &Context, capacity: &str, allocatable: &str) -> Result<()> {
     Ok(())
 }
 
-/// Returns each pod's devices from the PodResources API.
+/// Returns each pod's devices from the PodResources API, whose `Get` must agree with its `List`.
 fn allocated(plugin: &Plugin) -> Result<Vec<(String, Vec<String>)>> {
     let socket = plugin.root.join("var/lib/kubelet/pod-resources/kubelet.sock");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let response = runtime.block_on(async {
-        PodResourcesListerClient::new(cri_api::connect_unix(&socket)).list(ListPodResourcesRequest {}).await
+    let pods = runtime.block_on(async {
+        let mut client = PodResourcesListerClient::new(cri_api::connect_unix(&socket));
+        let pods = client.list(ListPodResourcesRequest {}).await?.into_inner().pod_resources;
+        for pod in &pods {
+            let request = GetPodResourcesRequest { pod_name: pod.name.clone(), pod_namespace: pod.namespace.clone() };
+            let alone = client.get(request).await?.into_inner().pod_resources;
+            ensure!(alone.as_ref() == Some(pod), "{alone:?} is listed as {pod:?}");
+        }
+        Ok(pods)
     });
-    let pods = response.with_context(|| socket.display().to_string())?.into_inner().pod_resources;
+    let pods = pods.with_context(|| socket.display().to_string())?;
     let ids = |pod: cri_api::pod_resources::PodResources| {
         let devices = pod.containers.into_iter().flat_map(|container| container.devices);
         let mut ids: Vec<String> = devices.flat_map(|device| device.device_ids).collect();

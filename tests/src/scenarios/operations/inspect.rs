@@ -12,6 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use crate::context::{Context, TIMEOUT};
+use crate::scenarios::boot::upgrade::api_servers;
 
 const TABLES: [&str; 18] = [
     "version",
@@ -43,7 +44,20 @@ pub fn run(context: &Context) -> Result<()> {
     events(context)?;
     several_machines(context)?;
     capture(context)?;
+    upgrade_checks(context)?;
     support(context)
+}
+
+/// A cluster of this level passes the checks for it, and they read its objects.
+fn upgrade_checks(context: &Context) -> Result<()> {
+    let check = format!("check-upgrade {}", api_servers(context).join(" "));
+    context.kubectl("create service externalname outside --external-name example.com")?;
+    context.kubectl("annotate service outside service.kubernetes.io/topology-aware-hints=auto")?;
+    let said = cortenctl(context, &check);
+    context.kubectl("delete service outside")?;
+    let said = said?;
+    ensure!(said.contains("warning: Service default/outside: ") && said.contains("blocking: 0;"), "it says:\n{said}");
+    refuses(context, "check-upgrade --api-server=127.0.0.1:1", "is not ready for Kubernetes")
 }
 
 /// Runs a command that prints a table; the words are separated by single spaces.

@@ -1,4 +1,4 @@
-//! Pod lifecycle: container order, hooks, probes and environment variables from files.
+//! Pod lifecycle: container order, hooks, probes, restart rules and environment variables from files.
 
 use std::time::Duration;
 
@@ -121,6 +121,36 @@ spec:
   - name: c
     image: corten.local/test-web:v1
     lifecycle: {postStart: {exec: {command: [/test-web, abandon, "0"]}}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: anew}
+spec:
+  restartPolicy: Never
+  terminationGracePeriodSeconds: 5
+  volumes: [{name: v, emptyDir: {}}]
+  initContainers:
+  - name: first
+    image: corten.local/test-web:v1
+    args: [write, /v/alive, x]
+    volumeMounts: [{name: v, mountPath: /v}]
+  - name: gate
+    image: corten.local/test-web:v1
+    args: [sleep]
+    restartPolicy: Always
+    startupProbe:
+      {exec: {command: [/test-web, cat, /v/open]}, periodSeconds: 1, timeoutSeconds: 30, failureThreshold: 999}
+    volumeMounts: [{name: v, mountPath: /v}]
+  containers:
+  - {name: other, image: "corten.local/test-web:v1", args: [sleep]}
+  - name: source
+    image: corten.local/test-web:v1
+    args: [sleep]
+    restartPolicy: Never
+    restartPolicyRules: [{action: RestartAllContainers, exitCodes: {operator: In, values: [0]}}]
+    livenessProbe:
+      {exec: {command: [/test-web, cat, /v/alive]}, periodSeconds: 1, timeoutSeconds: 30, failureThreshold: 1}
+    volumeMounts: [{name: v, mountPath: /v}]
 "#;
 
 pub fn run(context: &Context) -> Result<()> {
@@ -155,7 +185,38 @@ pub fn run(context: &Context) -> Result<()> {
         }
         Ok(())
     })?;
-    Ok(())
+    restart_all(context)
+}
+
+/// The exit of one container runs the whole pod again in its sandbox, once, although the kubelet restarts halfway.
+fn restart_all(context: &Context) -> Result<()> {
+    let in_gate = |words: &str| context.kubectl(&format!("exec anew -c gate -- /test-web {words}")).map(drop);
+    let open = || {
+        context.eventually("the gate opens", || in_gate("write /v/open x"))?;
+        context.kubectl("wait --for=condition=Ready pod/anew --timeout=120s")?;
+        context.get("pod anew")
+    };
+    let before = open()?;
+    in_gate("remove /v/open")?;
+    in_gate("remove /v/alive")?;
+    context.eventually("the main containers wait for the init containers", || {
+        let status = &context.get("pod anew")?["status"];
+        let (gate, other) = (&status["initContainerStatuses"][1], &status["containerStatuses"][0]);
+        ensure!(
+            gate["restartCount"] == 1 && other["state"]["waiting"]["reason"] == "RestartingAllContainers",
+            "{status}"
+        );
+        ensure!(other["lastState"]["terminated"]["exitCode"] == 137 && status["phase"] == "Running", "{status}");
+        Ok(())
+    })?;
+    context.cortenctl(&["services", "restart", "kubelet"])?;
+    let after = open()?;
+    let counts = context.kubectl("get pod anew -o jsonpath={..restartCount}")?;
+    ensure!(counts.trim() == "1 1 1 1" && after["status"]["podIP"] == before["status"]["podIP"], "{after}");
+    let restarting = |pod| condition(pod, "AllContainersRestarting").context("no condition AllContainersRestarting");
+    let (old, new) = (restarting(&before)?, restarting(&after)?);
+    ensure!(new["status"] == "False" && new["lastTransitionTime"] != old["lastTransitionTime"], "{old}, then {new}");
+    context.kubectl("delete pod anew --timeout=60s").map(drop)
 }
 
 /// Containers start in order; the sidecar starts before the main container and keeps running.

@@ -1,6 +1,8 @@
 //! Pods on a node: their lifecycle, images, resources and volumes.
 
+pub mod certificates;
 pub mod cri_twin;
+mod generation;
 pub mod grace;
 pub mod host_paths;
 pub mod images;
@@ -8,7 +10,6 @@ pub mod kubelet;
 pub mod leftovers;
 pub mod limits;
 pub mod local_storage;
-pub mod next_runtime;
 pub mod nfs;
 pub mod pod_environment;
 pub mod pod_failures;
@@ -17,6 +18,7 @@ pub mod pressure;
 pub mod pull_secrets;
 pub mod resize;
 pub mod resize_matrix;
+pub mod runtime_features;
 pub mod storage;
 pub mod streams;
 pub mod workload;

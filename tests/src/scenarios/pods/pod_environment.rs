@@ -235,6 +235,7 @@ pub fn run(context: &Context) -> Result<()> {
     ephemeral_container(context)?;
     probes(context)?;
     short_lived_containers(context)?;
+    super::runtime_features::in_pods(context)?;
     inspector::with_inspector(context, || {
         log_links(context)?;
         static_pod(context)

@@ -95,12 +95,6 @@ const CASES: &[Case] = &[
         Failed("PodOSNotSupported", "Pod was rejected: Failed to admit pod as the OS field doesn't match node OS"),
     ),
     (
-        "strict",
-        "nodeName: NODE\n  securityContext: {supplementalGroupsPolicy: Strict}",
-        "",
-        Failed("SupplementalGroupsPolicyNotSupported", "SupplementalGroupsPolicy=Strict is not supported in this node"),
-    ),
-    (
         "hungry",
         "nodeName: NODE\n  nodeSelector: {none: none}",
         "resources: {requests: {cpu: 9k, memory: 9Pi}}",
@@ -113,13 +107,17 @@ const CASES: &[Case] = &[
         Failed("DeadlineExceeded", "Pod was active on the node longer than the specified deadline"),
     ),
     (
-        "users",
-        "hostUsers: false",
-        "",
-        Event(
-            "FailedCreatePodSandBox",
-            "Failed to create pod sandbox: can't set `spec.hostUsers: false`, runtime does not support user namespaces",
-        ),
+        "no-volume-image",
+        "volumes: [{name: v, image: {reference: corten.local/none:v1, pullPolicy: Never}}]",
+        "volumeMounts: [{name: v, mountPath: /v}]",
+        Waits("ErrImageNeverPull", r#""corten.local/none:v1" is not present with pull policy of Never"#),
+    ),
+    (
+        "no-image-folder",
+        "volumes: [{name: v, image: {reference: corten.local/test-web:v1}}]",
+        "volumeMounts: [{name: v, mountPath: /v, subPath: absent-folder}]",
+        // The kubelet's refusal or, from containerd 2.2 on, the runtime's.
+        Event("Failed", "absent-folder"),
     ),
     (
         "no-initiator",

@@ -1,6 +1,7 @@
 //! In-place pod resize, verified through the cgroup files inside the container.
 
 use anyhow::{Context as _, Result, ensure};
+use serde_json::json;
 
 use crate::context::{Context, condition};
 
@@ -19,6 +20,20 @@ spec:
     image: corten.local/test-web:v1
     args: [sleep]
     resources: {limits: {cpu: 200m, memory: 64Mi}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: whole}
+spec:
+  terminationGracePeriodSeconds: 0
+  resources: {requests: {cpu: 50m, memory: 48Mi}, limits: {cpu: 400m, memory: 96Mi}}
+  initContainers:
+  - {name: side, image: "corten.local/test-web:v1", args: [sleep], restartPolicy: Always}
+  - name: endless
+    image: corten.local/test-web:v1
+    args: [sleep]
+    resources: {requests: {cpu: 10m, memory: 16Mi}, limits: {cpu: 200m, memory: 32Mi}}
+  containers: [{name: main, image: "corten.local/test-web:v1"}]
 "#;
 
 pub fn run(context: &Context) -> Result<()> {
@@ -26,14 +41,16 @@ pub fn run(context: &Context) -> Result<()> {
     context.kubectl("wait --for=condition=Ready pod/resized --timeout=300s")?;
     soft(context)?;
     hard(context)?;
-    context.kubectl("delete pod/resized --timeout=60s")?;
+    pod_level(context)?;
+    context.kubectl("delete pod/resized pod/whole --timeout=60s")?;
+    super::generation::pod_generation(context)?;
     super::resize_matrix::sample(context)
 }
 
 /// A container's CPU quota per 100 ms in microseconds, and its memory limit in bytes, read from inside.
-fn limits(context: &Context, container: &str) -> Result<(u64, u64)> {
+pub fn limits(context: &Context, pod: &str, container: &str) -> Result<(u64, u64)> {
     let file =
-        |name: &str| context.kubectl(&format!("exec resized -c {container} -- /test-web cat /sys/fs/cgroup/{name}"));
+        |name: &str| context.kubectl(&format!("exec {pod} -c {container} -- /test-web cat /sys/fs/cgroup/{name}"));
     // Namespace nodes inherit cgroup v1 from a host that uses it.
     let (cpu, memory) = match file("cpu.max") {
         Ok(quota) => (quota, file("memory.max")?),
@@ -49,10 +66,10 @@ fn patch(context: &Context, list: &str, container: &str, cpu: &str, memory: &str
     context.kubectl_args(&["patch", "pod", "resized", "--subresource=resize", "-p", &body])
 }
 
-/// Tries a feasible and an infeasible resize.
+/// Tries a feasible resize, and one beyond the node.
 fn soft(context: &Context) -> Result<()> {
     let patch = |cpu: &str, memory: &str| patch(context, "containers", "main", cpu, memory);
-    let limits = || limits(context, "main");
+    let limits = || limits(context, "resized", "main");
     let given = limits()?;
     ensure!(given == (20_000, 64 << 20), "limits: {given:?}");
     patch("300m", "96Mi")?;
@@ -67,21 +84,30 @@ fn soft(context: &Context) -> Result<()> {
     })?;
     let given = limits()?;
     ensure!(given == (30_000, 96 << 20), "limits after the resize: {given:?}");
-    patch("1000", "96Mi")?;
-    context.eventually("the resize to be reported as infeasible", || {
-        let pod = context.get("pod resized")?;
-        let pending = condition(&pod, "PodResizePending").context("no condition PodResizePending")?;
-        ensure!(pending["reason"] == "Infeasible", "condition: {pending}");
-        Ok(())
-    })?;
-    let kept = limits()?;
-    ensure!(kept == given, "limits after a resize that was refused: {kept:?}");
-    patch("300m", "96Mi")?;
-    context.eventually("the pending resize to be cleared", || {
-        let pod = context.get("pod resized")?;
-        ensure!(condition(&pod, "PodResizePending").is_none(), "conditions: {}", pod["status"]["conditions"]);
-        Ok(())
-    })?;
+    let refusal = format!("{:#}", patch("1000", "96Mi").err().context("a resize beyond the node is accepted")?);
+    ensure!(refusal.contains("Node didn't have enough allocatable resources: cpu, requested: 1000000"), "{refusal}");
+    Ok(())
+}
+
+/// Resizes the pod as a whole, whose limits a container without any inherits, and an init container while it runs.
+fn pod_level(context: &Context) -> Result<()> {
+    context.kubectl("wait pod/whole --for=jsonpath={.status.initContainerStatuses[1].state.running} --timeout=120s")?;
+    for (cpu, memory, of_init) in [(600_u64, 128_u64, 300_u64), (250, 64, 150)] {
+        let requests = json!({"cpu": format!("{}m", cpu / 10), "memory": "48Mi"});
+        let resources =
+            json!({"requests": requests, "limits": {"cpu": format!("{cpu}m"), "memory": format!("{memory}Mi")}});
+        let init = json!({"name": "endless", "resources": {"limits": {"cpu": format!("{of_init}m")}}});
+        let body = json!({"spec": {"resources": resources, "initContainers": [init]}}).to_string();
+        context.kubectl_args(&["patch", "pod", "whole", "--subresource=resize", "-p", &body])?;
+        context.eventually("the pod has its new size", || {
+            let status = &context.get("pod whole")?["status"];
+            ensure!(status["resources"] == resources && status["allocatedResources"] == requests, "{status}");
+            ensure!([0, 1].iter().all(|at| status["initContainerStatuses"][at]["restartCount"] == 0), "{status}");
+            Ok(())
+        })?;
+        let given = [limits(context, "whole", "side")?, limits(context, "whole", "endless")?];
+        ensure!(given == [(cpu * 100, memory << 20), (of_init * 100, 32 << 20)], "limits: {given:?}");
+    }
     Ok(())
 }
 
@@ -89,11 +115,11 @@ fn soft(context: &Context) -> Result<()> {
 fn hard(context: &Context) -> Result<()> {
     patch(context, "initContainers", "side", "100m", "64Mi")?;
     context.eventually("a container without limits has some", || {
-        let given = limits(context, "side")?;
+        let given = limits(context, "resized", "side")?;
         ensure!(given == (10_000, 64 << 20), "limits of the sidecar: {given:?}");
         Ok(())
     })?;
-    let before = limits(context, "main")?;
+    let before = limits(context, "resized", "main")?;
     patch(context, "containers", "main", "300m", "4Ki")?;
     context.eventually("memory in use is not taken away", || {
         let pod = context.get("pod resized")?;
@@ -103,7 +129,7 @@ fn hard(context: &Context) -> Result<()> {
         ensure!(pod["status"]["containerStatuses"][0]["restartCount"] == 0, "restarted: {pod}");
         Ok(())
     })?;
-    let kept = limits(context, "main")?;
+    let kept = limits(context, "resized", "main")?;
     ensure!(kept == before, "limits after a resize that would kill: {kept:?}");
     patch(context, "containers", "main", "300m", "96Mi")?;
     context.eventually("nothing is left to be done", || {

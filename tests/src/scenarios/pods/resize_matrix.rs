@@ -55,7 +55,48 @@ const WAITING: Subject = Subject { name: "waiting", has_image: false, ..IN_PLACE
 
 pub fn run(context: &Context) -> Result<()> {
     resize_through(context, &[IN_PLACE, FOR_CPU, FOR_MEMORY, FOR_BOTH, WAITING], BURSTABLE)?;
-    resize_through(context, &[IN_PLACE, FOR_MEMORY], GUARANTEED)
+    resize_through(context, &[IN_PLACE, FOR_MEMORY], GUARANTEED)?;
+    six_at_once(context)
+}
+
+/// One PUT resizes six containers, each in its own way. The last has amounts that are equal to the kernel.
+fn six_at_once(context: &Context) -> Result<()> {
+    let least = |cpu| Size { cpu: [cpu, cpu], ..BASE };
+    let before = [BASE, BASE, BURSTABLE[9], BURSTABLE[7], BASE, least(2)];
+    let after = [BURSTABLE[3], BURSTABLE[7], BASE, BURSTABLE[10], BASE, least(1)];
+    let container = |(at, size): (usize, &Size)| {
+        let image = "corten.local/test-web:v1";
+        json!({"name": format!("c{at}"), "image": image, "args": ["sleep"], "resources": size.json()})
+    };
+    // The runtime cannot start anything with a hundredth of a processor in reasonable time.
+    let containers: Value = before[..5].iter().chain([&BASE]).enumerate().map(container).collect();
+    let spec = json!({"terminationGracePeriodSeconds": 0, "containers": containers});
+    context
+        .apply(&json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "six"}, "spec": spec}).to_string())?;
+    context.kubectl("wait --for=condition=Ready pod/six --timeout=300s")?;
+    for sizes in [before, after] {
+        let mut pod = context.get("pod six")?;
+        pod["metadata"]["resourceVersion"].take();
+        for (at, size) in sizes.iter().enumerate() {
+            pod["spec"]["containers"][at]["resources"] = size.json();
+        }
+        context.kubectl_with_stdin(
+            &["replace", "--subresource=resize", "--validate=false", "-f", "-"],
+            &pod.to_string(),
+        )?;
+        context.eventually("six containers have their sizes", || {
+            let all = &context.get("pod six")?["status"]["containerStatuses"];
+            let is_right =
+                |(at, size): (usize, &Size)| all[at]["resources"] == size.json() && all[at]["restartCount"] == 0;
+            ensure!(sizes.iter().enumerate().all(is_right), "{all}");
+            Ok(())
+        })?;
+    }
+    for (at, size) in after[..5].iter().enumerate() {
+        let given = super::resize::limits(context, "six", &format!("c{at}"))?;
+        ensure!(given == (size.cpu[1] * 100, size.memory[1] << 20), "c{at} has {given:?}");
+    }
+    context.kubectl("delete pod six --timeout=120s").map(drop)
 }
 
 /// Tries one resize with a restart, which is quick enough for an emulated machine.

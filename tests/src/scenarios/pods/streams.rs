@@ -16,6 +16,8 @@ const WEBSOCKETS: [&str; 2] = ["KUBECTL_REMOTE_COMMAND_WEBSOCKETS", "KUBECTL_POR
 
 pub fn run(context: &Context) -> Result<()> {
     workload::bring_up(context)?;
+    let declared = &context.get(&format!("node {}", context.node().name))?["status"]["declaredFeatures"];
+    ensure!(declared[0] == "ExtendWebSocketsToKubelet", "the API server would translate: {declared}");
     for websockets in ["true", "false"] {
         commands(context, websockets).with_context(|| format!("with WebSocket {websockets}"))?;
         forwarding(context, "deployment/web", websockets).with_context(|| format!("with WebSocket {websockets}"))?;
@@ -34,6 +36,21 @@ fn commands(context: &Context, websockets: &str) -> Result<()> {
     };
     let text = exec(&["/test-web", "cat", "/etc/greeting/text"])?;
     ensure!(text.contains("hello from a file"), "exec: {text:?}");
+    let mut echo = context.kubectl_command();
+    echo.envs(WEBSOCKETS.map(|name| (name, websockets))).args([
+        "-v=6",
+        "exec",
+        "-i",
+        "client",
+        "--",
+        "/test-web",
+        "echo",
+    ]);
+    let mut child = echo.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    child.stdin.take().context("no stdin")?.write_all(b"to the end")?;
+    let ended = child.wait_with_output()?;
+    let log = String::from_utf8_lossy(&ended.stderr);
+    ensure!(ended.stdout == b"to the end" && !log.contains("fallback"), "the end of the input: {ended:?}");
     let Err(failure) = exec(&["/test-web", "exit", "7"]) else { anyhow::bail!("exit 7 counts as success") };
     ensure!(format!("{failure:#}").contains("exit code 7"), "exec's exit code: {failure:#}");
     let Err(failure) = exec(&["/no-such-program"]) else { anyhow::bail!("a missing program counts as success") };
@@ -101,6 +118,8 @@ fn node(context: &Context) -> Result<()> {
     for (path, expected) in [
         ("/healthz", "ok"),
         ("/configz", "\"kubeletconfig\""),
+        ("/configz", "\"apiVersion\":\"kubelet.config.k8s.io/v1beta1\""),
+        ("/configz", "\"kind\":\"KubeletConfiguration\""),
         ("/pods", "\"client\""),
         ("/runningpods/", "\"client\""),
         ("/stats/summary", "\"podRef\""),
@@ -113,6 +132,8 @@ fn node(context: &Context) -> Result<()> {
         let response = raw(path)?;
         ensure!(response.contains(expected), "{path} answers {response:?}");
     }
+    let refusal = context.create_raw(&format!("{node}/pods"), "{}").err().context("/pods takes a POST")?;
+    ensure!(format!("{refusal:#}").contains("MethodNotAllowed"), "POST /pods: {refusal:#}");
     let command = "/test-web+cat+/etc/greeting/text";
     let output = context.create_raw(&format!("{node}/run/default/client/client?cmd={command}"), "{}")?;
     ensure!(output.contains("hello from a file"), "run: {output:?}");

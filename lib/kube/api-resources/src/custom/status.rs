@@ -87,7 +87,12 @@ pub fn observe_generation(crd: &mut Value) {
     let generation = meta::generation(crd);
     let status = object(crd, "status");
     set(status, "observedGeneration", generation);
-    each(status, "conditions", |condition| set(condition, "observedGeneration", generation));
+    each(status, "conditions", |condition| {
+        // That one keeps the generation with which a migration began.
+        if condition["type"] != "StorageMigrating" {
+            set(condition, "observedGeneration", generation);
+        }
+    });
 }
 
 /// Returns the reason and message of a conflict, if there is one.

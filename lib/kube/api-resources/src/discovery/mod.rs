@@ -79,7 +79,8 @@ fn legacy_sub(r: &Resource, s: &crate::resource::Subresource) -> Value {
 
 /// Hashes group, version and kind to eight bytes, which change with the storage version.
 fn storage_version_hash(r: &Resource) -> String {
-    let version = r.custom.as_ref().map_or(r.version(), |custom| &custom.definition.storage_version);
+    let version =
+        r.custom.as_ref().map_or(r.stored_as.unwrap_or(r.version()), |custom| &custom.definition.storage_version);
     let digest = Sha256::digest(format!("{}/{version}/{}", r.group(), r.kind()));
     STANDARD.encode(&digest[..8])
 }

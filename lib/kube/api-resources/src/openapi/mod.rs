@@ -23,13 +23,12 @@ mod tests;
 use crate::custom::Custom;
 use crate::resource::{Resource, Subresource, Verb};
 use api_descriptions::Descriptions;
+use apimachinery::level::VERSION;
 use dialect::Dialect;
 pub use document::Document;
 pub use documents::Documents;
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
-
-const VERSION: &str = "v1.35.0";
 
 /// The parts of a resource that the documents describe.
 #[derive(Clone, Copy)]

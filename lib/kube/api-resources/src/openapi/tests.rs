@@ -122,10 +122,8 @@ fn every_type_and_field_is_described() {
     }
     // Upstream has no descriptions for these either.
     let meant = ["CertificateSigningRequest.metadata", "IngressRule.http", "v1.Patch"];
-    bare.retain(|name| {
-        let schema = name.contains(".JSONSchemaProps.") || name.contains(".ExternalDocumentation.");
-        !schema && !meant.iter().any(|end| name.ends_with(end))
-    });
+    let types = [".JSONSchemaProps.", ".ExternalDocumentation.", ".GroupResource."];
+    bare.retain(|name| !types.iter().any(|ty| name.contains(ty)) && !meant.iter().any(|end| name.ends_with(end)));
     assert_eq!(bare, [""; 0]);
 }
 

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::cells::{NONE, age, int, name, or_none, since};
 use super::{AGE, Column, NAME, Printer, number, text, wide};
 use crate::strategy::event::from_events_v1;
+use crate::strategy::pod_certificate::outcome;
 use crate::strategy::tree::{at, bool_at, int_at, items, map_at, str_at};
 
 pub static PRINTERS: &[Printer] = &[
@@ -134,6 +135,25 @@ pub static PRINTERS: &[Printer] = &[
         columns: &[NAME, AGE, text("SignerName"), text("Requestor"), text("RequestedDuration"), text("Condition")],
         cells: request,
     },
+    Printer {
+        group: "certificates.k8s.io",
+        plural: "clustertrustbundles",
+        columns: &[NAME, text("SignerName")],
+        cells: |bundle, _| vec![name(bundle), or_none(bundle, &["spec", "signerName"])],
+    },
+    Printer {
+        group: "certificates.k8s.io",
+        plural: "podcertificaterequests",
+        columns: &[
+            NAME,
+            text("PodName"),
+            text("ServiceAccountName"),
+            text("NodeName"),
+            text("SignerName"),
+            text("State"),
+        ],
+        cells: pod_request,
+    },
 ];
 
 fn size(object: &Value, field: &str) -> usize {
@@ -155,8 +175,12 @@ fn node(n: &Value, now: Timestamp) -> Vec<Value> {
         json!(found.map_or(NONE, |a| str_at(a, &["address"])))
     };
     let info = |field: &str| match str_at(n, &["status", "nodeInfo", field]) {
-        "" => json!("<unknown>"),
-        text => json!(text),
+        "" => "<unknown>",
+        text => text,
+    };
+    let kernel = match str_at(n, &["status", "nodeInfo", "architecture"]) {
+        "" => info("kernelVersion").to_owned(),
+        architecture => format!("{} ({architecture})", info("kernelVersion")),
     };
     vec![
         name(n),
@@ -166,9 +190,9 @@ fn node(n: &Value, now: Timestamp) -> Vec<Value> {
         json!(str_at(n, &["status", "nodeInfo", "kubeletVersion"])),
         address("InternalIP"),
         address("ExternalIP"),
-        info("osImage"),
-        info("kernelVersion"),
-        info("containerRuntimeVersion"),
+        json!(info("osImage")),
+        json!(kernel),
+        json!(info("containerRuntimeVersion")),
     ]
 }
 
@@ -243,6 +267,11 @@ fn quota(q: &Value, now: Timestamp) -> Vec<Value> {
         if resource.starts_with("limits") { limits.push(text) } else { requests.push(text) }
     }
     vec![name(q), json!(requests.join(", ")), json!(limits.join(", ")), age(q, now)]
+}
+
+fn pod_request(request: &Value, _: Timestamp) -> Vec<Value> {
+    let spec = ["podName", "serviceAccountName", "nodeName", "signerName"].map(|field| request["spec"][field].clone());
+    [&[name(request)][..], &spec, &[json!(outcome(request).unwrap_or("Pending"))]].concat()
 }
 
 fn request(c: &Value, now: Timestamp) -> Vec<Value> {

@@ -3,7 +3,7 @@
 use apimachinery::meta;
 use serde_json::json;
 
-use super::cells::{NONE, age, name, or_none};
+use super::cells::{NONE, age, name, or_none, since};
 use super::{AGE, NAME, Printer, number, text};
 use crate::strategy::tree::{at, bool_at, items, str_at};
 
@@ -11,6 +11,16 @@ const RESOURCE: &str = "resource.k8s.io";
 const STORAGE: &str = "storage.k8s.io";
 
 pub static PRINTERS: &[Printer] = &[
+    Printer {
+        group: RESOURCE,
+        plural: "devicetaintrules",
+        columns: &[NAME, text("Key"), text("Value"), text("Effect"), text("TimeAdded"), AGE],
+        cells: |r, now| {
+            let of = |field: &str| str_at(r, &["spec", "taint", field]);
+            let added = json!(since(of("timeAdded"), now));
+            vec![name(r), json!(of("key")), json!(of("value")), json!(of("effect")), added, age(r, now)]
+        },
+    },
     Printer {
         group: RESOURCE,
         plural: "resourceclaims",

@@ -4,14 +4,14 @@ use apimachinery::meta;
 use serde_json::{Value, json};
 
 use super::cells::{NONE, age, int, name, or_none};
-use super::{AGE, NAME, Printer, number, text};
+use super::{AGE, Column, NAME, Printer, number, text, wide};
 use crate::errors::group_resource;
 use crate::strategy::tree::{at, int_at, items, str_at};
 
 const ADMISSION: &str = "admissionregistration.k8s.io";
 const FLOW: &str = "flowcontrol.apiserver.k8s.io";
-const WEBHOOKS: &[super::Column] = &[NAME, number("Webhooks"), AGE];
-const BINDINGS: &[super::Column] = &[NAME, text("PolicyName"), text("ParamRef"), AGE];
+const WEBHOOKS: &[Column] = &[NAME, number("Webhooks"), AGE];
+const BINDINGS: &[Column] = &[NAME, text("PolicyName"), text("ParamRef"), AGE];
 
 pub static PRINTERS: &[Printer] = &[
     Printer { group: ADMISSION, plural: "mutatingwebhookconfigurations", columns: WEBHOOKS, cells: webhooks },
@@ -42,8 +42,17 @@ pub static PRINTERS: &[Printer] = &[
     Printer {
         group: "apiextensions.k8s.io",
         plural: "customresourcedefinitions",
-        columns: &[NAME, text("Created At")],
-        cells: |c, _| vec![name(c), json!(meta::creation_timestamp(c))],
+        columns: &[
+            NAME,
+            text("Scope"),
+            text("Versions"),
+            Column { kind: "date", ..text("Created At") },
+            wide("Group"),
+            wide("Kind"),
+            wide("ShortNames"),
+            Column { kind: "boolean", ..wide("Established") },
+        ],
+        cells: |c, _| definition(c),
     },
     Printer {
         group: "apiregistration.k8s.io",
@@ -132,4 +141,24 @@ fn binding(b: &Value, now: jiff::Timestamp) -> Vec<Value> {
         },
     });
     vec![name(b), json!(str_at(b, &["spec", "policyName"])), json!(shown), age(b, now)]
+}
+
+fn definition(crd: &Value) -> Vec<Value> {
+    let spec = &crd["spec"];
+    let served = items(spec, &["versions"]).iter().filter(|version| version["served"] == true);
+    let mut versions: Vec<String> = served
+        .map(|v| format!("{}{}", str_at(v, &["name"]), if v["storage"] == true { "(storage)" } else { "" }))
+        .collect();
+    versions.sort();
+    let short_names: Vec<&str> = items(spec, &["names", "shortNames"]).iter().filter_map(Value::as_str).collect();
+    vec![
+        name(crd),
+        json!(str_at(spec, &["scope"])),
+        json!(versions.join(",")),
+        json!(meta::creation_timestamp(crd)),
+        json!(str_at(spec, &["group"])),
+        json!(str_at(spec, &["names", "kind"])),
+        json!(short_names.join(",")),
+        json!(meta::is_condition_true(crd, "Established")),
+    ]
 }

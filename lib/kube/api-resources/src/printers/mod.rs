@@ -19,7 +19,8 @@ mod workloads;
 #[cfg(test)]
 mod tests;
 
-use apimachinery::time;
+use apimachinery::{meta, time};
+use component_helpers::storage::{is_default_class, newest_class};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -100,8 +101,20 @@ fn assemble(columns: &[Value], rows: &[Value]) -> Value {
 fn print(resource: &Resource, items: &[Value], now: Timestamp) -> (Vec<Value>, Vec<Value>) {
     let printer = printer(resource.group(), resource.plural());
     let is_pod = resource.group().is_empty() && resource.plural() == "pods";
+    let default_storage = match printer.plural {
+        "storageclasses" => newest_class(items.iter().filter(|class| is_default_class(class))),
+        _ => None,
+    };
+    let is_default = |object: &Value| match printer.plural {
+        "ingressclasses" => meta::annotation(object, "ingressclass.kubernetes.io/is-default-class") == Some("true"),
+        _ => default_storage.is_some_and(|name| name == meta::name(object)),
+    };
     let row = |object: &Value| {
-        let mut row = json!({"cells": (printer.cells)(object, now), "object": object});
+        let mut cells = (printer.cells)(object, now);
+        if is_default(object) {
+            cells[0] = json!(format!("{} (default)", meta::name(object)));
+        }
+        let mut row = json!({"cells": cells, "object": object});
         if is_pod && let Some(condition) = pods::completed(object) {
             row["conditions"] = json!([condition]);
         }

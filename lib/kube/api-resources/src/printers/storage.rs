@@ -1,6 +1,6 @@
 //! Volumes and their classes.
 
-use component_helpers::storage::{class_of, is_default_class};
+use component_helpers::storage::class_of;
 use serde_json::{Value, json};
 
 use super::cells::{age, name};
@@ -83,12 +83,8 @@ pub static PRINTERS: &[Printer] = &[
             AGE,
         ],
         cells: |s, now| {
-            let mut shown = str_at(s, &["metadata", "name"]).to_owned();
-            if is_default_class(s) {
-                shown.push_str(" (default)");
-            }
             vec![
-                json!(shown),
+                name(s),
                 json!(str_at(s, &["provisioner"])),
                 json!(str_at(s, &["reclaimPolicy"])),
                 json!(str_at(s, &["volumeBindingMode"])),

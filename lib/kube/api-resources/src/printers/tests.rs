@@ -8,8 +8,7 @@ use std::sync::Arc;
 const NOW: &str = "2026-01-02T03:04:05Z";
 
 fn row(group: &str, plural: &str) -> Option<Arc<Resource>> {
-    let beta = crate::table::beta().into_iter().map(Arc::new);
-    crate::table::builtin().into_iter().chain(beta).find(|r| r.group() == group && r.plural() == plural)
+    crate::table::builtin().into_iter().find(|r| r.group() == group && r.plural() == plural)
 }
 
 fn cells(group: &str, plural: &str, object: Value) -> Vec<Value> {
@@ -201,4 +200,49 @@ fn autoscalers_show_targets() {
             json!(3)
         ]
     );
+}
+
+/// The names of the columns that `kubectl get` shows, or of those that `-o wide` adds.
+fn headings(group: &str, plural: &str, wide: bool) -> Vec<&'static str> {
+    super::printer(group, plural)
+        .columns
+        .iter()
+        .filter(|column| column.wide == wide)
+        .map(|column| column.name)
+        .collect()
+}
+
+/// Level fact 16.
+#[test]
+fn a_node_has_its_architecture_behind_the_kernel_and_in_no_column() {
+    let wide = ["Internal-IP", "External-IP", "OS-Image", "Kernel-Version", "Container-Runtime"];
+    assert_eq!(headings("", "nodes", true), wide);
+    let node = json!({"status": {"nodeInfo": {"kernelVersion": "6.18.35", "architecture": "arm64"}}});
+    assert_eq!(cells("", "nodes", node)[8], "6.18.35 (arm64)");
+}
+
+/// Level fact 17.
+#[test]
+fn a_definition_shows_its_group_only_under_wide() {
+    let [group, plural] = ["apiextensions.k8s.io", "customresourcedefinitions"];
+    assert_eq!(headings(group, plural, false), ["Name", "Scope", "Versions", "Created At"]);
+    let versions =
+        json!([{"name": "v2", "served": true}, {"name": "v1", "served": true, "storage": true}, {"name": "v0"}]);
+    let names = json!({"kind": "Widget", "shortNames": ["w", "wd"]});
+    let definition = json!({"metadata": {"name": "n", "creationTimestamp": NOW},
+        "spec": {"group": "a.b", "scope": "Cluster", "names": names, "versions": versions}});
+    let expected = json!(["n", "Cluster", "v1(storage),v2", NOW, "a.b", "Widget", "w,wd", false]);
+    assert_eq!(json!(cells(group, plural, definition)), expected);
+}
+
+#[test]
+fn default_classes_are_marked() {
+    let class = |name: &str, kind: &str, created: &str| {
+        let annotations = json!({format!("{kind}.kubernetes.io/is-default-class"): "true"});
+        json!({"metadata": {"name": name, "creationTimestamp": created, "annotations": annotations}})
+    };
+    assert_eq!(cells("networking.k8s.io", "ingressclasses", class("a", "ingressclass", NOW))[0], "a (default)");
+    let classes = [class("old", "storageclass", "2025-01-01T00:00:00Z"), class("new", "storageclass", NOW)];
+    let rows = &table(&row("storage.k8s.io", "storageclasses").unwrap(), &classes, NOW)["rows"];
+    assert_eq!([&rows[0]["cells"][0], &rows[1]["cells"][0]], ["old", "new (default)"]);
 }

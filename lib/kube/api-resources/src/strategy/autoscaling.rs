@@ -1,10 +1,11 @@
 //! HorizontalPodAutoscaler, stored as autoscaling/v2. v1 has only the CPU metric and keeps the rest in annotations.
 
+use apimachinery::meta;
 use component_helpers::resource::quantity;
 use serde_json::{Value, json};
 
 use super::autoscaling_annotations::{self, List};
-use super::hooks::Strategy;
+use super::hooks::{Strategy, desired_state_changed};
 use super::tree::{at, default, has, int_at, items, object, remove, set, str_at, within};
 use super::validation::{
     dns_label, non_negative, one_of, optional_one_of, path_segment, required_format, validate_format,
@@ -36,17 +37,16 @@ pub static AUTOSCALER_V1: Strategy = Strategy {
     },
     storage_defaults: set_defaults_v2,
     convert_from_storage: to_v1,
-    tracks_generation: false,
+    // Part of the spec is in annotations.
+    spec_changed: |new, old| {
+        let differs = |name: &str| meta::annotation(new, name) != meta::annotation(old, name);
+        desired_state_changed(new, old) || differs(METRICS) || differs(BEHAVIOR)
+    },
     ..Strategy::SPEC_STATUS
 };
 
-pub static AUTOSCALER_V2: Strategy = Strategy {
-    defaults: set_defaults_v2,
-    validate,
-    validate_update,
-    tracks_generation: false,
-    ..Strategy::SPEC_STATUS
-};
+pub static AUTOSCALER_V2: Strategy =
+    Strategy { defaults: set_defaults_v2, validate, validate_update, ..Strategy::SPEC_STATUS };
 
 const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
 const CURRENT_METRICS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
@@ -188,9 +188,7 @@ fn validate(errors: &mut Vec<FieldError>, h: &Value) {
     let spec = at(h, &["spec"]).unwrap_or(&Value::Null);
     let min = int_at(spec, &["minReplicas"]).unwrap_or(1);
     let max = int_at(spec, &["maxReplicas"]).unwrap_or(0);
-    if min < 1 {
-        errors.push(FieldError::invalid("spec.minReplicas", min, "must be greater than or equal to 1"));
-    }
+    non_negative(errors, "spec.minReplicas", spec.get("minReplicas"));
     if max < 1 {
         errors.push(FieldError::invalid("spec.maxReplicas", max, "must be greater than 0"));
     }
@@ -211,6 +209,11 @@ fn validate(errors: &mut Vec<FieldError>, h: &Value) {
     }
     for (i, m) in items(spec, &["metrics"]).iter().enumerate() {
         validate_metric(errors, &format!("spec.metrics[{i}]"), m);
+    }
+    // The other metrics come from pods, so nothing would wake a workload that has none.
+    if min == 0 && !items(spec, &["metrics"]).iter().any(|m| m["type"] == "Object" || m["type"] == "External") {
+        let detail = "must specify at least one Object or External metric to support scaling to zero replicas";
+        errors.push(FieldError::forbidden("spec.metrics", detail));
     }
     for side in ["scaleUp", "scaleDown"] {
         if let Some(rules) = at(spec, &["behavior", side]) {

@@ -1,14 +1,16 @@
 //! Jobs and CronJobs: pods that run to completion.
 
-use apimachinery::cron;
 use apimachinery::selector::LabelSelector;
 use apimachinery::time::load_location;
+use apimachinery::{cron, meta};
 use serde_json::{Value, json};
 
 use super::GarbageCollectionPolicy;
 use super::hooks::Strategy;
 use super::pod_defaults;
-use super::tree::{at, bool_at, default, has, int_at, items, map_at, object, remove, restore, same, set, str_at};
+use super::tree::{
+    at, bool_at, default, each_indexed, has, int_at, items, map_at, object, remove, restore, same, set, str_at,
+};
 use super::validation::{
     IMMUTABLE, dns_label, immutable, non_negative, one_of, optional_one_of, qualified_name, required_one_of,
     validate_label_selector,
@@ -438,7 +440,7 @@ fn validate_selector(errors: &mut Vec<FieldError>, job: &Value) {
     }
 }
 
-/// Scheduling directives that are mutable while a Job is suspended and has never started.
+/// The fields of a pod template that are mutable while its Job is at rest, besides node affinity and resources.
 const SCHEDULING_DIRECTIVES: [&str; 3] = ["nodeSelector", "tolerations", "schedulingGates"];
 
 fn validate_job_update(errors: &mut Vec<FieldError>, sub: Option<&str>, new: &Value, old: &Value) {
@@ -470,28 +472,28 @@ fn validate_job_update(errors: &mut Vec<FieldError>, sub: Option<&str>, new: &Va
     validate_template_update(errors, new, old);
 }
 
-/// The template is immutable, except for scheduling directives of a suspended Job that has never started.
+/// The template is immutable, unless the Job is suspended and has no active pod (KEP-5440).
 fn validate_template_update(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
-    let suspended = bool_at(old, &["spec", "suspend"]);
-    let mut template = new["spec"]["template"].clone();
-    let before = &old["spec"]["template"];
-    if suspended && at(old, &["status", "startTime"]).is_none() {
-        for field in SCHEDULING_DIRECTIVES {
-            restore(&mut template["spec"], &before["spec"], field);
-        }
-        for field in ["labels", "annotations"] {
-            restore(&mut template["metadata"], &before["metadata"], field);
-        }
-        let node = at(before, &["spec", "affinity", "nodeAffinity"]).cloned();
-        match node {
-            Some(node) => set(object(&mut template["spec"], "affinity"), "nodeAffinity", node),
-            None => super::tree::within(&mut template["spec"], "affinity", |a| {
-                remove(a, "nodeAffinity");
-            }),
-        }
+    let [template, before] = [new, old].map(|job| &job["spec"]["template"]);
+    let is_stopped = at(old, &["status", "startTime"]).is_none() || meta::is_condition_true(old, "Suspended");
+    let is_at_rest = bool_at(old, &["spec", "suspend"]) && is_stopped && int_at(old, &["status", "active"]) <= Some(0);
+    if !is_at_rest {
+        return immutable(errors, "spec.template", Some(template), Some(before));
     }
-    if !same(Some(&template), Some(before)) {
-        errors.push(FieldError::invalid("spec.template", new["spec"]["template"].clone(), IMMUTABLE));
+    let before = &before["spec"];
+    let mut rest = template["spec"].clone();
+    for field in SCHEDULING_DIRECTIVES {
+        restore(&mut rest, before, field);
+    }
+    restore(object(&mut rest, "affinity"), &before["affinity"], "nodeAffinity");
+    if !has(before, "affinity") && rest["affinity"] == json!({}) {
+        remove(&mut rest, "affinity");
+    }
+    for list in ["containers", "initContainers"] {
+        each_indexed(&mut rest, list, |i, container| restore(container, &before[list][i], "resources"));
+    }
+    if !same(Some(&rest), Some(before)) {
+        errors.push(FieldError::invalid("spec.template.spec", template["spec"].clone(), IMMUTABLE));
     }
 }
 

@@ -218,7 +218,7 @@ fn policies_and_ranges() {
             (
                 "/spec/cidrs",
                 json!(["10.0.0.1/24"]),
-                "spec.cidrs[0]: Invalid value: \"10.0.0.1/24\": must be in canonical form (\"10.0.0.0/24\")",
+                "spec.cidrs[0]: Invalid value: \"10.0.0.1/24\": must not have bits set beyond the prefix length",
             ),
         ],
     );
@@ -250,7 +250,11 @@ fn autoscalers_convert_without_loss() {
         &autoscaling::AUTOSCALER_V2,
         v2,
         vec![
-            ("/spec/minReplicas", json!(0), "spec.minReplicas: Invalid value: 0: must be greater than or equal to 1"),
+            (
+                "/spec/minReplicas",
+                json!(0),
+                "spec.metrics: Forbidden: must specify at least one Object or External metric to support scaling to zero replicas",
+            ),
             (
                 "/spec/minReplicas",
                 json!(9),

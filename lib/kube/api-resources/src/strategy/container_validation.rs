@@ -56,6 +56,14 @@ pub fn validate_container(errors: &mut Vec<FieldError>, path: &str, c: &Value, l
         );
     }
     validate_lifecycle(errors, path, c, list, scope.grace);
+    if list == "initContainers" && c["restartPolicy"] != "Always" {
+        let policies = items(c, &["resizePolicy"]).iter().enumerate();
+        for (i, _) in policies.filter(|(_, policy)| policy["restartPolicy"] == "RestartContainer") {
+            let path = format!("{path}.resizePolicy[{i}].restartPolicy");
+            let detail = "must not be set to 'RestartContainer' for non-sidecar initContainers";
+            errors.push(FieldError::invalid(path, "RestartContainer", detail).ratcheting());
+        }
+    }
 }
 
 fn validate_claims(errors: &mut Vec<FieldError>, path: &str, c: &Value, known: &BTreeSet<&str>) {
@@ -500,8 +508,7 @@ fn validate_restart_rules(errors: &mut Vec<FieldError>, path: &str, c: &Value, l
     }
     for (i, rule) in rules.iter().enumerate() {
         let path = format!("{path}.restartPolicyRules[{i}]");
-        // RestartAllContainers is behind a feature gate that is off in v1.35.
-        one_of(errors, &format!("{path}.action"), str_at(rule, &["action"]), &["Restart"]);
+        one_of(errors, &format!("{path}.action"), str_at(rule, &["action"]), &["Restart", "RestartAllContainers"]);
         match at(rule, &["exitCodes"]) {
             None => errors.push(FieldError::required(format!("{path}.exitCodes"), "must be specified")),
             Some(codes) => {

@@ -22,7 +22,9 @@ pub static CSI_DRIVER: Strategy = Strategy {
     defaults: |d| {
         let spec = object(d, "spec");
         default(spec, "attachRequired", true);
-        for off in ["podInfoOnMount", "storageCapacity", "requiresRepublish", "seLinuxMount"] {
+        for off in
+            ["podInfoOnMount", "storageCapacity", "requiresRepublish", "seLinuxMount", "preventPodSchedulingIfMissing"]
+        {
             default(spec, off, false);
         }
         default(spec, "fsGroupPolicy", "ReadWriteOnceWithFSType");

@@ -7,13 +7,13 @@ use component_helpers::resource::is_extended_resource;
 use serde_json::Value;
 
 use super::Context;
-use super::device_claims::{validate_claim, validate_status};
+use super::device_claims::{validate_claim, validate_conditions, validate_status};
 use super::device_parts::{
     validate_binding_conditions, validate_capacity, validate_consumptions, validate_counter_sets,
 };
 use super::hooks::Strategy;
 use super::scheduling_validation::validate_node_selector;
-use super::tree::{at, bool_at, default, default_int, each, has, int_at, items, map_at, object, str_at, within};
+use super::tree::{at, bool_at, default, default_int, each, has, int_at, items, map_at, object, set, str_at, within};
 use super::validation::{
     dns_label, dns_subdomain, immutable, label_value, qualified_name, validate_driver_name, validate_format,
 };
@@ -66,10 +66,55 @@ pub static RESOURCE_SLICE: Strategy = Strategy {
         vec![
             ("spec.nodeName", str_at(s, &["spec", "nodeName"]).to_owned()),
             ("spec.driver", str_at(s, &["spec", "driver"]).to_owned()),
+            ("spec.pool.name", str_at(s, &["spec", "pool", "name"]).to_owned()),
         ]
     },
     ..Strategy::BASE
 };
+
+pub static DEVICE_TAINT_RULE: Strategy = Strategy {
+    status_reset_metadata: Strategy::CLIENT_METADATA,
+    prepare_for_create: |cx, rule| {
+        default(object(object(rule, "spec"), "taint"), "timeAdded", cx.now);
+        Ok(())
+    },
+    prepare_for_update: |cx, _, new, old| {
+        let (taint, before) = (object(object(new, "spec"), "taint"), &old["spec"]["taint"]);
+        // Tolerations count from the time at which the effect began, not from that of a dry run before it.
+        if taint["effect"] != before["effect"] && taint["timeAdded"] == before["timeAdded"] {
+            set(taint, "timeAdded", cx.now);
+        }
+        default(taint, "timeAdded", cx.now);
+        Ok(())
+    },
+    validate: validate_rule,
+    validate_update: |errors, sub, new, _| {
+        if sub == Some("status") {
+            validate_conditions(errors, "status.conditions", items(new, &["status", "conditions"]));
+        }
+    },
+    ..Strategy::SPEC_STATUS
+};
+
+fn validate_rule(errors: &mut Vec<FieldError>, rule: &Value) {
+    let selector = &rule["spec"]["deviceSelector"];
+    if let Some(driver) = selector["driver"].as_str() {
+        validate_driver_name(errors, "spec.deviceSelector.driver", driver);
+    }
+    if let Some(pool) = selector["pool"].as_str() {
+        validate_pool_name(errors, "spec.deviceSelector.pool", pool);
+    }
+    if let Some(device) = selector["device"].as_str() {
+        validate_format(errors, "spec.deviceSelector.device", device, dns_label);
+    }
+    validate_taint(errors, "spec.taint", &rule["spec"]["taint"]);
+}
+
+fn validate_taint(errors: &mut Vec<FieldError>, path: &str, taint: &Value) {
+    validate_format(errors, &format!("{path}.key"), str_at(taint, &["key"]), qualified_name);
+    super::validation::optional_format(errors, &format!("{path}.value"), str_at(taint, &["value"]), label_value);
+    validate_taint_effect(errors, &format!("{path}.effect"), str_at(taint, &["effect"]));
+}
 
 /// Defaults `timeAdded` of device taints to now.
 fn set_defaults_taints(cx: &Context<'_>, slice: &mut Value) {
@@ -340,12 +385,7 @@ fn validate_device(errors: &mut Vec<FieldError>, path: &str, d: &Value, per_devi
     if taints.len() > TAINTS_MAX {
         errors.push(FieldError::too_many(format!("{path}.taints"), taints.len(), TAINTS_MAX));
     } else {
-        for (i, t) in taints.iter().enumerate() {
-            let path = format!("{path}.taints[{i}]");
-            validate_format(errors, &format!("{path}.key"), str_at(t, &["key"]), qualified_name);
-            super::validation::optional_format(errors, &format!("{path}.value"), str_at(t, &["value"]), label_value);
-            validate_taint_effect(errors, &format!("{path}.effect"), str_at(t, &["effect"]));
-        }
+        taints.iter().enumerate().for_each(|(i, t)| validate_taint(errors, &format!("{path}.taints[{i}]"), t));
     }
     validate_consumptions(errors, path, d);
     validate_device_node_selection(errors, path, d, per_device);

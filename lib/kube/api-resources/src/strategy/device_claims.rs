@@ -310,7 +310,7 @@ pub(super) fn validate_conditions(errors: &mut Vec<FieldError>, path: &str, list
         let reason = str_at(c, &["reason"]);
         validate_format(errors, &format!("{path}.type"), kind, qualified_name);
         if !types.insert(kind) {
-            errors.push(FieldError::duplicate(format!("{path}.type"), kind));
+            errors.push(FieldError::duplicate(path.clone(), kind));
         }
         one_of(errors, &format!("{path}.status"), str_at(c, &["status"]), &["False", "True", "Unknown"]);
         if let Some(n) = int_at(c, &["observedGeneration"]).filter(|n| *n < 0) {

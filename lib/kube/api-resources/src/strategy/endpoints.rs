@@ -5,10 +5,11 @@ use std::net::IpAddr;
 
 use serde_json::Value;
 
+use super::addresses::{parse_sloppy_ip, validate_ip};
 use super::hooks::{Strategy, desired_state_changed};
 use super::tree::{at, default, each, has, int_at, items, map_at, remove, same, set, str_at};
 use super::validation::{
-    IP, dns_label, dns_subdomain, immutable, label_value, optional_format, qualified_name, required_one_of,
+    dns_label, dns_subdomain, immutable, label_value, optional_format, qualified_name, required_one_of,
     validate_format, validate_labels, validate_port,
 };
 use crate::errors::FieldError;
@@ -82,12 +83,10 @@ fn validate_app_protocol(errors: &mut Vec<FieldError>, path: &str, p: &Value) {
 }
 
 fn validate_address(errors: &mut Vec<FieldError>, path: &str, text: &str) {
-    match text.parse::<IpAddr>() {
-        Err(_) => {
-            errors.push(FieldError::invalid(path, text, IP));
-            errors.push(FieldError::invalid(path, text, "must be a valid IP address"));
-        }
-        Ok(ip) => validate_non_special_ip(errors, path, text, ip),
+    match validate_ip(errors, path, text) {
+        Some(ip) => validate_non_special_ip(errors, path, text, ip),
+        None if parse_sloppy_ip(text).is_some() => {}
+        None => errors.push(FieldError::invalid(path, text, "must be a valid IP address")),
     }
 }
 
@@ -155,16 +154,13 @@ fn validate_endpoint(errors: &mut Vec<FieldError>, path: &str, kind: &str, ep: &
     for (j, a) in addresses.iter().enumerate() {
         let path = format!("{list}[{j}]");
         let text = a.as_str().unwrap_or_default();
-        match (kind, text.parse::<IpAddr>()) {
-            ("IPv4" | "IPv6", Err(_)) => errors.push(FieldError::invalid(path, text, super::validation::IP)),
-            ("IPv4", Ok(IpAddr::V6(_))) => {
-                errors.push(FieldError::invalid(path, text, "must be an IPv4 address"));
-            }
-            ("IPv6", Ok(IpAddr::V4(_))) => {
-                errors.push(FieldError::invalid(path, text, "must be an IPv6 address"));
-            }
-            ("IPv4" | "IPv6", Ok(_)) => validate_address(errors, &path, text),
-            ("FQDN", _) => validate_fqdn(errors, &path, text),
+        match kind {
+            "IPv4" | "IPv6" => match validate_ip(errors, &path, text) {
+                Some(ip) if super::service::family_of(ip) == kind => validate_non_special_ip(errors, &path, text, ip),
+                Some(_) => errors.push(FieldError::invalid(path, text, format!("must be an {kind} address"))),
+                None => {}
+            },
+            "FQDN" => validate_fqdn(errors, &path, text),
             _ => {}
         }
     }

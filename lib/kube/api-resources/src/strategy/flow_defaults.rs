@@ -1,4 +1,4 @@
-//! Default API Priority and Fairness configuration, as in upstream v1.35. Pure data.
+//! Default API Priority and Fairness configuration, as upstream has it. Pure data.
 
 use serde_json::{Value, json};
 

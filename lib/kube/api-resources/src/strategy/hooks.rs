@@ -1,6 +1,6 @@
 //! The hooks through which a kind customizes create, update and delete, and the common logic around them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use apimachinery::meta;
 use parking_lot::Mutex;
@@ -186,8 +186,22 @@ impl Strategy {
         errors
     }
 
-    /// Validates an update, including the changes to metadata.
+    /// Validates an update, including the changes to metadata. An error that [ratchets](FieldError::ratchets) does not
+    /// count if `old` has it too, in any place.
     pub fn validate_update(&self, sub: Option<&str>, new: &Value, old: &Value) -> Vec<FieldError> {
+        fn identity(error: &FieldError) -> (&str, Option<&str>) {
+            (&error.detail, error.value.as_ref().and_then(Value::as_str))
+        }
+        let mut errors = self.update_errors(sub, new, old);
+        if errors.iter().any(|error| error.ratchets) {
+            let before = self.update_errors(sub, old, old);
+            let before: HashSet<_> = before.iter().filter(|error| error.ratchets).map(identity).collect();
+            errors.retain(|error| !error.ratchets || !before.contains(&identity(error)));
+        }
+        errors
+    }
+
+    fn update_errors(&self, sub: Option<&str>, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = validation::validate_metadata_update(new, old);
         if self.finalizers_need_domain {
             validation::validate_finalizer_domains(&mut errors, new);

@@ -56,3 +56,27 @@ fn validate_status(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::registry::Registry;
+    use apimachinery::schema::{Shape, TypeRef, builtin};
+    use serde_json::json;
+
+    /// Level fact 5.
+    #[test]
+    fn a_migration_names_no_version_and_keeps_no_continue_token() {
+        let registry = Registry::builtin();
+        let resource = registry.lookup("storagemigration.k8s.io", "v1", "storageversionmigrations").expect("served");
+        let of = |ty: TypeRef<'static>, name| match ty.field(name).map(|field| field.shape()) {
+            Some(Shape::Struct(ty)) => ty,
+            _ => panic!("no {name}"),
+        };
+        let spec = of(builtin().kind(resource.group(), "v1", resource.kind()).expect("a type"), "spec");
+        let target = of(spec, "resource");
+        assert!(spec.field("continueToken").is_none() && target.field("version").is_none());
+        let migration =
+            json!({"metadata": {"name": "m"}, "spec": {"resource": {"group": "apps", "resource": "deployments"}}});
+        assert!(resource.strategy.validate_create(&migration).is_empty());
+    }
+}

@@ -3,6 +3,7 @@
 //! Start at [`Strategy`], then read `pod`, the most elaborate one. Its defaults and validation are shared with every
 //! kind that embeds a pod template.
 
+pub(crate) mod addresses;
 pub(crate) mod autoscaling;
 mod autoscaling_annotations;
 pub(crate) mod batch;
@@ -13,6 +14,7 @@ pub(crate) mod csi;
 pub(crate) mod device;
 mod device_claims;
 mod device_parts;
+mod disabled_fields;
 pub(crate) mod endpoints;
 pub(crate) mod event;
 pub(crate) mod extension;
@@ -28,6 +30,7 @@ pub(crate) mod node;
 mod os_validation;
 pub(crate) mod pod;
 pub(crate) mod pod_annotations;
+pub(crate) mod pod_certificate;
 pub mod pod_defaults;
 mod pod_status_validation;
 mod pod_validation;
@@ -41,6 +44,7 @@ pub mod service;
 pub(crate) mod serviceaccount;
 mod source_validation;
 pub mod tree;
+pub(crate) mod trust_bundle;
 pub mod validation;
 pub(crate) mod volume;
 mod volume_validation;
@@ -51,8 +55,11 @@ mod cluster_kind_tests;
 #[cfg(test)]
 mod kind_tests;
 #[cfg(test)]
+mod level_tests;
+#[cfg(test)]
 mod rule_tests;
 #[cfg(test)]
 mod tests;
 
+pub use disabled_fields::drop_disabled_fields;
 pub use hooks::{Context, GarbageCollectionPolicy, Strategy, User};

@@ -4,12 +4,12 @@ use std::net::IpAddr;
 
 use serde_json::{Value, json};
 
+use super::addresses::{parse_ip, parse_sloppy_cidr, validate_cidr, validate_ip};
 use super::hooks::Strategy;
 use super::tree::{at, default, each, int_at, items, object, set, str_at};
 use super::validation::{
-    dns_1035_label, dns_label, dns_subdomain, immutable, one_of, optional_format, path_segment, port_name,
-    required_format, validate_cidr, validate_domain_prefixed_path, validate_format, validate_label_selector,
-    validate_port,
+    dns_label, dns_subdomain, immutable, one_of, optional_format, path_segment, port_name, required_format,
+    validate_domain_prefixed_path, validate_format, validate_label_selector, validate_port,
 };
 use crate::errors::FieldError;
 
@@ -131,7 +131,7 @@ fn validate_backend(errors: &mut Vec<FieldError>, path: &str, b: &Value) {
         (Some(s), None) => {
             match str_at(s, &["name"]) {
                 "" => errors.push(FieldError::required(format!("{path}.service.name"), "")),
-                name => validate_format(errors, &format!("{path}.service.name"), name, dns_1035_label),
+                name => validate_format(errors, &format!("{path}.service.name"), name, dns_label),
             }
             match (str_at(s, &["port", "name"]), int_at(s, &["port", "number"]).unwrap_or(0)) {
                 ("", 0) => errors.push(FieldError::required(path, "port name or number is required")),
@@ -158,7 +158,7 @@ fn validate_ingress_status(errors: &mut Vec<FieldError>, i: &Value) {
         let path = format!("status.loadBalancer.ingress[{n}]");
         let ip = str_at(point, &["ip"]);
         if !ip.is_empty() {
-            super::validation::validate_ip(errors, &format!("{path}.ip"), ip);
+            validate_ip(errors, &format!("{path}.ip"), ip);
         }
         super::service::validate_host_name(errors, &format!("{path}.hostname"), str_at(point, &["hostname"]));
     }
@@ -304,12 +304,14 @@ fn validate_ip_block(errors: &mut Vec<FieldError>, path: &str, block: &Value) {
         errors.push(FieldError::required(format!("{path}.cidr"), ""));
         return;
     }
-    let outer = validate_cidr(errors, &format!("{path}.cidr"), text);
+    validate_cidr(errors, &format!("{path}.cidr"), text);
+    // A stored CIDR may keep an odd spelling, but its exceptions must still fit.
+    let outer = parse_sloppy_cidr(text);
     for (i, except) in items(block, &["except"]).iter().enumerate() {
         let path = format!("{path}.except[{i}]");
         let text = except.as_str().unwrap_or_default();
-        let inner = validate_cidr(errors, &path, text);
-        if let (Some(outer), Some(inner)) = (outer, inner)
+        validate_cidr(errors, &path, text);
+        if let (Some(outer), Some(inner)) = (outer, parse_sloppy_cidr(text))
             && (!outer.contains(&inner) || outer.prefix_len() == inner.prefix_len())
         {
             errors.push(FieldError::invalid(path, text, "must be a strict subset of `cidr`"));
@@ -319,10 +321,10 @@ fn validate_ip_block(errors: &mut Vec<FieldError>, path: &str, block: &Value) {
 
 /// IPAddress: one per allocated Service address, named after it.
 pub static IP_ADDRESS: Strategy = Strategy {
-    validate_name: |s| match s.parse::<IpAddr>() {
+    validate_name: |s| match parse_ip(s) {
         Ok(ip) if ip.to_string() == s => Vec::new(),
         Ok(ip) => vec![format!("must be in canonical form ({:?})", ip.to_string())],
-        Err(_) => vec![super::validation::IP.into()],
+        Err(detail) => vec![detail.into()],
     },
     tracks_generation: false,
     validate: |errors, ip| match at(ip, &["spec", "parentRef"]) {
@@ -357,8 +359,8 @@ pub static SERVICE_CIDR: Strategy = Strategy {
                 let path = format!("spec.cidrs[{i}]");
                 let text = t.as_str().unwrap_or_default();
                 let net = validate_cidr(errors, &path, text)?;
-                if net.trunc().to_string() != text {
-                    let detail = format!("must be in canonical form ({:?})", net.trunc().to_string());
+                if net.to_string() != text {
+                    let detail = format!("must be in canonical form ({:?})", net.to_string());
                     errors.push(FieldError::invalid(path, text, detail));
                 }
                 Some(net)

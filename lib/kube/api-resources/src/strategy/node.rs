@@ -5,11 +5,14 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::Context;
+use super::addresses::validate_cidr;
 use super::container_validation::validate_quantity;
 use super::hooks::{Fields, Strategy};
 use super::tree::{at, bool_at, has, items, map_at, object, remove, restore, same, set, str_at};
-use super::validation::{label_value, qualified_name, required_one_of, validate_cidr, validate_format};
+use super::validation::{label_value, qualified_name, required_one_of, validate_format};
 use crate::errors::{ApiError, FieldError};
+
+const FEATURE_NAME_MAX: usize = 253;
 
 pub static NODE: Strategy =
     Strategy { defaults, prepare_for_update, validate, validate_update, selectable_fields, ..Strategy::BASE };
@@ -38,8 +41,15 @@ fn defaults(node: &mut Value) {
 fn prepare_for_update(_: &Context<'_>, sub: Option<&str>, new: &mut Value, old: &Value) -> Result<(), ApiError> {
     if sub.is_none() {
         restore(new, old, "status");
+    } else if minor(new).zip(minor(old)).is_some_and(|(now, before)| now < before) {
+        // After a rollback. A kubelet that does not know the field would leave it, and one that does sets it again.
+        remove(object(new, "status"), "declaredFeatures");
     }
     Ok(())
+}
+
+fn minor(node: &Value) -> Option<u32> {
+    str_at(node, &["status", "nodeInfo", "kubeletVersion"]).split('.').nth(1)?.parse().ok()
 }
 
 /// Taint errors are reported under `metadata`, as upstream does.
@@ -67,7 +77,34 @@ fn validate(errors: &mut Vec<FieldError>, node: &Value) {
             validate_quantity(errors, &format!("status.{field}.{name}"), name, value);
         }
     }
+    validate_declared_features(errors, items(node, &["status", "declaredFeatures"]));
     validate_pod_cidrs(errors, items(node, &["spec", "podCIDRs"]));
+}
+
+fn validate_declared_features(errors: &mut Vec<FieldError>, list: &[Value]) {
+    let path = |i: usize| format!("status.declaredFeatures[{i}]");
+    let is_segment = |part: &str| {
+        part.starts_with(|c: char| c.is_ascii_alphabetic()) && part.bytes().all(|b| b.is_ascii_alphanumeric())
+    };
+    let mut before = None;
+    for (i, name) in list.iter().map(|name| name.as_str().unwrap_or_default()).enumerate() {
+        if before == Some(name) {
+            errors.push(FieldError::duplicate(path(i), name));
+        } else if before > Some(name) {
+            errors.push(FieldError::invalid(path(i), name, "list must be sorted alphabetically"));
+        }
+        before = Some(name);
+        let problem = if name.len() > FEATURE_NAME_MAX {
+            format!("must be no more than {FEATURE_NAME_MAX} characters")
+        } else if name.starts_with(|c: char| c.is_ascii_uppercase()) && name.split('/').all(is_segment) {
+            continue;
+        } else {
+            "must start with an UpperCamelCase segment, with subsequent segments separated by '/' (e.g., MyFeature or \
+             MyFeature/mySubFeature), and contain only alphanumeric characters and slashes"
+                .to_owned()
+        };
+        errors.push(FieldError::invalid(path(i), name, format!("invalid feature name {name:?}: {problem}")));
+    }
 }
 
 /// Allows at most one CIDR per IP family.

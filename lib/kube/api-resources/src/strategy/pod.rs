@@ -27,6 +27,7 @@ const IMMUTABLE_SPEC: &str = "pod updates may not change fields other than `spec
 const LISTS: [&str; 2] = ["containers", "initContainers"];
 
 fn prepare_for_create(cx: &Context<'_>, pod: &mut Value) -> Result<(), ApiError> {
+    pod_defaults::set_defaults_pod_resources(&mut pod["spec"]);
     let mut status = json!({"phase": "Pending", "qosClass": QosClass::of(pod).as_str()});
     if !items(pod, &["spec", "schedulingGates"]).is_empty() {
         status["conditions"] = json!([{"type": "PodScheduled", "status": "False", "reason": "SchedulingGated",
@@ -62,6 +63,10 @@ fn merge_label_keys(term: &mut Value, labels: &Value) {
 }
 
 fn prepare_for_update(_: &Context<'_>, sub: Option<&str>, new: &mut Value, old: &Value) -> Result<(), ApiError> {
+    // A client that does not know pod-level resources leaves them out.
+    if has(&old["spec"], "resources") && !has(&new["spec"], "resources") {
+        restore(&mut new["spec"], &old["spec"], "resources");
+    }
     match sub {
         // The QoS class is set on create; a kubelet may omit it.
         Some("status") if !has(&new["status"], "qosClass") && has(&old["status"], "qosClass") => {
@@ -75,16 +80,20 @@ fn prepare_for_update(_: &Context<'_>, sub: Option<&str>, new: &mut Value, old: 
             restore_all_but_spec(new, old);
             pod_defaults::set_defaults_pod(new);
         }
-        Some("resize") => drop_non_resize_changes(new, old),
+        Some("resize") => {
+            drop_non_resize_changes(new, old);
+            pod_defaults::set_defaults_pod_resources(&mut new["spec"]);
+        }
         _ => {}
     }
     Ok(())
 }
 
-/// Discards changes other than to the containers' resources and resize policies. A list with other names or another
+/// Discards changes other than to resources and resize policies. A list of containers with other names or another
 /// order is kept, for [`validate_resize_order`] to refuse.
 fn drop_non_resize_changes(new: &mut Value, old: &Value) {
     let mut spec = old["spec"].clone();
+    restore(&mut spec, &new["spec"], "resources");
     for list in LISTS {
         let requested = items(new, &["spec", list]);
         if requested.iter().map(|c| &c["name"]).ne(items(&spec, &[list]).iter().map(|c| &c["name"])) {
@@ -132,12 +141,7 @@ fn validate_update(errors: &mut Vec<FieldError>, sub: Option<&str>, new: &Value,
 
 /// Only CPU and memory can be resized, and no request or limit can be removed.
 fn validate_resize(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
-    let whole = |pod: &Value| {
-        ["requests", "limits"].iter().any(|k| map_at(pod, &["spec", "resources", k]).is_some_and(|m| !m.is_empty()))
-    };
-    let refused = if whole(new) || whole(old) {
-        "pods with pod-level resources cannot be resized"
-    } else if apimachinery::meta::annotation(old, pod_annotations::MIRROR).is_some() {
+    let refused = if apimachinery::meta::annotation(old, pod_annotations::MIRROR).is_some() {
         "static pods cannot be resized"
     } else if str_at(old, &["spec", "os", "name"]) == "windows" {
         "windows pods cannot be resized"
@@ -157,6 +161,10 @@ fn validate_resize(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
     if running.is_some_and(|c| at(c, &["resources"]).is_none()) {
         errors.push(FieldError::forbidden("spec", "Pod running on node without support for resize"));
     }
+    let [own, was] = [new, old].map(|pod| &pod["spec"]["resources"]);
+    if !validate_resized_resources(errors, "spec.resources", "pod-level resource", own, was) {
+        errors.push(FieldError::forbidden("spec", "only cpu and memory resources are mutable at pod-level"));
+    }
     let misplaced: Vec<FieldError> = LISTS.iter().flat_map(|list| validate_resize_order(list, new, old)).collect();
     if !misplaced.is_empty() {
         errors.extend(misplaced);
@@ -166,8 +174,7 @@ fn validate_resize(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
         let mine = items(new, &["spec", list]);
         let theirs = items(old, &["spec", list]);
         for (i, (n, o)) in mine.iter().zip(theirs).enumerate() {
-            let stays = list == "containers" || str_at(o, &["restartPolicy"]) == "Always";
-            validate_resized_container(errors, &format!("spec.{list}[{i}].resources"), n, o, stays, list);
+            validate_resized_container(errors, &format!("spec.{list}[{i}]"), n, o, list == "initContainers");
         }
     }
 }
@@ -185,33 +192,37 @@ fn validate_resize_order(list: &str, new: &Value, old: &Value) -> Vec<FieldError
     moved.map(|i| FieldError::forbidden(format!("spec.{list}[{i}].name"), detail.clone())).collect()
 }
 
-fn validate_resized_container(errors: &mut Vec<FieldError>, path: &str, n: &Value, o: &Value, stays: bool, list: &str) {
-    let is_kept = |path: &[&str]| items(n, path) == items(o, path);
-    let mut fixed = is_kept(&["resizePolicy"]) && is_kept(&["resources", "claims"]);
-    if !stays {
-        if !fixed || !same(n.get("resources"), o.get("resources")) {
-            errors.push(FieldError::forbidden("spec", "resources for non-sidecar init containers are immutable"));
-        }
-        return;
+fn validate_resized_container(errors: &mut Vec<FieldError>, path: &str, new: &Value, old: &Value, is_init: bool) {
+    let [resources, before] = [new, old].map(|container| &container["resources"]);
+    let policies = items(new, &["resizePolicy"]);
+    let is_rest_kept = validate_resized_resources(errors, &format!("{path}.resources"), "resource", resources, before)
+        && policies == items(old, &["resizePolicy"]);
+    let restarts = policies.iter().any(|policy| policy["restartPolicy"] == "RestartContainer");
+    if is_init && old["restartPolicy"] != "Always" && restarts && !same(Some(resources), Some(before)) {
+        let detail = "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
+        errors.push(FieldError::forbidden(path, detail));
     }
+    if !is_rest_kept {
+        errors.push(if is_init {
+            FieldError::forbidden(path, "only cpu and memory resources for init or sidecar containers are mutable")
+        } else {
+            FieldError::forbidden("spec", "only cpu and memory resources are mutable")
+        });
+    }
+}
+
+/// Refuses the removal of requests and limits, and tells whether all but CPU and memory is unchanged.
+fn validate_resized_resources(errors: &mut Vec<FieldError>, path: &str, noun: &str, new: &Value, old: &Value) -> bool {
+    let mut is_rest_kept = items(new, &["claims"]) == items(old, &["claims"]);
     for kind in ["requests", "limits"] {
-        let all = |c: &Value| map_at(c, &["resources", kind]).cloned().unwrap_or_default();
-        let is = all(n);
-        let was = all(o);
+        let [is, was] = [new, old].map(|resources| map_at(resources, &[kind]).cloned().unwrap_or_default());
         if was.keys().any(|name| !is.contains_key(name)) {
-            let detail = format!("resource {kind} cannot be removed");
-            errors.push(FieldError::forbidden(format!("{path}.{kind}"), detail));
+            errors.push(FieldError::forbidden(format!("{path}.{kind}"), format!("{noun} {kind} cannot be removed")));
         }
         let other = |name: &&String| !matches!(name.as_str(), "cpu" | "memory");
-        fixed &= is.keys().chain(was.keys()).filter(other).all(|name| is.get(name) == was.get(name));
+        is_rest_kept &= is.keys().chain(was.keys()).filter(other).all(|name| is.get(name) == was.get(name));
     }
-    if !fixed {
-        let detail = match list {
-            "containers" => "only cpu and memory resources are mutable",
-            _ => "only cpu and memory resources for sidecar containers are mutable",
-        };
-        errors.push(FieldError::forbidden("spec", detail));
-    }
+    is_rest_kept
 }
 
 fn validate_spec_update(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {

@@ -1,9 +1,11 @@
 //! Defaults of pods and pod templates that the published schema does not contain.
 
-use component_helpers::resource::container_totals;
+use component_helpers::resource::{container_totals, resource_list};
 use serde_json::{Map, Value, json};
 
-use super::tree::{at, bool_at, default, default_int, each, has, int_at, map_at, object, remove, set, str_at, within};
+use super::tree::{
+    at, bool_at, default, default_int, each, has, int_at, items, map_at, object, remove, set, str_at, within,
+};
 
 /// Applies the PodSpec defaults and those that templates do not get.
 pub fn set_defaults_pod(obj: &mut Value) {
@@ -28,7 +30,6 @@ pub fn set_defaults_pod(obj: &mut Value) {
             }
         });
     }
-    set_defaults_pod_resources(spec);
 }
 
 /// Defaults a workload's template. Its `metadata` is always present, as in upstream's responses.
@@ -196,24 +197,37 @@ fn requests_from_limits(c: &mut Value) {
 }
 
 /// Completes partially set pod-level resources. Huge page limits default to the containers' total; requests default to
-/// the containers' total, or else to the pod's limits.
-fn set_defaults_pod_resources(spec: &mut Value) {
+/// the containers' total, or else to the pod's limits; other limits default to the total if every container has one.
+///
+/// Unlike the other defaults, it runs after admission, which may add containers.
+pub(super) fn set_defaults_pod_resources(spec: &mut Value) {
     let given = |which| map_at(spec, &["resources", which]).is_some_and(|m| !m.is_empty());
     if !given("requests") && !given("limits") {
         return;
     }
     let requests = container_totals(spec, "requests");
-    let limits = container_totals(spec, "limits");
+    let mut limits = container_totals(spec, "limits");
+    let pages = limits.clone();
+    let containers = items(spec, &["containers"]).iter().chain(items(spec, &["initContainers"]));
+    let containers = containers.chain(items(spec, &["ephemeralContainers"]));
+    limits.retain(|name, _| containers.clone().all(|c| has(&c["resources"]["limits"], name)));
     let huge = |name: &str| name.starts_with("hugepages-");
     let shared = |name: &str| matches!(name, "cpu" | "memory");
     let own = object(spec, "resources");
-    let pages = limits.iter().filter(|(name, _)| huge(name) && at(own, &["requests", name.as_str()]).is_none());
+    let pages = pages.iter().filter(|(name, _)| huge(name) && at(own, &["requests", name.as_str()]).is_none());
     let pages: Map<String, Value> = pages.map(|(name, amount)| (name.clone(), amount.to_string().into())).collect();
     fill(own, "limits", pages);
-    let Some(limits) = map_at(own, &["limits"]).filter(|m| !m.is_empty()).cloned() else { return };
     let sums = requests.into_iter().filter(|(name, _)| shared(name));
     fill(own, "requests", sums.map(|(name, amount)| (name, amount.to_string().into())).collect());
-    fill(own, "requests", limits.into_iter().filter(|(name, _)| shared(name) || huge(name)).collect());
+    let is_supported = |name: &str| shared(name) || huge(name);
+    let own_limits = map_at(own, &["limits"]).cloned().unwrap_or_default();
+    fill(own, "requests", own_limits.into_iter().filter(|(name, _)| is_supported(name)).collect());
+    let requests = resource_list(own.get("requests")).into_iter().filter(|(name, _)| is_supported(name));
+    let raised = requests.filter_map(|(name, request)| {
+        let total = limits.remove(&name)?;
+        Some((name, if request.milli() > total.milli() { request } else { total }.to_string().into()))
+    });
+    fill(own, "limits", raised.collect());
 }
 
 /// Adds the quantities that are not set yet.
@@ -286,10 +300,17 @@ mod tests {
             ),
             (
                 json!({"limits": {"cpu": "2", "memory": "1Gi"}, "requests": {"cpu": "2", "hugepages-2Mi": "8Mi"}}),
-                json!({"limits": {"cpu": "2", "memory": "1Gi"}, "requests": {"cpu": "2", "memory": "1Gi", "hugepages-2Mi": "8Mi"}}),
+                json!({"limits": {"cpu": "2", "memory": "1Gi", "hugepages-2Mi": "8Mi"},
+                    "requests": {"cpu": "2", "memory": "1Gi", "hugepages-2Mi": "8Mi"}}),
                 "Guaranteed",
             ),
-            (json!({}), json!({}), "BestEffort"),
+            (
+                json!({"requests": {"memory": "1Gi", "hugepages-2Mi": "10Mi"}}),
+                json!({"limits": {"cpu": "2", "hugepages-2Mi": "10Mi"},
+                    "requests": {"cpu": "200m", "memory": "1Gi", "hugepages-2Mi": "10Mi"}}),
+                "Burstable",
+            ),
+            (json!({}), json!({}), "Burstable"),
         ] {
             let mut spec = json!({"containers": [container, container], "resources": own});
             set_defaults_pod_resources(&mut spec);

@@ -3,14 +3,18 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use component_helpers::declared_features::{RESTART_ALL_CONTAINERS, required_for_scheduling};
 use serde_json::Value;
 
+use super::addresses::validate_ip;
 use super::tree::{at, has, int_at, items, map_at, str_at};
-use super::validation::{dns_subdomain, immutable, optional_format, qualified_name, validate_format, validate_ip};
+use super::validation::{dns_subdomain, immutable, optional_format, qualified_name, validate_format};
 use crate::errors::FieldError;
 
 /// Built-in condition types, whose names are not validated.
 const SYSTEM: [&str; 3] = ["Initialized", "PodScheduled", "Ready"];
+/// Maximum length of the message about a device's health, in bytes.
+const HEALTH_MESSAGE_MAX: usize = 1024;
 
 pub fn validate(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
     super::pod_annotations::validate_update(errors, new, old);
@@ -50,7 +54,8 @@ pub fn validate(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
 
 /// Forbids leaving the terminated state unless the restart policy allows it.
 fn validate_state_transitions(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
-    let pod = str_at(old, &["spec", "restartPolicy"]);
+    let restarts_all = required_for_scheduling(&old["spec"]).contains(&RESTART_ALL_CONTAINERS);
+    let pod = if restarts_all { "Always" } else { str_at(old, &["spec", "restartPolicy"]) };
     for (list, specs) in [
         ("containerStatuses", "containers"),
         ("initContainerStatuses", "initContainers"),
@@ -153,6 +158,9 @@ fn validate_allocated_resources(
             let path = format!("{path}[{j}].resources[{k}]");
             let health = str_at(r, &["health"]);
             super::validation::one_of(errors, &format!("{path}.health"), health, &["Healthy", "Unhealthy", "Unknown"]);
+            if str_at(r, &["message"]).len() > HEALTH_MESSAGE_MAX {
+                errors.push(FieldError::too_long(format!("{path}.message"), HEALTH_MESSAGE_MAX));
+            }
             if !ids.insert(str_at(r, &["resourceID"])) {
                 errors.push(FieldError::duplicate(format!("{path}.resourceID"), str_at(r, &["resourceID"])));
             }

@@ -8,13 +8,14 @@ use apimachinery::names::dns1123_subdomain_with_underscore;
 use component_helpers::resource::{container_totals, resource_list};
 use serde_json::{Value, json};
 
+use super::addresses::validate_ip;
 use super::container_validation::{
     PodContext, host_network, validate_container, validate_resource_name, validate_resources,
 };
 use super::tree::{at, bool_at, has, int_at, items, str_at};
 use super::validation::{
     Rule, dns_label, dns_subdomain, optional_format, optional_one_of, path_segment, qualified_name, required_one_of,
-    validate_format, validate_ip, validate_labels,
+    validate_format, validate_labels,
 };
 use super::volume_validation::{Volumes, validate_volumes};
 use super::{os_validation, scheduling_validation, security_validation};

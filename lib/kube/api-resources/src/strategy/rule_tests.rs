@@ -47,6 +47,7 @@ fn kind(name: &str) -> &'static Strategy {
         "Endpoints" => &endpoints::ENDPOINTS,
         "Event" => &event::EVENT,
         "DeviceClass" => &device::DEVICE_CLASS,
+        "DeviceTaintRule" => &device::DEVICE_TAINT_RULE,
         "ResourceClaim" => &device::RESOURCE_CLAIM,
         "ResourceClaimTemplate" => &device::RESOURCE_CLAIM_TEMPLATE,
         "ResourceSlice" => &device::RESOURCE_SLICE,

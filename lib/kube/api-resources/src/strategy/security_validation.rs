@@ -26,7 +26,7 @@ pub fn validate_pod(errors: &mut Vec<FieldError>, path: &str, spec: &Value) {
     }
     optional_one_of(errors, &at_path, context, "fsGroupChangePolicy", &["Always", "OnRootMismatch"]);
     optional_one_of(errors, &at_path, context, "supplementalGroupsPolicy", &["Merge", "Strict"]);
-    optional_one_of(errors, &at_path, context, "seLinuxChangePolicy", &["Recursive"]);
+    optional_one_of(errors, &at_path, context, "seLinuxChangePolicy", &["MountOption", "Recursive"]);
     validate_profiles(errors, &at_path, context);
     validate_sysctls(errors, &at_path, context, spec);
     if bool_at(spec, &["shareProcessNamespace"]) && bool_at(spec, &["hostPID"]) {
@@ -61,7 +61,7 @@ pub fn validate_container(errors: &mut Vec<FieldError>, path: &str, context: &Va
     }
     if added.iter().any(|c| c == "CAP_SYS_ADMIN") {
         let detail = "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN";
-        errors.push(FieldError::invalid(path, context.clone(), detail));
+        errors.push(FieldError::invalid(path, context.clone(), detail).ratcheting());
     }
 }
 

@@ -7,17 +7,18 @@ use std::net::IpAddr;
 use serde_json::{Value, json};
 
 use super::Context;
+use super::addresses::{validate_cidr, validate_ip};
 use super::container_validation::validate_port_or_name;
 use super::hooks::{Fields, Strategy};
 use super::tree::{at, default, each, has, int_at, items, map_at, object, remove, same, set, str_at};
 use super::validation::{
-    IP, dns_1035_label, dns_label, dns_subdomain, one_of, optional_format, optional_one_of, qualified_name,
-    required_one_of, validate_cidr, validate_format, validate_labels, validate_port,
+    dns_label, dns_subdomain, one_of, optional_format, optional_one_of, qualified_name, required_one_of,
+    validate_format, validate_labels, validate_port,
 };
 use crate::errors::{ApiError, FieldError};
 
 pub static SERVICE: Strategy = Strategy {
-    validate_name: dns_1035_label,
+    validate_name: dns_label,
     tracks_generation: false,
     defaults,
     prepare_for_update,
@@ -238,9 +239,8 @@ fn validate_exposure(errors: &mut Vec<FieldError>, svc: &Value, spec: &Value) {
     for (i, address) in items(spec, &["externalIPs"]).iter().enumerate() {
         let path = format!("spec.externalIPs[{i}]");
         let text = address.as_str().unwrap_or_default();
-        match text.parse::<IpAddr>() {
-            Err(_) => errors.push(FieldError::invalid(path, text, IP)),
-            Ok(ip) => super::endpoints::validate_non_special_ip(errors, &path, text, ip),
+        if let Some(ip) = validate_ip(errors, &path, text) {
+            super::endpoints::validate_non_special_ip(errors, &path, text, ip);
         }
     }
     required_one_of(errors, "spec.type", service_type(svc), &TYPES);
@@ -344,8 +344,8 @@ fn validate_cluster_ips(errors: &mut Vec<FieldError>, svc: &Value, spec: &Value)
                 let detail = "'None' must be the first and only value";
                 errors.push(FieldError::invalid(path, list.to_vec(), detail));
             }
-        } else if text.parse::<IpAddr>().is_err() {
-            errors.push(FieldError::invalid(format!("{path}[{i}]"), text, IP));
+        } else {
+            validate_ip(errors, &format!("{path}[{i}]"), text);
         }
     }
     let unreadable = errors.len() > before;
@@ -489,7 +489,7 @@ fn validate_load_balancer_status(errors: &mut Vec<FieldError>, svc: &Value) {
         let path = format!("status.loadBalancer.ingress[{i}]");
         let ip = str_at(point, &["ip"]);
         if !ip.is_empty() {
-            super::validation::validate_ip(errors, &format!("{path}.ip"), ip);
+            validate_ip(errors, &format!("{path}.ip"), ip);
         }
         match at(point, &["ipMode"]).and_then(Value::as_str) {
             None if ip.is_empty() => {}

@@ -148,17 +148,19 @@ fn validate_owner_references(errors: &mut Vec<FieldError>, obj: &Value) {
     let path = "metadata.ownerReferences";
     let owners = items(obj, &["metadata", "ownerReferences"]);
     let mut controllers = Vec::new();
-    for r in owners {
+    for (i, r) in owners.iter().enumerate() {
         let version = str_at(r, &["apiVersion"]);
         let kind = str_at(r, &["kind"]);
-        if version.is_empty() || version.matches('/').count() > 1 {
-            errors.push(FieldError::invalid(format!("{path}.apiVersion"), version, "version must not be empty"));
+        if version.ends_with('/') || version.matches('/').count() > 1 {
+            let detail = "must be <group>/<version> or <version>";
+            errors.push(FieldError::invalid(format!("{path}[{i}].apiVersion"), version, detail).ratcheting());
         }
-        for field in ["kind", "name", "uid"].into_iter().filter(|field| str_at(r, &[field]).is_empty()) {
-            errors.push(FieldError::invalid(format!("{path}.{field}"), "", "must not be empty"));
+        for field in ["apiVersion", "kind", "name", "uid"].into_iter().filter(|field| str_at(r, &[field]).is_empty()) {
+            errors.push(FieldError::required(format!("{path}[{i}].{field}"), "must not be empty"));
         }
         if (version, kind) == ("v1", "Event") {
-            errors.push(FieldError::invalid(path, r.clone(), "/v1, Kind=Event is disallowed from being an owner"));
+            let detail = "/v1, Kind=Event is disallowed from being an owner";
+            errors.push(FieldError::invalid(format!("{path}[{i}]"), r.clone(), detail));
         }
         if r.get("controller").and_then(Value::as_bool) == Some(true) {
             controllers.push(format!("{kind}/{}", str_at(r, &["name"])));
@@ -218,10 +220,6 @@ pub fn validate_label_selector(errors: &mut Vec<FieldError>, path: &str, v: &Val
     }
 }
 
-/// Error detail for an invalid IP address.
-pub const IP: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
-/// Error detail for an invalid CIDR.
-pub const CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
 /// Error detail for an invalid percentage.
 pub const PERCENT: &str = "a valid percent string must be a numeric string followed by an ending '%' (e.g. '1%',  or '93%', regex used for validation is '[0-9]+%')";
 
@@ -252,21 +250,6 @@ pub fn optional_one_of(errors: &mut Vec<FieldError>, path: &str, of: &Value, fie
     if let Some(text) = at(of, &[field]).and_then(Value::as_str) {
         one_of(errors, &format!("{path}.{field}"), text, allowed);
     }
-}
-
-pub fn validate_ip(errors: &mut Vec<FieldError>, path: &str, v: &str) {
-    if v.parse::<std::net::IpAddr>().is_err() {
-        errors.push(FieldError::invalid(path, v, IP));
-    }
-}
-
-/// Returns the parsed CIDR if it is valid.
-pub fn validate_cidr(errors: &mut Vec<FieldError>, path: &str, v: &str) -> Option<ipnet::IpNet> {
-    let net = v.parse::<ipnet::IpNet>().ok();
-    if net.is_none() {
-        errors.push(FieldError::invalid(path, v, CIDR));
-    }
-    net
 }
 
 /// Requires a form such as `example.com/controller`.

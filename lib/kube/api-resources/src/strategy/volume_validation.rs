@@ -98,8 +98,8 @@ fn validate_pod_source(
             validate_ephemeral(errors, path, name, inner, pod.map_or("", |metadata| str_at(metadata, &["name"])))
         }
         "image" => {
-            if pod.is_some() {
-                required(errors, &format!("{at_path}.reference"), str_at(inner, &["reference"]));
+            if str_at(inner, &["reference"]).is_empty() {
+                errors.push(FieldError::required(format!("{at_path}.reference"), "").ratcheting());
             }
             let policy = str_at(inner, &["pullPolicy"]);
             let known = ["Always", "IfNotPresent", "Never"];
@@ -177,6 +177,20 @@ fn validate_projected(errors: &mut Vec<FieldError>, path: &str, volume: &Value) 
             let file = str_at(bundle, &["path"]);
             take(errors, file, file);
         }
+        if let Some(certificate) = at(s, &["podCertificate"]) {
+            let path = format!("{at_source}.podCertificate");
+            super::pod_certificate::validate_projection(errors, &path, certificate);
+            let fields = ["credentialBundlePath", "keyPath", "certificateChainPath"];
+            let files = fields.map(|field| (field, str_at(certificate, &[field])));
+            for (field, file) in files.into_iter().filter(|(_, file)| !file.is_empty()) {
+                validate_file_path(errors, &format!("{path}.{field}"), file);
+                take(errors, file, file);
+            }
+            if files.iter().all(|(_, file)| file.is_empty()) {
+                let detail = "specify at least one of credentialBundlePath, keyPath, and certificateChainPath";
+                errors.push(FieldError::required(path, detail));
+            }
+        }
         if s.as_object().is_some_and(|m| m.values().filter(|v| !v.is_null()).count() > 1) {
             errors.push(FieldError::forbidden(at_source, "may not specify more than 1 volume type per source"));
         }
@@ -194,8 +208,8 @@ fn validate_trust_bundle(errors: &mut Vec<FieldError>, path: &str, bundle: &Valu
                 errors.push(FieldError::required(format!("{path}.name"), "must be a valid object name"));
             }
             // Signer-linked bundles are prefixed with the signer name and a colon.
-            let own = name.rsplit_once(':').map_or(name, |(_, rest)| rest);
-            for problem in dns_subdomain(own) {
+            let signer = name.rsplit_once(':').map_or("", |(signer, _)| signer).replace(':', "/");
+            for problem in super::trust_bundle::name_problems(name, &signer) {
                 let detail = format!("not a valid clustertrustbundlename: {problem}");
                 errors.push(FieldError::invalid(format!("{path}.name"), name, detail));
             }

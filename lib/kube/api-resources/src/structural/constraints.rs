@@ -15,7 +15,7 @@ const KEYWORDS: &str = "allOf anyOf enum maxItems maxLength maxProperties maximu
 
 #[derive(Default)]
 pub struct Constraints {
-    /// The format of a string with its name as the schema spells it, if it is a known one.
+    /// The format with its name as the schema spells it, if it is a known one.
     pub format: Option<(Box<str>, Format)>,
     pub pattern: Option<Arc<Pattern>>,
     /// The values of `enum`. An empty list allows all.
@@ -48,7 +48,8 @@ impl Constraints {
     /// Returns `None` for a schema without constraints.
     pub fn compile(compiler: &mut Compiler, schema: &Value, ty: Type) -> Option<Self> {
         let name = str_at(schema, &["format"]);
-        let format = formats::find(name).filter(|_| matches!(ty, Type::String | Type::IntOrString | Type::Unspecified));
+        let format =
+            formats::find(if matches!(ty, Type::IntOrString | Type::Unspecified) { "" } else { ty.name() }, name);
         if format.is_none() && KEYWORDS.split(' ').all(|keyword| schema.get(keyword).is_none()) {
             return None;
         }

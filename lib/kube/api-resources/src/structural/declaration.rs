@@ -9,6 +9,8 @@ use super::node::{Node, RESOURCE_FIELDS, Type};
 const REQUEST_MAX: u64 = 3 << 20;
 /// The bytes between the quotes or brackets of a value that fills a request.
 const CONTENT_MAX: u64 = REQUEST_MAX - 2;
+/// The characters in the name of an object.
+const NAME_MAX: u64 = 253;
 
 pub struct Declaration {
     pub decl: Decl,
@@ -95,7 +97,13 @@ fn object(node: &Node) -> (Decl, u64) {
     }
     if implicit {
         let text = |field| (field, Decl::sized(cel::Type::String, CONTENT_MAX));
-        let metadata = Decl::object(&format!("{name}.metadata"), [text("name"), text("generateName")]);
+        let limited = |field, max: u64| {
+            let own = node.property("metadata").and_then(|metadata| metadata.property(field)?.constraints.as_deref());
+            (field, Decl::sized(cel::Type::String, own.and_then(max_bytes).unwrap_or(u64::MAX).min(max * 4)))
+        };
+        // A generated name has a suffix.
+        let names = [limited("name", NAME_MAX), limited("generateName", NAME_MAX - 1)];
+        let metadata = Decl::object(&format!("{name}.metadata"), names);
         fields.extend([text("apiVersion"), text("kind"), ("metadata", metadata)]);
     }
     (Decl::object(&name, fields), min_size)

@@ -1,6 +1,8 @@
-//! The formats of strings, which accept what kube-openapi's `strfmt` accepts.
+//! The formats of strings and numbers, which accept what kube-openapi's `strfmt` accepts.
 
 use std::net::Ipv6Addr;
+
+use serde_json::Number;
 
 /// Tells whether a text has a format.
 pub type Format = fn(&str) -> bool;
@@ -32,10 +34,26 @@ const TABLE: &[(&str, Format)] = &[
     ("uuid5", |text| matches!(uuid(text), Some((5, 8..=11)))),
 ];
 
-/// Finds a format. Dashes in its name do not count.
-pub fn find(name: &str) -> Option<Format> {
+/// Finds a format for a schema's `type`. Dashes in the name do not count. Those of numbers accept any text: see
+/// [`is_in_range`].
+pub fn find(ty: &str, name: &str) -> Option<Format> {
+    match (ty, name) {
+        ("integer", "int32" | "int64") | ("number", "float" | "double") => return Some(|_| true),
+        ("string" | "", _) => {}
+        _ => return None,
+    }
     let letters = name.bytes().filter(|byte| *byte != b'-');
     TABLE.iter().find(|(known, _)| known.bytes().eq(letters.clone())).map(|(_, format)| *format)
+}
+
+/// Tells whether a number fits into a format.
+pub fn is_in_range(format: &str, number: &Number) -> bool {
+    match format {
+        "int32" => number.as_i64().is_some_and(|integer| i32::try_from(integer).is_ok()),
+        "int64" => number.is_i64(),
+        "float" => number.as_f64().is_some_and(|float| (float as f32).is_finite()),
+        _ => true,
+    }
 }
 
 fn is_hex(text: &str, length: usize) -> bool {

@@ -56,7 +56,7 @@ fn submit(definition: Value, old: Option<&Value>) -> (Vec<String>, Value) {
     };
     let causes = ApiError::invalid(group, kind, "", &errors).0.details.unwrap().causes;
     let mut lines: Vec<String> = causes.iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect();
-    lines.extend(check::unrecognized_formats(&new).iter().map(|format| format!("unrecognized {format}")));
+    lines.extend(check::schema_warnings(&new));
     (lines, new)
 }
 

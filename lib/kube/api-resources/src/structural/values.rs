@@ -12,6 +12,7 @@ use serde_json::{Number, Value};
 use super::ERRORS_MAX;
 use super::constraints::{Constraints, Size};
 use super::correlation::{OldItems, unchanged};
+use super::formats::is_in_range;
 use super::node::{Node, Type};
 use super::path::Path;
 use crate::errors::FieldError;
@@ -68,7 +69,7 @@ impl Walk<'_> {
         }
         match (value, constraints) {
             (Value::String(text), Some(constraints)) => self.string(constraints, path, text),
-            (Value::Number(number), Some(constraints)) => self.number(constraints, path, number),
+            (Value::Number(number), Some(constraints)) => self.number(node.ty, constraints, path, number),
             (Value::Array(list), _) => self.list(node, path, list, old),
             _ => {}
         }
@@ -126,7 +127,9 @@ impl Walk<'_> {
             other => (strict::json_kind(other), ""),
         };
         match node.constraints.as_ref().and_then(|constraints| constraints.format.as_ref()) {
-            Some((format, _)) if !value.is_null() && !value.is_array() => self.wrong_type(path, format, found_format),
+            Some((format, _)) if !value.is_null() && !value.is_array() && !value.is_string() => {
+                self.wrong_type(path, format, found_format)
+            }
             _ if node.ty == Type::IntOrString => self.wrong_type(path, "integer,string", found),
             _ => self.wrong_type(path, node.ty.name(), found),
         }
@@ -222,7 +225,11 @@ impl Walk<'_> {
         }
     }
 
-    fn number(&mut self, constraints: &Constraints, path: &Path<'_>, number: &Number) {
+    fn number(&mut self, ty: Type, constraints: &Constraints, path: &Path<'_>, number: &Number) {
+        if let Some((format, _)) = constraints.format.as_ref().filter(|(format, _)| !is_in_range(format, number)) {
+            let detail = format!("Checked value must be of type {} with format {format} in {path}", ty.name());
+            self.report(FieldError::invalid(Path::Root(self.prefix).text(), "", detail));
+        }
         match &constraints.multiple_of {
             Some(factor) if compare(factor, &0.into()).is_le() => {
                 let detail = format!("factor MultipleOf declared for {path} must be positive: {factor}");

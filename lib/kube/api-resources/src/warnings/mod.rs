@@ -8,12 +8,13 @@ mod pod;
 mod tests;
 
 use crate::resource::Resource;
+use crate::strategy::addresses::{parse_cidr, parse_ip, parse_sloppy_cidr, parse_sloppy_ip};
 use crate::strategy::tree::{at, int_at, items, map_at, str_at};
-use crate::structural::check::unrecognized_formats;
+use crate::structural::check::schema_warnings;
 use apimachinery::names;
 use apimachinery::quantity::Quantity;
+use ipnet::IpNet;
 use serde_json::Value;
-use std::net::{IpAddr, Ipv4Addr};
 
 /// A kind that is served and deprecated.
 #[derive(Debug)]
@@ -81,9 +82,8 @@ const TABLE: &[Row] = &[
     row("", "replicationcontrollers", |out, written| template(out, written, &["spec", "template"])),
     row("", "services", |out, (service, _)| services(out, service)),
     row("apiextensions.k8s.io", "customresourcedefinitions", |out, (definition, old)| {
-        let before = old.map(unrecognized_formats).unwrap_or_default();
-        let added = unrecognized_formats(definition).into_iter().filter(|format| !before.contains(format));
-        out.extend(added.map(|format| format!("unrecognized format {format:?}")));
+        let before = old.map(schema_warnings).unwrap_or_default();
+        out.extend(schema_warnings(definition).into_iter().filter(|text| !before.contains(text)));
     }),
     row("apps", "daemonsets", |out, written| template(out, written, &["spec", "template"])),
     row("apps", "deployments", |out, written| template(out, written, &["spec", "template"])),
@@ -99,6 +99,7 @@ const TABLE: &[Row] = &[
             out.push(format!("annotation {CLASS:?} is deprecated, please use 'spec.ingressClassName' instead"));
         }
     }),
+    row("networking.k8s.io", "networkpolicies", |out, (policy, _)| ip_blocks(out, policy)),
     row("node.k8s.io", "runtimeclasses", |out, (class, _)| {
         let keys = map_at(class, &["scheduling", "nodeSelector"]).into_iter().flat_map(|m| m.keys());
         out.extend(keys.filter_map(|k| node_label_deprecation(k)).map(|why| format!("scheduling.nodeSelector: {why}")));
@@ -208,7 +209,8 @@ fn services(out: &mut Vec<String>, service: &Value) {
     if kind != "ExternalName" && !matches!(cluster_ip, "" | "None") {
         addresses(out, "spec.clusterIPs", items(spec, &["clusterIPs"]));
     }
-    if kind == "ClusterIP" && cluster_ip == "None" {
+    let is_headless = kind == "ClusterIP" && cluster_ip == "None";
+    if is_headless {
         let ignored = [
             ("loadBalancerIP", !str_at(spec, &["loadBalancerIP"]).is_empty()),
             ("externalIPs", !items(spec, &["externalIPs"]).is_empty()),
@@ -218,7 +220,13 @@ fn services(out: &mut Vec<String>, service: &Value) {
         out.extend(ignored.map(|(field, _)| format!("spec.{field} is ignored for headless services")));
     }
     addresses(out, "spec.externalIPs", items(spec, &["externalIPs"]));
+    if !items(spec, &["externalIPs"]).is_empty() && !is_headless && kind != "ExternalName" {
+        out.push("spec.externalIPs is deprecated and may no longer be implemented in some clusters".into());
+    }
     out.extend(address("spec.loadBalancerIP", str_at(spec, &["loadBalancerIP"])));
+    for (i, range) in items(spec, &["loadBalancerSourceRanges"]).iter().enumerate() {
+        cidr(out, &format!("spec.loadBalancerSourceRanges[{i}]"), range);
+    }
     if kind == "ExternalName" && !items(spec, &["externalIPs"]).is_empty() {
         out.push("spec.externalIPs is ignored when spec.type is \"ExternalName\"".into());
     }
@@ -256,24 +264,47 @@ fn addresses(out: &mut Vec<String>, path: &str, list: &[Value]) {
     out.extend(texts.filter_map(|(i, text)| address(&format!("{path}[{i}]"), text)));
 }
 
-/// Warns about IPs that a future release will reject: leading zeros, IPv4-mapped IPv6, or IPv6 not in RFC 5952 form.
+/// Warns about IPv6 that is not in RFC 5952 form, and about the spellings that only stored objects and unchecked
+/// fields can have.
 fn address(path: &str, text: &str) -> Option<String> {
-    let odd = |canonical: &dyn std::fmt::Display| {
-        format!(
-            "{path}: non-standard IP address {text:?} will be considered invalid in a future Kubernetes release: use \"{canonical}\""
-        )
-    };
-    match text.parse::<IpAddr>() {
-        Ok(IpAddr::V4(_)) => None,
-        Ok(IpAddr::V6(ip)) => match ip.to_ipv4_mapped() {
-            Some(v4) => Some(odd(&v4)),
-            None if ip.to_string() == text => None,
-            None => Some(format!("{path}: IPv6 address {text:?} should be in RFC 5952 canonical format (\"{ip}\")")),
-        },
+    match parse_ip(text) {
+        Ok(ip) if ip.is_ipv4() || ip.to_string() == text => None,
+        Ok(ip) => Some(format!("{path}: IPv6 address {text:?} should be in RFC 5952 canonical format (\"{ip}\")")),
         Err(_) => {
-            let parts: Option<Vec<u8>> = text.split('.').map(|part| part.parse().ok()).collect();
-            let ip: [u8; 4] = parts?.try_into().ok()?;
-            Some(odd(&Ipv4Addr::from(ip)))
+            let ip = parse_sloppy_ip(text)?.to_canonical();
+            Some(format!("{path}: non-standard IP address {text:?} is invalid: use \"{ip}\""))
         }
+    }
+}
+
+fn ip_blocks(out: &mut Vec<String>, policy: &Value) {
+    for (rules, peers) in [("ingress", "from"), ("egress", "to")] {
+        for (i, rule) in items(policy, &["spec", rules]).iter().enumerate() {
+            for (j, peer) in items(rule, &[peers]).iter().enumerate() {
+                let path = format!("spec.{rules}[{i}].{peers}[{j}].ipBlock");
+                cidr(out, &format!("{path}.cidr"), &peer["ipBlock"]["cidr"]);
+                for (k, except) in items(peer, &["ipBlock", "except"]).iter().enumerate() {
+                    cidr(out, &format!("{path}.except[{k}]"), except);
+                }
+            }
+        }
+    }
+}
+
+/// Like [`address`], for a subnet.
+fn cidr(out: &mut Vec<String>, path: &str, value: &Value) {
+    let text = value.as_str().unwrap_or_default();
+    let Some(net) = parse_sloppy_cidr(text) else { return };
+    let subnet = net.trunc();
+    if subnet != net {
+        let host = IpNet::from(net.addr());
+        out.push(format!(
+            "{path}: CIDR value {text:?} is ambiguous in this context (should be \"{subnet}\" or \"{host}\"?)"
+        ));
+    } else if net.to_string() != text {
+        out.push(match parse_cidr(text) {
+            Ok(_) => format!("{path}: IPv6 CIDR value {text:?} should be in RFC 5952 canonical format (\"{net}\")"),
+            Err(_) => format!("{path}: non-standard CIDR value {text:?} is invalid: use \"{net}\""),
+        });
     }
 }

@@ -158,9 +158,10 @@ fn warnings_for_other_kinds() {
             "services",
             json!({"spec": {"type": "ClusterIP", "clusterIP": "10.0.0.1", "clusterIPs": ["10.0.0.1"], "externalIPs": ["1.2.3.004", "::ffff:1.2.3.4", "2001:DB8::1", "2001:db8::1"]}}),
             vec![
-                r#"spec.externalIPs[0]: non-standard IP address "1.2.3.004" will be considered invalid in a future Kubernetes release: use "1.2.3.4""#,
-                r#"spec.externalIPs[1]: non-standard IP address "::ffff:1.2.3.4" will be considered invalid in a future Kubernetes release: use "1.2.3.4""#,
+                r#"spec.externalIPs[0]: non-standard IP address "1.2.3.004" is invalid: use "1.2.3.4""#,
+                r#"spec.externalIPs[1]: non-standard IP address "::ffff:1.2.3.4" is invalid: use "1.2.3.4""#,
                 r#"spec.externalIPs[2]: IPv6 address "2001:DB8::1" should be in RFC 5952 canonical format ("2001:db8::1")"#,
+                "spec.externalIPs is deprecated and may no longer be implemented in some clusters",
             ],
         ),
         (
@@ -173,9 +174,7 @@ fn warnings_for_other_kinds() {
             "",
             "endpoints",
             json!({"subsets": [{"addresses": [{"ip": "01.2.3.4"}]}]}),
-            vec![
-                r#"subsets[0].addresses[0].ip: non-standard IP address "01.2.3.4" will be considered invalid in a future Kubernetes release: use "1.2.3.4""#,
-            ],
+            vec![r#"subsets[0].addresses[0].ip: non-standard IP address "01.2.3.4" is invalid: use "1.2.3.4""#],
         ),
         (
             "",

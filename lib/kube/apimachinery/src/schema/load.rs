@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::sync::LazyLock;
 
-static TABLE: &[u8] = include_bytes!("../../schema/v1.35.json.gz");
+static TABLE: &[u8] = include_bytes!("../../schema/table.json.gz");
 
 /// A table that cannot be loaded.
 #[derive(Debug, thiserror::Error)]
@@ -69,7 +69,7 @@ enum Written {
     Null,
 }
 
-/// Returns the types of Kubernetes v1.35.
+/// Returns the types of the [level](crate::level).
 pub fn builtin() -> &'static Schemas {
     static BUILTIN: LazyLock<Schemas> = LazyLock::new(|| {
         #[expect(clippy::expect_used, reason = "the table is part of the program, and a test unpacks it")]
@@ -188,4 +188,15 @@ fn shape(schemas: &mut Schemas, interned: &mut BTreeMap<RawShape, u32>, text: &s
         "o" => RawShape::Object,
         _ => return Err(unknown()),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_table_is_that_of_the_level() {
+        let table: Value = serde_json::from_reader(flate2::read::GzDecoder::new(TABLE)).unwrap();
+        assert_eq!(table["version"], concat!("v", crate::level!()));
+    }
 }

@@ -86,8 +86,8 @@ impl<'a> List<'a> {
         if self.is_atomic() {
             return false;
         }
-        let own: HashMap<String, Value<'_>> = self.iter().map(|item| (self.identity(&item), item)).collect();
-        other.iter().all(|item| own.get(&self.identity(&item)).is_some_and(|own| own.equals(&item)))
+        let mut own: HashMap<String, Value<'_>> = self.iter().map(|item| (self.identity(&item), item)).collect();
+        other.iter().all(|item| own.remove(&self.identity(&item)).is_some_and(|own| own.equals(&item)))
     }
 
     /// Implements `+`. In a set or a map list, an element takes the place of one with the same identity.

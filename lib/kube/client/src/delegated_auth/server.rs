@@ -1,5 +1,5 @@
 //! The HTTPS port of the scheduler and the controller manager: `/healthz`, `/livez` and `/readyz` for everybody,
-//! `/metrics` and the pages below it for users that the API server authorizes.
+//! `/statusz`, `/flagz`, `/metrics` and the pages below it for users that the API server authorizes.
 
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -24,10 +24,11 @@ use tokio::net::TcpListener;
 use super::{Attributes, CacheTtls, DelegatedAuth, User, bearer_token};
 use crate::metrics::HealthChecks;
 use crate::requests::Client;
+use crate::zpages;
 
 /// Upstream's default for all three caches.
 const TTL: Duration = Duration::from_secs(10);
-const PAGES: [&str; 3] = ["/metrics", "/metrics/slis", "/metrics/resources"];
+const PAGES: [&str; 5] = ["/flagz", "/statusz", "/metrics", "/metrics/slis", "/metrics/resources"];
 
 /// The state that a component shows on its port.
 pub trait Component: Send + Sync + 'static {
@@ -125,7 +126,7 @@ impl<C: Component> Handler<C> {
             return text(StatusCode::UNAUTHORIZED, "Unauthorized\n");
         };
         pass.admit();
-        self.metrics(&user, path, &request.headers).await
+        self.page(&user, path, &request.headers).await
     }
 
     fn health(&self, endpoint: &str) -> HttpResponse {
@@ -140,8 +141,10 @@ impl<C: Component> Handler<C> {
         text(StatusCode::OK, "ok")
     }
 
-    async fn metrics(&self, user: &User, path: &'static str, headers: &HeaderMap) -> HttpResponse {
+    async fn page(&self, user: &User, path: &'static str, headers: &HeaderMap) -> HttpResponse {
         match self.auth.authorize(user, Attributes::NonResource { verb: "get", path }).await {
+            Ok(true) if path == "/flagz" => zpages::flagz(headers),
+            Ok(true) if path == "/statusz" => zpages::statusz(headers, &["/healthz", "/livez", "/metrics", "/readyz"]),
             Ok(true) => {
                 let page = match path {
                     "/metrics/slis" => Some(self.checks.page()),

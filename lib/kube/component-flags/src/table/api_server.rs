@@ -112,7 +112,6 @@ pub(crate) const SETTINGS: &[Group] = &[
             flag("emulation-forward-compatible", Bool),
             flag("peer-advertise-ip", Text),
             flag("peer-advertise-port", Text),
-            flag("peer-ca-file", Text),
             flag("runtime-config-emulation-forward-compatible", Bool),
         ],
     ),
@@ -193,6 +192,7 @@ pub(crate) const SETTINGS: &[Group] = &[
     ),
     (NotFollowed("use `cortenctl logs`"), &[flag("enable-logs-handler", Bool).unless(&["false"])]),
     (NotFollowed("no traces are sent"), &[flag("tracing-config-file", Text)]),
+    (Refused("an API server hands no request to another; leave it out"), &[flag("peer-ca-file", Text)]),
     (Refused("use enable-admission-plugins"), &[flag("admission-control", List)]),
     (
         Refused("use Pod Security admission to forbid privileged containers"),

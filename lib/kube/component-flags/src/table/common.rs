@@ -1,10 +1,13 @@
 //! Flags that several components of Kubernetes share.
 
-use crate::kind::Kind::{Bool, Duration, FeatureGates, Float, Int, Ip, List, OneOf, Repeated, Text};
+use apimachinery::level;
+
+use crate::kind::Kind::{Bool, Duration, FeatureGates, Float, Int, Ints, Ip, List, OneOf, Repeated, Text};
 use crate::setting::Support::{Managed, NoMeaning, NotFollowed, Refused, Works};
-use crate::setting::{Group, flag};
+use crate::setting::{Group, Support, flag};
 
 pub(super) const TLS_VERSIONS: &[&str] = &["VersionTLS10", "VersionTLS11", "VersionTLS12", "VersionTLS13"];
+pub(super) const REMOVED: Support = Refused("Kubernetes has removed it; delete it");
 
 /// Flags of all five components.
 pub(crate) const KUBERNETES: &[Group] = &[
@@ -39,6 +42,7 @@ pub(crate) const SERVING: &[Group] = &[
             flag("secure-port", Int),
             flag("tls-cert-file", Text),
             flag("tls-cipher-suites", List),
+            flag("tls-curve-preferences", Ints),
             flag("tls-min-version", OneOf(TLS_VERSIONS)),
             flag("tls-private-key-file", Text),
         ],
@@ -67,12 +71,10 @@ pub(crate) const SERVING: &[Group] = &[
     ),
     (Refused("add the names to machine.certSANs"), &[flag("tls-sni-cert-key", Repeated)]),
     (
-        Refused("only the API of 1.35 is served; remove the flag"),
-        &[
-            flag("emulated-version", List).unless(&["1.35", "kube=1.35"]),
-            flag("min-compatibility-version", List).unless(&["1.34", "1.35", "kube=1.34", "kube=1.35"]),
-        ],
+        Refused(concat!("only the API of ", level!(), " is served; remove the flag")),
+        &[flag("emulated-version", List).unless(&[level!(), concat!("kube=", level!())])],
     ),
+    (Refused("upstream's default applies; remove the flag"), &[flag("min-compatibility-version", List)]),
 ];
 
 /// Flags of the controller manager, the scheduler and the proxy.

@@ -1,5 +1,6 @@
 //! Flags of kube-controller-manager.
 
+use super::common::REMOVED;
 use crate::kind::Kind::{Bool, Duration, Float, Int, List, Text};
 use crate::setting::Support::{Managed, NoMeaning, NotFollowed, Refused, Works};
 use crate::setting::{Group, flag};
@@ -21,6 +22,8 @@ pub(crate) const SETTINGS: &[Group] = &[
             flag("concurrent-cron-job-syncs", Int),
             flag("concurrent-daemonset-syncs", Int),
             flag("concurrent-deployment-syncs", Int),
+            flag("concurrent-device-taint-eviction-syncs", Int),
+            flag("concurrent-disruption-syncs", Int),
             flag("concurrent-endpoint-syncs", Int),
             flag("concurrent-ephemeralvolume-syncs", Int),
             flag("concurrent-gc-syncs", Int),
@@ -85,7 +88,6 @@ pub(crate) const SETTINGS: &[Group] = &[
         &[
             flag("cloud-config", Text),
             flag("cluster-name", Text),
-            flag("concurrent-service-syncs", Int),
             flag("configure-cloud-routes", Bool),
             flag("enable-leader-migration", Bool),
             flag("external-cloud-volume-plugin", Text),
@@ -105,6 +107,11 @@ pub(crate) const SETTINGS: &[Group] = &[
             flag("pv-recycler-timeout-increment-hostpath", Int),
         ],
     ),
+    (
+        NoMeaning("controllers keep no state that a shutdown could lose"),
+        &[flag("controller-shutdown-timeout", Duration)],
+    ),
+    (NotFollowed("one worker makes and deletes all ResourceClaims"), &[flag("concurrent-resourceclaim-syncs", Int)]),
     (
         NotFollowed("each change of endpoints is written at once"),
         &[
@@ -148,5 +155,6 @@ pub(crate) const SETTINGS: &[Group] = &[
         Refused("use controllers=*,-garbage-collector-controller"),
         &[flag("enable-garbage-collector", Bool).unless(&["true"])],
     ),
+    (REMOVED, &[flag("concurrent-service-syncs", Int)]),
     (Refused("install local-path-provisioner"), &[flag("enable-hostpath-provisioner", Bool).unless(&["false"])]),
 ];

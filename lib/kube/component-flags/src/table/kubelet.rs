@@ -1,7 +1,9 @@
 //! Flags of the kubelet, and the fields of KubeletConfiguration (`kubelet.config.k8s.io/v1beta1`).
 
-use super::common::TLS_VERSIONS;
-use crate::kind::Kind::{Any, Bool, Duration, Int, Ip, List, ListOf, Map, OneOf, ReservedMemory, Text, Thresholds};
+use super::common::{REMOVED, TLS_VERSIONS};
+use crate::kind::Kind::{
+    Any, Bool, Duration, Float, Int, Ints, Ip, List, ListOf, Map, OneOf, ReservedMemory, Text, Thresholds,
+};
 use crate::setting::Support::{Managed, NoMeaning, NotFollowed, Refused, Works};
 use crate::setting::{Group, field, flag};
 
@@ -30,6 +32,7 @@ pub(crate) const SETTINGS: &[Group] = &[
             flag("container-log-max-files", Int).sets("containerLogMaxFiles"),
             flag("container-log-max-size", Text).sets("containerLogMaxSize"),
             flag("cpu-cfs-quota", Bool).sets("cpuCFSQuota"),
+            flag("cpu-cfs-quota-period", Duration).sets("cpuCFSQuotaPeriod"),
             flag("cpu-manager-policy", OneOf(&["none", "static"])).sets("cpuManagerPolicy"),
             flag("cpu-manager-policy-options", Map).sets("cpuManagerPolicyOptions"),
             flag("enable-debugging-handlers", Bool).sets("enableDebuggingHandlers"),
@@ -66,6 +69,7 @@ pub(crate) const SETTINGS: &[Group] = &[
             flag("serialize-image-pulls", Bool).sets("serializeImagePulls"),
             flag("system-reserved", Map).sets("systemReserved"),
             flag("tls-cipher-suites", List).sets("tlsCipherSuites"),
+            flag("tls-curve-preferences", Ints).sets("tlsCurvePreferences"),
             flag("tls-min-version", OneOf(TLS_VERSIONS)).sets("tlsMinVersion"),
             flag("topology-manager-policy", Text).sets("topologyManagerPolicy"),
             flag("topology-manager-policy-options", Map).sets("topologyManagerPolicyOptions"),
@@ -78,7 +82,9 @@ pub(crate) const SETTINGS: &[Group] = &[
             field("imageMaximumGCAge", Duration),
             field("imagePullCredentialsVerificationPolicy", Text),
             field("maxParallelImagePulls", Int),
+            field("memoryReservationPolicy", OneOf(&["None", "TieredReservation"])),
             field("memorySwap.swapBehavior", OneOf(&["NoSwap", "LimitedSwap"])),
+            field("memoryThrottlingFactor", Float),
             field("mergeDefaultEvictionSettings", Bool),
             field("nodeLeaseDurationSeconds", Int),
             field("nodeStatusReportFrequency", Duration),
@@ -132,6 +138,10 @@ pub(crate) const SETTINGS: &[Group] = &[
     ),
     (
         NoMeaning("it belongs to cAdvisor, which this kubelet does not contain"),
+        &[flag("housekeeping-interval", Duration)],
+    ),
+    (
+        REMOVED,
         &[
             flag("application-metrics-count-limit", Int),
             flag("boot-id-file", Text),
@@ -142,7 +152,6 @@ pub(crate) const SETTINGS: &[Group] = &[
             flag("event-storage-age-limit", Text),
             flag("event-storage-event-limit", Text),
             flag("global-housekeeping-interval", Duration),
-            flag("housekeeping-interval", Duration),
             flag("log-cadvisor-usage", Bool),
             flag("machine-id-file", Text),
             flag("storage-driver-buffer-duration", Duration),
@@ -235,7 +244,6 @@ pub(crate) const SETTINGS: &[Group] = &[
             flag("kube-reserved-cgroup", Text).sets("kubeReservedCgroup"),
             flag("manifest-url-header", Text).sets("staticPodURLHeader"),
             flag("system-reserved-cgroup", Text).sets("systemReservedCgroup"),
-            field("memoryThrottlingFactor", Any),
         ],
     ),
     (
@@ -252,7 +260,6 @@ pub(crate) const SETTINGS: &[Group] = &[
     (
         NotFollowed("upstream's default applies"),
         &[
-            flag("cpu-cfs-quota-period", Duration).sets("cpuCFSQuotaPeriod").unless(&["100ms"]),
             flag("experimental-allocatable-ignore-eviction", Bool).unless(&["false"]),
             flag("maximum-dead-containers", Int).unless(&["-1"]),
             flag("maximum-dead-containers-per-container", Int).unless(&["1"]),
@@ -317,5 +324,6 @@ pub(crate) const SETTINGS: &[Group] = &[
         Refused("have log collectors read /var/log/pods"),
         &[field("podLogsDir", Text).unless(&["/var/log/pods", "/var/log/pods/"])],
     ),
+    (Refused("set sysctls in each pod, or with a MutatingAdmissionPolicy"), &[field("defaultPodSysctls", Map)]),
     (Refused("each pod has 65536 IDs; leave it out"), &[field("userNamespaces.idsPerPod", Int).unless(&["65536"])]),
 ];

@@ -7,4 +7,4 @@ mod tests;
 mod usage;
 
 pub use scopes::in_scope;
-pub use usage::{counted_resource, counted_until, object_usage};
+pub use usage::{counted_resource, counted_until, counts_claimed_devices, extended_usage, object_usage};

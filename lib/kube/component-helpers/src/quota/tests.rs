@@ -136,3 +136,35 @@ fn a_reverted_expansion_counts_as_allocated() {
         "status": {"allocatedResources": {"storage": "2Gi"}}});
     assert_eq!(usage("", "persistentvolumeclaims", &claim), "persistentvolumeclaims=1 requests.storage=2Gi");
 }
+
+#[test]
+fn claims_use_the_extended_resources_of_their_classes() {
+    let class = json!({"metadata": {"name": "gpu"}, "spec": {"extendedResourceName": "e.com/gpu"}});
+    let implicit = "deviceclass.resource.kubernetes.io/gpu";
+    let own = "p-extended-resources-u";
+    for (name, requested, phase, expected) in [
+        (own, "e.com/gpu", "Pending", [2, 0]),
+        (own, implicit, "Pending", [0, 2]),
+        (own, "e.com/gpu", "Succeeded", [2, 2]),
+        ("p-extended-resources-forged", "e.com/gpu", "Pending", [2, 2]),
+    ] {
+        let pod = json!({"metadata": {"name": "p", "uid": "u"}, "status": {"phase": phase},
+            "spec": {"containers": [{"resources": {"requests": {requested: "2"}}}]}});
+        let claim = json!({"metadata": {"name": name, "annotations": {crate::devices::EXTENDED_CLAIM: "true"},
+                                        "ownerReferences": [{"uid": "u", "controller": true}]},
+            "spec": {"devices": {"requests": [{"exactly": {"deviceClassName": "gpu", "count": 2}}]}}});
+        let used = extended_usage(&claim, [&class].into_iter(), Some(&pod), Timestamp::UNIX_EPOCH);
+        let found = [implicit, "e.com/gpu"].map(|resource| used[&format!("requests.{resource}")].value());
+        assert_eq!(found, expected, "{name} of a pod with {requested} that is {phase}");
+    }
+}
+
+#[test]
+fn a_resizing_pod_counts_the_larger_of_what_it_has_and_what_it_asks_for() {
+    for (desired, held, expected) in [("8Ki", "90Mi", "90Mi"), ("90Mi", "8Ki", "90Mi"), ("8Ki", "8Ki", "8Ki")] {
+        let pod = json!({"spec": {"containers": [{"resources": {"limits": {"memory": desired}}}]},
+            "status": {"resources": {"limits": {"memory": held}}}});
+        let used = object_usage("", "pods", &pod, Timestamp::UNIX_EPOCH);
+        assert_eq!(used["limits.memory"].to_string(), expected, "{desired} {held}");
+    }
+}

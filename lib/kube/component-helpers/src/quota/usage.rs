@@ -6,7 +6,8 @@ use apimachinery::{meta, time};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
-use crate::resource::{Amount as _, ResourceList, is_native_resource, pod_totals, quantity};
+use crate::devices::{CLASS_RESOURCE_PREFIX, EXTENDED_CLAIM, extended_claim_name};
+use crate::resource::{Amount as _, ResourceList, is_native_resource, pod_totals, quantity, resource_list};
 use crate::storage::class_of;
 
 const CLASS_SUFFIX: &str = "storageclass.storage.k8s.io";
@@ -40,7 +41,9 @@ pub fn object_usage(group: &str, plural: &str, object: &Value, now: Timestamp) -
     let count = if group.is_empty() { format!("count/{plural}") } else { format!("count/{plural}.{group}") };
     let mut used = ResourceList::from([(count, one)]);
     if (group, plural) == ("resource.k8s.io", "resourceclaims") {
-        add_device_usage(&mut used, object);
+        used.extend(
+            devices_by_class(object).into_iter().map(|(class, n)| (format!("{class}.{DEVICE_CLASS_SUFFIX}"), n)),
+        );
     }
     if !group.is_empty() {
         return used;
@@ -73,8 +76,15 @@ fn has_ended(pod: &Value, now: Timestamp) -> bool {
 }
 
 fn add_pod_usage(used: &mut ResourceList, pod: &Value) {
-    let requests = pod_totals(pod, "requests");
-    for (prefix, amounts) in [("", &requests), ("requests.", &requests), ("limits.", &pod_totals(pod, "limits"))] {
+    let [requests, limits] = ["requests", "limits"].map(|which| {
+        let mut amounts = pod_totals(pod, which);
+        // A pod that shrinks holds its old amounts until the kubelet has applied the new ones, which may be never.
+        for (name, held) in resource_list(at(pod, &["status", "resources", which])) {
+            amounts.entry(name).and_modify(|amount| *amount = held.max(*amount));
+        }
+        amounts
+    });
+    for (prefix, amounts) in [("", &requests), ("requests.", &requests), ("limits.", &limits)] {
         let named = amounts.iter().map(|(name, amount)| (format!("{prefix}{name}"), *amount));
         used.extend(named.filter(|(name, _)| is_pod_resource(name)));
     }
@@ -86,9 +96,44 @@ fn is_pod_resource(name: &str) -> bool {
     let is_standard = |name: &str| is_compute(name) || name.starts_with("hugepages-");
     match name.split_once('.') {
         Some(("limits", resource)) => is_compute(resource),
-        Some(("requests", resource)) => is_standard(resource) || !is_native_resource(resource),
+        Some(("requests", resource)) => is_standard(resource) || counts_claimed_devices(name),
         _ => is_standard(name),
     }
+}
+
+/// Tells whether a name in `spec.hard` is that of an extended resource, to which [`extended_usage`] can add.
+pub fn counts_claimed_devices(name: &str) -> bool {
+    name.strip_prefix("requests.").is_some_and(|r| !is_native_resource(r) || r.starts_with(CLASS_RESOURCE_PREFIX))
+}
+
+/// Returns a ResourceClaim's usage of the extended resources that stand for its DeviceClasses, so that a quota holds
+/// in whichever way the devices are asked for. `owner` is the pod that the claim names as its controller: what that has
+/// been charged is not charged again for the claim that the scheduler makes for it.
+pub fn extended_usage<'a>(
+    claim: &Value,
+    classes: impl Iterator<Item = &'a Value>,
+    owner: Option<&Value>,
+    now: Timestamp,
+) -> ResourceList {
+    let devices = devices_by_class(claim);
+    let mut used: ResourceList =
+        devices.iter().map(|(class, count)| (format!("requests.{CLASS_RESOURCE_PREFIX}{class}"), *count)).collect();
+    for class in classes {
+        if let Some((name, count)) = class["spec"]["extendedResourceName"].as_str().zip(devices.get(meta::name(class)))
+        {
+            used.add(&ResourceList::from([(format!("requests.{name}"), *count)]));
+        }
+    }
+    let is_made_for = |pod: &&Value| {
+        let named = pod["status"]["extendedResourceClaimStatus"]["resourceClaimName"].as_str().map(str::to_owned);
+        meta::annotation(claim, EXTENDED_CLAIM) == Some("true")
+            && meta::is_controlled_by(claim, pod)
+            && meta::name(claim) == named.unwrap_or_else(|| extended_claim_name(meta::name(pod), meta::uid(pod)))
+    };
+    for (name, charged) in owner.filter(is_made_for).into_iter().flat_map(|pod| object_usage("", "pods", pod, now)) {
+        used.entry(name).and_modify(|own| *own = own.sub(charged).max(Quantity::ZERO));
+    }
+    used
 }
 
 fn add_service_usage(used: &mut ResourceList, svc: &Value) {
@@ -125,14 +170,14 @@ fn add_pvc_usage(used: &mut ResourceList, claim: &Value) {
 
 /// Counts the worst-case number of devices per class. Mode `All` counts as the maximum per claim; among subrequests,
 /// the largest of each class counts.
-fn add_device_usage(used: &mut ResourceList, claim: &Value) {
+fn devices_by_class(claim: &Value) -> ResourceList {
+    let mut used = ResourceList::new();
     let count = |request: &Value| {
         let count = match str_at(request, &["allocationMode"]) {
             "All" => MAX_DEVICES,
             _ => int_at(request, &["count"]).unwrap_or(0),
         };
-        let class = str_at(request, &["deviceClassName"]);
-        (format!("{class}.{DEVICE_CLASS_SUFFIX}"), Quantity::from_value(count))
+        (str_at(request, &["deviceClassName"]).to_owned(), Quantity::from_value(count))
     };
     for request in items(claim, &["spec", "devices", "requests"]) {
         let mut most = ResourceList::new();
@@ -141,4 +186,5 @@ fn add_device_usage(used: &mut ResourceList, claim: &Value) {
         }
         used.add(&most);
     }
+    used
 }

@@ -86,6 +86,13 @@ pub(super) const ROWS: &[Row] = &[
         "false",
     ),
     row(
+        "cluster.spiffe.disabled",
+        "boolean",
+        Some("`false`"),
+        "Stops the built-in signer of [certificates in pods](pod-certificates.md).",
+        "false",
+    ),
+    row(
         "cluster.loadBalancer.disabled",
         "boolean",
         Some("`false`"),

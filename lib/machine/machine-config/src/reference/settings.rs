@@ -53,6 +53,16 @@ pub(super) const REGISTRIES: &[Row] = &[
     ),
 ];
 
+pub(super) const RUNTIMES: &[Row] = &[row(
+    "machine.runtimes",
+    "mapping",
+    Some("none"),
+    "Handlers besides runc, by the name of their RuntimeClass. Each has the absolute path of one of these:\n\
+     - `program`: an OCI runtime with the command line of runc.\n\
+     - `shim`: a shim of containerd.",
+    "{youki: {program: /var/lib/runtimes/youki}}",
+)];
+
 pub(super) const KERNEL: &[Row] = &[
     row(
         "machine.sysctls",

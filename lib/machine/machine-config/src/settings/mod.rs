@@ -1,4 +1,4 @@
-//! The sections of `machine` that configure the host: time, registries, kernel, layers, sizing, watchdog and logging.
+//! The sections of `machine` that configure the host, such as time, registries, kernel, layers and logging.
 
 mod address;
 mod kernel;
@@ -7,6 +7,7 @@ mod layers;
 mod logging;
 pub(crate) mod receiver;
 mod registries;
+mod runtimes;
 mod sizing;
 #[cfg(test)]
 mod tests;
@@ -27,6 +28,7 @@ pub use kernel::{Kernel, Module};
 pub use kernel_args::KernelArgs;
 pub use layers::Layer;
 pub use registries::{ClientIdentity, Credentials, Mirror, MirrorEndpoint, Registries, Registry, RegistryTls};
+pub use runtimes::Runtime;
 pub use time::Time;
 pub use watchdog::Watchdog;
 
@@ -36,6 +38,8 @@ use crate::reader::{Field, Map};
 pub struct Settings {
     pub time: Time,
     pub registries: Registries,
+    /// By the name of the handler.
+    pub runtimes: BTreeMap<String, Runtime>,
     pub kernel: Kernel,
     pub layers: Vec<Layer>,
     /// By the name of the service.
@@ -51,6 +55,7 @@ pub(crate) fn read(machine: &Map<'_>, is_control_plane: bool) -> Settings {
     Settings {
         time: section("time").map(time::read).unwrap_or_default(),
         registries: section("registries").map(registries::read).unwrap_or_default(),
+        runtimes: section("runtimes").map(runtimes::read).unwrap_or_default(),
         kernel: kernel::read(machine),
         layers: layers::read(machine),
         sizing: section("sizing").map(|map| sizing::read(map, is_control_plane)).unwrap_or_default(),

@@ -48,6 +48,8 @@ pub enum TlsError {
     Version(String),
     #[error("Cipher suite {0} not supported or doesn't exist")]
     CipherSuite(String),
+    #[error("curve preference {0} is not supported; use 23, 24, 29, 4587 or 4588")]
+    Curve(u16),
     #[error("TLS configuration: {0}")]
     Config(#[from] rustls::Error),
 }

@@ -4,6 +4,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use rustls::CipherSuite as Id;
+use rustls::crypto::aws_lc_rs::ALL_KX_GROUPS;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ConfigBuilder, ServerConfig, WantsVerifier};
 
@@ -48,6 +49,9 @@ pub struct ServerOptions {
     /// Cipher suites for TLS 1.2, separated by commas. As in Go, those of TLS 1.3 are always on.
     #[arg(long, value_delimiter = ',')]
     pub tls_cipher_suites: Vec<CipherSuite>,
+    /// Key exchanges by their numbers in TLS, separated by commas, such as 29 for X25519. The order does not matter.
+    #[arg(long, value_delimiter = ',')]
+    pub tls_curve_preferences: Vec<u16>,
 }
 
 /// A TLS version, parsed from its name in Kubernetes or in etcd.
@@ -102,6 +106,11 @@ impl ServerOptions {
         let mut provider = rustls::crypto::aws_lc_rs::default_provider();
         let is_allowed = |id| listed.is_empty() || listed.iter().any(|suite| suite.id == Some(id));
         provider.cipher_suites.retain(|suite| suite.tls13().is_some() || is_allowed(suite.suite()));
+        if !self.tls_curve_preferences.is_empty() {
+            let group = |number: &u16| ALL_KX_GROUPS.iter().find(|group| u16::from(group.name()) == *number).copied();
+            let groups = self.tls_curve_preferences.iter().map(|number| group(number).ok_or(TlsError::Curve(*number)));
+            provider.kx_groups = groups.collect::<Result<_, _>>()?;
+        }
         let versions: &[_] = if self.tls_min_version == Some(Version::Tls13) { &[&TLS13] } else { &[&TLS13, &TLS12] };
         Ok(ServerConfig::builder_with_provider(Arc::new(provider)).with_protocol_versions(versions)?)
     }

@@ -2,7 +2,9 @@
 //!
 //! All state is on the machines and their Nodes, so an interrupted run is resumed by running it again.
 
+mod levels;
 mod plan;
+pub(crate) mod preflight;
 mod step;
 
 use std::path::Path;
@@ -13,12 +15,13 @@ use anyhow::{Context as _, ensure};
 use apimachinery::duration;
 use machine_api::v1::upgrade_options::Source;
 use machine_api::v1::{UpgradeOptions, UpgradeStageRequest};
-use release::MANIFEST_SUFFIX;
+use release::{Level, MANIFEST_SUFFIX, Release};
 
 use crate::machines::Machines;
-use crate::{Global, confirm, progress};
+use crate::{Global, confirm, output, progress};
 use plan::Outage;
-use step::Step;
+use preflight::{Preflight, Survey};
+use step::{Plan, Step};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Upgrade {
@@ -31,6 +34,11 @@ pub(crate) struct Upgrade {
     /// Go on although a driver layer cannot be fetched for the image's kernel
     #[arg(long)]
     skip_missing_layers: bool,
+    /// Go up to the next level of Kubernetes although the findings of check-upgrade block it
+    #[arg(long)]
+    ignore_findings: bool,
+    #[command(flatten)]
+    preflight: Preflight,
     #[command(flatten)]
     options: Options,
 }
@@ -86,6 +94,21 @@ impl Image {
         Ok(Self { options, bytes: bytes.into() })
     }
 
+    /// Finds the level of the image, whose `version` a machine has read. An older machine does not report the level.
+    fn level(&self, version: &str, reported: &str) -> anyhow::Result<Level> {
+        // The image's own word comes first, since an earlier cortenctl leaves the level out of the manifest.
+        let os_release = pe::Program::parse(&self.bytes).ok().and_then(|program| program.section(".osrel"));
+        match os_release {
+            Some(text) => Ok(Release::from_os_release(&String::from_utf8_lossy(text))?.kubernetes),
+            None if !reported.is_empty() => Ok(reported.parse()?),
+            None if version.trim_end_matches(".dirty") == env!("CORTEN_VERSION") => Ok(Level::OWN),
+            None => anyhow::bail!(
+                "the machine cannot tell which Kubernetes version {version} has: give the image as a file, or use the \
+                 cortenctl of that version"
+            ),
+        }
+    }
+
     fn requests(&self, machine: &str, dry_run: bool) -> impl Iterator<Item = UpgradeStageRequest> + use<> {
         let options = UpgradeOptions { dry_run, ..self.options.clone() };
         let chunks = progress::upload(machine, if dry_run { Arc::default() } else { self.bytes.clone() });
@@ -102,17 +125,22 @@ fn contradicts(manifest: &str, image: &[u8]) -> bool {
 }
 
 pub(crate) async fn upgrade(args: &Upgrade, global: &Global) -> anyhow::Result<()> {
-    run(Some(&Image::open(args)?), &args.options, global).await
+    run(Some(args), &args.options, global).await
 }
 
 pub(crate) async fn rollback(options: &Options, global: &Global) -> anyhow::Result<()> {
     // A rollback swaps the slots, so running it again would undo it on the machines that it has reached.
-    ensure!(!options.cluster, "to take a whole cluster back, upgrade it to the earlier image");
+    ensure!(
+        !options.cluster,
+        "to take a whole cluster back, upgrade it to the earlier image, or roll back each machine, workers first"
+    );
     run(None, options, global).await
 }
 
-/// Without an image, each machine returns to its previous system.
-async fn run(image: Option<&Image>, options: &Options, global: &Global) -> anyhow::Result<()> {
+/// Without an upgrade, each machine returns to its previous system.
+async fn run(upgrade: Option<&Upgrade>, options: &Options, global: &Global) -> anyhow::Result<()> {
+    let image = upgrade.map(Image::open).transpose()?;
+    let image = image.as_ref();
     ensure!(!options.cluster || global.nodes.is_empty(), "--cluster takes all machines; leave out -n");
     let seconds = options.health_timeout.as_secs();
     ensure!(machine_api::TRIAL_SECONDS.contains(&seconds), "--health-timeout must be from 10s to 12h");
@@ -135,6 +163,10 @@ async fn run(image: Option<&Image>, options: &Options, global: &Global) -> anyho
     for (_, plan) in &steps {
         plan.print();
     }
+    let changes: Vec<&Plan> = steps.iter().map(|(_, plan)| plan).filter(|plan| plan.next_level != plan.level).collect();
+    if !changes.is_empty() {
+        check_levels(&changes, upgrade, global).await?;
+    }
     if image.is_some_and(|image| image.options.no_way_back) && !options.dry_run {
         let names: Vec<&str> = steps.iter().map(|(_, plan)| plan.status.hostname.as_str()).collect();
         confirm::ask_in_cluster(global, &format!("upgrade {} with no way back", names.join(", ")))?;
@@ -144,6 +176,31 @@ async fn run(image: Option<&Image>, options: &Options, global: &Global) -> anyho
     }
     if options.dry_run {
         progress::println("the checks have passed; nothing was changed");
+    }
+    Ok(())
+}
+
+/// Checks the whole cluster for a run in which these machines change their level of Kubernetes.
+async fn check_levels(changes: &[&Plan], upgrade: Option<&Upgrade>, global: &Global) -> anyhow::Result<()> {
+    let warn = |error: anyhow::Error| progress::warn(&output::one_line(&error));
+    let survey = Survey::take(global).await;
+    let mut members = survey.as_ref().map(|survey| survey.members.clone()).unwrap_or_default();
+    members.retain(|member| changes.iter().all(|plan| plan.status.hostname != member.name));
+    members.extend(changes.iter().map(|plan| levels::Member {
+        name: plan.status.hostname.clone(),
+        is_control_plane: plan.status.is_control_plane,
+        now: plan.level,
+        next: plan.next_level,
+    }));
+    let Some(upgrade) = upgrade else {
+        // A rollback may be the only way to repair a machine, so nothing stops it.
+        survey.and_then(|_| Ok(levels::check_order(&members)?)).unwrap_or_else(warn);
+        return Ok(());
+    };
+    levels::check(&members, Level::OWN)?;
+    match async { survey?.check(&upgrade.preflight, global).await }.await {
+        Err(_) if upgrade.ignore_findings => progress::warn("going on, although the cluster has not passed the checks"),
+        outcome => outcome?,
     }
     Ok(())
 }

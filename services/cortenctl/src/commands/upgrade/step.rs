@@ -5,7 +5,9 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use machine_api::v1::{
     DrainRequest, UncordonRequest, UpgradeStartRequest, UpgradeState, UpgradeStatusRequest, UpgradeStatusResponse,
+    VersionRequest,
 };
+use release::Level;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::plan::{self, Outage};
@@ -35,6 +37,8 @@ pub(super) struct Plan {
     pub(super) status: UpgradeStatusResponse,
     /// The version to go to; `None` if the machine runs the image already.
     pub(super) version: Option<String>,
+    pub(super) level: Level,
+    pub(super) next_level: Level,
 }
 
 impl Plan {
@@ -44,6 +48,9 @@ impl Plan {
                 self.say(&format!("from version {} in slot {} to {version}", self.status.version, self.status.slot))
             }
             None => self.say("runs this image already"),
+        }
+        if self.next_level != self.level {
+            self.say(&format!("from Kubernetes {} to {}", self.level, self.next_level));
         }
     }
 
@@ -71,18 +78,23 @@ impl Step<'_> {
             let proved = self.credentials.open_as(&self.address, &status.hostname).await;
             proved.with_context(|| format!("checking that it is {:?} (--no-drain skips this)", status.hostname))?;
         }
-        let version = match self.image {
+        let level = client.version(VersionRequest {}).await?.into_inner().kubernetes.parse()?;
+        let (version, next_level) = match self.image {
             Some(image) => {
                 let requests = tokio_stream::iter(image.requests(&status.hostname, true));
                 let staged = client.upgrade_stage(requests).await?.into_inner();
-                (!staged.is_running).then_some(staged.version)
+                let next = if staged.is_running { level } else { image.level(&staged.version, &staged.kubernetes)? };
+                ((!staged.is_running).then_some(staged.version), next)
             }
-            None => Some(client.upgrade_start(self.start(None, true)).await?.into_inner().version),
+            None => {
+                let previous = client.upgrade_start(self.start(None, true)).await?.into_inner();
+                (Some(previous.version), previous.kubernetes.parse().unwrap_or(level))
+            }
         };
         if version.is_some() {
             plan::check_quorum(&status, self.outage)?;
         }
-        Ok(Plan { status, version })
+        Ok(Plan { status, version, level, next_level })
     }
 
     pub(super) async fn perform(&self, plan: &Plan) -> anyhow::Result<()> {

@@ -17,6 +17,8 @@ export const toneOf = (word) => WORDS.find(([, pattern]) => pattern.test(word))?
 
 export function conditionTone({ type, status }) {
   if (status === "Unknown") return "warn";
+  // Neither of their states is a fault.
+  if (["Unused", "ScaledToZero"].includes(type)) return "idle";
   const isBad = /Pressure|Unavailable|Fail|Degraded|Stalled|Error|Limited|Disruption(Target)?$/.test(type);
   return isBad ? (status === "True" ? "bad" : "good") : status === "True" ? "good" : "warn";
 }

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import test from "node:test";
 import { bytes, duration, quantity, sortKey, title } from "./format.js";
-import { podHealth, podRequest } from "./health.js";
+import { conditionTone, podHealth, podRequest } from "./health.js";
 import { readable } from "./log-line.js";
 import { allowed, graph } from "./map.js";
 import { merge, mergePatch } from "./merge.js";
@@ -138,4 +138,9 @@ test("numbers and names", () => {
   );
   assert.equal(title({ name: "NetworkPolicy", plural: "networkpolicies" }), "Network Policies");
   assert.equal(title({ name: "CSIDriver", plural: "csidrivers" }), "CSI Drivers");
+});
+
+test("a claim that is in use is no reason to warn", () => {
+  assert.equal(conditionTone({ type: "Unused", status: "False" }), "idle");
+  assert.equal(conditionTone({ type: "Ready", status: "False" }), "warn");
 });

@@ -6,6 +6,7 @@
 //! an address that would make the API server connect to itself. A service that has an annotation on its Node can change
 //! nothing else there.
 
+mod pod_certificate;
 mod pods;
 mod token;
 
@@ -44,6 +45,9 @@ impl Plugin for NodeRestriction {
                     pods::check_create(cx, node, request.object).await?
                 }
                 ("", "pods", Some("eviction")) => pods::check_eviction(cx, node, request).await?,
+                ("certificates.k8s.io", "podcertificaterequests", _) => {
+                    pod_certificate::check_request(cx, node, request).await?
+                }
                 ("", "nodes", _) if let Some(key) = service.and_then(NodeClient::annotation) => {
                     check_annotation(node, key, request)
                 }

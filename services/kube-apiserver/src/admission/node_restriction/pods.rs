@@ -9,7 +9,7 @@ use crate::context::Context;
 use api_resources::errors::ApiError;
 use api_resources::strategy::tree::{at, bool_at, items, same, str_at};
 
-const MIRROR: &str = "kubernetes.io/config.mirror";
+pub const MIRROR: &str = "kubernetes.io/config.mirror";
 
 /// Checks every operation except create and eviction, which need cluster state.
 pub fn check_pod(node: &str, request: &AdmissionRequest<'_>) -> Option<String> {
@@ -83,12 +83,13 @@ pub fn check_mirror(node: &str, pod: &Value) -> Option<String> {
 /// Rejects references to API objects, which would give the node read access to them.
 pub fn check_references(node: &str, pod: &Value) -> Option<String> {
     let names = |kind: &str| !references(&pod["spec"], kind).is_empty();
-    let mut sources = items(pod, &["spec", "volumes"]).iter().flat_map(|v| items(v, &["projected", "sources"]));
+    let sources = items(pod, &["spec", "volumes"]).iter().flat_map(|v| items(v, &["projected", "sources"]));
     let table = [
         ("a service account", names("serviceaccounts")),
         ("secrets", names("secrets")),
         ("configmaps", names("configmaps")),
-        ("clustertrustbundles", sources.any(|s| at(s, &["clusterTrustBundle"]).is_some())),
+        ("clustertrustbundles", sources.clone().any(|s| at(s, &["clusterTrustBundle"]).is_some())),
+        ("podcertificates", sources.clone().any(|s| at(s, &["podCertificate"]).is_some())),
         ("persistentvolumeclaims", names("persistentvolumeclaims")),
         ("resourceclaims", !items(pod, &["spec", "resourceClaims"]).is_empty()),
     ];

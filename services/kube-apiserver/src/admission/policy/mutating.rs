@@ -37,7 +37,7 @@ struct Invocation<'a> {
 }
 
 impl Configuration for MutatingPolicy {
-    const RESOURCE: (&str, &str, &str) = (GROUP, "v1beta1", "mutatingadmissionpolicies");
+    const RESOURCE: (&str, &str, &str) = (GROUP, "v1", "mutatingadmissionpolicies");
 
     fn compile(object: &Value) -> Self {
         let (policy, compiler) = Policy::compile(object);
@@ -48,7 +48,7 @@ impl Configuration for MutatingPolicy {
 }
 
 impl Configuration for MutatingBinding {
-    const RESOURCE: (&str, &str, &str) = (GROUP, "v1beta1", "mutatingadmissionpolicybindings");
+    const RESOURCE: (&str, &str, &str) = (GROUP, "v1", "mutatingadmissionpolicybindings");
 
     fn compile(object: &Value) -> Self {
         Self(Binding::compile(object))
@@ -61,8 +61,7 @@ impl Plugin for MutatingAdmissionPolicy {
     }
 
     fn admit<'a>(&'a self, cx: &'a Context<'_>, request: &'a mut AdmissionRequest<'_>) -> AdmissionFuture<'a> {
-        let is_enabled = feature_gates::MUTATING_ADMISSION_POLICY.is_on(&cx.state.config.feature_gates);
-        if !is_enabled || request.object.is_null() || is_exempt_from_policies(request.resource) {
+        if request.object.is_null() || is_exempt_from_policies(request.resource) {
             return Box::pin(std::future::ready(Ok(())));
         }
         Box::pin(dispatch(cx, request))

@@ -10,7 +10,9 @@ use crate::transport::respond;
 use api_resources::errors::{ApiError, FieldError};
 use api_resources::resource::Resource;
 use api_resources::strategy::tree::{map_at, object, set, str_at};
+use api_resources::strategy::validation::{validate_annotations, validate_labels};
 use apimachinery::meta::{self, Condition};
+use apimachinery::names;
 use serde_json::{Value, json};
 
 /// Binds a pod to a node.
@@ -59,7 +61,14 @@ fn node_of(binding: &Value) -> Result<String, ApiError> {
     let name = target["name"].as_str().unwrap_or_default();
     if name.is_empty() {
         errors.push(FieldError::required("target.name", ""));
+    } else {
+        errors.extend(
+            names::dns1123_subdomain(name).into_iter().map(|why| FieldError::invalid("target.name", name, why)),
+        );
     }
+    // They are copied to the pod, which could then never be updated again.
+    validate_labels(&mut errors, "metadata.labels", binding["metadata"].get("labels"));
+    validate_annotations(&mut errors, "metadata.annotations", binding["metadata"].get("annotations"));
     // Upstream returns the same message, but with status 500.
     let words: Vec<String> = errors.iter().map(ToString::to_string).collect();
     match &words[..] {

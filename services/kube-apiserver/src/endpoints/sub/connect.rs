@@ -5,18 +5,20 @@ use crate::context::Call;
 use crate::endpoints::{Target, read};
 use crate::proxy::backend::Endpoint;
 use crate::proxy::machine::Machine;
-use crate::proxy::translate::StreamOptions;
-use crate::proxy::{location, target, translate, tunnel, upgrade};
+use crate::proxy::{location, target, upgrade};
 use crate::state::State;
 use crate::transport::body::{Request, Response, StreamError};
 use crate::transport::{body, respond, websocket};
 use api_resources::errors::ApiError;
 use apimachinery::meta;
 use apimachinery::tree::{bool_at, str_at};
+use component_helpers::declared_features::{WEB_SOCKETS, is_declared};
 use daemon::task;
 use futures_util::TryStreamExt;
 use http_body_util::BodyExt;
 use serde_json::Value;
+use streaming::translate::{self, StreamOptions};
+use streaming::tunnel;
 
 pub async fn log(call: &Call, target: &Target, mut request: Request) -> Result<Response, ApiError> {
     let errors = target::check_log_options(&call.query)?;
@@ -32,7 +34,7 @@ pub async fn log(call: &Call, target: &Target, mut request: Request) -> Result<R
         return Ok(nothing);
     }
     let path = target::log_path(&target.namespace, &target.name, container, &call.query);
-    let endpoint = kubelet_of(&call.state, &pod).await?;
+    let (endpoint, _) = kubelet_of(&call.state, &pod).await?;
     let mut kubelet = call.state.backends.kubelet(&endpoint).await?;
     let response = kubelet.get(&path).await?;
     if !response.status().is_success() {
@@ -46,8 +48,8 @@ pub async fn log(call: &Call, target: &Target, mut request: Request) -> Result<R
     Ok(respond::with_type(200, "text/plain", body::stream(chunks)))
 }
 
-/// Serves exec, attach and portforward. The connection is passed through, or translated if kubelets do not support the
-/// client's protocol.
+/// Serves exec, attach and portforward. The connection is passed through, or translated if the kubelet does not support
+/// the client's protocol.
 pub async fn stream(call: &Call, target: &Target, sub: &str, request: Request) -> Result<Response, ApiError> {
     let options = admit_connection(call, target, sub, target::options(sub, &call.query)).await?;
     let pod = read::find(call, target).await?.object();
@@ -58,12 +60,12 @@ pub async fn stream(call: &Call, target: &Target, sub: &str, request: Request) -
             target::stream_path(sub, &target.namespace, &target.name, container, &options)
         }
     };
-    let kubelet = kubelet_of(&call.state, &pod).await?;
-    let is_websocket = websocket::is_requested(request.headers());
-    let offers = |protocol| is_websocket && websocket::offered(request.headers()).any(|p| p == protocol);
+    let (kubelet, node) = kubelet_of(&call.state, &pod).await?;
+    let needs =
+        |protocol| streaming::websocket::offers(request.headers(), protocol) && !is_declared(&node, WEB_SOCKETS);
     match sub {
-        "portforward" if offers(tunnel::PROTOCOL) => tunnelled(call, kubelet, &path, request).await,
-        "exec" | "attach" if offers(translate::PROTOCOL) => translated(call, kubelet, path, &options, request),
+        "portforward" if needs(tunnel::PROTOCOL) => tunnelled(call, kubelet, &path, request).await,
+        "exec" | "attach" if needs(translate::PROTOCOL) => translated(call, kubelet, path, &options, request),
         _ => {
             let kubelet = call.state.backends.kubelet(&kubelet).await?;
             upgrade::pass(kubelet, &path, request).await
@@ -82,7 +84,7 @@ pub async fn admit_connection(call: &Call, target: &Target, sub: &str, mut optio
     Ok(options)
 }
 
-/// Translates `v5.channel.k8s.io`, which kubelets do not support, to SPDY.
+/// Translates `v5.channel.k8s.io` to SPDY.
 fn translated(
     call: &Call,
     kubelet: Endpoint,
@@ -97,15 +99,15 @@ fn translated(
     let state = call.state.clone();
     tokio::spawn(task::isolated(async move {
         let Ok(client) = socket.await else { return };
-        match upgrade::spdy(&state.backends, &kubelet, &path, translate::KUBELET_PROTOCOL).await {
+        match upgrade::spdy(&state.backends, &kubelet, &path, translate::BACKEND_PROTOCOL).await {
             Ok(kubelet) => translate::run(client, kubelet, streams).await,
-            Err(error) => translate::reject(client, &error).await,
+            Err(error) => translate::reject(client, &error.to_value()).await,
         }
     }));
     Ok(response)
 }
 
-/// Unwraps SPDY tunnelled in WebSocket, which kubelets do not support.
+/// Unwraps SPDY tunnelled in WebSocket.
 async fn tunnelled(call: &Call, kubelet: Endpoint, path: &str, mut request: Request) -> Result<Response, ApiError> {
     let (response, socket) = websocket::accept(&mut request, Some(tunnel::PROTOCOL))?;
     let kubelet = upgrade::spdy(&call.state.backends, &kubelet, path, tunnel::INNER_PROTOCOL).await?;
@@ -117,14 +119,14 @@ async fn tunnelled(call: &Call, kubelet: Endpoint, path: &str, mut request: Requ
     Ok(response)
 }
 
-/// Returns the endpoint of the pod's kubelet.
-async fn kubelet_of(state: &State, pod: &Value) -> Result<Endpoint, ApiError> {
+/// Returns the endpoint of the pod's kubelet, and its Node.
+async fn kubelet_of(state: &State, pod: &Value) -> Result<(Endpoint, Value), ApiError> {
     let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();
     if node.is_empty() {
         return Err(ApiError::bad_request(format!("pod {} does not have a host assigned", meta::name(pod))));
     }
     let node = object(state, "nodes", "", node).await?;
-    location::kubelet(&node, &Machine::current(&state.config.service_cluster_ip_range))
+    Ok((location::kubelet(&node, &Machine::current(&state.config.service_cluster_ip_range))?, node))
 }
 
 /// Reads a core/v1 object; 404 if it does not exist.

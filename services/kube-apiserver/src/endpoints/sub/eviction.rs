@@ -12,6 +12,7 @@ use api_resources::errors::ApiError;
 use api_resources::resource::Subresource;
 use apimachinery::meta::{self, Condition};
 use apimachinery::selector::LabelSelector;
+use apimachinery::tree::{items, str_at};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -154,23 +155,46 @@ fn disrupt(mut budget: Value, pod: &str, now: &str) -> Result<Value, ApiError> {
         return reject(format!("The disruption budget {name} is still being processed by the server."), 10);
     }
     let allowed = budget["status"]["disruptionsAllowed"].as_i64().unwrap_or(0);
-    if allowed <= 0 {
-        let number = |field: &str| budget["status"][field].as_i64().unwrap_or(0);
-        let cause = format!(
-            "The disruption budget {name} needs {} healthy pods and has {} currently",
-            number("desiredHealthy"),
-            number("currentHealthy")
+    let broken = |reason: &str, cause: &str| {
+        let cause = format!("The disruption budget {name} does not allow evicting pods currently: {cause}");
+        Err(ApiError::forbidden("policy", "poddisruptionbudget", &name, reason).with_cause(
+            "DisruptionBudget",
+            cause,
+            "",
+        ))
+    };
+    if allowed < 0 {
+        return broken("pdb disruptions allowed is negative", "pdb disruptions allowed is negative");
+    }
+    if budget["status"]["disruptedPods"].as_object().is_some_and(|map| map.len() > DISRUPTED_MAX) {
+        return broken(
+            "DisruptedPods map too big - too many evictions not confirmed by PDB controller",
+            "too many pending evictions not confirmed by PDB controller",
         );
-        return reject(cause, 0);
+    }
+    if allowed == 0 {
+        return reject(format!("The disruption budget {name} {}", why_exhausted(&budget["status"])), 0);
     }
     let status = meta::child_mut(&mut budget, "status");
     status.insert("disruptionsAllowed".into(), json!(allowed - 1));
     let disrupted = status.entry("disruptedPods").or_insert_with(|| json!({}));
-    if disrupted.as_object().is_some_and(|map| map.len() > DISRUPTED_MAX) {
-        return reject("too many evictions not confirmed by the disruption budget's controller".into(), 10);
-    }
     disrupted[pod] = json!(now);
     Ok(budget)
+}
+
+/// Completes a sentence about a budget that allows no disruption.
+fn why_exhausted(status: &Value) -> String {
+    const REFUSES: &str = "does not allow evicting pods currently";
+    let [desired, current] = ["desiredHealthy", "currentHealthy"].map(|field| status[field].as_i64().unwrap_or(0));
+    let denial =
+        items(status, &["conditions"]).iter().find(|c| c["type"] == "DisruptionAllowed" && c["status"] == "False");
+    match denial.map_or(("", ""), |c| (str_at(c, &["reason"]), str_at(c, &["message"]))) {
+        // The counts are stale then.
+        ("SyncFailed", message) if !message.is_empty() => format!("{REFUSES} because it failed sync: {message}"),
+        _ if current <= desired => format!("needs {desired} healthy pods and has {current} currently"),
+        (_, "") => REFUSES.to_owned(),
+        (reason, message) => format!("{REFUSES} ({reason}): {message}"),
+    }
 }
 
 async fn mark_disrupted(call: &Call, target: &Target, preconditions: &Preconditions) -> Result<Arc<Stored>, ApiError> {
@@ -207,6 +231,21 @@ mod tests {
         assert_eq!(permission_without_budget(&pod("True")), None);
         for (phase, permission) in [("Pending", Permission::IfUnchanged), ("Failed", Permission::Unconditional)] {
             assert_eq!(permission_without_budget(&json!({"status": {"phase": phase}})), Some(permission));
+        }
+    }
+
+    #[test]
+    fn a_broken_budget_is_named_as_the_cause() {
+        let failed = json!({"type": "DisruptionAllowed", "status": "False", "reason": "SyncFailed", "message": "why"});
+        for (status, code, end) in [
+            (json!({"disruptionsAllowed": -1}), 403, "pdb disruptions allowed is negative"),
+            (json!({"conditions": [failed]}), 429, "because it failed sync: why"),
+            (json!({"currentHealthy": 1}), 429, "does not allow evicting pods currently"),
+        ] {
+            let error = disrupt(json!({"status": status}), "p", "t").unwrap_err().to_value();
+            let cause = &error["details"]["causes"][0];
+            assert!(error["code"] == code && cause["reason"] == "DisruptionBudget", "{error}");
+            assert!(str_at(cause, &["message"]).ends_with(end), "{error}");
         }
     }
 

@@ -97,11 +97,13 @@ async fn locate(call: &Call, target: &Target) -> Result<Endpoint, ApiError> {
         "services" => {
             let requested = SchemeNamePort::parse("service", id)?;
             let service = object(state, "services", namespace, requested.name).await?;
-            let endpoints = match object(state, "endpoints", namespace, requested.name).await {
-                Err(error) if error.code() == 404 => return Err(location::no_endpoints(id)),
-                result => result?,
-            };
-            pick_endpoint(call, id, location::service(&service, &endpoints, id, &requested)?, &machine).await
+            let slices = state.storage.require("discovery.k8s.io", "endpointslices")?;
+            let (slices, _) = state.storage.list(slices, Some(namespace)).await?;
+            let own = slices
+                .iter()
+                .filter(|it| it.labels.get("kubernetes.io/service-name").is_some_and(|n| n == requested.name));
+            let slices: Vec<_> = own.map(|slice| slice.object()).collect();
+            pick_endpoint(call, id, location::service(&service, &slices, id, &requested)?, &machine).await
         }
         _ => {
             let requested = SchemeNamePort::parse("node", id)?;

@@ -1,5 +1,6 @@
 //! Serves TokenRequests: `POST serviceaccounts/<name>/token`.
 
+use apimachinery::schema::builtin;
 use apimachinery::{meta, time};
 use serde_json::{Value, json};
 
@@ -8,6 +9,7 @@ use crate::context::Context;
 use crate::tokens::claims::{Bound, MAX_SECONDS, Ref};
 use api_resources::errors::{ApiError, FieldError};
 use api_resources::resource::Resource;
+use api_resources::strategy::drop_disabled_fields;
 use api_resources::strategy::tree::{at, int_at, items, str_at};
 
 const DEFAULT_SECONDS: i64 = 3600;
@@ -38,6 +40,9 @@ pub async fn token_request(
     request["spec"]["expirationSeconds"] =
         int_at(&request, &["spec", "expirationSeconds"]).unwrap_or(DEFAULT_SECONDS).into();
     admit(cx, namespace, name, &mut request).await?;
+    if let Some(ty) = builtin().of("authentication.k8s.io/v1", "TokenRequest") {
+        drop_disabled_fields(&cx.for_strategy(), ty, &mut request, None);
+    }
     let seconds = int_at(&request, &["spec", "expirationSeconds"]).unwrap_or(DEFAULT_SECONDS);
     let errors = validate_expiration(seconds);
     if !errors.is_empty() {

@@ -4,8 +4,6 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cri_api::dra_health::dra_resource_health_client::DraResourceHealthClient;
-use cri_api::dra_health::dra_resource_health_server::SERVICE_NAME as HEALTH_SERVICE;
 use cri_api::{dra, dra_health};
 use daemon::backoff::Backoff;
 use http::uri::PathAndQuery;
@@ -25,6 +23,7 @@ use crate::plugins::Plugin;
 
 /// The services that drivers may advertise, the preferred one first. Their messages are the same.
 const SERVICES: [&str; 2] = ["v1.DRAPlugin", "v1beta1.DRAPlugin"];
+const HEALTH_SERVICES: [&str; 2] = ["v1.DRAResourceHealth", "v1alpha1.DRAResourceHealth"];
 /// Upstream's timeout for driver calls, which may have to reconfigure hardware.
 const RPC_TIMEOUT: Duration = Duration::from_secs(45);
 const WATCH_RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
@@ -39,7 +38,7 @@ pub struct Driver {
     pub gone: CancellationToken,
     is_connected: AtomicBool,
     service: &'static str,
-    reports_health: bool,
+    health_service: Option<&'static str>,
     channel: Channel,
 }
 
@@ -62,7 +61,7 @@ impl Driver {
             gone: CancellationToken::new(),
             is_connected: AtomicBool::new(false),
             service,
-            reports_health: offers(&HEALTH_SERVICE),
+            health_service: HEALTH_SERVICES.into_iter().find(offers),
             channel: cri_api::connect_unix(&plugin.endpoint),
         })
     }
@@ -98,6 +97,7 @@ impl Driver {
         let device = |d: dra::Device| Device {
             pool_name: d.pool_name,
             device_name: d.device_name,
+            share_id: d.share_id,
             request_names: d.request_names,
             cdi_ids: d.cdi_device_ids,
         };
@@ -139,11 +139,9 @@ impl Driver {
     /// Keeps the reports current, if the driver sends any, and tells `changed` of the devices whose health changes.
     pub async fn watch_health(&self, changed: &(dyn Fn(&[DeviceName]) + Sync)) {
         let mut backoff = WATCH_RETRY;
-        if !self.reports_health {
-            return;
-        }
+        let Some(service) = self.health_service else { return };
         loop {
-            if let Err(error) = self.follow_health(changed, &mut backoff).await {
+            if let Err(error) = self.follow_health(service, changed, &mut backoff).await {
                 tracing::info!(socket = %self.endpoint.display(), %error, "the watch of device health failed");
             }
             let forgotten = self.reports.lock().clear();
@@ -154,11 +152,17 @@ impl Driver {
 
     async fn follow_health(
         &self,
+        service: &str,
         changed: &(dyn Fn(&[DeviceName]) + Sync),
         backoff: &mut Backoff,
     ) -> Result<(), Status> {
-        let mut client = DraResourceHealthClient::new(self.channel.clone());
-        let mut stream = client.node_watch_resources(dra_health::NodeWatchResourcesRequest {}).await?.into_inner();
+        let path = PathAndQuery::try_from(format!("/{service}/NodeWatchResources"));
+        let path = path.map_err(|error| Status::from_error(error.into()))?;
+        let mut client = tonic::client::Grpc::new(self.channel.clone());
+        client.ready().await.map_err(|error| Status::from_error(error.into()))?;
+        let request = tonic::Request::new(dra_health::NodeWatchResourcesRequest {});
+        let mut stream: tonic::Streaming<dra_health::NodeWatchResourcesResponse> =
+            client.server_streaming(request, path, tonic_prost::ProstCodec::default()).await?.into_inner();
         loop {
             let expiry = self.reports.lock().next_expiry();
             let response = match expiry {

@@ -140,6 +140,10 @@ impl DraManager {
 
     async fn prepare_one(&self, pod: &Pod, key: Key, object: &Value) -> Result<(), DraError> {
         let fresh = plan::claim_info(pod, object)?;
+        // A claim that is recorded can be released only through its drivers, so a missing one would keep the pod.
+        if !self.cache.lock().contains_key(&key) {
+            fresh.drivers.keys().try_for_each(|name| self.driver_for(pod, name).map(drop))?;
+        }
         let claim = {
             let mut cache = self.cache.lock();
             let claim = cache.entry(key.clone()).or_insert_with(|| fresh.clone());
@@ -154,10 +158,7 @@ impl DraManager {
             return Ok(());
         }
         for name in claim.drivers.keys() {
-            // Enlist before looking, or a registration between the two would not wake the pod.
-            self.waiting.lock().insert(pod.metadata.uid.clone());
-            let driver = self.driver(name)?;
-            self.waiting.lock().remove(&pod.metadata.uid);
+            let driver = self.driver_for(pod, name)?;
             let devices = driver
                 .prepare(&claim)
                 .await
@@ -168,6 +169,15 @@ impl DraManager {
         }
         self.prepared.lock().insert(key);
         self.write_checkpoint()
+    }
+
+    /// Finds a driver. If it is missing, its registration wakes the pod.
+    fn driver_for(&self, pod: &Pod, name: &str) -> Result<Arc<Driver>, DraError> {
+        // Enlist before looking, or a registration between the two would not wake the pod.
+        self.waiting.lock().insert(pod.metadata.uid.clone());
+        let driver = self.driver(name)?;
+        self.waiting.lock().remove(&pod.metadata.uid);
+        Ok(driver)
     }
 
     /// Releases the pod's claims and unprepares those that no other pod uses. Safe to retry.
@@ -232,6 +242,7 @@ impl DraManager {
                     driver_name: driver.to_owned(),
                     pool_name: device.pool_name.clone(),
                     device_name: device.device_name.clone(),
+                    share_id: device.share_id.clone(),
                 })
                 .collect(),
             ..Default::default()
@@ -248,9 +259,9 @@ impl DraManager {
             for (driver, device) in devices.into_iter().flatten() {
                 // The newest endpoint that knows counts. One that is down has no reports.
                 let report = |d: Arc<Driver>| d.reports.lock().health(&device.pool_name, &device.device_name);
-                let reported = self.endpoints(driver).into_iter().map(report).find(|h| *h != Health::Unknown);
+                let reported = self.endpoints(driver).into_iter().map(report).find(|r| *r != Health::Unknown.into());
                 let entry = all.entry(plan::status_name(part)).or_default();
-                entry.insert(plan::resource_id(driver, device), reported.unwrap_or(Health::Unknown));
+                entry.insert(plan::resource_id(driver, device), reported.unwrap_or(Health::Unknown.into()));
             }
         }
         all

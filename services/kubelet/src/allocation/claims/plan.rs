@@ -29,12 +29,18 @@ pub fn names(pod: &Pod) -> Result<Vec<(String, String)>, DraError> {
     Ok(all)
 }
 
+/// Tells whether a pod's name for a claim is that of an extended resource, which no entry of `spec.resourceClaims` has.
+fn is_extended_resource(name: &str) -> bool {
+    name.contains('/')
+}
+
 /// Tells whether the pod should fail because a claim that was generated for it has lost its devices.
 ///
 /// Its replacement gets a new claim. A named claim stays allocated while any pod uses it, so one replacement after
 /// another would fail on the same devices.
 pub fn has_lost_own_claim(pod: &Pod, error: &DraError) -> bool {
-    let is_named = |name: &str| pod.spec.resource_claims.iter().any(|c| c.resource_claim_name.as_deref() == Some(name));
+    let claims = || pod.spec.resource_claims.iter().filter(|c| !is_extended_resource(&c.name));
+    let is_named = |name: &str| claims().any(|c| c.resource_claim_name.as_deref() == Some(name));
     error.lost_claim().is_some_and(|name| !is_named(name))
 }
 
@@ -96,6 +102,7 @@ pub fn part_devices<'a>(
 /// Names an entry of `resources.claims` as `allocatedResourcesStatus` does.
 pub fn status_name(part: &ContainerClaim) -> String {
     match part.request.as_str() {
+        _ if is_extended_resource(&part.name) => part.name.clone(),
         "" => format!("claim:{}", part.name),
         request => format!("claim:{}/{request}", part.name),
     }
@@ -168,6 +175,23 @@ mod tests {
         assert_eq!(drivers, ["a", "b"]);
         assert!(claim("other", allocated).unwrap_err().to_string().contains("is not allowed to use ResourceClaim c"));
         assert!(claim("u", json!({})).unwrap_err().to_string().contains("is not allocated"));
+    }
+
+    #[test]
+    fn extended_resources_come_from_the_claim_in_the_status() {
+        let amounts = json!({"cpu": "1", "e.com/gpu": "1"});
+        let container = |name: &str| json!({"name": name, "resources": {"requests": amounts, "limits": amounts}});
+        let mappings = ["a", "b"].map(|c| json!({"containerName": c, "resourceName": "e.com/gpu", "requestName": c}));
+        let pod = json!({"metadata": {"namespace": "n"}, "spec": {"containers": [container("a"), container("b")]},
+            "status": {"extendedResourceClaimStatus": {"resourceClaimName": "made", "requestMappings": mappings}}});
+        let pod = Pod::from_value(&pod).unwrap();
+        assert_eq!(names(&pod).unwrap(), [("e.com/gpu".to_owned(), "made".to_owned())]);
+        let drivers = [("d".to_owned(), vec![device("for-a", &["a"]), device("for-b", &["b"])])].into();
+        let claims = BTreeMap::from([(("n".into(), "made".into()), ClaimInfo { drivers, ..ClaimInfo::default() })]);
+        let second = &pod.spec.containers[1];
+        assert_eq!(container_devices(&pod, second, &claims).unwrap()[0].1, [("d", &device("for-b", &["b"]))]);
+        assert_eq!(status_name(&second.resources.claims[0]), "e.com/gpu");
+        assert!(second.resources.requests.keys().chain(second.resources.limits.keys()).eq(["cpu", "cpu"]));
     }
 
     #[test]

@@ -6,22 +6,24 @@ use std::time::Duration;
 use cri_api::dra_health::{DeviceHealth, HealthStatus};
 use tokio::time::Instant;
 
-use crate::allocation::health::Health;
+use crate::allocation::health::{Health, Report};
 
 /// Seconds for which a report holds unless it says otherwise, and at most.
 const DEFAULT_TIMEOUT: u64 = 30;
 const MAX_TIMEOUT: u64 = 365 * 24 * 3600;
+/// Bytes that the API allows a message (`ResourceHealthMessageMaxLength`).
+const MAX_MESSAGE: usize = 1024;
 
 /// The pool of a device and its name there.
 pub type DeviceName = (String, String);
 
 /// Health and expiry by device.
 #[derive(Debug, Default)]
-pub struct Reports(BTreeMap<DeviceName, (Health, Instant)>);
+pub struct Reports(BTreeMap<DeviceName, (Report, Instant)>);
 
 impl Reports {
-    pub fn health(&self, pool: &str, device: &str) -> Health {
-        self.0.get(&(pool.to_owned(), device.to_owned())).map_or(Health::Unknown, |(health, _)| *health)
+    pub fn health(&self, pool: &str, device: &str) -> Report {
+        self.0.get(&(pool.to_owned(), device.to_owned())).map_or(Health::Unknown.into(), |(report, _)| report.clone())
     }
 
     pub fn next_expiry(&self) -> Option<Instant> {
@@ -40,7 +42,8 @@ impl Reports {
             let timeout = u64::try_from(report.health_check_timeout_seconds).ok().filter(|seconds| *seconds > 0);
             let expiry = now + Duration::from_secs(timeout.unwrap_or(DEFAULT_TIMEOUT).min(MAX_TIMEOUT));
             let Some(name) = report.device.map(|device| (device.pool_name, device.device_name)) else { continue };
-            if self.0.insert(name.clone(), (health, expiry)).is_none_or(|(old, _)| old != health) {
+            let new = Report { health, message: shortened(report.message) };
+            if self.0.insert(name.clone(), (new.clone(), expiry)).is_none_or(|(old, _)| old != new) {
                 changed.push(name);
             }
         }
@@ -53,6 +56,14 @@ impl Reports {
     pub fn clear(&mut self) -> Vec<DeviceName> {
         std::mem::take(&mut self.0).into_keys().collect()
     }
+}
+
+fn shortened(message: String) -> String {
+    if message.len() <= MAX_MESSAGE {
+        return message;
+    }
+    let start = (0..=MAX_MESSAGE - "...".len()).rev().find_map(|end| message.get(..end));
+    format!("{}...", start.unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -68,6 +79,7 @@ mod tests {
             health: health.into(),
             last_updated_time: 0,
             health_check_timeout_seconds: timeout,
+            message: "é".repeat(MAX_MESSAGE),
         };
         let mut reports = Reports::default();
         let start = Instant::now();
@@ -82,8 +94,8 @@ mod tests {
         ] {
             let found = reports.update(sent, start + Duration::from_secs(second));
             let found: String = found.into_iter().map(|(_, name)| name).collect();
-            assert_eq!((found.as_str(), reports.health("p", "a")), (changed, health), "second {second}");
+            assert_eq!((found.as_str(), reports.health("p", "a").health), (changed, health), "second {second}");
         }
-        assert_eq!(reports.health("p", "b"), Health::Healthy);
+        assert_eq!(reports.health("p", "b"), Report { health: Health::Healthy, message: "é".repeat(510) + "..." });
     }
 }

@@ -18,6 +18,8 @@ const VERSION: &str = "checkpoint.dra.kubelet.k8s.io/v1";
 pub struct Device {
     pub pool_name: String,
     pub device_name: String,
+    #[serde(rename = "ShareID", default, skip_serializing_if = "Option::is_none")]
+    pub share_id: Option<String>,
     /// Empty means all requests of the claim.
     #[serde(with = "list")]
     pub request_names: Vec<String>,

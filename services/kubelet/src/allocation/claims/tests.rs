@@ -80,7 +80,7 @@ impl DraResourceHealth for Monitor {
             let device = Some(dra_health::DeviceIdentifier { pool_name: "pool".into(), device_name: "d1".into() });
             let health = health.into();
             let one =
-                dra_health::DeviceHealth { device, health, last_updated_time: 0, health_check_timeout_seconds: 1 };
+                dra_health::DeviceHealth { device, health, health_check_timeout_seconds: 1, ..Default::default() };
             Ok(dra_health::NodeWatchResourcesResponse { devices: vec![one] })
         };
         Ok(Response::new(WatchStream::from_changes(self.0.clone()).map(report).boxed()))
@@ -122,7 +122,7 @@ async fn pods_are_woken_with_the_health_of_their_devices() {
     manager.register(&plugin).unwrap();
     assert!(manager.health(&pod("a"), "c").is_empty());
     manager.prepare_one(&pod("a"), ("n".into(), "shared".into()), &object()).await.unwrap();
-    let health = || manager.health(&pod("a"), "c")["claim:own"]["v.com/c=1"];
+    let health = || manager.health(&pod("a"), "c")["claim:own"]["v.com/c=1"].health;
     assert_eq!(health(), Health::Unknown);
     let mut woken_with = async || (woken.recv().await.unwrap() == "a").then(health);
     reports.send(HealthStatus::Unhealthy).unwrap();
@@ -219,6 +219,7 @@ async fn a_claim_is_prepared_once_and_unprepared_after_its_last_pod() {
     let error = first.prepare_one(&pod("a"), key(), &object()).await.unwrap_err().to_string();
     assert_eq!(error, "DRA driver d is not registered");
     assert_eq!(first.waiting.lock().len(), 1);
+    assert!(first.uids().is_empty(), "the pod can be deleted without that driver");
     for (version, is_supported) in [("1.0.0", false), ("v1", false), ("v1beta1.DRAPlugin", true)] {
         let other = Plugin { versions: vec![version.into()], ..plugin.clone() };
         assert_eq!(first.register(&other).is_ok(), is_supported, "{version}");

@@ -87,6 +87,17 @@ fn hints_list_numa_nodes_with_free_cpus() {
 }
 
 #[test]
+fn align_by_socket_widens_a_hint_to_its_socket() {
+    // Two sockets with two nodes of two CPUs each. Node 3 is 6-7, and shares its socket with node 2.
+    let mut cpus = manager("socket", json!({"align-by-socket": "true"})).unwrap();
+    let policy = cpus.policy.as_mut().unwrap();
+    policy.topology = topology(2, 2, 2, 1);
+    assert!(policy.align_by_socket);
+    assert_eq!(give(&cpus, &pod("a", "4"), Some(NumaMask::of([3]))).unwrap(), "4-7");
+    std::fs::remove_file(&cpus.file).unwrap();
+}
+
+#[test]
 fn a_state_of_another_machine_or_reservation_is_rejected() {
     let cpus = manager("check", json!({})).unwrap();
     let with = |shared: &str| {

@@ -157,7 +157,8 @@ impl DeviceManager {
 
     pub fn health(&self, uid: &str, container: &str) -> ContainerHealth {
         let pool = self.pool.lock();
-        pool.allocations_of(uid, container).map(|held| (held.resource.clone(), pool.health(held))).collect()
+        let reports = |held| pool.health(held).into_iter().map(|(id, health)| (id, health.into())).collect();
+        pool.allocations_of(uid, container).map(|held| (held.resource.clone(), reports(held))).collect()
     }
 
     /// Releases the devices of pods that are no longer `live`.

@@ -176,11 +176,17 @@ async fn a_plugin_registers_serves_and_leaves() {
     until(&devices, ("2", "1")).await;
     assert!(woken.is_empty(), "the pod's device is unchanged");
     lists.send(vec![("a", true), ("b", false)]).unwrap();
-    assert_eq!((woken.recv().await.unwrap().as_str(), devices.health("u", "main")[GPU]["b"]), ("u", Health::Unhealthy));
+    assert_eq!(
+        (woken.recv().await.unwrap().as_str(), devices.health("u", "main")[GPU]["b"].health),
+        ("u", Health::Unhealthy)
+    );
     // Closing the stream simulates a plugin crash.
     drop(lists);
     until(&devices, ("2", "0")).await;
-    assert_eq!((woken.recv().await.unwrap().as_str(), devices.health("u", "main")[GPU]["b"]), ("u", Health::Unknown));
+    assert_eq!(
+        (woken.recv().await.unwrap().as_str(), devices.health("u", "main")[GPU]["b"].health),
+        ("u", Health::Unknown)
+    );
     devices.remove_stale(&|_| false);
     assert!(DeviceManager::restore(&dir, mpsc::unbounded_channel().0).snapshot().allocations.is_empty());
     // A checkpoint may still be moving.

@@ -9,7 +9,7 @@ use daemon::http::{HttpResponse, metrics_response};
 
 use super::Kind::{Counter, Gauge};
 use super::{Kind, Page, instant, seconds};
-use crate::cgroups::usage::CgroupStats;
+use crate::cgroups::usage::{CgroupStats, PRESSURES};
 use crate::server::ErrorResponse;
 use crate::server::stats::{self, ContainerStats, NodeStats, PodStats, Usage};
 use crate::shared::Shared;
@@ -38,7 +38,12 @@ fn root(host: NodeStats, now: jiff::Timestamp) -> PodStats {
         swap: Some(host.swap.0.saturating_sub(host.swap.1)),
         ..Usage::default()
     };
-    let group = CgroupStats { path: "/".to_owned(), cache: Some(host.cache), ..CgroupStats::default() };
+    let group = CgroupStats {
+        path: "/".to_owned(),
+        cache: Some(host.cache),
+        pressure: host.pressure,
+        ..CgroupStats::default()
+    };
     PodStats { usage, group, interfaces: host.interfaces, ..PodStats::default() }
 }
 
@@ -163,6 +168,20 @@ fn containers(page: &mut Page, pods: &[PodStats]) {
             page.sample(name, &scoped, count);
         }
     });
+    for (at, resource) in PRESSURES.iter().enumerate() {
+        for (state, is_full, who) in [("waiting", false, "some"), ("stalled", true, "all")] {
+            let name = format!("container_pressure_{resource}_{state}_seconds_total");
+            page.family(&name, Counter, &format!("Total time in which {who} tasks waited for {resource}."));
+            each(&mut |labels, container| {
+                let Some(psi) = container.group.pressure[at] else { return };
+                page.sample(
+                    &name,
+                    labels,
+                    seconds(if is_full { psi.full } else { psi.some }.total.saturating_mul(1000)),
+                );
+            });
+        }
+    }
     for (at, (name, help)) in DISKS.iter().enumerate() {
         page.family(name, Counter, help);
         each(&mut |labels, container| {

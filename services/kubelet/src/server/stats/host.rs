@@ -6,6 +6,7 @@ use std::path::Path;
 use nix::sys::statvfs::statvfs;
 
 use super::Interface;
+use crate::cgroups::usage::{PRESSURES, Psi};
 use crate::machine_info::available_memory;
 
 /// File system capacity and availability, in bytes and inodes.
@@ -31,7 +32,7 @@ impl FsStats {
     }
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeStats {
     /// CPU time since boot in nanoseconds.
     pub cpu: u64,
@@ -49,6 +50,7 @@ pub struct NodeStats {
     pub booted_at: u64,
     /// The default route's interface comes first.
     pub interfaces: Vec<Interface>,
+    pub pressure: [Option<Psi>; 3],
 }
 
 impl NodeStats {
@@ -66,6 +68,7 @@ impl NodeStats {
             swap: (kib("SwapTotal"), kib("SwapFree")),
             faults: (field(&vm, "pgfault"), field(&vm, "pgmajfault")),
             tasks: (tasks(&file("/proc/loadavg")), file("/proc/sys/kernel/pid_max").trim().parse().unwrap_or(0)),
+            pressure: PRESSURES.map(|resource| Psi::parse(&file(&format!("/proc/pressure/{resource}")))),
             booted_at: field(&stat, "btime"),
             interfaces: interfaces(&file("/proc/net/dev"), &file("/proc/net/route")),
         }

@@ -52,7 +52,7 @@ pub struct Interface {
     pub packets: Option<[u64; 4]>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct ContainerStats {
     pub name: String,
     pub id: String,
@@ -79,7 +79,7 @@ pub struct VolumeStats {
     pub disk: FsStats,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct PodStats {
     pub name: String,
     pub namespace: String,

@@ -7,6 +7,7 @@ use axum::response::Json;
 use serde_json::{Value, json};
 
 use super::{ContainerStats, FsStats, Interface, NodeStats, PodStats, Usage, VolumeStats};
+use crate::cgroups::usage::{PRESSURES, Psi};
 use crate::server::ErrorResponse;
 use crate::shared::Shared;
 
@@ -23,7 +24,7 @@ fn node(name: &str, host: &NodeStats, disk: FsStats, now: &str) -> Value {
     let [all, free, available, anonymous] = host.memory;
     let started =
         jiff::Timestamp::from_second(i64::try_from(host.booted_at).unwrap_or(0)).map(apimachinery::time::rfc3339);
-    json!({
+    let mut node = json!({
         "nodeName": name,
         "startTime": started.unwrap_or_default(),
         "cpu": {"time": now, "usageCoreNanoSeconds": host.cpu},
@@ -36,7 +37,18 @@ fn node(name: &str, host: &NodeStats, disk: FsStats, now: &str) -> Value {
         "fs": whole(disk, now),
         "runtime": {"imageFs": whole(disk, now), "containerFs": whole(disk, now)},
         "rlimit": {"time": now, "maxpid": host.tasks.1, "curproc": host.tasks.0},
-    })
+    });
+    set_pressure(&mut node, host.pressure, now);
+    node
+}
+
+fn set_pressure(entry: &mut Value, pressure: [Option<Psi>; 3], now: &str) {
+    for (resource, psi) in PRESSURES.into_iter().zip(pressure).filter(|(_, psi)| psi.is_some()) {
+        entry[resource]["psi"] = json!(psi);
+        if entry[resource]["time"].is_null() {
+            entry[resource]["time"] = now.into();
+        }
+    }
 }
 
 /// Reports the usage of an entire file system.
@@ -102,6 +114,7 @@ fn pod(pod: &PodStats, disk: FsStats, now: &str) -> Value {
         "ephemeral-storage": file_system(disk, ephemeral(pod), now),
     });
     set_usage(&mut entry, &pod.usage);
+    set_pressure(&mut entry, pod.group.pressure, now);
     let network = network(&pod.interfaces, now);
     if !network.is_null() {
         entry["network"] = network;
@@ -131,6 +144,7 @@ fn container(container: &ContainerStats, disk: FsStats, now: &str) -> Value {
         entry["rootfs"] = file_system(disk, layer, now);
     }
     set_usage(&mut entry, &container.usage);
+    set_pressure(&mut entry, container.group.pressure, now);
     entry
 }
 
@@ -178,6 +192,16 @@ mod tests {
             (&json!(60), &json!(6))
         );
         assert_eq!(entry["volume"][1]["pvcRef"], json!({"name": "data", "namespace": "n"}));
+    }
+
+    #[test]
+    fn pressure_stall_information_comes_from_the_cgroup() {
+        let text = "some avg10=1.50 avg60=0.25 avg300=0.00 total=42\nfull avg10=0.00 avg60=0.00 avg300=0.00 total=7\n";
+        let file = |name: &str| (name == "io.pressure").then(|| text.to_owned());
+        let group = crate::cgroups::usage::read(crate::cgroups::Version::V2, &file);
+        let entry = container(&ContainerStats { group, ..ContainerStats::default() }, FsStats::default(), "now");
+        assert_eq!(entry["io"]["psi"]["some"], json!({"total": 42, "avg10": 1.5, "avg60": 0.25, "avg300": 0.0}));
+        assert_eq!((&entry["io"]["psi"]["full"]["total"], entry.get("cpu")), (&json!(7), None));
     }
 
     #[test]

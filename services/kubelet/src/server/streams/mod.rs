@@ -1,7 +1,7 @@
 //! The streaming endpoints: exec, attach and port-forward.
 //!
 //! The runtime serves SPDY/3.1 and WebSocket itself, at a single-use URL. The kubelet parses the [`request`], obtains
-//! that URL and proxies the connection without inspecting it ([`relay`]).
+//! that URL and joins the connections ([`relay`]).
 
 mod relay;
 mod request;
@@ -13,6 +13,7 @@ use axum::extract::{Path, Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use cri_api::v1;
+use streaming::translate::StreamOptions;
 
 use super::{ErrorResponse, find_pod};
 use crate::observed::ContainerState;
@@ -42,8 +43,9 @@ pub async fn exec(
         stderr: options.stderr && !options.tty,
         cmd: options.command,
     };
+    let streams = StreamOptions { stdin: call.stdin, stdout: call.stdout, stderr: call.stderr, tty: call.tty };
     let url = shared.cri.api.runtime.clone().exec(call).await.map_err(runtime_error)?.into_inner().url;
-    relay::proxy(request, &url).await
+    relay::serve(request, &url, Some(streams)).await
 }
 
 /// Timeout for `/run` commands.
@@ -83,8 +85,9 @@ pub async fn attach(
         stdout: options.stdout,
         stderr: options.stderr && !tty,
     };
+    let streams = StreamOptions { stdin: call.stdin, stdout: call.stdout, stderr: call.stderr, tty: call.tty };
     let url = shared.cri.api.runtime.clone().attach(call).await.map_err(runtime_error)?.into_inner().url;
-    relay::proxy(request, &url).await
+    relay::serve(request, &url, Some(streams)).await
 }
 
 /// Serves requests to `/portForward/<namespace>/<pod>[/<uid>]`.
@@ -101,7 +104,7 @@ pub async fn port_forward(
     };
     let call = v1::PortForwardRequest { pod_sandbox_id: sandbox.id.clone(), port };
     let url = shared.cri.api.runtime.clone().port_forward(call).await.map_err(runtime_error)?.into_inner().url;
-    relay::proxy(request, &url).await
+    relay::serve(request, &url, None).await
 }
 
 fn pod_of(shared: &Shared, path: &[String]) -> Result<Pod, ErrorResponse> {

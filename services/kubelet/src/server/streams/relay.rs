@@ -1,43 +1,58 @@
-//! Proxies an upgraded client connection to the runtime's streaming server.
+//! Joins an upgraded client connection with the runtime's streaming server.
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{StatusCode, Uri, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::Response;
 use daemon::task;
 use http_body_util::Empty;
+use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use streaming::translate::{self, StreamOptions};
+use streaming::{tunnel, websocket};
 use tokio::net::TcpStream;
 
 use super::ErrorResponse;
 
-/// Forwards the handshake to `url` and, after an upgrade, copies bytes in both directions.
-pub async fn proxy(mut request: Request, url: &str) -> Result<Response, ErrorResponse> {
+/// Serves the stream at `url`. `streams` are those of an exec or attach; a port-forward has none.
+///
+/// The two WebSocket protocols that runtimes lack end here (KEP-4006), and go on as SPDY.
+pub async fn serve(mut request: Request, url: &str, streams: Option<StreamOptions>) -> Result<Response, ErrorResponse> {
+    let (outer, inner) = match streams {
+        Some(_) => (translate::PROTOCOL, translate::BACKEND_PROTOCOL),
+        None => (tunnel::PROTOCOL, tunnel::INNER_PROTOCOL),
+    };
+    if !websocket::offers(request.headers(), outer) {
+        return pass(request, url).await;
+    }
+    let (accepted, client) =
+        websocket::accept(&mut request, Some(outer)).map_err(|error| ErrorResponse::bad_request(error.to_string()))?;
+    let headers = [("connection", "Upgrade"), ("upgrade", "SPDY/3.1"), ("x-stream-protocol-version", inner)];
+    let headers = headers.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
+    let response = handshake(Method::POST, url, headers.into_iter().collect()).await?;
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        return Ok(response.map(Body::new));
+    }
+    tokio::spawn(task::isolated(async move {
+        match (tokio::try_join!(client, hyper::upgrade::on(response)), streams) {
+            (Ok((client, server)), Some(streams)) => translate::run(client, TokioIo::new(server), streams).await,
+            (Ok((client, server)), None) => tunnel::run(client, TokioIo::new(server)).await,
+            (Err(error), _) => tracing::debug!(%error, "connection upgrade failed"),
+        }
+    }));
+    Ok(accepted.map(|()| Body::empty()))
+}
+
+/// Forwards the handshake and, after an upgrade, copies bytes in both directions.
+async fn pass(mut request: Request, url: &str) -> Result<Response, ErrorResponse> {
     if !request.headers().contains_key(header::UPGRADE) {
         return Err(ErrorResponse::bad_request("Upgrade request required"));
     }
-    let failed =
-        |cause: &dyn std::fmt::Display| ErrorResponse::internal(format!("the runtime's streaming server: {cause}"));
-    let url: Uri = url.parse().map_err(|e| failed(&e))?;
-    let authority = url.authority().ok_or_else(|| failed(&"its address is missing"))?.to_string();
     let client = hyper::upgrade::on(&mut request);
-    let tcp = TcpStream::connect(&authority).await.map_err(|e| failed(&e))?;
-    tcp.set_nodelay(true).map_err(|e| failed(&e))?;
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(tcp)).await.map_err(|e| failed(&e))?;
-    tokio::spawn(task::isolated(connection.with_upgrades()));
-
-    let path = url.path_and_query().map_or("/", |p| p.as_str());
-    let mut onward = http::Request::builder()
-        .method(request.method())
-        .uri(path)
-        .body(Empty::<bytes::Bytes>::new())
-        .map_err(|e| failed(&e))?;
-    *onward.headers_mut() = request.headers().clone();
+    let (mut parts, _) = request.into_parts();
     // The client is already authenticated; do not forward its credentials.
-    onward.headers_mut().remove(header::AUTHORIZATION);
-    onward.headers_mut().insert(header::HOST, authority.parse().map_err(|e| failed(&e))?);
-    let mut response = sender.send_request(onward).await.map_err(|e| failed(&e))?;
+    parts.headers.remove(header::AUTHORIZATION);
+    let mut response = handshake(parts.method, url, parts.headers).await?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let server = hyper::upgrade::on(&mut response);
         tokio::spawn(task::isolated(async move {
@@ -53,6 +68,24 @@ pub async fn proxy(mut request: Request, url: &str) -> Result<Response, ErrorRes
             }
         }));
     }
-    let (parts, body) = response.into_parts();
-    Ok(Response::from_parts(parts, Body::new(body)))
+    Ok(response.map(Body::new))
+}
+
+async fn handshake(method: Method, url: &str, headers: HeaderMap) -> Result<Response<Incoming>, ErrorResponse> {
+    let failed =
+        |cause: &dyn std::fmt::Display| ErrorResponse::internal(format!("the runtime's streaming server: {cause}"));
+    let url: Uri = url.parse().map_err(|e| failed(&e))?;
+    let authority = url.authority().ok_or_else(|| failed(&"its address is missing"))?.to_string();
+    let tcp = TcpStream::connect(&authority).await.map_err(|e| failed(&e))?;
+    tcp.set_nodelay(true).map_err(|e| failed(&e))?;
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(tcp)).await.map_err(|e| failed(&e))?;
+    tokio::spawn(task::isolated(connection.with_upgrades()));
+
+    let path = url.path_and_query().map_or("/", |p| p.as_str());
+    let onward = http::Request::builder().method(method).uri(path).body(Empty::<bytes::Bytes>::new());
+    let mut onward = onward.map_err(|e| failed(&e))?;
+    *onward.headers_mut() = headers;
+    onward.headers_mut().insert(header::HOST, authority.parse().map_err(|e| failed(&e))?);
+    sender.send_request(onward).await.map_err(|e| failed(&e))
 }

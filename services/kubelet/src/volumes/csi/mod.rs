@@ -166,8 +166,7 @@ impl CsiManager {
                 let (text, expires) = tokens.get_with_expiry(pod, audience, *seconds).await?;
                 all.push((audience.clone(), text, expires));
             }
-            let place = if driver_spec.tokens_in_secrets { &mut publish_secrets } else { &mut context };
-            place.insert(plan::TOKENS.to_owned(), plan::tokens(&all));
+            driver_spec.pass_tokens(&all, &mut context, &mut publish_secrets);
         }
         Ok(MountArgs {
             record: plan::record(volume_spec, &self.node),

@@ -133,6 +133,17 @@ impl DriverSpec {
         }
     }
 
+    /// Puts the tokens where the driver wants them.
+    pub fn pass_tokens(
+        &self,
+        all: &[(String, String, i64)],
+        context: &mut HashMap<String, String>,
+        secrets: &mut HashMap<String, String>,
+    ) {
+        let place = if self.tokens_in_secrets { secrets } else { context };
+        place.insert(TOKENS.to_owned(), tokens(all));
+    }
+
     /// Checks that the driver supports the volume's lifecycle mode.
     pub fn check(&self, volume_spec: &VolumeSpec) -> Result<(), CsiError> {
         let mode = lifecycle(volume_spec);

@@ -125,6 +125,16 @@ fn pod_info_is_passed_on_request() {
     assert_eq!(tokens["a"], json!({"token": "T", "expirationTimestamp": "1970-01-01T00:00:00Z"}));
 }
 
+#[test]
+fn tokens_are_passed_as_secrets_on_request() {
+    for in_secrets in [false, true] {
+        let driver_spec = DriverSpec::of(Some(&json!({"spec": {"serviceAccountTokenInSecrets": in_secrets}})));
+        let (mut context, mut secrets) = Default::default();
+        driver_spec.pass_tokens(&[("a".into(), "T".into(), 0)], &mut context, &mut secrets);
+        assert_eq!([context, secrets].map(|place| place.contains_key(plan::TOKENS)), [!in_secrets, in_secrets]);
+    }
+}
+
 /// A driver that records its calls and can fail one unstage. Publishing creates the target, as the spec requires.
 #[derive(Clone, Default)]
 struct Fake(Arc<Mutex<Vec<String>>>, Arc<Mutex<bool>>);

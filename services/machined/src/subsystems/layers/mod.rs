@@ -6,6 +6,7 @@
 
 mod mount;
 mod plan;
+mod runtimes;
 mod storage;
 mod store;
 mod victoria_metrics;
@@ -139,6 +140,7 @@ async fn converge(machine: &Machine, config: &Config, layer: &Layer, may_fetch: 
 
 /// Puts a mounted layer to use.
 async fn activate(machine: &Machine, config: &Config, layer: &Layer) -> Result<(), Failure> {
+    runtimes::announce(machine, &layer.name).await?;
     if layer.name == victoria_metrics::NAME {
         victoria_metrics::start(machine, config).await?;
     }

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
+use std::time::SystemTime;
 
 use daemon::Failure;
 use daemon::fs::WriteOptions;
@@ -25,6 +26,11 @@ pub(super) fn point(paths: &Paths, name: &str) -> PathBuf {
 pub(super) fn manifest(paths: &Paths, name: &str) -> Option<LayerManifest> {
     let recorded = serde_json::from_slice(&fs::read(paths.at(RECORDS).join(name)).ok()?).ok()?;
     mount::is_mount_point(&point(paths, name)).ok()?.then_some(recorded)
+}
+
+/// Returns when the layer of this name was mounted.
+pub(super) fn time(paths: &Paths, name: &str) -> Option<SystemTime> {
+    fs::metadata(paths.at(RECORDS).join(name)).and_then(|record| record.modified()).ok()
 }
 
 /// Returns the manifests of all mounted layers, sorted by name.

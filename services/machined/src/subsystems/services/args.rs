@@ -44,7 +44,7 @@ pub(crate) fn files(config: &Config, node: &Node, cgroup_v2: bool) -> Vec<Entry>
     let services = SERVICES.iter().filter(|spec| spec.target <= target(config) && is_enabled(spec, config));
     let mut files: Vec<Entry> = services.filter_map(|spec| args_file(spec, config, node)).collect();
     files.push(Entry::secret(KUBELET, kubelet_configuration(config, node, cgroup_v2)));
-    files.extend(containerd::files(&config.machine.settings.registries));
+    files.extend(containerd::files(&config.machine.settings.registries, &config.machine.settings.runtimes));
     files.extend(proxy_configuration(config, node));
     let devices = &config.machine.devices;
     files.extend(devices.enabled.then(|| Entry::secret(DEVICES, format!("{:#}\n", json!(devices.settings)))));
@@ -309,7 +309,7 @@ fn typed(api_version: &str, kind: &str, fields: &Value) -> String {
 }
 
 fn kube_controller_manager(config: &Config) -> Vec<String> {
-    vec![
+    let mut args = vec![
         "--kubeconfig=/etc/kubernetes/kube-controller-manager.conf".to_owned(),
         "--bind-address=127.0.0.1".to_owned(),
         format!("--client-ca-file={PKI}/ca.crt"),
@@ -322,7 +322,15 @@ fn kube_controller_manager(config: &Config) -> Vec<String> {
         format!("--service-cluster-ip-range={}", commas(&config.cluster.service_subnets)),
         "--use-service-account-credentials".to_owned(),
         "--leader-elect".to_owned(),
-    ]
+    ];
+    if config.cluster.spiffe_enabled {
+        args.extend([
+            format!("--spiffe-ca-file={PKI}/spiffe-ca.crt"),
+            format!("--spiffe-ca-key-file={PKI}/spiffe-ca.key"),
+            format!("--spiffe-trust-domain={}", config.cluster.dns_domain),
+        ]);
+    }
+    args
 }
 
 fn kube_scheduler(settings: &Scheduler) -> Vec<String> {

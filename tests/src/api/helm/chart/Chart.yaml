@@ -4,4 +4,4 @@ description: Of every kind that charts usually have one
 version: 1.0.0
 appVersion: "2.0"
 # Helm rejects the chart if it cannot parse the server's version.
-kubeVersion: ">=1.35.0-0"
+kubeVersion: ">=1.37.0-0"

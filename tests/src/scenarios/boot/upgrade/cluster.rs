@@ -50,15 +50,7 @@ pub fn run(context: &Context) -> Result<()> {
         stops_at_the_first_failure(cluster, &images)?;
 
         println!("  upgrading under load");
-        let is_done = AtomicBool::new(false);
-        let (said, requests) = std::thread::scope(|scope| {
-            let load = scope.spawn(|| load(cluster, &is_done));
-            let said = cluster.cortenctl(&upgrade);
-            is_done.store(true, Ordering::Relaxed);
-            (said, load.join().map_err(|_| anyhow!("the load panicked")))
-        });
-        let said = said?;
-        let requests = requests??;
+        let (said, requests) = under_load(cluster, || cluster.cortenctl(&upgrade))?;
         println!("{said}  {requests} writes succeeded meanwhile");
         for line in ["cordoned and drained", "in slot b is marked good", "uncordoned"] {
             ensure!(said.matches(line).count() == 3, "each machine should report {line:?}");
@@ -104,6 +96,18 @@ pub(super) fn is_schedulable(cluster: &Context) -> Result<()> {
     let nodes = cluster.kubectl("get nodes --show-labels")?;
     ensure!(!nodes.contains("SchedulingDisabled") && !nodes.contains("cordoned"), "a cordon is left:\n{nodes}");
     Ok(())
+}
+
+/// Returns the outcome of `work`, and the number of writes that succeeded meanwhile.
+pub(super) fn under_load(cluster: &Context, work: impl FnOnce() -> Result<String>) -> Result<(String, usize)> {
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let load = scope.spawn(|| load(cluster, &is_done));
+        let said = work();
+        is_done.store(true, Ordering::Relaxed);
+        let writes = load.join().map_err(|_| anyhow!("the load panicked"));
+        Ok((said?, writes??))
+    })
 }
 
 /// Writes to the API servers in turn, and retries a failure once, on the next server. Returns the number of writes.

@@ -5,12 +5,12 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use qemu::kubectl::{cortenctl, output};
-use qemu::{Cluster, DriverName, down, setup, up};
+use qemu::{Cluster, DriverName, Size, down, setup, up};
 use serde_json::json;
 
 use super::earlier_build::EarlierBuild;
 use super::images::Images;
-use super::{CLUSTER, hardware, has_slots, passes};
+use super::{CLUSTER, api_servers, hardware, has_slots, passes};
 use crate::context::Context;
 use crate::runner::options;
 use crate::scenarios::pods::workload;
@@ -46,15 +46,24 @@ const OF_EARLIER: Marker = Marker { name: "earlier", sysctl: "vm.max_map_count",
 const OF_CURRENT: Marker = Marker { name: "current", sysctl: "fs.aio-max-nr", value: "300002" };
 
 pub fn run(context: &Context) -> Result<()> {
+    on_earlier_system(context, 1, there_and_back)
+}
+
+/// Runs `trial` on machines that have the earlier system on their disks, and are still off.
+pub(super) fn on_earlier_system(
+    context: &Context,
+    size: impl Into<Size>,
+    trial: impl FnOnce(&Context, &EarlierBuild) -> Result<()>,
+) -> Result<()> {
     let hardware = hardware();
     let earlier = EarlierBuild::obtain(options().from.as_deref().unwrap_or(DEFAULT_COMMIT), &hardware.board)?;
     let artifacts = context.artifacts.for_hardware(&hardware)?.with_raw_image(earlier.raw.clone())?;
     down::down(CLUSTER)?;
-    let mut cluster = Cluster::create(CLUSTER, DriverName::Qemu, 1)?;
+    let mut cluster = Cluster::create(CLUSTER, DriverName::Qemu, size)?;
     cluster.equip(&hardware)?;
     // A new configuration may have fields that the earlier system refuses.
     setup::write_configs(&cluster, &earlier.cortenctl)?;
-    Context { cluster, artifacts }.run_and_remove(|machine| there_and_back(machine, &earlier))
+    Context { cluster, artifacts }.run_and_remove(|machines| trial(machines, &earlier))
 }
 
 fn there_and_back(machine: &Context, earlier: &EarlierBuild) -> Result<()> {
@@ -72,7 +81,7 @@ fn there_and_back(machine: &Context, earlier: &EarlierBuild) -> Result<()> {
 
     println!("  upgrading from {earlier_system}");
     let image = images.sign("current", &std::fs::read(&machine.artifacts.uefi()?.media.uki)?)?;
-    passes(machine, &["upgrade", "--image", &image], "b")?;
+    passes(machine, &["upgrade", "--image", &image, &api_servers(machine).concat()], "b")?;
     is_intact(machine, &identities, &[OF_EARLIER])?;
     machine.eventually("the new system in the Node's status", || {
         ensure!(system(machine)? != earlier_system, "the Node still reports {earlier_system}");

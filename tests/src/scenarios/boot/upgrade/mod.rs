@@ -5,6 +5,7 @@ pub mod cuts;
 pub mod earlier;
 mod earlier_build;
 pub mod images;
+pub mod level;
 pub mod loader;
 pub mod rollback;
 pub mod server;
@@ -133,6 +134,11 @@ fn passes(machine: &Context, arguments: &[&str], slot: &str) -> Result<()> {
     let events = machine.cortenctl(&["events"])?;
     ensure!(events.contains("is marked good") && !events.contains("a watchdog may reset"), "the events:\n{events}");
     Ok(())
+}
+
+/// Returns the flags with which cortenctl's checks reach the API servers from this host.
+pub fn api_servers(cluster: &Context) -> Vec<String> {
+    cluster.cluster.control_planes().map(|node| format!("--api-server=127.0.0.1:{}", node.kubernetes_port)).collect()
 }
 
 fn fails(machine: &Context, arguments: &[&str], reason: &str) -> Result<()> {

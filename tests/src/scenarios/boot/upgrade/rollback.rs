@@ -17,7 +17,7 @@ use crate::scenarios::config::apply::contains;
 use crate::scenarios::security::secure_boot::altered;
 
 /// A script that ends at once.
-const ENDS: &[u8] = b"#!/usr/sbin/mkfs.fat --help\n";
+pub(super) const ENDS: &[u8] = b"#!/usr/sbin/mkfs.fat --help\n";
 const SILENT: &str = "it ended before it could report";
 const FROZEN: &str = "NMI: Not continuing";
 

@@ -36,7 +36,7 @@ const STRANGER: u16 = 5001;
 const LOGS: u16 = 5170;
 const NTP: u16 = 123;
 const SYSCTL: &str = "net.ipv4.tcp_keepalive_time";
-const GATES: &str = "RotateKubeletServerCertificate=true,GangScheduling=false";
+const GATES: &str = "RotateKubeletServerCertificate=true,GenericWorkload=false";
 const KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=";
 /// Only the second scheduler profile takes this pod, and only the mirror has its image.
 const POD: &str = r#"
@@ -117,8 +117,8 @@ fn feature_gates(context: &Context) -> Result<()> {
     contains(&context.kubectl_fails(&format!("get --raw {watch}"))?, "unless the WatchList feature gate is enabled")?;
     let kubelet = context.kubectl(&format!("get --raw /api/v1/nodes/{}/proxy/configz", context.node().name))?;
     contains(&kubelet, r#""featureGates":{"NodeSwap":true,"ReduceDefaultCrashLoopBackOffDecay":true}"#)?;
-    let patch = "cluster:\n  scheduler:\n    extraArgs: {feature-gates: GangScheduling=true}";
-    let reason = "patch 1:3: cluster.scheduler.extraArgs.feature-gates: cannot set feature gate GangScheduling to true";
+    let patch = "cluster:\n  scheduler:\n    extraArgs: {feature-gates: GenericWorkload=true}";
+    let reason = "patch 1:3: cluster.scheduler.extraArgs.feature-gates: cannot set feature gate GenericWorkload";
     refused(context.cortenctl(&["patch", "--patch", patch]), reason)?;
     wrong_files(context)?;
     encryption_keys(context)

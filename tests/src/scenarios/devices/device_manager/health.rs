@@ -71,7 +71,10 @@ pub fn removal_in_use(lab: &Lab<'_>) -> Result<()> {
 fn expect_health_in_status(lab: &Lab<'_>, name: &str, health: &str) -> Result<()> {
     lab.until(&format!("the health in the status of {name}"), || {
         let container = lab.get(PODS, name)?["status"]["containerStatuses"][0].clone();
-        ensure!(container["allocatedResourcesStatus"][0]["resources"][0]["health"] == health, "{container}");
+        let device = &container["allocatedResourcesStatus"][0]["resources"][0];
+        // Device plugins cannot say why.
+        let message = (name == "claimant" && health == "Unhealthy").then_some("it has been removed");
+        ensure!(device["health"] == health && device["message"].as_str() == message, "{container}");
         Ok(())
     })
 }

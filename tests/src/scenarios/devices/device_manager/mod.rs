@@ -38,6 +38,7 @@ const STEPS: &[(&str, Step)] = &[
     ("offers without configuration", |lab| offers::by_default(lab)),
     ("drivers that go", |lab| orphans::leave(lab)),
     ("a GPU in each way", |lab| offers::both_ways(lab)),
+    ("a GPU by the name of its class", |lab| offers::by_class(lab)),
     ("claims that lose their GPU", |lab| race::lost_by_claim(lab)),
     ("a slow link", |lab| offers::slow_link(lab)),
     ("an accelerator", |lab| offers::accelerator(lab)),

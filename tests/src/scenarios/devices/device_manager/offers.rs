@@ -97,6 +97,20 @@ pub fn both_ways(lab: &Lab<'_>) -> Result<()> {
     across(lab, &single, &claimant)
 }
 
+/// The scheduler makes the claim for a pod that names a DeviceClass as a resource.
+pub fn by_class(lab: &Lab<'_>) -> Result<()> {
+    let resource = format!("deviceclass.resource.kubernetes.io/{CLASS}.corten.dev");
+    let inside = lab.start("implicit", Request::Resource(&resource, 1))?;
+    expect_own_nodes(&inside)?;
+    let address = GPUS[index_of(&inside.units())?].1;
+    expect_description(lab, address, &["claim default/implicit-extended-resources-", "for default/implicit"])?;
+    lab.until("the health of the resource", || {
+        let container = lab.get(PODS, "implicit")?["status"]["containerStatuses"][0].clone();
+        ensure!(container["allocatedResourcesStatus"][0]["name"] == resource.as_str(), "{container}");
+        Ok(())
+    })
+}
+
 /// A device that is released in one way goes to the pod that waits for it in the other.
 fn across(lab: &Lab<'_>, single: &Inside, claimant: &Inside) -> Result<()> {
     lab.add_claim("second", CLASS)?;

@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::support::proxy_lab::{
-    CLIENT_POD, CLUSTER_IPS, FAMILIES, Family, Host, LAN, LOCAL_ENDPOINTS, Lab, NODE_ADDRESS, Proxy, REMOTE_ENDPOINT,
-    SERVERS, endpoints,
+    CLIENT_POD, CLUSTER_IPS, FAMILIES, Family, Host, LAN, LOCAL_ENDPOINTS, Lab, NODE, NODE_ADDRESS, Proxy,
+    REMOTE_ENDPOINT, SERVERS, endpoints,
 };
 use crate::support::stack::{Stack, memory_mb};
 use client::Seen::{self, Refused, Served, Silence};
@@ -48,6 +48,7 @@ pub fn run(_: &Context) -> Result<()> {
         repairs(&web)?;
         restarts(&web, proxy)?;
         node_port_addresses(&web)?;
+        exits_with_its_node(&web)?;
         cleanup(lab)
     })
 }
@@ -265,6 +266,7 @@ fn restarts(web: &Service<'_>, mut proxy: Proxy) -> Result<()> {
     let sticky = Service::create(lab, 24, json!({"sessionAffinity": "ClientIP"}), &[FIRST])?;
     let clients = [CLIENT_POD, OUTSIDER, Host(LAN, 3), Host(LAN, 4)];
     sticky.expect("affinity", &clients.map(|client| (client, sticky.node_port, Served(FIRST, GATEWAY))))?;
+    sticky.expect("its cluster IP", &[(CLIENT_POD, sticky.cluster_ip, Served(FIRST, CLIENT_POD))])?;
     sticky.set_endpoints(&[FIRST, SECOND], &[])?;
     sticky.patch(json!({"spec": {"sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 600}}}}))?;
     let endpoint = |caller: Caller<'_>, target| -> Result<IpAddr> {
@@ -323,6 +325,20 @@ fn node_port_addresses(web: &Service<'_>) -> Result<()> {
         anyhow::Ok(())
     })?;
     web.expect("a new address", &[(OUTSIDER, at(later), Served(FIRST, GATEWAY))])
+}
+
+/// The proxy exits when the Node gets another address, and its rules go on serving.
+fn exits_with_its_node(web: &Service<'_>) -> Result<()> {
+    let lab = web.lab;
+    let mut proxy = start(lab, json!({}))?;
+    let rows = [(OUTSIDER, web.node_port, Served(FIRST, GATEWAY))];
+    web.expect("the primary address again", &rows)?;
+    let addresses = json!([{"type": "InternalIP", "address": GATEWAY.address(FAMILIES[0])}]);
+    let patch = ::client::Patch::Merge(json!({"status": {"addresses": addresses}}));
+    lab.runtime.block_on(lab.client.patch(::client::resource::NODES, None, NODE, Some("status"), &patch))?;
+    let status = eventually("the proxy exits", || proxy.0.try_wait()?.context("it runs"))?;
+    ensure!(status.code() == Some(1), "the proxy ends with {status}");
+    web.expect("after the exit", &rows)
 }
 
 fn cleanup(lab: &Lab) -> Result<()> {

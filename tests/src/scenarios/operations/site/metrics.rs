@@ -25,6 +25,14 @@ const PROBES: [&str; 5] = [
     "http://127.0.0.1:10248/healthz",
     "http://127.0.0.1:10249/healthz",
 ];
+/// The components that have `/statusz` and `/flagz`.
+const COMPONENTS: [(&str, &str); 5] = [
+    ("kube-apiserver", "https://127.0.0.1:6443"),
+    ("kube-controller-manager", "https://127.0.0.1:10257"),
+    ("kube-scheduler", "https://127.0.0.1:10259"),
+    ("kubelet", "https://127.0.0.1:10250"),
+    ("kube-proxy", "http://127.0.0.1:10249"),
+];
 const OBJECTS: &str = "
 apiVersion: v1
 kind: Pod
@@ -56,8 +64,9 @@ pub fn run(context: &Context, site: &Site) -> Result<()> {
     context.apply(OBJECTS)?;
     workload::bring_up(context)?;
     context.eventually("two replicas that answer", || workload::reachable(context))?;
-    let urls = "--non-resource-url=/metrics,/metrics/slis,/metrics/resources";
-    context.kubectl(&format!("create clusterrole scraper --verb=get {urls} --resource=nodes/metrics"))?;
+    let urls = "--non-resource-url=/metrics,/metrics/slis,/metrics/resources,/flagz,/statusz";
+    let resources = "--resource=nodes/metrics,nodes/configz,nodes/statusz";
+    context.kubectl(&format!("create clusterrole scraper --verb=get {urls} {resources}"))?;
     context.kubectl("create clusterrolebinding scraper --clusterrole=scraper --serviceaccount=default:default")?;
     let token = context.kubectl("create token default")?;
     // The store has a certificate authority of its own.
@@ -76,6 +85,14 @@ pub fn run(context: &Context, site: &Site) -> Result<()> {
         linux::netns::run_in(&node_namespace(&context.cluster, context.node()), || output(&mut curl))?
     };
     PROBES.iter().try_for_each(|url| context.eventually(url, || fetch(url).map(drop)).map(drop))?;
+    for (component, address) in COMPONENTS {
+        for (page, part) in [("statusz", "\nUp: "), ("flagz", ": /")] {
+            context.eventually(page, || fetch(&format!("{address}/{page}")).map(drop))?;
+            let text = fs::read_to_string(&file)?;
+            ensure!(text.contains(&format!("{component} {page}\n")) && text.contains(part), "{address}/{page}: {text}");
+        }
+    }
+    context.kubectl(&format!("get --raw /api/v1/nodes/{}/proxy/statusz", context.node().name))?;
     for (url, expected) in pages() {
         context.eventually(url, || {
             let headers = fetch(url)?;

@@ -17,6 +17,9 @@ from grpc_tools import protoc
 
 # Upstream's programs are of 1.34, which has dropped the first of these fields and does not have the others yet.
 KNOWN = {".v1.DynamicResource.class_name", ".v1alpha1.DeviceHealth.health_check_timeout_seconds"}
+KNOWN |= {".k8s.io.kubelet.pkg.apis.dra.v1.Device.share_id", ".v1.ClaimResource.share_id"}
+KNOWN |= {".v1alpha1.DeviceHealth.message"}
+KNOWN |= {"etcdserverpb.KV/RangeStream"}  # of etcd 3.7
 
 
 def compiled(folder):

@@ -13,6 +13,8 @@ use crate::context::Context;
 use archives::Workshop;
 
 const REMOVED: &str = "corten.local/removed:1";
+/// Is not kept either, but a container has it as a volume.
+const MOUNTED: &str = "corten.local/mounted:1";
 const REPLACED: &str = "corten.local/replaced:1";
 const OF_WORKER: &str = "corten.local/of-worker:1";
 const NOT_KEPT: &str = "corten.local/not-kept:1";
@@ -47,6 +49,7 @@ fn steps(context: &Context) -> Result<()> {
     })?;
     wait_for(context, worker, &[OF_WORKER], &[REMOVED])?;
     wait_for(context, context.node(), &[], &[OF_WORKER, REMOVED])?;
+    context.cortenctl_on(worker, &["images", "import", "--no-keep", &make(MOUNTED, "volume")?])?;
     run_all(context, worker, &images)?;
 
     println!("  garbage collection");
@@ -55,7 +58,7 @@ fn steps(context: &Context) -> Result<()> {
         json!({"extraConfig": {"imageMinimumGCAge": "1ms"}, "extraArgs": {"eviction-hard": "imagefs.available<1Pi"}});
     context.cortenctl_on(worker, &["patch", "-p", &json!({"machine": {"kubelet": full}}).to_string()])?;
     // The last is the replaced image, which has only its digest left.
-    wait_for(context, worker, &[OF_WORKER, REPLACED], &[NOT_KEPT, "corten.local/replaced@"])
+    wait_for(context, worker, &[OF_WORKER, REPLACED, MOUNTED], &[NOT_KEPT, "corten.local/replaced@"])
 }
 
 /// Lists the names and IDs of a machine's images.
@@ -79,7 +82,9 @@ pub fn wait_for(context: &Context, node: &Node, present: &[&str], absent: &[&str
 fn run_all(context: &Context, node: &Node, images: &[(String, &str)]) -> Result<()> {
     let container = |(index, (name, _)): (usize, &(String, &str))| json!({"name": format!("c{index:02}"), "image": name, "imagePullPolicy": "Never"});
     let containers = Vec::from_iter(images.iter().enumerate().map(container));
-    let spec = json!({"nodeName": node.name, "restartPolicy": "Never", "containers": containers});
+    let mut spec = json!({"nodeName": node.name, "restartPolicy": "Never", "containers": containers});
+    spec["volumes"] = json!([{"name": "v", "image": {"reference": MOUNTED}}]);
+    spec["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/volume"}]);
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "images"}, "spec": spec});
     context.eventually("the default service account", || context.apply(&pod.to_string()).map(drop))?;
     let ended = || {

@@ -47,6 +47,7 @@ const PULLED: &[(&str, &str, &[Secret])] = &[
     ("machine-after-secret", "machine.test/", &[Wrong("machine.test")]),
     ("mirror-of-machine", "cached.test/", &[Wrong("cached.test")]),
     ("file-of-node", "file.test/", &[]),
+    ("second-mirror", "chained.test/", &[]),
 ];
 /// Pods that get no image from `private.test`, each with words of its Event.
 const REFUSED: &[(&str, &str, &[Secret])] = &[
@@ -73,10 +74,23 @@ pub fn run(context: &Context) -> Result<()> {
             let spec = json!({"restartPolicy": "Never", "imagePullSecrets": secrets, "containers": [container]});
             pods.push(json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}));
         }
+        pods.push(with_image_volume());
         let list = json!({"apiVersion": "v1", "kind": "List", "items": pods}).to_string();
         context.eventually("the default service account", || context.apply(&list).map(drop))?;
         context.eventually("the pulls", || check(context)).map(drop)
     })
+}
+
+/// Conformance: `[sig-node] ImageVolume should succeed with pod and pull policy of Always`.
+fn with_image_volume() -> Value {
+    let mount = json!({"name": "v", "mountPath": "/volume"});
+    let args = ["stat", "/volume/test-web"];
+    json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "volume"}, "spec": {
+        "restartPolicy": "Never",
+        "imagePullSecrets": [{"name": "host-0"}],
+        "volumes": [{"name": "v", "image": {"reference": "private.test/team/web:latest", "pullPolicy": "Always"}}],
+        "containers": [{"name": "c", "image": "machine.test/team/web", "args": args, "volumeMounts": [mount]}],
+    }})
 }
 
 fn settings(registries: &Registries) -> Value {
@@ -85,8 +99,12 @@ fn settings(registries: &Registries) -> Value {
         HOSTS.into_iter().chain(["private.test:5000"]).map(|host| (host, trusted.clone())).collect();
     config["machine.test"]["auth"] = json!({"username": "user", "password": "right"});
     let mirror = |url: &str| json!({"endpoints": [url], "skipFallback": true});
-    let mirrors =
-        json!({"mirrored.test": mirror("https://private.test"), "cached.test": mirror("https://machine.test")});
+    config["stale.test"]["auth"] = json!({"username": "user", "password": "wrong"});
+    let mirrors = json!({
+        "mirrored.test": mirror("https://private.test"),
+        "cached.test": mirror("https://machine.test"),
+        "chained.test": {"endpoints": ["https://stale.test", "https://machine.test"], "skipFallback": true},
+    });
     json!({"machine": {
         "registries": {"config": config, "mirrors": mirrors},
         "network": {"extraHostEntries": [{"ip": BRIDGE_ADDRESS, "aliases": HOSTS}]},
@@ -124,6 +142,8 @@ fn check(context: &Context) -> Result<()> {
     for (name, ..) in PULLED {
         ensure!(has_run(name), "{name} has not run: {}", events(name));
     }
+    let pulled = r#"Successfully pulled image "private.test/team/web:latest""#;
+    ensure!(has_run("volume") && events("volume").contains(pulled), "the volume: {}", events("volume"));
     for (name, words, _) in REFUSED {
         ensure!(!has_run(name) && events(name).contains(words), "{name} lacks {words:?}: {}", events(name));
     }

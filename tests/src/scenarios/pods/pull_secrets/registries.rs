@@ -22,7 +22,7 @@ use tokio::runtime::Runtime;
 
 use crate::context::Context;
 
-pub const HOSTS: [&str; 4] = ["private.test", "machine.test", "file.test", "registry-1.docker.io"];
+pub const HOSTS: [&str; 5] = ["private.test", "machine.test", "stale.test", "file.test", "registry-1.docker.io"];
 /// The ports of the registry with passwords, of the one with tokens, and of its token service.
 const BASIC: u16 = 443;
 const BEARER: u16 = 5000;

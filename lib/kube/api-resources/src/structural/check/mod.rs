@@ -104,15 +104,22 @@ pub fn validate_selectable_fields(errors: &mut Vec<FieldError>, path: &str, fiel
     }
 }
 
-/// Returns the formats of strings in a CustomResourceDefinition that check nothing.
-pub fn unrecognized_formats(definition: &Value) -> BTreeSet<&str> {
+/// Warns of the formats in a CustomResourceDefinition that check nothing, and of sets that are not of scalars.
+pub fn schema_warnings(definition: &Value) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for schema in items(definition, &["spec", "versions"]).iter().filter_map(|v| at(v, &["schema", "openAPIV3Schema"]))
     {
         tree::any(schema, &mut |schema| {
             let format = str_at(schema, &["format"]);
-            if !format.is_empty() && schema["type"] == "string" && formats::find(format).is_none() {
-                found.insert(format);
+            if !format.is_empty() && formats::find(str_at(schema, &["type"]), format).is_none() {
+                found.insert(format!("unrecognized format {format:?}"));
+            }
+            let items = str_at(schema, &["items", "type"]);
+            if schema["x-kubernetes-list-type"] == "set" && matches!(items, "object" | "array") {
+                found.insert(format!(
+                    "x-kubernetes-list-type: set for items of type {items:?} is not supported by server-side apply or \
+                     CEL validation rules"
+                ));
             }
             false
         });

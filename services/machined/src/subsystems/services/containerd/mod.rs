@@ -1,13 +1,16 @@
 //! The configuration files of containerd: its own, and one hosts.toml per registry. Pure.
 //!
 //! containerd reads a hosts.toml at each pull. Credentials cannot go there: a static header does not get past a token
-//! service. They go into its own configuration, which it reads only at startup.
+//! service. They come with each request to pull, from the file of [`logins`](mod@logins).
 //!
 //! The formats are in containerd's `docs/hosts.md` and `docs/cri/config.md`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use machine_config::{Credentials, Mirror, MirrorEndpoint, Registries, RegistryTls};
+use cri_api::logins;
+use cri_api::v1::AuthConfig;
+use device_api::NETWORKS_ANNOTATION;
+use machine_config::{Credentials, Mirror, MirrorEndpoint, Registries, RegistryTls, Runtime};
 use serde_json::Value;
 
 use crate::host::files::Entry;
@@ -15,12 +18,17 @@ use crate::host::files::Entry;
 pub(crate) const CONFIG: &str = "/run/corten/containerd.toml";
 /// The `config_path` of config.toml.
 const HOSTS: &str = "/run/containerd/certs.d";
+const RUNC: &str = "/usr/sbin/runc";
 const CERTIFICATES: &str = "/run/containerd/tls";
-/// Older releases of containerd 1.7 ignore a hosts.toml that lacks this table.
+const HANDLERS: &str = r#"plugins."io.containerd.cri.v1.runtime".containerd.runtimes"#;
+/// Some releases of containerd ignore a hosts.toml that lacks this table.
 const HOST_TABLE: &str = "\n[host]\n";
 
-pub(crate) fn files(registries: &Registries) -> Vec<Entry> {
-    let mut files = vec![Entry::secret(CONFIG, include_str!("config.toml").to_owned() + &credentials(registries))];
+pub(crate) fn files(registries: &Registries, runtimes: &BTreeMap<String, Runtime>) -> Vec<Entry> {
+    let mut config = include_str!("config.toml").to_owned() + &handler("runc", &Runtime::Program(RUNC.to_owned()));
+    config.extend(runtimes.iter().map(|(name, runtime)| handler(name, runtime)));
+    let mut files =
+        vec![Entry::secret(CONFIG, config), Entry::secret(logins::FILE, logins::encode(&logins(registries)))];
     let mut names: BTreeSet<&str> = registries.mirrors.keys().map(String::as_str).collect();
     for (host, registry) in &registries.config {
         let Some(tls) = &registry.tls else { continue };
@@ -34,26 +42,45 @@ pub(crate) fn files(registries: &Registries) -> Vec<Entry> {
     files
 }
 
-fn credentials(registries: &Registries) -> String {
-    let mut text = String::new();
-    for (host, registry) in &registries.config {
-        let fields = match &registry.auth {
-            Some(Credentials::Password { username, password }) => {
-                format!("username = {}\npassword = {}", quote(username), quote(password))
-            }
-            Some(Credentials::IdentityToken(token)) => format!("identitytoken = {}", quote(token)),
-            None => continue,
-        };
-        text += &format!("\n[plugins.\"io.containerd.grpc.v1.cri\".registry.configs.{}.auth]\n{fields}\n", quote(host));
-    }
-    text
+fn handler(name: &str, runtime: &Runtime) -> String {
+    let fields = match runtime {
+        Runtime::Program(path) => {
+            format!("runtime_type = \"io.containerd.runc.v2\"\noptions.BinaryName = {}", quote(path))
+        }
+        Runtime::Shim(path) => format!("runtime_type = \"io.containerd.{name}.v2\"\nruntime_path = {}", quote(path)),
+    };
+    // The hook that moves network cards into a pod reads their names in the annotation, and so needs no API server.
+    format!("\n[{HANDLERS}.{}]\npod_annotations = [{}]\n{fields}\n", quote(name), quote(NETWORKS_ANNOTATION))
+}
+
+/// Lists for each registry the credentials of the hosts that a pull from it may contact, in that order.
+fn logins(registries: &Registries) -> BTreeMap<&str, Vec<AuthConfig>> {
+    let login = |host: &str| {
+        let bound = AuthConfig { server_address: format!("https://{host}"), ..AuthConfig::default() };
+        Some(match registries.config.get(host)?.auth.clone()? {
+            Credentials::Password { username, password } => AuthConfig { username, password, ..bound },
+            Credentials::IdentityToken(identity_token) => AuthConfig { identity_token, ..bound },
+        })
+    };
+    let of = |name| {
+        let mirror = mirror_of(registries, name);
+        let mirrors = mirror.into_iter().flat_map(|mirror| &mirror.endpoints).map(|endpoint| endpoint.host.as_str());
+        let own = mirror.is_none_or(|mirror| !mirror.skip_fallback).then(|| Registries::host_of(name));
+        (if name == Registries::ANY { logins::ANY } else { name }, mirrors.chain(own).filter_map(login).collect())
+    };
+    let names = registries.mirrors.keys().chain(registries.config.keys()).map(String::as_str);
+    names.chain(["docker.io"]).map(of).collect()
+}
+
+fn mirror_of<'a>(registries: &'a Registries, name: &str) -> Option<&'a Mirror> {
+    registries.mirrors.get(name).or_else(|| registries.mirrors.get(Registries::ANY))
 }
 
 /// Renders a hosts.toml. containerd tries the `host` tables in order, then the server that the top level describes.
 fn hosts(registries: &Registries, name: &str) -> String {
     let own = tls_fields(registries, Registries::host_of(name));
     // A registry's own directory hides `_default`, even if it exists only for the sake of TLS.
-    let Some(mirror) = registries.mirrors.get(name).or_else(|| registries.mirrors.get(Registries::ANY)) else {
+    let Some(mirror) = mirror_of(registries, name) else {
         return own + HOST_TABLE;
     };
     let (mut text, before) = match mirror.endpoints.split_last() {

@@ -24,7 +24,7 @@ fn registries() -> Registries {
 }
 
 fn file(path: &str) -> Entry {
-    files(&registries()).into_iter().find(|entry| entry.path == path).expect(path)
+    files(&registries(), &BTreeMap::new()).into_iter().find(|entry| entry.path == path).expect(path)
 }
 
 #[test]
@@ -53,11 +53,25 @@ fn tls_settings_do_not_hide_the_mirror_for_all_registries() {
 
 #[test]
 fn credentials_are_bound_to_their_host_and_kept_secret() {
-    let config = file(CONFIG);
-    assert!(config.secret && file("/run/containerd/tls/two:5000/client.key").secret);
-    assert!(config.content.contains(&format!("config_path = \"{HOSTS}\"")));
-    assert!(config.content.contains("configs.\"registry-1.docker.io\".auth]\nidentitytoken = \"t\"\n"));
-    assert!(config.content.ends_with("configs.\"two:5000\".auth]\nusername = \"u\"\npassword = \"p\\\"\\\\\\n\"\n"));
+    assert!(file(logins::FILE).secret && file("/run/containerd/tls/two:5000/client.key").secret);
+    assert!(!file(CONFIG).content.contains("two:5000"));
+    let mut registries = registries();
+    let of = |registries: &Registries, name: &str| -> Vec<String> {
+        let text = |it: &AuthConfig| format!("{} {}{}", it.server_address, it.username, it.identity_token);
+        logins(registries)[name].iter().map(text).collect()
+    };
+    assert_eq!(of(&registries, "a.io"), ["https://two:5000 u"]);
+    assert_eq!(of(&registries, "docker.io"), ["https://registry-1.docker.io t"]);
+    assert!(of(&registries, logins::ANY).is_empty());
+    registries.mirrors.insert("*".into(), mirror(&["two:5000"], false));
+    assert_eq!(of(&registries, "docker.io"), ["https://two:5000 u", "https://registry-1.docker.io t"]);
+    registries.mirrors.insert("*".into(), mirror(&["two:5000"], true));
+    assert_eq!(of(&registries, "docker.io"), of(&registries, logins::ANY));
+}
+
+#[test]
+fn containerd_looks_where_the_hosts_are_written() {
+    assert!(file(CONFIG).content.contains(&format!("config_path = \"{HOSTS}\"")));
 }
 
 /// Otherwise `restrict_oom_score_adj` would raise the scores of sandboxes and critical pods on real machines.

@@ -36,17 +36,19 @@ pub async fn all(client: &Client, corpus: &BTreeMap<String, Value>) -> (usize, V
         certificates::v1 as certificates, coordination::v1 as coordination, core::v1 as core,
         discovery::v1 as discovery, events::v1 as events, flowcontrol::v1 as flowcontrol, networking::v1 as networking,
         node::v1 as node, policy::v1 as policy, rbac::v1 as rbac, resource::v1 as resource,
-        scheduling::v1 as scheduling, storage::v1 as storage,
+        scheduling::v1 as scheduling, storage::v1 as storage, storagemigration::v1 as migration,
     };
     let mut created = 0;
     let mut failures = Vec::new();
     each! { client, corpus, created, failures;
         cluster admission::MutatingWebhookConfiguration, cluster admission::ValidatingWebhookConfiguration,
         cluster admission::ValidatingAdmissionPolicy, cluster admission::ValidatingAdmissionPolicyBinding,
+        cluster admission::MutatingAdmissionPolicy, cluster admission::MutatingAdmissionPolicyBinding,
         within apps::ControllerRevision, within apps::DaemonSet, within apps::Deployment, within apps::ReplicaSet,
         within apps::StatefulSet, within autoscaling::v1::HorizontalPodAutoscaler,
         within autoscaling::v2::HorizontalPodAutoscaler, within batch::CronJob, within batch::Job,
         cluster certificates::CertificateSigningRequest, within coordination::Lease,
+        cluster certificates::ClusterTrustBundle, within certificates::PodCertificateRequest,
     }
     each! { client, corpus, created, failures;
         within core::ConfigMap, within core::Endpoints, within core::Event, within core::LimitRange,
@@ -64,6 +66,7 @@ pub async fn all(client: &Client, corpus: &BTreeMap<String, Value>) -> (usize, V
         within resource::ResourceClaimTemplate, cluster resource::ResourceSlice, cluster scheduling::PriorityClass,
         cluster storage::CSIDriver, cluster storage::CSINode, within storage::CSIStorageCapacity,
         cluster storage::StorageClass, cluster storage::VolumeAttachment, cluster storage::VolumeAttributesClass,
+        cluster resource::DeviceTaintRule, cluster migration::StorageVersionMigration,
     }
     (created, failures)
 }

@@ -1,14 +1,14 @@
-//! Translates exec and attach between a `v5.channel.k8s.io` WebSocket client and a SPDY/3.1 kubelet (KEP-4006).
-//! Kubelets do not support v5, which adds a signal to close stdin.
+//! Translates exec and attach between a `v5.channel.k8s.io` WebSocket client and a SPDY/3.1 backend (KEP-4006).
+//! Backends do not support v5, which adds a signal to close stdin.
 //!
 //! [`Channels`] maps channels to streams and does no IO.
 
 use super::spdy::{Decoder, Encoder, Frame};
-use crate::transport::websocket;
-use api_resources::errors::ApiError;
+use crate::websocket;
 use bytes::Bytes;
 use daemon::task;
 use futures_util::{SinkExt, StreamExt};
+use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, oneshot};
@@ -17,8 +17,8 @@ use tokio_tungstenite::tungstenite::{Error as SocketError, Message};
 
 /// The protocol offered to clients.
 pub const PROTOCOL: &str = "v5.channel.k8s.io";
-/// The protocol requested from kubelets.
-pub const KUBELET_PROTOCOL: &str = "v4.channel.k8s.io";
+/// The protocol requested from backends.
+pub const BACKEND_PROTOCOL: &str = "v4.channel.k8s.io";
 
 /// Timeout for sending the final status and the Close frame.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -52,14 +52,14 @@ struct Channel {
     kind: &'static str,
     stream: u32,
     accepted: bool,
-    /// The kubelet has closed its side.
+    /// The backend has closed its side.
     ended: bool,
 }
 
 #[derive(Debug)]
 pub struct Channels {
     all: Vec<Channel>,
-    /// The kubelet has sent the exit status.
+    /// The backend has sent the exit status.
     status_received: bool,
 }
 
@@ -67,11 +67,11 @@ pub struct Channels {
 enum Reply {
     Nothing,
     ToClient(Bytes),
-    ToKubelet(Bytes),
+    ToBackend(Bytes),
 }
 
 impl Channels {
-    /// The streams to open, in the order in which kubelets expect them.
+    /// The streams to open, in the order in which backends expect them.
     pub fn new(streams: StreamOptions) -> Self {
         let kinds = [
             (channel::ERROR, "error", true),
@@ -124,16 +124,16 @@ impl Channels {
         }
     }
 
-    fn on_kubelet_frame(&mut self, frame: Frame) -> Reply {
+    fn on_backend_frame(&mut self, frame: Frame) -> Reply {
         let (stream, fin, data) = match frame {
             Frame::SynReply { stream, .. } => (stream, false, Bytes::new()),
             Frame::Reset { stream, .. } => (stream, true, Bytes::new()),
             Frame::Data { stream, fin, data } => (stream, fin, data),
-            Frame::Ping(id) => return Reply::ToKubelet(Encoder::ping(id)),
+            Frame::Ping(id) => return Reply::ToBackend(Encoder::ping(id)),
             Frame::GoAway | Frame::SynStream { .. } | Frame::Other(_) => return Reply::Nothing,
         };
         let Some(found) = self.all.iter_mut().find(|c| c.stream == stream) else { return Reply::Nothing };
-        // Any frame on a stream implies that the kubelet accepted it.
+        // Any frame on a stream implies that the backend accepted it.
         found.accepted = true;
         found.ended |= fin;
         if data.is_empty() {
@@ -151,9 +151,9 @@ fn message(number: u8, data: &[u8]) -> Bytes {
     out.into()
 }
 
-/// Sends an error on the status channel and closes the socket.
-pub async fn reject(mut client: websocket::Socket, error: &ApiError) {
-    let text = error.to_value().to_string();
+/// Sends a Status on the status channel and closes the socket.
+pub async fn reject(mut client: websocket::Socket, status: &Value) {
+    let text = status.to_string();
     let sent = async {
         client.send(Message::Binary(message(channel::ERROR, text.as_bytes()))).await?;
         client.send(websocket::close_message()).await
@@ -162,14 +162,14 @@ pub async fn reject(mut client: websocket::Socket, error: &ApiError) {
 }
 
 /// Translates until either side is done.
-pub async fn run<C, K>(client: WebSocketStream<C>, kubelet: K, streams: StreamOptions)
+pub async fn run<C, B>(client: WebSocketStream<C>, backend: B, streams: StreamOptions)
 where
     C: AsyncRead + AsyncWrite + Unpin,
-    K: AsyncRead + AsyncWrite + Send + 'static,
+    B: AsyncRead + AsyncWrite + Send + 'static,
 {
     let channels = Channels::new(streams);
     let (mut to_client, from_client) = client.split();
-    let (from_kubelet, to_kubelet) = tokio::io::split(kubelet);
+    let (from_backend, to_backend) = tokio::io::split(backend);
     // The directions run independently, so that back-pressure in one cannot block the other.
     let (sender, queue) = mpsc::channel(16);
     for opening in channels.opening() {
@@ -178,14 +178,14 @@ where
     let (accepted, may_send) = oneshot::channel();
     let names = Channels::new(streams);
     let pongs = sender.clone();
-    let writer = tokio::spawn(task::isolated(write_all(to_kubelet, queue)));
+    let writer = tokio::spawn(task::isolated(write_all(to_backend, queue)));
     let reading = async {
         if may_send.await.is_ok() {
             forward(from_client, &names, sender).await;
         }
     };
     tokio::select! {
-        ending = deliver(from_kubelet, &mut to_client, channels, accepted, pongs) => {
+        ending = deliver(from_backend, &mut to_client, channels, accepted, pongs) => {
             let _ = tokio::time::timeout(CLOSE_TIMEOUT, close(&mut to_client, ending)).await;
         }
         // The client is gone.
@@ -194,9 +194,9 @@ where
     writer.abort();
 }
 
-async fn write_all<K: AsyncWrite>(mut kubelet: WriteHalf<K>, mut queue: mpsc::Receiver<Bytes>) {
+async fn write_all<B: AsyncWrite>(mut backend: WriteHalf<B>, mut queue: mpsc::Receiver<Bytes>) {
     while let Some(bytes) = queue.recv().await {
-        if kubelet.write_all(&bytes).await.is_err() || kubelet.flush().await.is_err() {
+        if backend.write_all(&bytes).await.is_err() || backend.flush().await.is_err() {
             return;
         }
     }
@@ -216,22 +216,22 @@ where
         if let Some(bytes) = channels.on_client_message(&data)
             && sender.send(bytes).await.is_err()
         {
-            // The kubelet connection is closed; the other direction reports that to the client.
+            // The backend connection is closed; the other direction reports that to the client.
             return std::future::pending().await;
         }
     }
 }
 
-/// Forwards the kubelet's output. Returns an error message if the connection ended without an exit status.
-async fn deliver<K, S>(
-    mut kubelet: ReadHalf<K>,
+/// Forwards the backend's output. Returns an error message if the connection ended without an exit status.
+async fn deliver<B, S>(
+    mut backend: ReadHalf<B>,
     client: &mut S,
     mut channels: Channels,
     accepted: oneshot::Sender<()>,
     pongs: mpsc::Sender<Bytes>,
 ) -> Option<String>
 where
-    K: AsyncRead,
+    B: AsyncRead,
     S: SinkExt<Message> + Unpin,
 {
     let mut decoder = Decoder::default();
@@ -241,22 +241,22 @@ where
             Ok(Some(frame)) => frame,
             Ok(None) => {
                 decoder.input.reserve(CHUNK);
-                match kubelet.read_buf(&mut decoder.input).await {
+                match backend.read_buf(&mut decoder.input).await {
                     Ok(0) => break,
                     Ok(_) => continue,
-                    Err(error) => return Some(format!("error reading from the kubelet: {error}")),
+                    Err(error) => return Some(format!("error reading from the backend: {error}")),
                 }
             }
-            Err(error) => return Some(format!("error reading from the kubelet: {error}")),
+            Err(error) => return Some(format!("error reading from the backend: {error}")),
         };
-        match channels.on_kubelet_frame(frame) {
+        match channels.on_backend_frame(frame) {
             Reply::ToClient(bytes) => {
                 if client.send(Message::Binary(bytes)).await.is_err() {
                     return None;
                 }
             }
             // If the queue is full, drop the pong: the queued data shows liveness too.
-            Reply::ToKubelet(bytes) => drop(pongs.try_send(bytes)),
+            Reply::ToBackend(bytes) => drop(pongs.try_send(bytes)),
             Reply::Nothing => {}
         }
         if channels.all_accepted()
@@ -265,12 +265,14 @@ where
             let _ = accepted.send(());
         }
     }
-    (!channels.status_received).then(|| "the kubelet closed the connection before the command had ended".to_owned())
+    (!channels.status_received).then(|| "the backend closed the connection before the command had ended".to_owned())
 }
 
 async fn close<S: SinkExt<Message> + Unpin>(client: &mut S, ending: Option<String>) {
     if let Some(error) = ending {
-        let status = ApiError::internal(error).to_value().to_string();
+        let status = json!({"apiVersion": "v1", "kind": "Status", "metadata": {}, "status": "Failure", "code": 500,
+            "reason": "InternalError", "message": format!("Internal error occurred: {error}")});
+        let status = status.to_string();
         let _ = client.send(Message::Binary(message(channel::ERROR, status.as_bytes()))).await;
     }
     let _ = client.send(websocket::close_message()).await;

@@ -42,56 +42,56 @@ fn frames_become_messages_until_result_and_output_have_ended() {
     let mut channels = Channels::new(SHELL);
     for stream in [1, 3, 5, 7] {
         assert!(!channels.all_accepted());
-        channels.on_kubelet_frame(Frame::SynReply { stream, headers: Vec::new() });
+        channels.on_backend_frame(Frame::SynReply { stream, headers: Vec::new() });
     }
     assert!(channels.all_accepted());
-    assert_eq!(channels.on_kubelet_frame(data(5, false, "out")), Reply::ToClient(Bytes::from_static(b"\x01out")));
-    assert_eq!(channels.on_kubelet_frame(data(7, true, "")), Reply::Nothing);
-    assert_eq!(channels.on_kubelet_frame(Frame::Ping(2)), Reply::ToKubelet(Encoder::ping(2)));
-    assert_eq!(channels.on_kubelet_frame(data(9, false, "nobody's")), Reply::Nothing);
+    assert_eq!(channels.on_backend_frame(data(5, false, "out")), Reply::ToClient(Bytes::from_static(b"\x01out")));
+    assert_eq!(channels.on_backend_frame(data(7, true, "")), Reply::Nothing);
+    assert_eq!(channels.on_backend_frame(Frame::Ping(2)), Reply::ToBackend(Encoder::ping(2)));
+    assert_eq!(channels.on_backend_frame(data(9, false, "nobody's")), Reply::Nothing);
     assert!(!channels.status_received);
-    channels.on_kubelet_frame(data(1, true, "{}"));
+    channels.on_backend_frame(data(1, true, "{}"));
     assert!(channels.status_received && !channels.complete());
-    channels.on_kubelet_frame(Frame::Reset { stream: 5, status: 5 });
+    channels.on_backend_frame(Frame::Reset { stream: 5, status: 5 });
     assert!(channels.complete());
 }
 
-/// Both ends of a translation: a client's socket and the kubelet's side of the SPDY connection.
+/// Both ends of a translation: a client's socket and the backend's side of the SPDY connection.
 async fn pair(streams: StreamOptions) -> (WebSocketStream<tokio::io::DuplexStream>, tokio::io::DuplexStream) {
     let (near, far) = tokio::io::duplex(1 << 16);
-    let (kubelet_near, kubelet_far) = tokio::io::duplex(1 << 16);
+    let (backend_near, backend_far) = tokio::io::duplex(1 << 16);
     let server = WebSocketStream::from_raw_socket(near, Role::Server, None).await;
-    tokio::spawn(run(server, kubelet_near, streams));
-    (WebSocketStream::from_raw_socket(far, Role::Client, None).await, kubelet_far)
+    tokio::spawn(run(server, backend_near, streams));
+    (WebSocketStream::from_raw_socket(far, Role::Client, None).await, backend_far)
 }
 
-async fn next(kubelet: &mut tokio::io::DuplexStream, decoder: &mut Decoder) -> Frame {
+async fn next(backend: &mut tokio::io::DuplexStream, decoder: &mut Decoder) -> Frame {
     loop {
         if let Some(frame) = decoder.next_frame().expect("SPDY") {
             return frame;
         }
-        assert!(kubelet.read_buf(&mut decoder.input).await.expect("read") > 0, "the connection ended");
+        assert!(backend.read_buf(&mut decoder.input).await.expect("read") > 0, "the connection ended");
     }
 }
 
 #[tokio::test]
 async fn exec_closes_stdin_and_reports_exit_code() {
-    let (mut client, mut kubelet) = pair(SHELL).await;
+    let (mut client, mut backend) = pair(SHELL).await;
     let mut decoder = Decoder::default();
     let mut encoder = Encoder::default();
     client.send(Message::Binary(Bytes::from_static(b"\x00early"))).await.expect("send");
     for want in [1, 3, 5, 7] {
-        let Frame::SynStream { stream, headers } = next(&mut kubelet, &mut decoder).await else { panic!("no stream") };
+        let Frame::SynStream { stream, headers } = next(&mut backend, &mut decoder).await else { panic!("no stream") };
         assert_eq!((stream, headers[0].0.as_str()), (want, "streamtype"));
     }
     for stream in [1, 3, 5, 7] {
-        kubelet.write_all(&encoder.accept(stream)).await.expect("write");
+        backend.write_all(&encoder.accept(stream)).await.expect("write");
     }
-    assert_eq!(next(&mut kubelet, &mut decoder).await, data(3, false, "early"), "kept until the stream was accepted");
+    assert_eq!(next(&mut backend, &mut decoder).await, data(3, false, "early"), "kept until the stream was accepted");
     client.send(Message::Binary(Bytes::from_static(b"\xff\x00"))).await.expect("send");
-    assert_eq!(next(&mut kubelet, &mut decoder).await, data(3, true, ""));
+    assert_eq!(next(&mut backend, &mut decoder).await, data(3, true, ""));
     for bytes in [Encoder::data(5, b"hello", true), Encoder::data(7, b"", true), Encoder::data(1, b"{}", true)] {
-        kubelet.write_all(&bytes).await.expect("write");
+        backend.write_all(&bytes).await.expect("write");
     }
     let mut received = Vec::new();
     while let Some(Ok(message)) = client.next().await {
@@ -102,24 +102,24 @@ async fn exec_closes_stdin_and_reports_exit_code() {
 }
 
 #[tokio::test]
-async fn kubelet_disconnect_is_an_error() {
-    let (mut client, kubelet) = pair(SHELL).await;
-    drop(kubelet);
+async fn backend_disconnect_is_an_error() {
+    let (mut client, backend) = pair(SHELL).await;
+    drop(backend);
     let Some(Ok(Message::Binary(received))) = client.next().await else { panic!("nothing was told") };
     assert_eq!(received[0], channel::ERROR);
     assert!(String::from_utf8_lossy(&received).contains("InternalError"));
 }
 
 #[tokio::test]
-async fn client_disconnect_closes_kubelet_connection() {
-    let (client, mut kubelet) = pair(SHELL).await;
+async fn client_disconnect_closes_backend_connection() {
+    let (client, mut backend) = pair(SHELL).await;
     let mut decoder = Decoder::default();
     let mut encoder = Encoder::default();
     for stream in [1, 3, 5, 7] {
-        next(&mut kubelet, &mut decoder).await;
-        kubelet.write_all(&encoder.accept(stream)).await.expect("write");
+        next(&mut backend, &mut decoder).await;
+        backend.write_all(&encoder.accept(stream)).await.expect("write");
     }
     drop(client);
     let mut rest = Vec::new();
-    kubelet.read_to_end(&mut rest).await.expect("the connection ends");
+    backend.read_to_end(&mut rest).await.expect("the connection ends");
 }

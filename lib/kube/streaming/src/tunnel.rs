@@ -1,6 +1,6 @@
-//! SPDY tunnelled in binary WebSocket messages, for port-forward (KEP-4006). The payload is opaque to this server.
+//! SPDY tunnelled in binary WebSocket messages, for port-forward (KEP-4006). The payload stays opaque.
 
-use crate::transport::websocket;
+use crate::websocket;
 use bytes::{Bytes, BytesMut};
 use futures_util::{SinkExt, StreamExt};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -9,19 +9,19 @@ use tokio_tungstenite::tungstenite::Message;
 
 /// WebSocket subprotocol offered by clients.
 pub const PROTOCOL: &str = "SPDY/3.1+portforward.k8s.io";
-/// Stream protocol requested from the kubelet.
+/// Stream protocol requested from the backend.
 pub const INNER_PROTOCOL: &str = "portforward.k8s.io";
 
 const CHUNK: usize = 32 * 1024;
 
 /// Copies both ways until either side ends.
-pub async fn run<C, K>(client: WebSocketStream<C>, kubelet: K)
+pub async fn run<C, B>(client: WebSocketStream<C>, backend: B)
 where
     C: AsyncRead + AsyncWrite + Unpin,
-    K: AsyncRead + AsyncWrite,
+    B: AsyncRead + AsyncWrite,
 {
     let (mut to_client, mut from_client) = client.split();
-    let (mut from_kubelet, mut to_kubelet) = tokio::io::split(kubelet);
+    let (mut from_backend, mut to_backend) = tokio::io::split(backend);
     let inward = async {
         while let Some(Ok(message)) = from_client.next().await {
             let data = match message {
@@ -30,7 +30,7 @@ where
                 Message::Close(_) => return,
                 Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => continue,
             };
-            if to_kubelet.write_all(&data).await.is_err() || to_kubelet.flush().await.is_err() {
+            if to_backend.write_all(&data).await.is_err() || to_backend.flush().await.is_err() {
                 return;
             }
         }
@@ -39,7 +39,7 @@ where
         let mut buffer = BytesMut::new();
         loop {
             buffer.reserve(CHUNK);
-            match from_kubelet.read_buf(&mut buffer).await {
+            match from_backend.read_buf(&mut buffer).await {
                 Ok(0) | Err(_) => break,
                 Ok(_) => {}
             }
@@ -64,16 +64,16 @@ mod tests {
     #[tokio::test]
     async fn bytes_and_close_are_forwarded() {
         let (near, far) = tokio::io::duplex(1 << 16);
-        let (kubelet_near, mut kubelet) = tokio::io::duplex(64);
+        let (backend_near, mut backend) = tokio::io::duplex(64);
         let server = WebSocketStream::from_raw_socket(near, Role::Server, None).await;
-        let task = tokio::spawn(run(server, kubelet_near));
+        let task = tokio::spawn(run(server, backend_near));
         let mut client = WebSocketStream::from_raw_socket(far, Role::Client, None).await;
         client.send(Message::Binary(Bytes::from_static(b"question"))).await.expect("send");
         let mut question = [0; 8];
-        kubelet.read_exact(&mut question).await.expect("read");
+        backend.read_exact(&mut question).await.expect("read");
         assert_eq!(&question, b"question");
-        kubelet.write_all(b"answer").await.expect("write");
-        drop(kubelet);
+        backend.write_all(b"answer").await.expect("write");
+        drop(backend);
         let mut received = Vec::new();
         while let Some(Ok(message)) = client.next().await {
             received.push(message);

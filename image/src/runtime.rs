@@ -1,0 +1,71 @@
+//! The container runtime, from Debian testing: the image's own suite has none that Kubernetes supports.
+//!
+//! Only the programs are taken. They use the image's libraries, for which Debian publishes security updates.
+
+use crate::packages::{self, Archive, NEXT_SUITE, Packages, SUITE};
+use anyhow::{Context, Result, ensure};
+use std::path::Path;
+use std::process::Command;
+
+/// Each package with its oldest usable version. containerd's configuration has keys of 2.1.
+const PACKAGES: [(&str, &str); 2] = [("containerd", "2.1"), ("runc", "1.3")];
+
+/// Adds the runtime to the packages of an image.
+pub fn add(mut image: Packages, cache: &Path, refresh: bool) -> Result<Packages> {
+    let names = PACKAGES.map(|(name, _)| name.to_owned());
+    let next = packages::fetch(cache, Archive::NEXT, image.arch, &names, refresh)
+        .with_context(|| format!("an image needs containerd and runc from Debian testing ({NEXT_SUITE})"))?;
+    image.all.extend(next.all.into_iter().filter(|package| names.contains(&package.name)));
+    let versions: Vec<_> = image.all.iter().map(|package| (package.name.as_str(), package.version.as_str())).collect();
+    for (name, oldest) in PACKAGES {
+        check("Corten", &format!("{name} (>= {oldest})"), &versions)?;
+    }
+    for package in image.all.iter().filter(|package| names.contains(&package.name)) {
+        let depends = package.show("${Depends}")?;
+        for library in depends.split(", ").filter(|relation| relation.starts_with("lib")) {
+            check(&format!("{} {}", package.name, package.version), library, &versions)?;
+        }
+    }
+    Ok(image)
+}
+
+/// Checks a relation such as `libc6 (>= 2.38)` against the names and versions of packages.
+fn check(who: &str, relation: &str, versions: &[(&str, &str)]) -> Result<()> {
+    let mut words = relation.split([' ', '(', ')']).filter(|word| !word.is_empty());
+    let name = words.next().unwrap_or_default();
+    let found = versions.iter().find(|(own, _)| *own == name).map(|(_, version)| *version);
+    let is_met = match (found, words.next().zip(words.next())) {
+        (Some(version), Some((operator, wanted))) => {
+            Command::new("dpkg").args(["--compare-versions", version, operator, wanted]).status()?.success()
+        }
+        _ => found.is_some(),
+    };
+    ensure!(
+        is_met,
+        "{who} needs {relation}, but the image would have {}. It takes containerd and runc from Debian {NEXT_SUITE} \
+         and their libraries from {SUITE}; --refresh fetches the current packages",
+        found.unwrap_or("none")
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_package_that_is_too_old_or_missing_is_named() {
+        let versions = [("libc6", "2.41-12"), ("containerd", "1.7.24~ds1-6"), ("runc", "1.10.0+ds1-1")];
+        for (relation, found) in [
+            ("libc6 (>= 2.38)", None),
+            ("libc6", None),
+            ("runc (>= 1.3)", None),
+            ("libc6 (>= 2.42)", Some("2.41-12")),
+            ("containerd (>= 2.1)", Some("1.7.24~ds1-6")),
+            ("libpathrs0 (>= 0.2)", Some("none")),
+        ] {
+            let error = super::check("it", relation, &versions).err().map(|error| error.to_string());
+            let start = error.as_deref().and_then(|text| text.split(". It takes").next());
+            let expected = found.map(|found| format!("it needs {relation}, but the image would have {found}"));
+            assert_eq!(start, expected.as_deref());
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! `/statusz` (KEP-4827) and `/flagz` (KEP-4828) of every component: text for people, or an object of
+//! config.k8s.io/v1beta1 for a client that names its kind in the Accept header.
+
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
+
+use apimachinery::{level, time};
+use daemon::http::{HttpResponse, response};
+use http::{HeaderMap, StatusCode, header};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+/// Stands where upstream has the version of Go.
+pub const COMPILER_VERSION: &str = concat!("rust", env!("CARGO_PKG_RUST_VERSION"));
+const TEXT: &str = "text/plain; charset=utf-8";
+const WARNING: &str = "Warning: This endpoint is not meant to be machine parseable, has no formatting compatibility \
+                       guarantees and is for debugging purposes only.";
+
+static PROCESS: OnceLock<Process> = OnceLock::new();
+
+#[derive(Default)]
+struct Process {
+    name: &'static str,
+    started: Timestamp,
+    flags: BTreeMap<&'static str, String>,
+}
+
+/// Records the component's name, its start and the flags that it follows. Only the first call counts.
+pub fn init(name: &'static str, flags: &BTreeMap<&'static str, String>) {
+    PROCESS.get_or_init(|| Process::new(name, flags));
+}
+
+/// Answers `/statusz`, which lists the component's other pages.
+pub fn statusz(request: &HeaderMap, paths: &[&str]) -> HttpResponse {
+    let process = PROCESS.get_or_init(Process::default);
+    let mut paths = [paths, &["/flagz"]].concat();
+    paths.sort_unstable();
+    let seconds = Timestamp::now().duration_since(process.started).as_secs().max(0);
+    let version = level::VERSION.trim_start_matches('v');
+    let lines = [
+        ("Started", process.started.strftime("%a %b %e %H:%M:%S UTC %Y").to_string()),
+        ("Up", format!("{} hr {:02} min {:02} sec", seconds / 3600, seconds / 60 % 60, seconds % 60)),
+        ("Go version", COMPILER_VERSION.to_owned()),
+        ("Binary version", version.to_owned()),
+        ("Emulation version", level::RELEASE.to_owned()),
+        ("Paths", paths.join(" ")),
+    ];
+    let object = json!({"startTime": time::rfc3339(process.started), "uptimeSeconds": seconds, "paths": paths,
+        "goVersion": COMPILER_VERSION, "binaryVersion": version, "emulationVersion": level::RELEASE});
+    process.respond(request, "Statusz", object, &lines)
+}
+
+/// Answers `/flagz`.
+pub fn flagz(request: &HeaderMap) -> HttpResponse {
+    let process = PROCESS.get_or_init(Process::default);
+    let lines: Vec<_> = process.flags.clone().into_iter().collect();
+    process.respond(request, "Flagz", json!({"flags": process.flags}), &lines)
+}
+
+impl Process {
+    fn new(name: &'static str, flags: &BTreeMap<&'static str, String>) -> Self {
+        let shown = |flag, value: &String| if is_secret(flag, value) { "CLASSIFIED".to_owned() } else { value.clone() };
+        let flags = flags.iter().map(|(flag, value)| (*flag, shown(flag, value))).collect();
+        Self { name, started: Timestamp::now(), flags }
+    }
+
+    fn respond(&self, request: &HeaderMap, kind: &str, mut object: Value, lines: &[(&str, String)]) -> HttpResponse {
+        object["apiVersion"] = "config.k8s.io/v1beta1".into();
+        object["kind"] = kind.into();
+        object["metadata"] = json!({"name": self.name});
+        let accept = request.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
+        let Some(media_type) = negotiate(accept, kind) else {
+            let parameters = format!("g=config.k8s.io;v=v1beta1;as={kind}");
+            let text = format!("only text/plain, or application/json or application/yaml with {parameters}\n");
+            return response(StatusCode::NOT_ACCEPTABLE, TEXT, text);
+        };
+        let body = match media_type {
+            TEXT => {
+                let lines: Vec<_> = lines.iter().map(|(name, value)| format!("{name}: {value}\n")).collect();
+                format!("\n{} {}\n{WARNING}\n\n{}", self.name, kind.to_lowercase(), lines.concat())
+            }
+            // JSON is YAML too.
+            "application/yaml" => serde_saphyr::to_string(&object).unwrap_or_else(|_| object.to_string()),
+            _ => format!("{object}\n"),
+        };
+        response(StatusCode::OK, media_type, body)
+    }
+}
+
+/// Most flags name the file of a secret. These hold one themselves: a password, a header, or a URL with credentials.
+fn is_secret(flag: &str, value: &str) -> bool {
+    flag.ends_with("-password") || flag.ends_with("-header") || (value.contains("://") && value.contains(['@', '?']))
+}
+
+/// Returns the first acceptable media type.
+fn negotiate(accept: &str, kind: &str) -> Option<&'static str> {
+    accept.split(',').find_map(|clause| {
+        let parts: Vec<&str> = clause.split(';').map(str::trim).collect();
+        let names_kind = ["g=config.k8s.io", "v=v1beta1", &format!("as={kind}")].iter().all(|it| parts.contains(it));
+        match parts[0] {
+            "" | "*/*" | "text/*" | "text/plain" => Some(TEXT),
+            other => ["application/json", "application/yaml"].into_iter().find(|known| names_kind && *known == other),
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_object_is_sent_only_to_a_client_that_names_its_kind() {
+        for (accept, want) in [
+            ("", Some(TEXT)),
+            ("application/json, */*", Some(TEXT)),
+            ("application/json", None),
+            ("application/json;as=Flagz;v=v1beta1;g=config.k8s.io", Some("application/json")),
+            ("application/yaml; g=config.k8s.io; v=v1beta1; as=Flagz,text/plain", Some("application/yaml")),
+            ("application/json;as=Statusz;v=v1beta1;g=config.k8s.io", None),
+        ] {
+            assert_eq!(negotiate(accept, "Flagz"), want, "{accept}");
+        }
+    }
+
+    #[test]
+    fn flagz_never_shows_a_secret() {
+        for (flag, value, want) in [
+            ("master", "https://admin:s3cret@example.com", "CLASSIFIED"),
+            ("manifest-url", "https://example.com/pods?token=s3cret", "CLASSIFIED"),
+            ("manifest-url-header", "Authorization:s3cret", "CLASSIFIED"),
+            ("storage-driver-password", "s3cret", "CLASSIFIED"),
+            ("tls-private-key-file", "/etc/tls.key", "/etc/tls.key"),
+        ] {
+            assert_eq!(Process::new("kubelet", &[(flag, value.to_owned())].into()).flags[flag], want);
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! What a pod needs of its node's `status.declaredFeatures` (KEP-5328); upstream's
+//! `component-helpers/nodedeclaredfeatures`. Features whose fields the API server drops or refuses are left out.
+
+use apimachinery::tree::{at, items};
+use serde_json::Value;
+
+use crate::resource::resource_list;
+
+pub const WEB_SOCKETS: &str = "ExtendWebSocketsToKubelet";
+pub const POD_LEVEL_RESIZE: &str = "InPlacePodLevelResourcesVerticalScaling";
+pub const INIT_CONTAINER_RESIZE: &str = "InPlacePodVerticalScalingInitContainers";
+pub const RESTART_ALL_CONTAINERS: &str = "RestartAllContainersOnContainerExits";
+
+/// Returns the features without which a node cannot run a pod, sorted.
+pub fn required_for_scheduling(pod_spec: &Value) -> Vec<&'static str> {
+    let containers = items(pod_spec, &["containers"]).iter().chain(items(pod_spec, &["initContainers"]));
+    let mut rules = containers.flat_map(|container| items(container, &["restartPolicyRules"]));
+    rules.any(|rule| rule["action"] == "RestartAllContainers").then_some(RESTART_ALL_CONTAINERS).into_iter().collect()
+}
+
+/// Returns the features without which a node cannot follow a change of a PodSpec, sorted.
+pub fn required_for_update(old_spec: &Value, new_spec: &Value) -> Vec<&'static str> {
+    let resources = |owner: &Value| ["requests", "limits"].map(|which| resource_list(at(owner, &["resources", which])));
+    let mut init_containers = items(old_spec, &["initContainers"]).iter().zip(items(new_spec, &["initContainers"]));
+    let resizes_init_container =
+        init_containers.any(|(old, new)| old["restartPolicy"] != "Always" && resources(old) != resources(new));
+    [(POD_LEVEL_RESIZE, resources(old_spec) != resources(new_spec)), (INIT_CONTAINER_RESIZE, resizes_init_container)]
+        .into_iter()
+        .filter_map(|(feature, is_required)| is_required.then_some(feature))
+        .collect()
+}
+
+pub fn is_declared(node: &Value, feature: &str) -> bool {
+    items(node, &["status", "declaredFeatures"]).iter().any(|declared| declared == feature)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_rule_that_restarts_all_containers_limits_the_nodes() {
+        for (list, action, want) in [
+            ("containers", "Restart", &[][..]),
+            ("containers", "RestartAllContainers", &[RESTART_ALL_CONTAINERS]),
+            ("initContainers", "RestartAllContainers", &[RESTART_ALL_CONTAINERS]),
+        ] {
+            let spec = json!({list: [{}, {"restartPolicyRules": [{"action": action}]}]});
+            assert_eq!(required_for_scheduling(&spec), want, "{spec}");
+        }
+    }
+
+    #[test]
+    fn resizes_of_the_pod_and_of_plain_init_containers_need_a_feature() {
+        let spec = |amounts: [&str; 4]| {
+            let [pod, init, sidecar, main] = amounts.map(|cpu| json!({"limits": {"cpu": cpu}}));
+            json!({"resources": pod, "containers": [{"resources": main}],
+                "initContainers": [{"resources": init}, {"restartPolicy": "Always", "resources": sidecar}]})
+        };
+        for (amounts, want) in [
+            (["1000m", "1000m", "2", "2"], &[][..]),
+            (["2", "1", "1", "1"], &[POD_LEVEL_RESIZE]),
+            (["1", "2", "1", "1"], &[INIT_CONTAINER_RESIZE]),
+            (["2"; 4], &[POD_LEVEL_RESIZE, INIT_CONTAINER_RESIZE]),
+        ] {
+            assert_eq!(required_for_update(&spec(["1"; 4]), &spec(amounts)), want, "{amounts:?}");
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! The rules for a change of the Kubernetes level. Pure.
+
+use release::Level;
+
+/// A machine of the cluster.
+#[derive(Debug, Clone)]
+pub(super) struct Member {
+    pub(super) name: String,
+    pub(super) is_control_plane: bool,
+    pub(super) now: Level,
+    /// Its level at the end of this run.
+    pub(super) next: Level,
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error(
+        "{name} runs Kubernetes {now}, and an upgrade does not go down to {next}; `cortenctl rollback` returns a \
+         machine to its previous system"
+    )]
+    Down { name: String, now: Level, next: Level },
+    #[error(
+        "{name} runs Kubernetes {now}, which is more than one minor version below {next}; upgrade the whole cluster \
+         to each level in between first"
+    )]
+    TooFar { name: String, now: Level, next: Level },
+    #[error("the image has Kubernetes {next}, and this cortenctl knows the rules of {own}; use that of the image")]
+    Foreign { next: Level, own: Level },
+    #[error(
+        "the worker {worker} would run a newer Kubernetes than the control plane {control_plane}; control planes go \
+         up first, and back last"
+    )]
+    WorkerAhead { worker: String, control_plane: String },
+}
+
+/// Checks an upgrade that a `cortenctl` of the level `own` leads.
+pub(super) fn check(members: &[Member], own: Level) -> Result<(), Refusal> {
+    for &Member { ref name, now, next, .. } in members.iter().filter(|member| member.next != member.now) {
+        if next < now {
+            return Err(Refusal::Down { name: name.clone(), now, next });
+        }
+        if let Some(behind) = members.iter().find(|member| !member.now.reaches(next)) {
+            return Err(Refusal::TooFar { name: behind.name.clone(), now: behind.now, next });
+        }
+        if next != own {
+            return Err(Refusal::Foreign { next, own });
+        }
+    }
+    check_order(members)
+}
+
+/// Fails if this run puts a worker ahead of a control plane. One that is ahead already does not stop the repair.
+pub(super) fn check_order(members: &[Member]) -> Result<(), Refusal> {
+    let (control_planes, workers): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.is_control_plane);
+    for worker in workers {
+        let is_overtaken = |it: &&&Member| worker.next > it.next && (worker.next > worker.now || it.next < it.now);
+        if let Some(behind) = control_planes.iter().find(is_overtaken) {
+            return Err(Refusal::WorkerAhead { worker: worker.name.clone(), control_plane: behind.name.clone() });
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn level(minor: &str) -> Level {
+        format!("1.{minor}").parse().unwrap()
+    }
+
+    /// Reads words such as `c35>37`: a control plane or a worker, its level and, if that changes, the next.
+    fn members(text: &str) -> Vec<Member> {
+        let member = |word: &str| {
+            let (now, next) = word[1..].split_once('>').unwrap_or((&word[1..], &word[1..]));
+            Member { name: word.into(), is_control_plane: word.starts_with('c'), now: level(now), next: level(next) }
+        };
+        text.split(' ').map(member).collect()
+    }
+
+    #[test]
+    fn a_cluster_goes_up_by_one_level_with_its_control_planes_first() {
+        for (cluster, own, want) in [
+            ("c37>38 w37>38", "38", "Ok"),
+            ("c35>37 c35>37 w35>37", "37", "Ok"),
+            ("c37 c35>37 w35", "37", "Ok"),
+            ("c37 w35>37", "37", "Ok"),
+            ("c35 w35", "37", "Ok"),
+            ("c35>37 c35 w37", "37", "Ok"),
+            ("c37>39", "39", "TooFar"),
+            ("c35>38", "38", "TooFar"),
+            ("c37>38 w35", "38", "TooFar { name: \"w35\""),
+            ("c37>35 w37>35", "37", "Down"),
+            ("c37>38", "37", "Foreign"),
+            ("c35 w35>37", "37", "WorkerAhead"),
+            ("c35>37 c35 w35>37", "37", "control_plane: \"c35\""),
+        ] {
+            let got = format!("{:?}", check(&members(cluster), level(own)));
+            assert!(got.contains(want), "{cluster}: {got}");
+        }
+    }
+
+    #[test]
+    fn workers_roll_back_first() {
+        for (cluster, is_ordered) in [("c37 w37>35", true), ("c37>35 c37 w35", true), ("c37>35 c37 w37", false)] {
+            assert_eq!(check_order(&members(cluster)).is_ok(), is_ordered, "{cluster}");
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! Judges objects, configurations and past requests by the rules of this source's level. Pure.
+
+use std::collections::BTreeSet;
+
+use api_resources::errors::FieldError;
+use api_resources::resource::Resource;
+use api_resources::warnings;
+use apimachinery::{meta, strict};
+use machine_config::Document;
+use serde_json::Value;
+use telemetry_api::exposition;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Effect {
+    Warns,
+    Blocks,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Finding {
+    pub(super) effect: Effect,
+    pub(super) subject: String,
+    pub(super) text: String,
+}
+
+impl Effect {
+    pub(super) fn of(self, subject: &str, text: String) -> Finding {
+        Finding { effect: self, subject: subject.to_owned(), text }
+    }
+}
+
+/// Runs the API server's own validation on a stored object: as an update that changes nothing, and as a new object.
+pub(super) fn of_object(res: &Resource, listed: &Value) -> Vec<Finding> {
+    let subject = format!("{} {}", res.kind(), meta::key(listed));
+    let mut stored = listed.clone();
+    stored["apiVersion"] = res.api_version().into();
+    stored["kind"] = res.kind().into();
+    res.canonicalize(&mut stored);
+    let (mut object, lost) = match res.schema().map(|ty| strict::decode_value(stored.clone(), ty)) {
+        Some(Ok(decoded)) => (decoded.object, decoded.strict_errors),
+        Some(Err(error)) => return vec![Effect::Blocks.of(&subject, format!("cannot be read: {error}"))],
+        None => (stored.clone(), Vec::new()),
+    };
+    res.set_defaults(&mut object);
+    res.canonicalize(&mut object);
+    let on_update = res.strategy.validate_update(None, &object, &stored);
+    let stuck = |error| Effect::Blocks.of(&subject, format!("could not be updated: {error}"));
+    let mut found: Vec<Finding> = on_update.iter().map(stuck).collect();
+
+    let copy = as_new(res, object);
+    // A ReplicaSet without replicas is the history of a Deployment, which correcting that one does not change.
+    let makes_pods = res.kind() != "ReplicaSet" || copy["spec"]["replicas"] != 0;
+    let is_new = |error: &FieldError| on_update.iter().all(|known| known.field != error.field);
+    for error in res.strategy.validate_create(&copy).into_iter().filter(is_new) {
+        found.push(match makes_pods && error.field.contains("template.spec.") {
+            true => Effect::Blocks.of(&subject, format!("its pods would be refused: {error}")),
+            false => Effect::Warns.of(&subject, format!("stays, but could not be created again: {error}")),
+        });
+    }
+    found.extend(lost.iter().map(|field| Effect::Warns.of(&subject, format!("its next update drops an {field}"))));
+    found.extend(warnings::on_write(res, None, &copy, None).into_iter().map(|text| Effect::Warns.of(&subject, text)));
+    // What a controller has made is corrected in its owner.
+    found.retain(|finding| finding.effect == Effect::Blocks || meta::controller_of(listed).is_none());
+    found
+}
+
+/// Removes what an object gains only after its creation.
+fn as_new(res: &Resource, mut object: Value) -> Value {
+    if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut).filter(|_| res.kind() == "Pod") {
+        spec.remove("ephemeralContainers");
+    }
+    object
+}
+
+/// Checks the configuration with which a machine would boot the new system.
+pub(super) fn of_config(machine: &str, text: &str) -> Vec<Finding> {
+    let subject = format!("machine {machine}");
+    let mut found: Vec<Finding> = match Document::read("configuration", text).and_then(|document| document.check()) {
+        Ok(config) => config.warnings.iter().map(|text| Effect::Warns.of(&subject, text.clone())).collect(),
+        Err(problems) => {
+            problems.list.iter().map(|it| Effect::Blocks.of(&subject, format!("{}: {}", it.path, it.message))).collect()
+        }
+    };
+    if ["staticPodPath", "pod-manifest-path"].iter().any(|setting| text.contains(setting)) {
+        let text = "its static pods were not checked: one that refers to a Secret, a ConfigMap or another object of \
+                    the API does not start";
+        found.push(Effect::Warns.of(&subject, text.to_owned()));
+    }
+    found
+}
+
+/// Finds the APIs among `removed`, each an API version and a plural, for which a server's metrics count requests.
+pub(super) fn of_requests(server: &str, metrics: &str, removed: &[(String, String)]) -> BTreeSet<Finding> {
+    let requests = exposition::samples(metrics).flatten().filter(|sample| sample.name() == "apiserver_request_total");
+    let finding = |sample: exposition::Sample<'_>| {
+        let label = |name| sample.label(name).unwrap_or_default();
+        let is_called = |(version, plural): &&(String, String)| {
+            meta::group_version(version) == (&*label("group"), &*label("version")) && *plural == label("resource")
+        };
+        let (version, plural) = removed.iter().find(is_called)?;
+        let text =
+            format!("is no longer served, and {server} has had requests for it; its audit log names the clients");
+        Some(Effect::Warns.of(&format!("{version} {plural}"), text))
+    };
+    requests.filter_map(finding).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use api_resources::registry::Registry;
+    use serde_json::json;
+
+    use super::*;
+
+    fn judge(group: &str, plural: &str, spec: Value, owners: Value) -> Vec<(Effect, String)> {
+        let registry = Registry::builtin();
+        let res = registry.lookup(group, "v1", plural).unwrap();
+        let metadata = json!({"name": "a", "namespace": "n", "resourceVersion": "1", "ownerReferences": owners});
+        let mut object = json!({"metadata": metadata, "spec": spec});
+        res.set_defaults(&mut object);
+        of_object(res, &object).into_iter().map(|finding| (finding.effect, finding.text)).collect()
+    }
+
+    fn pod(more: &Value) -> Value {
+        let mut spec = json!({"containers": [{"name": "c", "image": "i"}]});
+        spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        spec
+    }
+
+    fn workload(replicas: u32, more: &Value) -> Value {
+        let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": pod(more)});
+        json!({"replicas": replicas, "selector": {"matchLabels": {"a": "b"}}, "template": template})
+    }
+
+    #[test]
+    fn an_object_blocks_if_it_could_not_be_updated_or_make_pods() {
+        use Effect::{Blocks, Warns};
+        let odd = json!({"hostAliases": [{"ip": "010.0.0.1", "hostnames": ["h"]}]});
+        let resize = json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]);
+        let init = json!({"initContainers": [{"name": "i", "image": "i", "resizePolicy": resize}]});
+        let volume = json!({"volumes": [{"name": "v", "image": {}}]});
+        let debugged = json!({"ephemeralContainers": [{"name": "e", "image": "i"}]});
+        let policy = json!({"podSelector": {}, "ingress": [{"from": [{"ipBlock": {"cidr": "10.0.0.1/8"}}]}]});
+        for (group, plural, spec, want) in [
+            ("apps", "deployments", workload(1, &json!({})), None),
+            ("", "pods", pod(&debugged), None),
+            ("apps", "deployments", workload(1, &odd), Some((Blocks, "leading 0s"))),
+            ("apps", "deployments", workload(1, &init), Some((Blocks, "resizePolicy"))),
+            ("apps", "deployments", workload(1, &volume), Some((Blocks, "reference"))),
+            ("", "pods", pod(&json!({"workloadRef": {"name": "w"}})), Some((Warns, "workloadRef"))),
+            ("networking.k8s.io", "networkpolicies", policy, Some((Warns, "beyond the prefix length"))),
+        ] {
+            let found = judge(group, plural, spec, json!([]));
+            let is_wanted = |(effect, part)| found.iter().any(|it| it.0 == effect && it.1.contains(part));
+            assert!(want.map_or(found.is_empty(), is_wanted), "{plural} {want:?}: {found:?}");
+        }
+    }
+
+    #[test]
+    fn the_history_of_a_deployment_is_left_out() {
+        let owner =
+            json!([{"apiVersion": "apps/v1", "kind": "Deployment", "name": "d", "uid": "u", "controller": true}]);
+        let odd = json!({"hostAliases": [{"ip": "010.0.0.1", "hostnames": ["h"]}]});
+        assert_eq!(judge("apps", "replicasets", workload(0, &odd), owner.clone()), []);
+        assert_eq!(judge("apps", "replicasets", workload(1, &odd), owner).len(), 1);
+    }
+
+    #[test]
+    fn a_removed_gate_blocks() {
+        let text = "machine: {kubelet: {extraArgs: {feature-gates: SidecarContainers=true}}}\nversion: v1alpha1";
+        let found = of_config("m", text);
+        assert!(
+            found.iter().any(|it| it.effect == Effect::Blocks && it.text.contains("SidecarContainers")),
+            "{found:?}"
+        );
+    }
+
+    #[test]
+    fn only_requests_for_removed_apis_are_reported() {
+        let line = |version, verb| {
+            format!("apiserver_request_total{{group=\"g\",resource=\"rs\",verb=\"{verb}\",version=\"{version}\"}} 1\n")
+        };
+        let metrics = [line("v1", "GET"), line("v1beta1", "GET"), line("v1beta1", "PUT")].concat();
+        let removed = ["g/v1beta1", "g/v1alpha1"].map(|version| (version.to_owned(), "rs".to_owned()));
+        let subjects: Vec<String> = of_requests("s", &metrics, &removed).into_iter().map(|it| it.subject).collect();
+        assert_eq!(subjects, ["g/v1beta1 rs"]);
+    }
+}

@@ -1,0 +1,159 @@
+//! check-upgrade, which also precedes an upgrade to this level: lists what the level refuses in a cluster.
+//!
+//! The machines run the older level and know nothing of the new rules, so those are the ones linked into `cortenctl`.
+
+mod api;
+mod findings;
+
+use std::collections::BTreeSet;
+
+use anyhow::ensure;
+use api_resources::registry::Registry;
+use apimachinery::{meta, tree};
+use machine_api::v1::{GetConfigRequest, Mode, VersionRequest};
+use release::Level;
+
+use super::levels::Member;
+use crate::machines::Machines;
+use crate::output::one_line;
+use crate::{Global, connect, progress};
+use api::Api;
+use findings::{Effect, Finding};
+
+const API_PORT: u16 = 6443;
+/// Events expire, and the contents of Secrets should not travel for the sake of a check.
+const UNCHECKED: [&str; 2] = ["events", "secrets"];
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Preflight {
+    /// An API server whose objects and requests are checked; can be repeated [default: port 6443 of each control plane]
+    #[arg(long, value_name = "HOST:PORT")]
+    api_server: Vec<String>,
+}
+
+/// The machines of the whole cluster, whichever `-n` names.
+pub(super) struct Survey {
+    pub(super) members: Vec<Member>,
+    api_servers: Vec<String>,
+    findings: BTreeSet<Finding>,
+}
+
+pub(crate) async fn run(args: &Preflight, global: &Global) -> anyhow::Result<()> {
+    ensure!(global.nodes.is_empty(), "this command takes all machines; leave out -n");
+    Survey::take(global).await?.check(args, global).await
+}
+
+impl Survey {
+    pub(super) async fn take(global: &Global) -> anyhow::Result<Self> {
+        let machines = Machines::find(&Global { nodes: Vec::new(), ..global.clone() }).await?;
+        let complete = machines.require_complete();
+        let ask = async |_: &str, mut client: connect::Client| {
+            let version = client.version(VersionRequest {}).await?.into_inner();
+            let config = client.get_config(GetConfigRequest {}).await?.into_inner().stored;
+            let now: Level = version.kubernetes.parse()?;
+            let is_control_plane = version.mode() == Mode::ControlPlane;
+            anyhow::Ok((Member { name: version.hostname, is_control_plane, now, next: now }, config))
+        };
+        let (answers, answered) = machines.together(ask).await.split();
+        let failures = [complete, answered].into_iter().filter_map(Result::err);
+        let findings = failures.map(|error| Effect::Blocks.of("machines", not_checked(&error))).collect();
+        let mut survey = Self { members: Vec::new(), api_servers: Vec::new(), findings };
+        for (address, (member, config)) in answers {
+            survey.findings.extend(findings::of_config(&member.name, &config));
+            if member.is_control_plane {
+                let (host, _) = machine_client::split(&address)?;
+                let host = if host.contains(':') { format!("[{host}]") } else { host };
+                survey.api_servers.push(format!("{host}:{API_PORT}"));
+            }
+            survey.members.push(member);
+        }
+        Ok(survey)
+    }
+
+    /// Prints the findings, and fails if one of them blocks.
+    pub(super) async fn check(self, args: &Preflight, global: &Global) -> anyhow::Result<()> {
+        let mut found = self.findings;
+        let addresses = if args.api_server.is_empty() { &self.api_servers } else { &args.api_server };
+        if let Err(error) = check_api(addresses, global, &mut found).await {
+            let text = format!("{}; --api-server names another address", not_checked(&error));
+            found.insert(Effect::Blocks.of("objects", text));
+        }
+        for Finding { effect, subject, text } in &found {
+            let effect = if *effect == Effect::Blocks { "blocks" } else { "warning" };
+            progress::println(&format!("{effect}: {subject}: {}", text.lines().next().unwrap_or_default()));
+        }
+        let blocking = found.iter().filter(|finding| finding.effect == Effect::Blocks).count();
+        let level = Level::OWN;
+        progress::println(&format!("Kubernetes {level}: blocking: {blocking}; warnings: {}", found.len() - blocking));
+        ensure!(
+            blocking == 0,
+            "the cluster is not ready for Kubernetes {level}: correct what blocks, or upgrade with --ignore-findings"
+        );
+        Ok(())
+    }
+}
+
+fn not_checked(error: &anyhow::Error) -> String {
+    format!("not checked: {}", one_line(error))
+}
+
+/// Takes the objects from the first server that answers, and the requests from each, since it counts only its own.
+async fn check_api(addresses: &[String], global: &Global, found: &mut BTreeSet<Finding>) -> anyhow::Result<()> {
+    let machine = connect::control_plane(&Global { nodes: Vec::new(), ..global.clone() }).await?;
+    let tls = api::credentials(machine).await?;
+    let mut answers = Vec::new();
+    let mut failure = anyhow::anyhow!("no control plane answers");
+    for address in addresses {
+        let api = Api { address: address.clone(), tls: tls.clone() };
+        // Before the objects, whose listing would count too.
+        match api.get("/metrics").await {
+            Ok(metrics) => answers.push((api, metrics)),
+            Err(error) => {
+                found.insert(Effect::Warns.of("requests", not_checked(&error)));
+                failure = error;
+            }
+        }
+    }
+    let removed = check_objects(&answers.first().ok_or(failure)?.0, found).await?;
+    for (api, metrics) in &answers {
+        found.extend(findings::of_requests(&api.address, &String::from_utf8_lossy(metrics), &removed));
+    }
+    Ok(())
+}
+
+/// Checks the objects of the built-in groups. Returns the APIs that the server has and this level lacks.
+async fn check_objects(api: &Api, found: &mut BTreeSet<Finding>) -> anyhow::Result<Vec<(String, String)>> {
+    let registry = Registry::with_beta(|_| true);
+    let is_builtin = |group: &str| registry.resources().iter().any(|res| res.group() == group);
+    let groups = api.json("/apis").await?;
+    let groups = tree::items(&groups, &["groups"]).iter().filter(|group| is_builtin(tree::str_at(group, &["name"])));
+    let versions = groups.flat_map(|group| tree::items(group, &["versions"]));
+    let mut removed = Vec::new();
+    let mut listed = BTreeSet::new();
+    for api_version in std::iter::once("v1").chain(versions.map(|it| tree::str_at(it, &["groupVersion"]))) {
+        let (group, version) = meta::group_version(api_version);
+        let root = format!("/{}/{api_version}", if group.is_empty() { "api" } else { "apis" });
+        let discovery = api.json(&root).await?;
+        let can_list = |entry: &&serde_json::Value| tree::items(entry, &["verbs"]).iter().any(|verb| verb == "list");
+        for entry in tree::items(&discovery, &["resources"]).iter().filter(can_list) {
+            let plural = tree::str_at(entry, &["name"]);
+            let path = format!("{root}/{plural}");
+            let Some(res) = registry.lookup(group, version, plural) else {
+                removed.push((api_version.to_owned(), plural.to_owned()));
+                if !registry.is_builtin(group, plural) {
+                    let lost = |object: &_| {
+                        let subject = format!("{} {}", tree::str_at(entry, &["kind"]), meta::key(object));
+                        found.insert(Effect::Blocks.of(&subject, "its kind is no longer served".to_owned()));
+                    };
+                    api.each(&path, lost).await?;
+                }
+                continue;
+            };
+            // The preferred version comes first, and the others show the same objects.
+            if !res.is_virtual() && !UNCHECKED.contains(&plural) && listed.insert(res.group_resource()) {
+                api.each(&path, |object| found.extend(findings::of_object(res, object))).await?;
+            }
+        }
+    }
+    Ok(removed)
+}

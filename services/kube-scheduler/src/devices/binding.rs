@@ -1,0 +1,44 @@
+//! Binding conditions (KEP-5007): a pod is bound only once the drivers report its allocated devices as ready.
+
+use apimachinery::tree;
+use serde_json::Value;
+
+use super::Devices;
+use crate::volumes::ClaimKey;
+
+/// A reason why a pod will not get its devices; all texts but the last are upstream's.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DeviceBindingError {
+    #[error("device binding failed: claim={claim}, reason={reason}, message={message:?}")]
+    Failed { claim: Box<str>, reason: String, message: String },
+    #[error("device binding timeout")]
+    Timeout,
+    #[error("resourceclaim {0:?} is no longer allocated")]
+    Deallocated(Box<str>),
+}
+
+impl Devices {
+    /// Tells whether all binding conditions of a claim's devices are true.
+    ///
+    /// # Errors
+    /// A failure condition is true, or the claim has lost its devices.
+    pub fn is_ready_for_binding(&self, key: &ClaimKey) -> Result<bool, DeviceBindingError> {
+        let claim = self.claims.get(key);
+        let allocation = claim.and_then(|claim| claim.allocation.as_ref()).or_else(|| self.assumed.get(key));
+        let allocation = allocation.ok_or_else(|| DeviceBindingError::Deallocated(key.1.clone()))?;
+        let statuses = claim.map_or(&[][..], |claim| tree::items(&claim.object.status, &["devices"]));
+        let mut is_ready = true;
+        for result in tree::items(&allocation.status, &["devices", "results"]) {
+            let is_own =
+                |status: &&Value| ["driver", "pool", "device", "shareID"].iter().all(|f| status[f] == result[f]);
+            let conditions = statuses.iter().find(is_own).map_or(&[][..], |own| tree::items(own, &["conditions"]));
+            let if_true = |kind: &Value| conditions.iter().find(|c| c["type"] == *kind && c["status"] == "True");
+            if let Some(failed) = tree::items(result, &["bindingFailureConditions"]).iter().find_map(if_true) {
+                let [reason, message] = ["reason", "message"].map(|field| tree::str_at(failed, &[field]).to_owned());
+                return Err(DeviceBindingError::Failed { claim: key.1.clone(), reason, message });
+            }
+            is_ready &= tree::items(result, &["bindingConditions"]).iter().all(|kind| if_true(kind).is_some());
+        }
+        Ok(is_ready)
+    }
+}

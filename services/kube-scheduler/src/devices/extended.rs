@@ -1,0 +1,145 @@
+//! Extended resources that a DeviceClass serves (KEP-5004). On a node that has none of such a resource allocatable, the
+//! scheduler makes one claim for all of them, and tells the kubelet in the pod's status which container gets what.
+
+use std::cmp::Reverse;
+
+use component_helpers::devices::{CLASS_RESOURCE_PREFIX, EXTENDED_CLAIM, extended_claim_name};
+use component_helpers::resource::quantity;
+use serde_json::{Value, json};
+
+use super::{Devices, ResourceClaim};
+use crate::node::Node;
+use crate::objects::{Meta, ResourceClaimObject};
+use crate::pod::{ContainerRequests, Pod};
+
+/// A claim that has yet to be created.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ExtendedClaim {
+    pub object: Value,
+    /// For `status.extendedResourceClaimStatus.requestMappings` of the pod.
+    pub mappings: Vec<Value>,
+}
+
+/// A request of the claim, with the position of the container that it is named after.
+#[derive(Clone)]
+struct Request {
+    container: usize,
+    name: String,
+    count: i64,
+}
+
+impl Devices {
+    /// Finds the class of each `extendedResourceName`: the newest, and among those the first by name.
+    pub(super) fn index_extended_resources(&mut self) {
+        let named = self.classes.iter().filter(|(_, class)| !class.spec.extended_resource_name.is_empty());
+        let mut named: Vec<_> = named.collect();
+        named.sort_by_key(|&(name, class)| (&class.metadata.creation_timestamp, Reverse(name)));
+        self.extended =
+            named.iter().map(|&(name, class)| (class.spec.extended_resource_name.clone(), name.clone())).collect();
+    }
+
+    /// Names the DeviceClass that can serve a resource.
+    pub fn class_of<'a>(&'a self, resource: &'a str) -> Option<&'a str> {
+        match resource.strip_prefix(CLASS_RESOURCE_PREFIX) {
+            Some(class) => self.classes.contains_key(class).then_some(class),
+            None => self.extended.get(resource).map(AsRef::as_ref),
+        }
+    }
+
+    /// Tells whether the pod requests a resource that a DeviceClass can serve.
+    pub fn can_serve(&self, pod: &Pod) -> bool {
+        pod.spec.requests.scalar_resources.keys().any(|resource| self.class_of(resource).is_some())
+    }
+
+    /// Finds the claim that an earlier attempt has left behind. It may be for another node, so it has to go.
+    pub fn stale_extended_claim(&self, pod: &Pod) -> Option<&ResourceClaim> {
+        let name = (!pod.container_requests().is_empty()).then(|| extended_claim_name(&pod.name, &pod.uid))?;
+        self.claim(&pod.spec.namespace, &name)
+    }
+
+    /// Builds the claim that the pod needs on a node, if any, in the forms for the search and for the API.
+    pub fn extended_claim(&self, pod: &Pod, node: &Node) -> Option<(ResourceClaim, ExtendedClaim)> {
+        let containers = pod.container_requests();
+        let (mut requests, mut mappings) = (Vec::new(), Vec::new());
+        for resource in pod.spec.requests.scalar_resources.keys().filter(|name| node.allocatable.get(name) == 0) {
+            let Some(class) = self.class_of(resource) else { continue };
+            let (own, users) = plan(containers, resource);
+            requests.extend(own.into_iter().map(|Request { name, count, .. }| {
+                let exactly = json!({"deviceClassName": class, "allocationMode": "ExactCount", "count": count});
+                json!({"name": name, "exactly": exactly})
+            }));
+            mappings.extend(users.into_iter().map(|(container, request)| {
+                json!({"containerName": container, "resourceName": resource, "requestName": request})
+            }));
+        }
+        if requests.is_empty() {
+            return None;
+        }
+        let (namespace, name) = (pod.spec.namespace.as_str(), extended_claim_name(&pod.name, &pod.uid));
+        let spec = json!({"devices": {"requests": requests}});
+        let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": pod.name, "uid": &*pod.uid, "controller": true});
+        let object = json!({"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim", "spec": spec,
+            "metadata": {"namespace": namespace, "name": name, "annotations": {EXTENDED_CLAIM: "true"},
+                         "ownerReferences": [owner]}});
+        // The pod's uid stands in for that of the claim.
+        let metadata =
+            Meta { namespace: namespace.into(), name: name.into(), uid: (&*pod.uid).into(), ..Meta::default() };
+        let claim =
+            ResourceClaim { object: ResourceClaimObject { metadata, spec, status: Value::Null }, allocation: None };
+        Some((claim, ExtendedClaim { object, mappings }))
+    }
+}
+
+/// Returns the requests for one resource, and pairs of a container and a request that it uses. An init container
+/// borrows the devices of the containers that start after it; what it still lacks comes from one request for all init
+/// containers.
+fn plan<'a>(containers: &'a [ContainerRequests], resource: &str) -> (Vec<Request>, Vec<(&'a str, String)>) {
+    let request = |(position, container): (usize, &ContainerRequests)| {
+        let count = container.requests.get(resource).and_then(quantity).map(|q| q.value()).filter(|n| *n > 0)?;
+        let index = container.requests.keys().filter(|name| name.as_str() < resource).count();
+        Some(Request { container: position, name: format!("container-{position}-request-{index}"), count })
+    };
+    let all = containers.iter().enumerate().filter_map(request);
+    let (init, mut requests): (Vec<_>, Vec<_>) = all.partition(|own| containers[own.container].is_init);
+    let name_of = |request: &Request| &*containers[request.container].name;
+    let mut users: Vec<_> = requests.iter().map(|own| (name_of(own), own.name.clone())).collect();
+    let mut lacking = Vec::new();
+    for mut own in init {
+        for later in requests.iter().filter(|later| later.container > own.container) {
+            if own.count > 0 {
+                own.count -= later.count;
+                users.push((name_of(&own), later.name.clone()));
+            }
+        }
+        lacking.extend((own.count > 0).then_some(own));
+    }
+    if let Some(largest) = lacking.iter().min_by_key(|own| Reverse(own.count)) {
+        users.extend(lacking.iter().map(|own| (name_of(own), largest.name.clone())));
+        requests.insert(0, largest.clone());
+    }
+    (requests, users)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::pod;
+
+    #[test]
+    fn init_containers_borrow_the_devices_of_later_containers() {
+        let asks =
+            |name: &str, count: u32| json!({"name": name, "resources": {"requests": {"cpu": "1", "e.com/x": count}}});
+        let mut sidecar = asks("side", 1);
+        sidecar["restartPolicy"] = "Always".into();
+        let pod = pod("p", |pod| {
+            pod["spec"]["initContainers"] = json!([asks("small", 1), sidecar, asks("large", 5), asks("medium", 3)]);
+            pod["spec"]["containers"] = json!([{"name": "none"}, asks("main", 2)]);
+        });
+        let (requests, users) = plan(pod.container_requests(), "e.com/x");
+        let requests: Vec<String> = requests.iter().map(|own| format!("{}={}", own.name, own.count)).collect();
+        assert_eq!(requests, ["container-2-request-1=3", "container-1-request-1=1", "container-5-request-1=2"]);
+        let users: Vec<String> = users.iter().map(|(name, request)| format!("{name}:{}", &request[10..11])).collect();
+        assert_eq!(users.join(" "), "side:1 main:5 small:1 large:5 medium:5 large:2 medium:2");
+        assert_eq!(pod.spec.requests.get("e.com/x"), 3 + 1 + 2, "as many as the pod is charged");
+    }
+}

@@ -1,0 +1,136 @@
+//! Taint rules, shares, binding conditions and extended resources on small clusters.
+
+use serde_json::{Value, json};
+
+use super::tests::{claim, exactly, node_a, on_a, user};
+use super::*;
+use crate::cache::Cache;
+use crate::testing::{cluster, node, pod, schedule};
+
+/// The node `a`, the class `gpu`, and a pool for all nodes with these devices.
+fn with_devices(devices: &Value) -> Cache {
+    let mut cache = cluster(&[node("a", "4", |_| {})]);
+    let pool = json!({"name": "p", "resourceSliceCount": 2});
+    let counters = json!([{"name": "card", "counters": {"slots": {"value": "1"}}}]);
+    for (name, field, value) in [("devices", "devices", devices), ("counters", "sharedCounters", &counters)] {
+        let slice = json!({"spec": {"driver": "d", "pool": pool, "allNodes": true, field: value}});
+        cache.devices.set_slice(name, Some(serde_json::from_value(slice).unwrap()));
+    }
+    cache.devices.set_class("gpu", Some(DeviceClassObject::default()));
+    cache
+}
+
+fn names(cache: &Cache, claims: &[&str]) -> Option<String> {
+    on_a(cache, claims).map(|devices| devices.concat().join(" "))
+}
+
+#[test]
+fn rules_taint_the_devices_that_they_select() {
+    let mut cache = with_devices(&json!([{"name": "x"}, {"name": "y"}]));
+    cache.devices.set_claim(claim("plain", exactly(json!({})), json!({})));
+    cache.devices.set_claim(claim("bears", exactly(json!({"tolerations": [{"operator": "Exists"}]})), json!({})));
+    for (device_selector, effect, expected) in [
+        (Value::Null, "NoSchedule", Some("x")),
+        (json!({}), "None", Some("x")),
+        (json!({"device": "x"}), "NoSchedule", Some("y")),
+        (json!({}), "NoExecute", None),
+    ] {
+        cache
+            .devices
+            .set_rule("r", Some(TaintRuleSpec { device_selector, taint: json!({"key": "k", "effect": effect}) }));
+        assert_eq!(names(&cache, &["plain"]).as_deref(), expected, "{effect}");
+        assert_eq!(names(&cache, &["bears"]).as_deref(), Some("x"));
+    }
+    cache.devices.set_rule("r", None);
+    assert_eq!(names(&cache, &["plain"]).as_deref(), Some("x"));
+}
+
+#[test]
+fn shares_consume_capacity_each_and_counters_once() {
+    let slot = json!([{"counterSet": "card", "counters": {"slots": {"value": "1"}}}]);
+    let mut cache = with_devices(&json!([
+        {"name": "small", "capacity": {"m": {"value": "1"}}},
+        {"name": "shared", "capacity": {"m": {"value": "5"}}, "allowMultipleAllocations": true,
+         "consumesCounters": slot},
+        {"name": "rival", "capacity": {"m": {"value": "5"}}, "consumesCounters": slot},
+    ]));
+    for name in ["c0", "c1", "c2"] {
+        cache.devices.set_claim(claim(name, exactly(json!({"capacity": {"requests": {"m": "2"}}})), json!({})));
+    }
+    assert_eq!(names(&cache, &["c0", "c1"]).as_deref(), Some("shared shared"));
+    assert_eq!(names(&cache, &["c0", "c1", "c2"]), None);
+    let made = cache.devices.reservations(&user(&["c0", "c1"]), &node_a(&cache)).unwrap();
+    let [first, second] = [0, 1].map(|i| &made[i].allocation.as_ref().unwrap().status["devices"]["results"][0]);
+    assert!(first["consumedCapacity"] == json!({"m": "2"}) && first["shareID"] != second["shareID"], "{first}");
+    cache.devices.assume(&made);
+    assert_eq!(names(&cache, &["c2"]), None);
+    cache.devices.forget(&made[..1]);
+    assert_eq!(names(&cache, &["c2"]).as_deref(), Some("shared"));
+    cache.devices.forget(&made);
+    assert!(cache.devices.shares.is_empty());
+}
+
+#[test]
+fn distinct_attributes_keep_requests_apart() {
+    let device = |name: &str, card: i64| json!({"name": name, "attributes": {"card": {"int": card}}});
+    let mut cache = with_devices(&json!([{"name": "bare"}, device("x", 0), device("y", 0), device("z", 1)]));
+    for (count, expected) in [(2, Some("x z")), (3, None)] {
+        let mut devices = exactly(json!({"count": count}));
+        devices["constraints"] = json!([{"distinctAttribute": "d/card"}]);
+        cache.devices.set_claim(claim("c", devices, json!({})));
+        assert_eq!(names(&cache, &["c"]).as_deref(), expected);
+    }
+}
+
+#[test]
+fn devices_with_binding_conditions_come_last_and_are_awaited() {
+    let late =
+        json!({"name": "late", "bindsToNode": true, "bindingConditions": ["Up"], "bindingFailureConditions": ["Bad"]});
+    let mut cache = with_devices(&json!([late, {"name": "ready"}]));
+    let requests = exactly(json!({"count": 2}));
+    cache.devices.set_claim(claim("c", requests.clone(), json!({})));
+    assert_eq!(names(&cache, &["c"]).as_deref(), Some("ready late"));
+    let made = cache.devices.reservations(&user(&["c"]), &node_a(&cache)).unwrap();
+    let (key, allocation) = (&made[0].key, made[0].allocation.as_ref().unwrap());
+    assert!(!allocation.is_available_on(&node("b", "4", |_| {})));
+    assert_eq!(cache.devices.is_ready_for_binding(key), Err(DeviceBindingError::Deallocated("c".into())));
+    cache.devices.assume(&made);
+    assert_eq!(cache.devices.is_ready_for_binding(key), Ok(false));
+    for (kind, status, expected) in [("Up", "False", Some(false)), ("Up", "True", Some(true)), ("Bad", "True", None)] {
+        let own =
+            json!({"driver": "d", "pool": "p", "device": "late", "conditions": [{"type": kind, "status": status}]});
+        cache.devices.set_claim(claim(
+            "c",
+            requests.clone(),
+            json!({"allocation": allocation.status, "devices": [own]}),
+        ));
+        assert_eq!(cache.devices.is_ready_for_binding(key).ok(), expected, "{kind} {status}");
+    }
+}
+
+#[test]
+fn a_class_serves_an_extended_resource_where_no_plugin_does() {
+    let asking = |resource: &str, count: u32| {
+        pod("p", |pod| pod["spec"]["containers"] = json!([{"name": "c", "resources": {"requests": {resource: count}}}]))
+    };
+    let outcome = |cache: &mut Cache, pod: &Pod| schedule(cache, pod, &[]).unwrap_or_else(|error| error.message());
+    let mut cache = with_devices(&json!([{"name": "x"}]));
+    let one = asking("e.com/x", 1);
+    assert_eq!(outcome(&mut cache, &one), "0/1 nodes are available: 1 Insufficient e.com/x.");
+    assert_eq!(outcome(&mut cache, &asking("deviceclass.resource.kubernetes.io/gpu", 1)), "a");
+    for (name, created) in [("a-older", "2025"), ("first", "2026"), ("second", "2026")] {
+        let class = json!({"metadata": {"creationTimestamp": created}, "spec": {"extendedResourceName": "e.com/x"}});
+        cache.devices.set_class(name, Some(serde_json::from_value(class).unwrap()));
+    }
+    assert_eq!(cache.devices.class_of("e.com/x"), Some("first"));
+    assert_eq!(outcome(&mut cache, &one), "a");
+    assert_eq!(outcome(&mut cache, &asking("e.com/x", 2)), "0/1 nodes are available: 1 cannot allocate all claims.");
+    let made = cache.devices.reservations(&one, &node_a(&cache)).unwrap();
+    assert!(made[0].extended.is_some() && made[0].allocation.is_some());
+
+    cache.set_node(node("a", "4", |node| node["status"]["allocatable"]["e.com/x"] = "2".into()));
+    assert_eq!(cache.devices.reservations(&one, &node_a(&cache)), Some(Vec::new()));
+    assert_eq!(outcome(&mut cache, &asking("e.com/x", 3)), "0/1 nodes are available: 1 Insufficient e.com/x.");
+    cache.devices.set_claim(claim(&made[0].key.1, json!({}), json!({})));
+    assert_eq!(outcome(&mut cache, &one), "0/1 nodes are available: cannot schedule extended resource claim.");
+}

@@ -1,0 +1,40 @@
+//! The function from utilization to score that NodeResourcesFit and VolumeBinding take as an argument.
+
+use apimachinery::tree;
+use serde_json::Value;
+
+use crate::field_error::FieldError;
+use crate::framework::MAX_NODE_SCORE;
+use crate::plugins::args::{deny_unknown_fields, number};
+
+/// Interpolates linearly between the points of a shape.
+pub fn interpolate(shape: &[(i64, i64)], utilization: i64) -> i64 {
+    let Some(after) = shape.iter().position(|(at, _)| utilization <= *at) else {
+        return shape.last().map_or(0, |(_, score)| *score);
+    };
+    let (x1, y1) = shape[after];
+    match after.checked_sub(1).map(|before| shape[before]) {
+        None => y1,
+        Some((x0, y0)) => y0 + (y1 - y0) * (utilization - x0) / (x1 - x0),
+    }
+}
+
+/// Reads the points of a shape. Scores are configured from 0 to 10 and returned from 0 to 100.
+pub fn read_shape(args: &Value) -> Result<Vec<(i64, i64)>, FieldError> {
+    let mut points: Vec<(i64, i64)> = Vec::new();
+    for (index, point) in tree::items(args, &["shape"]).iter().enumerate() {
+        let at = |e: FieldError| e.within(format_args!("shape[{index}]"));
+        deny_unknown_fields(point, &["utilization", "score"]).map_err(at)?;
+        let utilization = number(point, "utilization", 0, 0..=100).map_err(at)?;
+        let score = number(point, "score", 0, 0..=10).map_err(at)?;
+        if points.last().is_some_and(|(before, _)| *before >= utilization) {
+            let reason = "utilization values must be sorted in increasing order";
+            return Err(at(FieldError::new(format!("utilization: Invalid value: {utilization}: {reason}"))));
+        }
+        points.push((utilization, score * MAX_NODE_SCORE / 10));
+    }
+    if points.is_empty() {
+        return Err(FieldError::new("shape: Required value: at least one point must be specified"));
+    }
+    Ok(points)
+}

@@ -1,0 +1,21 @@
+//! Pulls through CRI as the kubelet does for a pod without Secrets, so the machine's registry settings apply.
+
+use cri_api::logins;
+use cri_api::v1::{ImageSpec, PullImageRequest};
+use tonic::Status;
+
+use crate::machine::Machine;
+
+/// Returns the image's ID, or the error of the first attempt.
+pub(crate) async fn pull(machine: &Machine, reference: &str) -> Result<String, Status> {
+    let mut runtime = cri_api::Runtime::connect(machine.paths.containerd()).images;
+    let mut first = None;
+    for auth in logins::attempts(&machine.paths.at(logins::FILE), reference)? {
+        let image = Some(ImageSpec { image: reference.to_owned(), ..ImageSpec::default() });
+        match runtime.pull_image(PullImageRequest { image, auth, sandbox_config: None }).await {
+            Ok(response) => return Ok(response.into_inner().image_ref),
+            Err(status) => first = first.or(Some(status)),
+        }
+    }
+    Err(first.unwrap_or_else(|| Status::internal("no attempt was made")))
+}

@@ -1,0 +1,21 @@
+//! Has containerd read the runtime handlers of a layer, which it does only when it starts.
+
+use daemon::Outcome;
+use init_api::Request;
+
+use super::mount;
+use crate::machine::Machine;
+
+/// containerd's configuration imports the files in this directory of every layer.
+const DIRECTORY: &str = "etc/containerd/conf.d";
+
+/// Restarts containerd if it has listened since before the layer was mounted. Containers keep running.
+pub(super) async fn announce(machine: &Machine, layer: &str) -> Outcome {
+    let listening = std::fs::metadata(machine.paths.containerd()).and_then(|socket| socket.modified());
+    let is_newer = listening.ok().zip(mount::time(&machine.paths, layer)).is_some_and(|(start, mount)| start < mount);
+    if is_newer && mount::point(&machine.paths, layer).join(DIRECTORY).is_dir() {
+        tracing::info!("restarting containerd for the layer {layer}");
+        machine.init.call(Request::ServiceRestart("containerd".to_owned())).await?;
+    }
+    Ok(())
+}
