@@ -148,7 +148,8 @@ impl Size {
         let quota = count * self.cpu[1] * 100;
         let memory = ((count * self.memory[1]) << 20).to_string();
         let files = if is_v2 {
-            let weight = 1 + (shares - 2) * 9999 / 262_142;
+            let is_pod = cgroup.rsplit('/').next().is_some_and(|name| name.starts_with("pod"));
+            let weight = if is_pod { 1 + (shares - 2) * 9999 / 262_142 } else { weight_by_runc(shares) };
             [
                 (".", "cpu.weight", weight.to_string()),
                 (".", "cpu.max", format!("{quota} 100000")),
@@ -163,6 +164,12 @@ impl Size {
         };
         files.map(|(hierarchy, file, value)| (format!("/cgroup/{hierarchy}/{cgroup}/{file}"), value))
     }
+}
+
+/// runc 1.3 maps 1024 shares to the default weight of 100, on a curve. The kubelet maps those of a pod linearly.
+fn weight_by_runc(shares: u64) -> u64 {
+    let log = (shares as f64).log2();
+    10_f64.powf((log * log + 125.0 * log) / 612.0 - 7.0 / 34.0).ceil() as u64
 }
 
 impl Subject {
