@@ -33,7 +33,8 @@ spec:
     schema: {openAPIV3Schema: {type: object, properties: {size: {type: integer}}}}
 ";
 
-const DATA: &str = "
+/// kubectl takes a text that begins with a brace for JSON.
+const DATA: &str = "---
 {apiVersion: example.com/v1, kind: Widget, metadata: {name: kept}, size: 3}
 ---
 {apiVersion: v1, kind: Secret, metadata: {name: kept}, stringData: {word: sesame}}
@@ -54,7 +55,7 @@ spec:
       containers: [{name: odd, image: 'corten.local/test-web:v1'}]
 ";
 
-const NEW_FIELD: &str = "
+const NEW_FIELD: &str = "---
 {apiVersion: storage.k8s.io/v1, kind: CSIDriver, metadata: {name: new}, spec: {preventPodSchedulingIfMissing: true}}
 ";
 
