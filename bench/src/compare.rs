@@ -1,7 +1,9 @@
-//! The processor time that two builds of Corten take for the same work, in alternating rounds.
+//! The processor time and memory that two builds of Corten take for the same work, in alternating rounds, and the time
+//! in which they start pods.
 //!
 //! Only Corten's long-running processes count, and not their start. Clients, containerd and what it runs do not.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -13,10 +15,10 @@ use qemu::{Artifacts, DriverName, Hardware, down, up};
 use tests::context::Context;
 use tests::support::plugin::init_process;
 use tests::support::shapes::SHAPES;
-use tests::support::stack::{Stack, cpu_seconds};
+use tests::support::stack::{Stack, cpu_seconds, memory_mb_at};
 use tokio::runtime::Runtime;
 
-use crate::api::{self, median};
+use crate::api;
 use crate::pods::Stage;
 use crate::scheduling;
 use crate::sizes::Sizes;
@@ -24,11 +26,13 @@ use crate::sizes::Sizes;
 const CLUSTER: &str = "compare";
 const APIBENCH: [&str; 3] = ["--objects=3000", "--reads=10000", "--lists=20"];
 const SCHEDULED: Sizes = Sizes { nodes: Some(500), before: Some(100), pods: Some(3000) };
-const WAVES: usize = 3;
-const PODS_PER_WAVE: usize = 10;
+/// Pods that start at once, and how often.
+const WAVES: [(usize, usize); 2] = [(1, 15), (10, 3)];
 
-/// Does fixed work on new processes, and returns the seconds of processor time.
-type Workload = fn(&Runtime, &Build) -> Result<f64>;
+/// Values by a name that gives their unit.
+type Figures = Vec<(String, f64)>;
+/// Does fixed work on new processes.
+type Workload = fn(&Runtime, &Build) -> Result<Figures>;
 const WORKLOADS: [(&str, Workload); 3] = [("requests", requests), ("scheduling", schedule), ("pods", pods)];
 
 #[derive(Args)]
@@ -43,6 +47,9 @@ pub struct Options {
     /// Number of alternating rounds. The results are medians.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
     rounds: u8,
+    /// Run only this workload.
+    #[arg(long, value_parser = WORKLOADS.map(|(name, _)| name))]
+    only: Option<String>,
 }
 
 struct Build {
@@ -52,27 +59,36 @@ struct Build {
 
 pub fn run(runtime: &Runtime, options: &Options) -> Result<()> {
     let builds = builds(options)?;
-    let mut summary = Vec::new();
-    for (name, workload) in WORKLOADS {
-        let mut rounds = Vec::new();
+    let mut summary: BTreeMap<String, [Vec<f64>; 2]> = BTreeMap::new();
+    for (name, workload) in
+        WORKLOADS.into_iter().filter(|(name, _)| options.only.as_ref().is_none_or(|only| only == name))
+    {
         for round in 1..=usize::from(options.rounds) {
-            let mut seconds = [0.0; 2];
             // Neither build always goes first.
             for side in [(round + 1) % 2, round % 2] {
                 let build = &builds[side];
                 let title = format!("{name}, round {round}, {}", build.corten.display());
-                seconds[side] = workload(runtime, build).with_context(|| title.clone())?;
-                println!("== {title}: {:.2} s", seconds[side]);
+                println!("== {title}");
+                for (figure, value) in workload(runtime, build).context(title)? {
+                    summary.entry(format!("{name}: {figure}")).or_default()[side].push(value);
+                }
             }
-            rounds.push(seconds);
         }
-        summary.push((name, median(&rounds, 0), median(&rounds, 1)));
     }
-    println!("{:<20}{:>10}{:>10}{:>10}", "processor seconds", "baseline", "candidate", "ratio");
-    for (name, baseline, candidate) in summary {
-        println!("{name:<20}{baseline:>10.2}{candidate:>10.2}{:>10.2}", candidate / baseline);
+    println!("{:<56}{:>28}{:>28}{:>8}", "median (least to most); less is better", "baseline", "candidate", "ratio");
+    for (figure, sides) in summary {
+        let [(baseline, left), (candidate, right)] = sides.map(median_and_range);
+        println!("{figure:<56}{left:>28}{right:>28}{:>8.2}", candidate / baseline);
     }
     Ok(())
+}
+
+/// Returns the median, and a text that also shows the noise.
+fn median_and_range(mut values: Vec<f64>) -> (f64, String) {
+    values.sort_by(f64::total_cmp);
+    let at = |index: usize| values.get(index).copied().unwrap_or(f64::NAN);
+    let last = values.len().saturating_sub(1);
+    (at(last / 2), format!("{:.2} ({:.2} to {:.2})", at(last / 2), at(0), at(last)))
 }
 
 /// Returns the baseline and the candidate. Each has its own init and `cortenctl`, so they need not be compatible.
@@ -90,26 +106,27 @@ fn builds(options: &Options) -> Result<[Build; 2]> {
 }
 
 /// Writes, reads, lists and watches ConfigMaps.
-fn requests(runtime: &Runtime, build: &Build) -> Result<f64> {
+fn requests(runtime: &Runtime, build: &Build) -> Result<Figures> {
     let stack = runtime.block_on(Stack::start_api(&build.corten, &[], &[]))?;
-    let before = stack_seconds(&stack);
-    runtime.block_on(api::measured(&stack, &APIBENCH.map(str::to_owned)))?;
-    Ok(stack_seconds(&stack) - before)
+    let meter = Meter::of_stack(&stack)?;
+    let rows = runtime.block_on(api::measured(&stack, &APIBENCH.map(str::to_owned)))?;
+    let costs = rows.into_iter().map(|(name, [_, cost])| (format!("processor µs for {name}"), cost));
+    Ok(meter.read()?.into_iter().chain(costs).collect())
 }
 
 /// Registers hollow nodes, and has plain pods bound to them.
-fn schedule(runtime: &Runtime, build: &Build) -> Result<f64> {
+fn schedule(runtime: &Runtime, build: &Build) -> Result<Figures> {
     let stack = runtime.block_on(Stack::start(&build.corten))?;
-    let before = stack_seconds(&stack);
+    let meter = Meter::of_stack(&stack)?;
     runtime.block_on(scheduling::run_on(&SHAPES[0], &SCHEDULED, None, Some(&stack)))?;
-    Ok(stack_seconds(&stack) - before)
+    meter.read()
 }
 
 /// Starts and removes real pods on a node in namespaces.
-fn pods(runtime: &Runtime, build: &Build) -> Result<f64> {
+fn pods(runtime: &Runtime, build: &Build) -> Result<Figures> {
     down::down(CLUSTER)?;
     let cluster = up::configure(CLUSTER, DriverName::Namespace, 1, &build.artifacts)?;
-    let mut seconds = 0.0;
+    let mut figures = Figures::new();
     Context { cluster, artifacts: build.artifacts.clone() }.run_and_remove(|context| {
         up::boot(&context.cluster, &context.artifacts, Instant::now())?;
         // `Context::prepare` passes flags that an earlier cortenctl lacks.
@@ -119,24 +136,53 @@ fn pods(runtime: &Runtime, build: &Build) -> Result<f64> {
         let mut stage = runtime.block_on(Stage::new(&context.cluster.kubeconfig()))?;
         // The first pod pays for lazy initialization.
         runtime.block_on(stage.cycle(1))?;
-        let before = node_seconds(context)?;
-        for _ in 0..WAVES {
-            runtime.block_on(stage.cycle(PODS_PER_WAVE))?;
+        let meter = Meter::of_node(context)?;
+        for (count, waves) in WAVES {
+            let times = (0..waves).map(|_| Ok(runtime.block_on(stage.cycle(count))?.as_secs_f64() * 1000.0));
+            figures.push((format!("ms to start {count} at once"), median_and_range(times.collect::<Result<_>>()?).0));
         }
-        seconds = node_seconds(context)? - before;
-        ensure!(seconds > 0.0, "the node's services were not found, or have restarted");
+        figures.extend(meter.read()?);
         Ok(())
     })?;
-    Ok(seconds)
+    Ok(figures)
 }
 
-fn stack_seconds(stack: &Stack) -> f64 {
-    stack.cpu_usage().iter().map(|(_, seconds)| seconds).sum()
-}
+/// Processes by name, with their folder in /proc and the processor seconds that they had used at the beginning.
+struct Meter(Vec<(String, PathBuf, f64)>);
 
-/// Sums up the processes of the node that run the program `corten`.
-fn node_seconds(context: &Context) -> Result<f64> {
-    let entries = fs::read_dir(format!("/proc/{}/root/proc", init_process(context)?))?;
-    let is_ours = |process: &PathBuf| fs::read_link(process.join("exe")).is_ok_and(|exe| exe.ends_with("corten"));
-    Ok(entries.flatten().map(|entry| entry.path()).filter(is_ours).map(cpu_seconds).sum())
+impl Meter {
+    fn new(processes: impl IntoIterator<Item = (String, PathBuf)>) -> Self {
+        Self(processes.into_iter().map(|(name, folder)| (name, folder.clone(), cpu_seconds(folder))).collect())
+    }
+
+    fn of_stack(stack: &Stack) -> Result<Self> {
+        let process = |(name, _): (&str, f64)| Ok((name.to_owned(), format!("/proc/{}", stack.pid(name)?).into()));
+        Ok(Self::new(stack.cpu_usage().into_iter().map(process).collect::<Result<Vec<_>>>()?))
+    }
+
+    /// Takes the processes of the node that run the program `corten`.
+    fn of_node(context: &Context) -> Result<Self> {
+        let entries = fs::read_dir(format!("/proc/{}/root/proc", init_process(context)?))?;
+        let ours = entries.flatten().map(|entry| entry.path()).filter_map(|folder| {
+            fs::read_link(folder.join("exe")).ok().filter(|exe| exe.ends_with("corten"))?;
+            Some((fs::read_to_string(folder.join("comm")).ok()?.trim().to_owned(), folder))
+        });
+        let meter = Self::new(ours);
+        ensure!(!meter.0.is_empty(), "the node's services were not found");
+        Ok(meter)
+    }
+
+    /// Returns the processor time since the beginning and the anonymous memory, of each process and of all.
+    fn read(&self) -> Result<Figures> {
+        let mut sums = BTreeMap::new();
+        for (name, folder, before) in &self.0 {
+            let [_, anonymous, _] = memory_mb_at(folder).with_context(|| format!("{name} has ended"))?;
+            for (unit, value) in [("processor s", cpu_seconds(folder) - before), ("anonymous MB", anonymous)] {
+                for figure in [unit.to_owned(), format!("{unit} of {name}")] {
+                    *sums.entry(figure).or_default() += value;
+                }
+            }
+        }
+        Ok(sums.into_iter().collect())
+    }
 }

@@ -75,7 +75,7 @@ enum Bench {
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
         rounds: u8,
     },
-    /// Compare the processor time of two builds for the same requests, scheduling and pods; needs root.
+    /// Compare the processor time and memory of two builds for the same requests, scheduling and pods; needs root.
     Compare(compare::Options),
     /// Measure the scheduling algorithm without an API server.
     Core {

@@ -89,10 +89,12 @@ impl Stage {
         Ok(Stage { node: node.to_owned(), changes, _informer: informer, client, created: 0, alive: HashSet::new() })
     }
 
-    /// Starts pods, and removes them once all run.
-    pub async fn cycle(&mut self, count: usize) -> Result<()> {
+    /// Starts pods, and removes them once all run. Returns the time until then.
+    pub async fn cycle(&mut self, count: usize) -> Result<Duration> {
+        let began = Instant::now();
         self.start(count).await?;
-        self.clear().await
+        let elapsed = began.elapsed();
+        self.clear().await.map(|()| elapsed)
     }
 
     /// Starts pods and waits until they run.

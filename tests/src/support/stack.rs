@@ -456,7 +456,12 @@ pub fn anonymous_mib(pid: u32) -> u64 {
 /// Returns the proportional, the anonymous and the whole resident memory in MB. Our processes share the pages of one
 /// program, so only the first adds up over a machine, and it is the one that targets refer to.
 pub fn memory_mb(pid: u32) -> Result<[f64; 3]> {
-    let rollup = fs::read_to_string(format!("/proc/{pid}/smaps_rollup"))?;
+    memory_mb_at(format!("/proc/{pid}"))
+}
+
+/// Like [`memory_mb`], for the process with this folder in /proc.
+pub fn memory_mb_at(process: impl AsRef<Path>) -> Result<[f64; 3]> {
+    let rollup = fs::read_to_string(process.as_ref().join("smaps_rollup"))?;
     Ok(["Pss:", "Anonymous:", "Rss:"].map(|field| {
         let kib = rollup.lines().find_map(|line| line.strip_prefix(field)?.split_whitespace().next()?.parse().ok());
         kib.unwrap_or(f64::NAN) * 1024.0 / 1e6
