@@ -119,7 +119,7 @@ impl Run {
             Ok(Some(true)) => Continue(()),
             Ok(_) => {
                 let (message, flow) = message(rule, compiled, &mut activation);
-                self.failed(subject, compiled, failure(subject.node, path, rule, message, flow), flow);
+                self.failed(subject, compiled, failure(subject, path, rule, message, flow), flow);
                 flow
             }
             Err(error) => {
@@ -185,16 +185,19 @@ fn message<'a>(rule: &Rule, compiled: &'a Compiled, activation: &mut Activation<
     (text, Continue(()))
 }
 
-fn failure(node: &Node, path: &Path<'_>, rule: &Rule, message: String, flow: ControlFlow<()>) -> FieldError {
+fn failure(subject: &Subject<'_>, path: &Path<'_>, rule: &Rule, message: String, flow: ControlFlow<()>) -> FieldError {
+    let Subject { node, new, .. } = *subject;
     let field = match field_path::resolve(node, &rule.field_path, true) {
         Ok((below, _)) if !below.is_empty() => path.child(&below),
         _ => path.text(),
     };
+    let value = (!matches!(node.ty.name(), "object" | "array")).then(|| new.clone());
     match (rule.reason, flow) {
-        (FieldReason::Forbidden, Continue(())) => FieldError::forbidden(field, message),
-        (FieldReason::Required, Continue(())) => FieldError::required(field, message),
-        (FieldReason::Duplicate, Continue(())) => FieldError::duplicate(field, node.ty.name()),
-        _ => FieldError::invalid(field, node.ty.name(), message),
+        (_, Break(())) => FieldError::invalid(field, node.ty.name(), message),
+        (FieldReason::Forbidden, _) => FieldError::forbidden(field, message),
+        (FieldReason::Required, _) => FieldError::required(field, message),
+        (FieldReason::Duplicate, _) => FieldError { value, ..FieldError::duplicate(field, "") },
+        _ => FieldError { value, ..FieldError::invalid_omitted(field, message) },
     }
 }
 

@@ -118,7 +118,7 @@ fn remarks(reply: &Reply) -> BTreeSet<String> {
             let [field, reason, message] = ["field", "reason", "message"].map(|key| str_at(cause, &[key]));
             // The error of a patch quotes the whole object, with its UID and times.
             let after_object = message.rsplit_once("}\": ").filter(|_| field == "patch");
-            format!("{field} {reason} {}", after_object.map_or(message, |(_, rest)| rest))
+            format!("{field} {reason} {}", after_object.map_or(without_value(message), |(_, rest)| rest))
         };
         match items(&status, &["details", "causes"]) {
             [] => remarks.extend([text(&status)]),
@@ -126,6 +126,15 @@ fn remarks(reply: &Reply) -> BTreeSet<String> {
         }
     }
     remarks
+}
+
+/// For a failed rule, the peer's level shows the type and ours the value. Errors of the schema, "in body", show the same.
+fn without_value(message: &str) -> &str {
+    let Some(rest) = message.strip_prefix("Invalid value: ").filter(|rest| !rest.contains(" in body ")) else {
+        return message;
+    };
+    let after_value = rest.match_indices(": ").find(|(end, _)| serde_json::from_str::<Value>(&rest[..*end]).is_ok());
+    after_value.map_or(rest, |(end, colon)| &rest[end + colon.len()..])
 }
 
 /// Removes the values that depend on the server or the time.
