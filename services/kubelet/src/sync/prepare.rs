@@ -150,7 +150,14 @@ impl PodSync {
         let mounted = tokio::task::block_in_place(|| volumes::setup(&self.shared.root, pod, &sources));
         // A failure leaves the volumes before it written.
         self.shared.ledger.charge_volumes(pod, &sources.allowance);
-        Ok(mounted?)
+        let mounted = mounted?;
+        for ((volume, _), credential) in &credentials {
+            if let Err(error) = credential {
+                let message = format!("volume {volume:?} keeps its old certificate: {error}");
+                self.shared.event(pod, true, "FailedMount", message);
+            }
+        }
+        Ok(mounted)
     }
 
     async fn mount_iscsi_volumes(&self, pod: &Pod) -> Result<volumes::Mounted, MountError> {

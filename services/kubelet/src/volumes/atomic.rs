@@ -32,8 +32,9 @@ pub fn is_safe(path: &str) -> bool {
         && Path::new(path).components().all(|c| matches!(c, Component::Normal(_) | Component::CurDir))
 }
 
-pub fn is_written(volume: &Path) -> bool {
-    volume.join("..data").is_dir()
+/// Returns a file of the last write.
+pub fn read(volume: &Path, path: &str) -> Option<Vec<u8>> {
+    is_safe(path).then(|| fs::read(volume.join("..data").join(path)).ok())?
 }
 
 /// Makes `volume` hold exactly `payload`, readable for `group`. Returns whether anything changed.

@@ -153,13 +153,8 @@ fn setup_volume(
     if let Some(pv) = sources.volumes.get(&volume.name) {
         return claim::setup(sources.pod, volume, pv, group, &path("local-volume"));
     }
-    let files = match payload::payload(volume, sources) {
-        // After a restart of the kubelet, the pod goes on with its certificate until the signer gives another.
-        Err(VolumeError::Credential(_)) if atomic::is_written(&path("projected")) => {
-            return Ok(Source::Path(path("projected")));
-        }
-        files => files?.ok_or_else(|| unsupported(volume.other.keys().next().map_or("unknown", String::as_str)))?,
-    };
+    let files = payload::payload(volume, sources, &|file| atomic::read(&path("projected"), file))?;
+    let files = files.ok_or_else(|| unsupported(volume.other.keys().next().map_or("unknown", String::as_str)))?;
     let plugin = match volume {
         v if v.config_map.is_some() => "configmap",
         v if v.secret.is_some() => "secret",
@@ -279,11 +274,8 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_keeps_its_certificate_while_there_is_no_other() {
-        let root = tempfile::tempdir().unwrap();
+    fn a_pod_waits_for_its_first_certificate() {
         let volume = json!({"name": "v", "projected": {"sources": [{"podCertificate": {"keyPath": "key"}}]}});
-        assert!(failure(root.path(), &volume).unwrap().ends_with("the signer is down"));
-        atomic::write(&volume_dir(root.path(), "u", "projected", "v"), &atomic::Payload::new(), None, "1").unwrap();
-        assert_eq!(failure(root.path(), &volume), None);
+        assert!(failure(Path::new("/nonexistent"), &volume).unwrap().ends_with("the signer is down"));
     }
 }

@@ -20,6 +20,9 @@ const DEFAULT_MODE: u32 = 0o644;
 /// Resolves a clusterTrustBundle projection to PEM.
 pub type Anchors<'a> = dyn Fn(&TrustProjection) -> Result<Vec<u8>, TrustBundleError> + Sync + 'a;
 
+/// Returns a file that the volume holds already.
+pub type Written<'a> = dyn Fn(&str) -> Option<Vec<u8>> + 'a;
+
 /// A pod's private key and its certificate chain, as PEM.
 #[derive(Clone)]
 pub struct Credential {
@@ -51,7 +54,7 @@ pub fn token_seconds(projection: &TokenProjection) -> i64 {
 }
 
 /// Computes a generated volume's files, or returns `None` for other types.
-pub fn payload(volume: &Volume, sources: &Sources<'_>) -> Result<Option<Payload>, VolumeError> {
+pub fn payload(volume: &Volume, sources: &Sources<'_>, written: &Written<'_>) -> Result<Option<Payload>, VolumeError> {
     let mut files = Payload::new();
     if let Some(v) = &volume.config_map {
         object(&mut files, Kind::ConfigMap, &v.name, &v.items, v.default_mode, v.optional, sources)?;
@@ -60,7 +63,7 @@ pub fn payload(volume: &Volume, sources: &Sources<'_>) -> Result<Option<Payload>
     } else if let Some(v) = &volume.downward_api {
         downward(&mut files, v, v.default_mode, sources)?;
     } else if let Some(v) = &volume.projected {
-        projected(&mut files, &volume.name, v, sources)?;
+        projected(&mut files, &volume.name, v, sources, written)?;
     } else {
         return Ok(None);
     }
@@ -146,6 +149,7 @@ fn projected(
     name: &str,
     volume: &ProjectedVolume,
     sources: &Sources<'_>,
+    written: &Written<'_>,
 ) -> Result<(), VolumeError> {
     for (index, source) in volume.sources.iter().enumerate() {
         if let Some(source_type) = source.other.keys().next() {
@@ -172,15 +176,22 @@ fn projected(
         }
         if let Some(certificate) = &source.pod_certificate {
             let found = sources.credentials.get(&(name.to_owned(), index)).ok_or(VolumeError::NoCredential)?;
-            let Credential { key, chain } = found.clone().map_err(VolumeError::Credential)?;
             let (mode, uid) = owner(sources.pod, volume.default_mode.unwrap_or(DEFAULT_MODE));
+            let found = found.as_ref();
             let contents = [
-                (&certificate.credential_bundle_path, format!("{key}{chain}")),
-                (&certificate.key_path, key),
-                (&certificate.certificate_chain_path, chain),
+                (&certificate.credential_bundle_path, found.map(|it| format!("{}{}", it.key, it.chain))),
+                (&certificate.key_path, found.map(|it| it.key.clone())),
+                (&certificate.certificate_chain_path, found.map(|it| it.chain.clone())),
             ];
             for (path, text) in contents.into_iter().filter(|(path, _)| !path.is_empty()) {
-                add(files, path.clone(), File { data: text.into_bytes(), mode, uid }, sources)?;
+                // After a restart of the kubelet, the pod goes on with its certificate until the signer gives another.
+                let kept = |error| written(path).ok_or_else(|| VolumeError::Credential(Arc::clone(error)));
+                add(
+                    files,
+                    path.clone(),
+                    File { data: text.map(String::into_bytes).or_else(kept)?, mode, uid },
+                    sources,
+                )?;
             }
         }
     }
@@ -256,7 +267,7 @@ mod tests {
             tokens: &tokens,
             credentials: &credentials,
         };
-        payload(&pod.spec.volumes[0], &sources).map(|p| summary(&p.unwrap()))
+        payload(&pod.spec.volumes[0], &sources, &|_| None).map(|p| summary(&p.unwrap()))
     }
 
     fn file(path: &str, data: &str, mode: u32) -> (String, String, u32) {

@@ -26,7 +26,8 @@ pub fn run(context: &Context) -> Result<()> {
     mutual_tls(context).context("mutual TLS")?;
     trust_bundles(context).context("trust bundles")?;
     outside_signer(context).context("another signer")?;
-    context.kubectl(&format!("delete pods,serviceaccounts,clustertrustbundles -l {LABEL} --wait=false"))?;
+    silent_signer(context).context("a silent signer")?;
+    context.kubectl(&format!("delete pods,configmaps,serviceaccounts,clustertrustbundles -l {LABEL} --wait=false"))?;
     context.eventually("the end of the pods and their requests", || {
         let left = context.kubectl(&format!("get pods -l {LABEL} -o name"))?;
         let left = left + &context.kubectl("get podcertificaterequests -o name")?;
@@ -72,8 +73,7 @@ fn of_signer(signer: &str, path: &str) -> Value {
     json!({"clusterTrustBundle": {"signerName": signer, "labelSelector": {}, "path": path}})
 }
 
-/// Waits for a warning about a pod, which must not have started.
-fn expect_stuck(context: &Context, name: &str, reason: &str, message: &str) -> Result<()> {
+fn expect_event(context: &Context, name: &str, reason: &str, message: &str) -> Result<()> {
     let uid = meta::uid(&context.get(&format!("pod {name}"))?).to_owned();
     context.eventually(&format!("the event {reason} of {name}"), || {
         let events = context.get(&format!("events --field-selector involvedObject.uid={uid},reason={reason}"))?;
@@ -83,6 +83,12 @@ fn expect_stuck(context: &Context, name: &str, reason: &str, message: &str) -> R
         );
         Ok(())
     })?;
+    Ok(())
+}
+
+/// Waits for a warning about a pod, which must not have started.
+fn expect_stuck(context: &Context, name: &str, reason: &str, message: &str) -> Result<()> {
+    expect_event(context, name, reason, message)?;
     let status = &context.get(&format!("pod {name}"))?["status"];
     ensure!(status["phase"] == "Pending", "{status}");
     Ok(())
@@ -194,7 +200,8 @@ fn outside_signer(context: &Context) -> Result<()> {
     let asking = |name: &str, signer: &str| {
         let source = json!({"signerName": signer, "keyType": "ED25519", "credentialBundlePath": "both",
             "userAnnotations": {"example.com/path": "/custom"}});
-        pod(name, &[("tls", json!([{"podCertificate": source}]))])
+        let beside = json!({"configMap": {"name": "beside", "optional": true}});
+        pod(name, &[("tls", json!([{"podCertificate": source}, beside]))])
     };
     create(context, vec![asking("signed", OWN), asking("denied", BUILT_IN)])?;
     let mut request = Value::Null;
@@ -223,4 +230,19 @@ fn outside_signer(context: &Context) -> Result<()> {
     ensure!(both.starts_with("-----BEGIN PRIVATE KEY-----") && both.trim().ends_with(chain.trim()), "{both}");
     pki::Issued { cert_pem: chain, key_pem: both }.checked()?;
     expect_stuck(context, "denied", "Denied", "was denied, reason=\"InvalidUnverifiedUserAnnotations\"")
+}
+
+/// A new kubelet asks again. While nobody signs, the pod keeps its certificate, and the rest of the volume stays fresh.
+fn silent_signer(context: &Context) -> Result<()> {
+    let before = cat(context, "signed", "/tls/both")?;
+    context.cortenctl(&["services", "restart", "kubelet"])?;
+    let data = json!({"word": "fresh"});
+    create(
+        context,
+        vec![json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "beside"}, "data": data})],
+    )?;
+    expect_event(context, "signed", "FailedMount", "keeps its old certificate")?;
+    context.eventually("the new file", || cat(context, "signed", "/tls/word").map(drop))?;
+    ensure!(cat(context, "signed", "/tls/both")? == before, "the certificate has changed");
+    Ok(())
 }
