@@ -132,6 +132,15 @@ fn resize_through(context: &Context, subjects: &[Subject], sizes: &[Size]) -> Re
         let (files, values): (Vec<_>, Vec<_>) = files.unzip();
         let found = read(&files.join(" "))?;
         ensure!(found.lines().eq(&values), "step {step}: {files:#?} should hold {values:?}, but hold:\n{found}");
+        let metrics =
+            context.kubectl(&format!("get --raw /api/v1/nodes/{}/proxy/metrics/cadvisor", context.node().name))?;
+        let shares = format!("}} {}", size.cpu[0] * 1024 / 1000);
+        let is_shown =
+            |line: &str| line.starts_with("container_spec_cpu_shares{container=\"main\"") && line.ends_with(&shares);
+        ensure!(
+            metrics.lines().any(is_shown),
+            "step {step}: no container has its request as container_spec_cpu_shares"
+        );
     }
     context.kubectl("delete pods -l test=resize --timeout=120s").map(drop)
 }

@@ -14,6 +14,7 @@ use super::ErrorResponse;
 use crate::cgroups::usage::CgroupStats;
 use crate::observed::labels;
 use crate::pod::Pod;
+use crate::resources::{NodeResources, cgroup_resources};
 use crate::shared::Shared;
 use crate::volumes::csi;
 
@@ -254,10 +255,15 @@ fn complete(pod: &mut PodStats, object: &Value) {
 fn read_cgroups(pod: &mut PodStats, shared: &Shared) {
     let typed = shared.pods.get(&pod.namespace, &pod.name).and_then(|object| Pod::from_value(&object).ok());
     let (Some(cgroups), Some(typed)) = (&shared.cgroups, typed) else { return };
+    let typed = shared.pod_allocations.allocated_pod(&Arc::new(typed));
     pod.group = cgroups.usage(&typed, None);
     pod.usage.swap = pod.group.swap;
     for container in &mut pod.containers {
         container.group = cgroups.usage(&typed, Some(&container.id));
+        if let (Some(shares), Some(spec)) = (&mut container.group.shares, typed.container(&container.name)) {
+            // The weight in the cgroup does not tell: each runtime and version converts shares in its own way.
+            *shares = cgroup_resources(&typed, spec, &NodeResources::default()).shares.into();
+        }
         container.usage.swap = container.usage.swap.or(container.group.swap);
     }
     if !pod.interfaces.is_empty()
