@@ -15,6 +15,7 @@ use apimachinery::names;
 use apimachinery::quantity::Quantity;
 use ipnet::IpNet;
 use serde_json::Value;
+use std::fmt::Display;
 
 /// A kind that is served and deprecated.
 #[derive(Debug)]
@@ -45,6 +46,9 @@ const DEPRECATED: &[Deprecation] = &[
 pub fn deprecation(group: &str, version: &str, plural: &str) -> Option<&'static Deprecation> {
     DEPRECATED.iter().find(|d| d.plural == plural && d.version == version && d.group == group)
 }
+
+/// Our own warning. A refusal would keep the stock manifests of CSI drivers out.
+const NO_SELINUX: &str = "has no effect, because Corten's machines have no SELinux";
 
 /// The new object and, on update, the old one.
 type Written<'a> = (&'a Value, Option<&'a Value>);
@@ -104,14 +108,35 @@ const TABLE: &[Row] = &[
         let keys = map_at(class, &["scheduling", "nodeSelector"]).into_iter().flat_map(|m| m.keys());
         out.extend(keys.filter_map(|k| node_label_deprecation(k)).map(|why| format!("scheduling.nodeSelector: {why}")));
     }),
+    row("storage.k8s.io", "csidrivers", |out, (driver, _)| {
+        if driver["spec"]["seLinuxMount"] == true {
+            out.push(format!("spec.seLinuxMount: {NO_SELINUX}"));
+        }
+    }),
 ];
 
-/// Returns the warnings for a create or update. Subresources have none.
+/// For writes to the subresource `status`.
+const STATUS_TABLE: &[Row] = &[
+    row("", "pods", |out, (pod, _)| {
+        for list in ["podIPs", "hostIPs"] {
+            for (i, one) in items(pod, &["status", list]).iter().enumerate() {
+                out.extend(address(format_args!("status.{list}[{i}].ip"), str_at(one, &["ip"])));
+            }
+        }
+    }),
+    row("", "services", load_balancer),
+    row("networking.k8s.io", "ingresses", load_balancer),
+];
+
+/// Returns the warnings for a create or update.
 pub fn on_write(res: &Resource, sub: Option<&str>, new: &Value, old: Option<&Value>) -> Vec<String> {
     let mut out = Vec::new();
-    if let Some(row) =
-        TABLE.iter().find(|r| r.plural == res.plural() && r.group == res.group()).filter(|_| sub.is_none())
-    {
+    let table = match sub {
+        None => TABLE,
+        Some("status") => STATUS_TABLE,
+        Some(_) => &[],
+    };
+    if let Some(row) = table.iter().find(|r| r.plural == res.plural() && r.group == res.group()) {
         (row.warn)(&mut out, (new, old));
     }
     out
@@ -235,6 +260,12 @@ fn services(out: &mut Vec<String>, service: &Value) {
     }
 }
 
+fn load_balancer(out: &mut Vec<String>, (object, _): Written<'_>) {
+    for (i, one) in items(object, &["status", "loadBalancer", "ingress"]).iter().enumerate() {
+        out.extend(address(format_args!("status.loadBalancer.ingress[{i}]"), str_at(one, &["ip"])));
+    }
+}
+
 /// Skips Endpoints written by the controller, which only copies pod IPs.
 fn endpoints(out: &mut Vec<String>, (endpoints, _): Written<'_>) {
     const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
@@ -244,7 +275,7 @@ fn endpoints(out: &mut Vec<String>, (endpoints, _): Written<'_>) {
     for (i, subset) in items(endpoints, &["subsets"]).iter().enumerate() {
         for list in ["addresses", "notReadyAddresses"] {
             for (j, one) in items(subset, &[list]).iter().enumerate() {
-                out.extend(address(&format!("subsets[{i}].{list}[{j}].ip"), str_at(one, &["ip"])));
+                out.extend(address(format_args!("subsets[{i}].{list}[{j}].ip"), str_at(one, &["ip"])));
             }
         }
     }
@@ -261,12 +292,12 @@ fn slices(out: &mut Vec<String>, (slice, _): Written<'_>) {
 
 fn addresses(out: &mut Vec<String>, path: &str, list: &[Value]) {
     let texts = list.iter().enumerate().filter_map(|(i, v)| Some((i, v.as_str()?)));
-    out.extend(texts.filter_map(|(i, text)| address(&format!("{path}[{i}]"), text)));
+    out.extend(texts.filter_map(|(i, text)| address(format_args!("{path}[{i}]"), text)));
 }
 
 /// Warns about IPv6 that is not in RFC 5952 form, and about the spellings that only stored objects and unchecked
 /// fields can have.
-fn address(path: &str, text: &str) -> Option<String> {
+fn address(path: impl Display, text: &str) -> Option<String> {
     match parse_ip(text) {
         Ok(ip) if ip.is_ipv4() || ip.to_string() == text => None,
         Ok(ip) => Some(format!("{path}: IPv6 address {text:?} should be in RFC 5952 canonical format (\"{ip}\")")),

@@ -1,6 +1,6 @@
 //! Warnings for pods and pod templates.
 
-use super::{fractional_bytes, node_label_deprecation, storage};
+use super::{NO_SELINUX, fractional_bytes, node_label_deprecation, storage};
 use crate::strategy::pod_annotations::{APPARMOR, apparmor_warning};
 use crate::strategy::tree::{at, int_at, items, map_at, str_at};
 use serde_json::Value;
@@ -45,6 +45,9 @@ pub fn warn(out: &mut Vec<String>, prefix: &str, pod: &Value) {
     let found = ANNOTATIONS.iter().filter(|(key, _)| annotated(key));
     out.extend(found.map(|(key, message)| format!("{prefix}metadata.annotations[{key}]: {message}")));
     volumes(out, &path, spec);
+    if at(spec, &["securityContext", "seLinuxChangePolicy"]).is_some() {
+        out.push(format!("{path}.securityContext.seLinuxChangePolicy: {NO_SELINUX}"));
+    }
     duplicates(out, &path, spec, "hostAliases", "ip");
     duplicates(out, &path, spec, "imagePullSecrets", "name");
     for (i, secret) in items(spec, &["imagePullSecrets"]).iter().enumerate() {
