@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use component_helpers::declared_features::predates_declared_features;
 use component_helpers::host_ports::HostPort;
 use component_helpers::resource::quantity;
 use component_helpers::taints::Taint;
@@ -25,12 +26,15 @@ pub struct Node {
     /// Sizes in bytes of the images on the node, by name.
     pub images: HashMap<Box<str>, i64>,
     pub declared_features: Vec<Box<str>>,
+    /// The kubelet is older than 1.36. It would start a pod without the devices of a claim for extended resources.
+    pub has_old_kubelet: bool,
 }
 
 impl Node {
     pub fn read(node: NodeObject) -> Node {
         let NodeObject { metadata, spec, status } = node;
         let pods = status.allocatable.get("pods").and_then(quantity);
+        let has_old_kubelet = predates_declared_features(&status.node_info.kubelet_version);
         Node {
             name: (&*metadata.name).into(),
             labels: metadata.labels,
@@ -43,7 +47,8 @@ impl Node {
                 .into_iter()
                 .flat_map(|image| image.names.into_iter().map(move |name| (name, image.size_bytes)))
                 .collect(),
-            declared_features: status.declared_features,
+            declared_features: if has_old_kubelet { Vec::new() } else { status.declared_features },
+            has_old_kubelet,
         }
     }
 

@@ -190,6 +190,13 @@ pub struct NodeStatus {
     pub declared_features: Vec<Box<str>>,
     pub allocatable: Map<String, Value>,
     pub images: Vec<Image>,
+    pub node_info: NodeSystemInfo,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct NodeSystemInfo {
+    pub kubelet_version: String,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

@@ -1,7 +1,7 @@
 //! What a pod needs of its node's `status.declaredFeatures` (KEP-5328); upstream's
 //! `component-helpers/nodedeclaredfeatures`. Features whose fields the API server drops or refuses are left out.
 
-use apimachinery::tree::{at, items};
+use apimachinery::tree::{at, items, str_at};
 use serde_json::Value;
 
 use crate::resource::resource_list;
@@ -30,8 +30,15 @@ pub fn required_for_update(old_spec: &Value, new_spec: &Value) -> Vec<&'static s
         .collect()
 }
 
+/// Tells whether a kubelet of a version such as `v1.35.0` is too old to declare features. What its Node declares is
+/// then left over from before a rollback, since that kubelet does not know the field.
+pub fn predates_declared_features(kubelet_version: &str) -> bool {
+    kubelet_version.split('.').nth(1).and_then(|minor| minor.parse::<u32>().ok()).is_some_and(|minor| minor < 36)
+}
+
 pub fn is_declared(node: &Value, feature: &str) -> bool {
     items(node, &["status", "declaredFeatures"]).iter().any(|declared| declared == feature)
+        && !predates_declared_features(str_at(node, &["status", "nodeInfo", "kubeletVersion"]))
 }
 
 #[cfg(test)]

@@ -341,3 +341,14 @@ fn cel_selectors() {
     set(&mut cache, slice("a", |s| s["spec"]["devices"][0]["attributes"]["numa"]["int"] = 1.into()));
     assert_eq!(on_a(&cache, &["c"]).unwrap()[0], ["gpu-0", "gpu-1", "gpu-2"]);
 }
+
+#[test]
+fn an_old_kubelet_gets_no_claim_for_an_extended_resource() {
+    let resources = json!({"requests": {"deviceclass.resource.kubernetes.io/gpu": "1"}});
+    let pod = pod("p", |p| p["spec"]["containers"][0]["resources"] = resources.clone());
+    for (version, fits) in [("v1.35.0", false), ("v1.37.0", true)] {
+        let mut cache = devices();
+        cache.set_node(node("a", "4", |n| n["status"]["nodeInfo"] = json!({"kubeletVersion": version})));
+        assert_eq!(schedule(&mut cache, &pod, &[]).is_ok(), fits, "{version}");
+    }
+}

@@ -83,6 +83,9 @@ impl Plugin for DynamicResources {
                 return Some(Status::unschedulable("resourceclaim not available on the node"));
             }
             let extended = devices.extended_claim(pod, &info.node);
+            if extended.is_some() && info.node.has_old_kubelet {
+                return Some(Status::unresolvable("node(s) had a kubelet too old for extended resources by claims"));
+            }
             let claims: Vec<_> = unallocated.iter().copied().chain(extended.as_ref().map(|(claim, _)| claim)).collect();
             match devices.allocate(&claims, &info.node) {
                 Ok(_) => None,
@@ -96,7 +99,9 @@ impl Plugin for DynamicResources {
         match event {
             ClusterEvent::Node { old: None, .. } | ClusterEvent::Devices => true,
             ClusterEvent::Node { old: Some(old), new } => {
-                old.labels != new.labels || old.allocatable != new.allocatable
+                old.labels != new.labels
+                    || old.allocatable != new.allocatable
+                    || old.has_old_kubelet != new.has_old_kubelet
             }
             ClusterEvent::NodeDeleted
             | ClusterEvent::AssignedPod { .. }

@@ -241,14 +241,3 @@ fn declared_features_are_a_sorted_set_of_names() {
     assert_refused(node(["A", "A"]), "[1]: Duplicate value");
     assert_refused(node(["A", "b"]), "must start with an UpperCamelCase segment");
 }
-
-#[test]
-fn a_node_that_is_rolled_back_declares_nothing() {
-    let status = json!({"declaredFeatures": ["A"], "nodeInfo": {"kubeletVersion": "v1.37.0"}});
-    let old = json!({"metadata": {"name": "n", "uid": "1"}, "status": status});
-    for (version, is_kept) in [("v1.35.0", false), ("v1.37.1", true), ("v1.38.0", true)] {
-        let change = |node: &mut Value| node["status"]["nodeInfo"]["kubeletVersion"] = version.into();
-        let new = update("/v1/nodes/status", &old, change).unwrap();
-        assert_eq!(new["status"]["declaredFeatures"].is_array(), is_kept, "{version}");
-    }
-}

@@ -41,15 +41,8 @@ fn defaults(node: &mut Value) {
 fn prepare_for_update(_: &Context<'_>, sub: Option<&str>, new: &mut Value, old: &Value) -> Result<(), ApiError> {
     if sub.is_none() {
         restore(new, old, "status");
-    } else if minor(new).zip(minor(old)).is_some_and(|(now, before)| now < before) {
-        // After a rollback. A kubelet that does not know the field would leave it, and one that does sets it again.
-        remove(object(new, "status"), "declaredFeatures");
     }
     Ok(())
-}
-
-fn minor(node: &Value) -> Option<u32> {
-    str_at(node, &["status", "nodeInfo", "kubeletVersion"]).split('.').nth(1)?.parse().ok()
 }
 
 /// Taint errors are reported under `metadata`, as upstream does.
