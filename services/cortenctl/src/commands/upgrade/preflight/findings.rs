@@ -48,8 +48,12 @@ pub(super) fn of_object(res: &Resource, listed: &Value) -> Vec<Finding> {
     let mut found: Vec<Finding> = on_update.iter().map(stuck).collect();
 
     let copy = as_new(res, object);
-    // A ReplicaSet without replicas is the history of a Deployment, which correcting that one does not change.
-    let makes_pods = res.kind() != "ReplicaSet" || copy["spec"]["replicas"] != 0;
+    let makes_pods = match res.kind() {
+        // Without replicas it is the history of a Deployment, which correcting that one does not change.
+        "ReplicaSet" => copy["spec"]["replicas"] != 0,
+        "Job" => !["Complete", "Failed"].iter().any(|end| meta::is_condition_true(listed, end)),
+        _ => true,
+    };
     let is_new = |error: &FieldError| on_update.iter().all(|known| known.field != error.field);
     for error in res.strategy.validate_create(&copy).into_iter().filter(is_new) {
         found.push(match makes_pods && error.field.contains("template.spec.") {
@@ -163,6 +167,22 @@ mod tests {
         let odd = json!({"hostAliases": [{"ip": "010.0.0.1", "hostnames": ["h"]}]});
         assert_eq!(judge("apps", "replicasets", workload(0, &odd), owner.clone()), []);
         assert_eq!(judge("apps", "replicasets", workload(1, &odd), owner).len(), 1);
+    }
+
+    #[test]
+    fn a_finished_job_does_not_block() {
+        let registry = Registry::builtin();
+        let res = registry.lookup("batch", "v1", "jobs").unwrap();
+        let odd = json!({"restartPolicy": "Never", "hostAliases": [{"ip": "010.0.0.1", "hostnames": ["h"]}]});
+        let mut spec = workload(1, &odd);
+        spec["manualSelector"] = true.into();
+        for (condition, blocks) in [("Suspended", true), ("Complete", false), ("Failed", false)] {
+            let mut job = json!({"metadata": {"name": "a", "namespace": "n", "resourceVersion": "1"}, "spec": spec,
+                "status": {"conditions": [{"type": condition, "status": "True"}]}});
+            res.set_defaults(&mut job);
+            let found = of_object(res, &job);
+            assert_eq!(found.iter().any(|it| it.effect == Effect::Blocks), blocks, "{condition}: {found:?}");
+        }
     }
 
     #[test]
