@@ -1,13 +1,12 @@
 //! Watches of everything that scheduling depends on, merged into one stream of [`Update`]s.
 
-use std::time::Duration;
-
 use apimachinery::tree;
 use client::Client;
 use client::follow::{Delta, follow};
 use client::resource::{
     NAMESPACES, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, REPLICASETS, Resource, SERVICES,
 };
+use daemon::backoff::Backoff;
 use daemon::task;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -20,7 +19,6 @@ use crate::objects::{
 
 /// Capacity of the stream. When it is full, the watches stop reading, so that updates stay on the server.
 const CHANNEL_CAPACITY: usize = 512;
-const DISCOVERY_RETRY: Duration = Duration::from_millis(100);
 const NOT_FINISHED: &str = "status.phase!=Succeeded,status.phase!=Failed";
 
 const BUDGETS: Resource = Resource::new("policy", "v1", "poddisruptionbudgets", "PodDisruptionBudget", true);
@@ -90,11 +88,12 @@ impl Update {
 
 /// An older API server has no DeviceTaintRules. Scheduling does not wait until it is upgraded.
 async fn follow_rules(client: Client, sender: mpsc::Sender<Update>) {
+    let mut backoff = Backoff::default();
     let served = loop {
         match client.get_raw("/apis/resource.k8s.io/v1").await {
             Ok(served) => break served,
             // The other watches report why.
-            Err(_) => tokio::time::sleep(DISCOVERY_RETRY).await,
+            Err(_) => tokio::time::sleep(backoff.next_delay()).await,
         }
     };
     if !tree::items(&served, &["resources"]).iter().any(|resource| resource["name"] == TAINTRULES.plural) {
