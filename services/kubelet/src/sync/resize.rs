@@ -15,7 +15,7 @@ use crate::admission;
 use crate::observed::{Amounts, RuntimeContainer, RuntimePod};
 use crate::pod::{Container, Pod, Resources};
 use crate::pod_allocations;
-use crate::resources::{self, PodLimits};
+use crate::resources::{self, CpuQuotaPolicy, PodLimits};
 use crate::status::compute::PodFailure;
 use crate::status::resize::{Pending, Resize};
 
@@ -187,11 +187,11 @@ impl PodSync {
     }
 
     async fn actuate_resize(&mut self, pod: &Pod, observed: &RuntimePod, plan: &Plan) -> Result<(), ResizeError> {
-        let node = self.shared.node_resources();
-        let limits = resources::pod_limits(pod, node.quota_policy);
+        let limits = resources::pod_limits(pod, CpuQuotaPolicy::of(&self.shared.config));
         if plan.resize.is_empty() && self.actuated.pod == Some(limits) && self.resize.progress.is_none() {
             return Ok(());
         }
+        let node = self.shared.node_resources();
         self.actuated.pod = None;
         // The pod cgroup must never be tighter than its containers, so it grows first and shrinks last. It grows even
         // if the rest fails, for a container that is about to start.
