@@ -265,6 +265,7 @@ mod tests {
             ("", "--init-only", "--init-only: is not supported"),
             ("", "--ipvs=rr", "unexpected argument '--ipvs'"),
             ("conntrack: {max: 1}", "", ": conntrack.max: unknown field"),
+            ("logging: {format: json}", "", ": logging.format: json is not supported; use text"),
             ("conntrack: 1", "", ": conntrack: must be a mapping"),
             ("nftables: {masqueradeBit: 32}", "", ": nftables.masqueradeBit: must be between 0 and 31"),
             ("nftables: {syncPeriod: often}", "", ": nftables.syncPeriod: "),

@@ -103,3 +103,15 @@ async fn rejected_and_removed_pods_free_their_resources() {
     assert_eq!(outcome(&allocated, &second).await, "4-7 on 1");
     fs::remove_dir_all(base).unwrap();
 }
+
+#[test]
+fn more_than_eight_numa_nodes_need_an_option() {
+    let base = tempfile::tempdir().unwrap();
+    (0..9).for_each(|node| fs::create_dir_all(base.path().join(format!("node/node{node}"))).unwrap());
+    for (options, is_refused) in [(json!({}), true), (json!({"max-allowable-numa-nodes": "9"}), false)] {
+        let config = json!({"topologyManagerPolicy": "restricted", "topologyManagerPolicyOptions": options});
+        let config = serde_json::from_value(config).unwrap();
+        let managers = ResourceManagers::restore(base.path(), &config, base.path(), 0, mpsc::unbounded_channel().0);
+        assert_eq!(matches!(managers, Err(AllocationError::TooManyNumaNodes { .. })), is_refused, "{options}");
+    }
+}

@@ -242,6 +242,13 @@ mod tests {
     use std::path::PathBuf;
 
     fn build(container: serde_json::Value) -> Result<v1::ContainerConfig, ContainerConfigError> {
+        build_for(container, false)
+    }
+
+    fn build_for(
+        container: serde_json::Value,
+        recursive_read_only: bool,
+    ) -> Result<v1::ContainerConfig, ContainerConfigError> {
         let pod = Pod::from_value(&json!({
             "metadata": {"name": "p", "namespace": "n", "uid": "u"},
             "spec": {"containers": [container], "volumes": [{"name": "m", "configMap": {"name": "m"}}, {"name": "e", "emptyDir": {}},
@@ -265,7 +272,7 @@ mod tests {
             node: resources::NodeResources::default(),
             security: &security::NodeSecurity::default(),
             target: None,
-            recursive_read_only: false,
+            recursive_read_only,
             runtime: &Version { name: "containerd".into(), number: "2.2.0".into() },
             sub_paths: Path::new("/p/subpaths"),
         };
@@ -323,17 +330,20 @@ mod tests {
             ("/dev/vdb", "/dev/x")
         );
         assert!(build(json!({"name": "c", "volumeMounts": [{"name": "b", "mountPath": "/b"}]})).is_err());
-        let recursive =
-            |how: &str| json!([{"name": "e", "mountPath": "/e", "readOnly": true, "recursiveReadOnly": how}]);
-        assert!(
-            build(json!({"name": "c", "volumeMounts": recursive("Enabled")}))
-                .unwrap_err()
-                .to_string()
-                .contains("recursive")
-        );
-        assert!(
-            !build(json!({"name": "c", "volumeMounts": recursive("IfPossible")})).unwrap().mounts[0]
-                .recursive_read_only
-        );
+    }
+
+    #[test]
+    fn mounts_are_recursively_read_only_if_the_runtime_can() {
+        for (how, can, expected) in [
+            ("Enabled", true, Some(true)),
+            ("Enabled", false, None),
+            ("IfPossible", true, Some(true)),
+            ("IfPossible", false, Some(false)),
+            ("Disabled", true, Some(false)),
+        ] {
+            let mounts = json!([{"name": "e", "mountPath": "/e", "readOnly": true, "recursiveReadOnly": how}]);
+            let config = build_for(json!({"name": "c", "volumeMounts": mounts}), can);
+            assert_eq!(config.ok().map(|config| config.mounts[0].recursive_read_only), expected, "{how}, {can}");
+        }
     }
 }

@@ -220,6 +220,16 @@ mod tests {
     }
 
     #[test]
+    fn groups_of_the_image_are_merged_unless_the_policy_is_strict() {
+        use v1::SupplementalGroupsPolicy::{Merge, Strict};
+        for (shared, expected) in [(json!({}), Merge), (json!({"supplementalGroupsPolicy": "Strict"}), Strict)] {
+            let pod = pod(json!({}), shared);
+            let context = context(&pod, &pod.spec.containers[0], &ImageUser::default(), &NodeSecurity::default(), None);
+            assert_eq!(context.supplemental_groups_policy(), expected);
+        }
+    }
+
+    #[test]
     fn run_as_group_combines_with_image_user() {
         let pod = pod(json!({"runAsGroup": 7}), json!({}));
         let who = |uid: Option<i64>, name: &str| {

@@ -32,12 +32,17 @@ async fn publish(fixture: &Fixture, specs: &[Value]) -> Result<()> {
 }
 
 /// Creates a claim for one device and its pod, which a finalizer keeps after it is evicted.
-async fn user(fixture: &Fixture, name: &str, mut request: Value) -> Result<()> {
+async fn user(fixture: &Fixture, name: &str, request: Value) -> Result<()> {
+    scheduled_by("default-scheduler", fixture, name, request).await
+}
+
+async fn scheduled_by(scheduler: &str, fixture: &Fixture, name: &str, mut request: Value) -> Result<()> {
     request["deviceClassName"] = fixture.namespace.as_str().into();
     let spec = json!({"devices": {"requests": [{"name": "r", "exactly": request}]}});
     fixture.create(CLAIMS, json!({"metadata": {"name": name}, "spec": spec})).await?;
     let mut pod = template(name);
     pod["metadata"] = json!({"name": name, "finalizers": ["example.com/to-be-read"]});
+    pod["spec"]["schedulerName"] = scheduler.into();
     pod["spec"]["resourceClaims"] = json!([{"name": "own", "resourceClaimName": name}]);
     fixture.create(PODS, pod).await.map(drop)
 }
@@ -173,6 +178,15 @@ pub(super) async fn binding_conditions(fixture: &Fixture) -> Result<()> {
     fixture.condition(PODS, "late", ["PodScheduled", "False", "SchedulerError"]).await?;
     report(fixture, "late", "Attached").await?;
     until_running(fixture, "late", "d0").await
+}
+
+/// The scheduler gives up on a device that does not get ready.
+pub(super) async fn binding_timeout(fixture: &Fixture) -> Result<()> {
+    publish_detached(fixture).await?;
+    scheduled_by("hasty", fixture, "late", json!({})).await?;
+    let pod = fixture.condition(PODS, "late", ["PodScheduled", "False", "SchedulerError"]).await?;
+    ensure!(pod["status"].to_string().contains("device binding timeout"), "{pod}");
+    Ok(())
 }
 
 /// The scheduler makes a claim for an extended resource, and another after a failed binding. Quota counts it once, and

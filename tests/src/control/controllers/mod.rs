@@ -32,6 +32,12 @@ const HOLLOW_NODES: usize = RESERVED_NODES + rollouts::PODS;
 const POD_START_DELAY: Duration = Duration::from_millis(20);
 /// Timeout for effects that should be immediate, allowing for slow machines.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(60);
+const SCHEDULER: &str = "apiVersion: kubescheduler.config.k8s.io/v1
+kind: KubeSchedulerConfiguration
+profiles:
+- schedulerName: default-scheduler
+- {schedulerName: hasty, pluginConfig: [{name: DynamicResources, args: {bindingTimeout: 1s}}]}
+";
 
 struct Case {
     name: &'static str,
@@ -49,10 +55,11 @@ const CASES: &[Case] = cases! {
     batch: failure_policy index_backoff success_policy suspension cron_forbids cron_replaces;
     cluster: ring_of_owners one_owner_stays wrong_owners namespace_order root_certificate bootstrap_tokens;
     services: mirrored_endpoints address_ranges;
-    storage: volumes_in_use ephemeral_volumes late_default_class device_claims;
+    storage: volumes_in_use ephemeral_volumes late_default_class device_claims missing_driver;
     shared_rules: quota_usage long_node_name annotated_class;
-    devices: shared_counters device_taints taint_rules capacity_fields_are_kept binding_conditions extended_resources;
-    nodes: silent_node late_taint exact_preemption;
+    devices: shared_counters device_taints taint_rules capacity_fields_are_kept binding_conditions binding_timeout
+        extended_resources;
+    nodes: silent_node late_taint exact_preemption declared_features;
 };
 
 pub async fn run() -> Result<()> {
@@ -69,9 +76,11 @@ pub async fn run() -> Result<()> {
         tokio::spawn(hollow::simulate_with_failures(stack.client()?, HOLLOW_NODES, POD_START_DELAY, Arc::clone(&lost)));
     let port = stack.api_address().port();
     let grace = "--node-monitor-grace-period=20s";
+    stack.write("scheduler.yaml", SCHEDULER)?;
+    let config = format!("--config={}", stack.path("scheduler.yaml").display());
     let mut children = vec![
         stack.spawn_component(Component::ControllerManager, port, &["--leader-elect=false", grace])?,
-        stack.spawn_component(Component::Scheduler, port, &["--leader-elect=false"])?,
+        stack.spawn_component(Component::Scheduler, port, &["--leader-elect=false", &config])?,
     ];
     let fixture = |name: &str| Fixture {
         client: client.clone(),

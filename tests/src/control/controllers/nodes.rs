@@ -9,7 +9,7 @@ use client::resource::{EVENTS, NODES, PODS, REPLICASETS};
 use client::{Informer, InformerParams, Resource};
 use serde_json::{Value, json};
 
-use super::{Fixture, PROPAGATION_TIMEOUT, node, pod_on, template, workload};
+use super::{Fixture, PROPAGATION_TIMEOUT, RESERVED_NODES, node, pod_on, template, workload};
 use crate::control::bad_input::within;
 
 pub(super) const QUOTAS: Resource<'static> = Resource::new("", "v1", "resourcequotas", "ResourceQuota", true);
@@ -172,4 +172,19 @@ pub(super) async fn exact_preemption(fixture: &Fixture) -> Result<()> {
     let counts: BTreeMap<&str, usize> = created.iter().map(|(name, pods)| (name.as_str(), pods.len())).collect();
     ensure!(counts == BTreeMap::from([("one", 2), ("two", 2), ("three", 1), ("important", 1)]), "{counts:?}");
     Ok(())
+}
+
+/// A pod waits for a node that declares the feature which it needs.
+pub(super) async fn declared_features(fixture: &Fixture) -> Result<()> {
+    let mut pod = template("whole");
+    pod["metadata"]["name"] = "whole".into();
+    let container = &mut pod["spec"]["containers"][0];
+    container["restartPolicy"] = "Never".into();
+    container["restartPolicyRules"] =
+        json!([{"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [1]}}]);
+    fixture.create(PODS, pod).await?;
+    fixture.condition(PODS, "whole", ["PodScheduled", "False", "Unschedulable"]).await?;
+    let node = node(RESERVED_NODES);
+    fixture.merge_status(NODES, &node, json!({"declaredFeatures": ["RestartAllContainersOnContainerExits"]})).await?;
+    fixture.until(PODS, "whole", &[("/spec/nodeName", node.into())]).await.map(drop)
 }

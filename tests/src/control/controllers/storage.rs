@@ -5,7 +5,7 @@ use client::Resource;
 use client::resource::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS};
 use serde_json::{Value, json};
 
-use super::{Fixture, PROPAGATION_TIMEOUT, idle_template, name_of, template};
+use super::{Fixture, PROPAGATION_TIMEOUT, RESERVED_NODES, idle_template, name_of, node, template};
 use crate::control::bad_input::within;
 
 pub(super) const CLASSES: Resource<'static> =
@@ -125,4 +125,27 @@ pub(super) async fn device_claims(fixture: &Fixture) -> Result<()> {
     fixture.until(PODS, "user", &[("/status/resourceClaimStatuses", named)]).await?;
     fixture.delete(PODS, "user", "Background").await?;
     fixture.until_gone(DEVICE_CLAIMS, name_of(&claim)).await
+}
+
+/// A driver can keep its pods from the nodes that lack it, until it is installed on one.
+pub(super) async fn missing_driver(fixture: &Fixture) -> Result<()> {
+    let storage = |plural, kind| Resource::new("storage.k8s.io", "v1", plural, kind, false);
+    let driver = "missing.example.com";
+    let spec = json!({"attachRequired": false, "preventPodSchedulingIfMissing": true});
+    fixture.create(storage("csidrivers", "CSIDriver"), json!({"metadata": {"name": driver}, "spec": spec})).await?;
+    let volume = json!({"metadata": {"name": "driven"}, "spec": {
+        "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "storageClassName": "driven",
+        "csi": {"driver": driver, "volumeHandle": "v"}}});
+    fixture.create(PERSISTENTVOLUMES, volume).await?;
+    fixture
+        .create(PERSISTENTVOLUMECLAIMS, json!({"metadata": {"name": "data"}, "spec": claim("driven".into())}))
+        .await?;
+    fixture.until(PERSISTENTVOLUMECLAIMS, "data", &[("/status/phase", "Bound".into())]).await?;
+    let volume = json!({"name": "data", "persistentVolumeClaim": {"claimName": "data"}});
+    fixture.create(PODS, pod(template("user"), volume)).await?;
+    fixture.condition(PODS, "user", ["PodScheduled", "False", "Unschedulable"]).await?;
+    let node = node(RESERVED_NODES);
+    let installed = json!({"metadata": {"name": node}, "spec": {"drivers": [{"name": driver, "nodeID": "n"}]}});
+    fixture.create(storage("csinodes", "CSINode"), installed).await?;
+    fixture.until(PODS, "user", &[("/spec/nodeName", node.into())]).await.map(drop)
 }

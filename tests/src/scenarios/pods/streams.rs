@@ -18,13 +18,24 @@ pub fn run(context: &Context) -> Result<()> {
     workload::bring_up(context)?;
     let declared = &context.get(&format!("node {}", context.node().name))?["status"]["declaredFeatures"];
     ensure!(declared[0] == "ExtendWebSocketsToKubelet", "the API server would translate: {declared}");
-    for websockets in ["true", "false"] {
-        commands(context, websockets).with_context(|| format!("with WebSocket {websockets}"))?;
-        forwarding(context, "deployment/web", websockets).with_context(|| format!("with WebSocket {websockets}"))?;
-    }
+    sessions(context)?;
     proxying(context)?;
     node(context)?;
     workload::take_down(context)
+}
+
+/// A step of `upstream_kubelet`. That kubelet declares no features, so the API server translates WebSockets for it.
+pub fn translated(context: &Context) -> Result<()> {
+    workload::bring_up(context)?;
+    sessions(context)?;
+    workload::take_down(context)
+}
+
+fn sessions(context: &Context) -> Result<()> {
+    ["true", "false"].into_iter().try_for_each(|websockets| {
+        let done = commands(context, websockets).and_then(|()| forwarding(context, "deployment/web", websockets));
+        done.with_context(|| format!("with WebSocket {websockets}"))
+    })
 }
 
 /// A command's output and exit code arrive.
@@ -127,11 +138,12 @@ fn node(context: &Context) -> Result<()> {
         ("/metrics/cadvisor", "container_cpu_usage_seconds_total"),
         ("/metrics/resource", "resource_scrape_error 0"),
         ("/metrics/probes", "probe_type=\"Readiness\""),
-        ("/logs/?query=kubelet&tailLines=5", "\n"),
     ] {
         let response = raw(path)?;
         ensure!(response.contains(expected), "{path} answers {response:?}");
     }
+    let log = raw("/logs/?query=kubelet&tailLines=2")?;
+    ensure!(log.lines().count() == 2, "the kubelet's last two lines are {log:?}");
     let refusal = context.create_raw(&format!("{node}/pods"), "{}").err().context("/pods takes a POST")?;
     ensure!(format!("{refusal:#}").contains("MethodNotAllowed"), "POST /pods: {refusal:#}");
     let command = "/test-web+cat+/etc/greeting/text";

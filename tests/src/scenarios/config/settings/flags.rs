@@ -29,6 +29,7 @@ pub(super) fn check(context: &Context) -> Result<()> {
     image::ensure_tools(&[Tool::new("openssl", "openssl")])?;
     let node = namespace::node_namespace(&context.cluster, context.node());
     linux::netns::run_in(&node, || tls().and_then(|()| store_metrics()))??;
+    serving_certificate(context)?;
     reports(context)
 }
 
@@ -38,9 +39,25 @@ fn kubelet(context: &Context) -> Result<()> {
     ensure!(node["status"]["capacity"]["pods"] == "250", "the flag must override the field: {node}");
     contains(&node["status"]["allocatable"]["cpu"].to_string(), "800m")?;
     contains(&node["spec"]["taints"].to_string(), r#""value":"c""#)?;
-    // Nobody approves this request, yet the kubelet answers.
+    // Nobody has approved this request, yet the kubelet answers.
     context.eventually("a request for a certificate", || contains(&context.kubectl("get csr")?, "kubelet-serving"))?;
     contains(&context.kubectl(&format!("get --raw /api/v1/nodes/{name}/proxy/configz"))?, r#"["169.254.20.10"]"#)
+}
+
+/// Once its request is approved, the kubelet presents the certificate that it got for it.
+fn serving_certificate(context: &Context) -> Result<()> {
+    let requests = "csr --field-selector spec.signerName=kubernetes.io/kubelet-serving";
+    for name in context.kubectl(&format!("get {requests} -o name"))?.lines() {
+        context.kubectl(&format!("certificate approve {name}"))?;
+    }
+    let node = namespace::node_namespace(&context.cluster, context.node());
+    context.eventually("the new certificate", || {
+        let template = "{{range.items}}{{.status.certificate|base64decode}}{{end}}";
+        let issued = context.kubectl(&format!("get {requests} -o go-template={template}"))?;
+        let said = linux::netns::run_in(&node, || handshake(10250, &[]))??;
+        contains(&issued, said.split("CERTIFICATE-----").nth(1).context("no certificate was presented")?)
+    })?;
+    Ok(())
 }
 
 fn admission(context: &Context) -> Result<()> {
@@ -62,12 +79,13 @@ fn tokens(context: &Context) -> Result<()> {
     Ok(())
 }
 
+fn handshake(port: u16, flags: &[&str]) -> Result<String> {
+    let mut openssl = Command::new("openssl");
+    let output = openssl.args(["s_client", "-connect", &format!("127.0.0.1:{port}")]).args(flags).output()?;
+    Ok(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
 fn tls() -> Result<()> {
-    let handshake = |port: u16, flags: &[&str]| {
-        let mut openssl = Command::new("openssl");
-        let output = openssl.args(["s_client", "-connect", &format!("127.0.0.1:{port}")]).args(flags).output()?;
-        anyhow::Ok(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
-    };
     for port in [6443, 10250] {
         contains(&handshake(port, &["-tls1_2"])?, "alert protocol version")?;
         contains(&handshake(port, &["-tls1_3"])?, "New, TLSv1.3")?;

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::{CLASS, GPUS, RESOURCE, add_gpu, add_gpus, clear, index_of};
 use crate::context::Context;
-use crate::scenarios::pods::local_storage;
+use crate::scenarios::pods::{local_storage, streams};
 use crate::support::device_lab::{Inside, Lab, Request, pod, with_lab};
 use crate::support::packages;
 
@@ -68,6 +68,9 @@ fn converse(artifacts: Artifacts) -> Result<(String, Vec<String>)> {
         }
         // The other built-in plugin, while this kubelet runs.
         local_storage::with_any_kubelet(lab.context)?;
+        if lab.node()?["status"]["declaredFeatures"].is_null() {
+            streams::translated(lab.context)?;
+        }
         Ok((lab.node()?["status"]["nodeInfo"]["kubeletVersion"].to_string(), transcript))
     })
 }
