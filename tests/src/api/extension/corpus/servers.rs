@@ -128,7 +128,7 @@ fn remarks(reply: &Reply) -> BTreeSet<String> {
     remarks
 }
 
-/// For a failed rule, the peer's level shows the type and ours the value. Errors of the schema, "in body", show the same.
+/// For a failed rule, the peer shows the type and we show the value. Errors of the schema, "in body", agree.
 fn without_value(message: &str) -> &str {
     let Some(rest) = message.strip_prefix("Invalid value: ").filter(|rest| !rest.contains(" in body ")) else {
         return message;
