@@ -1,5 +1,6 @@
 //! The state of an in-place resize (KEP-1287) as reported in the pod status. Pure.
 
+use apimachinery::tree;
 use component_helpers::resource::{Amount, InitContainer, ResourceList, aggregate};
 use serde_json::{Value, json};
 
@@ -23,6 +24,12 @@ pub enum Pending {
 }
 
 impl Resize {
+    /// Takes up the resize that an earlier kubelet left unfinished, by the pod's status.
+    pub fn resume(&mut self, status: &Value) {
+        let found = tree::items(status, &["conditions"]).iter().find(|it| it["type"] == "PodResizeInProgress");
+        self.progress = found.map(|it| it["message"].as_str().filter(|text| !text.is_empty()).map(str::to_owned));
+    }
+
     /// Returns the resize conditions as (type, reason, message).
     pub fn conditions(&self) -> Vec<(&'static str, &'static str, String)> {
         let pending = self.pending.as_ref().map(|pending| match pending {

@@ -139,6 +139,9 @@ impl PodSync {
         let (fetched, observed) = tokio::join!(self.prefetch_claims(pod), self.shared.cri.observe(&pod.metadata.uid));
         let mut observed = observed?;
         self.handler.clone_from(&observed.handler);
+        if self.is_new() {
+            self.resize.resume(&pod.status);
+        }
         self.admit(pod, &observed).await?;
         self.admit_resize(pod);
         let pod = &self.shared.pod_allocations.allocated_pod(pod);

@@ -4,6 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
 
 use crate::context::{Context, condition};
+use crate::scenarios::config::apply::contains;
 
 const POD: &str = r#"
 apiVersion: v1
@@ -111,6 +112,21 @@ fn pod_level(context: &Context) -> Result<()> {
     Ok(())
 }
 
+/// The pod goes on reporting what it really has, since quota counts that.
+fn stuck_across_restart(context: &Context) -> Result<()> {
+    let before = context.get("pod resized")?["status"]["resources"].take();
+    context.cortenctl(&["services", "restart", "kubelet"])?;
+    context.eventually("the new kubelet", || limits(context, "resized", "main").map(drop))?;
+    patch(context, "containers", "main", "100m", "8Ki")?;
+    context.eventually("its attempt", || {
+        let pod = context.get("pod resized")?;
+        contains(&condition(&pod, "PodResizeInProgress").context("no resize")?.to_string(), "(8192)")
+    })?;
+    let after = &context.get("pod resized")?["status"]["resources"];
+    ensure!(*after == before, "the pod's resources were {before}, and are {after}");
+    super::resize_matrix::expect_shares(context, "resized", 300)
+}
+
 /// Adds limits to a container without any, and tries a memory limit below its usage.
 fn hard(context: &Context) -> Result<()> {
     patch(context, "initContainers", "side", "100m", "64Mi")?;
@@ -131,6 +147,7 @@ fn hard(context: &Context) -> Result<()> {
     })?;
     let kept = limits(context, "resized", "main")?;
     ensure!(kept == before, "limits after a resize that would kill: {kept:?}");
+    stuck_across_restart(context)?;
     patch(context, "containers", "main", "300m", "96Mi")?;
     context.eventually("nothing is left to be done", || {
         let pod = context.get("pod resized")?;

@@ -132,17 +132,23 @@ fn resize_through(context: &Context, subjects: &[Subject], sizes: &[Size]) -> Re
         let (files, values): (Vec<_>, Vec<_>) = files.unzip();
         let found = read(&files.join(" "))?;
         ensure!(found.lines().eq(&values), "step {step}: {files:#?} should hold {values:?}, but hold:\n{found}");
-        let metrics =
-            context.kubectl(&format!("get --raw /api/v1/nodes/{}/proxy/metrics/cadvisor", context.node().name))?;
-        let shares = format!("}} {}", size.cpu[0] * 1024 / 1000);
-        let is_shown =
-            |line: &str| line.starts_with("container_spec_cpu_shares{container=\"main\"") && line.ends_with(&shares);
-        ensure!(
-            metrics.lines().any(is_shown),
-            "step {step}: no container has its request as container_spec_cpu_shares"
-        );
+        expect_shares(context, subjects[0].name, size.cpu[0])?;
     }
     context.kubectl("delete pods -l test=resize --timeout=120s").map(drop)
+}
+
+/// The metrics show the request that is in effect for the container `main`, whatever weight the runtime made of it.
+pub(super) fn expect_shares(context: &Context, pod: &str, millicores: u64) -> Result<()> {
+    let path = format!("/api/v1/nodes/{}/proxy/metrics/cadvisor", context.node().name);
+    let end = format!("pod={pod:?}}} {}", millicores * 1024 / 1000);
+    context.eventually("container_spec_cpu_shares", || {
+        let metrics = context.kubectl(&format!("get --raw {path}"))?;
+        let lines = metrics.lines().filter(|line| line.starts_with("container_spec_cpu_shares{container=\"main\""));
+        let lines: Vec<&str> = lines.collect();
+        ensure!(lines.iter().any(|line| line.ends_with(&end)), "none of {lines:#?} ends in {end}");
+        Ok(())
+    })?;
+    Ok(())
 }
 
 impl Size {

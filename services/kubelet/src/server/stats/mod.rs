@@ -8,12 +8,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cri_api::v1;
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::ErrorResponse;
 use crate::cgroups::usage::CgroupStats;
 use crate::observed::labels;
-use crate::pod::Pod;
+use crate::pod::{Container, Pod, Resources};
 use crate::resources::{NodeResources, cgroup_resources};
 use crate::shared::Shared;
 use crate::volumes::csi;
@@ -251,19 +252,26 @@ fn complete(pod: &mut PodStats, object: &Value) {
     }
 }
 
+/// Returns the CPU shares that are in effect for a container, by its status. The weight in its cgroup does not tell:
+/// each runtime and version converts shares in its own way.
+fn shares(pod: &Pod, id: &str) -> Option<i128> {
+    let resources = Resources::deserialize(&pod.container_status(id)?["resources"]).ok()?;
+    Some(
+        cgroup_resources(pod, &Container { resources, ..Container::default() }, &NodeResources::default())
+            .shares
+            .into(),
+    )
+}
+
 /// Adds what the runtime does not report: limits, swap, and the packets in the sandbox's network namespace.
 fn read_cgroups(pod: &mut PodStats, shared: &Shared) {
     let typed = shared.pods.get(&pod.namespace, &pod.name).and_then(|object| Pod::from_value(&object).ok());
     let (Some(cgroups), Some(typed)) = (&shared.cgroups, typed) else { return };
-    let typed = shared.pod_allocations.allocated_pod(&Arc::new(typed));
     pod.group = cgroups.usage(&typed, None);
     pod.usage.swap = pod.group.swap;
     for container in &mut pod.containers {
         container.group = cgroups.usage(&typed, Some(&container.id));
-        if let (Some(shares), Some(spec)) = (&mut container.group.shares, typed.container(&container.name)) {
-            // The weight in the cgroup does not tell: each runtime and version converts shares in its own way.
-            *shares = cgroup_resources(&typed, spec, &NodeResources::default()).shares.into();
-        }
+        container.group.shares = container.group.shares.map(|read| shares(&typed, &container.id).unwrap_or(read));
         container.usage.swap = container.usage.swap.or(container.group.swap);
     }
     if !pod.interfaces.is_empty()
