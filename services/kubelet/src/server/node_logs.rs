@@ -45,6 +45,8 @@ impl NodeLogQuery {
                 "pattern" => options.pattern = Some(value),
                 "boot" if matches!(value.as_str(), "" | "0") => {}
                 "boot" => return Err(QueryError::UnsupportedBoot),
+                // kubectl adds this with --request-timeout.
+                "timeout" => {}
                 other => return Err(QueryError::UnknownOption { key: other.to_owned() }),
             }
         }

@@ -142,7 +142,7 @@ fn node(context: &Context) -> Result<()> {
         let response = raw(path)?;
         ensure!(response.contains(expected), "{path} answers {response:?}");
     }
-    let log = raw("/logs/?query=kubelet&tailLines=2")?;
+    let log = raw("/logs/?query=kubelet&tailLines=2&timeout=20s")?;
     ensure!(log.lines().count() == 2, "the kubelet's last two lines are {log:?}");
     let refusal = context.create_raw(&format!("{node}/pods"), "{}").err().context("/pods takes a POST")?;
     ensure!(format!("{refusal:#}").contains("MethodNotAllowed"), "POST /pods: {refusal:#}");
