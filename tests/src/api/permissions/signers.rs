@@ -80,6 +80,13 @@ async fn nodes_ask_only_for_what_their_pods_mount(stack: &Stack, admin: &mut Ses
         let pinned = patch::merge(own.clone(), &json!({"metadata": metadata}))?;
         expect(&mut node, Method::POST, REQUESTS, &pinned, "no annotations, finalizers or labels").await?;
     }
+    for change in [json!({"uid": other["podUID"]}), json!({"kind": "Secret"}), json!({"blockOwnerDeletion": true})] {
+        let owner =
+            json!({"apiVersion": "v1", "kind": "Pod", "name": own["spec"]["podName"], "uid": own["spec"]["podUID"]});
+        let owned =
+            patch::merge(own.clone(), &json!({"metadata": {"ownerReferences": [patch::merge(owner, &change)?]}}))?;
+        expect(&mut node, Method::POST, REQUESTS, &owned, "may be owned only by its pod").await?;
+    }
     for (change, refusal) in [
         (json!({}), ""),
         (other.clone(), "which is not the requesting node \"n1\""),

@@ -20,12 +20,19 @@ pub async fn check_request(
     }
     // With these, a node could keep its requests from the cleaner, and fill the budget of a namespace.
     let metadata = &request.object["metadata"];
-    if ["annotations", "finalizers", "labels"].iter().any(|field| !metadata[field].is_null())
-        || items(metadata, &["ownerReferences"]).len() > 1
-    {
-        return Ok(Some("a node's request may have one owner, and no annotations, finalizers or labels".to_owned()));
+    if ["annotations", "finalizers", "labels"].iter().any(|field| !metadata[field].is_null()) {
+        return Ok(Some("a node's request may have no annotations, finalizers or labels".to_owned()));
     }
     let spec = &request.object["spec"];
+    let is_its_pod = |owner: &Value| {
+        matches!(str_at(owner, &["apiVersion"]), "v1" | "core/v1")
+            && (owner["kind"] == "Pod" && owner["name"] == spec["podName"] && owner["uid"] == spec["podUID"])
+            && owner["blockOwnerDeletion"] != true
+    };
+    let owners = items(metadata, &["ownerReferences"]);
+    if owners.len() > 1 || !owners.iter().all(is_its_pod) {
+        return Ok(Some("a node's request may be owned only by its pod, without blockOwnerDeletion".to_owned()));
+    }
     let named = str_at(spec, &["nodeName"]);
     if named != node {
         let reason =
