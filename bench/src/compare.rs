@@ -12,6 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use qemu::kubectl::{cortenctl, output};
 use qemu::{Artifacts, DriverName, Hardware, down, up};
+use serde_json::Value;
 use tests::context::Context;
 use tests::support::plugin::init_process;
 use tests::support::shapes::SHAPES;
@@ -75,10 +76,10 @@ pub fn run(runtime: &Runtime, options: &Options) -> Result<()> {
             }
         }
     }
-    println!("{:<56}{:>28}{:>28}{:>8}", "median (least to most); less is better", "baseline", "candidate", "ratio");
+    println!("{:<56}{:>32}{:>32}{:>8}", "median (least to most); less is better", "baseline", "candidate", "ratio");
     for (figure, sides) in summary {
         let [(baseline, left), (candidate, right)] = sides.map(median_and_range);
-        println!("{figure:<56}{left:>28}{right:>28}{:>8.2}", candidate / baseline);
+        println!("{figure:<56}{left:>32}{right:>32}{:>8.2}", candidate / baseline);
     }
     Ok(())
 }
@@ -137,14 +138,21 @@ fn pods(runtime: &Runtime, build: &Build) -> Result<Figures> {
         // The first pod pays for lazy initialization.
         runtime.block_on(stage.cycle(1))?;
         let meter = Meter::of_node(context)?;
+        let first = revision(context)?;
         for (count, waves) in WAVES {
             let times = (0..waves).map(|_| Ok(runtime.block_on(stage.cycle(count))?.as_secs_f64() * 1000.0));
             figures.push((format!("ms to start {count} at once"), median_and_range(times.collect::<Result<_>>()?).0));
         }
         figures.extend(meter.read()?);
+        figures.push(("writes to the store".to_owned(), revision(context)? - first));
         Ok(())
     })?;
     Ok(figures)
+}
+
+fn revision(context: &Context) -> Result<f64> {
+    let list: Value = serde_json::from_str(&context.kubectl("get --raw /api/v1/namespaces")?)?;
+    Ok(list["metadata"]["resourceVersion"].as_str().unwrap_or_default().parse()?)
 }
 
 /// Processes by name, with their folder in /proc and the processor seconds that they had used at the beginning.
